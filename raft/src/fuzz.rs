@@ -1,11 +1,11 @@
 //! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other.
 
-pub use crate::types::fuzz::Parser;
+pub use crate::types::fuzz::RaftFuzzTarget;
 
 /// Frames between nodes, and the messages and commands in them.
-pub const FRAMES: &[Parser] = crate::net::fuzz::PARSERS;
+pub const FRAMES: &[RaftFuzzTarget] = crate::net::fuzz::PARSERS;
 /// Segment files of the log.
-pub const SEGMENTS: &[Parser] = crate::disk::log::fuzz::PARSERS;
+pub const SEGMENTS: &[RaftFuzzTarget] = crate::disk::log::fuzz::PARSERS;
 
 #[test]
 fn every_parser_accepts_its_seeds() {

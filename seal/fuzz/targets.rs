@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use strongroom_seal::{
-    config::{Recovery, SealConfig},
+    config::{SealConfig, ShareConfig},
     hsm::{Hsm, NamedSeal, Seal, StaticKey},
     inspect, shares,
     wrap::{SealWrapper, is_partial},
@@ -18,7 +18,7 @@ use strongroom_seal::{
 use tokio::runtime::{Builder, Runtime};
 
 const VALUE: &[u8] = b"value";
-const SHARING: Recovery = Recovery {
+const SHARING: ShareConfig = ShareConfig {
     shares: 3,
     threshold: 2,
 };

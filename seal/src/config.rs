@@ -24,13 +24,13 @@ pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=3;
 pub const MAX_SEALS: usize = 3;
 /// Bounds of what a peer may send.
 const MAX_KEYS: usize = 256;
-const MAX_LABEL: usize = 255;
-const MAX_ID: usize = 255;
-const MAX_CANARY: usize = 8192;
+const MAX_LABEL_BYTES: usize = 255;
+const MAX_ID_BYTES: usize = 255;
+const MAX_ENCODED_BLOB_BYTES: usize = 8192;
 
 /// Why a seal configuration was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum SealConfigError {
     /// It is not the JSON it should be; the text is the parser's.
     #[error("the seal configuration is not valid: {0}")]
     Parse(String),
@@ -60,7 +60,7 @@ pub enum ConfigError {
 /// How the recovery key is shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Recovery {
+pub struct ShareConfig {
     /// Number of shares given out; 0: none yet.
     pub shares: u8,
     /// How many of them give the key.
@@ -70,7 +70,7 @@ pub struct Recovery {
 /// Where a seal key is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum KeyState {
+pub enum SealKeyState {
     /// Chosen but not proven to exist: what init records before it touches the HSM.
     Intent,
     /// There, and ready to be used; wraps nothing before every node has found it in its HSM.
@@ -94,7 +94,7 @@ pub enum KeyOrigin {
 /// What encrypts a seal key that no HSM holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum KeptBy {
+pub enum KeyProtectorKind {
     /// The key that the operators have in shares: Shamir's seal.
     Shares,
     /// A key of the configuration.
@@ -114,7 +114,7 @@ pub enum KeptBy {
     SealKey,
 }
 
-impl KeptBy {
+impl KeyProtectorKind {
     /// The cloud key services.
     pub(crate) const CLOUDS: [Self; 3] = [Self::AwsKms, Self::GcpCkms, Self::AzureKeyVault];
 
@@ -125,16 +125,16 @@ impl KeptBy {
     /// The seal type, as a stanza names it.
     #[must_use]
     pub fn seal_type(self) -> &'static str {
-        kind_name(Some(self))
+        seal_type_name(Some(self))
     }
 }
 
 /// A seal key that no HSM holds, encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct KeptKey {
-    /// See [`KeptBy`].
-    pub by: KeptBy,
+pub struct ProtectedSealKey {
+    /// See [`KeyProtectorKind`].
+    pub by: KeyProtectorKind,
     /// Which key it is encrypted by, if there can be more than one. In a cloud, the key's ARN or the name of its version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
@@ -145,16 +145,18 @@ pub struct KeptKey {
     pub blob: String,
 }
 
-impl KeptKey {
+impl ProtectedSealKey {
     /// Whether a configuration that names the key `name` is the one it was encrypted under.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         self.id == name || (!name.is_empty() && self.configured_as == name)
     }
 
     /// The bytes, if another seal key keeps this one.
-    pub(crate) fn by_seal_key(&self) -> Option<Vec<u8>> {
-        let by_another = self.by == KeptBy::SealKey;
-        by_another.then(|| BASE64.decode(&self.blob).ok()).flatten()
+    pub(crate) fn blob_if_wrapped_by_seal_key(&self) -> Option<Vec<u8>> {
+        let is_wrapped_by_seal_key = self.by == KeyProtectorKind::SealKey;
+        is_wrapped_by_seal_key
+            .then(|| BASE64.decode(&self.blob).ok())
+            .flatten()
     }
 }
 
@@ -164,8 +166,8 @@ impl KeptKey {
 pub struct SealKey {
     /// 1-based; what a blob names its key by.
     pub version: u32,
-    /// See [`KeyState`].
-    pub state: KeyState,
+    /// See [`SealKeyState`].
+    pub state: SealKeyState,
     /// See [`KeyOrigin`].
     pub origin: KeyOrigin,
     /// `CKA_LABEL`.
@@ -194,7 +196,7 @@ pub struct SealKey {
     pub created_ms: Option<u64>,
     /// The key itself, if no HSM holds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<KeptKey>,
+    pub kept: Option<ProtectedSealKey>,
     /// Name of the seal that has it; empty: that of its kind.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub seal: String,
@@ -208,7 +210,7 @@ pub struct SealKey {
 #[serde(deny_unknown_fields)]
 pub struct BreakGlass {
     /// How it is shared.
-    pub sharing: Recovery,
+    pub sharing: ShareConfig,
     /// Hex of a value derived from it: tells whether shares add up to it.
     pub fingerprint: String,
     /// Base64 of what it takes to encrypt for it, wrapped by the active seal key.
@@ -219,16 +221,16 @@ pub struct BreakGlass {
 }
 
 /// What the configuration calls the kind of seal whose key is kept so; `None`: in an HSM.
-pub(crate) fn kind_name(kept_by: Option<KeptBy>) -> &'static str {
-    match kept_by {
+pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'static str {
+    match protector_kind {
         None => "pkcs11",
-        Some(KeptBy::Shares) => "shamir",
-        Some(KeptBy::Static) => "static",
-        Some(KeptBy::Remote) => "transit",
-        Some(KeptBy::AwsKms) => "awskms",
-        Some(KeptBy::GcpCkms) => "gcpckms",
-        Some(KeptBy::AzureKeyVault) => "azurekeyvault",
-        Some(KeptBy::SealKey) => "former",
+        Some(KeyProtectorKind::Shares) => "shamir",
+        Some(KeyProtectorKind::Static) => "static",
+        Some(KeyProtectorKind::Remote) => "transit",
+        Some(KeyProtectorKind::AwsKms) => "awskms",
+        Some(KeyProtectorKind::GcpCkms) => "gcpckms",
+        Some(KeyProtectorKind::AzureKeyVault) => "azurekeyvault",
+        Some(KeyProtectorKind::SealKey) => "former",
     }
 }
 
@@ -242,7 +244,7 @@ impl SealKey {
     #[must_use]
     pub fn seal_name(&self) -> &str {
         match self.seal.as_str() {
-            "" => kind_name(self.kept_by()),
+            "" => seal_type_name(self.protector_kind()),
             name => name,
         }
     }
@@ -250,31 +252,37 @@ impl SealKey {
     /// The seals of all parts, each as `KIND/NAME`, sorted.
     #[must_use]
     pub fn seals(&self) -> Vec<String> {
-        let id = |part: &Self| format!("{}/{}", kind_name(part.kept_by()), part.seal_name());
+        let id = |part: &Self| {
+            format!(
+                "{}/{}",
+                seal_type_name(part.protector_kind()),
+                part.seal_name()
+            )
+        };
         let mut seals: Vec<_> = self.parts().map(id).collect();
         seals.sort_unstable();
         seals
     }
 
-    pub(crate) fn kept_by(&self) -> Option<KeptBy> {
-        self.kept.as_ref().map(|kept| kept.by)
+    pub(crate) fn protector_kind(&self) -> Option<KeyProtectorKind> {
+        self.kept.as_ref().map(|protected| protected.by)
     }
 
     /// The part of the seal of that name, by itself.
-    pub(crate) fn of_seal(&self, name: &str) -> Option<Self> {
+    pub(crate) fn part_for_seal(&self, name: &str) -> Option<Self> {
         self.parts()
             .find(|part| part.seal_name() == name)
-            .map(Self::alone)
+            .map(Self::without_other_parts)
     }
 
-    fn alone(&self) -> Self {
+    fn without_other_parts(&self) -> Self {
         Self {
             others: Vec::new(),
             ..self.clone()
         }
     }
 
-    fn set_state(&mut self, state: KeyState) {
+    fn set_state(&mut self, state: SealKeyState) {
         self.state = state;
         self.others.iter_mut().for_each(|part| part.state = state);
     }
@@ -284,59 +292,59 @@ impl SealKey {
         self.mechanism == Mechanism::RsaOaep && self.hmac_label.is_none()
     }
 
-    fn check_others(&self) -> Result<(), ConfigError> {
-        let bad = |why| Err(ConfigError::Content(why));
+    fn validate_other_parts(&self) -> Result<(), SealConfigError> {
+        let invalid = |reason| Err(SealConfigError::Content(reason));
         if self.others.is_empty() {
             return Ok(());
         }
         let names: BTreeSet<_> = self.parts().map(Self::seal_name).collect();
         if names.len() > MAX_SEALS || names.len() != self.parts().count() {
-            return bad("a key has too many seals, or the same seal twice");
+            return invalid("a key has too many seals, or the same seal twice");
         }
         // Who can write to a disk could add such a part, and would have a seal of his own.
         if self
             .parts()
-            .any(|part| part.is_opened_by_hand() || part.is_forgeable())
+            .any(|part| part.needs_unseal_keys() || part.is_forgeable())
         {
-            return bad(
+            return invalid(
                 "a Shamir seal, or an RSA key without an HMAC key, cannot be combined with other seals",
             );
         }
         for part in &self.others {
             if (part.version, part.state) != (self.version, self.state) || !part.others.is_empty() {
-                return bad("the parts of a key are inconsistent");
+                return invalid("the parts of a key are inconsistent");
             }
-            part.check()?;
+            part.validate()?;
         }
         Ok(())
     }
 
     /// Whether it is operators' unseal keys that open it.
-    pub(crate) fn is_opened_by_hand(&self) -> bool {
-        self.kept_by() == Some(KeptBy::Shares)
+    pub(crate) fn needs_unseal_keys(&self) -> bool {
+        self.protector_kind() == Some(KeyProtectorKind::Shares)
     }
 
-    pub(crate) fn id_bytes(&self) -> Result<Vec<u8>, ConfigError> {
-        id(&self.cka_id)
+    pub(crate) fn id_bytes(&self) -> Result<Vec<u8>, SealConfigError> {
+        decode_key_id(&self.cka_id)
     }
 
-    pub(crate) fn hmac_id_bytes(&self) -> Result<Vec<u8>, ConfigError> {
-        id(self.hmac_id.as_deref().unwrap_or_default())
+    pub(crate) fn hmac_id_bytes(&self) -> Result<Vec<u8>, SealConfigError> {
+        decode_key_id(self.hmac_id.as_deref().unwrap_or_default())
     }
 
     /// Checks one key by itself; an intent may lack canary and fingerprint.
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let bad = |why| Err(ConfigError::Content(why));
+    pub(crate) fn validate(&self) -> Result<(), SealConfigError> {
+        let invalid = |reason| Err(SealConfigError::Content(reason));
         if self.version == 0 {
-            return bad("a key has version 0");
+            return invalid("a key has version 0");
         }
         let labels = [Some(&self.label), self.hmac_label.as_ref()];
         if labels
             .into_iter()
             .flatten()
-            .any(|label| label.is_empty() || label.len() > MAX_LABEL)
+            .any(|label| label.is_empty() || label.len() > MAX_LABEL_BYTES)
         {
-            return bad("a key label is empty or too long");
+            return invalid("a key label is empty or too long");
         }
         self.id_bytes()?;
         self.hmac_id_bytes()?;
@@ -344,53 +352,55 @@ impl SealKey {
             (Mechanism::AesCbcPadHmac, true)
             | (Mechanism::AesGcm, false)
             | (Mechanism::RsaOaep, _) => {}
-            (Mechanism::AesCbcPadHmac, false) => return bad("CBC needs an HMAC key"),
-            (Mechanism::AesGcm, true) => return bad("AES-GCM does not use an HMAC key"),
+            (Mechanism::AesCbcPadHmac, false) => return invalid("CBC needs an HMAC key"),
+            (Mechanism::AesGcm, true) => return invalid("AES-GCM does not use an HMAC key"),
         }
         if self.oaep_hash.is_some() != (self.mechanism == Mechanism::RsaOaep) {
-            return bad("an OAEP hash is required with RSA-OAEP and not allowed otherwise");
+            return invalid("an OAEP hash is required with RSA-OAEP and not allowed otherwise");
         }
         let canaries = [self.canary.as_ref(), self.fingerprint.as_ref()];
         if canaries
             .iter()
             .flatten()
-            .any(|text| text.len() > MAX_CANARY)
+            .any(|text| text.len() > MAX_ENCODED_BLOB_BYTES)
         {
-            return bad("a canary is too long");
+            return invalid("a canary is too long");
         }
-        if let Some(kept) = &self.kept
-            && (kept.blob.len() > MAX_CANARY
-                || kept.id.len().max(kept.configured_as.len()) > MAX_ID)
+        if let Some(protected) = &self.kept
+            && (protected.blob.len() > MAX_ENCODED_BLOB_BYTES
+                || protected.id.len().max(protected.configured_as.len()) > MAX_ID_BYTES)
         {
-            return bad("an encrypted seal key is too long");
+            return invalid("an encrypted seal key is too long");
         }
-        if self.state != KeyState::Intent && canaries.contains(&None) {
-            return bad("a key in use has no canary");
+        if self.state != SealKeyState::Intent && canaries.contains(&None) {
+            return invalid("a key in use has no canary");
         }
-        if self.seal.len() > MAX_LABEL {
-            return bad("the name of a seal is too long");
+        if self.seal.len() > MAX_LABEL_BYTES {
+            return invalid("the name of a seal is too long");
         }
         // Else whoever has an old key could add a part by which new values are wrapped.
-        if self.kept_by() == Some(KeptBy::SealKey) && self.state != KeyState::DecryptOnly {
-            return bad("a key that is not decrypt-only is wrapped by another seal key");
+        if self.protector_kind() == Some(KeyProtectorKind::SealKey)
+            && self.state != SealKeyState::DecryptOnly
+        {
+            return invalid("a key that is not decrypt-only is wrapped by another seal key");
         }
-        self.check_others()
+        self.validate_other_parts()
     }
 }
 
-fn id(text: &str) -> Result<Vec<u8>, ConfigError> {
-    if text.len() > 2 * MAX_ID {
-        return Err(ConfigError::Content("a key id is too long"));
+fn decode_key_id(text: &str) -> Result<Vec<u8>, SealConfigError> {
+    if text.len() > 2 * MAX_ID_BYTES {
+        return Err(SealConfigError::Content("a key id is too long"));
     }
-    hex::decode(text).map_err(|_| ConfigError::Content("a key id is not hex"))
+    hex::decode(text).map_err(|_| SealConfigError::Content("a key id is not hex"))
 }
 
 /// See the module's description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Unchecked")]
+#[serde(try_from = "UnvalidatedSealConfig")]
 pub struct SealConfig {
     format: u32,
-    recovery: Recovery,
+    recovery: ShareConfig,
     keys: Vec<SealKey>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rekeys: Option<u32>,
@@ -404,9 +414,9 @@ pub struct SealConfig {
 /// As parsed, before the checks.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Unchecked {
+struct UnvalidatedSealConfig {
     format: u32,
-    recovery: Recovery,
+    recovery: ShareConfig,
     keys: Vec<SealKey>,
     rekeys: Option<u32>,
     break_glass: Option<Box<BreakGlass>>,
@@ -414,25 +424,26 @@ struct Unchecked {
 }
 
 /// Checks that `format` and `level` are supported and belong together.
-fn check_format(format: u64, level: Option<u64>) -> Result<(), ConfigError> {
-    let is_supported = |level| u32::try_from(level).is_ok_and(|it| FEATURE_LEVELS.contains(&it));
+fn validate_format(format: u64, level: Option<u64>) -> Result<(), SealConfigError> {
+    let is_supported =
+        |level| u32::try_from(level).is_ok_and(|number| FEATURE_LEVELS.contains(&number));
     match (u32::try_from(format), level) {
         (Ok(FORMAT_WITH_LEVEL..) | Err(_), Some(found @ 2..)) if !is_supported(found) => {
-            Err(ConfigError::Level { found })
+            Err(SealConfigError::Level { found })
         }
         (Ok(FORMAT), None) | (Ok(FORMAT_WITH_LEVEL), Some(2..)) => Ok(()),
-        (Ok(FORMAT | FORMAT_WITH_LEVEL), Some(_)) => Err(ConfigError::Content(
+        (Ok(FORMAT | FORMAT_WITH_LEVEL), Some(_)) => Err(SealConfigError::Content(
             "its feature level does not match its format",
         )),
-        _ => Err(ConfigError::Format { found: format }),
+        _ => Err(SealConfigError::Format { found: format }),
     }
 }
 
-impl TryFrom<Unchecked> for SealConfig {
-    type Error = ConfigError;
+impl TryFrom<UnvalidatedSealConfig> for SealConfig {
+    type Error = SealConfigError;
 
-    fn try_from(raw: Unchecked) -> Result<Self, ConfigError> {
-        check_format(raw.format.into(), raw.level.map(u64::from))?;
+    fn try_from(raw: UnvalidatedSealConfig) -> Result<Self, SealConfigError> {
+        validate_format(raw.format.into(), raw.level.map(u64::from))?;
         let config = Self {
             format: raw.format,
             level: raw.level,
@@ -440,7 +451,7 @@ impl TryFrom<Unchecked> for SealConfig {
             break_glass: raw.break_glass,
             ..Self::new(raw.recovery, raw.keys)
         };
-        config.check()?;
+        config.validate()?;
         Ok(config)
     }
 }
@@ -448,7 +459,7 @@ impl TryFrom<Unchecked> for SealConfig {
 impl SealConfig {
     /// A configuration at feature level 1. It is checked when it is parsed or opened.
     #[must_use]
-    pub fn new(recovery: Recovery, keys: Vec<SealKey>) -> Self {
+    pub fn new(recovery: ShareConfig, keys: Vec<SealKey>) -> Self {
         Self {
             format: FORMAT,
             recovery,
@@ -478,8 +489,8 @@ impl SealConfig {
 
     /// The same after operators have got shares of a new key.
     #[must_use]
-    pub fn shared_as(&self, recovery: Recovery) -> Self {
-        let are_unseal_keys = self.active().is_some_and(SealKey::is_opened_by_hand);
+    pub fn after_rekey(&self, recovery: ShareConfig) -> Self {
+        let are_unseal_keys = self.active().is_some_and(SealKey::needs_unseal_keys);
         let rekeys = are_unseal_keys.then(|| self.rekeys().saturating_add(1));
         Self {
             recovery,
@@ -496,36 +507,39 @@ impl SealConfig {
 
     /// Whether nodes are unsealed by what they were at initialization, so that none can be behind.
     #[must_use]
-    pub fn is_first(&self) -> bool {
+    pub fn has_initial_keys(&self) -> bool {
         self.keys.len() < 2 && self.rekeys.is_none()
     }
 
     /// The parts that are `wanted`, each as a key by itself: what one seal sees. It need not pass the checks.
-    pub(crate) fn only(&self, wanted: impl Fn(&SealKey) -> bool) -> Self {
-        let keys = self.parts().filter(|key| wanted(key)).map(SealKey::alone);
+    pub(crate) fn filter_parts(&self, predicate: impl Fn(&SealKey) -> bool) -> Self {
+        let keys = self
+            .parts()
+            .filter(|key| predicate(key))
+            .map(SealKey::without_other_parts);
         Self::new(self.recovery, keys.collect())
     }
 
     /// The same with other records of some parts.
-    pub(crate) fn with(&self, changed: &[SealKey]) -> Self {
-        let newest = |key: &SealKey| {
+    pub(crate) fn with_updated_parts(&self, changed: &[SealKey]) -> Self {
+        let updated_part = |key: &SealKey| {
             let changed = changed
                 .iter()
-                .find(|one| one.fingerprint == key.fingerprint);
-            changed.unwrap_or(key).alone()
+                .find(|candidate| candidate.fingerprint == key.fingerprint);
+            changed.unwrap_or(key).without_other_parts()
         };
-        let whole = |key: &SealKey| SealKey {
-            others: key.others.iter().map(newest).collect(),
-            ..newest(key)
+        let updated_key = |key: &SealKey| SealKey {
+            others: key.others.iter().map(updated_part).collect(),
+            ..updated_part(key)
         };
         Self {
-            keys: self.keys.iter().map(whole).collect(),
+            keys: self.keys.iter().map(updated_key).collect(),
             ..self.clone()
         }
     }
 
     /// The same with every key on record changed.
-    pub(crate) fn try_map<E>(
+    pub(crate) fn try_map_keys<E>(
         &self,
         change: impl FnMut(&SealKey) -> Result<SealKey, E>,
     ) -> Result<Self, E> {
@@ -538,7 +552,7 @@ impl SealConfig {
 
     /// How the recovery key is shared.
     #[must_use]
-    pub fn recovery(&self) -> Recovery {
+    pub fn recovery(&self) -> ShareConfig {
         self.recovery
     }
 
@@ -568,9 +582,9 @@ impl SealConfig {
         self.break_glass.as_deref()
     }
 
-    pub(crate) fn with_break_glass(&self, on_record: BreakGlass) -> Self {
+    pub(crate) fn with_break_glass(&self, break_glass_record: BreakGlass) -> Self {
         Self {
-            break_glass: Some(Box::new(on_record)),
+            break_glass: Some(Box::new(break_glass_record)),
             ..self.clone()
         }
     }
@@ -578,13 +592,17 @@ impl SealConfig {
     /// The key that wraps new values.
     #[must_use]
     pub fn active(&self) -> Option<&SealKey> {
-        self.keys.iter().find(|key| key.state == KeyState::Active)
+        self.keys
+            .iter()
+            .find(|key| key.state == SealKeyState::Active)
     }
 
     /// The key that is to become the active one, if there is any.
     #[must_use]
     pub fn prepared(&self) -> Option<&SealKey> {
-        self.keys.iter().find(|key| key.state == KeyState::Prepared)
+        self.keys
+            .iter()
+            .find(|key| key.state == SealKeyState::Prepared)
     }
 
     /// A version that no key has had.
@@ -596,35 +614,35 @@ impl SealConfig {
 
     /// The same with one more key, which is only prepared.
     #[must_use]
-    pub fn preparing(&self, mut key: SealKey) -> Self {
+    pub fn with_prepared_key(&self, mut key: SealKey) -> Self {
         let mut config = self.clone();
-        key.set_state(KeyState::Prepared);
+        key.set_state(SealKeyState::Prepared);
         config.keys.push(key);
         config
     }
 
     /// The same after the prepared key was given up. It stays on record, so that no other key gets its version.
     #[must_use]
-    pub fn given_up(&self) -> Self {
+    pub fn with_prepared_key_abandoned(&self) -> Self {
         let mut config = self.clone();
         let prepared = config
             .keys
             .iter_mut()
-            .filter(|key| key.state == KeyState::Prepared);
-        prepared.for_each(|key| key.set_state(KeyState::DecryptOnly));
+            .filter(|key| key.state == SealKeyState::Prepared);
+        prepared.for_each(|key| key.set_state(SealKeyState::DecryptOnly));
         config
     }
 
     /// The same after the prepared key has taken over; `None`: there is none.
     #[must_use]
-    pub fn taken_over(&self) -> Option<Self> {
+    pub fn with_prepared_key_activated(&self) -> Option<Self> {
         self.prepared()?;
         let mut config = self.clone();
         for key in &mut config.keys {
             key.set_state(match key.state {
-                KeyState::Prepared => KeyState::Active,
-                KeyState::Active | KeyState::DecryptOnly => KeyState::DecryptOnly,
-                KeyState::Intent => KeyState::Intent,
+                SealKeyState::Prepared => SealKeyState::Active,
+                SealKeyState::Active | SealKeyState::DecryptOnly => SealKeyState::DecryptOnly,
+                SealKeyState::Intent => SealKeyState::Intent,
             });
         }
         Some(config)
@@ -634,75 +652,83 @@ impl SealConfig {
     ///
     /// # Errors
     /// `Format` or `Level` when a newer version wrote it, else `Parse` or `Content`.
-    pub fn from_json(json: &[u8]) -> Result<Self, ConfigError> {
+    pub fn from_json(json: &[u8]) -> Result<Self, SealConfigError> {
         let value: serde_json::Value =
-            serde_json::from_slice(json).map_err(|e| ConfigError::Parse(e.to_string()))?;
+            serde_json::from_slice(json).map_err(|e| SealConfigError::Parse(e.to_string()))?;
         // The format first: a newer one may have other fields.
         let number = |name| value.get(name).and_then(serde_json::Value::as_u64);
-        let format = number("format").ok_or(ConfigError::Content("it has no format"))?;
-        check_format(format, number("level"))?;
-        serde_json::from_value(value).map_err(|e| ConfigError::Parse(e.to_string()))
+        let format = number("format").ok_or(SealConfigError::Content("it has no format"))?;
+        validate_format(format, number("level"))?;
+        serde_json::from_value(value).map_err(|e| SealConfigError::Parse(e.to_string()))
     }
 
     /// The stored form.
     ///
     /// # Errors
     /// `Content` when the configuration breaks the module's invariants.
-    pub fn to_json(&self) -> Result<Vec<u8>, ConfigError> {
-        self.check()?;
-        serde_json::to_vec(self).map_err(|e| ConfigError::Parse(e.to_string()))
+    pub fn to_json(&self) -> Result<Vec<u8>, SealConfigError> {
+        self.validate()?;
+        serde_json::to_vec(self).map_err(|e| SealConfigError::Parse(e.to_string()))
     }
 
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let bad = |why| Err(ConfigError::Content(why));
-        check_format(self.format.into(), self.level.map(u64::from))?;
-        let Recovery { shares, threshold } = self.recovery;
-        let makes_sense = match (shares, threshold) {
+    pub(crate) fn validate(&self) -> Result<(), SealConfigError> {
+        let invalid = |reason| Err(SealConfigError::Content(reason));
+        validate_format(self.format.into(), self.level.map(u64::from))?;
+        let ShareConfig { shares, threshold } = self.recovery;
+        let is_valid_threshold = match (shares, threshold) {
             // None have been given out yet.
             (0, 0) | (1, 1) => true,
             (shares, threshold) => threshold > 1 && threshold <= shares,
         };
-        if !makes_sense {
-            return bad("the recovery threshold is invalid for the number of shares");
+        if !is_valid_threshold {
+            return invalid("the recovery threshold is invalid for the number of shares");
         }
-        if let Some(on_record) = &self.break_glass {
-            if on_record.recipient.len().max(on_record.fingerprint.len()) > MAX_CANARY {
-                return bad("the record of the break-glass key is too long");
+        if let Some(break_glass_record) = &self.break_glass {
+            if break_glass_record
+                .recipient
+                .len()
+                .max(break_glass_record.fingerprint.len())
+                > MAX_ENCODED_BLOB_BYTES
+            {
+                return invalid("the record of the break-glass key is too long");
             }
             // Who can write to a disk could have everything encrypted for a key of his own.
             if self.parts().any(SealKey::is_forgeable) {
-                return bad(
+                return invalid(
                     "a break-glass key cannot be combined with an RSA key that has no HMAC key",
                 );
             }
         }
-        let is_in_cloud = |part: &SealKey| part.kept_by().is_some_and(KeptBy::is_cloud);
+        let is_in_cloud = |part: &SealKey| {
+            part.protector_kind()
+                .is_some_and(KeyProtectorKind::is_cloud)
+        };
         if self.level.is_none() && self.parts().any(is_in_cloud) {
-            return bad("a cloud seal needs feature level 2");
+            return invalid("a cloud seal needs feature level 2");
         }
         if self.keys.len() > MAX_KEYS {
-            return bad("it has too many keys");
+            return invalid("it has too many keys");
         }
-        for (at, key) in self.keys.iter().enumerate() {
-            key.check()?;
-            if key.state == KeyState::Intent {
-                return bad("it has a key whose creation was never completed");
+        for (index, key) in self.keys.iter().enumerate() {
+            key.validate()?;
+            if key.state == SealKeyState::Intent {
+                return invalid("it has a key whose creation was never completed");
             }
             if self
                 .keys
                 .iter()
-                .skip(at + 1)
-                .any(|k| k.version == key.version)
+                .skip(index + 1)
+                .any(|other| other.version == key.version)
             {
-                return bad("two keys have the same version");
+                return invalid("two keys have the same version");
             }
         }
         let count = |state| self.keys.iter().filter(|key| key.state == state).count();
-        if count(KeyState::Active) != 1 {
-            return bad("it must have exactly one active key");
+        if count(SealKeyState::Active) != 1 {
+            return invalid("it must have exactly one active key");
         }
-        if count(KeyState::Prepared) > 1 {
-            return bad("more than one key is prepared");
+        if count(SealKeyState::Prepared) > 1 {
+            return invalid("more than one key is prepared");
         }
         Ok(())
     }
@@ -715,7 +741,7 @@ mod tests {
     pub(crate) fn sample() -> SealConfig {
         let key = SealKey {
             version: 1,
-            state: KeyState::Active,
+            state: SealKeyState::Active,
             origin: KeyOrigin::Generated,
             label: "seal".to_owned(),
             cka_id: "00ff".to_owned(),
@@ -731,7 +757,7 @@ mod tests {
             others: Vec::new(),
         };
         SealConfig::new(
-            Recovery {
+            ShareConfig {
                 shares: 5,
                 threshold: 3,
             },
@@ -753,7 +779,7 @@ mod tests {
     #[test]
     fn what_cannot_be_right_is_refused() {
         let good = sample();
-        assert!(good.check().is_ok());
+        assert!(good.validate().is_ok());
         type Change = fn(&mut SealConfig);
         let changes: [(&str, Change); 13] = [
             ("no key", |c| c.keys.clear()),
@@ -767,14 +793,14 @@ mod tests {
             ("hmac", |c| c.keys[0].hmac_label = Some("h".to_owned())),
             ("hash", |c| c.keys[0].oaep_hash = Some(OaepHash::Sha256)),
             ("canary", |c| c.keys[0].canary = None),
-            ("state", |c| c.keys[0].state = KeyState::DecryptOnly),
+            ("state", |c| c.keys[0].state = SealKeyState::DecryptOnly),
             ("twice", |c| c.keys.push(c.keys[0].clone())),
         ];
         for (name, change) in changes {
-            let mut bad = good.clone();
-            change(&mut bad);
-            assert!(bad.to_json().is_err(), "{name}");
-            let json = serde_json::to_vec(&bad).unwrap();
+            let mut invalid = good.clone();
+            change(&mut invalid);
+            assert!(invalid.to_json().is_err(), "{name}");
+            let json = serde_json::to_vec(&invalid).unwrap();
             assert!(SealConfig::from_json(&json).is_err(), "{name}");
         }
     }
@@ -792,16 +818,25 @@ mod tests {
             let config = SealConfig::from_json(&json).unwrap();
             config.keys.iter().map(|key| key.state).collect::<Vec<_>>()
         };
-        let preparing = old.preparing(new.clone());
-        assert_eq!(states(&preparing), [KeyState::Active, KeyState::Prepared]);
+        let preparing = old.with_prepared_key(new.clone());
+        assert_eq!(
+            states(&preparing),
+            [SealKeyState::Active, SealKeyState::Prepared]
+        );
         assert_eq!(preparing.active().unwrap().version, 1);
         assert_eq!(preparing.prepared().unwrap().version, 2);
-        let after = preparing.taken_over().unwrap();
-        assert_eq!(states(&after), [KeyState::DecryptOnly, KeyState::Active]);
+        let after = preparing.with_prepared_key_activated().unwrap();
+        assert_eq!(
+            states(&after),
+            [SealKeyState::DecryptOnly, SealKeyState::Active]
+        );
         assert_eq!((after.next_version(), after.prepared()), (3, None));
-        assert!(old.taken_over().is_none() && after.taken_over().is_none());
+        assert!(
+            old.with_prepared_key_activated().is_none()
+                && after.with_prepared_key_activated().is_none()
+        );
         let another = SealKey { version: 3, ..new };
-        assert!(preparing.preparing(another).to_json().is_err());
+        assert!(preparing.with_prepared_key(another).to_json().is_err());
     }
 
     proptest::proptest! {
@@ -813,7 +848,7 @@ mod tests {
             json[at] = byte;
             json.truncate(if cut { at } else { json.len() });
             if let Ok(config) = SealConfig::from_json(&json) {
-                proptest::prop_assert!(config.check().is_ok());
+                proptest::prop_assert!(config.validate().is_ok());
             }
         }
     }
@@ -829,8 +864,11 @@ mod tests {
             version: 2,
             ..raised.keys[0].clone()
         };
-        let prepared = raised.shared_as(raised.recovery).preparing(next);
-        for changed in [prepared.given_up(), prepared.taken_over().unwrap()] {
+        let prepared = raised.after_rekey(raised.recovery).with_prepared_key(next);
+        for changed in [
+            prepared.with_prepared_key_abandoned(),
+            prepared.with_prepared_key_activated().unwrap(),
+        ] {
             assert_eq!(changed.level(), 2);
         }
         let higher = FEATURE_LEVELS.end() + 1;
@@ -838,7 +876,7 @@ mod tests {
         let newer = json.replace("\"level\":2", &format!("\"level\":{higher},\"more\":0"));
         assert_eq!(
             SealConfig::from_json(newer.as_bytes()),
-            Err(ConfigError::Level {
+            Err(SealConfigError::Level {
                 found: higher.into()
             })
         );
@@ -852,9 +890,9 @@ mod tests {
 
     #[test]
     fn a_cloud_key_is_not_stored_at_level_one() {
-        for by in KeptBy::CLOUDS {
+        for by in KeyProtectorKind::CLOUDS {
             let mut config = sample();
-            config.keys[0].kept = Some(KeptKey {
+            config.keys[0].kept = Some(ProtectedSealKey {
                 by,
                 id: "key/1".to_owned(),
                 configured_as: "key".to_owned(),
@@ -872,16 +910,19 @@ mod tests {
         let newer = json.replace("\"format\":1", "\"format\":2,\"more\":{}");
         assert_eq!(
             SealConfig::from_json(newer.as_bytes()),
-            Err(ConfigError::Format { found: 2 })
+            Err(SealConfigError::Format { found: 2 })
         );
-        for bad in [
+        for invalid in [
             json.replace("\"label\"", "\"lable\""),
             json.replace("\"format\":1,", ""),
             json.replace("aes-gcm", "aes-ecb"),
             "[]".to_owned(),
             String::new(),
         ] {
-            assert!(SealConfig::from_json(bad.as_bytes()).is_err(), "{bad}");
+            assert!(
+                SealConfig::from_json(invalid.as_bytes()).is_err(),
+                "{invalid}"
+            );
         }
     }
 }

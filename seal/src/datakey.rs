@@ -9,26 +9,26 @@ use std::fmt;
 use zeroize::Zeroizing;
 
 use crate::{
-    envelope::{Body, NONCE_LEN},
-    nonce::Nonces,
+    envelope::{EnvelopeBody, NONCE_LEN},
+    nonce::NonceGenerator,
     primitives::{Aes256Gcm, hkdf_sha256},
     secret::{RandomError, random_array},
 };
 
 /// What a value is for; part of what it is bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum DataKeyPurpose {
     /// A core parameter, opened before unseal.
-    Core,
+    CoreParameter,
     /// Barrier ciphertext of a stored value.
-    Wrap,
+    SealWrap,
 }
 
-impl Purpose {
+impl DataKeyPurpose {
     pub(crate) fn tag(self) -> &'static [u8] {
         match self {
-            Self::Core => b"strongroom-core/1",
-            Self::Wrap => b"strongroom-wrap/1",
+            Self::CoreParameter => b"strongroom-core/1",
+            Self::SealWrap => b"strongroom-wrap/1",
         }
     }
 }
@@ -51,42 +51,42 @@ impl DataKey {
     }
 
     /// `prefix` with the encrypted `plaintext` behind it: a whole envelope. `None` only for an absurd length.
-    pub(crate) fn seal(
+    pub(crate) fn encrypt(
         &self,
         prefix: &[u8],
-        purpose: Purpose,
+        purpose: DataKeyPurpose,
         path: &str,
         plaintext: &[u8],
     ) -> Option<Vec<u8>> {
-        let about = [purpose.tag(), path.as_bytes(), plaintext];
-        let nonce: [u8; NONCE_LEN] = Nonces::of(self.bytes()).next(&about);
-        let key = self.cipher(&nonce, purpose, path)?;
+        let nonce_inputs = [purpose.tag(), path.as_bytes(), plaintext];
+        let nonce: [u8; NONCE_LEN] = NonceGenerator::for_key(self.bytes()).generate(&nonce_inputs);
+        let key = self.derive_value_key(&nonce, purpose, path)?;
         Aes256Gcm::encrypt_once(
             &key,
             prefix,
             &nonce,
-            &bind(prefix, purpose, path),
+            &associated_data(prefix, purpose, path),
             plaintext,
         )
     }
 
-    /// The plaintext of an envelope made by [`DataKey::seal`]; `None` when it does not authenticate.
-    pub(crate) fn open(
+    /// The plaintext of an envelope made by [`DataKey::encrypt`]; `None` when it does not authenticate.
+    pub(crate) fn decrypt(
         &self,
-        envelope: &Body<'_>,
-        purpose: Purpose,
+        body: &EnvelopeBody<'_>,
+        purpose: DataKeyPurpose,
         path: &str,
     ) -> Option<Zeroizing<Vec<u8>>> {
-        let key = self.cipher(envelope.nonce, purpose, path)?;
-        let aad = bind(envelope.prefix, purpose, path);
-        Aes256Gcm::new(&key).decrypt(envelope.nonce, &aad, envelope.ciphertext, envelope.tag)
+        let key = self.derive_value_key(body.nonce, purpose, path)?;
+        let aad = associated_data(body.prefix, purpose, path);
+        Aes256Gcm::new(&key).decrypt(body.nonce, &aad, body.ciphertext, body.tag)
     }
 
     /// The cipher key of one value.
-    fn cipher(
+    fn derive_value_key(
         &self,
         nonce: &[u8; NONCE_LEN],
-        purpose: Purpose,
+        purpose: DataKeyPurpose,
         path: &str,
     ) -> Option<Zeroizing<[u8; 32]>> {
         hkdf_sha256(nonce, self.bytes(), &[purpose.tag(), &[0], path.as_bytes()])
@@ -100,9 +100,9 @@ impl fmt::Debug for DataKey {
 }
 
 /// `head | len(path) u32 BE | path | purpose`: what data is authenticated together with.
-pub(crate) fn bind(head: &[u8], purpose: Purpose, path: &str) -> Vec<u8> {
-    let mut aad = Vec::with_capacity(head.len() + path.len() + 32);
-    aad.extend_from_slice(head);
+pub(crate) fn associated_data(header: &[u8], purpose: DataKeyPurpose, path: &str) -> Vec<u8> {
+    let mut aad = Vec::with_capacity(header.len() + path.len() + 32);
+    aad.extend_from_slice(header);
     let len = u32::try_from(path.len()).unwrap_or(u32::MAX);
     aad.extend_from_slice(&len.to_be_bytes());
     aad.extend_from_slice(path.as_bytes());
@@ -113,12 +113,12 @@ pub(crate) fn bind(head: &[u8], purpose: Purpose, path: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::envelope::{self, Blob, Head, Sealed, Suite};
+    use crate::envelope::{self, BlobHeader, EnvelopeSuite, SealBlob, SealCiphertext};
 
     fn prefix(key: u32) -> Vec<u8> {
-        let mut bound = Head::new(Suite::DekGcm, key).encode();
+        let mut bound = BlobHeader::new(EnvelopeSuite::DekGcm, key).encode();
         bound.extend_from_slice(&[9; 16]);
-        let sealed = Sealed {
+        let sealed = SealCiphertext {
             iv: vec![1; 12],
             ciphertext: vec![2; 48],
             mac: None,
@@ -126,28 +126,40 @@ mod tests {
         envelope::encode_dek(&bound, &sealed).unwrap()
     }
 
-    fn open(key: &DataKey, blob: &[u8], purpose: Purpose, path: &str) -> Option<Vec<u8>> {
+    fn open(key: &DataKey, blob: &[u8], purpose: DataKeyPurpose, path: &str) -> Option<Vec<u8>> {
         match envelope::parse(blob)? {
-            Blob::Enveloped(e) => key.open(&e.body, purpose, path).map(|p| p.to_vec()),
-            Blob::Whole(_) => None,
+            SealBlob::Enveloped(e) => key.decrypt(&e.body, purpose, path).map(|p| p.to_vec()),
+            SealBlob::Whole(_) => None,
         }
     }
 
     #[test]
     fn opens_only_where_it_was_sealed() {
         let key = DataKey::generate().unwrap();
-        let blob = key.seal(&prefix(1), Purpose::Wrap, "a/b", b"data").unwrap();
-        assert_eq!(open(&key, &blob, Purpose::Wrap, "a/b").unwrap(), b"data");
-        assert_eq!(open(&key, &blob, Purpose::Wrap, "a/c"), None);
-        assert_eq!(open(&key, &blob, Purpose::Core, "a/b"), None);
+        let blob = key
+            .encrypt(&prefix(1), DataKeyPurpose::SealWrap, "a/b", b"data")
+            .unwrap();
+        assert_eq!(
+            open(&key, &blob, DataKeyPurpose::SealWrap, "a/b").unwrap(),
+            b"data"
+        );
+        assert_eq!(open(&key, &blob, DataKeyPurpose::SealWrap, "a/c"), None);
+        assert_eq!(
+            open(&key, &blob, DataKeyPurpose::CoreParameter, "a/b"),
+            None
+        );
         let other = DataKey::generate().unwrap();
-        assert_eq!(open(&other, &blob, Purpose::Wrap, "a/b"), None);
+        assert_eq!(open(&other, &blob, DataKeyPurpose::SealWrap, "a/b"), None);
         for at in 0..blob.len() {
             let mut bad = blob.clone();
             bad[at] ^= 0x10;
-            assert_eq!(open(&key, &bad, Purpose::Wrap, "a/b"), None, "flip at {at}");
             assert_eq!(
-                open(&key, &blob[..at], Purpose::Wrap, "a/b"),
+                open(&key, &bad, DataKeyPurpose::SealWrap, "a/b"),
+                None,
+                "flip at {at}"
+            );
+            assert_eq!(
+                open(&key, &blob[..at], DataKeyPurpose::SealWrap, "a/b"),
                 None,
                 "cut at {at}"
             );

@@ -13,62 +13,70 @@
 use std::sync::Arc;
 
 use crate::{
-    blob::{self, Cipher, MAX_WHOLE},
-    envelope::{self, Blob, Head},
-    error::{Fault, HsmError, misconfigured_fault},
+    blob::{self, MAX_WHOLE_VALUE_BYTES, SealCipher},
+    envelope::{self, BlobHeader, SealBlob},
+    error::{HsmError, HsmFault, misconfigured_fault},
     secret::SecretBytes,
 };
 
 /// Read as the length that follows the head in `datakey::bind`, its first bytes exceed every path, so the two never collide.
-const TAG: &[u8] = b"strongroom-direct/1";
+const DOMAIN_TAG: &[u8] = b"strongroom-direct/1";
 pub(crate) const ID_LEN: usize = 16;
 
 /// What one chunk is bound to.
 #[derive(Clone)]
-pub(crate) struct Position {
+pub(crate) struct ChunkPosition {
     pub(crate) path: Arc<str>,
     pub(crate) id: [u8; ID_LEN],
     pub(crate) index: u32,
     pub(crate) count: u32,
 }
 
-impl Position {
-    fn associated_data(&self, head: &[u8]) -> Vec<u8> {
+impl ChunkPosition {
+    fn associated_data(&self, header: &[u8]) -> Vec<u8> {
         let (index, count) = (self.index.to_be_bytes(), self.count.to_be_bytes());
-        [head, TAG, &self.id, &index, &count, self.path.as_bytes()].concat()
+        [
+            header,
+            DOMAIN_TAG,
+            &self.id,
+            &index,
+            &count,
+            self.path.as_bytes(),
+        ]
+        .concat()
     }
 }
 
 /// The plaintext of each chunk. An empty value has one.
-pub(crate) fn split(value: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn split_into_chunks(value: &[u8]) -> Vec<&[u8]> {
     if value.is_empty() {
         return vec![value];
     }
-    value.chunks(MAX_WHOLE).collect()
+    value.chunks(MAX_WHOLE_VALUE_BYTES).collect()
 }
 
 pub(crate) fn encrypt_chunk(
-    key: &dyn Cipher,
-    position: &Position,
+    key: &dyn SealCipher,
+    position: &ChunkPosition,
     plaintext: &[u8],
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, HsmFault> {
     let suite = key.whole_suite();
     let suite = suite.ok_or_else(|| misconfigured_fault("the key is not an AES key".to_owned()))?;
-    let head = Head::new(suite, key.version()).encode();
-    let sealed = key.encrypt(&position.associated_data(&head), plaintext)?;
-    envelope::encode_whole(&head, &sealed).ok_or_else(|| blob::strange("ciphertext"))
+    let header = BlobHeader::new(suite, key.version()).encode();
+    let sealed = key.encrypt(&position.associated_data(&header), plaintext)?;
+    envelope::encode_whole(&header, &sealed).ok_or_else(|| blob::unexpected_length("ciphertext"))
 }
 
 pub(crate) fn decrypt_chunk(
-    key: &dyn Cipher,
-    position: &Position,
+    key: &dyn SealCipher,
+    position: &ChunkPosition,
     chunk: &[u8],
-) -> Result<SecretBytes, Fault> {
-    let Some(Blob::Whole(whole)) = envelope::parse(chunk) else {
+) -> Result<SecretBytes, HsmFault> {
+    let Some(SealBlob::Whole(whole)) = envelope::parse(chunk) else {
         return Err(HsmError::Rejected.into());
     };
-    blob::check_head(key, whole.head)?;
-    key.decrypt(&position.associated_data(whole.bound), whole.sealed)
+    blob::validate_header(key, whole.header)?;
+    key.decrypt(&position.associated_data(whole.aad_prefix), whole.sealed)
 }
 
 /// The bytes of a slot.
@@ -88,7 +96,7 @@ pub(crate) fn parse(slot: &[u8]) -> Option<([u8; ID_LEN], Vec<&[u8]>)> {
     loop {
         let (len, tail) = rest.split_first_chunk()?;
         let (chunk, tail) = tail.split_at_checked(u16::from_be_bytes(*len).into())?;
-        if !matches!(envelope::parse(chunk), Some(Blob::Whole(_))) {
+        if !matches!(envelope::parse(chunk), Some(SealBlob::Whole(_))) {
             return None;
         }
         chunks.push(chunk);

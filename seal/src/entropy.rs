@@ -19,7 +19,7 @@ use crate::hmac_sha256;
 /// Bytes that an HSM is asked for at a time: 256 bits and half as many again, as SP 800-90A §8.6.7 wants for a seed.
 pub(crate) const SEED_LEN: usize = 48;
 
-static POOL: Pool = Pool::new();
+static POOL: EntropyPool = EntropyPool::new();
 
 /// Mixes the HSM's randomness into `bytes`, which the system's generator has filled. `false`: no HSM has given any, and they are
 /// as they were.
@@ -33,8 +33,8 @@ pub async fn seeded() {
 }
 
 /// Adds what an HSM has given.
-pub(crate) fn add(seed: &[u8]) {
-    POOL.add(seed);
+pub(crate) fn add_seed(seed: &[u8]) {
+    POOL.add_seed(seed);
     metrics::describe_counter!(
         "strongroom.hsm_entropy_seeds_total",
         "Seeds from the HSM that were mixed into the random number generator"
@@ -42,12 +42,12 @@ pub(crate) fn add(seed: &[u8]) {
     metrics::counter!("strongroom.hsm_entropy_seeds_total").increment(1);
 }
 
-struct Pool {
+struct EntropyPool {
     key: Mutex<[u8; 32]>,
     seeded: SetOnce<()>,
 }
 
-impl Pool {
+impl EntropyPool {
     const fn new() -> Self {
         Self {
             key: Mutex::new([0; 32]),
@@ -56,15 +56,15 @@ impl Pool {
     }
 
     /// Replaces the key by one made of it and `input`; gives the old one.
-    fn advance(&self, input: &[u8]) -> Zeroizing<[u8; 32]> {
+    fn ratchet(&self, input: &[u8]) -> Zeroizing<[u8; 32]> {
         let mut key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
         let old = Zeroizing::new(*key);
         *key = hmac_sha256(&*old, &[b"next", input]);
         old
     }
 
-    fn add(&self, seed: &[u8]) {
-        self.advance(seed);
+    fn add_seed(&self, seed: &[u8]) {
+        self.ratchet(seed);
         // Fails for every seed but the first.
         let _ = self.seeded.set(());
     }
@@ -73,11 +73,11 @@ impl Pool {
         if !self.seeded.initialized() {
             return false;
         }
-        let key = self.advance(&[]);
-        for (number, chunk) in (0_u64..).zip(bytes.chunks_mut(32)) {
-            let block = Zeroizing::new(hmac_sha256(&*key, &[b"stream", &number.to_be_bytes()]));
-            for (byte, cover) in chunk.iter_mut().zip(block.iter()) {
-                *byte ^= cover;
+        let key = self.ratchet(&[]);
+        for (counter, chunk) in (0_u64..).zip(bytes.chunks_mut(32)) {
+            let block = Zeroizing::new(hmac_sha256(&*key, &[b"stream", &counter.to_be_bytes()]));
+            for (byte, mask) in chunk.iter_mut().zip(block.iter()) {
+                *byte ^= mask;
             }
         }
         true
@@ -90,8 +90,8 @@ mod tests {
 
     /// Two draws, where the system gives nothing but `system`.
     fn drawn(seeds: &[&[u8]], system: u8) -> [[u8; 64]; 2] {
-        let pool = Pool::new();
-        seeds.iter().for_each(|seed| pool.add(seed));
+        let pool = EntropyPool::new();
+        seeds.iter().for_each(|seed| pool.add_seed(seed));
         [[system; 64]; 2].map(|mut bytes| {
             assert_eq!(pool.mix(&mut bytes), !seeds.is_empty());
             bytes

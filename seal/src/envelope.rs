@@ -26,11 +26,11 @@ pub(crate) const LONG_GCM_IV_LEN: usize = 16;
 pub(crate) const CBC_IV_LEN: usize = 16;
 pub(crate) const DEK_ID_LEN: usize = 16;
 /// A wrapped data key is at most an RSA-8192 block.
-const MAX_WRAPPED_DEK: usize = 1024;
+const MAX_WRAPPED_DEK_BYTES: usize = 1024;
 
 /// How a blob was made. The number is what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Suite {
+pub(crate) enum EnvelopeSuite {
     /// Data key by the HSM's AES-GCM.
     DekGcm = 1,
     /// Data key by the HSM's AES-CBC with padding, authenticated by its HMAC-SHA256.
@@ -45,7 +45,7 @@ pub(crate) enum Suite {
     DekOaepHmac = 6,
 }
 
-impl Suite {
+impl EnvelopeSuite {
     fn from_u8(byte: u8) -> Option<Self> {
         [
             Self::DekGcm,
@@ -84,7 +84,7 @@ impl Suite {
     }
 
     /// Whether the HSM could have made a ciphertext of `len` bytes.
-    fn ciphertext_fits(self, len: usize) -> bool {
+    fn is_valid_ciphertext_len(self, len: usize) -> bool {
         match self {
             Self::DekGcm | Self::WholeGcm => len >= TAG_LEN,
             Self::DekCbcHmac | Self::WholeCbcHmac => len >= 16 && len.is_multiple_of(16),
@@ -95,20 +95,20 @@ impl Suite {
 
 /// Where a blob starts: who made it, for what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
-    pub(crate) suite: Suite,
+pub(crate) struct BlobHeader {
+    pub(crate) suite: EnvelopeSuite,
     /// Version of the seal key.
-    pub(crate) key: u32,
+    pub(crate) key_version: u32,
     /// Version of the HMAC key; always equal to `key` in this version of the software.
-    pub(crate) hmac_key: Option<u32>,
+    pub(crate) hmac_key_version: Option<u32>,
 }
 
-impl Head {
-    pub(crate) fn new(suite: Suite, key: u32) -> Self {
+impl BlobHeader {
+    pub(crate) fn new(suite: EnvelopeSuite, key_version: u32) -> Self {
         Self {
             suite,
-            key,
-            hmac_key: suite.has_mac().then_some(key),
+            key_version,
+            hmac_key_version: suite.has_mac().then_some(key_version),
         }
     }
 
@@ -117,9 +117,9 @@ impl Head {
         out.extend_from_slice(MAGIC);
         out.push(VERSION);
         out.push(self.suite as u8);
-        out.extend_from_slice(&self.key.to_be_bytes());
-        if let Some(hmac_key) = self.hmac_key {
-            out.extend_from_slice(&hmac_key.to_be_bytes());
+        out.extend_from_slice(&self.key_version.to_be_bytes());
+        if let Some(hmac_key_version) = self.hmac_key_version {
+            out.extend_from_slice(&hmac_key_version.to_be_bytes());
         }
         out
     }
@@ -130,20 +130,20 @@ impl Head {
         if version != VERSION {
             return None;
         }
-        let suite = Suite::from_u8(suite)?;
-        let (key, rest) = take_u32(rest)?;
-        let (hmac_key, rest) = if suite.has_mac() {
-            let (hmac_key, rest) = take_u32(rest)?;
-            (Some(hmac_key), rest)
+        let suite = EnvelopeSuite::from_u8(suite)?;
+        let (key_version, rest) = take_u32(rest)?;
+        let (hmac_key_version, rest) = if suite.has_mac() {
+            let (hmac_key_version, rest) = take_u32(rest)?;
+            (Some(hmac_key_version), rest)
         } else {
             (None, rest)
         };
-        let head = Self {
+        let header = Self {
             suite,
-            key,
-            hmac_key,
+            key_version,
+            hmac_key_version,
         };
-        Some((head, rest))
+        Some((header, rest))
     }
 }
 
@@ -154,16 +154,16 @@ fn take_u32(bytes: &[u8]) -> Option<(u32, &[u8])> {
 
 /// What came out of the HSM.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Sealed {
+pub(crate) struct SealCiphertext {
     pub(crate) iv: Vec<u8>,
     pub(crate) ciphertext: Vec<u8>,
     /// HMAC-SHA256; suites 2 and 5.
     pub(crate) mac: Option<[u8; MAC_LEN]>,
 }
 
-impl Sealed {
-    pub(crate) fn as_ref(&self) -> SealedRef<'_> {
-        SealedRef {
+impl SealCiphertext {
+    pub(crate) fn as_ref(&self) -> SealCiphertextRef<'_> {
+        SealCiphertextRef {
             iv: &self.iv,
             ciphertext: &self.ciphertext,
             mac: self.mac.as_ref(),
@@ -173,15 +173,15 @@ impl Sealed {
 
 /// The same, borrowed from a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SealedRef<'a> {
+pub(crate) struct SealCiphertextRef<'a> {
     pub(crate) iv: &'a [u8],
     pub(crate) ciphertext: &'a [u8],
     pub(crate) mac: Option<&'a [u8; MAC_LEN]>,
 }
 
-impl SealedRef<'_> {
-    pub(crate) fn to_owned(self) -> Sealed {
-        Sealed {
+impl SealCiphertextRef<'_> {
+    pub(crate) fn to_owned(self) -> SealCiphertext {
+        SealCiphertext {
             iv: self.iv.to_vec(),
             ciphertext: self.ciphertext.to_vec(),
             mac: self.mac.copied(),
@@ -191,27 +191,27 @@ impl SealedRef<'_> {
 
 /// A blob of suites 4 and 5.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Whole<'a> {
-    pub(crate) head: Head,
+pub(crate) struct WholeBlob<'a> {
+    pub(crate) header: BlobHeader,
     /// What the HSM authenticates beside the data: everything before `iv_len`.
-    pub(crate) bound: &'a [u8],
-    pub(crate) sealed: SealedRef<'a>,
+    pub(crate) aad_prefix: &'a [u8],
+    pub(crate) sealed: SealCiphertextRef<'a>,
 }
 
 /// A blob of suites 1 to 3.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Enveloped<'a> {
-    pub(crate) head: Head,
+pub(crate) struct EnvelopedBlob<'a> {
+    pub(crate) header: BlobHeader,
     pub(crate) dek_id: &'a [u8; DEK_ID_LEN],
     /// What the HSM authenticates beside the data key: everything before `iv_len`.
-    pub(crate) bound: &'a [u8],
-    pub(crate) wrapped_dek: SealedRef<'a>,
-    pub(crate) body: Body<'a>,
+    pub(crate) aad_prefix: &'a [u8],
+    pub(crate) wrapped_dek: SealCiphertextRef<'a>,
+    pub(crate) body: EnvelopeBody<'a>,
 }
 
 /// What a data key has encrypted, whatever has wrapped that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Body<'a> {
+pub(crate) struct EnvelopeBody<'a> {
     /// What the data is bound to, beside its path: everything before `nonce`.
     pub(crate) prefix: &'a [u8],
     pub(crate) nonce: &'a [u8; NONCE_LEN],
@@ -219,10 +219,10 @@ pub(crate) struct Body<'a> {
     pub(crate) tag: &'a [u8; TAG_LEN],
 }
 
-impl<'a> Body<'a> {
+impl<'a> EnvelopeBody<'a> {
     /// The body that is the `rest` of `bytes`.
     pub(crate) fn parse(bytes: &'a [u8], rest: &'a [u8]) -> Option<Self> {
-        let prefix = before(bytes, rest)?;
+        let prefix = consumed_prefix(bytes, rest)?;
         let (nonce, rest) = rest.split_first_chunk()?;
         let (ciphertext, tag) = rest.split_last_chunk()?;
         Some(Self {
@@ -236,35 +236,35 @@ impl<'a> Body<'a> {
 
 /// A blob taken apart.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Blob<'a> {
-    Whole(Whole<'a>),
-    Enveloped(Enveloped<'a>),
+pub(crate) enum SealBlob<'a> {
+    Whole(WholeBlob<'a>),
+    Enveloped(EnvelopedBlob<'a>),
 }
 
-impl Blob<'_> {
-    pub(crate) fn head(&self) -> Head {
+impl SealBlob<'_> {
+    pub(crate) fn header(&self) -> BlobHeader {
         match self {
-            Self::Whole(whole) => whole.head,
-            Self::Enveloped(enveloped) => enveloped.head,
+            Self::Whole(whole) => whole.header,
+            Self::Enveloped(enveloped) => enveloped.header,
         }
     }
 }
 
-/// The bytes of a suite 4 or 5 blob. `bound` is [`Head::encode`]'s.
-pub(crate) fn encode_whole(bound: &[u8], sealed: &Sealed) -> Option<Vec<u8>> {
-    let mut out = bound.to_vec();
+/// The bytes of a suite 4 or 5 blob. `bound` is [`BlobHeader::encode`]'s.
+pub(crate) fn encode_whole(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
+    let mut out = aad_prefix.to_vec();
     push_iv(&mut out, &sealed.iv)?;
     push_mac(&mut out, sealed.mac.as_ref());
     out.extend_from_slice(&sealed.ciphertext);
     Some(out)
 }
 
-/// The part of a suite 1 to 3 blob before `nonce`. `bound` is [`Head::encode`]'s followed by the data key's id.
-pub(crate) fn encode_dek(bound: &[u8], sealed: &Sealed) -> Option<Vec<u8>> {
-    let mut out = bound.to_vec();
+/// The part of a suite 1 to 3 blob before `nonce`. `bound` is [`BlobHeader::encode`]'s followed by the data key's id.
+pub(crate) fn encode_dek(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
+    let mut out = aad_prefix.to_vec();
     push_iv(&mut out, &sealed.iv)?;
     let len = u16::try_from(sealed.ciphertext.len()).ok()?;
-    if usize::from(len) > MAX_WRAPPED_DEK {
+    if usize::from(len) > MAX_WRAPPED_DEK_BYTES {
         return None;
     }
     out.extend_from_slice(&len.to_be_bytes());
@@ -286,26 +286,26 @@ fn push_mac(out: &mut Vec<u8>, mac: Option<&[u8; MAC_LEN]>) {
 }
 
 /// Takes a blob apart; `None` for anything that is not exactly a blob of this version.
-pub(crate) fn parse(bytes: &[u8]) -> Option<Blob<'_>> {
-    let (head, rest) = Head::parse(bytes)?;
-    if head.suite.has_dek() {
-        parse_enveloped(bytes, head, rest).map(Blob::Enveloped)
+pub(crate) fn parse(bytes: &[u8]) -> Option<SealBlob<'_>> {
+    let (header, rest) = BlobHeader::parse(bytes)?;
+    if header.suite.has_dek() {
+        parse_enveloped(bytes, header, rest).map(SealBlob::Enveloped)
     } else {
-        parse_whole(bytes, head, rest).map(Blob::Whole)
+        parse_whole(bytes, header, rest).map(SealBlob::Whole)
     }
 }
 
-fn parse_whole<'a>(bytes: &'a [u8], head: Head, rest: &'a [u8]) -> Option<Whole<'a>> {
-    let bound = before(bytes, rest)?;
-    let (iv, rest) = take_iv(head.suite, rest)?;
-    let (mac, ciphertext) = take_mac(head.suite, rest)?;
-    if !head.suite.ciphertext_fits(ciphertext.len()) {
+fn parse_whole<'a>(bytes: &'a [u8], header: BlobHeader, rest: &'a [u8]) -> Option<WholeBlob<'a>> {
+    let aad_prefix = consumed_prefix(bytes, rest)?;
+    let (iv, rest) = take_iv(header.suite, rest)?;
+    let (mac, ciphertext) = take_mac(header.suite, rest)?;
+    if !header.suite.is_valid_ciphertext_len(ciphertext.len()) {
         return None;
     }
-    Some(Whole {
-        head,
-        bound,
-        sealed: SealedRef {
+    Some(WholeBlob {
+        header,
+        aad_prefix,
+        sealed: SealCiphertextRef {
             iv,
             ciphertext,
             mac,
@@ -313,36 +313,40 @@ fn parse_whole<'a>(bytes: &'a [u8], head: Head, rest: &'a [u8]) -> Option<Whole<
     })
 }
 
-fn parse_enveloped<'a>(bytes: &'a [u8], head: Head, rest: &'a [u8]) -> Option<Enveloped<'a>> {
+fn parse_enveloped<'a>(
+    bytes: &'a [u8],
+    header: BlobHeader,
+    rest: &'a [u8],
+) -> Option<EnvelopedBlob<'a>> {
     let (dek_id, rest) = rest.split_first_chunk::<DEK_ID_LEN>()?;
-    let bound = before(bytes, rest)?;
-    let (iv, rest) = take_iv(head.suite, rest)?;
+    let aad_prefix = consumed_prefix(bytes, rest)?;
+    let (iv, rest) = take_iv(header.suite, rest)?;
     let (len, rest) = rest.split_first_chunk::<2>()?;
     let len = usize::from(u16::from_be_bytes(*len));
-    if len > MAX_WRAPPED_DEK || !head.suite.ciphertext_fits(len) {
+    if len > MAX_WRAPPED_DEK_BYTES || !header.suite.is_valid_ciphertext_len(len) {
         return None;
     }
     let (wrapped, rest) = rest.split_at_checked(len)?;
-    let (mac, rest) = take_mac(head.suite, rest)?;
-    Some(Enveloped {
-        head,
+    let (mac, rest) = take_mac(header.suite, rest)?;
+    Some(EnvelopedBlob {
+        header,
         dek_id,
-        bound,
-        wrapped_dek: SealedRef {
+        aad_prefix,
+        wrapped_dek: SealCiphertextRef {
             iv,
             ciphertext: wrapped,
             mac,
         },
-        body: Body::parse(bytes, rest)?,
+        body: EnvelopeBody::parse(bytes, rest)?,
     })
 }
 
 /// What of `bytes` lies before its tail `rest`.
-fn before<'a>(bytes: &'a [u8], rest: &[u8]) -> Option<&'a [u8]> {
+fn consumed_prefix<'a>(bytes: &'a [u8], rest: &[u8]) -> Option<&'a [u8]> {
     bytes.get(..bytes.len().checked_sub(rest.len())?)
 }
 
-fn take_iv(suite: Suite, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn take_iv(suite: EnvelopeSuite, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&len, rest) = bytes.split_first()?;
     let is_long = suite.iv_len() == GCM_IV_LEN && usize::from(len) == LONG_GCM_IV_LEN;
     if usize::from(len) != suite.iv_len() && !is_long {
@@ -351,7 +355,7 @@ fn take_iv(suite: Suite, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::from(len))
 }
 
-fn take_mac(suite: Suite, bytes: &[u8]) -> Option<(Option<&[u8; MAC_LEN]>, &[u8])> {
+fn take_mac(suite: EnvelopeSuite, bytes: &[u8]) -> Option<(Option<&[u8; MAC_LEN]>, &[u8])> {
     if suite.has_mac() {
         let (mac, rest) = bytes.split_first_chunk::<MAC_LEN>()?;
         Some((Some(mac), rest))
@@ -366,33 +370,33 @@ mod tests {
 
     use super::*;
 
-    fn sealed(suite: Suite) -> Sealed {
-        Sealed {
+    fn sealed(suite: EnvelopeSuite) -> SealCiphertext {
+        SealCiphertext {
             iv: vec![3; suite.iv_len()],
             ciphertext: vec![4; if suite.iv_len() == 0 { 256 } else { 48 }],
             mac: suite.has_mac().then_some([5; MAC_LEN]),
         }
     }
 
-    fn blob(suite: Suite) -> Vec<u8> {
-        let mut bound = Head::new(suite, 7).encode();
+    fn blob(suite: EnvelopeSuite) -> Vec<u8> {
+        let mut aad_prefix = BlobHeader::new(suite, 7).encode();
         if suite.has_dek() {
-            bound.extend_from_slice(&[9; DEK_ID_LEN]);
-            let mut out = encode_dek(&bound, &sealed(suite)).unwrap();
+            aad_prefix.extend_from_slice(&[9; DEK_ID_LEN]);
+            let mut out = encode_dek(&aad_prefix, &sealed(suite)).unwrap();
             out.extend_from_slice(&[1; NONCE_LEN + 5 + TAG_LEN]);
             out
         } else {
-            encode_whole(&bound, &sealed(suite)).unwrap()
+            encode_whole(&aad_prefix, &sealed(suite)).unwrap()
         }
     }
 
-    const SUITES: [Suite; 6] = [
-        Suite::DekGcm,
-        Suite::DekCbcHmac,
-        Suite::DekOaep,
-        Suite::WholeGcm,
-        Suite::WholeCbcHmac,
-        Suite::DekOaepHmac,
+    const SUITES: [EnvelopeSuite; 6] = [
+        EnvelopeSuite::DekGcm,
+        EnvelopeSuite::DekCbcHmac,
+        EnvelopeSuite::DekOaep,
+        EnvelopeSuite::WholeGcm,
+        EnvelopeSuite::WholeCbcHmac,
+        EnvelopeSuite::DekOaepHmac,
     ];
 
     #[test]
@@ -400,10 +404,10 @@ mod tests {
         for suite in SUITES {
             let bytes = blob(suite);
             let parsed = parse(&bytes).unwrap();
-            assert_eq!(parsed.head(), Head::new(suite, 7));
+            assert_eq!(parsed.header(), BlobHeader::new(suite, 7));
             let back = match &parsed {
-                Blob::Whole(w) => w.sealed.to_owned(),
-                Blob::Enveloped(e) => {
+                SealBlob::Whole(w) => w.sealed.to_owned(),
+                SealBlob::Enveloped(e) => {
                     assert_eq!(e.dek_id, &[9; DEK_ID_LEN]);
                     assert_eq!(e.body.ciphertext.len(), 5);
                     e.wrapped_dek.to_owned()
@@ -417,7 +421,7 @@ mod tests {
     #[test]
     fn golden_blob() {
         assert_eq!(
-            hex::encode(blob(Suite::WholeGcm)),
+            hex::encode(blob(EnvelopeSuite::WholeGcm)),
             format!(
                 "53525701040000000{}0c{}{}",
                 7,
@@ -426,7 +430,7 @@ mod tests {
             )
         );
         assert_eq!(
-            hex::encode(blob(Suite::DekCbcHmac)),
+            hex::encode(blob(EnvelopeSuite::DekCbcHmac)),
             format!(
                 "53525701020000000700000007{}10{}0030{}{}{}",
                 "09".repeat(16),
@@ -443,8 +447,8 @@ mod tests {
         for suite in SUITES {
             let bytes = blob(suite);
             let least = match parse(&bytes).unwrap() {
-                Blob::Whole(w) => bytes.len() - w.sealed.ciphertext.len() + 16,
-                Blob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
+                SealBlob::Whole(w) => bytes.len() - w.sealed.ciphertext.len() + 16,
+                SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
             };
             for at in 0..least {
                 assert!(parse(&bytes[..at]).is_none(), "{suite:?} cut at {at}");
@@ -467,12 +471,12 @@ mod tests {
             bytes.extend_from_slice(&tail);
             match parse(&bytes) {
                 None => {}
-                Some(Blob::Whole(w)) => {
-                    prop_assert_eq!(encode_whole(w.bound, &w.sealed.to_owned()).unwrap(), bytes.clone());
-                    prop_assert_eq!(w.head.encode(), w.bound);
+                Some(SealBlob::Whole(w)) => {
+                    prop_assert_eq!(encode_whole(w.aad_prefix, &w.sealed.to_owned()).unwrap(), bytes.clone());
+                    prop_assert_eq!(w.header.encode(), w.aad_prefix);
                 }
-                Some(Blob::Enveloped(e)) => {
-                    let mut back = encode_dek(e.bound, &e.wrapped_dek.to_owned()).unwrap();
+                Some(SealBlob::Enveloped(e)) => {
+                    let mut back = encode_dek(e.aad_prefix, &e.wrapped_dek.to_owned()).unwrap();
                     prop_assert_eq!(&back, e.body.prefix);
                     back.extend_from_slice(e.body.nonce);
                     back.extend_from_slice(e.body.ciphertext);

@@ -9,7 +9,7 @@ use std::{fmt, time::Instant};
 use cryptoki::error::{Error as Pkcs11Error, RvError};
 use serde::{Deserialize, Serialize};
 
-use crate::{config::ConfigError, secret::RandomError};
+use crate::{config::SealConfigError, secret::RandomError};
 
 /// Why the HSM did not do what it was asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -93,8 +93,8 @@ impl From<RandomError> for HsmError {
     }
 }
 
-impl From<ConfigError> for HsmError {
-    fn from(error: ConfigError) -> Self {
+impl From<SealConfigError> for HsmError {
+    fn from(error: SealConfigError) -> Self {
         Self::Misconfigured {
             why: error.to_string(),
         }
@@ -103,7 +103,7 @@ impl From<ConfigError> for HsmError {
 
 /// How the connection to the HSM is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Health {
+pub enum SealHealth {
     /// The first attempt to connect is running.
     Connecting,
     /// Waits for operators: see [`HsmError::Locked`].
@@ -132,27 +132,30 @@ pub enum Health {
     Stuck,
 }
 
-impl Health {
+impl SealHealth {
     /// This state as the successor of `old`: an outage began when it began, whatever its latest reason is.
-    pub(crate) fn after(self, old: &Self) -> Self {
-        match (old, self) {
-            (Self::Down { since, .. }, Self::Down { why, .. }) => Self::Down { since: *since, why },
-            (_, new) => new,
+    pub(crate) fn keeping_outage_start(self, previous: &Self) -> Self {
+        match (previous, self) {
+            (Self::Down { since, .. }, Self::Down { why: reason, .. }) => Self::Down {
+                since: *since,
+                why: reason,
+            },
+            (_, next) => next,
         }
     }
 
     /// The error of a call that is refused because of this state; `None` when calls are let through.
     #[must_use]
-    pub fn refusal(&self) -> Option<HsmError> {
+    pub fn call_error(&self) -> Option<HsmError> {
         match self {
             Self::Ok => None,
             Self::Connecting => Some(HsmError::Unavailable {
                 why: "the connection is being established".to_owned(),
             }),
             Self::Locked => Some(HsmError::Locked),
-            Self::Down { why, .. } => Some(HsmError::Unavailable { why: why.clone() }),
-            Self::PinRefused { why } => Some(HsmError::PinRefused { why: why.clone() }),
-            Self::Misconfigured { why } => Some(HsmError::Misconfigured { why: why.clone() }),
+            Self::Down { why: reason, .. } => Some(HsmError::Unavailable { why: reason.clone() }),
+            Self::PinRefused { why: reason } => Some(HsmError::PinRefused { why: reason.clone() }),
+            Self::Misconfigured { why: reason } => Some(HsmError::Misconfigured { why: reason.clone() }),
             Self::Stuck => Some(HsmError::Unavailable {
                 why: "calls into the PKCS#11 module do not return; restart this node if this persists"
                     .to_owned(),
@@ -161,21 +164,21 @@ impl Health {
     }
 }
 
-impl fmt::Display for Health {
+impl fmt::Display for SealHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ok => f.write_str("ok"),
             Self::Connecting => f.write_str("connecting"),
             Self::Locked => f.write_str("the node is waiting for unseal keys"),
-            Self::Down { since, why } => {
+            Self::Down { since, why: reason } => {
                 write!(
                     f,
-                    "not available for {} s: {why}",
+                    "not available for {} s: {reason}",
                     since.elapsed().as_secs()
                 )
             }
-            Self::PinRefused { why } => write!(f, "the PIN is not tried: {why}"),
-            Self::Misconfigured { why } => write!(f, "misconfigured: {why}"),
+            Self::PinRefused { why: reason } => write!(f, "the PIN is not tried: {reason}"),
+            Self::Misconfigured { why: reason } => write!(f, "misconfigured: {reason}"),
             Self::Stuck => f.write_str(
                 "calls into the PKCS#11 module do not return; restart this node if this persists",
             ),
@@ -185,7 +188,7 @@ impl fmt::Display for Health {
 
 /// What a failure inside the module calls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub(crate) enum Pkcs11ErrorClass {
     /// The module calls the data wrong. So does one with another key or a broken secure channel: the canary decides.
     Data,
     /// Either the data or the HSM: the canary decides.
@@ -204,39 +207,39 @@ pub(crate) enum Class {
 
 /// Why a step inside the module failed.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum HsmFault {
     /// The module's or its wrapper's answer, to be classified.
     Module(Pkcs11Error),
     /// Decided already.
     Final(HsmError),
 }
 
-impl From<Pkcs11Error> for Fault {
+impl From<Pkcs11Error> for HsmFault {
     fn from(error: Pkcs11Error) -> Self {
         Self::Module(error)
     }
 }
 
-impl From<HsmError> for Fault {
+impl From<HsmError> for HsmFault {
     fn from(error: HsmError) -> Self {
         Self::Final(error)
     }
 }
 
-impl From<RandomError> for Fault {
+impl From<RandomError> for HsmFault {
     fn from(error: RandomError) -> Self {
         Self::Final(error.into())
     }
 }
 
-impl From<ConfigError> for Fault {
-    fn from(error: ConfigError) -> Self {
+impl From<SealConfigError> for HsmFault {
+    fn from(error: SealConfigError) -> Self {
         Self::Final(error.into())
     }
 }
 
 /// Short form for messages: `DeviceError@Encrypt`. The wrapper's own `Display` is a paragraph of the specification.
-pub(crate) fn brief(error: &Pkcs11Error) -> String {
+pub(crate) fn describe_pkcs11_error(error: &Pkcs11Error) -> String {
     match error {
         Pkcs11Error::Pkcs11(rv, function) => format!("{rv:?}@{function:?}"),
         Pkcs11Error::LibraryLoading(error) => error.to_string(),
@@ -253,13 +256,13 @@ pub(crate) fn brief(error: &Pkcs11Error) -> String {
     }
 }
 
-pub(crate) fn class(error: &Pkcs11Error) -> Class {
+pub(crate) fn classify(error: &Pkcs11Error) -> Pkcs11ErrorClass {
     match error {
-        Pkcs11Error::Pkcs11(rv, _) => class_of(*rv),
+        Pkcs11Error::Pkcs11(rv, _) => classify_return_code(*rv),
         Pkcs11Error::LibraryLoading(_)
         | Pkcs11Error::NotSupported
         | Pkcs11Error::NullFunctionPointer
-        | Pkcs11Error::MissingSymbol(_) => Class::Config,
+        | Pkcs11Error::MissingSymbol(_) => Pkcs11ErrorClass::Config,
         // The module answered something that cannot be: it is not well.
         Pkcs11Error::TryFromInt(_)
         | Pkcs11Error::TryFromSlice(_)
@@ -267,7 +270,7 @@ pub(crate) fn class(error: &Pkcs11Error) -> Class {
         | Pkcs11Error::Utf8(_)
         | Pkcs11Error::NulError(_)
         | Pkcs11Error::InvalidValue
-        | Pkcs11Error::PinNotSet => Class::Device,
+        | Pkcs11Error::PinNotSet => Pkcs11ErrorClass::Device,
     }
 }
 
@@ -276,7 +279,7 @@ const AEAD_DECRYPT_FAILED: std::ffi::c_ulong = 0x42;
 
 /// Every return code and why it has its class. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki and
 /// p11-kit; PKCS#11 3.1 §5.1.
-fn class_of(rv: RvError) -> Class {
+fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
     use RvError as R;
     match rv {
         // What a damaged blob is answered with by modules that tell it apart.
@@ -288,9 +291,9 @@ fn class_of(rv: RvError) -> Class {
         | R::DataLenRange
         | R::WrappedKeyInvalid
         | R::WrappedKeyLenRange
-        | R::UnknownErrorCode(AEAD_DECRYPT_FAILED) => Class::Data,
+        | R::UnknownErrorCode(AEAD_DECRYPT_FAILED) => Pkcs11ErrorClass::Data,
         // SoftHSM answers a bad tag or bad padding so, and every module a broken device.
-        R::GeneralError | R::FunctionFailed => Class::Ambiguous,
+        R::GeneralError | R::FunctionFailed => Pkcs11ErrorClass::Ambiguous,
         // Session or handles are gone; SoftHSM answers so when its directory is away, too.
         R::SessionHandleInvalid
         | R::SessionClosed
@@ -300,8 +303,8 @@ fn class_of(rv: RvError) -> Class {
         | R::WrappingKeyHandleInvalid
         | R::UnwrappingKeyHandleInvalid
         | R::OperationActive
-        | R::OperationNotInitialized => Class::Session,
-        R::UserNotLoggedIn => Class::Login,
+        | R::OperationNotInitialized => Pkcs11ErrorClass::Session,
+        R::UserNotLoggedIn => Pkcs11ErrorClass::Login,
         // The device, the token or the library's state.
         R::DeviceError
         | R::DeviceMemory
@@ -343,7 +346,7 @@ fn class_of(rv: RvError) -> Class {
         | R::KeyIndigestible
         // Codes nobody outside the vendor knows: treat the device as not well.
         | R::VendorDefined(_)
-        | R::UnknownErrorCode(_) => Class::Device,
+        | R::UnknownErrorCode(_) => Pkcs11ErrorClass::Device,
         // Any of these at a login counts, or may count, as a try.
         R::PinIncorrect
         | R::PinInvalid
@@ -352,7 +355,7 @@ fn class_of(rv: RvError) -> Class {
         | R::PinLocked
         | R::PinTooWeak
         | R::NewPinMode
-        | R::NextOtp => Class::Pin,
+        | R::NextOtp => Pkcs11ErrorClass::Pin,
         // The token cannot do it, or the key may not be used so.
         R::MechanismInvalid
         | R::MechanismParamInvalid
@@ -382,7 +385,7 @@ fn class_of(rv: RvError) -> Class {
         | R::SessionReadOnly
         | R::TokenWriteProtected
         | R::NeedToCreateThreads
-        | R::CantLock => Class::Config,
+        | R::CantLock => Pkcs11ErrorClass::Config,
     }
 }
 
@@ -393,33 +396,37 @@ impl HsmError {
     }
 }
 
-pub(crate) fn misconfigured(why: impl Into<String>) -> HsmError {
-    HsmError::Misconfigured { why: why.into() }
+pub(crate) fn misconfigured(reason: impl Into<String>) -> HsmError {
+    HsmError::Misconfigured { why: reason.into() }
 }
 
-pub(crate) fn unavailable(why: impl Into<String>) -> HsmError {
-    HsmError::Unavailable { why: why.into() }
+pub(crate) fn unavailable(reason: impl Into<String>) -> HsmError {
+    HsmError::Unavailable { why: reason.into() }
 }
 
 /// Sorts a fault outside of any request.
-pub(crate) fn to_error(fault: Fault) -> HsmError {
+pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
     match fault {
-        Fault::Final(error) => error,
-        Fault::Module(error) => match class(&error) {
-            Class::Config => misconfigured(brief(&error)),
-            Class::Pin => HsmError::PinRefused { why: brief(&error) },
-            Class::Data | Class::Ambiguous | Class::Session | Class::Login | Class::Device => {
-                unavailable(brief(&error))
-            }
+        HsmFault::Final(error) => error,
+        HsmFault::Module(error) => match classify(&error) {
+            Pkcs11ErrorClass::Config => misconfigured(describe_pkcs11_error(&error)),
+            Pkcs11ErrorClass::Pin => HsmError::PinRefused {
+                why: describe_pkcs11_error(&error),
+            },
+            Pkcs11ErrorClass::Data
+            | Pkcs11ErrorClass::Ambiguous
+            | Pkcs11ErrorClass::Session
+            | Pkcs11ErrorClass::Login
+            | Pkcs11ErrorClass::Device => unavailable(describe_pkcs11_error(&error)),
         },
     }
 }
 
-pub(crate) fn misconfigured_fault(why: String) -> Fault {
-    Fault::Final(HsmError::Misconfigured { why })
+pub(crate) fn misconfigured_fault(reason: String) -> HsmFault {
+    HsmFault::Final(HsmError::Misconfigured { why: reason })
 }
 
-pub(crate) fn stopping() -> HsmError {
+pub(crate) fn shutting_down() -> HsmError {
     HsmError::Unavailable {
         why: "this node is shutting down".to_owned(),
     }
@@ -434,30 +441,33 @@ mod tests {
     #[test]
     fn classes_of_the_codes_that_were_measured() {
         for (rv, want) in [
-            (RvError::GeneralError, Class::Ambiguous),
-            (RvError::EncryptedDataInvalid, Class::Data),
-            (RvError::SignatureInvalid, Class::Data),
-            (RvError::ObjectHandleInvalid, Class::Session),
-            (RvError::UserNotLoggedIn, Class::Login),
-            (RvError::UserPinNotInitialized, Class::Device),
-            (RvError::DeviceMemory, Class::Device),
-            (RvError::VendorDefined(0x8000_0001), Class::Device),
-            (RvError::PinIncorrect, Class::Pin),
-            (RvError::KeyFunctionNotPermitted, Class::Config),
+            (RvError::GeneralError, Pkcs11ErrorClass::Ambiguous),
+            (RvError::EncryptedDataInvalid, Pkcs11ErrorClass::Data),
+            (RvError::SignatureInvalid, Pkcs11ErrorClass::Data),
+            (RvError::ObjectHandleInvalid, Pkcs11ErrorClass::Session),
+            (RvError::UserNotLoggedIn, Pkcs11ErrorClass::Login),
+            (RvError::UserPinNotInitialized, Pkcs11ErrorClass::Device),
+            (RvError::DeviceMemory, Pkcs11ErrorClass::Device),
+            (
+                RvError::VendorDefined(0x8000_0001),
+                Pkcs11ErrorClass::Device,
+            ),
+            (RvError::PinIncorrect, Pkcs11ErrorClass::Pin),
+            (RvError::KeyFunctionNotPermitted, Pkcs11ErrorClass::Config),
         ] {
             let error = Pkcs11Error::Pkcs11(rv, Function::Encrypt);
-            assert_eq!(class(&error), want, "{rv:?}");
+            assert_eq!(classify(&error), want, "{rv:?}");
         }
     }
 
     #[test]
     fn texts_are_short_and_say_what_to_do() {
         let error = Pkcs11Error::Pkcs11(RvError::DeviceError, Function::Encrypt);
-        assert_eq!(brief(&error), "DeviceError@Encrypt");
-        assert_eq!(Health::Ok.refusal(), None);
-        for health in [Health::Connecting, Health::Stuck] {
+        assert_eq!(describe_pkcs11_error(&error), "DeviceError@Encrypt");
+        assert_eq!(SealHealth::Ok.call_error(), None);
+        for health in [SealHealth::Connecting, SealHealth::Stuck] {
             assert!(matches!(
-                health.refusal(),
+                health.call_error(),
                 Some(HsmError::Unavailable { .. })
             ));
         }

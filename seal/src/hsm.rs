@@ -3,7 +3,7 @@
 //! In: a configuration, blobs, core parameters. Out: blobs, plaintext, health.
 
 pub use crate::{
-    error::{Health, HsmError},
+    error::{HsmError, SealHealth},
     mechanism::{Mechanism, MechanismError, OaepHash},
     pkcs11::{
         config::{HsmConfig, TokenFilter},
@@ -11,6 +11,6 @@ pub use crate::{
         login::guard,
         managed,
     },
-    seals::{Hsm, KeyFailure, NamedSeal, Seal, shared_key},
-    software::keeper::{Encrypted, RemoteKey, StaticKey},
+    seals::{Hsm, NamedSeal, Seal, SealKeyFailure, shared_key},
+    software::protector::{RemoteCiphertext, RemoteKey, StaticKey},
 };

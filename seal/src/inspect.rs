@@ -4,7 +4,7 @@
 
 use crate::{
     barrier, direct,
-    envelope::{self, Blob, DEK_ID_LEN},
+    envelope::{self, DEK_ID_LEN, SealBlob},
     slots,
 };
 
@@ -68,7 +68,7 @@ pub enum ValueLayer {
 
 /// What a stored key is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyName {
+pub enum StoredKeyName {
     /// Plain name of a core parameter.
     Core(String),
     /// Encrypted name: length of each encrypted segment, bytes (16 more than the plain one).
@@ -87,14 +87,14 @@ pub fn describe(value: &[u8]) -> ValueLayer {
                 return ValueLayer::UnknownWrapped;
             };
             return ValueLayer::Direct {
-                key_version: slots.key,
+                key_version: slots.key_version,
                 seals: slots.seals.len(),
                 wrapped: 1 + filled.count(),
                 chunks: chunks.len(),
             };
         }
         return ValueLayer::Slots {
-            key_version: slots.key,
+            key_version: slots.key_version,
             seals: slots.seals.len(),
             wrapped: slots.seals.iter().filter(|slot| !slot.is_empty()).count(),
             break_glass: !slots.break_glass.is_empty(),
@@ -102,16 +102,16 @@ pub fn describe(value: &[u8]) -> ValueLayer {
     }
     if is_envelope(value) {
         return match envelope::parse(value) {
-            Some(Blob::Enveloped(e)) => ValueLayer::SealWrapped {
-                suite: e.head.suite as u8,
-                key_version: e.head.key,
-                dek_id: *e.dek_id,
-                inner_len: e.body.ciphertext.len(),
+            Some(SealBlob::Enveloped(enveloped)) => ValueLayer::SealWrapped {
+                suite: enveloped.header.suite as u8,
+                key_version: enveloped.header.key_version,
+                dek_id: *enveloped.dek_id,
+                inner_len: enveloped.body.ciphertext.len(),
             },
-            Some(Blob::Whole(w)) => ValueLayer::HsmWhole {
-                suite: w.head.suite as u8,
-                key_version: w.head.key,
-                ciphertext_len: w.sealed.ciphertext.len(),
+            Some(SealBlob::Whole(whole)) => ValueLayer::HsmWhole {
+                suite: whole.header.suite as u8,
+                key_version: whole.header.key_version,
+                ciphertext_len: whole.sealed.ciphertext.len(),
             },
             None => ValueLayer::UnknownWrapped,
         };
@@ -127,15 +127,15 @@ pub fn describe(value: &[u8]) -> ValueLayer {
 
 /// Describes a stored key.
 #[must_use]
-pub fn describe_key(key: &[u8]) -> KeyName {
+pub fn describe_key(key: &[u8]) -> StoredKeyName {
     match key.split_first() {
-        Some((&barrier::CORE, name)) if name.is_ascii() => {
-            KeyName::Core(String::from_utf8_lossy(name).into_owned())
+        Some((&barrier::CORE_KEY_TAG, name)) if name.is_ascii() => {
+            StoredKeyName::Core(String::from_utf8_lossy(name).into_owned())
         }
-        Some((&barrier::ENCRYPTED, segments)) => {
-            segment_lengths(segments).map_or(KeyName::Unknown, KeyName::Encrypted)
+        Some((&barrier::ENCRYPTED_KEY_TAG, segments)) => {
+            segment_lengths(segments).map_or(StoredKeyName::Unknown, StoredKeyName::Encrypted)
         }
-        _ => KeyName::Unknown,
+        _ => StoredKeyName::Unknown,
     }
 }
 
@@ -149,14 +149,14 @@ fn segment_lengths(mut rest: &[u8]) -> Option<Vec<usize>> {
     let mut lengths = Vec::new();
     loop {
         let (len, tail) = rest.split_first_chunk::<2>()?;
-        let field = u16::from_be_bytes(*len);
-        let len = field & !barrier::LEAF;
+        let length_field = u16::from_be_bytes(*len);
+        let len = length_field & !barrier::LEAF_FLAG;
         if len <= 16 || len > barrier::MAX_SEGMENT_LEN {
             return None;
         }
         rest = tail.get(usize::from(len)..)?;
         lengths.push(usize::from(len));
-        if field & barrier::LEAF != 0 {
+        if length_field & barrier::LEAF_FLAG != 0 {
             return rest.is_empty().then_some(lengths);
         }
     }
@@ -188,18 +188,18 @@ mod tests {
         assert_eq!(describe(b""), ValueLayer::Plain);
         assert_eq!(
             describe_key(&core_key("core/seal-config")),
-            KeyName::Core("core/seal-config".to_owned())
+            StoredKeyName::Core("core/seal-config".to_owned())
         );
         assert_eq!(
             describe_key(&barrier.key("a/bc").unwrap()),
-            KeyName::Encrypted(vec![17, 18])
+            StoredKeyName::Encrypted(vec![17, 18])
         );
         assert_eq!(
             describe_key(&barrier.prefix("a/bc").unwrap()),
-            KeyName::Unknown
+            StoredKeyName::Unknown
         );
-        assert_eq!(describe_key(b""), KeyName::Unknown);
-        assert_eq!(describe_key(b"\x03x"), KeyName::Unknown);
+        assert_eq!(describe_key(b""), StoredKeyName::Unknown);
+        assert_eq!(describe_key(b"\x03x"), StoredKeyName::Unknown);
     }
 
     proptest! {

@@ -14,7 +14,7 @@ use prost::Message as _;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::{
-    nonce::Nonces,
+    nonce::NonceGenerator,
     primitives::Aes256Gcm,
     secret::{RandomError, random_array},
 };
@@ -24,7 +24,7 @@ pub(crate) const TERM_LIMIT: u32 = 0x0100_0000;
 
 const FORMAT: u8 = 1;
 const MESSAGE_FORMAT: u32 = 1;
-const PATH: &[u8] = b"core/keyring";
+const KEYRING_PATH: &[u8] = b"core/keyring";
 const NONCE_LEN: usize = 12;
 
 /// Why a keyring could not be made, encrypted or decrypted.
@@ -87,7 +87,7 @@ impl fmt::Debug for RootKey {
 }
 
 /// One generation of the barrier key.
-pub(crate) struct TermKey {
+pub(crate) struct BarrierTermKey {
     pub(crate) term: u32,
     pub(crate) key: Zeroizing<[u8; 32]>,
     pub(crate) install_time_ms: u64,
@@ -96,7 +96,7 @@ pub(crate) struct TermKey {
 
 /// What may be known of a generation of the barrier key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Term {
+pub struct KeyTerm {
     /// Which one, from 1.
     pub term: u32,
     /// When it was installed, milliseconds since the Unix epoch.
@@ -106,13 +106,13 @@ pub struct Term {
 /// See the module's description. Wiped on drop; no `Clone`, nothing secret in `Debug`.
 pub struct Keyring {
     /// Ascending by term, never empty; the last one is active.
-    pub(crate) keys: Vec<TermKey>,
+    pub(crate) keys: Vec<BarrierTermKey>,
     pub(crate) name_key: Zeroizing<[u8; 64]>,
     pub(crate) hmac_key: Zeroizing<[u8; 32]>,
     audit_salt: Zeroizing<[u8; 32]>,
-    ca: Ca,
+    ca: KeyringCa,
     /// Trusted already, and about to take over.
-    next_ca: Option<Ca>,
+    next_ca: Option<KeyringCa>,
     /// Still trusted: certificate, DER.
     old_ca: Vec<u8>,
     /// Opaque here; empty in a cluster that does not replicate.
@@ -121,12 +121,12 @@ pub struct Keyring {
 
 /// A CA of the cluster's own: certificate (DER) and private key (PKCS#8 DER).
 #[derive(Clone)]
-struct Ca {
+struct KeyringCa {
     certificate: Vec<u8>,
     key: Zeroizing<Vec<u8>>,
 }
 
-impl Ca {
+impl KeyringCa {
     fn new(certificate: &[u8], key: &[u8]) -> Self {
         Self {
             certificate: certificate.to_vec(),
@@ -149,7 +149,7 @@ impl Keyring {
         ca_key: &[u8],
     ) -> Result<Self, KeyringError> {
         Ok(Self {
-            keys: vec![TermKey {
+            keys: vec![BarrierTermKey {
                 term: 1,
                 key: random_array()?,
                 install_time_ms: now_ms,
@@ -158,7 +158,7 @@ impl Keyring {
             name_key: random_array()?,
             hmac_key: random_array()?,
             audit_salt: random_array()?,
-            ca: Ca::new(ca_certificate, ca_key),
+            ca: KeyringCa::new(ca_certificate, ca_key),
             next_ca: None,
             old_ca: Vec::new(),
             replication: Zeroizing::default(),
@@ -180,7 +180,7 @@ impl Keyring {
     #[must_use]
     pub fn for_secondary(self) -> Self {
         Self {
-            ca: Ca::new(&[], &[]),
+            ca: KeyringCa::new(&[], &[]),
             next_ca: None,
             old_ca: Vec::new(),
             replication: Zeroizing::default(),
@@ -199,20 +199,23 @@ impl Keyring {
     /// what the other writes.
     #[must_use]
     pub fn adopt_terms(&mut self, primary: Self) -> bool {
-        let same = |one: &[u8], other: &[u8]| crate::constant_time_eq(one, other);
-        let agrees = |theirs: &TermKey| {
-            let own = self.keys.iter().find(|own| own.term == theirs.term);
-            own.is_none_or(|own| same(&*own.key, &*theirs.key))
+        let is_equal = |left: &[u8], right: &[u8]| crate::constant_time_eq(left, right);
+        let is_consistent = |primary_key: &BarrierTermKey| {
+            let local_key = self
+                .keys
+                .iter()
+                .find(|local_key| local_key.term == primary_key.term);
+            local_key.is_none_or(|local_key| is_equal(&*local_key.key, &*primary_key.key))
         };
-        let continues = self.has_same_origin(&primary)
+        let is_compatible = self.has_same_origin(&primary)
             && self.active_term() <= primary.active_term()
-            && primary.keys.iter().all(agrees);
-        if continues {
+            && primary.keys.iter().all(is_consistent);
+        if is_compatible {
             self.keys.extend(primary.keys);
             self.keys.sort_by_key(|key| key.term);
             self.keys.dedup_by_key(|key| key.term);
         }
-        continues
+        is_compatible
     }
 
     /// The cluster's replication state, as [`Keyring::set_replication`] was given it.
@@ -243,14 +246,14 @@ impl Keyring {
     pub fn trusted_cas(&self) -> Vec<&[u8]> {
         let next = self.next_ca.as_ref().map(|ca| ca.certificate.as_slice());
         let old = Some(self.old_ca.as_slice()).filter(|old| !old.is_empty());
-        let all = [Some(self.ca_certificate()), next, old];
-        all.into_iter().flatten().collect()
+        let certificates = [Some(self.ca_certificate()), next, old];
+        certificates.into_iter().flatten().collect()
     }
 
     /// Has every node trust one more CA, which takes over with the next [`Keyring::advance_ca`]. Nothing if there is one already.
     pub fn prepare_ca(&mut self, certificate: &[u8], key: &[u8]) {
         self.next_ca
-            .get_or_insert_with(|| Ca::new(certificate, key));
+            .get_or_insert_with(|| KeyringCa::new(certificate, key));
     }
 
     /// The prepared CA takes over; or, if there is none, an old one is not trusted any more. To be done when every node works by what was
@@ -277,8 +280,8 @@ impl Keyring {
 
     /// Every term it has a key of, ascending; the last one is active.
     #[must_use]
-    pub fn terms(&self) -> Vec<Term> {
-        let term = |key: &TermKey| Term {
+    pub fn terms(&self) -> Vec<KeyTerm> {
+        let term = |key: &BarrierTermKey| KeyTerm {
             term: key.term,
             install_time_ms: key.install_time_ms,
         };
@@ -288,10 +291,10 @@ impl Keyring {
     /// Forgets the keys of all `terms` but the active one: what they have encrypted is unreadable for ever. Returns whether there
     /// were any.
     pub fn retire(&mut self, terms: &[u32]) -> bool {
-        let (active, before) = (self.active_term(), self.keys.len());
+        let (active, count_before) = (self.active_term(), self.keys.len());
         self.keys
             .retain(|key| key.term == active || !terms.contains(&key.term));
-        self.keys.len() < before
+        self.keys.len() < count_before
     }
 
     /// Adds a key of the next term and makes it active; older ones stay for reading.
@@ -305,7 +308,7 @@ impl Keyring {
         if term >= TERM_LIMIT {
             return Err(KeyringError::Full);
         }
-        self.keys.push(TermKey {
+        self.keys.push(BarrierTermKey {
             term,
             key: random_array()?,
             install_time_ms: now_ms,
@@ -324,7 +327,7 @@ impl Keyring {
         message
             .encode(&mut *plaintext)
             .map_err(|_| KeyringError::Damaged)?;
-        let nonce = || Nonces::of(root_key.as_ref()).next(&[&plaintext]);
+        let nonce = || NonceGenerator::for_key(root_key.as_ref()).generate(&[&plaintext]);
         cipher(root_key)
             .encrypt(&[FORMAT], nonce, &associated_data(), &plaintext)
             .ok_or(KeyringError::Damaged)
@@ -342,10 +345,10 @@ impl Keyring {
                 known: u32::from(FORMAT),
             });
         }
-        let (nonce, sealed) = rest
+        let (nonce, body) = rest
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(KeyringError::Damaged)?;
-        let (ciphertext, tag) = sealed.split_last_chunk().ok_or(KeyringError::Damaged)?;
+        let (ciphertext, tag) = body.split_last_chunk().ok_or(KeyringError::Damaged)?;
         let plaintext = cipher(root_key)
             .decrypt(nonce, &associated_data(), ciphertext, tag)
             .ok_or(KeyringError::Damaged)?;
@@ -353,7 +356,7 @@ impl Keyring {
     }
 
     fn decode(plaintext: &[u8]) -> Result<Self, KeyringError> {
-        let message = Message::decode(plaintext).map_err(|_| KeyringError::Damaged)?;
+        let message = KeyringMessage::decode(plaintext).map_err(|_| KeyringError::Damaged)?;
         let keyring = Self::from_message(&message)?;
         // prost drops the fields that it does not know.
         if message.encoded_len() < plaintext.len() {
@@ -362,9 +365,9 @@ impl Keyring {
         Ok(keyring)
     }
 
-    fn to_message(&self) -> Message {
+    fn to_message(&self) -> KeyringMessage {
         let next = self.next_ca.as_ref();
-        Message {
+        KeyringMessage {
             format: MESSAGE_FORMAT,
             keys: self
                 .keys
@@ -389,7 +392,7 @@ impl Keyring {
     }
 
     /// Copies out of `message`, which wipes itself.
-    fn from_message(message: &Message) -> Result<Self, KeyringError> {
+    fn from_message(message: &KeyringMessage) -> Result<Self, KeyringError> {
         if message.format != MESSAGE_FORMAT {
             return Err(KeyringError::Format {
                 found: message.format,
@@ -403,9 +406,9 @@ impl Keyring {
                 return Err(KeyringError::Damaged);
             }
             previous = key.term;
-            keys.push(TermKey {
+            keys.push(BarrierTermKey {
                 term: key.term,
-                key: array(&key.key)?,
+                key: to_key_array(&key.key)?,
                 install_time_ms: key.install_time_ms,
                 puts_at_install: key.puts_at_install,
             });
@@ -415,12 +418,12 @@ impl Keyring {
         }
         Ok(Self {
             keys,
-            name_key: array(&message.name_key)?,
-            hmac_key: array(&message.hmac_key)?,
-            audit_salt: array(&message.audit_salt)?,
-            ca: Ca::new(&message.ca_certificate, &message.ca_key),
+            name_key: to_key_array(&message.name_key)?,
+            hmac_key: to_key_array(&message.hmac_key)?,
+            audit_salt: to_key_array(&message.audit_salt)?,
+            ca: KeyringCa::new(&message.ca_certificate, &message.ca_key),
             next_ca: (!message.next_ca_certificate.is_empty())
-                .then(|| Ca::new(&message.next_ca_certificate, &message.next_ca_key)),
+                .then(|| KeyringCa::new(&message.next_ca_certificate, &message.next_ca_key)),
             old_ca: message.old_ca_certificate.clone(),
             replication: Zeroizing::new(message.replication.clone()),
         })
@@ -441,12 +444,12 @@ fn cipher(root_key: &RootKey) -> Aes256Gcm {
 }
 
 fn associated_data() -> Vec<u8> {
-    let mut aad = PATH.to_vec();
+    let mut aad = KEYRING_PATH.to_vec();
     aad.push(FORMAT);
     aad
 }
 
-fn array<const N: usize>(bytes: &[u8]) -> Result<Zeroizing<[u8; N]>, KeyringError> {
+fn to_key_array<const N: usize>(bytes: &[u8]) -> Result<Zeroizing<[u8; N]>, KeyringError> {
     let array = bytes.try_into().map_err(|_| KeyringError::Damaged)?;
     Ok(Zeroizing::new(array))
 }
@@ -454,7 +457,7 @@ fn array<const N: usize>(bytes: &[u8]) -> Result<Zeroizing<[u8; N]>, KeyringErro
 /// What is inside the ciphertext. Wiped on drop.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-struct Message {
+struct KeyringMessage {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(message, repeated, tag = "2")]
@@ -492,7 +495,7 @@ struct TermKeyMessage {
     puts_at_install: u64,
 }
 
-impl Drop for Message {
+impl Drop for KeyringMessage {
     fn drop(&mut self) {
         self.name_key.zeroize();
         self.hmac_key.zeroize();
@@ -509,7 +512,7 @@ impl Drop for TermKeyMessage {
     }
 }
 
-impl fmt::Debug for Message {
+impl fmt::Debug for KeyringMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("keyring::Message(..)")
     }
@@ -666,7 +669,7 @@ mod tests {
     #[test]
     fn bad_content_is_refused() {
         let (_, keyring, _) = sample();
-        type Change = fn(&mut Message);
+        type Change = fn(&mut KeyringMessage);
         let changes: [(&str, Change); 7] = [
             ("format", |m| m.format = 2),
             ("no keys", |m| m.keys.clear()),

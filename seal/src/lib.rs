@@ -51,11 +51,11 @@ use primitives::HmacSha256;
 /// HMAC-SHA256 over `parts`, each preceded by its length (u64 BE), so that no two lists of parts collide.
 #[must_use]
 pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    hmac_parts(HmacSha256::new(key), parts)
+    hmac_length_prefixed(HmacSha256::new(key), parts)
 }
 
 /// As [`hmac_sha256`], with the key already taken in.
-pub(crate) fn hmac_parts(mut mac: HmacSha256, parts: &[&[u8]]) -> [u8; 32] {
+pub(crate) fn hmac_length_prefixed(mut mac: HmacSha256, parts: &[&[u8]]) -> [u8; 32] {
     for part in parts {
         let len = u64::try_from(part.len()).unwrap_or(u64::MAX);
         mac.update(&len.to_be_bytes());

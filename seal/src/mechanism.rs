@@ -17,15 +17,16 @@ pub enum Mechanism {
 
 /// A mechanism that is not supported; the text says why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("mechanism {given}: {why}")]
+#[error("mechanism {input}: {reason}")]
 pub struct MechanismError {
-    given: String,
-    why: &'static str,
+    input: String,
+    reason: &'static str,
 }
 
 impl Mechanism {
     /// The order in which they are tried when none is configured.
-    pub(crate) const PREFERENCE: [Self; 3] = [Self::AesGcm, Self::AesCbcPadHmac, Self::RsaOaep];
+    pub(crate) const PREFERENCE_ORDER: [Self; 3] =
+        [Self::AesGcm, Self::AesCbcPadHmac, Self::RsaOaep];
 
     /// Parses what Vault's `mechanism` key may hold: a number (decimal or `0x…`) or a name with or without `CKM_`.
     /// `0` and the empty text mean "choose by what key and token can do": `None`.
@@ -33,10 +34,10 @@ impl Mechanism {
     /// # Errors
     /// For mechanisms that are refused for a reason, and for unknown ones.
     pub fn parse(text: &str) -> Result<Option<Self>, MechanismError> {
-        let refuse = |why| {
+        let reject = |reason| {
             Err(MechanismError {
-                given: text.to_owned(),
-                why,
+                input: text.to_owned(),
+                reason,
             })
         };
         let upper = text.trim().to_ascii_uppercase();
@@ -50,13 +51,13 @@ impl Mechanism {
             ("AES_GCM", _) | (_, Some(0x1087)) => Ok(Some(Self::AesGcm)),
             ("AES_CBC_PAD", _) | (_, Some(0x1085)) => Ok(Some(Self::AesCbcPadHmac)),
             ("RSA_PKCS_OAEP", _) | (_, Some(0x0009)) => Ok(Some(Self::RsaOaep)),
-            ("RSA_PKCS", _) | (_, Some(0x0001)) => refuse(
+            ("RSA_PKCS", _) | (_, Some(0x0001)) => reject(
                 "PKCS#1 v1.5 encryption is vulnerable to padding-oracle attacks; use CKM_RSA_PKCS_OAEP (0x0009)",
             ),
-            ("AES_CBC", _) | (_, Some(0x1082)) => refuse(
+            ("AES_CBC", _) | (_, Some(0x1082)) => reject(
                 "CBC without padding is not supported; use CKM_AES_CBC_PAD (0x1085) or CKM_AES_GCM (0x1087)",
             ),
-            _ => refuse(
+            _ => reject(
                 "not supported; use CKM_AES_GCM (0x1087), CKM_AES_CBC_PAD (0x1085) or CKM_RSA_PKCS_OAEP (0x0009)",
             ),
         }
@@ -73,7 +74,7 @@ impl Mechanism {
     }
 
     /// What the token must offer.
-    pub(crate) fn needs(self) -> &'static [MechanismType] {
+    pub(crate) fn required_types(self) -> &'static [MechanismType] {
         match self {
             Self::AesGcm => &[MechanismType::AES_GCM],
             Self::AesCbcPadHmac => &[MechanismType::AES_CBC_PAD, MechanismType::SHA256_HMAC],
@@ -113,7 +114,7 @@ impl OaepHash {
         }
     }
 
-    pub(crate) fn types(self) -> (MechanismType, PkcsMgfType) {
+    pub(crate) fn pkcs11_types(self) -> (MechanismType, PkcsMgfType) {
         match self {
             Self::Sha1 => (MechanismType::SHA1, PkcsMgfType::MGF1_SHA1),
             Self::Sha224 => (MechanismType::SHA224, PkcsMgfType::MGF1_SHA224),

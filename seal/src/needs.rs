@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::{KeptBy, KeptKey, SealConfig, SealKey, kind_name},
+    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, seal_type_name},
     envelope, slots,
 };
 
@@ -33,10 +33,10 @@ pub struct Wrapping {
 impl Wrapping {
     /// `None`: `stored` is not wrapped by a seal key.
     #[must_use]
-    pub fn of(stored: &[u8]) -> Option<Self> {
+    pub fn from_stored(stored: &[u8]) -> Option<Self> {
         if let Some(blob) = envelope::parse(stored) {
             return Some(Self {
-                version: blob.head().key,
+                version: blob.header().key_version,
                 slots: 1,
                 break_glass: false,
             });
@@ -44,7 +44,7 @@ impl Wrapping {
         let parsed = slots::parse(stored)?;
         let filled = parsed.seals.iter().rev().map(|slot| !slot.is_empty());
         Some(Self {
-            version: parsed.key,
+            version: parsed.key_version,
             slots: filled.fold(0, |bits, is_filled| bits << 1 | u8::from(is_filled)),
             break_glass: !parsed.break_glass.is_empty(),
         })
@@ -68,17 +68,22 @@ impl Wrapping {
         let (mut keys, mut seen, mut pending) = (Vec::new(), vec![self], vec![self]);
         while let Some(wrapping) = pending.pop() {
             for part in wrapping.parts(config) {
-                if part.kept_by() != Some(KeptBy::SealKey) {
+                if part.protector_kind() != Some(KeyProtectorKind::SealKey) {
                     if !keys.contains(&part) {
                         keys.push(part);
                     }
                     continue;
                 }
-                let blob = part.kept.as_ref().and_then(KeptKey::by_seal_key);
-                let keeper = blob.and_then(|blob| Self::of(&blob));
-                if let Some(keeper) = keeper.filter(|keeper| !seen.contains(keeper)) {
-                    seen.push(keeper);
-                    pending.push(keeper);
+                let blob = part
+                    .kept
+                    .as_ref()
+                    .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
+                let parent_wrapping = blob.and_then(|blob| Self::from_stored(&blob));
+                if let Some(parent_wrapping) =
+                    parent_wrapping.filter(|parent_wrapping| !seen.contains(parent_wrapping))
+                {
+                    seen.push(parent_wrapping);
+                    pending.push(parent_wrapping);
                 }
             }
         }
@@ -88,7 +93,7 @@ impl Wrapping {
 
 /// Counts values by their [`Wrapping`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Needs(BTreeMap<Wrapping, u64>);
+pub struct SealKeyRequirements(BTreeMap<Wrapping, u64>);
 
 /// A key that opens some of the values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,26 +111,29 @@ impl NeededKey {
     /// The type of its seal, as a stanza names it.
     #[must_use]
     pub fn seal_type(&self) -> &'static str {
-        kind_name(self.key.kept_by())
+        seal_type_name(self.key.protector_kind())
     }
 
     /// The label in the HSM, or the name of the static, transit or cloud key.
     #[must_use]
     pub fn label(&self) -> &str {
-        label_of(&self.key)
+        physical_label(&self.key)
     }
 }
 
 /// A record keeps its first label when another static or cloud key takes over.
-pub(crate) fn label_of(part: &SealKey) -> &str {
-    let kept = part.kept.as_ref().filter(|kept| !kept.id.is_empty());
-    kept.map_or(&part.label, |kept| &kept.id)
+pub(crate) fn physical_label(part: &SealKey) -> &str {
+    let protected = part
+        .kept
+        .as_ref()
+        .filter(|protected| !protected.id.is_empty());
+    protected.map_or(&part.label, |protected| &protected.id)
 }
 
-impl Needs {
+impl SealKeyRequirements {
     /// Counts `stored` if a seal key has wrapped it.
     pub fn add(&mut self, stored: &[u8]) {
-        let Some(wrapping) = Wrapping::of(stored) else {
+        let Some(wrapping) = Wrapping::from_stored(stored) else {
             return;
         };
         // So many groups include one that no key opens, whatever else follows.

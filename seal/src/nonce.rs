@@ -15,34 +15,34 @@ use rand::Rng;
 use zeroize::Zeroizing;
 
 use crate::{
-    hmac_parts, hmac_sha256,
+    hmac_length_prefixed, hmac_sha256,
     primitives::{self, HmacSha256},
 };
 
 /// What nonces under one encryption key are made with. Wiped on drop.
-pub(crate) struct Nonces(HmacSha256);
+pub(crate) struct NonceGenerator(HmacSha256);
 
-impl Nonces {
+impl NonceGenerator {
     /// For nonces of `key`, which may be any secret.
-    pub(crate) fn of(key: &[u8]) -> Self {
-        let own = Zeroizing::new(hmac_sha256(key, &[b"strongroom-nonce/1"]));
-        Self(HmacSha256::new(own.as_slice()))
+    pub(crate) fn for_key(key: &[u8]) -> Self {
+        let nonce_key = Zeroizing::new(hmac_sha256(key, &[b"strongroom-nonce/1"]));
+        Self(HmacSha256::new(nonce_key.as_slice()))
     }
 
     /// The nonce for encrypting `about`: plaintext and associated data.
-    pub(crate) fn next<const N: usize>(&self, about: &[&[u8]]) -> [u8; N] {
+    pub(crate) fn generate<const N: usize>(&self, inputs: &[&[u8]]) -> [u8; N] {
         // From user space: a system call for each value would cost as much as the rest.
         let mut random = Zeroizing::new([0; 32]);
         primitives::rng().fill_bytes(&mut *random);
-        self.with(&random, about)
+        self.derive(&random, inputs)
     }
 
-    fn with<const N: usize>(&self, random: &[u8; 32], about: &[&[u8]]) -> [u8; N] {
+    fn derive<const N: usize>(&self, random: &[u8; 32], inputs: &[&[u8]]) -> [u8; N] {
         const { assert!(N <= 32, "longer than the HMAC") };
         let mut mac = self.0.clone();
         mac.update(random);
-        let made = hmac_parts(mac, about);
-        std::array::from_fn(|at| made.get(at).copied().unwrap_or_default())
+        let digest = hmac_length_prefixed(mac, inputs);
+        std::array::from_fn(|index| digest.get(index).copied().unwrap_or_default())
     }
 }
 
@@ -52,20 +52,25 @@ mod tests {
 
     #[test]
     fn a_repeated_random_number_repeats_no_nonce() {
-        let nonces = Nonces::of(b"key");
+        let nonces = NonceGenerator::for_key(b"key");
         let same = [7; 32];
-        let one = |nonces: &Nonces, about: &[&[u8]]| -> [u8; 12] { nonces.with(&same, about) };
+        let one = |nonces: &NonceGenerator, inputs: &[&[u8]]| -> [u8; 12] {
+            nonces.derive(&same, inputs)
+        };
         let first = one(&nonces, &[b"path", b"value"]);
         assert_eq!(first, one(&nonces, &[b"path", b"value"]));
-        for about in [
+        for inputs in [
             &[&b"path"[..], b"other"][..],
             &[b"other", b"value"],
             &[b"pathv", b"alue"],
         ] {
-            assert_ne!(first, one(&nonces, about));
+            assert_ne!(first, one(&nonces, inputs));
         }
-        assert_ne!(first, one(&Nonces::of(b"other"), &[b"path", b"value"]));
-        let (a, b): ([u8; 12], [u8; 12]) = (nonces.next(&[b"v"]), nonces.next(&[b"v"]));
+        assert_ne!(
+            first,
+            one(&NonceGenerator::for_key(b"other"), &[b"path", b"value"])
+        );
+        let (a, b): ([u8; 12], [u8; 12]) = (nonces.generate(&[b"v"]), nonces.generate(&[b"v"]));
         assert_ne!(
             a, b,
             "with a generator that works, nothing shows that two values are equal"

@@ -4,26 +4,29 @@
 //!
 //! Invariants
 //! - Two names that may be the same key count as the same key: a seal's name says nothing about the device behind it.
-//! - A key that a node plans from its configuration is [wanted](SealConfig::is_wanted) by that configuration.
+//! - A key that a node plans from its configuration is [wanted](SealConfig::is_acceptable_next_key) by that configuration.
 
 mod cloud;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::{KeptBy, KeptKey, KeyOrigin, KeyState, SealConfig, SealKey, kind_name},
+    config::{
+        KeyOrigin, KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, SealKeyState,
+        seal_type_name,
+    },
     slots::wrapped_by,
 };
 
 /// The label of unseal keys.
-pub(crate) const UNSEAL_KEY: &str = "unseal-key";
+pub(crate) const UNSEAL_KEY_LABEL: &str = "unseal-key";
 const PKCS11: &str = "pkcs11";
 const SHAMIR: &str = "shamir";
 
 /// Names a physical key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct KeyName {
+pub struct PhysicalKeyName {
     /// Name of the seal that uses it.
     pub seal: String,
     /// The type of that seal, as a stanza names it.
@@ -36,7 +39,7 @@ pub struct KeyName {
     pub is_hmac: bool,
 }
 
-impl KeyName {
+impl PhysicalKeyName {
     fn new(seal: &str, seal_type: &str, label: &str, id: &str) -> Self {
         Self {
             seal: seal.to_owned(),
@@ -48,7 +51,7 @@ impl KeyName {
     }
 
     fn unseal_keys(rekeys: u32) -> Self {
-        Self::new(SHAMIR, SHAMIR, UNSEAL_KEY, &rekeys.to_string())
+        Self::new(SHAMIR, SHAMIR, UNSEAL_KEY_LABEL, &rekeys.to_string())
     }
 
     /// Whether destroying one may destroy the other.
@@ -65,8 +68,8 @@ impl KeyName {
         self.cloud().is_some()
     }
 
-    fn cloud(&self) -> Option<KeptBy> {
-        let mut clouds = KeptBy::CLOUDS.into_iter();
+    fn cloud(&self) -> Option<KeyProtectorKind> {
+        let mut clouds = KeyProtectorKind::CLOUDS.into_iter();
         clouds.find(|cloud| cloud.seal_type() == self.seal_type)
     }
 
@@ -84,7 +87,7 @@ impl KeyName {
 
     /// Whether operators hold it in shares.
     #[must_use]
-    pub fn is_shared(&self) -> bool {
+    pub fn is_unseal_key(&self) -> bool {
         self.seal_type == SHAMIR
     }
 }
@@ -94,39 +97,44 @@ impl KeyName {
 #[non_exhaustive]
 pub struct ConfiguredKey {
     /// The current key. Its ID is empty unless the stanza has `key_id`.
-    pub key: KeyName,
+    pub key: PhysicalKeyName,
     /// The HMAC key of an HSM, or the `previous_key` of a static seal.
-    pub secondary: Vec<KeyName>,
+    pub secondary: Vec<PhysicalKeyName>,
     /// Whether the stanza is disabled.
     pub disabled: bool,
 }
 
 impl ConfiguredKey {
-    pub(crate) fn new(seal: &str, kept_by: Option<KeptBy>, label: &str, id: &str) -> Self {
+    pub(crate) fn new(
+        seal: &str,
+        protector_kind: Option<KeyProtectorKind>,
+        label: &str,
+        id: &str,
+    ) -> Self {
         Self {
-            key: KeyName::new(seal, kind_name(kept_by), label, id),
+            key: PhysicalKeyName::new(seal, seal_type_name(protector_kind), label, id),
             secondary: Vec::new(),
             disabled: false,
         }
     }
 
     pub(crate) fn add_secondary(&mut self, label: &str) {
-        self.secondary.push(KeyName {
+        self.secondary.push(PhysicalKeyName {
             is_hmac: self.key.is_in_hsm(),
-            ..KeyName::new(&self.key.seal, &self.key.seal_type, label, "")
+            ..PhysicalKeyName::new(&self.key.seal, &self.key.seal_type, label, "")
         });
     }
 
     /// Whether the stanza selects `key`, if that is in its seal.
     #[must_use]
-    pub fn selects(&self, key: &KeyName) -> bool {
-        let own = &self.key;
-        own.has_label_of(key) && (own.id.is_empty() || own.id == key.id)
+    pub fn selects(&self, key: &PhysicalKeyName) -> bool {
+        let configured = &self.key;
+        configured.has_label_of(key) && (configured.id.is_empty() || configured.id == key.id)
     }
 
     /// Whether the stanza may select `key`: only a cloud knows the target of an alias, and the current version of a key.
     #[must_use]
-    pub fn may_select(&self, key: &KeyName) -> bool {
+    pub fn may_select(&self, key: &PhysicalKeyName) -> bool {
         let cloud = key.cloud().filter(|_| self.key.seal_type == key.seal_type);
         self.selects(key)
             || cloud.is_some_and(|cloud| cloud::may_resolve_to(cloud, &self.key.label, &key.label))
@@ -134,7 +142,7 @@ impl ConfiguredKey {
 
     /// Whether `part` is the key of this stanza, or one that the server generated to replace it.
     #[must_use]
-    pub fn is_met_by(&self, part: &SealKey, config: &SealConfig) -> bool {
+    pub fn is_satisfied_by(&self, part: &SealKey, config: &SealConfig) -> bool {
         if self.key.seal != part.seal_name() {
             return false;
         }
@@ -143,9 +151,10 @@ impl ConfiguredKey {
                 && key.label == part.label
                 && key.label == format!("{}-{}", self.key.label, key.version)
         };
-        let name = name_of(part, config.rekeys());
-        let is_resolved =
-            |kept: &KeptKey| self.key.cloud() == Some(kept.by) && kept.is_named(&self.key.label);
+        let name = physical_key_name(part, config.rekeys());
+        let is_resolved = |protected: &ProtectedSealKey| {
+            self.key.cloud() == Some(protected.by) && protected.is_named(&self.key.label)
+        };
         self.selects(&name)
             || part.kept.as_ref().is_some_and(is_resolved)
             || (self.key.is_in_hsm()
@@ -161,94 +170,109 @@ pub fn enabled(configured: &[ConfiguredKey]) -> impl Iterator<Item = &Configured
 
 /// Whether two nodes have the same enabled seals, with the same current keys.
 #[must_use]
-pub fn are_alike(one: &[ConfiguredKey], other: &[ConfiguredKey]) -> bool {
-    let is_in_other = |own: &ConfiguredKey| {
-        enabled(other).any(|stanza| {
-            stanza.key.seal == own.key.seal
-                && (stanza.selects(&own.key) || own.selects(&stanza.key))
+pub fn have_same_seals(left: &[ConfiguredKey], right: &[ConfiguredKey]) -> bool {
+    let is_in_right = |left_stanza: &ConfiguredKey| {
+        enabled(right).any(|stanza| {
+            stanza.key.seal == left_stanza.key.seal
+                && (stanza.selects(&left_stanza.key) || left_stanza.selects(&stanza.key))
         })
     };
-    enabled(one).count() == enabled(other).count() && enabled(one).all(is_in_other)
+    enabled(left).count() == enabled(right).count() && enabled(left).all(is_in_right)
 }
 
 /// The key that `part` is, or is encrypted by. For a key that another seal key keeps: the one it was created with.
-fn name_of(part: &SealKey, rekeys: u32) -> KeyName {
+fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     // The intent for a key outside an HSM has no `kept` yet, and unlike an HSM's it has no ID.
-    let is_kept_intent = part.state == KeyState::Intent
+    let is_software_intent = part.state == SealKeyState::Intent
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
     match &part.kept {
-        None if !is_kept_intent => {
-            KeyName::new(part.seal_name(), PKCS11, &part.label, &part.cka_id)
+        None if !is_software_intent => {
+            PhysicalKeyName::new(part.seal_name(), PKCS11, &part.label, &part.cka_id)
         }
-        Some(kept) if !matches!(kept.by, KeptBy::Shares | KeptBy::SealKey) => {
-            KeyName::new(part.seal_name(), kind_name(Some(kept.by)), &kept.id, "")
+        Some(protected)
+            if !matches!(
+                protected.by,
+                KeyProtectorKind::Shares | KeyProtectorKind::SealKey
+            ) =>
+        {
+            PhysicalKeyName::new(
+                part.seal_name(),
+                seal_type_name(Some(protected.by)),
+                &protected.id,
+                "",
+            )
         }
-        Some(_) | None => original_name(part, rekeys),
+        Some(_) | None => original_key_name(part, rekeys),
     }
 }
 
 /// The key that `part`, which is in no HSM, was created with. Only its label is on record.
-fn original_name(part: &SealKey, rekeys: u32) -> KeyName {
-    let kept_by = match (part.label.as_str(), cloud::of_record(part)) {
+fn original_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
+    let protector_kind = match (part.label.as_str(), cloud::service_of_part(part)) {
         (_, Some(cloud)) => cloud,
-        (UNSEAL_KEY, None) => return KeyName::unseal_keys(rekeys),
-        (label, None) if label.contains("/keys/") => KeptBy::Remote,
-        (_, None) => KeptBy::Static,
+        (UNSEAL_KEY_LABEL, None) => return PhysicalKeyName::unseal_keys(rekeys),
+        (label, None) if label.contains("/keys/") => KeyProtectorKind::Remote,
+        (_, None) => KeyProtectorKind::Static,
     };
-    let seal_type = kind_name(Some(kept_by));
+    let seal_type = seal_type_name(Some(protector_kind));
     let seal = Some(part.seal.as_str()).filter(|name| !name.is_empty());
-    KeyName::new(seal.unwrap_or(seal_type), seal_type, &part.label, "")
+    PhysicalKeyName::new(seal.unwrap_or(seal_type), seal_type, &part.label, "")
 }
 
 impl SealConfig {
     /// The physical key of one part, followed by its HMAC key if it has one.
     #[must_use]
-    pub fn physical_keys(&self, part: &SealKey) -> Vec<KeyName> {
-        let hmac = part.hmac_label.as_ref().map(|label| KeyName {
+    pub fn physical_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
+        let hmac = part.hmac_label.as_ref().map(|label| PhysicalKeyName {
             is_hmac: true,
-            ..KeyName::new(
+            ..PhysicalKeyName::new(
                 part.seal_name(),
                 PKCS11,
                 label,
                 part.hmac_id.as_deref().unwrap_or_default(),
             )
         });
-        let own = name_of(part, self.rekeys());
-        std::iter::once(own).chain(hmac).collect()
+        let name = physical_key_name(part, self.rekeys());
+        std::iter::once(name).chain(hmac).collect()
     }
 
     /// Keys that encrypted `part` before the present one did, as far as that is on record.
     #[must_use]
-    pub fn former_keys(&self, part: &SealKey) -> Vec<KeyName> {
+    pub fn former_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
         /// Bounds the list: the count comes from stored data.
         const MAX_REKEYS: u32 = 64;
         if part.kept.is_none() {
             return Vec::new();
         }
-        let (original, rekeys) = (original_name(part, self.rekeys()), self.rekeys());
-        if original.is_shared() {
+        let (original, rekeys) = (original_key_name(part, self.rekeys()), self.rekeys());
+        if original.is_unseal_key() {
             let earlier = rekeys.saturating_sub(MAX_REKEYS)..rekeys;
-            return earlier.map(KeyName::unseal_keys).collect();
+            return earlier.map(PhysicalKeyName::unseal_keys).collect();
         }
         vec![original]
     }
 
     /// Every physical key that takes part in opening a value of this version of the seal key.
     #[must_use]
-    pub fn keys_of_version(&self, version: u32) -> Vec<KeyName> {
+    pub fn keys_of_version(&self, version: u32) -> Vec<PhysicalKeyName> {
         let (mut keys, mut seen, mut pending) = (Vec::new(), vec![version], vec![version]);
         while let Some(version) = pending.pop() {
             for part in self.key(version).into_iter().flat_map(SealKey::parts) {
-                if part.kept_by() != Some(KeptBy::SealKey) {
+                if part.protector_kind() != Some(KeyProtectorKind::SealKey) {
                     keys.extend(self.physical_keys(part));
                     continue;
                 }
-                let blob = part.kept.as_ref().and_then(KeptKey::by_seal_key);
-                let keeper = blob.and_then(|blob| wrapped_by(&blob));
-                if let Some(keeper) = keeper.filter(|keeper| !seen.contains(keeper)) {
-                    seen.push(keeper);
-                    pending.push(keeper);
+                let blob = part
+                    .kept
+                    .as_ref()
+                    .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
+                let parent_version = blob.and_then(|blob| wrapped_by(&blob));
+                if let Some(parent_version) =
+                    parent_version.filter(|parent_version| !seen.contains(parent_version))
+                {
+                    seen.push(parent_version);
+                    pending.push(parent_version);
                 }
             }
         }
@@ -257,7 +281,7 @@ impl SealConfig {
 
     /// The physical keys by which a node with this configuration unseals.
     #[must_use]
-    pub fn active_keys(&self) -> Vec<KeyName> {
+    pub fn active_keys(&self) -> Vec<PhysicalKeyName> {
         let parts = self.active_parts();
         parts.flat_map(|part| self.physical_keys(part)).collect()
     }
@@ -265,32 +289,33 @@ impl SealConfig {
     /// Whether the active key has exactly the seals and keys that a node has `configured`.
     #[must_use]
     pub fn is_as_configured(&self, configured: &[ConfiguredKey]) -> bool {
-        let fits = |stanza: &ConfiguredKey, part: &SealKey| stanza.is_met_by(part, self);
+        let is_match = |stanza: &ConfiguredKey, part: &SealKey| stanza.is_satisfied_by(part, self);
         self.active()
-            .is_some_and(|key| pairs_up(key, configured, fits))
+            .is_some_and(|key| matches_stanzas(key, configured, is_match))
     }
 
     /// Whether `next`, a prepared key or an intent, has a node's seals, each with the configured key or the one in use.
     #[must_use]
-    pub fn is_wanted(&self, next: &SealKey, configured: &[ConfiguredKey]) -> bool {
+    pub fn is_acceptable_next_key(&self, next: &SealKey, configured: &[ConfiguredKey]) -> bool {
         let active = self.active_keys();
-        pairs_up(next, configured, |stanza, part| {
-            let name = name_of(part, self.rekeys());
-            let is_in_use = |key: &KeyName| key.seal == stanza.key.seal && key.is_same_key(&name);
-            stanza.is_met_by(part, self) || active.iter().any(is_in_use)
+        matches_stanzas(next, configured, |stanza, part| {
+            let name = physical_key_name(part, self.rekeys());
+            let is_in_use =
+                |key: &PhysicalKeyName| key.seal == stanza.key.seal && key.is_same_key(&name);
+            stanza.is_satisfied_by(part, self) || active.iter().any(is_in_use)
         })
     }
 }
 
 /// Whether `key` has one part for each enabled stanza, and each `fits`.
-fn pairs_up(
+fn matches_stanzas(
     key: &SealKey,
     configured: &[ConfiguredKey],
-    fits: impl Fn(&ConfiguredKey, &SealKey) -> bool,
+    is_match: impl Fn(&ConfiguredKey, &SealKey) -> bool,
 ) -> bool {
     let has_part = |stanza: &ConfiguredKey| {
         key.parts()
-            .any(|part| part.seal_name() == stanza.key.seal && fits(stanza, part))
+            .any(|part| part.seal_name() == stanza.key.seal && is_match(stanza, part))
     };
     enabled(configured).count() == key.parts().count() && enabled(configured).all(has_part)
 }

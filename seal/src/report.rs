@@ -4,17 +4,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     barrier,
-    blob::MAX_WHOLE,
-    config::{SealKey, kind_name},
+    blob::MAX_WHOLE_VALUE_BYTES,
+    config::{SealKey, seal_type_name},
     direct,
-    envelope::{self, Blob, Suite},
+    envelope::{self, EnvelopeSuite, SealBlob},
     mechanism::Mechanism,
     slots,
 };
 
 /// The outermost encryption of a stored value, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outer {
+pub enum OutermostLayer {
     /// No known header.
     Unrecognized,
     /// The barrier alone.
@@ -31,10 +31,10 @@ pub enum Outer {
 
 /// What the header of a stored value says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
-    /// See [`Outer`].
-    pub outer: Outer,
-    /// The version of the seal key; for [`Outer::Barrier`], the key term.
+pub struct ProtectionHeader {
+    /// See [`OutermostLayer`].
+    pub outer: OutermostLayer,
+    /// The version of the seal key; for [`OutermostLayer::Barrier`], the key term.
     pub version: u32,
     /// Bit `n` is set if the `n`th of [`SealKey::parts`] has wrapped the value.
     pub parts: u8,
@@ -42,36 +42,36 @@ pub struct Header {
 
 /// Reads the header of a stored value. Decrypts nothing, so it does not prove that the value is intact.
 #[must_use]
-pub fn header(stored: &[u8]) -> Header {
-    let of = |outer, version, parts| Header {
+pub fn header(stored: &[u8]) -> ProtectionHeader {
+    let new_header = |outer, version, parts| ProtectionHeader {
         outer,
         version,
         parts,
     };
     if let Some(slots) = slots::parse(stored) {
         let filled = slots.seals.iter().filter(|slot| !slot.is_empty());
-        let of_slot = |slot: &&[u8]| {
+        let slot_encryption = |slot: &&[u8]| {
             let outer = if slots.is_direct {
-                direct::parse(slot).map(|_| Outer::Direct)
+                direct::parse(slot).map(|_| OutermostLayer::Direct)
             } else {
-                envelope::parse(slot).map(|blob| outer(&blob))
+                envelope::parse(slot).map(|blob| outermost_layer(&blob))
             };
-            outer.unwrap_or(Outer::Unrecognized)
+            outer.unwrap_or(OutermostLayer::Unrecognized)
         };
-        let weakest = filled.map(of_slot).min();
+        let weakest = filled.map(slot_encryption).min();
         let outer = match weakest {
-            Some(Outer::Unrecognized) => Outer::Unrecognized,
-            _ if slots.body.is_some() => Outer::Envelope,
-            weakest => weakest.unwrap_or(Outer::Whole),
+            Some(OutermostLayer::Unrecognized) => OutermostLayer::Unrecognized,
+            _ if slots.body.is_some() => OutermostLayer::Envelope,
+            weakest => weakest.unwrap_or(OutermostLayer::Whole),
         };
-        return of(outer, slots.key, filled_slots(&slots.seals));
+        return new_header(outer, slots.key_version, filled_slots(&slots.seals));
     }
     if let Some(blob) = envelope::parse(stored) {
-        return of(outer(&blob), blob.head().key, 1);
+        return new_header(outermost_layer(&blob), blob.header().key_version, 1);
     }
     match barrier::parse(stored).filter(|_| !stored.starts_with(envelope::MAGIC)) {
-        Some(parts) => of(Outer::Barrier, parts.term, 0),
-        None => of(Outer::Unrecognized, 0, 0),
+        Some(parts) => new_header(OutermostLayer::Barrier, parts.term, 0),
+        None => new_header(OutermostLayer::Unrecognized, 0, 0),
     }
 }
 
@@ -80,23 +80,25 @@ fn filled_slots(slots: &[&[u8]]) -> u8 {
     last_first.fold(0, |bits, slot| bits << 1 | u8::from(!slot.is_empty()))
 }
 
-fn outer(blob: &Blob<'_>) -> Outer {
+fn outermost_layer(blob: &SealBlob<'_>) -> OutermostLayer {
     match blob {
-        Blob::Whole(_) => Outer::Whole,
-        Blob::Enveloped(enveloped)
-            if matches!(enveloped.head.suite, Suite::DekOaep | Suite::DekOaepHmac)
-                || enveloped.body.ciphertext.len() > MAX_WHOLE =>
+        SealBlob::Whole(_) => OutermostLayer::Whole,
+        SealBlob::Enveloped(enveloped)
+            if matches!(
+                enveloped.header.suite,
+                EnvelopeSuite::DekOaep | EnvelopeSuite::DekOaepHmac
+            ) || enveloped.body.ciphertext.len() > MAX_WHOLE_VALUE_BYTES =>
         {
-            Outer::EnvelopeOnly
+            OutermostLayer::EnvelopeOnly
         }
-        Blob::Enveloped(_) => Outer::Envelope,
+        SealBlob::Enveloped(_) => OutermostLayer::Envelope,
     }
 }
 
 /// The type of the seal that has `part`, as in the configuration.
 #[must_use]
 pub fn seal_type(part: &SealKey) -> &'static str {
-    kind_name(part.kept_by())
+    seal_type_name(part.protector_kind())
 }
 
 /// The algorithm that `part` is used with.
@@ -113,7 +115,7 @@ pub fn mechanism(part: &SealKey) -> &'static str {
 
 /// The attributes of a key object. `None`: the HSM did not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attributes {
+pub struct KeyObjectAttributes {
     /// `CKA_SENSITIVE`.
     pub sensitive: Option<bool>,
     /// `CKA_ALWAYS_SENSITIVE`.
@@ -133,12 +135,12 @@ mod tests {
     use super::*;
     use crate::{
         barrier::Barrier,
-        envelope::{Head, Sealed},
+        envelope::{BlobHeader, SealCiphertext},
         keyring::Keyring,
     };
 
-    fn sealed(iv: usize, ciphertext: usize) -> Sealed {
-        Sealed {
+    fn sealed(iv: usize, ciphertext: usize) -> SealCiphertext {
+        SealCiphertext {
             iv: vec![0; iv],
             ciphertext: vec![0; ciphertext],
             mac: None,
@@ -146,11 +148,19 @@ mod tests {
     }
 
     fn whole() -> Vec<u8> {
-        envelope::encode_whole(&Head::new(Suite::WholeGcm, 4).encode(), &sealed(12, 48)).unwrap()
+        envelope::encode_whole(
+            &BlobHeader::new(EnvelopeSuite::WholeGcm, 4).encode(),
+            &sealed(12, 48),
+        )
+        .unwrap()
     }
 
-    fn enveloped(suite: Suite, key: &Sealed, len: usize) -> Vec<u8> {
-        let bound = [Head::new(suite, 4).encode(), vec![0; envelope::DEK_ID_LEN]].concat();
+    fn enveloped(suite: EnvelopeSuite, key: &SealCiphertext, len: usize) -> Vec<u8> {
+        let bound = [
+            BlobHeader::new(suite, 4).encode(),
+            vec![0; envelope::DEK_ID_LEN],
+        ]
+        .concat();
         [
             envelope::encode_dek(&bound, key).unwrap(),
             vec![0; 28 + len],
@@ -161,26 +171,30 @@ mod tests {
     #[test]
     fn headers_name_the_layer_and_the_seals() {
         let barrier = Barrier::new(Keyring::generate(0, b"", b"").unwrap());
-        let gcm = |len| enveloped(Suite::DekGcm, &sealed(12, 48), len);
-        let oaep = enveloped(Suite::DekOaep, &sealed(0, 256), 32);
+        let gcm = |len| enveloped(EnvelopeSuite::DekGcm, &sealed(12, 48), len);
+        let oaep = enveloped(EnvelopeSuite::DekOaep, &sealed(0, 256), 32);
         let slotted = |suite, seals: &[Vec<u8>]| slots::encode(suite, 4, seals, &[]).unwrap();
-        let data_key = [slotted(slots::DATA_KEY, &[vec![], whole()]), vec![0; 40]].concat();
+        let data_key = [
+            slotted(slots::SUITE_DATA_KEY, &[vec![], whole()]),
+            vec![0; 40],
+        ]
+        .concat();
         #[rustfmt::skip]
         let cases = [
-            (barrier.encrypt("a", b"b", 0).unwrap(), (Outer::Barrier, 1, 0)),
-            (b"{}".to_vec(), (Outer::Unrecognized, 0, 0)),
-            ([b"SRW\x01".as_slice(), &[9; 60]].concat(), (Outer::Unrecognized, 0, 0)),
-            (whole(), (Outer::Whole, 4, 1)),
-            (gcm(MAX_WHOLE), (Outer::Envelope, 4, 1)),
-            (gcm(MAX_WHOLE + 1), (Outer::EnvelopeOnly, 4, 1)),
-            (oaep.clone(), (Outer::EnvelopeOnly, 4, 1)),
-            (slotted(slots::WHOLE, &[whole(), vec![]]), (Outer::Whole, 4, 0b01)),
-            (slotted(slots::WHOLE, &[whole(), oaep]), (Outer::EnvelopeOnly, 4, 0b11)),
-            (slotted(slots::WHOLE, &[whole(), gcm(9)]), (Outer::Envelope, 4, 0b11)),
-            (slotted(slots::WHOLE, &[whole(), vec![1]]), (Outer::Unrecognized, 4, 0b11)),
-            (slotted(slots::DIRECT, &[direct::encode(&[0; 16], &[whole(), whole()]).unwrap(), vec![]]), (Outer::Direct, 4, 0b01)),
-            (slotted(slots::DIRECT, &[whole()]), (Outer::Unrecognized, 4, 1)),
-            (data_key, (Outer::Envelope, 4, 0b10)),
+            (barrier.encrypt("a", b"b", 0).unwrap(), (OutermostLayer::Barrier, 1, 0)),
+            (b"{}".to_vec(), (OutermostLayer::Unrecognized, 0, 0)),
+            ([b"SRW\x01".as_slice(), &[9; 60]].concat(), (OutermostLayer::Unrecognized, 0, 0)),
+            (whole(), (OutermostLayer::Whole, 4, 1)),
+            (gcm(MAX_WHOLE_VALUE_BYTES), (OutermostLayer::Envelope, 4, 1)),
+            (gcm(MAX_WHOLE_VALUE_BYTES + 1), (OutermostLayer::EnvelopeOnly, 4, 1)),
+            (oaep.clone(), (OutermostLayer::EnvelopeOnly, 4, 1)),
+            (slotted(slots::SUITE_WHOLE, &[whole(), vec![]]), (OutermostLayer::Whole, 4, 0b01)),
+            (slotted(slots::SUITE_WHOLE, &[whole(), oaep]), (OutermostLayer::EnvelopeOnly, 4, 0b11)),
+            (slotted(slots::SUITE_WHOLE, &[whole(), gcm(9)]), (OutermostLayer::Envelope, 4, 0b11)),
+            (slotted(slots::SUITE_WHOLE, &[whole(), vec![1]]), (OutermostLayer::Unrecognized, 4, 0b11)),
+            (slotted(slots::SUITE_DIRECT, &[direct::encode(&[0; 16], &[whole(), whole()]).unwrap(), vec![]]), (OutermostLayer::Direct, 4, 0b01)),
+            (slotted(slots::SUITE_DIRECT, &[whole()]), (OutermostLayer::Unrecognized, 4, 1)),
+            (data_key, (OutermostLayer::Envelope, 4, 0b10)),
         ];
         for (at, (stored, expected)) in cases.into_iter().enumerate() {
             let found = header(&stored);
@@ -193,7 +207,7 @@ mod tests {
         fn a_header_agrees_with_the_readers(rest in proptest::collection::vec(0..9u8, 0..100)) {
             let stored = [envelope::MAGIC.as_slice(), &rest].concat();
             let found = header(&stored);
-            prop_assert!(found.outer == Outer::Unrecognized || slots::wrapped_by(&stored) == Some(found.version));
+            prop_assert!(found.outer == OutermostLayer::Unrecognized || slots::wrapped_by(&stored) == Some(found.version));
         }
     }
 }

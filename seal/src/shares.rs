@@ -57,11 +57,11 @@ pub fn split(
     if shares == 1 {
         return Ok(vec![Zeroizing::new(secret.to_vec())]);
     }
-    let field = Field::new();
+    let field = FieldIsomorphism::new();
     let mapped = Zeroizing::new(
         secret
             .iter()
-            .map(|y| field.mapped_in(*y))
+            .map(|y| field.to_library_field(*y))
             .collect::<Vec<_>>(),
     );
     // All 255 points are computed and a random choice is kept, so that x is random as in Vault.
@@ -73,7 +73,7 @@ pub fn split(
         .map(|share| {
             let mut bytes = Zeroizing::new(Vec::<u8>::from(share));
             for byte in bytes.iter_mut() {
-                *byte = field.mapped_out(*byte);
+                *byte = field.to_vault_field(*byte);
             }
             // blahaj puts x first, Vault last.
             bytes.rotate_left(1);
@@ -103,7 +103,7 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
     if let [only] = shares {
         return Ok(only.as_ref().to_vec().into());
     }
-    let field = Field::new();
+    let field = FieldIsomorphism::new();
     let mut seen = [false; 256];
     let mut points = Vec::with_capacity(shares.len());
     for share in shares {
@@ -116,8 +116,8 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
             _ => return Err(ShareError::Duplicate),
         }
         let mut point = Zeroizing::new(Vec::with_capacity(len));
-        point.push(field.mapped_in(x));
-        point.extend(y.iter().map(|y| field.mapped_in(*y)));
+        point.push(field.to_library_field(x));
+        point.extend(y.iter().map(|y| field.to_library_field(*y)));
         points.push(Share::try_from(point.as_slice()).map_err(|_| ShareError::Malformed)?);
     }
     let mut secret = Sharks(threshold)
@@ -125,7 +125,7 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
         .map(Zeroizing::new)
         .map_err(|_| ShareError::Malformed)?;
     for byte in secret.iter_mut() {
-        *byte = field.mapped_out(*byte);
+        *byte = field.to_vault_field(*byte);
     }
     Ok(secret.into())
 }
@@ -139,51 +139,51 @@ fn check_threshold(shares: u8, threshold: u8) -> Result<(), ShareError> {
 }
 
 /// The isomorphism between the two fields, as tables.
-struct Field {
+struct FieldIsomorphism {
     to_vault: [u8; 256],
     from_vault: [u8; 256],
 }
 
-impl Field {
+impl FieldIsomorphism {
     fn new() -> Self {
         let mut field = Self {
             to_vault: [0; 256],
             from_vault: [0; 256],
         };
-        let (mut there, mut here) = (1_u8, 1_u8);
+        let (mut library_element, mut vault_element) = (1_u8, 1_u8);
         for _ in 0..255 {
-            field.pair(there, here);
-            there = double(there, 0x1d);
+            field.insert_pair(library_element, vault_element);
+            library_element = double(library_element, 0x1d);
             // Times 3 is times 2 plus once.
-            here ^= double(here, 0x1b);
+            vault_element ^= double(vault_element, 0x1b);
         }
         field
     }
 
-    fn pair(&mut self, there: u8, here: u8) {
+    fn insert_pair(&mut self, library_element: u8, vault_element: u8) {
         if let (Some(to), Some(from)) = (
-            self.to_vault.get_mut(usize::from(there)),
-            self.from_vault.get_mut(usize::from(here)),
+            self.to_vault.get_mut(usize::from(library_element)),
+            self.from_vault.get_mut(usize::from(vault_element)),
         ) {
-            *to = here;
-            *from = there;
+            *to = vault_element;
+            *from = library_element;
         }
     }
 
     #[expect(clippy::indexing_slicing, reason = "a u8 indexes 256 entries")]
-    fn mapped_out(&self, byte: u8) -> u8 {
+    fn to_vault_field(&self, byte: u8) -> u8 {
         self.to_vault[usize::from(byte)]
     }
 
     #[expect(clippy::indexing_slicing, reason = "a u8 indexes 256 entries")]
-    fn mapped_in(&self, byte: u8) -> u8 {
+    fn to_library_field(&self, byte: u8) -> u8 {
         self.from_vault[usize::from(byte)]
     }
 }
 
 /// Times 2 in GF(2^8) modulo 0x100 + `reduce`.
-fn double(byte: u8, reduce: u8) -> u8 {
-    (byte << 1) ^ if byte & 0x80 == 0 { 0 } else { reduce }
+fn double(byte: u8, polynomial: u8) -> u8 {
+    (byte << 1) ^ if byte & 0x80 == 0 { 0 } else { polynomial }
 }
 
 #[cfg(test)]
@@ -252,13 +252,13 @@ mod tests {
 
     #[test]
     fn the_map_is_an_isomorphism() {
-        let field = Field::new();
+        let field = FieldIsomorphism::new();
         for a in 0..=255_u8 {
-            assert_eq!(field.mapped_in(field.mapped_out(a)), a);
+            assert_eq!(field.to_library_field(field.to_vault_field(a)), a);
             for b in 0..=255_u8 {
-                let (fa, fb) = (field.mapped_out(a), field.mapped_out(b));
-                assert_eq!(field.mapped_out(a ^ b), fa ^ fb, "sum of {a} and {b}");
-                let product = field.mapped_out(multiply(a, b, 0x1d));
+                let (fa, fb) = (field.to_vault_field(a), field.to_vault_field(b));
+                assert_eq!(field.to_vault_field(a ^ b), fa ^ fb, "sum of {a} and {b}");
+                let product = field.to_vault_field(multiply(a, b, 0x1d));
                 assert_eq!(product, multiply(fa, fb, 0x1b), "product of {a} and {b}");
             }
         }

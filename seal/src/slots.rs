@@ -15,23 +15,23 @@
 
 use crate::{
     config::MAX_SEALS,
-    envelope::{self, Body, MAGIC},
+    envelope::{self, EnvelopeBody, MAGIC},
 };
 
 const VERSION: u8 = 2;
 /// See the module's description.
-pub(crate) const WHOLE: u8 = 7;
-pub(crate) const DATA_KEY: u8 = 8;
-pub(crate) const DIRECT: u8 = 9;
+pub(crate) const SUITE_WHOLE: u8 = 7;
+pub(crate) const SUITE_DATA_KEY: u8 = 8;
+pub(crate) const SUITE_DIRECT: u8 = 9;
 
 /// A blob taken apart.
-pub(crate) struct Slots<'a> {
+pub(crate) struct SlottedBlob<'a> {
     /// Version of the seal key.
-    pub(crate) key: u32,
+    pub(crate) key_version: u32,
     pub(crate) seals: Vec<&'a [u8]>,
     pub(crate) break_glass: &'a [u8],
     /// With suite 8.
-    pub(crate) body: Option<Body<'a>>,
+    pub(crate) body: Option<EnvelopeBody<'a>>,
     /// Suite 9.
     pub(crate) is_direct: bool,
 }
@@ -39,13 +39,13 @@ pub(crate) struct Slots<'a> {
 /// Everything up to the end of the last slot.
 pub(crate) fn encode(
     suite: u8,
-    key: u32,
+    key_version: u32,
     seals: &[Vec<u8>],
     break_glass: &[u8],
 ) -> Option<Vec<u8>> {
     let mut out = MAGIC.to_vec();
     out.extend([VERSION, suite]);
-    out.extend(key.to_be_bytes());
+    out.extend(key_version.to_be_bytes());
     out.push(u8::try_from(seals.len()).ok()?);
     for slot in seals.iter().map(Vec::as_slice).chain([break_glass]) {
         out.extend(u32::try_from(slot.len()).ok()?.to_be_bytes());
@@ -55,9 +55,9 @@ pub(crate) fn encode(
 }
 
 /// `None` for anything that is not exactly a blob of this form.
-pub(crate) fn parse(bytes: &[u8]) -> Option<Slots<'_>> {
-    let head = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
-    let (&[version, suite, k0, k1, k2, k3, count], mut rest) = head;
+pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
+    let header = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (&[version, suite, k0, k1, k2, k3, count], mut rest) = header;
     if version != VERSION || !(1..=MAX_SEALS).contains(&usize::from(count)) {
         return None;
     }
@@ -69,23 +69,23 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Slots<'_>> {
         rest = tail;
     }
     let body = match suite {
-        WHOLE if rest.is_empty() => None,
-        DIRECT if rest.is_empty() && seals.last()?.is_empty() => None,
-        DATA_KEY => Some(Body::parse(bytes, rest)?),
+        SUITE_WHOLE if rest.is_empty() => None,
+        SUITE_DIRECT if rest.is_empty() && seals.last()?.is_empty() => None,
+        SUITE_DATA_KEY => Some(EnvelopeBody::parse(bytes, rest)?),
         _ => return None,
     };
-    Some(Slots {
-        key: u32::from_be_bytes([k0, k1, k2, k3]),
+    Some(SlottedBlob {
+        key_version: u32::from_be_bytes([k0, k1, k2, k3]),
         break_glass: seals.pop()?,
         seals,
         body,
-        is_direct: suite == DIRECT,
+        is_direct: suite == SUITE_DIRECT,
     })
 }
 
 /// Version of the HSM key that `stored` says it was wrapped by, in either way; `None`: it is not wrapped.
 #[must_use]
 pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
-    let by_one = envelope::parse(stored).map(|blob| blob.head().key);
-    by_one.or_else(|| parse(stored).map(|slots| slots.key))
+    let envelope_version = envelope::parse(stored).map(|blob| blob.header().key_version);
+    envelope_version.or_else(|| parse(stored).map(|slots| slots.key_version))
 }

@@ -9,9 +9,9 @@
 //!
 //! Invariants
 //! - None opens what another has made.
-//! - One data key serves at most `MAX_VALUES` values and `DEK_LIFE` seconds of writes, so the HSM's speed bounds
+//! - One data key serves at most `MAX_VALUES_PER_DEK` values and `DEK_LIFETIME` seconds of writes, so the HSM's speed bounds
 //!   batches, not writes; each value has a key of its own derived from it.
-//! - What the HSM has opened is cached by everything it authenticates about it, at most `CACHE_MAX` for at most
+//! - What the HSM has opened is cached by everything it authenticates about it, at most `CACHE_CAPACITY` for at most
 //!   `CACHE_TTL`, and data keys are wiped when they leave. Concurrent readers of the same ask the HSM once.
 //! - When the HSM is away nothing is written unwrapped: wrapping fails.
 
@@ -27,63 +27,63 @@ use tokio::sync::{Mutex, OnceCell};
 
 pub use crate::slots::wrapped_by;
 use crate::{
-    datakey::{DataKey, Purpose},
-    envelope::{self, Blob, Body},
+    datakey::{DataKey, DataKeyPurpose},
+    envelope::{self, EnvelopeBody, SealBlob},
     error::HsmError,
     seals::Hsm,
     slots,
 };
 
 /// Values encrypted under one data key.
-const MAX_VALUES: u32 = 1024;
+const MAX_VALUES_PER_DEK: u32 = 1024;
 /// How long one data key is used for writing.
-const DEK_LIFE: Duration = Duration::from_secs(1);
+const DEK_LIFETIME: Duration = Duration::from_secs(1);
 /// Unwrapped data keys held for reading, and as many values that the HSM itself has opened.
-const CACHE_MAX: u64 = 1024;
+const CACHE_CAPACITY: u64 = 1024;
 /// How long each is held.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 /// How often expired ones are wiped even if nobody reads.
-const SWEEP: Duration = Duration::from_secs(15);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Wraps and unwraps; see the module's description. Share it behind an `Arc`.
 pub struct SealWrapper {
     hsm: Hsm,
     /// The data key that writes use now.
-    current: Mutex<Current>,
+    current: Mutex<CurrentDek>,
     /// SHA-256 of everything before the nonce → data key.
-    cache: Answers<Arc<DataKey>>,
+    dek_cache: SharedUnwrapCache<Arc<DataKey>>,
     /// SHA-256 of path and blob → barrier ciphertext.
-    opened: Answers<Bytes>,
+    value_cache: SharedUnwrapCache<Bytes>,
 }
 
 /// What the HSM has opened, by a digest of all that it was asked.
-type Answers<T> = Arc<AnswerCache<T>>;
+type SharedUnwrapCache<T> = Arc<UnwrapCache<T>>;
 
-type AnswerCache<T> = Cache<[u8; 32], Arc<Slot<T>>>;
+type UnwrapCache<T> = Cache<[u8; 32], Arc<UnwrapCacheEntry<T>>>;
 
 #[derive(Default)]
-struct Current {
-    key: Option<WriteKey>,
+struct CurrentDek {
+    key: Option<WriteDek>,
     /// The last failure to make one, for those who were waiting when it happened.
-    failed: Option<(Instant, HsmError)>,
+    last_failure: Option<(Instant, HsmError)>,
 }
 
-struct WriteKey {
+struct WriteDek {
     dek: Arc<DataKey>,
     prefix: Arc<[u8]>,
-    made: Instant,
-    used: u32,
+    created: Instant,
+    use_count: u32,
 }
 
-struct Slot<T> {
-    answer: OnceCell<T>,
-    failed: StdMutex<Option<(Instant, HsmError)>>,
+struct UnwrapCacheEntry<T> {
+    value: OnceCell<T>,
+    last_failure: StdMutex<Option<(Instant, HsmError)>>,
 }
 
 impl std::fmt::Debug for SealWrapper {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SealWrapper")
-            .field("cached_keys", &self.cache.entry_count())
+            .field("cached_keys", &self.dek_cache.entry_count())
             .finish_non_exhaustive()
     }
 }
@@ -92,15 +92,15 @@ impl SealWrapper {
     /// A wrapper on `hsm`, which must have its keys opened before the first use.
     #[must_use]
     pub fn new(hsm: Hsm) -> Self {
-        let cache = answers();
+        let dek_cache = new_cache();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(sweep(Arc::downgrade(&cache)));
+            runtime.spawn(sweep(Arc::downgrade(&dek_cache)));
         }
         Self {
             hsm,
             current: Mutex::default(),
-            cache,
-            opened: answers(),
+            dek_cache,
+            value_cache: new_cache(),
         }
     }
 
@@ -110,7 +110,7 @@ impl SealWrapper {
     /// As any HSM call, when a new data key is needed and cannot be had.
     pub async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, HsmError> {
         let (dek, prefix) = self.write_key().await?;
-        dek.seal(&prefix, Purpose::Wrap, path, barrier_ciphertext)
+        dek.encrypt(&prefix, DataKeyPurpose::SealWrap, path, barrier_ciphertext)
             .ok_or_else(|| HsmError::Misconfigured {
                 why: "the value is too long to be wrapped".to_owned(),
             })
@@ -122,12 +122,12 @@ impl SealWrapper {
     /// `Rejected` when the envelope is damaged or was moved; `KeyUnknown`; or as any HSM call when its data key is not
     /// cached.
     pub async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, HsmError> {
-        let parsed = body(envelope).ok_or(HsmError::Rejected)?;
+        let parsed = parse_body(envelope).ok_or(HsmError::Rejected)?;
         let id: [u8; 32] = Sha256::digest(parsed.prefix).into();
-        let ask = async || self.hsm.unwrap_dek(envelope).await.map(Arc::new);
-        let dek = ask_once(&self.cache, id, ask).await?;
+        let fetch = async || self.hsm.unwrap_dek(envelope).await.map(Arc::new);
+        let dek = get_or_fetch(&self.dek_cache, id, fetch).await?;
         let mut value = dek
-            .open(&parsed, Purpose::Wrap, path)
+            .decrypt(&parsed, DataKeyPurpose::SealWrap, path)
             .ok_or(HsmError::Rejected)?;
         // What is inside is ciphertext: it need not be wiped.
         Ok(std::mem::take(&mut *value).into())
@@ -152,15 +152,15 @@ impl SealWrapper {
     /// # Errors
     /// `Rejected` when it is damaged, was moved, or was made in another way; `KeyUnknown`; or as any HSM call.
     pub async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, HsmError> {
-        let asked = Sha256::new()
+        let cache_key = Sha256::new()
             .chain_update(Sha256::digest(path))
             .chain_update(sealed);
-        let ask = async || {
-            let opened = self.hsm.unwrap_core(path, sealed).await?;
+        let fetch = async || {
+            let decrypted = self.hsm.unwrap_core(path, sealed).await?;
             // What is inside is ciphertext: it need not be wiped.
-            Ok(Bytes::copy_from_slice(&opened))
+            Ok(Bytes::copy_from_slice(&decrypted))
         };
-        ask_once(&self.opened, asked.finalize().into(), ask).await
+        get_or_fetch(&self.value_cache, cache_key.finalize().into(), fetch).await
     }
 
     /// Has the HSM itself encrypt `barrier_ciphertext` of any length, bound to `path`.
@@ -186,7 +186,7 @@ impl SealWrapper {
     /// See [`Hsm::direct_refusal`].
     #[must_use]
     pub fn direct_refusal(&self) -> Option<String> {
-        self.hsm.direct_refusal()
+        self.hsm.direct_unsupported_reason()
     }
 
     /// See [`Hsm::lacks_key_for`].
@@ -197,22 +197,24 @@ impl SealWrapper {
 
     /// Forgets and wipes every data key; for sealing and for a change of keys.
     pub async fn clear(&self) {
-        *self.current.lock().await = Current::default();
-        self.cache.invalidate_all();
-        self.cache.run_pending_tasks();
-        self.opened.invalidate_all();
+        *self.current.lock().await = CurrentDek::default();
+        self.dek_cache.invalidate_all();
+        self.dek_cache.run_pending_tasks();
+        self.value_cache.invalidate_all();
     }
 
     /// The data key for the next value; makes a new one when the old one has served its time.
     async fn write_key(&self) -> Result<(Arc<DataKey>, Arc<[u8]>), HsmError> {
         let arrived = Instant::now();
         let mut current = self.current.lock().await;
-        if let Some(error) = recent(current.failed.as_ref(), arrived) {
+        if let Some(error) = failure_since(current.last_failure.as_ref(), arrived) {
             return Err(error);
         }
-        let fresh = |key: &&mut WriteKey| key.used < MAX_VALUES && key.made.elapsed() < DEK_LIFE;
-        if let Some(key) = current.key.as_mut().filter(fresh) {
-            key.used += 1;
+        let is_usable = |key: &&mut WriteDek| {
+            key.use_count < MAX_VALUES_PER_DEK && key.created.elapsed() < DEK_LIFETIME
+        };
+        if let Some(key) = current.key.as_mut().filter(is_usable) {
+            key.use_count += 1;
             return Ok((Arc::clone(&key.dek), Arc::clone(&key.prefix)));
         }
         current.key = None;
@@ -220,22 +222,22 @@ impl SealWrapper {
         let prefix: Arc<[u8]> = match self.hsm.wrap_dek(Arc::clone(&dek)).await {
             Ok(prefix) => prefix.into(),
             Err(error) => {
-                current.failed = Some((Instant::now(), error.clone()));
+                current.last_failure = Some((Instant::now(), error.clone()));
                 return Err(error);
             }
         };
         // Whoever wrote is likely to read.
-        let slot = Slot {
-            answer: OnceCell::new_with(Some(Arc::clone(&dek))),
-            failed: StdMutex::default(),
+        let entry = UnwrapCacheEntry {
+            value: OnceCell::new_with(Some(Arc::clone(&dek))),
+            last_failure: StdMutex::default(),
         };
-        self.cache
-            .insert(Sha256::digest(&prefix).into(), Arc::new(slot));
-        current.key = Some(WriteKey {
+        self.dek_cache
+            .insert(Sha256::digest(&prefix).into(), Arc::new(entry));
+        current.key = Some(WriteDek {
             dek: Arc::clone(&dek),
             prefix: Arc::clone(&prefix),
-            made: Instant::now(),
-            used: 1,
+            created: Instant::now(),
+            use_count: 1,
         });
         Ok((dek, prefix))
     }
@@ -244,7 +246,8 @@ impl SealWrapper {
 /// Whether `stored` was wrapped while one of its key's seals was away, which therefore cannot open it.
 #[must_use]
 pub fn is_partial(stored: &[u8]) -> bool {
-    slots::parse(stored).is_some_and(|slots| slots.seals.iter().any(|slot| slot.is_empty()))
+    slots::parse(stored)
+        .is_some_and(|slots| slots.seals.iter().any(|seal_slot| seal_slot.is_empty()))
 }
 
 /// Whether `stored` has the form of [`SealWrapper::wrap_direct`].
@@ -254,79 +257,88 @@ pub fn is_direct(stored: &[u8]) -> bool {
 }
 
 /// What a data key has encrypted; looks only at the form.
-fn body(stored: &[u8]) -> Option<Body<'_>> {
+fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
     match envelope::parse(stored) {
-        Some(Blob::Enveloped(enveloped)) => Some(enveloped.body),
-        Some(Blob::Whole(_)) => None,
+        Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
+        Some(SealBlob::Whole(_)) => None,
         None => slots::parse(stored)?.body,
     }
 }
 
-fn answers<T: Clone + Send + Sync + 'static>() -> Answers<T> {
+fn new_cache<T: Clone + Send + Sync + 'static>() -> SharedUnwrapCache<T> {
     let cache = Cache::builder()
-        .max_capacity(CACHE_MAX)
+        .max_capacity(CACHE_CAPACITY)
         .time_to_live(CACHE_TTL);
     Arc::new(cache.build())
 }
 
 /// What is cached under `id`, or what `ask` gives.
-async fn ask_once<T: Clone + Send + Sync + 'static>(
-    answers: &Answers<T>,
+async fn get_or_fetch<T: Clone + Send + Sync + 'static>(
+    cache: &SharedUnwrapCache<T>,
     id: [u8; 32],
-    ask: impl AsyncFnOnce() -> Result<T, HsmError>,
+    fetch: impl AsyncFnOnce() -> Result<T, HsmError>,
 ) -> Result<T, HsmError> {
-    let slot = answers.get_with(id, Arc::default);
-    let answer = slot.get(ask).await;
-    if answer.is_err() {
+    let entry = cache.get_with(id, Arc::default);
+    let result = entry.get_or_fetch(fetch).await;
+    if result.is_err() {
         // Nothing was learned, so nothing is kept.
-        answers.invalidate(&id);
+        cache.invalidate(&id);
     }
-    answer
+    result
 }
 
-impl<T> Default for Slot<T> {
+impl<T> Default for UnwrapCacheEntry<T> {
     fn default() -> Self {
         Self {
-            answer: OnceCell::new(),
-            failed: StdMutex::default(),
+            value: OnceCell::new(),
+            last_failure: StdMutex::default(),
         }
     }
 }
 
-impl<T: Clone> Slot<T> {
+impl<T: Clone> UnwrapCacheEntry<T> {
     /// The answer; of several callers one asks the HSM, and a failure is everybody's who was waiting.
-    async fn get(&self, ask: impl AsyncFnOnce() -> Result<T, HsmError>) -> Result<T, HsmError> {
+    async fn get_or_fetch(
+        &self,
+        fetch: impl AsyncFnOnce() -> Result<T, HsmError>,
+    ) -> Result<T, HsmError> {
         let arrived = Instant::now();
         let init = || async {
             if let Some(error) = self.recent_failure(arrived) {
                 return Err(error);
             }
-            let outcome = ask().await;
+            let outcome = fetch().await;
             if let Err(error) = &outcome {
-                *self.failed.lock().unwrap_or_else(PoisonError::into_inner) =
+                *self
+                    .last_failure
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner) =
                     Some((Instant::now(), error.clone()));
             }
             outcome
         };
-        self.answer.get_or_try_init(init).await.cloned()
+        self.value.get_or_try_init(init).await.cloned()
     }
 
     fn recent_failure(&self, arrived: Instant) -> Option<HsmError> {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        recent(failed.as_ref(), arrived)
+        let last_failure = self
+            .last_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        failure_since(last_failure.as_ref(), arrived)
     }
 }
 
 /// The failure that happened while one was waiting.
-fn recent(failed: Option<&(Instant, HsmError)>, arrived: Instant) -> Option<HsmError> {
-    failed
-        .filter(|(at, _)| *at >= arrived)
+fn failure_since(last_failure: Option<&(Instant, HsmError)>, arrived: Instant) -> Option<HsmError> {
+    last_failure
+        .filter(|(failed_at, _)| *failed_at >= arrived)
         .map(|(_, error)| error.clone())
 }
 
-async fn sweep<T: Clone + Send + Sync + 'static>(cache: Weak<AnswerCache<T>>) {
+async fn sweep<T: Clone + Send + Sync + 'static>(cache: Weak<UnwrapCache<T>>) {
     loop {
-        tokio::time::sleep(SWEEP).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
         match cache.upgrade() {
             Some(cache) => cache.run_pending_tasks(),
             None => return,

@@ -16,8 +16,8 @@ use strongroom_kit::{
     Secret,
     crypto::Sha256,
     encoding,
-    memory::{Ages, Memory},
-    remote::{Call, Retry, Trust},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{OutboundRequest, Retry, ServerTrust},
 };
 use tokio::io::AsyncReadExt as _;
 use url::form_urlencoded::Serializer;
@@ -26,36 +26,36 @@ use zeroize::Zeroizing;
 use crate::source::CredentialsError::{self, Misconfigured, Unavailable};
 
 /// Of a credential file or a token endpoint's response, in bytes.
-const MAX_SIZE: usize = 64 << 10;
+const MAX_INPUT_BYTES: usize = 64 << 10;
 /// A token is replaced this long before it expires, or after half of its lifetime if that is later.
 const EARLY_REFRESH: Duration = Duration::from_secs(5 * 60);
 /// A token is not used when it has less time left.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(15);
 /// Seconds, for a response that states no lifetime.
-const DEFAULT_LIFETIME: u64 = 5 * 60;
+const DEFAULT_LIFETIME_SECS: u64 = 5 * 60;
 /// Outside a cloud, every attempt to reach its metadata service waits for the connection timeout.
 const METADATA_RETRY: Retry = Retry {
     max_retries: 1,
     ..Retry::DEFAULT
 };
 
-static TOKENS: LazyLock<Memory<AccessToken, CredentialsError>> =
-    LazyLock::new(|| Memory::new(1_000));
+static TOKEN_CACHE: LazyLock<FetchCache<AccessToken, CredentialsError>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// A bearer token for a cloud's API.
 #[derive(Debug)]
 pub struct AccessToken {
     secret: Secret,
     lifetime: Duration,
-    invalidated: OnceLock<Instant>,
+    invalidated_at: OnceLock<Instant>,
 }
 
 impl AccessToken {
-    pub fn new(secret: Secret, seconds: u64) -> Self {
+    pub fn new(secret: Secret, lifetime_secs: u64) -> Self {
         Self {
             secret,
-            lifetime: Duration::from_secs(seconds),
-            invalidated: OnceLock::new(),
+            lifetime: Duration::from_secs(lifetime_secs),
+            invalidated_at: OnceLock::new(),
         }
     }
 
@@ -67,21 +67,21 @@ impl AccessToken {
 
     /// Makes the next caller fetch a new token. Call it after a 401.
     pub fn invalidate(&self) {
-        self.invalidated.get_or_init(Instant::now);
+        self.invalidated_at.get_or_init(Instant::now);
     }
 
-    fn ages(&self) -> Ages {
-        if let Some(invalidated) = self.invalidated.get() {
+    fn max_ages(&self) -> CacheMaxAges {
+        if let Some(invalidated) = self.invalidated_at.get() {
             // Only a token that was fetched since.
             let age = invalidated.elapsed();
-            return Ages {
+            return CacheMaxAges {
                 fresh: age,
                 usable: age,
             };
         }
         let usable = self.lifetime.saturating_sub(EXPIRY_MARGIN);
         let fresh = self.lifetime.saturating_sub(EARLY_REFRESH);
-        Ages {
+        CacheMaxAges {
             fresh: fresh.max(self.lifetime / 2).min(usable),
             usable,
         }
@@ -98,19 +98,19 @@ pub(crate) fn fingerprint(parts: &[&str]) -> String {
 }
 
 /// The token that is cached for `key`, or else that of `fetch`. If an early refresh fails, the old token is used until it expires.
-pub(crate) async fn cached(
+pub(crate) async fn get_or_fetch(
     key: &[&str],
     fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
 ) -> Result<Arc<AccessToken>, CredentialsError> {
-    let up_to = |age| Ages {
+    let max_age = |age| CacheMaxAges {
         fresh: age,
         usable: age,
     };
     let key = fingerprint(key);
-    let known = TOKENS.known(&key, up_to(Duration::MAX));
+    let cached_token = TOKEN_CACHE.get_fresh(&key, max_age(Duration::MAX));
     // Without one, callers share the token that the first of them fetches.
-    let ages = known.map_or(up_to(EXPIRY_MARGIN), |token| token.ages());
-    TOKENS.get(&key, ages, fetch).await
+    let max_ages = cached_token.map_or(max_age(EXPIRY_MARGIN), |token| token.max_ages());
+    TOKEN_CACHE.get_or_fetch(&key, max_ages, fetch).await
 }
 
 /// RFC 6749, section 5.1. Azure's managed identity endpoints send numbers as strings, and some send only `expires_on`.
@@ -124,16 +124,22 @@ struct TokenResponse {
 }
 
 impl TokenResponse {
-    fn token(self, now: u64) -> AccessToken {
+    fn into_access_token(self, now: u64) -> AccessToken {
         let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
-        let left = number(&self.expires_on).map(|expiry| expiry.saturating_sub(now));
-        let seconds = left.into_iter().chain(number(&self.expires_in)).min();
-        AccessToken::new(self.access_token, seconds.unwrap_or(DEFAULT_LIFETIME))
+        let remaining_secs = number(&self.expires_on).map(|expiry| expiry.saturating_sub(now));
+        let lifetime_secs = remaining_secs
+            .into_iter()
+            .chain(number(&self.expires_in))
+            .min();
+        AccessToken::new(
+            self.access_token,
+            lifetime_secs.unwrap_or(DEFAULT_LIFETIME_SECS),
+        )
     }
 }
 
 /// Posts a grant to the token endpoint at `url`, which errors call `source`. Empty fields are omitted.
-pub(crate) async fn from_grant(
+pub(crate) async fn fetch_with_grant(
     source: &str,
     url: &str,
     fields: &[(&str, &str)],
@@ -141,45 +147,47 @@ pub(crate) async fn from_grant(
 ) -> Result<AccessToken, CredentialsError> {
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());
     let form = Serializer::new(String::new()).extend_pairs(fields).finish();
-    let (trust, content_type) = (Trust::default(), "application/x-www-form-urlencoded");
-    let call = Call::post(url, &trust, content_type, form.into_bytes().into());
-    let response: TokenResponse = send(source, call.retrying(Retry::DEFAULT)).await?;
-    Ok(response.token(now))
+    let (trust, content_type) = (ServerTrust::default(), "application/x-www-form-urlencoded");
+    let request = OutboundRequest::post(url, &trust, content_type, form.into_bytes().into());
+    let response: TokenResponse = fetch_json(source, request.with_retry(Retry::DEFAULT)).await?;
+    Ok(response.into_access_token(now))
 }
 
 /// Gets a token from a metadata service, never through a proxy.
-pub(crate) async fn from_metadata(
+pub(crate) async fn fetch_from_metadata(
     source: &str,
     url: &str,
     (header, value): (&str, &str),
     now: u64,
 ) -> Result<AccessToken, CredentialsError> {
-    let trust = Trust::default();
-    let call = Call::get(url, &trust).with(header, value).direct();
-    let response: TokenResponse = send(source, call.retrying(METADATA_RETRY)).await?;
-    Ok(response.token(now))
+    let trust = ServerTrust::default();
+    let request = OutboundRequest::get(url, &trust)
+        .header(header, value)
+        .no_proxy();
+    let response: TokenResponse = fetch_json(source, request.with_retry(METADATA_RETRY)).await?;
+    Ok(response.into_access_token(now))
 }
 
 /// The JSON response of a service that issues credentials.
-pub(crate) async fn send<T: DeserializeOwned>(
+pub(crate) async fn fetch_json<T: DeserializeOwned>(
     source: &str,
-    call: Call<'_>,
+    request: OutboundRequest<'_>,
 ) -> Result<T, CredentialsError> {
-    let response = Box::pin(call.at_most(MAX_SIZE).send()).await;
+    let response = Box::pin(request.max_response_bytes(MAX_INPUT_BYTES).send()).await;
     let response = response.map_err(|error| Unavailable(format!("{source}: {error}")))?;
     if response.is_success() {
         let malformed = |_| Unavailable(format!("{source}: malformed response"));
         return serde_json::from_slice(&response.body).map_err(malformed);
     }
-    let why = format!(
+    let reason = format!(
         "{source}: status {}{}",
         response.status,
         error_codes(&response.body)
     );
     Err(if response.is_transient() {
-        Unavailable(why)
+        Unavailable(reason)
     } else {
-        Misconfigured(why)
+        Misconfigured(reason)
     })
 }
 
@@ -192,13 +200,13 @@ pub fn error_codes(body: &[u8]) -> String {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
     };
-    let names = ["/error", "/error/code", "/error/status"].into_iter();
-    let names = names.filter_map(|pointer| body.pointer(pointer)?.as_str());
-    let entra = body.pointer("/error_codes/0").and_then(Value::as_u64);
-    names
+    let codes = ["/error", "/error/code", "/error/status"].into_iter();
+    let codes = codes.filter_map(|pointer| body.pointer(pointer)?.as_str());
+    let entra_code = body.pointer("/error_codes/0").and_then(Value::as_u64);
+    codes
         .filter(is_code)
         .map(|code| format!(", {code}"))
-        .chain(entra.map(|number| format!(", AADSTS{number}")))
+        .chain(entra_code.map(|number| format!(", AADSTS{number}")))
         .collect()
 }
 
@@ -209,9 +217,11 @@ pub(crate) async fn read_file(path: &str) -> Result<Secret, CredentialsError> {
         if !tokio::fs::metadata(path).await?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let mut text = Zeroizing::new(String::with_capacity(MAX_SIZE));
+        let mut text = Zeroizing::new(String::with_capacity(MAX_INPUT_BYTES));
         let file = tokio::fs::File::open(path).await?;
-        file.take(MAX_SIZE as u64).read_to_string(&mut text).await?;
+        file.take(MAX_INPUT_BYTES as u64)
+            .read_to_string(&mut text)
+            .await?;
         Ok(encoding::trimmed(&text).to_owned().into())
     };
     // What is meant as a path can be a key that was pasted in another encoding.
@@ -240,7 +250,7 @@ mod tests {
         ] {
             response["access_token"] = json!("t");
             let response: TokenResponse = serde_json::from_value(response).unwrap();
-            let ages = response.token(1000).ages();
+            let ages = response.into_access_token(1000).max_ages();
             assert_eq!(
                 (ages.fresh.as_secs(), ages.usable.as_secs()),
                 (fresh, usable)
@@ -252,7 +262,9 @@ mod tests {
     async fn a_token_is_cached_until_it_expires_or_is_invalidated() {
         let get = async |key: &str, text: &str, seconds| {
             let token = AccessToken::new(text.to_owned().into(), seconds);
-            cached(&["test", key], async { Ok(token) }).await.unwrap()
+            get_or_fetch(&["test", key], async { Ok(token) })
+                .await
+                .unwrap()
         };
         assert_eq!(get("a", "expired", 0).await.reveal(), "expired");
         let first = get("a", "first", 3600).await;

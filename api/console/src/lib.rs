@@ -1,16 +1,16 @@
 //! The console: HTML pages under `/ui` for people who use and run a cluster.
 //!
-//! In: a browser's requests, and an [`Api`] that carries requests out as the person who is logged in. Out: whole pages, and events
+//! In: a browser's requests, and an [`ConsoleApi`] that carries requests out as the person who is logged in. Out: whole pages, and events
 //! for their live parts.
 //!
 //! Each folder uses only those after it: `pages`, `request`, `layout`, `client`.
 //!
 //! Invariants
-//! - Everything that a page shows or changes goes through [`Api::ask`] with the user's own token: the same policies, limits and audit
+//! - Everything that a page shows or changes goes through [`ConsoleApi::show_capabilities_form`] with the user's own token: the same policies, limits and audit
 //!   records as for any other client. A DR secondary has no sessions: its forms take a token for one request.
 //!   This crate knows neither storage nor keys.
 //! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can open it.
-//! - Only forms change something, and only forms of our own pages ([`guard`]).
+//! - Only forms change something, and only forms of our own pages ([`cross_site`]).
 //! - A value of a secret is sent when it was asked for, never before.
 //! - Every page works without JavaScript; the one script that there is makes some of it quicker.
 #![cfg_attr(
@@ -37,17 +37,17 @@ use axum::{
 };
 
 pub use self::{
-    client::api::{Api, Asked, Method, Said, SharedApi},
-    layout::page::turned_off,
+    client::api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, SharedApi},
+    layout::page::disabled_page,
 };
 use self::{
     layout::page,
     pages::{
         access, assets, cluster, endpoints,
-        login::{elsewhere, logout, setup, unseal, welcome},
-        namespace, once, secrets, tasks,
+        login::{logout, oidc, setup, unseal, welcome},
+        namespace, secrets, tasks, wrapping,
     },
-    request::guard,
+    request::cross_site,
 };
 
 /// All pages. Every request needs a [`SharedApi`] among its extensions.
@@ -55,50 +55,59 @@ pub fn router() -> Router {
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui", get(|| async { Redirect::temporary("/ui/") }))
-        .route("/ui/", get(welcome::start))
-        .route("/ui/setup", get(setup::form).post(setup::go_on))
-        .route("/ui/login", get(welcome::form).post(welcome::log_in))
-        .route("/ui/unseal", post(unseal::give))
+        .route("/ui/", get(welcome::redirect_home))
+        .route("/ui/setup", get(setup::show_setup).post(setup::submit_step))
+        .route("/ui/login", get(welcome::show_login).post(welcome::log_in))
+        .route("/ui/unseal", post(unseal::submit_unseal_key))
         .route("/ui/logout", post(logout::log_out))
         .route(
             "/ui/namespace",
-            get(namespace::form).post(namespace::choose),
+            get(namespace::show_selector).post(namespace::select_namespace),
         )
-        .route("/ui/secrets/", get(secrets::stores))
+        .route("/ui/secrets/", get(secrets::list_engines))
         .route(
             "/ui/secrets/{*path}",
-            get(secrets::show).post(secrets::change),
+            get(secrets::show_secret_or_folder).post(secrets::submit_secret_form),
         )
-        .route("/ui/access/", get(access::start))
-        .route("/ui/access/ask", get(access::ask).post(access::answer))
-        .route("/ui/access/methods", get(access::methods))
-        .route("/ui/access/people", get(access::people))
-        .route("/ui/access/policies", get(access::policies::list))
+        .route("/ui/access/", get(access::redirect_to_first_tab))
+        .route(
+            "/ui/access/ask",
+            get(access::show_capabilities_form).post(access::check_capabilities),
+        )
+        .route("/ui/access/methods", get(access::list_auth_methods))
+        .route("/ui/access/people", get(access::list_entities_and_groups))
+        .route("/ui/access/policies", get(access::policies::list_policies))
         .route(
             "/ui/access/policies/{*name}",
-            get(access::policies::show).post(access::policies::change),
+            get(access::policies::show_policy).post(access::policies::submit_policy),
         )
-        .route("/ui/enable/{what}", get(access::form).post(access::enable))
+        .route(
+            "/ui/enable/{what}",
+            get(access::show_enable_form).post(access::enable_mount),
+        )
         .route(
             "/ui/at/{*path}",
-            get(endpoints::show).post(endpoints::change),
+            get(endpoints::show_endpoint).post(endpoints::submit_endpoint),
         )
-        .route("/ui/tasks/{*path}", get(tasks::show).post(tasks::submit))
-        .route("/ui/cluster", get(cluster::cluster))
-        .route("/ui/cluster/live", get(cluster::stream))
+        .route(
+            "/ui/tasks/{*path}",
+            get(tasks::show_task).post(tasks::submit_task),
+        )
+        .route("/ui/cluster", get(cluster::show_health))
+        .route("/ui/cluster/live", get(cluster::stream_updates))
         .route(
             "/ui/cluster/audit",
-            get(cluster::audit).post(cluster::change_audit),
+            get(cluster::show_audit).post(cluster::change_audit),
         )
         .route(
             "/ui/cluster/leases",
-            get(cluster::leases).post(cluster::end_leases),
+            get(cluster::list_leases).post(cluster::end_leases),
         )
-        .route("/ui/cluster/quotas", get(cluster::quotas))
-        .route("/ui/cluster/snapshot", post(cluster::save))
+        .route("/ui/cluster/quotas", get(cluster::list_quotas))
+        .route("/ui/cluster/snapshot", post(cluster::download_snapshot))
         .route(
             "/ui/cluster/keys",
-            get(cluster::keys).post(cluster::change_keys),
+            get(cluster::show_keys).post(cluster::change_keys),
         )
         .route(
             "/ui/cluster/replication",
@@ -108,22 +117,30 @@ pub fn router() -> Router {
             "/ui/replication",
             get(cluster::replication::show_secondary).post(cluster::replication::change_secondary),
         )
-        .route("/ui/cluster/seal-report", get(cluster::seal_report))
-        .route("/ui/cluster/upgrade", get(cluster::upgrade))
-        .route("/ui/cluster/snapshots", get(cluster::snapshots))
+        .route("/ui/cluster/seal-report", get(cluster::show_seal_report))
+        .route("/ui/cluster/upgrade", get(cluster::show_upgrade))
+        .route("/ui/cluster/snapshots", get(cluster::show_snapshots))
         .route(
             "/ui/cluster/nodes/{name}",
             get(cluster::show_node).post(cluster::change_node),
         )
-        .route("/ui/vault/auth/{*path}", get(elsewhere::back))
-        .route("/ui/vault/{*path}", get(elsewhere::of_vault))
-        .route("/ui/once", get(once::form).post(once::open))
-        .route("/ui/wrap", get(once::draft).post(once::wrap))
-        .route("/ui/assets/{name}", get(assets::file))
-        .route("/ui/at/", get(endpoints::index))
+        .route("/ui/vault/auth/{*path}", get(oidc::handle_callback))
+        .route("/ui/vault/{*path}", get(oidc::handle_vault_ui_url))
+        .route(
+            "/ui/once",
+            get(wrapping::show_unwrap_form).post(wrapping::unwrap_secret),
+        )
+        .route(
+            "/ui/wrap",
+            get(wrapping::show_wrap_form).post(wrapping::wrap),
+        )
+        .route("/ui/assets/{name}", get(assets::serve_asset))
+        .route("/ui/at/", get(endpoints::list_mounts))
         .route("/ui/at", get(|| async { Redirect::temporary("/ui/at/") }))
-        .route("/ui/access", get(access::start))
-        .route("/ui/secrets", get(secrets::stores))
+        .route("/ui/access", get(access::redirect_to_first_tab))
+        .route("/ui/secrets", get(secrets::list_engines))
         .fallback(page::fallback)
-        .layer(middleware::from_fn(guard::check))
+        .layer(middleware::from_fn(
+            cross_site::protect_from_cross_site_requests,
+        ))
 }

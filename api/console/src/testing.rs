@@ -11,67 +11,68 @@ use tower_service::Service as _;
 use zeroize::Zeroizing;
 
 use crate::client::{
-    api::{Api, Asked, Method, Said, SharedApi},
-    session::{Kind, Session},
+    api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, SharedApi},
+    session::{ConsoleSession, SessionKind},
 };
 
 /// An API that knows some answers, and says 403 to the rest.
 #[derive(Default)]
-pub(crate) struct Canned {
-    answers: Vec<(Method, String, Value)>,
+pub(crate) struct MockConsoleApi {
+    responses: Vec<(ApiMethod, String, Value)>,
     /// What was asked, with its body.
-    pub(crate) asked: Mutex<Vec<(Method, String, Value)>>,
+    pub(crate) requests: Mutex<Vec<(ApiMethod, String, Value)>>,
 }
 
-impl Canned {
+impl MockConsoleApi {
     /// Somebody is logged in who may do everything at a store of version 2.
-    pub(crate) fn with_store() -> Self {
+    pub(crate) fn with_kv_mount() -> Self {
         let mounts = json!({ "data": { "auth": {}, "secret": {
                 "secret/": { "type": "kv", "options": { "version": "2" }, "description": "", "seal_wrap": true } } } });
         Self::default()
-            .says(Method::Get, "sys/internal/ui/mounts", mounts)
-            .says(
-                Method::Post,
+            .with_response(ApiMethod::Get, "sys/internal/ui/mounts", mounts)
+            .with_response(
+                ApiMethod::Post,
                 "sys/capabilities-self",
                 json!({ "data": { "secret/data/a": ["root"] } }),
             )
     }
 
-    pub(crate) fn fails(self, method: Method, path: &str, status: u16) -> Self {
-        self.says(method, path, status.into())
+    pub(crate) fn with_error(self, method: ApiMethod, path: &str, status: u16) -> Self {
+        self.with_response(method, path, status.into())
     }
 
-    pub(crate) fn says(mut self, method: Method, path: &str, answer: Value) -> Self {
-        self.answers.push((method, path.to_owned(), answer));
+    pub(crate) fn with_response(mut self, method: ApiMethod, path: &str, body: Value) -> Self {
+        self.responses.push((method, path.to_owned(), body));
         self
     }
 }
 
 #[async_trait]
-impl Api for Canned {
-    async fn ask(&self, asked: Asked<'_>) -> Said {
-        let body = asked.body.cloned().unwrap_or_default();
-        let (method, path) = (asked.method, asked.path.to_owned());
-        self.asked.lock().unwrap().push((method, path, body));
-        let mut known = self.answers.iter();
-        match known.find(|(method, path, _)| (*method, path.as_str()) == (asked.method, asked.path))
+impl ConsoleApi for MockConsoleApi {
+    async fn ask(&self, request: ApiCall<'_>) -> ApiResponse {
+        let body = request.body.cloned().unwrap_or_default();
+        let (method, path) = (request.method, request.path.to_owned());
+        self.requests.lock().unwrap().push((method, path, body));
+        let mut responses = self.responses.iter();
+        match responses
+            .find(|(method, path, _)| (*method, path.as_str()) == (request.method, request.path))
         {
             Some((_, _, Value::Number(status))) => {
-                Said::refused(status.to_string().parse().unwrap(), "not now")
+                ApiResponse::error(status.to_string().parse().unwrap(), "not now")
             }
-            Some((_, _, body)) => Said {
+            Some((_, _, body)) => ApiResponse {
                 status: 200,
                 body: body.clone(),
             },
-            None => Said {
+            None => ApiResponse {
                 status: 403,
                 body: json!({ "errors": ["permission denied"] }),
             },
         }
     }
 
-    async fn download(&self, asked: Asked<'_>) -> Result<Response, Said> {
-        Err(self.ask(asked).await)
+    async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse> {
+        Err(self.ask(request).await)
     }
 
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>> {
@@ -87,13 +88,13 @@ impl Api for Canned {
 
 /// What a logged-in browser gets.
 pub(crate) async fn visit(
-    api: Canned,
+    api: MockConsoleApi,
     method: &str,
     uri: &str,
     form: &str,
-) -> (Response, String, Arc<Canned>) {
-    let session = Session::new("hvs.mine", Kind::Own, 1_000).unwrap();
-    let cookie = session.cookie(&api, &HeaderMap::new()).unwrap();
+) -> (Response, String, Arc<MockConsoleApi>) {
+    let session = ConsoleSession::new("hvs.mine", SessionKind::OwnToken, 1_000).unwrap();
+    let cookie = session.set_cookie_header(&api, &HeaderMap::new()).unwrap();
     let api = Arc::new(api);
     let shared: SharedApi = api.clone();
     let request = http::Request::builder()

@@ -12,12 +12,13 @@ use zeroize::Zeroizing;
 use crate::{
     http::{HttpSettings, Service},
     ports::{
-        AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
-        ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Outer, PeerChange,
-        RequestId, Role, SealInventory, SealStatus, Sharing, SnapshotError, StoreError,
-        StoredBatch, Stream, UnsealError, UnsealStep, UnsealTrial, ValueHeader, Vitals,
-        integrity::Verification,
+        AutopilotState, BodyStream, ChallengeRequest, ClusterError, ClusterKeys, ClusterMember,
+        ForwardError, InitError, InitRequest, InitResult, JoinAnswerRequest, JoinChallenge,
+        JoinError, JoinGrant, JoinRequest, LeaderStatus, MetricsFormat, MonitorFormat, NewShares,
+        NodeRole, NodeVitals, OuterEncryption, PeerChange, RequestId, SealInventory, SealStatus,
+        ShamirConfig, SnapshotError, StoreError, StoredBatch, UnsealCheck, UnsealError, UnsealStep,
+        ValueHeader,
+        integrity::ClusterIntegrityReport,
         replication::DrReplication,
         restore::{RestoreOptions, SnapshotReport},
         upgrade::FeatureLevels,
@@ -85,30 +86,30 @@ macro_rules! delegate {
 released_trait! {
     {
         /// Replaces all data with those of a snapshot file. Only the leader can.
-        async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError>;
+        async fn restore(&self, file: BodyStream, force: bool) -> Result<(), SnapshotError>;
         /// Creates a cluster from a snapshot file. Only a node that belongs to none can.
-        async fn create_cluster(&self, file: Stream, force: bool) -> Result<(), SnapshotError>;
+        async fn create_cluster(&self, file: BodyStream, force: bool) -> Result<(), SnapshotError>;
     }
     LocalNode {
         fn core(&self) -> Option<Arc<Core>>;
         async fn core_soon(&self, until: Instant) -> Option<Arc<Core>>;
         fn dr(&self) -> Option<&dyn DrReplication> { None }
-        fn role(&self) -> Role;
+        fn role(&self) -> NodeRole;
         fn seal_status(&self) -> SealStatus;
         async fn forward(&self, request: http::Request<Bytes>, deadline: Instant) -> Result<http::Response<Bytes>, ForwardError>;
-        async fn forward_stream(&self, request: http::Request<Stream>, until: Instant) -> Result<http::Response<Bytes>, ForwardError>;
+        async fn forward_stream(&self, request: http::Request<BodyStream>, until: Instant) -> Result<http::Response<Bytes>, ForwardError>;
         fn falls_behind(&self) -> bool { false }
         fn now_ms(&self) -> u64;
     }
     NodeCluster {
-        fn members(&self) -> (Vec<Member>, u64);
+        fn members(&self) -> (Vec<ClusterMember>, u64);
         async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
             Err(ClusterError::Refused("this node does not manage feature levels".to_owned()))
         }
         async fn raise_feature_level(&self, _level: u32, _deadline: Instant) -> Result<FeatureLevels, ClusterError> {
             Err(ClusterError::Refused("this node does not manage feature levels".to_owned()))
         }
-        async fn verify_storage(&self, _throttle: bool, _deadline: Instant) -> Result<Verification, ClusterError> {
+        async fn verify_storage(&self, _throttle: bool, _deadline: Instant) -> Result<ClusterIntegrityReport, ClusterError> {
             let why = "this node cannot verify its storage";
             Err(ClusterError::Refused(why.to_owned()))
         }
@@ -117,15 +118,15 @@ released_trait! {
         async fn change_peer(&self, change: PeerChange, name: &str, deadline: Instant) -> Result<(), ClusterError>;
         fn autopilot(&self) -> Option<AutopilotState>;
         fn autopilot_changed(&self, config: &AutopilotConfig);
-        async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError>;
-        async fn join_answer(&self, request: AnswerRequest) -> Result<JoinGrant, JoinError>;
+        async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError>;
+        async fn join_answer(&self, request: JoinAnswerRequest) -> Result<JoinGrant, JoinError>;
     }
     NodeShares {
         async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError>;
-        async fn sharing(&self) -> Result<Sharing, StorageError>;
-        fn new_shares(&self, sharing: Sharing) -> Result<NewShares, StorageError>;
+        async fn sharing(&self) -> Result<ShamirConfig, StorageError>;
+        fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError>;
         fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool;
-        async fn recovery_key_rows(&self, key: &[u8], sharing: Sharing) -> Result<StoredBatch, StorageError>;
+        async fn recovery_key_rows(&self, key: &[u8], sharing: ShamirConfig) -> Result<StoredBatch, StorageError>;
         async fn nodes_with_old_unseal_keys(&self, _deadline: Instant) -> Vec<String> { Vec::new() }
         async fn rotate_root_key(&self, request: &RequestId, deadline: Instant) -> Result<(), StorageError>;
     }
@@ -135,9 +136,9 @@ released_trait! {
         async fn rotate_cluster_ca(&self, request: &RequestId, deadline: Instant) -> Result<(), StorageError>;
         async fn keys(&self) -> Result<ClusterKeys, StorageError>;
         async fn physical_keys(&self, counts: &ValueCounts, _deadline: Instant) -> Result<Vec<PhysicalKey>, StorageError> {
-            Ok(seal_keys::unchecked(self.keys().await?, counts))
+            Ok(seal_keys::list_unchecked_keys(self.keys().await?, counts))
         }
-        fn value_header(&self, _stored: &[u8]) -> ValueHeader { ValueHeader { outer: Outer::Unrecognized, version: 0, parts: 0 } }
+        fn value_header(&self, _stored: &[u8]) -> ValueHeader { ValueHeader { outer: OuterEncryption::Unrecognized, version: 0, parts: 0 } }
         async fn seal_inventory(&self, _attributes_until: Option<Instant>) -> Result<SealInventory, StorageError> {
             let why = "this node cannot report on its seals";
             Err(StoreError::Fatal(why.to_owned()).into())
@@ -166,8 +167,8 @@ released_trait! {
     NodeSnapshots {
         fn backup_health(&self) -> Option<Health> { None }
         fn timeline(&self) -> Option<String> { None }
-        async fn snapshot(&self) -> Result<Stream, SnapshotError>;
-        async fn restore_with(&self, file: Stream, options: RestoreOptions) -> Result<SnapshotReport, SnapshotError> {
+        async fn snapshot(&self) -> Result<BodyStream, SnapshotError>;
+        async fn restore_with(&self, file: BodyStream, options: RestoreOptions) -> Result<SnapshotReport, SnapshotError> {
             if options.verify_only {
                 let why = "this node cannot verify snapshots";
                 return Err(SnapshotError::Unavailable(why.to_owned()));
@@ -182,10 +183,10 @@ released_trait! {
     }
     NodeHealth {
         fn leader_status(&self) -> LeaderStatus;
-        fn vitals(&self) -> Vitals;
+        fn vitals(&self) -> NodeVitals;
         fn storage_damage(&self) -> Option<String> { None }
         async fn awaits_promotion(&self) -> bool { false }
-        fn unseal_trial(&self) -> Option<UnsealTrial> { None }
+        fn unseal_trial(&self) -> Option<UnsealCheck> { None }
         async fn try_unseal(&self) -> Option<String> { self.unseal_trial().and_then(|tried| tried.why) }
         fn is_leaving(&self) -> bool { false }
         fn has_leader(&self) -> bool { true }

@@ -4,13 +4,13 @@ use zeroize::Zeroizing;
 
 use crate::{
     ports::{Barrier, BarrierError, RequestId, SealWrap, StoredBatch},
-    state::{mounts, rights, token},
+    state::{effective_policies, mounts, token},
     storage::{self, Batch},
 };
 
 /// Why the first entries of a cluster could not be made.
 #[derive(Debug, thiserror::Error)]
-pub enum FirstEntriesError {
+pub enum InitialWritesError {
     /// See [`BarrierError`].
     #[error(transparent)]
     Barrier(#[from] BarrierError),
@@ -25,11 +25,11 @@ pub async fn initial_writes(
     wrap: &dyn SealWrap,
     now_ms: u64,
     root_token: Option<&str>,
-) -> Result<(StoredBatch, Zeroizing<String>), FirstEntriesError> {
+) -> Result<(StoredBatch, Zeroizing<String>), InitialWritesError> {
     let mut batch = Batch::default();
-    mounts::initial(&mut batch);
-    rights::changed(&mut batch);
-    let root_token = token::new_root(barrier, now_ms, root_token, &mut batch)?;
+    mounts::put_initial_mounts(&mut batch);
+    effective_policies::bump_version(&mut batch);
+    let root_token = token::create_root_token(barrier, now_ms, root_token, &mut batch)?;
     let id = RequestId::random();
     let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;
     Ok((encrypted.batch, root_token))

@@ -69,19 +69,20 @@ pub mod ports {
 pub mod rewrap {
     pub use crate::{
         jobs::rewrap::step,
-        state::rewrap::{Progress, Status, ValueCounts, status, value_counts},
+        state::rewrap::{RewrapProgress, RewrapStatus, ValueCounts, status, value_counts},
     };
 }
 
-pub use strongroom_kit::{duration, made::augment_entropy};
+pub use strongroom_kit::{duration, random::augment_entropy};
 
 pub use self::{
     http::{
-        Certificates, Connection, ForwardedFor, HttpSettings, JsonLimits, Limits, MetricsAccess,
-        NOT_LEADER, Payload, RequestBody, Service, alarm, drain, is_among, places,
+        ApiConnection, Certificates, ForwardedFor, HttpResponseBody, HttpSettings, JsonLimits,
+        MetricsAccess, NOT_LEADER, RequestBody, RequestLimits, Service, drain, is_in_networks,
+        slots, timer_pool,
     },
-    initial::{FirstEntriesError, initial_writes},
-    jobs::{seal_wrap, sweep::Broom},
+    initial::{InitialWritesError, initial_writes},
+    jobs::{seal_wrap, sweep::ExpirySweeper},
     message::VERSION,
     ports::{integrity, request_id, restore, upgrade},
     state::{
@@ -91,6 +92,6 @@ pub use self::{
     sys::{
         cluster::{backup, destination, snapshot_auto, snapshot_locations},
         reference,
-        seal::shares::SharesSuffice,
+        seal::shares::UnauthenticatedShareAccess,
     },
 };

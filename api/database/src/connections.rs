@@ -5,37 +5,39 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, Secret};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, Secret, StoredRecord,
+};
 
 use crate::{
     details, drivers,
-    records::connection::Connection,
-    server::{done, refused},
+    records::connection::DatabaseConnection,
+    server::{rejected, with_database_timeout},
 };
 
 /// That a new password is on its way to the database of this name.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Rotation {
+pub(crate) struct PendingRootRotation {
     /// Milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
 }
 
-impl Kept for Rotation {
+impl StoredRecord for PendingRootRotation {
     const FOLDER: &str = "rotation";
 }
 
 /// The database of this name.
-pub(crate) async fn named(cx: Cx<'_>, name: &str) -> Result<Connection, Failure> {
+pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseConnection, Failure> {
     let connection = cx.store.get(name).await?;
     connection.ok_or_else(|| {
-        refused(format!(
+        rejected(format!(
             "failed to find entry for connection with name: {name:?}"
         ))
     })
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Shown {
+pub(crate) struct DatabaseConnectionResponse {
     /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
     allowed_roles: Vec<String>,
     /// Plugin-specific settings of the connection, without passwords and private keys.
@@ -64,38 +66,42 @@ pub(crate) struct Shown {
     skip_static_role_import_rotation: bool,
 }
 
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let mut connection: Connection = cx.store.need(&name).await?;
+pub(crate) async fn read_connection(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<DatabaseConnectionResponse>, Failure> {
+    let mut connection: DatabaseConnection = cx.store.get_or_not_found(&name).await?;
     if let Some(url) = &mut connection.connection_url {
-        *url = without_password(url);
+        *url = redact_url_password(url);
     }
-    Ok(Data(Shown {
+    Ok(Data(DatabaseConnectionResponse {
         allowed_roles: connection.allowed_roles.clone(),
-        connection_details: details::of(&connection)?,
+        connection_details: details::connection_details(&connection)?,
         password_policy: connection.password_policy.clone(),
         plugin_name: connection.plugin_name.clone(),
         plugin_version: connection.plugin_version.clone(),
         root_credentials_rotate_statements: connection.root_rotation_statements.clone(),
         verify_connection: connection.verify_connection != Some(false),
         disable_automated_rotation: connection.disable_automated_rotation,
-        ..Shown::default()
+        ..DatabaseConnectionResponse::default()
     }))
 }
 
 /// Where the password of a URL begins and ends, if one stands there that is not to be put in.
-fn password_in(url: &str) -> Option<(usize, usize)> {
-    let start = url.find("://").map_or(0, |at| at + 3);
+fn find_password_range(url: &str) -> Option<(usize, usize)> {
+    let start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
     let authority = url.get(start..)?;
     let end = authority.find(['/', '?']).unwrap_or(authority.len());
     let authority = authority.get(..end)?;
-    let (user, _) = authority.rsplit_once('@')?;
-    let (name, password) = user.split_once(':')?;
-    let begins = start + name.len() + 1;
-    (!password.is_empty() && !password.contains("{{")).then_some((begins, begins + password.len()))
+    let (user_info, _) = authority.rsplit_once('@')?;
+    let (name, password) = user_info.split_once(':')?;
+    let password_start = start + name.len() + 1;
+    (!password.is_empty() && !password.contains("{{"))
+        .then_some((password_start, password_start + password.len()))
 }
 
-fn without_password(url: &str) -> String {
-    match password_in(url) {
+fn redact_url_password(url: &str) -> String {
+    match find_password_range(url) {
         Some((start, end)) => {
             let parts = (url.get(..start), url.get(end..));
             let (before, after) = (parts.0.unwrap_or_default(), parts.1.unwrap_or_default());
@@ -105,46 +111,63 @@ fn without_password(url: &str) -> String {
     }
 }
 
-pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Answer, Failure> {
-    let old = cx.store.get::<Connection>(&change.name).await?;
+pub(crate) async fn write_connection(
+    cx: Cx<'_>,
+    change: PartialUpdate<DatabaseConnection>,
+) -> Result<Response, Failure> {
+    let old = cx.store.get::<DatabaseConnection>(&change.name).await?;
     let next_password = old.as_ref().and_then(|old| old.next_password.clone());
     let spellings = old.as_ref().map(|old| old.spellings.clone());
-    let mut connection = change.onto(old)?;
+    let mut connection = change.apply_to(old)?;
     // Nobody else's business.
     connection.next_password = next_password;
     connection.spellings = spellings.unwrap_or_default();
     if connection.plugin_name.is_empty() {
-        return Err(Failure::bad("empty plugin name"));
+        return Err(Failure::bad_request("empty plugin name"));
     }
-    let cannot = |error: Failure| {
-        let why = error.to_string();
-        Failure::BadRequest(format!("error creating database object: {why}"))
+    let invalid_config = |error: Failure| {
+        let reason = error.to_string();
+        Failure::BadRequest(format!("error creating database object: {reason}"))
     };
-    if change.names("password") {
+    if change.has_field("password") {
         // Whatever was on its way before, this is the one.
         connection.next_password = None;
-        cx.store.remove::<Rotation>(&change.name);
+        cx.store.remove::<PendingRootRotation>(&change.name);
     }
-    connection.renamed()?;
+    connection.bump_revision()?;
     let kind = connection.kind()?;
-    let template = connection.template().map_err(cannot)?;
-    let some = [("DisplayName", "name"), ("RoleName", "role")];
-    template.make(&some, cx.request.now_ms).map_err(cannot)?;
-    let level = cx.store.feature_level();
-    Feature::VaultSettings.require_for("username_template", template.is_extended(), level)?;
-    let server = drivers::open(cx, kind, &connection).map_err(cannot)?;
-    let mut warnings = server.review(level).map_err(cannot)?;
+    let template = connection
+        .parse_username_template()
+        .map_err(invalid_config)?;
+    let sample_fields = [("DisplayName", "name"), ("RoleName", "role")];
+    template
+        .render(&sample_fields, cx.request.now_ms)
+        .map_err(invalid_config)?;
+    let feature_level = cx.store.feature_level();
+    Feature::VaultSettings.require_for(
+        "username_template",
+        template.is_extended(),
+        feature_level,
+    )?;
+    let driver = drivers::new_driver(cx, kind, &connection).map_err(invalid_config)?;
+    let mut warnings = driver
+        .validate_config(feature_level)
+        .map_err(invalid_config)?;
     if connection.verify_connection != Some(false) {
-        done(server.verify()).await.map_err(|error| {
-            let why = error.to_string();
-            let why = why.trim_start_matches("1 error occurred:\n\t* ").trim_end();
-            Failure::BadRequest(format!(
-                "error creating database object: error verifying connection: {why}"
-            ))
-        })?;
+        with_database_timeout(driver.verify_connection())
+            .await
+            .map_err(|error| {
+                let reason = error.to_string();
+                let reason = reason
+                    .trim_start_matches("1 error occurred:\n\t* ")
+                    .trim_end();
+                Failure::BadRequest(format!(
+                    "error creating database object: error verifying connection: {reason}"
+                ))
+            })?;
     }
-    if Feature::VaultSettings.require(level).is_ok() {
-        details::note_spellings(&mut connection, &change, cx.request.fields)?;
+    if Feature::VaultSettings.require(feature_level).is_ok() {
+        details::record_spellings(&mut connection, &change, cx.request.fields)?;
     } else {
         // Version 0.1.0 accepts these, and stores neither.
         connection.verify_connection = None;
@@ -154,35 +177,43 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
         }
     }
     cx.store.put(&change.name, &connection)?;
-    if password_in(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
+    if find_password_range(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
         warnings.push(
             "connection_url contains a password. Write {{password}} in its place, so that rotate-root works and readers of the connection cannot see it.".to_owned(),
         );
     }
-    Ok(warnings.into_iter().fold(Answer::default(), Answer::warn))
+    Ok(warnings
+        .into_iter()
+        .fold(Response::default(), Response::with_warning))
 }
 
-pub(crate) async fn forget(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Connection>(&name);
-    cx.store.remove::<Rotation>(&name);
-    drivers::close(cx, &name);
+pub(crate) async fn delete_connection(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    cx.store.remove::<DatabaseConnection>(&name);
+    cx.store.remove::<PendingRootRotation>(&name);
+    drivers::evict(cx, &name);
     Ok(())
 }
 
-pub(crate) async fn reset(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let connection = named(cx, &name).await?;
-    drivers::close(cx, &name);
-    done(drivers::of(cx, &name, &connection)?.check()).await
+pub(crate) async fn reset_connection(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    let connection = load_connection(cx, &name).await?;
+    drivers::evict(cx, &name);
+    with_database_timeout(drivers::cached_driver(cx, &name, &connection)?.ping()).await
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct ReloadRequest {
+pub(crate) struct ReloadConnectionsRequest {
     /// Name of the database plugin.
     plugin_name: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct ReloadResponse {
+pub(crate) struct ReloadConnectionsResponse {
     /// Names of the connections that were reset.
     connections: Vec<String>,
     /// Number of connections that were reset.
@@ -190,38 +221,41 @@ pub(crate) struct ReloadResponse {
 }
 
 /// Resets every connection that uses a plugin.
-pub(crate) async fn reload(
+pub(crate) async fn reload_connections(
     cx: Cx<'_>,
-    request: ReloadRequest,
-) -> Result<Data<ReloadResponse>, Failure> {
-    let mut found = Vec::new();
-    for name in cx.store.names::<Connection>("").await? {
-        let connection = cx.store.get::<Connection>(&name).await?;
-        if let Some(connection) = connection.filter(|one| one.plugin_name == request.plugin_name) {
-            drivers::close(cx, &name);
-            found.push((name, connection));
+    request: ReloadConnectionsRequest,
+) -> Result<Data<ReloadConnectionsResponse>, Failure> {
+    let mut matching = Vec::new();
+    for name in cx.store.names::<DatabaseConnection>("").await? {
+        let connection = cx.store.get::<DatabaseConnection>(&name).await?;
+        if let Some(connection) =
+            connection.filter(|candidate| candidate.plugin_name == request.plugin_name)
+        {
+            drivers::evict(cx, &name);
+            matching.push((name, connection));
         }
     }
-    for (name, connection) in &found {
+    for (name, connection) in &matching {
         if connection.verify_connection != Some(false) {
-            let checked = done(drivers::of(cx, name, connection)?.check()).await;
-            checked.map_err(|error| {
+            let ping_result =
+                with_database_timeout(drivers::cached_driver(cx, name, connection)?.ping()).await;
+            ping_result.map_err(|error| {
                 Failure::Refused(format!("failed to reload connection {name:?}: {error}"))
             })?;
         }
     }
-    Ok(Data(ReloadResponse {
-        count: found.len(),
-        connections: found.into_iter().map(|(name, _)| name).collect(),
+    Ok(Data(ReloadConnectionsResponse {
+        count: matching.len(),
+        connections: matching.into_iter().map(|(name, _)| name).collect(),
     }))
 }
 
 /// Changes the password of the server's own user.
-pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let mut connection = named(cx, &name).await?;
-    let missing = |what: &str| {
-        refused(format!(
-            "unable to rotate root credentials: no {what} in configuration"
+pub(crate) async fn rotate_root(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let mut connection = load_connection(cx, &name).await?;
+    let missing = |field: &str| {
+        rejected(format!(
+            "unable to rotate root credentials: no {field} in configuration"
         ))
     };
     let username = connection.username.clone();
@@ -233,90 +267,97 @@ pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     }
     if connection.next_password.is_some() {
         // One that was cut off: first it must be known what became of it.
-        connection = settle(cx, &name, connection).await?;
+        connection = resolve_pending_password(cx, &name, connection).await?;
     }
-    let password = cx.store.new_password(&connection.password_policy).await?;
-    let server = drivers::of(cx, &name, &connection)?;
-    done(server.check()).await?;
+    let password = cx
+        .store
+        .generate_password(&connection.password_policy)
+        .await?;
+    let driver = drivers::cached_driver(cx, &name, &connection)?;
+    with_database_timeout(driver.ping()).await?;
     let since_ms = cx.request.now_ms;
     connection.next_password = Some(password.clone());
-    connection.renamed()?;
+    connection.bump_revision()?;
     cx.store.put(&name, &connection)?;
-    cx.store.put(&name, &Rotation { since_ms })?;
-    cx.store.save().await?;
+    cx.store.put(&name, &PendingRootRotation { since_ms })?;
+    cx.store.commit_now().await?;
     let statements = &connection.root_rotation_statements;
-    done(server.set_password(statements, &username, &password)).await?;
-    put_password(cx, &name, connection, password).await
+    with_database_timeout(driver.set_password(statements, &username, &password)).await?;
+    store_root_password(cx, &name, connection, password).await
 }
 
 /// Stores the password that the database has.
-async fn put_password(
+async fn store_root_password(
     cx: Cx<'_>,
     name: &str,
-    was: Connection,
+    original: DatabaseConnection,
     password: Secret,
 ) -> Result<(), Failure> {
-    let mut connection: Connection = named(cx, name).await?;
-    if connection.form != was.form {
+    let mut connection: DatabaseConnection = load_connection(cx, name).await?;
+    if connection.form != original.form {
         // An operator was faster, and has said what it is.
         return Ok(());
     }
     connection.password = Some(password);
     connection.next_password = None;
-    connection.renamed()?;
+    connection.bump_revision()?;
     cx.store.put(name, &connection)?;
-    cx.store.remove::<Rotation>(name);
-    drivers::close(cx, name);
+    cx.store.remove::<PendingRootRotation>(name);
+    drivers::evict(cx, name);
     Ok(())
 }
 
 /// Finds out which password the database has, and stores that one alone.
-async fn settle(cx: Cx<'_>, name: &str, connection: Connection) -> Result<Connection, Failure> {
-    let mut last = None;
-    for password in connection.passwords() {
-        let mut one = connection.clone();
-        (one.password, one.next_password) = (Some(password.clone()), None);
-        let server = drivers::open(cx, one.kind()?, &one)?;
-        match done(server.check()).await {
+async fn resolve_pending_password(
+    cx: Cx<'_>,
+    name: &str,
+    connection: DatabaseConnection,
+) -> Result<DatabaseConnection, Failure> {
+    let mut last_error = None;
+    for password in connection.candidate_passwords() {
+        let mut candidate = connection.clone();
+        (candidate.password, candidate.next_password) = (Some(password.clone()), None);
+        let driver = drivers::new_driver(cx, candidate.kind()?, &candidate)?;
+        match with_database_timeout(driver.ping()).await {
             Ok(()) => {
-                put_password(cx, name, connection, password).await?;
-                cx.store.save().await?;
-                return named(cx, name).await;
+                store_root_password(cx, name, connection, password).await?;
+                cx.store.commit_now().await?;
+                return load_connection(cx, name).await;
             }
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| refused("no password")))
+    Err(last_error.unwrap_or_else(|| rejected("no password")))
 }
 
 /// Finishes changes of passwords that were cut off.
 pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
-    for name in cx.store.names::<Rotation>("").await? {
+    for name in cx.store.names::<PendingRootRotation>("").await? {
         match finish_rotation(cx, &name).await {
             Err(Failure::Internal(error)) => {
                 tracing::warn!(error, "skipping an unfinished root password rotation");
             }
-            finished => finished?,
+            result => result?,
         }
     }
     Ok(())
 }
 
 async fn finish_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
-    let Some(rotation) = cx.store.get::<Rotation>(name).await? else {
+    let Some(rotation) = cx.store.get::<PendingRootRotation>(name).await? else {
         return Ok(());
     };
     // Who began it may still be at it.
-    let patience_ms = strongroom_kit::lease::ANNOUNCED.as_secs() * 1000;
-    if cx.request.now_ms < rotation.since_ms + patience_ms {
+    let grace_period_ms = strongroom_kit::lease::PENDING_LEASE_TIMEOUT.as_secs() * 1000;
+    if cx.request.now_ms < rotation.since_ms + grace_period_ms {
         return Ok(());
     }
-    match cx.store.get::<Connection>(name).await? {
+    match cx.store.get::<DatabaseConnection>(name).await? {
         Some(connection) if connection.next_password.is_some() => {
             // The database may be away; it is tried again.
-            let _ = settle(cx, name, connection).await;
+            let _ = resolve_pending_password(cx, name, connection).await;
         }
-        _ => cx.store.remove::<Rotation>(name),
+        _ => cx.store.remove::<PendingRootRotation>(name),
     }
     Ok(())
 }
@@ -337,7 +378,7 @@ mod tests {
             ("postgresql://h/db?x=a:b@c", "postgresql://h/db?x=a:b@c"),
             ("postgresql://a@h", "postgresql://a@h"),
         ] {
-            assert_eq!(without_password(url), want);
+            assert_eq!(redact_url_password(url), want);
         }
     }
 }

@@ -1,44 +1,46 @@
 //! The `connection_details` of a response. Vault returns them as they were written, and clients depend on their types.
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Change, Failure, Fields, fields};
+use strongroom_kit::{Failure, PartialUpdate, RequestFields, fields};
 
-use crate::records::connection::Connection;
+use crate::records::connection::DatabaseConnection;
 
 /// The details that are returned. The others are secrets.
 #[rustfmt::skip]
-const RETURNED: [&str; 17] = [
+const RETURNED_FIELDS: [&str; 17] = [
     "ca_cert", "connection_url", "disable_escaping", "host", "insecure_tls", "max_connection_lifetime", "max_idle_connections",
     "max_open_connections", "password_authentication", "port", "tls", "tls_ca", "tls_certificate", "tls_server_name", "tls_skip_verify",
     "username", "username_template",
 ];
 
-pub(crate) fn of(connection: &Connection) -> Result<Map<String, Value>, Failure> {
-    let mut details = canonical(connection)?;
+pub(crate) fn connection_details(
+    connection: &DatabaseConnection,
+) -> Result<Map<String, Value>, Failure> {
+    let mut details = canonical_details(connection)?;
     for (name, value) in &mut details {
-        let written = connection.spellings.get(name);
-        if let Some(written) = written.and_then(|json| serde_json::from_str(json).ok()) {
-            *value = written;
+        let spelling = connection.spellings.get(name);
+        if let Some(spelling) = spelling.and_then(|json| serde_json::from_str(json).ok()) {
+            *value = spelling;
         }
     }
     Ok(details)
 }
 
 /// Records how the request has written each detail that it changes.
-pub(crate) fn note_spellings(
-    connection: &mut Connection,
-    change: &Change<Connection>,
-    sent: &Fields,
+pub(crate) fn record_spellings(
+    connection: &mut DatabaseConnection,
+    change: &PartialUpdate<DatabaseConnection>,
+    raw: &RequestFields,
 ) -> Result<(), Failure> {
-    for (name, value) in canonical(connection)? {
-        if !change.names(&name) {
+    for (name, value) in canonical_details(connection)? {
+        if !change.has_field(&name) {
             continue;
         }
-        match sent
+        match raw
             .get(&name)
-            .filter(|sent| !sent.is_null() && **sent != value)
+            .filter(|raw| !raw.is_null() && **raw != value)
         {
-            Some(sent) => connection.spellings.insert(name, sent.to_string()),
+            Some(raw) => connection.spellings.insert(name, raw.to_string()),
             None => connection.spellings.remove(&name),
         };
     }
@@ -46,9 +48,9 @@ pub(crate) fn note_spellings(
 }
 
 /// The details in the types that the Terraform provider writes, and requires when it reads.
-fn canonical(connection: &Connection) -> Result<Map<String, Value>, Failure> {
-    let mut details = fields::json(connection)?;
-    details.retain(|name, value| !value.is_null() && RETURNED.contains(&name.as_str()));
+fn canonical_details(connection: &DatabaseConnection) -> Result<Map<String, Value>, Failure> {
+    let mut details = fields::to_object(connection)?;
+    details.retain(|name, value| !value.is_null() && RETURNED_FIELDS.contains(&name.as_str()));
     if let Some(lifetime) = connection.max_connection_lifetime {
         details.insert(
             "max_connection_lifetime".to_owned(),

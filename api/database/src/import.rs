@@ -1,22 +1,22 @@
 //! Stores the connections and static roles of another server, without calling a database.
 
 use strongroom_kit::{
-    Ask, Change, Cx, Failure, Fields, Secret,
-    fields::{self, Sent},
+    Cx, Failure, Params, PartialUpdate, RequestFields, Secret,
+    fields::{self, RawField},
 };
 
 use crate::{
-    connections::Rotation,
+    connections::PendingRootRotation,
     details, drivers,
     records::{
-        connection::Connection,
-        static_role::{Account, StaticRole},
+        connection::DatabaseConnection,
+        static_role::{StaticAccountState, StaticRole},
     },
     rotation,
 };
 
 /// Why a stored connection does not work as it did.
-pub enum Obstacle {
+pub enum ConnectionImportProblem {
     /// Each use fails for this reason, unless it is a file that only the server has.
     Invalid(Failure),
     /// A setting would be ignored, so `allowed_roles` was emptied.
@@ -28,41 +28,50 @@ pub struct StoredConnection {
     /// Fields that connections do not have.
     pub ignored: Vec<String>,
     /// It is stored all the same: nobody else may know its password.
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<ConnectionImportProblem>,
 }
 
 /// Stores the fields of `config/{name}`. `pending` is a new password that the database may have already.
 pub fn connection(
     cx: Cx<'_>,
     name: &str,
-    given: &Fields,
-    pending: Option<Secret>,
+    fields: &RequestFields,
+    pending_password: Option<Secret>,
 ) -> Result<StoredConnection, Failure> {
-    let sent = given.iter().map(|(field, value)| Sent::json(field, value));
-    let sent: Vec<_> = sent.collect();
+    let raw_fields = fields
+        .iter()
+        .map(|(field, value)| RawField::from_json(field, value));
+    let raw_fields: Vec<_> = raw_fields.collect();
     let mut ignored = Vec::new();
-    let change = <Change<Connection> as Ask>::take(&sent, &mut ignored)?;
-    let mut connection = change.onto(None)?;
+    let change = <PartialUpdate<DatabaseConnection> as Params>::take(&raw_fields, &mut ignored)?;
+    let mut connection = change.apply_to(None)?;
     let kind = connection.kind()?;
     connection.spellings.clear();
-    details::note_spellings(&mut connection, &change, given)?;
-    connection.next_password = pending.filter(|next| connection.password.as_ref() != Some(next));
-    connection.renamed()?;
-    let obstacle = match drivers::open(cx, kind, &connection) {
-        Err(why) => Some(Obstacle::Invalid(why)),
-        Ok(server) => match server.review(cx.store.feature_level()) {
-            Ok(_) => connection.template().err().map(Obstacle::Invalid),
-            Err(why) => {
+    details::record_spellings(&mut connection, &change, fields)?;
+    connection.next_password =
+        pending_password.filter(|next| connection.password.as_ref() != Some(next));
+    connection.bump_revision()?;
+    let problem = match drivers::new_driver(cx, kind, &connection) {
+        Err(error) => Some(ConnectionImportProblem::Invalid(error)),
+        Ok(driver) => match driver.validate_config(cx.store.feature_level()) {
+            Ok(_) => connection
+                .parse_username_template()
+                .err()
+                .map(ConnectionImportProblem::Invalid),
+            Err(error) => {
                 connection.allowed_roles.clear();
-                Some(Obstacle::Unenforced(why))
+                Some(ConnectionImportProblem::Unenforced(error))
             }
         },
     };
     if connection.next_password.is_some() {
-        cx.store.put(name, &Rotation { since_ms: 0 })?;
+        cx.store.put(name, &PendingRootRotation { since_ms: 0 })?;
     }
     cx.store.put(name, &connection)?;
-    Ok(StoredConnection { ignored, obstacle })
+    Ok(StoredConnection {
+        ignored,
+        obstacle: problem,
+    })
 }
 
 /// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they are not known.
@@ -81,30 +90,30 @@ pub struct StaticAccount {
 pub fn static_role(
     cx: Cx<'_>,
     name: &str,
-    given: &Fields,
+    role_fields: &RequestFields,
     account: StaticAccount,
 ) -> Result<(), Failure> {
-    let mut role: StaticRole = fields::from_json((**given).clone())?;
+    let mut role: StaticRole = fields::from_object((**role_fields).clone())?;
     if role.rotation_schedule.is_empty() && role.rotation_period.0 == 0 {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "it has neither rotation_period nor rotation_schedule",
         ));
     }
-    let computed = role.next_rotation(match account.rotated_ms {
+    let computed_due = role.next_rotation(match account.rotated_ms {
         0 => cx.now(),
         ms => ms / 1000,
     })?;
     let due = match account.due_ms {
         _ if account.pending.is_some() => cx.now(),
-        0 => computed,
+        0 => computed_due,
         ms => ms / 1000,
     };
     "password".clone_into(&mut role.credential_type);
-    role.account = Account {
+    role.account = StaticAccountState {
         password: account.password,
         changed_ms: account.rotated_ms,
         next: account.pending,
         due,
     };
-    rotation::put(cx, name, role, due)
+    rotation::store_role(cx, name, role, due)
 }

@@ -22,7 +22,7 @@
 //! - Before something is changed in a database, what will be changed is stored. After a crash the leader undoes the change, or finishes it.
 //! - Revoking a user succeeds when there is none, and not before. A failed creation never revokes a user that is known to have existed.
 //! - Passwords lie behind the HSM's layer, whatever the mount was made with, and stand in no error text and no log.
-//! - No call waits for a database for longer than [`ELSEWHERE`](strongroom_kit::lease::ELSEWHERE), and no more connections are open than was
+//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT), and no more connections are open than was
 //!   allowed.
 #![cfg_attr(
     test,

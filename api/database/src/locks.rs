@@ -8,35 +8,36 @@ use std::{
 use strongroom_kit::Cx;
 use tokio::sync::Mutex as AsyncMutex;
 
-pub(crate) type Lock = Arc<AsyncMutex<()>>;
-pub(crate) type Guard = tokio::sync::OwnedMutexGuard<()>;
+pub(crate) type NamedLock = Arc<AsyncMutex<()>>;
+pub(crate) type NamedLockGuard = tokio::sync::OwnedMutexGuard<()>;
 
 #[derive(PartialEq, Eq, Hash)]
-enum Key {
+enum DatabaseLockKey {
     User { namespace: String, name: String },
     StaticRole { mount: String, name: String },
 }
 
 /// Those that are held or waited for.
-static LOCKS: LazyLock<Mutex<HashMap<Key, Weak<AsyncMutex<()>>>>> = LazyLock::new(Mutex::default);
+static LOCKS: LazyLock<Mutex<HashMap<DatabaseLockKey, Weak<AsyncMutex<()>>>>> =
+    LazyLock::new(Mutex::default);
 
 /// For the creation of a user. It covers the namespace, because several connections may lead to one database.
-pub(crate) fn user(cx: Cx<'_>, name: &str) -> Lock {
-    get(Key::User {
+pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
+    get_or_create(DatabaseLockKey::User {
         namespace: cx.request.mounts.namespace_id().to_owned(),
         name: name.to_owned(),
     })
 }
 
 /// For the rotation of a static role's password.
-pub(crate) fn static_role(cx: Cx<'_>, name: &str) -> Lock {
-    get(Key::StaticRole {
+pub(crate) fn for_static_role(cx: Cx<'_>, name: &str) -> NamedLock {
+    get_or_create(DatabaseLockKey::StaticRole {
         mount: cx.request.mount.accessor.to_owned(),
         name: name.to_owned(),
     })
 }
 
-fn get(key: Key) -> Lock {
+fn get_or_create(key: DatabaseLockKey) -> NamedLock {
     let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(lock) = locks.get(&key).and_then(Weak::upgrade) {
         return lock;
@@ -44,7 +45,7 @@ fn get(key: Key) -> Lock {
     if locks.len() == locks.capacity() {
         locks.retain(|_, lock| lock.strong_count() > 0);
     }
-    let lock = Lock::default();
+    let lock = NamedLock::default();
     locks.insert(key, Arc::downgrade(&lock));
     lock
 }

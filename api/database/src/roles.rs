@@ -3,79 +3,92 @@
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Lease, Name, Secret, fields::Texts};
+use strongroom_kit::{
+    Cx, Data, Failure, Lease, NamePath, PartialUpdate, Response, Secret, fields::StringMap,
+};
 
 use crate::{
-    connections::named,
+    connections::load_connection,
     drivers, locks,
-    records::{connection::Connection, role::Role, static_role::StaticRole},
-    server::{CreateError, GENERATED, Revocation, Server, User, done, refused},
-    statements::plain,
+    records::{connection::DatabaseConnection, role::DatabaseRole, static_role::StaticRole},
+    server::{
+        CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
+        NewDatabaseUser, rejected, with_database_timeout,
+    },
+    statements::sanitize_name,
 };
 
 /// Seconds that a user outlives its lease in the database: it is the lease that ends it.
-const GRACE: u64 = 5;
+const EXPIRATION_GRACE_SECONDS: u64 = 5;
 
 /// Of the credentials that a role gives.
-pub(crate) fn check_credential(kind: &mut String) -> Result<(), Failure> {
-    if kind.is_empty() {
-        "password".clone_into(kind);
+pub(crate) fn normalize_credential_type(credential_type: &mut String) -> Result<(), Failure> {
+    if credential_type.is_empty() {
+        "password".clone_into(credential_type);
     }
-    match kind.as_str() {
+    match credential_type.as_str() {
         "password" | "rsa_private_key" | "client_certificate" => Ok(()),
-        kind => Err(Failure::BadRequest(format!(
-            "invalid credential_type {kind:?}"
+        credential_type => Err(Failure::BadRequest(format!(
+            "invalid credential_type {credential_type:?}"
         ))),
     }
 }
 
 /// Finds out that no such credentials can be made.
-pub(crate) fn must_be_password(kind: &str) -> Result<(), Failure> {
-    match kind {
+pub(crate) fn require_password_credential(credential_type: &str) -> Result<(), Failure> {
+    match credential_type {
         "password" => Ok(()),
-        kind => Err(Failure::BadRequest(format!(
-            "unsupported credential_type: {kind:?}"
+        credential_type => Err(Failure::BadRequest(format!(
+            "unsupported credential_type: {credential_type:?}"
         ))),
     }
 }
 
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Role>, Failure> {
-    cx.store.need(&name).await.map(Data)
+pub(crate) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<DatabaseRole>, Failure> {
+    cx.store.get_or_not_found(&name).await.map(Data)
 }
 
-pub(crate) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure> {
+pub(crate) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<DatabaseRole>,
+) -> Result<(), Failure> {
     if cx.store.get::<StaticRole>(&change.name).await?.is_some() {
-        return Err(Failure::bad("Role and Static Role names must be unique"));
+        return Err(Failure::bad_request(
+            "Role and Static Role names must be unique",
+        ));
     }
     let old = cx.store.get(&change.name).await?;
-    let mut role = change.onto(old)?;
+    let mut role = change.apply_to(old)?;
     if role.db_name.is_empty() {
-        return Err(Failure::bad("database name is required"));
+        return Err(Failure::bad_request("database name is required"));
     }
-    check_credential(&mut role.credential_type)?;
+    normalize_credential_type(&mut role.credential_type)?;
     cx.store.put(&change.name, &role)
 }
 
 /// What a lease keeps of a user.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Made {
+pub(crate) struct LeasedDatabaseUser {
     username: String,
     role: String,
     db_name: String,
-    /// The role's when the user was created, for when the role is gone; or those of [`Server::exact_revocation`].
+    /// The role's when the user was created, for when the role is gone; or those of [`DatabaseDriver::exact_revocation_statements`].
     #[serde(default)]
     revocation_statements: Vec<String>,
 }
 
-impl Made {
-    fn lease(&self, role: &Role) -> Result<Lease, Failure> {
-        let lease = Lease::new(self)?.at(&self.db_name);
-        Ok(lease.lasting(role.default_ttl.0, role.max_ttl.0))
+impl LeasedDatabaseUser {
+    fn to_lease(&self, role: &DatabaseRole) -> Result<Lease, Failure> {
+        let lease = Lease::new(self)?.with_system(&self.db_name);
+        Ok(lease.with_ttl(role.default_ttl.0, role.max_ttl.0))
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Credentials {
+struct DatabaseCredentialsResponse {
     /// Name of the generated database user.
     username: String,
     /// Password of the generated database user.
@@ -83,88 +96,110 @@ struct Credentials {
 }
 
 /// When a user ends that has `ttl` seconds more, as databases take it.
-fn expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
-    let seconds = i64::try_from(cx.now().saturating_add(ttl).saturating_add(GRACE));
-    let moment = seconds.ok().and_then(|at| Timestamp::from_second(at).ok());
-    let moment = moment.ok_or_else(|| Failure::bad("the TTL is too long"))?;
-    Ok(moment.strftime("%Y-%m-%d %H:%M:%S+0000").to_string())
+fn format_expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
+    let seconds = i64::try_from(
+        cx.now()
+            .saturating_add(ttl)
+            .saturating_add(EXPIRATION_GRACE_SECONDS),
+    );
+    let timestamp = seconds
+        .ok()
+        .and_then(|unix_seconds| Timestamp::from_second(unix_seconds).ok());
+    let timestamp = timestamp.ok_or_else(|| Failure::bad_request("the TTL is too long"))?;
+    Ok(timestamp.strftime("%Y-%m-%d %H:%M:%S+0000").to_string())
 }
 
-pub(crate) fn must_allow(connection: &Connection, role: &str) -> Result<(), Failure> {
-    if connection.allows(role) {
+pub(crate) fn require_allowed_role(
+    connection: &DatabaseConnection,
+    role: &str,
+) -> Result<(), Failure> {
+    if connection.allows_role(role) {
         return Ok(());
     }
-    Err(refused(format!("{role:?} is not an allowed role")))
+    Err(rejected(format!("{role:?} is not an allowed role")))
 }
 
-pub(crate) async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
-    let role = cx.store.get::<Role>(&name).await?;
+pub(crate) async fn issue_credentials(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Response, Failure> {
+    let role = cx.store.get::<DatabaseRole>(&name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
-    let connection = named(cx, &role.db_name).await?;
-    must_allow(&connection, &name)?;
-    must_be_password(&role.credential_type)?;
-    if !connection.kind()?.makes_by_itself() && is_blank(&role.creation_statements) {
-        return Err(refused("empty creation statements"));
+    let connection = load_connection(cx, &role.db_name).await?;
+    require_allowed_role(&connection, &name)?;
+    require_password_credential(&role.credential_type)?;
+    if !connection.kind()?.has_default_creation_statements() && is_blank(&role.creation_statements)
+    {
+        return Err(rejected("empty creation statements"));
     }
-    let ttl = cx.time_of(role.default_ttl.0, role.max_ttl.0)?;
-    let expiration = expiration(cx, ttl)?;
-    let password = new_password(cx, &role.credential_config, &connection).await?;
+    let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
+    let expiration = format_expiration(cx, ttl)?;
+    let password = generate_password(cx, &role.credential_config, &connection).await?;
     let display_name = cx.request.caller.map_or("", |caller| caller.display_name);
     let fields = [
-        ("DisplayName", plain(display_name)),
-        ("RoleName", plain(&name)),
+        ("DisplayName", sanitize_name(display_name)),
+        ("RoleName", sanitize_name(&name)),
     ];
     let fields = fields
         .each_ref()
         .map(|(name, value)| (*name, value.as_str()));
-    let username = connection.template()?.make(&fields, cx.request.now_ms)?;
-    let server = drivers::of(cx, &role.db_name, &connection)?;
+    let username = connection
+        .parse_username_template()?
+        .render(&fields, cx.request.now_ms)?;
+    let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
     // Held from the existence check to the creation: two requests must not both take one user for their own.
-    let lock = locks::user(cx, &username);
-    let (_guard, existed) =
-        done(async { Ok((lock.lock().await, server.exists(&username).await?)) }).await?;
+    let lock = locks::for_user(cx, &username);
+    let (_guard, existed) = with_database_timeout(async {
+        Ok((lock.lock().await, driver.user_exists(&username).await?))
+    })
+    .await?;
     let mut revocation_statements = role.revocation_statements.clone();
     if existed != Some(false) && is_blank(&revocation_statements) {
-        revocation_statements = server.exact_revocation(&role.creation_statements);
+        revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
     }
-    let made = Made {
+    let leased_user = LeasedDatabaseUser {
         username,
         role: name,
         db_name: role.db_name.clone(),
         revocation_statements,
     };
-    let lease = made.lease(&role)?;
-    let user = User {
-        name: &made.username,
+    let lease = leased_user.to_lease(&role)?;
+    let user = NewDatabaseUser {
+        name: &leased_user.username,
         password: &password,
         expiration: &expiration,
     };
     if existed == Some(true) {
         // The statements may be meant for an existing user. If they fail, it must stay, so nothing is announced.
-        let created = done(async { Ok(server.make(&role.creation_statements, user).await) });
+        let created = with_database_timeout(async {
+            Ok(driver.create_user(&role.creation_statements, user).await)
+        });
         created.await?.map_err(|error| error.failure)?;
     } else {
-        create(cx, &*server, &role, user, &lease).await?;
+        create_leased_user(cx, &*driver, &role, user, &lease).await?;
     }
-    let given = Answer::of(&Credentials {
-        username: made.username,
+    let response = Response::from_data(&DatabaseCredentialsResponse {
+        username: leased_user.username,
         password,
     })?;
-    Ok(given.leased(lease))
+    Ok(response.with_lease(lease))
 }
 
 /// Creates a user under an announced lease, which revokes whatever a failure or a crash leaves behind.
-async fn create(
+async fn create_leased_user(
     cx: Cx<'_>,
-    server: &dyn Server,
-    role: &Role,
-    user: User<'_>,
+    driver: &dyn DatabaseDriver,
+    role: &DatabaseRole,
+    user: NewDatabaseUser<'_>,
     lease: &Lease,
 ) -> Result<(), Failure> {
     let name = user.name;
-    cx.store.announce(lease).await?;
-    let created = done(async { Ok(server.make(&role.creation_statements, user).await) }).await?;
-    let Err(CreateError {
+    cx.store.commit_pending_lease(lease).await?;
+    let created = with_database_timeout(async {
+        Ok(driver.create_user(&role.creation_statements, user).await)
+    })
+    .await?;
+    let Err(CreateUserError {
         failure,
         may_have_created,
     }) = created
@@ -172,8 +207,13 @@ async fn create(
         return Ok(());
     };
     // Statements can commit by themselves, so the database is asked too.
-    if !may_have_created && matches!(done(server.exists(name)).await, Ok(Some(false) | None)) {
-        cx.store.withdraw().await?;
+    if !may_have_created
+        && matches!(
+            with_database_timeout(driver.user_exists(name)).await,
+            Ok(Some(false) | None)
+        )
+    {
+        cx.store.discard_pending_lease().await?;
     }
     Err(failure)
 }
@@ -183,62 +223,62 @@ fn is_blank(statements: &[String]) -> bool {
 }
 
 /// A password as the role wants it, or else the database.
-pub(crate) async fn new_password(
+pub(crate) async fn generate_password(
     cx: Cx<'_>,
-    config: &Texts,
-    connection: &Connection,
+    config: &StringMap,
+    connection: &DatabaseConnection,
 ) -> Result<Secret, Failure> {
-    let own = config.get("password_policy");
-    let policy = own.filter(|policy| !policy.is_empty());
+    let role_policy = config.get("password_policy");
+    let policy = role_policy.filter(|policy| !policy.is_empty());
     let policy = policy.unwrap_or(&connection.password_policy);
-    let password = cx.store.new_password(policy).await;
+    let password = cx.store.generate_password(policy).await;
     password.map_err(|error| {
-        if let Failure::BadRequest(why) = error {
-            refused(format!("failed to generate password: {why}"))
+        if let Failure::BadRequest(reason) = error {
+            rejected(format!("failed to generate password: {reason}"))
         } else {
             error
         }
     })
 }
 
-pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
-    let role = cx.store.get::<Role>(&made.role).await?;
+pub(crate) async fn renew(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result<Lease, Failure> {
+    let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     let role = role.ok_or_else(|| {
-        refused(format!(
+        rejected(format!(
             "the lease cannot be renewed, because its role {:?} no longer exists",
-            made.role
+            leased_user.role
         ))
     })?;
-    let connection = named(cx, &made.db_name).await?;
-    let ttl = cx.time_of(role.default_ttl.0, role.max_ttl.0)?;
-    let expiration = expiration(cx, ttl)?;
-    let server = drivers::of(cx, &made.db_name, &connection)?;
-    server
-        .set_end(&role.renew_statements, &made.username, &expiration)
+    let connection = load_connection(cx, &leased_user.db_name).await?;
+    let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
+    let expiration = format_expiration(cx, ttl)?;
+    let driver = drivers::cached_driver(cx, &leased_user.db_name, &connection)?;
+    driver
+        .set_expiration(&role.renew_statements, &leased_user.username, &expiration)
         .await?;
-    made.lease(&role)
+    leased_user.to_lease(&role)
 }
 
-pub(crate) async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
-    let connection = named(cx, &made.db_name).await?;
-    let server = drivers::of(cx, &made.db_name, &connection)?;
-    let role = cx.store.get::<Role>(&made.role).await?;
+pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result<(), Failure> {
+    let connection = load_connection(cx, &leased_user.db_name).await?;
+    let driver = drivers::cached_driver(cx, &leased_user.db_name, &connection)?;
+    let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     // The statements of a role that has moved are for another database.
-    let role = role.filter(|role| role.db_name == made.db_name);
-    let is_generated = made
+    let role = role.filter(|role| role.db_name == leased_user.db_name);
+    let is_generated = leased_user
         .revocation_statements
         .iter()
-        .any(|text| text.starts_with(GENERATED));
+        .any(|text| text.starts_with(GENERATED_SQL_MARKER));
     let statements = match &role {
         Some(role) if !(is_generated && is_blank(&role.revocation_statements)) => {
             &role.revocation_statements
         }
-        Some(_) | None => &made.revocation_statements,
+        Some(_) | None => &leased_user.revocation_statements,
     };
-    let revocation = Revocation {
-        name: &made.username,
+    let revocation = DatabaseUserRevocation {
+        name: &leased_user.username,
         statements,
         creation_statements: role.as_ref().map_or(&[], |role| &role.creation_statements),
     };
-    server.remove(revocation).await
+    driver.revoke_user(revocation).await
 }

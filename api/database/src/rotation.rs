@@ -11,144 +11,166 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use strongroom_kit::{Cx, Failure, Secret, lease::ANNOUNCED, store::nothing};
+use strongroom_kit::{Cx, Failure, Secret, lease::PENDING_LEASE_TIMEOUT, store::empty_value};
 
 use crate::{
-    connections::named,
+    connections::load_connection,
     drivers,
-    locks::{self, Guard},
+    locks::{self, NamedLockGuard},
     records::static_role::StaticRole,
-    roles::{must_allow, new_password},
-    server::{Server, done, explained, refused},
+    roles::{generate_password, require_allowed_role},
+    server::{DatabaseDriver, map_rejection, rejected, with_database_timeout},
 };
 
 /// Seconds after which a failed rotation is retried.
-const AGAIN: u64 = 10;
-const TURNS: &str = "turn";
+const RETRY_DELAY_SECONDS: u64 = 10;
+const DUE_INDEX_FOLDER: &str = "turn";
 /// Concurrent rotations in one database: the default of `max_open_connections`.
 const MAX_PER_DATABASE: usize = 4;
 /// Concurrent rotations of one mount.
 const MAX_PER_MOUNT: usize = 128;
 
-fn turn(due: u64, name: &str) -> String {
-    format!("{TURNS}/{due:012}/{name}")
+fn due_index_path(due: u64, name: &str) -> String {
+    format!("{DUE_INDEX_FOLDER}/{due:012}/{name}")
 }
 
 /// Stores a role, and when its turn is.
-pub(crate) fn put(cx: Cx<'_>, name: &str, mut role: StaticRole, due: u64) -> Result<(), Failure> {
+pub(crate) fn store_role(
+    cx: Cx<'_>,
+    name: &str,
+    mut role: StaticRole,
+    due: u64,
+) -> Result<(), Failure> {
     if role.account.due != due {
-        cx.store.write(turn(role.account.due, name), None, false);
+        cx.store
+            .write(due_index_path(role.account.due, name), None, false);
         role.account.due = due;
     }
-    cx.store.write(turn(due, name), Some(nothing()), false);
+    cx.store
+        .write(due_index_path(due, name), Some(empty_value()), false);
     cx.store.put(name, &role)
 }
 
 /// Removes a role, and its turn.
-pub(crate) fn remove(cx: Cx<'_>, name: &str, role: &StaticRole) {
-    cx.store.write(turn(role.account.due, name), None, false);
+pub(crate) fn remove_role(cx: Cx<'_>, name: &str, role: &StaticRole) {
+    cx.store
+        .write(due_index_path(role.account.due, name), None, false);
     cx.store.remove::<StaticRole>(name);
 }
 
 /// A new password for one role.
-struct Attempt {
+struct StaticRotationAttempt {
     name: String,
     role: StaticRole,
     password: Secret,
-    server: Arc<dyn Server>,
-    _guard: Guard,
+    driver: Arc<dyn DatabaseDriver>,
+    _guard: NamedLockGuard,
 }
 
-impl Attempt {
+impl StaticRotationAttempt {
     /// Takes the pending password, or generates one.
-    async fn new(cx: Cx<'_>, name: &str, role: StaticRole, guard: Guard) -> Result<Self, Failure> {
+    async fn new(
+        cx: Cx<'_>,
+        name: &str,
+        role: StaticRole,
+        guard: NamedLockGuard,
+    ) -> Result<Self, Failure> {
         // A password that could not be recorded must not be set.
         role.next_rotation(cx.now())?;
-        let connection = named(cx, &role.db_name).await?;
-        must_allow(&connection, name)?;
-        let server = drivers::of(cx, &role.db_name, &connection)?;
+        let connection = load_connection(cx, &role.db_name).await?;
+        require_allowed_role(&connection, name)?;
+        let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
         let password = match &role.account.next {
             Some(password) => password.clone(),
-            None => new_password(cx, &role.credential_config, &connection).await?,
+            None => generate_password(cx, &role.credential_config, &connection).await?,
         };
         Ok(Self {
             name: name.to_owned(),
             role,
             password,
-            server,
+            driver,
             _guard: guard,
         })
     }
 
     /// Commits the password as pending, and that the leader retries it soon.
-    async fn save(&self, cx: Cx<'_>) -> Result<(), Failure> {
+    async fn commit_pending(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
         role.account.next = Some(self.password.clone());
-        let due = role.account.due.min(cx.now() + ANNOUNCED.as_secs());
-        put(cx, &self.name, role, due)?;
-        cx.store.save().await
+        let due = role
+            .account
+            .due
+            .min(cx.now() + PENDING_LEASE_TIMEOUT.as_secs());
+        store_role(cx, &self.name, role, due)?;
+        cx.store.commit_now().await
     }
 
     async fn set_password(&self) -> Result<(), Failure> {
         let role = &self.role;
-        let set =
-            self.server
+        let update =
+            self.driver
                 .set_password(&role.rotation_statements, &role.username, &self.password);
-        let explain = |why: &str| refused(format!("error setting credentials: {why}"));
-        done(set).await.map_err(|error| explained(error, explain))
+        let add_context = |reason: &str| rejected(format!("error setting credentials: {reason}"));
+        with_database_timeout(update)
+            .await
+            .map_err(|error| map_rejection(error, add_context))
     }
 
     /// Stores that the database has the password.
-    fn record(&self, cx: Cx<'_>, mut role: StaticRole) -> Result<(), Failure> {
+    fn record_success(&self, cx: Cx<'_>, mut role: StaticRole) -> Result<(), Failure> {
         role.account.password = self.password.clone();
         role.account.next = None;
         role.account.changed_ms = cx.request.now_ms;
         let due = role.next_rotation(cx.now())?;
-        put(cx, &self.name, role, due)
+        store_role(cx, &self.name, role, due)
     }
 
-    /// As [`Attempt::record`], for a saved role, which may have been changed or deleted since.
+    /// As [`StaticRotationAttempt::record_success`], for a saved role, which may have been changed or deleted since.
     async fn finish(&self, cx: Cx<'_>) -> Result<(), Failure> {
         match cx.store.get::<StaticRole>(&self.name).await? {
-            Some(role) => self.record(cx, role),
+            Some(role) => self.record_success(cx, role),
             None => Ok(()),
         }
     }
 }
 
-async fn lock(cx: Cx<'_>, name: &str) -> Result<Guard, Failure> {
-    let lock = locks::static_role(cx, name);
-    done(async { Ok(lock.lock_owned().await) }).await
+async fn lock_role(cx: Cx<'_>, name: &str) -> Result<NamedLockGuard, Failure> {
+    let lock = locks::for_static_role(cx, name);
+    with_database_timeout(async { Ok(lock.lock_owned().await) }).await
 }
 
 /// Sets the first password of a new role. The role is stored only if that succeeds.
-pub(crate) async fn import(cx: Cx<'_>, name: &str, role: StaticRole) -> Result<(), Failure> {
-    let attempt = Attempt::new(cx, name, role, lock(cx, name).await?).await?;
+pub(crate) async fn rotate_initial(
+    cx: Cx<'_>,
+    name: &str,
+    role: StaticRole,
+) -> Result<(), Failure> {
+    let attempt = StaticRotationAttempt::new(cx, name, role, lock_role(cx, name).await?).await?;
     // A concurrent request has created the role, and stored the password that the database has.
     if cx.store.contains::<StaticRole>(name).await? {
         return Err(Failure::Overtaken);
     }
     attempt.set_password().await?;
-    attempt.record(cx, attempt.role.clone())?;
+    attempt.record_success(cx, attempt.role.clone())?;
     // Before the lock is released.
-    cx.store.save().await
+    cx.store.commit_now().await
 }
 
 /// Rotates a role's password, whatever its schedule and window are.
 pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
-    let guard = lock(cx, name).await?;
+    let guard = lock_role(cx, name).await?;
     let role = cx.store.get::<StaticRole>(name).await?;
-    let role = role.ok_or_else(|| Failure::bad("no static role found for role name"))?;
-    let attempt = Attempt::new(cx, name, role, guard).await?;
-    attempt.save(cx).await?;
+    let role = role.ok_or_else(|| Failure::bad_request("no static role found for role name"))?;
+    let attempt = StaticRotationAttempt::new(cx, name, role, guard).await?;
+    attempt.commit_pending(cx).await?;
     attempt.set_password().await?;
     attempt.finish(cx).await
 }
 
 /// The due roles of one database.
 #[derive(Default)]
-struct Queue {
-    names: VecDeque<String>,
+struct StaticRotationQueue {
+    role_names: VecDeque<String>,
     in_flight: usize,
     /// It has just been unavailable, so its other roles are postponed without an attempt.
     is_unavailable: bool,
@@ -157,10 +179,10 @@ struct Queue {
 /// Rotates the passwords that are due.
 pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     let mut queues = due_roles(cx).await?;
-    let mut running = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     // A conflict must not cancel the rotations in flight. The caller repeats the round.
     let mut result = Ok(());
-    let mut note = |outcome: Result<(), Failure>| match outcome {
+    let mut defer_conflict = |outcome: Result<(), Failure>| match outcome {
         Err(Failure::Overtaken) => {
             result = outcome;
             Ok(())
@@ -170,20 +192,21 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     loop {
         for (index, queue) in queues.iter_mut().enumerate() {
             while queue.in_flight < MAX_PER_DATABASE
-                && running.len() < MAX_PER_MOUNT
-                && let Some(name) = queue.names.pop_front()
+                && in_flight.len() < MAX_PER_MOUNT
+                && let Some(name) = queue.role_names.pop_front()
             {
-                match begin(cx, &name, queue.is_unavailable).await {
+                match begin_rotation(cx, &name, queue.is_unavailable).await {
                     Ok(Some(attempt)) => {
                         queue.in_flight += 1;
-                        running.push(async move { (index, attempt.set_password().await, attempt) });
+                        in_flight
+                            .push(async move { (index, attempt.set_password().await, attempt) });
                     }
                     Ok(None) => {}
-                    Err(failure) => note(retry_later(cx, &name, failure).await)?,
+                    Err(failure) => defer_conflict(retry_later(cx, &name, failure).await)?,
                 }
             }
         }
-        let Some((index, outcome, attempt)) = running.next().await else {
+        let Some((index, outcome, attempt)) = in_flight.next().await else {
             return result;
         };
         if let Some(queue) = queues.get_mut(index) {
@@ -193,23 +216,27 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
         let recorded = async {
             outcome?;
             attempt.finish(cx).await?;
-            cx.store.save().await
+            cx.store.commit_now().await
         };
         if let Err(failure) = recorded.await {
-            note(retry_later(cx, &attempt.name, failure).await)?;
+            defer_conflict(retry_later(cx, &attempt.name, failure).await)?;
         }
     }
 }
 
 /// The roles that are due, by database. Removes turns that belong to no role.
-async fn due_roles(cx: Cx<'_>) -> Result<Vec<Queue>, Failure> {
-    let mut queues = BTreeMap::<String, Queue>::new();
-    for folder in cx.store.list(TURNS).await? {
+async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
+    let mut queues = BTreeMap::<String, StaticRotationQueue>::new();
+    for folder in cx.store.list(DUE_INDEX_FOLDER).await? {
         let folder = folder.trim_end_matches('/');
         if folder.parse::<u64>().is_ok_and(|due| due > cx.now()) {
             break;
         }
-        for name in cx.store.list(&format!("{TURNS}/{folder}")).await? {
+        for name in cx
+            .store
+            .list(&format!("{DUE_INDEX_FOLDER}/{folder}"))
+            .await?
+        {
             let role = match cx.store.get::<StaticRole>(&name).await {
                 Err(Failure::Internal(error)) => {
                     tracing::warn!(error, "skipping the rotation of a static role");
@@ -221,22 +248,26 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<Queue>, Failure> {
                 Some(role) => queues
                     .entry(role.db_name)
                     .or_default()
-                    .names
+                    .role_names
                     .push_back(name),
                 None => cx
                     .store
-                    .write(format!("{TURNS}/{folder}/{name}"), None, false),
+                    .write(format!("{DUE_INDEX_FOLDER}/{folder}/{name}"), None, false),
             }
-            cx.store.save().await?;
+            cx.store.commit_now().await?;
         }
     }
     Ok(queues.into_values().collect())
 }
 
 /// Saves a new password for a due role. `None`: it is not rotated now.
-async fn begin(cx: Cx<'_>, name: &str, is_unavailable: bool) -> Result<Option<Attempt>, Failure> {
+async fn begin_rotation(
+    cx: Cx<'_>,
+    name: &str,
+    is_unavailable: bool,
+) -> Result<Option<StaticRotationAttempt>, Failure> {
     let now = cx.now();
-    let Ok(guard) = locks::static_role(cx, name).try_lock_owned() else {
+    let Ok(guard) = locks::for_static_role(cx, name).try_lock_owned() else {
         return Ok(None);
     };
     let role = cx.store.get::<StaticRole>(name).await?;
@@ -247,14 +278,14 @@ async fn begin(cx: Cx<'_>, name: &str, is_unavailable: bool) -> Result<Option<At
         tracing::warn!("a static role missed its rotation window; waiting for the next one");
         role.next_rotation(now)?
     } else if is_unavailable {
-        now + AGAIN
+        now + RETRY_DELAY_SECONDS
     } else {
-        let attempt = Attempt::new(cx, name, role, guard).await?;
-        attempt.save(cx).await?;
+        let attempt = StaticRotationAttempt::new(cx, name, role, guard).await?;
+        attempt.commit_pending(cx).await?;
         return Ok(Some(attempt));
     };
-    put(cx, name, role, due)?;
-    cx.store.save().await.map(|()| None)
+    store_role(cx, name, role, due)?;
+    cx.store.commit_now().await.map(|()| None)
 }
 
 /// Postpones a role whose rotation has failed. Returns a failure that is not the role's or its database's.
@@ -269,36 +300,37 @@ async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Fai
     }
     tracing::warn!("a static role's password was not rotated; the rotation will be retried");
     if let Some(role) = cx.store.get::<StaticRole>(name).await? {
-        put(cx, name, role, cx.now() + AGAIN)?;
+        store_role(cx, name, role, cx.now() + RETRY_DELAY_SECONDS)?;
     }
-    cx.store.save().await
+    cx.store.commit_now().await
 }
 
 #[cfg(test)]
 mod tests {
-    use strongroom_kit::{Fields, testing::TestMount};
+    use strongroom_kit::{RequestFields, testing::TestMount};
 
     use super::*;
     use crate::table::TABLE;
 
     #[tokio::test]
     async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {
-        let (mount, no_fields) = (TestMount::new(&TABLE), Fields::default());
+        let (mount, no_fields) = (TestMount::new(&TABLE), RequestFields::default());
         let prepare = async |cx: Cx<'_>| {
             let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());
             cx.store.write("rotation/a".to_owned(), newer(), false);
             cx.store.write("static-role/a".to_owned(), newer(), true);
             // The role `b` no longer exists, so its turn is only removed.
             for name in ["a", "b"] {
-                cx.store.write(turn(1, name), Some(nothing()), false);
+                cx.store
+                    .write(due_index_path(1, name), Some(empty_value()), false);
             }
             Ok(())
         };
-        mount.within(&no_fields, prepare).await.unwrap();
-        let mut expected = mount.data.all();
-        expected.retain(|(path, _)| *path != turn(1, "b"));
-        let work = mount.within(&no_fields, async |cx| TABLE.work(cx).await);
+        mount.with_transaction(&no_fields, prepare).await.unwrap();
+        let mut expected = mount.data.paths();
+        expected.retain(|(path, _)| *path != due_index_path(1, "b"));
+        let work = mount.with_transaction(&no_fields, async |cx| TABLE.run_periodic_task(cx).await);
         assert_eq!(work.await, Ok(()));
-        assert_eq!(mount.data.all(), expected);
+        assert_eq!(mount.data.paths(), expected);
     }
 }

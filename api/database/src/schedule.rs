@@ -12,82 +12,85 @@ const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 /// Leap days are up to eight years apart.
 const MAX_SEARCH_DAYS: usize = 9 * 366;
 
-pub(crate) struct Schedule {
+pub(crate) struct CronSchedule {
     zone: TimeZone,
-    minutes: Field,
-    hours: Field,
-    days: Field,
-    months: Field,
-    weekdays: Field,
+    minutes: CronField,
+    hours: CronField,
+    days: CronField,
+    months: CronField,
+    weekdays: CronField,
 }
 
 #[derive(Default)]
-struct Field {
+struct CronField {
     /// A bit for each value.
-    values: u64,
+    bits: u64,
     /// It has a `*` or `?` without a step.
     is_wildcard: bool,
 }
 
-fn invalid(why: &str) -> Failure {
-    Failure::BadRequest(format!("could not parse rotation_schedule: {why}"))
+fn invalid_schedule(reason: &str) -> Failure {
+    Failure::BadRequest(format!("could not parse rotation_schedule: {reason}"))
 }
 
-impl Schedule {
+impl CronSchedule {
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         let mut words = text.split_whitespace().peekable();
         let zone = words.next_if(|word| word.starts_with("TZ=") || word.starts_with("CRON_TZ="));
         let zone = match zone.and_then(|word| word.split_once('=')) {
             None | Some((_, "UTC")) => TimeZone::UTC,
-            Some((_, name)) => TimeZone::get(name)
-                .map_err(|_| invalid("the time zone is not in this node's time zone database"))?,
+            Some((_, name)) => TimeZone::get(name).map_err(|_| {
+                invalid_schedule("the time zone is not in this node's time zone database")
+            })?,
         };
         let words: Vec<_> = words.collect();
         let [minutes, hours, days, months, weekdays] = words.as_slice() else {
-            let found = words.len();
-            return Err(invalid(&format!(
-                "expected exactly 5 fields, found {found}"
+            let field_count = words.len();
+            return Err(invalid_schedule(&format!(
+                "expected exactly 5 fields, found {field_count}"
             )));
         };
         Ok(Self {
             zone,
-            minutes: Field::parse(minutes, "minute", (0, 59), &[])?,
-            hours: Field::parse(hours, "hour", (0, 23), &[])?,
-            days: Field::parse(days, "day of month", (1, 31), &[])?,
-            months: Field::parse(months, "month", (1, 12), &MONTHS)?,
-            weekdays: Field::parse(weekdays, "day of week", (0, 6), &WEEKDAYS)?,
+            minutes: CronField::parse(minutes, "minute", (0, 59), &[])?,
+            hours: CronField::parse(hours, "hour", (0, 23), &[])?,
+            days: CronField::parse(days, "day of month", (1, 31), &[])?,
+            months: CronField::parse(months, "month", (1, 12), &MONTHS)?,
+            weekdays: CronField::parse(weekdays, "day of week", (0, 6), &WEEKDAYS)?,
         })
     }
 
     /// The first scheduled time later than `after`; both are seconds since the Unix epoch.
-    pub(crate) fn next(&self, after: u64) -> Result<u64, Failure> {
-        let never = || Failure::bad("rotation_schedule matches no date");
+    pub(crate) fn next_after(&self, after: u64) -> Result<u64, Failure> {
+        let no_match = || Failure::bad_request("rotation_schedule matches no date");
         let start = i64::try_from(after).ok();
         let start = start.and_then(|start| Timestamp::from_second(start).ok());
-        let today = self.zone.to_datetime(start.ok_or_else(never)?).date();
+        let today = self.zone.to_datetime(start.ok_or_else(no_match)?).date();
         std::iter::successors(Some(today), |date| date.tomorrow().ok())
             .take(MAX_SEARCH_DAYS)
-            .filter(|date| self.includes(*date))
-            .find_map(|date| self.times(date).filter(|time| *time > after).min())
-            .ok_or_else(never)
+            .filter(|date| self.matches_date(*date))
+            .find_map(|date| self.times_on(date).filter(|time| *time > after).min())
+            .ok_or_else(no_match)
     }
 
-    fn includes(&self, date: Date) -> bool {
-        let is_day = self.days.has(date.day());
-        let is_weekday = self.weekdays.has(date.weekday().to_sunday_zero_offset());
+    fn matches_date(&self, date: Date) -> bool {
+        let is_day = self.days.contains(date.day());
+        let is_weekday = self
+            .weekdays
+            .contains(date.weekday().to_sunday_zero_offset());
         // As in cron: if both are restricted, either is enough.
         let matches = match self.days.is_wildcard || self.weekdays.is_wildcard {
             true => is_day && is_weekday,
             false => is_day || is_weekday,
         };
-        matches && self.months.has(date.month())
+        matches && self.months.contains(date.month())
     }
 
     /// A local time that daylight saving time skips is moved forward; one that it repeats counts once.
-    fn times(&self, date: Date) -> impl Iterator<Item = u64> {
-        let hours = (0..24).filter(|hour| self.hours.has(*hour));
+    fn times_on(&self, date: Date) -> impl Iterator<Item = u64> {
+        let hours = (0..24).filter(|hour| self.hours.contains(*hour));
         hours.flat_map(move |hour| {
-            let minutes = (0..60).filter(|minute| self.minutes.has(*minute));
+            let minutes = (0..60).filter(|minute| self.minutes.contains(*minute));
             minutes.filter_map(move |minute| {
                 let time = self.zone.to_timestamp(date.at(hour, minute, 0, 0)).ok()?;
                 u64::try_from(time.as_second()).ok()
@@ -96,17 +99,17 @@ impl Schedule {
     }
 }
 
-impl Field {
+impl CronField {
     /// `names` stand for the values from `min` on.
     fn parse(
         text: &str,
-        what: &str,
+        field_name: &str,
         (min, max): (u8, u8),
         names: &[&str],
     ) -> Result<Self, Failure> {
-        let wrong = || {
-            invalid(&format!(
-                "the {what} must be *, or a list of values and ascending ranges from {min} to {max}, each with an optional /step"
+        let malformed = || {
+            invalid_schedule(&format!(
+                "the {field_name} must be *, or a list of values and ascending ranges from {min} to {max}, each with an optional /step"
             ))
         };
         let value = |text: &str| {
@@ -115,12 +118,12 @@ impl Field {
             let value = named.map(|(value, _)| value).or_else(|| text.parse().ok());
             value
                 .filter(|value| (min..=max).contains(value))
-                .ok_or_else(wrong)
+                .ok_or_else(malformed)
         };
         let mut field = Self::default();
         for item in text.split(',').filter(|item| !item.is_empty()) {
             let (range, step) = item.split_once('/').unwrap_or((item, "1"));
-            let step: usize = step.parse().map_err(|_| wrong())?;
+            let step: usize = step.parse().map_err(|_| malformed())?;
             let is_wildcard = matches!(range, "*" | "?");
             let (first, last) = match range.split_once('-') {
                 Some((first, last)) => (value(first)?, value(last)?),
@@ -129,21 +132,21 @@ impl Field {
                 None => (value(range)?, value(range)?),
             };
             if step == 0 || first > last {
-                return Err(wrong());
+                return Err(malformed());
             }
             field.is_wildcard |= is_wildcard && step == 1;
             for value in (first..=last).step_by(step) {
-                field.values |= 1 << value;
+                field.bits |= 1 << value;
             }
         }
-        if field.values == 0 {
-            return Err(wrong());
+        if field.bits == 0 {
+            return Err(malformed());
         }
         Ok(field)
     }
 
-    fn has(&self, value: i8) -> bool {
-        (self.values >> value) & 1 == 1
+    fn contains(&self, value: i8) -> bool {
+        (self.bits >> value) & 1 == 1
     }
 }
 
@@ -157,7 +160,7 @@ mod tests {
     const NOW: u64 = 1_798_444_204;
 
     fn wait(schedule: &str) -> Result<u64, Failure> {
-        Ok(Schedule::parse(schedule)?.next(NOW)? - NOW)
+        Ok(CronSchedule::parse(schedule)?.next_after(NOW)? - NOW)
     }
 
     /// The results are those of Vault 2.0.1.

@@ -1,13 +1,13 @@
 //! The interface of a database driver, and the errors that drivers return.
 
 use async_trait::async_trait;
-use strongroom_kit::{Failure, Secret, lease::ELSEWHERE};
+use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
 
-/// Starts each statement of [`Server::exact_revocation`]. Leases store it, so it cannot change.
-pub(crate) const GENERATED: &str = "/* generated */ ";
+/// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Leases store it, so it cannot change.
+pub(crate) const GENERATED_SQL_MARKER: &str = "/* generated */ ";
 
 /// A user as it shall be.
-pub(crate) struct User<'u> {
+pub(crate) struct NewDatabaseUser<'u> {
     pub(crate) name: &'u str,
     pub(crate) password: &'u Secret,
     /// When it ends, as databases take it.
@@ -16,7 +16,7 @@ pub(crate) struct User<'u> {
 
 /// A user to remove.
 #[derive(Clone, Copy)]
-pub(crate) struct Revocation<'r> {
+pub(crate) struct DatabaseUserRevocation<'r> {
     pub(crate) name: &'r str,
     /// None: the default ones.
     pub(crate) statements: &'r [String],
@@ -25,13 +25,13 @@ pub(crate) struct Revocation<'r> {
 }
 
 /// Why a user was not created.
-pub(crate) struct CreateError {
+pub(crate) struct CreateUserError {
     pub(crate) failure: Failure,
     /// Whether the attempt may have left something in the database.
     pub(crate) may_have_created: bool,
 }
 
-impl CreateError {
+impl CreateUserError {
     /// For a failure before anything was sent.
     pub(crate) fn not_started(failure: Failure) -> Self {
         Self {
@@ -51,28 +51,32 @@ impl CreateError {
 
 /// A database that answers. Statements are those of the operator; none: the usual ones.
 #[async_trait]
-pub(crate) trait Server: Send + Sync {
+pub(crate) trait DatabaseDriver: Send + Sync {
     /// Connects.
-    async fn check(&self) -> Result<(), Failure>;
+    async fn ping(&self) -> Result<(), Failure>;
 
     /// Connects with a configuration that is about to be stored.
-    async fn verify(&self) -> Result<(), Failure> {
-        self.check().await
+    async fn verify_connection(&self) -> Result<(), Failure> {
+        self.ping().await
     }
 
     /// Checks a configuration that is about to be stored, and returns warnings. One that is stored already is used without this.
-    fn review(&self, _feature_level: u32) -> Result<Vec<String>, Failure> {
+    fn validate_config(&self, _feature_level: u32) -> Result<Vec<String>, Failure> {
         Ok(Vec::new())
     }
 
     /// Whether a user of this name exists. `None`: the connection's user may not find out.
-    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure>;
+    async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure>;
 
     /// Makes a user.
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError>;
+    async fn create_user(
+        &self,
+        statements: &[String],
+        user: NewDatabaseUser<'_>,
+    ) -> Result<(), CreateUserError>;
 
     /// Statements that remove only what `creation_statements` create, where the default revocation could remove more or less.
-    fn exact_revocation(&self, _creation_statements: &[String]) -> Vec<String> {
+    fn exact_revocation_statements(&self, _creation_statements: &[String]) -> Vec<String> {
         Vec::new()
     }
 
@@ -85,7 +89,7 @@ pub(crate) trait Server: Send + Sync {
     ) -> Result<(), Failure>;
 
     /// Has a user end later.
-    async fn set_end(
+    async fn set_expiration(
         &self,
         statements: &[String],
         name: &str,
@@ -93,19 +97,19 @@ pub(crate) trait Server: Send + Sync {
     ) -> Result<(), Failure>;
 
     /// Removes a user. Succeeds if there is none.
-    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure>;
+    async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure>;
 }
 
 /// Something done in a database, within the time that is given to it.
-pub(crate) async fn done<T>(
-    work: impl Future<Output = Result<T, Failure>> + Send,
+pub(crate) async fn with_database_timeout<T>(
+    operation: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
-    let outcome = tokio::time::timeout(ELSEWHERE, work).await;
-    outcome.map_err(|_| away("the database did not respond in time"))?
+    let outcome = tokio::time::timeout(EXTERNAL_CALL_TIMEOUT, operation).await;
+    outcome.map_err(|_| unavailable("the database did not respond in time"))?
 }
 
 /// `None` if the database rejects a query.
-pub(crate) fn unless_refused<T>(outcome: Result<T, Failure>) -> Result<Option<T>, Failure> {
+pub(crate) fn none_if_rejected<T>(outcome: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match outcome {
         Err(Failure::Refused(_)) => Ok(None),
         outcome => outcome.map(Some),
@@ -113,41 +117,41 @@ pub(crate) fn unless_refused<T>(outcome: Result<T, Failure>) -> Result<Option<T>
 }
 
 /// For a URL that names something on the server's machine where it may not.
-pub(crate) fn only_in_root() -> Failure {
-    Failure::bad(
+pub(crate) fn root_namespace_only() -> Failure {
+    Failure::bad_request(
         "connection_url can name files and Unix sockets only in the root namespace: use TCP, and supply certificates and keys as fields",
     )
 }
 
 /// Vault's form of what went wrong elsewhere.
-pub(crate) fn refused(why: impl std::fmt::Display) -> Failure {
-    Failure::Refused(format!("1 error occurred:\n\t* {why}\n\n"))
+pub(crate) fn rejected(reason: impl std::fmt::Display) -> Failure {
+    Failure::Refused(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
 /// The same for a database that answers nobody.
-pub(crate) fn away(why: impl std::fmt::Display) -> Failure {
-    Failure::Away(format!("1 error occurred:\n\t* {why}\n\n"))
+pub(crate) fn unavailable(reason: impl std::fmt::Display) -> Failure {
+    Failure::Away(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
 /// The error without a secret that the database has repeated in it.
-pub(crate) fn clean(error: Failure, secret: &Secret) -> Failure {
+pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     if secret.reveal().is_empty() {
         return error;
     }
-    let without = |why: &str| why.replace(secret.reveal(), "[password]");
-    if let Failure::Refused(why) = &error {
-        Failure::Refused(without(why))
-    } else if let Failure::Away(why) = &error {
-        Failure::Away(without(why))
+    let redact = |reason: &str| reason.replace(secret.reveal(), "[password]");
+    if let Failure::Refused(reason) = &error {
+        Failure::Refused(redact(reason))
+    } else if let Failure::Away(reason) = &error {
+        Failure::Away(redact(reason))
     } else {
         error
     }
 }
 
 /// What was refused, in other words.
-pub(crate) fn explained(error: Failure, explain: impl FnOnce(&str) -> Failure) -> Failure {
-    if let Failure::Refused(why) = &error {
-        explain(why)
+pub(crate) fn map_rejection(error: Failure, map: impl FnOnce(&str) -> Failure) -> Failure {
+    if let Failure::Refused(reason) = &error {
+        map(reason)
     } else {
         error
     }

@@ -9,44 +9,47 @@ use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 /// What can be put into a statement: name and value. The last may be a secret.
-pub(crate) type Values<'v> = [(&'static str, &'v str)];
+pub(crate) type PlaceholderValues<'v> = [(&'static str, &'v str)];
 
 /// How a kind of database writes texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum SqlDialect {
     /// Quotes are doubled; a backslash is one.
     Standard,
     /// A backslash is doubled too.
-    Backslashes,
+    BackslashEscapes,
 }
 
 /// For fields of statements. Other lists may come as one text with commas; here a comma is part of the statement.
-pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(
         untagged,
         expecting = "statements must be a string or a list of strings"
     )]
-    enum Sent {
+    enum RawStatements {
         One(String),
         Many(Vec<String>),
         Null,
     }
-    Ok(match Sent::deserialize(from)? {
-        Sent::One(text) if text.trim().is_empty() => Vec::new(),
-        Sent::One(text) => vec![text.trim().to_owned()],
-        Sent::Many(texts) => texts.iter().map(|text| text.trim().to_owned()).collect(),
-        Sent::Null => Vec::new(),
+    Ok(match RawStatements::deserialize(deserializer)? {
+        RawStatements::One(text) if text.trim().is_empty() => Vec::new(),
+        RawStatements::One(text) => vec![text.trim().to_owned()],
+        RawStatements::Many(texts) => texts.iter().map(|text| text.trim().to_owned()).collect(),
+        RawStatements::Null => Vec::new(),
     })
 }
 
 /// The SQL in `texts`. As in Vault, each may be base64, a JSON array of strings, or base64 of such an array.
-pub(crate) fn expand(texts: &[String]) -> Vec<String> {
+pub(crate) fn decode_statements(texts: &[String]) -> Vec<String> {
     let from_base64 = |text: &str| {
-        let plain = String::from_utf8(encoding::base64(text).ok()?.to_vec()).ok()?;
+        let decoded = String::from_utf8(encoding::base64(text).ok()?.to_vec()).ok()?;
         // A single keyword can be valid base64 too.
-        let is_binary = plain.contains(|one: char| one.is_control() && !one.is_whitespace());
-        (!is_binary).then_some(plain)
+        let is_binary = decoded
+            .contains(|character: char| character.is_control() && !character.is_whitespace());
+        (!is_binary).then_some(decoded)
     };
     let items = |text: &String| {
         let text = from_base64(text).unwrap_or_else(|| text.clone());
@@ -56,28 +59,35 @@ pub(crate) fn expand(texts: &[String]) -> Vec<String> {
 }
 
 /// The statements in `texts`, one by one. `whole` says of a text that it is one statement, whatever is in it.
-pub(crate) fn split(texts: &[String], whole: fn(&str) -> bool) -> Vec<String> {
-    let mut all = Vec::new();
-    for text in expand(texts) {
-        let pieces = if whole(&text) {
+pub(crate) fn split_statements(
+    texts: &[String],
+    is_single_statement: fn(&str) -> bool,
+) -> Vec<String> {
+    let mut statements = Vec::new();
+    for text in decode_statements(texts) {
+        let pieces = if is_single_statement(&text) {
             vec![text.as_str()]
         } else {
-            pieces(&text)
+            split_at_semicolons(&text)
         };
-        all.extend(pieces.into_iter().map(|one| one.trim().to_owned()));
+        statements.extend(
+            pieces
+                .into_iter()
+                .map(|statement| statement.trim().to_owned()),
+        );
     }
-    all.retain(|one| !one.is_empty());
-    all
+    statements.retain(|statement| !statement.is_empty());
+    statements
 }
 
 /// What stands between semicolons, but for those in quotes.
-fn pieces(text: &str) -> Vec<&str> {
+fn split_at_semicolons(text: &str) -> Vec<&str> {
     let (mut pieces, mut start, mut quote) = (Vec::new(), 0, None);
-    for (at, one) in text.char_indices() {
-        quote = follow(quote, one);
-        if one == ';' && quote.is_none() {
-            pieces.extend(text.get(start..at));
-            start = at + 1;
+    for (offset, character) in text.char_indices() {
+        quote = next_quote_state(quote, character);
+        if character == ';' && quote.is_none() {
+            pieces.extend(text.get(start..offset));
+            start = offset + 1;
         }
     }
     pieces.extend(text.get(start..));
@@ -85,28 +95,35 @@ fn pieces(text: &str) -> Vec<&str> {
 }
 
 /// `statement` with its values. It may hold a password now.
-pub(crate) fn fill(statement: &str, values: &Values<'_>, dialect: Dialect) -> Zeroizing<String> {
+pub(crate) fn fill_placeholders(
+    statement: &str,
+    values: &PlaceholderValues<'_>,
+    dialect: SqlDialect,
+) -> Zeroizing<String> {
     let (mut filled, mut rest) = (Zeroizing::new(String::new()), statement);
     let mut quote = None;
     // In one pass: a value that looks like a place for another is none.
     while let Some((before, after)) = rest.split_once("{{") {
         filled.push_str(before);
-        quote = before.chars().fold(quote, follow);
-        let place = after.split_once("}}");
-        let value = place.and_then(|(name, after)| {
-            let (_, value) = values.iter().find(|(known, _)| *known == name.trim())?;
+        quote = before.chars().fold(quote, next_quote_state);
+        let placeholder = after.split_once("}}");
+        let value = placeholder.and_then(|(name, after)| {
+            let (_, value) = values
+                .iter()
+                .find(|(candidate, _)| *candidate == name.trim())?;
             Some((value, after))
         });
         match value {
             Some((value, after)) => {
-                for one in value.chars() {
-                    let ends = Some(one) == quote;
-                    let escapes =
-                        one == '\\' && quote == Some('\'') && dialect == Dialect::Backslashes;
-                    if ends || escapes {
-                        filled.push(one);
+                for character in value.chars() {
+                    let closes_quote = Some(character) == quote;
+                    let is_escape = character == '\\'
+                        && quote == Some('\'')
+                        && dialect == SqlDialect::BackslashEscapes;
+                    if closes_quote || is_escape {
+                        filled.push(character);
                     }
-                    filled.push(one);
+                    filled.push(character);
                 }
                 rest = after;
             }
@@ -121,24 +138,24 @@ pub(crate) fn fill(statement: &str, values: &Values<'_>, dialect: Dialect) -> Ze
 }
 
 /// The quote that is open after `one`.
-fn follow(quote: Option<char>, one: char) -> Option<char> {
+fn next_quote_state(quote: Option<char>, character: char) -> Option<char> {
     match quote {
-        Some(open) if open == one => None,
-        None if matches!(one, '\'' | '"' | '`') => Some(one),
+        Some(open) if open == character => None,
+        None if matches!(character, '\'' | '"' | '`') => Some(character),
         quote => quote,
     }
 }
 
 /// `text` as a name in SQL, between `quote`s.
-pub(crate) fn name(text: &str, quote: char) -> String {
+pub(crate) fn quote_identifier(text: &str, quote: char) -> String {
     let doubled: String = [quote, quote].iter().collect();
     format!("{quote}{}{quote}", text.replace(quote, &doubled))
 }
 
 /// What users may be called: what people and other systems are called, without anything that means something in SQL.
-pub(crate) fn plain(text: &str) -> String {
-    let keep = |one: char| one.is_alphanumeric() || "-_.@+:=#".contains(one);
-    let keep = |one: char| if keep(one) { one } else { '-' };
+pub(crate) fn sanitize_name(text: &str) -> String {
+    let keep = |character: char| character.is_alphanumeric() || "-_.@+:=#".contains(character);
+    let keep = |character: char| if keep(character) { character } else { '-' };
     text.chars().map(keep).collect()
 }
 
@@ -150,7 +167,11 @@ mod tests {
 
     #[test]
     fn statements_end_at_semicolons_that_are_no_text() {
-        let texts = |all: &[&str]| all.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
+        let texts = |all: &[&str]| {
+            all.iter()
+                .map(|character| (*character).to_owned())
+                .collect::<Vec<_>>()
+        };
         for (text, want) in [
             (&["a; b;;\n c "][..], &["a", "b", "c"][..]),
             (&["a", "b;"], &["a", "b"]),
@@ -162,7 +183,10 @@ mod tests {
             (&[r#" ["a \"x\"", "b; c"]"#, "[]"], &["a \"x\"", "b", "c"]),
             (&["WyJhIiwiYiJd"], &["a", "b"]),
         ] {
-            assert_eq!(split(&texts(text), |text| text.contains("END")), want);
+            assert_eq!(
+                split_statements(&texts(text), |text| text.contains("END")),
+                want
+            );
         }
     }
 
@@ -171,15 +195,15 @@ mod tests {
         let values = [("name", "v-{{password}}"), ("password", r#"a'b"\c"#)];
         for (dialect, want) in [
             (
-                Dialect::Standard,
+                SqlDialect::Standard,
                 r#"ALTER "v-{{password}}" 'a''b"\c' "a'b""\c" {{other}} {{"#,
             ),
             (
-                Dialect::Backslashes,
+                SqlDialect::BackslashEscapes,
                 r#"ALTER "v-{{password}}" 'a''b"\\c' "a'b""\c" {{other}} {{"#,
             ),
         ] {
-            let filled = fill(
+            let filled = fill_placeholders(
                 r#"ALTER "{{name}}" '{{ password }}' "{{password}}" {{other}} {{"#,
                 &values,
                 dialect,
@@ -191,9 +215,9 @@ mod tests {
     proptest! {
         #[test]
         fn no_value_leaves_its_quotes(value in ".*") {
-            let filled = fill("SET '{{v}}'; x", &[("v", &value)], Dialect::Standard);
+            let filled = fill_placeholders("SET '{{v}}'; x", &[("v", &value)], SqlDialect::Standard);
             let filled = [filled.to_string()];
-            prop_assert_eq!(split(&filled, |_| false).len(), 2);
+            prop_assert_eq!(split_statements(&filled, |_| false).len(), 2);
         }
     }
 }

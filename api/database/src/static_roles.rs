@@ -2,31 +2,34 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Change, Cx, Data, Failure, Feature, Name, Seconds, Secret, fields::Texts};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Seconds, Secret, fields::StringMap,
+};
 
 use crate::{
-    connections::named,
+    connections::load_connection,
     records::{
-        role::Role,
-        static_role::{Account, StaticRole, is_zero},
+        role::DatabaseRole,
+        static_role::{StaticAccountState, StaticRole, is_zero},
     },
-    roles::{check_credential, must_allow, must_be_password},
+    roles::{normalize_credential_type, require_allowed_role, require_password_credential},
     rotation,
-    server::explained,
+    server::map_rejection,
 };
 
 /// The shortest time between two passwords, seconds: Vault's.
-const SHORTEST: u64 = 5;
+const MIN_PERIOD_SECONDS: u64 = 5;
 /// The shortest `rotation_window`, seconds: Vault's.
-const MIN_WINDOW: u64 = 3600;
+const MIN_WINDOW_SECONDS: u64 = 3600;
 
-fn time(ms: u64) -> String {
+fn format_rfc3339(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or_default();
-    jiff::Timestamp::from_millisecond(ms).map_or_else(|_| String::new(), |at| at.to_string())
+    jiff::Timestamp::from_millisecond(ms)
+        .map_or_else(|_| String::new(), |timestamp| timestamp.to_string())
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Shown {
+pub(crate) struct StaticRoleResponse {
     /// Name of the database connection.
     db_name: String,
     /// Name of the database user.
@@ -45,17 +48,20 @@ pub(crate) struct Shown {
     /// Type of credential. Always `password`.
     credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
-    #[serde(skip_serializing_if = "Texts::is_empty")]
-    credential_config: Texts,
+    #[serde(skip_serializing_if = "StringMap::is_empty")]
+    credential_config: StringMap,
     /// Time of the last password rotation, in RFC 3339 format.
     last_vault_rotation: String,
     /// Always false: a static role's password is rotated when the role is created.
     skip_import_rotation: bool,
 }
 
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let role: StaticRole = cx.store.need(&name).await?;
-    Ok(Data(Shown {
+pub(crate) async fn read_static_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<StaticRoleResponse>, Failure> {
+    let role: StaticRole = cx.store.get_or_not_found(&name).await?;
+    Ok(Data(StaticRoleResponse {
         db_name: role.db_name,
         username: role.username,
         rotation_period: role.rotation_period,
@@ -64,13 +70,13 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>,
         rotation_statements: role.rotation_statements,
         credential_type: role.credential_type,
         credential_config: role.credential_config,
-        last_vault_rotation: time(role.account.changed_ms),
+        last_vault_rotation: format_rfc3339(role.account.changed_ms),
         skip_import_rotation: false,
     }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Credentials {
+pub(crate) struct StaticCredentialsResponse {
     /// Name of the database user.
     username: String,
     /// Current password of the database user.
@@ -90,60 +96,70 @@ pub(crate) struct Credentials {
     last_vault_rotation: String,
 }
 
-pub(crate) async fn creds(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Credentials>, Failure> {
+pub(crate) async fn read_static_credentials(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<StaticCredentialsResponse>, Failure> {
     let role = cx.store.get::<StaticRole>(&name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
-    let connection = named(cx, &role.db_name).await?;
-    must_allow(&connection, &name)?;
-    let ends = match role.rotation_schedule.is_empty() {
+    let connection = load_connection(cx, &role.db_name).await?;
+    require_allowed_role(&connection, &name)?;
+    let next_rotation = match role.rotation_schedule.is_empty() {
         true => role.next_rotation(role.account.changed_ms / 1000)?,
         false => role.account.due,
     };
-    Ok(Data(Credentials {
+    Ok(Data(StaticCredentialsResponse {
         username: role.username,
         password: role.account.password,
-        ttl: ends.saturating_sub(cx.now()),
+        ttl: next_rotation.saturating_sub(cx.now()),
         rotation_period: role.rotation_period,
         rotation_schedule: role.rotation_schedule,
         rotation_window: role.rotation_window,
-        last_vault_rotation: time(role.account.changed_ms),
+        last_vault_rotation: format_rfc3339(role.account.changed_ms),
     }))
 }
 
-pub(crate) async fn change(cx: Cx<'_>, change: Change<StaticRole>) -> Result<(), Failure> {
+pub(crate) async fn write_static_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<StaticRole>,
+) -> Result<(), Failure> {
     let name = &change.name;
-    if cx.store.get::<Role>(name).await?.is_some() {
-        return Err(Failure::bad("Role and Static Role names must be unique"));
+    if cx.store.get::<DatabaseRole>(name).await?.is_some() {
+        return Err(Failure::bad_request(
+            "Role and Static Role names must be unique",
+        ));
     }
     let old = cx.store.get::<StaticRole>(name).await?;
-    let mut role = change.onto(old.clone())?;
+    let mut role = change.apply_to(old.clone())?;
     role.account = old
         .as_ref()
-        .map_or_else(Account::default, |old| old.account.clone());
+        .map_or_else(StaticAccountState::default, |old| old.account.clone());
     if role.db_name.is_empty() {
-        return Err(Failure::bad("database name is a required field"));
+        return Err(Failure::bad_request("database name is a required field"));
     }
     if role.username.is_empty() {
-        return Err(Failure::bad("a static role needs a username"));
+        return Err(Failure::bad_request("a static role needs a username"));
     }
     if old
         .as_ref()
         .is_some_and(|old| old.username != role.username)
     {
-        return Err(Failure::bad("cannot update static account username"));
+        return Err(Failure::bad_request(
+            "cannot update static account username",
+        ));
     }
-    check_timing(&change, &mut role)?;
+    normalize_timing(&change, &mut role)?;
     let is_scheduled = !role.rotation_schedule.is_empty();
     Feature::VaultSettings.require_for(
         "rotation_schedule",
         is_scheduled,
         cx.store.feature_level(),
     )?;
-    check_credential(&mut role.credential_type)?;
-    must_be_password(&role.credential_type)?;
+    normalize_credential_type(&mut role.credential_type)?;
+    require_password_credential(&role.credential_type)?;
     let Some(old) = old else {
         // The user must be there, and nobody else shall know its password from now on.
-        return rotation::import(cx, name, role).await;
+        return rotation::rotate_initial(cx, name, role).await;
     };
     let mut due = if !is_scheduled {
         role.next_rotation(role.account.changed_ms / 1000)?
@@ -156,15 +172,18 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<StaticRole>) -> Result<(),
     if role.account.next.is_some() {
         due = due.min(old.account.due);
     }
-    rotation::put(cx, name, role, due)
+    rotation::store_role(cx, name, role, due)
 }
 
 /// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an empty value sets nothing.
-fn check_timing(change: &Change<StaticRole>, role: &mut StaticRole) -> Result<(), Failure> {
-    let sets_period = change.names("rotation_period") && role.rotation_period.0 > 0;
-    let sets_schedule = change.names("rotation_schedule") && !role.rotation_schedule.is_empty();
+fn normalize_timing(
+    change: &PartialUpdate<StaticRole>,
+    role: &mut StaticRole,
+) -> Result<(), Failure> {
+    let sets_period = change.has_field("rotation_period") && role.rotation_period.0 > 0;
+    let sets_schedule = change.has_field("rotation_schedule") && !role.rotation_schedule.is_empty();
     if sets_period && sets_schedule {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "rotation_period and rotation_schedule are mutually exclusive",
         ));
     }
@@ -173,39 +192,47 @@ fn check_timing(change: &Change<StaticRole>, role: &mut StaticRole) -> Result<()
     }
     if sets_period {
         role.rotation_schedule.clear();
-        if !change.names("rotation_window") {
+        if !change.has_field("rotation_window") {
             role.rotation_window = Seconds(0);
         }
     }
-    let why = match (
+    let reason = match (
         role.rotation_schedule.is_empty(),
         role.rotation_period.0,
         role.rotation_window.0,
     ) {
         (true, 0, _) => "a static role needs rotation_period or rotation_schedule".to_owned(),
-        (true, 1..SHORTEST, _) => format!("rotation_period must be {SHORTEST} seconds or more"),
+        (true, 1..MIN_PERIOD_SECONDS, _) => {
+            format!("rotation_period must be {MIN_PERIOD_SECONDS} seconds or more")
+        }
         (true, _, 1..) => "rotation_window is invalid with use of rotation_period".to_owned(),
-        (false, _, 1..MIN_WINDOW) => {
-            format!("rotation_window must be {MIN_WINDOW} seconds or more")
+        (false, _, 1..MIN_WINDOW_SECONDS) => {
+            format!("rotation_window must be {MIN_WINDOW_SECONDS} seconds or more")
         }
         _ => return Ok(()),
     };
-    Err(Failure::BadRequest(why))
+    Err(Failure::BadRequest(reason))
 }
 
-pub(crate) async fn forget(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
+pub(crate) async fn delete_static_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
     if let Some(role) = cx.store.get::<StaticRole>(&name).await? {
-        rotation::remove(cx, &name, &role);
+        rotation::remove_role(cx, &name, &role);
     }
     Ok(())
 }
 
-pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let set = rotation::rotate_now(cx, &name).await;
-    set.map_err(|error| {
-        explained(error, |why| {
+pub(crate) async fn rotate_static_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    let result = rotation::rotate_now(cx, &name).await;
+    result.map_err(|error| {
+        map_rejection(error, |reason| {
             Failure::Refused(format!(
-                "the password rotation did not finish; it is retried automatically, and may be requested again: {why}"
+                "the password rotation did not finish; it is retried automatically, and may be requested again: {reason}"
             ))
         })
     })

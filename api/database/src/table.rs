@@ -3,17 +3,21 @@
 use std::{sync::LazyLock, time::Duration};
 
 use strongroom_kit::{
-    Cx, Endpoints, Failure, Unsupported, Where, delete, exists, list, names, read, remove, write,
+    Cx, Endpoints, Failure, Placement, UnsupportedField, delete, delete_record, exists, list,
+    list_records, read, write,
 };
 
 use crate::{
     connections,
-    records::{connection::Connection, kind::Kind, role::Role, static_role::StaticRole},
+    records::{
+        connection::DatabaseConnection, kind::DatabaseKind, role::DatabaseRole,
+        static_role::StaticRole,
+    },
     roles, rotation, static_roles,
 };
 
 /// How often it is looked whether a password is to be changed.
-const ROUND: Duration = Duration::from_secs(5);
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
 const ALWAYS_ROTATED: &str = "a static role's password is rotated when the role is created";
@@ -21,25 +25,26 @@ const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
 const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
-const CONNECTION_FIELDS: &[Unsupported] = &[
-    Unsupported::refused("rotation_period", NO_ROOT_ROTATION),
-    Unsupported::refused("rotation_policy", NO_ROOT_ROTATION),
-    Unsupported::refused("rotation_schedule", NO_ROOT_ROTATION),
-    Unsupported::refused("rotation_window", NO_ROOT_ROTATION),
-    Unsupported::refused("skip_static_role_import_rotation", ALWAYS_ROTATED),
-    Unsupported::refused("self_managed", "a connection needs a username and password of its own"),
-    Unsupported::refused("auth_type", NO_CLOUD_LOGIN),
-    Unsupported::ignored("service_account_json", NO_CLOUD_LOGIN),
-    Unsupported::ignored("use_private_ip", NO_CLOUD_LOGIN),
-    Unsupported::ignored("use_psc", NO_CLOUD_LOGIN),
+const UNSUPPORTED_CONNECTION_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused("rotation_period", NO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_policy", NO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_schedule", NO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_window", NO_ROOT_ROTATION),
+    UnsupportedField::refused("skip_static_role_import_rotation", ALWAYS_ROTATED),
+    UnsupportedField::refused("self_managed", "a connection needs a username and password of its own"),
+    UnsupportedField::refused("auth_type", NO_CLOUD_LOGIN),
+    UnsupportedField::ignored("service_account_json", NO_CLOUD_LOGIN),
+    UnsupportedField::ignored("use_private_ip", NO_CLOUD_LOGIN),
+    UnsupportedField::ignored("use_psc", NO_CLOUD_LOGIN),
 ];
-const STATIC_ROLE_FIELDS: &[Unsupported] = &[
-    Unsupported::refused("skip_import_rotation", ALWAYS_ROTATED),
-    Unsupported::ignored("password", ALWAYS_ROTATED),
-    Unsupported::ignored("self_managed_password", ALWAYS_ROTATED),
-    Unsupported::refused("recover_snapshot_id", NO_SNAPSHOTS),
+const UNSUPPORTED_STATIC_ROLE_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused("skip_import_rotation", ALWAYS_ROTATED),
+    UnsupportedField::ignored("password", ALWAYS_ROTATED),
+    UnsupportedField::ignored("self_managed_password", ALWAYS_ROTATED),
+    UnsupportedField::refused("recover_snapshot_id", NO_SNAPSHOTS),
 ];
-const SNAPSHOT_READ: &[Unsupported] = &[Unsupported::refused("read_snapshot_id", NO_SNAPSHOTS)];
+const UNSUPPORTED_SNAPSHOT_READ: &[UnsupportedField] =
+    &[UnsupportedField::refused("read_snapshot_id", NO_SNAPSHOTS)];
 
 pub(crate) static TABLE: LazyLock<Endpoints> = LazyLock::new(endpoints);
 
@@ -52,39 +57,42 @@ pub fn table(kind: &str) -> Option<&'static Endpoints> {
 /// Names of the kinds of databases, as operators write them.
 #[must_use]
 pub fn plugins() -> Vec<&'static str> {
-    Kind::ALL.iter().map(|(name, _)| *name).collect()
+    DatabaseKind::BY_PLUGIN_NAME
+        .iter()
+        .map(|(name, _)| *name)
+        .collect()
 }
 
 #[rustfmt::skip]
 fn endpoints() -> Endpoints {
-    use Where::Leader;
+    use Placement::Leader;
     Endpoints::new("database", "Generates dynamic database credentials, and rotates the passwords of existing database users", [
-        list  ("config",              names::<Connection>,  "Lists database connections"),
-        read  ("config/{name}",       connections::show,    "Reads the configuration of a database connection"),
-        write ("config/{name}",       connections::change,  "Creates or updates a database connection, and verifies it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS).stores_pem(),
-        delete("config/{name}",       connections::forget,  "Deletes a database connection; its users cannot be revoked until it is configured again"),
-        write ("reset/{name}",        connections::reset,   "Closes the open connections to a database and reconnects").runs(Leader),
-        write ("reload/{plugin_name}", connections::reload, "Resets every connection that uses the named plugin").runs(Leader),
-        write ("rotate-root/{name}",  connections::rotate,  "Rotates the password of the connection's own user; the new password cannot be read").runs(Leader).changes_other_system(),
-        list  ("roles",               names::<Role>,        "Lists roles"),
-        read  ("roles/{name}",        roles::show,          "Reads a role"),
-        write ("roles/{name}",        roles::change,        "Creates or updates a role for dynamic credentials").creates_unless(exists::<Role>),
-        delete("roles/{name}",        remove::<Role>,       "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
-        read  ("creds/{name}",        roles::give_out,      "Generates dynamic credentials by creating a database user").makes().changes_other_system(),
-        list  ("static-roles",        names::<StaticRole>,  "Lists static roles").unsupported(SNAPSHOT_READ),
-        read  ("static-roles/{name}", static_roles::show,   "Reads a static role").unsupported(SNAPSHOT_READ),
-        write ("static-roles/{name}", static_roles::change, "Creates or updates a static role; creating it rotates the user's password").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS).changes_other_system(),
-        delete("static-roles/{name}", static_roles::forget, "Deletes a static role; the database user and its password remain"),
-        read  ("static-creds/{name}", static_roles::creds,  "Reads the current credentials of a static role").unsupported(SNAPSHOT_READ),
-        write ("rotate-role/{name}",  static_roles::rotate, "Rotates the password of a static role immediately").runs(Leader).changes_other_system(),
+        list  ("config",               list_records::<DatabaseConnection>,    "Lists database connections"),
+        read  ("config/{name}",        connections::read_connection,          "Reads the configuration of a database connection"),
+        write ("config/{name}",        connections::write_connection,         "Creates or updates a database connection, and verifies it").existence_check(exists::<DatabaseConnection>).runs_on(Leader).unsupported(UNSUPPORTED_CONNECTION_FIELDS).stores_pem(),
+        delete("config/{name}",        connections::delete_connection,        "Deletes a database connection; its users cannot be revoked until it is configured again"),
+        write ("reset/{name}",         connections::reset_connection,         "Closes the open connections to a database and reconnects").runs_on(Leader),
+        write ("reload/{plugin_name}", connections::reload_connections,       "Resets every connection that uses the named plugin").runs_on(Leader),
+        write ("rotate-root/{name}",   connections::rotate_root,              "Rotates the password of the connection's own user; the new password cannot be read").runs_on(Leader).changes_external_system(),
+        list  ("roles",                list_records::<DatabaseRole>,          "Lists roles"),
+        read  ("roles/{name}",         roles::read_role,                      "Reads a role"),
+        write ("roles/{name}",         roles::write_role,                     "Creates or updates a role for dynamic credentials").existence_check(exists::<DatabaseRole>),
+        delete("roles/{name}",         delete_record::<DatabaseRole>,         "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
+        read  ("creds/{name}",         roles::issue_credentials,              "Generates dynamic credentials by creating a database user").issues_credentials().changes_external_system(),
+        list  ("static-roles",         list_records::<StaticRole>,            "Lists static roles").unsupported(UNSUPPORTED_SNAPSHOT_READ),
+        read  ("static-roles/{name}",  static_roles::read_static_role,        "Reads a static role").unsupported(UNSUPPORTED_SNAPSHOT_READ),
+        write ("static-roles/{name}",  static_roles::write_static_role,       "Creates or updates a static role; creating it rotates the user's password").existence_check(exists::<StaticRole>).runs_on(Leader).unsupported(UNSUPPORTED_STATIC_ROLE_FIELDS).changes_external_system(),
+        delete("static-roles/{name}",  static_roles::delete_static_role,      "Deletes a static role; the database user and its password remain"),
+        read  ("static-creds/{name}",  static_roles::read_static_credentials, "Reads the current credentials of a static role").unsupported(UNSUPPORTED_SNAPSHOT_READ),
+        write ("rotate-role/{name}",   static_roles::rotate_static_role,      "Rotates the password of a static role immediately").runs_on(Leader).changes_external_system(),
     ])
-    .revokes_by(roles::revoke)
-    .renews_leases_by(roles::renew)
-    .regularly(ROUND, regularly)
+    .on_lease_revocation(roles::revoke)
+    .on_lease_renewal(roles::renew)
+    .with_periodic_task(ROTATION_POLL_INTERVAL, run_due_rotations)
 }
 
 /// Changes passwords whose time has come, and finishes what was cut off.
-async fn regularly(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+async fn run_due_rotations(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     connections::finish_rotations(cx).await?;
     rotation::rotate_due(cx).await
 }

@@ -20,26 +20,26 @@ use std::{
 
 /// The password of the user that may do everything.
 pub const PASSWORD: &str = "root: p'w\\d";
-const START: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A database that runs until it is dropped.
 pub struct Database {
-    kind: Kind,
+    kind: TestDatabaseKind,
     dir: PathBuf,
     pub port: u16,
     process: Option<Child>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum TestDatabaseKind {
     Postgresql,
     MariaDb,
     Redis,
 }
 
-impl Kind {
+impl TestDatabaseKind {
     /// Who may run it, if the tests run as root: it refuses to.
-    fn user(self) -> &'static str {
+    fn system_user(self) -> &'static str {
         match self {
             Self::Postgresql => "postgres",
             Self::MariaDb => "mysql",
@@ -53,16 +53,16 @@ fn is_root() -> bool {
 }
 
 /// A program of a package, which need not be on the path.
-fn program(name: &str) -> PathBuf {
+fn find_program(name: &str) -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let versions = versions.filter_map(|entry| Some(entry.ok()?.path().join("bin")));
     let mut folders: Vec<_> = versions.collect();
     folders.sort();
     folders.reverse();
     folders.extend(["/usr/sbin", "/usr/bin"].map(PathBuf::from));
-    let mut found = folders.iter().map(|folder| folder.join(name));
-    let found = found.find(|path| path.exists());
-    found.unwrap_or_else(|| {
+    let mut candidate = folders.iter().map(|folder| folder.join(name));
+    let candidate = candidate.find(|path| path.exists());
+    candidate.unwrap_or_else(|| {
         panic!("{name} is missing: apt-get install postgresql mariadb-server redis-server")
     })
 }
@@ -70,7 +70,7 @@ fn program(name: &str) -> PathBuf {
 impl Database {
     #[must_use]
     pub fn postgresql() -> Self {
-        let database = Self::prepare(Kind::Postgresql);
+        let database = Self::prepare(TestDatabaseKind::Postgresql);
         let password = database.dir.join("password");
         fs::write(&password, PASSWORD).expect("a file");
         let mut init = database.command("initdb");
@@ -85,13 +85,13 @@ impl Database {
         .arg(database.dir.join("data"))
         .arg("--pwfile")
         .arg(&password);
-        run(init);
-        database.started()
+        run_to_success(init);
+        database.start_on_free_port()
     }
 
     #[must_use]
     pub fn mariadb() -> Self {
-        let database = Self::prepare(Kind::MariaDb);
+        let database = Self::prepare(TestDatabaseKind::MariaDb);
         let mut init = database.command("mariadb-install-db");
         init.args([
             "--no-defaults",
@@ -99,8 +99,8 @@ impl Database {
             "--auth-root-authentication-method=normal",
         ])
         .arg(format!("--datadir={}", database.dir.join("data").display()));
-        run(init);
-        let database = database.started();
+        run_to_success(init);
+        let database = database.start_on_free_port();
         let password = PASSWORD.replace('\\', "\\\\").replace('\'', "''");
         database.sql(&format!(
             "CREATE USER admin@'%' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION"
@@ -110,8 +110,8 @@ impl Database {
 
     #[must_use]
     pub fn redis() -> Self {
-        let database = Self::prepare(Kind::Redis).started();
-        let mut command = Command::new(program("redis-cli"));
+        let database = Self::prepare(TestDatabaseKind::Redis).start_on_free_port();
+        let mut command = Command::new(find_program("redis-cli"));
         command.args([
             "-e",
             "-p",
@@ -122,19 +122,19 @@ impl Database {
             "on",
         ]);
         command.args([&format!(">{PASSWORD}"), "~*", "+@all"]);
-        run(command);
+        run_to_success(command);
         database
     }
 
-    fn prepare(kind: Kind) -> Self {
-        let name = format!("strongroom-{}-{}", kind.user(), std::process::id());
+    fn prepare(kind: TestDatabaseKind) -> Self {
+        let name = format!("strongroom-{}-{}", kind.system_user(), std::process::id());
         // Short: the path of a socket in it has a limit.
         let random = RandomState::new().hash_one(&name) % 1_000_000;
         let dir = std::env::temp_dir().join(format!("{name}-{random}"));
         fs::create_dir(&dir).expect("a folder");
         if is_root() {
             let id = |flag| {
-                let output = Command::new("id").args([flag, kind.user()]).output();
+                let output = Command::new("id").args([flag, kind.system_user()]).output();
                 let text = String::from_utf8(output.expect("id").stdout).expect("a number");
                 text.trim().parse().ok()
             };
@@ -152,15 +152,18 @@ impl Database {
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new("setpriv");
         if is_root() {
-            let user = self.kind.user();
+            let user = self.kind.system_user();
             command.args(["--reuid", user, "--regid", user, "--init-groups"]);
         }
-        command.arg("--").arg(program(name)).current_dir(&self.dir);
+        command
+            .arg("--")
+            .arg(find_program(name))
+            .current_dir(&self.dir);
         command
     }
 
     /// The port is chosen only now: until the database listens, anybody may take it.
-    fn started(mut self) -> Self {
+    fn start_on_free_port(mut self) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         self.port = listener.local_addr().expect("an address").port();
         drop(listener);
@@ -172,7 +175,7 @@ impl Database {
     pub fn start(&mut self) {
         let data = self.dir.join("data");
         let mut command = match self.kind {
-            Kind::Postgresql => {
+            TestDatabaseKind::Postgresql => {
                 let mut command = self.command("postgres");
                 command
                     .arg("-D")
@@ -183,7 +186,7 @@ impl Database {
                     .arg(self.port.to_string());
                 command
             }
-            Kind::MariaDb => {
+            TestDatabaseKind::MariaDb => {
                 let mut command = self.command("mariadbd");
                 command
                     .args([
@@ -196,7 +199,7 @@ impl Database {
                     .arg(format!("--port={}", self.port));
                 command
             }
-            Kind::Redis => {
+            TestDatabaseKind::Redis => {
                 let mut command = self.command("redis-server");
                 command.args([
                     "--bind",
@@ -212,15 +215,15 @@ impl Database {
         let log = fs::File::create(self.dir.join("log")).expect("a log");
         command.stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().expect("setpriv"));
-        let began = Instant::now();
-        let alive = match self.kind {
-            Kind::Redis => "PING",
-            Kind::Postgresql | Kind::MariaDb => "SELECT 1",
+        let started_at = Instant::now();
+        let probe = match self.kind {
+            TestDatabaseKind::Redis => "PING",
+            TestDatabaseKind::Postgresql | TestDatabaseKind::MariaDb => "SELECT 1",
         };
-        while self.try_sql(alive).is_none() {
+        while self.try_sql(probe).is_none() {
             let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
             assert!(
-                began.elapsed() <= START,
+                started_at.elapsed() <= STARTUP_TIMEOUT,
                 "the database does not start: {log}"
             );
             // PostgreSQL gives up while children of one that was killed have not ended yet.
@@ -246,26 +249,26 @@ impl Database {
 
     /// What it answers to whoever may do everything, a line for each row.
     pub fn sql(&self, statements: &str) -> String {
-        let answer = self.try_sql(statements);
-        answer.unwrap_or_else(|| panic!("the database refuses {statements}"))
+        let output = self.try_sql(statements);
+        output.unwrap_or_else(|| panic!("the database refuses {statements}"))
     }
 
     fn try_sql(&self, statements: &str) -> Option<String> {
-        self.sql_of(None, statements)
+        self.run_client(None, statements)
     }
 
     /// The same as another user; `None`: it is refused.
     #[must_use]
     pub fn sql_as(&self, user: &str, password: &str, statements: &str) -> Option<String> {
-        self.sql_of(Some((user, password)), statements)
+        self.run_client(Some((user, password)), statements)
     }
 
-    fn sql_of(&self, who: Option<(&str, &str)>, statements: &str) -> Option<String> {
-        let (user, password) = who.unwrap_or_default();
+    fn run_client(&self, credentials: Option<(&str, &str)>, statements: &str) -> Option<String> {
+        let (user, password) = credentials.unwrap_or_default();
         let mut command = match self.kind {
-            Kind::Postgresql => {
-                let mut command = Command::new(program("psql"));
-                let (host, user) = match who {
+            TestDatabaseKind::Postgresql => {
+                let mut command = Command::new(find_program("psql"));
+                let (host, user) = match credentials {
                     Some(_) => (Path::new("127.0.0.1"), user),
                     None => (self.dir.as_path(), "postgres"),
                 };
@@ -288,10 +291,10 @@ impl Database {
                 command.env("PGPASSWORD", password);
                 command
             }
-            Kind::MariaDb => {
-                let mut command = Command::new(program("mariadb"));
+            TestDatabaseKind::MariaDb => {
+                let mut command = Command::new(find_program("mariadb"));
                 command.args(["--no-defaults", "-N", "-B"]);
-                match who {
+                match credentials {
                     Some(_) => {
                         command.args(["-h", "127.0.0.1", "-P", &self.port.to_string(), "-u", user]);
                         command.env("MYSQL_PWD", password);
@@ -305,10 +308,10 @@ impl Database {
                 command.args(["-e", statements]);
                 command
             }
-            Kind::Redis => {
-                let mut command = Command::new(program("redis-cli"));
+            TestDatabaseKind::Redis => {
+                let mut command = Command::new(find_program("redis-cli"));
                 command.args(["-e", "-p", &self.port.to_string()]);
-                if who.is_some() {
+                if credentials.is_some() {
                     command.args(["--user", user, "--no-auth-warning"]);
                     command.env("REDISCLI_AUTH", password);
                 }
@@ -327,13 +330,21 @@ impl Database {
     #[must_use]
     pub fn users(&self) -> Vec<String> {
         let names = match self.kind {
-            Kind::Postgresql => "SELECT rolname FROM pg_roles WHERE rolname LIKE 'v-%' ORDER BY 1",
-            Kind::Redis => "ACL USERS",
-            Kind::MariaDb => "SELECT User FROM mysql.user WHERE User LIKE 'v-%' ORDER BY 1",
+            TestDatabaseKind::Postgresql => {
+                "SELECT rolname FROM pg_roles WHERE rolname LIKE 'v-%' ORDER BY 1"
+            }
+            TestDatabaseKind::Redis => "ACL USERS",
+            TestDatabaseKind::MariaDb => {
+                "SELECT User FROM mysql.user WHERE User LIKE 'v-%' ORDER BY 1"
+            }
         };
         let names = self.sql(names);
-        let made = |name: &&str| name.starts_with(['v', 'V']);
-        names.lines().filter(made).map(str::to_owned).collect()
+        let is_generated = |name: &&str| name.starts_with(['v', 'V']);
+        names
+            .lines()
+            .filter(is_generated)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Where it keeps what it has.
@@ -350,8 +361,8 @@ impl Drop for Database {
     }
 }
 
-fn run(mut command: Command) {
+fn run_to_success(mut command: Command) {
     let output = command.output().expect("setpriv");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
 }

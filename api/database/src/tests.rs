@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Answer, Failure, Fields,
+    Failure,
     Operation::{Delete, Read, Write},
-    Renewal,
+    RenewalParams, RequestFields, Response,
     testing::TestMount,
 };
 
@@ -22,7 +22,7 @@ use crate::{
 
 type Mount = TestMount<'static>;
 
-fn json_of(answer: &Answer) -> Value {
+fn json_of(answer: &Response) -> Value {
     serde_json::from_slice(answer.data.as_ref().unwrap()).unwrap()
 }
 
@@ -46,21 +46,23 @@ fn assert_fails<T>(outcome: Result<T, Failure>, part: &str) {
 }
 
 /// What the lease of an answer keeps.
-fn kept(answer: &Answer) -> Fields {
+fn kept(answer: &Response) -> RequestFields {
     let lease = answer.lease.as_ref().unwrap();
     let internal: serde_json::Map<_, _> = serde_json::from_slice(&lease.internal).unwrap();
     internal.into()
 }
 
-async fn revoke(mount: &Mount, internal: &Fields) -> Result<(), Failure> {
+async fn revoke(mount: &Mount, internal: &RequestFields) -> Result<(), Failure> {
     mount
-        .within(internal, async |cx| TABLE.revoke(cx, internal).await)
+        .with_transaction(internal, async |cx| TABLE.revoke_lease(cx, internal).await)
         .await
 }
 
 async fn look_after(mount: &Mount) {
     mount
-        .within(&Fields::default(), async |cx| TABLE.work(cx).await)
+        .with_transaction(&RequestFields::default(), async |cx| {
+            TABLE.run_periodic_task(cx).await
+        })
         .await
         .unwrap();
 }
@@ -171,7 +173,7 @@ async fn rotates(mount: &mut Mount, database: &Database, config: &Value) {
     mount.run(Delete, "static-roles/s", "{}").await.unwrap();
     mount.now_ms += 3_600_000;
     look_after(mount).await;
-    let kept = mount.data.all();
+    let kept = mount.data.paths();
     assert!(
         kept.iter()
             .all(|(path, _)| !path.starts_with("turn/") && !path.starts_with("rotation/")),
@@ -192,17 +194,16 @@ async fn postgresql_users_live_as_long_as_their_leases() {
     };
     let now = mount.now_ms / 1000;
     assert_eq!(ends(), (now + 3605).to_string());
-    mount.renewal = Renewal {
+    mount.renewal = RenewalParams {
         increment: 7200,
         age: 100,
     };
     let internal = kept(&made);
-    let renewed = mount.within(&internal, async |cx| {
-        TABLE.renewed_lease(cx, &internal).await
-    });
+    let renewed =
+        mount.with_transaction(&internal, async |cx| TABLE.renew_lease(cx, &internal).await);
     assert_eq!(renewed.await.unwrap().unwrap().ttl, 3600);
     assert_eq!(ends(), (now + 7205).to_string());
-    mount.renewal = Renewal::default();
+    mount.renewal = RenewalParams::default();
     // Its connections go with it, and what it may do in places that nobody thought of.
     let name = database.users().remove(0);
     database.sql(&format!(
@@ -265,11 +266,14 @@ async fn a_change_of_the_own_password_that_was_cut_off_is_finished() {
     let (mut mount, config) = (mount("cut-off"), postgresql(&database));
     mount.run(Write, "config/db", &config).await.unwrap();
     for reached in [false, true] {
-        let before = mount.data.all();
+        let before = mount.data.paths();
         // Committed: what is saved before the database is asked. Not committed: the rest.
-        let (_, gathered) = mount.decide(Write, "rotate-root/db", "{}").await.unwrap();
+        let (_, gathered) = mount
+            .run_uncommitted(Write, "rotate-root/db", "{}")
+            .await
+            .unwrap();
         drop(gathered);
-        assert_ne!(mount.data.all(), before);
+        assert_ne!(mount.data.paths(), before);
         if !reached {
             // The crash came before the database was asked.
             database.sql(&format!(
@@ -281,7 +285,7 @@ async fn a_change_of_the_own_password_that_was_cut_off_is_finished() {
         mount.run(Write, "reset/db", "{}").await.unwrap();
         mount.now_ms += 61_000;
         look_after(&mount).await;
-        assert_eq!(mount.data.all(), before);
+        assert_eq!(mount.data.paths(), before);
         mount.run(Write, "reset/db", "{}").await.unwrap();
     }
 }

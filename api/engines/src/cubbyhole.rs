@@ -2,60 +2,75 @@
 //!
 //! Stored as those of key/value version 1, in a folder that is named after the token's owner.
 
-use strongroom_kit::{Answer, Any, Cx, Data, Endpoints, Failure, Keys, delete, list, read, write};
+use strongroom_kit::{
+    Cx, Data, Endpoints, Failure, KeyList, Response, UntypedParams, delete, list, read, write,
+};
 
 use crate::{
-    kv_v1::{self, Place, is_secret},
-    snapshots::{READ_SNAPSHOT, RECOVER_SNAPSHOT},
+    kv_v1::{self, KvSecretPath, is_secret_path},
+    snapshots::{READ_SNAPSHOT_FIELDS, RECOVER_SNAPSHOT_FIELDS},
 };
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cubbyhole", "Stores secrets that only the token that wrote them can access", [
-        read  ("{*path}", show,   "Reads a secret").unsupported(READ_SNAPSHOT),
-        list  ("{*path}", names,  "Lists the secrets and folders under a path").unsupported(READ_SNAPSHOT),
-        write ("{*path}", put,    "Creates or replaces a secret with the fields of the request body").creates_unless(exists).unsupported(RECOVER_SNAPSHOT),
-        delete("{*path}", remove, "Permanently deletes a secret"),
+        read  ("{*path}", read_secret,   "Reads a secret").unsupported(READ_SNAPSHOT_FIELDS),
+        list  ("{*path}", list_secrets,  "Lists the secrets and folders under a path").unsupported(READ_SNAPSHOT_FIELDS),
+        write ("{*path}", write_secret,  "Creates or replaces a secret with the fields of the request body").existence_check(secret_exists).unsupported(RECOVER_SNAPSHOT_FIELDS),
+        delete("{*path}", delete_secret, "Permanently deletes a secret"),
     ])
 }
 
 /// Where the caller's `path` is stored.
-fn own(cx: Cx<'_>, path: &str) -> Result<String, Failure> {
+fn storage_path(cx: Cx<'_>, path: &str) -> Result<String, Failure> {
     let caller = cx.request.caller.ok_or(Failure::Denied)?;
     if caller.owner.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "cubbyhole operations are only supported by 'service' type tokens",
         ));
     }
     Ok([caller.owner, "/", path].concat())
 }
 
-async fn show(cx: Cx<'_>, Place { path }: Place) -> Result<Answer, Failure> {
-    let data = kv_v1::secret(cx, &own(cx, &path)?).await?;
-    Ok(Answer {
+async fn read_secret(cx: Cx<'_>, KvSecretPath { path }: KvSecretPath) -> Result<Response, Failure> {
+    let data = kv_v1::load_secret(cx, &storage_path(cx, &path)?).await?;
+    Ok(Response {
         data: Some(data),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
-async fn names(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.list_page(&own(cx, &path)?, &cx.page()?).await?)
+async fn list_secrets(
+    cx: Cx<'_>,
+    KvSecretPath { path }: KvSecretPath,
+) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(
+        cx.store
+            .list_page(&storage_path(cx, &path)?, &cx.page()?)
+            .await?,
+    )
 }
 
-async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failure> {
-    kv_v1::is_there(cx, &own(cx, &path.path)?).await
+async fn secret_exists(
+    cx: Cx<'_>,
+    UntypedParams { path, .. }: UntypedParams<KvSecretPath>,
+) -> Result<bool, Failure> {
+    kv_v1::has_secret(cx, &storage_path(cx, &path.path)?).await
 }
 
-async fn put(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<(), Failure> {
-    if !is_secret(&path.path) {
-        return Err(Failure::bad("missing path"));
+async fn write_secret(
+    cx: Cx<'_>,
+    UntypedParams { path, .. }: UntypedParams<KvSecretPath>,
+) -> Result<(), Failure> {
+    if !is_secret_path(&path.path) {
+        return Err(Failure::bad_request("missing path"));
     }
-    kv_v1::store(cx, own(cx, &path.path)?)
+    kv_v1::store_secret(cx, storage_path(cx, &path.path)?)
 }
 
-async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Failure> {
-    let path = own(cx, &path)?;
-    kv_v1::remove(cx, Place { path }).await
+async fn delete_secret(cx: Cx<'_>, KvSecretPath { path }: KvSecretPath) -> Result<(), Failure> {
+    let path = storage_path(cx, &path)?;
+    kv_v1::delete_secret(cx, KvSecretPath { path }).await
 }
 
 #[cfg(test)]
@@ -69,16 +84,18 @@ mod tests {
         let table = endpoints();
         let mut mount = TestMount::new(&table);
         mount.owner = "first";
-        mount.ask(Operation::Write, "a", r#"{"a":1}"#).unwrap();
+        mount
+            .run_blocking(Operation::Write, "a", r#"{"a":1}"#)
+            .unwrap();
         mount.owner = "second";
         for (operation, path) in [(Operation::Read, "a"), (Operation::List, "")] {
             assert_eq!(
-                mount.ask(operation, path, "{}").unwrap_err(),
+                mount.run_blocking(operation, path, "{}").unwrap_err(),
                 Failure::NotFound
             );
         }
-        mount.ask(Operation::Delete, "a", "{}").unwrap();
+        mount.run_blocking(Operation::Delete, "a", "{}").unwrap();
         mount.owner = "first";
-        assert!(mount.ask(Operation::Read, "a", "{}").is_ok());
+        assert!(mount.run_blocking(Operation::Read, "a", "{}").is_ok());
     }
 }

@@ -8,116 +8,128 @@ use memchr::memchr_iter;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
-    Answer, Any, Cx, Data, Endpoints, Failure, Fields, Keys, Text, answer, delete, duration, list,
-    read, write,
+    Cx, Data, Endpoints, Failure, KeyList, RequestFields, Response, UntypedParams, ZeroizingVec,
+    delete, duration, list, read, response, write,
 };
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("kv", "Stores key/value secrets without versioning (KV version 1)", [
-        read  ("{*path}", show,   "Reads a secret").looks_up(),
-        list  ("{*path}", names,  "Lists the secrets and folders under a path"),
-        write ("{*path}", put,    "Creates or replaces a secret with the fields of the request body").creates_unless(exists),
-        delete("{*path}", remove, "Permanently deletes a secret"),
+        read  ("{*path}", read_secret,   "Reads a secret").lookup_only(),
+        list  ("{*path}", list_secrets,  "Lists the secrets and folders under a path"),
+        write ("{*path}", write_secret,  "Creates or replaces a secret with the fields of the request body").existence_check(secret_exists),
+        delete("{*path}", delete_secret, "Permanently deletes a secret"),
     ])
 }
 
 /// Selects a secret or a folder.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Place {
+pub(crate) struct KvSecretPath {
     /// Path of the secret, or of the folder to list.
     #[serde(default)]
     pub(crate) path: String,
 }
 
 /// Secrets are wrapped by the HSM, in a mount for which that was asked.
-pub(crate) const WRAPPED: bool = true;
+pub(crate) const SEAL_WRAPPED: bool = true;
 
 /// Whether a secret can be there: it has a name, and a name does not end in a slash.
-pub(crate) fn is_secret(path: &str) -> bool {
+pub(crate) fn is_secret_path(path: &str) -> bool {
     !path.is_empty() && !path.ends_with('/')
 }
 
-async fn show(cx: Cx<'_>, Place { path }: Place) -> Result<Answer, Failure> {
-    let data = secret(cx, &path).await?;
-    let lease_duration = lease(&data)?.unwrap_or(cx.request.mount.default_lease_ttl);
-    Ok(Answer {
+async fn read_secret(cx: Cx<'_>, KvSecretPath { path }: KvSecretPath) -> Result<Response, Failure> {
+    let data = load_secret(cx, &path).await?;
+    let lease_duration = lease_duration_secs(&data)?.unwrap_or(cx.request.mount.default_lease_ttl);
+    Ok(Response {
         data: Some(data),
         lease_duration,
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// The text of a secret.
-pub(crate) async fn secret(cx: Cx<'_>, path: &str) -> Result<Text, Failure> {
-    if !is_secret(path) {
+pub(crate) async fn load_secret(cx: Cx<'_>, path: &str) -> Result<ZeroizingVec, Failure> {
+    if !is_secret_path(path) {
         return Err(Failure::NotFound);
     }
-    let data = cx.store.read(path, WRAPPED).await?;
+    let data = cx.store.read(path, SEAL_WRAPPED).await?;
     data.ok_or(Failure::NotFound)
 }
 
 /// Seconds after which a reader should ask again, if the secret says so: `ttl`, or else the older `lease`.
 ///
 /// `stored` is the text that [`store()`] made, so a name in it is written one way only: a secret without these two is not parsed.
-fn lease(stored: &[u8]) -> Result<Option<u64>, Failure> {
-    let mut quoted = memchr_iter(b'"', stored).filter_map(|at| stored.get(at..));
-    if !quoted.any(|text| text.starts_with(br#""ttl""#) || text.starts_with(br#""lease""#)) {
+fn lease_duration_secs(stored: &[u8]) -> Result<Option<u64>, Failure> {
+    let mut from_quotes = memchr_iter(b'"', stored).filter_map(|offset| stored.get(offset..));
+    if !from_quotes.any(|text| text.starts_with(br#""ttl""#) || text.starts_with(br#""lease""#)) {
         return Ok(None);
     }
-    let data = parse(stored)?;
+    let data = parse_secret(stored)?;
     let field = data.get("ttl").or_else(|| data.get("lease"));
-    Ok(field.and_then(duration::seconds))
+    Ok(field.and_then(duration::from_json))
 }
 
 /// A stored secret; `null` has no fields.
-pub(crate) fn parse(stored: &[u8]) -> Result<Fields, Failure> {
+pub(crate) fn parse_secret(stored: &[u8]) -> Result<RequestFields, Failure> {
     let data: Option<serde_json::Map<_, _>> = serde_json::from_slice(stored)
         .map_err(|_| Failure::Internal("a stored secret is not a JSON object".to_owned()))?;
     Ok(data.unwrap_or_default().into())
 }
 
-async fn names(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.list_page(&path, &cx.page()?).await?)
+async fn list_secrets(
+    cx: Cx<'_>,
+    KvSecretPath { path }: KvSecretPath,
+) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(cx.store.list_page(&path, &cx.page()?).await?)
 }
 
-async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failure> {
-    is_there(cx, &path.path).await
+async fn secret_exists(
+    cx: Cx<'_>,
+    UntypedParams { path, .. }: UntypedParams<KvSecretPath>,
+) -> Result<bool, Failure> {
+    has_secret(cx, &path.path).await
 }
 
 /// Whether there is a secret.
-pub(crate) async fn is_there(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
-    Ok(is_secret(path) && cx.store.has(path, WRAPPED).await?)
+pub(crate) async fn has_secret(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
+    Ok(is_secret_path(path) && cx.store.exists(path, SEAL_WRAPPED).await?)
 }
 
-async fn put(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<(), Failure> {
-    if !is_secret(&path.path) {
-        return Err(Failure::bad("missing path"));
+async fn write_secret(
+    cx: Cx<'_>,
+    UntypedParams { path, .. }: UntypedParams<KvSecretPath>,
+) -> Result<(), Failure> {
+    if !is_secret_path(&path.path) {
+        return Err(Failure::bad_request("missing path"));
     }
-    store(cx, path.path)
+    store_secret(cx, path.path)
 }
 
 /// Stores all that was sent.
-pub(crate) fn store(cx: Cx<'_>, path: String) -> Result<(), Failure> {
+pub(crate) fn store_secret(cx: Cx<'_>, path: String) -> Result<(), Failure> {
     if cx.request.fields.is_empty() {
-        return Err(Failure::bad("missing data fields"));
+        return Err(Failure::bad_request("missing data fields"));
     }
-    let data = answer::object_text(cx.request.fields)?;
-    cx.store.write(path, Some(data), WRAPPED);
+    let data = response::object_to_json_bytes(cx.request.fields)?;
+    cx.store.write(path, Some(data), SEAL_WRAPPED);
     Ok(())
 }
 
 /// As in Vault, removing a folder succeeds and does nothing.
-pub(crate) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Failure> {
-    if is_secret(&path) {
-        cx.store.write(path, None, WRAPPED);
+pub(crate) async fn delete_secret(
+    cx: Cx<'_>,
+    KvSecretPath { path }: KvSecretPath,
+) -> Result<(), Failure> {
+    if is_secret_path(&path) {
+        cx.store.write(path, None, SEAL_WRAPPED);
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use strongroom_kit::{Operation, Rights, testing::TestMount};
+    use strongroom_kit::{Capabilities, Operation, testing::TestMount};
 
     use super::*;
 
@@ -135,7 +147,11 @@ mod tests {
             (r#"{"ttl":-1}"#, None),
             (r#"{"a":{"ttl":5}}"#, None),
         ] {
-            assert_eq!(lease(json.as_bytes()).unwrap(), want, "{json}");
+            assert_eq!(
+                lease_duration_secs(json.as_bytes()).unwrap(),
+                want,
+                "{json}"
+            );
         }
     }
 
@@ -144,8 +160,12 @@ mod tests {
         let table = endpoints();
         let mount = TestMount::new(&table);
         let secret = r#"{"big":12345678901234567890123,"n":1.10}"#;
-        mount.ask(Operation::Write, "a", secret).unwrap();
-        let data = mount.ask(Operation::Read, "a", "{}").unwrap().data.unwrap();
+        mount.run_blocking(Operation::Write, "a", secret).unwrap();
+        let data = mount
+            .run_blocking(Operation::Read, "a", "{}")
+            .unwrap()
+            .data
+            .unwrap();
         assert_eq!(data.as_slice(), secret.as_bytes());
     }
 
@@ -155,13 +175,15 @@ mod tests {
         let mut mount = TestMount::new(&table);
         let mut put = |rights| {
             mount.rights = Some(rights);
-            mount.ask(Operation::Write, "a", r#"{"a":1}"#).is_ok()
+            mount
+                .run_blocking(Operation::Write, "a", r#"{"a":1}"#)
+                .is_ok()
         };
         let allowed = [
-            Rights::UPDATE,
-            Rights::CREATE,
-            Rights::CREATE,
-            Rights::UPDATE,
+            Capabilities::UPDATE,
+            Capabilities::CREATE,
+            Capabilities::CREATE,
+            Capabilities::UPDATE,
         ]
         .map(&mut put);
         assert_eq!(allowed, [false, true, false, true]);

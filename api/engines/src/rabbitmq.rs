@@ -12,37 +12,37 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use strongroom_kit::{
-    Answer, Cx, Endpoints, Failure, Kept, Lease, Name, Seconds, Secret, Where, answer, change,
-    delete, elsewhere, list, names, read,
-    remote::{Call, Trust},
-    remove, show, show_or_default,
-    template::Template,
-    write,
+    Cx, Endpoints, Failure, Lease, NamePath, Placement, Response, Seconds, Secret, StoredRecord,
+    delete, delete_record, list, list_records, read, read_record, read_record_or_default,
+    remote::{OutboundRequest, ServerTrust},
+    response,
+    template::UsernameTemplate,
+    with_external_timeout, write, write_record,
 };
 
-const USUAL_NAME: &str = "{{.DisplayName}}-{{uuid}}";
+const DEFAULT_USERNAME_TEMPLATE: &str = "{{.DisplayName}}-{{uuid}}";
 const NOT_FOUND: u16 = 404;
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Endpoints {
     Endpoints::new("rabbitmq", "Generates dynamic credentials for RabbitMQ", [
-        write ("config/connection", connect,                  "Configures the connection to the RabbitMQ management API, and verifies it").runs(Where::Leader),
-        read  ("config/lease",      show_or_default::<Times>, "Reads the TTLs of generated credentials"),
-        write ("config/lease",      change::<Times>,          "Updates the TTLs of generated credentials"),
-        list  ("roles",             names::<Role>,            "Lists roles"),
-        read  ("roles/{name}",      show::<Role>,             "Reads a role"),
-        write ("roles/{name}",      set_role,                 "Creates or replaces a role, which sets the tags and permissions of generated users"),
-        delete("roles/{name}",      remove::<Role>,           "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
-        read  ("creds/{name}",      give_out,                 "Generates dynamic credentials by creating a RabbitMQ user").makes().changes_other_system(),
+        write ("config/connection", configure_connection,                          "Configures the connection to the RabbitMQ management API, and verifies it").runs_on(Placement::Leader),
+        read  ("config/lease",      read_record_or_default::<RabbitMqLeaseConfig>, "Reads the TTLs of generated credentials"),
+        write ("config/lease",      write_record::<RabbitMqLeaseConfig>,           "Updates the TTLs of generated credentials"),
+        list  ("roles",             list_records::<RabbitMqRole>,                  "Lists roles"),
+        read  ("roles/{name}",      read_record::<RabbitMqRole>,                   "Reads a role"),
+        write ("roles/{name}",      write_role,                                    "Creates or replaces a role, which sets the tags and permissions of generated users"),
+        delete("roles/{name}",      delete_record::<RabbitMqRole>,                 "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
+        read  ("creds/{name}",      generate_credentials,                          "Generates dynamic credentials by creating a RabbitMQ user").issues_credentials().changes_external_system(),
     ])
-    .revokes_by(revoke)
-    .renews_leases_by(lease_of)
+    .on_lease_revocation(revoke_credentials)
+    .on_lease_renewal(build_lease)
 }
 
 /// Configuration of the connection to RabbitMQ.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Broker {
+struct RabbitMqConnection {
     /// URL of the RabbitMQ management API, without `/api`.
     connection_uri: String,
     /// Name of a RabbitMQ user with the `administrator` tag.
@@ -60,91 +60,106 @@ struct Broker {
     username_template: String,
 }
 
-impl Kept for Broker {
+impl StoredRecord for RabbitMqConnection {
     const FOLDER: &str = "config/connection";
     const WRAPPED: bool = true;
 }
 
-impl Broker {
-    async fn of(cx: Cx<'_>) -> Result<Self, Failure> {
+impl RabbitMqConnection {
+    async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
         let stored = cx.store.get::<Self>("").await?;
         stored.ok_or_else(|| {
-            Failure::bad("the RabbitMQ connection is not configured: write config/connection first")
+            Failure::bad_request(
+                "the RabbitMQ connection is not configured: write config/connection first",
+            )
         })
     }
 
-    fn template(&self) -> Result<Template, Failure> {
-        let own = Some(self.username_template.as_str()).filter(|text| !text.is_empty());
-        Template::parse(own.unwrap_or(USUAL_NAME), &["DisplayName", "RoleName"])
+    fn parse_username_template(&self) -> Result<UsernameTemplate, Failure> {
+        let configured = Some(self.username_template.as_str()).filter(|text| !text.is_empty());
+        UsernameTemplate::parse(
+            configured.unwrap_or(DEFAULT_USERNAME_TEMPLATE),
+            &["DisplayName", "RoleName"],
+        )
     }
 
-    fn place(&self, path: &[&str]) -> (String, Trust) {
+    fn url_and_trust(&self, path: &[&str]) -> (String, ServerTrust) {
         let mut url = format!("{}/api", self.connection_uri.trim_end_matches('/'));
         for segment in path {
             url.push('/');
             url.extend(utf8_percent_encode(segment, NON_ALPHANUMERIC));
         }
-        (url, Trust::in_ca(&self.tls_ca))
+        (url, ServerTrust::from_ca_pem(&self.tls_ca))
     }
 
     /// The status. Bodies are not passed on: they may repeat what was sent.
-    async fn send(&self, call: Call<'_>) -> Result<u16, Failure> {
-        let sent = call.basic(&self.username, self.password.reveal()).send();
-        let away = |error| Failure::Away(format!("RabbitMQ cannot be reached: {error}"));
-        Ok(sent.await.map_err(away)?.status)
+    async fn send(&self, call: OutboundRequest<'_>) -> Result<u16, Failure> {
+        let pending_response = call
+            .basic_auth(&self.username, self.password.reveal())
+            .send();
+        let unreachable = |error| Failure::Away(format!("RabbitMQ cannot be reached: {error}"));
+        Ok(pending_response.await.map_err(unreachable)?.status)
     }
 
     async fn put(
         &self,
-        what: &str,
+        action: &str,
         path: &[&str],
         body: &(impl Serialize + Sync),
     ) -> Result<(), Failure> {
-        let (url, trust) = self.place(path);
-        let call = Call::put(&url, &trust, "application/json", answer::text(body)?);
-        succeeded(what, self.send(call).await?)
+        let (url, trust) = self.url_and_trust(path);
+        let call = OutboundRequest::put(
+            &url,
+            &trust,
+            "application/json",
+            response::to_json_bytes(body)?,
+        );
+        check_status(action, self.send(call).await?)
     }
 
-    async fn look_up(&self, user: &str) -> Result<u16, Failure> {
-        let (url, trust) = self.place(&["users", user]);
-        self.send(Call::get(&url, &trust)).await
+    async fn get_user_status(&self, user: &str) -> Result<u16, Failure> {
+        let (url, trust) = self.url_and_trust(&["users", user]);
+        self.send(OutboundRequest::get(&url, &trust)).await
     }
 
-    async fn check(&self) -> Result<(), Failure> {
-        succeeded(
+    async fn verify_login(&self) -> Result<(), Failure> {
+        check_status(
             "log in as an administrator",
-            self.look_up(&self.username).await?,
+            self.get_user_status(&self.username).await?,
         )
     }
 
-    async fn make(&self, user: &Credentials, role: &Role) -> Result<(), Failure> {
+    async fn create_user(
+        &self,
+        user: &RabbitMqCredentialsResponse,
+        role: &RabbitMqRole,
+    ) -> Result<(), Failure> {
         #[derive(Serialize)]
-        struct Account<'a> {
+        struct RabbitMqUserBody<'a> {
             password: &'a Secret,
             tags: &'a str,
         }
         let name = user.username.as_str();
-        let account = Account {
+        let body = RabbitMqUserBody {
             password: &user.password,
             tags: &role.tags,
         };
-        self.put("create the user", &["users", name], &account)
-            .await?;
-        for (vhost, rights) in &role.vhosts {
+        self.put("create the user", &["users", name], &body).await?;
+        for (vhost, permissions) in &role.vhosts {
             self.put(
                 "grant the role's vhosts",
                 &["permissions", vhost, name],
-                rights,
+                permissions,
             )
             .await?;
         }
         for (vhost, exchanges) in &role.vhost_topics {
-            for (exchange, TopicRights { write, read }) in exchanges {
-                let rights = json!({"exchange": exchange, "write": write, "read": read});
+            for (exchange, RabbitMqTopicPermissions { write, read }) in exchanges {
+                let permissions = json!({"exchange": exchange, "write": write, "read": read});
                 self.put(
                     "grant the role's vhost_topics",
                     &["topic-permissions", vhost, name],
-                    &rights,
+                    &permissions,
                 )
                 .await?;
             }
@@ -153,66 +168,69 @@ impl Broker {
     }
 }
 
-fn succeeded(what: &str, status: u16) -> Result<(), Failure> {
-    let why = format!("failed to {what}: RabbitMQ returned status {status}");
+fn check_status(action: &str, status: u16) -> Result<(), Failure> {
+    let reason = format!("failed to {action}: RabbitMQ returned status {status}");
     match status {
         200..300 => Ok(()),
-        502..=504 => Err(Failure::Away(why)),
-        _ => Err(Failure::Refused(why)),
+        502..=504 => Err(Failure::Away(reason)),
+        _ => Err(Failure::Refused(reason)),
     }
 }
 
-async fn connect(cx: Cx<'_>, broker: Broker) -> Result<(), Failure> {
+async fn configure_connection(cx: Cx<'_>, connection: RabbitMqConnection) -> Result<(), Failure> {
     if [
-        broker.password.reveal(),
-        &broker.username,
-        &broker.connection_uri,
+        connection.password.reveal(),
+        &connection.username,
+        &connection.connection_uri,
     ]
     .contains(&"")
     {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "connection_uri, username and password must be set",
         ));
     }
-    let (is_extended, level) = (broker.template()?.is_extended(), cx.store.feature_level());
+    let (is_extended, level) = (
+        connection.parse_username_template()?.is_extended(),
+        cx.store.feature_level(),
+    );
     strongroom_kit::Feature::VaultSettings.require_for("username_template", is_extended, level)?;
-    if broker.verify_connection != Some(false) {
-        broker.check().await?;
+    if connection.verify_connection != Some(false) {
+        connection.verify_login().await?;
     }
-    cx.store.put("", &broker)
+    cx.store.put("", &connection)
 }
 
 /// TTLs of generated credentials.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Times {
+struct RabbitMqLeaseConfig {
     /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
     ttl: Seconds,
     /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease TTL.
     max_ttl: Seconds,
 }
 
-impl Kept for Times {
+impl StoredRecord for RabbitMqLeaseConfig {
     const FOLDER: &str = "config/lease";
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-struct Role {
+struct RabbitMqRole {
     /// Comma-separated RabbitMQ tags of generated users, such as `management`.
     tags: String,
     /// Permissions of generated users, by virtual host.
-    vhosts: BTreeMap<String, Rights>,
+    vhosts: BTreeMap<String, RabbitMqVhostPermissions>,
     /// Topic permissions of generated users, by virtual host and exchange.
-    vhost_topics: BTreeMap<String, BTreeMap<String, TopicRights>>,
+    vhost_topics: BTreeMap<String, BTreeMap<String, RabbitMqTopicPermissions>>,
 }
 
-impl Kept for Role {
+impl StoredRecord for RabbitMqRole {
     const FOLDER: &str = "role";
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct Rights {
+struct RabbitMqVhostPermissions {
     /// Regular expression for the resources that the user may configure.
     configure: String,
     /// Regular expression for the resources that the user may write to.
@@ -223,7 +241,7 @@ struct Rights {
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct TopicRights {
+struct RabbitMqTopicPermissions {
     /// Regular expression for the routing keys that the user may publish with.
     write: String,
     /// Regular expression for the routing keys that the user may bind to.
@@ -233,7 +251,7 @@ struct TopicRights {
 /// Tags and permissions of generated users.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewRole {
+struct WriteRabbitMqRoleRequest {
     /// Name of the role.
     name: String,
     /// Comma-separated RabbitMQ tags of generated users, such as `management`.
@@ -246,20 +264,20 @@ struct NewRole {
     vhost_topics: String,
 }
 
-async fn set_role(cx: Cx<'_>, ask: NewRole) -> Result<(), Failure> {
-    if ask.tags.is_empty() && ask.vhosts.is_empty() {
-        return Err(Failure::bad("both tags and vhosts not specified"));
+async fn write_role(cx: Cx<'_>, params: WriteRabbitMqRoleRequest) -> Result<(), Failure> {
+    if params.tags.is_empty() && params.vhosts.is_empty() {
+        return Err(Failure::bad_request("both tags and vhosts not specified"));
     }
-    let role = Role {
-        tags: ask.tags,
-        vhosts: parsed("vhosts", &ask.vhosts)?,
-        vhost_topics: parsed("vhost_topics", &ask.vhost_topics)?,
+    let role = RabbitMqRole {
+        tags: params.tags,
+        vhosts: parse_json_field("vhosts", &params.vhosts)?,
+        vhost_topics: parse_json_field("vhost_topics", &params.vhost_topics)?,
     };
-    cx.store.put(&ask.name, &role)
+    cx.store.put(&params.name, &role)
 }
 
 /// Go clients encode an empty map as `null`.
-fn parsed<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, Failure> {
+fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, Failure> {
     if json.trim().is_empty() {
         return Ok(T::default());
     }
@@ -270,59 +288,74 @@ fn parsed<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, F
 
 /// What a lease keeps.
 #[derive(Serialize, Deserialize, JsonSchema)]
-struct Made {
+struct RabbitMqLeaseData {
     username: String,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Credentials {
+struct RabbitMqCredentialsResponse {
     /// Name of the generated RabbitMQ user.
     username: String,
     /// Password of the generated RabbitMQ user.
     password: Secret,
 }
 
-async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
-    let role = cx.store.get::<Role>(&name).await?;
+async fn generate_credentials(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Response, Failure> {
+    let role = cx.store.get::<RabbitMqRole>(&name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
-    let broker = Broker::of(cx).await?;
+    let connection = RabbitMqConnection::load(cx).await?;
     // A name with a colon cannot log in by HTTP.
-    let caller = cx
+    let display_name = cx
         .request
         .caller
-        .map_or("", |caller| caller.display_name)
+        .map_or("", |display_name| display_name.display_name)
         .replace(':', "-");
-    let fields = [("DisplayName", caller.as_str()), ("RoleName", &name)];
-    let username = broker.template()?.make(&fields, cx.request.now_ms)?;
-    let status = broker.look_up(&username).await?;
+    let fields = [("DisplayName", display_name.as_str()), ("RoleName", &name)];
+    let username = connection
+        .parse_username_template()?
+        .render(&fields, cx.request.now_ms)?;
+    let status = connection.get_user_status(&username).await?;
     if status != NOT_FOUND {
-        succeeded("look up the user", status)?;
-        return Err(Failure::bad(
+        check_status("look up the user", status)?;
+        return Err(Failure::bad_request(
             "the user exists already; username_template must generate a unique name each time",
         ));
     }
-    let user = Credentials {
+    let user = RabbitMqCredentialsResponse {
         username: username.clone(),
-        password: cx.store.new_password(&broker.password_policy).await?,
+        password: cx
+            .store
+            .generate_password(&connection.password_policy)
+            .await?,
     };
-    let lease = lease_of(cx, Made { username }).await?;
-    cx.store.announce(&lease).await?;
-    elsewhere(broker.make(&user, &role)).await?;
-    Ok(Answer::of(&user)?.leased(lease))
+    let lease = build_lease(cx, RabbitMqLeaseData { username }).await?;
+    cx.store.commit_pending_lease(&lease).await?;
+    with_external_timeout(connection.create_user(&user, &role)).await?;
+    Ok(Response::from_data(&user)?.with_lease(lease))
 }
 
-async fn lease_of(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
-    let times = cx.store.get::<Times>("").await?.unwrap_or_default();
-    Ok(Lease::new(&made)?.lasting(times.ttl.0, times.max_ttl.0))
+async fn build_lease(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result<Lease, Failure> {
+    let lease_config = cx
+        .store
+        .get::<RabbitMqLeaseConfig>("")
+        .await?
+        .unwrap_or_default();
+    Ok(Lease::new(&lease_data)?.with_ttl(lease_config.ttl.0, lease_config.max_ttl.0))
 }
 
-async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
-    let broker = Broker::of(cx).await?;
-    let (url, trust) = broker.place(&["users", &made.username]);
-    match broker.send(Call::delete(&url, &trust)).await? {
+async fn revoke_credentials(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result<(), Failure> {
+    let connection = RabbitMqConnection::load(cx).await?;
+    let (url, trust) = connection.url_and_trust(&["users", &lease_data.username]);
+    match connection
+        .send(OutboundRequest::delete(&url, &trust))
+        .await?
+    {
         // It is gone only if it is the broker that says so.
-        NOT_FOUND => broker.check().await,
-        status => succeeded("delete the user", status),
+        NOT_FOUND => connection.verify_login().await,
+        status => check_status("delete the user", status),
     }
 }
 
@@ -336,7 +369,9 @@ mod tests {
     fn permissions_may_be_null_or_blank() {
         let mount = TestMount::new(&crate::tables::RABBITMQ);
         let role = json!({"tags": "management", "vhosts": "null", "vhost_topics": "\n"});
-        mount.ask(Operation::Write, "roles/r", role).unwrap();
+        mount
+            .run_blocking(Operation::Write, "roles/r", role)
+            .unwrap();
         assert_eq!(
             mount.data(Operation::Read, "roles/r", "{}").unwrap(),
             json!({"tags": "management", "vhosts": {}, "vhost_topics": {}})

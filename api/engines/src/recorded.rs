@@ -7,23 +7,23 @@ use strongroom_kit::{Endpoints, testing::TestMount};
 
 use self::runner::answer;
 
-fn check(table: &Endpoints, recording: &str) {
+fn replay_recording(table: &Endpoints, recording: &str) {
     let mount = TestMount::new(table);
     let mut lines = recording.lines().filter(|line| !line.starts_with('#'));
     while let Some(request) = lines.next() {
-        let want = lines.next().unwrap().trim();
-        assert_eq!(answer(&mount, request), want, "{request}");
+        let expected = lines.next().unwrap().trim();
+        assert_eq!(answer(&mount, request), expected, "{request}");
     }
 }
 
 #[test]
 fn kv_v1_answers_as_the_real_server() {
-    check(&crate::tables::KV_V1, include_str!("../recorded/kv_v1.txt"));
+    replay_recording(&crate::tables::KV_V1, include_str!("../recorded/kv_v1.txt"));
 }
 
 #[test]
 fn the_cubbyhole_answers_as_the_real_server() {
-    check(
+    replay_recording(
         &crate::tables::CUBBYHOLE,
         include_str!("../recorded/cubbyhole.txt"),
     );
@@ -31,5 +31,5 @@ fn the_cubbyhole_answers_as_the_real_server() {
 
 #[test]
 fn kv_v2_answers_as_the_real_server() {
-    check(&crate::tables::KV_V2, include_str!("../recorded/kv_v2.txt"));
+    replay_recording(&crate::tables::KV_V2, include_str!("../recorded/kv_v2.txt"));
 }

@@ -1,9 +1,13 @@
 //! Vault's fields for loaded snapshots, which the engines refuse.
 
-use strongroom_kit::Unsupported;
+use strongroom_kit::UnsupportedField;
 
-const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
-pub(crate) const READ_SNAPSHOT: &[Unsupported] =
-    &[Unsupported::refused("read_snapshot_id", NO_SNAPSHOTS)];
-pub(crate) const RECOVER_SNAPSHOT: &[Unsupported] =
-    &[Unsupported::refused("recover_snapshot_id", NO_SNAPSHOTS)];
+const NO_SNAPSHOTS_REASON: &str = "reading or recovering from a loaded snapshot is not supported";
+pub(crate) const READ_SNAPSHOT_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
+    "read_snapshot_id",
+    NO_SNAPSHOTS_REASON,
+)];
+pub(crate) const RECOVER_SNAPSHOT_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
+    "recover_snapshot_id",
+    NO_SNAPSHOTS_REASON,
+)];

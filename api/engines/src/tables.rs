@@ -18,9 +18,12 @@ static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
 
 /// The table for a mount of type `kind` with these options; `None` if there is no such engine.
 #[must_use]
-pub fn table(kind: &str, options: Option<&BTreeMap<String, String>>) -> Option<&'static Endpoints> {
+pub fn table(
+    engine_type: &str,
+    options: Option<&BTreeMap<String, String>>,
+) -> Option<&'static Endpoints> {
     let version = options.and_then(|options| options.get("version"));
-    match kind {
+    match engine_type {
         "kv" | "generic" if version.is_some_and(|version| version == "2") => Some(&KV_V2),
         "kv" | "generic" => Some(&KV_V1),
         "cubbyhole" => Some(&CUBBYHOLE),

@@ -1,13 +1,13 @@
 //! The secrets engines and auth methods of the server.
 
-use strongroom_core::catalog::{Catalog, MountOptions, Registration};
-use strongroom_kit::{Endpoints, Write};
+use strongroom_core::catalog::{CatalogRegistration, EngineCatalog, MountOptions};
+use strongroom_kit::{Endpoints, StorageWrite};
 
-inventory::submit!(Registration(&Builtin));
+inventory::submit!(CatalogRegistration(&BuiltinCatalog));
 
-struct Builtin;
+struct BuiltinCatalog;
 
-impl Catalog for Builtin {
+impl EngineCatalog for BuiltinCatalog {
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints> {
         strongroom_engines::table(kind, options).or_else(|| strongroom_database::table(kind))
     }
@@ -38,7 +38,7 @@ impl Catalog for Builtin {
         strongroom_engines::KV_METADATA
     }
 
-    fn kv_upgrade(&self, now_ms: u64) -> Write {
+    fn kv_upgrade(&self, now_ms: u64) -> StorageWrite {
         strongroom_engines::kv_upgrade(now_ms)
     }
 }

@@ -8,95 +8,107 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use strongroom_console::{Api, Asked, Method as Does, Said, SharedApi};
-use strongroom_core::http::pages::{Browser, CONSISTENCY, Console, NAMESPACE};
+use strongroom_console::{ApiCall, ApiMethod as Does, ApiResponse, ConsoleApi, SharedApi};
+use strongroom_core::http::pages::{CONSISTENCY, ConsoleApiClient, ConsoleHooks, NAMESPACE};
 use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
 /// What stands for itself in a path; the slash separates.
-const KEPT: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~')
     .remove(b'/');
 /// Largest answer that a page is made of, bytes.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-inventory::submit!(Console {
+inventory::submit!(ConsoleHooks {
     router: strongroom_console::router,
-    disabled_router: || Router::new().fallback(strongroom_console::turned_off),
+    disabled_router: || Router::new().fallback(strongroom_console::disabled_page),
     attach: |browser, extensions| {
-        extensions.insert::<SharedApi>(Arc::new(Pages(browser)));
+        extensions.insert::<SharedApi>(Arc::new(ConsoleApiAdapter(browser)));
     },
 });
 
-struct Pages(Browser);
+struct ConsoleApiAdapter(ConsoleApiClient);
 
-fn request(asked: &Asked<'_>) -> Option<Request<Full<Bytes>>> {
-    let is_plain = |segment: &str| !matches!(segment, "" | "." | "..");
-    let path = asked.path.strip_suffix('/').unwrap_or(asked.path);
-    if !path.split('/').all(is_plain) {
+fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
+    let is_valid_segment = |segment: &str| !matches!(segment, "" | "." | "..");
+    let path = api_request
+        .path
+        .strip_suffix('/')
+        .unwrap_or(api_request.path);
+    if !path.split('/').all(is_valid_segment) {
         return None;
     }
-    let mut target = format!("/v1/{}", utf8_percent_encode(asked.path, KEPT));
-    for (index, (name, value)) in asked.query.iter().enumerate() {
-        target.push(if index == 0 { '?' } else { '&' });
-        target.extend(utf8_percent_encode(name, NON_ALPHANUMERIC));
-        target.push('=');
-        target.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
+    let mut uri = format!(
+        "/v1/{}",
+        utf8_percent_encode(api_request.path, PATH_ENCODE_SET)
+    );
+    for (index, (name, value)) in api_request.query.iter().enumerate() {
+        uri.push(if index == 0 { '?' } else { '&' });
+        uri.extend(utf8_percent_encode(name, NON_ALPHANUMERIC));
+        uri.push('=');
+        uri.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
     }
-    let (method, kind) = match asked.method {
+    let (method, content_type) = match api_request.method {
         Does::Get => ("GET", None),
         Does::List => ("LIST", None),
         Does::Delete => ("DELETE", None),
         Does::Post => ("POST", Some("application/json")),
         Does::Patch => ("PATCH", Some("application/merge-patch+json")),
     };
-    let mut request = Request::builder().method(method).uri(target);
+    let mut request = Request::builder().method(method).uri(uri);
     let headers = request.headers_mut()?;
-    if let Some(kind) = kind {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    if let Some(content_type) = content_type {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
-    if let Some(token) = asked.token {
+    if let Some(token) = api_request.token {
         let mut token = HeaderValue::from_str(token).ok()?;
         token.set_sensitive(true);
         headers.insert("x-vault-token", token);
     }
-    if !asked.namespace.is_empty() {
-        headers.insert(NAMESPACE, HeaderValue::from_str(asked.namespace).ok()?);
+    if !api_request.namespace.is_empty() {
+        headers.insert(
+            NAMESPACE,
+            HeaderValue::from_str(api_request.namespace).ok()?,
+        );
     }
-    if asked.stale {
+    if api_request.stale {
         headers.insert(&CONSISTENCY, HeaderValue::from_static("stale"));
     }
-    if let Some(ttl) = asked.wrap_ttl {
+    if let Some(ttl) = api_request.wrap_ttl {
         headers.insert("x-vault-wrap-ttl", HeaderValue::from(ttl));
     }
-    let body = asked.body.map(serde_json::to_vec).transpose().ok()?;
+    let body = api_request.body.map(serde_json::to_vec).transpose().ok()?;
     request
         .body(Full::new(body.unwrap_or_default().into()))
         .ok()
 }
 
 #[async_trait]
-impl Api for Pages {
-    async fn ask(&self, asked: Asked<'_>) -> Said {
-        let Some(request) = request(&asked) else {
-            return Said::refused(400, "This name cannot be used in a path.");
+impl ConsoleApi for ConsoleApiAdapter {
+    async fn ask(&self, api_request: ApiCall<'_>) -> ApiResponse {
+        let Some(request) = to_http_request(&api_request) else {
+            return ApiResponse::error(400, "This name cannot be used in a path.");
         };
         let response = self.0.send(request).await;
-        said(response).await
+        to_api_response(response).await
     }
 
-    async fn download(&self, asked: Asked<'_>) -> Result<Page, Said> {
-        let Some(request) = request(&asked) else {
-            return Err(Said::refused(400, "This name cannot be used in a path."));
+    async fn download(&self, api_request: ApiCall<'_>) -> Result<Page, ApiResponse> {
+        let Some(request) = to_http_request(&api_request) else {
+            return Err(ApiResponse::error(
+                400,
+                "This name cannot be used in a path.",
+            ));
         };
         let response = self.0.send(request).await;
         if response.status().is_success() {
             return Ok(response);
         }
-        Err(said(response).await)
+        Err(to_api_response(response).await)
     }
 
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>> {
@@ -113,15 +125,15 @@ impl Api for Pages {
 }
 
 /// What is text and no JSON, such as a certificate, becomes the field `text`.
-async fn said(response: Page) -> Said {
+async fn to_api_response(response: Page) -> ApiResponse {
     let status = response.status().as_u16();
-    let body = match Limited::new(response.into_body(), MAX_ANSWER)
+    let body = match Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
         .collect()
         .await
     {
         Ok(body) => body.to_bytes(),
         Err(error) => {
-            return Said::refused(502, &format!("The response cannot be displayed: {error}."));
+            return ApiResponse::error(502, &format!("The response cannot be displayed: {error}."));
         }
     };
     let body = serde_json::from_slice(&body).unwrap_or_else(|_| match std::str::from_utf8(&body) {
@@ -129,5 +141,5 @@ async fn said(response: Page) -> Said {
         Ok(text) => serde_json::json!({ "text": text }),
         Err(_) => serde_json::json!({ "warnings": ["The response is a binary file. Download it through the API."] }),
     });
-    Said { status, body }
+    ApiResponse { status, body }
 }

@@ -2,33 +2,35 @@
 
 use std::slice::from_ref;
 
-use strongroom_kit::{Alias, Failure, Grant, Transaction};
+use strongroom_kit::{Failure, LoginAlias, LoginGrant, Transaction};
 
 use super::{
-    LoggedIn, of_login,
-    records::{Entity, by_alias, save},
+    LoginEntity,
+    records::{Entity, find_by_alias, save_records},
+    resolve_login_entity,
 };
 
-/// [`of_login`] for the `alias` of a `grant`. A new alias gets the grant's `alias_metadata` as its `custom_metadata`. As in Vault, an
+/// [`resolve_login_entity`] for the `alias` of a `grant`. A new alias gets the grant's `alias_metadata` as its `custom_metadata`. As in Vault, an
 /// existing one keeps what it has, which an operator may have edited.
-pub async fn of_grant(
+pub async fn resolve_grant_entity(
     store: &Transaction<'_>,
     now_ms: u64,
     mount_accessor: &str,
-    alias: &Alias,
-    grant: &Grant,
-) -> Result<LoggedIn, Failure> {
+    alias: &LoginAlias,
+    grant: &LoginGrant,
+) -> Result<LoginEntity, Failure> {
     let metadata = &grant.token.alias_metadata;
-    let find = || by_alias::<Entity>(store, mount_accessor, &alias.name);
-    let applies = !metadata.is_empty() && find().await?.is_none();
-    let logged_in = of_login(store, now_ms, mount_accessor, alias, &grant.group_aliases).await?;
-    if applies && let Some(old) = find().await? {
+    let find_entity = || find_by_alias::<Entity>(store, mount_accessor, &alias.name);
+    let sets_metadata = !metadata.is_empty() && find_entity().await?.is_none();
+    let login_entity =
+        resolve_login_entity(store, now_ms, mount_accessor, alias, &grant.group_aliases).await?;
+    if sets_metadata && let Some(old) = find_entity().await? {
         // The entity is new too, so this is its only alias.
         let mut new = old.clone();
-        for created in &mut new.aliases {
-            created.custom_metadata.clone_from(metadata);
+        for new_alias in &mut new.aliases {
+            new_alias.custom_metadata.clone_from(metadata);
         }
-        save(store, from_ref(&old), from_ref(&new))?;
+        save_records(store, from_ref(&old), from_ref(&new))?;
     }
-    Ok(logged_in)
+    Ok(login_entity)
 }

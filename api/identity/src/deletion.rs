@@ -4,81 +4,92 @@
 
 use std::slice::from_ref;
 
-use strongroom_kit::{Failure, Transaction, fields::Texts};
+use strongroom_kit::{Failure, Transaction, fields::StringMap};
 use tokio::task::coop::consume_budget;
 
-use super::records::{Entity, LARGEST_ENTRY, PATH_BYTES, STEP_BYTES, by_id, commit_if_fits, save};
+use super::records::{
+    BATCH_BYTES, Entity, MAX_ENTRY_BYTES, PATH_BYTES, commit_if_fits, find_by_id, save_records,
+};
 
 /// Paths that one step deletes or is conditional on.
-const STEP_PATHS: usize = STEP_BYTES / PATH_BYTES;
+const MAX_PATHS_PER_BATCH: usize = BATCH_BYTES / PATH_BYTES;
 /// Paths that fit an entry under the default `max_entry_size`.
-const ENTRY_PATHS: usize = 3 * STEP_PATHS;
+const DEFAULT_ENTRY_PATHS: usize = 3 * MAX_PATHS_PER_BATCH;
 /// More paths than this fit no entry, however short they are.
-const MAX_PATHS: usize = LARGEST_ENTRY / 64;
+const MAX_ENTRY_PATHS: usize = MAX_ENTRY_BYTES / 64;
 
 /// Deletes those of `ids` that exist. The last step is left to the request's transaction.
-pub(super) async fn delete(store: &Transaction<'_>, ids: &[String]) -> Result<(), Failure> {
-    if delete_at_once(store, ids).await? {
+pub(super) async fn delete_entities(
+    store: &Transaction<'_>,
+    ids: &[String],
+) -> Result<(), Failure> {
+    if try_delete_atomically(store, ids).await? {
         return Ok(());
     }
-    let (mut step, mut paths) = (Vec::new(), 0);
+    let (mut batch, mut batch_paths) = (Vec::new(), 0);
     for id in ids {
         consume_budget().await;
-        let mut entity = by_id::<Entity>(store, id).await?;
-        let own = entity.as_ref().map_or(1, paths_of);
-        if paths > 0 && paths + own > STEP_PATHS {
-            save(store, &std::mem::take(&mut step), &[])?;
-            store.save().await?;
-            paths = 0;
+        let mut entity = find_by_id::<Entity>(store, id).await?;
+        let entity_paths = entity.as_ref().map_or(1, path_count);
+        if batch_paths > 0 && batch_paths + entity_paths > MAX_PATHS_PER_BATCH {
+            save_records(store, &std::mem::take(&mut batch), &[])?;
+            store.commit_now().await?;
+            batch_paths = 0;
             // The next step must be conditional on it.
-            entity = by_id(store, id).await?;
+            entity = find_by_id(store, id).await?;
         }
-        while let Some(old) = entity.take_if(|it| links(it) > STEP_PATHS) {
-            save(store, from_ref(&old), &[shrunk(old.clone())])?;
-            store.save().await?;
-            entity = by_id(store, id).await?;
+        while let Some(old) =
+            entity.take_if(|candidate| link_count(candidate) > MAX_PATHS_PER_BATCH)
+        {
+            save_records(
+                store,
+                from_ref(&old),
+                &[without_one_batch_of_links(old.clone())],
+            )?;
+            store.commit_now().await?;
+            entity = find_by_id(store, id).await?;
         }
-        paths += own;
-        step.extend(entity);
+        batch_paths += entity_paths;
+        batch.extend(entity);
     }
-    save(store, &step, &[])
+    save_records(store, &batch, &[])
 }
 
 /// Deletes them atomically. Returns `false` if that is too large: the transaction is then empty.
-async fn delete_at_once(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
+async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
     let (mut entities, mut paths) = (Vec::new(), 0);
     for id in ids {
         consume_budget().await;
-        let entity = by_id::<Entity>(store, id).await?;
-        paths += entity.as_ref().map_or(1, paths_of);
-        if paths > MAX_PATHS {
+        let entity = find_by_id::<Entity>(store, id).await?;
+        paths += entity.as_ref().map_or(1, path_count);
+        if paths > MAX_ENTRY_PATHS {
             // Nothing is written: this drops the conditions.
-            store.save().await?;
+            store.commit_now().await?;
             return Ok(false);
         }
         if let Some(mut entity) = entity {
             // It takes memory, and no path depends on it.
-            entity.metadata = Texts::default();
+            entity.metadata = StringMap::default();
             entities.push(entity);
         }
     }
-    save(store, &entities, &[])?;
-    Ok(paths <= ENTRY_PATHS || commit_if_fits(store).await?)
+    save_records(store, &entities, &[])?;
+    Ok(paths <= DEFAULT_ENTRY_PATHS || commit_if_fits(store).await?)
 }
 
-fn links(entity: &Entity) -> usize {
+fn link_count(entity: &Entity) -> usize {
     entity.groups.len() + entity.merged.len()
 }
 
 /// The condition, the record, its name and its external ID; two for each alias; one for each link.
-fn paths_of(entity: &Entity) -> usize {
-    4 + 2 * entity.aliases.len() + links(entity)
+fn path_count(entity: &Entity) -> usize {
+    4 + 2 * entity.aliases.len() + link_count(entity)
 }
 
 /// `entity`, disabled, and without as many links as one step deletes.
-fn shrunk(mut entity: Entity) -> Entity {
+fn without_one_batch_of_links(mut entity: Entity) -> Entity {
     entity.disabled = true;
-    for _ in 0..STEP_PATHS {
+    for _ in 0..MAX_PATHS_PER_BATCH {
         if entity.groups.pop_last().is_none() {
             entity.merged.pop();
         }

@@ -4,18 +4,25 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Name, Transaction, fields::Texts};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, NamePath, Response, Transaction, fields::StringMap,
+};
 
 use super::{
     check, deletion,
-    records::{Entity, by_external_id, by_id, by_name, groups_of, save},
-    views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
+    records::{
+        Entity, direct_and_inherited_groups, find_by_external_id, find_by_id, find_by_name,
+        save_records,
+    },
+    responses::{
+        AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
+    },
 };
 use crate::time::rfc3339 as time;
 
 /// Selects an entity, group or alias by ID.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Id {
+pub(crate) struct IdentityIdPath {
     /// ID of the entity, group or alias.
     pub(crate) id: String,
 }
@@ -23,13 +30,13 @@ pub(crate) struct Id {
 /// Settings of an entity. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteEntityRequest {
     /// ID of the entity to update. If omitted, `external_id` or else `name` selects the entity, which is created if it does not exist.
     id: String,
     /// Name of the entity. With `id`, renames the entity. Generated if omitted for a new entity.
     name: String,
     /// User-defined string pairs, available to policy templates: at most 64.
-    metadata: Option<Texts>,
+    metadata: Option<StringMap>,
     /// Policies that apply to the entity's tokens, in addition to their own.
     policies: Option<Vec<String>>,
     /// Disables the entity. Its tokens are rejected, but not revoked, until it is enabled again.
@@ -41,7 +48,7 @@ pub(crate) struct Wanted {
 
 /// The created entity.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Made {
+pub(crate) struct CreateEntityResponse {
     /// ID of the entity.
     id: String,
     /// Name of the entity.
@@ -50,103 +57,109 @@ pub(crate) struct Made {
     aliases: Option<Vec<String>>,
 }
 
-const MAX_EXTERNAL_ID: usize = 512;
+const MAX_EXTERNAL_ID_BYTES: usize = 512;
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Answer, Failure> {
+pub(crate) async fn write_entity(
+    cx: Cx<'_>,
+    mut params: WriteEntityRequest,
+) -> Result<Response, Failure> {
     let store = cx.store;
     let mut warnings = Vec::new();
-    let level = Feature::VaultSettings.level();
-    if !ask.external_id.is_empty() && store.feature_level() < level {
-        ask.external_id.clear();
+    let required_level = Feature::VaultSettings.level();
+    if !params.external_id.is_empty() && store.feature_level() < required_level {
+        params.external_id.clear();
         warnings.push(format!(
-            "external_id is ignored: it needs feature level {level}"
+            "external_id is ignored: it needs feature level {required_level}"
         ));
     }
-    if ask.external_id.len() > MAX_EXTERNAL_ID {
+    if params.external_id.len() > MAX_EXTERNAL_ID_BYTES {
         return Err(Failure::BadRequest(format!(
-            "external_id is longer than {MAX_EXTERNAL_ID} bytes"
+            "external_id is longer than {MAX_EXTERNAL_ID_BYTES} bytes"
         )));
     }
     let is_by_name = cx.request.path.starts_with("entity/name/");
     if is_by_name {
         // Who may change what has this name may not change whatever they like.
-        ask.id.clear();
+        params.id.clear();
     }
-    let with_id = match ask.id.as_str() {
+    let with_id = match params.id.as_str() {
         "" => None,
         id => {
-            let found = by_id::<Entity>(store, id).await?;
-            Some(found.ok_or_else(|| Failure::bad("entity not found from id"))?)
+            let existing = find_by_id::<Entity>(store, id).await?;
+            Some(existing.ok_or_else(|| Failure::bad_request("entity not found from id"))?)
         }
     };
-    let with_external_id = match ask.external_id.as_str() {
+    let with_external_id = match params.external_id.as_str() {
         "" => None,
-        external_id => by_external_id(store, external_id).await?,
+        external_id => find_by_external_id(store, external_id).await?,
     };
-    let owner = with_external_id.as_ref().map(|entity| entity.id.clone());
+    let external_id_owner = with_external_id.as_ref().map(|entity| entity.id.clone());
     // A policy for one entity's path must not reach another entity.
     let with_id = with_id.or(with_external_id.filter(|_| !is_by_name));
-    let with_name = match ask.name.as_str() {
+    let with_name = match params.name.as_str() {
         "" => None,
-        name => by_name::<Entity>(store, name).await?,
+        name => find_by_name::<Entity>(store, name).await?,
     };
     let old = match (with_id, with_name) {
-        (Some(one), Some(other)) if one.id != other.id => {
-            return Err(Failure::bad("entity name is already in use"));
+        (Some(selected), Some(named)) if selected.id != named.id => {
+            return Err(Failure::bad_request("entity name is already in use"));
         }
-        (one, other) => one.or(other),
+        (selected, named) => selected.or(named),
     };
-    let now = cx.request.now_ms;
+    let now_ms = cx.request.now_ms;
     let mut new = match &old {
         Some(old) => old.clone(),
-        None => Entity::new(store, &ask.name, now).await?,
+        None => Entity::new(store, &params.name, now_ms).await?,
     };
-    if owner.is_some_and(|owner| owner != new.id) {
-        return Err(Failure::bad("external_id is already in use"));
+    if external_id_owner.is_some_and(|external_id_owner| external_id_owner != new.id) {
+        return Err(Failure::bad_request("external_id is already in use"));
     }
-    if !ask.external_id.is_empty() {
-        new.external_id = ask.external_id;
+    if !params.external_id.is_empty() {
+        new.external_id = params.external_id;
     }
-    if !ask.name.is_empty() {
-        new.name = ask.name;
+    if !params.name.is_empty() {
+        new.name = params.name;
     }
-    if let Some(policies) = ask.policies {
+    if let Some(policies) = params.policies {
         new.policies = check::policies(policies, store.feature_level())?;
     }
-    if let Some(metadata) = ask.metadata {
+    if let Some(metadata) = params.metadata {
         check::metadata("entity", &metadata)?;
         new.metadata = metadata;
     }
-    new.disabled = ask.disabled.unwrap_or(new.disabled);
-    new.changed = now;
-    save(store, old.as_slice(), std::slice::from_ref(&new))?;
-    let answer = match old {
-        Some(_) => Answer::default(),
-        None => Answer::of(&Made {
+    new.disabled = params.disabled.unwrap_or(new.disabled);
+    new.changed = now_ms;
+    save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
+    let response = match old {
+        Some(_) => Response::default(),
+        None => Response::from_data(&CreateEntityResponse {
             id: new.id,
             name: new.name,
             aliases: None,
         })?,
     };
-    Ok(Answer { warnings, ..answer })
+    Ok(Response {
+        warnings,
+        ..response
+    })
 }
 
 /// An entity.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct EntityView {
+pub(crate) struct EntityResponse {
     /// ID of the entity.
     id: String,
     /// Name of the entity.
     name: String,
     /// User-defined metadata of the entity.
-    metadata: Option<Texts>,
+    metadata: Option<StringMap>,
     /// Policies that apply to the entity's tokens, in addition to their own.
     policies: Vec<String>,
     /// Whether the entity is disabled, so that its tokens are rejected.
     disabled: bool,
     /// Aliases of the entity, at most one for each auth mount.
-    aliases: Vec<AliasView>,
+    aliases: Vec<AliasResponse>,
     /// IDs of the groups of which the entity is a direct member.
     direct_group_ids: Vec<String>,
     /// IDs of the groups to which the entity belongs through other groups.
@@ -163,21 +176,21 @@ pub(crate) struct EntityView {
     namespace_id: String,
 }
 
-impl EntityView {
-    pub(crate) async fn of(cx: Cx<'_>, entity: Entity) -> Result<Self, Failure> {
-        let (direct, inherited) = groups_of(cx.store, &entity).await?;
+impl EntityResponse {
+    pub(crate) async fn load(cx: Cx<'_>, entity: Entity) -> Result<Self, Failure> {
+        let (direct, inherited) = direct_and_inherited_groups(cx.store, &entity).await?;
         let direct: Vec<_> = direct.iter().map(|group| group.id.clone()).collect();
         let inherited: Vec<_> = inherited.iter().map(|group| group.id.clone()).collect();
         let aliases = entity.aliases.iter();
         Ok(Self {
             aliases: aliases
-                .map(|alias| AliasView::of(cx, &entity.id, alias))
+                .map(|alias| AliasResponse::new(cx, &entity.id, alias))
                 .collect(),
             group_ids: [&*direct, &*inherited].concat(),
             direct_group_ids: direct,
             inherited_group_ids: inherited,
-            merged_entity_ids: filled(&entity.merged),
-            metadata: filled(&entity.metadata),
+            merged_entity_ids: non_empty(&entity.merged),
+            metadata: non_empty(&entity.metadata),
             creation_time: time(entity.created),
             last_update_time: time(entity.changed),
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
@@ -190,75 +203,92 @@ impl EntityView {
 }
 
 /// Shows one by its id.
-pub(crate) async fn show(cx: Cx<'_>, Id { id }: Id) -> Result<Data<EntityView>, Failure> {
-    let entity = by_id(cx.store, &id).await?.ok_or(Failure::NotFound)?;
-    EntityView::of(cx, entity).await.map(Data)
+pub(crate) async fn read_entity(
+    cx: Cx<'_>,
+    IdentityIdPath { id }: IdentityIdPath,
+) -> Result<Data<EntityResponse>, Failure> {
+    let entity = find_by_id(cx.store, &id).await?.ok_or(Failure::NotFound)?;
+    EntityResponse::load(cx, entity).await.map(Data)
 }
 
 /// Shows one by its name.
-pub(crate) async fn show_named(
+pub(crate) async fn read_entity_by_name(
     cx: Cx<'_>,
-    Name { name }: Name,
-) -> Result<Data<EntityView>, Failure> {
+    NamePath { name }: NamePath,
+) -> Result<Data<EntityResponse>, Failure> {
     if name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
-    let entity = by_name(cx.store, &name).await?.ok_or(Failure::NotFound)?;
-    EntityView::of(cx, entity).await.map(Data)
+    let entity = find_by_name(cx.store, &name)
+        .await?
+        .ok_or(Failure::NotFound)?;
+    EntityResponse::load(cx, entity).await.map(Data)
 }
 
 /// Removes one, its aliases, and it from its groups.
-pub(crate) async fn remove(cx: Cx<'_>, Id { id }: Id) -> Result<(), Failure> {
-    deletion::delete(cx.store, &[id]).await
+pub(crate) async fn delete_entity(
+    cx: Cx<'_>,
+    IdentityIdPath { id }: IdentityIdPath,
+) -> Result<(), Failure> {
+    deletion::delete_entities(cx.store, &[id]).await
 }
 
 /// The same by its name.
-pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let entity = by_name::<Entity>(cx.store, &name).await?;
-    deletion::delete(cx.store, entity.map(|entity| entity.id).as_slice()).await
+pub(crate) async fn delete_entity_by_name(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    let entity = find_by_name::<Entity>(cx.store, &name).await?;
+    deletion::delete_entities(cx.store, entity.map(|entity| entity.id).as_slice()).await
 }
 
 /// Entities to delete.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Batch {
+pub(crate) struct BatchDeleteEntitiesRequest {
     /// IDs of the entities to delete.
     #[serde(default)]
     entity_ids: Vec<String>,
 }
 
 /// Removes many.
-pub(crate) async fn remove_many(cx: Cx<'_>, ask: Batch) -> Result<(), Failure> {
-    if ask.entity_ids.is_empty() {
-        return Err(Failure::bad("missing entity ids to delete"));
+pub(crate) async fn batch_delete_entities(
+    cx: Cx<'_>,
+    params: BatchDeleteEntitiesRequest,
+) -> Result<(), Failure> {
+    if params.entity_ids.is_empty() {
+        return Err(Failure::bad_request("missing entity ids to delete"));
     }
-    deletion::delete(cx.store, &ask.entity_ids).await
+    deletion::delete_entities(cx.store, &params.entity_ids).await
 }
 
 /// An entity in a list.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Info {
+pub(crate) struct EntityKeyInfo {
     /// Name of the entity.
     name: String,
     /// Aliases of the entity, at most one for each auth mount.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    aliases: Vec<AliasName>,
+    aliases: Vec<AliasSummary>,
 }
 
 /// Lists ids.
-pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failure> {
+pub(crate) async fn list_entity_ids(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<IdentityListResponse<EntityKeyInfo>>, Failure> {
     let ids = cx.store.names_page::<Entity>("", &cx.page()?).await?;
-    let mut details = BTreeMap::new();
-    if ids.len() <= MOST_DETAILS {
+    let mut key_info = BTreeMap::new();
+    if ids.len() <= MAX_KEY_INFO_ENTRIES {
         for Entity {
             id, name, aliases, ..
-        } in all(cx.store, &ids).await?
+        } in load_entities(cx.store, &ids).await?
         {
-            let aliases = aliases.iter().map(|alias| AliasName::of(cx, alias));
+            let aliases = aliases.iter().map(|alias| AliasSummary::new(cx, alias));
             let aliases = aliases.collect();
-            details.insert(id, Info { name, aliases });
+            key_info.insert(id, EntityKeyInfo { name, aliases });
         }
     }
-    Listed::new(ids, details).map(Data)
+    IdentityListResponse::new(ids, key_info).map(Data)
 }
 
 impl strongroom_kit::Labeled for Entity {
@@ -268,18 +298,21 @@ impl strongroom_kit::Labeled for Entity {
 }
 
 /// Lists names.
-pub(crate) async fn names(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Listed<Info>>, Failure> {
+pub(crate) async fn list_entity_names(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<IdentityListResponse<EntityKeyInfo>>, Failure> {
     if !name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
     let names = cx.store.labels_page::<Entity>(&cx.page()?).await?;
-    Listed::new(names, BTreeMap::new()).map(Data)
+    IdentityListResponse::new(names, BTreeMap::new()).map(Data)
 }
 
-async fn all(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Entity>, Failure> {
-    let mut all = Vec::with_capacity(ids.len());
+async fn load_entities(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Entity>, Failure> {
+    let mut entities = Vec::with_capacity(ids.len());
     for id in ids {
-        all.extend(store.get::<Entity>(id).await?);
+        entities.extend(store.get::<Entity>(id).await?);
     }
-    Ok(all)
+    Ok(entities)
 }

@@ -5,16 +5,16 @@ use serde::Deserialize;
 use strongroom_kit::{Cx, Data, Failure};
 
 use super::{
-    aliases::check_mount,
-    entities::Id,
-    records::{Alias, Group, by_alias, by_alias_id, by_id, save},
-    views::AliasMade,
+    aliases::check_mount_accessor,
+    entities::IdentityIdPath,
+    records::{AliasRecord, Group, find_by_alias, find_by_alias_id, find_by_id, save_records},
+    responses::WriteAliasResponse,
 };
 
 /// Settings of a group alias.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteGroupAliasRequest {
     /// ID of the group alias to update. If omitted, an alias is created.
     id: Option<String>,
     /// Name of the group as the auth method reports it, such as an LDAP group name.
@@ -27,91 +27,103 @@ pub(crate) struct Wanted {
 }
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<AliasMade>>, Failure> {
-    let (store, now) = (cx.store, cx.request.now_ms);
-    let owner = match ask.id.as_deref() {
+pub(crate) async fn write_group_alias(
+    cx: Cx<'_>,
+    params: WriteGroupAliasRequest,
+) -> Result<Option<Data<WriteAliasResponse>>, Failure> {
+    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let owner = match params.id.as_deref() {
         None => None,
-        Some("") => return Err(Failure::bad("empty group alias ID")),
+        Some("") => return Err(Failure::bad_request("empty group alias ID")),
         Some(id) => {
-            let found = by_alias_id::<Group>(store, id).await?;
-            Some(found.ok_or_else(|| Failure::bad("invalid group alias ID"))?)
+            let existing = find_by_alias_id::<Group>(store, id).await?;
+            Some(existing.ok_or_else(|| Failure::bad_request("invalid group alias ID"))?)
         }
     };
-    if ask.name.is_empty() {
-        return Err(Failure::bad("missing alias name"));
+    if params.name.is_empty() {
+        return Err(Failure::bad_request("missing alias name"));
     }
-    if ask.mount_accessor.is_empty() {
-        return Err(Failure::bad("missing mount_accessor"));
+    if params.mount_accessor.is_empty() {
+        return Err(Failure::bad_request("missing mount_accessor"));
     }
     let old = owner.as_ref().and_then(|owner| owner.alias.clone());
-    let moves = !ask.canonical_id.is_empty()
-        && owner.as_ref().map(|owner| &owner.id) != Some(&ask.canonical_id);
+    let changes_owner = !params.canonical_id.is_empty()
+        && owner.as_ref().map(|owner| &owner.id) != Some(&params.canonical_id);
     let mut alias = match old.clone() {
         Some(old) => old,
-        None => Alias::new(&ask.mount_accessor, &ask.name, now)?,
+        None => AliasRecord::new(&params.mount_accessor, &params.name, now_ms)?,
     };
-    alias.name = ask.name;
-    alias.mount_accessor = ask.mount_accessor;
-    if old.as_ref() == Some(&alias) && !moves {
+    alias.name = params.name;
+    alias.mount_accessor = params.mount_accessor;
+    if old.as_ref() == Some(&alias) && !changes_owner {
         return Ok(None);
     }
-    alias.changed = now;
-    let target = if moves {
-        let group = by_id::<Group>(store, &ask.canonical_id).await?;
-        let group =
-            group.ok_or_else(|| Failure::bad("invalid group ID given in 'canonical_id'"))?;
+    alias.changed = now_ms;
+    let target = if changes_owner {
+        let group = find_by_id::<Group>(store, &params.canonical_id).await?;
+        let group = group
+            .ok_or_else(|| Failure::bad_request("invalid group ID given in 'canonical_id'"))?;
         if !group.external {
-            return Err(Failure::bad("alias can't be set on an internal group"));
+            return Err(Failure::bad_request(
+                "alias can't be set on an internal group",
+            ));
         }
         Some(group)
     } else {
         None
     };
-    check_mount(cx, &alias.mount_accessor)?;
-    let other = by_alias::<Group>(store, &alias.mount_accessor, &alias.name).await?;
-    let other = other.and_then(|other| other.alias);
-    if other.is_some_and(|other| other.id != alias.id) {
-        return Err(Failure::bad(
+    check_mount_accessor(cx, &alias.mount_accessor)?;
+    let conflicting = find_by_alias::<Group>(store, &alias.mount_accessor, &alias.name).await?;
+    let conflicting = conflicting.and_then(|conflicting| conflicting.alias);
+    if conflicting.is_some_and(|conflicting| conflicting.id != alias.id) {
+        return Err(Failure::bad_request(
             "this group alias name is already in use on that mount",
         ));
     }
     // Who loses it is not who gets it.
-    let (loses, gets) = if moves {
+    let (previous_owner, next_owner) = if changes_owner {
         (owner, target)
     } else {
         (None, owner)
     };
-    let mut new = match &gets {
+    let mut new = match &next_owner {
         Some(group) => group.clone(),
         None => Group {
             external: true,
-            ..Group::new(store, "", now).await?
+            ..Group::new(store, "", now_ms).await?
         },
     };
-    let made = AliasMade {
+    let response = WriteAliasResponse {
         id: alias.id.clone(),
         canonical_id: new.id.clone(),
     };
     new.alias = Some(alias);
-    new.touch(now);
+    new.touch(now_ms);
     let mut after = vec![new];
-    after.extend(loses.clone().map(|group| without_alias(group, now)));
-    let before: Vec<_> = gets.into_iter().chain(loses).collect();
-    save(store, &before, &after)?;
-    Ok(Some(Data(made)))
+    after.extend(
+        previous_owner
+            .clone()
+            .map(|group| without_alias(group, now_ms)),
+    );
+    let before: Vec<_> = next_owner.into_iter().chain(previous_owner).collect();
+    save_records(store, &before, &after)?;
+    Ok(Some(Data(response)))
 }
 
-fn without_alias(mut group: Group, now: u64) -> Group {
+fn without_alias(mut group: Group, now_ms: u64) -> Group {
     group.alias = None;
-    group.touch(now);
+    group.touch(now_ms);
     group
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, Id { id }: Id) -> Result<(), Failure> {
-    let Some(old) = by_alias_id::<Group>(cx.store, &id).await? else {
+pub(crate) async fn delete_group_alias(
+    cx: Cx<'_>,
+    IdentityIdPath { id }: IdentityIdPath,
+) -> Result<(), Failure> {
+    let Some(old) = find_by_alias_id::<Group>(cx.store, &id).await? else {
         return Ok(());
     };
     let new = without_alias(old.clone(), cx.request.now_ms);
-    save(cx.store, &[old], &[new])
+    save_records(cx.store, &[old], &[new])
 }

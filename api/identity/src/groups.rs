@@ -4,22 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Name, Transaction, fields::Texts};
+use strongroom_kit::{Cx, Data, Failure, NamePath, Transaction, fields::StringMap};
 
 use super::{
     check,
-    entities::Id,
-    membership::Changes,
-    records::{Group, by_id, by_name, members, save},
+    entities::IdentityIdPath,
+    membership::GroupMembershipChanges,
+    records::{Group, find_by_id, find_by_name, member_entity_ids, save_records},
+    responses::{
+        AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
+    },
     subgroups,
-    views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
 };
 use crate::time::rfc3339 as time;
 
 /// Settings of a group. Omitted fields keep their values.
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteGroupRequest {
     /// ID of the group to update. If omitted, `name` selects the group, which is created if it does not exist.
     id: Option<String>,
     /// Name of the group. With `id`, renames the group. Generated if omitted for a new group.
@@ -29,7 +31,7 @@ pub(crate) struct Wanted {
     #[schemars(extend("enum" = ["internal", "external"], "default" = "internal"))]
     r#type: Option<String>,
     /// User-defined string pairs, available to policy templates: at most 64.
-    metadata: Option<Texts>,
+    metadata: Option<StringMap>,
     /// Policies that apply to the tokens of the group's members, in addition to their own.
     policies: Option<Vec<String>>,
     /// IDs of the member entities. Replaces the current members. For internal groups only.
@@ -40,7 +42,7 @@ pub(crate) struct Wanted {
 
 /// The created group.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Made {
+pub(crate) struct CreateGroupResponse {
     /// ID of the group.
     id: String,
     /// Name of the group.
@@ -48,82 +50,91 @@ pub(crate) struct Made {
 }
 
 /// A checked request, of which nothing is written yet.
-struct Update {
+struct GroupUpdate {
     old: Option<Group>,
     /// Its members are still the old ones.
     new: Group,
-    members: Changes,
+    member_changes: GroupMembershipChanges,
 }
 
 /// Times that members are removed in steps while other requests add some.
-const ROUNDS: usize = 4;
+const MAX_RETRIES: usize = 4;
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
-    for round in 0..=ROUNDS {
-        let mut update = prepare(cx, ask.clone()).await?;
-        if round == 0 && subgroups::convert(cx.store, &update.new.id).await? {
-            update = prepare(cx, ask.clone()).await?;
+pub(crate) async fn write_group(
+    cx: Cx<'_>,
+    params: WriteGroupRequest,
+) -> Result<Option<Data<CreateGroupResponse>>, Failure> {
+    for attempt in 0..=MAX_RETRIES {
+        let mut update = prepare_update(cx, params.clone()).await?;
+        if attempt == 0 && subgroups::convert_list_to_rows(cx.store, &update.new.id).await? {
+            update = prepare_update(cx, params.clone()).await?;
         }
-        let Update { old, new, members } = update;
-        let at_once = round == 0 && members.might_fit();
-        if !at_once && members.leave_first(cx.store).await? {
+        let GroupUpdate {
+            old,
+            new,
+            member_changes,
+        } = update;
+        let is_atomic = attempt == 0 && member_changes.might_fit_one_entry();
+        if !is_atomic && member_changes.commit_removals_first(cx.store).await? {
             continue;
         }
-        save(cx.store, old.as_slice(), std::slice::from_ref(&new))?;
-        if at_once {
-            if !members.apply_at_once(cx.store).await? {
+        save_records(cx.store, old.as_slice(), std::slice::from_ref(&new))?;
+        if is_atomic {
+            if !member_changes.try_apply_atomically(cx.store).await? {
                 continue;
             }
         } else {
-            members.apply(cx.store).await?;
+            member_changes.apply(cx.store).await?;
         }
         let (id, name) = (new.id, new.name);
-        return Ok(old.is_none().then_some(Data(Made { id, name })));
+        return Ok(old
+            .is_none()
+            .then_some(Data(CreateGroupResponse { id, name })));
     }
     Err(Failure::Overtaken)
 }
 
-async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
+async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<GroupUpdate, Failure> {
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
         // Who may change what has this name may not change whatever they like.
-        ask.id = None;
+        params.id = None;
     }
-    if ask.id.is_none() && ask.name.as_deref() == Some("") {
-        return Err(Failure::bad("empty group name"));
+    if params.id.is_none() && params.name.as_deref() == Some("") {
+        return Err(Failure::bad_request("empty group name"));
     }
-    let name = ask.name.unwrap_or_default();
+    let name = params.name.unwrap_or_default();
     let with_name = match name.as_str() {
         "" => None,
-        name => by_name::<Group>(store, name).await?,
+        name => find_by_name::<Group>(store, name).await?,
     };
-    let old = match ask.id.as_deref() {
-        Some("") => return Err(Failure::bad("empty group ID")),
+    let old = match params.id.as_deref() {
+        Some("") => return Err(Failure::bad_request("empty group ID")),
         Some(id) => {
-            let found = by_id::<Group>(store, id).await?;
-            Some(found.ok_or_else(|| Failure::bad("invalid group ID"))?)
+            let group = find_by_id::<Group>(store, id).await?;
+            Some(group.ok_or_else(|| Failure::bad_request("invalid group ID"))?)
         }
         None => with_name.clone(),
     };
-    let now = cx.request.now_ms;
+    let now_ms = cx.request.now_ms;
     let mut new = match &old {
         Some(old) => old.clone(),
-        None => Group::new(store, &name, now).await?,
+        None => Group::new(store, &name, now_ms).await?,
     };
-    if let Some(policies) = ask.policies {
+    if let Some(policies) = params.policies {
         new.policies = check::policies(policies, store.feature_level())?;
     }
-    if let Some(kind) = &ask.r#type {
+    if let Some(kind) = &params.r#type {
         new.external = is_external(kind, old.as_ref())?;
     }
     if with_name.is_some_and(|other| other.id != new.id) {
-        return Err(Failure::bad("group name is already in use"));
+        return Err(Failure::bad_request("group name is already in use"));
     }
     if !name.is_empty() {
         new.name = name;
     }
-    if let Some(metadata) = ask.metadata {
+    if let Some(metadata) = params.metadata {
         check::metadata("group", &metadata)?;
         new.metadata = metadata;
     }
@@ -135,30 +146,36 @@ async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
                 .get(name)
                 .is_some_and(serde_json::Value::is_null)
         };
-        ask.member_entity_ids
+        params
+            .member_entity_ids
             .take_if(|_| is_null("member_entity_ids"));
-        ask.member_group_ids
+        params
+            .member_group_ids
             .take_if(|_| is_null("member_group_ids"));
     }
-    if new.external && ask.member_entity_ids.is_some() {
-        return Err(Failure::bad(
+    if new.external && params.member_entity_ids.is_some() {
+        return Err(Failure::bad_request(
             "member entities can't be set manually for external groups",
         ));
     }
-    if new.external && ask.member_group_ids.is_some() {
-        return Err(Failure::bad(
+    if new.external && params.member_group_ids.is_some() {
+        return Err(Failure::bad_request(
             "member groups can't be set for external groups",
         ));
     }
-    let mut members = Changes::of(&new, now);
-    if let Some(ids) = ask.member_entity_ids {
-        members.set_entities(store, ids).await?;
+    let mut member_changes = GroupMembershipChanges::new(&new, now_ms);
+    if let Some(ids) = params.member_entity_ids {
+        member_changes.set_entities(store, ids).await?;
     }
-    if let Some(ids) = ask.member_group_ids {
-        members.set_subgroups(store, &new, ids).await?;
+    if let Some(ids) = params.member_group_ids {
+        member_changes.set_subgroups(store, &new, ids).await?;
     }
-    new.touch(now);
-    Ok(Update { old, new, members })
+    new.touch(now_ms);
+    Ok(GroupUpdate {
+        old,
+        new,
+        member_changes,
+    })
 }
 
 fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
@@ -169,16 +186,16 @@ fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
     };
     match (external, old) {
         (external, Some(old)) if external != Some(old.external) => {
-            Err(Failure::bad("group type cannot be changed"))
+            Err(Failure::bad_request("group type cannot be changed"))
         }
         (Some(external), _) => Ok(external),
-        (None, _) => Err(Failure::bad("invalid group type")),
+        (None, _) => Err(Failure::bad_request("invalid group type")),
     }
 }
 
 /// A group.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct GroupView {
+pub(crate) struct GroupResponse {
     /// ID of the group.
     id: String,
     /// Name of the group.
@@ -186,11 +203,11 @@ pub(crate) struct GroupView {
     /// Type of the group: `internal` or `external`.
     r#type: &'static str,
     /// User-defined metadata of the group.
-    metadata: Option<Texts>,
+    metadata: Option<StringMap>,
     /// Policies that apply to the tokens of the group's members, in addition to their own.
     policies: Option<Vec<String>>,
     /// Alias of an external group. An empty object if there is none.
-    alias: Perhaps,
+    alias: OptionalAliasResponse,
     /// IDs of the entities that are direct members.
     member_entity_ids: Option<BTreeSet<String>>,
     /// IDs of the groups that are direct members.
@@ -209,30 +226,30 @@ pub(crate) struct GroupView {
 
 /// An alias, or an empty object if there is none.
 #[derive(Serialize, JsonSchema)]
-struct Perhaps {
+struct OptionalAliasResponse {
     #[serde(flatten)]
-    alias: Option<AliasView>,
+    alias: Option<AliasResponse>,
 }
 
-impl GroupView {
-    pub(crate) async fn of(cx: Cx<'_>, group: Group) -> Result<Self, Failure> {
-        let entities = members(cx.store, &group.id).await?;
-        let subgroups = subgroups::of(cx.store, &group).await?;
+impl GroupResponse {
+    pub(crate) async fn load(cx: Cx<'_>, group: Group) -> Result<Self, Failure> {
+        let entities = member_entity_ids(cx.store, &group.id).await?;
+        let subgroups = subgroups::list_ids(cx.store, &group).await?;
         let alias = group.alias.as_ref();
         Ok(Self {
-            alias: Perhaps {
-                alias: alias.map(|alias| AliasView::of(cx, &group.id, alias)),
+            alias: OptionalAliasResponse {
+                alias: alias.map(|alias| AliasResponse::new(cx, &group.id, alias)),
             },
             r#type: if group.external {
                 "external"
             } else {
                 "internal"
             },
-            metadata: filled(&group.metadata),
-            policies: filled(&group.policies),
-            member_entity_ids: filled(&entities),
-            member_group_ids: filled(&subgroups),
-            parent_group_ids: filled(&group.parents),
+            metadata: non_empty(&group.metadata),
+            policies: non_empty(&group.policies),
+            member_entity_ids: non_empty(&entities),
+            member_group_ids: non_empty(&subgroups),
+            parent_group_ids: non_empty(&group.parents),
             creation_time: time(group.created),
             last_update_time: time(group.changed),
             modify_index: group.version,
@@ -244,67 +261,82 @@ impl GroupView {
 }
 
 /// Shows one by its id.
-pub(crate) async fn show(cx: Cx<'_>, Id { id }: Id) -> Result<Data<GroupView>, Failure> {
-    let group = by_id(cx.store, &id).await?.ok_or(Failure::NotFound)?;
-    GroupView::of(cx, group).await.map(Data)
+pub(crate) async fn read_group(
+    cx: Cx<'_>,
+    IdentityIdPath { id }: IdentityIdPath,
+) -> Result<Data<GroupResponse>, Failure> {
+    let group = find_by_id(cx.store, &id).await?.ok_or(Failure::NotFound)?;
+    GroupResponse::load(cx, group).await.map(Data)
 }
 
 /// Shows one by its name.
-pub(crate) async fn show_named(
+pub(crate) async fn read_group_by_name(
     cx: Cx<'_>,
-    Name { name }: Name,
-) -> Result<Data<GroupView>, Failure> {
+    NamePath { name }: NamePath,
+) -> Result<Data<GroupResponse>, Failure> {
     if name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
-    let group = by_name(cx.store, &name).await?.ok_or(Failure::NotFound)?;
-    GroupView::of(cx, group).await.map(Data)
+    let group = find_by_name(cx.store, &name)
+        .await?
+        .ok_or(Failure::NotFound)?;
+    GroupResponse::load(cx, group).await.map(Data)
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, Id { id }: Id) -> Result<(), Failure> {
-    let group = by_id::<Group>(cx.store, &id).await?;
-    take_out(cx, group).await
+pub(crate) async fn delete_group(
+    cx: Cx<'_>,
+    IdentityIdPath { id }: IdentityIdPath,
+) -> Result<(), Failure> {
+    let group = find_by_id::<Group>(cx.store, &id).await?;
+    unlink_and_delete(cx, group).await
 }
 
 /// The same by its name.
-pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let group = by_name::<Group>(cx.store, &name).await?;
-    take_out(cx, group).await
+pub(crate) async fn delete_group_by_name(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    let group = find_by_name::<Group>(cx.store, &name).await?;
+    unlink_and_delete(cx, group).await
 }
 
 /// Its entities forget it when they log in.
-async fn take_out(cx: Cx<'_>, mut found: Option<Group>) -> Result<(), Failure> {
-    if let Some(group) = &found {
+async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(), Failure> {
+    if let Some(group) = &current {
         let mut is_stale = false;
         for id in group.parents.iter().chain([&group.id]) {
-            is_stale |= subgroups::convert(cx.store, id).await?;
+            is_stale |= subgroups::convert_list_to_rows(cx.store, id).await?;
         }
         if is_stale {
-            found = by_id(cx.store, &group.id).await?;
+            current = find_by_id(cx.store, &group.id).await?;
         }
     }
-    for round in 0..=ROUNDS {
-        let Some(group) = found else {
+    for attempt in 0..=MAX_RETRIES {
+        let Some(group) = current else {
             return Ok(());
         };
-        let mut changes = Changes::of(&group, cx.request.now_ms);
+        let mut changes = GroupMembershipChanges::new(&group, cx.request.now_ms);
         changes.set_subgroups(cx.store, &group, Vec::new()).await?;
-        if round == 0 && changes.deletion_might_fit(cx.store, &group).await? {
-            if changes.delete_at_once(cx.store, &group).await? {
+        if attempt == 0
+            && changes
+                .deletion_might_fit_one_entry(cx.store, &group)
+                .await?
+        {
+            if changes.try_delete_atomically(cx.store, &group).await? {
                 return Ok(());
             }
-        } else if !changes.leave_first(cx.store).await? {
-            return changes.delete(cx.store, &group).await;
+        } else if !changes.commit_removals_first(cx.store).await? {
+            return changes.delete_group(cx.store, &group).await;
         }
-        found = by_id(cx.store, &group.id).await?;
+        current = find_by_id(cx.store, &group.id).await?;
     }
     Err(Failure::Overtaken)
 }
 
 /// A group in a list.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Info {
+pub(crate) struct GroupKeyInfo {
     /// Name of the group.
     name: String,
     /// Number of entities that are direct members.
@@ -313,26 +345,29 @@ pub(crate) struct Info {
     num_parent_groups: usize,
     /// Alias of an external group. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    alias: Option<AliasName>,
+    alias: Option<AliasSummary>,
 }
 
 /// Lists ids.
-pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failure> {
+pub(crate) async fn list_group_ids(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<IdentityListResponse<GroupKeyInfo>>, Failure> {
     let ids = cx.store.names_page::<Group>("", &cx.page()?).await?;
-    let mut details = BTreeMap::new();
-    if ids.len() <= MOST_DETAILS {
-        for group in all(cx.store, &ids).await? {
+    let mut key_info = BTreeMap::new();
+    if ids.len() <= MAX_KEY_INFO_ENTRIES {
+        for group in load_groups(cx.store, &ids).await? {
             let alias = group.alias.as_ref();
-            let info = Info {
-                num_member_entities: members(cx.store, &group.id).await?.len(),
+            let info = GroupKeyInfo {
+                num_member_entities: member_entity_ids(cx.store, &group.id).await?.len(),
                 num_parent_groups: group.parents.len(),
-                alias: alias.map(|alias| AliasName::of(cx, alias)),
+                alias: alias.map(|alias| AliasSummary::new(cx, alias)),
                 name: group.name,
             };
-            details.insert(group.id, info);
+            key_info.insert(group.id, info);
         }
     }
-    Listed::new(ids, details).map(Data)
+    IdentityListResponse::new(ids, key_info).map(Data)
 }
 
 impl strongroom_kit::Labeled for Group {
@@ -342,18 +377,21 @@ impl strongroom_kit::Labeled for Group {
 }
 
 /// Lists names.
-pub(crate) async fn names(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Listed<Info>>, Failure> {
+pub(crate) async fn list_group_names(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<IdentityListResponse<GroupKeyInfo>>, Failure> {
     if !name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
     let names = cx.store.labels_page::<Group>(&cx.page()?).await?;
-    Listed::new(names, BTreeMap::new()).map(Data)
+    IdentityListResponse::new(names, BTreeMap::new()).map(Data)
 }
 
-async fn all(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Group>, Failure> {
-    let mut all = Vec::with_capacity(ids.len());
+async fn load_groups(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Group>, Failure> {
+    let mut groups = Vec::with_capacity(ids.len());
     for id in ids {
-        all.extend(store.get::<Group>(id).await?);
+        groups.extend(store.get::<Group>(id).await?);
     }
-    Ok(all)
+    Ok(groups)
 }

@@ -5,27 +5,27 @@ use std::sync::Mutex;
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Gathered, Lease, Operation, Rows, Stored, Transaction,
-    testing::{MemoryRows, TestMount},
+    Failure, Lease, Operation, ReadWriteSet, StorageView, StoredValue, Transaction,
+    testing::{MemoryStorageView, TestMount},
 };
 
 use super::{
     deletion,
-    membership::Changes,
-    records::{Entity, Group, save},
+    membership::GroupMembershipChanges,
+    records::{Entity, Group, save_records},
     subgroups,
     tests::{all, check, now, within},
 };
 
 /// Rejects large commits, notes how many paths each step writes, and calls `between` after it.
 struct Steps<'a> {
-    data: &'a MemoryRows,
+    data: &'a MemoryStorageView,
     writes: Mutex<Vec<usize>>,
     between: &'a (dyn Fn(usize) + Sync),
 }
 
 impl<'a> Steps<'a> {
-    fn new(data: &'a MemoryRows, between: &'a (dyn Fn(usize) + Sync)) -> Self {
+    fn new(data: &'a MemoryStorageView, between: &'a (dyn Fn(usize) + Sync)) -> Self {
         Self {
             data,
             writes: Mutex::default(),
@@ -35,8 +35,8 @@ impl<'a> Steps<'a> {
 }
 
 #[async_trait]
-impl Rows for Steps<'_> {
-    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
+impl StorageView for Steps<'_> {
+    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, Failure> {
         self.data.get(path, wrapped).await
     }
 
@@ -44,12 +44,12 @@ impl Rows for Steps<'_> {
         self.data.list(folder).await
     }
 
-    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+    async fn commit(&self, gathered: ReadWriteSet, lease: Option<&Lease>) -> Result<(), Failure> {
         let count = gathered.writes.len();
         if count > 750 {
             return Err(Failure::EntryTooLarge("too many writes".to_owned()));
         }
-        Rows::commit(self.data, gathered, lease).await?;
+        StorageView::commit(self.data, gathered, lease).await?;
         let mut writes = self.writes.lock().unwrap();
         writes.push(count);
         // On a thread without a runtime, so that it can send requests.
@@ -76,7 +76,7 @@ fn nest(mount: &TestMount<'_>, id: &str, members: &[String]) -> Result<Value, Fa
 }
 
 fn stored(mount: &TestMount<'_>, id: &str) -> Group {
-    within(&mount.data, async |store| store.need(id).await)
+    within(&mount.data, async |store| store.get_or_not_found(id).await)
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn nesting_reads_the_shorter_side_of_a_chain_and_finds_cycles() {
     let loose = create(&mount, "group", 1).remove(0);
     for (outer, inner) in [(&loose, &chain[0]), (&chain[59], &loose)] {
         let body = json!({ "id": outer, "member_group_ids": [inner] });
-        let (_, gathered) = now(mount.decide(Operation::Write, "group", body)).unwrap();
+        let (_, gathered) = now(mount.run_uncommitted(Operation::Write, "group", body)).unwrap();
         assert!(gathered.reads.len() <= 8, "{:?}", gathered.reads);
     }
     for (outer, inner) in [(59, 0), (1, 0), (59, 58), (40, 20)] {
@@ -107,19 +107,19 @@ fn a_large_change_that_storage_accepts_is_one_commit() {
         nest(&mount, outer, wanted).unwrap();
         let group = stored(&mount, outer);
         let members = within(&mount.data, async |store| {
-            subgroups::of(store, &group).await
+            subgroups::list_ids(store, &group).await
         });
         assert_eq!(members, wanted.iter().cloned().collect());
         let written_at = |id: &str| {
             let path = format!("group/{id}");
-            now(Rows::written_at(&mount.data, &path, false)).unwrap()
+            now(StorageView::written_at(&mount.data, &path, false)).unwrap()
         };
         assert_eq!(written_at(&inner[0]), written_at(outer));
         assert_eq!(written_at(&wanted[599]), written_at(outer));
         check(&mount.data);
     }
     let path = format!("group/id/{outer}");
-    let (_, last) = now(mount.decide(Operation::Delete, &path, "{}")).unwrap();
+    let (_, last) = now(mount.run_uncommitted(Operation::Delete, &path, "{}")).unwrap();
     assert!(last.writes.is_empty());
     assert_eq!(all::<Group>(&mount.data).len(), 900);
     check(&mount.data);
@@ -135,21 +135,21 @@ fn subgroups_that_exceed_an_entry_join_or_leave_in_steps_but_not_both() {
     let store = Transaction::new(&steps);
     let plan = |wanted: &[String]| {
         let group = stored(&mount, outer);
-        let mut changes = Changes::of(&group, 1);
+        let mut changes = GroupMembershipChanges::new(&group, 1);
         now(changes.set_subgroups(&store, &group, wanted.to_vec())).unwrap();
         changes
     };
     let joining = plan(&inner[..800]);
-    assert!(joining.might_fit());
-    assert!(!now(joining.apply_at_once(&store)).unwrap());
+    assert!(joining.might_fit_one_entry());
+    assert!(!now(joining.try_apply_atomically(&store)).unwrap());
     now(joining.apply(&store)).unwrap();
     assert!(steps.writes.lock().unwrap().len() <= 5);
 
-    let refused = now(plan(&inner[700..]).leave_first(&store)).unwrap_err();
+    let refused = now(plan(&inner[700..]).commit_removals_first(&store)).unwrap_err();
     assert!(matches!(refused, Failure::EntryTooLarge(_)), "{refused}");
     assert_eq!(stored(&mount, outer).members.len(), 800);
 
-    assert!(now(plan(&[]).leave_first(&store)).unwrap());
+    assert!(now(plan(&[]).commit_removals_first(&store)).unwrap());
     assert!(stored(&mount, outer).members.is_empty());
     check(&mount.data);
 }
@@ -166,7 +166,10 @@ fn steps_stop_when_the_group_is_deleted() {
         }
     };
     let steps = Steps::new(&mount.data, &delete);
-    let (store, mut changes) = (Transaction::new(&steps), Changes::of(&group, 1));
+    let (store, mut changes) = (
+        Transaction::new(&steps),
+        GroupMembershipChanges::new(&group, 1),
+    );
     now(changes.set_entities(&store, entities)).unwrap();
     let refused = now(changes.apply(&store)).unwrap_err().to_string();
     assert!(refused.ends_with("the group was deleted during the request"));
@@ -185,7 +188,10 @@ fn a_step_refuses_a_cycle_that_was_created_after_the_check() {
         }
     };
     let (steps, group) = (Steps::new(&mount.data, &reverse), stored(&mount, &outer[0]));
-    let (store, mut changes) = (Transaction::new(&steps), Changes::of(&group, 1));
+    let (store, mut changes) = (
+        Transaction::new(&steps),
+        GroupMembershipChanges::new(&group, 1),
+    );
     now(changes.set_subgroups(&store, &group, inner.clone())).unwrap();
     let refused = now(changes.apply(&store)).unwrap_err().to_string();
     assert!(refused.contains("partly changed: cyclic"), "{refused}");
@@ -194,7 +200,7 @@ fn a_step_refuses_a_cycle_that_was_created_after_the_check() {
 
 #[test]
 fn deletion_steps_are_bounded_by_size() {
-    let data = MemoryRows::default();
+    let data = MemoryStorageView::default();
     let entity = |(at, groups): (usize, usize)| Entity {
         id: format!("e{at}"),
         name: format!("e{at}"),
@@ -203,7 +209,7 @@ fn deletion_steps_are_bounded_by_size() {
     };
     let sizes = [100; 20].into_iter().chain([2000, 0]);
     let entities: Vec<_> = sizes.enumerate().map(entity).collect();
-    within(&data, async |store| save(store, &[], &entities));
+    within(&data, async |store| save_records(store, &[], &entities));
     let never_half_enabled = |_| {
         let large = within(&data, async |store| store.get::<Entity>("e20").await);
         assert!(large.is_none_or(|it| it.disabled || it.groups.len() == 2000));
@@ -211,10 +217,10 @@ fn deletion_steps_are_bounded_by_size() {
     let steps = Steps::new(&data, &never_half_enabled);
     let store = Transaction::new(&steps);
     let ids: Vec<_> = entities.iter().map(|entity| entity.id.clone()).collect();
-    now(deletion::delete(&store, &ids)).unwrap();
-    now(store.save()).unwrap();
+    now(deletion::delete_entities(&store, &ids)).unwrap();
+    now(store.commit_now()).unwrap();
     let writes = steps.writes.lock().unwrap();
     assert!(writes.len() <= 8, "{writes:?}");
     assert!(writes.iter().all(|count| *count <= 750), "{writes:?}");
-    assert!(data.all().is_empty());
+    assert!(data.paths().is_empty());
 }

@@ -4,14 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use strongroom_kit::{Failure, Transaction, fields::Texts, store::nothing, table::is_name};
+use strongroom_kit::{
+    Failure, Transaction, fields::StringMap, store::empty_value, table::is_generic_name,
+};
 
 use super::{check, records, subgroups};
 pub use super::{mfa::import::*, oidc::import::*};
 
 /// An alias of an entity or a group. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub struct Alias {
+pub struct ImportedAlias {
     /// Its ID.
     pub id: String,
     /// The name that the auth method reports.
@@ -19,9 +21,9 @@ pub struct Alias {
     /// The auth mount, which need not exist.
     pub mount_accessor: String,
     /// Set by the auth method.
-    pub metadata: Texts,
+    pub metadata: StringMap,
     /// Set by the operator.
-    pub custom_metadata: Texts,
+    pub custom_metadata: StringMap,
     /// The user's ID at the identity provider.
     pub external_id: String,
     /// That identity provider.
@@ -36,13 +38,13 @@ pub struct Alias {
 
 /// An entity. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub struct Entity {
+pub struct ImportedEntity {
     /// Its ID.
     pub id: String,
     /// Its name.
     pub name: String,
     /// Set by the operator.
-    pub metadata: Texts,
+    pub metadata: StringMap,
     /// Names of its policies.
     pub policies: Vec<String>,
     /// Whether its logins and tokens are refused.
@@ -50,7 +52,7 @@ pub struct Entity {
     /// Its ID in another system, or empty.
     pub external_id: String,
     /// Of several aliases of one mount, templates use the first.
-    pub aliases: Vec<Alias>,
+    pub aliases: Vec<ImportedAlias>,
     /// IDs of the groups that it is a direct member of.
     pub groups: BTreeSet<String>,
     /// IDs of the entities that were merged into it.
@@ -63,7 +65,7 @@ pub struct Entity {
 
 /// A group. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub struct Group {
+pub struct ImportedGroup {
     /// Its ID.
     pub id: String,
     /// Its name.
@@ -71,11 +73,11 @@ pub struct Group {
     /// Whether an auth method decides who is a member.
     pub external: bool,
     /// Set by the operator.
-    pub metadata: Texts,
+    pub metadata: StringMap,
     /// Names of its policies.
     pub policies: Vec<String>,
     /// The alias of an external group.
-    pub alias: Option<Alias>,
+    pub alias: Option<ImportedAlias>,
     /// IDs of the groups that it is a direct member of.
     pub parents: BTreeSet<String>,
     /// Whether another group names it as a parent.
@@ -90,15 +92,15 @@ pub struct Group {
 
 /// Fails for an ID that no request could look up.
 pub(super) fn check_id(id: &str) -> Result<(), Failure> {
-    if id.len() > 64 || !is_name(id) {
+    if id.len() > 64 || !is_generic_name(id) {
         return Err(Failure::BadRequest(format!("{id:?} is not a valid ID")));
     }
     Ok(())
 }
 
-fn stored_alias(alias: Alias) -> Result<records::Alias, Failure> {
+fn to_alias_record(alias: ImportedAlias) -> Result<records::AliasRecord, Failure> {
     check_id(&alias.id)?;
-    Ok(records::Alias {
+    Ok(records::AliasRecord {
         id: alias.id,
         name: alias.name,
         mount_accessor: alias.mount_accessor,
@@ -113,10 +115,10 @@ fn stored_alias(alias: Alias) -> Result<records::Alias, Failure> {
 }
 
 /// Stores an entity with its aliases and memberships.
-pub fn entity(store: &Transaction<'_>, entity: Entity) -> Result<(), Failure> {
+pub fn entity(store: &Transaction<'_>, entity: ImportedEntity) -> Result<(), Failure> {
     check_id(&entity.id)?;
     entity.merged.iter().try_for_each(|id| check_id(id))?;
-    let aliases = entity.aliases.into_iter().map(stored_alias);
+    let aliases = entity.aliases.into_iter().map(to_alias_record);
     let stored = records::Entity {
         id: entity.id,
         name: entity.name,
@@ -130,14 +132,18 @@ pub fn entity(store: &Transaction<'_>, entity: Entity) -> Result<(), Failure> {
         created: entity.created,
         changed: entity.updated,
     };
-    records::save(store, &[], &[stored])
+    records::save_records(store, &[], &[stored])
 }
 
 /// Stores a group with its alias and the links from its parents.
-pub fn group(store: &Transaction<'_>, group: Group) -> Result<(), Failure> {
+pub fn group(store: &Transaction<'_>, group: ImportedGroup) -> Result<(), Failure> {
     check_id(&group.id)?;
     for parent in &group.parents {
-        store.write(subgroups::row(parent, &group.id), Some(nothing()), false);
+        store.write(
+            subgroups::link_path(parent, &group.id),
+            Some(empty_value()),
+            false,
+        );
     }
     let stored = records::Group {
         id: group.id,
@@ -145,7 +151,7 @@ pub fn group(store: &Transaction<'_>, group: Group) -> Result<(), Failure> {
         external: group.external,
         metadata: group.metadata,
         policies: check::policies(group.policies, store.feature_level())?,
-        alias: group.alias.map(stored_alias).transpose()?,
+        alias: group.alias.map(to_alias_record).transpose()?,
         parents: group.parents,
         members: BTreeSet::new(),
         has_subgroup_rows: group.has_subgroups,
@@ -153,5 +159,5 @@ pub fn group(store: &Transaction<'_>, group: Group) -> Result<(), Failure> {
         changed: group.updated,
         version: group.modify_index,
     };
-    records::save(store, &[], &[stored])
+    records::save_records(store, &[], &[stored])
 }

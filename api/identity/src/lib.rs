@@ -28,6 +28,7 @@ mod alias_metadata;
 mod aliases;
 pub mod check;
 mod deletion;
+pub mod effective_policies;
 mod entities;
 mod group_aliases;
 mod groups;
@@ -42,7 +43,7 @@ mod oidc;
 #[cfg(test)]
 mod recorded;
 mod records;
-pub mod standing;
+mod responses;
 #[cfg(test)]
 mod subgroup_tests;
 mod subgroups;
@@ -52,16 +53,17 @@ mod tests;
 pub mod time;
 #[allow(missing_docs, reason = "doc comments here would become help text")]
 pub mod totp;
-mod views;
 
-pub use records::{ENTITIES, entity_aliases, is_of_group};
+pub use records::{ENTITY_FOLDER, entity_alias_folder, is_group_path};
 
-pub use alias_metadata::of_grant;
-pub use mfa::{
-    AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
+pub use alias_metadata::resolve_grant_entity;
+pub use effective_policies::{
+    AliasAttributes, EntityAttributes, GroupAttributes, LoginEntity, ResolvedIdentity,
+    effective_policies, refresh_groups, resolve_login_entity,
 };
-pub use standing::{
-    AliasFacts, EntityFacts, GroupFacts, LoggedIn, Standing, of_login, refresh_groups, standing,
+pub use mfa::{
+    MfaConstraint, MfaConstraintAny, MfaConstraints, MfaOutcome, MfaPasscodes, PendingMfaLogin,
+    find_pending_login, required_mfa, store_pending_login, validate_mfa,
 };
 
 pub use self::table::{TABLE, endpoints};

@@ -5,15 +5,15 @@ use serde::Deserialize;
 use strongroom_kit::{Cx, Data, Failure, Transaction};
 
 use super::{
-    entities::EntityView,
-    groups::GroupView,
-    records::{Record, by_alias, by_alias_id, by_id, by_name},
+    entities::EntityResponse,
+    groups::GroupResponse,
+    records::{IdentityRecord, find_by_alias, find_by_alias_id, find_by_id, find_by_name},
 };
 
 /// Exactly one of `id`, `name`, `alias_id`, or `alias_name` with `alias_mount_accessor`.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Query {
+pub(crate) struct IdentityLookupRequest {
     /// ID of the entity or group to look up.
     id: Option<String>,
     /// Name of the entity or group to look up.
@@ -26,43 +26,54 @@ pub(crate) struct Query {
     alias_mount_accessor: Option<String>,
 }
 
-async fn find<R: Record>(store: &Transaction<'_>, query: Query) -> Result<Option<R>, Failure> {
-    let Query {
+async fn find<R: IdentityRecord>(
+    store: &Transaction<'_>,
+    params: IdentityLookupRequest,
+) -> Result<Option<R>, Failure> {
+    let IdentityLookupRequest {
         id,
         name,
         alias_id,
         alias_name,
         alias_mount_accessor,
-    } = query;
+    } = params;
     match (id, name, alias_id, alias_name, alias_mount_accessor) {
-        (None, None, None, None, None) => Err(Failure::bad("query parameter not supplied")),
-        (Some(id), None, None, None, None) => by_id(store, &id).await,
-        (None, Some(name), None, None, None) => by_name(store, &name).await,
-        (None, None, Some(id), None, None) => by_alias_id(store, &id).await,
-        (None, None, None, Some(name), Some(mount)) => by_alias(store, &mount, &name).await,
-        (None, None, None, Some(_), None) | (None, None, None, None, Some(_)) => Err(Failure::bad(
-            "both 'alias_name' and 'alias_mount_accessor' needs to be set",
-        )),
-        _ => Err(Failure::bad(
+        (None, None, None, None, None) => Err(Failure::bad_request("query parameter not supplied")),
+        (Some(id), None, None, None, None) => find_by_id(store, &id).await,
+        (None, Some(name), None, None, None) => find_by_name(store, &name).await,
+        (None, None, Some(id), None, None) => find_by_alias_id(store, &id).await,
+        (None, None, None, Some(name), Some(mount)) => find_by_alias(store, &mount, &name).await,
+        (None, None, None, Some(_), None) | (None, None, None, None, Some(_)) => Err(
+            Failure::bad_request("both 'alias_name' and 'alias_mount_accessor' needs to be set"),
+        ),
+        _ => Err(Failure::bad_request(
             "the query parameters conflict; select by only one criterion",
         )),
     }
 }
 
 /// Finds an entity; 204 if there is none.
-pub(crate) async fn entity(cx: Cx<'_>, query: Query) -> Result<Option<Data<EntityView>>, Failure> {
-    match find(cx.store, query).await? {
-        Some(entity) => EntityView::of(cx, entity)
+pub(crate) async fn lookup_entity(
+    cx: Cx<'_>,
+    params: IdentityLookupRequest,
+) -> Result<Option<Data<EntityResponse>>, Failure> {
+    match find(cx.store, params).await? {
+        Some(entity) => EntityResponse::load(cx, entity)
             .await
-            .map(|view| Some(Data(view))),
+            .map(|response| Some(Data(response))),
         None => Ok(None),
     }
 }
 
 /// Finds a group; 204 if there is none.
-pub(crate) async fn group(cx: Cx<'_>, query: Query) -> Result<Option<Data<GroupView>>, Failure> {
-    match find(cx.store, query).await? {
-        Some(group) => GroupView::of(cx, group).await.map(|view| Some(Data(view))),
+pub(crate) async fn lookup_group(
+    cx: Cx<'_>,
+    params: IdentityLookupRequest,
+) -> Result<Option<Data<GroupResponse>>, Failure> {
+    match find(cx.store, params).await? {
+        Some(group) => GroupResponse::load(cx, group)
+            .await
+            .map(|response| Some(Data(response))),
         None => Ok(None),
     }
 }

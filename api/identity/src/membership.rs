@@ -17,61 +17,62 @@ use strongroom_kit::{Failure, Transaction};
 
 use super::{
     records::{
-        Entity, Group, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, members, save, stored_len,
+        BATCH_BYTES, Entity, Group, MAX_ENTRY_BYTES, commit_if_fits, find_by_id, member_entity_ids,
+        save_records, stored_len,
     },
     subgroups,
 };
 
 /// Bytes that a step and the group's own links take together, at most: a little less than the default `max_entry_size`.
-const ENTRY_BYTES: usize = 896 << 10;
+const ENTRY_BUDGET_BYTES: usize = 896 << 10;
 /// What a link to another group adds to a group's record.
 const LINK_BYTES: usize = 39;
 /// What a member adds besides its record: encrypted paths, a pointer and a condition.
-const OVERHEAD_BYTES: usize = 700;
+const MEMBER_OVERHEAD_BYTES: usize = 700;
 /// By how much that may be too high.
-const OVERHEAD_MARGIN: usize = 500;
+const OVERHEAD_MARGIN_BYTES: usize = 500;
 /// For a step that conflicts with logins of its entities.
-const STEP_ATTEMPTS: usize = 8;
+const MAX_BATCH_ATTEMPTS: usize = 8;
 /// Groups that the search for a cycle reads upward before it lists subgroups, which may be many.
-const UPWARD_FIRST: usize = 64;
+const ANCESTORS_BEFORE_DESCENT: usize = 64;
 
 /// What joins or leaves a group.
-pub(super) struct Changes {
-    group: String,
+pub(super) struct GroupMembershipChanges {
+    group_id: String,
     now_ms: u64,
     /// What one entry holds besides the group's record.
-    room: usize,
+    available_bytes: usize,
     /// Steps would fail before the last, because the group's record outgrows an entry.
-    outgrows_entry: bool,
+    exceeds_entry_size: bool,
     /// Whether subgroups that join are stored as rows.
     uses_rows: bool,
     /// Those that leave come first.
-    moves: Vec<Move>,
+    changes: Vec<GroupMemberChange>,
 }
 
-struct Move {
-    id: String,
-    kind: Kind,
-    joins: bool,
-    bytes: usize,
+struct GroupMemberChange {
+    member_id: String,
+    kind: GroupMemberKind,
+    is_addition: bool,
+    estimated_bytes: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum GroupMemberKind {
     Entity,
     Subgroup,
 }
 
-impl Changes {
+impl GroupMembershipChanges {
     /// No changes yet. The functions that add some write nothing.
-    pub(super) fn of(group: &Group, now_ms: u64) -> Self {
+    pub(super) fn new(group: &Group, now_ms: u64) -> Self {
         Self {
-            group: group.id.clone(),
+            group_id: group.id.clone(),
             now_ms,
-            room: ENTRY_BYTES,
-            outgrows_entry: false,
+            available_bytes: ENTRY_BUDGET_BYTES,
+            exceeds_entry_size: false,
             uses_rows: false,
-            moves: Vec::new(),
+            changes: Vec::new(),
         }
     }
 
@@ -81,13 +82,18 @@ impl Changes {
         store: &Transaction<'_>,
         ids: Vec<String>,
     ) -> Result<(), Failure> {
-        let now = members(store, &self.group).await?;
-        let wanted: BTreeSet<_> = ids.into_iter().collect();
-        for id in now.difference(&wanted).chain(wanted.difference(&now)) {
-            let joins = wanted.contains(id);
+        let current = member_entity_ids(store, &self.group_id).await?;
+        let desired: BTreeSet<_> = ids.into_iter().collect();
+        for id in current
+            .difference(&desired)
+            .chain(desired.difference(&current))
+        {
+            let is_addition = desired.contains(id);
             match stored_len::<Entity>(store, id).await? {
-                Some(len) => self.add(id, Kind::Entity, joins, len),
-                None if joins => return Err(Failure::listed("invalid entity ID")),
+                Some(len) => self.add(id, GroupMemberKind::Entity, is_addition, len),
+                None if is_addition => {
+                    return Err(Failure::bad_request_multierror("invalid entity ID"));
+                }
                 None => {}
             }
         }
@@ -101,132 +107,161 @@ impl Changes {
         group: &Group,
         ids: Vec<String>,
     ) -> Result<(), Failure> {
-        let wanted: BTreeSet<_> = ids.into_iter().collect();
-        if wanted.contains(&group.id) {
-            return Err(Failure::listed("a group cannot be its own member"));
+        let desired: BTreeSet<_> = ids.into_iter().collect();
+        if desired.contains(&group.id) {
+            return Err(Failure::bad_request_multierror(
+                "a group cannot be its own member",
+            ));
         }
-        let now = subgroups::of(store, group).await?;
-        for id in wanted.symmetric_difference(&now) {
-            let joins = wanted.contains(id);
+        let current = subgroups::list_ids(store, group).await?;
+        for id in desired.symmetric_difference(&current) {
+            let is_addition = desired.contains(id);
             match stored_len::<Group>(store, id).await? {
-                None if joins => return Err(Failure::listed("invalid member group ID")),
-                len => self.add(id, Kind::Subgroup, joins, len.unwrap_or_default()),
+                None if is_addition => {
+                    return Err(Failure::bad_request_multierror("invalid member group ID"));
+                }
+                len => self.add(
+                    id,
+                    GroupMemberKind::Subgroup,
+                    is_addition,
+                    len.unwrap_or_default(),
+                ),
             }
         }
         // Each step rewrites the group too.
         self.uses_rows = subgroups::uses_rows(store, group);
-        let listed = if self.uses_rows { 0 } else { wanted.len() };
-        let links = group.parents.len() + group.members.len().max(listed);
-        self.room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
-        let grows = listed > group.members.len();
-        self.outgrows_entry = self.room == 0 && grows && self.bytes(Kind::Subgroup) > STEP_BYTES;
-        self.moves.sort_by_key(|one| one.joins);
-        refuse_cycle(store, group, &self.moves).await
+        let inline_count = if self.uses_rows { 0 } else { desired.len() };
+        let link_count = group.parents.len() + group.members.len().max(inline_count);
+        self.available_bytes = ENTRY_BUDGET_BYTES.saturating_sub(link_count * LINK_BYTES);
+        let grows = inline_count > group.members.len();
+        self.exceeds_entry_size = self.available_bytes == 0
+            && grows
+            && self.estimated_bytes(GroupMemberKind::Subgroup) > BATCH_BYTES;
+        self.changes.sort_by_key(|change| change.is_addition);
+        check_no_cycle(store, group, &self.changes).await
     }
 
     /// Deletes `group`, which its last subgroups leave by these changes. It goes in the first commit, with all that it inherits, also
     /// if its parents take further ones.
-    pub(super) async fn delete(
+    pub(super) async fn delete_group(
         &self,
         store: &Transaction<'_>,
         group: &Group,
     ) -> Result<(), Failure> {
-        self.delete_within(store, group, ENTRY_BYTES).await
+        self.delete_in_batches(store, group, ENTRY_BUDGET_BYTES)
+            .await
     }
 
-    /// As [`Self::might_fit`], for the deletion of `group`.
-    pub(super) async fn deletion_might_fit(
+    /// As [`Self::might_fit_one_entry`], for the deletion of `group`.
+    pub(super) async fn deletion_might_fit_one_entry(
         &self,
         store: &Transaction<'_>,
         group: &Group,
     ) -> Result<bool, Failure> {
-        let mut bytes = self.bytes(Kind::Subgroup);
+        let mut bytes = self.estimated_bytes(GroupMemberKind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
-            bytes += len.unwrap_or_default() + OVERHEAD_BYTES;
+            bytes += len.unwrap_or_default() + MEMBER_OVERHEAD_BYTES;
         }
-        let count = self.moves.len() + group.parents.len();
-        Ok((self.needs_steps() || bytes > ENTRY_BYTES) && fits_largest_entry(bytes, count))
+        let count = self.changes.len() + group.parents.len();
+        Ok(
+            (self.needs_batches() || bytes > ENTRY_BUDGET_BYTES)
+                && fits_largest_entry(bytes, count),
+        )
     }
 
-    /// As [`Self::apply_at_once`], for the deletion of `group`.
-    pub(super) async fn delete_at_once(
+    /// As [`Self::try_apply_atomically`], for the deletion of `group`.
+    pub(super) async fn try_delete_atomically(
         &self,
         store: &Transaction<'_>,
         group: &Group,
     ) -> Result<bool, Failure> {
-        self.delete_within(store, group, usize::MAX).await?;
+        self.delete_in_batches(store, group, usize::MAX).await?;
         commit_if_fits(store).await
     }
 
-    async fn delete_within(
+    async fn delete_in_batches(
         &self,
         store: &Transaction<'_>,
         group: &Group,
         entry_bytes: usize,
     ) -> Result<(), Failure> {
-        self.write(store, &self.moves).await?;
-        save(store, std::slice::from_ref(group), &[])?;
-        let mut bytes = self.bytes(Kind::Subgroup);
+        self.write(store, &self.changes).await?;
+        save_records(store, std::slice::from_ref(group), &[])?;
+        let mut bytes = self.estimated_bytes(GroupMemberKind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
-            let own = len.unwrap_or_default() + OVERHEAD_BYTES;
-            if bytes > 0 && bytes + own > entry_bytes {
-                store.save().await?;
+            let parent_bytes = len.unwrap_or_default() + MEMBER_OVERHEAD_BYTES;
+            if bytes > 0 && bytes + parent_bytes > entry_bytes {
+                store.commit_now().await?;
                 bytes = 0;
             }
-            bytes += own;
-            if let Some(old) = by_id::<Group>(store, id).await? {
+            bytes += parent_bytes;
+            if let Some(old) = find_by_id::<Group>(store, id).await? {
                 let mut new = old.clone();
                 subgroups::unlink(store, &mut new, &group.id);
                 new.touch(self.now_ms);
-                save(store, &[old], &[new])?;
+                save_records(store, &[old], &[new])?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, id: &str, kind: Kind, joins: bool, len: usize) {
-        self.moves.push(Move {
-            id: id.to_owned(),
+    fn add(&mut self, id: &str, kind: GroupMemberKind, is_addition: bool, len: usize) {
+        self.changes.push(GroupMemberChange {
+            member_id: id.to_owned(),
             kind,
-            joins,
-            bytes: len + OVERHEAD_BYTES,
+            is_addition,
+            estimated_bytes: len + MEMBER_OVERHEAD_BYTES,
         });
     }
 
-    fn bytes(&self, kind: Kind) -> usize {
-        let moves = self.moves.iter().filter(|one| one.kind == kind);
-        moves.map(|one| one.bytes).sum()
+    fn estimated_bytes(&self, kind: GroupMemberKind) -> usize {
+        let changes = self.changes.iter().filter(|change| change.kind == kind);
+        changes.map(|change| change.estimated_bytes).sum()
     }
 
-    fn needs_steps(&self) -> bool {
-        let (entities, subgroups) = (self.bytes(Kind::Entity), self.bytes(Kind::Subgroup));
-        self.moves.len() > 1 && entities + subgroups > self.room
+    fn needs_batches(&self) -> bool {
+        let (entities, subgroups) = (
+            self.estimated_bytes(GroupMemberKind::Entity),
+            self.estimated_bytes(GroupMemberKind::Subgroup),
+        );
+        self.changes.len() > 1 && entities + subgroups > self.available_bytes
     }
 
     /// Whether the changes seem to need steps, but could fit one entry. Only an attempt tells: sizes are estimates, and the limit is a setting.
-    pub(super) fn might_fit(&self) -> bool {
-        let bytes = self.bytes(Kind::Entity) + self.bytes(Kind::Subgroup);
-        self.needs_steps() && fits_largest_entry(bytes, self.moves.len())
+    pub(super) fn might_fit_one_entry(&self) -> bool {
+        let bytes = self.estimated_bytes(GroupMemberKind::Entity)
+            + self.estimated_bytes(GroupMemberKind::Subgroup);
+        self.needs_batches() && fits_largest_entry(bytes, self.changes.len())
     }
 
     /// Commits the transaction with all changes. Returns `false` if that is too large: the transaction is then discarded.
-    pub(super) async fn apply_at_once(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
-        self.write(store, &self.moves).await?;
+    pub(super) async fn try_apply_atomically(
+        &self,
+        store: &Transaction<'_>,
+    ) -> Result<bool, Failure> {
+        self.write(store, &self.changes).await?;
         commit_if_fits(store).await
     }
 
     /// Fails if the changes cannot be made in steps, or if a member could lack the group's `deny` rules between them.
-    fn check_steps(&self) -> Result<(), Failure> {
-        if self.outgrows_entry {
+    fn check_batching_is_safe(&self) -> Result<(), Failure> {
+        if self.exceeds_entry_size {
             return Err(Failure::EntryTooLarge(format!(
                 "member_group_ids: a group cannot have more than {} member and parent groups at feature level 1",
-                ENTRY_BYTES / LINK_BYTES
+                ENTRY_BUDGET_BYTES / LINK_BYTES
             )));
         }
-        let has = |joins: bool| self.moves.iter().any(|one| one.joins == joins);
-        if has(true) && has(false) && self.bytes(Kind::Subgroup) > 0 {
+        let has_change = |is_addition: bool| {
+            self.changes
+                .iter()
+                .any(|change| change.is_addition == is_addition)
+        };
+        if has_change(true)
+            && has_change(false)
+            && self.estimated_bytes(GroupMemberKind::Subgroup) > 0
+        {
             return Err(Failure::EntryTooLarge(
                 "member_group_ids: the change is too large to apply atomically (max_entry_size); add the new members in one request, and remove the old ones in another".to_owned(),
             ));
@@ -236,83 +271,92 @@ impl Changes {
 
     /// If the changes need several steps, commits those in which members leave. Returns whether it has: what the request has read is
     /// then no longer a condition of what it writes.
-    pub(super) async fn leave_first(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
-        if !self.needs_steps() {
+    pub(super) async fn commit_removals_first(
+        &self,
+        store: &Transaction<'_>,
+    ) -> Result<bool, Failure> {
+        if !self.needs_batches() {
             return Ok(false);
         }
-        self.check_steps()?;
-        let (leaving, _) = self
-            .moves
-            .split_at(self.moves.partition_point(|one| !one.joins));
-        if leaving.is_empty() {
+        self.check_batching_is_safe()?;
+        let (removals, _) = self
+            .changes
+            .split_at(self.changes.partition_point(|change| !change.is_addition));
+        if removals.is_empty() {
             return Ok(false);
         }
-        store.save().await?;
-        self.commit_in_steps(store, leaving).await?;
+        store.commit_now().await?;
+        self.commit_in_batches(store, removals).await?;
         Ok(true)
     }
 
     /// Adds the changes to the transaction or, if they need several steps, commits it and then them.
     pub(super) async fn apply(&self, store: &Transaction<'_>) -> Result<(), Failure> {
-        if !self.needs_steps() {
-            return self.write(store, &self.moves).await;
+        if !self.needs_batches() {
+            return self.write(store, &self.changes).await;
         }
-        store.save().await?;
-        self.commit_in_steps(store, &self.moves).await
+        store.commit_now().await?;
+        self.commit_in_batches(store, &self.changes).await
     }
 
-    async fn commit_in_steps(
+    async fn commit_in_batches(
         &self,
         store: &Transaction<'_>,
-        mut moves: &[Move],
+        mut changes: &[GroupMemberChange],
     ) -> Result<(), Failure> {
-        while !moves.is_empty() {
+        while !changes.is_empty() {
             // A step with subgroups rewrites the group. If that lists them, the step takes all the room that the group leaves.
-            let len = stored_len::<Group>(store, &self.group).await;
-            let len = len.map_err(|cause| self.interrupted(&cause))?;
-            let room = ENTRY_BYTES.saturating_sub(len.unwrap_or_default());
+            let len = stored_len::<Group>(store, &self.group_id).await;
+            let len = len.map_err(|cause| self.partial_change_failure(&cause))?;
+            let available_bytes = ENTRY_BUDGET_BYTES.saturating_sub(len.unwrap_or_default());
             let mut bytes = 0;
-            let fitting = moves.iter().take_while(|one| {
-                bytes += one.bytes + LINK_BYTES;
-                let limit = match one.kind {
-                    Kind::Entity => self.room.min(STEP_BYTES),
-                    Kind::Subgroup if self.uses_rows => room.min(STEP_BYTES),
-                    Kind::Subgroup => room,
+            let fitting = changes.iter().take_while(|change| {
+                bytes += change.estimated_bytes + LINK_BYTES;
+                let limit = match change.kind {
+                    GroupMemberKind::Entity => self.available_bytes.min(BATCH_BYTES),
+                    GroupMemberKind::Subgroup if self.uses_rows => available_bytes.min(BATCH_BYTES),
+                    GroupMemberKind::Subgroup => available_bytes,
                 };
-                bytes <= limit.max(STEP_BYTES / 16)
+                bytes <= limit.max(BATCH_BYTES / 16)
             });
-            let (step, rest) = moves.split_at(fitting.count().max(1));
-            let committed = self.commit_step(store, step).await;
-            committed.map_err(|cause| self.interrupted(&cause))?;
-            moves = rest;
+            let (batch, rest) = changes.split_at(fitting.count().max(1));
+            let committed = self.commit_batch(store, batch).await;
+            committed.map_err(|cause| self.partial_change_failure(&cause))?;
+            changes = rest;
         }
         Ok(())
     }
 
-    fn interrupted(&self, cause: &Failure) -> Failure {
-        let partly = format!(
+    fn partial_change_failure(&self, cause: &Failure) -> Failure {
+        let message = format!(
             "the members of group {} were only partly changed",
-            self.group
+            self.group_id
         );
-        if let Failure::BadRequest(why) = cause {
-            Failure::BadRequest(format!("{partly}: {why}"))
-        } else if let Failure::EntryTooLarge(why) = cause {
-            Failure::EntryTooLarge(format!("{partly}: {why}"))
+        if let Failure::BadRequest(reason) = cause {
+            Failure::BadRequest(format!("{message}: {reason}"))
+        } else if let Failure::EntryTooLarge(reason) = cause {
+            Failure::EntryTooLarge(format!("{message}: {reason}"))
         } else {
-            Failure::Unavailable(format!("{partly}; repeat the request: {cause}"))
+            Failure::Unavailable(format!("{message}; repeat the request: {cause}"))
         }
     }
 
-    async fn commit_step(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
-        for _ in 0..STEP_ATTEMPTS {
-            if !store.contains::<Group>(&self.group).await? {
-                if moves.iter().any(|one| one.joins) {
-                    return Err(Failure::bad("the group was deleted during the request"));
+    async fn commit_batch(
+        &self,
+        store: &Transaction<'_>,
+        changes: &[GroupMemberChange],
+    ) -> Result<(), Failure> {
+        for _ in 0..MAX_BATCH_ATTEMPTS {
+            if !store.contains::<Group>(&self.group_id).await? {
+                if changes.iter().any(|change| change.is_addition) {
+                    return Err(Failure::bad_request(
+                        "the group was deleted during the request",
+                    ));
                 }
                 return Ok(());
             }
-            self.write(store, moves).await?;
-            match store.save().await {
+            self.write(store, changes).await?;
+            match store.commit_now().await {
                 Err(Failure::Overtaken) => {}
                 outcome => return outcome,
             }
@@ -320,62 +364,79 @@ impl Changes {
         Err(Failure::Overtaken)
     }
 
-    async fn write(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
+    async fn write(
+        &self,
+        store: &Transaction<'_>,
+        changes: &[GroupMemberChange],
+    ) -> Result<(), Failure> {
         let (mut before, mut after) = (Vec::new(), Vec::new());
-        for one in moves.iter().filter(|one| one.kind == Kind::Entity) {
+        for change in changes
+            .iter()
+            .filter(|change| change.kind == GroupMemberKind::Entity)
+        {
             // An entity that was deleted since is in no group.
-            let Some(old) = by_id::<Entity>(store, &one.id).await? else {
+            let Some(old) = find_by_id::<Entity>(store, &change.member_id).await? else {
                 continue;
             };
             let mut new = old.clone();
-            set(&mut new.groups, &self.group, one.joins);
+            set_membership(&mut new.groups, &self.group_id, change.is_addition);
             before.push(old);
             after.push(new);
         }
-        if moves.iter().any(|one| one.kind != Kind::Entity) {
-            self.write_links(store, moves).await?;
+        if changes
+            .iter()
+            .any(|change| change.kind != GroupMemberKind::Entity)
+        {
+            self.write_links(store, changes).await?;
         }
-        save(store, &before, &after)
+        save_records(store, &before, &after)
     }
 
-    async fn write_links(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
-        let group = store.get::<Group>(&self.group).await?;
+    async fn write_links(
+        &self,
+        store: &Transaction<'_>,
+        changes: &[GroupMemberChange],
+    ) -> Result<(), Failure> {
+        let group = store.get::<Group>(&self.group_id).await?;
         let mut group = group.ok_or(Failure::Overtaken)?;
-        refuse_cycle(store, &group, moves).await?;
+        check_no_cycle(store, &group, changes).await?;
         // All reads come first: each looks through the transaction's writes.
-        let mut found = Vec::new();
-        for one in moves.iter().filter(|one| one.kind != Kind::Entity) {
-            found.push((one, by_id::<Group>(store, &one.id).await?));
+        let mut members = Vec::new();
+        for change in changes
+            .iter()
+            .filter(|change| change.kind != GroupMemberKind::Entity)
+        {
+            members.push((change, find_by_id::<Group>(store, &change.member_id).await?));
         }
         let (mut before, mut after) = (Vec::new(), Vec::new());
-        for (one, old) in found {
-            if one.joins && old.is_some() {
-                subgroups::link(store, &mut group, &one.id);
+        for (change, old) in members {
+            if change.is_addition && old.is_some() {
+                subgroups::link(store, &mut group, &change.member_id);
             } else {
-                subgroups::unlink(store, &mut group, &one.id);
+                subgroups::unlink(store, &mut group, &change.member_id);
             }
             let Some(old) = old else {
                 continue;
             };
             let mut new = old.clone();
-            set(&mut new.parents, &self.group, one.joins);
+            set_membership(&mut new.parents, &self.group_id, change.is_addition);
             new.touch(self.now_ms);
             before.push(old);
             after.push(new);
         }
         // Also if it is unchanged: requests that have listed its rows are conditional on it.
-        store.put(&self.group, &group)?;
-        save(store, &before, &after)
+        store.put(&self.group_id, &group)?;
+        save_records(store, &before, &after)
     }
 }
 
 /// Whether `count` records, estimated at `bytes`, could fit an entry under the highest `max_entry_size`.
 fn fits_largest_entry(bytes: usize, count: usize) -> bool {
-    bytes <= LARGEST_ENTRY + count * OVERHEAD_MARGIN
+    bytes <= MAX_ENTRY_BYTES + count * OVERHEAD_MARGIN_BYTES
 }
 
-fn set(ids: &mut BTreeSet<String>, id: &str, is_in: bool) {
-    if is_in {
+fn set_membership(ids: &mut BTreeSet<String>, id: &str, is_member: bool) {
+    if is_member {
         ids.insert(id.to_owned());
     } else {
         ids.remove(id);
@@ -385,52 +446,52 @@ fn set(ids: &mut BTreeSet<String>, id: &str, is_in: bool) {
 /// Fails if `group` is inside one of the groups that join it.
 ///
 /// Searches upward from `group` and downward from these in turn. Either search decides, so the cost follows the shorter one.
-async fn refuse_cycle(
+async fn check_no_cycle(
     store: &Transaction<'_>,
     group: &Group,
-    moves: &[Move],
+    changes: &[GroupMemberChange],
 ) -> Result<(), Failure> {
-    let joining: BTreeSet<&str> = moves
+    let joining: BTreeSet<&str> = changes
         .iter()
-        .filter(|one| one.joins && one.kind == Kind::Subgroup)
-        .map(|one| one.id.as_str())
+        .filter(|change| change.is_addition && change.kind == GroupMemberKind::Subgroup)
+        .map(|change| change.member_id.as_str())
         .collect();
-    let cyclic = |id: &str| {
+    let cycle_error = |id: &str| {
         Err(Failure::BadRequest(format!(
             "cyclic relationship detected for member group ID {id:?}"
         )))
     };
-    let mut up: Vec<_> = group.parents.iter().cloned().collect();
-    let mut down: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
-    let (mut above, mut below) = (BTreeSet::new(), BTreeSet::new());
-    let mut unlisted = Vec::new();
-    while let Some(parent) = up.pop() {
-        if down.is_empty() && unlisted.is_empty() {
+    let mut ancestor_stack: Vec<_> = group.parents.iter().cloned().collect();
+    let mut descendant_stack: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
+    let (mut seen_ancestors, mut seen_descendants) = (BTreeSet::new(), BTreeSet::new());
+    let mut unexpanded = Vec::new();
+    while let Some(parent) = ancestor_stack.pop() {
+        if descendant_stack.is_empty() && unexpanded.is_empty() {
             break;
         }
         if joining.contains(parent.as_str()) {
-            return cyclic(&parent);
+            return cycle_error(&parent);
         }
-        if above.insert(parent.clone())
-            && let Some(found) = store.shared::<Group>(&parent).await?
+        if seen_ancestors.insert(parent.clone())
+            && let Some(record) = store.get_cached::<Group>(&parent).await?
         {
-            up.extend(found.parents.iter().cloned());
+            ancestor_stack.extend(record.parents.iter().cloned());
         }
-        if let Some((member, joiner)) = down.pop() {
+        if let Some((member, joining_id)) = descendant_stack.pop() {
             if member == group.id {
-                return cyclic(joiner);
+                return cycle_error(joining_id);
             }
-            if below.insert(member.clone())
-                && let Some(found) = store.shared::<Group>(&member).await?
-                && (found.has_subgroup_rows || !found.members.is_empty())
+            if seen_descendants.insert(member.clone())
+                && let Some(record) = store.get_cached::<Group>(&member).await?
+                && (record.has_subgroup_rows || !record.members.is_empty())
             {
-                unlisted.push((found, joiner));
+                unexpanded.push((record, joining_id));
             }
-        } else if above.len() > UPWARD_FIRST
-            && let Some((found, joiner)) = unlisted.pop()
+        } else if seen_ancestors.len() > ANCESTORS_BEFORE_DESCENT
+            && let Some((record, joining_id)) = unexpanded.pop()
         {
-            let ids = subgroups::of(store, &found).await?;
-            down.extend(ids.into_iter().map(|id| (id, joiner)));
+            let ids = subgroups::list_ids(store, &record).await?;
+            descendant_stack.extend(ids.into_iter().map(|id| (id, joining_id)));
         }
     }
     Ok(())

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Answer, Cx, Failure};
+use strongroom_kit::{Cx, Failure, Response};
 
 use super::{
     mfa,
-    records::{Entity, by_id, save},
+    records::{Entity, find_by_id, save_records},
 };
 
 /// Entities to merge.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct MergeEntitiesRequest {
     /// ID of the entity to merge into. Its name, metadata and policies do not change.
     to_entity_id: String,
     /// IDs of the entities to merge and delete. Their aliases, group memberships, MFA secrets and tokens move to the target entity. Their
@@ -28,51 +28,56 @@ pub(crate) struct Wanted {
 }
 
 /// Merges.
-pub(crate) async fn merge(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
-    if ask.to_entity_id.is_empty() {
-        return Err(Failure::bad("missing entity id to merge to"));
+pub(crate) async fn merge_entities(
+    cx: Cx<'_>,
+    params: MergeEntitiesRequest,
+) -> Result<Response, Failure> {
+    if params.to_entity_id.is_empty() {
+        return Err(Failure::bad_request("missing entity id to merge to"));
     }
-    if ask.from_entity_ids.is_empty() {
-        return Err(Failure::bad("missing entity ids to merge from"));
+    if params.from_entity_ids.is_empty() {
+        return Err(Failure::bad_request("missing entity ids to merge from"));
     }
-    let old = by_id::<Entity>(cx.store, &ask.to_entity_id).await?;
-    let old = old.ok_or_else(|| Failure::bad("entity id to merge to is invalid"))?;
-    let keep = ask.conflicting_alias_ids_to_keep;
-    if ask.from_entity_ids.len() > 1 && keep.len() > 1 {
-        return Err(Failure::bad(
+    let old = find_by_id::<Entity>(cx.store, &params.to_entity_id).await?;
+    let old = old.ok_or_else(|| Failure::bad_request("entity id to merge to is invalid"))?;
+    let alias_ids_to_keep = params.conflicting_alias_ids_to_keep;
+    if params.from_entity_ids.len() > 1 && alias_ids_to_keep.len() > 1 {
+        return Err(Failure::bad_request(
             "conflicting_alias_ids_to_keep needs exactly one ID in from_entity_ids",
         ));
     }
-    let mut from = Vec::new();
-    for id in ask.from_entity_ids.into_iter().collect::<BTreeSet<_>>() {
+    let mut sources = Vec::new();
+    for id in params.from_entity_ids.into_iter().collect::<BTreeSet<_>>() {
         if id == old.id {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "to_entity_id should not be present in from_entity_ids",
             ));
         }
-        let entity = by_id::<Entity>(cx.store, &id).await?;
-        from.push(entity.ok_or_else(|| Failure::bad("entity id to merge from is invalid"))?);
+        let entity = find_by_id::<Entity>(cx.store, &id).await?;
+        sources.push(
+            entity.ok_or_else(|| Failure::bad_request("entity id to merge from is invalid"))?,
+        );
     }
-    if keep.is_empty() {
-        check_aliases(&old, &from)?;
+    if alias_ids_to_keep.is_empty() {
+        check_alias_conflicts(&old, &sources)?;
     }
     let mut new = old.clone();
-    for entity in &from {
-        take(&mut new, entity, &keep)?;
+    for entity in &sources {
+        merge_into(&mut new, entity, &alias_ids_to_keep)?;
     }
-    let warnings = mfa::merge_secrets(cx.store, &from, &new.id, ask.force).await?;
+    let warnings = mfa::merge_secrets(cx.store, &sources, &new.id, params.force).await?;
     new.changed = cx.request.now_ms;
-    from.push(old);
-    save(cx.store, &from, &[new])?;
-    Ok(Answer {
+    sources.push(old);
+    save_records(cx.store, &sources, &[new])?;
+    Ok(Response {
         warnings,
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// No two of them have an alias for the same mount.
-fn check_aliases(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
-    let mut clashes = Vec::new();
+fn check_alias_conflicts(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
+    let mut conflicts = Vec::new();
     let mut mounts = BTreeSet::new();
     for entity in from {
         for alias in &entity.aliases {
@@ -82,39 +87,44 @@ fn check_aliases(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
                     "several source entities have an alias for the mount accessor {mount}; merge them separately"
                 )));
             }
-            let theirs = to.aliases.iter().find(|own| own.mount_accessor == *mount);
-            clashes.extend(theirs.map(|own| {
+            let conflicting = to
+                .aliases
+                .iter()
+                .find(|target_alias| target_alias.mount_accessor == *mount);
+            conflicts.extend(conflicting.map(|target_alias| {
                 format!(
                     "\t* mount {mount}: the entities {} and {} have the aliases {} and {}\n",
-                    to.id, entity.id, own.id, alias.id
+                    to.id, entity.id, target_alias.id, alias.id
                 )
             }));
         }
     }
-    if clashes.is_empty() {
+    if conflicts.is_empty() {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
         "{} errors occurred:\n\t* the entities have aliases on the same mount; merge one at a time, with conflicting_alias_ids_to_keep:\n{}\n",
-        clashes.len() + 1,
-        clashes.concat()
+        conflicts.len() + 1,
+        conflicts.concat()
     )))
 }
 
 /// Makes `from` a part of `to`.
-fn take(to: &mut Entity, from: &Entity, keep: &[String]) -> Result<(), Failure> {
+fn merge_into(to: &mut Entity, from: &Entity, alias_ids_to_keep: &[String]) -> Result<(), Failure> {
     for alias in &from.aliases {
         let mut alias = alias.clone();
         alias.merged_from.push(from.id.clone());
-        let same = |own: &&mut super::records::Alias| own.mount_accessor == alias.mount_accessor;
-        match to.aliases.iter_mut().find(same) {
+        let is_same_mount = |target_alias: &&mut super::records::AliasRecord| {
+            target_alias.mount_accessor == alias.mount_accessor
+        };
+        match to.aliases.iter_mut().find(is_same_mount) {
             None => to.aliases.push(alias),
-            Some(own) if keep.contains(&own.id) => {}
-            Some(own) if keep.contains(&alias.id) => *own = alias,
-            Some(own) => {
+            Some(target_alias) if alias_ids_to_keep.contains(&target_alias.id) => {}
+            Some(target_alias) if alias_ids_to_keep.contains(&alias.id) => *target_alias = alias,
+            Some(target_alias) => {
                 return Err(Failure::BadRequest(format!(
                     "the aliases {} and {} have the same mount accessor; name one of them in conflicting_alias_ids_to_keep",
-                    alias.id, own.id
+                    alias.id, target_alias.id
                 )));
             }
         }

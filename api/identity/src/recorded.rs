@@ -4,7 +4,7 @@
 //! pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Failure, Operation, testing::TestMount};
+use strongroom_kit::{Failure, Operation, Response, testing::TestMount};
 
 /// The answer to a line of a recording, as the next line has it.
 pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
@@ -25,12 +25,12 @@ pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
         .collect();
     let body = parts.next().map(str::to_owned);
     let fields = body.unwrap_or_else(|| Value::Object(query).to_string());
-    told(mount.ask(operation, path, fields))
+    format_response(mount.run_blocking(operation, path, fields))
 }
 
-fn told(answer: Result<Answer, Failure>) -> String {
-    let (status, body) = match answer {
-        Ok(answer) => body(&answer),
+fn format_response(response: Result<Response, Failure>) -> String {
+    let (status, body) = match response {
+        Ok(response) => body(&response),
         Err(failure) => {
             let status = match failure {
                 Failure::BadRequest(_) => 400,
@@ -45,19 +45,19 @@ fn told(answer: Result<Answer, Failure>) -> String {
     format!("{status}{body}")
 }
 
-fn body(answer: &Answer) -> (u16, Option<Value>) {
-    let status = answer.status;
-    if answer.data.is_none() && answer.warnings.is_empty() {
+fn body(response: &Response) -> (u16, Option<Value>) {
+    let status = response.status;
+    if response.data.is_none() && response.warnings.is_empty() {
         return (status.unwrap_or(204), None);
     }
-    let data = answer.data.as_ref();
+    let data = response.data.as_ref();
     let data = data.map(|data| serde_json::from_slice(data).unwrap());
     let mut body = json!({ "data": without_times(data.unwrap_or_default()) });
-    if answer.lease_duration > 0 {
-        body["lease_duration"] = answer.lease_duration.into();
+    if response.lease_duration > 0 {
+        body["lease_duration"] = response.lease_duration.into();
     }
-    if !answer.warnings.is_empty() {
-        body["warnings"] = json!(answer.warnings);
+    if !response.warnings.is_empty() {
+        body["warnings"] = json!(response.warnings);
     }
     (status.unwrap_or(200), Some(body))
 }

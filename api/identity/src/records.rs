@@ -15,36 +15,36 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Failure, Kept, Text, Transaction,
-    answer::text,
+    Failure, StoredRecord, Transaction, ZeroizingVec,
     case::{self, Case as _},
     crypto::Sha256,
-    fields::Texts,
-    made,
-    table::is_name,
+    fields::StringMap,
+    random,
+    response::to_json_bytes,
+    table::is_generic_name,
 };
 use tokio::task::coop::consume_budget;
 
 /// Bytes that one step of a large change adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
-pub(super) const STEP_BYTES: usize = 256 << 10;
+pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// What an encrypted path adds to a Raft entry, roughly.
 pub(super) const PATH_BYTES: usize = 350;
 /// The highest value of `max_entry_size`.
-pub(super) const LARGEST_ENTRY: usize = 4 << 20;
+pub(super) const MAX_ENTRY_BYTES: usize = 4 << 20;
 
 /// Somebody: a person or a program, whatever way they log in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entity {
     pub(crate) id: String,
     pub(crate) name: String,
-    pub(crate) metadata: Texts,
+    pub(crate) metadata: StringMap,
     pub(crate) policies: Vec<String>,
     pub(crate) disabled: bool,
     /// Its ID in another system, unique among entities. Empty: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
     /// At most one for each mount, unless it was imported with more.
-    pub(crate) aliases: Vec<Alias>,
+    pub(crate) aliases: Vec<AliasRecord>,
     /// Groups that it is in itself.
     pub(crate) groups: BTreeSet<String>,
     /// Entities that have become part of this one: their tokens are this one's.
@@ -61,9 +61,9 @@ pub(crate) struct Group {
     pub(crate) name: String,
     /// Who is in it is said by an auth method at login, through the alias.
     pub(crate) external: bool,
-    pub(crate) metadata: Texts,
+    pub(crate) metadata: StringMap,
     pub(crate) policies: Vec<String>,
-    pub(crate) alias: Option<Alias>,
+    pub(crate) alias: Option<AliasRecord>,
     /// Groups that this one is in. They say the same from their side.
     pub(crate) parents: BTreeSet<String>,
     /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::of` returns all.
@@ -79,14 +79,14 @@ pub(crate) struct Group {
 
 /// What an auth method calls an entity or a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Alias {
+pub(crate) struct AliasRecord {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) mount_accessor: String,
     /// The auth method's.
-    pub(crate) metadata: Texts,
+    pub(crate) metadata: StringMap,
     /// The operator's.
-    pub(crate) custom_metadata: Texts,
+    pub(crate) custom_metadata: StringMap,
     /// The user's ID at the identity provider, and that provider. Only operators set them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
@@ -98,37 +98,37 @@ pub(crate) struct Alias {
     pub(crate) changed: u64,
 }
 
-impl Alias {
-    pub(crate) fn new(mount_accessor: &str, name: &str, now: u64) -> Result<Self, Failure> {
+impl AliasRecord {
+    pub(crate) fn new(mount_accessor: &str, name: &str, now_ms: u64) -> Result<Self, Failure> {
         Ok(Self {
-            id: made::uuid()?,
+            id: random::uuid()?,
             name: name.to_owned(),
             mount_accessor: mount_accessor.to_owned(),
-            created: now,
-            changed: now,
+            created: now_ms,
+            changed: now_ms,
             ..Self::default()
         })
     }
 }
 
 /// An entity or a group.
-pub(crate) trait Record: Kept {
+pub(crate) trait IdentityRecord: StoredRecord {
     fn id(&self) -> &str;
     fn name(&self) -> &str;
-    fn aliases(&self) -> &[Alias];
+    fn aliases(&self) -> &[AliasRecord];
     /// Pointers besides those for name and aliases.
-    fn pointers(&self) -> Vec<String>;
+    fn extra_index_paths(&self) -> Vec<String>;
 }
 
-impl Kept for Entity {
+impl StoredRecord for Entity {
     const FOLDER: &str = "entity";
 }
 
-impl Kept for Group {
+impl StoredRecord for Group {
     const FOLDER: &str = "group";
 }
 
-impl Record for Entity {
+impl IdentityRecord for Entity {
     fn id(&self) -> &str {
         &self.id
     }
@@ -137,22 +137,23 @@ impl Record for Entity {
         &self.name
     }
 
-    fn aliases(&self) -> &[Alias] {
+    fn aliases(&self) -> &[AliasRecord] {
         &self.aliases
     }
 
-    fn pointers(&self) -> Vec<String> {
+    fn extra_index_paths(&self) -> Vec<String> {
         let groups = self.groups.iter();
-        let groups = groups.map(|group| [MEMBERS, group, "/", &self.id].concat());
-        let external = (!self.external_id.is_empty()).then(|| of_external_id(&self.external_id));
+        let groups = groups.map(|group| [MEMBER_PREFIX, group, "/", &self.id].concat());
+        let external =
+            (!self.external_id.is_empty()).then(|| external_id_index_path(&self.external_id));
         groups
-            .chain(self.merged.iter().map(|id| [MERGED, id].concat()))
+            .chain(self.merged.iter().map(|id| [MERGED_PREFIX, id].concat()))
             .chain(external)
             .collect()
     }
 }
 
-impl Record for Group {
+impl IdentityRecord for Group {
     fn id(&self) -> &str {
         &self.id
     }
@@ -161,174 +162,197 @@ impl Record for Group {
         &self.name
     }
 
-    fn aliases(&self) -> &[Alias] {
+    fn aliases(&self) -> &[AliasRecord] {
         self.alias.as_slice()
     }
 
-    fn pointers(&self) -> Vec<String> {
+    fn extra_index_paths(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
 /// For each group a folder with the entities that are in it.
-const MEMBERS: &str = "member/";
+const MEMBER_PREFIX: &str = "member/";
 /// Entities that are part of others.
-const MERGED: &str = "merged/";
+const MERGED_PREFIX: &str = "merged/";
 
 /// Entities by `external_id`, in which case matters.
-const EXTERNAL_IDS: &str = "entity-external-id/";
+const EXTERNAL_ID_PREFIX: &str = "entity-external-id/";
 
-fn of_external_id(external_id: &str) -> String {
-    [EXTERNAL_IDS, &hex::encode(Sha256::digest(external_id))].concat()
+fn external_id_index_path(external_id: &str) -> String {
+    [
+        EXTERNAL_ID_PREFIX,
+        &hex::encode(Sha256::digest(external_id)),
+    ]
+    .concat()
 }
 
-fn of_name<R: Record>(name: &str) -> String {
-    [R::FOLDER, "-name/", &hash(name)].concat()
+fn name_index_path<R: IdentityRecord>(name: &str) -> String {
+    [R::FOLDER, "-name/", &hash_name(name)].concat()
 }
 
-fn of_alias<R: Record>(mount_accessor: &str, name: &str) -> String {
-    let (mount, name) = (hash(mount_accessor), hash(name));
+fn alias_name_index_path<R: IdentityRecord>(mount_accessor: &str, name: &str) -> String {
+    let (mount, name) = (hash_name(mount_accessor), hash_name(name));
     [R::FOLDER, "-alias-name/", &mount, "/", &name].concat()
 }
 
 /// The folder in which each entity alias of an auth method has exactly one value.
 #[must_use]
-pub fn entity_aliases(mount_accessor: &str) -> String {
-    let mut folder = of_alias::<Entity>(mount_accessor, "");
+pub fn entity_alias_folder(mount_accessor: &str) -> String {
+    let mut folder = alias_name_index_path::<Entity>(mount_accessor, "");
     folder.truncate(folder.rfind('/').unwrap_or_default());
     folder
 }
 
 /// Whether a path of the identity store holds a group or a pointer to one. Only the endpoints for groups and their aliases write there.
 #[must_use]
-pub fn is_of_group(path: &str) -> bool {
+pub fn is_group_path(path: &str) -> bool {
     path.starts_with(Group::FOLDER)
 }
 
 /// The folder of pointers for the ids of aliases.
-pub(crate) fn alias_ids<R: Record>() -> String {
+pub(crate) fn alias_id_folder<R: IdentityRecord>() -> String {
     [R::FOLDER, "-alias"].concat()
 }
 
-fn hash(name: &str) -> String {
+fn hash_name(name: &str) -> String {
     hex::encode(Sha256::digest(name.legacy_case()))
 }
 
 /// A record's own name, or with a mount accessor the name of an alias.
 #[derive(Clone, Copy)]
-struct Key<'a> {
+struct IdentityNameKey<'a> {
     mount_accessor: Option<&'a str>,
     name: &'a str,
 }
 
-impl Key<'_> {
-    fn all_of<R: Record>(record: &R) -> impl Iterator<Item = Key<'_>> {
-        let aliases = record.aliases().iter().map(|alias| Key {
+impl IdentityNameKey<'_> {
+    fn for_record<R: IdentityRecord>(record: &R) -> impl Iterator<Item = IdentityNameKey<'_>> {
+        let aliases = record.aliases().iter().map(|alias| IdentityNameKey {
             mount_accessor: Some(&alias.mount_accessor),
             name: &alias.name,
         });
-        aliases.chain([Key {
+        aliases.chain([IdentityNameKey {
             mount_accessor: None,
             name: record.name(),
         }])
     }
 
     /// Has the legacy form of the name at every feature level, so that records of all versions are found alike.
-    fn pointer<R: Record>(self) -> String {
+    fn index_path<R: IdentityRecord>(self) -> String {
         match self.mount_accessor {
-            Some(mount_accessor) => of_alias::<R>(mount_accessor, self.name),
-            None => of_name::<R>(self.name),
+            Some(mount_accessor) => alias_name_index_path::<R>(mount_accessor, self.name),
+            None => name_index_path::<R>(self.name),
         }
     }
 
     /// A second pointer, by Vault's form, for the few names in which that differs.
-    fn folded_pointer<R: Record>(self) -> String {
+    fn folded_index_path<R: IdentityRecord>(self) -> String {
         let (mount, name) = (
             self.mount_accessor.unwrap_or_default(),
             self.name.fold_case(),
         );
-        [R::FOLDER, "-folded/", &hash(mount), "/", &hash(&name)].concat()
+        [
+            R::FOLDER,
+            "-folded/",
+            &hash_name(mount),
+            "/",
+            &hash_name(&name),
+        ]
+        .concat()
     }
 
     /// The ID of the record that has this name in either form.
-    async fn id<R: Record>(self, store: &Transaction<'_>) -> Result<Option<String>, Failure> {
+    async fn find_id<R: IdentityRecord>(
+        self,
+        store: &Transaction<'_>,
+    ) -> Result<Option<String>, Failure> {
         let folded = self.name.fold_case();
-        let mut id = store.read(&self.pointer::<R>(), false).await?;
+        let mut id = store.read(&self.index_path::<R>(), false).await?;
         if id.is_none() && folded != self.name.legacy_case() {
-            let lower = Key {
+            let lower = IdentityNameKey {
                 mount_accessor: self.mount_accessor,
                 name: &folded,
             };
-            id = store.read(&lower.pointer::<R>(), false).await?;
+            id = store.read(&lower.index_path::<R>(), false).await?;
         }
         if id.is_some() || !case::has_variants(&folded) {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
         }
         // Version 0.2.0 leaves the second pointer of an imported record behind when it renames the record.
-        let record = follow::<R>(store, &self.folded_pointer::<R>()).await?;
-        let is_same = |key: Key<'_>| {
+        let record = find_by_index_path::<R>(store, &self.folded_index_path::<R>()).await?;
+        let is_same = |key: IdentityNameKey<'_>| {
             key.mount_accessor == self.mount_accessor && key.name.fold_case() == folded
         };
-        let record = record.filter(|record| Key::all_of(record).any(is_same));
+        let record = record.filter(|record| IdentityNameKey::for_record(record).any(is_same));
         Ok(record.map(|record| record.id().to_owned()))
     }
 
-    async fn record<R: Record>(self, store: &Transaction<'_>) -> Result<Option<R>, Failure> {
-        match self.id::<R>(store).await? {
-            Some(id) => by_id(store, &id).await,
+    async fn find_record<R: IdentityRecord>(
+        self,
+        store: &Transaction<'_>,
+    ) -> Result<Option<R>, Failure> {
+        match self.find_id::<R>(store).await? {
+            Some(id) => find_by_id(store, &id).await,
             None => Ok(None),
         }
     }
 }
 
 /// The second pointers of `records`, with their IDs.
-fn folded_pointers<R: Record>(records: &[R]) -> Vec<(String, &str)> {
-    let mut pointers = Vec::new();
+fn folded_index_entries<R: IdentityRecord>(records: &[R]) -> Vec<(String, &str)> {
+    let mut entries = Vec::new();
     for record in records {
-        let keys = Key::all_of(record).filter(|key| key.name.fold_case() != key.name.legacy_case());
-        pointers.extend(keys.map(|key| (key.folded_pointer::<R>(), record.id())));
+        let keys = IdentityNameKey::for_record(record)
+            .filter(|key| key.name.fold_case() != key.name.legacy_case());
+        entries.extend(keys.map(|key| (key.folded_index_path::<R>(), record.id())));
     }
-    pointers
+    entries
 }
 
 /// All that `records` have in storage.
-pub(crate) fn rows<R: Record>(records: &[R]) -> Result<BTreeMap<String, Text>, Failure> {
-    let mut rows = BTreeMap::new();
+pub(crate) fn storage_entries<R: IdentityRecord>(
+    records: &[R],
+) -> Result<BTreeMap<String, ZeroizingVec>, Failure> {
+    let mut entries = BTreeMap::new();
     for record in records {
-        let mut pointers = record.pointers();
-        pointers.push(of_name::<R>(record.name()));
+        let mut index_paths = record.extra_index_paths();
+        index_paths.push(name_index_path::<R>(record.name()));
         for alias in record.aliases() {
-            pointers.push([&alias_ids::<R>(), "/", &alias.id].concat());
-            pointers.push(of_alias::<R>(&alias.mount_accessor, &alias.name));
+            index_paths.push([&alias_id_folder::<R>(), "/", &alias.id].concat());
+            index_paths.push(alias_name_index_path::<R>(
+                &alias.mount_accessor,
+                &alias.name,
+            ));
         }
         let id = record.id();
-        let here = pointers.into_iter();
-        rows.extend(here.map(|path| (path, Text::new(id.as_bytes().to_vec()))));
-        rows.insert([R::FOLDER, "/", id].concat(), text(record)?);
+        let paths = index_paths.into_iter();
+        entries.extend(paths.map(|path| (path, ZeroizingVec::new(id.as_bytes().to_vec()))));
+        entries.insert([R::FOLDER, "/", id].concat(), to_json_bytes(record)?);
     }
-    Ok(rows)
+    Ok(entries)
 }
 
 /// Makes storage hold `after` instead of `before`: in one call all that take something from each other. Read before, not after: looking for
 /// own writes takes time.
-pub(crate) fn save<R: Record>(
+pub(crate) fn save_records<R: IdentityRecord>(
     store: &Transaction<'_>,
     before: &[R],
     after: &[R],
 ) -> Result<(), Failure> {
-    let folded = folded_pointers(after);
-    for (path, _) in folded_pointers(before) {
-        if folded.iter().all(|(kept, _)| *kept != path) {
+    let folded = folded_index_entries(after);
+    for (path, _) in folded_index_entries(before) {
+        if folded.iter().all(|(retained, _)| *retained != path) {
             store.write(path, None, false);
         }
     }
     if case::stores_folded(store.feature_level()) {
         // Even if the name is unchanged: a record from a lower level has none.
         for (path, id) in folded {
-            store.write(path, Some(Text::new(id.as_bytes().to_vec())), false);
+            store.write(path, Some(ZeroizingVec::new(id.as_bytes().to_vec())), false);
         }
     }
-    let (before, after) = (rows(before)?, rows(after)?);
+    let (before, after) = (storage_entries(before)?, storage_entries(after)?);
     for path in before.keys().filter(|path| !after.contains_key(*path)) {
         store.write(path.clone(), None, false);
     }
@@ -342,147 +366,154 @@ pub(crate) fn save<R: Record>(
 
 /// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and conditions are then discarded.
 pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Failure> {
-    match store.save().await {
+    match store.commit_now().await {
         Err(Failure::EntryTooLarge(_)) => Ok(false),
         outcome => outcome.map(|()| true),
     }
 }
 
 /// The one with this id, whatever a client has sent as such.
-pub(crate) async fn by_id<R: Record>(
+pub(crate) async fn find_by_id<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<Option<R>, Failure> {
-    if id.len() > 64 || !is_name(id) {
+    if id.len() > 64 || !is_generic_name(id) {
         return Ok(None);
     }
     store.get(id).await
 }
 
 /// Bytes of the one with this ID, if there is one. The request is not conditional on it.
-pub(crate) async fn stored_len<R: Record>(
+pub(crate) async fn stored_len<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<Option<usize>, Failure> {
-    if id.len() > 64 || !is_name(id) {
+    if id.len() > 64 || !is_generic_name(id) {
         return Ok(None);
     }
     // Called for each of many, and a read from memory does not yield.
     consume_budget().await;
-    let stored = store.glance(&[R::FOLDER, "/", id].concat(), false).await?;
+    let stored = store
+        .read_untracked(&[R::FOLDER, "/", id].concat(), false)
+        .await?;
     Ok(stored.map(|stored| stored.len()))
 }
 
-async fn follow<R: Record>(store: &Transaction<'_>, path: &str) -> Result<Option<R>, Failure> {
+async fn find_by_index_path<R: IdentityRecord>(
+    store: &Transaction<'_>,
+    path: &str,
+) -> Result<Option<R>, Failure> {
     let Some(id) = store.read(path, false).await? else {
         return Ok(None);
     };
     let id = std::str::from_utf8(&id).unwrap_or_default();
-    by_id(store, id).await
+    find_by_id(store, id).await
 }
 
 /// The one with this name.
-pub(crate) async fn by_name<R: Record>(
+pub(crate) async fn find_by_name<R: IdentityRecord>(
     store: &Transaction<'_>,
     name: &str,
 ) -> Result<Option<R>, Failure> {
-    Key {
+    IdentityNameKey {
         mount_accessor: None,
         name,
     }
-    .record(store)
+    .find_record(store)
     .await
 }
 
 /// The entity with this `external_id`.
-pub(crate) async fn by_external_id(
+pub(crate) async fn find_by_external_id(
     store: &Transaction<'_>,
     external_id: &str,
 ) -> Result<Option<Entity>, Failure> {
-    follow(store, &of_external_id(external_id)).await
+    find_by_index_path(store, &external_id_index_path(external_id)).await
 }
 
 /// The one with the alias of this id.
-pub(crate) async fn by_alias_id<R: Record>(
+pub(crate) async fn find_by_alias_id<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<Option<R>, Failure> {
-    if id.len() > 64 || !is_name(id) {
+    if id.len() > 64 || !is_generic_name(id) {
         return Ok(None);
     }
-    follow(store, &[&alias_ids::<R>(), "/", id].concat()).await
+    find_by_index_path(store, &[&alias_id_folder::<R>(), "/", id].concat()).await
 }
 
 /// The one that a mount calls so.
-pub(crate) async fn by_alias<R: Record>(
+pub(crate) async fn find_by_alias<R: IdentityRecord>(
     store: &Transaction<'_>,
     mount_accessor: &str,
     name: &str,
 ) -> Result<Option<R>, Failure> {
     let mount_accessor = Some(mount_accessor);
-    Key {
+    IdentityNameKey {
         mount_accessor,
         name,
     }
-    .record(store)
+    .find_record(store)
     .await
 }
 
 /// The ID of the group that a mount calls so.
-pub(crate) async fn group_id_by_alias(
+pub(crate) async fn find_group_id_by_alias(
     store: &Transaction<'_>,
     mount_accessor: &str,
     name: &str,
 ) -> Result<Option<String>, Failure> {
     let mount_accessor = Some(mount_accessor);
-    Key {
+    IdentityNameKey {
         mount_accessor,
         name,
     }
-    .id::<Group>(store)
+    .find_id::<Group>(store)
     .await
 }
 
 /// The entity with this id, or the one that it has become part of.
-pub(crate) async fn by_id_ever(
+pub(crate) async fn find_entity_or_merge_target(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<Option<Entity>, Failure> {
-    match by_id(store, id).await? {
-        None if is_name(id) && id.len() <= 64 => follow(store, &[MERGED, id].concat()).await,
-        found => Ok(found),
+    match find_by_id(store, id).await? {
+        None if is_generic_name(id) && id.len() <= 64 => {
+            find_by_index_path(store, &[MERGED_PREFIX, id].concat()).await
+        }
+        entity => Ok(entity),
     }
 }
 
 /// Ids of the entities that are in a group themselves.
-pub(crate) async fn members(
+pub(crate) async fn member_entity_ids(
     store: &Transaction<'_>,
-    group: &str,
+    group_id: &str,
 ) -> Result<BTreeSet<String>, Failure> {
-    let ids = store.list(&[MEMBERS, group].concat()).await?;
+    let ids = store.list(&[MEMBER_PREFIX, group_id].concat()).await?;
     Ok(ids.into_iter().collect())
 }
 
 /// The groups that an entity is in itself, and those that these are in. They stay parsed: one may list thousands of subgroups.
-pub(crate) async fn groups_of(
+pub(crate) async fn direct_and_inherited_groups(
     store: &Transaction<'_>,
     entity: &Entity,
 ) -> Result<(Vec<Arc<Group>>, Vec<Arc<Group>>), Failure> {
     let (mut direct, mut inherited) = (Vec::new(), Vec::new());
-    let mut known = entity.groups.clone();
-    let mut ahead = Vec::new();
+    let mut visited = entity.groups.clone();
+    let mut pending = Vec::new();
     for id in &entity.groups {
-        if let Some(group) = store.shared::<Group>(id).await? {
-            ahead.extend(group.parents.iter().cloned());
+        if let Some(group) = store.get_cached::<Group>(id).await? {
+            pending.extend(group.parents.iter().cloned());
             direct.push(group);
         }
     }
-    while let Some(id) = ahead.pop() {
-        if !known.insert(id.clone()) {
+    while let Some(id) = pending.pop() {
+        if !visited.insert(id.clone()) {
             continue;
         }
-        if let Some(group) = store.shared::<Group>(&id).await? {
-            ahead.extend(group.parents.iter().cloned());
+        if let Some(group) = store.get_cached::<Group>(&id).await? {
+            pending.extend(group.parents.iter().cloned());
             inherited.push(group);
         }
     }
@@ -490,11 +521,17 @@ pub(crate) async fn groups_of(
 }
 
 /// A name for who was given none, as `entity_1f0c9a3e`.
-pub(crate) async fn free_name<R: Record>(store: &Transaction<'_>) -> Result<String, Failure> {
+pub(crate) async fn generate_unique_name<R: IdentityRecord>(
+    store: &Transaction<'_>,
+) -> Result<String, Failure> {
     for _ in 0..16 {
-        let random = made::uuid()?;
+        let random = random::uuid()?;
         let name = [R::FOLDER, "_", random.get(..8).unwrap_or_default()].concat();
-        if store.read(&of_name::<R>(&name), false).await?.is_none() {
+        if store
+            .read(&name_index_path::<R>(&name), false)
+            .await?
+            .is_none()
+        {
             return Ok(name);
         }
     }
@@ -508,17 +545,17 @@ impl Entity {
     pub(crate) async fn new(
         store: &Transaction<'_>,
         name: &str,
-        now: u64,
+        now_ms: u64,
     ) -> Result<Self, Failure> {
         let name = match name {
-            "" => free_name::<Self>(store).await?,
+            "" => generate_unique_name::<Self>(store).await?,
             name => name.to_owned(),
         };
         Ok(Self {
-            id: made::uuid()?,
+            id: random::uuid()?,
             name,
-            created: now,
-            changed: now,
+            created: now_ms,
+            changed: now_ms,
             ..Self::default()
         })
     }
@@ -529,25 +566,25 @@ impl Group {
     pub(crate) async fn new(
         store: &Transaction<'_>,
         name: &str,
-        now: u64,
+        now_ms: u64,
     ) -> Result<Self, Failure> {
         let name = match name {
-            "" => free_name::<Self>(store).await?,
+            "" => generate_unique_name::<Self>(store).await?,
             name => name.to_owned(),
         };
         Ok(Self {
-            id: made::uuid()?,
+            id: random::uuid()?,
             name,
-            created: now,
+            created: now_ms,
             ..Self::default()
         })
     }
 
-    pub(crate) fn touch(&mut self, now: u64) {
-        self.changed = now;
+    pub(crate) fn touch(&mut self, now_ms: u64) {
+        self.changed = now_ms;
         self.version += 1;
     }
 }
 
 /// Where each entity has a value of its own.
-pub const ENTITIES: &str = Entity::FOLDER;
+pub const ENTITY_FOLDER: &str = Entity::FOLDER;

@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, sync::Mutex};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Cx, Failure, Fields, Gathered, Lease, Name, Operation, Rows, Stored, Transaction,
-    testing::{MemoryRows, TestMount},
+    Cx, Failure, Lease, NamePath, Operation, ReadWriteSet, RequestFields, StorageView, StoredValue,
+    Transaction,
+    testing::{MemoryStorageView, TestMount},
 };
 
 use super::{
-    groups,
-    records::{Entity, Group, save},
-    standing,
+    effective_policies, groups,
+    records::{Entity, Group, save_records},
     tests::{check, now, within},
 };
 
@@ -27,18 +27,18 @@ struct Cost {
 
 /// Counts, rejects commits above the default `max_entry_size`, and calls `before_commit` with the number of commits so far.
 struct Meter<'a> {
-    data: &'a MemoryRows,
+    data: &'a MemoryStorageView,
     cost: Mutex<Cost>,
     before_commit: &'a (dyn Fn(usize) + Sync),
 }
 
 #[async_trait]
-impl Rows for Meter<'_> {
+impl StorageView for Meter<'_> {
     fn feature_level(&self) -> u32 {
         self.data.feature_level()
     }
 
-    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
+    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, Failure> {
         let stored = self.data.get(path, wrapped).await?;
         let mut cost = self.cost.lock().unwrap();
         cost.rows_read += 1;
@@ -52,7 +52,7 @@ impl Rows for Meter<'_> {
         Ok(names)
     }
 
-    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+    async fn commit(&self, gathered: ReadWriteSet, lease: Option<&Lease>) -> Result<(), Failure> {
         let values = gathered.writes.iter().filter_map(|it| it.value.as_ref());
         // An encrypted path takes about 150 bytes.
         let paths = gathered.writes.len() + gathered.reads.len();
@@ -63,7 +63,7 @@ impl Rows for Meter<'_> {
         // On a thread without a runtime, so that it can send requests.
         let (hook, commits) = (self.before_commit, self.cost.lock().unwrap().commits);
         std::thread::scope(|scope| scope.spawn(|| hook(commits)).join().unwrap());
-        Rows::commit(self.data, gathered, lease).await?;
+        StorageView::commit(self.data, gathered, lease).await?;
         let mut cost = self.cost.lock().unwrap();
         cost.bytes_written += bytes;
         cost.commits += 1;
@@ -89,18 +89,21 @@ fn attempt(
         cost: Mutex::default(),
         before_commit,
     };
-    let fields = Fields::from(serde_json::Map::new());
-    now(mount.within(&fields, async |cx| {
+    let fields = RequestFields::from(serde_json::Map::new());
+    now(mount.with_transaction(&fields, async |cx| {
         let store = &Transaction::new(&meter);
         let cx = Cx { store, ..cx };
         match request {
             Request::Write(body) => {
-                groups::change(cx, serde_json::from_value(body).unwrap()).await?;
+                groups::write_group(cx, serde_json::from_value(body).unwrap()).await?;
             }
-            Request::Delete(name) => groups::remove_named(cx, Name { name }).await?,
-            Request::Rights => assert_eq!(standing(store, "user").await?.unwrap().policies, ["p"]),
+            Request::Delete(name) => groups::delete_group_by_name(cx, NamePath { name }).await?,
+            Request::Rights => assert_eq!(
+                effective_policies(store, "user").await?.unwrap().policies,
+                ["p"]
+            ),
         }
-        store.save().await
+        store.commit_now().await
     }))?;
     Ok(meter.cost.into_inner().unwrap())
 }
@@ -143,8 +146,8 @@ fn filled(level: u32, count: usize) -> TestMount<'static> {
         ..Entity::default()
     };
     within(&mount.data, async |store| {
-        save(store, &[], &groups)?;
-        save(store, &[], &[user])
+        save_records(store, &[], &groups)?;
+        save_records(store, &[], &[user])
     });
     mount
 }
@@ -158,7 +161,9 @@ fn upgraded(count: usize) -> TestMount<'static> {
 }
 
 fn parent(mount: &TestMount<'_>) -> Group {
-    within(&mount.data, async |store| store.need("parent").await)
+    within(&mount.data, async |store| {
+        store.get_or_not_found("parent").await
+    })
 }
 
 fn assert_subgroups(mount: &TestMount<'_>, expected: &[String]) {
@@ -204,7 +209,7 @@ fn setting_subgroups_and_deleting_their_parent_are_linear() {
         assert_eq!(group.unwrap()["member_group_ids"], json!(ids(count)));
         let delete = cost(&mount, Request::Delete("parent".to_owned()));
         // The record and the name of each other group, and three rows of the entity.
-        assert_eq!(mount.data.all().len(), 2 * (count + 2) + 3);
+        assert_eq!(mount.data.paths().len(), 2 * (count + 2) + 3);
         [set, delete].map(|it| [it.rows_read, it.bytes_read, it.bytes_written])
     });
     for (few, many) in few.as_flattened().iter().zip(many.as_flattened()) {
@@ -264,7 +269,7 @@ fn a_change_that_began_at_level_1_conflicts_with_a_conversion() {
     let mount = upgraded(100);
     mount.data.set_feature_level(1);
     let body = json!({ "id": "parent", "member_group_ids": ids(99) });
-    let (_, removal) = now(mount.decide(Operation::Write, "group", body)).unwrap();
+    let (_, removal) = now(mount.run_uncommitted(Operation::Write, "group", body)).unwrap();
     mount.data.set_feature_level(2);
     let removal = Mutex::new(Some(removal));
     // The rows are written, and the list is not emptied yet.
@@ -287,7 +292,7 @@ fn a_step_that_adds_rows_conflicts_with_the_deletion_of_the_parent() {
     let overtake = |commits| {
         if commits == 2 {
             let store = Transaction::new(&mount.data);
-            now(store.need::<Group>("parent")).unwrap();
+            now(store.get_or_not_found::<Group>("parent")).unwrap();
             store.remove::<Group>("parent");
             *deletion.lock().unwrap() = Some(store.finish());
         }

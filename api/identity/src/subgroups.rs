@@ -14,19 +14,21 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
 };
 
-use strongroom_kit::{Failure, Kept, Storable, Transaction, feature::Feature, store::nothing};
+use strongroom_kit::{
+    Failure, Storable, StoredRecord, Transaction, feature::Feature, store::empty_value,
+};
 use tokio::task::coop::consume_budget;
 
-use super::records::{Group, PATH_BYTES, STEP_BYTES, commit_if_fits};
+use super::records::{BATCH_BYTES, Group, PATH_BYTES, commit_if_fits};
 
 /// Has a folder for each group, with a row for each of its subgroups.
-const SUBGROUPS: &str = "subgroup";
+const SUBGROUP_FOLDER: &str = "subgroup";
 /// A list up to this length costs too little to be worth the commits that convert it.
-const SHORT_LIST: usize = 32;
+const MAX_UNCONVERTED_LIST_LEN: usize = 32;
 
 /// The path of the row that links `parent` to its subgroup `id`.
-pub(super) fn row(parent: &str, id: &str) -> String {
-    [SUBGROUPS, parent, id].join("/")
+pub(super) fn link_path(parent: &str, id: &str) -> String {
+    [SUBGROUP_FOLDER, parent, id].join("/")
 }
 
 fn allows_rows(store: &Transaction<'_>) -> bool {
@@ -39,13 +41,13 @@ pub(super) fn uses_rows(store: &Transaction<'_>, group: &Group) -> bool {
 }
 
 /// IDs of the direct subgroups, without the links that this transaction has written.
-pub(super) async fn of(
+pub(super) async fn list_ids(
     store: &Transaction<'_>,
     group: &Group,
 ) -> Result<BTreeSet<String>, Failure> {
     let mut ids = group.members.clone();
     if group.has_subgroup_rows {
-        ids.extend(store.list(&[SUBGROUPS, &group.id].join("/")).await?);
+        ids.extend(store.list(&[SUBGROUP_FOLDER, &group.id].join("/")).await?);
     }
     Ok(ids)
 }
@@ -54,7 +56,7 @@ pub(super) async fn of(
 pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
     if uses_rows(store, parent) {
         parent.has_subgroup_rows = true;
-        store.write(row(&parent.id, id), Some(nothing()), false);
+        store.write(link_path(&parent.id, id), Some(empty_value()), false);
     } else {
         parent.members.insert(id.to_owned());
     }
@@ -64,30 +66,33 @@ pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
 pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
     parent.members.remove(id);
     if parent.has_subgroup_rows {
-        store.write(row(&parent.id, id), None, false);
+        store.write(link_path(&parent.id, id), None, false);
     }
 }
 
 /// Moves a long list from the record of the group `id` into rows, in commits that change no membership. Returns whether it has tried:
 /// what the request has read is then no longer a condition of what it writes. The request must not have written anything.
-pub(super) async fn convert(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
+pub(super) async fn convert_list_to_rows(
+    store: &Transaction<'_>,
+    id: &str,
+) -> Result<bool, Failure> {
     if !allows_rows(store) || !has_long_list(store, id).await? {
         return Ok(false);
     }
-    let mut last = String::new();
+    let mut last_id = String::new();
     // The list is emptied last, so that the record is written twice however many steps there are.
-    while let Some(group) = store.shared::<Group>(id).await? {
+    while let Some(group) = store.get_cached::<Group>(id).await? {
         let rest = group
             .members
-            .range::<str, _>((Excluded(last.as_str()), Unbounded));
-        let step: Vec<_> = rest.take(STEP_BYTES / PATH_BYTES).collect();
-        let is_done = step.is_empty();
-        match step.last() {
+            .range::<str, _>((Excluded(last_id.as_str()), Unbounded));
+        let batch: Vec<_> = rest.take(BATCH_BYTES / PATH_BYTES).collect();
+        let is_done = batch.is_empty();
+        match batch.last() {
             Some(&end) if group.has_subgroup_rows => {
-                for member in &step {
-                    store.write(row(id, member), Some(nothing()), false);
+                for member in &batch {
+                    store.write(link_path(id, member), Some(empty_value()), false);
                 }
-                last.clone_from(end);
+                last_id.clone_from(end);
             }
             Some(_) => {
                 let mut marked = Group::clone(&group);
@@ -113,8 +118,8 @@ pub(super) async fn convert(store: &Transaction<'_>, id: &str) -> Result<bool, F
 async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
     // Called for each of many parents, and a read from memory does not yield.
     consume_budget().await;
-    let path = [<Group as Kept>::FOLDER, id].join("/");
-    let stored = store.glance(&path, false).await?;
+    let path = [<Group as StoredRecord>::FOLDER, id].join("/");
+    let stored = store.read_untracked(&path, false).await?;
     let group = stored.and_then(|stored| Group::decode(&stored));
-    Ok(group.is_some_and(|group| group.members.len() > SHORT_LIST))
+    Ok(group.is_some_and(|group| group.members.len() > MAX_UNCONVERTED_LIST_LEN))
 }

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Alias, Failure, Operation, Rows as _, Transaction,
-    testing::{MemoryRows, TestMount},
+    Failure, LoginAlias, Operation, StorageView as _, Transaction,
+    testing::{MemoryStorageView, TestMount},
 };
 
 use crate::recorded::answer;
 
 use super::{
-    LoggedIn, endpoints, of_login,
-    records::{Entity, Group, Record, rows},
-    standing, subgroups,
+    LoginEntity, effective_policies, endpoints,
+    records::{Entity, Group, IdentityRecord, storage_entries},
+    resolve_login_entity, subgroups,
 };
 
 /// Two auth methods, as in the recordings.
@@ -33,7 +33,7 @@ pub(super) fn now<T>(work: impl Future<Output = T>) -> T {
 
 /// Does something in a transaction, as the server does outside of this mount's endpoints.
 pub(super) fn within<T>(
-    data: &MemoryRows,
+    data: &MemoryStorageView,
     work: impl AsyncFnOnce(&Transaction<'_>) -> Result<T, Failure>,
 ) -> T {
     let transaction = Transaction::new(data);
@@ -114,33 +114,39 @@ fn same(wanted: &Value, got: &Value, ids: &mut BTreeMap<String, String>) -> bool
     }
 }
 
-fn login(data: &MemoryRows, mount: &str, name: &str, note: &str, groups: &[&str]) -> LoggedIn {
-    let alias = Alias {
+fn login(
+    data: &MemoryStorageView,
+    mount: &str,
+    name: &str,
+    note: &str,
+    groups: &[&str],
+) -> LoginEntity {
+    let alias = LoginAlias {
         name: name.to_owned(),
         metadata: [("note".to_owned(), note.to_owned())].into(),
     };
     let groups: Vec<_> = groups.iter().map(|name| (*name).to_owned()).collect();
     within(data, async |store| {
-        of_login(store, 1, mount, &alias, &groups).await
+        resolve_login_entity(store, 1, mount, &alias, &groups).await
     })
 }
 
 #[test]
 fn alias_metadata_is_the_custom_metadata_of_a_new_alias_only() {
-    let data = MemoryRows::default();
+    let data = MemoryStorageView::default();
     for (name, team, want) in [("ann", "a", "a"), ("ann", "b", "a"), ("bob", "b", "b")] {
-        let alias = Alias {
+        let alias = LoginAlias {
             name: name.to_owned(),
-            ..Alias::default()
+            ..LoginAlias::default()
         };
-        let mut grant = strongroom_kit::Grant::default();
+        let mut grant = strongroom_kit::LoginGrant::default();
         grant
             .token
             .alias_metadata
             .insert("team".to_owned(), team.to_owned());
         let who = within(&data, async |store| {
-            let logged_in = super::of_grant(store, 1, "u1", &alias, &grant).await?;
-            standing(store, &logged_in.entity_id).await
+            let logged_in = super::resolve_grant_entity(store, 1, "u1", &alias, &grant).await?;
+            effective_policies(store, &logged_in.entity_id).await
         });
         assert_eq!(
             who.unwrap().entity.aliases["u1"].custom_metadata["team"],
@@ -168,23 +174,23 @@ fn who_logs_in_again_is_the_same_and_writes_only_what_is_new() {
         assert_eq!(next.entity_id == first.entity_id, is_first, "{what}");
         assert_eq!(next.changed_rights, changed, "{what}");
     }
-    let alias = Alias {
+    let alias = LoginAlias {
         name: "bob".to_owned(),
         metadata: [("note".to_owned(), "y".to_owned())].into(),
     };
     let transaction = Transaction::new(&mount.data);
-    now(of_login(&transaction, 2, "a1", &alias, &[])).unwrap();
+    now(resolve_login_entity(&transaction, 2, "a1", &alias, &[])).unwrap();
     let gathered = transaction.finish();
     assert!(gathered.writes.is_empty());
     assert_eq!(gathered.reads.len(), 2, "{:?}", gathered.reads);
-    let nobody = now(of_login(
+    let nobody = now(resolve_login_entity(
         &Transaction::new(&mount.data),
         2,
         "a1",
-        &Alias::default(),
+        &LoginAlias::default(),
         &[],
     ));
-    assert_eq!(nobody, Err(Failure::bad("empty alias name")));
+    assert_eq!(nobody, Err(Failure::bad_request("empty alias name")));
 }
 
 #[test]
@@ -200,7 +206,9 @@ fn external_groups_are_those_that_the_last_login_says() {
         write("group-alias", alias);
     }
     let policies = |entity_id: &str| {
-        let standing = within(&mount.data, async |store| standing(store, entity_id).await);
+        let standing = within(&mount.data, async |store| {
+            effective_policies(store, entity_id).await
+        });
         standing.unwrap().policies.join(" ")
     };
     for (accessor, groups, want, changed) in [
@@ -241,7 +249,11 @@ fn standing_tells_all_that_rights_depend_on() {
     let inner = write("group", inner)["id"].clone();
     let outer = json!({ "name": "out", "policies": "q", "member_group_ids": inner, "metadata": { "a": "b" } });
     let outer = write("group", outer)["id"].clone();
-    let ask = |id: &str| within(&mount.data, async |store| standing(store, id).await);
+    let ask = |id: &str| {
+        within(&mount.data, async |store| {
+            effective_policies(store, id).await
+        })
+    };
     let told = ask(&bob).unwrap();
     let alias_id = &told.entity.aliases["a1"].id;
     let want = json!({
@@ -288,26 +300,26 @@ fn an_alias_outlives_its_mount() {
 }
 
 /// All entities or groups.
-pub(super) fn all<R: Record>(data: &MemoryRows) -> Vec<R> {
+pub(super) fn all<R: IdentityRecord>(data: &MemoryStorageView) -> Vec<R> {
     within(data, async |store| {
         let mut all = Vec::new();
         for id in store.names::<R>("").await? {
-            all.push(store.need::<R>(&id).await?);
+            all.push(store.get_or_not_found::<R>(&id).await?);
         }
         Ok(all)
     })
 }
 
 /// Storage holds what the records say and nothing else, and they agree with each other.
-pub(super) fn check(data: &MemoryRows) {
+pub(super) fn check(data: &MemoryStorageView) {
     let (entities, groups) = (all::<Entity>(data), all::<Group>(data));
-    let mut wanted = rows(&entities).unwrap();
-    wanted.extend(rows(&groups).unwrap());
+    let mut wanted = storage_entries(&entities).unwrap();
+    wanted.extend(storage_entries(&groups).unwrap());
     let by_id: BTreeMap<_, _> = groups.iter().map(|group| (&group.id, group)).collect();
-    let stored: Vec<_> = data.all().into_iter().map(|(path, _)| path).collect();
+    let stored: Vec<_> = data.paths().into_iter().map(|(path, _)| path).collect();
     for group in &groups {
         for parent in group.parents.iter().map(|id| by_id[id]) {
-            let row = subgroups::row(&parent.id, &group.id);
+            let row = subgroups::link_path(&parent.id, &group.id);
             if parent.has_subgroup_rows && stored.binary_search(&row).is_ok() {
                 wanted.insert(row, Vec::new().into());
             } else {
@@ -346,7 +358,7 @@ struct Step(u8, [u8; 4]);
 fn take(mount: &TestMount<'_>, Step(what, [a, b, c, d]): &Step) {
     let entities = all::<Entity>(&mount.data);
     let groups = all::<Group>(&mount.data);
-    fn pick<R: Record>(all: &[R], at: u8) -> String {
+    fn pick<R: IdentityRecord>(all: &[R], at: u8) -> String {
         let one = all.get(usize::from(at) % all.len().max(1));
         one.map(|one| one.id().to_owned()).unwrap_or_default()
     }
@@ -410,12 +422,12 @@ fn take(mount: &TestMount<'_>, Step(what, [a, b, c, d]): &Step) {
         14 => {
             let path = format!("group/id/{}", pick(&groups, *a));
             // There may be none.
-            let _ = mount.ask(Operation::Delete, &path, "{}");
+            let _ = mount.run_blocking(Operation::Delete, &path, "{}");
             return;
         }
         15 => {
             let path = format!("entity-alias/id/{alias}");
-            let _ = mount.ask(Operation::Delete, &path, "{}");
+            let _ = mount.run_blocking(Operation::Delete, &path, "{}");
             return;
         }
         _ => {
@@ -426,7 +438,7 @@ fn take(mount: &TestMount<'_>, Step(what, [a, b, c, d]): &Step) {
             return;
         }
     };
-    match mount.ask(Operation::Write, path, &body) {
+    match mount.run_blocking(Operation::Write, path, &body) {
         Ok(_) | Err(Failure::BadRequest(_)) => {}
         Err(other) => panic!("{path} {body}: {other:?}"),
     }

@@ -9,12 +9,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use qrcode::{Color, QrCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Secret, aside::aside, encoding};
+use strongroom_kit::{Failure, Secret, cpu_pool::run_on_cpu_pool, encoding};
 use zeroize::Zeroizing;
 
 /// Hash algorithm of TOTP codes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum Algorithm {
+pub enum TotpAlgorithm {
     /// Supported by all authenticator apps.
     #[default]
     #[serde(rename = "SHA1")]
@@ -25,21 +25,21 @@ pub enum Algorithm {
     Sha512,
 }
 
-impl Algorithm {
+impl TotpAlgorithm {
     const ALL: [(&'static str, Self); 3] = [
         ("SHA1", Self::Sha1),
         ("SHA256", Self::Sha256),
         ("SHA512", Self::Sha512),
     ];
 
-    pub fn of(name: &str) -> Option<Self> {
-        let found = Self::ALL.iter().find(|(its, _)| *its == name);
-        found.map(|(_, algorithm)| *algorithm)
+    pub fn from_name(name: &str) -> Option<Self> {
+        let entry = Self::ALL.iter().find(|(candidate, _)| *candidate == name);
+        entry.map(|(_, algorithm)| *algorithm)
     }
 
     fn name(self) -> &'static str {
-        let found = Self::ALL.iter().find(|(_, its)| *its == self);
-        found.map_or("", |(name, _)| name)
+        let entry = Self::ALL.iter().find(|(_, candidate)| *candidate == self);
+        entry.map_or("", |(name, _)| name)
     }
 
     fn hmac(self) -> hmac::Algorithm {
@@ -53,8 +53,8 @@ impl Algorithm {
 
 /// How codes are made.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Manner {
-    pub algorithm: Algorithm,
+pub struct TotpParameters {
+    pub algorithm: TotpAlgorithm,
     /// 6 or 8.
     pub digits: u32,
     /// Seconds for which a code is shown: never 0.
@@ -86,9 +86,9 @@ pub fn encode(key: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(BASE32_NOPAD.encode(key))
 }
 
-impl Manner {
+impl TotpParameters {
     /// Number of the period that a time (seconds since the Unix epoch) lies in.
-    pub fn step(&self, now: u64) -> u64 {
+    pub fn time_step(&self, now: u64) -> u64 {
         now / self.period.max(1)
     }
 
@@ -98,8 +98,10 @@ impl Manner {
         let mac = hmac::sign(&key, &step.to_be_bytes());
         // RFC 4226, 5.3: the last four bits say where the number begins.
         let mac = mac.as_ref();
-        let at = usize::from(mac.last().copied().unwrap_or_default() & 0xf);
-        let bytes = mac.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
+        let offset = usize::from(mac.last().copied().unwrap_or_default() & 0xf);
+        let bytes = mac
+            .get(offset..offset + 4)
+            .and_then(|bytes| bytes.try_into().ok());
         let number = u32::from_be_bytes(bytes.unwrap_or_default()) & 0x7fff_ffff;
         let width = usize::try_from(self.digits).unwrap_or_default();
         let number = number % 10_u32.saturating_pow(self.digits);
@@ -107,31 +109,32 @@ impl Manner {
     }
 
     /// The period that `code` is of, if it is good now.
-    pub fn find(&self, key: &[u8], code: &str, now: u64) -> Option<u64> {
-        let step = self.step(now);
+    pub fn find_matching_step(&self, key: &[u8], code: &str, now: u64) -> Option<u64> {
+        let step = self.time_step(now);
         let mut steps = step.saturating_sub(self.skew)..=step.saturating_add(self.skew);
         steps.find(|step| {
-            let right = self.code(key, *step);
-            constant_time::verify_slices_are_equal(right.as_bytes(), code.as_bytes()).is_ok()
+            let expected = self.code(key, *step);
+            constant_time::verify_slices_are_equal(expected.as_bytes(), code.as_bytes()).is_ok()
         })
     }
 
     /// What an app is set up with.
     pub fn url(&self, key: &str, issuer: &str, account: &str) -> Secret {
-        let text = |text| utf8_percent_encode(text, RESERVED);
+        let encode_component =
+            |encode_component| utf8_percent_encode(encode_component, URL_ENCODE_SET);
         Secret::from(format!(
             "otpauth://totp/{}:{}?algorithm={}&digits={}&issuer={}&period={}&secret={key}",
-            text(issuer),
-            text(account),
+            encode_component(issuer),
+            encode_component(account),
             self.algorithm.name(),
             self.digits,
-            text(issuer),
+            encode_component(issuer),
             self.period,
         ))
     }
 }
 
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -139,25 +142,27 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@');
 
 /// Modules of white that a QR code has around it.
-const MARGIN: usize = 4;
+const QUIET_ZONE_MODULES: usize = 4;
 
 /// The QR code of `url`, drawn in the CPU pool; none if `size` is 0.
-pub async fn barcode_of(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
+pub async fn barcode_on_cpu_pool(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
     if size == 0 {
         return Ok(None);
     }
     let url = url.clone();
-    aside(move || barcode(url.reveal(), size)).await?.map(Some)
+    run_on_cpu_pool(move || barcode(url.reveal(), size))
+        .await?
+        .map(Some)
 }
 
 /// `text` as a QR code: a PNG of so many pixels in base64.
 pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
     let failed = |_| Failure::Internal("failed to generate a QR code".to_owned());
-    let code =
-        QrCode::new(text).map_err(|_| Failure::bad("the otpauth URL is too long for a QR code"))?;
+    let code = QrCode::new(text)
+        .map_err(|_| Failure::bad_request("the otpauth URL is too long for a QR code"))?;
     let modules = code.width();
     let pixels = usize::try_from(size).unwrap_or_default();
-    let scale = match pixels / (modules + 2 * MARGIN) {
+    let scale = match pixels / (modules + 2 * QUIET_ZONE_MODULES) {
         0 => pixels / modules,
         scale => scale,
     };
@@ -167,14 +172,14 @@ pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
         )));
     }
     let colors = code.to_colors();
-    let before = (pixels - modules * scale) / 2;
+    let padding = (pixels - modules * scale) / 2;
     let module = |pixel: usize| {
-        let at = pixel.checked_sub(before)? / scale;
-        (at < modules).then_some(at)
+        let index = pixel.checked_sub(padding)? / scale;
+        (index < modules).then_some(index)
     };
     let is_dark = |x, y| {
-        let at = module(y).zip(module(x)).map(|(y, x)| y * modules + x);
-        at.and_then(|at| colors.get(at)) == Some(&Color::Dark)
+        let index = module(y).zip(module(x)).map(|(y, x)| y * modules + x);
+        index.and_then(|index| colors.get(index)) == Some(&Color::Dark)
     };
     // One bit for each pixel, a line at a time; a bit that is set is white.
     let mut image = Vec::with_capacity(pixels * pixels.div_ceil(8));
@@ -218,21 +223,24 @@ mod tests {
             (20_000_000_000, "65353130", "77737706", "47863826"),
         ] {
             for (algorithm, len, want) in [
-                (Algorithm::Sha1, 20, sha1),
-                (Algorithm::Sha256, 32, sha256),
-                (Algorithm::Sha512, 64, sha512),
+                (TotpAlgorithm::Sha1, 20, sha1),
+                (TotpAlgorithm::Sha256, 32, sha256),
+                (TotpAlgorithm::Sha512, 64, sha512),
             ] {
-                let manner = Manner {
+                let manner = TotpParameters {
                     algorithm,
                     digits: 8,
                     period: 30,
                     skew: 1,
                 };
-                let step = manner.step(time);
+                let step = manner.time_step(time);
                 assert_eq!(*manner.code(&seed(len), step), want);
-                for (later, found) in [(0, true), (30, true), (60, false)] {
-                    let found = found.then_some(step);
-                    assert_eq!(manner.find(&seed(len), want, time + later), found);
+                for (later, entry) in [(0, true), (30, true), (60, false)] {
+                    let entry = entry.then_some(step);
+                    assert_eq!(
+                        manner.find_matching_step(&seed(len), want, time + later),
+                        entry
+                    );
                 }
             }
         }

@@ -8,33 +8,33 @@ use super::Failure;
 
 /// What `text` names.
 #[must_use]
-pub fn block(text: &str) -> Option<IpNet> {
+pub fn parse_cidr(text: &str) -> Option<IpNet> {
     let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
     text.parse().ok().or_else(address)
 }
 
 /// A block as Vault shows it: a single address without a length.
 #[must_use]
-pub fn shown(block: &IpNet) -> String {
-    if block.prefix_len() == block.max_prefix_len() {
-        block.addr().to_string()
+pub fn format_cidr(cidr: &IpNet) -> String {
+    if cidr.prefix_len() == cidr.max_prefix_len() {
+        cidr.addr().to_string()
     } else {
-        block.to_string()
+        cidr.to_string()
     }
 }
 
 /// Writes `blocks` as Vault shows them, so that who compares what is there with what was wanted sees the same in both.
-pub fn settle(blocks: &mut [String]) {
-    for text in blocks {
-        if let Some(block) = block(text) {
-            *text = shown(&block);
+pub fn normalize(cidrs: &mut [String]) {
+    for text in cidrs {
+        if let Some(cidr) = parse_cidr(text) {
+            *text = format_cidr(&cidr);
         }
     }
 }
 
 /// Says if one of the `blocks` in `field` is none.
-pub fn check(field: &str, blocks: &[String]) -> Result<(), Failure> {
-    if blocks.iter().all(|text| block(text).is_some()) {
+pub fn check(field: &str, cidrs: &[String]) -> Result<(), Failure> {
+    if cidrs.iter().all(|text| parse_cidr(text).is_some()) {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
@@ -44,20 +44,21 @@ pub fn check(field: &str, blocks: &[String]) -> Result<(), Failure> {
 
 /// Whether `client` is in one of the `blocks`, if there are any.
 #[must_use]
-pub fn admit(blocks: &[String], client: IpAddr) -> bool {
+pub fn allows(cidrs: &[String], client: IpAddr) -> bool {
     let client = client.to_canonical();
-    let holds = |text: &String| block(text).is_some_and(|block| block.contains(&client));
-    blocks.is_empty() || blocks.iter().any(holds)
+    let contains = |text: &String| parse_cidr(text).is_some_and(|cidr| cidr.contains(&client));
+    cidrs.is_empty() || cidrs.iter().any(contains)
 }
 
 /// Whether each of the `blocks` lies in one of `others`, if there are any of those.
 #[must_use]
-pub fn within(blocks: &[String], others: &[String]) -> bool {
-    let holds = |other: &String, inner| block(other).is_some_and(|other| other.contains(&inner));
-    let lies_in_one = |text: &String| {
-        block(text).is_some_and(|inner| others.iter().any(|other| holds(other, inner)))
+pub fn is_subset(cidrs: &[String], allowed: &[String]) -> bool {
+    let contains =
+        |outer: &String, inner| parse_cidr(outer).is_some_and(|outer| outer.contains(&inner));
+    let is_contained = |text: &String| {
+        parse_cidr(text).is_some_and(|inner| allowed.iter().any(|outer| contains(outer, inner)))
     };
-    others.is_empty() || blocks.iter().all(lies_in_one)
+    allowed.is_empty() || cidrs.iter().all(is_contained)
 }
 
 #[cfg(test)]
@@ -70,17 +71,17 @@ mod tests {
 
     #[test]
     fn single_addresses_are_shown_without_a_length() {
-        let mut blocks = texts("127.0.0.1/32 10.1.2.3/8 ::1/128 1.2.3.4 0::/0 nonsense");
-        settle(&mut blocks);
+        let mut cidrs = texts("127.0.0.1/32 10.1.2.3/8 ::1/128 1.2.3.4 0::/0 nonsense");
+        normalize(&mut cidrs);
         assert_eq!(
-            blocks,
+            cidrs,
             texts("127.0.0.1 10.1.2.3/8 ::1 1.2.3.4 ::/0 nonsense")
         );
     }
 
     #[test]
     fn who_is_let_in() {
-        for (blocks, client, want) in [
+        for (cidrs, client, want) in [
             ("", "9.9.9.9", true),
             ("10.1.2.3/8", "10.9.9.9", true),
             ("10.1.2.3/8", "::ffff:10.9.9.9", true),
@@ -90,14 +91,14 @@ mod tests {
             ("::/0", "9.9.9.9", false),
             ("nonsense", "9.9.9.9", false),
         ] {
-            let admitted = admit(&texts(blocks), client.parse().unwrap());
-            assert_eq!(admitted, want, "{client} in {blocks:?}");
+            let admitted = allows(&texts(cidrs), client.parse().unwrap());
+            assert_eq!(admitted, want, "{client} in {cidrs:?}");
         }
     }
 
     #[test]
     fn blocks_lie_in_others() {
-        for (blocks, others, want) in [
+        for (cidrs, others, want) in [
             ("1.1.1.1 ::1", "", true),
             ("", "10.0.0.0/8", true),
             ("10.1.0.0/16 9.9.9.9", "10.0.0.0/8 9.9.9.9/32", true),
@@ -106,9 +107,9 @@ mod tests {
             ("10.1.0.0/16", "nonsense", false),
         ] {
             assert_eq!(
-                within(&texts(blocks), &texts(others)),
+                is_subset(&texts(cidrs), &texts(others)),
                 want,
-                "{blocks:?} in {others:?}"
+                "{cidrs:?} in {others:?}"
             );
         }
     }

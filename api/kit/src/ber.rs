@@ -9,28 +9,29 @@ const LONG_TAG: u8 = 0x1f;
 /// Whether every value, at any depth, has a tag of one byte and a definite length, and ends inside of what holds it.
 #[must_use]
 pub fn lengths_fit(encoded: &[u8]) -> bool {
-    walk(encoded, MAX_DEPTH).is_some()
+    check_lengths(encoded, MAX_DEPTH).is_some()
 }
 
-fn walk(mut rest: &[u8], depth: usize) -> Option<()> {
+fn check_lengths(mut rest: &[u8], depth: usize) -> Option<()> {
     while !rest.is_empty() {
-        let (&[tag, first], after) = rest.split_first_chunk()?;
+        let (&[tag, first_length_byte], after) = rest.split_first_chunk()?;
         if tag & LONG_TAG == LONG_TAG {
             return None;
         }
-        let (length, after) = match first {
-            ..0x80 => (usize::from(first), after),
+        let (length, after) = match first_length_byte {
+            ..0x80 => (usize::from(first_length_byte), after),
             0x80 => return None,
             _ => {
-                let (digits, after) = after.split_at_checked(usize::from(first & 0x7f))?;
+                let (digits, after) =
+                    after.split_at_checked(usize::from(first_length_byte & 0x7f))?;
                 let add =
                     |sum: usize, digit: &u8| Some(sum.checked_mul(256)? | usize::from(*digit));
                 (digits.iter().try_fold(0, add)?, after)
             }
         };
-        let (inside, after) = after.split_at_checked(length)?;
+        let (contents, after) = after.split_at_checked(length)?;
         if tag & CONSTRUCTED != 0 {
-            walk(inside, depth.checked_sub(1)?)?;
+            check_lengths(contents, depth.checked_sub(1)?)?;
         }
         rest = after;
     }

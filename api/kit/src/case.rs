@@ -19,8 +19,8 @@ pub trait Case {
     fn loose_case(&self) -> String;
 
     /// The form that is stored at feature level `level`, and then the other one.
-    fn case_forms(&self, level: u32) -> [String; 2] {
-        if stores_folded(level) {
+    fn case_forms(&self, feature_level: u32) -> [String; 2] {
+        if stores_folded(feature_level) {
             [self.fold_case(), self.legacy_case()]
         } else {
             [self.legacy_case(), self.fold_case()]
@@ -28,8 +28,8 @@ pub trait Case {
     }
 
     /// The form that is stored at feature level `level`.
-    fn fold_at(&self, level: u32) -> String {
-        if stores_folded(level) {
+    fn fold_at(&self, feature_level: u32) -> String {
+        if stores_folded(feature_level) {
             self.fold_case()
         } else {
             self.legacy_case()
@@ -47,7 +47,7 @@ pub trait Case {
 
 impl Case for str {
     fn fold_case(&self) -> String {
-        self.chars().map(lower).collect()
+        self.chars().map(simple_lowercase).collect()
     }
 
     #[expect(clippy::disallowed_methods, reason = "it defines the legacy form")]
@@ -71,8 +71,8 @@ impl Case for str {
 
 /// Whether names are stored in Vault's form at feature level `level`.
 #[must_use]
-pub const fn stores_folded(level: u32) -> bool {
-    level >= Feature::FoldedNames.level()
+pub const fn stores_folded(feature_level: u32) -> bool {
+    feature_level >= Feature::FoldedNames.level()
 }
 
 /// Whether another lower-case name can have the same [`Case::loose_case`].
@@ -84,17 +84,19 @@ pub fn has_variants(name: &str) -> bool {
 /// The letters of [`Case::loose_case`]. Those of a prefix are a prefix of those of the whole text.
 pub fn loose_letters(text: &str) -> impl Iterator<Item = char> {
     let mut follows_i = false;
-    text.chars().map(lower).filter_map(move |letter| {
-        if follows_i && letter == '\u{307}' {
-            return None;
-        }
-        follows_i = letter == 'i';
-        Some(if letter == 'ς' { 'σ' } else { letter })
-    })
+    text.chars()
+        .map(simple_lowercase)
+        .filter_map(move |letter| {
+            if follows_i && letter == '\u{307}' {
+                return None;
+            }
+            follows_i = letter == 'i';
+            Some(if letter == 'ς' { 'σ' } else { letter })
+        })
 }
 
 /// Unicode's simple mapping. Only `İ` has a longer full mapping, which begins with the simple one.
-fn lower(letter: char) -> char {
+fn simple_lowercase(letter: char) -> char {
     letter.to_lowercase().next().unwrap_or(letter)
 }
 

@@ -8,7 +8,7 @@ use crate::{Failure, Feature};
 
 /// Seconds in `value`, `None` if it is no duration.
 #[must_use]
-pub fn seconds(value: &Value) -> Option<u64> {
+pub fn from_json(value: &Value) -> Option<u64> {
     match value {
         Value::Number(number) => number.as_u64(),
         Value::String(text) => parse(text),
@@ -19,13 +19,13 @@ pub fn seconds(value: &Value) -> Option<u64> {
 /// Whole seconds in `text`, rounded down.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
-    exact(text).map(|duration| duration.as_secs())
+    parse_exact(text).map(|duration| duration.as_secs())
 }
 
 /// Whole seconds in `text`, rounded up: for a value of which 0 would turn a safeguard off.
 #[must_use]
 pub fn parse_rounding_up(text: &str) -> Option<u64> {
-    let duration = exact(text)?;
+    let duration = parse_exact(text)?;
     duration
         .as_secs()
         .checked_add(u64::from(duration.subsec_nanos() > 0))
@@ -33,7 +33,7 @@ pub fn parse_rounding_up(text: &str) -> Option<u64> {
 
 /// The duration in `text`: a number of seconds, or numbers with units, which add up and may have a fraction.
 #[must_use]
-pub fn exact(text: &str) -> Option<Duration> {
+pub fn parse_exact(text: &str) -> Option<Duration> {
     let text = text.trim();
     if let Ok(seconds) = text.parse::<u64>() {
         return Some(Duration::from_secs(seconds));
@@ -44,11 +44,14 @@ pub fn exact(text: &str) -> Option<Duration> {
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        nanos = nanos.checked_add(multiply(number, nanos_in(unit)?)?)?;
+        nanos = nanos.checked_add(multiply(number, nanos_per_unit(unit)?)?)?;
         rest = tail;
         if rest.is_empty() {
-            let seconds = u64::try_from(nanos / SECOND).ok()?;
-            return Some(Duration::new(seconds, u32::try_from(nanos % SECOND).ok()?));
+            let seconds = u64::try_from(nanos / NANOS_PER_SECOND).ok()?;
+            return Some(Duration::new(
+                seconds,
+                u32::try_from(nanos % NANOS_PER_SECOND).ok()?,
+            ));
         }
     }
 }
@@ -57,25 +60,29 @@ pub fn exact(text: &str) -> Option<Duration> {
 ///
 /// # Errors
 /// `BadRequest`, which names `field` and says how to raise the level.
-pub fn require_level(field: &str, text: &str, active: u32) -> Result<(), Failure> {
-    let is_new = text.trim().parse::<u64>().is_err()
+pub fn require_level(field: &str, text: &str, feature_level: u32) -> Result<(), Failure> {
+    let uses_new_syntax = text.trim().parse::<u64>().is_err()
         && text.contains(['.', '+', '\u{3bc}'])
-        && exact(text).is_some();
-    Feature::VaultSettings.require_for(&format!("{field} with a fraction or sign"), is_new, active)
+        && parse_exact(text).is_some();
+    Feature::VaultSettings.require_for(
+        &format!("{field} with a fraction or sign"),
+        uses_new_syntax,
+        feature_level,
+    )
 }
 
-const SECOND: u128 = 1_000_000_000;
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-fn nanos_in(unit: &str) -> Option<u128> {
+fn nanos_per_unit(unit: &str) -> Option<u128> {
     Some(match unit {
         "ns" => 1,
         // The micro sign and the Greek letter.
         "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
         "ms" => 1_000_000,
-        "s" => SECOND,
-        "m" => 60 * SECOND,
-        "h" => 3_600 * SECOND,
-        "d" => 86_400 * SECOND,
+        "s" => NANOS_PER_SECOND,
+        "m" => 60 * NANOS_PER_SECOND,
+        "h" => 3_600 * NANOS_PER_SECOND,
+        "d" => 86_400 * NANOS_PER_SECOND,
         _ => return None,
     })
 }
@@ -94,13 +101,13 @@ fn multiply(number: &str, unit: u128) -> Option<u128> {
 
 /// A duration as Go prints it: `24h0m0s`, `1.5s`, `5.04ms`, `0s`.
 #[must_use]
-pub fn go(duration: Duration) -> String {
+pub fn format_go(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match nanos {
         0 => return "0s".to_owned(),
         1..1_000 => return format!("{nanos}ns"),
-        1_000..1_000_000 => return format!("{}µs", decimal(nanos, 1_000)),
-        1_000_000..1_000_000_000 => return format!("{}ms", decimal(nanos, 1_000_000)),
+        1_000..1_000_000 => return format!("{}µs", format_decimal(nanos, 1_000)),
+        1_000_000..1_000_000_000 => return format!("{}ms", format_decimal(nanos, 1_000_000)),
         _ => {}
     }
     let (hours, rest) = (nanos / 3_600_000_000_000, nanos % 3_600_000_000_000);
@@ -113,12 +120,12 @@ pub fn go(duration: Duration) -> String {
     if hours > 0 || minutes > 0 {
         let _ = write!(text, "{minutes}m");
     }
-    let _ = write!(text, "{}s", decimal(rest, 1_000_000_000));
+    let _ = write!(text, "{}s", format_decimal(rest, 1_000_000_000));
     text
 }
 
 /// `value / unit` with as many digits as it takes; `unit` is a power of ten.
-fn decimal(value: u128, unit: u128) -> String {
+fn format_decimal(value: u128, unit: u128) -> String {
     let (whole, fraction) = (value / unit, value % unit);
     if fraction == 0 {
         return whole.to_string();
@@ -146,7 +153,7 @@ mod tests {
             (3_723_000_000_000, "1h2m3s"),
             (86_400_000_000_000, "24h0m0s"),
         ] {
-            assert_eq!(go(Duration::from_nanos(nanos)), want);
+            assert_eq!(format_go(Duration::from_nanos(nanos)), want);
         }
     }
 

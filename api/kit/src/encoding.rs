@@ -17,9 +17,9 @@ const URL_SAFE: GeneralPurpose = GeneralPurpose::new(
 
 /// A text is not base64. The message is Vault's, and has nothing of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("illegal base64 data at input byte {at}")]
+#[error("illegal base64 data at input byte {offset}")]
 pub struct InvalidBase64 {
-    at: usize,
+    offset: usize,
 }
 
 /// Decodes standard base64 with padding. White space is ignored around each line, but not inside one: `a b` is more likely a plaintext
@@ -56,9 +56,9 @@ fn decode(
         let is_legal = |byte: u8| {
             byte.is_ascii_alphanumeric() || symbols.contains(&byte) || b"\r\n".contains(&byte)
         };
-        let at = text.bytes().position(|byte| !is_legal(byte));
+        let offset = text.bytes().position(|byte| !is_legal(byte));
         InvalidBase64 {
-            at: at.unwrap_or(text.len()),
+            offset: offset.unwrap_or(text.len()),
         }
     })?;
     Ok(bytes)
@@ -92,7 +92,7 @@ mod tests {
             ("aGVsbG8", 7),
             ("-_8=", 0),
         ] {
-            assert_eq!(base64(text), Err(InvalidBase64 { at }), "{text:?}");
+            assert_eq!(base64(text), Err(InvalidBase64 { offset: at }), "{text:?}");
         }
     }
 }

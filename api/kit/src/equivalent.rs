@@ -5,17 +5,17 @@
 
 use serde_json::{Map, Value};
 
-use crate::{Fields, Operation, Row, row::is_name};
+use crate::{Operation, RequestFields, Row, row::is_generic_name};
 
 /// Occurs in no request path, so only a wildcard matches it.
 pub const UNNAMED: char = '\0';
 
-/// What a row declares with [`Endpoint::guarded_like`](crate::Endpoint::guarded_like).
+/// What a row declares with [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Equivalents {
+pub struct VaultEquivalents {
     /// The start of the row's pattern that a rule for Vault's paths can have too.
-    pub shared: &'static str,
+    pub shared_prefix: &'static str,
     /// Vault's operations, with templates of their paths.
     pub operations: Vec<(Operation, &'static str)>,
 }
@@ -23,19 +23,19 @@ pub struct Equivalents {
 /// A request to an endpoint that Vault lacks. Paths are relative to the mount.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Added {
+pub struct AddedEndpointRequest {
     /// The request's path.
     pub path: String,
     /// `path` with [`UNNAMED`] where it departs from Vault's paths. A rule that matches this too does not name the endpoint.
     pub unnamed_path: String,
     /// The requests that have the same effect in Vault.
-    pub equivalents: Vec<Equivalent>,
+    pub equivalents: Vec<EquivalentRequest>,
 }
 
 /// A request to one of Vault's endpoints.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Equivalent {
+pub struct EquivalentRequest {
     /// Its operation.
     pub operation: Operation,
     /// Its path, or the folder if `for_each_entry`.
@@ -43,30 +43,30 @@ pub struct Equivalent {
     /// It stands for a request to every entry of the folder.
     pub for_each_entry: bool,
     /// Its parameters; `None` if they are those of the original request.
-    pub fields: Option<Fields>,
+    pub fields: Option<RequestFields>,
     /// Whether the endpoint requires `sudo`.
     pub needs_sudo: bool,
 }
 
-impl Equivalents {
+impl VaultEquivalents {
     /// Fills in the templates for a request to `row`. Without `fields`, those that depend on a field are left out.
     pub(crate) fn resolve(
         &self,
         row: &Row,
         path: &str,
-        fields: Option<&Fields>,
+        fields: Option<&RequestFields>,
         needs_sudo: impl Fn(Operation, &str) -> bool,
-    ) -> Added {
+    ) -> AddedEndpointRequest {
         let resolve = |&(operation, template): &(Operation, &str)| {
             let (template, flag) = template.split_once('?').unwrap_or((template, ""));
-            let (mut path, for_each_entry) = fill(template, row.pattern, path, fields)?;
+            let (mut path, for_each_entry) = expand_template(template, row.pattern, path, fields)?;
             if for_each_entry || operation == Operation::List {
                 path.push('/');
             }
             let entry = if for_each_entry { "entry" } else { "" };
             let flag = (!flag.is_empty()).then(|| (flag.to_owned(), Value::Bool(true)));
             let has_own_fields = flag.is_some() || operation != row.operation;
-            Some(Equivalent {
+            Some(EquivalentRequest {
                 operation,
                 needs_sudo: needs_sudo(operation, &format!("{path}{entry}")),
                 path,
@@ -74,41 +74,41 @@ impl Equivalents {
                 fields: has_own_fields.then(|| flag.into_iter().collect::<Map<_, _>>().into()),
             })
         };
-        Added {
+        AddedEndpointRequest {
             path: path.to_owned(),
-            unnamed_path: self.unnamed(path),
+            unnamed_path: self.unnamed_path(path),
             equivalents: self.operations.iter().filter_map(resolve).collect(),
         }
     }
 
-    fn unnamed(&self, path: &str) -> String {
+    fn unnamed_path(&self, path: &str) -> String {
         // Whole segments can be parameters, so their lengths come from the path.
-        let whole = path.split_inclusive('/');
-        let whole = whole.take(self.shared.matches('/').count());
-        let partial = self.shared.rsplit('/').next().unwrap_or_default();
-        let at = whole.map(str::len).sum::<usize>() + partial.len();
-        let (shared, own) = path.split_at_checked(at).unwrap_or((path, ""));
-        format!("{shared}{UNNAMED}{own}")
+        let whole_segments = path.split_inclusive('/');
+        let whole_segments = whole_segments.take(self.shared_prefix.matches('/').count());
+        let partial_segment = self.shared_prefix.rsplit('/').next().unwrap_or_default();
+        let prefix_len = whole_segments.map(str::len).sum::<usize>() + partial_segment.len();
+        let (prefix, suffix) = path.split_at_checked(prefix_len).unwrap_or((path, ""));
+        format!("{prefix}{UNNAMED}{suffix}")
     }
 }
 
 /// The path for `template`, and whether it is a folder whose every entry is meant.
-fn fill(
+fn expand_template(
     template: &str,
     pattern: &str,
     path: &str,
-    fields: Option<&Fields>,
+    fields: Option<&RequestFields>,
 ) -> Option<(String, bool)> {
     let mut segments = Vec::new();
     for segment in template.split('/') {
         let value = match parameter_name(segment) {
-            Some(name) => match parameter(pattern, path, name) {
+            Some(name) => match path_parameter(pattern, path, name) {
                 Some(value) => Some(value),
                 // Handlers convert other values, so those could mean any entry.
                 None => fields?
                     .get(name)
                     .and_then(Value::as_str)
-                    .filter(|text| is_name(text)),
+                    .filter(|text| is_generic_name(text)),
             },
             None => Some(segment).filter(|segment| *segment != "+"),
         };
@@ -127,10 +127,10 @@ fn parameter_name(segment: &str) -> Option<&str> {
 }
 
 /// The value that `path` has for the parameter `name` of `pattern`.
-fn parameter<'p>(pattern: &str, path: &'p str, name: &str) -> Option<&'p str> {
+fn path_parameter<'p>(pattern: &str, path: &'p str, name: &str) -> Option<&'p str> {
     let mut segments = pattern.split('/').enumerate();
-    let (at, segment) = segments.find(|(_, segment)| parameter_name(segment) == Some(name))?;
-    let rest = path.splitn(at + 1, '/').nth(at).unwrap_or_default();
+    let (index, segment) = segments.find(|(_, segment)| parameter_name(segment) == Some(name))?;
+    let rest = path.splitn(index + 1, '/').nth(index).unwrap_or_default();
     if segment.contains(['*', '+']) {
         return Some(rest.trim_end_matches('/'));
     }

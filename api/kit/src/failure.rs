@@ -88,19 +88,19 @@ pub enum Failure {
 impl Failure {
     /// What is wrong with the request.
     #[must_use]
-    pub fn bad(why: &str) -> Self {
-        Self::BadRequest(why.to_owned())
+    pub fn bad_request(reason: &str) -> Self {
+        Self::BadRequest(reason.to_owned())
     }
 
     /// The same in the form that Vault gives to errors of some endpoints.
     #[must_use]
-    pub fn listed(why: &str) -> Self {
-        Self::BadRequest(format!("1 error occurred:\n\t* {why}\n\n"))
+    pub fn bad_request_multierror(reason: &str) -> Self {
+        Self::BadRequest(format!("1 error occurred:\n\t* {reason}\n\n"))
     }
 
     /// Vault's answer to who has a valid token that may not.
     #[must_use]
-    pub fn not_allowed() -> Self {
+    pub fn permission_denied() -> Self {
         Self::DeniedBecause("1 error occurred:\n\t* permission denied\n\n".to_owned())
     }
 

@@ -106,24 +106,24 @@ impl Feature {
     ///
     /// # Errors
     /// `BadRequest`, which names the field.
-    pub fn require_for(self, field: &str, is_set: bool, active: u32) -> Result<(), Failure> {
+    pub fn require_for(self, field: &str, is_set: bool, active_level: u32) -> Result<(), Failure> {
         if !is_set {
             return Ok(());
         }
-        let named = |failure| Failure::BadRequest(format!("{field}: {failure}"));
-        self.require(active).map_err(named)
+        let with_field_name = |failure| Failure::BadRequest(format!("{field}: {failure}"));
+        self.require(active_level).map_err(with_field_name)
     }
 
     /// Rejects a request that needs this feature in a cluster at level `active`.
     ///
     /// # Errors
     /// `BadRequest`, which says how to raise the level.
-    pub fn require(self, active: u32) -> Result<(), Failure> {
-        if active >= self.level() {
+    pub fn require(self, active_level: u32) -> Result<(), Failure> {
+        if active_level >= self.level() {
             return Ok(());
         }
         Err(Failure::BadRequest(format!(
-            "{} needs feature level {}, and the cluster is at level {active}; upgrade every node, then run \
+            "{} needs feature level {}, and the cluster is at level {active_level}; upgrade every node, then run \
              `strongroom operator upgrade finalize`",
             self.name(),
             self.level()

@@ -3,7 +3,7 @@
 //! The tolerance is in the decoder, not in the fields: a struct says `u64`, `bool`, `String` or `Vec<String>`, and `"5"`,
 //! `1`, `7` and `"a,b"` are taken for them. No error repeats what was sent: it may be a secret.
 //!
-//! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice that way. In a [`Change`] it is also an
+//! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice that way. In a [`PartialUpdate`] it is also an
 //! empty string or 0. For any other type, durations and secrets included, and inside a nested struct, the field counts as not sent.
 
 use std::{
@@ -32,9 +32,9 @@ use super::{Failure, duration};
 
 /// What a body or a query says: names and values as they were sent. Wiped on drop, and never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Fields(Map<String, Value>);
+pub struct RequestFields(Map<String, Value>);
 
-impl From<Map<String, Value>> for Fields {
+impl From<Map<String, Value>> for RequestFields {
     fn from(fields: Map<String, Value>) -> Self {
         Self(fields)
     }
@@ -43,10 +43,10 @@ impl From<Map<String, Value>> for Fields {
 /// Whether hashing or decoding `values` one by one would hold up other requests. It stops counting when it knows.
 fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
     /// A value costs about as much as hashing so many more bytes.
-    const PER_VALUE: usize = 512;
+    const VALUE_OVERHEAD_BYTES: usize = 512;
     fn exceeds(value: &Value, bytes: &mut usize) -> bool {
-        *bytes += PER_VALUE + value.as_str().map_or(0, str::len);
-        *bytes > crate::aside::INLINE_BYTES
+        *bytes += VALUE_OVERHEAD_BYTES + value.as_str().map_or(0, str::len);
+        *bytes > crate::cpu_pool::MAX_INLINE_BYTES
             || match value {
                 Value::Array(items) => items.iter().any(|item| exceeds(item, bytes)),
                 Value::Object(fields) => fields.values().any(|field| exceeds(field, bytes)),
@@ -58,14 +58,21 @@ fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
 }
 
 /// As [`Fields::is_large`].
-pub(crate) fn is_large(sent: &[Sent<'_>]) -> bool {
-    are_large(sent.iter().filter_map(|sent| match sent.form {
-        Form::Json(value) => Some(value),
-        Form::Path(_) | Form::Text(_) | Form::Empty | Form::Absent => None,
-    }))
+pub(crate) fn is_large(raw_fields: &[RawField<'_>]) -> bool {
+    are_large(
+        raw_fields
+            .iter()
+            .filter_map(|raw_fields| match raw_fields.value {
+                RawFieldValue::Json(value) => Some(value),
+                RawFieldValue::Path(_)
+                | RawFieldValue::Text(_)
+                | RawFieldValue::Empty
+                | RawFieldValue::Absent => None,
+            }),
+    )
 }
 
-impl Fields {
+impl RequestFields {
     /// Whether hashing or decoding them would hold up other requests.
     #[must_use]
     pub fn is_large(&self) -> bool {
@@ -74,7 +81,7 @@ impl Fields {
 
     /// Rejects a request that sets a field of Vault's which is not implemented, and which would be unsafe to ignore. An empty, `false`
     /// or zero value is accepted, because clients send those for settings that they do not use.
-    pub fn refuse(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    pub fn reject_unsupported(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> {
         let is_set = |value: &Value| match value {
             Value::Null => false,
             Value::Bool(flag) => *flag,
@@ -91,7 +98,7 @@ impl Fields {
     }
 }
 
-impl Deref for Fields {
+impl Deref for RequestFields {
     type Target = Map<String, Value>;
 
     fn deref(&self) -> &Self::Target {
@@ -99,13 +106,13 @@ impl Deref for Fields {
     }
 }
 
-impl fmt::Debug for Fields {
+impl fmt::Debug for RequestFields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} fields", self.0.len())
     }
 }
 
-impl Drop for Fields {
+impl Drop for RequestFields {
     fn drop(&mut self) {
         self.0.values_mut().for_each(wipe);
     }
@@ -129,13 +136,13 @@ fn wipe_text(text: &mut String) {
 
 /// A field: its name and value.
 #[derive(Clone)]
-pub struct Sent<'a> {
+pub struct RawField<'a> {
     name: Cow<'a, str>,
-    form: Form<'a>,
+    value: RawFieldValue<'a>,
 }
 
 #[derive(Clone)]
-enum Form<'a> {
+enum RawFieldValue<'a> {
     /// From the path: a handler need not know it.
     Path(&'a str),
     Json(&'a Value),
@@ -147,194 +154,223 @@ enum Form<'a> {
     Absent,
 }
 
-impl<'a> Sent<'a> {
+impl<'a> RawField<'a> {
     /// A part of the path.
     #[must_use]
-    pub fn in_path(name: &'a str, value: &'a str) -> Self {
+    pub fn from_path(name: &'a str, value: &'a str) -> Self {
         Self {
             name: name.into(),
-            form: Form::Path(value),
+            value: RawFieldValue::Path(value),
         }
     }
 
     /// A field of body or query.
     #[must_use]
-    pub fn json(name: &'a str, value: &'a Value) -> Self {
+    pub fn from_json(name: &'a str, value: &'a Value) -> Self {
         Self {
             name: name.into(),
-            form: Form::Json(value),
+            value: RawFieldValue::Json(value),
         }
     }
 
     /// A field that this server has stored, where `null` is a `None`.
-    pub(crate) fn stored(name: &'a str, value: &'a Value) -> Self {
-        Self::json(name, value).null_as(Form::Absent)
+    pub(crate) fn from_stored(name: &'a str, value: &'a Value) -> Self {
+        Self::from_json(name, value).null_as(RawFieldValue::Absent)
     }
 }
 
-/// What a handler can ask for: `()`, a struct with the fields it wants, a [`Change`] of one, or [`Any`].
-pub trait Ask: Send + Sized + 'static {
+/// What a handler can ask for: `()`, a struct with the fields it wants, a [`PartialUpdate`] of one, or [`UntypedParams`].
+pub trait Params: Send + Sized + 'static {
     /// What can be sent.
     type Fields: JsonSchema;
 
     /// Of a field that comes twice the first counts. `unknown` gets the names of those that it does not have.
-    fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure>;
+    fn take(raw_fields: &[RawField<'_>], unknown_fields: &mut Vec<String>)
+    -> Result<Self, Failure>;
 }
 
-impl<A: DeserializeOwned + JsonSchema + Send + 'static> Ask for A {
+impl<A: DeserializeOwned + JsonSchema + Send + 'static> Params for A {
     type Fields = A;
 
-    fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        into_struct(sent, unknown)
+    fn take(
+        raw_fields: &[RawField<'_>],
+        unknown_fields: &mut Vec<String>,
+    ) -> Result<Self, Failure> {
+        decode_struct(raw_fields, unknown_fields)
     }
 }
 
-fn into_struct<T: DeserializeOwned>(
-    sent: &[Sent<'_>],
-    unknown: &mut Vec<String>,
+fn decode_struct<T: DeserializeOwned>(
+    raw_fields: &[RawField<'_>],
+    unknown_fields: &mut Vec<String>,
 ) -> Result<T, Failure> {
-    match T::deserialize(Wanted(sent, unknown, takes_null::<T>)) {
+    match T::deserialize(StructDeserializer(
+        raw_fields,
+        unknown_fields,
+        accepts_null::<T>,
+    )) {
         Ok(decoded) => Ok(decoded),
-        Err(Wrong(why)) => Err(Failure::BadRequest(why)),
+        Err(FieldDecodeError(reason)) => Err(Failure::BadRequest(reason)),
     }
 }
 
 /// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
-fn takes_null<T: DeserializeOwned>(field: &Sent<'_>) -> bool {
-    is_accepted(field, |wanted| T::deserialize(wanted).err())
+fn accepts_null<T: DeserializeOwned>(field: &RawField<'_>) -> bool {
+    is_accepted(field, |deserializer| T::deserialize(deserializer).err())
 }
 
-fn is_accepted(field: &Sent<'_>, error_of: fn(Wanted<'_, '_>) -> Option<Wrong>) -> bool {
-    let alone = std::slice::from_ref(field);
+fn is_accepted(
+    field: &RawField<'_>,
+    decode_error: fn(StructDeserializer<'_, '_>) -> Option<FieldDecodeError>,
+) -> bool {
+    let single_field = std::slice::from_ref(field);
     // Other fields are found missing only after this one was accepted.
-    error_of(Wanted(alone, &mut Vec::new(), |_| true))
-        .is_none_or(|Wrong(why)| why.starts_with(MISSING))
+    decode_error(StructDeserializer(single_field, &mut Vec::new(), |_| true))
+        .is_none_or(|FieldDecodeError(reason)| reason.starts_with(MISSING_FIELD_PREFIX))
 }
 
 /// For `deserialize_with`, on a list of which `null` must not mean the empty one.
-pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     #[derive(Deserialize)]
     struct IgnoreNull<T>(T);
-    IgnoreNull::deserialize(from).map(|IgnoreNull(value)| value)
+    IgnoreNull::deserialize(deserializer).map(|IgnoreNull(value)| value)
 }
 
-/// For `deserialize_with`, on a string or number outside a [`Change`] of which `null` must mean the empty one or 0.
+/// For `deserialize_with`, on a string or number outside a [`PartialUpdate`] of which `null` must mean the empty one or 0.
 pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<T, D::Error> {
     #[derive(Deserialize)]
     struct NullAsEmpty<T>(T);
-    NullAsEmpty::deserialize(from).map(|NullAsEmpty(value)| value)
+    NullAsEmpty::deserialize(deserializer).map(|NullAsEmpty(value)| value)
 }
 
 /// For `deserialize_with`, on a map that also takes `a=1,b=2` as two entries. Vault takes no string for such a field.
-pub fn comma_pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Texts, D::Error> {
+pub fn comma_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StringMap, D::Error> {
     #[derive(Deserialize)]
-    struct CommaPairs(Texts);
-    CommaPairs::deserialize(from).map(|CommaPairs(pairs)| pairs)
+    struct CommaPairs(StringMap);
+    CommaPairs::deserialize(deserializer).map(|CommaPairs(pairs)| pairs)
 }
 
 /// New values for some fields of a `T`: what was not sent stays as it is. Most of Vault's writes are that.
-pub struct Change<T> {
+pub struct PartialUpdate<T> {
     /// From the path; empty if that has none.
     pub name: String,
-    values: NewValues,
-    of: PhantomData<fn() -> T>,
+    values: UpdatedFields,
+    marker: PhantomData<fn() -> T>,
 }
 
-/// The part of a [`Change`] that does not depend on its type, so that its code is compiled once.
-struct NewValues {
-    fields: Fields,
+/// The part of a [`PartialUpdate`] that does not depend on its type, so that its code is compiled once.
+struct UpdatedFields {
+    fields: RequestFields,
     /// The fields that were sent. Those that the type omits when they are empty may be missing from `fields`.
-    sent: BTreeSet<String>,
+    sent_names: BTreeSet<String>,
 }
 
 /// The fields of the struct that the sent ones give.
-type Normalize = fn(&[Sent<'_>], &mut Vec<String>) -> Result<Map<String, Value>, Failure>;
+type NormalizeFn = fn(&[RawField<'_>], &mut Vec<String>) -> Result<Map<String, Value>, Failure>;
 
-impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Ask for Change<T> {
+impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Params for PartialUpdate<T> {
     type Fields = T;
 
-    fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        let normalize: Normalize = |sent, unknown| json(&into_struct::<T>(sent, unknown)?);
-        let (name, values) = NewValues::take(sent, unknown, normalize, takes_null::<T>)?;
+    fn take(
+        raw_fields: &[RawField<'_>],
+        unknown_fields: &mut Vec<String>,
+    ) -> Result<Self, Failure> {
+        let normalize: NormalizeFn = |raw_fields, unknown_fields| {
+            to_object(&decode_struct::<T>(raw_fields, unknown_fields)?)
+        };
+        let (name, values) =
+            UpdatedFields::decode(raw_fields, unknown_fields, normalize, accepts_null::<T>)?;
         Ok(Self {
             name,
             values,
-            of: PhantomData,
+            marker: PhantomData,
         })
     }
 }
 
-impl NewValues {
+impl UpdatedFields {
     /// With the name from the path.
-    fn take(
-        sent: &[Sent<'_>],
-        unknown: &mut Vec<String>,
-        normalize: Normalize,
-        takes_null: TakesNull,
+    fn decode(
+        raw_fields: &[RawField<'_>],
+        unknown_fields: &mut Vec<String>,
+        normalize: NormalizeFn,
+        accepts_null: AcceptsNullFn,
     ) -> Result<(String, Self), Failure> {
-        let sent = sent.iter().map(|field| field.clone().null_as(Form::Empty));
-        let sent: Vec<_> = sent.collect();
-        let mut fields = normalize(&sent, unknown)?;
-        let names = names_taken(&sent, unknown, takes_null);
+        let raw_fields = raw_fields
+            .iter()
+            .map(|field| field.clone().null_as(RawFieldValue::Empty));
+        let raw_fields: Vec<_> = raw_fields.collect();
+        let mut fields = normalize(&raw_fields, unknown_fields)?;
+        let names = accepted_field_names(&raw_fields, unknown_fields, accepts_null);
         fields.retain(|name, _| names.contains(name));
-        let name = sent.iter().find(|sent| sent.is_in_path());
+        let name = raw_fields.iter().find(|raw_fields| raw_fields.is_in_path());
         let name = name.and_then(|name| name.text(&"a name").ok());
         let values = Self {
             fields: fields.into(),
-            sent: names,
+            sent_names: names,
         };
         Ok((name.unwrap_or_default().into_owned(), values))
     }
 
-    fn onto(&self, mut old: Map<String, Value>) -> Map<String, Value> {
-        old.retain(|name, _| !self.sent.contains(name));
+    fn apply_to(&self, mut old: Map<String, Value>) -> Map<String, Value> {
+        old.retain(|name, _| !self.sent_names.contains(name));
         old.extend(self.fields.0.clone());
         old
     }
 }
 
 /// The fields of the body that have given the struct a value.
-fn names_taken(sent: &[Sent<'_>], unknown: &[String], takes_null: TakesNull) -> BTreeSet<String> {
-    let unknown: BTreeSet<_> = unknown.iter().map(String::as_str).collect();
-    let known = sent
+fn accepted_field_names(
+    raw_fields: &[RawField<'_>],
+    unknown_fields: &[String],
+    accepts_null: AcceptsNullFn,
+) -> BTreeSet<String> {
+    let unknown_fields: BTreeSet<_> = unknown_fields.iter().map(String::as_str).collect();
+    let recognized = raw_fields
         .iter()
-        .filter(|field| !field.is_in_path() && !unknown.contains(&*field.name));
-    let taken = known.filter(|field| field.has_value(takes_null));
-    taken.map(|field| field.name.to_string()).collect()
+        .filter(|field| !field.is_in_path() && !unknown_fields.contains(&*field.name));
+    let accepted = recognized.filter(|field| field.has_value(accepts_null));
+    accepted.map(|field| field.name.to_string()).collect()
 }
 
-impl<T: Serialize + DeserializeOwned + Default> Change<T> {
+impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
     /// The new value; nothing is changed as the default is.
-    pub fn onto(&self, old: Option<T>) -> Result<T, Failure> {
-        let old = json(&old.unwrap_or_default())?;
-        from_json(self.values.onto(old))
+    pub fn apply_to(&self, old: Option<T>) -> Result<T, Failure> {
+        let old = to_object(&old.unwrap_or_default())?;
+        from_object(self.values.apply_to(old))
     }
 
     /// Whether the field was sent.
     #[must_use]
-    pub fn names(&self, field: &str) -> bool {
-        self.values.sent.contains(field)
+    pub fn has_field(&self, field: &str) -> bool {
+        self.values.sent_names.contains(field)
     }
 
     /// For a field that had another name once, under which it is still taken, and shown to who used it last. Each is its name and
-    /// what [`Change::onto`] gave.
-    pub fn renamed<V: Clone>(&self, (old, was): (&str, &mut Option<V>), (new, is): (&str, &mut V)) {
-        if self.names(new) {
-            *was = None;
-        } else if let Some(value) = was.as_ref().filter(|_| self.names(old)) {
-            *is = value.clone();
+    /// what [`PartialUpdate::apply_to`] gave.
+    pub fn sync_renamed_field<V: Clone>(
+        &self,
+        (old_name, old_value): (&str, &mut Option<V>),
+        (new_name, new_value): (&str, &mut V),
+    ) {
+        if self.has_field(new_name) {
+            *old_value = None;
+        } else if let Some(value) = old_value.as_ref().filter(|_| self.has_field(old_name)) {
+            *new_value = value.clone();
         }
     }
 }
 
 /// The fields of a struct.
-pub fn json(value: &impl Serialize) -> Result<Map<String, Value>, Failure> {
-    object_of(serde_json::to_value(value))
+pub fn to_object(value: &impl Serialize) -> Result<Map<String, Value>, Failure> {
+    expect_object(serde_json::to_value(value))
 }
 
-fn object_of(value: serde_json::Result<Value>) -> Result<Map<String, Value>, Failure> {
+fn expect_object(value: serde_json::Result<Value>) -> Result<Map<String, Value>, Failure> {
     match value {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(_) | Err(_) => Err(Failure::Internal("a value is not a JSON object".to_owned())),
@@ -342,95 +378,102 @@ fn object_of(value: serde_json::Result<Value>) -> Result<Map<String, Value>, Fai
 }
 
 /// The struct that [`json`] gave these fields of.
-pub fn from_json<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Failure> {
+pub fn from_object<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Failure> {
     serde_json::from_value(Value::Object(fields))
         .map_err(|_| Failure::Internal("the fields do not match the expected type".to_owned()))
 }
 
 /// Path parameters as a `P`, and every field of the body as it was sent: for what is stored as it is, or checked in a way of its own.
 /// `T` says in the documentation what can be sent.
-pub struct Any<P = (), T = Map<String, Value>> {
+pub struct UntypedParams<P = (), T = Map<String, Value>> {
     /// From the path.
     pub path: P,
-    of: PhantomData<fn() -> T>,
+    marker: PhantomData<fn() -> T>,
 }
 
-impl<P: DeserializeOwned + Send + 'static, T: JsonSchema + 'static> Ask for Any<P, T> {
+impl<P: DeserializeOwned + Send + 'static, T: JsonSchema + 'static> Params for UntypedParams<P, T> {
     type Fields = T;
 
-    fn take(sent: &[Sent<'_>], _unknown: &mut Vec<String>) -> Result<Self, Failure> {
+    fn take(raw_fields: &[RawField<'_>], _unknown: &mut Vec<String>) -> Result<Self, Failure> {
         Ok(Self {
-            path: into_struct(&path_of(sent), &mut Vec::new())?,
-            of: PhantomData,
+            path: decode_struct(&path_fields(raw_fields), &mut Vec::new())?,
+            marker: PhantomData,
         })
     }
 }
 
-fn path_of<'a>(sent: &[Sent<'a>]) -> Vec<Sent<'a>> {
-    let path = sent.iter().filter(|sent| sent.is_in_path());
+fn path_fields<'a>(raw_fields: &[RawField<'a>]) -> Vec<RawField<'a>> {
+    let path = raw_fields
+        .iter()
+        .filter(|raw_fields| raw_fields.is_in_path());
     path.cloned().collect()
 }
 
 /// What is wrong, without what was sent: whatever serde says of a value is dropped.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Wrong(String);
+pub struct FieldDecodeError(String);
 
-impl serde::de::Error for Wrong {
+impl serde::de::Error for FieldDecodeError {
     fn custom<T: Display>(_: T) -> Self {
         Self("a field has an invalid value".to_owned())
     }
 
     fn missing_field(name: &'static str) -> Self {
-        Self([MISSING, name].concat())
+        Self([MISSING_FIELD_PREFIX, name].concat())
     }
 }
 
-const MISSING: &str = "missing ";
+const MISSING_FIELD_PREFIX: &str = "missing ";
 
-type Names = &'static [&'static str];
-/// See [`takes_null`].
-type TakesNull = fn(&Sent<'_>) -> bool;
+type StaticFieldNames = &'static [&'static str];
+/// See [`accepts_null`].
+type AcceptsNullFn = fn(&RawField<'_>) -> bool;
 
 /// All fields on their way into one struct, and the names that it does not know.
-struct Wanted<'f, 'a>(&'f [Sent<'a>], &'f mut Vec<String>, TakesNull);
+struct StructDeserializer<'f, 'a>(&'f [RawField<'a>], &'f mut Vec<String>, AcceptsNullFn);
 
-impl<'a> Wanted<'_, 'a> {
+impl<'a> StructDeserializer<'_, 'a> {
     /// Not in the generic function that needs it: that is compiled anew for every struct.
-    fn known(self, known: Names) -> std::vec::IntoIter<(Cow<'a, str>, Sent<'a>)> {
-        let Self(sent, unknown, takes_null) = self;
-        let mut wanted: Vec<(_, Sent<'a>)> = Vec::with_capacity(sent.len());
-        for field in sent {
-            if !known.contains(&&*field.name) {
+    fn select_fields(
+        self,
+        field_names: StaticFieldNames,
+    ) -> std::vec::IntoIter<(Cow<'a, str>, RawField<'a>)> {
+        let Self(raw_fields, unknown_fields, accepts_null) = self;
+        let mut selected: Vec<(_, RawField<'a>)> = Vec::with_capacity(raw_fields.len());
+        for field in raw_fields {
+            if !field_names.contains(&&*field.name) {
                 if !field.is_in_path() {
-                    unknown.push(field.name.to_string());
+                    unknown_fields.push(field.name.to_string());
                 }
-            } else if field.has_value(takes_null)
-                && !wanted.iter().any(|(before, _)| *before == field.name)
+            } else if field.has_value(accepts_null)
+                && !selected
+                    .iter()
+                    .any(|(selected_name, _)| *selected_name == field.name)
             {
-                wanted.push((field.name.clone(), field.clone()));
+                selected.push((field.name.clone(), field.clone()));
             }
         }
-        wanted.into_iter()
+        selected.into_iter()
     }
 }
 
-impl<'de> Deserializer<'de> for Wanted<'_, 'de> {
-    type Error = Wrong;
+impl<'de> Deserializer<'de> for StructDeserializer<'_, 'de> {
+    type Error = FieldDecodeError;
 
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
-        known: Names,
+        field_names: StaticFieldNames,
         visitor: V,
-    ) -> Result<V::Value, Wrong> {
-        visitor.visit_map(MapDeserializer::new(self.known(known)))
+    ) -> Result<V::Value, FieldDecodeError> {
+        visitor.visit_map(MapDeserializer::new(self.select_fields(field_names)))
     }
 
     /// For `()`.
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
-        let fields = self.0.iter().filter(|sent| !sent.is_in_path());
-        self.1.extend(fields.map(|sent| sent.name.to_string()));
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
+        let fields = self.0.iter().filter(|field| !field.is_in_path());
+        self.1.extend(fields.map(|field| field.name.to_string()));
         visitor.visit_unit()
     }
 
@@ -440,79 +483,83 @@ impl<'de> Deserializer<'de> for Wanted<'_, 'de> {
     }
 }
 
-impl<'a> Sent<'a> {
+impl<'a> RawField<'a> {
     fn is_null(&self) -> bool {
-        matches!(self.form, Form::Json(Value::Null) | Form::Empty)
+        matches!(
+            self.value,
+            RawFieldValue::Json(Value::Null) | RawFieldValue::Empty
+        )
     }
 
-    fn null_as(self, form: Form<'a>) -> Self {
+    fn null_as(self, value: RawFieldValue<'a>) -> Self {
         if self.is_null() {
-            Self { form, ..self }
+            Self { value, ..self }
         } else {
             self
         }
     }
 
-    fn has_value(&self, takes_null: TakesNull) -> bool {
-        !matches!(self.form, Form::Absent) && (!self.is_null() || takes_null(self))
+    fn has_value(&self, accepts_null: AcceptsNullFn) -> bool {
+        !matches!(self.value, RawFieldValue::Absent) && (!self.is_null() || accepts_null(self))
     }
 
     fn is_in_path(&self) -> bool {
-        matches!(self.form, Form::Path(_))
+        matches!(self.value, RawFieldValue::Path(_))
     }
 
-    fn wrong(&self, expected: &dyn Expected) -> Wrong {
-        Wrong(format!(
+    fn type_error(&self, expected: &dyn Expected) -> FieldDecodeError {
+        FieldDecodeError(format!(
             "Field validation failed: error converting input for field \"{}\": expected {expected}",
             self.name
         ))
     }
 
     /// A word, a number or a boolean, as text.
-    fn text(&self, expected: &dyn Expected) -> Result<Cow<'a, str>, Wrong> {
-        match &self.form {
-            Form::Text(text) => Ok(text.clone()),
-            Form::Path(text) => Ok((*text).into()),
-            Form::Json(Value::String(text)) => Ok(text.as_str().into()),
-            Form::Json(Value::Number(number)) => Ok(number.to_string().into()),
-            Form::Json(Value::Bool(flag)) => Ok((if *flag { "true" } else { "false" }).into()),
-            Form::Empty => Ok("".into()),
-            Form::Json(Value::Null | Value::Array(_) | Value::Object(_)) | Form::Absent => {
-                Err(self.wrong(expected))
+    fn text(&self, expected: &dyn Expected) -> Result<Cow<'a, str>, FieldDecodeError> {
+        match &self.value {
+            RawFieldValue::Text(text) => Ok(text.clone()),
+            RawFieldValue::Path(text) => Ok((*text).into()),
+            RawFieldValue::Json(Value::String(text)) => Ok(text.as_str().into()),
+            RawFieldValue::Json(Value::Number(number)) => Ok(number.to_string().into()),
+            RawFieldValue::Json(Value::Bool(flag)) => {
+                Ok((if *flag { "true" } else { "false" }).into())
             }
+            RawFieldValue::Empty => Ok("".into()),
+            RawFieldValue::Json(Value::Null | Value::Array(_) | Value::Object(_))
+            | RawFieldValue::Absent => Err(self.type_error(expected)),
         }
     }
 
-    fn number<T: FromStr + Default>(&self) -> Result<T, Wrong> {
+    fn number<T: FromStr + Default>(&self) -> Result<T, FieldDecodeError> {
         let text = self.text(&"a number")?;
         match text.trim() {
             "" => Ok(T::default()),
-            text => text.parse().map_err(|_| self.wrong(&"a number")),
+            text => text.parse().map_err(|_| self.type_error(&"a number")),
         }
     }
 
-    fn with(&self, form: Form<'a>) -> Self {
+    fn with_value(&self, value: RawFieldValue<'a>) -> Self {
         Self {
             name: self.name.clone(),
-            form,
+            value,
         }
     }
 
     /// The entries of a map: an object, `name=value`, or an array of either. As in Vault, a comma in a value is part of it.
-    fn entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, Wrong> {
+    fn entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
         }
-        if let Form::Json(Value::Object(fields)) = self.form {
+        if let RawFieldValue::Json(Value::Object(fields)) = self.value {
             return Ok(fields
                 .iter()
-                .map(|(name, value)| Sent::json(name, value))
+                .map(|(name, value)| RawField::from_json(name, value))
                 .collect());
         }
-        if let Form::Json(Value::Array(items)) = self.form {
+        if let RawFieldValue::Json(Value::Array(items)) = self.value {
             let items = items
                 .iter()
-                .map(|item| self.with(Form::Json(item)).entries(expected));
+                .map(|item| self.with_value(RawFieldValue::Json(item)).entries(expected));
             return Ok(items.collect::<Result<Vec<_>, _>>()?.concat());
         }
         let text = self.text(expected)?;
@@ -520,24 +567,27 @@ impl<'a> Sent<'a> {
             return Ok(Vec::new());
         }
         let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-        let (name, value) = pair.ok_or_else(|| self.wrong(expected))?;
+        let (name, value) = pair.ok_or_else(|| self.type_error(expected))?;
         Ok(vec![Self {
             name: name.to_owned().into(),
-            form: Form::Text(value.to_owned().into()),
+            value: RawFieldValue::Text(value.to_owned().into()),
         }])
     }
 
     /// The items of an array, or of one text with commas, without the white space around each.
-    fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, Wrong> {
+    fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
         }
-        if let Form::Json(Value::Array(items)) = self.form {
+        if let RawFieldValue::Json(Value::Array(items)) = self.value {
             let trimmed = |item: &'a Value| match item.as_str() {
-                Some(text) => Form::Text(text.trim().into()),
-                None => Form::Json(item),
+                Some(text) => RawFieldValue::Text(text.trim().into()),
+                None => RawFieldValue::Json(item),
             };
-            return Ok(items.iter().map(|item| self.with(trimmed(item))).collect());
+            return Ok(items
+                .iter()
+                .map(|item| self.with_value(trimmed(item)))
+                .collect());
         }
         let text = self.text(expected)?;
         let items = text
@@ -551,7 +601,7 @@ impl<'a> Sent<'a> {
         }
         let items = items.into_iter();
         Ok(items
-            .map(|item| self.with(Form::Text(item.to_owned().into())))
+            .map(|item| self.with_value(RawFieldValue::Text(item.to_owned().into())))
             .collect())
     }
 }
@@ -559,40 +609,40 @@ impl<'a> Sent<'a> {
 /// A number is parsed as what the struct wants, so that its range is checked here.
 macro_rules! numbers {
     ($($deserialize:ident $visit:ident)*) => {$(
-        fn $deserialize<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+        fn $deserialize<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
             visitor.$visit(self.number()?)
         }
     )*};
 }
 
-impl<'de> Deserializer<'de> for Sent<'de> {
-    type Error = Wrong;
+impl<'de> Deserializer<'de> for RawField<'de> {
+    type Error = FieldDecodeError;
 
     numbers! {
         deserialize_u8 visit_u8 deserialize_u16 visit_u16 deserialize_u32 visit_u32 deserialize_u64 visit_u64
         deserialize_i32 visit_i32 deserialize_i64 visit_i64 deserialize_f64 visit_f64
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         if self.is_null() {
             return visitor.visit_bool(false);
         }
-        match boolean(&self.text(&visitor)?) {
+        match parse_bool(&self.text(&visitor)?) {
             Some(flag) => visitor.visit_bool(flag),
-            None => Err(self.wrong(&visitor)),
+            None => Err(self.type_error(&visitor)),
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         let text = self.text(&visitor)?;
         visitor.visit_string(text.into_owned())
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         self.deserialize_string(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         visitor.visit_some(self)
     }
 
@@ -600,13 +650,15 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         self,
         name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Wrong> {
+    ) -> Result<V::Value, FieldDecodeError> {
         match name {
             "IgnoreNull" | "Seconds" | "Secret" if self.is_null() => {
-                return Err(self.wrong(&visitor));
+                return Err(self.type_error(&visitor));
             }
-            "NullAsEmpty" => return visitor.visit_newtype_struct(self.null_as(Form::Empty)),
-            "CommaPairs" if matches!(self.form, Form::Json(Value::String(_))) => {
+            "NullAsEmpty" => {
+                return visitor.visit_newtype_struct(self.null_as(RawFieldValue::Empty));
+            }
+            "CommaPairs" if matches!(self.value, RawFieldValue::Json(Value::String(_))) => {
                 let pairs = self.items(&visitor)?.into_iter();
                 let pairs = pairs.map(|pair| pair.entries(&visitor));
                 let entries = pairs.collect::<Result<Vec<_>, _>>()?.concat().into_iter();
@@ -620,17 +672,17 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         let text = self.text(expected)?;
         let seconds = match text.trim() {
             "" => 0,
-            text => duration::parse(text).ok_or_else(|| self.wrong(expected))?,
+            text => duration::parse(text).ok_or_else(|| self.type_error(expected))?,
         };
         visitor.visit_newtype_struct(seconds.into_deserializer())
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         let items = self.items(&visitor)?;
         visitor.visit_seq(SeqDeserializer::new(items.into_iter()))
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
         let entries = self.entries(&visitor)?.into_iter();
         visitor.visit_map(MapDeserializer::new(
             entries.map(|entry| (entry.name.clone(), entry)),
@@ -640,44 +692,56 @@ impl<'de> Deserializer<'de> for Sent<'de> {
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         name: &'static str,
-        known: Names,
+        field_names: StaticFieldNames,
         visitor: V,
-    ) -> Result<V::Value, Wrong> {
+    ) -> Result<V::Value, FieldDecodeError> {
         // PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an object in a list.
-        let is_object = match self.form {
-            Form::Json(Value::Array(items)) => items.iter().all(Value::is_object),
-            Form::Json(value) => value.is_object(),
-            Form::Path(_) | Form::Text(_) | Form::Empty | Form::Absent => false,
+        let is_object = match self.value {
+            RawFieldValue::Json(Value::Array(items)) => items.iter().all(Value::is_object),
+            RawFieldValue::Json(value) => value.is_object(),
+            RawFieldValue::Path(_)
+            | RawFieldValue::Text(_)
+            | RawFieldValue::Empty
+            | RawFieldValue::Absent => false,
         };
         if !is_object {
-            return Err(self.wrong(&"an object"));
+            return Err(self.type_error(&"an object"));
         }
         let fields = self.entries(&visitor)?;
-        Wanted(&fields, &mut Vec::new(), |_| false).deserialize_struct(name, known, visitor)
+        StructDeserializer(&fields, &mut Vec::new(), |_| false).deserialize_struct(
+            name,
+            field_names,
+            visitor,
+        )
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: Names,
+        _: StaticFieldNames,
         visitor: V,
-    ) -> Result<V::Value, Wrong> {
+    ) -> Result<V::Value, FieldDecodeError> {
         let text = self.text(&visitor)?.into_owned();
         visitor
             .visit_enum(text.into_deserializer())
-            .map_err(|Wrong(_)| self.wrong(&"one of the allowed values"))
+            .map_err(|FieldDecodeError(_)| self.type_error(&"one of the allowed values"))
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, FieldDecodeError> {
         visitor.visit_unit()
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
-        match self.form {
-            Form::Text(text) => visitor.visit_str(&text),
-            Form::Path(text) => visitor.visit_str(text),
-            Form::Json(json) => json.deserialize_any(visitor).map_err(Wrong::custom),
-            Form::Empty | Form::Absent => visitor.visit_unit(),
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
+        match self.value {
+            RawFieldValue::Text(text) => visitor.visit_str(&text),
+            RawFieldValue::Path(text) => visitor.visit_str(text),
+            RawFieldValue::Json(json) => json
+                .deserialize_any(visitor)
+                .map_err(FieldDecodeError::custom),
+            RawFieldValue::Empty | RawFieldValue::Absent => visitor.visit_unit(),
         }
     }
 
@@ -686,7 +750,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Wrong> for Sent<'de> {
+impl<'de> IntoDeserializer<'de, FieldDecodeError> for RawField<'de> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -696,7 +760,7 @@ impl<'de> IntoDeserializer<'de, Wrong> for Sent<'de> {
 
 /// The spellings of a boolean that Vault's clients use; nothing is `false`.
 #[must_use]
-pub fn boolean(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" | "" => Some(false),
@@ -725,8 +789,8 @@ impl JsonSchema for Seconds {
 impl Seconds {
     /// This, or `other` if it is 0.
     #[must_use]
-    pub fn or(self, other: u64) -> u64 {
-        if self.0 == 0 { other } else { self.0 }
+    pub fn or(self, default: u64) -> u64 {
+        if self.0 == 0 { default } else { self.0 }
     }
 }
 
@@ -783,7 +847,7 @@ impl JsonSchema for Secret {
 }
 
 /// Names and texts, as metadata has them.
-pub type Texts = BTreeMap<String, String>;
+pub type StringMap = BTreeMap<String, String>;
 
 #[cfg(test)]
 mod tests {
@@ -798,7 +862,7 @@ mod tests {
         list: Vec<String>,
         word: String,
         perhaps: Option<u64>,
-        texts: Texts,
+        texts: StringMap,
         inner: Inner,
         whole: Value,
     }
@@ -809,12 +873,16 @@ mod tests {
         cas: Option<u64>,
     }
 
-    fn take<A: Ask>(json: &str) -> Result<(A, Vec<String>), Failure> {
+    fn take<A: Params>(json: &str) -> Result<(A, Vec<String>), Failure> {
         let fields: Map<String, Value> = serde_json::from_str(json).unwrap();
-        let mut sent = vec![Sent::in_path("name", "web")];
-        sent.extend(fields.iter().map(|(name, value)| Sent::json(name, value)));
-        let mut unknown = Vec::new();
-        A::take(&sent, &mut unknown).map(|taken| (taken, unknown))
+        let mut raw_fields = vec![RawField::from_path("name", "web")];
+        raw_fields.extend(
+            fields
+                .iter()
+                .map(|(name, value)| RawField::from_json(name, value)),
+        );
+        let mut unknown_fields = Vec::new();
+        A::take(&raw_fields, &mut unknown_fields).map(|taken| (taken, unknown_fields))
     }
 
     #[test]
@@ -824,7 +892,7 @@ mod tests {
             r#"{"count":"5","on":"1","ttl":"1h30m","list":"a, b","word":7,"perhaps":"3","texts":"k=v","inner":{"cas":"1"}}"#,
             r#"{"count":"5","on":1,"ttl":"5400","list":["a","b"],"word":7,"perhaps":3,"texts":["k=v"],"inner":{"cas":1,"x":null}}"#,
         ] {
-            let (role, unknown) = take::<Role>(json).unwrap();
+            let (role, unknown_fields) = take::<Role>(json).unwrap();
             assert_eq!(
                 role,
                 Role {
@@ -834,13 +902,13 @@ mod tests {
                     list: vec!["a".to_owned(), "b".to_owned()],
                     word: "7".to_owned(),
                     perhaps: Some(3),
-                    texts: Texts::from([("k".to_owned(), "v".to_owned())]),
+                    texts: StringMap::from([("k".to_owned(), "v".to_owned())]),
                     inner: Inner { cas: Some(1) },
                     whole: Value::Null,
                 },
                 "{json}"
             );
-            assert!(unknown.is_empty());
+            assert!(unknown_fields.is_empty());
         }
     }
 
@@ -907,9 +975,10 @@ mod tests {
 
     #[test]
     fn a_change_leaves_alone_what_was_not_sent() {
-        let (change, unknown) = take::<Change<Role>>(r#"{"count":"9","more":1}"#).unwrap();
+        let (change, unknown_fields) =
+            take::<PartialUpdate<Role>>(r#"{"count":"9","more":1}"#).unwrap();
         assert_eq!(
-            (change.name.as_str(), unknown),
+            (change.name.as_str(), unknown_fields),
             ("web", vec!["more".to_owned()])
         );
         let old = Role {
@@ -918,7 +987,7 @@ mod tests {
             word: "stays".to_owned(),
             ..Role::default()
         };
-        let new = change.onto(Some(old)).unwrap();
+        let new = change.apply_to(Some(old)).unwrap();
         assert_eq!((new.count, new.on, new.word.as_str()), (9, true, "stays"));
     }
 
@@ -934,22 +1003,22 @@ mod tests {
             on: true,
             list: vec!["a".to_owned()],
             word: "a".to_owned(),
-            texts: Texts::from([("k".to_owned(), "v".to_owned())]),
+            texts: StringMap::from([("k".to_owned(), "v".to_owned())]),
             whole: 1.into(),
             ..kept()
         };
         let nulls = r#"{"count":null,"on":null,"ttl":null,"list":null,"word":null,"texts":null,"inner":null,"whole":null,"more":null}"#;
-        let (change, unknown) = take::<Change<Role>>(nulls).unwrap();
-        assert_eq!(change.onto(Some(old)).unwrap(), kept());
-        assert_eq!(unknown, ["more"]);
-        assert!(change.names("list") && !change.names("ttl") && !change.names("more"));
+        let (change, unknown_fields) = take::<PartialUpdate<Role>>(nulls).unwrap();
+        assert_eq!(change.apply_to(Some(old)).unwrap(), kept());
+        assert_eq!(unknown_fields, ["more"]);
+        assert!(change.has_field("list") && !change.has_field("ttl") && !change.has_field("more"));
     }
 
     #[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
     struct Update {
         name: String,
         list: Option<Vec<String>>,
-        texts: Option<Texts>,
+        texts: Option<StringMap>,
         on: Option<bool>,
         word: Option<String>,
         count: Option<u64>,
@@ -967,7 +1036,7 @@ mod tests {
         let want = Update {
             name: "web".to_owned(),
             list: Some(Vec::new()),
-            texts: Some(Texts::new()),
+            texts: Some(StringMap::new()),
             on: Some(false),
             template: Some(String::new()),
             ..Update::default()
@@ -978,8 +1047,12 @@ mod tests {
     #[test]
     fn a_stored_null_is_none() {
         let fields: Map<String, Value> = serde_json::from_str(NULLS).unwrap();
-        let mut sent = vec![Sent::in_path("name", "")];
-        sent.extend(fields.iter().map(|(name, value)| Sent::stored(name, value)));
+        let mut sent = vec![RawField::from_path("name", "")];
+        sent.extend(
+            fields
+                .iter()
+                .map(|(name, value)| RawField::from_stored(name, value)),
+        );
         assert_eq!(Update::take(&sent, &mut Vec::new()), Ok(Update::default()));
     }
 
@@ -992,8 +1065,8 @@ mod tests {
             list: Vec<u8>,
         }
         for (sent, want) in [("{}", 1), (r#"{"list":[]}"#, 0), (r#"{"list":null}"#, 0)] {
-            let (change, _) = take::<Change<Sparse>>(sent).unwrap();
-            let new = change.onto(Some(Sparse { list: vec![1] })).unwrap();
+            let (change, _) = take::<PartialUpdate<Sparse>>(sent).unwrap();
+            let new = change.apply_to(Some(Sparse { list: vec![1] })).unwrap();
             assert_eq!(new.list.len(), want, "{sent}");
         }
     }
@@ -1002,14 +1075,17 @@ mod tests {
     fn an_unsupported_field_is_refused_unless_it_is_empty() {
         let check = |value: &str| {
             let json = format!(r#"{{"other":1,"bound":{value}}}"#);
-            let fields = Fields(serde_json::from_str(&json).unwrap());
-            fields.refuse(|name| name == "bound")
+            let fields = RequestFields(serde_json::from_str(&json).unwrap());
+            fields.reject_unsupported(|name| name == "bound")
         };
         for value in ["null", "false", "0", r#""""#, r#""0s""#, "[]", "{}"] {
             assert_eq!(check(value), Ok(()), "{value}");
         }
         for value in ["true", "-1", r#""a""#, r#"[""]"#, r#"{"a":1}"#] {
-            assert_eq!(check(value), Err(Failure::bad("bound is not supported")));
+            assert_eq!(
+                check(value),
+                Err(Failure::bad_request("bound is not supported"))
+            );
         }
     }
 
@@ -1022,15 +1098,15 @@ mod tests {
             (r#"{"count":3}"#, (None, 3)),
             (r#"{"count":4,"perhaps":5}"#, (None, 4)),
         ] {
-            let (change, _) = take::<Change<Role>>(sent).unwrap();
+            let (change, _) = take::<PartialUpdate<Role>>(sent).unwrap();
             let before = Role {
                 perhaps: old,
                 count: new,
                 ..Role::default()
             };
-            let after = change.onto(Some(before)).unwrap();
+            let after = change.apply_to(Some(before)).unwrap();
             (old, new) = (after.perhaps, after.count);
-            change.renamed(("perhaps", &mut old), ("count", &mut new));
+            change.sync_renamed_field(("perhaps", &mut old), ("count", &mut new));
             assert_eq!((old, new), want, "{sent}");
         }
     }
@@ -1048,7 +1124,7 @@ mod tests {
         #[derive(Deserialize, JsonSchema)]
         struct Options {
             #[serde(deserialize_with = "comma_pairs")]
-            all: Texts,
+            all: StringMap,
         }
         for json in [r#"{"all":"a=1, b=2"}"#, r#"{"all":{"a":1,"b":"2"}}"#] {
             let (options, _) = take::<Options>(json).unwrap();
@@ -1059,7 +1135,8 @@ mod tests {
     #[test]
     fn secrets_do_not_print() {
         let secret = Secret::from("hunter2".to_owned());
-        let fields = Fields::from(Map::from_iter([("a".to_owned(), Value::from("hunter2"))]));
+        let fields =
+            RequestFields::from(Map::from_iter([("a".to_owned(), Value::from("hunter2"))]));
         assert_eq!(format!("{secret:?} {fields:?}"), "Secret 1 fields");
     }
 }

@@ -12,7 +12,7 @@ const MIN_HMAC_KEY_LEN: usize = 14;
 
 /// A cryptographic algorithm that runs in the server's own memory, outside the FIPS module or its approved services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Algorithm {
+pub struct NonFipsAlgorithm {
     /// Its standard name.
     pub name: &'static str,
     /// What it is used for.
@@ -23,13 +23,13 @@ pub struct Algorithm {
 
 /// The algorithms that this build runs outside the HSM and the FIPS module's approved services.
 #[must_use]
-pub fn outside_module() -> Vec<Algorithm> {
-    let own = if ENABLED {
+pub fn outside_module() -> Vec<NonFipsAlgorithm> {
+    let build_specific = if ENABLED {
         algorithms::FIPS_BUILD
     } else {
         algorithms::DEFAULT_BUILD
     };
-    [own, algorithms::BOTH_BUILDS].concat()
+    [build_specific, algorithms::BOTH_BUILDS].concat()
 }
 
 /// The name and version of the FIPS module. `None` in the default build.
@@ -50,22 +50,22 @@ pub fn check_mode(tls: &rustls::crypto::CryptoProvider) -> Result<(), &'static s
 }
 
 /// In the `fips` build, refuses to create `what`, such as "a key of type x".
-pub fn refuse(what: &str) -> Result<(), Failure> {
-    refusal(what).map_or(Ok(()), |why| Err(Failure::BadRequest(why)))
+pub fn reject_unapproved(subject: &str) -> Result<(), Failure> {
+    unapproved_message(subject).map_or(Ok(()), |reason| Err(Failure::BadRequest(reason)))
 }
 
-/// The message of [`refuse`]. `None` in the default build.
+/// The message of [`reject_unapproved`]. `None` in the default build.
 #[must_use]
-pub fn refusal(what: &str) -> Option<String> {
+pub fn unapproved_message(subject: &str) -> Option<String> {
     ENABLED.then(|| {
-        format!("{what} is not approved under FIPS 140-3, and this server runs in FIPS mode")
+        format!("{subject} is not approved under FIPS 140-3, and this server runs in FIPS mode")
     })
 }
 
 /// In the `fips` build, refuses a new HMAC key of `len` bytes if that is too short.
 pub fn check_hmac_key(len: usize) -> Result<(), Failure> {
     if len < MIN_HMAC_KEY_LEN {
-        refuse(&format!(
+        reject_unapproved(&format!(
             "an HMAC key of fewer than {MIN_HMAC_KEY_LEN} bytes"
         ))?;
     }
@@ -93,7 +93,7 @@ mod tests {
     fn the_manual_lists_what_the_fips_build_leaves_outside() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/hsm/fips.md");
         let manual = std::fs::read_to_string(path).unwrap();
-        for Algorithm { name, purpose, .. } in
+        for NonFipsAlgorithm { name, purpose, .. } in
             [algorithms::FIPS_BUILD, algorithms::BOTH_BUILDS].concat()
         {
             let row = format!("| {name} | {purpose} |");

@@ -3,36 +3,42 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Answer, Change, Cx, Data, Failure, Kept, Keys};
+use super::{Cx, Data, Failure, KeyList, PartialUpdate, Response, StoredRecord};
 
 /// The `{name}` parameter of a path.
 #[derive(Debug, Deserialize, JsonSchema)]
-pub struct Name {
+pub struct NamePath {
     /// Name of the role, key or other object that the path refers to.
     #[serde(default)]
     pub name: String,
 }
 
 /// Lists.
-pub async fn names<T: Kept>(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.names_page::<T>("", &cx.page()?).await?)
+pub async fn list_records<T: StoredRecord>(
+    cx: Cx<'_, impl Sync>,
+    (): (),
+) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(cx.store.names_page::<T>("", &cx.page()?).await?)
 }
 
-/// For [`Endpoint::creates_unless`](super::Endpoint::creates_unless).
-pub async fn exists<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<bool, Failure> {
+/// For [`Endpoint::existence_check`](super::Endpoint::existence_check).
+pub async fn exists<T: StoredRecord>(
+    cx: Cx<'_, impl Sync>,
+    NamePath { name }: NamePath,
+) -> Result<bool, Failure> {
     cx.store.contains::<T>(&name).await
 }
 
 /// Shows one.
-pub async fn show<T: Kept + JsonSchema>(
+pub async fn read_record<T: StoredRecord + JsonSchema>(
     cx: Cx<'_, impl Sync>,
-    Name { name }: Name,
+    NamePath { name }: NamePath,
 ) -> Result<Data<T>, Failure> {
-    cx.store.need(&name).await.map(Data)
+    cx.store.get_or_not_found(&name).await.map(Data)
 }
 
 /// For settings that are there from the start.
-pub async fn show_or_default<T: Kept + Default + JsonSchema>(
+pub async fn read_record_or_default<T: StoredRecord + Default + JsonSchema>(
     cx: Cx<'_, impl Sync>,
     (): (),
 ) -> Result<Data<T>, Failure> {
@@ -40,21 +46,24 @@ pub async fn show_or_default<T: Kept + Default + JsonSchema>(
 }
 
 /// Makes or changes one.
-pub async fn change<T: Kept + Default>(
+pub async fn write_record<T: StoredRecord + Default>(
     cx: Cx<'_, impl Sync>,
-    change: Change<T>,
+    update: PartialUpdate<T>,
 ) -> Result<(), Failure> {
-    let old = cx.store.get::<T>(&change.name).await?;
-    cx.store.put(&change.name, &change.onto(old)?)
+    let old = cx.store.get::<T>(&update.name).await?;
+    cx.store.put(&update.name, &update.apply_to(old)?)
 }
 
 /// Removes one.
-pub async fn remove<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
+pub async fn delete_record<T: StoredRecord>(
+    cx: Cx<'_, impl Sync>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
     cx.store.remove::<T>(&name);
     Ok(())
 }
 
 /// An answer without data that says something.
-pub fn warning(text: impl Into<String>) -> Result<Answer, Failure> {
-    Ok(Answer::default().warn(text))
+pub fn warning(text: impl Into<String>) -> Result<Response, Failure> {
+    Ok(Response::default().with_warning(text))
 }

@@ -12,11 +12,11 @@ pub mod syntax;
 
 use serde_json::{Map, Value};
 
-use self::syntax::Dialect;
+use self::syntax::HclDialect;
 use crate::{Failure, feature::Feature};
 
 /// Bytes of labels that lists of blocks may repeat. Callers copy the label for each block, so a short text could fill the memory.
-const MAX_REPEATED: usize = 1 << 20;
+const MAX_REPEATED_LABEL_BYTES: usize = 1 << 20;
 
 /// Where a text is wrong, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,65 +30,65 @@ pub struct HclError {
 
 /// A name and what it stands for. Labels nest: `path "a" {…}` is `path` with a block that holds `a`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct HclItem {
     /// The name.
     pub name: String,
     /// Where it stands.
     pub line: u32,
     /// What it stands for.
-    pub node: Node,
+    pub node: HclNode,
 }
 
 /// What a name can stand for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Node {
+pub enum HclNode {
     /// A text, a number, a boolean or `null`.
     Value(Value),
     /// `[…]`
-    List(Vec<Node>),
+    List(Vec<HclNode>),
     /// `{…}`
-    Block(Vec<Item>),
+    Block(Vec<HclItem>),
 }
 
-impl Node {
+impl HclNode {
     /// As JSON; of a name that comes twice the last counts.
     #[must_use]
-    pub fn json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         match self {
             Self::Value(value) => value.clone(),
-            Self::List(nodes) => nodes.iter().map(Self::json).collect(),
+            Self::List(nodes) => nodes.iter().map(Self::to_json).collect(),
             Self::Block(items) => {
                 let fields = items
                     .iter()
-                    .map(|item| (item.name.clone(), item.node.json()));
+                    .map(|item| (item.name.clone(), item.node.to_json()));
                 Value::Object(fields.collect::<Map<_, _>>())
             }
         }
     }
 }
 
-impl Item {
+impl HclItem {
     /// An error at this line.
     #[must_use]
-    pub fn error(&self, what: impl Into<String>) -> HclError {
+    pub fn error(&self, message: impl Into<String>) -> HclError {
         HclError {
             line: self.line,
-            what: what.into(),
+            what: message.into(),
         }
     }
 
     /// What stands in its block, or (JSON) in each of a list of them.
     pub fn blocks(&self) -> Result<Vec<&[Self]>, HclError> {
         match &self.node {
-            Node::List(nodes) => nodes.iter().map(|node| self.block(node)).collect(),
-            node @ (Node::Value(_) | Node::Block(_)) => Ok(vec![self.block(node)?]),
+            HclNode::List(nodes) => nodes.iter().map(|node| self.block(node)).collect(),
+            node @ (HclNode::Value(_) | HclNode::Block(_)) => Ok(vec![self.block(node)?]),
         }
     }
 
-    fn block<'n>(&self, node: &'n Node) -> Result<&'n [Self], HclError> {
+    fn block<'n>(&self, node: &'n HclNode) -> Result<&'n [Self], HclError> {
         match node {
-            Node::Block(items) => Ok(items),
-            Node::Value(_) | Node::List(_) => {
+            HclNode::Block(items) => Ok(items),
+            HclNode::Value(_) | HclNode::List(_) => {
                 Err(self.error(format!("{:?} must be a block", self.name)))
             }
         }
@@ -97,15 +97,15 @@ impl Item {
     /// The values of a list.
     pub fn list(&self) -> Result<Vec<Value>, HclError> {
         match &self.node {
-            Node::List(nodes) => Ok(nodes.iter().map(Node::json).collect()),
-            Node::Value(_) | Node::Block(_) => {
+            HclNode::List(nodes) => Ok(nodes.iter().map(HclNode::to_json).collect()),
+            HclNode::Value(_) | HclNode::Block(_) => {
                 Err(self.error(format!("{:?} must be a list", self.name)))
             }
         }
     }
 
     /// The texts of a list.
-    pub fn texts(&self) -> Result<Vec<String>, HclError> {
+    pub fn strings(&self) -> Result<Vec<String>, HclError> {
         let text = |value| match value {
             Value::String(text) => Ok(text),
             Value::Null
@@ -121,43 +121,43 @@ impl Item {
 }
 
 /// What stands in blocks `kind "label" {…}`: the item that is the label, and what the block holds.
-pub fn labelled<'i>(
-    items: &'i [Item],
-    kind: &str,
-) -> Result<Vec<(&'i Item, &'i [Item])>, HclError> {
-    let (mut found, mut repeated) = (Vec::new(), 0_usize);
-    for item in items.iter().filter(|item| item.name == kind) {
+pub fn labelled_blocks<'i>(
+    items: &'i [HclItem],
+    block_type: &str,
+) -> Result<Vec<(&'i HclItem, &'i [HclItem])>, HclError> {
+    let (mut matches, mut repeated_bytes) = (Vec::new(), 0_usize);
+    for item in items.iter().filter(|item| item.name == block_type) {
         for label in item.blocks()?.into_iter().flatten() {
             let blocks = label.blocks()?;
             let copies = blocks.len().saturating_sub(1);
-            repeated = repeated.saturating_add(label.name.len().saturating_mul(copies));
-            if repeated > MAX_REPEATED {
-                return Err(label.error(format!("too many {kind:?} blocks share a label")));
+            repeated_bytes = repeated_bytes.saturating_add(label.name.len().saturating_mul(copies));
+            if repeated_bytes > MAX_REPEATED_LABEL_BYTES {
+                return Err(label.error(format!("too many {block_type:?} blocks share a label")));
             }
-            found.extend(blocks.into_iter().map(|block| (label, block)));
+            matches.extend(blocks.into_iter().map(|block| (label, block)));
         }
     }
-    Ok(found)
+    Ok(matches)
 }
 
 /// Parses a policy.
-pub fn parse(text: &str) -> Result<Vec<Item>, HclError> {
-    let document = syntax::parse(text, Dialect::Policy).map_err(|error| HclError {
+pub fn parse(text: &str) -> Result<Vec<HclItem>, HclError> {
+    let document = syntax::parse(text, HclDialect::Policy).map_err(|error| HclError {
         line: error.at.line,
         what: error.what,
     })?;
-    Ok(items(document.entries))
+    Ok(to_items(document.entries))
 }
 
 /// Rejects a policy that the nodes of a cluster at feature level `active` could not all parse. Call it before storing one.
 ///
 /// # Errors
 /// `BadRequest`, which says how to raise the level.
-pub fn require_level(text: &str, active: u32) -> Result<(), Failure> {
-    let Err(failure) = Feature::VaultSettings.require(active) else {
+pub fn require_level(text: &str, feature_level: u32) -> Result<(), Failure> {
+    let Err(failure) = Feature::VaultSettings.require(feature_level) else {
         return Ok(());
     };
-    if syntax::parse(text, Dialect::Policy).is_ok_and(|document| document.has_hcl_literals) {
+    if syntax::parse(text, HclDialect::Policy).is_ok_and(|document| document.has_hcl_literals) {
         return Err(Failure::BadRequest(format!(
             "the policy has a heredoc, or a string or number that is not valid in JSON: {failure}"
         )));
@@ -165,27 +165,28 @@ pub fn require_level(text: &str, active: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-fn items(entries: Vec<syntax::Entry>) -> Vec<Item> {
-    let item = |entry: syntax::Entry| Item {
+fn to_items(entries: Vec<syntax::HclEntry>) -> Vec<HclItem> {
+    let item = |entry: syntax::HclEntry| HclItem {
         name: entry.name,
         line: entry.at.line,
-        node: node(entry.node),
+        node: to_node(entry.node),
     };
     entries.into_iter().map(item).collect()
 }
 
-fn node(parsed: syntax::Node) -> Node {
+fn to_node(parsed: syntax::HclSyntaxNode) -> HclNode {
     match parsed.value {
-        syntax::Value::Null => Node::Value(Value::Null),
-        syntax::Value::Bool(value) => Node::Value(value.into()),
-        syntax::Value::Number(text) => {
+        syntax::HclValue::Null => HclNode::Value(Value::Null),
+        syntax::HclValue::Bool(value) => HclNode::Value(value.into()),
+        syntax::HclValue::Number(text) => {
             // The parser has checked that it is one of the two.
-            let number = literals::json_number(&text).or_else(|| literals::integer(&text));
-            Node::Value(number.map_or(Value::Null, Value::Number))
+            let number =
+                literals::json_number(&text).or_else(|| literals::parse_hex_or_octal(&text));
+            HclNode::Value(number.map_or(Value::Null, Value::Number))
         }
-        syntax::Value::Text(mut text) => Node::Value(std::mem::take(&mut *text).into()),
-        syntax::Value::List(nodes) => Node::List(nodes.into_iter().map(node).collect()),
-        syntax::Value::Block(entries) => Node::Block(items(entries)),
+        syntax::HclValue::Text(mut text) => HclNode::Value(std::mem::take(&mut *text).into()),
+        syntax::HclValue::List(nodes) => HclNode::List(nodes.into_iter().map(to_node).collect()),
+        syntax::HclValue::Block(entries) => HclNode::Block(to_items(entries)),
     }
 }
 
@@ -198,7 +199,7 @@ mod tests {
 
     fn json(text: &str) -> Result<Value, String> {
         let items = parse(text).map_err(|error| error.to_string())?;
-        Ok(Node::Block(items).json())
+        Ok(HclNode::Block(items).to_json())
     }
 
     #[test]
@@ -311,15 +312,15 @@ mod tests {
             r#"{"rule": {"a": [{"n": 1}, {"n": 2}]}}"#,
         ] {
             let items = parse(text).unwrap();
-            let found = labelled(&items, "rule").unwrap();
+            let found = labelled_blocks(&items, "rule").unwrap();
             let found: Vec<_> = found
                 .iter()
-                .map(|(label, block)| (label.name.as_str(), block[0].node.json()))
+                .map(|(label, block)| (label.name.as_str(), block[0].node.to_json()))
                 .collect();
             assert_eq!(found, [("a", json!(1)), ("a", json!(2))], "{text}");
         }
         let items = parse("rule = 1").unwrap();
-        assert!(labelled(&items, "rule").is_err());
+        assert!(labelled_blocks(&items, "rule").is_err());
     }
 
     #[test]
@@ -327,7 +328,7 @@ mod tests {
         let found = |blocks: usize| {
             let text = json!({ "path": { "a".repeat(1024): vec![json!({}); blocks] } });
             let items = parse(&text.to_string()).unwrap();
-            let found = labelled(&items, "path").map(|found| found.len());
+            let found = labelled_blocks(&items, "path").map(|found| found.len());
             found.map_err(|error| error.what)
         };
         assert_eq!(found(1025), Ok(1025));
@@ -341,7 +342,7 @@ mod tests {
         #[test]
         fn no_text_is_too_much(text in r#"(a|path|"|\\|\{|\}|\[|\]|=|:|,|#|/|\*|<|\n| |-|1|ä|true|<<a\n|\(|\)|u|x|0){0,60}|\PC{0,40}"#) {
             let _ = parse(&text);
-            let _ = syntax::tokens(&text, Dialect::Configuration);
+            let _ = syntax::tokens(&text, HclDialect::Configuration);
         }
 
         #[test]

@@ -9,49 +9,51 @@ use zeroize::Zeroizing;
 use super::Failure;
 
 /// A JSON text; wiped on drop.
-pub type Text = Zeroizing<Vec<u8>>;
+pub type ZeroizingVec = Zeroizing<Vec<u8>>;
 
 /// `value` as JSON.
-pub fn text(value: &impl Serialize) -> Result<Text, Failure> {
-    written(&|json| serde_json::to_writer(json, value).is_ok())
+pub fn to_json_bytes(value: &impl Serialize) -> Result<ZeroizingVec, Failure> {
+    encode_with(&|writer| serde_json::to_writer(writer, value).is_ok())
 }
 
-/// The same text as [`text`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
+/// The same text as [`to_json_bytes`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
 /// several times as long as encrypting them.
-pub fn value_text(value: &Value) -> Result<Text, Failure> {
-    written(&|json| json.value(value).is_ok())
+pub fn value_to_json_bytes(value: &Value) -> Result<ZeroizingVec, Failure> {
+    encode_with(&|writer| writer.write_value(value).is_ok())
 }
 
-/// As [`value_text`], of an object.
-pub fn object_text(fields: &Map<String, Value>) -> Result<Text, Failure> {
-    written(&|json| json.object(fields).is_ok())
+/// As [`value_to_json_bytes`], of an object.
+pub fn object_to_json_bytes(fields: &Map<String, Value>) -> Result<ZeroizingVec, Failure> {
+    encode_with(&|writer| writer.write_object(fields).is_ok())
 }
 
 /// `write` returns whether it has succeeded.
-fn written(write: &dyn Fn(&mut Growing) -> bool) -> Result<Text, Failure> {
-    let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
-    if !write(&mut json) {
+fn encode_with(write: &dyn Fn(&mut ZeroizingJsonWriter) -> bool) -> Result<ZeroizingVec, Failure> {
+    let mut writer = ZeroizingJsonWriter(Zeroizing::new(Vec::with_capacity(
+        ZeroizingJsonWriter::SPARE_BYTES,
+    )));
+    if !write(&mut writer) {
         return Err(Failure::Internal(
             "the response cannot be encoded as JSON".to_owned(),
         ));
     }
-    Ok(json.0)
+    Ok(writer.0)
 }
 
 /// A text that is being written. A `Vec` would leave a copy of it behind, unwiped, each time it grows.
-struct Growing(Text);
+struct ZeroizingJsonWriter(ZeroizingVec);
 
-impl Growing {
+impl ZeroizingJsonWriter {
     /// Bytes of room behind a long string, for what closes it.
-    const SLACK: usize = 512;
+    const SPARE_BYTES: usize = 512;
     /// Bytes that are copied at once. For more, glibc 2.36 uses `rep movsb`, which on AMD's Zen 3 takes seven times as long when the target
     /// lies a few bytes further into its page than the source: as a long string does behind `{"value":"`.
-    const PIECE: usize = 2048;
+    const COPY_CHUNK_BYTES: usize = 2048;
 
     #[cold]
-    fn grow(&mut self, more: usize) {
-        let room = (2 * self.0.capacity()).max(self.0.len() + more + Self::SLACK);
-        let mut larger = Zeroizing::new(Vec::with_capacity(room));
+    fn grow(&mut self, additional: usize) {
+        let capacity = (2 * self.0.capacity()).max(self.0.len() + additional + Self::SPARE_BYTES);
+        let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.0);
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         self.0.clear();
@@ -59,15 +61,15 @@ impl Growing {
     }
 
     /// How deep it is was bounded when it was parsed.
-    fn value(&mut self, value: &Value) -> io::Result<()> {
+    fn write_value(&mut self, value: &Value) -> io::Result<()> {
         match value {
-            Value::String(text) => self.string(text),
-            Value::Object(fields) => self.object(fields),
+            Value::String(text) => self.write_string(text),
+            Value::Object(fields) => self.write_object(fields),
             Value::Array(items) => {
                 self.write_all(b"[")?;
-                for (at, item) in items.iter().enumerate() {
-                    self.write_all(if at == 0 { b"" } else { b"," })?;
-                    self.value(item)?;
+                for (index, item) in items.iter().enumerate() {
+                    self.write_all(if index == 0 { b"" } else { b"," })?;
+                    self.write_value(item)?;
                 }
                 self.write_all(b"]")
             }
@@ -77,21 +79,23 @@ impl Growing {
         }
     }
 
-    fn object(&mut self, fields: &Map<String, Value>) -> io::Result<()> {
+    fn write_object(&mut self, fields: &Map<String, Value>) -> io::Result<()> {
         self.write_all(b"{")?;
-        for (at, (name, value)) in fields.iter().enumerate() {
-            self.write_all(if at == 0 { b"" } else { b"," })?;
-            self.string(name)?;
+        for (index, (name, value)) in fields.iter().enumerate() {
+            self.write_all(if index == 0 { b"" } else { b"," })?;
+            self.write_string(name)?;
             self.write_all(b":")?;
-            self.value(value)?;
+            self.write_value(value)?;
         }
         self.write_all(b"}")
     }
 
-    fn string(&mut self, text: &str) -> io::Result<()> {
+    fn write_string(&mut self, text: &str) -> io::Result<()> {
         self.write_all(b"\"")?;
         let mut rest = text.as_bytes();
-        while let Some((plain, [byte, behind @ ..])) = rest.split_at_checked(plain_len(rest)) {
+        while let Some((plain, [byte, tail @ ..])) =
+            rest.split_at_checked(unescaped_prefix_len(rest))
+        {
             self.write_all(plain)?;
             match byte {
                 b'"' | b'\\' => self.write_all(&[b'\\', *byte]),
@@ -102,7 +106,7 @@ impl Growing {
                 0x0c => self.write_all(br"\f"),
                 _ => write!(self, r"\u{byte:04x}"),
             }?;
-            rest = behind;
+            rest = tail;
         }
         self.write_all(rest)?;
         self.write_all(b"\"")
@@ -110,17 +114,17 @@ impl Growing {
 }
 
 /// How many bytes at the beginning of `text` need no escape in JSON.
-fn plain_len(text: &[u8]) -> usize {
+fn unescaped_prefix_len(text: &[u8]) -> usize {
     let is_plain = |byte: &u8| (*byte >= b' ') & (*byte != b'"') & (*byte != b'\\');
     let (blocks, _) = text.as_chunks::<32>();
     // Without an early end inside a block, so that its bytes are looked at at once.
     let all_plain = |block: &&[u8; 32]| block.iter().fold(true, |all, byte| all & is_plain(byte));
-    let whole = 32 * blocks.iter().take_while(all_plain).count();
-    let rest = text.get(whole..).unwrap_or_default();
-    whole + rest.iter().take_while(|byte| is_plain(byte)).count()
+    let plain_block_bytes = 32 * blocks.iter().take_while(all_plain).count();
+    let rest = text.get(plain_block_bytes..).unwrap_or_default();
+    plain_block_bytes + rest.iter().take_while(|byte| is_plain(byte)).count()
 }
 
-impl io::Write for Growing {
+impl io::Write for ZeroizingJsonWriter {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_all(bytes).map(|()| bytes.len())
@@ -131,9 +135,9 @@ impl io::Write for Growing {
         if bytes.len() > self.0.capacity() - self.0.len() {
             self.grow(bytes.len());
         }
-        let (pieces, rest) = bytes.as_chunks::<{ Self::PIECE }>();
-        for piece in pieces {
-            self.0.extend_from_slice(piece);
+        let (chunks, rest) = bytes.as_chunks::<{ Self::COPY_CHUNK_BYTES }>();
+        for chunk in chunks {
+            self.0.extend_from_slice(chunk);
         }
         self.0.extend_from_slice(rest);
         Ok(())
@@ -171,14 +175,14 @@ mod tests {
     proptest! {
         #[test]
         fn what_was_sent_is_written_as_serde_json_does_it(value in value()) {
-            let text = String::from_utf8(super::value_text(&value).unwrap().to_vec());
+            let text = String::from_utf8(super::value_to_json_bytes(&value).unwrap().to_vec());
             prop_assert_eq!(text.unwrap(), value.to_string());
         }
 
         #[test]
         fn a_text_is_the_same_however_often_it_has_grown(lengths in vec(0..3000_usize, 0..8)) {
             let strings: Vec<_> = lengths.iter().map(|len| "\"é".repeat(len % 7) + &"x".repeat(*len)).collect();
-            prop_assert_eq!(super::text(&strings).unwrap().to_vec(), serde_json::to_vec(&strings).unwrap());
+            prop_assert_eq!(super::to_json_bytes(&strings).unwrap().to_vec(), serde_json::to_vec(&strings).unwrap());
         }
     }
 }

@@ -1,21 +1,21 @@
 //! Leases as engines see them: secrets that expire and are revoked.
 //!
-//! An engine's handler says in its answer that there is a lease ([`Answer::leased`](super::Answer::leased)), and keeps with it what it has to
-//! know when it is renewed ([`Endpoints::renews_leases_by`](super::Endpoints::renews_leases_by)) or revoked
-//! ([`Endpoints::revokes_by`](super::Endpoints::revokes_by)). Who makes something elsewhere, a user of a database for one, announces it
-//! before ([`Transaction::announce`](super::Transaction::announce)): should the request be cut off, it is revoked all the same.
+//! An engine's handler says in its answer that there is a lease ([`Answer::with_lease`](super::Answer::with_lease)), and keeps with it what it has to
+//! know when it is renewed ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or revoked
+//! ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)). Who makes something elsewhere, a user of a database for one, announces it
+//! before ([`Transaction::commit_pending_lease`](super::Transaction::commit_pending_lease)): should the request be cut off, it is revoked all the same.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Failure, Text, duration, json_text};
+use super::{Failure, ZeroizingVec, duration, json_text};
 
-/// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`ANNOUNCED`], when
+/// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`PENDING_LEASE_TIMEOUT`], when
 /// nobody may be about to make it any more.
-pub const ELSEWHERE: Duration = Duration::from_secs(30);
+pub const EXTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// For so long it is believed that what was announced will be given out.
-pub const ANNOUNCED: Duration = Duration::from_secs(60);
+pub const PENDING_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The right to something for a time.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct Lease {
     /// revoked there waits. One segment of a path.
     pub system: String,
     /// What the engine has to know later: a JSON object. Nothing that would be worth something to who reads it.
-    pub internal: Text,
+    pub internal: ZeroizingVec,
 }
 
 impl Lease {
@@ -41,20 +41,20 @@ impl Lease {
             max_ttl: 0,
             renewable: true,
             system: "-".to_owned(),
-            internal: json_text::text(internal)?,
+            internal: json_text::to_json_bytes(internal)?,
         })
     }
 
     /// About another system, of several that the mount knows.
     #[must_use]
-    pub fn at(mut self, system: &str) -> Self {
+    pub fn with_system(mut self, system: &str) -> Self {
         system.clone_into(&mut self.system);
         self
     }
 
     /// With times of its own, seconds; 0: the mount's.
     #[must_use]
-    pub fn lasting(mut self, ttl: u64, max_ttl: u64) -> Self {
+    pub fn with_ttl(mut self, ttl: u64, max_ttl: u64) -> Self {
         (self.ttl, self.max_ttl) = (ttl, max_ttl);
         self
     }
@@ -62,7 +62,7 @@ impl Lease {
 
 /// What is asked when a lease is renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Renewal {
+pub struct RenewalParams {
     /// Seconds that it shall get; 0: nothing was said.
     pub increment: u64,
     /// Seconds since it was given out.
@@ -70,18 +70,18 @@ pub struct Renewal {
 }
 
 /// Carries out what is done elsewhere, and gives it up when its time is over.
-pub async fn elsewhere<T>(
+pub async fn with_external_timeout<T>(
     work: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
-    let too_slow = |_| Failure::Refused("the request to the external system timed out".to_owned());
-    tokio::time::timeout(ELSEWHERE, work)
+    let timed_out = |_| Failure::Refused("the request to the external system timed out".to_owned());
+    tokio::time::timeout(EXTERNAL_CALL_TIMEOUT, work)
         .await
-        .map_err(too_slow)?
+        .map_err(timed_out)?
 }
 
 /// What decides for how long a token or a lease is valid, at first and with each renewal. Seconds; 0: nothing is said.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Lifetime {
+pub struct TtlCalculation {
     /// By who asks.
     pub increment: u64,
     /// By the role or method.
@@ -100,50 +100,56 @@ pub struct Lifetime {
     pub age: u64,
 }
 
-impl Lifetime {
+impl TtlCalculation {
     /// Seconds from now on, and what was cut off.
     ///
     /// Source: `CalculateTTL` of Vault's framework, by its documented behaviour.
     pub fn ttl(&self) -> Result<(u64, Option<String>), Failure> {
-        let at_most = |limit: u64, others: u64| {
+        let apply_limit = |limit: u64, current: u64| {
             if limit == 0 {
-                others
+                current
             } else {
-                limit.min(others)
+                limit.min(current)
             }
         };
-        let longest = at_most(self.explicit_max_ttl, at_most(self.max_ttl, self.longest));
-        let (wanted, left) = if self.period > 0 {
-            let ends = self.explicit_max_ttl;
-            let left = if ends == 0 {
-                longest
-            } else {
-                ends.saturating_sub(self.age)
-            };
-            (self.period, left.min(longest))
-        } else {
-            let wanted = [self.increment, self.ttl, self.default];
-            let wanted = wanted.into_iter().find(|ttl| *ttl > 0).unwrap_or_default();
-            (wanted, longest.saturating_sub(self.age))
-        };
-        if left == 0 {
-            return Err(Failure::bad("past the max TTL, cannot renew"));
-        }
-        if wanted <= left {
-            return Ok((wanted, None));
-        }
-        let (wanted, limit) = (short(wanted), short(left));
-        let what = if self.period > 0 { "period" } else { "TTL" };
-        let warning = format!(
-            "{what} of \"{wanted}\" exceeded the effective max_ttl of \"{limit}\"; {what} value is capped accordingly"
+        let effective_max_ttl = apply_limit(
+            self.explicit_max_ttl,
+            apply_limit(self.max_ttl, self.longest),
         );
-        Ok((left, Some(warning)))
+        let (requested, remaining) = if self.period > 0 {
+            let explicit_max_ttl = self.explicit_max_ttl;
+            let remaining = if explicit_max_ttl == 0 {
+                effective_max_ttl
+            } else {
+                explicit_max_ttl.saturating_sub(self.age)
+            };
+            (self.period, remaining.min(effective_max_ttl))
+        } else {
+            let requested = [self.increment, self.ttl, self.default];
+            let requested = requested
+                .into_iter()
+                .find(|ttl| *ttl > 0)
+                .unwrap_or_default();
+            (requested, effective_max_ttl.saturating_sub(self.age))
+        };
+        if remaining == 0 {
+            return Err(Failure::bad_request("past the max TTL, cannot renew"));
+        }
+        if requested <= remaining {
+            return Ok((requested, None));
+        }
+        let (requested, limit) = (format_duration(requested), format_duration(remaining));
+        let setting = if self.period > 0 { "period" } else { "TTL" };
+        let warning = format!(
+            "{setting} of \"{requested}\" exceeded the effective max_ttl of \"{limit}\"; {setting} value is capped accordingly"
+        );
+        Ok((remaining, Some(warning)))
     }
 }
 
 /// A duration without parts that say nothing: `1h`, not `1h0m0s`.
-fn short(seconds: u64) -> String {
-    let text = duration::go(std::time::Duration::from_secs(seconds));
+fn format_duration(seconds: u64) -> String {
+    let text = duration::format_go(std::time::Duration::from_secs(seconds));
     let text = text
         .strip_suffix("m0s")
         .map_or_else(|| text.clone(), |rest| format!("{rest}m"));
@@ -157,11 +163,11 @@ mod tests {
 
     #[test]
     fn a_capped_renewal_names_the_time_that_is_left() {
-        let renewal = Lifetime {
+        let renewal = TtlCalculation {
             increment: 3600,
             longest: 3600,
             age: 2,
-            ..Lifetime::default()
+            ..TtlCalculation::default()
         };
         let warning = r#"TTL of "1h" exceeded the effective max_ttl of "59m58s"; TTL value is capped accordingly"#;
         assert_eq!(renewal.ttl(), Ok((3598, Some(warning.to_owned()))));
@@ -169,16 +175,16 @@ mod tests {
 
     #[test]
     fn time_is_given_as_vault_does() {
-        let mount = Lifetime {
+        let mount = TtlCalculation {
             default: 100,
             longest: 1000,
-            ..Lifetime::default()
+            ..TtlCalculation::default()
         };
         for (wanted, want) in [
             (mount, Some(100)),
-            (Lifetime { ttl: 50, ..mount }, Some(50)),
+            (TtlCalculation { ttl: 50, ..mount }, Some(50)),
             (
-                Lifetime {
+                TtlCalculation {
                     ttl: 50,
                     increment: 70,
                     ..mount
@@ -186,14 +192,14 @@ mod tests {
                 Some(70),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     increment: 7000,
                     ..mount
                 },
                 Some(1000),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     increment: 70,
                     age: 950,
                     ..mount
@@ -201,7 +207,7 @@ mod tests {
                 Some(50),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     increment: 70,
                     age: 1000,
                     ..mount
@@ -209,14 +215,14 @@ mod tests {
                 None,
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     max_ttl: 60,
                     ..mount
                 },
                 Some(60),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     explicit_max_ttl: 30,
                     max_ttl: 60,
                     ..mount
@@ -224,14 +230,14 @@ mod tests {
                 Some(30),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     explicit_max_ttl: 3000,
                     ..mount
                 },
                 Some(100),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     period: 200,
                     age: 5000,
                     ..mount
@@ -239,7 +245,7 @@ mod tests {
                 Some(200),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     period: 200,
                     increment: 7,
                     ..mount
@@ -247,14 +253,14 @@ mod tests {
                 Some(200),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     period: 2000,
                     ..mount
                 },
                 Some(1000),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     period: 200,
                     explicit_max_ttl: 300,
                     age: 200,
@@ -263,7 +269,7 @@ mod tests {
                 Some(100),
             ),
             (
-                Lifetime {
+                TtlCalculation {
                     period: 200,
                     explicit_max_ttl: 300,
                     age: 300,
@@ -286,7 +292,7 @@ mod tests {
             (3660, "1h1m"),
             (5, "5s"),
         ] {
-            assert_eq!(short(seconds), want);
+            assert_eq!(format_duration(seconds), want);
         }
     }
 }

@@ -19,37 +19,37 @@
 )]
 
 pub mod addresses;
-pub mod answer;
-pub mod aside;
 pub mod ber;
 pub mod case;
+pub mod cpu_pool;
 pub mod crypto;
 pub mod duration;
 pub mod encoding;
 pub mod equivalent;
 pub mod failure;
 pub mod feature;
+pub mod fetch_cache;
 pub mod fields;
 pub mod fips;
 pub mod glob;
 mod handlers;
 pub mod hcl;
+mod json_schema;
 mod json_text;
 pub mod lease;
 pub mod lockout;
-pub mod made;
 pub mod managed;
-pub mod memory;
 pub mod page;
 pub mod password;
 pub mod pem;
+pub mod random;
 pub mod record;
 pub mod reference;
 pub mod remote;
 pub mod request;
+pub mod response;
 mod row;
 pub mod settings;
-mod shape;
 pub mod store;
 pub mod table;
 pub mod template;
@@ -59,18 +59,27 @@ pub mod tools;
 pub mod unsupported;
 
 pub use self::{
-    answer::{Alias, Answer, AtTop, Data, Envelope, Grant, Keys, Plain, Raw, Renewed, Reply, Text},
     failure::Failure,
     feature::Feature,
-    fields::{Any, Ask, Change, Fields, Seconds, Secret},
-    lease::{Lease, Lifetime, Renewal, elsewhere},
+    fields::{Params, PartialUpdate, RequestFields, Seconds, Secret, UntypedParams},
+    lease::{Lease, RenewalParams, TtlCalculation, with_external_timeout},
     page::{Labeled, Page},
-    request::{Caller, Cx, Identities, Lockout, Mount, Mounts, Operation, Request, Rights},
+    request::{
+        Caller, Capabilities, Cx, IdentityLookup, LockoutConfig, MountLookup, Operation, Request,
+        RequestMount,
+    },
+    response::{
+        Data, Envelope, IntoResponse, KeyList, LoginAlias, LoginGrant, PlainJson, RawResponse,
+        Response, TokenRenewalDecision, TopLevelData, ZeroizingVec,
+    },
     settings::TokenSettings,
     store::{
-        Gathered, Kept, Name, Rows, Storable, Stored, Transaction, Write, change, exists, names,
-        remove, show, show_or_default,
+        NamePath, ReadWriteSet, Storable, StorageView, StorageWrite, StoredRecord, StoredValue,
+        Transaction, delete_record, exists, list_records, read_record, read_record_or_default,
+        write_record,
     },
-    table::{Endpoint, Endpoints, Row, Where, Who, delete, list, patch, read, write},
-    unsupported::Unsupported,
+    table::{
+        AuthRequirement, Endpoint, Endpoints, Placement, Row, delete, list, patch, read, write,
+    },
+    unsupported::UnsupportedField,
 };

@@ -13,15 +13,16 @@ use serde_json::{Map, Value};
 
 pub use crate::store::Labeled;
 use crate::{
-    Answer, Ask as _, Failure, Fields, fields::Sent, json_text::object_text, shape::shape,
+    Failure, Params as _, RequestFields, Response, fields::RawField, json_schema::json_schema_for,
+    json_text::object_to_json_bytes,
 };
 
-/// The names of the fields of [`Parameters`].
-pub(crate) const PARAMETERS: [&str; 2] = ["after", "limit"];
+/// The names of the fields of [`PaginationParams`].
+pub(crate) const PAGINATION_FIELDS: [&str; 2] = ["after", "limit"];
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Parameters {
+struct PaginationParams {
     /// Lists only the keys that sort after this one, which need not exist.
     after: String,
     /// Maximum number of keys to list. `max`, 0 or less lists all.
@@ -39,22 +40,22 @@ pub struct Page {
 
 impl Page {
     /// The page that the fields of a list request ask for.
-    pub(crate) fn requested(fields: &Fields) -> Result<Self, Failure> {
-        let sent = PARAMETERS.iter();
-        let sent = sent.filter_map(|name| {
+    pub(crate) fn from_fields(fields: &RequestFields) -> Result<Self, Failure> {
+        let raw_fields = PAGINATION_FIELDS.iter();
+        let raw_fields = raw_fields.filter_map(|name| {
             let value = fields.get(*name)?;
             let is_max = *name == "limit" && value.as_str() == Some("max");
-            (!is_max).then_some(Sent::json(name, value))
+            (!is_max).then_some(RawField::from_json(name, value))
         });
-        let Parameters { after, limit } =
-            Parameters::take(&sent.collect::<Vec<_>>(), &mut Vec::new())?;
+        let PaginationParams { after, limit } =
+            PaginationParams::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new())?;
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
         Ok(Self { after, limit })
     }
 
     /// Whether it is the whole list.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_unbounded(&self) -> bool {
         self.after.is_empty() && self.limit.is_none()
     }
 
@@ -65,72 +66,75 @@ impl Page {
     }
 
     /// Selects it from sorted `keys`.
-    pub fn of(&self, keys: impl IntoIterator<Item = String>) -> Vec<String> {
+    pub fn select(&self, keys: impl IntoIterator<Item = String>) -> Vec<String> {
         let keys = keys.into_iter().filter(|key| *key > self.after);
         keys.take(self.limit.unwrap_or(usize::MAX)).collect()
     }
 
     /// Selects it from `keys` in any order.
     #[must_use]
-    pub fn of_unsorted(&self, mut keys: Vec<String>) -> Vec<String> {
+    pub fn select_unsorted(&self, mut keys: Vec<String>) -> Vec<String> {
         keys.sort();
         keys.dedup();
-        self.of(keys)
+        self.select(keys)
     }
 
     /// Removes what is not on the page from `keys` and `key_info` of a response; 404 if nothing is left.
-    pub(crate) fn cut(&self, mut answer: Answer) -> Result<Answer, Failure> {
-        let Some(text) = &answer.data else {
-            return Ok(answer);
+    pub(crate) fn apply_to_response(&self, mut response: Response) -> Result<Response, Failure> {
+        let Some(text) = &response.data else {
+            return Ok(response);
         };
         let malformed = |_| Failure::Internal("a list response is malformed".to_owned());
-        let Listed { keys: Some(all) } = serde_json::from_slice(text).map_err(malformed)? else {
-            return Ok(answer);
+        let ListResponseKeys {
+            keys: Some(all_keys),
+        } = serde_json::from_slice(text).map_err(malformed)?
+        else {
+            return Ok(response);
         };
-        let is_page = all.first().is_some_and(|first| *first > self.after)
-            && self.limit.is_none_or(|limit| all.len() <= limit)
-            && all.is_sorted();
+        let is_page = all_keys.first().is_some_and(|first| *first > self.after)
+            && self.limit.is_none_or(|limit| all_keys.len() <= limit)
+            && all_keys.is_sorted();
         if is_page {
-            return Ok(answer);
+            return Ok(response);
         }
-        let keys = self.of_unsorted(all);
+        let keys = self.select_unsorted(all_keys);
         if keys.is_empty() {
             return Err(Failure::NotFound);
         }
         let mut data: Map<String, Value> = serde_json::from_slice(text).map_err(malformed)?;
         if let Some(Value::Object(info)) = data.get_mut("key_info") {
-            let kept: BTreeSet<_> = keys.iter().collect();
-            info.retain(|key, _| kept.contains(key));
+            let page_keys: BTreeSet<_> = keys.iter().collect();
+            info.retain(|key, _| page_keys.contains(key));
         }
         data.insert("keys".to_owned(), keys.into());
-        answer.data = Some(object_text(&Fields::from(data))?);
-        Ok(answer)
+        response.data = Some(object_to_json_bytes(&RequestFields::from(data))?);
+        Ok(response)
     }
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct ListResponseKeys {
     keys: Option<Vec<String>>,
 }
 
 /// The schema of a list request whose handler takes a `T`.
-pub(crate) fn paged_shape<T: JsonSchema>() -> Value {
-    with_parameters(shape::<T>())
+pub(crate) fn paginated_schema<T: JsonSchema>() -> Value {
+    with_pagination_fields(json_schema_for::<T>())
 }
 
-fn with_parameters(mut own: Value) -> Value {
-    let mut paging = shape::<Parameters>();
-    match (own.get_mut("properties"), paging.get_mut("properties")) {
-        (Some(Value::Object(fields)), Some(Value::Object(more))) => {
-            fields.append(more);
-            own
+fn with_pagination_fields(mut schema: Value) -> Value {
+    let mut paging = json_schema_for::<PaginationParams>();
+    match (schema.get_mut("properties"), paging.get_mut("properties")) {
+        (Some(Value::Object(fields)), Some(Value::Object(paging_fields))) => {
+            fields.append(paging_fields);
+            schema
         }
         _ => paging,
     }
 }
 
 /// The label of a stored record; an error is the kind of record that is malformed.
-pub type Label = fn(&[u8]) -> Result<String, &'static str>;
+pub type LabelFn = fn(&[u8]) -> Result<String, &'static str>;
 
 #[cfg(test)]
 mod tests {
@@ -142,8 +146,8 @@ mod tests {
         let data =
             json!({ "keys": ["c", "a", "b"], "key_info": { "a": 1, "b": 2, "c": 3 }, "other": 4 });
         let after = after.to_owned();
-        let answer = Page { after, limit }.cut(Answer::of(&data)?)?;
-        Ok(serde_json::from_slice(&answer.data.unwrap()).unwrap())
+        let response = Page { after, limit }.apply_to_response(Response::from_data(&data)?)?;
+        Ok(serde_json::from_slice(&response.data.unwrap()).unwrap())
     }
 
     #[test]

@@ -15,13 +15,13 @@ use zeroize::Zeroizing;
 
 use super::{
     Failure, Secret,
-    aside::aside,
-    hcl::{self, HclError, Item},
-    made::RandomError,
+    cpu_pool::run_on_cpu_pool,
+    hcl::{self, HclError, HclItem},
+    random::RandomError,
 };
 
 /// What passwords are like if nobody says otherwise: Vault's.
-pub const USUAL: &str = r#"
+pub const DEFAULT_POLICY: &str = r#"
 length = 20
 rule "charset" { charset = "abcdefghijklmnopqrstuvwxyz" min-chars = 1 }
 rule "charset" { charset = "ABCDEFGHIJKLMNOPQRSTUVWXYZ" min-chars = 1 }
@@ -29,142 +29,145 @@ rule "charset" { charset = "0123456789" min-chars = 1 }
 rule "charset" { charset = "-" min-chars = 1 }
 "#;
 /// Vault's.
-const LENGTHS: std::ops::RangeInclusive<usize> = 4..=100;
+const ALLOWED_LENGTHS: std::ops::RangeInclusive<usize> = 4..=100;
 /// Far more than there are characters that somebody can type.
-const MAX_LEN: usize = 64 * 1024;
-/// Drawings within which a policy has to give a password to be accepted. One that just passes hardly ever needs [`DRAWINGS`].
-const DRAWINGS_TO_ACCEPT: u32 = 5_000;
-const DRAWINGS: u32 = 100_000;
+const MAX_POLICY_BYTES: usize = 64 * 1024;
+/// Drawings within which a policy has to give a password to be accepted. One that just passes hardly ever needs [`MAX_ATTEMPTS`].
+const MAX_VALIDATION_ATTEMPTS: u32 = 5_000;
+const MAX_ATTEMPTS: u32 = 100_000;
 /// Drawings that are cheaper on the request's thread than in the CPU pool.
-const DRAWINGS_INLINE: u32 = 50;
+const MAX_INLINE_ATTEMPTS: u32 = 50;
 
-struct Recipe {
+struct PasswordGenerator {
     length: usize,
     /// All, each once, in order.
-    characters: Vec<char>,
+    charset: Vec<char>,
     /// Characters, in order, and how many of them there must be.
     rules: Vec<(Vec<char>, usize)>,
 }
 
 /// Whether `policy` is one, and gives passwords.
 pub fn check(policy: &str) -> Result<(), Failure> {
-    let recipe = parse(policy)?;
-    if !LENGTHS.contains(&recipe.length) {
-        return Err(Failure::listed(
+    let generator = parse(policy)?;
+    if !ALLOWED_LENGTHS.contains(&generator.length) {
+        return Err(Failure::bad_request_multierror(
             "passwords must be between 4 and 100 characters",
         ));
     }
-    recipe.password(DRAWINGS_TO_ACCEPT).map(|_| ())
+    generator.generate(MAX_VALIDATION_ATTEMPTS).map(|_| ())
 }
 
 /// A new password as `policy` wants it.
 pub fn generate(policy: &str) -> Result<Secret, Failure> {
-    parse(policy)?.password(DRAWINGS)
+    parse(policy)?.generate(MAX_ATTEMPTS)
 }
 
 /// As [`generate`], for requests: a policy that few drawings satisfy continues in the CPU pool.
-pub async fn generate_aside(policy: &str) -> Result<Secret, Failure> {
-    let recipe = parse(policy)?;
-    if let Ok(password) = recipe.password(DRAWINGS_INLINE) {
+pub async fn generate_on_cpu_pool(policy: &str) -> Result<Secret, Failure> {
+    let generator = parse(policy)?;
+    if let Ok(password) = generator.generate(MAX_INLINE_ATTEMPTS) {
         return Ok(password);
     }
-    aside(move || recipe.password(DRAWINGS)).await?
+    run_on_cpu_pool(move || generator.generate(MAX_ATTEMPTS)).await?
 }
 
-fn invalid(why: impl std::fmt::Display) -> Failure {
-    Failure::listed(&format!("invalid password policy: {why}"))
+fn invalid(reason: impl std::fmt::Display) -> Failure {
+    Failure::bad_request_multierror(&format!("invalid password policy: {reason}"))
 }
 
-fn parse(policy: &str) -> Result<Recipe, Failure> {
-    if policy.len() > MAX_LEN {
+fn parse(policy: &str) -> Result<PasswordGenerator, Failure> {
+    if policy.len() > MAX_POLICY_BYTES {
         return Err(invalid("it is too long"));
     }
-    let recipe = read(policy).map_err(invalid)?;
-    if recipe.length == 0 {
+    let generator = parse_hcl(policy).map_err(invalid)?;
+    if generator.length == 0 {
         return Err(invalid("length must be > 0"));
     }
-    if recipe.characters.is_empty() {
+    if generator.charset.is_empty() {
         return Err(invalid("no charset specified"));
     }
-    if recipe.characters.iter().any(|one| one.is_control()) {
+    if generator
+        .charset
+        .iter()
+        .any(|character| character.is_control())
+    {
         return Err(invalid("non-printable character in charset"));
     }
-    let least = recipe
-        .rules
-        .iter()
-        .fold(0_usize, |sum, (_, least)| sum.saturating_add(*least));
-    if least > recipe.length {
+    let min_chars = generator.rules.iter().fold(0_usize, |sum, (_, min_chars)| {
+        sum.saturating_add(*min_chars)
+    });
+    if min_chars > generator.length {
         return Err(invalid(format!(
-            "the rules need {least} characters, but the length is {}",
-            recipe.length
+            "the rules need {min_chars} characters, but the length is {}",
+            generator.length
         )));
     }
-    Ok(recipe)
+    Ok(generator)
 }
 
-fn read(policy: &str) -> Result<Recipe, HclError> {
+fn parse_hcl(policy: &str) -> Result<PasswordGenerator, HclError> {
     let items = hcl::parse(policy)?;
     let mut length = 0;
     for item in &items {
         match item.name.as_str() {
-            "length" => length = number(item)?,
+            "length" => length = parse_number(item)?,
             "rule" => {}
-            _ => return Err(unknown(item)),
+            _ => return Err(unknown_key_error(item)),
         }
     }
     let mut rules = Vec::new();
-    for (kind, settings) in hcl::labelled(&items, "rule")? {
+    for (kind, settings) in hcl::labelled_blocks(&items, "rule")? {
         if kind.name != "charset" {
             return Err(kind.error(format!("unrecognized rule type {:?}", kind.name)));
         }
-        let (mut characters, mut least) = (Vec::new(), 0);
+        let (mut characters, mut min_chars) = (Vec::new(), 0);
         for setting in settings {
-            match (setting.name.as_str(), setting.node.json()) {
+            match (setting.name.as_str(), setting.node.to_json()) {
                 ("charset", Value::String(text)) => characters = text.chars().collect(),
                 ("charset", _) => return Err(setting.error("charset must be a string")),
-                ("min-chars", _) => least = number(setting)?,
-                _ => return Err(unknown(setting)),
+                ("min-chars", _) => min_chars = parse_number(setting)?,
+                _ => return Err(unknown_key_error(setting)),
             }
         }
-        rules.push((in_order(characters), least));
+        rules.push((sorted_unique(characters), min_chars));
     }
-    let all = rules.iter().flat_map(|(characters, _)| characters).copied();
-    let characters = in_order(all.collect());
-    rules.retain(|(_, least)| *least > 0);
-    Ok(Recipe {
+    let all_characters = rules.iter().flat_map(|(characters, _)| characters).copied();
+    let characters = sorted_unique(all_characters.collect());
+    rules.retain(|(_, min_chars)| *min_chars > 0);
+    Ok(PasswordGenerator {
         length,
-        characters,
+        charset: characters,
         rules,
     })
 }
 
-fn unknown(item: &Item) -> HclError {
+fn unknown_key_error(item: &HclItem) -> HclError {
     item.error(format!("invalid key {:?}", item.name))
 }
 
-fn number(item: &Item) -> Result<usize, HclError> {
-    let number = item.node.json().as_u64();
+fn parse_number(item: &HclItem) -> Result<usize, HclError> {
+    let number = item.node.to_json().as_u64();
     let number = number.and_then(|number| usize::try_from(number).ok());
     number.ok_or_else(|| item.error(format!("{} must be a whole number", item.name)))
 }
 
-fn in_order(mut characters: Vec<char>) -> Vec<char> {
+fn sorted_unique(mut characters: Vec<char>) -> Vec<char> {
     characters.sort_unstable();
     characters.dedup();
     characters
 }
 
-impl Recipe {
-    fn password(&self, drawings: u32) -> Result<Secret, Failure> {
-        for _ in 0..drawings {
-            let password = draw(&self.characters, self.length)?;
-            let is_enough = |(characters, least): &(Vec<char>, usize)| {
-                let of_them = password
+impl PasswordGenerator {
+    fn generate(&self, max_attempts: u32) -> Result<Secret, Failure> {
+        for _ in 0..max_attempts {
+            let password = random_string(&self.charset, self.length)?;
+            let is_satisfied = |(characters, min_chars): &(Vec<char>, usize)| {
+                let matching = password
                     .chars()
-                    .filter(|one| characters.binary_search(one).is_ok());
-                of_them.count() >= *least
+                    .filter(|character| characters.binary_search(character).is_ok());
+                matching.count() >= *min_chars
             };
-            if self.rules.iter().all(is_enough) {
+            if self.rules.iter().all(is_satisfied) {
                 return Ok(password.into());
             }
         }
@@ -175,21 +178,22 @@ impl Recipe {
 }
 
 /// `length` random ones of `characters`, each equally likely.
-fn draw(characters: &[char], length: usize) -> Result<Zeroizing<String>, RandomError> {
+fn random_string(characters: &[char], length: usize) -> Result<Zeroizing<String>, RandomError> {
     let count = u32::try_from(characters.len()).unwrap_or(u32::MAX).max(1);
     // Numbers above the last multiple would make the first characters likelier.
-    let usable = u32::MAX - u32::MAX % count;
+    let unbiased_limit = u32::MAX - u32::MAX % count;
     let mut text = Zeroizing::new(String::with_capacity(length * 4));
     let mut random = Zeroizing::new([0_u8; 256]);
-    let mut missing = length;
-    while missing > 0 {
-        crate::made::fill(&mut *random)?;
+    let mut remaining = length;
+    while remaining > 0 {
+        crate::random::fill(&mut *random)?;
         let (numbers, _) = random.as_chunks::<4>();
         for number in numbers.iter().map(|bytes| u32::from_ne_bytes(*bytes)) {
             let character = characters.get((number % count) as usize);
-            if let Some(character) = character.filter(|_| number < usable && missing > 0) {
+            if let Some(character) = character.filter(|_| number < unbiased_limit && remaining > 0)
+            {
                 text.push(*character);
-                missing -= 1;
+                remaining -= 1;
             }
         }
     }
@@ -225,13 +229,13 @@ mod tests {
             for _ in 0..50 {
                 let password = generate(policy).unwrap();
                 assert_eq!(password.reveal().chars().count(), length);
-                for (characters, least) in &rules {
+                for (characters, min_chars) in &rules {
                     let count = password
                         .reveal()
                         .chars()
-                        .filter(|one| characters.contains(*one))
+                        .filter(|character| characters.contains(*character))
                         .count();
-                    assert!(count >= *least, "{policy}");
+                    assert!(count >= *min_chars, "{policy}");
                 }
             }
         }
@@ -240,7 +244,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said() {
         let rule = r#"rule "charset" { charset = "abcde" }"#;
-        let invalid = |why: &str| format!("invalid password policy: {why}");
+        let invalid = |reason: &str| format!("invalid password policy: {reason}");
         for (policy, want) in [
             ("length = 20".to_owned(), invalid("no charset specified")),
             (rule.to_owned(), invalid("length must be > 0")),
@@ -260,7 +264,7 @@ mod tests {
                 invalid("random passwords almost never satisfy the rules; lower min-chars or increase length"),
             ),
         ] {
-            assert_eq!(check(&policy), Err(Failure::listed(&want)), "{policy}");
+            assert_eq!(check(&policy), Err(Failure::bad_request_multierror(&want)), "{policy}");
         }
     }
 

@@ -11,7 +11,7 @@ const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 
 /// One decoded block.
-pub struct Block {
+pub struct PemBlock {
     /// Such as `CERTIFICATE`.
     pub label: String,
     /// Wiped on drop: it may be a key.
@@ -40,8 +40,8 @@ pub enum PemError {
 }
 
 /// Every block of `text`, in order, except the `EC PARAMETERS` that `openssl ecparam -genkey` writes before a key.
-pub fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
-    labelled(text, |label| label != "EC PARAMETERS")
+pub fn blocks(text: &str) -> Result<Vec<PemBlock>, PemError> {
+    decode_matching_blocks(text, |label| label != "EC PARAMETERS")
 }
 
 /// The content of the first of the [`blocks`]; `None` if there is none, or the text is damaged.
@@ -52,7 +52,7 @@ pub fn first(text: &str) -> Option<Zeroizing<Vec<u8>>> {
 
 /// The certificates in `text`, at least one. Other blocks are ignored.
 pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let blocks = labelled(text, |label| {
+    let blocks = decode_matching_blocks(text, |label| {
         matches!(label, "CERTIFICATE" | "X509 CERTIFICATE")
     })?;
     if blocks.is_empty() {
@@ -66,7 +66,7 @@ pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError
 
 /// The first private key in `text`: PKCS #8, PKCS #1 or SEC 1. Other blocks are ignored.
 pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
-    let blocks = labelled(text, |label| label.ends_with("PRIVATE KEY"))?;
+    let blocks = decode_matching_blocks(text, |label| label.ends_with("PRIVATE KEY"))?;
     let block = blocks.first().ok_or(PemError::NoPrivateKey)?;
     // By its content: some tools write PKCS #8 under another label.
     let key = PrivateKeyDer::try_from(block.der.as_slice());
@@ -92,38 +92,41 @@ pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
 }
 
 /// Rejects PEM in a request's `field` that version 0.1.0 cannot read, in a cluster at feature level `active`.
-pub(crate) fn require_level(field: &str, value: &Value, active: u32) -> Result<(), Failure> {
+pub(crate) fn require_level(field: &str, value: &Value, feature_level: u32) -> Result<(), Failure> {
     match value {
         Value::String(text) => {
-            let is_new = !is_read_by_level_1(field, text);
+            let uses_new_syntax = !is_readable_at_level_1(field, text);
             Feature::VaultSettings.require_for(
                 &format!("{field} with indented or joined PEM lines"),
-                is_new,
-                active,
+                uses_new_syntax,
+                feature_level,
             )
         }
         Value::Array(items) => items
             .iter()
-            .try_for_each(|item| require_level(field, item, active)),
+            .try_for_each(|item| require_level(field, item, feature_level)),
         Value::Object(fields) => fields
             .iter()
-            .try_for_each(|(field, value)| require_level(field, value, active)),
+            .try_for_each(|(field, value)| require_level(field, value, feature_level)),
         Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
     }
 }
 
 /// Asks the parser that version 0.1.0 uses for this field.
-fn is_read_by_level_1(field: &str, text: &str) -> bool {
+fn is_readable_at_level_1(field: &str, text: &str) -> bool {
     if ["jwt_validation_pubkeys", "pem_keys", "crl"].contains(&field) {
         return first(text).is_none() || x509_parser::pem::parse_x509_pem(text.as_bytes()).is_ok();
     }
-    let then = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
-    then.count() >= certificates(text).map_or(0, |now| now.len())
+    let legacy_certificates = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
+    legacy_certificates.count() >= certificates(text).map_or(0, |parsed| parsed.len())
         && (private_key(text).is_err() || PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok())
 }
 
 /// Decodes the blocks whose label `is_wanted`.
-fn labelled(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Block>, PemError> {
+fn decode_matching_blocks(
+    text: &str,
+    label_matches: impl Fn(&str) -> bool,
+) -> Result<Vec<PemBlock>, PemError> {
     let (mut blocks, mut rest) = (Vec::new(), text);
     while let Some((before, block)) = rest.split_once(BEGIN) {
         rest = block;
@@ -138,7 +141,7 @@ fn labelled(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Block>, 
             return Err(PemError::Unterminated);
         }
         rest = after;
-        if is_wanted(label) {
+        if label_matches(label) {
             blocks.push(decode(label, body)?);
         }
     }
@@ -151,7 +154,7 @@ fn is_commented_out(before: &str) -> bool {
     !encoding::trimmed(line).is_empty()
 }
 
-fn decode(label: &str, body: &str) -> Result<Block, PemError> {
+fn decode(label: &str, body: &str) -> Result<PemBlock, PemError> {
     if label == "ENCRYPTED PRIVATE KEY" || body.contains("4,ENCRYPTED") {
         return Err(PemError::Encrypted);
     }
@@ -159,7 +162,7 @@ fn decode(label: &str, body: &str) -> Result<Block, PemError> {
     let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
     let mut text = Zeroizing::new(String::with_capacity(body.len()));
     text.extend(lines.flat_map(str::split_whitespace));
-    Ok(Block {
+    Ok(PemBlock {
         label: label.to_owned(),
         der: encoding::base64(&text).map_err(|_| PemError::Base64)?,
     })

@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use self::openapi::openapi;
-use self::schema::{Direction, publish};
-use super::{Answer, Failure, Plain, Reply as _, Row};
+use self::schema::{SchemaDirection, to_openapi_schema};
+use super::{Failure, IntoResponse as _, PlainJson, Response, Row};
 
 /// The fields of a schema: name, type, description.
 pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {
@@ -34,17 +34,17 @@ pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {
 /// The request of an endpoint, as an OpenAPI schema.
 #[must_use]
 pub fn request_schema(row: &Row) -> Value {
-    publish(&(row.ask)(), Direction::Request)
+    to_openapi_schema(&(row.ask)(), SchemaDirection::Request)
 }
 
 /// The response data of an endpoint, as an OpenAPI schema.
 #[must_use]
 pub fn response_schema(row: &Row) -> Value {
-    publish(&(row.answer)(), Direction::Response)
+    to_openapi_schema(&(row.answer)(), SchemaDirection::Response)
 }
 
 /// A field of an OpenAPI schema, as help and the manual show it.
-pub struct Field<'a> {
+pub struct SchemaField<'a> {
     /// Its name.
     pub name: &'a str,
     /// `string`, `integer`, `duration`, `array` and so on.
@@ -60,29 +60,32 @@ pub struct Field<'a> {
 }
 
 /// The fields of a schema from [`request_schema`] or [`response_schema`].
-pub fn described(schema: &Value) -> impl Iterator<Item = Field<'_>> {
+pub fn describe_fields(schema: &Value) -> impl Iterator<Item = SchemaField<'_>> {
     let required = schema.get("required").and_then(Value::as_array);
-    let both = fields(schema).zip(properties(schema));
-    both.map(move |((name, kind, description), (_, field))| {
+    let pairs = fields(schema).zip(properties(schema));
+    pairs.map(move |((name, kind, description), (_, field))| {
         let is_duration = field.get("format").is_some_and(|name| name == "duration");
         let values = field.get("items").unwrap_or(field).get("enum");
         let values = values.and_then(Value::as_array).into_iter().flatten();
-        Field {
+        SchemaField {
             name,
             kind: if is_duration { "duration" } else { kind },
             description,
-            is_required: required.is_some_and(|all| all.iter().any(|one| one == name)),
-            values: values.map(plain).filter(|one| !one.is_empty()).collect(),
-            default: field.get("default").map(plain),
+            is_required: required.is_some_and(|names| names.iter().any(|item| item == name)),
+            values: values
+                .map(format_value)
+                .filter(|item| !item.is_empty())
+                .collect(),
+            default: field.get("default").map(format_value),
         }
     })
 }
 
 /// A value as it is written on the command line.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
+        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(","),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
     }
 }
@@ -93,15 +96,19 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Help {
+struct PathHelpResponse {
     help: String,
     see_also: Vec<String>,
     openapi: Value,
 }
 
 /// The answer to `?help=1` for a mount: all rows of the table `name`.
-pub(crate) fn overview(name: &str, about: &str, rows: &[&Row]) -> Result<Answer, Failure> {
-    let mut help = format!("## DESCRIPTION\n\n{about}\n\n## PATHS\n");
+pub(crate) fn mount_help(
+    name: &str,
+    description: &str,
+    rows: &[&Row],
+) -> Result<Response, Failure> {
+    let mut help = format!("## DESCRIPTION\n\n{description}\n\n## PATHS\n");
     for row in rows.iter().filter(|row| row.listed) {
         let _ = write!(
             help,
@@ -109,7 +116,7 @@ pub(crate) fn overview(name: &str, about: &str, rows: &[&Row]) -> Result<Answer,
             row.operation, row.pattern, row.help
         );
     }
-    Plain(Help {
+    PlainJson(PathHelpResponse {
         help,
         see_also: Vec::new(),
         openapi: openapi(rows.iter().map(|row| (String::new(), name, *row))),
@@ -118,19 +125,19 @@ pub(crate) fn overview(name: &str, about: &str, rows: &[&Row]) -> Result<Answer,
 }
 
 /// The answer to `?help=1`: as in Vault about a path, whatever the operation.
-pub(crate) fn help(
+pub(crate) fn path_help(
     name: &str,
     about: &str,
     rows: &[&Row],
     pattern: &str,
     path: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     let rows = || rows.iter().filter(|row| row.pattern == pattern);
     let mut help = format!("Request:        {path}\nMatching Route: {pattern}\n\n{about}\n");
     for row in rows() {
         // Writing to a String cannot fail.
         let _ = write!(help, "\n## {:?}: {}\n", row.operation, row.help);
-        for field in described(&request_schema(row)) {
+        for field in describe_fields(&request_schema(row)) {
             let (name, kind, about) = (field.name, field.kind, field.description);
             let _ = write!(help, "\n    {name} ({kind})\n        {about}\n");
             if !field.values.is_empty() {
@@ -141,7 +148,7 @@ pub(crate) fn help(
             }
         }
     }
-    Plain(Help {
+    PlainJson(PathHelpResponse {
         help,
         see_also: Vec::new(),
         openapi: openapi(rows().map(|row| (String::new(), name, *row))),

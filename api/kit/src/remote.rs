@@ -3,13 +3,13 @@
 //! Invariants
 //! - Whom a call goes to is what an operator has configured, or what was named by a party that the
 //!   operator trusts. No client of ours names an address.
-//! - A server shows a certificate that the call's [`Trust`] covers; there is no switch that takes any.
+//! - A server shows a certificate that the call's [`ServerTrust`] covers; there is no switch that takes any.
 //! - A redirect is followed on the same server only, so that neither secrets nor questions go elsewhere.
-//! - Every attempt ends by [`LONGEST`], and takes an answer of bounded size. A call is repeated only if it has a [`Retry`].
+//! - Every attempt ends by [`REQUEST_TIMEOUT`], and takes an answer of bounded size. A call is repeated only if it has a [`Retry`].
 //! - Proxies are those of the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never
 //!   reached through one.
 //!
-//! A handler may be called several times for one request. What it asks of others belongs into a [`Memory`](super::memory::Memory).
+//! A handler may be called several times for one request. What it asks of others belongs into a [`FetchCache`](super::memory::FetchCache).
 
 use std::{
     error::Error as _,
@@ -24,27 +24,27 @@ use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::{
-    Text, pem,
-    tls::{self, ServerVerifier, Verification},
+    ZeroizingVec, pem,
+    tls::{self, ServerVerificationMode, ServerVerifier},
 };
 
 /// Longest time for a call, from connecting to the last byte.
-pub const LONGEST: Duration = Duration::from_secs(10);
-const CONNECTING: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest answer, bytes, if the call says nothing else.
-const MAX_ANSWER: usize = 1 << 20;
+const DEFAULT_MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_REDIRECTS: usize = 5;
 /// Sets of certificate authorities for which connections are kept.
 const MAX_CLIENTS: usize = 64;
 /// Before the first retry, at most. It doubles up to [`MAX_BACKOFF`].
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No retry starts later than this after the first attempt, so a call ends well before its client's request does.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
 /// Why there is no answer. The texts are for operators; they hold nothing of what was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
+pub enum OutboundError {
     /// The address cannot be used.
     #[error("the address is not an http:// or https:// URL")]
     Address,
@@ -67,7 +67,7 @@ pub enum CallError {
 
 /// Whom to take for the right server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trust {
+pub struct ServerTrust {
     /// Certificate authorities in PEM; a server's own certificate will do, too. Empty: the system's.
     pub ca_pem: String,
     /// Names that the certificate may have, any of them, instead of the one in the URL.
@@ -82,14 +82,14 @@ pub struct Retry {
     /// Attempts after the first.
     pub max_retries: u32,
     /// Whether another attempt may get a better response.
-    pub is_transient: fn(&Response) -> bool,
+    pub is_transient: fn(&OutboundResponse) -> bool,
 }
 
 impl Retry {
-    /// Three retries, for [`Response::is_transient`].
+    /// Three retries, for [`OutboundResponse::is_transient`].
     pub const DEFAULT: Self = Self {
         max_retries: 3,
-        is_transient: Response::is_transient,
+        is_transient: OutboundResponse::is_transient,
     };
     /// A single attempt.
     pub const NEVER: Self = Self {
@@ -99,28 +99,28 @@ impl Retry {
 }
 
 /// What is asked.
-pub struct Call<'a> {
+pub struct OutboundRequest<'a> {
     method: Method,
     url: &'a str,
-    trust: &'a Trust,
+    trust: &'a ServerTrust,
     headers: Vec<(&'a str, Zeroizing<String>)>,
-    basic: Option<(&'a str, &'a str)>,
-    body: Text,
-    most: usize,
+    basic_auth: Option<(&'a str, &'a str)>,
+    body: ZeroizingVec,
+    max_response_bytes: usize,
     retry: Retry,
-    is_direct: bool,
+    bypasses_proxy: bool,
 }
 
 /// What was answered.
 #[derive(Debug)]
-pub struct Response {
+pub struct OutboundResponse {
     /// HTTP status.
     pub status: u16,
     /// Wiped on drop: it may be a token.
-    pub body: Text,
+    pub body: ZeroizingVec,
 }
 
-impl Response {
+impl OutboundResponse {
     /// Whether the status says so.
     #[must_use]
     pub fn is_success(&self) -> bool {
@@ -134,35 +134,45 @@ impl Response {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> OutboundRequest<'a> {
     /// GET.
     #[must_use]
-    pub fn get(url: &'a str, trust: &'a Trust) -> Self {
+    pub fn get(url: &'a str, trust: &'a ServerTrust) -> Self {
         Self {
             method: Method::GET,
             url,
             trust,
             headers: vec![("accept", "application/json".to_owned().into())],
-            basic: None,
-            body: Text::default(),
-            most: MAX_ANSWER,
+            basic_auth: None,
+            body: ZeroizingVec::default(),
+            max_response_bytes: DEFAULT_MAX_RESPONSE_BYTES,
             retry: Retry::NEVER,
-            is_direct: false,
+            bypasses_proxy: false,
         }
     }
 
     /// POST of `body`.
     #[must_use]
-    pub fn post(url: &'a str, trust: &'a Trust, content_type: &str, body: Text) -> Self {
-        let mut call = Self::get(url, trust);
-        call.method = Method::POST;
-        call.body = body;
-        call.with("content-type", content_type)
+    pub fn post(
+        url: &'a str,
+        trust: &'a ServerTrust,
+        content_type: &str,
+        body: ZeroizingVec,
+    ) -> Self {
+        let mut request = Self::get(url, trust);
+        request.method = Method::POST;
+        request.body = body;
+        request.header("content-type", content_type)
     }
 
     /// PUT of `body`.
     #[must_use]
-    pub fn put(url: &'a str, trust: &'a Trust, content_type: &str, body: Text) -> Self {
+    pub fn put(
+        url: &'a str,
+        trust: &'a ServerTrust,
+        content_type: &str,
+        body: ZeroizingVec,
+    ) -> Self {
         Self {
             method: Method::PUT,
             ..Self::post(url, trust, content_type, body)
@@ -171,7 +181,7 @@ impl<'a> Call<'a> {
 
     /// DELETE.
     #[must_use]
-    pub fn delete(url: &'a str, trust: &'a Trust) -> Self {
+    pub fn delete(url: &'a str, trust: &'a ServerTrust) -> Self {
         Self {
             method: Method::DELETE,
             ..Self::get(url, trust)
@@ -180,7 +190,7 @@ impl<'a> Call<'a> {
 
     /// With a header more; the last one of a name counts.
     #[must_use]
-    pub fn with(mut self, name: &'a str, value: &str) -> Self {
+    pub fn header(mut self, name: &'a str, value: &str) -> Self {
         self.headers.retain(|(other, _)| *other != name);
         self.headers.push((name, value.to_owned().into()));
         self
@@ -190,54 +200,54 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn bearer(self, token: &str) -> Self {
         let value = Zeroizing::new(["Bearer ", token].concat());
-        self.with("authorization", &value)
+        self.header("authorization", &value)
     }
 
     /// With a name and a password.
     #[must_use]
-    pub fn basic(mut self, name: &'a str, password: &'a str) -> Self {
-        self.basic = Some((name, password));
+    pub fn basic_auth(mut self, name: &'a str, password: &'a str) -> Self {
+        self.basic_auth = Some((name, password));
         self
     }
 
     /// With an answer of up to `most` bytes.
     #[must_use]
-    pub fn at_most(mut self, most: usize) -> Self {
-        self.most = most;
+    pub fn max_response_bytes(mut self, max_bytes: usize) -> Self {
+        self.max_response_bytes = max_bytes;
         self
     }
 
     /// With retries, after an exponential backoff.
     #[must_use]
-    pub fn retrying(mut self, retry: Retry) -> Self {
+    pub fn with_retry(mut self, retry: Retry) -> Self {
         self.retry = retry;
         self
     }
 
     /// Never through a proxy: for link-local services, such as a cloud's instance metadata.
     #[must_use]
-    pub fn direct(mut self) -> Self {
-        self.is_direct = true;
+    pub fn no_proxy(mut self) -> Self {
+        self.bypasses_proxy = true;
         self
     }
 
     /// Sends it, and returns the outcome of the last attempt.
     ///
     /// # Errors
-    /// See [`CallError`]. An answer, whatever its status, is no error.
-    pub async fn send(self) -> Result<Response, CallError> {
-        let url: Url = self.url.parse().map_err(|_| CallError::Address)?;
+    /// See [`OutboundError`]. An answer, whatever its status, is no error.
+    pub async fn send(self) -> Result<OutboundResponse, OutboundError> {
+        let url: Url = self.url.parse().map_err(|_| OutboundError::Address)?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(CallError::Address);
+            return Err(OutboundError::Address);
         }
-        let client = client(self.trust, self.is_direct || is_loopback(&url))?;
+        let client = cached_client(self.trust, self.bypasses_proxy || is_loopback(&url))?;
         let deadline = Instant::now() + RETRY_WINDOW;
-        let (mut retries, mut backoff) = (0, FIRST_BACKOFF);
+        let (mut retries, mut backoff) = (0, INITIAL_BACKOFF);
         loop {
-            let outcome = self.attempt(&client, url.clone()).await;
+            let outcome = self.send_once(&client, url.clone()).await;
             let is_transient = match &outcome {
                 Ok(response) => (self.retry.is_transient)(response),
-                Err(error) => matches!(error, CallError::Broken(_) | CallError::Timeout),
+                Err(error) => matches!(error, OutboundError::Broken(_) | OutboundError::Timeout),
             };
             let is_last = retries >= self.retry.max_retries || Instant::now() + backoff > deadline;
             if !is_transient || is_last {
@@ -248,27 +258,31 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn attempt(&self, client: &Client, url: Url) -> Result<Response, CallError> {
+    async fn send_once(
+        &self,
+        client: &Client,
+        url: Url,
+    ) -> Result<OutboundResponse, OutboundError> {
         let mut request = client.request(self.method.clone(), url);
         for (name, value) in &self.headers {
             request = request.header(*name, value.as_str());
         }
-        if let Some((name, password)) = self.basic {
+        if let Some((name, password)) = self.basic_auth {
             request = request.basic_auth(name, Some(password));
         }
         if !self.body.is_empty() {
             request = request.body(bytes::Bytes::from_owner(self.body.clone()));
         }
-        let mut answer = request.send().await.map_err(broken)?;
-        let status = answer.status().as_u16();
-        let mut body = Text::default();
-        while let Some(more) = answer.chunk().await.map_err(broken)? {
-            if body.len() + more.len() > self.most {
-                return Err(CallError::TooLarge);
+        let mut response = request.send().await.map_err(to_outbound_error)?;
+        let status = response.status().as_u16();
+        let mut body = ZeroizingVec::default();
+        while let Some(chunk) = response.chunk().await.map_err(to_outbound_error)? {
+            if body.len() + chunk.len() > self.max_response_bytes {
+                return Err(OutboundError::TooLarge);
             }
-            body.extend_from_slice(&more);
+            body.extend_from_slice(&chunk);
         }
-        Ok(Response { status, body })
+        Ok(OutboundResponse { status, body })
     }
 }
 
@@ -278,9 +292,9 @@ fn with_jitter(backoff: Duration) -> Duration {
 }
 
 /// What went wrong, with its causes and without the URL, in which there may be secrets.
-fn broken(error: reqwest::Error) -> CallError {
+fn to_outbound_error(error: reqwest::Error) -> OutboundError {
     if error.is_timeout() {
-        return CallError::Timeout;
+        return OutboundError::Timeout;
     }
     let error = error.without_url();
     let mut text = error.to_string();
@@ -292,36 +306,35 @@ fn broken(error: reqwest::Error) -> CallError {
         }
         source = cause.source();
     }
-    CallError::Broken(text)
+    OutboundError::Broken(text)
 }
 
 /// Keeps connections open for whoever asks a server again under the same trust.
-fn client(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
-    static CLIENTS: Mutex<Vec<(Trust, bool, Client)>> = Mutex::new(Vec::new());
+fn cached_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, OutboundError> {
+    static CLIENTS: Mutex<Vec<(ServerTrust, bool, Client)>> = Mutex::new(Vec::new());
     let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((.., client)) = lock()
-        .iter()
-        .find(|(other, direct, _)| other == trust && *direct == is_direct)
-    {
+    if let Some((.., client)) = lock().iter().find(|(cached_trust, cached_bypass, _)| {
+        cached_trust == trust && *cached_bypass == bypasses_proxy
+    }) {
         return Ok(client.clone());
     }
     // Reading the system's certificates takes milliseconds: not while others wait.
-    let client = build(trust, is_direct)?;
+    let client = build_client(trust, bypasses_proxy)?;
     let mut clients = lock();
     if clients.len() >= MAX_CLIENTS {
         clients.remove(0);
     }
-    clients.push((trust.clone(), is_direct, client.clone()));
+    clients.push((trust.clone(), bypasses_proxy, client.clone()));
     Ok(client)
 }
 
-fn build(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
+fn build_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, OutboundError> {
     let redirects = redirect::Policy::custom(|attempt| {
-        let is_same = attempt
+        let is_same_origin = attempt
             .previous()
             .last()
             .is_some_and(|from| from.origin() == attempt.url().origin());
-        if !is_same {
+        if !is_same_origin {
             attempt.error("refused a redirect to another server")
         } else if attempt.previous().len() > MAX_REDIRECTS {
             attempt.error("too many redirects")
@@ -330,7 +343,7 @@ fn build(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
         }
     });
     let builder = Client::builder();
-    let builder = if is_direct {
+    let builder = if bypasses_proxy {
         builder.no_proxy()
     } else {
         builder
@@ -338,19 +351,19 @@ fn build(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
     builder
         .tls_backend_preconfigured(trust.client_config()?)
         .redirect(redirects)
-        .connect_timeout(CONNECTING)
-        .timeout(LONGEST)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT)
         .pool_idle_timeout(Duration::from_secs(30))
         .pool_max_idle_per_host(16)
         .user_agent("strongroom")
         .build()
-        .map_err(broken)
+        .map_err(to_outbound_error)
 }
 
-impl Trust {
+impl ServerTrust {
     /// For who just needs a CA.
     #[must_use]
-    pub fn in_ca(ca_pem: &str) -> Self {
+    pub fn from_ca_pem(ca_pem: &str) -> Self {
         Self {
             ca_pem: ca_pem.to_owned(),
             ..Self::default()
@@ -358,7 +371,7 @@ impl Trust {
     }
 
     /// Finds what cannot be used, before the first call.
-    pub fn check(&self) -> Result<(), CallError> {
+    pub fn check(&self) -> Result<(), OutboundError> {
         self.client_config().map(drop)
     }
 
@@ -366,21 +379,21 @@ impl Trust {
     ///
     /// # Errors
     /// The authorities or names cannot be used.
-    pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, CallError> {
+    pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, OutboundError> {
         let trusted = match self.ca_pem.trim() {
             "" => tls::system_roots(),
-            text => pem::certificates(text).map_err(|_| CallError::Authorities)?,
+            text => pem::certificates(text).map_err(|_| OutboundError::Authorities)?,
         };
-        let verifier = ServerVerifier::new(Verification::Full, trusted);
-        let verifier = verifier.map_err(|_| CallError::Authorities)?;
+        let verifier = ServerVerifier::new(ServerVerificationMode::Full, trusted);
+        let verifier = verifier.map_err(|_| OutboundError::Authorities)?;
         let verifier = verifier.ignoring_extensions(&self.ignored_extensions);
         let verifier = verifier.with_names(&self.server_names);
-        Ok(Arc::new(verifier.map_err(|_| CallError::ServerName)?))
+        Ok(Arc::new(verifier.map_err(|_| OutboundError::ServerName)?))
     }
 
-    fn client_config(&self) -> Result<ClientConfig, CallError> {
+    fn client_config(&self) -> Result<ClientConfig, OutboundError> {
         let config = tls::client_config(self.verifier()?, None);
-        let mut config = config.map_err(|error| CallError::Broken(error.to_string()))?;
+        let mut config = config.map_err(|error| OutboundError::Broken(error.to_string()))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }

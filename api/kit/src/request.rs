@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use async_trait::async_trait;
 
-use super::{Failure, Fields, Lifetime, Page, Renewal, Text, Transaction, managed::ManagedKeys};
+use super::{
+    Failure, Page, RenewalParams, RequestFields, Transaction, TtlCalculation, ZeroizingVec,
+    managed::ManagedKeys,
+};
 
 /// What a request wants, whatever method it came with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,9 +55,9 @@ impl Operation {
 
 /// What a token may do on a path: Vault's capabilities, a bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Rights(pub u16);
+pub struct Capabilities(pub u16);
 
-impl Rights {
+impl Capabilities {
     /// Nothing, whatever other policies say.
     pub const DENY: Self = Self(1);
     /// Making what is not there.
@@ -76,17 +79,17 @@ impl Rights {
 
     /// Whether all of `wanted` are here.
     #[must_use]
-    pub fn has(self, wanted: Self) -> bool {
-        self.0 & wanted.0 == wanted.0
+    pub fn contains(self, required: Self) -> bool {
+        self.0 & required.0 == required.0
     }
 
     /// Those here and those of `more`.
     #[must_use]
-    pub fn and(self, more: Self) -> Self {
-        Self(self.0 | more.0)
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
-    /// What `operation` takes; a write may take [`Rights::CREATE`] instead.
+    /// What `operation` takes; a write may take [`Capabilities::CREATE`] instead.
     #[must_use]
     pub fn for_operation(operation: Operation) -> Self {
         match operation {
@@ -117,7 +120,7 @@ pub struct Caller<'a> {
 
 /// When a user who gives wrong passwords has to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lockout {
+pub struct LockoutConfig {
     /// Failed logins that are allowed.
     pub threshold: u64,
     /// Seconds for which nobody can log in as this user after that.
@@ -127,7 +130,7 @@ pub struct Lockout {
 }
 
 /// Vault's.
-impl Default for Lockout {
+impl Default for LockoutConfig {
     fn default() -> Self {
         Self {
             threshold: 5,
@@ -139,7 +142,7 @@ impl Default for Lockout {
 
 /// The mount that a request is for.
 #[derive(Clone, Copy, Debug)]
-pub struct Mount<'a> {
+pub struct RequestMount<'a> {
     /// With a slash at the end, as `kv/` or `auth/approle/`; in a namespace, with its path in front.
     pub path: &'a str,
     /// Names it for ever.
@@ -153,11 +156,11 @@ pub struct Mount<'a> {
     /// Whether the HSM wraps what is marked for it.
     pub seal_wrap: bool,
     /// `None`: users are never locked out.
-    pub lockout: Option<Lockout>,
+    pub lockout: Option<LockoutConfig>,
 }
 
 /// The mounts of the request's namespace, for who must know whom an accessor names.
-pub trait Mounts: Send + Sync {
+pub trait MountLookup: Send + Sync {
     /// Path (as `auth/approle/`) and type of the mount with this accessor.
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)>;
 
@@ -179,12 +182,12 @@ pub trait Mounts: Send + Sync {
 
 /// Whom tokens belong to, for templates as `{{identity.entity.name}}`.
 #[async_trait]
-pub trait Identities: Send + Sync {
+pub trait IdentityLookup: Send + Sync {
     /// `template` for an entity. `None`: it is not known, or something that the template names is not.
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, Failure>;
 
     /// The value at `path` in the identity store of the nearest parent namespace that has one: an MFA method that is enforced here.
-    async fn inherited(&self, path: &str) -> Result<Option<Text>, Failure> {
+    async fn inherited(&self, path: &str) -> Result<Option<ZeroizingVec>, Failure> {
         let _ = path;
         Ok(None)
     }
@@ -198,7 +201,7 @@ pub struct Request<'a> {
     /// Inside the mount: the text that policies were asked about, without the mount's path.
     pub path: &'a str,
     /// What body or query say.
-    pub fields: &'a Fields,
+    pub fields: &'a RequestFields,
     /// The body as it came, for endpoints that [take bytes](super::Endpoint::takes_bytes); empty for others.
     pub body: &'a [u8],
     /// `Authorization`, for protocols in which clients show there what is no token of this server; empty: they do not.
@@ -206,7 +209,7 @@ pub struct Request<'a> {
     /// Asks what the endpoint does instead of doing it.
     pub wants_help: bool,
     /// `None` without a token.
-    pub rights: Option<Rights>,
+    pub rights: Option<Capabilities>,
     /// `None` without a token.
     pub caller: Option<Caller<'a>>,
     /// Who sent it.
@@ -216,13 +219,13 @@ pub struct Request<'a> {
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// When a lease is renewed; nothing for all others.
-    pub renewal: Renewal,
+    pub renewal: RenewalParams,
     /// Where it goes.
-    pub mount: Mount<'a>,
+    pub mount: RequestMount<'a>,
     /// All mounts.
-    pub mounts: &'a dyn Mounts,
+    pub mounts: &'a dyn MountLookup,
     /// All entities.
-    pub identities: &'a dyn Identities,
+    pub identities: &'a dyn IdentityLookup,
     /// The keys in an HSM that the mount may use.
     pub managed_keys: &'a dyn ManagedKeys,
 }
@@ -258,21 +261,21 @@ impl<E> Cx<'_, E> {
         if self.request.operation != Operation::List || fields.is_empty() {
             return Ok(Page::default());
         }
-        Page::requested(fields)
+        Page::from_fields(fields)
     }
 
     /// Seconds for which a lease with these times is valid from now on, given out or renewed by this request.
-    pub fn time_of(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
+    pub fn lease_ttl(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
         let (mount, renewal) = (&self.request.mount, self.request.renewal);
-        let lifetime = Lifetime {
+        let calculation = TtlCalculation {
             ttl,
             max_ttl,
             increment: renewal.increment,
             age: renewal.age,
             default: mount.default_lease_ttl,
             longest: mount.max_lease_ttl,
-            ..Lifetime::default()
+            ..TtlCalculation::default()
         };
-        lifetime.ttl().map(|(ttl, _)| ttl)
+        calculation.ttl().map(|(ttl, _)| ttl)
     }
 }

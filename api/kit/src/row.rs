@@ -2,32 +2,32 @@
 
 use serde_json::Value;
 
-use super::{Fields, Operation, Unsupported, fields::Sent, page};
+use super::{Operation, RequestFields, UnsupportedField, fields::RawField, page};
 
 /// Who may call an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum AuthRequirement {
     /// Without a token too; one that is shown does not matter.
-    Anybody,
+    None,
     /// Without a token too; but one that is shown must be valid, and gives more.
-    Visitor,
+    ValidIfPresent,
     /// With or without a valid token; whatever is shown does no harm. The handler looks at the rights, if there are any.
-    Either,
+    Optional,
     /// Whoever shows a valid token. The handler looks at its rights.
-    Holder,
+    AnyToken,
     /// Whose policies give the capability that belongs to the operation.
-    Capable,
+    Capability,
     /// Who has `sudo` on the path besides.
     Sudo,
 }
 
 /// Where an endpoint is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Where {
+pub enum Placement {
     /// On the node that is asked, which answers for itself, sealed or not.
-    Here,
+    ThisNode,
     /// On any node: it reads, and what it writes is one transaction.
-    Anywhere,
+    AnyNode,
     /// On the leader: nobody else knows, or can.
     Leader,
 }
@@ -42,9 +42,9 @@ pub struct Row {
     /// One sentence.
     pub help: &'static str,
     /// Who may.
-    pub who: Who,
+    pub auth: AuthRequirement,
     /// Where.
-    pub runs: Where,
+    pub placement: Placement,
     /// Whether it changes nothing, though it may be a POST.
     pub only_reads: bool,
     /// See [`Endpoint::looks_up`](crate::Endpoint::looks_up).
@@ -53,13 +53,13 @@ pub struct Row {
     pub may_be_repeated: bool,
     /// Whether it may change what tokens may do: policies, and who belongs to whom.
     pub changes_rights: bool,
-    /// See [`Endpoint::with_effects`](crate::Endpoint::with_effects).
+    /// See [`Endpoint::with_side_effects`](crate::Endpoint::with_side_effects).
     pub has_effects: bool,
     /// See [`Endpoint::changes_mounts`](crate::Endpoint::changes_mounts).
     pub changes_mounts: bool,
     /// See [`Endpoint::changes_other_system`](crate::Endpoint::changes_other_system).
     pub changes_other_system: bool,
-    /// See [`Endpoint::creates_unless`](crate::Endpoint::creates_unless).
+    /// See [`Endpoint::existence_check`](crate::Endpoint::existence_check).
     pub checks_existence: bool,
     /// Whether its body is bytes of some other kind than JSON or a form.
     pub takes_bytes: bool,
@@ -68,7 +68,7 @@ pub struct Row {
     /// Older names of fields, and today's.
     pub aliases: &'static [(&'static str, &'static str)],
     /// See [`Endpoint::unsupported`](crate::Endpoint::unsupported).
-    pub unsupported: Vec<Unsupported>,
+    pub unsupported: Vec<UnsupportedField>,
     /// Whether documentation has it.
     pub listed: bool,
     /// JSON Schema of what it takes.
@@ -79,25 +79,34 @@ pub struct Row {
 
 impl Row {
     /// Adds the fields of a request to `sent`, under their current names.
-    pub(crate) fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
+    pub(crate) fn add_fields<'a>(
+        &self,
+        fields: &'a RequestFields,
+        raw_fields: &mut Vec<RawField<'a>>,
+    ) {
         for (name, value) in fields.iter() {
             let is_unsupported = self.unsupported.iter().any(|field| field.name == name);
-            let is_paging =
-                self.operation == Operation::List && page::PARAMETERS.contains(&name.as_str());
-            if !is_unsupported && !is_paging && !self.aliases.iter().any(|(old, _)| old == name) {
-                sent.push(Sent::json(name, value));
+            let is_paging = self.operation == Operation::List
+                && page::PAGINATION_FIELDS.contains(&name.as_str());
+            if !is_unsupported && !is_paging && !self.aliases.iter().any(|(alias, _)| alias == name)
+            {
+                raw_fields.push(RawField::from_json(name, value));
             }
         }
         // Last, because the first value of a field counts.
-        for (old, today) in self.aliases {
-            sent.extend(fields.get(*old).map(|value| Sent::json(today, value)));
+        for (alias, current_name) in self.aliases {
+            raw_fields.extend(
+                fields
+                    .get(*alias)
+                    .map(|value| RawField::from_json(current_name, value)),
+            );
         }
     }
 }
 
 /// Vault's "generic name": `\w[\w.-]*\w`, or one such character.
 #[must_use]
-pub fn is_name(text: &str) -> bool {
+pub fn is_generic_name(text: &str) -> bool {
     let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     let ends = [text.as_bytes().first(), text.as_bytes().last()];
     ends.iter().all(|end| end.is_some_and(is_word))

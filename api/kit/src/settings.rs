@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Seconds, Unsupported, addresses, case::Case as _, fields::Texts};
+use super::{Failure, Seconds, UnsupportedField, addresses, case::Case as _, fields::StringMap};
 
 /// Token settings of OpenBao that are not implemented: for every row that writes [`with_token_settings`](crate::with_token_settings).
-pub const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
+pub const UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::refused(
     "token_strictly_bind_ip",
     "use token_bound_cidrs to bind tokens to IP addresses",
 )];
@@ -44,8 +44,8 @@ pub struct TokenSettings {
     /// IP addresses or CIDR blocks from which the token can be used. Empty allows any address.
     pub bound_cidrs: Vec<String>,
     /// The `custom_metadata` of the entity alias, if the login creates one.
-    #[serde(skip_serializing_if = "Texts::is_empty")]
-    pub alias_metadata: Texts,
+    #[serde(skip_serializing_if = "StringMap::is_empty")]
+    pub alias_metadata: StringMap,
 }
 
 impl TokenSettings {
@@ -65,13 +65,13 @@ impl TokenSettings {
             (self.period.0, "periodic tokens"),
             (self.num_uses, "tokens with limited use count"),
         ];
-        if let Some((_, what)) = limits.iter().find(|(limit, _)| is_batch && *limit > 0) {
+        if let Some((_, description)) = limits.iter().find(|(limit, _)| is_batch && *limit > 0) {
             return Err(Failure::BadRequest(format!(
-                "'token_type' cannot be a batch type for {what}"
+                "'token_type' cannot be a batch type for {description}"
             )));
         }
         if self.max_ttl.0 > 0 && self.ttl.0 > self.max_ttl.0 {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "'token_ttl' cannot be greater than 'token_max_ttl'",
             ));
         }
@@ -89,7 +89,7 @@ macro_rules! with_token_settings {
             $($(#[$field_about])* $field_visible $field: $kind,)*
             /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are not changed.
             #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-            pub alias_metadata: $crate::fields::Texts,
+            pub alias_metadata: $crate::fields::StringMap,
             /// IP addresses or CIDR blocks from which issued tokens can be used. Empty allows any address.
             pub token_bound_cidrs: Vec<String>,
             /// Hard limit on the lifetime of issued tokens, which also applies to periodic tokens. 0 means no limit.
@@ -117,7 +117,7 @@ macro_rules! with_token_settings {
                 if self.token_type.is_empty() {
                     "default".clone_into(&mut self.token_type);
                 }
-                $crate::addresses::settle(&mut self.token_bound_cidrs);
+                $crate::addresses::normalize(&mut self.token_bound_cidrs);
                 self.token_settings().check()
             }
 

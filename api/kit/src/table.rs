@@ -8,54 +8,57 @@ use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde_json::Value;
 
-use self::call::{Call, answering, call, call_with_stored, failed, start};
-pub use self::call::{Handler, Pending};
-pub use super::row::{Row, Where, Who, is_name};
+use self::call::{
+    ErasedHandler, erase_endpoint_handler, erase_stored_data_handler, failed_future,
+    ignore_unknown_fields, start,
+};
+pub use self::call::{Handler, HandlerFuture};
+pub use super::row::{AuthRequirement, Placement, Row, is_generic_name};
 use super::{
-    Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
-    TokenSettings, Transaction,
-    equivalent::{Added, Equivalents},
-    fields::{Fields, Sent},
-    page::paged_shape,
+    Capabilities, Cx, Failure, Feature, IntoResponse, Lease, Operation, Params, Request, Response,
+    TokenRenewalDecision, TokenSettings, Transaction,
+    equivalent::{AddedEndpointRequest, VaultEquivalents},
+    fields::{RawField, RequestFields},
+    json_schema::json_schema_for,
+    page::paginated_schema,
     pem, reference,
-    shape::shape,
-    unsupported::{self, Unsupported},
+    unsupported::{self, UnsupportedField},
 };
 
 /// A row and what carries it out.
 pub struct Endpoint<E = ()> {
     row: Row,
-    call: Call<E, Answer>,
-    exists: Option<Call<E, bool>>,
-    since: Option<Feature>,
+    handler: ErasedHandler<E, Response>,
+    existence_check: Option<ErasedHandler<E, bool>>,
+    requires_feature: Option<Feature>,
     stores_pem: bool,
-    equivalents: Option<Equivalents>,
+    equivalents: Option<VaultEquivalents>,
 }
 
 macro_rules! operations {
     ($($(#[$about:meta])* $name:ident $operation:ident $shape:ident)*) => {$(
         $(#[$about])*
-        pub fn $name<E: Sync + 'static, A: Ask, R: Reply>(
+        pub fn $name<E: Sync + 'static, A: Params, R: IntoResponse>(
             pattern: &'static str,
             handler: impl for<'a> Handler<'a, E, A, R>,
             help: &'static str,
         ) -> Endpoint<E> {
-            let call = answering(start(handler));
-            Endpoint::new(Operation::$operation, pattern, help, call, $shape::<A::Fields>, shape::<R::Body>)
+            let call = erase_endpoint_handler(start(handler));
+            Endpoint::new(Operation::$operation, pattern, help, call, $shape::<A::Fields>, json_schema_for::<R::Body>)
         }
     )*};
 }
 operations! {
     /// GET.
-    read Read shape
+    read Read json_schema_for
     /// LIST. It takes `limit` and `after` besides the handler's fields: see [`page`](crate::page).
-    list List paged_shape
+    list List paginated_schema
     /// PUT or POST.
-    write Write shape
+    write Write json_schema_for
     /// PATCH.
-    patch Patch shape
+    patch Patch json_schema_for
     /// DELETE.
-    delete Delete shape
+    delete Delete json_schema_for
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
@@ -64,16 +67,16 @@ impl<E: Sync + 'static> Endpoint<E> {
         operation: Operation,
         pattern: &'static str,
         help: &'static str,
-        call: Call<E, Answer>,
-        ask: fn() -> Value,
-        answer: fn() -> Value,
+        handler: ErasedHandler<E, Response>,
+        request_schema: fn() -> Value,
+        response_schema: fn() -> Value,
     ) -> Self {
         let row = Row {
             operation,
             pattern,
             help,
-            who: Who::Capable,
-            runs: Where::Anywhere,
+            auth: AuthRequirement::Capability,
+            placement: Placement::AnyNode,
             only_reads: !operation.is_write(),
             looks_up: false,
             may_be_repeated: true,
@@ -87,14 +90,14 @@ impl<E: Sync + 'static> Endpoint<E> {
             aliases: &[],
             unsupported: Vec::new(),
             listed: true,
-            ask,
-            answer,
+            ask: request_schema,
+            answer: response_schema,
         };
         Self {
             row,
-            call,
-            exists: None,
-            since: None,
+            handler,
+            existence_check: None,
+            requires_feature: None,
             stores_pem: false,
             equivalents: None,
         }
@@ -102,27 +105,27 @@ impl<E: Sync + 'static> Endpoint<E> {
 
     /// Instead of whoever has the capability.
     #[must_use]
-    pub fn who(mut self, who: Who) -> Self {
-        self.row.who = who;
+    pub fn auth(mut self, auth: AuthRequirement) -> Self {
+        self.row.auth = auth;
         self
     }
 
     /// Without a token.
     #[must_use]
-    pub fn for_anybody(self) -> Self {
-        self.who(Who::Anybody)
+    pub fn unauthenticated(self) -> Self {
+        self.auth(AuthRequirement::None)
     }
 
     /// With or without a token, which the handler decides.
     #[must_use]
-    pub fn for_either(self) -> Self {
-        self.who(Who::Either)
+    pub fn optional_token(self) -> Self {
+        self.auth(AuthRequirement::Optional)
     }
 
     /// Takes `sudo` besides.
     #[must_use]
     pub fn sudo(self) -> Self {
-        self.who(Who::Sudo)
+        self.auth(AuthRequirement::Sudo)
     }
 
     /// Declares that Vault lacks this endpoint, and which of Vault's `operations` have its effect: see [`equivalent`](crate::equivalent).
@@ -133,29 +136,32 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// In the path of an operation, `{name}` is a path parameter, or as the last segment a field. A final `+` is every entry of the
     /// folder. `?name` at the end is a flag that the request to Vault would set.
     #[must_use]
-    pub fn guarded_like(
+    pub fn vault_equivalents(
         mut self,
-        shared: &'static str,
+        shared_prefix: &'static str,
         operations: &[(Operation, &'static str)],
     ) -> Self {
         let operations = operations.to_vec();
-        self.equivalents = Some(Equivalents { shared, operations });
+        self.equivalents = Some(VaultEquivalents {
+            shared_prefix,
+            operations,
+        });
         self
     }
 
-    /// Instead of anywhere. A write on the leader counts as one [with effects](Endpoint::with_effects), unless it is declared
+    /// Instead of anywhere. A write on the leader counts as one [with effects](Endpoint::with_side_effects), unless it is declared
     /// [atomic](Endpoint::atomic).
     #[must_use]
-    pub fn runs(mut self, runs: Where) -> Self {
-        self.row.runs = runs;
-        self.row.has_effects |= runs == Where::Leader && !self.row.only_reads;
+    pub fn runs_on(mut self, placement: Placement) -> Self {
+        self.row.placement = placement;
+        self.row.has_effects |= placement == Placement::Leader && !self.row.only_reads;
         self
     }
 
     /// Has effects outside the request's transaction: it commits by itself, changes the node, or calls another system. A token's use is
     /// committed before it runs.
     #[must_use]
-    pub fn with_effects(mut self) -> Self {
+    pub fn with_side_effects(mut self) -> Self {
         self.row.has_effects = true;
         self
     }
@@ -177,7 +183,7 @@ impl<E: Sync + 'static> Endpoint<E> {
 
     /// Creates or rotates credentials in another system, so it is refused while an import is not activated.
     #[must_use]
-    pub fn changes_other_system(mut self) -> Self {
+    pub fn changes_external_system(mut self) -> Self {
         self.row.changes_other_system = true;
         self
     }
@@ -185,12 +191,12 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// Adds a version to a key, so it is refused like an endpoint that [changes another system](Endpoint::changes_other_system).
     #[must_use]
     pub fn rotates_key(self) -> Self {
-        self.changes_other_system()
+        self.changes_external_system()
     }
 
     /// Changes nothing, though it is a POST: it asks for something that belongs in no URL.
     #[must_use]
-    pub fn only_reads(mut self) -> Self {
+    pub fn read_only(mut self) -> Self {
         self.row.only_reads = true;
         self
     }
@@ -198,36 +204,36 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// Only looks up a few values that the mount has stored: it lists nothing, writes nothing, and calls nobody. So it may be carried out
     /// as soon as its audit record is queued; its answer waits until that is written.
     #[must_use]
-    pub fn looks_up(mut self) -> Self {
+    pub fn lookup_only(mut self) -> Self {
         self.row.looks_up = true;
         self
     }
 
     /// Makes something though it is a GET, and elsewhere too: on the leader.
     #[must_use]
-    pub fn makes(mut self) -> Self {
+    pub fn issues_credentials(mut self) -> Self {
         self.row.only_reads = false;
-        self.runs(Where::Leader)
+        self.runs_on(Placement::Leader)
     }
 
     /// Not to be carried out again when its outcome is unknown.
     #[must_use]
-    pub fn once(mut self) -> Self {
+    pub fn not_idempotent(mut self) -> Self {
         self.row.may_be_repeated = false;
         self
     }
 
     /// May change what tokens may do: what is known of their rights is asked for anew afterwards, on all nodes.
     #[must_use]
-    pub fn changes_rights(mut self) -> Self {
+    pub fn changes_capabilities(mut self) -> Self {
         self.row.changes_rights = true;
         self
     }
 
     /// Returns 400 until the cluster's feature level allows `feature`.
     #[must_use]
-    pub fn since(mut self, feature: Feature) -> Self {
-        self.since = Some(feature);
+    pub fn requires_feature(mut self, feature: Feature) -> Self {
+        self.requires_feature = Some(feature);
         self
     }
 
@@ -240,50 +246,53 @@ impl<E: Sync + 'static> Endpoint<E> {
 
     /// Its body is no JSON: the handler finds it in [`Request::body`].
     #[must_use]
-    pub fn takes_bytes(mut self) -> Self {
+    pub fn accepts_raw_body(mut self) -> Self {
         self.row.takes_bytes = true;
         self
     }
 
     /// Answers HEAD too.
     #[must_use]
-    pub fn answers_head(mut self) -> Self {
+    pub fn accepts_head(mut self) -> Self {
         self.row.answers_head = true;
         self
     }
 
     /// Older names of fields, and today's.
     #[must_use]
-    pub fn also(mut self, aliases: &'static [(&'static str, &'static str)]) -> Self {
+    pub fn field_aliases(mut self, aliases: &'static [(&'static str, &'static str)]) -> Self {
         self.row.aliases = aliases;
         self
     }
 
     /// Adds fields that Vault or OpenBao has here and the handler does not. They are checked before the handler runs.
     #[must_use]
-    pub fn unsupported(mut self, fields: &[Unsupported]) -> Self {
+    pub fn unsupported(mut self, fields: &[UnsupportedField]) -> Self {
         self.row.unsupported.extend_from_slice(fields);
         self
     }
 
     /// Leaves it out of the documentation: it only tells who has lost the way.
     #[must_use]
-    pub fn unlisted(mut self) -> Self {
+    pub fn undocumented(mut self) -> Self {
         self.row.listed = false;
         self
     }
 
     /// What is under `data` in the answer, where the handler's type does not say it.
     #[must_use]
-    pub fn gives<T: JsonSchema>(mut self) -> Self {
-        self.row.answer = shape::<T>;
+    pub fn response_schema<T: JsonSchema>(mut self) -> Self {
+        self.row.answer = json_schema_for::<T>;
         self
     }
 
     /// Makes what is not there: then `create` is needed, else `update`. Without this always `update`.
     #[must_use]
-    pub fn creates_unless<A: Ask>(mut self, exists: impl for<'a> Handler<'a, E, A, bool>) -> Self {
-        self.exists = Some(call(start(exists)));
+    pub fn existence_check<A: Params>(
+        mut self,
+        exists: impl for<'a> Handler<'a, E, A, bool>,
+    ) -> Self {
+        self.existence_check = Some(ignore_unknown_fields(start(exists)));
         self.row.checks_existence = true;
         self
     }
@@ -295,35 +304,35 @@ pub struct Endpoints<E = ()> {
     pub name: &'static str,
     /// One sentence.
     pub about: &'static str,
-    all: Vec<Endpoint<E>>,
-    paths: matchit::Router<Path>,
+    endpoints: Vec<Endpoint<E>>,
+    router: matchit::Router<EndpointRoute>,
     /// Where `{*name}` is followed by something: looked at first.
-    endings: Vec<Ending>,
+    suffix_routes: Vec<SuffixRoute>,
     /// For the path `""`.
-    root: Option<Path>,
-    renew: Option<Call<E, Renewed>>,
-    role: Option<Call<E, String>>,
-    revoke: Option<Call<E, ()>>,
-    renew_lease: Option<Call<E, Lease>>,
-    regular: Option<(Duration, Call<E, ()>)>,
+    root_route: Option<EndpointRoute>,
+    renew_token: Option<ErasedHandler<E, TokenRenewalDecision>>,
+    resolve_role: Option<ErasedHandler<E, String>>,
+    revoke_lease: Option<ErasedHandler<E, ()>>,
+    renew_lease: Option<ErasedHandler<E, Lease>>,
+    periodic: Option<(Duration, ErasedHandler<E, ()>)>,
 }
 
 #[derive(Clone, Default)]
-struct Path {
+struct EndpointRoute {
     /// By operation, places in `all`.
-    rows: [Option<usize>; Operation::ALL.len()],
+    endpoint_indexes: [Option<usize>; Operation::ALL.len()],
     /// The name in `{*name}`.
-    rest: Option<&'static str>,
+    catch_all_name: Option<&'static str>,
 }
 
-struct Ending {
-    folder: &'static str,
-    end: &'static str,
-    path: Path,
+struct SuffixRoute {
+    prefix: &'static str,
+    suffix: &'static str,
+    route: EndpointRoute,
 }
 
 /// An endpoint, and the fields that the path gives.
-type Found<'t, 'p, E> = (&'t Endpoint<E>, Vec<Sent<'p>>);
+type EndpointMatch<'t, 'p, E> = (&'t Endpoint<E>, Vec<RawField<'p>>);
 
 impl<E: Sync + 'static> Endpoints<E> {
     /// A table.
@@ -333,10 +342,10 @@ impl<E: Sync + 'static> Endpoints<E> {
     #[must_use]
     pub fn new(
         name: &'static str,
-        about: &'static str,
-        all: impl IntoIterator<Item = Endpoint<E>>,
+        description: &'static str,
+        endpoints: impl IntoIterator<Item = Endpoint<E>>,
     ) -> Self {
-        Self::of_rows(name, about, Vec::from_iter(all))
+        Self::from_vec(name, description, Vec::from_iter(endpoints))
     }
 
     #[expect(
@@ -344,13 +353,17 @@ impl<E: Sync + 'static> Endpoints<E> {
         reason = "a table is written in code, and made once at the start"
     )]
     #[inline(never)]
-    fn of_rows(name: &'static str, about: &'static str, all: Vec<Endpoint<E>>) -> Self {
-        let mut patterns = BTreeMap::<_, Path>::new();
-        for (at, Endpoint { row, .. }) in all.iter().enumerate() {
-            let path = patterns.entry(row.pattern).or_default();
-            path.rest = rest_of(row.pattern).map(|(_, name, _)| name);
-            let place = path.rows.get_mut(row.operation as usize);
-            if place.is_none_or(|place| place.replace(at).is_some()) {
+    fn from_vec(
+        name: &'static str,
+        description: &'static str,
+        endpoints: Vec<Endpoint<E>>,
+    ) -> Self {
+        let mut patterns = BTreeMap::<_, EndpointRoute>::new();
+        for (index, Endpoint { row, .. }) in endpoints.iter().enumerate() {
+            let route = patterns.entry(row.pattern).or_default();
+            route.catch_all_name = split_catch_all(row.pattern).map(|(_, name, _)| name);
+            let slot = route.endpoint_indexes.get_mut(row.operation as usize);
+            if slot.is_none_or(|slot| slot.replace(index).is_some()) {
                 panic!(
                     "{name}: {:?} {} stands there twice",
                     row.operation, row.pattern
@@ -359,73 +372,77 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
         let mut table = Self {
             name,
-            about,
-            all,
-            paths: matchit::Router::new(),
-            endings: Vec::new(),
-            root: None,
-            renew: None,
-            role: None,
-            revoke: None,
+            about: description,
+            endpoints,
+            router: matchit::Router::new(),
+            suffix_routes: Vec::new(),
+            root_route: None,
+            renew_token: None,
+            resolve_role: None,
+            revoke_lease: None,
             renew_lease: None,
-            regular: None,
+            periodic: None,
         };
-        for (pattern, path) in patterns {
-            table.add(pattern, path);
+        for (pattern, route) in patterns {
+            table.add_route(pattern, route);
         }
         table
     }
 
     #[expect(clippy::panic, reason = "see `of_rows`")]
-    fn add(&mut self, pattern: &'static str, path: Path) {
-        let mut insert = |pattern: &str, path: &Path| {
-            if let Err(error) = self.paths.insert(pattern, path.clone()) {
+    fn add_route(&mut self, pattern: &'static str, route: EndpointRoute) {
+        let mut insert = |pattern: &str, route: &EndpointRoute| {
+            if let Err(error) = self.router.insert(pattern, route.clone()) {
                 panic!("{}: {pattern}: {error}", self.name);
             }
         };
-        match rest_of(pattern) {
-            Some((folder, _, end)) if !end.is_empty() => {
-                self.endings.push(Ending { folder, end, path });
+        match split_catch_all(pattern) {
+            Some((prefix, _, suffix)) if !suffix.is_empty() => {
+                self.suffix_routes.push(SuffixRoute {
+                    prefix,
+                    suffix,
+                    route,
+                });
             }
-            Some(_) if pattern.contains("{+") => insert(&pattern.replace("{+", "{*"), &path),
-            Some((folder, _, _)) => {
-                insert(pattern, &path);
+            Some(_) if pattern.contains("{+") => insert(&pattern.replace("{+", "{*"), &route),
+            Some((prefix, _, _)) => {
+                insert(pattern, &route);
                 // matchit wants at least one character there; Vault lists the root of a mount so.
-                if folder.is_empty() {
-                    self.root = Some(path);
+                if prefix.is_empty() {
+                    self.root_route = Some(route);
                 } else {
-                    insert(folder, &path);
+                    insert(prefix, &route);
                 }
             }
             None => {
-                if path
-                    .rows
+                if route
+                    .endpoint_indexes
                     .get(Operation::List as usize)
                     .is_some_and(Option::is_some)
                 {
                     // A folder is asked for with a slash, anything else without.
-                    insert(&format!("{pattern}/"), &path);
+                    insert(&format!("{pattern}/"), &route);
                 }
                 if pattern.is_empty() {
-                    self.root = Some(path);
+                    self.root_route = Some(route);
                 } else {
-                    insert(pattern, &path);
+                    insert(pattern, &route);
                 }
             }
         }
     }
 
-    /// What a token's renewal is decided by: how tokens shall be now, from what the login's [`Grant`](super::Grant) kept. Without this a
+    /// What a token's renewal is decided by: how tokens shall be now, from what the login's [`LoginGrant`](super::LoginGrant) kept. Without this a
     /// token is renewed as it was made.
     #[must_use]
-    pub fn renews_by<A: Ask>(
+    pub fn on_token_renewal<A: Params>(
         mut self,
         renew: impl for<'a> Handler<'a, E, A, TokenSettings>,
     ) -> Self {
-        let renew = call_with_stored("token", renew);
-        self.renew = Some(Box::new(move |cx, stored| {
+        let renew = erase_stored_data_handler("token", renew);
+        self.renew_token = Some(Box::new(move |cx, stored| {
             Box::pin(renew(cx, stored).map(|settings| {
-                Ok(Renewed {
+                Ok(TokenRenewalDecision {
                     settings,
                     group_aliases: None,
                 })
@@ -434,214 +451,248 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// As [`Endpoints::renews_by`], for an auth method that also looks up the user's groups again.
+    /// As [`Endpoints::on_token_renewal`], for an auth method that also looks up the user's groups again.
     #[must_use]
-    pub fn renews_with_groups_by<A: Ask>(
+    pub fn on_token_renewal_with_groups<A: Params>(
         mut self,
-        renew: impl for<'a> Handler<'a, E, A, Renewed>,
+        renew: impl for<'a> Handler<'a, E, A, TokenRenewalDecision>,
     ) -> Self {
-        self.renew = Some(call_with_stored("token", renew));
+        self.renew_token = Some(erase_stored_data_handler("token", renew));
         self
     }
 
-    /// See [`Endpoints::renews_by`]; `internal` is what the login kept.
-    pub async fn renewed(
+    /// See [`Endpoints::on_token_renewal`]; `internal` is what the login kept.
+    pub async fn renew_token(
         &self,
         cx: Cx<'_, E>,
-        internal: &Fields,
+        internal: &RequestFields,
     ) -> Result<Option<TokenSettings>, Failure> {
-        let renewed = self.renewed_with_groups(cx, internal).await?;
-        renewed.map(|renewed| renewed.settings).transpose()
+        let decision = self.renew_token_with_groups(cx, internal).await?;
+        decision.map(|decision| decision.settings).transpose()
     }
 
-    /// See [`Endpoints::renews_with_groups_by`].
-    pub async fn renewed_with_groups(
+    /// See [`Endpoints::on_token_renewal_with_groups`].
+    pub async fn renew_token_with_groups(
         &self,
         cx: Cx<'_, E>,
-        internal: &Fields,
-    ) -> Result<Option<Renewed>, Failure> {
-        let Some(renew) = &self.renew else {
+        internal: &RequestFields,
+    ) -> Result<Option<TokenRenewalDecision>, Failure> {
+        let Some(renew) = &self.renew_token else {
             return Ok(None);
         };
-        renew(cx, &all_of(internal)).await.map(Some)
+        renew(cx, &to_raw_fields(internal)).await.map(Some)
     }
 
     /// Revokes what was given out with a lease, from what that kept as [`Lease::internal`]. Called until it succeeds, and perhaps once
     /// more: what is not there any more, or never was, counts as revoked.
     #[must_use]
-    pub fn revokes_by<A: Ask>(mut self, revoke: impl for<'a> Handler<'a, E, A, ()>) -> Self {
-        self.revoke = Some(call_with_stored("lease", revoke));
+    pub fn on_lease_revocation<A: Params>(
+        mut self,
+        revoke: impl for<'a> Handler<'a, E, A, ()>,
+    ) -> Self {
+        self.revoke_lease = Some(erase_stored_data_handler("lease", revoke));
         self
     }
 
-    /// See [`Endpoints::revokes_by`].
-    pub async fn revoke(&self, cx: Cx<'_, E>, internal: &Fields) -> Result<(), Failure> {
-        match &self.revoke {
-            Some(revoke) => revoke(cx, &all_of(internal)).await,
+    /// See [`Endpoints::on_lease_revocation`].
+    pub async fn revoke_lease(
+        &self,
+        cx: Cx<'_, E>,
+        internal: &RequestFields,
+    ) -> Result<(), Failure> {
+        match &self.revoke_lease {
+            Some(revoke) => revoke(cx, &to_raw_fields(internal)).await,
             None => Ok(()),
         }
     }
 
-    /// How a lease shall be from now on that is renewed, from what it kept; [`Cx::time_of`] says for how long. Without this it is renewed
+    /// How a lease shall be from now on that is renewed, from what it kept; [`Cx::lease_ttl`] says for how long. Without this it is renewed
     /// as it was made.
     #[must_use]
-    pub fn renews_leases_by<A: Ask>(
+    pub fn on_lease_renewal<A: Params>(
         mut self,
         renew: impl for<'a> Handler<'a, E, A, Lease>,
     ) -> Self {
-        self.renew_lease = Some(call_with_stored("lease", renew));
+        self.renew_lease = Some(erase_stored_data_handler("lease", renew));
         self
     }
 
-    /// See [`Endpoints::renews_leases_by`].
-    pub async fn renewed_lease(
+    /// See [`Endpoints::on_lease_renewal`].
+    pub async fn renew_lease(
         &self,
         cx: Cx<'_, E>,
-        internal: &Fields,
+        internal: &RequestFields,
     ) -> Result<Option<Lease>, Failure> {
         match &self.renew_lease {
-            Some(renew) => renew(cx, &all_of(internal)).await.map(Some),
+            Some(renew) => renew(cx, &to_raw_fields(internal)).await.map(Some),
             None => Ok(None),
         }
     }
 
     /// What the leader does for each mount, the first time soon after it leads, and `every` so often from then on. It has to find out
-    /// by itself what is due; what fails is done the next time. [`Transaction::save`] makes several transactions of it.
+    /// by itself what is due; what fails is done the next time. [`Transaction::commit_now`] makes several transactions of it.
     #[must_use]
-    pub fn regularly(mut self, every: Duration, work: impl for<'a> Handler<'a, E, (), ()>) -> Self {
-        self.regular = Some((every, call(start(work))));
+    pub fn with_periodic_task(
+        mut self,
+        interval: Duration,
+        task: impl for<'a> Handler<'a, E, (), ()>,
+    ) -> Self {
+        self.periodic = Some((interval, ignore_unknown_fields(start(task))));
         self
     }
 
     /// How often there is something to do.
-    pub fn every(&self) -> Option<Duration> {
-        self.regular.as_ref().map(|(every, _)| *every)
+    pub fn periodic_interval(&self) -> Option<Duration> {
+        self.periodic.as_ref().map(|(interval, _)| *interval)
     }
 
-    /// See [`Endpoints::regularly`].
-    pub async fn work(&self, cx: Cx<'_, E>) -> Result<(), Failure> {
-        match &self.regular {
-            Some((_, work)) => work(cx, &[]).await,
+    /// See [`Endpoints::with_periodic_task`].
+    pub async fn run_periodic_task(&self, cx: Cx<'_, E>) -> Result<(), Failure> {
+        match &self.periodic {
+            Some((_, task)) => task(cx, &[]).await,
             None => Ok(()),
         }
     }
 
     /// Which role a login is for, from what it says, so that quotas can tell logins apart. Empty: none that there is.
     #[must_use]
-    pub fn tells_roles_by<A: Ask>(mut self, role: impl for<'a> Handler<'a, E, A, String>) -> Self {
-        self.role = Some(call(start(role)));
+    pub fn with_role_resolver<A: Params>(
+        mut self,
+        resolver: impl for<'a> Handler<'a, E, A, String>,
+    ) -> Self {
+        self.resolve_role = Some(ignore_unknown_fields(start(resolver)));
         self
     }
 
-    /// Whether [`Endpoints::role`] can say something.
-    pub fn tells_roles(&self) -> bool {
-        self.role.is_some()
+    /// Whether [`Endpoints::resolve_role`] can say something.
+    pub fn has_role_resolver(&self) -> bool {
+        self.resolve_role.is_some()
     }
 
-    /// See [`Endpoints::tells_roles_by`].
-    pub async fn role(&self, cx: Cx<'_, E>) -> Result<String, Failure> {
-        let Some(role) = &self.role else {
+    /// See [`Endpoints::with_role_resolver`].
+    pub async fn resolve_role(&self, cx: Cx<'_, E>) -> Result<String, Failure> {
+        let Some(resolver) = &self.resolve_role else {
             return Ok(String::new());
         };
-        role(cx, &all_of(cx.request.fields)).await
+        resolver(cx, &to_raw_fields(cx.request.fields)).await
     }
 
     /// Every row, for whatever follows from the table.
     pub fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.all.iter().map(|endpoint| &endpoint.row)
+        self.endpoints.iter().map(|endpoint| &endpoint.row)
     }
 
     /// What there is to know about an endpoint.
     pub fn row(&self, operation: Operation, path: &str) -> Result<&Row, Failure> {
-        Ok(&self.find(operation, path)?.0.row)
+        Ok(&self.route(operation, path)?.0.row)
     }
 
-    /// The rows that declare [equivalents in Vault](Endpoint::guarded_like).
-    pub fn equivalents(&self) -> impl Iterator<Item = (&Row, &Equivalents)> {
-        let all = self.all.iter();
-        all.filter_map(|endpoint| Some((&endpoint.row, endpoint.equivalents.as_ref()?)))
+    /// The rows that declare [equivalents in Vault](Endpoint::vault_equivalents).
+    pub fn equivalents(&self) -> impl Iterator<Item = (&Row, &VaultEquivalents)> {
+        let endpoints = self.endpoints.iter();
+        endpoints.filter_map(|endpoint| Some((&endpoint.row, endpoint.equivalents.as_ref()?)))
     }
 
     /// Vault's equivalents of a request, if its row declares any. `fields` is `None` if there is only a question about the path.
-    pub fn added(
+    pub fn resolve_equivalents(
         &self,
         operation: Operation,
         path: &str,
-        fields: Option<&Fields>,
-    ) -> Option<Added> {
-        let (endpoint, _) = self.find(operation, path).ok()?;
+        fields: Option<&RequestFields>,
+    ) -> Option<AddedEndpointRequest> {
+        let (endpoint, _) = self.route(operation, path).ok()?;
         let equivalents = endpoint.equivalents.as_ref()?;
         Some(
             equivalents.resolve(&endpoint.row, path, fields, |operation, path| {
                 self.row(operation, path)
-                    .is_ok_and(|row| row.who == Who::Sudo)
+                    .is_ok_and(|row| row.auth == AuthRequirement::Sudo)
             }),
         )
     }
 
-    fn find<'t, 'p>(
+    fn route<'t, 'p>(
         &'t self,
         operation: Operation,
         path: &'p str,
-    ) -> Result<Found<'t, 'p, E>, Failure>
+    ) -> Result<EndpointMatch<'t, 'p, E>, Failure>
     where
         't: 'p,
     {
-        let mut sent = Vec::with_capacity(8);
-        let ending = self.endings.iter().find_map(|ending| {
-            let inside = path.strip_prefix(ending.folder)?.strip_suffix(ending.end)?;
-            Some((&ending.path, inside)).filter(|_| !inside.is_empty())
+        let mut raw_fields = Vec::with_capacity(8);
+        let suffix_route = self.suffix_routes.iter().find_map(|suffix_route| {
+            let parameter = path
+                .strip_prefix(suffix_route.prefix)?
+                .strip_suffix(suffix_route.suffix)?;
+            Some((&suffix_route.route, parameter)).filter(|_| !parameter.is_empty())
         });
-        let path = match ending {
-            Some((found, inside)) => {
-                sent.extend(found.rest.map(|name| Sent::in_path(name, inside)));
-                found
+        let path = match suffix_route {
+            Some((matched, parameter)) => {
+                raw_fields.extend(
+                    matched
+                        .catch_all_name
+                        .map(|name| RawField::from_path(name, parameter)),
+                );
+                matched
             }
             None if path.is_empty() => {
-                let root = self.root.as_ref().ok_or_else(Failure::unsupported_path)?;
-                sent.extend(root.rest.map(|name| Sent::in_path(name, "")));
+                let root = self
+                    .root_route
+                    .as_ref()
+                    .ok_or_else(Failure::unsupported_path)?;
+                raw_fields.extend(
+                    root.catch_all_name
+                        .map(|name| RawField::from_path(name, "")),
+                );
                 root
             }
             None => {
-                let found = self
-                    .paths
+                let matched = self
+                    .router
                     .at(path)
                     .map_err(|_| Failure::unsupported_path())?;
-                let rest = found.value.rest;
-                for (name, value) in found.params.iter().filter(|(name, _)| Some(*name) != rest) {
-                    if !is_name(value) {
+                let catch_all_name = matched.value.catch_all_name;
+                for (name, value) in matched
+                    .params
+                    .iter()
+                    .filter(|(name, _)| Some(*name) != catch_all_name)
+                {
+                    if !is_generic_name(value) {
                         return Err(Failure::unsupported_path());
                     }
-                    sent.push(Sent::in_path(name, value));
+                    raw_fields.push(RawField::from_path(name, value));
                 }
-                if let Some(name) = rest {
-                    let value = found.params.get(name).unwrap_or_default();
+                if let Some(name) = catch_all_name {
+                    let value = matched.params.get(name).unwrap_or_default();
                     let folder = value
                         .strip_suffix('/')
                         .filter(|_| operation == Operation::List);
-                    sent.push(Sent::in_path(name, folder.unwrap_or(value)));
+                    raw_fields.push(RawField::from_path(name, folder.unwrap_or(value)));
                 }
-                found.value
+                matched.value
             }
         };
-        let at = path.rows.get(operation as usize).copied().flatten();
-        let endpoint = at.and_then(|at| self.all.get(at));
-        Ok((endpoint.ok_or(Failure::UnsupportedOperation)?, sent))
+        let index = path
+            .endpoint_indexes
+            .get(operation as usize)
+            .copied()
+            .flatten();
+        let endpoint = index.and_then(|index| self.endpoints.get(index));
+        Ok((endpoint.ok_or(Failure::UnsupportedOperation)?, raw_fields))
     }
 
     /// Checks that the caller may, and carries the request out: the only way to a handler.
-    pub fn answer<'a>(
+    pub fn handle_request<'a>(
         &'a self,
         engine: &'a E,
         store: &'a Transaction<'a>,
         request: &'a Request<'a>,
-    ) -> Pending<'a, Answer> {
+    ) -> HandlerFuture<'a, Response> {
         let cx = Cx {
             engine,
             store,
             request,
         };
-        self.start(cx).unwrap_or_else(failed)
+        self.authorize_and_invoke(cx).unwrap_or_else(failed_future)
     }
 
     /// Runs the existence check of the request's endpoint, if it has one.
@@ -650,77 +701,99 @@ impl<E: Sync + 'static> Endpoints<E> {
         engine: &'a E,
         store: &'a Transaction<'a>,
         request: &'a Request<'a>,
-    ) -> Option<Pending<'a, bool>> {
-        let (endpoint, mut sent) = self.find(request.operation, request.path).ok()?;
-        endpoint.row.add_fields(request.fields, &mut sent);
+    ) -> Option<HandlerFuture<'a, bool>> {
+        let (endpoint, mut raw_fields) = self.route(request.operation, request.path).ok()?;
+        endpoint.row.add_fields(request.fields, &mut raw_fields);
         let cx = Cx {
             engine,
             store,
             request,
         };
-        Some(endpoint.exists.as_ref()?(cx, &sent))
+        Some(endpoint.existence_check.as_ref()?(cx, &raw_fields))
     }
 
-    fn start<'a>(&'a self, cx: Cx<'a, E>) -> Result<Pending<'a, Answer>, Failure> {
+    fn authorize_and_invoke<'a>(
+        &'a self,
+        cx: Cx<'a, E>,
+    ) -> Result<HandlerFuture<'a, Response>, Failure> {
         let request = cx.request;
         if request.wants_help && request.path.is_empty() {
             let rows: Vec<_> = self.rows().collect();
-            let overview = reference::overview(self.name, self.about, &rows);
+            let overview = reference::mount_help(self.name, self.about, &rows);
             return Ok(Box::pin(ready(overview)));
         }
-        let found = if request.wants_help {
+        let matched = if request.wants_help {
             // Asked for with GET, it is about the path.
-            let mut all = Operation::ALL.into_iter();
-            all.find_map(|operation| self.find(operation, request.path).ok())
+            let mut operations = Operation::ALL.into_iter();
+            operations
+                .find_map(|operation| self.route(operation, request.path).ok())
                 .ok_or_else(Failure::unsupported_path)
         } else {
-            self.find(request.operation, request.path)
+            self.route(request.operation, request.path)
         };
         // What is not there needs the same rights as what is, so that nobody learns which it is by asking.
-        let who = found
+        let auth = matched
             .as_ref()
-            .map_or(Who::Capable, |(endpoint, _)| endpoint.row.who);
-        let (rights, needs) = match (who, request.rights) {
-            (Who::Anybody | Who::Visitor | Who::Either, _) | (Who::Holder, Some(_)) => {
-                (Rights::ROOT, Rights::default())
+            .map_or(AuthRequirement::Capability, |(endpoint, _)| {
+                endpoint.row.auth
+            });
+        let (capabilities, also_required) = match (auth, request.rights) {
+            (
+                AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional,
+                _,
+            )
+            | (AuthRequirement::AnyToken, Some(_)) => (Capabilities::ROOT, Capabilities::default()),
+            (
+                AuthRequirement::AnyToken | AuthRequirement::Capability | AuthRequirement::Sudo,
+                None,
+            ) => return Err(Failure::Denied),
+            (AuthRequirement::Capability, Some(capabilities)) => {
+                (capabilities, Capabilities::default())
             }
-            (Who::Holder | Who::Capable | Who::Sudo, None) => return Err(Failure::Denied),
-            (Who::Capable, Some(rights)) => (rights, Rights::default()),
-            (Who::Sudo, Some(rights)) => (rights, Rights::SUDO),
+            (AuthRequirement::Sudo, Some(capabilities)) => (capabilities, Capabilities::SUDO),
         };
-        let capable = rights.has(Rights::for_operation(request.operation));
-        let creates = request.operation == Operation::Write && rights.has(Rights::CREATE);
-        if !((capable || creates) && rights.has(needs) || request.wants_help) {
+        let has_capability = capabilities.contains(Capabilities::for_operation(request.operation));
+        let can_create =
+            request.operation == Operation::Write && capabilities.contains(Capabilities::CREATE);
+        if !((has_capability || can_create) && capabilities.contains(also_required)
+            || request.wants_help)
+        {
             return Err(Failure::Denied);
         }
-        let (endpoint, mut sent) = found?;
+        let (endpoint, mut raw_fields) = matched?;
         if request.wants_help {
             let (rows, pattern) = (Vec::from_iter(self.rows()), endpoint.row.pattern);
-            let help = reference::help(self.name, self.about, &rows, pattern, request.path);
+            let help = reference::path_help(self.name, self.about, &rows, pattern, request.path);
             return Ok(Box::pin(ready(help)));
         }
-        if let Some(feature) = endpoint.since {
+        if let Some(feature) = endpoint.requires_feature {
             feature.require(cx.store.feature_level())?;
         }
-        endpoint.row.add_fields(request.fields, &mut sent);
-        match &endpoint.exists {
+        endpoint.row.add_fields(request.fields, &mut raw_fields);
+        match &endpoint.existence_check {
             // Only who has one of `create` and `update` pays for the question which it takes.
-            Some(exists) if request.operation == Operation::Write && capable != creates => {
+            Some(exists)
+                if request.operation == Operation::Write && has_capability != can_create =>
+            {
                 Ok(Box::pin(async move {
-                    if exists(cx, &sent).await? != capable {
+                    if exists(cx, &raw_fields).await? != has_capability {
                         return Err(Failure::Denied);
                     }
-                    endpoint.start(cx, &sent)?.await
+                    endpoint.invoke(cx, &raw_fields)?.await
                 }))
             }
-            _ if !capable => Err(Failure::Denied),
-            _ => endpoint.start(cx, &sent),
+            _ if !has_capability => Err(Failure::Denied),
+            _ => endpoint.invoke(cx, &raw_fields),
         }
     }
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
-    fn start<'a>(&self, cx: Cx<'a, E>, sent: &[Sent<'a>]) -> Result<Pending<'a, Answer>, Failure> {
+    fn invoke<'a>(
+        &self,
+        cx: Cx<'a, E>,
+        raw_fields: &[RawField<'a>],
+    ) -> Result<HandlerFuture<'a, Response>, Failure> {
         if self.stores_pem {
             for (name, value) in cx.request.fields.iter() {
                 pem::require_level(name, value, cx.store.feature_level())?;
@@ -728,32 +801,32 @@ impl<E: Sync + 'static> Endpoint<E> {
         }
         let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
         let page = cx.page()?;
-        let mut pending = (self.call)(cx, sent);
-        if !page.is_whole() {
-            pending = Box::pin(pending.map(move |answer| page.cut(answer?)));
+        let mut pending = (self.handler)(cx, raw_fields);
+        if !page.is_unbounded() {
+            pending = Box::pin(pending.map(move |response| page.apply_to_response(response?)));
         }
         if warnings.is_empty() {
             return Ok(pending);
         }
-        let warn = |answer| warnings.into_iter().fold(answer, Answer::warn);
-        Ok(Box::pin(pending.map(|answer| answer.map(warn))))
+        let add_warnings = |response| warnings.into_iter().fold(response, Response::with_warning);
+        Ok(Box::pin(pending.map(|response| response.map(add_warnings))))
     }
 }
 
-fn all_of(fields: &Fields) -> Vec<Sent<'_>> {
+fn to_raw_fields(fields: &RequestFields) -> Vec<RawField<'_>> {
     let fields = fields.iter();
     fields
-        .map(|(name, value)| Sent::stored(name, value))
+        .map(|(name, value)| RawField::from_stored(name, value))
         .collect()
 }
 
 /// What stands in front of `{*name}`, the name, and what follows.
-fn rest_of(pattern: &'static str) -> Option<(&'static str, &'static str, &'static str)> {
-    let (folder, rest) = pattern
+fn split_catch_all(pattern: &'static str) -> Option<(&'static str, &'static str, &'static str)> {
+    let (prefix, rest) = pattern
         .split_once("{*")
         .or_else(|| pattern.split_once("{+"))?;
-    let (name, end) = rest.split_once('}')?;
-    Some((folder, name, end))
+    let (name, suffix) = rest.split_once('}')?;
+    Some((prefix, name, suffix))
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ mod parse;
 mod tests;
 mod timestamp;
 
-use self::functions::{Function, Value};
+use self::functions::{TemplateFunction, TemplateValue};
 use super::Failure;
 
 /// Longest template, bytes.
-const MAX_LEN: usize = 4096;
+const MAX_TEMPLATE_BYTES: usize = 4096;
 /// Longest text that it may make, bytes.
-const MAX_MADE: usize = 64 << 10;
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// The cursor, which is treated as a variable that `with` declares.
 const DOT: &str = ".";
 /// The variable that holds the fields.
@@ -26,37 +26,37 @@ const ROOT: &str = "$";
 
 /// A template that can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template {
-    nodes: Vec<Node>,
+pub struct UsernameTemplate {
+    nodes: Vec<TemplateNode>,
     is_extended: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Node {
+enum TemplateNode {
     Text(String),
-    Action(Pipeline),
+    Action(TemplatePipeline),
     /// The first branch whose condition holds, or else the nodes.
-    Choice(Vec<Branch>, Vec<Node>),
+    Conditional(Vec<TemplateBranch>, Vec<TemplateNode>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Branch {
+struct TemplateBranch {
     /// `with`, not `if`.
     sets_dot: bool,
-    condition: Pipeline,
-    body: Vec<Node>,
+    condition: TemplatePipeline,
+    body: Vec<TemplateNode>,
 }
 
 /// An operand, and the calls after `|`: each gets the value before it as its last argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Pipeline {
-    target: Option<Target>,
-    first: Operand,
-    calls: Vec<Call>,
+struct TemplatePipeline {
+    target: Option<AssignmentTarget>,
+    first: TemplateOperand,
+    calls: Vec<TemplateCall>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Target {
+enum AssignmentTarget {
     /// `$name :=`
     Declare(String),
     /// `$name =`
@@ -64,24 +64,24 @@ enum Target {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Call {
-    function: Function,
-    arguments: Vec<Operand>,
+struct TemplateCall {
+    function: TemplateFunction,
+    arguments: Vec<TemplateOperand>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Operand {
-    Literal(Value),
+enum TemplateOperand {
+    Literal(TemplateValue),
     /// A variable, and the field of it that is selected.
     Variable(String, Option<String>),
-    Call(Call),
-    Inner(Box<Pipeline>),
+    Call(TemplateCall),
+    Parenthesized(Box<TemplatePipeline>),
 }
 
-impl Template {
+impl UsernameTemplate {
     /// Reads a template. `fields` are those that it may name.
     pub fn parse(text: &str, fields: &[&str]) -> Result<Self, Failure> {
-        parse::template(text, fields)
+        parse::parse_template(text, fields)
     }
 
     /// Whether it has syntax that version 0.1.0 rejects. Storing it then needs [`Feature::VaultSettings`](crate::Feature).
@@ -91,11 +91,11 @@ impl Template {
     }
 
     /// The text that it makes now, `now_ms` after the Unix epoch, of these fields.
-    pub fn make(&self, fields: &[(&str, &str)], now_ms: u64) -> Result<String, Failure> {
-        let mut renderer = Renderer {
+    pub fn render(&self, fields: &[(&str, &str)], now_ms: u64) -> Result<String, Failure> {
+        let mut renderer = TemplateRenderer {
             fields,
             now_ms,
-            variables: vec![(ROOT, Value::Fields), (DOT, Value::Fields)],
+            variables: vec![(ROOT, TemplateValue::Fields), (DOT, TemplateValue::Fields)],
             output: String::new(),
         };
         renderer.render(&self.nodes)?;
@@ -103,40 +103,43 @@ impl Template {
     }
 }
 
-struct Renderer<'a> {
+struct TemplateRenderer<'a> {
     fields: &'a [(&'a str, &'a str)],
     now_ms: u64,
     /// The innermost last.
-    variables: Vec<(&'a str, Value)>,
+    variables: Vec<(&'a str, TemplateValue)>,
     output: String,
 }
 
-impl<'a> Renderer<'a> {
-    fn render(&mut self, nodes: &'a [Node]) -> Result<(), Failure> {
+impl<'a> TemplateRenderer<'a> {
+    fn render(&mut self, nodes: &'a [TemplateNode]) -> Result<(), Failure> {
         for node in nodes {
             match node {
-                Node::Text(text) => self.output.push_str(text),
-                Node::Action(pipeline) => {
-                    let value = self.pipeline(pipeline)?;
+                TemplateNode::Text(text) => self.output.push_str(text),
+                TemplateNode::Action(pipeline) => {
+                    let value = self.eval_pipeline(pipeline)?;
                     if pipeline.target.is_none() {
-                        self.output.push_str(&value.text()?);
+                        self.output.push_str(&value.to_text()?);
                     }
                 }
-                Node::Choice(branches, otherwise) => {
+                TemplateNode::Conditional(branches, otherwise) => {
                     let scope = self.variables.len();
-                    let body = self.choose(branches)?;
+                    let body = self.select_branch(branches)?;
                     self.render(body.unwrap_or(otherwise))?;
                     self.variables.truncate(scope);
                 }
             }
-            check_length(self.output.len())?;
+            check_output_length(self.output.len())?;
         }
         Ok(())
     }
 
-    fn choose(&mut self, branches: &'a [Branch]) -> Result<Option<&'a [Node]>, Failure> {
+    fn select_branch(
+        &mut self,
+        branches: &'a [TemplateBranch],
+    ) -> Result<Option<&'a [TemplateNode]>, Failure> {
         for branch in branches {
-            let value = self.pipeline(&branch.condition)?;
+            let value = self.eval_pipeline(&branch.condition)?;
             if value.is_true() {
                 self.variables
                     .extend(branch.sets_dot.then_some((DOT, value)));
@@ -146,48 +149,60 @@ impl<'a> Renderer<'a> {
         Ok(None)
     }
 
-    fn pipeline(&mut self, pipeline: &'a Pipeline) -> Result<Value, Failure> {
-        let mut value = self.operand(&pipeline.first)?;
+    fn eval_pipeline(&mut self, pipeline: &'a TemplatePipeline) -> Result<TemplateValue, Failure> {
+        let mut value = self.eval_operand(&pipeline.first)?;
         for call in &pipeline.calls {
-            value = self.call(call, Some(value))?;
+            value = self.eval_call(call, Some(value))?;
         }
         match &pipeline.target {
-            Some(Target::Declare(name)) => self.variables.push((name, value.clone())),
-            Some(Target::Assign(name)) => *self.variable(name)? = value.clone(),
+            Some(AssignmentTarget::Declare(name)) => self.variables.push((name, value.clone())),
+            Some(AssignmentTarget::Assign(name)) => *self.variable_mut(name)? = value.clone(),
             None => {}
         }
         Ok(value)
     }
 
-    fn variable(&mut self, name: &str) -> Result<&mut Value, Failure> {
-        let found = self.variables.iter_mut().rfind(|(known, _)| *known == name);
+    fn variable_mut(&mut self, name: &str) -> Result<&mut TemplateValue, Failure> {
+        let entry = self
+            .variables
+            .iter_mut()
+            .rfind(|(entry_name, _)| *entry_name == name);
         let undefined = || Failure::BadRequest(format!("undefined variable {name} in a template"));
-        found.map(|(_, value)| value).ok_or_else(undefined)
+        entry.map(|(_, value)| value).ok_or_else(undefined)
     }
 
-    fn operand(&mut self, operand: &'a Operand) -> Result<Value, Failure> {
+    fn eval_operand(&mut self, operand: &'a TemplateOperand) -> Result<TemplateValue, Failure> {
         match operand {
-            Operand::Literal(value) => Ok(value.clone()),
-            Operand::Variable(name, None) => self.variable(name).cloned(),
-            Operand::Variable(name, Some(field)) => {
-                if *self.variable(name)? != Value::Fields {
+            TemplateOperand::Literal(value) => Ok(value.clone()),
+            TemplateOperand::Variable(name, None) => self.variable_mut(name).cloned(),
+            TemplateOperand::Variable(name, Some(field)) => {
+                if *self.variable_mut(name)? != TemplateValue::Fields {
                     return Err(Failure::BadRequest(format!(
                         "can't evaluate field {field} of a plain value in a template; use $.{field}"
                     )));
                 }
-                let found = self.fields.iter().find(|(known, _)| known == field);
-                Ok(Value::Text(found.map_or("", |(_, value)| value).to_owned()))
+                let entry = self
+                    .fields
+                    .iter()
+                    .find(|(entry_name, _)| entry_name == field);
+                Ok(TemplateValue::Text(
+                    entry.map_or("", |(_, value)| value).to_owned(),
+                ))
             }
-            Operand::Call(call) => self.call(call, None),
-            Operand::Inner(pipeline) => self.pipeline(pipeline),
+            TemplateOperand::Call(call) => self.eval_call(call, None),
+            TemplateOperand::Parenthesized(pipeline) => self.eval_pipeline(pipeline),
         }
     }
 
-    fn call(&mut self, call: &'a Call, piped: Option<Value>) -> Result<Value, Failure> {
+    fn eval_call(
+        &mut self,
+        call: &'a TemplateCall,
+        piped: Option<TemplateValue>,
+    ) -> Result<TemplateValue, Failure> {
         let mut arguments = Vec::with_capacity(call.arguments.len() + 1);
         for argument in &call.arguments {
-            let value = self.operand(argument)?;
-            if call.function.is_decided_by(&value) {
+            let value = self.eval_operand(argument)?;
+            if call.function.short_circuits_on(&value) {
                 return Ok(value);
             }
             arguments.push(value);
@@ -197,9 +212,9 @@ impl<'a> Renderer<'a> {
     }
 }
 
-fn check_length(length: usize) -> Result<(), Failure> {
-    if length > MAX_MADE {
-        return Err(Failure::bad("the template's output is too long"));
+fn check_output_length(length: usize) -> Result<(), Failure> {
+    if length > MAX_OUTPUT_BYTES {
+        return Err(Failure::bad_request("the template's output is too long"));
     }
     Ok(())
 }

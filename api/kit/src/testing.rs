@@ -2,8 +2,8 @@
 //!
 //! Part of the library so that every crate with a table can use it. No server does: nothing here is encrypted, or outlives the test.
 
+mod mock_server;
 mod mutations;
-mod stand_in;
 
 use std::{
     collections::BTreeMap,
@@ -19,13 +19,13 @@ use async_trait::async_trait;
 use serde_json::{Map, Value};
 
 pub use self::{
+    mock_server::{MockHttpServer, MockRequest, MockResponse, serve_one_request},
     mutations::mutations,
-    stand_in::{Asked, Said, StandIn, answer_one},
 };
 use super::{
-    Answer, Caller, Cx, Endpoints, Failure, Fields, Gathered, Identities, Lease, Lockout, Mount,
-    Mounts, Operation, Renewal, Request, Rights, Rows, Stored, Text, TokenSettings, Transaction,
-    Write,
+    Caller, Capabilities, Cx, Endpoints, Failure, IdentityLookup, Lease, LockoutConfig,
+    MountLookup, Operation, ReadWriteSet, RenewalParams, Request, RequestFields, RequestMount,
+    Response, StorageView, StorageWrite, StoredValue, TokenSettings, Transaction, ZeroizingVec,
 };
 
 /// A mount, who asks it, and when. Change what a test is about.
@@ -35,9 +35,9 @@ pub struct TestMount<'t, E: 'static = ()> {
     /// What the table is about besides stored data.
     pub engine: &'t E,
     /// The mount's data.
-    pub data: MemoryRows,
+    pub data: MemoryStorageView,
     /// `None`: without a token.
-    pub rights: Option<Rights>,
+    pub rights: Option<Capabilities>,
     /// See [`Caller::owner`].
     pub owner: &'t str,
     /// See [`Caller::entity_id`].
@@ -52,28 +52,28 @@ pub struct TestMount<'t, E: 'static = ()> {
     pub certificates: Vec<Vec<u8>>,
     /// Milliseconds since the Unix epoch. Stands still.
     pub now_ms: u64,
-    /// See [`Mount::accessor`].
+    /// See [`RequestMount::accessor`].
     pub accessor: &'t str,
     /// For who renews a lease.
-    pub renewal: Renewal,
+    pub renewal: RenewalParams,
     /// The mount's options.
     pub options: Option<BTreeMap<String, String>>,
-    /// See [`Mount::lockout`].
-    pub lockout: Option<Lockout>,
+    /// See [`RequestMount::lockout`].
+    pub lockout: Option<LockoutConfig>,
     /// Names of entities by their ids: all that templates know here.
     pub names: BTreeMap<String, String>,
     /// All mounts: by accessor, path and type.
     pub mounts: BTreeMap<String, (String, String)>,
 }
 
-impl Mounts for BTreeMap<String, (String, String)> {
+impl MountLookup for BTreeMap<String, (String, String)> {
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
         self.get(accessor).cloned()
     }
 }
 
 #[async_trait]
-impl Identities for BTreeMap<String, String> {
+impl IdentityLookup for BTreeMap<String, String> {
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, Failure> {
         let name = self.get(entity_id);
         Ok(name.map(|name| template.replace("{{identity.entity.name}}", name)))
@@ -84,19 +84,19 @@ impl<'t> TestMount<'t> {
     /// An empty mount, asked by somebody who may do everything.
     #[must_use]
     pub fn new(table: &'t Endpoints) -> Self {
-        Self::with(table, &())
+        Self::with_engine(table, &())
     }
 }
 
 impl<'t, E: Sync + 'static> TestMount<'t, E> {
     /// The same, for a table that needs an `E`.
     #[must_use]
-    pub fn with(table: &'t Endpoints<E>, engine: &'t E) -> Self {
+    pub fn with_engine(table: &'t Endpoints<E>, engine: &'t E) -> Self {
         Self {
             table,
             engine,
-            data: MemoryRows::default(),
-            rights: Some(Rights::ROOT),
+            data: MemoryStorageView::default(),
+            rights: Some(Capabilities::ROOT),
             owner: "somebody",
             entity_id: "",
             authorization: "",
@@ -105,9 +105,9 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
             certificates: Vec::new(),
             now_ms: 1_700_000_000_000,
             accessor: "test_1",
-            renewal: Renewal::default(),
+            renewal: RenewalParams::default(),
             options: None,
-            lockout: Some(Lockout::default()),
+            lockout: Some(LockoutConfig::default()),
             names: BTreeMap::new(),
             mounts: BTreeMap::new(),
         }
@@ -119,15 +119,15 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         operation: Operation,
         path: &str,
         body: impl Display,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let body = body.to_string();
         // As behind the API: once more if somebody was faster.
         for _ in 0..10 {
-            let (answer, gathered) = self.decide(operation, path, &body).await?;
-            if self.data.commit(gathered) {
-                return match answer.refusal {
+            let (response, read_write_set) = self.run_uncommitted(operation, path, &body).await?;
+            if self.data.commit(read_write_set) {
+                return match response.refusal {
                     Some(failure) => Err(*failure),
-                    None => Ok(answer),
+                    None => Ok(response),
                 };
             }
         }
@@ -135,22 +135,24 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
     }
 
     /// The same without committing: to inspect what would be written, and for requests that meet.
-    pub async fn decide(
+    pub async fn run_uncommitted(
         &self,
         operation: Operation,
         path: &str,
         body: impl Display,
-    ) -> Result<(Answer, Gathered), Failure> {
+    ) -> Result<(Response, ReadWriteSet), Failure> {
         let fields: Map<String, Value> = serde_json::from_str(&body.to_string())
-            .map_err(|_| Failure::bad("the body is no JSON object"))?;
-        let fields = Fields::from(fields);
-        let is_folder = operation != Operation::List || path.is_empty() || path.ends_with('/');
-        let path = [path, if is_folder { "" } else { "/" }].concat();
+            .map_err(|_| Failure::bad_request("the body is no JSON object"))?;
+        let fields = RequestFields::from(fields);
+        let is_normalized = operation != Operation::List || path.is_empty() || path.ends_with('/');
+        let path = [path, if is_normalized { "" } else { "/" }].concat();
         let request = self.request(operation, &path, &fields);
         let transaction = Transaction::new(&self.data);
-        let answer = self.table.answer(self.engine, &transaction, &request);
-        let answer = answer.await?;
-        Ok((answer, transaction.finish()))
+        let response = self
+            .table
+            .handle_request(self.engine, &transaction, &request);
+        let response = response.await?;
+        Ok((response, transaction.finish()))
     }
 
     /// How a token shall be now whose login kept `internal`.
@@ -162,19 +164,19 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         let fields: Map<_, _> = fields
             .map(|(name, value)| (name.clone(), Value::from(value.as_str())))
             .collect();
-        let fields = Fields::from(fields);
+        let fields = RequestFields::from(fields);
         let cx = Cx {
             engine: self.engine,
             store: &Transaction::new(&self.data),
             request: &self.request(Operation::Write, "", &fields),
         };
-        self.table.renewed(cx, &fields).await
+        self.table.renew_token(cx, &fields).await
     }
 
     /// Does something for the mount that no endpoint does, and commits what that writes: revokes a lease, renews it, does the regular work.
-    pub async fn within<T>(
+    pub async fn with_transaction<T>(
         &self,
-        internal: &Fields,
+        internal: &RequestFields,
         work: impl AsyncFnOnce(Cx<'_, E>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let transaction = Transaction::new(&self.data);
@@ -183,9 +185,9 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
             store: &transaction,
             request: &self.request(Operation::Write, "", internal),
         };
-        let done = work(cx).await?;
+        let output = work(cx).await?;
         if self.data.commit(transaction.finish()) {
-            Ok(done)
+            Ok(output)
         } else {
             Err(Failure::Overtaken)
         }
@@ -195,7 +197,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         &'a self,
         operation: Operation,
         path: &'a str,
-        fields: &'a Fields,
+        fields: &'a RequestFields,
     ) -> Request<'a> {
         Request {
             operation,
@@ -216,7 +218,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
             certificates: &self.certificates,
             now_ms: self.now_ms,
             renewal: self.renewal,
-            mount: Mount {
+            mount: RequestMount {
                 path: "test/",
                 accessor: self.accessor,
                 options: self.options.as_ref(),
@@ -232,29 +234,29 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
     }
 
     /// As [`TestMount::run`], but without a runtime, for handlers that wait for nothing but storage and the CPU pool.
-    pub fn ask(
+    pub fn run_blocking(
         &self,
         operation: Operation,
         path: &str,
         body: impl Display,
-    ) -> Result<Answer, Failure> {
-        struct Signal(mpsc::Sender<()>);
-        impl Wake for Signal {
+    ) -> Result<Response, Failure> {
+        struct ChannelWaker(mpsc::Sender<()>);
+        impl Wake for ChannelWaker {
             fn wake(self: Arc<Self>) {
                 let _ = self.0.send(());
             }
         }
-        let (signal, woken) = mpsc::channel();
-        let waker = Waker::from(Arc::new(Signal(signal)));
+        let (sender, receiver) = mpsc::channel();
+        let waker = Waker::from(Arc::new(ChannelWaker(sender)));
         // Inside a runtime, an exhausted budget would wait for this very thread to yield.
-        let mut work = pin!(tokio::task::coop::unconstrained(
+        let mut future = pin!(tokio::task::coop::unconstrained(
             self.run(operation, path, body)
         ));
         loop {
-            if let Poll::Ready(answer) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return answer;
+            if let Poll::Ready(response) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return response;
             }
-            if woken.recv_timeout(Duration::from_secs(60)).is_err() {
+            if receiver.recv_timeout(Duration::from_secs(60)).is_err() {
                 return Err(Failure::Internal("it waits: use `run`".to_owned()));
             }
         }
@@ -267,7 +269,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         path: &str,
         body: impl Display,
     ) -> Result<Value, Failure> {
-        match self.ask(operation, path, body)?.data {
+        match self.run_blocking(operation, path, body)?.data {
             Some(data) => serde_json::from_slice(&data)
                 .map_err(|_| Failure::Internal("the response is not JSON".to_owned())),
             None => Ok(Value::Null),
@@ -277,78 +279,78 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
 
 /// Values by path.
 #[derive(Default)]
-pub struct MemoryRows(Mutex<Shelf>);
+pub struct MemoryStorageView(Mutex<MemoryStorageState>);
 
 #[derive(Default)]
-struct Shelf {
+struct MemoryStorageState {
     /// Number of the last write.
-    last: u64,
-    values: BTreeMap<String, Entry>,
+    last_index: u64,
+    values: BTreeMap<String, MemoryStorageEntry>,
     /// `None`: the highest.
     feature_level: Option<u32>,
-    announced: Vec<Lease>,
+    pending_leases: Vec<Lease>,
 }
 
-struct Entry {
-    value: Text,
-    written_at: u64,
-    wrapped: bool,
+struct MemoryStorageEntry {
+    value: ZeroizingVec,
+    mod_index: u64,
+    seal_wrap: bool,
 }
 
-impl MemoryRows {
+impl MemoryStorageView {
     /// Sets the cluster's feature level, which is the highest otherwise.
     pub fn set_feature_level(&self, level: u32) {
-        self.shelf().feature_level = Some(level);
+        self.state().feature_level = Some(level);
     }
 
     /// The leases that were announced since the last call, and not withdrawn.
     #[must_use]
-    pub fn take_announced(&self) -> Vec<Lease> {
-        std::mem::take(&mut self.shelf().announced)
+    pub fn take_pending_leases(&self) -> Vec<Lease> {
+        std::mem::take(&mut self.state().pending_leases)
     }
 
-    fn shelf(&self) -> MutexGuard<'_, Shelf> {
+    fn state(&self) -> MutexGuard<'_, MemoryStorageState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Everything that is stored, and whether the HSM wraps it.
     #[must_use]
-    pub fn all(&self) -> Vec<(String, bool)> {
-        let shelf = self.shelf();
-        let paths = shelf.values.iter();
+    pub fn paths(&self) -> Vec<(String, bool)> {
+        let state = self.state();
+        let paths = state.values.iter();
         paths
-            .map(|(path, entry)| (path.clone(), entry.wrapped))
+            .map(|(path, entry)| (path.clone(), entry.seal_wrap))
             .collect()
     }
 
     /// All the writes, or none if something that was read has changed since.
     #[must_use]
-    pub fn commit(&self, gathered: Gathered) -> bool {
-        let mut shelf = self.shelf();
-        let is_same = |(path, written_at): &(String, Option<u64>)| {
-            shelf.values.get(path).map(|entry| entry.written_at) == *written_at
+    pub fn commit(&self, read_write_set: ReadWriteSet) -> bool {
+        let mut state = self.state();
+        let is_unchanged = |(path, mod_index): &(String, Option<u64>)| {
+            state.values.get(path).map(|entry| entry.mod_index) == *mod_index
         };
-        if !gathered.reads.iter().all(is_same) {
+        if !read_write_set.reads.iter().all(is_unchanged) {
             return false;
         }
-        shelf.last += 1;
-        let written_at = shelf.last;
-        for Write {
+        state.last_index += 1;
+        let mod_index = state.last_index;
+        for StorageWrite {
             path,
             value,
-            wrapped,
-        } in gathered.writes
+            wrapped: seal_wrap,
+        } in read_write_set.writes
         {
             match value {
-                Some(value) => shelf.values.insert(
+                Some(value) => state.values.insert(
                     path,
-                    Entry {
+                    MemoryStorageEntry {
                         value,
-                        written_at,
-                        wrapped,
+                        mod_index,
+                        seal_wrap,
                     },
                 ),
-                None => shelf.values.remove(&path),
+                None => state.values.remove(&path),
             };
         }
         true
@@ -356,27 +358,27 @@ impl MemoryRows {
 }
 
 #[async_trait]
-impl Rows for MemoryRows {
+impl StorageView for MemoryStorageView {
     fn feature_level(&self) -> u32 {
-        self.shelf()
+        self.state()
             .feature_level
             .unwrap_or(crate::feature::MAX_LEVEL)
     }
 
-    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
-        let shelf = self.shelf();
-        let Some(entry) = shelf.values.get(path) else {
+    async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure> {
+        let state = self.state();
+        let Some(entry) = state.values.get(path) else {
             return Ok(None);
         };
-        if entry.wrapped != wrapped {
+        if entry.seal_wrap != seal_wrap {
             return Err(Failure::Internal(format!(
                 "{path} was written with wrapped = {}",
-                entry.wrapped
+                entry.seal_wrap
             )));
         }
-        Ok(Some(Stored {
+        Ok(Some(StoredValue {
             value: entry.value.clone(),
-            written_at: entry.written_at,
+            written_at: entry.mod_index,
         }))
     }
 
@@ -385,12 +387,12 @@ impl Rows for MemoryRows {
             "" => String::new(),
             folder => format!("{folder}/"),
         };
-        let shelf = self.shelf();
-        let inside = shelf
+        let state = self.state();
+        let relative_paths = state
             .values
             .keys()
             .filter_map(|path| path.strip_prefix(&folder));
-        let mut names: Vec<_> = inside
+        let mut names: Vec<_> = relative_paths
             .filter_map(|path| path.split_inclusive('/').next())
             .map(str::to_owned)
             .collect();
@@ -399,9 +401,13 @@ impl Rows for MemoryRows {
     }
 
     /// What was announced is never revoked here.
-    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
-        if Self::commit(self, gathered) {
-            self.shelf().announced.extend(lease.cloned());
+    async fn commit(
+        &self,
+        read_write_set: ReadWriteSet,
+        lease: Option<&Lease>,
+    ) -> Result<(), Failure> {
+        if Self::commit(self, read_write_set) {
+            self.state().pending_leases.extend(lease.cloned());
             Ok(())
         } else {
             Err(Failure::Overtaken)
@@ -409,7 +415,7 @@ impl Rows for MemoryRows {
     }
 
     async fn withdraw(&self) -> Result<(), Failure> {
-        self.shelf().announced.pop();
+        self.state().pending_leases.pop();
         Ok(())
     }
 }

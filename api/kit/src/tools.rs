@@ -7,22 +7,22 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Cx, Data, Failure, Secret,
-    aside::{INLINE_BYTES, aside_if},
-    crypto, encoding, made,
+    Cx, Data, Failure, Response, Secret,
+    cpu_pool::{MAX_INLINE_BYTES, run_on_cpu_pool_if},
+    crypto, encoding, random,
 };
 
 /// Bytes, if nobody says how many.
-const USUAL: i64 = 32;
+const DEFAULT_RANDOM_BYTES: i64 = 32;
 /// Most bytes at a time.
-const MOST: i64 = 10 << 20;
+const MAX_RANDOM_BYTES: i64 = 10 << 20;
 
 /// Parameters for generating random bytes.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Wanted {
+pub struct GenerateRandomRequest {
     /// Number of bytes to generate, from 1 to 10485760.
-    #[schemars(extend("default" = USUAL))]
+    #[schemars(extend("default" = DEFAULT_RANDOM_BYTES))]
     bytes: Option<i64>,
     /// Number of bytes to generate, or the entropy source, given in the path. A number overrides `bytes`.
     urlbytes: String,
@@ -38,18 +38,21 @@ pub struct Wanted {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Random {
+struct GenerateRandomResponse {
     /// The random bytes, in the requested encoding.
     random_bytes: Secret,
 }
 
 /// Makes some.
-pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Failure> {
+pub async fn random(
+    _: Cx<'_, impl Sync>,
+    params: GenerateRandomRequest,
+) -> Result<Response, Failure> {
     let is_source = |text: &str| matches!(text, "platform" | "seal" | "all");
-    let (source, count) = if wanted.source.is_empty() && is_source(&wanted.urlbytes) {
-        (wanted.urlbytes.as_str(), "")
+    let (source, count) = if params.source.is_empty() && is_source(&params.urlbytes) {
+        (params.urlbytes.as_str(), "")
     } else {
-        (wanted.source.as_str(), wanted.urlbytes.as_str())
+        (params.source.as_str(), params.urlbytes.as_str())
     };
     if !(source.is_empty() || is_source(source)) {
         return Err(Failure::BadRequest(format!(
@@ -57,42 +60,46 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
         )));
     }
     let count = match count {
-        "" => wanted.bytes.unwrap_or(USUAL),
+        "" => params.bytes.unwrap_or(DEFAULT_RANDOM_BYTES),
         count => count
             .parse()
-            .map_err(|_| Failure::bad("error parsing url-set byte count: not a number"))?,
+            .map_err(|_| Failure::bad_request("error parsing url-set byte count: not a number"))?,
     };
     if count < 1 {
-        return Err(Failure::bad("'bytes' cannot be less than 1"));
+        return Err(Failure::bad_request("'bytes' cannot be less than 1"));
     }
-    let count = usize::try_from(count).ok().filter(|_| count <= MOST);
-    let count =
-        count.ok_or_else(|| Failure::BadRequest(format!("'bytes' should be less than {MOST}")))?;
-    let uses_drbg = matches!(wanted.drbg.as_str(), "auto" | "hmacdrbg");
-    let format = wanted.format;
+    let count = usize::try_from(count)
+        .ok()
+        .filter(|_| count <= MAX_RANDOM_BYTES);
+    let count = count.ok_or_else(|| {
+        Failure::BadRequest(format!("'bytes' should be less than {MAX_RANDOM_BYTES}"))
+    })?;
+    let uses_drbg = matches!(params.drbg.as_str(), "auto" | "hmacdrbg");
+    let format = params.format;
     let generate = move || {
         let bytes = if uses_drbg {
-            drbg::generate(&made::bytes(drbg::SEED_LEN)?, count)
+            drbg::generate(&random::bytes(drbg::SEED_LEN)?, count)
         } else {
-            made::bytes(count)?
+            random::bytes(count)?
         };
         let format = if format.is_empty() { "base64" } else { &format };
-        let random_bytes = encoded(&bytes, format)?.into();
-        Answer::of(&Random { random_bytes })
+        let random_bytes = encode_bytes(&bytes, format)?.into();
+        Response::from_data(&GenerateRandomResponse { random_bytes })
     };
-    let mut answer = aside_if(count > INLINE_BYTES, generate).await??;
+    let mut response = run_on_cpu_pool_if(count > MAX_INLINE_BYTES, generate).await??;
     // Version 0.1.0 accepted any value.
-    if !uses_drbg && !wanted.drbg.is_empty() {
-        answer = answer.warn("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
+    if !uses_drbg && !params.drbg.is_empty() {
+        response = response.with_warning("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
     }
-    Ok(if source == "seal" && !made::is_augmented() {
-        answer.warn("no seal/entropy augmentation available, using platform entropy source")
+    Ok(if source == "seal" && !random::is_augmented() {
+        response
+            .with_warning("no seal/entropy augmentation available, using platform entropy source")
     } else {
-        answer
+        response
     })
 }
 
-fn encoded(bytes: &[u8], format: &str) -> Result<String, Failure> {
+fn encode_bytes(bytes: &[u8], format: &str) -> Result<String, Failure> {
     match format {
         "hex" => Ok(hex::encode(bytes)),
         "base64" => Ok(BASE64.encode(bytes)),
@@ -105,7 +112,7 @@ fn encoded(bytes: &[u8], format: &str) -> Result<String, Failure> {
 /// Parameters for hashing data.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct ToHash {
+pub struct HashDataRequest {
     /// The data to hash, base64-encoded.
     input: Secret,
     /// Hash algorithm.
@@ -120,32 +127,37 @@ pub struct ToHash {
 
 /// The hash of the input.
 #[derive(Serialize, JsonSchema)]
-pub struct Hash {
+pub struct HashDataResponse {
     /// The hash, in the requested encoding.
     sum: String,
 }
 
 /// Hashes something.
-pub async fn hash(_: Cx<'_, impl Sync>, asked: ToHash) -> Result<Data<Hash>, Failure> {
-    let is_large = asked.input.reveal().len() > INLINE_BYTES;
-    aside_if(is_large, move || hashed(&asked)).await?.map(Data)
+pub async fn hash(
+    _: Cx<'_, impl Sync>,
+    params: HashDataRequest,
+) -> Result<Data<HashDataResponse>, Failure> {
+    let is_large = params.input.reveal().len() > MAX_INLINE_BYTES;
+    run_on_cpu_pool_if(is_large, move || compute_hash(&params))
+        .await?
+        .map(Data)
 }
 
-fn hashed(asked: &ToHash) -> Result<Hash, Failure> {
-    let named = [&asked.urlalgorithm, &asked.algorithm];
-    let algorithm = named.into_iter().find(|name| !name.is_empty());
+fn compute_hash(params: &HashDataRequest) -> Result<HashDataResponse, Failure> {
+    let candidates = [&params.urlalgorithm, &params.algorithm];
+    let algorithm = candidates.into_iter().find(|name| !name.is_empty());
     let algorithm = algorithm.map_or("sha2-256", String::as_str);
-    let input = encoding::base64(asked.input.reveal());
-    let input = input.map_err(|_| Failure::bad("unable to decode input as base64"))?;
+    let input = encoding::base64(params.input.reveal());
+    let input = input.map_err(|_| Failure::bad_request("unable to decode input as base64"))?;
     let sum = digest(algorithm, &input);
     let sum =
         sum.ok_or_else(|| Failure::BadRequest(format!("unsupported algorithm {algorithm}")))?;
-    let format = match asked.format.as_str() {
+    let format = match params.format.as_str() {
         "" => "hex",
         format => format,
     };
-    Ok(Hash {
-        sum: encoded(&sum, format)?,
+    Ok(HashDataResponse {
+        sum: encode_bytes(&sum, format)?,
     })
 }
 

@@ -4,11 +4,11 @@
 
 use serde_json::Value;
 
-use crate::{Failure, Fields, duration, fields::boolean};
+use crate::{Failure, RequestFields, duration, fields::parse_bool};
 
 /// Such a field; see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unsupported {
+pub struct UnsupportedField {
     /// As in a request.
     pub name: &'static str,
     /// Completes "NAME is not supported: " or "NAME is ignored: ".
@@ -18,7 +18,7 @@ pub struct Unsupported {
     default: Option<&'static str>,
 }
 
-impl Unsupported {
+impl UnsupportedField {
     /// A field that would restrict something, or change the result: setting it is a 400.
     #[must_use]
     pub const fn refused(name: &'static str, reason: &'static str) -> Self {
@@ -43,7 +43,7 @@ impl Unsupported {
 
     /// The value that describes what Strongroom does, if that is not `false`, 0 or empty: a word, a number, a duration or `true`.
     #[must_use]
-    pub const fn default_is(mut self, default: &'static str) -> Self {
+    pub const fn with_default(mut self, default: &'static str) -> Self {
         self.default = Some(default);
         self
     }
@@ -56,16 +56,17 @@ impl Unsupported {
             Value::String(text) => text.trim().to_owned(),
             Value::Bool(_) | Value::Number(_) => value.to_string(),
         };
-        let same = |default: &str| {
+        let equals = |default: &str| {
             text.eq_ignore_ascii_case(default)
-                || boolean(default).is_some_and(|flag| boolean(&text) == Some(flag))
-                || duration::exact(default).is_some_and(|span| duration::exact(&text) == Some(span))
+                || parse_bool(default).is_some_and(|flag| parse_bool(&text) == Some(flag))
+                || duration::parse_exact(default)
+                    .is_some_and(|span| duration::parse_exact(&text) == Some(span))
         };
         text.is_empty()
             || match self.default {
-                Some("true") => same("true"),
-                Some(default) => same(default) || same("0"),
-                None => same("0"),
+                Some("true") => equals("true"),
+                Some(default) => equals(default) || equals("0"),
+                None => equals("0"),
             }
     }
 }
@@ -74,14 +75,17 @@ impl Unsupported {
 ///
 /// # Errors
 /// `BadRequest` for the first that is refused.
-pub(crate) fn check(unsupported: &[Unsupported], fields: &Fields) -> Result<Vec<String>, Failure> {
-    let is_set = |field: &&Unsupported| {
+pub(crate) fn check(
+    unsupported: &[UnsupportedField],
+    fields: &RequestFields,
+) -> Result<Vec<String>, Failure> {
+    let is_set = |field: &&UnsupportedField| {
         fields
             .get(field.name)
             .is_some_and(|value| !field.is_default(value))
     };
     let outcomes = unsupported.iter().filter(is_set).map(
-        |Unsupported {
+        |UnsupportedField {
              name,
              reason,
              is_refused,
@@ -104,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_default_is_recognized_in_every_spelling() {
-        let field = Unsupported::refused("a", "");
+        let field = UnsupportedField::refused("a", "");
         for (field, defaults, others) in [
             (
                 field,
@@ -112,16 +116,16 @@ mod tests {
                 r#"[true,-1,"1s","x",[""],{"a":1}]"#,
             ),
             (
-                field.default_is("true"),
+                field.with_default("true"),
                 r#"[null,true,"1",1,""]"#,
                 r#"[false,"false",0]"#,
             ),
             (
-                field.default_is("5m"),
+                field.with_default("5m"),
                 r#"[300,"5m0s",0]"#,
                 r#"["6m",true]"#,
             ),
-            (field.default_is("ip"), r#"["ip","IP",""]"#, r#"["none"]"#),
+            (field.with_default("ip"), r#"["ip","IP",""]"#, r#"["none"]"#),
         ] {
             for (values, want) in [(defaults, true), (others, false)] {
                 for value in serde_json::from_str::<Vec<Value>>(values).unwrap() {

@@ -3,10 +3,10 @@
 use strongroom_kit::Failure;
 
 /// A 400 that says `otherwise`, unless it holds.
-pub(crate) fn require(holds: bool, otherwise: &str) -> Result<(), Failure> {
-    if holds {
+pub(crate) fn require(condition: bool, message: &str) -> Result<(), Failure> {
+    if condition {
         Ok(())
     } else {
-        Err(Failure::bad(otherwise))
+        Err(Failure::bad_request(message))
     }
 }

@@ -9,20 +9,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Feature, Grant, Kept, Name, Secret, TokenSettings,
-    Unsupported, addresses,
+    Cx, Data, Failure, Feature, LoginGrant, NamePath, PartialUpdate, Response, Secret,
+    StoredRecord, TokenSettings, UnsupportedField, addresses,
     case::Case as _,
-    fields::{self, Texts},
+    fields::{self, StringMap},
 };
 
 use crate::{
+    case_insensitive,
     check::require,
     jose::{
-        Token,
-        keys::{self, Source},
+        UnverifiedJwt,
+        keys::{self, JwtKeySource},
     },
-    metadata::texts,
-    named,
+    metadata::string_map,
     policies::{are_same_policies, policies_as_text},
 };
 
@@ -43,24 +43,24 @@ pub(crate) fn environment(name: &str) -> Option<String> {
 const NO_ROTATION: &str = "the mount's credentials are not rotated automatically";
 pub(crate) const NO_FEDERATION: &str = "plugin workload identity federation is not implemented";
 /// Vault Enterprise's settings for the credentials of the mount itself.
-pub(crate) const ENTERPRISE_SETTINGS: &[Unsupported] = &[
-    Unsupported::ignored("disable_automated_rotation", NO_ROTATION),
-    Unsupported::refused("identity_token_audience", NO_FEDERATION),
-    Unsupported::ignored("identity_token_ttl", NO_FEDERATION).default_is("1h"),
-    Unsupported::refused("rotation_period", NO_ROTATION),
-    Unsupported::refused("rotation_policy", NO_ROTATION),
-    Unsupported::refused("rotation_schedule", NO_ROTATION),
-    Unsupported::refused("rotation_window", NO_ROTATION),
+pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("disable_automated_rotation", NO_ROTATION),
+    UnsupportedField::refused("identity_token_audience", NO_FEDERATION),
+    UnsupportedField::ignored("identity_token_ttl", NO_FEDERATION).with_default("1h"),
+    UnsupportedField::refused("rotation_period", NO_ROTATION),
+    UnsupportedField::refused("rotation_policy", NO_ROTATION),
+    UnsupportedField::refused("rotation_schedule", NO_ROTATION),
+    UnsupportedField::refused("rotation_window", NO_ROTATION),
 ];
 /// An older name that Vault does not have on every role, and so never returns.
-pub(crate) const NUM_USES: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
+pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
 /// As `renamed!`. The older names are stored, and so returned, from feature level 2 on.
 macro_rules! older_names {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         renamed!($change, $settings: $($old $new),+);
-        let is_stored = $crate::cloud::is_level_2($cx);
-        $($settings.$old.take_if(|value| !is_stored || $crate::cloud::is_default(value));)+
+        let is_policy_stored = $crate::cloud::has_feature_level_2($cx);
+        $($settings.$old.take_if(|value| !is_policy_stored || $crate::cloud::is_default(value));)+
     };
 }
 pub(crate) use older_names;
@@ -69,35 +69,35 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-pub(crate) fn is_level_2(cx: Cx<'_>) -> bool {
+pub(crate) fn has_feature_level_2(cx: Cx<'_>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
 /// For a setting that restricts nothing and cannot be stored at feature level 1: there it is dropped with a warning.
-pub(crate) fn from_level_2<T>(
+pub(crate) fn drop_below_feature_level_2<T>(
     cx: Cx<'_>,
     name: &str,
     value: &mut Option<T>,
-    response: &mut Answer,
+    response: &mut Response,
 ) {
-    if !is_level_2(cx) && value.take().is_some() {
+    if !has_feature_level_2(cx) && value.take().is_some() {
         let warning = format!("{name} is ignored: it needs feature level 2");
         response.warnings.push(warning);
     }
 }
 
 /// The fields of `stored`, and those of the object `defaults` that it omits.
-pub(crate) fn with_defaults(
+pub(crate) fn merge_defaults(
     stored: &impl Serialize,
     defaults: &Value,
 ) -> Result<Map<String, Value>, Failure> {
-    let mut all = fields::json(defaults)?;
-    all.extend(fields::json(stored)?);
-    Ok(all)
+    let mut merged = fields::to_object(defaults)?;
+    merged.extend(fields::to_object(stored)?);
+    Ok(merged)
 }
 
-/// The response to reading a mount's settings, with the defaults of [`ENTERPRISE_SETTINGS`].
-pub(crate) fn settings_response(settings: &Map<String, Value>) -> Result<Answer, Failure> {
+/// The response to reading a mount's settings, with the defaults of [`UNSUPPORTED_ENTERPRISE_FIELDS`].
+pub(crate) fn config_response(config: &Map<String, Value>) -> Result<Response, Failure> {
     let defaults = json!({
         "disable_automated_rotation": false,
         "identity_token_audience": "",
@@ -107,52 +107,55 @@ pub(crate) fn settings_response(settings: &Map<String, Value>) -> Result<Answer,
         "rotation_schedule": "",
         "rotation_window": 0,
     });
-    Answer::of(&with_defaults(settings, &defaults)?)
+    Response::from_data(&merge_defaults(config, &defaults)?)
 }
 
 /// Reads a role, with every field that Vault returns.
-pub(crate) async fn read_role<R: Bounds + JsonSchema>(
+pub(crate) async fn read_role<R: CloudRole + JsonSchema>(
     cx: Cx<'_>,
-    name: Name,
-) -> Result<Answer, Failure> {
-    let Data(role) = named::show::<R>(cx, name).await?;
-    Answer::of(&with_defaults(
-        &role.response()?,
+    name: NamePath,
+) -> Result<Response, Failure> {
+    let Data(role) = case_insensitive::read::<R>(cx, name).await?;
+    Response::from_data(&merge_defaults(
+        &role.response_fields()?,
         &json!({"alias_metadata": {}}),
     )?)
 }
 
 /// The claims of `token`, if a key of `source` has signed it. An outage is a 5xx.
-pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, Failure> {
-    keys::verify(source, token)
+pub(crate) async fn verify_signature(
+    source: &JwtKeySource<'_>,
+    token: &UnverifiedJwt<'_>,
+) -> Result<Value, Failure> {
+    keys::verify_signature(source, token)
         .await
         .map_err(|error| match error {
-            keys::VerifyError::Unavailable => Failure::Away(error.to_string()),
-            keys::VerifyError::UnknownKey => Failure::BadRequest(error.to_string()),
+            keys::JwtSignatureError::Unavailable => Failure::Away(error.to_string()),
+            keys::JwtSignatureError::UnknownKey => Failure::BadRequest(error.to_string()),
         })
 }
 
 /// A role of one of the clouds' methods.
-pub(crate) trait Bounds: Kept + Default {
+pub(crate) trait CloudRole: StoredRecord + Default {
     /// What the cloud has said of who logs in. It is kept with the token, so it holds no secret.
     type Client: Serialize + DeserializeOwned;
 
     /// Fails with the first bound that does not hold.
-    fn admit(&self, client: &Self::Client) -> Result<(), Failure>;
+    fn check_bounds(&self, client: &Self::Client) -> Result<(), Failure>;
 
     /// How its tokens shall be.
-    fn token(&self) -> TokenSettings;
+    fn grant_token_settings(&self) -> TokenSettings;
 
     /// Its fields as a read returns them.
-    fn response(&self) -> Result<Map<String, Value>, Failure> {
-        fields::json(self)
+    fn response_fields(&self) -> Result<Map<String, Value>, Failure> {
+        fields::to_object(self)
     }
 }
 
 /// Credentials for a login with a signed JWT.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Login {
+pub(crate) struct CloudJwtLoginRequest {
     /// Name of the role to log in with.
     pub(crate) role: String,
     /// The signed JWT.
@@ -160,85 +163,93 @@ pub(crate) struct Login {
 }
 
 /// The role that a login names.
-pub(crate) async fn role<R: Bounds>(cx: Cx<'_>, name: &str) -> Result<R, Failure> {
+pub(crate) async fn require_role<R: CloudRole>(cx: Cx<'_>, name: &str) -> Result<R, Failure> {
     if name.is_empty() {
-        return Err(Failure::bad("role is required"));
+        return Err(Failure::bad_request("role is required"));
     }
-    let role = named::find(cx, name).await?;
-    role.ok_or_else(|| Failure::bad("invalid role name"))
+    let role = case_insensitive::find(cx, name).await?;
+    role.ok_or_else(|| Failure::bad_request("invalid role name"))
 }
 
 /// Whose login it would be.
-pub(crate) async fn role_name<R: Bounds>(
+pub(crate) async fn resolve_role_name<R: CloudRole>(
     cx: Cx<'_>,
-    Login { role, .. }: Login,
+    CloudJwtLoginRequest { role, .. }: CloudJwtLoginRequest,
 ) -> Result<String, Failure> {
-    let found = named::find::<R>(cx, &role).await?;
-    Ok(found.map_or_else(String::new, |_| role.fold_case()))
+    let stored_role = case_insensitive::find::<R>(cx, &role).await?;
+    Ok(stored_role.map_or_else(String::new, |_| role.fold_case()))
 }
 
 /// A login by the role `name`, if that admits the client. Names and metadata are for the method to add.
-pub(crate) fn grant<R: Bounds>(
+pub(crate) fn authorize_login<R: CloudRole>(
     cx: Cx<'_>,
     name: &str,
     role: &R,
-    client: &R::Client,
-) -> Result<Grant, Failure> {
-    let token = role.token();
-    if !addresses::admit(&token.bound_cidrs, cx.request.client) {
+    principal: &R::Client,
+) -> Result<LoginGrant, Failure> {
+    let token = role.grant_token_settings();
+    if !addresses::allows(&token.bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    role.admit(client)?;
-    let internal = texts([
+    role.check_bounds(principal)?;
+    let internal = string_map([
         ("role", name),
-        ("client", &json!(client).to_string()),
+        ("client", &json!(principal).to_string()),
         ("policies", &policies_as_text(&token.policies)),
     ]);
-    Ok(Grant {
+    Ok(LoginGrant {
         token,
         internal,
-        ..Grant::default()
+        ..LoginGrant::default()
     })
 }
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Renewal {
+pub(crate) struct CloudRenewalData {
     role: String,
     client: String,
     policies: String,
 }
 
-pub(crate) async fn renew<R: Bounds>(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
-    let role: R = role(cx, &kept.role).await?;
+pub(crate) async fn renew<R: CloudRole>(
+    cx: Cx<'_>,
+    renewal: CloudRenewalData,
+) -> Result<TokenSettings, Failure> {
+    let role: R = require_role(cx, &renewal.role).await?;
     let unreadable =
         |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
-    role.admit(&strongroom_kit::record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
-    let token = role.token();
+    role.check_bounds(
+        &strongroom_kit::record::decode(renewal.client.as_bytes()).map_err(unreadable)?,
+    )?;
+    let token = role.grant_token_settings();
     require(
-        are_same_policies(&token.policies, &kept.policies),
+        are_same_policies(&token.policies, &renewal.policies),
         "policies have changed, not renewing",
     )?;
     Ok(token)
 }
 
 /// Refuses a `bound_*` field that neither this role nor Vault's has. A mere warning about a misspelled bound would leave the role open.
-pub(crate) fn refuse_unknown_bounds<R: Bounds>(
+pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx: Cx<'_>,
-    change: &Change<R>,
+    change: &PartialUpdate<R>,
 ) -> Result<(), Failure> {
-    let is_unknown = |name: &str| name.starts_with("bound_") && !change.names(name);
-    cx.request.fields.refuse(is_unknown)
+    let is_unknown = |name: &str| name.starts_with("bound_") && !change.has_field(name);
+    cx.request.fields.reject_unsupported(is_unknown)
 }
 
 /// Whether there is no bound, or `value` is known and in it.
-pub(crate) fn within(bound: &[String], value: &str) -> bool {
+pub(crate) fn satisfies_bound(bound: &[String], value: &str) -> bool {
     bound.is_empty()
-        || (!value.is_empty() && bound.iter().any(|one| one.eq_ignore_ascii_case(value)))
+        || (!value.is_empty()
+            && bound
+                .iter()
+                .any(|allowed| allowed.eq_ignore_ascii_case(value)))
 }
 
 /// The text at a JSON pointer; empty: there is none.
-pub(crate) fn claim<'a>(claims: &'a Value, pointer: &str) -> &'a str {
+pub(crate) fn string_claim<'a>(claims: &'a Value, pointer: &str) -> &'a str {
     claims
         .pointer(pointer)
         .and_then(Value::as_str)
@@ -246,33 +257,45 @@ pub(crate) fn claim<'a>(claims: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// The metadata that operators can choose from.
-pub(crate) struct Metadata {
+pub(crate) struct MetadataFieldSet {
     /// What `default` stands for.
-    pub(crate) usual: &'static [&'static str],
-    pub(crate) others: &'static [&'static str],
+    pub(crate) defaults: &'static [&'static str],
+    pub(crate) optional: &'static [&'static str],
 }
 
-impl Metadata {
-    pub(crate) fn usual(&self) -> Vec<String> {
-        self.usual.iter().map(|name| (*name).to_owned()).collect()
+impl MetadataFieldSet {
+    pub(crate) fn defaults(&self) -> Vec<String> {
+        self.defaults
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect()
     }
 
     /// Checks what was chosen in `field`, and spells `default` out.
-    pub(crate) fn settle(&self, field: &str, chosen: &mut Vec<String>) -> Result<(), Failure> {
-        if *chosen == ["default"] {
-            *chosen = self.usual();
+    pub(crate) fn normalize_selection(
+        &self,
+        field: &str,
+        selected: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        if *selected == ["default"] {
+            *selected = self.defaults();
         }
-        let all = [self.usual, self.others].concat();
-        let why = format!(
+        let available = [self.defaults, self.optional].concat();
+        let reason = format!(
             "{field:?} contains an unavailable field, please select from {:?}",
-            all.join(", ")
+            available.join(", ")
         );
-        require(chosen.iter().all(|name| all.contains(&name.as_str())), &why)
+        require(
+            selected
+                .iter()
+                .all(|name| available.contains(&name.as_str())),
+            &reason,
+        )
     }
 }
 
 /// Those of `all` metadata that are wanted and known.
-pub(crate) fn chosen(mut all: Texts, wanted: &[String]) -> Texts {
-    all.retain(|name, value| wanted.contains(name) && !value.is_empty());
-    all
+pub(crate) fn select_metadata(mut metadata: StringMap, selected: &[String]) -> StringMap {
+    metadata.retain(|name, value| selected.contains(name) && !value.is_empty());
+    metadata
 }

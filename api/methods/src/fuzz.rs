@@ -1,16 +1,16 @@
 //! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other.
 
 /// Returns valid inputs; checks one input, and returns whether the parser accepted it.
-pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+pub type AuthFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// JWTs, key sets and PEM keys.
-pub const JOSE: &[Parser] = crate::jose::fuzz::PARSERS;
+pub const JOSE: &[AuthFuzzTarget] = crate::jose::fuzz::PARSERS;
 /// Client certificates, CRLs and OCSP responses.
-pub const DER: &[Parser] = crate::cert::fuzz::PARSERS;
+pub const DER: &[AuthFuzzTarget] = crate::cert::fuzz::PARSERS;
 /// LDAP responses, filters and DNs.
-pub const LDAP: &[Parser] = crate::ldap::fuzz::PARSERS;
+pub const LDAP: &[AuthFuzzTarget] = crate::ldap::fuzz::PARSERS;
 /// PKCS #7 messages, role tags and responses of EC2.
-pub const AWS: &[Parser] = crate::aws::ec2::fuzz::PARSERS;
+pub const AWS: &[AuthFuzzTarget] = crate::aws::ec2::fuzz::PARSERS;
 
 #[test]
 fn every_parser_accepts_its_seeds() {

@@ -2,7 +2,10 @@
 //!
 //! Invariant: nothing here calls another system. `fields` are those of the endpoint, and pass its other checks.
 
-use strongroom_kit::{Ask, Change, Failure, Fields, case::Case as _, fields::Sent, table::is_name};
+use strongroom_kit::{
+    Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,
+    table::is_generic_name,
+};
 
 use crate::check::require;
 pub use crate::{
@@ -21,11 +24,13 @@ pub use crate::{
 };
 
 /// `fields` as a handler takes them. An unknown one is an error.
-pub(crate) fn parse<A: Ask>(fields: &Fields) -> Result<A, Failure> {
-    let sent = fields.iter().map(|(name, value)| Sent::json(name, value));
-    let sent: Vec<_> = sent.collect();
+pub(crate) fn parse_fields<A: Params>(fields: &RequestFields) -> Result<A, Failure> {
+    let raw_fields = fields
+        .iter()
+        .map(|(name, value)| RawField::from_json(name, value));
+    let raw_fields: Vec<_> = raw_fields.collect();
     let mut unknown = Vec::new();
-    let parsed = A::take(&sent, &mut unknown)?;
+    let parsed = A::take(&raw_fields, &mut unknown)?;
     require(
         unknown.is_empty(),
         &format!("unsupported settings: {}", unknown.join(", ")),
@@ -34,17 +39,20 @@ pub(crate) fn parse<A: Ask>(fields: &Fields) -> Result<A, Failure> {
 }
 
 /// A write of `fields` to the object `name`.
-pub(crate) fn change<T>(name: &str, fields: &Fields) -> Result<Change<T>, Failure>
+pub(crate) fn parse_change<T>(
+    name: &str,
+    fields: &RequestFields,
+) -> Result<PartialUpdate<T>, Failure>
 where
-    Change<T>: Ask,
+    PartialUpdate<T>: Params,
 {
-    let mut change: Change<T> = parse(fields)?;
-    change.name = checked_name(name)?;
+    let mut change: PartialUpdate<T> = parse_fields(fields)?;
+    change.name = normalize_name(name)?;
     Ok(change)
 }
 
 /// `name` in lower case, if a path can contain it.
-pub(crate) fn checked_name(name: &str) -> Result<String, Failure> {
-    require(is_name(name), "its name is not valid in Strongroom")?;
+pub(crate) fn normalize_name(name: &str) -> Result<String, Failure> {
+    require(is_generic_name(name), "its name is not valid in Strongroom")?;
     Ok(name.fold_case())
 }

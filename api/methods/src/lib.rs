@@ -1,6 +1,6 @@
 //! The auth methods of Strongroom: each is a table of endpoints, written with the kit.
 //!
-//! In: requests below `auth/<mount>/`. Out: answers, and for a login a [`Grant`](strongroom_kit::Grant), of which the API makes a token.
+//! In: requests below `auth/<mount>/`. Out: answers, and for a login a [`LoginGrant`](strongroom_kit::LoginGrant), of which the API makes a token.
 #![cfg_attr(
     test,
     allow(
@@ -17,6 +17,7 @@ mod renamed;
 mod approle;
 mod aws;
 mod azure;
+mod case_insensitive;
 mod cert;
 mod check;
 mod cloud;
@@ -30,10 +31,9 @@ mod jwt;
 mod kubernetes;
 mod ldap;
 mod metadata;
-mod named;
 mod policies;
 mod response;
-mod strict;
+mod strict_logins;
 mod tables;
 #[cfg(test)]
 mod tests;

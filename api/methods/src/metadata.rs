@@ -1,9 +1,9 @@
 //! The metadata of tokens and aliases.
 
-use strongroom_kit::fields::Texts;
+use strongroom_kit::fields::StringMap;
 
 /// Metadata of these names and values.
-pub(crate) fn texts<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
+pub(crate) fn string_map<const N: usize>(pairs: [(&str, &str); N]) -> StringMap {
     pairs
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()

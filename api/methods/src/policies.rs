@@ -12,7 +12,7 @@ pub(crate) fn policies_as_text(policies: &[String]) -> String {
 }
 
 /// Whether `policies` are those of `kept`, which is from [`policies_as_text`] or, for an imported token, has the names in Vault's form.
-pub(crate) fn are_same_policies(policies: &[String], kept: &str) -> bool {
+pub(crate) fn are_same_policies(policies: &[String], stored: &str) -> bool {
     let names = |text: &str| -> BTreeSet<String> { text.split(',').map(str::loose_case).collect() };
-    names(&policies_as_text(policies)) == names(kept)
+    names(&policies_as_text(policies)) == names(stored)
 }

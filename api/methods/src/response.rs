@@ -2,12 +2,15 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use strongroom_kit::{Answer, Failure, fields::json};
+use strongroom_kit::{Failure, Response, fields::to_object};
 
 /// `settings`, and those fields of the object `defaults` that it omits. Newer fields are not stored while they have their default
 /// value, but clients expect them in every response.
-pub(crate) fn with_defaults(settings: &impl Serialize, defaults: Value) -> Result<Answer, Failure> {
-    let mut fields = json(&defaults)?;
-    fields.extend(json(settings)?);
-    Answer::of(&fields)
+pub(crate) fn with_defaults(
+    settings: &impl Serialize,
+    defaults: Value,
+) -> Result<Response, Failure> {
+    let mut fields = to_object(&defaults)?;
+    fields.extend(to_object(settings)?);
+    Response::from_data(&fields)
 }

@@ -24,8 +24,8 @@ static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
 
 /// What answers below a mount of type `kind`.
 #[must_use]
-pub fn table(kind: &str) -> Option<&'static Endpoints> {
-    TABLES.iter().find(|table| table.name == kind)
+pub fn table(mount_type: &str) -> Option<&'static Endpoints> {
+    TABLES.iter().find(|table| table.name == mount_type)
 }
 
 /// The types of mounts there are.

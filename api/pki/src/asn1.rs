@@ -9,53 +9,53 @@ use strongroom_kit::Failure;
 use yasna::{DERWriter, DERWriterSeq, Tag, construct_der, models::ObjectIdentifier, tags};
 
 /// An object identifier that is known here.
-pub(crate) type Known = &'static [u64];
+pub(crate) type StaticOid = &'static [u64];
 
-pub(crate) const COMMON_NAME: Known = &[2, 5, 4, 3];
-pub(crate) const SERIAL_NUMBER: Known = &[2, 5, 4, 5];
-pub(crate) const COUNTRY: Known = &[2, 5, 4, 6];
-pub(crate) const LOCALITY: Known = &[2, 5, 4, 7];
-pub(crate) const PROVINCE: Known = &[2, 5, 4, 8];
-pub(crate) const STREET: Known = &[2, 5, 4, 9];
-pub(crate) const ORGANIZATION: Known = &[2, 5, 4, 10];
-pub(crate) const UNIT: Known = &[2, 5, 4, 11];
-pub(crate) const POSTAL_CODE: Known = &[2, 5, 4, 17];
-pub(crate) const EMAIL_ADDRESS: Known = &[1, 2, 840, 113_549, 1, 9, 1];
-pub(crate) const USER_ID: Known = &[0, 9, 2342, 19200300, 100, 1, 1];
+pub(crate) const COMMON_NAME: StaticOid = &[2, 5, 4, 3];
+pub(crate) const SERIAL_NUMBER: StaticOid = &[2, 5, 4, 5];
+pub(crate) const COUNTRY: StaticOid = &[2, 5, 4, 6];
+pub(crate) const LOCALITY: StaticOid = &[2, 5, 4, 7];
+pub(crate) const PROVINCE: StaticOid = &[2, 5, 4, 8];
+pub(crate) const STREET_ADDRESS: StaticOid = &[2, 5, 4, 9];
+pub(crate) const ORGANIZATION: StaticOid = &[2, 5, 4, 10];
+pub(crate) const ORGANIZATIONAL_UNIT: StaticOid = &[2, 5, 4, 11];
+pub(crate) const POSTAL_CODE: StaticOid = &[2, 5, 4, 17];
+pub(crate) const EMAIL_ADDRESS: StaticOid = &[1, 2, 840, 113_549, 1, 9, 1];
+pub(crate) const USER_ID: StaticOid = &[0, 9, 2342, 19200300, 100, 1, 1];
 
-pub(crate) const SUBJECT_KEY_ID: Known = &[2, 5, 29, 14];
-pub(crate) const KEY_USAGE: Known = &[2, 5, 29, 15];
-pub(crate) const ALT_NAMES: Known = &[2, 5, 29, 17];
-pub(crate) const BASIC_CONSTRAINTS: Known = &[2, 5, 29, 19];
-pub(crate) const CRL_NUMBER: Known = &[2, 5, 29, 20];
-pub(crate) const DELTA_CRL: Known = &[2, 5, 29, 27];
-pub(crate) const NAME_CONSTRAINTS: Known = &[2, 5, 29, 30];
-pub(crate) const CRL_POINTS: Known = &[2, 5, 29, 31];
-pub(crate) const POLICIES: Known = &[2, 5, 29, 32];
-pub(crate) const AUTHORITY_KEY_ID: Known = &[2, 5, 29, 35];
-pub(crate) const EXT_KEY_USAGE: Known = &[2, 5, 29, 37];
-pub(crate) const FRESHEST_CRL: Known = &[2, 5, 29, 46];
-pub(crate) const AUTHORITY_ACCESS: Known = &[1, 3, 6, 1, 5, 5, 7, 1, 1];
-pub(crate) const ACME_IDENTIFIER: Known = &[1, 3, 6, 1, 5, 5, 7, 1, 31];
-const OCSP_ACCESS: Known = &[1, 3, 6, 1, 5, 5, 7, 48, 1];
-const ISSUER_ACCESS: Known = &[1, 3, 6, 1, 5, 5, 7, 48, 2];
-const EXTENSION_REQUEST: Known = &[1, 2, 840, 113_549, 1, 9, 14];
-const CPS_QUALIFIER: Known = &[1, 3, 6, 1, 5, 5, 7, 2, 1];
-const NOTICE_QUALIFIER: Known = &[1, 3, 6, 1, 5, 5, 7, 2, 2];
+pub(crate) const SUBJECT_KEY_ID: StaticOid = &[2, 5, 29, 14];
+pub(crate) const KEY_USAGE: StaticOid = &[2, 5, 29, 15];
+pub(crate) const SUBJECT_ALT_NAME: StaticOid = &[2, 5, 29, 17];
+pub(crate) const BASIC_CONSTRAINTS: StaticOid = &[2, 5, 29, 19];
+pub(crate) const CRL_NUMBER: StaticOid = &[2, 5, 29, 20];
+pub(crate) const DELTA_CRL_INDICATOR: StaticOid = &[2, 5, 29, 27];
+pub(crate) const NAME_CONSTRAINTS: StaticOid = &[2, 5, 29, 30];
+pub(crate) const CRL_DISTRIBUTION_POINTS: StaticOid = &[2, 5, 29, 31];
+pub(crate) const CERTIFICATE_POLICIES: StaticOid = &[2, 5, 29, 32];
+pub(crate) const AUTHORITY_KEY_ID: StaticOid = &[2, 5, 29, 35];
+pub(crate) const EXT_KEY_USAGE: StaticOid = &[2, 5, 29, 37];
+pub(crate) const FRESHEST_CRL: StaticOid = &[2, 5, 29, 46];
+pub(crate) const AUTHORITY_INFO_ACCESS: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 1, 1];
+pub(crate) const ACME_IDENTIFIER: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 1, 31];
+const OCSP_ACCESS: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1];
+const CA_ISSUERS_ACCESS: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 2];
+const EXTENSION_REQUEST: StaticOid = &[1, 2, 840, 113_549, 1, 9, 14];
+const CPS_QUALIFIER: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 2, 1];
+const USER_NOTICE_QUALIFIER: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 2, 2];
 
-pub(crate) fn known(id: Known) -> ObjectIdentifier {
+pub(crate) fn to_oid(id: StaticOid) -> ObjectIdentifier {
     ObjectIdentifier::from_slice(id)
 }
 
 /// `1.3.6.1` as an identifier that can be encoded; `None`: it is none.
-pub(crate) fn oid(text: &str) -> Option<ObjectIdentifier> {
-    let parts: Option<Vec<u64>> = text.split('.').map(|part| part.parse().ok()).collect();
-    let parts = parts?;
-    let (first, second) = (*parts.first()?, *parts.get(1)?);
-    let is_sound = first < 3 && (first == 2 || second < 40) && parts.len() <= 32;
+pub(crate) fn parse_oid(text: &str) -> Option<ObjectIdentifier> {
+    let arcs: Option<Vec<u64>> = text.split('.').map(|arc| arc.parse().ok()).collect();
+    let arcs = arcs?;
+    let (first, second) = (*arcs.first()?, *arcs.get(1)?);
+    let is_valid = first < 3 && (first == 2 || second < 40) && arcs.len() <= 32;
     // Beyond that the first two do not fit into one number.
-    let fits = parts.iter().all(|part| *part <= u64::from(u32::MAX));
-    (is_sound && fits).then(|| ObjectIdentifier::new(parts))
+    let fits = arcs.iter().all(|arc| *arc <= u64::from(u32::MAX));
+    (is_valid && fits).then(|| ObjectIdentifier::new(arcs))
 }
 
 /// A sequence.
@@ -65,9 +65,9 @@ pub(crate) fn sequence(write: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
 
 /// The parts of a subject, in the order in which they are written. An empty value is left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Subject(pub(crate) Vec<(Known, Vec<String>)>);
+pub(crate) struct DistinguishedName(pub(crate) Vec<(StaticOid, Vec<String>)>);
 
-impl Subject {
+impl DistinguishedName {
     /// Whether it has no attribute.
     pub(crate) fn is_empty(&self) -> bool {
         let mut values = self.0.iter().flat_map(|(_, values)| values);
@@ -79,26 +79,26 @@ impl Subject {
         let order = [
             COUNTRY,
             ORGANIZATION,
-            UNIT,
+            ORGANIZATIONAL_UNIT,
             LOCALITY,
             PROVINCE,
-            STREET,
+            STREET_ADDRESS,
             POSTAL_CODE,
         ];
-        let mut parts = self.0.clone();
-        parts.sort_by_key(|(kind, _)| {
+        let mut attributes = self.0.clone();
+        attributes.sort_by_key(|(attribute_oid, _)| {
             order
                 .iter()
-                .position(|known| known == kind)
+                .position(|candidate| candidate == attribute_oid)
                 .unwrap_or(order.len())
         });
-        Self(parts)
+        Self(attributes)
     }
 
     /// A name. Values of one kind share a set, as in certificates that Vault makes.
-    pub(crate) fn der(&self) -> Vec<u8> {
+    pub(crate) fn to_der(&self) -> Vec<u8> {
         sequence(|name| {
-            for (kind, values) in &self.0 {
+            for (attribute_oid, values) in &self.0 {
                 let values = values.iter().filter(|value| !value.is_empty());
                 let values: Vec<_> = values.collect();
                 if values.is_empty() {
@@ -107,8 +107,8 @@ impl Subject {
                 name.next().write_set_of(|set| {
                     for value in values {
                         set.next().write_sequence(|pair| {
-                            pair.next().write_oid(&known(kind));
-                            string(pair.next(), value);
+                            pair.next().write_oid(&to_oid(attribute_oid));
+                            write_directory_string(pair.next(), value);
                         });
                     }
                 });
@@ -118,7 +118,7 @@ impl Subject {
 }
 
 /// The simplest type of string that can hold it.
-fn string(der: DERWriter<'_>, text: &str) {
+fn write_directory_string(der: DERWriter<'_>, text: &str) {
     let is_printable = |byte: u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte);
     if text.bytes().all(is_printable) {
         der.write_tagged_implicit(tags::TAG_PRINTABLESTRING, |der| {
@@ -130,29 +130,29 @@ fn string(der: DERWriter<'_>, text: &str) {
 }
 
 /// First seconds of the years between which a time has the short form.
-const YEAR_1950: i64 = -631_152_000;
-const YEAR_2050: i64 = 2_524_608_000;
+const YEAR_1950_UNIX_SECS: i64 = -631_152_000;
+const YEAR_2050_UNIX_SECS: i64 = 2_524_608_000;
 
 /// Nothing later than the year 9999 has a form; its end means that there is none (RFC 5280 §4.1.2.5).
-fn formatted(seconds: i64, form: &str) -> String {
+fn format_time(seconds: i64, pattern: &str) -> String {
     match Timestamp::from_second(seconds) {
-        Ok(time) => time.strftime(form).to_string(),
+        Ok(time) => time.strftime(pattern).to_string(),
         Err(_) => "99991231235959Z".to_owned(),
     }
 }
 
 /// A time: seconds since the Unix epoch. From 1950 to 2049 in the short form, as RFC 5280 wants it.
-pub(crate) fn time(der: DERWriter<'_>, seconds: i64) {
-    if !(YEAR_1950..YEAR_2050).contains(&seconds) {
-        return long_time(der, seconds);
+pub(crate) fn write_time(der: DERWriter<'_>, seconds: i64) {
+    if !(YEAR_1950_UNIX_SECS..YEAR_2050_UNIX_SECS).contains(&seconds) {
+        return write_generalized_time(der, seconds);
     }
-    let text = formatted(seconds, "%y%m%d%H%M%SZ");
+    let text = format_time(seconds, "%y%m%d%H%M%SZ");
     der.write_tagged_implicit(tags::TAG_UTCTIME, |der| der.write_bytes(text.as_bytes()));
 }
 
 /// The same, always in the long form.
-pub(crate) fn long_time(der: DERWriter<'_>, seconds: i64) {
-    let text = formatted(seconds, "%Y%m%d%H%M%SZ");
+pub(crate) fn write_generalized_time(der: DERWriter<'_>, seconds: i64) {
+    let text = format_time(seconds, "%Y%m%d%H%M%SZ");
     der.write_tagged_implicit(tags::TAG_GENERALIZEDTIME, |der| {
         der.write_bytes(text.as_bytes());
     });
@@ -160,17 +160,17 @@ pub(crate) fn long_time(der: DERWriter<'_>, seconds: i64) {
 
 /// An extension of a certificate, a request or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Extension {
-    pub(crate) id: ObjectIdentifier,
+pub(crate) struct DerExtension {
+    pub(crate) oid: ObjectIdentifier,
     pub(crate) critical: bool,
     /// DER.
     pub(crate) value: Vec<u8>,
 }
 
-impl Extension {
-    pub(crate) fn new(id: Known, critical: bool, value: Vec<u8>) -> Self {
+impl DerExtension {
+    pub(crate) fn new(id: StaticOid, critical: bool, value: Vec<u8>) -> Self {
         Self {
-            id: known(id),
+            oid: to_oid(id),
             critical,
             value,
         }
@@ -178,7 +178,7 @@ impl Extension {
 
     pub(crate) fn write(&self, der: DERWriter<'_>) {
         der.write_sequence(|der| {
-            der.next().write_oid(&self.id);
+            der.next().write_oid(&self.oid);
             if self.critical {
                 der.next().write_bool(true);
             }
@@ -188,25 +188,27 @@ impl Extension {
 }
 
 /// A list of extensions.
-pub(crate) fn extensions(all: &[Extension]) -> Vec<u8> {
+pub(crate) fn encode_extensions(extensions: &[DerExtension]) -> Vec<u8> {
     sequence(|der| {
-        for extension in all {
+        for extension in extensions {
             extension.write(der.next());
         }
     })
 }
 
 /// The attributes of a certificate request, as `[0]` of it: what extensions it asks for.
-pub(crate) fn requested(der: DERWriter<'_>, extensions_wanted: &[Extension]) {
+pub(crate) fn write_extension_request(der: DERWriter<'_>, requested_extensions: &[DerExtension]) {
     der.write_tagged_implicit(Tag::context(0), |der| {
         der.write_set_of(|set| {
-            if extensions_wanted.is_empty() {
+            if requested_extensions.is_empty() {
                 return;
             }
             set.next().write_sequence(|der| {
-                der.next().write_oid(&known(EXTENSION_REQUEST));
-                der.next()
-                    .write_set_of(|set| set.next().write_der(&extensions(extensions_wanted)));
+                der.next().write_oid(&to_oid(EXTENSION_REQUEST));
+                der.next().write_set_of(|set| {
+                    set.next()
+                        .write_der(&encode_extensions(requested_extensions))
+                });
             });
         });
     });
@@ -214,24 +216,24 @@ pub(crate) fn requested(der: DERWriter<'_>, extensions_wanted: &[Extension]) {
 
 /// Names besides the subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AltNames {
+pub(crate) struct SubjectAltNames {
     pub(crate) dns: Vec<String>,
     pub(crate) emails: Vec<String>,
     pub(crate) ips: Vec<IpAddr>,
     pub(crate) uris: Vec<String>,
     /// Type and value.
-    pub(crate) others: Vec<(ObjectIdentifier, String)>,
+    pub(crate) other_names: Vec<(ObjectIdentifier, String)>,
 }
 
-impl AltNames {
+impl SubjectAltNames {
     /// `None`: there are none.
-    pub(crate) fn extension(&self, critical: bool) -> Result<Option<Extension>, Failure> {
+    pub(crate) fn to_extension(&self, critical: bool) -> Result<Option<DerExtension>, Failure> {
         let Self {
             dns,
             emails,
             ips,
             uris,
-            others,
+            other_names: others,
         } = self;
         if dns.is_empty()
             && emails.is_empty()
@@ -243,7 +245,9 @@ impl AltNames {
         }
         let mut texts = dns.iter().chain(emails).chain(uris);
         if !texts.all(|text| text.is_ascii()) {
-            return Err(Failure::bad("SANs must contain only ASCII characters"));
+            return Err(Failure::bad_request(
+                "SANs must contain only ASCII characters",
+            ));
         }
         let value = sequence(|der| {
             for (id, text) in others {
@@ -257,39 +261,39 @@ impl AltNames {
             }
             for (tag, names) in [(2, dns), (1, emails)] {
                 for name in names {
-                    bytes(der.next(), tag, name.as_bytes());
+                    write_tagged_bytes(der.next(), tag, name.as_bytes());
                 }
             }
             for ip in ips {
                 match ip {
-                    IpAddr::V4(ip) => bytes(der.next(), 7, &ip.octets()),
-                    IpAddr::V6(ip) => bytes(der.next(), 7, &ip.octets()),
+                    IpAddr::V4(ip) => write_tagged_bytes(der.next(), 7, &ip.octets()),
+                    IpAddr::V6(ip) => write_tagged_bytes(der.next(), 7, &ip.octets()),
                 }
             }
             for uri in uris {
-                bytes(der.next(), 6, uri.as_bytes());
+                write_tagged_bytes(der.next(), 6, uri.as_bytes());
             }
         });
-        Ok(Some(Extension::new(ALT_NAMES, critical, value)))
+        Ok(Some(DerExtension::new(SUBJECT_ALT_NAME, critical, value)))
     }
 }
 
 /// `[tag] bytes`.
-pub(crate) fn bytes(der: DERWriter<'_>, tag: u64, bytes: &[u8]) {
+pub(crate) fn write_tagged_bytes(der: DERWriter<'_>, tag: u64, bytes: &[u8]) {
     der.write_tagged_implicit(Tag::context(tag), |der| der.write_bytes(bytes));
 }
 
 /// Bits of a key usage, the first in the highest place.
-pub(crate) fn key_usage(usage: u16) -> Extension {
+pub(crate) fn key_usage(usage: u16) -> DerExtension {
     let len = 16 - usize::try_from(usage.trailing_zeros()).unwrap_or_default();
     let [high, low] = usage.to_be_bytes();
-    let used: &[u8] = if len > 8 { &[high, low] } else { &[high] };
-    let value = construct_der(|der| der.write_bitvec_bytes(used, len));
-    Extension::new(KEY_USAGE, true, value)
+    let used_bytes: &[u8] = if len > 8 { &[high, low] } else { &[high] };
+    let value = construct_der(|der| der.write_bitvec_bytes(used_bytes, len));
+    DerExtension::new(KEY_USAGE, true, value)
 }
 
 /// `ca`: whether it is an authority, and how many may follow it.
-pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> Extension {
+pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> DerExtension {
     let value = sequence(|der| {
         if let Some(path_length) = ca {
             der.next().write_bool(true);
@@ -298,75 +302,77 @@ pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> Extension {
             }
         }
     });
-    Extension::new(BASIC_CONSTRAINTS, true, value)
+    DerExtension::new(BASIC_CONSTRAINTS, true, value)
 }
 
 /// The key that signs.
-pub(crate) fn authority_key_id(id: &[u8]) -> Extension {
-    let value = sequence(|der| bytes(der.next(), 0, id));
-    Extension::new(AUTHORITY_KEY_ID, false, value)
+pub(crate) fn authority_key_id(id: &[u8]) -> DerExtension {
+    let value = sequence(|der| write_tagged_bytes(der.next(), 0, id));
+    DerExtension::new(AUTHORITY_KEY_ID, false, value)
 }
 
 /// Where its issuer, and word about its revocation, are found.
-pub(crate) fn authority_access(ocsp: &[String], issuers: &[String]) -> Extension {
+pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerExtension {
     let value = sequence(|der| {
-        for (kind, urls) in [(OCSP_ACCESS, ocsp), (ISSUER_ACCESS, issuers)] {
+        for (access_method, urls) in [(OCSP_ACCESS, ocsp), (CA_ISSUERS_ACCESS, issuers)] {
             for url in urls {
                 der.next().write_sequence(|der| {
-                    der.next().write_oid(&known(kind));
-                    bytes(der.next(), 6, url.as_bytes());
+                    der.next().write_oid(&to_oid(access_method));
+                    write_tagged_bytes(der.next(), 6, url.as_bytes());
                 });
             }
         }
     });
-    Extension::new(AUTHORITY_ACCESS, false, value)
+    DerExtension::new(AUTHORITY_INFO_ACCESS, false, value)
 }
 
 /// Where lists of revoked certificates are. `id`: of complete ones, or of deltas.
-pub(crate) fn crl_points(id: Known, urls: &[String]) -> Extension {
+pub(crate) fn crl_distribution_points(id: StaticOid, urls: &[String]) -> DerExtension {
     let value = sequence(|der| {
         for url in urls {
             der.next().write_sequence(|der| {
                 der.next().write_tagged(Tag::context(0), |der| {
-                    der.write_tagged(Tag::context(0), |der| bytes(der, 6, url.as_bytes()));
+                    der.write_tagged(Tag::context(0), |der| {
+                        write_tagged_bytes(der, 6, url.as_bytes())
+                    });
                 });
             });
         }
     });
-    Extension::new(id, false, value)
+    DerExtension::new(id, false, value)
 }
 
 /// A policy that a certificate was issued under.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Policy {
-    pub(crate) id: ObjectIdentifier,
+pub(crate) struct CertificatePolicy {
+    pub(crate) oid: ObjectIdentifier,
     /// Where it can be read.
-    pub(crate) cps: String,
+    pub(crate) cps_uri: String,
     /// A word about it.
-    pub(crate) notice: String,
+    pub(crate) user_notice: String,
 }
 
-pub(crate) fn policies(all: &[Policy]) -> Extension {
+pub(crate) fn certificate_policies(policies: &[CertificatePolicy]) -> DerExtension {
     let value = sequence(|der| {
-        for policy in all {
+        for policy in policies {
             der.next().write_sequence(|der| {
-                der.next().write_oid(&policy.id);
-                let has_cps = !policy.cps.is_empty() && policy.cps.is_ascii();
-                if !has_cps && policy.notice.is_empty() {
+                der.next().write_oid(&policy.oid);
+                let has_cps = !policy.cps_uri.is_empty() && policy.cps_uri.is_ascii();
+                if !has_cps && policy.user_notice.is_empty() {
                     return;
                 }
                 der.next().write_sequence(|der| {
                     if has_cps {
                         der.next().write_sequence(|der| {
-                            der.next().write_oid(&known(CPS_QUALIFIER));
-                            der.next().write_ia5_string(&policy.cps);
+                            der.next().write_oid(&to_oid(CPS_QUALIFIER));
+                            der.next().write_ia5_string(&policy.cps_uri);
                         });
                     }
-                    if !policy.notice.is_empty() {
+                    if !policy.user_notice.is_empty() {
                         der.next().write_sequence(|der| {
-                            der.next().write_oid(&known(NOTICE_QUALIFIER));
+                            der.next().write_oid(&to_oid(USER_NOTICE_QUALIFIER));
                             der.next().write_sequence(|der| {
-                                der.next().write_utf8_string(&policy.notice);
+                                der.next().write_utf8_string(&policy.user_notice);
                             });
                         });
                     }
@@ -374,17 +380,17 @@ pub(crate) fn policies(all: &[Policy]) -> Extension {
             });
         }
     });
-    Extension::new(POLICIES, false, value)
+    DerExtension::new(CERTIFICATE_POLICIES, false, value)
 }
 
 /// What a key may be used for besides.
-pub(crate) fn ext_key_usage(usages: &[ObjectIdentifier]) -> Extension {
+pub(crate) fn ext_key_usage(usages: &[ObjectIdentifier]) -> DerExtension {
     let value = sequence(|der| {
         for usage in usages {
             der.next().write_oid(usage);
         }
     });
-    Extension::new(EXT_KEY_USAGE, false, value)
+    DerExtension::new(EXT_KEY_USAGE, false, value)
 }
 
 #[cfg(test)]
@@ -404,7 +410,7 @@ mod tests {
             ("1.-2", false),
             ("2.18446744073709551615", false),
         ] {
-            let found = oid(text);
+            let found = parse_oid(text);
             assert_eq!(found.is_some(), is_one, "{text}");
             if let Some(id) = found {
                 construct_der(|der| der.write_oid(&id));
@@ -414,7 +420,7 @@ mod tests {
 
     #[test]
     fn times_have_the_form_of_their_century() {
-        let der = |seconds| construct_der(|der| time(der, seconds));
+        let der = |seconds| construct_der(|der| write_time(der, seconds));
         assert_eq!(der(0), b"\x17\x0d700101000000Z");
         assert_eq!(der(-631_152_001), b"\x18\x0f19491231235959Z");
         assert_eq!(der(2_524_608_000), b"\x18\x0f20500101000000Z");

@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Secret, made, managed::Reference};
+use strongroom_kit::{Cx, Failure, Secret, StoredRecord, managed::ManagedKeyRef, random};
 use x509_parser::{
     certificate::X509Certificate, prelude::FromDer as _, x509::SubjectPublicKeyInfo,
 };
 use zeroize::Zeroizing;
 
 use crate::{
-    cert_store, heavy,
-    keys::{self, PrivateKey, Scheme},
-    revoked::Revocation,
-    settings::{Cluster, Urls, is_url},
+    cert_store, cpu_work,
+    keys::{self, PkiPrivateKey, PkiSignatureScheme},
+    revocation_store::CertificateRevocation,
+    settings::{PkiClusterConfig, PkiUrlsConfig, is_url},
     x509,
 };
 
 /// Which issuers and keys there are.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Register {
+pub(crate) struct PkiRegistry {
     /// Id; empty: none.
     pub(crate) default_issuer: String,
     /// Whether a new issuer becomes the default one.
@@ -39,14 +39,14 @@ pub(crate) struct Register {
     pub(crate) keys: BTreeMap<String, String>,
 }
 
-impl Kept for Register {
+impl StoredRecord for PkiRegistry {
     const FOLDER: &str = "register";
 }
 
 /// What everybody calls the one that is meant if nothing is said.
-pub(crate) const DEFAULT: &str = "default";
+pub(crate) const DEFAULT_REF: &str = "default";
 
-impl Register {
+impl PkiRegistry {
     pub(crate) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_default())
     }
@@ -56,68 +56,73 @@ impl Register {
     }
 
     /// Id of the issuer with this id or name, or of the default one.
-    pub(crate) fn issuer(&self, reference: &str) -> Result<&str, Failure> {
-        if matches!(reference, "" | DEFAULT) {
+    pub(crate) fn resolve_issuer(&self, issuer_ref: &str) -> Result<&str, Failure> {
+        if matches!(issuer_ref, "" | DEFAULT_REF) {
             return match self.default_issuer.as_str() {
-                "" => Err(Failure::bad("no default issuer currently configured")),
+                "" => Err(Failure::bad_request(
+                    "no default issuer currently configured",
+                )),
                 id => Ok(id),
             };
         }
-        find(&self.issuers, reference).ok_or_else(|| {
-            let why = format!("unable to find PKI issuer for reference: {reference}");
-            Failure::BadRequest(why)
+        find_id(&self.issuers, issuer_ref).ok_or_else(|| {
+            let reason = format!("unable to find PKI issuer for reference: {issuer_ref}");
+            Failure::BadRequest(reason)
         })
     }
 
     /// The same for keys.
-    pub(crate) fn key(&self, reference: &str) -> Result<&str, Failure> {
-        if matches!(reference, "" | DEFAULT) {
+    pub(crate) fn resolve_key(&self, key_ref: &str) -> Result<&str, Failure> {
+        if matches!(key_ref, "" | DEFAULT_REF) {
             return match self.default_key.as_str() {
-                "" => Err(Failure::bad("no default key currently configured")),
+                "" => Err(Failure::bad_request("no default key currently configured")),
                 id => Ok(id),
             };
         }
-        find(&self.keys, reference).ok_or_else(|| {
-            let why = format!("unable to find PKI key for reference: {reference}");
-            Failure::BadRequest(why)
+        find_id(&self.keys, key_ref).ok_or_else(|| {
+            let reason = format!("unable to find PKI key for reference: {key_ref}");
+            Failure::BadRequest(reason)
         })
     }
 }
 
-fn find<'r>(all: &'r BTreeMap<String, String>, reference: &str) -> Option<&'r str> {
-    let by_id = all.get_key_value(reference);
-    let found = by_id.or_else(|| all.iter().find(|(_, name)| *name == reference));
-    found.map(|(id, _)| id.as_str())
+fn find_id<'r>(names_by_id: &'r BTreeMap<String, String>, reference: &str) -> Option<&'r str> {
+    let by_id = names_by_id.get_key_value(reference);
+    let entry = by_id.or_else(|| names_by_id.iter().find(|(_, name)| *name == reference));
+    entry.map(|(id, _)| id.as_str())
 }
 
 /// Refuses a name that is taken, by another than `own`, or cannot be one. `what`: `issuer` or `key`.
 pub(crate) fn check_name(
-    all: &BTreeMap<String, String>,
+    names_by_id: &BTreeMap<String, String>,
     name: &str,
-    own: &str,
-    what: &str,
+    own_id: &str,
+    noun: &str,
 ) -> Result<(), Failure> {
     if name.is_empty() {
         return Ok(());
     }
-    if name == DEFAULT {
+    if name == DEFAULT_REF {
         return Err(Failure::BadRequest(format!(
-            "reserved keyword 'default' can not be used as {what} name"
+            "reserved keyword 'default' can not be used as {noun} name"
         )));
     }
-    if !strongroom_kit::table::is_name(name) {
+    if !strongroom_kit::table::is_generic_name(name) {
         return Err(Failure::BadRequest(format!(
-            "{what} name contained invalid characters"
+            "{noun} name contained invalid characters"
         )));
     }
-    if all.iter().any(|(id, taken)| taken == name && id != own) {
-        return Err(Failure::BadRequest(format!("{what} name already in use")));
+    if names_by_id
+        .iter()
+        .any(|(id, existing_name)| existing_name == name && id != own_id)
+    {
+        return Err(Failure::BadRequest(format!("{noun} name already in use")));
     }
     Ok(())
 }
 
 /// What an issuer may be used for, under Vault's names.
-pub(crate) const USAGES: [&str; 4] = [
+pub(crate) const ISSUER_USAGES: [&str; 4] = [
     "crl-signing",
     "issuing-certificates",
     "ocsp-signing",
@@ -127,7 +132,7 @@ pub(crate) const USAGES: [&str; 4] = [
 /// What becomes of a certificate that would outlive its issuer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum NotAfter {
+pub(crate) enum LeafNotAfterBehavior {
     /// It is refused.
     #[default]
     Err,
@@ -143,7 +148,7 @@ pub(crate) enum NotAfter {
 /// An authority: a certificate, and mostly the key to it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Issuer {
+pub(crate) struct PkiIssuer {
     /// DER, in base64.
     pub(crate) certificate: String,
     /// Id; empty: the key is elsewhere.
@@ -154,37 +159,37 @@ pub(crate) struct Issuer {
     pub(crate) chain: Vec<String>,
     /// Ids that an operator has said instead.
     pub(crate) manual_chain: Vec<String>,
-    pub(crate) leaf_not_after: NotAfter,
+    pub(crate) leaf_not_after: LeafNotAfterBehavior,
     pub(crate) usage: Vec<String>,
     /// Empty: what fits the key.
     pub(crate) revocation_signature_algorithm: String,
     /// Milliseconds since the Unix epoch; 0: it is not revoked.
     pub(crate) revoked_at: u64,
-    pub(crate) urls: Urls,
+    pub(crate) urls: PkiUrlsConfig,
 }
 
-impl Kept for Issuer {
+impl StoredRecord for PkiIssuer {
     const FOLDER: &str = "issuer";
 }
 
-impl Issuer {
-    pub(crate) fn der(&self) -> Result<Vec<u8>, Failure> {
+impl PkiIssuer {
+    pub(crate) fn certificate_der(&self) -> Result<Vec<u8>, Failure> {
         BASE64_STANDARD
             .decode(&self.certificate)
             .map_err(|_| Failure::Internal("a stored issuer is malformed".to_owned()))
     }
 
     /// PEM with the newline at its end.
-    pub(crate) fn pem(&self) -> Result<String, Failure> {
-        Ok(x509::pem("CERTIFICATE", &self.der()?))
+    pub(crate) fn certificate_pem(&self) -> Result<String, Failure> {
+        Ok(x509::encode_pem("CERTIFICATE", &self.certificate_der()?))
     }
 
-    pub(crate) fn may(&self, usage: &str) -> bool {
-        self.usages().contains(&usage)
+    pub(crate) fn has_usage(&self, usage: &str) -> bool {
+        self.effective_usages().contains(&usage)
     }
 
     /// The usages in effect. Version 0.1.0 could store `issuing-certificates` for a revoked issuer.
-    pub(crate) fn usages(&self) -> Vec<&str> {
+    pub(crate) fn effective_usages(&self) -> Vec<&str> {
         let stored = self.usage.iter().map(String::as_str);
         stored
             .filter(|usage| self.revoked_at == 0 || *usage != "issuing-certificates")
@@ -195,7 +200,7 @@ impl Issuer {
 /// A key without its secret.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Key {
+pub(crate) struct PkiKeyMetadata {
     /// `rsa`, `ec` or `ed25519`.
     pub(crate) kind: String,
     pub(crate) bits: u32,
@@ -203,23 +208,23 @@ pub(crate) struct Key {
     pub(crate) public: String,
 }
 
-impl Kept for Key {
+impl StoredRecord for PkiKeyMetadata {
     const FOLDER: &str = "key";
 }
 
-impl Key {
+impl PkiKeyMetadata {
     /// Names it in certificates; empty: it is malformed.
     pub(crate) fn subject_key_id(&self) -> String {
         let der = BASE64_STANDARD.decode(&self.public).unwrap_or_default();
         SubjectPublicKeyInfo::from_der(&der).map_or_else(
             |_| String::new(),
-            |(_, key)| x509::colons(&keys::key_id(&key)),
+            |(_, key)| x509::colon_hex(&keys::key_identifier(&key)),
         )
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct KeySecret {
+struct PkiKeySecret {
     kind: String,
     bits: u32,
     /// PKCS#8, in base64; empty for a managed key.
@@ -229,235 +234,239 @@ struct KeySecret {
     managed: Option<String>,
 }
 
-impl Kept for KeySecret {
+impl StoredRecord for PkiKeySecret {
     const FOLDER: &str = "secret";
     const WRAPPED: bool = true;
 }
 
 /// Stores a key, unless it is there. Returns its id, and whether it is new.
-pub(crate) async fn keep_key(
+pub(crate) async fn store_key_if_new(
     cx: Cx<'_>,
-    register: &mut Register,
-    key: &PrivateKey,
+    registry: &mut PkiRegistry,
+    key: &PkiPrivateKey,
     name: &str,
 ) -> Result<(String, bool), Failure> {
-    let public = BASE64_STANDARD.encode(key.public()?);
-    for id in register.keys.keys() {
-        let known = cx.store.get::<Key>(id).await?;
-        if known.is_some_and(|known| known.public == public) {
+    let public = BASE64_STANDARD.encode(key.public_key_der()?);
+    for id in registry.keys.keys() {
+        let existing = cx.store.get::<PkiKeyMetadata>(id).await?;
+        if existing.is_some_and(|existing| existing.public == public) {
             if key.managed_id().is_some()
-                && managed_id(cx, id).await?.as_deref() != key.managed_id()
+                && load_managed_key_id(cx, id).await?.as_deref() != key.managed_id()
             {
-                return Err(Failure::bad(
+                return Err(Failure::bad_request(
                     "this mount already has the same key, but not as this managed key; use another mount",
                 ));
             }
             return Ok((id.clone(), false));
         }
     }
-    check_name(&register.keys, name, "", "key")?;
-    let id = made::uuid()?;
+    check_name(&registry.keys, name, "", "key")?;
+    let id = random::uuid()?;
     put_key(cx, &id, key)?;
-    register.keys.insert(id.clone(), name.to_owned());
-    if register.default_key.is_empty() {
-        register.default_key.clone_from(&id);
+    registry.keys.insert(id.clone(), name.to_owned());
+    if registry.default_key.is_empty() {
+        registry.default_key.clone_from(&id);
     }
     Ok((id, true))
 }
 
 /// Stores a key and its secret. The caller adds it to the register.
-pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PrivateKey) -> Result<(), Failure> {
-    let public = BASE64_STANDARD.encode(key.public()?);
-    let kind = key.kind();
+pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), Failure> {
+    let public = BASE64_STANDARD.encode(key.public_key_der()?);
+    let kind = key.key_type();
     let (kind, bits) = (kind.name().to_owned(), kind.bits());
-    let secret = KeySecret {
+    let secret = PkiKeySecret {
         kind: kind.clone(),
         bits,
         key: match key.managed_id() {
             Some(_) => Secret::default(),
-            None => Zeroizing::new(BASE64_STANDARD.encode(&*key.pkcs8()?)).into(),
+            None => Zeroizing::new(BASE64_STANDARD.encode(&*key.to_pkcs8()?)).into(),
         },
         managed: key.managed_id().map(str::to_owned),
     };
     cx.store.put(id, &secret)?;
-    cx.store.put(id, &Key { kind, bits, public })
+    cx.store.put(id, &PkiKeyMetadata { kind, bits, public })
 }
 
 /// Removes a key and its secret.
-pub(crate) fn forget_key(cx: Cx<'_>, register: &mut Register, id: &str) {
-    cx.store.remove::<Key>(id);
-    cx.store.remove::<KeySecret>(id);
-    register.keys.remove(id);
-    if register.default_key == id {
-        register.default_key.clear();
+pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut PkiRegistry, id: &str) {
+    cx.store.remove::<PkiKeyMetadata>(id);
+    cx.store.remove::<PkiKeySecret>(id);
+    registry.keys.remove(id);
+    if registry.default_key == id {
+        registry.default_key.clear();
     }
 }
 
 /// Id of the managed key that the key with this id stands for, if it does.
-pub(crate) async fn managed_id(cx: Cx<'_>, id: &str) -> Result<Option<String>, Failure> {
-    let secret = cx.store.get::<KeySecret>(id).await?;
+pub(crate) async fn load_managed_key_id(cx: Cx<'_>, id: &str) -> Result<Option<String>, Failure> {
+    let secret = cx.store.get::<PkiKeySecret>(id).await?;
     Ok(secret.and_then(|secret| secret.managed))
 }
 
 /// The private key with this id.
-pub(crate) async fn private_key(cx: Cx<'_>, id: &str) -> Result<PrivateKey, Failure> {
-    let secret = cx.store.get::<KeySecret>(id).await?;
-    let secret = secret.ok_or_else(|| Failure::bad("the issuer's key is not in this mount"))?;
+pub(crate) async fn load_private_key(cx: Cx<'_>, id: &str) -> Result<PkiPrivateKey, Failure> {
+    let secret = cx.store.get::<PkiKeySecret>(id).await?;
+    let secret =
+        secret.ok_or_else(|| Failure::bad_request("the issuer's key is not in this mount"))?;
     if let Some(id) = &secret.managed {
-        return PrivateKey::managed(cx, Reference::Id(id)).await;
+        return PkiPrivateKey::from_managed_key(cx, ManagedKeyRef::Id(id)).await;
     }
     let malformed = |_| Failure::Internal("a stored key is malformed".to_owned());
     let der = BASE64_STANDARD.decode(secret.key.reveal());
     let der = Zeroizing::new(der.map_err(malformed)?);
-    PrivateKey::stored(&secret.kind, secret.bits, &der)
+    PkiPrivateKey::from_stored(&secret.kind, secret.bits, &der)
 }
 
 /// An issuer that can sign.
-pub(crate) struct Signer {
+pub(crate) struct SigningIssuer {
     pub(crate) id: String,
-    pub(crate) issuer: Issuer,
+    pub(crate) issuer: PkiIssuer,
     /// Its certificate.
-    pub(crate) der: Vec<u8>,
-    pub(crate) key: PrivateKey,
+    pub(crate) certificate_der: Vec<u8>,
+    pub(crate) key: PkiPrivateKey,
 }
 
-impl Signer {
+impl SigningIssuer {
     /// The issuer that `reference` means, if it may be used so. The error is Vault's.
-    pub(crate) async fn find(cx: Cx<'_>, reference: &str, usage: &str) -> Result<Self, Failure> {
-        let register = Register::load(cx).await?;
-        let id = register.issuer(reference).map_err(|why| {
-            Failure::listed(&format!(
-                "could not fetch the CA certificate (was one set?): {why}"
+    pub(crate) async fn load(cx: Cx<'_>, issuer_ref: &str, usage: &str) -> Result<Self, Failure> {
+        let registry = PkiRegistry::load(cx).await?;
+        let id = registry.resolve_issuer(issuer_ref).map_err(|reason| {
+            Failure::bad_request_multierror(&format!(
+                "could not fetch the CA certificate (was one set?): {reason}"
             ))
         })?;
-        let issuer = cx.store.need::<Issuer>(id).await?;
-        if !issuer.may(usage) {
-            return Err(Failure::listed(&format!(
+        let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+        if !issuer.has_usage(usage) {
+            return Err(Failure::bad_request_multierror(&format!(
                 "error fetching CA certificate: issuer {id} may not be used for {usage}, only for {}",
-                issuer.usages().join(",")
+                issuer.effective_usages().join(",")
             )));
         }
         if issuer.key_id.is_empty() {
-            return Err(Failure::listed(&format!(
+            return Err(Failure::bad_request_multierror(&format!(
                 "error fetching CA certificate: the key of issuer {id} is not in this mount"
             )));
         }
         Ok(Self {
             id: id.to_owned(),
-            der: issuer.der()?,
-            key: private_key(cx, &issuer.key_id).await?,
+            certificate_der: issuer.certificate_der()?,
+            key: load_private_key(cx, &issuer.key_id).await?,
             issuer,
         })
     }
 
     /// How it signs lists and answers about revoked certificates.
-    pub(crate) fn revocation_scheme(&self) -> Scheme {
-        Scheme::named(&self.issuer.revocation_signature_algorithm)
-            .filter(|scheme| self.key.can(*scheme))
-            .unwrap_or_else(|| self.key.scheme(0, false))
+    pub(crate) fn revocation_scheme(&self) -> PkiSignatureScheme {
+        PkiSignatureScheme::from_name(&self.issuer.revocation_signature_algorithm)
+            .filter(|scheme| self.key.supports(*scheme))
+            .unwrap_or_else(|| self.key.signature_scheme(0, false))
     }
 
     /// Certificates from itself to its root, as far as they are here, in DER.
-    pub(crate) async fn chain(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
-        self.certificates(cx, chain_of(&self.issuer)).await
+    pub(crate) async fn chain_der(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        self.load_certificates(cx, chain_ids(&self.issuer)).await
     }
 
-    /// As [`Signer::chain`], whatever `manual_chain` leaves out.
-    pub(crate) async fn computed_chain(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
-        self.certificates(cx, &self.issuer.chain).await
+    /// As [`SigningIssuer::chain`], whatever `manual_chain` leaves out.
+    pub(crate) async fn computed_chain_der(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        self.load_certificates(cx, &self.issuer.chain).await
     }
 
-    async fn certificates(&self, cx: Cx<'_>, ids: &[String]) -> Result<Vec<Vec<u8>>, Failure> {
+    async fn load_certificates(&self, cx: Cx<'_>, ids: &[String]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut chain = Vec::new();
         for id in ids {
             if *id == self.id {
-                chain.push(self.der.clone());
-            } else if let Some(issuer) = cx.store.get::<Issuer>(id).await? {
-                chain.push(issuer.der()?);
+                chain.push(self.certificate_der.clone());
+            } else if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
+                chain.push(issuer.certificate_der()?);
             }
         }
         Ok(chain)
     }
 }
 
-fn chain_of(issuer: &Issuer) -> &[String] {
+fn chain_ids(issuer: &PkiIssuer) -> &[String] {
     match issuer.manual_chain.as_slice() {
         [] => &issuer.chain,
         manual => manual,
     }
 }
 
-/// The same as [`Signer::chain`] for whoever need not sign, in PEM.
-pub(crate) async fn chain(cx: Cx<'_>, issuer: &Issuer) -> Result<Vec<String>, Failure> {
+/// The same as [`SigningIssuer::chain`] for whoever need not sign, in PEM.
+pub(crate) async fn chain_pem(cx: Cx<'_>, issuer: &PkiIssuer) -> Result<Vec<String>, Failure> {
     let mut chain = Vec::new();
-    for id in chain_of(issuer) {
-        if let Some(issuer) = cx.store.get::<Issuer>(id).await? {
-            chain.push(issuer.pem()?);
+    for id in chain_ids(issuer) {
+        if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
+            chain.push(issuer.certificate_pem()?);
         }
     }
     Ok(chain)
 }
 
 /// Stores an issuer, unless it is there. Returns its id, and whether it is new.
-pub(crate) async fn keep_issuer(
+pub(crate) async fn store_issuer_if_new(
     cx: Cx<'_>,
-    register: &mut Register,
+    registry: &mut PkiRegistry,
     der: &[u8],
     name: &str,
 ) -> Result<(String, bool), Failure> {
     let certificate = BASE64_STANDARD.encode(der);
-    for id in register.issuers.keys() {
-        heavy::cooperate().await;
-        let known = cx.store.get::<Issuer>(id).await?;
-        if known.is_some_and(|known| known.certificate == certificate) {
+    for id in registry.issuers.keys() {
+        cpu_work::yield_if_busy().await;
+        let existing = cx.store.get::<PkiIssuer>(id).await?;
+        if existing.is_some_and(|existing| existing.certificate == certificate) {
             return Ok((id.clone(), false));
         }
     }
-    let parsed = x509::certificate(der)?;
+    let parsed = x509::parse_certificate(der)?;
     x509::check_subject_and_key(parsed.subject(), parsed.public_key())?;
-    if x509::authority(&parsed).is_none() {
-        return Err(Failure::bad(
+    if x509::ca_path_length(&parsed).is_none() {
+        return Err(Failure::bad_request(
             "Refusing to import non-CA certificate; the certificate's basic constraints must say that it is a CA",
         ));
     }
-    check_name(&register.issuers, name, "", "issuer")?;
-    let id = made::uuid()?;
-    let mut issuer = Issuer {
+    check_name(&registry.issuers, name, "", "issuer")?;
+    let id = random::uuid()?;
+    let mut issuer = PkiIssuer {
         certificate,
-        crl: crl_of(&parsed),
-        usage: USAGES.map(str::to_owned).to_vec(),
-        ..Issuer::default()
+        crl: compute_crl_id(&parsed),
+        usage: ISSUER_USAGES.map(str::to_owned).to_vec(),
+        ..PkiIssuer::default()
     };
     if !x509::may_sign_crls(&parsed) {
         issuer.usage.retain(|usage| usage != "crl-signing");
     }
-    if register.issuers.is_empty() {
-        cert_store::initialize(cx).await?;
+    if registry.issuers.is_empty() {
+        cert_store::skip_backfill_if_empty(cx).await?;
     }
     cx.store.put(&id, &issuer)?;
-    register.issuers.insert(id.clone(), name.to_owned());
+    registry.issuers.insert(id.clone(), name.to_owned());
     Ok((id, true))
 }
 
 /// Marks an imported issuer as revoked if this mount has revoked its certificate. `register` must have the rest of its bundle.
 pub(crate) async fn restore_revocation(
     cx: Cx<'_>,
-    register: &Register,
+    registry: &PkiRegistry,
     id: &str,
 ) -> Result<(), Failure> {
-    let mut issuer = cx.store.need::<Issuer>(id).await?;
-    let der = issuer.der()?;
-    let certificate = x509::certificate(&der)?;
-    let serial = x509::serial_of(&certificate);
-    let Some(revocation) = cx.store.get::<Revocation>(&serial).await? else {
+    let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+    let der = issuer.certificate_der()?;
+    let certificate = x509::parse_certificate(&der)?;
+    let serial = x509::serial_number(&certificate);
+    let Some(revocation) = cx.store.get::<CertificateRevocation>(&serial).await? else {
         return Ok(());
     };
     // Another CA may have used the same serial number.
-    let is_its_own = match issuer_of_crl(cx, register, &revocation.crl).await? {
-        Some((_, parent)) => x509::is_signed_by(&certificate, &x509::certificate(&parent.der()?)?),
-        None => cert_store::find(cx, &serial).await?.as_ref() == Some(&der),
+    let is_same_certificate = match find_issuer_for_crl(cx, registry, &revocation.crl).await? {
+        Some((_, parent)) => x509::is_signed_by(
+            &certificate,
+            &x509::parse_certificate(&parent.certificate_der()?)?,
+        ),
+        None => cert_store::get(cx, &serial).await?.as_ref() == Some(&der),
     };
-    if is_its_own {
+    if is_same_certificate {
         issuer.revoked_at = revocation.at;
         issuer.usage.retain(|usage| usage != "issuing-certificates");
         cx.store.put(id, &issuer)?;
@@ -466,14 +475,14 @@ pub(crate) async fn restore_revocation(
 }
 
 /// The first of the issuers that share `crl`, and its ID.
-pub(crate) async fn issuer_of_crl(
+pub(crate) async fn find_issuer_for_crl(
     cx: Cx<'_>,
-    register: &Register,
-    crl: &str,
-) -> Result<Option<(String, Issuer)>, Failure> {
-    for id in register.issuers.keys() {
-        let issuer = cx.store.get::<Issuer>(id).await?;
-        if let Some(issuer) = issuer.filter(|issuer| issuer.crl == crl) {
+    registry: &PkiRegistry,
+    crl_id: &str,
+) -> Result<Option<(String, PkiIssuer)>, Failure> {
+    for id in registry.issuers.keys() {
+        let issuer = cx.store.get::<PkiIssuer>(id).await?;
+        if let Some(issuer) = issuer.filter(|issuer| issuer.crl == crl_id) {
             return Ok(Some((id.clone(), issuer)));
         }
     }
@@ -481,15 +490,15 @@ pub(crate) async fn issuer_of_crl(
 }
 
 /// Name and key of an authority, as one word.
-pub(crate) fn crl_of(certificate: &X509Certificate<'_>) -> String {
+pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
     use aws_lc_rs::digest::{SHA256, digest};
-    let both = [
+    let subject_and_key = [
         certificate.subject().as_raw(),
         &certificate.public_key().subject_public_key.data,
     ]
     .concat();
     hex::encode(
-        digest(&SHA256, &both)
+        digest(&SHA256, &subject_and_key)
             .as_ref()
             .get(..16)
             .unwrap_or_default(),
@@ -497,33 +506,39 @@ pub(crate) fn crl_of(certificate: &X509Certificate<'_>) -> String {
 }
 
 /// After issuers or keys have come or gone: who has which key, and who follows whom. Also sees to the default issuer; `latest` is a new one.
-pub(crate) async fn connect(
+pub(crate) async fn relink_issuers(
     cx: Cx<'_>,
-    register: &mut Register,
-    latest: Option<&str>,
+    registry: &mut PkiRegistry,
+    new_issuer_id: Option<&str>,
 ) -> Result<(), Failure> {
-    let mut keys = BTreeMap::new();
-    for id in register.keys.keys() {
-        let key = cx.store.get::<Key>(id).await?;
-        keys.extend(key.map(|key| (key.public, id.clone())));
+    let mut key_ids_by_public_key = BTreeMap::new();
+    for id in registry.keys.keys() {
+        let key = cx.store.get::<PkiKeyMetadata>(id).await?;
+        key_ids_by_public_key.extend(key.map(|key| (key.public, id.clone())));
     }
-    let mut all = Vec::new();
-    for id in register.issuers.keys() {
-        if let Some(issuer) = cx.store.get::<Issuer>(id).await? {
-            all.push((id.clone(), issuer.der()?, issuer));
+    let mut issuers = Vec::new();
+    for id in registry.issuers.keys() {
+        if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
+            issuers.push((id.clone(), issuer.certificate_der()?, issuer));
         }
     }
-    let ders: Vec<_> = all
+    let ders: Vec<_> = issuers
         .iter()
         .map(|(id, der, _)| (id.clone(), der.clone()))
         .collect();
-    let chains = heavy::run_if(ders.len() >= MANY_ISSUERS, move || chains(&ders)).await??;
-    for ((id, der, issuer), chain) in all.iter().zip(chains) {
-        let certificate = x509::certificate(der)?;
+    let chains = cpu_work::run_on_pool_if(ders.len() >= MIN_ISSUERS_FOR_CPU_POOL, move || {
+        build_chains(&ders)
+    })
+    .await??;
+    for ((id, der, issuer), chain) in issuers.iter().zip(chains) {
+        let certificate = x509::parse_certificate(der)?;
         let public = BASE64_STANDARD.encode(certificate.public_key().raw);
-        let key_id = keys.get(&public).cloned().unwrap_or_default();
+        let key_id = key_ids_by_public_key
+            .get(&public)
+            .cloned()
+            .unwrap_or_default();
         if (&key_id, &chain) != (&issuer.key_id, &issuer.chain) {
-            let issuer = Issuer {
+            let issuer = PkiIssuer {
                 key_id,
                 chain,
                 ..issuer.clone()
@@ -531,44 +546,44 @@ pub(crate) async fn connect(
             cx.store.put(id, &issuer)?;
         }
     }
-    if let Some(latest) = latest {
-        let is_first = register.default_issuer.is_empty();
-        if is_first || register.default_follows_latest_issuer {
-            latest.clone_into(&mut register.default_issuer);
+    if let Some(new_issuer_id) = new_issuer_id {
+        let is_first = registry.default_issuer.is_empty();
+        if is_first || registry.default_follows_latest_issuer {
+            new_issuer_id.clone_into(&mut registry.default_issuer);
         }
     }
     Ok(())
 }
 
 /// Issuers from which verifying who has signed whom is heavy work.
-const MANY_ISSUERS: usize = 16;
+const MIN_ISSUERS_FOR_CPU_POOL: usize = 16;
 
 /// The chain of each of these issuers, which are IDs with certificates.
-fn chains(issuers: &[(String, Vec<u8>)]) -> Result<Vec<Vec<String>>, Failure> {
+fn build_chains(issuers: &[(String, Vec<u8>)]) -> Result<Vec<Vec<String>>, Failure> {
     let parsed: Vec<_> = issuers
         .iter()
-        .map(|(id, der)| Ok((id.as_str(), x509::certificate(der)?)))
+        .map(|(id, der)| Ok((id.as_str(), x509::parse_certificate(der)?)))
         .collect::<Result<_, Failure>>()?;
     let chains = parsed
         .iter()
-        .map(|(id, certificate)| follow(id, certificate, &parsed));
+        .map(|(id, certificate)| build_chain(id, certificate, &parsed));
     Ok(chains.collect())
 }
 
 /// Ids from `id` upwards: after each those that have signed it. Cross-signed ones have several.
-fn follow(
+fn build_chain(
     id: &str,
     certificate: &X509Certificate<'_>,
-    all: &[(&str, X509Certificate<'_>)],
+    issuers: &[(&str, X509Certificate<'_>)],
 ) -> Vec<String> {
     let mut chain = vec![id.to_owned()];
-    let mut next = vec![certificate];
-    while let Some(below) = next.pop() {
-        for (id, above) in all {
-            let is_new = !chain.iter().any(|known| known == id);
-            if is_new && x509::is_signed_by(below, above) {
+    let mut queue = vec![certificate];
+    while let Some(child) = queue.pop() {
+        for (id, parent) in issuers {
+            let is_new = !chain.iter().any(|chain_id| chain_id == id);
+            if is_new && x509::is_signed_by(child, parent) {
                 chain.push((*id).to_owned());
-                next.insert(0, above);
+                queue.insert(0, parent);
             }
         }
     }
@@ -576,39 +591,47 @@ fn follow(
 }
 
 /// What certificates of an issuer name: its own addresses if it has some, else the mount's.
-pub(crate) async fn urls_of(cx: Cx<'_>, id: &str, issuer: &Issuer) -> Result<Urls, Failure> {
-    let mut urls = if issuer.urls.are_empty() {
-        cx.store.get::<Urls>("").await?.unwrap_or_default()
+pub(crate) async fn effective_urls(
+    cx: Cx<'_>,
+    id: &str,
+    issuer: &PkiIssuer,
+) -> Result<PkiUrlsConfig, Failure> {
+    let mut urls = if issuer.urls.is_empty() {
+        cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default()
     } else {
         issuer.urls.clone()
     };
     if !urls.enable_templating {
         return Ok(urls);
     }
-    let cluster = cx.store.get::<Cluster>("").await?.unwrap_or_default();
-    for (field, urls) in urls.lists() {
+    let cluster = cx
+        .store
+        .get::<PkiClusterConfig>("")
+        .await?
+        .unwrap_or_default();
+    for (field, urls) in urls.lists_mut() {
         for url in urls {
-            let filled = fill(url, id, &cluster);
-            if !is_url(&filled) {
+            let expanded = expand_url_template(url, id, &cluster);
+            if !is_url(&expanded) {
                 return Err(Failure::BadRequest(format!(
                     "error validating AIA URL information: a template in {field} does not expand to a valid URL; see config/cluster"
                 )));
             }
-            *url = filled;
+            *url = expanded;
         }
     }
     Ok(urls)
 }
 
-fn fill(template: &str, issuer: &str, cluster: &Cluster) -> String {
+fn expand_url_template(template: &str, issuer_id: &str, cluster: &PkiClusterConfig) -> String {
     template
-        .replace("{{issuer_id}}", issuer)
+        .replace("{{issuer_id}}", issuer_id)
         .replace("{{cluster_path}}", &cluster.path)
         .replace("{{cluster_aia_path}}", &cluster.aia_path)
 }
 
 /// The issuer that the path names, if it names one.
 pub(crate) fn issuer_in_path<'a>(cx: Cx<'a>) -> Option<&'a str> {
-    let inside = cx.request.path.strip_prefix("issuer/")?;
-    inside.split('/').next()
+    let rest = cx.request.path.strip_prefix("issuer/")?;
+    rest.split('/').next()
 }

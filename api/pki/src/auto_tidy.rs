@@ -6,87 +6,96 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Failure, Feature, Kept};
+use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, Response, StoredRecord};
 
-use crate::{acme, tidy, tidy_settings::Auto};
+use crate::{acme, tidy, tidy_settings::PkiAutoTidyConfig};
 
 /// How often the leader checks whether automatic tidying is due.
-pub(crate) const POLL: Duration = Duration::from_secs(60);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the settings.
-pub(crate) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     cx.store
-        .get::<Auto>("")
+        .get::<PkiAutoTidyConfig>("")
         .await?
         .unwrap_or_default()
-        .response()
+        .to_response()
 }
 
 /// Changes the settings that the request names.
-pub(crate) async fn write(cx: Cx<'_>, change: Change<Auto>) -> Result<Answer, Failure> {
-    let old = cx.store.get::<Auto>("").await?.unwrap_or_default();
-    let mut auto = change.onto(Some(old.clone()))?;
-    if change.names("safety_buffer") && !change.names("revoked_safety_buffer") {
+pub(crate) async fn update_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiAutoTidyConfig>,
+) -> Result<Response, Failure> {
+    let old = cx
+        .store
+        .get::<PkiAutoTidyConfig>("")
+        .await?
+        .unwrap_or_default();
+    let mut config = change.apply_to(Some(old.clone()))?;
+    if change.has_field("safety_buffer") && !change.has_field("revoked_safety_buffer") {
         if old.revoked_safety_buffer == old.safety_buffer {
-            auto.revoked_safety_buffer = auto.safety_buffer;
-        } else if old.revoked_safety_buffer == Auto::default().revoked_safety_buffer {
+            config.revoked_safety_buffer = config.safety_buffer;
+        } else if old.revoked_safety_buffer == PkiAutoTidyConfig::default().revoked_safety_buffer {
             // Version 0.1.0 left it at its default. If the operator chose that value, it must not shrink.
-            auto.revoked_safety_buffer = auto.safety_buffer.max(old.revoked_safety_buffer);
+            config.revoked_safety_buffer = config.safety_buffer.max(old.revoked_safety_buffer);
         }
     }
-    auto.check()?;
+    config.validate()?;
     let mut warnings = Vec::new();
     if cx.store.feature_level() < Feature::VaultSettings.level() {
-        warnings = auto.clear_newer_settings();
+        warnings = config.clear_level_2_settings();
     }
-    cx.store.put("", &auto)?;
-    Ok(Answer {
+    cx.store.put("", &config)?;
+    Ok(Response {
         warnings,
-        ..auto.response()?
+        ..config.to_response()?
     })
 }
 
 /// When automatic tidying last finished, milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
-struct LastAuto(u64);
+struct LastAutoTidyTime(u64);
 
-impl Kept for LastAuto {
+impl StoredRecord for LastAutoTidyTime {
     const FOLDER: &str = "auto-tidy";
 }
 
 /// How long one poll removes certificates. Its `now_ms` stands still, and a CRL's `Last-Modified` is at most 300 seconds later than that.
-const POLL_TIME: Duration = Duration::from_secs(200);
+const MAX_POLL_DURATION: Duration = Duration::from_secs(200);
 
 /// The leader's periodic work.
-pub(crate) async fn periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    let until = Instant::now() + POLL_TIME;
+pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let deadline = Instant::now() + MAX_POLL_DURATION;
     // A failure here must not hold up tidy.
-    let nonces = acme::clear_nonces(cx).await;
-    Box::pin(tidy::resume(cx, until)).await?;
-    Box::pin(automatically(cx, until)).await?;
-    cx.store.save().await?;
-    nonces
+    let nonce_result = acme::remove_expired_nonces(cx).await;
+    Box::pin(tidy::resume_pending(cx, deadline)).await?;
+    Box::pin(tidy_if_due(cx, deadline)).await?;
+    cx.store.commit_now().await?;
+    nonce_result
 }
 
-/// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL`] later.
-async fn automatically(cx: Cx<'_>, until: Instant) -> Result<(), Failure> {
+/// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL_INTERVAL`] later.
+async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
-    let since_startup = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
-    let auto = cx.store.get::<Auto>("").await?;
-    let Some(auto) = auto.filter(|auto| auto.enabled) else {
+    let uptime_secs = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
+    let config = cx.store.get::<PkiAutoTidyConfig>("").await?;
+    let Some(config) = config.filter(|config| config.enabled) else {
         return Ok(());
     };
-    if since_startup < auto.startup_backoff(cx.request.mount.accessor) {
+    if uptime_secs < config.startup_backoff_secs(cx.request.mount.accessor) {
         return Ok(());
     }
-    let last = cx.store.get::<LastAuto>("").await?;
+    let last_run = cx.store.get::<LastAutoTidyTime>("").await?;
     // In both directions: a clock that was ahead must not stop it for as long.
-    if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
+    if last_run
+        .is_some_and(|last_run| last_run.0.abs_diff(now_ms) / 1000 < config.interval_duration.0)
+    {
         return Ok(());
     }
-    if tidy::completely(cx, &auto.tidy(), until).await? {
-        cx.store.put("", &LastAuto(now_ms))?;
+    if tidy::run_unlimited(cx, &config.tidy_options(), deadline).await? {
+        cx.store.put("", &LastAutoTidyTime(now_ms))?;
     }
     Ok(())
 }

@@ -2,23 +2,23 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Secret, managed::Reference};
+use strongroom_kit::{Cx, Data, Failure, Response, Secret, managed::ManagedKeyRef};
 use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 
 use crate::{
-    asn1::{self, Extension},
+    asn1::{self, DerExtension},
     authorities::{
-        self, Issuer, NotAfter, Register, Signer, check_name, connect, keep_issuer, keep_key,
-        private_key, urls_of,
+        self, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, SigningIssuer, check_name,
+        effective_urls, load_private_key, relink_issuers, store_issuer_if_new, store_key_if_new,
     },
-    cert_store, constraints,
-    issue::{self, Made, with_names},
-    keys::{Kind, PrivateKey},
-    renewal, revocation,
-    role::{self, Role},
-    settings::Urls,
-    template::{self, Template, Wanted},
-    x509::{self, Csr},
+    ca_subject, cert_store, constraints,
+    issue::{self, CertificateDraft, with_names},
+    keys::{PkiKeyType, PkiPrivateKey},
+    revocation,
+    role::{self, PkiRole},
+    settings::PkiUrlsConfig,
+    template::{self, CertificateTemplate, RequestedCertificateFields},
+    x509::{self, VerifiedCsr},
 };
 
 /// Adds the parts of a subject that a role says of certificates, and a request of an authority's.
@@ -55,9 +55,9 @@ macro_rules! with_subject {
 
         impl $name {
             /// What is allowed is everything; what is said of the subject is its.
-            fn role(&self) -> Role {
-                let usual = Role::open();
-                Role {
+            fn role(&self) -> PkiRole {
+                let usual = PkiRole::unrestricted();
+                PkiRole {
                     country: self.country.clone(),
                     locality: self.locality.clone(),
                     organization: self.organization.clone(),
@@ -114,24 +114,24 @@ macro_rules! with_ca_extensions {
 
         impl $name {
             /// The extensions that make a certificate a CA's. `usage` is added to the requested key usage.
-            fn ca_extensions(&self, path_length: Option<u32>, usage: u16) -> Result<Vec<Extension>, Failure> {
-                let permitted = constraints::Subtrees {
+            fn ca_extensions(&self, path_length: Option<u32>, usage: u16) -> Result<Vec<DerExtension>, Failure> {
+                let permitted = constraints::NameConstraintSubtrees {
                     dns_domains: &self.permitted_dns_domains,
                     ip_ranges: &self.permitted_ip_ranges,
                     email_addresses: &self.permitted_email_addresses,
                     uri_domains: &self.permitted_uri_domains,
                 };
-                let excluded = constraints::Subtrees {
+                let excluded = constraints::NameConstraintSubtrees {
                     dns_domains: &self.excluded_dns_domains,
                     ip_ranges: &self.excluded_ip_ranges,
                     email_addresses: &self.excluded_email_addresses,
                     uri_domains: &self.excluded_uri_domains,
                 };
                 let mut all = vec![
-                    asn1::key_usage(CA_USAGE | usage | role::key_usage(&self.key_usage)),
+                    asn1::key_usage(CA_KEY_USAGE | usage | role::key_usage_bits(&self.key_usage)),
                     asn1::basic_constraints(Some(path_length)),
                 ];
-                all.extend(constraints::extension(permitted, excluded)?);
+                all.extend(constraints::name_constraints_extension(permitted, excluded)?);
                 Ok(all)
             }
         }
@@ -139,11 +139,11 @@ macro_rules! with_ca_extensions {
 }
 
 /// `keyCertSign` and `cRLSign`.
-const CA_USAGE: u16 = 0x0600;
+const CA_KEY_USAGE: u16 = 0x0600;
 
 with_ca_extensions! {
     /// A root CA to generate.
-    Root {
+    GenerateRootRequest {
         /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
         /// `existing` uses `key_ref`, and `kms` uses a managed key.
         #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
@@ -169,7 +169,7 @@ with_ca_extensions! {
 
 with_subject! {
     /// The CSR to generate for an intermediate CA.
-    Intermediate {
+    GenerateIntermediateRequest {
         /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
         /// `existing` uses `key_ref`, and `kms` uses a managed key.
         #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
@@ -197,7 +197,7 @@ with_subject! {
 
 with_ca_extensions! {
     /// The CSR of an intermediate CA to sign.
-    SignIntermediate {
+    SignIntermediateRequest {
         /// CSR of the intermediate CA, in PEM format.
         csr: String,
         /// ID or name of the signing issuer. An issuer in the path takes precedence.
@@ -213,45 +213,47 @@ with_ca_extensions! {
 }
 
 /// Where the key of a new authority comes from, and whether it is shown.
-async fn key_for(
+async fn resolve_ca_key(
     cx: Cx<'_>,
-    register: &mut Register,
-    (exported, key_ref, key_name): (&str, &str, &str),
+    registry: &mut PkiRegistry,
+    (key_source, key_ref, key_name): (&str, &str, &str),
     (key_type, key_bits): (&str, u32),
     (managed_name, managed_id): (&str, &str),
-) -> Result<(String, PrivateKey, bool), Failure> {
-    if let Some(reference) = Reference::given_if(exported == "kms", managed_name, managed_id)? {
-        let key = PrivateKey::managed(cx, reference).await?;
-        let (id, _) = keep_key(cx, register, &key, key_name).await?;
+) -> Result<(String, PkiPrivateKey, bool), Failure> {
+    if let Some(managed_key_ref) =
+        ManagedKeyRef::from_fields_if_required(key_source == "kms", managed_name, managed_id)?
+    {
+        let key = PkiPrivateKey::from_managed_key(cx, managed_key_ref).await?;
+        let (id, _) = store_key_if_new(cx, registry, &key, key_name).await?;
         return Ok((id, key, false));
     }
-    match exported {
+    match key_source {
         "existing" => {
-            let id = register.key(key_ref)?.to_owned();
-            let key = private_key(cx, &id).await?.parsed().await?;
+            let id = registry.resolve_key(key_ref)?.to_owned();
+            let key = load_private_key(cx, &id).await?.into_parsed().await?;
             Ok((id, key, false))
         }
         "internal" | "exported" => {
-            let kind = Kind::of(key_type, key_bits)?;
-            check_name(&register.keys, key_name, "", "key")?;
-            let key = PrivateKey::make(kind).await?;
-            let (id, _) = keep_key(cx, register, &key, key_name).await?;
-            Ok((id, key, exported == "exported"))
+            let kind = PkiKeyType::parse(key_type, key_bits)?;
+            check_name(&registry.keys, key_name, "", "key")?;
+            let key = PkiPrivateKey::generate(kind).await?;
+            let (id, _) = store_key_if_new(cx, registry, &key, key_name).await?;
+            Ok((id, key, key_source == "exported"))
         }
-        _ => Err(Failure::bad(
+        _ => Err(Failure::bad_request(
             "the path must end in internal, exported, existing or kms",
         )),
     }
 }
 
 /// -1 means any number.
-fn path_length(said: Option<i64>) -> Option<u32> {
-    said.and_then(|length| u32::try_from(length).ok())
+fn parse_path_length(requested: Option<i64>) -> Option<u32> {
+    requested.and_then(|length| u32::try_from(length).ok())
 }
 
 /// The generated root CA.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct RootMade {
+pub(crate) struct GenerateRootResponse {
     /// Root certificate in the requested format (PEM by default).
     certificate: Secret,
     /// Expiration time of the certificate, in seconds since the Unix epoch.
@@ -276,116 +278,139 @@ pub(crate) struct RootMade {
     serial_number: String,
 }
 
-const NO_ADDRESSES: &str = "No AIA URLs are configured, so certificates will not say where to find their issuer, CRL or OCSP responder. Set them at config/urls or on the issuer.";
+const NO_AIA_URLS_WARNING: &str = "No AIA URLs are configured, so certificates will not say where to find their issuer, CRL or OCSP responder. Set them at config/urls or on the issuer.";
 
-const NO_SUBJECT: &str = "The issuer has an empty subject. TLS libraries are likely to reject the certificates that it signs.";
+const EMPTY_SUBJECT_WARNING: &str = "The issuer has an empty subject. TLS libraries are likely to reject the certificates that it signs.";
 
 /// Makes a root.
-pub(crate) async fn root(cx: Cx<'_>, ask: Root) -> Result<Answer, Failure> {
-    make_root(cx, ask, None).await
+pub(crate) async fn generate_root(
+    cx: Cx<'_>,
+    params: GenerateRootRequest,
+) -> Result<Response, Failure> {
+    create_root(cx, params, None).await
 }
 
 /// Makes a root under the name `next`, for `root/replace`.
-pub(crate) async fn rotate(cx: Cx<'_>, ask: Root) -> Result<Answer, Failure> {
-    make_root(cx, ask, Some("next")).await
+pub(crate) async fn rotate_root(
+    cx: Cx<'_>,
+    params: GenerateRootRequest,
+) -> Result<Response, Failure> {
+    create_root(cx, params, Some("next")).await
 }
 
-async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer, Failure> {
-    let form = ask.form()?;
-    let mut register = Register::load(cx).await?;
-    let issuer_name = match (ask.issuer_name.as_str(), named) {
-        ("", Some(name)) if register.issuer(name).is_err() => name,
+async fn create_root(
+    cx: Cx<'_>,
+    params: GenerateRootRequest,
+    default_name: Option<&str>,
+) -> Result<Response, Failure> {
+    let format = params.form()?;
+    let mut registry = PkiRegistry::load(cx).await?;
+    let issuer_name = match (params.issuer_name.as_str(), default_name) {
+        ("", Some(name)) if registry.resolve_issuer(name).is_err() => name,
         (name, _) => name,
     };
-    check_name(&register.issuers, issuer_name, "", "issuer")?;
-    let role = Role {
-        ext_key_usage: ask.ext_key_usage.clone(),
-        ext_key_usage_oids: ask.ext_key_usage_oids.clone(),
-        ..ask.role()
+    check_name(&registry.issuers, issuer_name, "", "issuer")?;
+    let role = PkiRole {
+        ext_key_usage: params.ext_key_usage.clone(),
+        ext_key_usage_oids: params.ext_key_usage_oids.clone(),
+        ..params.role()
     };
-    let mut template = Template::of(cx, &role, &ask.wanted(), None, None, NotAfter::Err)?;
-    let length = path_length(ask.max_path_length);
-    let mut extensions = ask.ca_extensions(length, 0)?;
+    let mut template = CertificateTemplate::build(
+        cx,
+        &role,
+        &params.wanted(),
+        None,
+        None,
+        LeafNotAfterBehavior::Err,
+    )?;
+    let max_path_length = parse_path_length(params.max_path_length);
+    let mut extensions = params.ca_extensions(max_path_length, 0)?;
     let source = (
-        ask.exported.as_str(),
-        ask.key_ref.as_str(),
-        ask.key_name.as_str(),
+        params.exported.as_str(),
+        params.key_ref.as_str(),
+        params.key_name.as_str(),
     );
-    let kind = (ask.key_type.as_str(), ask.key_bits);
-    let managed = (ask.managed_key_name.as_str(), ask.managed_key_id.as_str());
-    let (key_id, key, is_shown) = key_for(cx, &mut register, source, kind, managed).await?;
-    let public = key.public()?;
-    let (_, parsed) = SubjectPublicKeyInfo::from_der(&public)
+    let kind = (params.key_type.as_str(), params.key_bits);
+    let managed = (
+        params.managed_key_name.as_str(),
+        params.managed_key_id.as_str(),
+    );
+    let (key_id, key, is_exported) =
+        resolve_ca_key(cx, &mut registry, source, kind, managed).await?;
+    let public = key.public_key_der()?;
+    let (_, spki) = SubjectPublicKeyInfo::from_der(&public)
         .map_err(|_| Failure::Internal("failed to parse a public key".to_owned()))?;
-    let usages = template::ext_key_usages(&role);
+    let usages = template::ext_key_usage_oids(&role);
     if !usages.is_empty() {
         extensions.push(asn1::ext_key_usage(&usages));
     }
-    extensions.push(template::subject_key_id(&parsed));
-    extensions.push(asn1::authority_key_id(&crate::keys::key_id(&parsed)));
-    let urls = cx.store.get::<Urls>("").await?.unwrap_or_default();
+    extensions.push(template::computed_skid_extension(&spki));
+    extensions.push(asn1::authority_key_id(&crate::keys::key_identifier(&spki)));
+    let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
     // Templates may name the issuer, which has no id yet, and a root need not say where it is itself.
     if !urls.enable_templating {
-        extensions.extend(template::addresses(&urls));
+        extensions.extend(template::url_extensions(&urls));
     }
-    extensions.extend(template.alt_names()?);
-    let serial = x509::serial()?;
-    let subject = renewal::subject_for(cx, &template.subject, &public).await?;
-    let certificate = x509::Certificate {
+    extensions.extend(template.san_extension()?);
+    let serial = x509::generate_serial()?;
+    let subject = ca_subject::subject_der_for_key(cx, &template.subject, &public).await?;
+    let certificate = x509::TbsCertificate {
         serial: &serial,
         issuer: &subject,
         subject: &subject,
         not_before: template.not_before,
         not_after: template.not_after,
-        public: &public,
+        public_key_der: &public,
         extensions: &extensions,
     };
-    let scheme = key.scheme(role.signature_bits, role.use_pss);
-    let der = certificate.signed(&key, scheme).await?;
-    let serial_number = x509::colons(&serial);
-    cert_store::keep(cx, &serial_number, &der, template.not_after);
-    let (issuer_id, _) = keep_issuer(cx, &mut register, &der, issuer_name).await?;
-    let mut issuer = cx.store.need::<Issuer>(&issuer_id).await?;
+    let scheme = key.signature_scheme(role.signature_bits, role.use_pss);
+    let der = certificate.sign(&key, scheme).await?;
+    let serial_number = x509::colon_hex(&serial);
+    cert_store::put(cx, &serial_number, &der, template.not_after);
+    let (issuer_id, _) = store_issuer_if_new(cx, &mut registry, &der, issuer_name).await?;
+    let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(&issuer_id).await?;
     issuer.revocation_signature_algorithm = scheme.name();
     cx.store.put(&issuer_id, &issuer)?;
-    connect(cx, &mut register, Some(&issuer_id)).await?;
-    register.save(cx)?;
-    revocation::renew(cx, &issuer.crl).await?;
-    if named.is_some() && issuer_name.is_empty() {
-        let why = "Another issuer is named \"next\", so the new one has no name. Pass its ID to root/replace as \"default\".";
-        template.warnings.push(why.to_owned());
+    relink_issuers(cx, &mut registry, Some(&issuer_id)).await?;
+    registry.save(cx)?;
+    revocation::rebuild_crl(cx, &issuer.crl).await?;
+    if default_name.is_some() && issuer_name.is_empty() {
+        let warning = "Another issuer is named \"next\", so the new one has no name. Pass its ID to root/replace as \"default\".";
+        template.warnings.push(warning.to_owned());
     }
     if template.subject.is_empty() {
-        template.warnings.push(NO_SUBJECT.to_owned());
+        template.warnings.push(EMPTY_SUBJECT_WARNING.to_owned());
     }
-    if urls.are_empty() {
-        template.warnings.push(NO_ADDRESSES.to_owned());
+    if urls.is_empty() {
+        template.warnings.push(NO_AIA_URLS_WARNING.to_owned());
     }
-    if length == Some(0) {
-        let why = "The certificate has a maximum path length of zero, so it cannot sign intermediate CAs.";
-        template.warnings.push(why.to_owned());
+    if max_path_length == Some(0) {
+        let warning = "The certificate has a maximum path length of zero, so it cannot sign intermediate CAs.";
+        template.warnings.push(warning.to_owned());
     }
-    let private_key = is_shown.then(|| form.key(&key)).transpose()?;
-    let made = RootMade {
-        certificate: form.bundle(private_key.as_ref(), &der, &[]),
+    let private_key = is_exported
+        .then(|| format.encode_private_key(&key))
+        .transpose()?;
+    let generated = GenerateRootResponse {
+        certificate: format.encode_bundle(private_key.as_ref(), &der, &[]),
         expiration: template.not_after,
         issuer_id,
         issuer_name: issuer_name.to_owned(),
-        issuing_ca: form.certificate(&der),
-        key_name: register.keys.get(&key_id).cloned().unwrap_or_default(),
+        issuing_ca: format.encode_certificate(&der),
+        key_name: registry.keys.get(&key_id).cloned().unwrap_or_default(),
         key_id,
-        private_key_type: is_shown.then(|| key.kind().name()),
+        private_key_type: is_exported.then(|| key.key_type().name()),
         private_key,
         serial_number,
     };
-    let mut answer = Answer::of(&made)?;
-    answer.warnings = template.warnings;
-    Ok(answer)
+    let mut response = Response::from_data(&generated)?;
+    response.warnings = template.warnings;
+    Ok(response)
 }
 
 /// The CSR of an intermediate CA.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Requested {
+pub(crate) struct GenerateIntermediateResponse {
     /// CSR in the requested format (PEM by default).
     csr: Secret,
     /// ID of the key.
@@ -399,56 +424,77 @@ pub(crate) struct Requested {
 }
 
 /// Makes a key, and a request to have it signed elsewhere.
-pub(crate) async fn intermediate(
+pub(crate) async fn generate_intermediate(
     cx: Cx<'_>,
-    ask: Intermediate,
-) -> Result<Data<Requested>, Failure> {
-    request(cx, &ask, &ask.exported).await
+    params: GenerateIntermediateRequest,
+) -> Result<Data<GenerateIntermediateResponse>, Failure> {
+    generate_csr(cx, &params, &params.exported).await
 }
 
 /// The same for a key that has an issuer already, so that another root vouches for it too.
-pub(crate) async fn cross_sign(cx: Cx<'_>, ask: Intermediate) -> Result<Data<Requested>, Failure> {
-    request(cx, &ask, "existing").await
+pub(crate) async fn cross_sign(
+    cx: Cx<'_>,
+    params: GenerateIntermediateRequest,
+) -> Result<Data<GenerateIntermediateResponse>, Failure> {
+    generate_csr(cx, &params, "existing").await
 }
 
-async fn request(
+async fn generate_csr(
     cx: Cx<'_>,
-    ask: &Intermediate,
-    exported: &str,
-) -> Result<Data<Requested>, Failure> {
-    let form = ask.form()?;
-    let role = ask.role();
-    let template = Template::of(cx, &role, &ask.wanted(), None, None, NotAfter::Err)?;
-    let mut register = Register::load(cx).await?;
-    let source = (exported, ask.key_ref.as_str(), ask.key_name.as_str());
-    let kind = (ask.key_type.as_str(), ask.key_bits);
-    let managed = (ask.managed_key_name.as_str(), ask.managed_key_id.as_str());
-    let (key_id, key, is_shown) = key_for(cx, &mut register, source, kind, managed).await?;
-    register.save(cx)?;
+    params: &GenerateIntermediateRequest,
+    key_source: &str,
+) -> Result<Data<GenerateIntermediateResponse>, Failure> {
+    let format = params.form()?;
+    let role = params.role();
+    let template = CertificateTemplate::build(
+        cx,
+        &role,
+        &params.wanted(),
+        None,
+        None,
+        LeafNotAfterBehavior::Err,
+    )?;
+    let mut registry = PkiRegistry::load(cx).await?;
+    let source = (
+        key_source,
+        params.key_ref.as_str(),
+        params.key_name.as_str(),
+    );
+    let kind = (params.key_type.as_str(), params.key_bits);
+    let managed = (
+        params.managed_key_name.as_str(),
+        params.managed_key_id.as_str(),
+    );
+    let (key_id, key, is_exported) =
+        resolve_ca_key(cx, &mut registry, source, kind, managed).await?;
+    registry.save(cx)?;
     let mut extensions = Vec::new();
-    if ask.add_basic_constraints {
+    if params.add_basic_constraints {
         extensions.push(asn1::basic_constraints(Some(None)));
     }
-    let usage = role::key_usage(&ask.key_usage);
+    let usage = role::key_usage_bits(&params.key_usage);
     if usage > 0 {
         extensions.push(asn1::key_usage(usage));
     }
-    extensions.extend(template.alt_names()?);
-    let scheme = key.scheme(role.signature_bits, role.use_pss);
-    let subject = renewal::subject_for(cx, &template.subject, &key.public()?).await?;
-    let der = x509::request(&subject, &extensions, &key, scheme).await?;
-    let private_key = is_shown.then(|| form.key(&key)).transpose()?;
-    Ok(Data(Requested {
-        csr: form.request(private_key.as_ref(), &der),
+    extensions.extend(template.san_extension()?);
+    let scheme = key.signature_scheme(role.signature_bits, role.use_pss);
+    let subject =
+        ca_subject::subject_der_for_key(cx, &template.subject, &key.public_key_der()?).await?;
+    let der = x509::build_csr(&subject, &extensions, &key, scheme).await?;
+    let private_key = is_exported
+        .then(|| format.encode_private_key(&key))
+        .transpose()?;
+    Ok(Data(GenerateIntermediateResponse {
+        csr: format.encode_csr(private_key.as_ref(), &der),
         key_id,
-        private_key_type: is_shown.then(|| key.kind().name()),
+        private_key_type: is_exported.then(|| key.key_type().name()),
         private_key,
     }))
 }
 
 /// The signed certificate of an intermediate CA.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Intermediated {
+pub(crate) struct SignIntermediateResponse {
     /// The signed certificate, followed by the CA chain of its issuer.
     ca_chain: Vec<String>,
     /// Signed CA certificate in the requested format (PEM by default).
@@ -464,127 +510,147 @@ pub(crate) struct Intermediated {
 /// Signs a request for an authority's certificate.
 pub(crate) async fn sign_intermediate(
     cx: Cx<'_>,
-    ask: SignIntermediate,
-) -> Result<Answer, Failure> {
-    let form = ask.form()?;
-    let der = issue::csr_of(&ask.csr)?;
-    let csr = Csr::read(&der)?;
-    let role = Role {
+    params: SignIntermediateRequest,
+) -> Result<Response, Failure> {
+    let format = params.form()?;
+    let der = issue::decode_csr_pem(&params.csr)?;
+    let csr = VerifiedCsr::parse_and_verify(&der)?;
+    let role = PkiRole {
         key_usage: Vec::new(),
-        ext_key_usage: ask.ext_key_usage.clone(),
-        ext_key_usage_oids: ask.ext_key_usage_oids.clone(),
-        use_csr_common_name: ask.use_csr_values,
-        use_csr_sans: ask.use_csr_values,
-        ..ask.role()
+        ext_key_usage: params.ext_key_usage.clone(),
+        ext_key_usage_oids: params.ext_key_usage_oids.clone(),
+        use_csr_common_name: params.use_csr_values,
+        use_csr_sans: params.use_csr_values,
+        ..params.role()
     };
-    issue::check_key(&role, &csr)?;
-    let reference = authorities::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
-    let signer = Signer::find(cx, reference, "issuing-certificates").await?;
-    let issuer = x509::certificate(&signer.der)?;
-    let length = allowed_length(&issuer, path_length(ask.max_path_length))?;
-    let mut template = intermediate_template(cx, &ask, &role, &csr, &signer)?;
-    let subject = if ask.use_csr_values {
+    issue::check_csr_key(&role, &csr)?;
+    let issuer_ref = authorities::issuer_in_path(cx).unwrap_or(&params.issuer_ref);
+    let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
+    let max_path_length = allowed_path_length(&issuer, parse_path_length(params.max_path_length))?;
+    let mut template = intermediate_template(cx, &params, &role, &csr, &signer)?;
+    let subject = if params.use_csr_values {
         csr.subject().as_raw().to_vec()
     } else {
-        renewal::subject_for_csr(cx, &template.subject, &csr, &mut template.warnings).await?
+        ca_subject::subject_der_for_csr(cx, &template.subject, &csr, &mut template.warnings).await?
     };
-    if subject == asn1::Subject::default().der() {
-        template.warnings.push(NO_SUBJECT.to_owned());
+    if subject == asn1::DistinguishedName::default().to_der() {
+        template.warnings.push(EMPTY_SUBJECT_WARNING.to_owned());
     }
-    let usage = if ask.use_csr_values {
+    let usage = if params.use_csr_values {
         csr.key_usage()
     } else {
         0
     };
-    let mut extra = ask.ca_extensions(length, usage)?;
-    if !ask.skid.is_empty() {
-        let hex: String = ask.skid.chars().filter(|c| !":- ".contains(*c)).collect();
+    let mut extra_extensions = params.ca_extensions(max_path_length, usage)?;
+    if !params.skid.is_empty() {
+        let hex: String = params
+            .skid
+            .chars()
+            .filter(|c| !":- ".contains(*c))
+            .collect();
         let id = hex::decode(hex)
-            .map_err(|_| Failure::bad("cannot parse requested SKID value as hex"))?;
-        extra.push(template::named_key(&id));
+            .map_err(|_| Failure::bad_request("cannot parse requested SKID value as hex"))?;
+        extra_extensions.push(template::skid_extension(&id));
     }
-    if ask.use_csr_values {
-        let own = extra.clone();
-        let others = issue::verbatim(&csr).into_iter();
-        extra.extend(others.filter(|one| own.iter().all(|own| own.id != one.id)));
+    if params.use_csr_values {
+        let existing = extra_extensions.clone();
+        let csr_extensions = issue::verbatim_extensions(&csr).into_iter();
+        extra_extensions.extend(csr_extensions.filter(|extension| {
+            existing
+                .iter()
+                .all(|existing| existing.oid != extension.oid)
+        }));
     }
     let expiration = template.not_after;
     let warnings = template.warnings.clone();
-    let made = Made {
+    let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public: csr.public().raw,
-        extra,
-        subject: Some(&subject),
+        public_key_der: csr.public_key().raw,
+        extra_extensions,
+        subject_override: Some(&subject),
     };
-    let chain = signer.chain(cx).await?;
-    let (serial_number, der) = made.sign_below(cx, &chain).await?;
-    let above: Vec<_> = chain.iter().map(|der| form.certificate(der)).collect();
-    let ca_chain = [vec![form.certificate(&der)], above.clone()].concat();
-    let mut answer = Answer::of(&Intermediated {
+    let chain = signer.chain_der(cx).await?;
+    let (serial_number, der) = draft.sign_and_store_with_chain(cx, &chain).await?;
+    let issuer_chain: Vec<_> = chain
+        .iter()
+        .map(|der| format.encode_certificate(der))
+        .collect();
+    let ca_chain = [vec![format.encode_certificate(&der)], issuer_chain.clone()].concat();
+    let mut response = Response::from_data(&SignIntermediateResponse {
         ca_chain,
-        certificate: form.bundle(None, &der, &above),
+        certificate: format.encode_bundle(None, &der, &issuer_chain),
         expiration,
-        issuing_ca: form.certificate(&signer.der),
+        issuing_ca: format.encode_certificate(&signer.certificate_der),
         serial_number,
     })?;
-    answer.warnings = warnings;
-    Ok(answer)
+    response.warnings = warnings;
+    Ok(response)
 }
 
 fn intermediate_template(
     cx: Cx<'_>,
-    ask: &SignIntermediate,
-    role: &Role,
-    csr: &Csr<'_>,
-    signer: &Signer,
-) -> Result<Template, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
+    params: &SignIntermediateRequest,
+    role: &PkiRole,
+    csr: &VerifiedCsr<'_>,
+    signer: &SigningIssuer,
+) -> Result<CertificateTemplate, Failure> {
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let behavior = match signer.issuer.leaf_not_after {
-        own if own == NotAfter::AlwaysEnforceErr || ask.enforce_leaf_not_after_behavior => own,
-        NotAfter::Err | NotAfter::Truncate | NotAfter::Permit | NotAfter::AlwaysEnforceErr => {
-            NotAfter::Truncate
+        configured
+            if configured == LeafNotAfterBehavior::AlwaysEnforceErr
+                || params.enforce_leaf_not_after_behavior =>
+        {
+            configured
         }
+        LeafNotAfterBehavior::Err
+        | LeafNotAfterBehavior::Truncate
+        | LeafNotAfterBehavior::Permit
+        | LeafNotAfterBehavior::AlwaysEnforceErr => LeafNotAfterBehavior::Truncate,
     };
-    let common_name = match ask.common_name.as_str() {
-        "" => x509::part(csr.subject(), asn1::COMMON_NAME).unwrap_or_default(),
+    let common_name = match params.common_name.as_str() {
+        "" => x509::first_attribute(csr.subject(), asn1::COMMON_NAME).unwrap_or_default(),
         name => name.to_owned(),
     };
-    let wanted = Wanted {
+    let requested = RequestedCertificateFields {
         common_name,
-        ..ask.wanted()
+        ..params.wanted()
     };
-    let mut template = Template::of(cx, role, &wanted, Some(csr), Some(&issuer), behavior)?;
+    let mut template =
+        CertificateTemplate::build(cx, role, &requested, Some(csr), Some(&issuer), behavior)?;
     if template.is_truncated {
-        let why =
+        let warning =
             "The intermediate CA's notAfter was truncated, so that it expires with its issuer.";
-        template.warnings.push(why.to_owned());
+        template.warnings.push(warning.to_owned());
     } else if template.not_after > issuer.validity().not_after.timestamp() {
-        let why = "The signed certificate outlives its issuer, and will fail validation once the issuer has expired.";
-        template.warnings.push(why.to_owned());
+        let warning = "The signed certificate outlives its issuer, and will fail validation once the issuer has expired.";
+        template.warnings.push(warning.to_owned());
     }
     Ok(template)
 }
 
 /// Authorities that may follow one which `issuer` signs.
-fn allowed_length(
+fn allowed_path_length(
     issuer: &x509_parser::certificate::X509Certificate<'_>,
-    wanted: Option<u32>,
+    requested: Option<u32>,
 ) -> Result<Option<u32>, Failure> {
-    match x509::authority(issuer).flatten() {
-        Some(0) => Err(Failure::bad(
+    match x509::ca_path_length(issuer).flatten() {
+        Some(0) => Err(Failure::bad_request(
             "the issuer cannot sign a CA, because its maximum path length is zero",
         )),
-        Some(own) => Ok(Some(wanted.unwrap_or(own - 1).min(own - 1))),
-        None => Ok(wanted),
+        Some(issuer_limit) => Ok(Some(
+            requested.unwrap_or(issuer_limit - 1).min(issuer_limit - 1),
+        )),
+        None => Ok(requested),
     }
 }
 
 /// A self-issued CA certificate to cross-sign.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct SelfIssued {
+pub(crate) struct SignSelfIssuedRequest {
     /// Self-issued CA certificate to sign, in PEM format.
     certificate: String,
     /// ID or name of the signing issuer. An issuer in the path takes precedence.
@@ -596,7 +662,7 @@ pub(crate) struct SelfIssued {
 
 /// The cross-signed CA certificate.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct CrossSigned {
+pub(crate) struct SignSelfIssuedResponse {
     /// Cross-signed certificate, in PEM format.
     certificate: String,
     /// Certificate of the issuing CA.
@@ -606,63 +672,70 @@ pub(crate) struct CrossSigned {
 /// Signs the certificate of a root as it is, so that who trusts this one trusts that too.
 pub(crate) async fn sign_self_issued(
     cx: Cx<'_>,
-    ask: SelfIssued,
-) -> Result<Data<CrossSigned>, Failure> {
-    let der = x509::certificate_of(&ask.certificate)
-        .ok_or_else(|| Failure::bad("certificate could not be PEM-decoded"))?;
-    let root = x509::certificate(&der)?;
+    params: SignSelfIssuedRequest,
+) -> Result<Data<SignSelfIssuedResponse>, Failure> {
+    let der = x509::first_certificate_der(&params.certificate)
+        .ok_or_else(|| Failure::bad_request("certificate could not be PEM-decoded"))?;
+    let root = x509::parse_certificate(&der)?;
     x509::check_subject_and_key(root.subject(), root.public_key())?;
-    if x509::authority(&root).is_none() {
-        return Err(Failure::bad("given certificate is not a CA certificate"));
+    if x509::ca_path_length(&root).is_none() {
+        return Err(Failure::bad_request(
+            "given certificate is not a CA certificate",
+        ));
     }
     if root.subject().as_raw() != root.issuer().as_raw() {
-        return Err(Failure::bad("given certificate is not self-issued"));
+        return Err(Failure::bad_request("given certificate is not self-issued"));
     }
-    let reference = authorities::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
-    let signer = Signer::find(cx, reference, "issuing-certificates").await?;
-    let issuer = x509::certificate(&signer.der)?;
-    let kind = Kind::of_public(root.public_key()).map(Kind::name);
-    if ask.require_matching_certificate_algorithms && kind != Some(signer.key.kind().name()) {
-        return Err(Failure::bad(
+    let issuer_ref = authorities::issuer_in_path(cx).unwrap_or(&params.issuer_ref);
+    let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
+    let kind = PkiKeyType::from_spki(root.public_key()).map(PkiKeyType::name);
+    if params.require_matching_certificate_algorithms && kind != Some(signer.key.key_type().name())
+    {
+        return Err(Failure::bad_request(
             "the certificate and the issuer have different key types, and require_matching_certificate_algorithms is set",
         ));
     }
-    let urls = urls_of(cx, &signer.id, &signer.issuer).await?;
-    let theirs = template::of_issuer(&signer, &urls)?;
-    let own = root.extensions().iter().filter_map(x509::taken_over);
-    let mut extensions: Vec<_> = own
-        .filter(|one| theirs.iter().all(|theirs| theirs.id != one.id))
+    let urls = effective_urls(cx, &signer.id, &signer.issuer).await?;
+    let from_issuer = template::issuer_extensions(&signer, &urls)?;
+    let from_certificate = root.extensions().iter().filter_map(x509::copy_extension);
+    let mut extensions: Vec<_> = from_certificate
+        .filter(|extension| {
+            from_issuer
+                .iter()
+                .all(|from_issuer| from_issuer.oid != extension.oid)
+        })
         .collect();
-    extensions.extend(theirs);
-    let certificate = x509::Certificate {
+    extensions.extend(from_issuer);
+    let certificate = x509::TbsCertificate {
         serial: root.raw_serial(),
         issuer: issuer.subject().as_raw(),
         subject: root.subject().as_raw(),
         not_before: root.validity().not_before.timestamp(),
         not_after: root.validity().not_after.timestamp(),
-        public: root.public_key().raw,
+        public_key_der: root.public_key().raw,
         extensions: &extensions,
     };
     let der = certificate
-        .signed(&signer.key, signer.key.scheme(0, false))
+        .sign(&signer.key, signer.key.signature_scheme(0, false))
         .await?;
-    let pem = |der: &[u8]| x509::pem("CERTIFICATE", der).trim_end().to_owned();
-    Ok(Data(CrossSigned {
+    let pem = |der: &[u8]| x509::encode_pem("CERTIFICATE", der).trim_end().to_owned();
+    Ok(Data(SignSelfIssuedResponse {
         certificate: pem(&der),
-        issuing_ca: pem(&signer.der),
+        issuing_ca: pem(&signer.certificate_der),
     }))
 }
 
 /// Removes all issuers and keys.
-pub(crate) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let mut register = Register::load(cx).await?;
-    for id in std::mem::take(&mut register.issuers).into_keys() {
-        cx.store.remove::<Issuer>(&id);
+pub(crate) async fn delete_all_issuers_and_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    for id in std::mem::take(&mut registry.issuers).into_keys() {
+        cx.store.remove::<PkiIssuer>(&id);
     }
-    for id in register.keys.clone().into_keys() {
-        authorities::forget_key(cx, &mut register, &id);
+    for id in registry.keys.clone().into_keys() {
+        authorities::remove_key(cx, &mut registry, &id);
     }
-    register.default_issuer.clear();
-    register.save(cx)?;
-    Ok(Answer::default().warn("This endpoint deletes every issuer and key of the mount. To delete only one, use issuer/:issuer_ref or key/:key_ref."))
+    registry.default_issuer.clear();
+    registry.save(cx)?;
+    Ok(Response::default().with_warning("This endpoint deletes every issuer and key of the mount. To delete only one, use issuer/:issuer_ref or key/:key_ref."))
 }

@@ -3,21 +3,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept as _, Keys, Raw};
+use strongroom_kit::{Cx, Data, Failure, KeyList, RawResponse, Response, StoredRecord as _};
 
 use crate::{
     asn1,
-    authorities::{self, Issuer, Register},
+    authorities::{self, PkiIssuer, PkiRegistry},
     cert_store::{self, FOLDER},
-    crl::{self, Which},
-    keys::Kind,
-    revoked::Revocation,
+    crl::{self, CrlKind},
+    keys::PkiKeyType,
+    revocation_store::CertificateRevocation,
     time, x509,
 };
 
 /// A certificate, CA chain or CRL.
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Shown {
+pub(crate) struct PkiCertificateResponse {
     /// Authority key identifier of the certificate, in colon-separated hexadecimal.
     #[serde(skip_serializing_if = "String::is_empty")]
     authority_key_id: String,
@@ -37,186 +37,216 @@ pub(crate) struct Shown {
 
 /// Selects a certificate.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Serial {
+pub(crate) struct PkiCertificatePath {
     /// Serial number of the certificate, in hexadecimal with colons or hyphens.
     serial: String,
 }
 
-async fn default_issuer(cx: Cx<'_>) -> Result<Issuer, Failure> {
-    let register = Register::load(cx).await?;
-    cx.store.need(register.issuer("")?).await
+async fn load_default_issuer(cx: Cx<'_>) -> Result<PkiIssuer, Failure> {
+    let registry = PkiRegistry::load(cx).await?;
+    cx.store
+        .get_or_not_found(registry.resolve_issuer("")?)
+        .await
 }
 
 /// PEM without the newline at its end.
-fn short(pem: String) -> String {
+fn trim_pem(pem: String) -> String {
     pem.trim_end().to_owned()
 }
 
-async fn default_chain(cx: Cx<'_>) -> Result<String, Failure> {
-    let chain = authorities::chain(cx, &default_issuer(cx).await?).await?;
-    Ok(short(chain.concat()))
+async fn default_chain_pem(cx: Cx<'_>) -> Result<String, Failure> {
+    let chain = authorities::chain_pem(cx, &load_default_issuer(cx).await?).await?;
+    Ok(trim_pem(chain.concat()))
 }
 
 /// A certificate by its serial number, or what the words `ca`, `ca_chain`, `crl` and `delta-crl` mean.
-pub(crate) async fn show(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Data<Shown>, Failure> {
-    let which = match serial.as_str() {
-        "ca" => return Shown::of(&default_issuer(cx).await?.der()?).map(Data),
+pub(crate) async fn read_certificate(
+    cx: Cx<'_>,
+    PkiCertificatePath { serial }: PkiCertificatePath,
+) -> Result<Data<PkiCertificateResponse>, Failure> {
+    let crl_kind = match serial.as_str() {
+        "ca" => {
+            return PkiCertificateResponse::from_der(
+                &load_default_issuer(cx).await?.certificate_der()?,
+            )
+            .map(Data);
+        }
         "ca_chain" => {
-            let ca_chain = default_chain(cx).await?;
-            return Ok(Data(Shown {
+            let ca_chain = default_chain_pem(cx).await?;
+            return Ok(Data(PkiCertificateResponse {
                 certificate: ca_chain.clone(),
                 ca_chain,
-                ..Shown::of(&default_issuer(cx).await?.der()?)?
+                ..PkiCertificateResponse::from_der(
+                    &load_default_issuer(cx).await?.certificate_der()?,
+                )?
             }));
         }
-        "crl" => Which::Complete,
-        "delta-crl" => Which::Delta,
-        serial => return stored(cx, &cert_store::normal(serial)).await,
+        "crl" => CrlKind::Complete,
+        "delta-crl" => CrlKind::Delta,
+        serial => return read_stored_certificate(cx, &cert_store::normalize_serial(serial)).await,
     };
-    let crl = crl::current(cx, "", which).await?;
-    Ok(Data(Shown {
+    let crl = crl::current_crl(cx, "", crl_kind).await?;
+    Ok(Data(PkiCertificateResponse {
         certificate: crl.pem().await?.trim_end().to_owned(),
-        ..Shown::default()
+        ..PkiCertificateResponse::default()
     }))
 }
 
-impl Shown {
-    fn of(der: &[u8]) -> Result<Self, Failure> {
+impl PkiCertificateResponse {
+    fn from_der(der: &[u8]) -> Result<Self, Failure> {
         Ok(Self {
             authority_key_id: x509::authority_key_id(der)?,
-            certificate: short(x509::pem("CERTIFICATE", der)),
+            certificate: trim_pem(x509::encode_pem("CERTIFICATE", der)),
             ..Self::default()
         })
     }
 }
 
-async fn stored(cx: Cx<'_>, serial: &str) -> Result<Data<Shown>, Failure> {
-    let mut shown = Shown::of(
-        &cert_store::find(cx, serial)
+async fn read_stored_certificate(
+    cx: Cx<'_>,
+    serial: &str,
+) -> Result<Data<PkiCertificateResponse>, Failure> {
+    let mut response = PkiCertificateResponse::from_der(
+        &cert_store::get(cx, serial)
             .await?
             .ok_or(Failure::NotFound)?,
     )?;
-    if let Some(revocation) = cx.store.get::<Revocation>(serial).await? {
-        let register = Register::load(cx).await?;
-        let issuer = authorities::issuer_of_crl(cx, &register, &revocation.crl).await?;
-        shown.issuer_id = issuer.map(|(id, _)| id);
-        shown.revocation_time = time::seconds(revocation.at);
-        shown.revocation_time_rfc3339 = time::of_ms(revocation.at);
+    if let Some(revocation) = cx.store.get::<CertificateRevocation>(serial).await? {
+        let registry = PkiRegistry::load(cx).await?;
+        let issuer = authorities::find_issuer_for_crl(cx, &registry, &revocation.crl).await?;
+        response.issuer_id = issuer.map(|(id, _)| id);
+        response.revocation_time = time::ms_to_secs(revocation.at);
+        response.revocation_time_rfc3339 = time::ms_to_rfc3339(revocation.at);
     }
-    Ok(Data(shown))
+    Ok(Data(response))
 }
 
-async fn raw(cx: Cx<'_>, serial: &str) -> Result<Vec<u8>, Failure> {
+async fn load_certificate_der(cx: Cx<'_>, serial: &str) -> Result<Vec<u8>, Failure> {
     if serial == "ca" {
-        return default_issuer(cx).await?.der();
+        return load_default_issuer(cx).await?.certificate_der();
     }
-    Ok(cert_store::find(cx, &cert_store::normal(serial))
+    Ok(cert_store::get(cx, &cert_store::normalize_serial(serial))
         .await?
         .unwrap_or_default())
 }
 
 /// The same in DER.
-pub(crate) async fn der(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Raw, Failure> {
-    Ok(Raw("application/pkix-cert", raw(cx, &serial).await?))
+pub(crate) async fn read_certificate_der(
+    cx: Cx<'_>,
+    PkiCertificatePath { serial }: PkiCertificatePath,
+) -> Result<RawResponse, Failure> {
+    Ok(RawResponse(
+        "application/pkix-cert",
+        load_certificate_der(cx, &serial).await?,
+    ))
 }
 
 /// The same in PEM.
-pub(crate) async fn pem(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Raw, Failure> {
-    let text = match raw(cx, &serial).await?.as_slice() {
+pub(crate) async fn read_certificate_pem(
+    cx: Cx<'_>,
+    PkiCertificatePath { serial }: PkiCertificatePath,
+) -> Result<RawResponse, Failure> {
+    let text = match load_certificate_der(cx, &serial).await?.as_slice() {
         [] => String::new(),
-        der => short(x509::pem("CERTIFICATE", der)),
+        der => trim_pem(x509::encode_pem("CERTIFICATE", der)),
     };
-    Ok(Raw("application/pem-certificate-chain", text.into_bytes()))
+    Ok(RawResponse(
+        "application/pem-certificate-chain",
+        text.into_bytes(),
+    ))
 }
 
 /// Where there is no issuer yet, there is nothing.
-async fn has_issuer(cx: Cx<'_>) -> Result<bool, Failure> {
-    Ok(!Register::load(cx).await?.default_issuer.is_empty())
+async fn has_default_issuer(cx: Cx<'_>) -> Result<bool, Failure> {
+    Ok(!PkiRegistry::load(cx).await?.default_issuer.is_empty())
 }
 
 /// The default issuer's certificate in DER.
-pub(crate) async fn ca(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
-    let der = if has_issuer(cx).await? {
-        default_issuer(cx).await?.der()?
+pub(crate) async fn read_ca_der(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
+    let der = if has_default_issuer(cx).await? {
+        load_default_issuer(cx).await?.certificate_der()?
     } else {
         Vec::new()
     };
-    Ok(Raw("application/pkix-cert", der))
+    Ok(RawResponse("application/pkix-cert", der))
 }
 
 /// In PEM.
-pub(crate) async fn ca_pem(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
-    let text = if has_issuer(cx).await? {
-        short(default_issuer(cx).await?.pem()?)
+pub(crate) async fn read_ca_pem(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
+    let text = if has_default_issuer(cx).await? {
+        trim_pem(load_default_issuer(cx).await?.certificate_pem()?)
     } else {
         String::new()
     };
-    Ok(Raw("application/pem-certificate-chain", text.into_bytes()))
+    Ok(RawResponse(
+        "application/pem-certificate-chain",
+        text.into_bytes(),
+    ))
 }
 
 /// It and those that have signed it, in PEM.
-pub(crate) async fn ca_chain(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
-    let text = if has_issuer(cx).await? {
-        default_chain(cx).await?
+pub(crate) async fn read_ca_chain(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
+    let text = if has_default_issuer(cx).await? {
+        default_chain_pem(cx).await?
     } else {
         String::new()
     };
-    Ok(Raw("application/pkix-cert", text.into_bytes()))
+    Ok(RawResponse("application/pkix-cert", text.into_bytes()))
 }
 
 /// Serial numbers of what has been issued.
-pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(page_of(cx, FOLDER).await?)
+pub(crate) async fn list_certificates(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(list_serials_page(cx, FOLDER).await?)
 }
 
 /// Serial numbers of what is revoked.
-pub(crate) async fn revoked(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(page_of(cx, Revocation::FOLDER).await?)
+pub(crate) async fn list_revoked(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(list_serials_page(cx, CertificateRevocation::FOLDER).await?)
 }
 
-async fn page_of(cx: Cx<'_>, folder: &str) -> Result<Vec<String>, Failure> {
+async fn list_serials_page(cx: Cx<'_>, folder: &str) -> Result<Vec<String>, Failure> {
     let mut page = cx.page()?;
-    page.after = cert_store::normal(&page.after);
+    page.after = cert_store::normalize_serial(&page.after);
     cx.store.list_page(folder, &page).await
 }
 
 /// Most certificates that are shown with their details.
-const DETAILED: usize = 10_000;
+const MAX_DETAILED_CERTIFICATES: usize = 10_000;
 
 /// The same with what they are about.
-pub(crate) async fn detailed(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let keys = page_of(cx, FOLDER).await?;
+pub(crate) async fn list_certificates_detailed(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let keys = list_serials_page(cx, FOLDER).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
-    if keys.len() > DETAILED {
+    if keys.len() > MAX_DETAILED_CERTIFICATES {
         return Err(Failure::BadRequest(format!(
-            "there are {} certificates, and a detailed listing is limited to {DETAILED}: page through them with limit and after",
+            "there are {} certificates, and a detailed listing is limited to {MAX_DETAILED_CERTIFICATES}: page through them with limit and after",
             keys.len()
         )));
     }
-    let mut info = Map::new();
+    let mut key_info = Map::new();
     for serial in &keys {
-        if let Some(der) = cert_store::glance(cx, serial).await? {
-            info.insert(serial.clone(), details(&der)?);
+        if let Some(der) = cert_store::get_untracked(cx, serial).await? {
+            key_info.insert(serial.clone(), certificate_details(&der)?);
         }
     }
-    Answer::of(&json!({ "keys": keys, "key_info": info }))
+    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
-fn details(der: &[u8]) -> Result<Value, Failure> {
-    let certificate = x509::certificate(der)?;
+fn certificate_details(der: &[u8]) -> Result<Value, Failure> {
+    let certificate = x509::parse_certificate(der)?;
     let extensions = certificate.extensions().iter();
-    let names = x509::alt_names(extensions.map(|one| one.parsed_extension()))?;
-    let kind = Kind::of_public(certificate.public_key());
+    let names = x509::parse_sans(extensions.map(|extension| extension.parsed_extension()))?;
+    let kind = PkiKeyType::from_spki(certificate.public_key());
     let validity = certificate.validity();
     Ok(json!({
-        "common_name": x509::part(certificate.subject(), asn1::COMMON_NAME).unwrap_or_default(),
+        "common_name": x509::first_attribute(certificate.subject(), asn1::COMMON_NAME).unwrap_or_default(),
         "dns_names": names.dns,
         "issuer": certificate.issuer().to_string(),
-        "key_type": kind.map(Kind::name),
-        "key_bits": kind.map(Kind::bits),
-        "not_before": time::text(validity.not_before.timestamp()),
-        "not_after": time::text(validity.not_after.timestamp()),
+        "key_type": kind.map(PkiKeyType::name),
+        "key_bits": kind.map(PkiKeyType::bits),
+        "not_before": time::secs_to_rfc3339(validity.not_before.timestamp()),
+        "not_after": time::secs_to_rfc3339(validity.not_after.timestamp()),
     }))
 }

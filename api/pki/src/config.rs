@@ -2,67 +2,73 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature};
+use strongroom_kit::{Cx, Data, Failure, Feature, PartialUpdate, Response};
 
 use crate::{
-    authorities::{DEFAULT, Issuer, Register},
+    authorities::{DEFAULT_REF, PkiIssuer, PkiRegistry},
     revocation,
-    settings::{Cluster, CrlSettings, Urls, is_url},
+    settings::{CrlConfig, PkiClusterConfig, PkiUrlsConfig, is_url},
 };
 
 /// Changes them.
-pub(crate) async fn set_urls(cx: Cx<'_>, change: Change<Urls>) -> Result<Data<Urls>, Failure> {
-    let mut urls = change.onto(cx.store.get("").await?)?;
-    urls.check()?;
+pub(crate) async fn update_urls_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiUrlsConfig>,
+) -> Result<Data<PkiUrlsConfig>, Failure> {
+    let mut urls = change.apply_to(cx.store.get("").await?)?;
+    urls.validate()?;
     cx.store.put("", &urls)?;
-    renew_crls_with_urls(cx).await?;
+    rebuild_crls_with_urls(cx).await?;
     Ok(Data(urls))
 }
 
 /// A complete CRL names the URLs of its deltas.
-async fn renew_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
-    if CrlSettings::load(cx).await?.enable_delta {
-        revocation::renew_all(cx).await?;
+async fn rebuild_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
+    if CrlConfig::load(cx).await?.enable_delta {
+        revocation::rebuild_all_crls(cx).await?;
     }
     Ok(())
 }
 
 /// Changes it.
-pub(crate) async fn set_cluster(
+pub(crate) async fn update_cluster_config(
     cx: Cx<'_>,
-    change: Change<Cluster>,
-) -> Result<Data<Cluster>, Failure> {
-    let cluster = change.onto(cx.store.get("").await?)?;
-    for (path, what) in [
+    change: PartialUpdate<PkiClusterConfig>,
+) -> Result<Data<PkiClusterConfig>, Failure> {
+    let cluster = change.apply_to(cx.store.get("").await?)?;
+    for (path, label) in [
         (&cluster.path, "cluster"),
         (&cluster.aia_path, "aia_path for cluster"),
     ] {
         if !path.is_empty() && !is_url(path) {
-            return Err(Failure::listed(&format!(
-                "invalid, non-URL path given to {what}: {path}"
+            return Err(Failure::bad_request_multierror(&format!(
+                "invalid, non-URL path given to {label}: {path}"
             )));
         }
     }
     cx.store.put("", &cluster)?;
-    renew_crls_with_urls(cx).await?;
+    rebuild_crls_with_urls(cx).await?;
     Ok(Data(cluster))
 }
 
 /// Reads the CRL settings.
-pub(crate) async fn crl(cx: Cx<'_>, (): ()) -> Result<Data<CrlSettings>, Failure> {
-    Ok(Data(CrlSettings::load(cx).await?.response()))
+pub(crate) async fn read_crl_config(cx: Cx<'_>, (): ()) -> Result<Data<CrlConfig>, Failure> {
+    Ok(Data(CrlConfig::load(cx).await?.with_response_defaults()))
 }
 
 /// Vault's default for `max_crl_entries`, which clients send without the operator having chosen it.
 const VAULT_MAX_CRL_ENTRIES: i64 = 100_000;
 
 /// Changes it, and has lists made anew.
-pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<Answer, Failure> {
-    let old = CrlSettings::load(cx).await?;
-    let mut settings = change.onto(Some(old.clone()))?;
+pub(crate) async fn update_crl_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<CrlConfig>,
+) -> Result<Response, Failure> {
+    let old = CrlConfig::load(cx).await?;
+    let mut config = change.apply_to(Some(old.clone()))?;
     let (feature, level) = (Feature::VaultSettings, cx.store.feature_level());
     let mut warnings = Vec::new();
-    settings.max_crl_entries = match settings.max_crl_entries {
+    config.max_crl_entries = match config.max_crl_entries {
         Some(-1) | None => None,
         // As in Vault, a value that is neither a limit nor -1 changes nothing.
         Some(..=0) => old.max_crl_entries,
@@ -75,113 +81,134 @@ pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<A
         }
         limit => limit,
     };
-    feature.require_for("max_crl_entries", settings.max_crl_entries.is_some(), level)?;
-    settings.check(level)?;
-    cx.store.put("", &settings)?;
-    revocation::renew_all(cx).await?;
-    Ok(Answer {
+    feature.require_for("max_crl_entries", config.max_crl_entries.is_some(), level)?;
+    config.validate(level)?;
+    cx.store.put("", &config)?;
+    revocation::rebuild_all_crls(cx).await?;
+    Ok(Response {
         warnings,
-        ..Answer::of(&settings.response())?
+        ..Response::from_data(&config.with_response_defaults())?
     })
 }
 
 /// Default issuer configuration.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Issuers {
+pub(crate) struct PkiIssuersConfig {
     /// ID or name of the default issuer. Responses contain the ID.
     default: String,
     /// Makes each newly generated or imported issuer the default issuer.
     default_follows_latest_issuer: bool,
 }
 
-fn issuers_of(register: &Register) -> Issuers {
-    Issuers {
-        default: register.default_issuer.clone(),
-        default_follows_latest_issuer: register.default_follows_latest_issuer,
+fn issuers_config(registry: &PkiRegistry) -> PkiIssuersConfig {
+    PkiIssuersConfig {
+        default: registry.default_issuer.clone(),
+        default_follows_latest_issuer: registry.default_follows_latest_issuer,
     }
 }
 
 /// Which it is.
-pub(crate) async fn issuers(cx: Cx<'_>, (): ()) -> Result<Data<Issuers>, Failure> {
-    Ok(Data(issuers_of(&Register::load(cx).await?)))
+pub(crate) async fn read_issuers_config(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<PkiIssuersConfig>, Failure> {
+    Ok(Data(issuers_config(&PkiRegistry::load(cx).await?)))
 }
 
 /// Changes it.
-pub(crate) async fn set_issuers(cx: Cx<'_>, change: Change<Issuers>) -> Result<Answer, Failure> {
-    let mut register = Register::load(cx).await?;
-    let wanted = change.onto(Some(issuers_of(&register)))?;
-    if change.names("default") {
-        choose(cx, &mut register, &wanted.default).await?;
+pub(crate) async fn update_issuers_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiIssuersConfig>,
+) -> Result<Response, Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    let config = change.apply_to(Some(issuers_config(&registry)))?;
+    if change.has_field("default") {
+        set_default_issuer(cx, &mut registry, &config.default).await?;
     }
-    register.default_follows_latest_issuer = wanted.default_follows_latest_issuer;
-    register.save(cx)?;
-    let answer = Answer::of(&issuers_of(&register))?;
-    let issuer = cx.store.get::<Issuer>(&register.default_issuer).await?;
+    registry.default_follows_latest_issuer = config.default_follows_latest_issuer;
+    registry.save(cx)?;
+    let response = Response::from_data(&issuers_config(&registry))?;
+    let issuer = cx.store.get::<PkiIssuer>(&registry.default_issuer).await?;
     if issuer.is_some_and(|issuer| issuer.key_id.is_empty()) {
-        let why = "The default issuer has no private key, so it cannot sign certificates or CRLs. Import its key, or choose another default.";
-        return Ok(answer.warn(why));
+        let warning = "The default issuer has no private key, so it cannot sign certificates or CRLs. Import its key, or choose another default.";
+        return Ok(response.with_warning(warning));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn choose(cx: Cx<'_>, register: &mut Register, reference: &str) -> Result<(), Failure> {
-    if matches!(reference, "" | DEFAULT) {
-        return Err(Failure::bad("default must be the name or ID of an issuer"));
+async fn set_default_issuer(
+    cx: Cx<'_>,
+    registry: &mut PkiRegistry,
+    issuer_ref: &str,
+) -> Result<(), Failure> {
+    if matches!(issuer_ref, "" | DEFAULT_REF) {
+        return Err(Failure::bad_request(
+            "default must be the name or ID of an issuer",
+        ));
     }
-    let found = register.issuer(reference);
-    let id = found
-        .map_err(|why| Failure::BadRequest(format!("Error resolving issuer reference: {why}")))?;
-    if id != register.default_issuer {
+    let resolved = registry.resolve_issuer(issuer_ref);
+    let id = resolved.map_err(|reason| {
+        Failure::BadRequest(format!("Error resolving issuer reference: {reason}"))
+    })?;
+    if id != registry.default_issuer {
         // `crl` now returns another CRL, which must not look older to a conditional request.
-        revocation::renew(cx, &cx.store.need::<Issuer>(id).await?.crl).await?;
-        register.default_issuer = id.to_owned();
+        revocation::rebuild_crl(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl).await?;
+        registry.default_issuer = id.to_owned();
     }
     Ok(())
 }
 
 /// Selects the new default issuer.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Replacement {
+pub(crate) struct ReplaceRootRequest {
     /// ID or name of the issuer that becomes the default issuer.
-    #[serde(default = "next")]
+    #[serde(default = "default_replacement_name")]
     default: String,
 }
 
-fn next() -> String {
+fn default_replacement_name() -> String {
     "next".to_owned()
 }
 
 /// Puts the issuer that `root/rotate` has made in the default one's place.
-pub(crate) async fn replace(cx: Cx<'_>, with: Replacement) -> Result<Data<Issuers>, Failure> {
-    let mut register = Register::load(cx).await?;
-    choose(cx, &mut register, &with.default).await?;
-    register.save(cx)?;
-    Ok(Data(issuers_of(&register)))
+pub(crate) async fn replace_root(
+    cx: Cx<'_>,
+    params: ReplaceRootRequest,
+) -> Result<Data<PkiIssuersConfig>, Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    set_default_issuer(cx, &mut registry, &params.default).await?;
+    registry.save(cx)?;
+    Ok(Data(issuers_config(&registry)))
 }
 
 /// Default key configuration.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Keys {
+pub(crate) struct PkiKeysConfig {
     /// ID or name of the default key. Responses contain the ID.
     #[serde(default)]
     default: String,
 }
 
 /// Which it is.
-pub(crate) async fn keys(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    let default = Register::load(cx).await?.default_key;
-    Ok(Data(Keys { default }))
+pub(crate) async fn read_keys_config(cx: Cx<'_>, (): ()) -> Result<Data<PkiKeysConfig>, Failure> {
+    let default = PkiRegistry::load(cx).await?.default_key;
+    Ok(Data(PkiKeysConfig { default }))
 }
 
 /// Changes it.
-pub(crate) async fn set_keys(cx: Cx<'_>, wanted: Keys) -> Result<Data<Keys>, Failure> {
-    if matches!(wanted.default.as_str(), "" | DEFAULT) {
-        return Err(Failure::bad("default must be the name or ID of a key"));
+pub(crate) async fn update_keys_config(
+    cx: Cx<'_>,
+    params: PkiKeysConfig,
+) -> Result<Data<PkiKeysConfig>, Failure> {
+    if matches!(params.default.as_str(), "" | DEFAULT_REF) {
+        return Err(Failure::bad_request(
+            "default must be the name or ID of a key",
+        ));
     }
-    let mut register = Register::load(cx).await?;
-    register.default_key = register.key(&wanted.default)?.to_owned();
-    register.save(cx)?;
-    let default = register.default_key;
-    Ok(Data(Keys { default }))
+    let mut registry = PkiRegistry::load(cx).await?;
+    registry.default_key = registry.resolve_key(&params.default)?.to_owned();
+    registry.save(cx)?;
+    let default = registry.default_key;
+    Ok(Data(PkiKeysConfig { default }))
 }

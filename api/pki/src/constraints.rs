@@ -14,14 +14,14 @@ use x509_parser::{
 use yasna::Tag;
 
 use crate::{
-    asn1::{self, AltNames, Extension},
-    name_syntax::{is_host, uri_host},
+    asn1::{self, DerExtension, SubjectAltNames},
+    name_syntax::{is_hostname, uri_host},
     x509,
 };
 
 /// The `permitted_*` or the `excluded_*` fields of a request.
 #[derive(Clone, Copy)]
-pub(crate) struct Subtrees<'a> {
+pub(crate) struct NameConstraintSubtrees<'a> {
     pub(crate) dns_domains: &'a [String],
     pub(crate) ip_ranges: &'a [String],
     pub(crate) email_addresses: &'a [String],
@@ -29,35 +29,36 @@ pub(crate) struct Subtrees<'a> {
 }
 
 /// The name constraints extension; `None` if there are no constraints.
-pub(crate) fn extension(
-    permitted: Subtrees<'_>,
-    excluded: Subtrees<'_>,
-) -> Result<Option<Extension>, Failure> {
+pub(crate) fn name_constraints_extension(
+    permitted: NameConstraintSubtrees<'_>,
+    excluded: NameConstraintSubtrees<'_>,
+) -> Result<Option<DerExtension>, Failure> {
     excluded.check_exclusions()?;
     let lists = [
-        (0, permitted.general_names("permitted")?),
-        (1, excluded.general_names("excluded")?),
+        (0, permitted.to_general_names("permitted")?),
+        (1, excluded.to_general_names("excluded")?),
     ];
     if lists.iter().all(|(_, names)| names.is_empty()) {
         return Ok(None);
     }
     let value = asn1::sequence(|der| {
-        for (list, names) in lists.iter().filter(|(_, names)| !names.is_empty()) {
+        for (list_tag, names) in lists.iter().filter(|(_, names)| !names.is_empty()) {
             der.next()
-                .write_tagged_implicit(Tag::context(*list), |der| {
+                .write_tagged_implicit(Tag::context(*list_tag), |der| {
                     der.write_sequence(|der| {
                         for (tag, name) in names {
-                            der.next()
-                                .write_sequence(|der| asn1::bytes(der.next(), *tag, name));
+                            der.next().write_sequence(|der| {
+                                asn1::write_tagged_bytes(der.next(), *tag, name)
+                            });
                         }
                     });
                 });
         }
     });
-    Ok(Some(Extension::new(asn1::NAME_CONSTRAINTS, true, value)))
+    Ok(Some(DerExtension::new(asn1::NAME_CONSTRAINTS, true, value)))
 }
 
-impl Subtrees<'_> {
+impl NameConstraintSubtrees<'_> {
     /// A wildcard or a URL in the place of a domain matches no name, so it would exclude nothing.
     fn check_exclusions(self) -> Result<(), Failure> {
         for (field, values) in [
@@ -75,26 +76,32 @@ impl Subtrees<'_> {
     }
 
     /// The tag and content of each `GeneralName`.
-    fn general_names(self, prefix: &str) -> Result<Vec<(u64, Vec<u8>)>, Failure> {
+    fn to_general_names(self, prefix: &str) -> Result<Vec<(u64, Vec<u8>)>, Failure> {
         type Encode = fn(&str) -> Option<Vec<u8>>;
         let domain = "a domain in ASCII, such as example.com or .example.com";
         let fields: [(_, _, _, Encode, _); 4] = [
-            ("dns_domains", self.dns_domains, 2, domain_bytes, domain),
+            ("dns_domains", self.dns_domains, 2, encode_domain, domain),
             (
                 "ip_ranges",
                 self.ip_ranges,
                 7,
-                range_bytes,
+                encode_ip_range,
                 "a CIDR range, such as 10.0.0.0/8",
             ),
             (
                 "email_addresses",
                 self.email_addresses,
                 1,
-                email_bytes,
+                encode_email,
                 "an email address or a domain",
             ),
-            ("uri_domains", self.uri_domains, 6, uri_domain_bytes, domain),
+            (
+                "uri_domains",
+                self.uri_domains,
+                6,
+                encode_uri_domain,
+                domain,
+            ),
         ];
         let mut names = Vec::new();
         for (field, values, tag, encode, expected) in fields {
@@ -112,40 +119,40 @@ impl Subtrees<'_> {
 }
 
 /// An empty domain matches every name.
-fn domain_bytes(text: &str) -> Option<Vec<u8>> {
+fn encode_domain(text: &str) -> Option<Vec<u8>> {
     let is_label =
         |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
     let domain = text.strip_prefix('.').unwrap_or(text);
     (domain.is_empty() || domain.split('.').all(is_label)).then(|| text.into())
 }
 
-fn range_bytes(text: &str) -> Option<Vec<u8>> {
+fn encode_ip_range(text: &str) -> Option<Vec<u8>> {
     Some(match text.parse().ok()? {
         IpNet::V4(range) => [range.network().octets(), range.netmask().octets()].concat(),
         IpNet::V6(range) => [range.network().octets(), range.netmask().octets()].concat(),
     })
 }
 
-fn email_bytes(text: &str) -> Option<Vec<u8>> {
+fn encode_email(text: &str) -> Option<Vec<u8>> {
     match text.split_once('@') {
         Some((local, host)) => {
-            (!local.is_empty() && local.is_ascii() && is_host(host)).then(|| text.into())
+            (!local.is_empty() && local.is_ascii() && is_hostname(host)).then(|| text.into())
         }
-        None => domain_bytes(text),
+        None => encode_domain(text),
     }
 }
 
-fn uri_domain_bytes(text: &str) -> Option<Vec<u8>> {
-    domain_bytes(text).filter(|_| text.parse::<IpAddr>().is_err())
+fn encode_uri_domain(text: &str) -> Option<Vec<u8>> {
+    encode_domain(text).filter(|_| text.parse::<IpAddr>().is_err())
 }
 
 /// Rejects a new certificate whose names violate the constraints on every path from its issuer, the first of `chain`, upwards.
-pub(crate) fn check(
+pub(crate) fn check_chain(
     chain: &[Vec<u8>],
     subject: &[u8],
-    extensions: &[Extension],
+    extensions: &[DerExtension],
 ) -> Result<(), Failure> {
-    let chain = chain.iter().map(|der| x509::certificate(der));
+    let chain = chain.iter().map(|der| x509::parse_certificate(der));
     let chain = chain.collect::<Result<Vec<_>, _>>()?;
     if chain
         .iter()
@@ -153,12 +160,12 @@ pub(crate) fn check(
     {
         return Ok(());
     }
-    let names = names_in(subject, extensions)?;
+    let names = constrained_names(subject, extensions)?;
     let mut violation = None;
     let (mut pending, mut seen) = (Vec::from_iter(chain.first()), vec![0]);
     while let Some(ca) = pending.pop() {
-        if let Err(why) = check_ca(ca, &names) {
-            violation.get_or_insert(why);
+        if let Err(reason) = check_ca(ca, &names) {
+            violation.get_or_insert(reason);
             continue;
         }
         let parents = chain.iter().enumerate();
@@ -168,60 +175,70 @@ pub(crate) fn check(
         if parents.is_empty() || x509::is_signed_by(ca, ca) {
             return Ok(());
         }
-        for (at, parent) in parents {
-            if !seen.contains(&at) {
-                seen.push(at);
+        for (index, parent) in parents {
+            if !seen.contains(&index) {
+                seen.push(index);
                 pending.push(parent);
             }
         }
     }
-    violation.map_or(Ok(()), |why| {
+    violation.map_or(Ok(()), |reason| {
         Err(Failure::BadRequest(format!(
-            "the name constraints of the CA chain forbid this name: {why}"
+            "the name constraints of the CA chain forbid this name: {reason}"
         )))
     })
 }
 
 /// The names to which relying parties apply constraints.
-fn names_in(subject: &[u8], extensions: &[Extension]) -> Result<AltNames, Failure> {
-    let malformed = || Failure::bad("the subject or its alternative names are malformed");
-    let find = |id| extensions.iter().find(|one| x509::is(&one.id, id));
-    let mut names = AltNames::default();
-    if let Some(extension) = find(asn1::ALT_NAMES) {
+fn constrained_names(
+    subject: &[u8],
+    extensions: &[DerExtension],
+) -> Result<SubjectAltNames, Failure> {
+    let malformed = || Failure::bad_request("the subject or its alternative names are malformed");
+    let find = |id| {
+        extensions
+            .iter()
+            .find(|candidate| x509::oid_equals(&candidate.oid, id))
+    };
+    let mut names = SubjectAltNames::default();
+    if let Some(extension) = find(asn1::SUBJECT_ALT_NAME) {
         let (_, parsed) = <_>::from_der(&extension.value).map_err(|_| malformed())?;
-        names = x509::alt_names([&ParsedExtension::SubjectAlternativeName(parsed)])?;
+        names = x509::parse_sans([&ParsedExtension::SubjectAlternativeName(parsed)])?;
     }
     let (_, subject) = X509Name::from_der(subject).map_err(|_| malformed())?;
     names
         .emails
-        .extend(x509::parts(&subject, asn1::EMAIL_ADDRESS));
+        .extend(x509::attribute_values(&subject, asn1::EMAIL_ADDRESS));
     let is_leaf = find(asn1::BASIC_CONSTRAINTS)
-        .is_none_or(|one| one.value == asn1::basic_constraints(None).value);
+        .is_none_or(|candidate| candidate.value == asn1::basic_constraints(None).value);
     if is_leaf && names.dns.is_empty() {
         // Clients such as OpenSSL then take the common name for the host name.
-        names.dns = x509::parts(&subject, asn1::COMMON_NAME);
-        names
-            .dns
-            .retain(|name| name.contains('.') && is_host(name) && name.parse::<IpAddr>().is_err());
+        names.dns = x509::attribute_values(&subject, asn1::COMMON_NAME);
+        names.dns.retain(|name| {
+            name.contains('.') && is_hostname(name) && name.parse::<IpAddr>().is_err()
+        });
     }
     Ok(names)
 }
 
-fn check_ca(ca: &X509Certificate<'_>, names: &AltNames) -> Result<(), String> {
+fn check_ca(ca: &X509Certificate<'_>, names: &SubjectAltNames) -> Result<(), String> {
     let constraints = ca.name_constraints();
     let Some(constraints) = constraints.map_err(|_| "its name constraints are malformed")? else {
         return Ok(());
     };
-    let dns = names.dns.iter().map(|name| Name::Dns(name));
-    let emails = names.emails.iter().map(|name| Name::Email(name));
-    let uris = names.uris.iter().map(|name| Name::Uri(name));
-    let ips = names.ips.iter().map(|ip| Name::Ip(ip.to_canonical()));
-    let mut all = dns.chain(emails).chain(uris).chain(ips);
-    all.try_for_each(|name| name.check(constraints.value))
+    let dns = names.dns.iter().map(|name| ConstrainedName::Dns(name));
+    let emails = names.emails.iter().map(|name| ConstrainedName::Email(name));
+    let uris = names.uris.iter().map(|name| ConstrainedName::Uri(name));
+    let ips = names
+        .ips
+        .iter()
+        .map(|ip| ConstrainedName::Ip(ip.to_canonical()));
+    let mut all_names = dns.chain(emails).chain(uris).chain(ips);
+    all_names.try_for_each(|name| name.check(constraints.value))
 }
 
 #[derive(Clone, Copy)]
-enum Name<'a> {
+enum ConstrainedName<'a> {
     Dns(&'a str),
     Email(&'a str),
     Uri(&'a str),
@@ -230,16 +247,16 @@ enum Name<'a> {
 
 /// How a name relates to a subtree of its own type.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Relation {
+enum SubtreeRelation {
     Inside,
     Outside,
     /// A wildcard that covers a part of the subtree, or a name without a domain to compare. It satisfies no constraint.
     Ambiguous,
 }
 
-impl Name<'_> {
+impl ConstrainedName<'_> {
     fn check(self, constraints: &NameConstraints<'_>) -> Result<(), String> {
-        let relations = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<Relation> {
+        let relations = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<SubtreeRelation> {
             let subtrees = subtrees.iter().flatten();
             subtrees
                 .filter_map(|subtree| self.relation_to(&subtree.base))
@@ -247,23 +264,26 @@ impl Name<'_> {
         };
         let permitted = relations(&constraints.permitted_subtrees);
         let excluded = relations(&constraints.excluded_subtrees);
-        let why = if excluded.iter().any(|one| *one != Relation::Outside) {
+        let reason = if excluded
+            .iter()
+            .any(|relation| *relation != SubtreeRelation::Outside)
+        {
             "is excluded by a name constraint"
-        } else if !permitted.is_empty() && !permitted.contains(&Relation::Inside) {
+        } else if !permitted.is_empty() && !permitted.contains(&SubtreeRelation::Inside) {
             "is not permitted by any name constraint"
         } else {
             return Ok(());
         };
         Err(match self {
-            Self::Dns(name) => format!("DNS name {name:?} {why}"),
-            Self::Email(name) => format!("email address {name:?} {why}"),
-            Self::Uri(name) => format!("URI {name:?} {why}"),
-            Self::Ip(ip) => format!("IP address \"{ip}\" {why}"),
+            Self::Dns(name) => format!("DNS name {name:?} {reason}"),
+            Self::Email(name) => format!("email address {name:?} {reason}"),
+            Self::Uri(name) => format!("URI {name:?} {reason}"),
+            Self::Ip(ip) => format!("IP address \"{ip}\" {reason}"),
         })
     }
 
     /// `None`: the subtree is of another type.
-    fn relation_to(self, base: &GeneralName<'_>) -> Option<Relation> {
+    fn relation_to(self, base: &GeneralName<'_>) -> Option<SubtreeRelation> {
         let is_inside = match (self, base) {
             (Self::Dns(name), GeneralName::DNSName(domain)) => {
                 let is_inside = is_in_domain(name, domain);
@@ -273,12 +293,14 @@ impl Name<'_> {
                 .trim_end_matches('.')
                 .rsplit_once('@')
                 .map(|(local, host)| match constraint.rsplit_once('@') {
-                    Some((only, domain)) => local == only && host.eq_ignore_ascii_case(domain),
+                    Some((required_local, domain)) => {
+                        local == required_local && host.eq_ignore_ascii_case(domain)
+                    }
                     None => is_in_domain(host, constraint),
                 }),
             (Self::Uri(uri), GeneralName::URI(domain)) => {
-                let host =
-                    uri_host(uri).filter(|host| is_host(host) && host.parse::<IpAddr>().is_err());
+                let host = uri_host(uri)
+                    .filter(|host| is_hostname(host) && host.parse::<IpAddr>().is_err());
                 host.map(|host| is_in_domain(host, domain))
             }
             (Self::Ip(ip), GeneralName::IPAddress(range)) => Some(match ip {
@@ -288,9 +310,9 @@ impl Name<'_> {
             _ => return None,
         };
         Some(match is_inside {
-            Some(true) => Relation::Inside,
-            Some(false) => Relation::Outside,
-            None => Relation::Ambiguous,
+            Some(true) => SubtreeRelation::Inside,
+            Some(false) => SubtreeRelation::Outside,
+            None => SubtreeRelation::Ambiguous,
         })
     }
 }
@@ -298,10 +320,10 @@ impl Name<'_> {
 /// `example.com` matches itself and its subdomains, `.example.com` only the subdomains.
 fn is_in_domain(name: &str, domain: &str) -> bool {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
-    let Some(front) = name.strip_suffix(&domain.to_ascii_lowercase()) else {
+    let Some(prefix) = name.strip_suffix(&domain.to_ascii_lowercase()) else {
         return false;
     };
-    domain.is_empty() || domain.starts_with('.') || front.is_empty() || front.ends_with('.')
+    domain.is_empty() || domain.starts_with('.') || prefix.is_empty() || prefix.ends_with('.')
 }
 
 /// Whether a wildcard `name` is valid for the host `domain`.
@@ -309,8 +331,10 @@ fn wildcard_covers(name: &str, domain: &str) -> bool {
     let [name, domain] = [name, domain].map(|text| text.trim_end_matches('.').to_ascii_lowercase());
     name.split_once('.')
         .zip(domain.split_once('.'))
-        .is_some_and(|((pattern, parent), (label, other))| {
-            !label.is_empty() && parent == other && strongroom_kit::glob::matches(pattern, label)
+        .is_some_and(|((pattern, parent), (label, domain_parent))| {
+            !label.is_empty()
+                && parent == domain_parent
+                && strongroom_kit::glob::matches(pattern, label)
         })
 }
 

@@ -8,259 +8,282 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Answer, Cx, Failure, Raw, Reply as _};
+use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response};
 
 use crate::{
-    asn1::{self, Extension},
-    authorities::{Issuer, Register, Signer, issuer_in_path, private_key, urls_of},
-    crl_cache::{self, Built, Guard, SignedCrl, Version},
-    crl_entries::{Entries, Span},
-    crl_log::List,
-    heavy,
-    settings::{CrlSettings, seconds},
+    asn1::{self, DerExtension},
+    authorities::{
+        PkiIssuer, PkiRegistry, SigningIssuer, effective_urls, issuer_in_path, load_private_key,
+    },
+    cpu_work,
+    crl_cache::{self, CrlBuildResult, CrlCacheGuard, CrlVersion, SignedCrl},
+    crl_entries::{CrlEntrySpan, EncodedCrlEntries},
+    crl_log::CrlStateRecord,
+    settings::{CrlConfig, duration_secs},
     time,
-    x509::{self, Crl},
+    x509::{self, CrlHeader},
 };
 
 /// Which of an issuer's CRLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum CrlKind {
     Complete,
     Delta,
 }
 
 /// What is stored about a CRL, apart from its entries.
-struct State {
-    list: List,
-    settings: CrlSettings,
-    version: Version,
-    span: Span,
+struct CrlSnapshot {
+    state: CrlStateRecord,
+    config: CrlConfig,
+    version: CrlVersion,
+    span: CrlEntrySpan,
 }
 
-impl State {
+impl CrlSnapshot {
     /// Reads it, and renews the complete CRL if that is about to expire.
-    async fn read(cx: Cx<'_>, crl: &str, which: Which) -> Result<Self, Failure> {
-        let (mut list, settings) = list_and_settings(cx, crl).await?;
-        let expiry = seconds(&settings.expiry);
-        let grace = seconds(&settings.auto_rebuild_grace_period).min(expiry / 2);
-        let is_due = cx.request.now_ms >= after(list.complete_at, expiry - grace);
+    async fn load(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> Result<Self, Failure> {
+        let (mut state, config) = load_state_and_config(cx, crl_id).await?;
+        let expiry = duration_secs(&config.expiry);
+        let grace = duration_secs(&config.auto_rebuild_grace_period).min(expiry / 2);
+        let is_due = cx.request.now_ms >= add_seconds(state.complete_at, expiry - grace);
         // The entries are those of committed positions: this request's renewal may fail.
-        let base = if is_due { list.latest() } else { list.base() };
-        let (since, until) = match which {
-            Which::Complete => (None, base),
-            Which::Delta => (Some(base), list.latest()),
+        let base = if is_due {
+            state.delta_position()
+        } else {
+            state.complete_position()
         };
-        let stored = list.size;
+        let (since, until) = match kind {
+            CrlKind::Complete => (None, base),
+            CrlKind::Delta => (Some(base), state.delta_position()),
+        };
+        let total_revocations = state.size;
         if is_due {
-            list = list.renewed(cx, crl)?;
+            state = state.record_rebuild(cx, crl_id)?;
         }
-        let version = Version {
-            position: match which {
-                Which::Complete => list.base(),
-                Which::Delta => list.latest(),
+        let version = CrlVersion {
+            position: match kind {
+                CrlKind::Complete => state.complete_position(),
+                CrlKind::Delta => state.delta_position(),
             },
             is_committed: !is_due,
         };
         Ok(Self {
-            list,
-            settings,
+            state,
+            config,
             version,
-            span: Span {
+            span: CrlEntrySpan {
                 since,
                 until,
-                stored,
+                total_revocations,
             },
         })
     }
 }
 
 /// Reads both as of one moment: a CRL number must never be signed with the settings of another.
-async fn list_and_settings(cx: Cx<'_>, crl: &str) -> Result<(List, CrlSettings), Failure> {
-    const ATTEMPTS: usize = 4;
-    for _ in 0..ATTEMPTS {
-        let before = CrlSettings::load(cx).await?;
-        let list = List::load(cx, crl).await?;
-        let settings = CrlSettings::load(cx).await?;
-        if settings == before {
-            return Ok((list, settings));
+async fn load_state_and_config(
+    cx: Cx<'_>,
+    crl_id: &str,
+) -> Result<(CrlStateRecord, CrlConfig), Failure> {
+    const MAX_ATTEMPTS: usize = 4;
+    for _ in 0..MAX_ATTEMPTS {
+        let before = CrlConfig::load(cx).await?;
+        let state = CrlStateRecord::load(cx, crl_id).await?;
+        let config = CrlConfig::load(cx).await?;
+        if config == before {
+            return Ok((state, config));
         }
     }
     Err(Failure::Overtaken)
 }
 
 /// The CRL of the issuer that `reference` names.
-pub(crate) async fn current(cx: Cx<'_>, reference: &str, which: Which) -> Built {
-    let register = Register::load(cx).await?;
-    let id = register.issuer(reference)?;
-    let crl = &cx.store.need::<Issuer>(id).await?.crl;
-    let mut state = State::read(cx, crl, which).await?;
-    let name = format!("{}/{crl}/{which:?}", cx.request.mount.accessor);
-    let mut cache = crl_cache::lock(name).await;
-    if state.version.is_committed && cache.find(&state.version).is_none() {
+pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> CrlBuildResult {
+    let registry = PkiRegistry::load(cx).await?;
+    let id = registry.resolve_issuer(issuer_ref)?;
+    let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl;
+    let mut snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
+    let cache_key = format!("{}/{crl_id}/{kind:?}", cx.request.mount.accessor);
+    let mut cache = crl_cache::lock(cache_key).await;
+    if snapshot.version.is_committed && cache.get(&snapshot.version).is_none() {
         // The newest version also serves all requests that are waiting.
-        state = State::read(cx, crl, which).await?;
+        snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
     }
-    if let Some(built) = cache.find(&state.version) {
+    if let Some(built) = cache.get(&snapshot.version) {
         return built;
     }
-    let signer = Box::pin(signing_issuer(cx, &register, id, crl)).await?;
-    let built = Box::pin(build(cx, &signer, &state, which, &mut cache)).await?;
-    cache.keep(state.version, built.clone());
+    let signer = Box::pin(load_crl_signer(cx, &registry, id, crl_id)).await?;
+    let built = Box::pin(build_crl(cx, &signer, &snapshot, kind, &mut cache)).await?;
+    cache.store(snapshot.version, built.clone());
     built
 }
 
 /// So many seconds after a time in milliseconds.
-fn after(ms: u64, seconds: u64) -> u64 {
-    ms.saturating_add(seconds.saturating_mul(1000))
+fn add_seconds(time_ms: u64, seconds: u64) -> u64 {
+    time_ms.saturating_add(seconds.saturating_mul(1000))
 }
 
 /// Issuers with the same subject and key share a CRL, and any of them may sign it.
-async fn signing_issuer(
+async fn load_crl_signer(
     cx: Cx<'_>,
-    register: &Register,
-    preferred: &str,
-    crl: &str,
-) -> Result<Signer, Failure> {
-    let mut ids = vec![preferred];
-    ids.extend(register.issuers.keys().map(String::as_str));
+    registry: &PkiRegistry,
+    preferred_id: &str,
+    crl_id: &str,
+) -> Result<SigningIssuer, Failure> {
+    let mut ids = vec![preferred_id];
+    ids.extend(registry.issuers.keys().map(String::as_str));
     for id in ids {
-        if let Some(issuer) = cx.store.get::<Issuer>(id).await?
-            && issuer.crl == crl
-            && issuer.may("crl-signing")
+        if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await?
+            && issuer.crl == crl_id
+            && issuer.has_usage("crl-signing")
             && !issuer.key_id.is_empty()
         {
-            return Ok(Signer {
+            return Ok(SigningIssuer {
                 id: id.to_owned(),
-                der: issuer.der()?,
-                key: private_key(cx, &issuer.key_id).await?,
+                certificate_der: issuer.certificate_der()?,
+                key: load_private_key(cx, &issuer.key_id).await?,
                 issuer,
             });
         }
     }
-    Err(Failure::bad(
+    Err(Failure::bad_request(
         "cannot sign the CRL: no issuer with this subject and key has both the crl-signing usage and its private key in this mount",
     ))
 }
 
 /// An outer error is not cached.
-async fn build(
+async fn build_crl(
     cx: Cx<'_>,
-    signer: &Signer,
-    state: &State,
-    which: Which,
-    cache: &mut Guard,
-) -> Result<Built, Failure> {
-    let State {
-        list,
-        settings,
+    signer: &SigningIssuer,
+    snapshot: &CrlSnapshot,
+    kind: CrlKind,
+    cache: &mut CrlCacheGuard,
+) -> Result<CrlBuildResult, Failure> {
+    let CrlSnapshot {
+        state: crl_state,
+        config,
         version,
         span,
-    } = state;
-    let mut entries = Arc::<Entries>::default();
-    if !settings.disable {
-        entries = Entries::load(cx, &signer.issuer.crl, span, cache.entries()).await?;
-        cache.keep_entries(Arc::clone(&entries));
+    } = snapshot;
+    let mut entries = Arc::<EncodedCrlEntries>::default();
+    if !config.disable {
+        entries = EncodedCrlEntries::load(cx, &signer.issuer.crl, span, cache.entries()).await?;
+        cache.store_entries(Arc::clone(&entries));
     }
-    if let Err(too_large) = settings.check_size(entries.count()) {
+    if let Err(too_large) = config.check_size(entries.count()) {
         return Ok(Err(too_large));
     }
-    let (base, modified) = match which {
-        Which::Complete => (None, list.base_modified()),
-        Which::Delta => (Some(list.base().number), list.latest_modified()),
+    let (base_number, modified) = match kind {
+        CrlKind::Complete => (None, crl_state.complete_last_modified()),
+        CrlKind::Delta => (
+            Some(crl_state.complete_position().number),
+            crl_state.delta_last_modified(),
+        ),
     };
-    let mut extensions = standard_extensions(signer, version.position.number, base)?;
-    if which == Which::Complete && settings.enable_delta {
-        extensions.extend(freshest_crl(cx, signer).await?);
+    let mut extensions = standard_extensions(signer, version.position.number, base_number)?;
+    if kind == CrlKind::Complete && config.enable_delta {
+        extensions.extend(freshest_crl_extension(cx, signer).await?);
     }
-    let crl = Crl {
-        issuer: x509::certificate(&signer.der)?.subject().as_raw().to_vec(),
-        this_update: time::seconds(version.position.at),
+    let crl = CrlHeader {
+        issuer: x509::parse_certificate(&signer.certificate_der)?
+            .subject()
+            .as_raw()
+            .to_vec(),
+        this_update: time::ms_to_secs(version.position.changed_at_ms),
         // A delta is of no use without its complete CRL.
-        next_update: time::seconds(after(list.complete_at, seconds(&settings.expiry))),
+        next_update: time::ms_to_secs(add_seconds(
+            crl_state.complete_at,
+            duration_secs(&config.expiry),
+        )),
         extensions,
     };
     let scheme = signer.revocation_scheme();
-    let is_heavy = entries.der().len() >= heavy::LARGE_BYTES;
-    let unsigned = heavy::run_if(is_heavy, move || crl.unsigned(scheme, entries.der())).await?;
+    let is_heavy = entries.der().len() >= cpu_work::MIN_POOL_BYTES;
+    let unsigned =
+        cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, entries.der())).await?;
     let der = signer
         .key
-        .signed_in::<{ heavy::CRL_QUEUE }>(scheme, unsigned)
+        .sign_tbs_in_queue::<{ cpu_work::CRL_QUEUE }>(scheme, unsigned)
         .await?;
     Ok(Ok(Arc::new(SignedCrl::new(der, modified))))
 }
 
 /// The extensions of every CRL. A delta has the number of its complete CRL as `base`.
 pub(crate) fn standard_extensions(
-    signer: &Signer,
+    signer: &SigningIssuer,
     number: u64,
     base: Option<u64>,
-) -> Result<Vec<Extension>, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
+) -> Result<Vec<DerExtension>, Failure> {
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let mut extensions = vec![
         asn1::authority_key_id(&x509::subject_key_id(&issuer)),
-        x509::number(asn1::CRL_NUMBER, false, number),
+        x509::crl_number_extension(asn1::CRL_NUMBER, false, number),
     ];
-    extensions.extend(base.map(|base| x509::number(asn1::DELTA_CRL, true, base)));
+    extensions
+        .extend(base.map(|base| x509::crl_number_extension(asn1::DELTA_CRL_INDICATOR, true, base)));
     Ok(extensions)
 }
 
-async fn freshest_crl(cx: Cx<'_>, signer: &Signer) -> Result<Option<Extension>, Failure> {
-    let urls = match urls_of(cx, &signer.id, &signer.issuer).await {
+async fn freshest_crl_extension(
+    cx: Cx<'_>,
+    signer: &SigningIssuer,
+) -> Result<Option<DerExtension>, Failure> {
+    let urls = match effective_urls(cx, &signer.id, &signer.issuer).await {
         Ok(urls) => urls.delta_crl_distribution_points,
         // A URL template that cannot be filled in stops issuance. It must not stop revocation.
         Err(Failure::BadRequest(_)) => Vec::new(),
         Err(other) => return Err(other),
     };
-    Ok((!urls.is_empty()).then(|| asn1::crl_points(asn1::FRESHEST_CRL, &urls)))
+    Ok((!urls.is_empty()).then(|| asn1::crl_distribution_points(asn1::FRESHEST_CRL, &urls)))
 }
 
 /// The CRL that the request's path names.
-async fn requested(cx: Cx<'_>) -> Built {
-    let reference = issuer_in_path(cx).unwrap_or_default();
-    if reference.is_empty() && Register::load(cx).await?.default_issuer.is_empty() {
+async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
+    let issuer_ref = issuer_in_path(cx).unwrap_or_default();
+    if issuer_ref.is_empty() && PkiRegistry::load(cx).await?.default_issuer.is_empty() {
         return Ok(Arc::default());
     }
     let is_delta = cx.request.path.contains("crl/delta");
-    let which = if is_delta {
-        Which::Delta
+    let kind = if is_delta {
+        CrlKind::Delta
     } else {
-        Which::Complete
+        CrlKind::Complete
     };
-    current(cx, reference, which).await
+    current_crl(cx, issuer_ref, kind).await
 }
 
 /// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. A CRL that changes more than once in a second takes dates in
 /// the future, and those are not sent before they have come.
-fn dated(cx: Cx<'_>, crl: &SignedCrl, mut answer: Answer) -> Answer {
-    if !crl.der.is_empty() && crl.modified <= time::seconds(cx.request.now_ms) {
-        let date = time::http(crl.modified);
-        answer
+fn with_last_modified(cx: Cx<'_>, crl: &SignedCrl, mut response: Response) -> Response {
+    if !crl.der.is_empty() && crl.last_modified <= time::ms_to_secs(cx.request.now_ms) {
+        let date = time::secs_to_http_date(crl.last_modified);
+        response
             .headers
             .extend(date.map(|date| ("last-modified", date)));
     }
-    answer
+    response
 }
 
 /// The CRL in DER; empty if the mount has no issuer yet.
-pub(crate) async fn der(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let crl = requested(cx).await?;
-    Ok(dated(
+pub(crate) async fn read_crl_der(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let crl = crl_for_request_path(cx).await?;
+    Ok(with_last_modified(
         cx,
         &crl,
-        Raw("application/pkix-crl", crl.der.clone()).answer()?,
+        RawResponse("application/pkix-crl", crl.der.clone()).answer()?,
     ))
 }
 
 /// The CRL in PEM; empty if the mount has no issuer yet.
-pub(crate) async fn pem(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let crl = requested(cx).await?;
+pub(crate) async fn read_crl_pem(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let crl = crl_for_request_path(cx).await?;
     let text = if crl.der.is_empty() {
         ""
     } else {
         crl.pem().await?
     };
-    let body = Raw("application/x-pem-file", text.as_bytes().to_vec());
-    Ok(dated(cx, &crl, body.answer()?))
+    let body = RawResponse("application/x-pem-file", text.as_bytes().to_vec());
+    Ok(with_last_modified(cx, &crl, body.answer()?))
 }
 
 /// A CRL in a JSON response.
@@ -271,10 +294,14 @@ pub(crate) struct CrlResponse {
 }
 
 /// The CRL of one issuer in JSON.
-pub(crate) async fn json(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let crl = requested(cx).await?;
+pub(crate) async fn read_crl_json(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let crl = crl_for_request_path(cx).await?;
     let response = CrlResponse {
         crl: crl.pem().await?.to_owned(),
     };
-    Ok(dated(cx, &crl, Answer::of(&response)?))
+    Ok(with_last_modified(
+        cx,
+        &crl,
+        Response::from_data(&response)?,
+    ))
 }

@@ -13,14 +13,14 @@ use std::{
 use strongroom_kit::Failure;
 use tokio::sync::{OnceCell, OwnedMutexGuard};
 
-use crate::{crl_entries::Entries, crl_log::Position, heavy, x509};
+use crate::{cpu_work, crl_entries::EncodedCrlEntries, crl_log::CrlPosition, x509};
 
-const MAX_ENTRIES: usize = 4096;
+const MAX_CACHED_CRLS: usize = 4096;
 const MAX_BYTES: usize = 128 << 20;
 
-static CACHE: Mutex<Cache> = Mutex::new(Cache {
+static CACHE: Mutex<CrlCache> = Mutex::new(CrlCache {
     entries: BTreeMap::new(),
-    uses: 0,
+    use_count: 0,
 });
 
 /// A signed CRL.
@@ -28,147 +28,154 @@ static CACHE: Mutex<Cache> = Mutex::new(Cache {
 pub(crate) struct SignedCrl {
     pub(crate) der: Vec<u8>,
     /// `Last-Modified`, in seconds since the Unix epoch.
-    pub(crate) modified: i64,
+    pub(crate) last_modified: i64,
     pem: OnceCell<String>,
 }
 
 impl SignedCrl {
-    pub(crate) fn new(der: Vec<u8>, modified: i64) -> Self {
+    pub(crate) fn new(der: Vec<u8>, last_modified: i64) -> Self {
         Self {
             der,
-            modified,
+            last_modified,
             pem: OnceCell::new(),
         }
     }
 
     /// The CRL in PEM, which is encoded once.
     pub(crate) async fn pem(self: &Arc<Self>) -> Result<&str, Failure> {
-        let (crl, is_heavy) = (Arc::clone(self), self.der.len() >= heavy::LARGE_BYTES);
-        let encode = heavy::run_if(is_heavy, move || x509::pem("X509 CRL", &crl.der));
+        let (crl, is_heavy) = (Arc::clone(self), self.der.len() >= cpu_work::MIN_POOL_BYTES);
+        let encode =
+            cpu_work::run_on_pool_if(is_heavy, move || x509::encode_pem("X509 CRL", &crl.der));
         Ok(self.pem.get_or_try_init(|| encode).await?.as_str())
     }
 }
 
 /// A CRL, or why this version of it cannot be built, however often that is tried.
-pub(crate) type Built = Result<Arc<SignedCrl>, Failure>;
+pub(crate) type CrlBuildResult = Result<Arc<SignedCrl>, Failure>;
 
 /// Identifies the content of a CRL.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Version {
-    pub(crate) position: Position,
+pub(crate) struct CrlVersion {
+    pub(crate) position: CrlPosition,
     /// Otherwise a concurrent change may commit the same number and time.
     pub(crate) is_committed: bool,
 }
 
 #[derive(Default)]
-struct Slot {
-    built: Option<(Version, Built)>,
-    /// [`Cache::uses`] before the version of `built` was read from storage.
-    read_at: u64,
-    entries: Option<Arc<Entries>>,
+struct CrlCacheSlot {
+    built: Option<(CrlVersion, CrlBuildResult)>,
+    /// [`CrlCache::use_count`] before the version of `built` was read from storage.
+    read_at_use: u64,
+    entries: Option<Arc<EncodedCrlEntries>>,
 }
 
-struct Cache {
-    entries: BTreeMap<String, Entry>,
-    uses: u64,
+struct CrlCache {
+    entries: BTreeMap<String, CrlCacheEntry>,
+    use_count: u64,
 }
 
 #[derive(Default)]
-struct Entry {
-    slot: Arc<tokio::sync::Mutex<Slot>>,
+struct CrlCacheEntry {
+    slot: Arc<tokio::sync::Mutex<CrlCacheSlot>>,
     bytes: usize,
     last_use: u64,
 }
 
 /// Exclusive access to what is cached of one CRL.
-pub(crate) struct Guard {
-    name: String,
-    slot: OwnedMutexGuard<Slot>,
-    /// [`Cache::uses`] when the request began to wait, and when it got the lock.
-    arrived_at: u64,
-    locked_at: u64,
+pub(crate) struct CrlCacheGuard {
+    cache_key: String,
+    slot: OwnedMutexGuard<CrlCacheSlot>,
+    /// [`CrlCache::use_count`] when the request began to wait, and when it got the lock.
+    arrived_at_use: u64,
+    locked_at_use: u64,
 }
 
 /// Waits for the build of the CRL `name`, if one is in progress.
-pub(crate) async fn lock(name: String) -> Guard {
-    let (slot, arrived_at) = cache().slot(&name);
+pub(crate) async fn lock(cache_key: String) -> CrlCacheGuard {
+    let (slot, arrived_at_use) = lock_cache().touch_slot(&cache_key);
     let slot = slot.lock_owned().await;
-    let locked_at = cache().uses;
-    Guard {
-        name,
+    let locked_at_use = lock_cache().use_count;
+    CrlCacheGuard {
+        cache_key,
         slot,
-        arrived_at,
-        locked_at,
+        arrived_at_use,
+        locked_at_use,
     }
 }
 
-impl Guard {
+impl CrlCacheGuard {
     /// The CRL of this version, or a newer one that was built while the request waited.
-    pub(crate) fn find(&self, version: &Version) -> Option<Built> {
-        let (known, built) = self.slot.built.as_ref()?;
-        let is_newer = known.is_committed
-            && known.position.number > version.position.number
-            && self.slot.read_at >= self.arrived_at;
-        (known == version || is_newer).then(|| built.clone())
+    pub(crate) fn get(&self, version: &CrlVersion) -> Option<CrlBuildResult> {
+        let (cached_version, built) = self.slot.built.as_ref()?;
+        let is_newer = cached_version.is_committed
+            && cached_version.position.number > version.position.number
+            && self.slot.read_at_use >= self.arrived_at_use;
+        (cached_version == version || is_newer).then(|| built.clone())
     }
 
     /// The entries of the last build.
-    pub(crate) fn entries(&self) -> Option<Arc<Entries>> {
+    pub(crate) fn entries(&self) -> Option<Arc<EncodedCrlEntries>> {
         self.slot.entries.clone()
     }
 
     /// Keeps entries for the next build, even if this one fails.
-    pub(crate) fn keep_entries(&mut self, entries: Arc<Entries>) {
+    pub(crate) fn store_entries(&mut self, entries: Arc<EncodedCrlEntries>) {
         self.slot.entries = Some(entries);
-        self.account();
+        self.update_size();
     }
 
     /// Keeps a CRL. If its version is committed, that must have been read while this lock was held.
-    pub(crate) fn keep(&mut self, version: Version, built: Built) {
+    pub(crate) fn store(&mut self, version: CrlVersion, built: CrlBuildResult) {
         self.slot.built = Some((version, built));
-        self.slot.read_at = self.locked_at;
-        self.account();
+        self.slot.read_at_use = self.locked_at_use;
+        self.update_size();
     }
 
-    fn account(&self) {
+    fn update_size(&self) {
         let crl = self.slot.built.as_ref();
-        let der = crl.map_or(0, |(_, built)| built.as_ref().map_or(0, |it| it.der.len()));
-        let entries = self.slot.entries.as_ref().map_or(0, |it| it.memory());
+        let der_len = crl.map_or(0, |(_, built)| {
+            built.as_ref().map_or(0, |value| value.der.len())
+        });
+        let entries_size = self
+            .slot
+            .entries
+            .as_ref()
+            .map_or(0, |value| value.memory_bytes());
         // Its PEM is a third larger.
-        cache().resize(&self.name, der * 7 / 3 + entries);
+        lock_cache().resize(&self.cache_key, der_len * 7 / 3 + entries_size);
     }
 }
 
-fn cache() -> MutexGuard<'static, Cache> {
+fn lock_cache() -> MutexGuard<'static, CrlCache> {
     CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Cache {
-    fn slot(&mut self, name: &str) -> (Arc<tokio::sync::Mutex<Slot>>, u64) {
-        if !self.entries.contains_key(name) && self.entries.len() >= MAX_ENTRIES {
-            self.evict_other_than(name);
+impl CrlCache {
+    fn touch_slot(&mut self, cache_key: &str) -> (Arc<tokio::sync::Mutex<CrlCacheSlot>>, u64) {
+        if !self.entries.contains_key(cache_key) && self.entries.len() >= MAX_CACHED_CRLS {
+            self.evict_other_than(cache_key);
         }
-        self.uses += 1;
-        let entry = self.entries.entry(name.to_owned()).or_default();
-        entry.last_use = self.uses;
-        (Arc::clone(&entry.slot), self.uses)
+        self.use_count += 1;
+        let entry = self.entries.entry(cache_key.to_owned()).or_default();
+        entry.last_use = self.use_count;
+        (Arc::clone(&entry.slot), self.use_count)
     }
 
-    fn resize(&mut self, name: &str, bytes: usize) {
-        if let Some(entry) = self.entries.get_mut(name) {
+    fn resize(&mut self, cache_key: &str, bytes: usize) {
+        if let Some(entry) = self.entries.get_mut(cache_key) {
             entry.bytes = bytes;
         }
         let mut total: usize = self.entries.values().map(|entry| entry.bytes).sum();
         while total > MAX_BYTES
-            && let Some(evicted) = self.evict_other_than(name)
+            && let Some(evicted) = self.evict_other_than(cache_key)
         {
             total -= evicted.bytes;
         }
     }
 
     /// Evicts the least recently used entry.
-    fn evict_other_than(&mut self, name: &str) -> Option<Entry> {
-        let others = self.entries.iter().filter(|(other, _)| *other != name);
+    fn evict_other_than(&mut self, cache_key: &str) -> Option<CrlCacheEntry> {
+        let others = self.entries.iter().filter(|(other, _)| *other != cache_key);
         let oldest = others.min_by_key(|(_, entry)| entry.last_use)?.0.clone();
         self.entries.remove(&oldest)
     }
@@ -181,20 +188,20 @@ mod tests {
     use super::*;
 
     /// Requests version `seen` of a CRL whose stored version is `stored` once the request has the lock.
-    async fn fetch(builds: &AtomicU32, name: &str, seen: u64, stored: u64) {
+    async fn fetch(builds: &AtomicU32, cache_key: &str, seen: u64, stored: u64) {
         let version = |number| {
-            let mut position = Position::default();
+            let mut position = CrlPosition::default();
             position.number = number;
-            Version {
+            CrlVersion {
                 position,
                 is_committed: true,
             }
         };
-        let mut guard = lock(name.to_owned()).await;
-        if guard.find(&version(seen)).is_none() {
+        let mut guard = lock(cache_key.to_owned()).await;
+        if guard.get(&version(seen)).is_none() {
             tokio::task::yield_now().await;
             builds.fetch_add(1, Relaxed);
-            guard.keep(version(stored), Ok(Arc::default()));
+            guard.store(version(stored), Ok(Arc::default()));
         }
     }
 

@@ -5,110 +5,121 @@ use std::sync::Arc;
 use strongroom_kit::{Cx, Failure};
 
 use crate::{
-    crl_log::{self, Change, Position},
-    heavy, revoked, time,
-    x509::Revoked,
+    cpu_work,
+    crl_log::{self, CrlChange, CrlPosition},
+    revocation_store, time,
+    x509::RevokedCertificateEntry,
 };
 
 /// Reading one change costs about as much as listing this many revocations.
 const NAMES_PER_CHANGE: u64 = 4;
 /// Up to this many changes are read even if a listing would cost less.
-const FEW_CHANGES: u64 = 1000;
+const MIN_CHANGES_BEFORE_LISTING: u64 = 1000;
 
 /// The revocations between two committed positions, oldest first.
 #[derive(Default)]
-pub(crate) struct Entries {
+pub(crate) struct EncodedCrlEntries {
     /// `None` for a complete CRL.
-    since: Option<Position>,
-    until: Position,
+    since: Option<CrlPosition>,
+    until: CrlPosition,
     der: Vec<u8>,
     /// For each entry in `der`, its time in milliseconds since the Unix epoch and its length.
     index: Vec<(u64, usize)>,
 }
 
 /// Which entries a CRL has.
-pub(crate) struct Span {
+pub(crate) struct CrlEntrySpan {
     /// `None` for a complete CRL.
-    pub(crate) since: Option<Position>,
-    pub(crate) until: Position,
+    pub(crate) since: Option<CrlPosition>,
+    pub(crate) until: CrlPosition,
     /// The number of all revocations of the issuer, if it is known.
-    pub(crate) stored: Option<u64>,
+    pub(crate) total_revocations: Option<u64>,
 }
 
-impl Entries {
+impl EncodedCrlEntries {
     pub(crate) fn count(&self) -> usize {
         self.index.len()
     }
 
     /// Bytes that it takes.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.der.capacity() + self.index.capacity() * size_of::<(u64, usize)>()
     }
 
     /// The entries of `span`, derived from those that are `known` if possible.
     pub(crate) async fn load(
         cx: Cx<'_>,
-        crl: &str,
-        span: &Span,
-        known: Option<Arc<Self>>,
+        crl_id: &str,
+        span: &CrlEntrySpan,
+        cached: Option<Arc<Self>>,
     ) -> Result<Arc<Self>, Failure> {
-        let known = known.filter(|known| known.since == span.since);
+        let cached = cached.filter(|cached| cached.since == span.since);
         let empty_delta = span.since.clone().map(|base| Self {
             since: Some(base.clone()),
             until: base,
             ..Self::default()
         });
-        for start in [known, empty_delta.map(Arc::new)].into_iter().flatten() {
+        for start in [cached, empty_delta.map(Arc::new)].into_iter().flatten() {
             if start.until == span.until {
                 return Ok(start);
             }
-            let behind = span.until.number.saturating_sub(start.until.number);
-            let listing_cost = span.stored.map(|stored| stored / NAMES_PER_CHANGE);
-            if listing_cost.is_some_and(|cost| behind > cost.max(FEW_CHANGES)) {
+            let lag = span.until.number.saturating_sub(start.until.number);
+            let listing_cost = span.total_revocations.map(|total| total / NAMES_PER_CHANGE);
+            if listing_cost.is_some_and(|cost| lag > cost.max(MIN_CHANGES_BEFORE_LISTING)) {
                 break;
             }
-            if let Some(changes) = crl_log::between(cx, crl, &start.until, &span.until).await? {
-                let is_heavy = start.count() + changes.len() >= heavy::MANY_ENTRIES;
+            if let Some(changes) =
+                crl_log::changes_between(cx, crl_id, &start.until, &span.until).await?
+            {
+                let is_heavy = start.count() + changes.len() >= cpu_work::MIN_POOL_CRL_ENTRIES;
                 let until = span.until.clone();
-                let update = move || Arc::new(start.updated(&changes, until));
-                return heavy::run_if(is_heavy, update).await;
+                let update = move || Arc::new(start.with_changes(&changes, until));
+                return cpu_work::run_on_pool_if(is_heavy, update).await;
             }
         }
-        let names = cx.store.list(&revoked::entries(crl)).await?;
+        let names = cx
+            .store
+            .list(&revocation_store::crl_entries_folder(crl_id))
+            .await?;
         let (since, until) = (span.since.clone(), span.until.clone());
-        let is_heavy = names.len() >= heavy::MANY_ENTRIES;
-        heavy::run_if(is_heavy, move || {
-            Arc::new(Self::listed(&names, since, until))
+        let is_heavy = names.len() >= cpu_work::MIN_POOL_CRL_ENTRIES;
+        cpu_work::run_on_pool_if(is_heavy, move || {
+            Arc::new(Self::from_listing(&names, since, until))
         })
         .await
     }
 
-    fn listed(names: &[String], since: Option<Position>, until: Position) -> Self {
-        let first = since.as_ref().map_or(0, |base| base.at.saturating_add(1));
-        let times = first..=until.at;
-        let all = names.iter().filter_map(|name| {
-            let (serial, at) = name.split_once(',')?;
+    fn from_listing(names: &[String], since: Option<CrlPosition>, until: CrlPosition) -> Self {
+        let first_ms = since
+            .as_ref()
+            .map_or(0, |base| base.changed_at_ms.saturating_add(1));
+        let times = first_ms..=until.changed_at_ms;
+        let revocations = names.iter().filter_map(|name| {
+            let (serial, revoked_at_ms) = name.split_once(',')?;
             Some((
-                at.parse::<u64>().ok().filter(|at| times.contains(at))?,
+                revoked_at_ms
+                    .parse::<u64>()
+                    .ok()
+                    .filter(|revoked_at_ms| times.contains(revoked_at_ms))?,
                 serial,
             ))
         });
-        let mut all: Vec<_> = all.collect();
-        all.sort_unstable();
+        let mut revocations: Vec<_> = revocations.collect();
+        revocations.sort_unstable();
         let mut entries = Self {
             since,
             until,
             ..Self::default()
         };
-        for (at, serial) in all {
-            if let Some(der) = entry_der(serial, at) {
-                entries.push(at, &der);
+        for (revoked_at_ms, serial) in revocations {
+            if let Some(der) = entry_der(serial, revoked_at_ms) {
+                entries.push(revoked_at_ms, &der);
             }
         }
-        entries.shrunk()
+        entries.shrink_to_fit()
     }
 
-    fn updated(&self, changes: &[Change], until: Position) -> Self {
+    fn with_changes(&self, changes: &[CrlChange], until: CrlPosition) -> Self {
         let removed = changes.iter().flat_map(|change| &change.removed);
         // Imported revocations may have the same time.
         let mut removed: Vec<_> = removed
@@ -120,33 +131,35 @@ impl Entries {
             until,
             ..Self::default()
         };
-        let mut keep = |at: u64, der: &[u8]| {
-            let found = removed.binary_search_by(|one| (one.0, one.1.as_slice()).cmp(&(at, der)));
-            if found.is_err() {
-                entries.push(at, der);
+        let mut push_unless_removed = |revoked_at_ms: u64, der: &[u8]| {
+            let removed_index = removed.binary_search_by(|removal| {
+                (removal.0, removal.1.as_slice()).cmp(&(revoked_at_ms, der))
+            });
+            if removed_index.is_err() {
+                entries.push(revoked_at_ms, der);
             }
         };
         let mut rest = self.der.as_slice();
-        for (at, len) in &self.index {
-            let (der, after) = rest.split_at(*len);
-            keep(*at, der);
-            rest = after;
+        for (revoked_at_ms, len) in &self.index {
+            let (der, remaining) = rest.split_at(*len);
+            push_unless_removed(*revoked_at_ms, der);
+            rest = remaining;
         }
         for change in changes {
             let added = change.added.as_deref();
             if let Some(der) = added.and_then(|serial| entry_der(serial, change.at)) {
-                keep(change.at, &der);
+                push_unless_removed(change.at, &der);
             }
         }
-        entries.shrunk()
+        entries.shrink_to_fit()
     }
 
-    fn push(&mut self, at: u64, der: &[u8]) {
+    fn push(&mut self, revoked_at_ms: u64, der: &[u8]) {
         self.der.extend_from_slice(der);
-        self.index.push((at, der.len()));
+        self.index.push((revoked_at_ms, der.len()));
     }
 
-    fn shrunk(mut self) -> Self {
+    fn shrink_to_fit(mut self) -> Self {
         self.der.shrink_to_fit();
         self.index.shrink_to_fit();
         self
@@ -158,11 +171,11 @@ impl Entries {
     }
 }
 
-fn entry_der(serial: &str, at: u64) -> Option<Vec<u8>> {
-    let revoked = Revoked {
+fn entry_der(serial: &str, revoked_at_ms: u64) -> Option<Vec<u8>> {
+    let revoked = RevokedCertificateEntry {
         serial: hex::decode(serial.replace(':', "")).ok()?,
-        at: time::seconds(at),
+        revoked_at_secs: time::ms_to_secs(revoked_at_ms),
         extensions: Vec::new(),
     };
-    Some(revoked.der())
+    Some(revoked.to_der())
 }

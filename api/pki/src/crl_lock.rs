@@ -10,23 +10,23 @@ use std::{
 use strongroom_kit::Cx;
 use tokio::sync::OwnedMutexGuard;
 
-type Lock = tokio::sync::Mutex<()>;
+type CrlMountLock = tokio::sync::Mutex<()>;
 
 /// By mount accessor.
-static LOCKS: Mutex<BTreeMap<String, Weak<Lock>>> = Mutex::new(BTreeMap::new());
+static MOUNT_LOCKS: Mutex<BTreeMap<String, Weak<CrlMountLock>>> = Mutex::new(BTreeMap::new());
 
 /// Waits for earlier changes, in order of arrival. Hold the guard from before reading a CRL's state until the change is committed.
 pub(crate) async fn acquire(cx: Cx<'_>) -> OwnedMutexGuard<()> {
-    of_mount(cx.request.mount.accessor).lock_owned().await
+    lock_for_mount(cx.request.mount.accessor).lock_owned().await
 }
 
-fn of_mount(accessor: &str) -> Arc<Lock> {
-    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+fn lock_for_mount(accessor: &str) -> Arc<CrlMountLock> {
+    let mut locks = MOUNT_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(lock) = locks.get(accessor).and_then(Weak::upgrade) {
         return lock;
     }
     locks.retain(|_, lock| lock.strong_count() > 0);
-    let lock = Arc::new(Lock::new(()));
+    let lock = Arc::new(CrlMountLock::new(()));
     locks.insert(accessor.to_owned(), Arc::downgrade(&lock));
     lock
 }

@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Answer, Cx, Failure, Seconds, encoding, pem};
+use strongroom_kit::{Cx, Failure, Response, Seconds, encoding, pem};
 use x509_parser::{prelude::FromDer as _, revocation_list::CertificateRevocationList};
 
 use crate::{
-    asn1::{self, Extension},
-    authorities::Signer,
+    asn1::{self, DerExtension},
+    authorities::SigningIssuer,
+    cpu_work,
     crl::{self, CrlResponse},
-    heavy, keys, time,
-    x509::{self, Crl, Revoked},
+    keys, time,
+    x509::{self, CrlHeader, RevokedCertificateEntry},
 };
 
 /// CRLs from which verifying their signatures is heavy work.
-const MANY_CRLS: usize = 8;
+const MIN_CRLS_FOR_CPU_POOL: usize = 8;
 
 /// Declares a request with the fields that both endpoints have.
 macro_rules! crl_request {
@@ -43,8 +44,8 @@ macro_rules! crl_request {
         }
 
         impl $name {
-            fn options(&self) -> Result<Options, Failure> {
-                Options::new(self.crl_number, self.delta_crl_base_number, self.next_update, &self.format)
+            fn options(&self) -> Result<CrlSigningOptions, Failure> {
+                CrlSigningOptions::new(self.crl_number, self.delta_crl_base_number, self.next_update, &self.format)
             }
         }
     };
@@ -52,7 +53,7 @@ macro_rules! crl_request {
 
 crl_request! {
     /// CRLs to combine and sign.
-    ResignRequest {
+    ResignCrlsRequest {
         /// CRLs to combine, one in each item, in PEM format. This issuer must have signed them.
         crls: Vec<String>,
     }
@@ -60,27 +61,27 @@ crl_request! {
 
 crl_request! {
     /// The contents of a CRL to sign.
-    SignRequest {
+    SignRevocationListRequest {
         /// Entries of the CRL: objects with `serial_number`, `revocation_time` and optionally `extensions`.
-        revoked_certs: Vec<RequestedEntry>,
+        revoked_certs: Vec<RequestedCrlEntry>,
         /// Further extensions of the CRL: objects with `id`, `critical` and `value`.
-        extensions: Vec<RequestedExtension>,
+        extensions: Vec<RequestedCrlExtension>,
     }
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct RequestedEntry {
+struct RequestedCrlEntry {
     /// Serial number of the revoked certificate, in hexadecimal, optionally with colons or hyphens.
     serial_number: String,
     /// Revocation time, in RFC 3339 format or in seconds since the Unix epoch.
     revocation_time: String,
     /// Extensions of the entry, such as its reason code.
     #[serde(default)]
-    extensions: Vec<RequestedExtension>,
+    extensions: Vec<RequestedCrlExtension>,
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct RequestedExtension {
+struct RequestedCrlExtension {
     /// OID of the extension.
     id: String,
     /// Marks the extension as critical: clients that do not recognize it must reject the CRL.
@@ -91,134 +92,158 @@ struct RequestedExtension {
 }
 
 /// Signs one CRL with the entries of several.
-pub(crate) async fn resign(cx: Cx<'_>, request: ResignRequest) -> Result<Answer, Failure> {
-    let options = request.options()?;
-    let signer = Signer::find(cx, &request.issuer_ref, "crl-signing").await?;
-    let (crls, issuer) = (request.crls, signer.der.clone());
-    let is_heavy = crls.len() >= MANY_CRLS
-        || crls.iter().map(String::len).sum::<usize>() >= heavy::LARGE_BYTES;
-    let (entries, has_conflict) = heavy::run_if(is_heavy, move || merge(&crls, &issuer)).await??;
-    let answer = options.sign(cx, &signer, entries, Vec::new()).await?;
+pub(crate) async fn resign_crls(
+    cx: Cx<'_>,
+    params: ResignCrlsRequest,
+) -> Result<Response, Failure> {
+    let options = params.options()?;
+    let signer = SigningIssuer::load(cx, &params.issuer_ref, "crl-signing").await?;
+    let (crls, issuer) = (params.crls, signer.certificate_der.clone());
+    let is_heavy = crls.len() >= MIN_CRLS_FOR_CPU_POOL
+        || crls.iter().map(String::len).sum::<usize>() >= cpu_work::MIN_POOL_BYTES;
+    let (entries, has_conflict) =
+        cpu_work::run_on_pool_if(is_heavy, move || merge_crls(&crls, &issuer)).await??;
+    let response = options.sign(cx, &signer, entries, Vec::new()).await?;
     if has_conflict {
-        return Ok(answer.warn("Duplicate serial numbers with different revocation times detected, using the oldest revocation time"));
+        return Ok(response.with_warning("Duplicate serial numbers with different revocation times detected, using the oldest revocation time"));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// The encoded entries of all `crls`, and whether a serial number had several revocation times.
-fn merge(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
+fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
     let (mut merged, mut has_conflict) = (BTreeMap::new(), false);
     for (index, text) in crls.iter().enumerate() {
-        let entries = entries_of(text, issuer)
-            .map_err(|why| Failure::BadRequest(format!("CRL index: {index} {why}")))?;
+        let entries = verify_and_read_entries(text, issuer)
+            .map_err(|reason| Failure::BadRequest(format!("CRL index: {index} {reason}")))?;
         for entry in entries {
             match merged.entry(entry.serial.clone()) {
-                Entry::Vacant(place) => {
-                    place.insert(entry);
+                Entry::Vacant(vacant) => {
+                    vacant.insert(entry);
                 }
-                Entry::Occupied(mut known) => {
-                    has_conflict |= entry.at != known.get().at;
-                    if entry.at < known.get().at {
-                        known.insert(entry);
+                Entry::Occupied(mut existing) => {
+                    has_conflict |= entry.revoked_at_secs != existing.get().revoked_at_secs;
+                    if entry.revoked_at_secs < existing.get().revoked_at_secs {
+                        existing.insert(entry);
                     }
                 }
             }
         }
     }
     Ok((
-        merged.values().flat_map(Revoked::der).collect(),
+        merged
+            .values()
+            .flat_map(RevokedCertificateEntry::to_der)
+            .collect(),
         has_conflict,
     ))
 }
 
 /// The entries of a CRL that the owner of the certificate `issuer` has signed.
-fn entries_of(text: &str, issuer: &[u8]) -> Result<Vec<Revoked>, Failure> {
+fn verify_and_read_entries(
+    text: &str,
+    issuer: &[u8],
+) -> Result<Vec<RevokedCertificateEntry>, Failure> {
     let blocks = pem::blocks(text).unwrap_or_default();
     let [block] = blocks.as_slice() else {
-        return Err(Failure::bad("should be exactly one PEM block"));
+        return Err(Failure::bad_request("should be exactly one PEM block"));
     };
     let Ok(([], crl)) = CertificateRevocationList::from_der(&block.der) else {
-        return Err(Failure::bad("could not be parsed"));
+        return Err(Failure::bad_request("could not be parsed"));
     };
-    let issuer = x509::certificate(issuer)?;
-    let (signed, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
+    let issuer = x509::parse_certificate(issuer)?;
+    let (tbs_cert_list, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
     if crl.issuer().as_raw() != issuer.subject().as_raw()
-        || !keys::verifies(
+        || !keys::verify_signature(
             issuer.public_key(),
             &crl.signature_algorithm,
-            signed,
+            tbs_cert_list,
             signature,
         )
     {
-        return Err(Failure::bad("was not signed by requested issuer"));
+        return Err(Failure::bad_request("was not signed by requested issuer"));
     }
-    let entries = crl.iter_revoked_certificates().map(|entry| Revoked {
-        serial: entry.raw_serial().to_vec(),
-        at: entry.revocation_date.timestamp(),
-        extensions: entry
-            .extensions()
-            .iter()
-            .filter_map(x509::taken_over)
-            .collect(),
-    });
+    let entries = crl
+        .iter_revoked_certificates()
+        .map(|entry| RevokedCertificateEntry {
+            serial: entry.raw_serial().to_vec(),
+            revoked_at_secs: entry.revocation_date.timestamp(),
+            extensions: entry
+                .extensions()
+                .iter()
+                .filter_map(x509::copy_extension)
+                .collect(),
+        });
     Ok(entries.collect())
 }
 
 /// Signs a CRL with the entries and extensions of the request.
-pub(crate) async fn sign(cx: Cx<'_>, request: SignRequest) -> Result<Answer, Failure> {
-    let options = request.options()?;
-    let requested = request.revoked_certs;
-    let is_heavy = requested.len() >= heavy::MANY_ENTRIES;
-    let entries = heavy::run_if(is_heavy, move || encode_entries(&requested)).await??;
-    let extensions = parse_extensions(&request.extensions)?;
-    let signer = Signer::find(cx, &request.issuer_ref, "crl-signing").await?;
+pub(crate) async fn sign_revocation_list(
+    cx: Cx<'_>,
+    params: SignRevocationListRequest,
+) -> Result<Response, Failure> {
+    let options = params.options()?;
+    let requested = params.revoked_certs;
+    let is_heavy = requested.len() >= cpu_work::MIN_POOL_CRL_ENTRIES;
+    let entries = cpu_work::run_on_pool_if(is_heavy, move || encode_entries(&requested)).await??;
+    let extensions = parse_extensions(&params.extensions)?;
+    let signer = SigningIssuer::load(cx, &params.issuer_ref, "crl-signing").await?;
     options.sign(cx, &signer, entries, extensions).await
 }
 
-fn encode_entries(requested: &[RequestedEntry]) -> Result<Vec<u8>, Failure> {
+fn encode_entries(requested: &[RequestedCrlEntry]) -> Result<Vec<u8>, Failure> {
     let mut der = Vec::new();
     for (index, entry) in requested.iter().enumerate() {
-        let revoked = entry
-            .parse()
-            .map_err(|why| Failure::BadRequest(format!("revoked_certs entry {index}: {why}")))?;
-        der.extend(revoked.der());
+        let revoked = entry.parse().map_err(|reason| {
+            Failure::BadRequest(format!("revoked_certs entry {index}: {reason}"))
+        })?;
+        der.extend(revoked.to_der());
     }
     Ok(der)
 }
 
-impl RequestedEntry {
-    fn parse(&self) -> Result<Revoked, Failure> {
+impl RequestedCrlEntry {
+    fn parse(&self) -> Result<RevokedCertificateEntry, Failure> {
         let serial = hex::decode(self.serial_number.trim().replace([':', '-'], ""));
         let serial = serial.ok().filter(|serial| !serial.is_empty());
-        let at = self.revocation_time.trim();
-        Ok(Revoked {
+        let revocation_time = self.revocation_time.trim();
+        Ok(RevokedCertificateEntry {
             serial: serial.ok_or_else(|| {
-                Failure::bad("serial_number must be bytes in hexadecimal, such as 0a:1b")
+                Failure::bad_request("serial_number must be bytes in hexadecimal, such as 0a:1b")
             })?,
-            at: at.parse().or_else(|_| time::parse(at))?,
+            revoked_at_secs: revocation_time
+                .parse()
+                .or_else(|_| time::parse_rfc3339(revocation_time))?,
             extensions: parse_extensions(&self.extensions)?,
         })
     }
 }
 
-fn parse_extensions(requested: &[RequestedExtension]) -> Result<Vec<Extension>, Failure> {
-    let reserved = [asn1::AUTHORITY_KEY_ID, asn1::CRL_NUMBER, asn1::DELTA_CRL];
-    let mut extensions: Vec<Extension> = Vec::new();
+fn parse_extensions(requested: &[RequestedCrlExtension]) -> Result<Vec<DerExtension>, Failure> {
+    let reserved = [
+        asn1::AUTHORITY_KEY_ID,
+        asn1::CRL_NUMBER,
+        asn1::DELTA_CRL_INDICATOR,
+    ];
+    let mut extensions: Vec<DerExtension> = Vec::new();
     for (index, extension) in requested.iter().enumerate() {
-        let invalid = |why: &str| {
-            Failure::BadRequest(format!("failed parsing extension entry {index}: {why}"))
+        let invalid = |reason: &str| {
+            Failure::BadRequest(format!("failed parsing extension entry {index}: {reason}"))
         };
-        let id = asn1::oid(&extension.id).ok_or_else(|| invalid("id is not a valid OID"))?;
-        if reserved.iter().any(|known| x509::is(&id, known)) {
+        let id = asn1::parse_oid(&extension.id).ok_or_else(|| invalid("id is not a valid OID"))?;
+        if reserved
+            .iter()
+            .any(|reserved_oid| x509::oid_equals(&id, reserved_oid))
+        {
             return Err(invalid("its object identifier is reserved"));
         }
-        if extensions.iter().any(|earlier| earlier.id == id) {
+        if extensions.iter().any(|earlier| earlier.oid == id) {
             return Err(invalid("duplicate extension id"));
         }
         let value =
             encoding::base64(&extension.value).map_err(|_| invalid("value is not base64"))?;
-        extensions.push(Extension {
-            id,
+        extensions.push(DerExtension {
+            oid: id,
             critical: extension.critical,
             value: value.to_vec(),
         });
@@ -226,38 +251,41 @@ fn parse_extensions(requested: &[RequestedExtension]) -> Result<Vec<Extension>, 
     Ok(extensions)
 }
 
-struct Options {
-    number: u64,
-    base: Option<u64>,
+struct CrlSigningOptions {
+    crl_number: u64,
+    delta_base_number: Option<u64>,
     /// Seconds.
-    lifetime: i64,
+    validity_secs: i64,
     is_der: bool,
 }
 
-impl Options {
+impl CrlSigningOptions {
     fn new(
-        number: u64,
-        base: Option<i64>,
+        crl_number: u64,
+        delta_base_number: Option<i64>,
         next_update: Option<Seconds>,
         format: &str,
     ) -> Result<Self, Failure> {
-        if base.is_some_and(|base| base < -1) {
-            return Err(Failure::bad(
+        if delta_base_number.is_some_and(|delta_base_number| delta_base_number < -1) {
+            return Err(Failure::bad_request(
                 "delta_crl_base_number parameter must be -1 or greater",
             ));
         }
         let Seconds(lifetime @ 1..) = next_update.unwrap_or(Seconds(72 * 3600)) else {
-            return Err(Failure::bad("next_update parameter must be greater than 0"));
+            return Err(Failure::bad_request(
+                "next_update parameter must be greater than 0",
+            ));
         };
         let is_der = match format.to_ascii_lowercase().as_str() {
             "" | "pem" => false,
             "der" => true,
-            _ => return Err(Failure::bad("format must be pem or der")),
+            _ => return Err(Failure::bad_request("format must be pem or der")),
         };
         Ok(Self {
-            number,
-            base: base.and_then(|base| u64::try_from(base).ok()),
-            lifetime: i64::try_from(lifetime).unwrap_or(i64::MAX),
+            crl_number,
+            delta_base_number: delta_base_number
+                .and_then(|delta_base_number| u64::try_from(delta_base_number).ok()),
+            validity_secs: i64::try_from(lifetime).unwrap_or(i64::MAX),
             is_der,
         })
     }
@@ -265,35 +293,37 @@ impl Options {
     async fn sign(
         &self,
         cx: Cx<'_>,
-        signer: &Signer,
+        signer: &SigningIssuer,
         entries: Vec<u8>,
-        extra: Vec<Extension>,
-    ) -> Result<Answer, Failure> {
-        let issuer = x509::certificate(&signer.der)?;
-        let mut extensions = crl::standard_extensions(signer, self.number, self.base)?;
-        extensions.extend(extra);
-        let now = time::seconds(cx.request.now_ms);
-        let crl = Crl {
+        extra_extensions: Vec<DerExtension>,
+    ) -> Result<Response, Failure> {
+        let issuer = x509::parse_certificate(&signer.certificate_der)?;
+        let mut extensions =
+            crl::standard_extensions(signer, self.crl_number, self.delta_base_number)?;
+        extensions.extend(extra_extensions);
+        let now = time::ms_to_secs(cx.request.now_ms);
+        let crl = CrlHeader {
             issuer: issuer.subject().as_raw().to_vec(),
             this_update: now,
-            next_update: now.saturating_add(self.lifetime),
+            next_update: now.saturating_add(self.validity_secs),
             extensions,
         };
         let (scheme, is_heavy) = (
             signer.revocation_scheme(),
-            entries.len() >= heavy::LARGE_BYTES,
+            entries.len() >= cpu_work::MIN_POOL_BYTES,
         );
-        let unsigned = heavy::run_if(is_heavy, move || crl.unsigned(scheme, &entries)).await?;
-        let der = signer.key.signed(scheme, unsigned).await?;
+        let unsigned =
+            cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, &entries)).await?;
+        let der = signer.key.sign_tbs(scheme, unsigned).await?;
         let is_der = self.is_der;
         let format = move || {
             if is_der {
                 BASE64_STANDARD.encode(der)
             } else {
-                x509::pem("X509 CRL", &der)
+                x509::encode_pem("X509 CRL", &der)
             }
         };
-        let crl = heavy::run_if(is_heavy, format).await?;
-        Answer::of(&CrlResponse { crl })
+        let crl = cpu_work::run_on_pool_if(is_heavy, format).await?;
+        Response::from_data(&CrlResponse { crl })
     }
 }

@@ -6,29 +6,29 @@ use strongroom_kit::{Cx, Failure};
 
 use crate::{
     cert_store, crl_lock,
-    crl_log::{self, Entry},
-    expiry_index::{self, BACKFILL, REVOKED, UNREVOKED},
-    revoked::{self, Revocation},
-    tidy_bounds::{self, Cutoffs, Limits},
-    time_index::{self, Backfill, Index},
+    crl_log::{self, CrlLogEntry},
+    expiry_index::{self, BACKFILL_NAME, REVOKED, UNREVOKED},
+    revocation_store::{self, CertificateRevocation},
+    tidy_bounds::{self, TidyCutoffs, TidyLimits},
+    time_index::{self, TimeIndex, TimeIndexBackfill},
     x509,
 };
 
 /// Certificates that one command removes: a revoked one takes about a kilobyte of it.
-const STEP: usize = 100;
+const BATCH_SIZE: usize = 100;
 /// Attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
-const ATTEMPTS: usize = 16;
+const MAX_COMMIT_ATTEMPTS: usize = 16;
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
 pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
-    let Some(mut backfill) = Backfill::resume(cx, BACKFILL, limit).await? else {
+    let Some(mut backfill) = TimeIndexBackfill::resume(cx, BACKFILL_NAME, limit).await? else {
         return Ok(true);
     };
-    let mut serials = cert_store::serials(cx).await?;
-    serials.retain(|serial| serial.as_str() > backfill.after());
+    let mut serials = cert_store::list_serials(cx).await?;
+    serials.retain(|serial| serial.as_str() > backfill.last_indexed_name());
     for serial in serials {
-        if let Some(der) = cert_store::glance(cx, &serial).await? {
-            let is_revoked = revoked::glance(cx, &serial).await?;
+        if let Some(der) = cert_store::get_untracked(cx, &serial).await? {
+            let is_revoked = revocation_store::is_revoked_untracked(cx, &serial).await?;
             expiry_index::add(cx, &serial, x509::not_after(&der)?, is_revoked);
         }
         if !backfill.advance(cx, &serial).await? {
@@ -41,31 +41,31 @@ pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
 
 /// The removal of expired certificates.
 #[derive(Default)]
-pub(crate) struct Sweep {
+pub(crate) struct ExpiredCertificateSweep {
     /// Certificates that expired before this time are removed; `None`: none are.
     cutoff: Option<i64>,
     /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
     revoked_cutoff: Option<i64>,
     /// No candidate is accepted after this time.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     /// The stored operation that this continues. Each step is conditional on it.
-    pending: Option<Cutoffs>,
+    pending: Option<TidyCutoffs>,
     is_cancelled: bool,
-    nominated: u64,
-    step: Vec<Candidate>,
-    pub(crate) removed: u64,
+    candidate_count: u64,
+    batch: Vec<ExpiryCandidate>,
+    pub(crate) removed_certificates: u64,
     pub(crate) removed_revocations: u64,
 }
 
-struct Candidate {
+struct ExpiryCandidate {
     serial: String,
     /// `None`: it is not stored.
     not_after: Option<i64>,
     /// The entry that has nominated it.
-    entry: Option<(Index, i64)>,
+    index_entry: Option<(TimeIndex, i64)>,
 }
 
-impl Sweep {
+impl ExpiredCertificateSweep {
     pub(crate) fn new(cutoff: Option<i64>, revoked_cutoff: Option<i64>) -> Self {
         Self {
             cutoff,
@@ -75,55 +75,64 @@ impl Sweep {
     }
 
     /// Ends the sweep at `until`, or when `pending` is cancelled or replaced.
-    pub(crate) fn bounded(self, until: Option<Instant>, pending: Option<Cutoffs>) -> Self {
+    pub(crate) fn with_bounds(
+        self,
+        deadline: Option<Instant>,
+        pending: Option<TidyCutoffs>,
+    ) -> Self {
         Self {
-            until,
+            deadline,
             pending,
             ..self
         }
     }
 
     /// Returns whether it has removed everything that is due.
-    pub(crate) async fn run(&mut self, cx: Cx<'_>, limits: Limits) -> Result<bool, Failure> {
+    pub(crate) async fn run(&mut self, cx: Cx<'_>, limits: TidyLimits) -> Result<bool, Failure> {
         if self.cutoff.or(self.revoked_cutoff).is_none() {
             return Ok(true);
         }
         if !time_index::is_enabled(cx) {
-            return self.scan(cx, limits.removals).await;
+            return self.run_by_scan(cx, limits.max_removals).await;
         }
-        let is_indexed = backfill(cx, limits.backfill).await?;
+        let is_indexed = backfill(cx, limits.max_backfill).await?;
         for (index, cutoff) in [(UNREVOKED, self.cutoff), (REVOKED, self.revoked_cutoff)] {
             let Some(cutoff) = cutoff else {
                 continue;
             };
-            let mut due = index.before(cutoff);
-            while let Some((serial, at)) = due.next(cx).await? {
-                let candidate = Candidate::read(cx, serial, Some((index, at))).await?;
-                if !self.nominate(cx, candidate, limits.removals).await? {
+            let mut due = index.entries_before(cutoff);
+            while let Some((serial, indexed_at)) = due.next(cx).await? {
+                let candidate =
+                    ExpiryCandidate::load(cx, serial, Some((index, indexed_at))).await?;
+                if !self
+                    .add_candidate(cx, candidate, limits.max_removals)
+                    .await?
+                {
                     return Ok(false);
                 }
             }
-            self.commit(cx).await?;
+            self.commit_batch(cx).await?;
         }
         Ok(is_indexed && !self.is_cancelled)
     }
 
-    /// As [`Sweep::run`] at feature level 1, which has no index.
-    async fn scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
-        for serial in cert_store::serials(cx).await? {
-            let candidate = Candidate::read(cx, serial, None).await?;
+    /// As [`ExpiredCertificateSweep::run`] at feature level 1, which has no index.
+    async fn run_by_scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
+        for serial in cert_store::list_serials(cx).await? {
+            let candidate = ExpiryCandidate::load(cx, serial, None).await?;
             if let Some(not_after) = candidate.not_after
                 && (self.is_due(not_after, false) || self.is_due(not_after, true))
             {
-                let is_revoked = revoked::glance(cx, &candidate.serial).await?;
+                let is_revoked =
+                    revocation_store::is_revoked_untracked(cx, &candidate.serial).await?;
                 if self.is_due(not_after, is_revoked)
-                    && !self.nominate(cx, candidate, limit).await?
+                    && !self.add_candidate(cx, candidate, limit).await?
                 {
                     return Ok(false);
                 }
             }
         }
-        self.commit(cx).await?;
+        self.commit_batch(cx).await?;
         Ok(true)
     }
 
@@ -137,38 +146,40 @@ impl Sweep {
     }
 
     /// Adds a candidate to the step. Returns `false` if a limit prevents that (the step is then committed), or after a cancellation.
-    async fn nominate(
+    async fn add_candidate(
         &mut self,
         cx: Cx<'_>,
-        candidate: Candidate,
+        candidate: ExpiryCandidate,
         limit: u64,
     ) -> Result<bool, Failure> {
-        let has_room =
-            self.nominated < limit && self.until.is_none_or(|until| Instant::now() < until);
+        let has_room = self.candidate_count < limit
+            && self
+                .deadline
+                .is_none_or(|deadline| Instant::now() < deadline);
         if has_room {
-            self.nominated += 1;
-            self.step.push(candidate);
+            self.candidate_count += 1;
+            self.batch.push(candidate);
         }
-        if !has_room || self.step.len() >= STEP {
-            self.commit(cx).await?;
+        if !has_room || self.batch.len() >= BATCH_SIZE {
+            self.commit_batch(cx).await?;
         }
         Ok(has_room && !self.is_cancelled)
     }
 
-    async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
+    async fn commit_batch(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
         let _guard = crl_lock::acquire(cx).await;
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_COMMIT_ATTEMPTS {
             if tidy_bounds::is_cancelled(cx, self.pending).await? {
                 self.is_cancelled = true;
-                self.step.clear();
+                self.batch.clear();
                 return Ok(());
             }
-            let (certificates, revocations) = self.write_step(cx).await?;
-            match cx.store.save().await {
+            let (certificates, revocations) = self.write_batch(cx).await?;
+            match cx.store.commit_now().await {
                 Ok(()) => {
-                    self.removed += certificates;
+                    self.removed_certificates += certificates;
                     self.removed_revocations += revocations;
-                    self.step.clear();
+                    self.batch.clear();
                     return Ok(());
                 }
                 Err(Failure::Overtaken) => {}
@@ -179,48 +190,51 @@ impl Sweep {
     }
 
     /// Removes the candidates that are due, and gives their CRLs new numbers. Returns the counts of certificates and revocations.
-    async fn write_step(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
+    async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
         let (mut certificates, mut revocations) = (0, 0);
-        let mut crls = BTreeMap::<String, Vec<Entry>>::new();
-        for candidate in &self.step {
+        let mut removed_by_crl = BTreeMap::<String, Vec<CrlLogEntry>>::new();
+        for candidate in &self.batch {
             let serial = candidate.serial.as_str();
-            if let Some((index, at)) = candidate.entry {
-                index.remove(cx, serial, at);
+            if let Some((index, indexed_at)) = candidate.index_entry {
+                index.remove(cx, serial, indexed_at);
             }
             let Some(not_after) = candidate.not_after else {
                 continue;
             };
-            let revocation = cx.store.get::<Revocation>(serial).await?;
+            let revocation = cx.store.get::<CertificateRevocation>(serial).await?;
             if !self.is_due(not_after, revocation.is_some()) {
                 expiry_index::add(cx, serial, not_after, revocation.is_some());
                 continue;
             }
             if let Some(revocation) = revocation {
-                let entry = revoked::forget(cx, serial, &revocation);
-                crls.entry(revocation.crl).or_default().push(entry);
+                let entry = revocation_store::remove(cx, serial, &revocation);
+                removed_by_crl
+                    .entry(revocation.crl)
+                    .or_default()
+                    .push(entry);
                 revocations += 1;
             }
-            cert_store::forget(cx, serial);
+            cert_store::remove(cx, serial);
             certificates += 1;
         }
-        for (crl, removed) in crls {
-            crl_log::record(cx, &crl, None, removed, true).await?;
+        for (crl_id, removed) in removed_by_crl {
+            crl_log::record_change(cx, &crl_id, None, removed, true).await?;
         }
         Ok((certificates, revocations))
     }
 }
 
-impl Candidate {
-    async fn read(
+impl ExpiryCandidate {
+    async fn load(
         cx: Cx<'_>,
         serial: String,
-        entry: Option<(Index, i64)>,
+        index_entry: Option<(TimeIndex, i64)>,
     ) -> Result<Self, Failure> {
-        let stored = cert_store::glance(cx, &serial).await?;
+        let stored = cert_store::get_untracked(cx, &serial).await?;
         Ok(Self {
             not_after: stored.map(|der| x509::not_after(&der)).transpose()?,
             serial,
-            entry,
+            index_entry,
         })
     }
 }

@@ -4,11 +4,11 @@
 
 use strongroom_kit::{Cx, Failure};
 
-use crate::time_index::{Backfill, Index};
+use crate::time_index::{TimeIndex, TimeIndexBackfill};
 
-pub(crate) const UNREVOKED: Index = Index("certs");
-pub(crate) const REVOKED: Index = Index("revoked");
-pub(crate) const BACKFILL: &str = "certs";
+pub(crate) const UNREVOKED: TimeIndex = TimeIndex("certs");
+pub(crate) const REVOKED: TimeIndex = TimeIndex("revoked");
+pub(crate) const BACKFILL_NAME: &str = "certs";
 
 /// Indexes a stored certificate.
 pub(crate) fn add(cx: Cx<'_>, serial: &str, not_after: i64, is_revoked: bool) {
@@ -24,5 +24,5 @@ pub(crate) fn mark_revoked(cx: Cx<'_>, serial: &str, not_after: i64) {
 
 /// Records that all certificates are indexed.
 pub(crate) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
-    Backfill::skip(cx, BACKFILL)
+    TimeIndexBackfill::mark_complete(cx, BACKFILL_NAME)
 }

@@ -16,9 +16,9 @@ use strongroom_kit::{Endpoints, Failure, Operation, ber::lengths_fit, testing::T
 use yasna::Tag;
 
 use crate::{
-    asn1::{self, AltNames, Extension, Subject, known, sequence},
-    keys::{PrivateKey, Scheme},
-    x509::{self, Certificate},
+    asn1::{self, DerExtension, DistinguishedName, SubjectAltNames, sequence, to_oid},
+    keys::{PkiPrivateKey, PkiSignatureScheme},
+    x509::{self, TbsCertificate},
 };
 
 /// Returns valid inputs; checks one input, and returns whether the parser accepted it.
@@ -26,28 +26,28 @@ pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// OCSP requests, CSRs and imported certificates.
 pub const DER: &[Parser] = &[
-    (ocsp_seeds, ocsp),
-    (csr_seeds, csr),
-    (|| vec![CA.clone()], import),
+    (ocsp_seeds, check_ocsp),
+    (csr_seeds, check_csr),
+    (|| vec![CA.clone()], check_import),
 ];
 /// Signed ACME requests.
 pub const JOSE: &[Parser] = &[(crate::acme::fuzz::seeds, crate::acme::fuzz::check)];
 
 static TABLE: LazyLock<Endpoints> = LazyLock::new(crate::endpoints);
 /// The same in every run, as are its signatures.
-static KEY: LazyLock<PrivateKey> = LazyLock::new(|| {
+static KEY: LazyLock<PkiPrivateKey> = LazyLock::new(|| {
     let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
-    PrivateKey::read(pair.to_pkcs8v1().unwrap().as_ref()).unwrap()
+    PkiPrivateKey::parse_der_blocking(pair.to_pkcs8v1().unwrap().as_ref()).unwrap()
 });
 static CA: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let subject = subject();
-    let certificate = Certificate {
+    let certificate = TbsCertificate {
         serial: &[1],
         issuer: &subject,
         subject: &subject,
         not_before: 0,
         not_after: 4_000_000_000,
-        public: &KEY.public().unwrap(),
+        public_key_der: &KEY.public_key_der().unwrap(),
         extensions: &[
             asn1::basic_constraints(Some(Some(2))),
             asn1::key_usage(0x8600),
@@ -55,37 +55,41 @@ static CA: LazyLock<Vec<u8>> = LazyLock::new(|| {
             alt_names(),
         ],
     };
-    ready(certificate.signed(&KEY, Scheme::Ed25519))
+    unwrap_ready(certificate.sign(&KEY, PkiSignatureScheme::Ed25519))
 });
 /// Has [`CA`] as its issuer. Nothing is committed to it afterwards.
 static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| {
     let mount = TestMount::new(&TABLE);
-    let key = x509::pem("PRIVATE KEY", &KEY.pkcs8().unwrap());
-    let bundle = json!({ "pem_bundle": x509::pem("CERTIFICATE", &CA) + &key });
-    mount.ask(Operation::Write, "config/ca", bundle).unwrap();
+    let key = x509::encode_pem("PRIVATE KEY", &KEY.to_pkcs8().unwrap());
+    let bundle = json!({ "pem_bundle": x509::encode_pem("CERTIFICATE", &CA) + &key });
+    mount
+        .run_blocking(Operation::Write, "config/ca", bundle)
+        .unwrap();
     let role = json!({ "allow_any_name": true, "key_type": "any", "allowed_uri_sans": "*", "allowed_other_sans": "*" });
-    mount.ask(Operation::Write, "roles/any", role).unwrap();
+    mount
+        .run_blocking(Operation::Write, "roles/any", role)
+        .unwrap();
     mount.into()
 });
 
 /// Software keys and a mount in memory never wait.
-fn poll<T>(work: impl Future<Output = T>) -> T {
-    let result = match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
+fn poll_once<T>(future: impl Future<Output = T>) -> T {
+    let result = match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),
         Poll::Pending => None,
     };
     result.unwrap()
 }
 
-fn ready(work: impl Future<Output = Result<Vec<u8>, Failure>>) -> Vec<u8> {
-    poll(work).unwrap()
+fn unwrap_ready(future: impl Future<Output = Result<Vec<u8>, Failure>>) -> Vec<u8> {
+    poll_once(future).unwrap()
 }
 
 /// The response to a write, which is not committed. Bad input is never an internal error.
-fn write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
+fn send_write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
     let mut mount = MOUNT.lock().unwrap();
     mount.body = body.to_vec();
-    let result = poll(mount.decide(Operation::Write, path, fields));
+    let result = poll_once(mount.run_uncommitted(Operation::Write, path, fields));
     let failure = result.as_ref().err();
     assert!(
         !matches!(failure, Some(Failure::Internal(_))),
@@ -99,25 +103,25 @@ fn write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
 fn subject() -> Vec<u8> {
     let parts = [(asn1::ORGANIZATION, "Bänk"), (asn1::COMMON_NAME, "a.test")];
     let parts = parts.map(|(kind, value)| (kind, vec![value.to_owned()]));
-    Subject(parts.into()).der()
+    DistinguishedName(parts.into()).to_der()
 }
 
-fn alt_names() -> Extension {
-    let names = AltNames {
+fn alt_names() -> DerExtension {
+    let names = SubjectAltNames {
         dns: vec!["*.a.test".to_owned()],
         emails: vec!["b@a.test".to_owned()],
         ips: vec![[192, 0, 2, 1].into()],
         uris: vec!["spiffe://a.test/b".to_owned()],
-        others: vec![(known(&[1, 2, 3, 4]), "other".to_owned())],
+        other_names: vec![(to_oid(&[1, 2, 3, 4]), "other".to_owned())],
     };
-    names.extension(false).unwrap().unwrap()
+    names.to_extension(false).unwrap().unwrap()
 }
 
 fn ocsp_seeds() -> Vec<Vec<u8>> {
-    let ca = x509::certificate(&CA).unwrap();
+    let ca = x509::parse_certificate(&CA).unwrap();
     let id = sequence(|der| {
         der.next().write_sequence(|der| {
-            let sha256 = known(&[2, 16, 840, 1, 101, 3, 4, 2, 1]);
+            let sha256 = to_oid(&[2, 16, 840, 1, 101, 3, 4, 2, 1]);
             der.next().write_oid(&sha256);
             der.next().write_null();
         });
@@ -127,8 +131,8 @@ fn ocsp_seeds() -> Vec<Vec<u8>> {
         }
         der.next().write_u32(4711);
     });
-    let nonce = Extension::new(&[1, 3, 6, 1, 5, 5, 7, 48, 1, 2], false, vec![7; 16]);
-    let nonce = asn1::extensions(&[nonce]);
+    let nonce = DerExtension::new(&[1, 3, 6, 1, 5, 5, 7, 48, 1, 2], false, vec![7; 16]);
+    let nonce = asn1::encode_extensions(&[nonce]);
     let request = sequence(|der| {
         der.next().write_sequence(|der| {
             der.next().write_sequence(|der| {
@@ -144,52 +148,52 @@ fn ocsp_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The response is well-formed.
-fn ocsp(input: &[u8]) -> bool {
-    let response = write("ocsp", &json!({}), input);
+fn check_ocsp(input: &[u8]) -> bool {
+    let response = send_write("ocsp", &json!({}), input);
     assert!(response.as_deref().is_none_or(lengths_fit));
     response.is_some()
 }
 
-/// A `CertificationRequestInfo`, which [`csr`] signs.
+/// A `CertificationRequestInfo`, which [`check_csr`] signs.
 fn csr_seeds() -> Vec<Vec<u8>> {
-    let usage = asn1::ext_key_usage(&[known(&[1, 3, 6, 1, 5, 5, 7, 3, 1])]);
+    let usage = asn1::ext_key_usage(&[to_oid(&[1, 3, 6, 1, 5, 5, 7, 3, 1])]);
     let extensions = [alt_names(), asn1::key_usage(0x8000), usage];
     let info = sequence(|der| {
         der.next().write_u8(0);
         der.next().write_der(&subject());
-        der.next().write_der(&KEY.public().unwrap());
-        asn1::requested(der.next(), &extensions);
+        der.next().write_der(&KEY.public_key_der().unwrap());
+        asn1::write_extension_request(der.next(), &extensions);
     });
     vec![info]
 }
 
 /// A certificate that is issued for a CSR parses, and is no CA.
-fn csr(input: &[u8]) -> bool {
-    let csr = ready(KEY.signed(Scheme::Ed25519, input.to_vec()));
-    let fields = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "ttl": "1h" });
-    let responses = ["sign/any", "sign-verbatim"].map(|path| write(path, &fields, &[]));
+fn check_csr(input: &[u8]) -> bool {
+    let csr = unwrap_ready(KEY.sign_tbs(PkiSignatureScheme::Ed25519, input.to_vec()));
+    let fields = json!({ "csr": x509::encode_pem("CERTIFICATE REQUEST", &csr), "ttl": "1h" });
+    let responses = ["sign/any", "sign-verbatim"].map(|path| send_write(path, &fields, &[]));
     for response in responses.iter().flatten() {
         let response: Value = serde_json::from_slice(response).unwrap();
         let pem = response.get("certificate").and_then(Value::as_str);
-        let der = x509::certificate_of(pem.unwrap()).unwrap();
-        let certificate = x509::certificate(&der).unwrap();
+        let der = x509::first_certificate_der(pem.unwrap()).unwrap();
+        let certificate = x509::parse_certificate(&der).unwrap();
         assert!(lengths_fit(&der));
         assert!(!certificate.extensions().is_empty());
-        assert_eq!(x509::authority(&certificate), None);
+        assert_eq!(x509::ca_path_length(&certificate), None);
     }
     responses.iter().all(Option::is_some)
 }
 
-fn import(input: &[u8]) -> bool {
-    let fields = json!({ "pem_bundle": x509::pem("CERTIFICATE", input) });
-    write("issuers/import/cert", &fields, &[]).is_some()
+fn check_import(input: &[u8]) -> bool {
+    let fields = json!({ "pem_bundle": x509::encode_pem("CERTIFICATE", input) });
+    send_write("issuers/import/cert", &fields, &[]).is_some()
 }
 
 #[test]
 fn every_parser_accepts_its_seeds() {
     for (parser, (seeds, check)) in [DER, JOSE].concat().into_iter().enumerate() {
-        for (at, seed) in seeds().iter().enumerate() {
-            assert!(check(seed), "parser {parser}, seed {at}");
+        for (index, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {index}");
         }
     }
 }

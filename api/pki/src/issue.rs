@@ -7,19 +7,19 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Answer, Cx, Failure, Secret, pem};
+use strongroom_kit::{Cx, Failure, Response, Secret, pem};
 use x509_parser::{extensions::ParsedExtension, prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 use zeroize::Zeroizing;
 
 use crate::{
-    asn1::{self, Extension},
-    authorities::{NotAfter, Signer, issuer_in_path, urls_of},
+    asn1::{self, DerExtension},
+    authorities::{LeafNotAfterBehavior, SigningIssuer, effective_urls, issuer_in_path},
     cert_store, constraints,
-    keys::{Kind, PrivateKey},
+    keys::{PkiKeyType, PkiPrivateKey},
     revocation,
-    role::{self, Role},
-    template::{self, Template, Wanted},
-    x509::{self, Csr},
+    role::{self, PkiRole},
+    template::{self, CertificateTemplate, RequestedCertificateFields},
+    x509::{self, VerifiedCsr},
 };
 
 /// Declares the fields of a request for a certificate: its own, and those about names and times which all have.
@@ -63,8 +63,8 @@ macro_rules! with_names {
 
         impl $name {
             /// Whom it is for, and how long.
-            pub(crate) fn wanted(&self) -> $crate::template::Wanted {
-                $crate::template::Wanted {
+            pub(crate) fn wanted(&self) -> $crate::template::RequestedCertificateFields {
+                $crate::template::RequestedCertificateFields {
                     common_name: self.common_name.clone(),
                     alt_names: self.alt_names.clone(),
                     ip_sans: self.ip_sans.clone(),
@@ -80,8 +80,8 @@ macro_rules! with_names {
             }
 
             /// How it shall be answered.
-            pub(crate) fn form(&self) -> Result<$crate::issue::Form, strongroom_kit::Failure> {
-                $crate::issue::Form::of(&self.format, &self.private_key_format)
+            pub(crate) fn form(&self) -> Result<$crate::issue::PkiOutputFormat, strongroom_kit::Failure> {
+                $crate::issue::PkiOutputFormat::parse(&self.format, &self.private_key_format)
             }
         }
     };
@@ -90,90 +90,97 @@ pub(crate) use with_names;
 
 /// How certificates and keys are written in an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Form {
+pub(crate) struct PkiOutputFormat {
     is_der: bool,
     is_bundle: bool,
     is_pkcs8: bool,
 }
 
-impl Form {
+impl PkiOutputFormat {
     /// The errors are Vault's.
-    pub(crate) fn of(format: &str, key: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(format: &str, private_key_format: &str) -> Result<Self, Failure> {
         if !matches!(format, "" | "pem" | "der" | "pem_bundle") {
-            return Err(Failure::bad("format must be pem, der or pem_bundle"));
+            return Err(Failure::bad_request(
+                "format must be pem, der or pem_bundle",
+            ));
         }
-        if !matches!(key, "" | "pem" | "der" | "pkcs8") {
-            return Err(Failure::bad(
+        if !matches!(private_key_format, "" | "pem" | "der" | "pkcs8") {
+            return Err(Failure::bad_request(
                 "the \"private_key_format\" parameter must be \"\", \"der\", \"pem\" or \"pkcs8\"",
             ));
         }
         Ok(Self {
             is_der: format == "der",
             is_bundle: format == "pem_bundle",
-            is_pkcs8: key == "pkcs8",
+            is_pkcs8: private_key_format == "pkcs8",
         })
     }
 
-    fn text(self, what: &str, der: &[u8]) -> String {
+    fn encode(self, label: &str, der: &[u8]) -> String {
         if self.is_der {
             return BASE64_STANDARD.encode(der);
         }
-        x509::pem(what, der).trim_end().to_owned()
+        x509::encode_pem(label, der).trim_end().to_owned()
     }
 
-    pub(crate) fn certificate(self, der: &[u8]) -> String {
-        self.text("CERTIFICATE", der)
+    pub(crate) fn encode_certificate(self, der: &[u8]) -> String {
+        self.encode("CERTIFICATE", der)
     }
 
     /// A CSR; as a bundle with its key, if that is exported.
-    pub(crate) fn request(self, key: Option<&Secret>, der: &[u8]) -> Secret {
-        self.joined(key, self.text("CERTIFICATE REQUEST", der), &[])
+    pub(crate) fn encode_csr(self, key: Option<&Secret>, der: &[u8]) -> Secret {
+        self.join_bundle(key, self.encode("CERTIFICATE REQUEST", der), &[])
     }
 
     /// A private key, wiped.
-    pub(crate) fn key(self, key: &PrivateKey) -> Result<Secret, Failure> {
-        let (what, der) = if self.is_pkcs8 {
-            ("PRIVATE KEY", key.pkcs8()?)
+    pub(crate) fn encode_private_key(self, key: &PkiPrivateKey) -> Result<Secret, Failure> {
+        let (label, der) = if self.is_pkcs8 {
+            ("PRIVATE KEY", key.to_pkcs8()?)
         } else {
-            key.own_form()?
+            key.to_traditional_der()?
         };
         if self.is_der {
             return Ok(Zeroizing::new(BASE64_STANDARD.encode(&*der)).into());
         }
-        let mut text = pem::encode(what, &der);
+        let mut text = pem::encode(label, &der);
         let len = text.trim_end().len();
         text.truncate(len);
         Ok(text.into())
     }
 
     /// What stands under `certificate`: alone, or with everything else that a server wants to read.
-    pub(crate) fn bundle(self, key: Option<&Secret>, der: &[u8], chain: &[String]) -> Secret {
-        self.joined(key, self.certificate(der), chain)
+    pub(crate) fn encode_bundle(
+        self,
+        key: Option<&Secret>,
+        der: &[u8],
+        chain: &[String],
+    ) -> Secret {
+        self.join_bundle(key, self.encode_certificate(der), chain)
     }
 
-    fn joined(self, key: Option<&Secret>, own: String, chain: &[String]) -> Secret {
+    fn join_bundle(self, key: Option<&Secret>, encoded: String, chain: &[String]) -> Secret {
         if !self.is_bundle {
-            return own.into();
+            return encoded.into();
         }
         let key = key.map(Secret::reveal);
-        let parts = key.into_iter().chain([own.as_str()]);
+        let parts = key.into_iter().chain([encoded.as_str()]);
         let parts: Vec<&str> = parts.chain(chain.iter().map(String::as_str)).collect();
-        let mut whole = Zeroizing::new(String::with_capacity(
+        let mut bundle = Zeroizing::new(String::with_capacity(
             parts.iter().map(|part| part.len() + 1).sum(),
         ));
         for part in parts {
-            if !whole.is_empty() {
-                whole.push('\n');
+            if !bundle.is_empty() {
+                bundle.push('\n');
             }
-            whole.push_str(part);
+            bundle.push_str(part);
         }
-        whole.into()
+        bundle.into()
     }
 }
 
 /// The issued certificate.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Issued {
+pub(crate) struct IssueCertificateResponse {
     /// Authority key identifier of the certificate, in colon-separated hexadecimal.
     authority_key_id: String,
     /// CA chain, starting with the issuing CA.
@@ -199,7 +206,7 @@ pub(crate) struct Issued {
 
 with_names! {
     /// A private key and certificate to generate.
-    Issue {
+    IssueCertificateRequest {
         /// Name of the role.
         role: String,
         /// User ID (UID) values of the subject. The role's `allowed_user_ids` must permit them.
@@ -216,7 +223,7 @@ with_names! {
 
 with_names! {
     /// A CSR to sign according to a role.
-    Sign {
+    SignCsrRequest {
         /// Name of the role.
         role: String,
         /// CSR to sign, in PEM format.
@@ -230,7 +237,7 @@ with_names! {
 
 with_names! {
     /// A CSR to sign verbatim.
-    Verbatim {
+    SignVerbatimRequest {
         /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and `generate_lease`. Its name restrictions
         /// do not apply.
         role: String,
@@ -260,108 +267,112 @@ with_names! {
     }
 }
 
-async fn role_of(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
-    let role = cx.store.get::<Role>(name).await?;
+async fn load_role(cx: Cx<'_>, name: &str) -> Result<PkiRole, Failure> {
+    let role = cx.store.get::<PkiRole>(name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
-    role.for_caller(cx).await
+    role.expand_identity_templates(cx).await
 }
 
 /// Makes a key and a certificate for it.
-pub(crate) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
-    let form = ask.form()?;
-    let role = role_of(cx, &ask.role).await?;
+pub(crate) async fn issue_certificate(
+    cx: Cx<'_>,
+    params: IssueCertificateRequest,
+) -> Result<Response, Failure> {
+    let format = params.form()?;
+    let role = load_role(cx, &params.role).await?;
     let mut warnings = Vec::new();
     let kind = if role.key_type != "any" {
-        if !ask.key_type.is_empty() || ask.key_bits > 0 {
-            let why = "key_type and key_bits are ignored, because the role sets them";
-            warnings.push(why.to_owned());
+        if !params.key_type.is_empty() || params.key_bits > 0 {
+            let warning = "key_type and key_bits are ignored, because the role sets them";
+            warnings.push(warning.to_owned());
         }
-        Kind::of(&role.key_type, role.key_bits)?
-    } else if ask.key_type.is_empty() {
-        return Err(Failure::bad(
+        PkiKeyType::parse(&role.key_type, role.key_bits)?
+    } else if params.key_type.is_empty() {
+        return Err(Failure::bad_request(
             "a role with the key type \"any\" cannot generate a key; set key_type in the request or in the role",
         ));
     } else {
-        Kind::of(&ask.key_type, ask.key_bits)?
+        PkiKeyType::parse(&params.key_type, params.key_bits)?
     };
-    let signer = signer_of(cx, &role).await?;
-    let wanted = Wanted {
-        user_ids: ask.user_ids.clone(),
-        ..ask.wanted()
+    let signer = load_signer(cx, &role).await?;
+    let requested = RequestedCertificateFields {
+        user_ids: params.user_ids.clone(),
+        ..params.wanted()
     };
-    let mut template = template_of(cx, &role, &wanted, None, &signer)?;
-    let key = PrivateKey::make(kind).await?;
+    let mut template = build_template(cx, &role, &requested, None, &signer)?;
+    let key = PkiPrivateKey::generate(kind).await?;
     template.warnings.extend(warnings);
-    let public = key.public()?;
-    let made = Made {
+    let public = key.public_key_der()?;
+    let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public: &public,
-        extra: Vec::new(),
-        subject: None,
+        public_key_der: &public,
+        extra_extensions: Vec::new(),
+        subject_override: None,
     };
-    let how = How {
-        form,
-        without_roots: ask.remove_roots_from_chain,
-        key: Some(&key),
+    let options = IssueResponseOptions {
+        format,
+        without_roots: params.remove_roots_from_chain,
+        private_key: Some(&key),
     };
-    made.answer(cx, how).await
+    draft.sign_and_respond(cx, options).await
 }
 
-async fn signer_of(cx: Cx<'_>, role: &Role) -> Result<Signer, Failure> {
-    let reference = issuer_in_path(cx).unwrap_or(&role.issuer_ref);
-    Signer::find(cx, reference, "issuing-certificates").await
+async fn load_signer(cx: Cx<'_>, role: &PkiRole) -> Result<SigningIssuer, Failure> {
+    let issuer_ref = issuer_in_path(cx).unwrap_or(&role.issuer_ref);
+    SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await
 }
 
-fn template_of(
+fn build_template(
     cx: Cx<'_>,
-    role: &Role,
-    wanted: &Wanted,
-    csr: Option<&Csr<'_>>,
-    signer: &Signer,
-) -> Result<Template, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
+    role: &PkiRole,
+    requested: &RequestedCertificateFields,
+    csr: Option<&VerifiedCsr<'_>>,
+    signer: &SigningIssuer,
+) -> Result<CertificateTemplate, Failure> {
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let behavior = signer.issuer.leaf_not_after;
-    Template::of(cx, role, wanted, csr, Some(&issuer), behavior)
+    CertificateTemplate::build(cx, role, requested, csr, Some(&issuer), behavior)
 }
 
 /// The DER of a request for a certificate. The errors are Vault's.
-pub(crate) fn csr_of(text: &str) -> Result<Vec<u8>, Failure> {
+pub(crate) fn decode_csr_pem(text: &str) -> Result<Vec<u8>, Failure> {
     if text.is_empty() {
-        return Err(Failure::bad("\"csr\" is empty"));
+        return Err(Failure::bad_request("\"csr\" is empty"));
     }
-    let blocks = pem::blocks(text).map_err(|why| Failure::BadRequest(format!("csr: {why}")))?;
+    let blocks =
+        pem::blocks(text).map_err(|reason| Failure::BadRequest(format!("csr: {reason}")))?;
     // In a bundle it follows its key.
     let labelled = blocks
         .iter()
         .find(|block| block.label.ends_with("CERTIFICATE REQUEST"));
     match labelled.or(blocks.first()) {
         Some(block) => Ok(block.der.to_vec()),
-        None => Err(Failure::bad("csr contains no data")),
+        None => Err(Failure::bad_request("csr contains no data")),
     }
 }
 
 /// Whether a role takes a key that somebody else has made.
-pub(crate) fn check_key(role: &Role, csr: &Csr<'_>) -> Result<(), Failure> {
+pub(crate) fn check_csr_key(role: &PkiRole, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
     let kind = csr
-        .kind()
-        .ok_or_else(|| Failure::bad("could not parse CSR's public key"))?;
+        .key_type()
+        .ok_or_else(|| Failure::bad_request("could not parse CSR's public key"))?;
     if role.key_type != "any" && role.key_type != kind.name() {
         return Err(Failure::BadRequest(format!(
             "role requires keys of type {}",
             role.key_type
         )));
     }
-    let least = match (kind, role.key_type.as_str()) {
-        (Kind::Rsa(_), "any") => 2048,
-        (Kind::Rsa(_), _) => role.key_bits.max(2048),
-        (Kind::Ec(_), "any") | (Kind::Ed25519, _) => 0,
-        (Kind::Ec(_), _) => role.key_bits,
+    let min_bits = match (kind, role.key_type.as_str()) {
+        (PkiKeyType::Rsa(_), "any") => 2048,
+        (PkiKeyType::Rsa(_), _) => role.key_bits.max(2048),
+        (PkiKeyType::Ec(_), "any") | (PkiKeyType::Ed25519, _) => 0,
+        (PkiKeyType::Ec(_), _) => role.key_bits,
     };
-    if kind.bits() < least {
+    if kind.bits() < min_bits {
         return Err(Failure::BadRequest(format!(
-            "the role needs a key of at least {least} bits, and the CSR has {}",
+            "the role needs a key of at least {min_bits} bits, and the CSR has {}",
             kind.bits()
         )));
     }
@@ -369,56 +380,60 @@ pub(crate) fn check_key(role: &Role, csr: &Csr<'_>) -> Result<(), Failure> {
 }
 
 /// Makes a certificate for a key that the client has.
-pub(crate) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
-    let form = ask.form()?;
-    let role = role_of(cx, &ask.role).await?;
-    let der = csr_of(&ask.csr)?;
-    let csr = Csr::read(&der)?;
-    check_key(&role, &csr)?;
-    let signer = signer_of(cx, &role).await?;
-    let wanted = Wanted {
-        user_ids: ask.user_ids.clone(),
-        ..ask.wanted()
+pub(crate) async fn sign_csr(cx: Cx<'_>, params: SignCsrRequest) -> Result<Response, Failure> {
+    let format = params.form()?;
+    let role = load_role(cx, &params.role).await?;
+    let der = decode_csr_pem(&params.csr)?;
+    let csr = VerifiedCsr::parse_and_verify(&der)?;
+    check_csr_key(&role, &csr)?;
+    let signer = load_signer(cx, &role).await?;
+    let requested = RequestedCertificateFields {
+        user_ids: params.user_ids.clone(),
+        ..params.wanted()
     };
-    let mut template = template_of(cx, &role, &wanted, Some(&csr), &signer)?;
-    template.warnings.extend(overridden_by_csr(&role, &wanted));
-    let says_constraints = csr
+    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
+    template
+        .warnings
+        .extend(csr_override_warnings(&role, &requested));
+    let has_basic_constraints = csr
         .extensions()
         .iter()
-        .any(|one| crate::keys::is(&one.oid, asn1::BASIC_CONSTRAINTS));
-    if says_constraints && !role.basic_constraints_valid_for_non_ca {
-        template.warnings.push(IGNORED_CONSTRAINTS.to_owned());
+        .any(|extension| crate::keys::oid_equals(&extension.oid, asn1::BASIC_CONSTRAINTS));
+    if has_basic_constraints && !role.basic_constraints_valid_for_non_ca {
+        template
+            .warnings
+            .push(IGNORED_CONSTRAINTS_WARNING.to_owned());
     }
-    let made = Made {
+    let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public: csr.public().raw,
-        extra: Vec::new(),
-        subject: None,
+        public_key_der: csr.public_key().raw,
+        extra_extensions: Vec::new(),
+        subject_override: None,
     };
-    let how = How {
-        form,
-        without_roots: ask.remove_roots_from_chain,
-        key: None,
+    let options = IssueResponseOptions {
+        format,
+        without_roots: params.remove_roots_from_chain,
+        private_key: None,
     };
-    made.answer(cx, how).await
+    draft.sign_and_respond(cx, options).await
 }
 
-const IGNORED_CONSTRAINTS: &str = "the Basic Constraints extension of the CSR is ignored";
+const IGNORED_CONSTRAINTS_WARNING: &str = "the Basic Constraints extension of the CSR is ignored";
 
 /// Warnings about the request's fields that the CSR overrides.
-fn overridden_by_csr(role: &Role, wanted: &Wanted) -> Vec<String> {
+fn csr_override_warnings(role: &PkiRole, requested: &RequestedCertificateFields) -> Vec<String> {
     let fields = [
         (
             "common_name",
-            &wanted.common_name,
+            &requested.common_name,
             "use_csr_common_name",
             role.use_csr_common_name,
         ),
         (
             "alt_names",
-            &wanted.alt_names,
+            &requested.alt_names,
             "use_csr_sans",
             role.use_csr_sans,
         ),
@@ -434,212 +449,237 @@ fn overridden_by_csr(role: &Role, wanted: &Wanted) -> Vec<String> {
 }
 
 /// Signs what a request for a certificate says, for those who may have anything signed.
-pub(crate) async fn sign_verbatim(cx: Cx<'_>, ask: Verbatim) -> Result<Answer, Failure> {
-    let form = ask.form()?;
-    let mut role = Role {
-        key_usage: ask
+pub(crate) async fn sign_verbatim(
+    cx: Cx<'_>,
+    params: SignVerbatimRequest,
+) -> Result<Response, Failure> {
+    let format = params.form()?;
+    let mut role = PkiRole {
+        key_usage: params
             .key_usage
             .clone()
-            .unwrap_or_else(|| role::USAGE.map(str::to_owned).to_vec()),
-        ext_key_usage: ask.ext_key_usage.clone(),
-        ext_key_usage_oids: ask.ext_key_usage_oids.clone(),
-        signature_bits: ask.signature_bits,
-        use_pss: ask.use_pss,
-        basic_constraints_valid_for_non_ca: ask.basic_constraints_valid_for_non_ca,
-        issuer_ref: ask.issuer_ref.clone(),
-        ..Role::open()
+            .unwrap_or_else(|| role::DEFAULT_KEY_USAGE.map(str::to_owned).to_vec()),
+        ext_key_usage: params.ext_key_usage.clone(),
+        ext_key_usage_oids: params.ext_key_usage_oids.clone(),
+        signature_bits: params.signature_bits,
+        use_pss: params.use_pss,
+        basic_constraints_valid_for_non_ca: params.basic_constraints_valid_for_non_ca,
+        issuer_ref: params.issuer_ref.clone(),
+        ..PkiRole::unrestricted()
     };
-    if !ask.role.is_empty() {
-        let named = role_of(cx, &ask.role).await?;
-        role.ttl = named.ttl;
-        role.max_ttl = named.max_ttl;
-        role.no_store = named.no_store;
-        role.generate_lease = named.generate_lease;
-        role.issuer_ref = named.issuer_ref;
-        role.not_before_duration = named.not_before_duration;
+    if !params.role.is_empty() {
+        let named_role = load_role(cx, &params.role).await?;
+        role.ttl = named_role.ttl;
+        role.max_ttl = named_role.max_ttl;
+        role.no_store = named_role.no_store;
+        role.generate_lease = named_role.generate_lease;
+        role.issuer_ref = named_role.issuer_ref;
+        role.not_before_duration = named_role.not_before_duration;
     }
-    let der = csr_of(&ask.csr)?;
-    let csr = Csr::read(&der)?;
-    check_key(&role, &csr)?;
-    let signer = signer_of(cx, &role).await?;
-    let wanted = Wanted {
+    let der = decode_csr_pem(&params.csr)?;
+    let csr = VerifiedCsr::parse_and_verify(&der)?;
+    check_csr_key(&role, &csr)?;
+    let signer = load_signer(cx, &role).await?;
+    let requested = RequestedCertificateFields {
         exclude_cn_from_sans: true,
-        ..ask.wanted()
+        ..params.wanted()
     };
-    let mut template = template_of(cx, &role, &wanted, Some(&csr), &signer)?;
-    template.warnings.extend(overridden_by_csr(&role, &wanted));
-    let mut extra = verbatim(&csr);
+    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
+    template
+        .warnings
+        .extend(csr_override_warnings(&role, &requested));
+    let mut extra_extensions = verbatim_extensions(&csr);
     for extension in csr.extensions() {
         if let ParsedExtension::BasicConstraints(constraints) = extension.parsed_extension() {
             if constraints.ca {
                 template.warnings.push(format!(
-                    "{IGNORED_CONSTRAINTS}: only sign-intermediate issues CA certificates"
+                    "{IGNORED_CONSTRAINTS_WARNING}: only sign-intermediate issues CA certificates"
                 ));
             } else {
-                extra.push(Extension {
+                extra_extensions.push(DerExtension {
                     critical: extension.critical,
                     ..asn1::basic_constraints(None)
                 });
             }
         }
     }
-    let made = Made {
+    let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public: csr.public().raw,
-        extra,
-        subject: Some(csr.subject().as_raw()),
+        public_key_der: csr.public_key().raw,
+        extra_extensions,
+        subject_override: Some(csr.subject().as_raw()),
     };
-    let how = How {
-        form,
-        without_roots: ask.remove_roots_from_chain,
-        key: None,
+    let options = IssueResponseOptions {
+        format,
+        without_roots: params.remove_roots_from_chain,
+        private_key: None,
     };
-    made.answer(cx, how).await
+    draft.sign_and_respond(cx, options).await
 }
 
 /// Extensions that are taken over as they are. Who signs, and whether this is an authority, is not for the request to say.
-pub(crate) fn verbatim(csr: &Csr<'_>) -> Vec<Extension> {
-    let all = csr.extensions().iter().filter_map(x509::taken_over);
-    all.filter(|one| {
-        !x509::is(&one.id, asn1::BASIC_CONSTRAINTS) && !x509::is(&one.id, asn1::AUTHORITY_KEY_ID)
-    })
-    .collect()
+pub(crate) fn verbatim_extensions(csr: &VerifiedCsr<'_>) -> Vec<DerExtension> {
+    let extensions = csr.extensions().iter().filter_map(x509::copy_extension);
+    extensions
+        .filter(|extension| {
+            !x509::oid_equals(&extension.oid, asn1::BASIC_CONSTRAINTS)
+                && !x509::oid_equals(&extension.oid, asn1::AUTHORITY_KEY_ID)
+        })
+        .collect()
 }
 
 /// A certificate that is about to be made.
-pub(crate) struct Made<'a> {
-    pub(crate) role: &'a Role,
-    pub(crate) signer: &'a Signer,
-    pub(crate) template: Template,
+pub(crate) struct CertificateDraft<'a> {
+    pub(crate) role: &'a PkiRole,
+    pub(crate) signer: &'a SigningIssuer,
+    pub(crate) template: CertificateTemplate,
     /// DER of the `SubjectPublicKeyInfo`.
-    pub(crate) public: &'a [u8],
+    pub(crate) public_key_der: &'a [u8],
     /// Take the place of extensions that would be there.
-    pub(crate) extra: Vec<Extension>,
+    pub(crate) extra_extensions: Vec<DerExtension>,
     /// DER, in the place of what the template says.
-    pub(crate) subject: Option<&'a [u8]>,
+    pub(crate) subject_override: Option<&'a [u8]>,
 }
 
 /// How it is answered.
-pub(crate) struct How<'a> {
-    pub(crate) form: Form,
+pub(crate) struct IssueResponseOptions<'a> {
+    pub(crate) format: PkiOutputFormat,
     pub(crate) without_roots: bool,
-    pub(crate) key: Option<&'a PrivateKey>,
+    pub(crate) private_key: Option<&'a PkiPrivateKey>,
 }
 
-impl Made<'_> {
-    async fn extensions(&self, cx: Cx<'_>) -> Result<Vec<Extension>, Failure> {
+impl CertificateDraft<'_> {
+    async fn build_extensions(&self, cx: Cx<'_>) -> Result<Vec<DerExtension>, Failure> {
         let role = self.role;
-        let mut all = Vec::with_capacity(12);
-        let usage = role::key_usage(&role.key_usage);
+        let mut extensions = Vec::with_capacity(12);
+        let usage = role::key_usage_bits(&role.key_usage);
         if usage > 0 {
-            all.push(asn1::key_usage(usage));
+            extensions.push(asn1::key_usage(usage));
         }
-        let others = template::ext_key_usages(role);
-        if !others.is_empty() {
-            all.push(asn1::ext_key_usage(&others));
+        let ext_key_usages = template::ext_key_usage_oids(role);
+        if !ext_key_usages.is_empty() {
+            extensions.push(asn1::ext_key_usage(&ext_key_usages));
         }
         if role.basic_constraints_valid_for_non_ca {
-            all.push(asn1::basic_constraints(None));
+            extensions.push(asn1::basic_constraints(None));
         }
-        let (_, public) = SubjectPublicKeyInfo::from_der(self.public)
-            .map_err(|_| Failure::bad("failed to parse the public key"))?;
-        all.push(template::subject_key_id(&public));
-        let urls = urls_of(cx, &self.signer.id, &self.signer.issuer).await?;
-        all.extend(template::of_issuer(self.signer, &urls)?);
-        all.extend(self.template.alt_names()?);
+        let (_, spki) = SubjectPublicKeyInfo::from_der(self.public_key_der)
+            .map_err(|_| Failure::bad_request("failed to parse the public key"))?;
+        extensions.push(template::computed_skid_extension(&spki));
+        let urls = effective_urls(cx, &self.signer.id, &self.signer.issuer).await?;
+        extensions.extend(template::issuer_extensions(self.signer, &urls)?);
+        extensions.extend(self.template.san_extension()?);
         let policies = role.policy_identifiers.iter();
-        let policies: Vec<_> = policies.filter_map(|text| role::policy(text)).collect();
+        let policies: Vec<_> = policies
+            .filter_map(|text| role::parse_policy(text))
+            .collect();
         if !policies.is_empty() {
-            all.push(asn1::policies(&policies));
+            extensions.push(asn1::certificate_policies(&policies));
         }
-        for extra in &self.extra {
-            all.retain(|one| one.id != extra.id);
-            all.push(extra.clone());
+        for extra in &self.extra_extensions {
+            extensions.retain(|extension| extension.oid != extra.oid);
+            extensions.push(extra.clone());
         }
-        Ok(all)
+        Ok(extensions)
     }
 
     /// Signs it, and stores it unless the role says otherwise. Returns its serial number and DER.
-    pub(crate) async fn sign(&self, cx: Cx<'_>) -> Result<(String, Vec<u8>), Failure> {
-        self.sign_below(cx, &self.signer.chain(cx).await?).await
+    pub(crate) async fn sign_and_store(&self, cx: Cx<'_>) -> Result<(String, Vec<u8>), Failure> {
+        self.sign_and_store_with_chain(cx, &self.signer.chain_der(cx).await?)
+            .await
     }
 
-    /// As [`Made::sign`], for a caller that has loaded the signer's `chain`.
-    pub(crate) async fn sign_below(
+    /// As [`CertificateDraft::sign`], for a caller that has loaded the signer's `chain`.
+    pub(crate) async fn sign_and_store_with_chain(
         &self,
         cx: Cx<'_>,
         chain: &[Vec<u8>],
     ) -> Result<(String, Vec<u8>), Failure> {
         if self.template.is_truncated
-            && self.signer.issuer.leaf_not_after == NotAfter::AlwaysEnforceErr
+            && self.signer.issuer.leaf_not_after == LeafNotAfterBehavior::AlwaysEnforceErr
         {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "the certificate's notAfter would be beyond the expiration of its issuer",
             ));
         }
-        let serial = x509::serial()?;
-        let extensions = self.extensions(cx).await?;
-        let issuer = x509::certificate(&self.signer.der)?;
-        let subject = self.template.subject.der();
-        let subject = self.subject.unwrap_or(&subject);
+        let serial = x509::generate_serial()?;
+        let extensions = self.build_extensions(cx).await?;
+        let issuer = x509::parse_certificate(&self.signer.certificate_der)?;
+        let subject = self.template.subject.to_der();
+        let subject = self.subject_override.unwrap_or(&subject);
         if self.signer.issuer.manual_chain.is_empty() {
-            constraints::check(chain, subject, &extensions)?;
+            constraints::check_chain(chain, subject, &extensions)?;
         } else {
-            constraints::check(&self.signer.computed_chain(cx).await?, subject, &extensions)?;
+            constraints::check_chain(
+                &self.signer.computed_chain_der(cx).await?,
+                subject,
+                &extensions,
+            )?;
         }
-        let certificate = x509::Certificate {
+        let certificate = x509::TbsCertificate {
             serial: &serial,
             issuer: issuer.subject().as_raw(),
             subject,
             not_before: self.template.not_before,
             not_after: self.template.not_after,
-            public: self.public,
+            public_key_der: self.public_key_der,
             extensions: &extensions,
         };
         let key = &self.signer.key;
-        let scheme = key.scheme(self.role.signature_bits, self.role.use_pss);
-        let der = certificate.signed(key, scheme).await?;
-        let serial = x509::colons(&serial);
+        let scheme = key.signature_scheme(self.role.signature_bits, self.role.use_pss);
+        let der = certificate.sign(key, scheme).await?;
+        let serial = x509::colon_hex(&serial);
         if !self.role.no_store {
-            cert_store::keep(cx, &serial, &der, self.template.not_after);
+            cert_store::put(cx, &serial, &der, self.template.not_after);
         }
         Ok((serial, der))
     }
 
     /// The same as an answer.
-    pub(crate) async fn answer(self, cx: Cx<'_>, how: How<'_>) -> Result<Answer, Failure> {
-        let form = how.form;
-        let mut chain = self.signer.chain(cx).await?;
-        let (serial_number, der) = self.sign_below(cx, &chain).await?;
-        if how.without_roots {
-            chain.retain(|der| !is_root(der));
+    pub(crate) async fn sign_and_respond(
+        self,
+        cx: Cx<'_>,
+        options: IssueResponseOptions<'_>,
+    ) -> Result<Response, Failure> {
+        let format = options.format;
+        let mut chain = self.signer.chain_der(cx).await?;
+        let (serial_number, der) = self.sign_and_store_with_chain(cx, &chain).await?;
+        if options.without_roots {
+            chain.retain(|der| !is_self_signed(der));
         }
-        let ca_chain: Vec<_> = chain.iter().map(|der| form.certificate(der)).collect();
-        let private_key = how.key.map(|key| form.key(key)).transpose()?;
-        let issued = Issued {
+        let ca_chain: Vec<_> = chain
+            .iter()
+            .map(|der| format.encode_certificate(der))
+            .collect();
+        let private_key = options
+            .private_key
+            .map(|key| format.encode_private_key(key))
+            .transpose()?;
+        let issued = IssueCertificateResponse {
             authority_key_id: x509::authority_key_id(&der)?,
-            certificate: form.bundle(private_key.as_ref(), &der, &ca_chain),
+            certificate: format.encode_bundle(private_key.as_ref(), &der, &ca_chain),
             ca_chain,
             expiration: self.template.not_after,
-            issuing_ca: form.certificate(&self.signer.der),
+            issuing_ca: format.encode_certificate(&self.signer.certificate_der),
             not_before: self.template.not_before,
             private_key,
-            private_key_type: how.key.map(|key| key.kind().name()),
+            private_key_type: options.private_key.map(|key| key.key_type().name()),
             serial_number,
         };
-        let mut answer = Answer::of(&issued)?;
+        let mut response = Response::from_data(&issued)?;
         if self.role.generate_lease {
-            let lease = revocation::lease(cx, issued.serial_number, issued.expiration)?;
-            answer = answer.leased(lease);
+            let lease = revocation::certificate_lease(cx, issued.serial_number, issued.expiration)?;
+            response = response.with_lease(lease);
         }
-        answer.warnings = self.template.warnings;
-        Ok(answer)
+        response.warnings = self.template.warnings;
+        Ok(response)
     }
 }
 
 /// Whether a certificate has signed itself.
-pub(crate) fn is_root(der: &[u8]) -> bool {
-    x509::certificate(der).is_ok_and(|one| x509::is_signed_by(&one, &one))
+pub(crate) fn is_self_signed(der: &[u8]) -> bool {
+    x509::parse_certificate(der)
+        .is_ok_and(|certificate| x509::is_signed_by(&certificate, &certificate))
 }

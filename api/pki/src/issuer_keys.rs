@@ -3,24 +3,27 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Data, Failure, Secret, managed::Reference, pem::Block};
+use strongroom_kit::{Cx, Data, Failure, Response, Secret, managed::ManagedKeyRef, pem::PemBlock};
 
 use crate::{
-    authorities::{Issuer, Key, Register, check_name, connect, forget_key, keep_key},
-    issuers::read,
-    keys::{Kind, PrivateKey},
+    authorities::{
+        PkiIssuer, PkiKeyMetadata, PkiRegistry, check_name, relink_issuers, remove_key,
+        store_key_if_new,
+    },
+    issuers::parse_pem_bundle,
+    keys::{PkiKeyType, PkiPrivateKey},
 };
 
 /// Selects an issuer key.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct WhichKey {
+pub(crate) struct PkiKeyPath {
     /// ID or name of the key, or `default`.
     key_ref: String,
 }
 
 /// An issuer key.
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct ShownKey {
+pub(crate) struct PkiKeyResponse {
     /// ID of the managed key, if the private key is in an HSM.
     #[serde(skip_serializing_if = "Option::is_none")]
     managed_key_id: Option<String>,
@@ -42,18 +45,21 @@ pub(crate) struct ShownKey {
 }
 
 /// Shows one.
-pub(crate) async fn key(cx: Cx<'_>, which: WhichKey) -> Result<Data<ShownKey>, Failure> {
-    let register = Register::load(cx).await?;
-    let id = register.key(&which.key_ref)?;
-    let key = cx.store.need::<Key>(id).await?;
-    let managed_key_id = crate::authorities::managed_id(cx, id).await?;
+pub(crate) async fn read_key(
+    cx: Cx<'_>,
+    params: PkiKeyPath,
+) -> Result<Data<PkiKeyResponse>, Failure> {
+    let registry = PkiRegistry::load(cx).await?;
+    let id = registry.resolve_key(&params.key_ref)?;
+    let key = cx.store.get_or_not_found::<PkiKeyMetadata>(id).await?;
+    let managed_key_id = crate::authorities::load_managed_key_id(cx, id).await?;
     let managed_key_name = match &managed_key_id {
         Some(id) => cx.request.managed_keys.name_of(id).await,
         None => None,
     };
-    Ok(Data(ShownKey {
+    Ok(Data(PkiKeyResponse {
         key_id: id.to_owned(),
-        key_name: register.keys.get(id).cloned().unwrap_or_default(),
+        key_name: registry.keys.get(id).cloned().unwrap_or_default(),
         subject_key_id: key.subject_key_id(),
         managed_key_id,
         managed_key_name,
@@ -63,24 +69,24 @@ pub(crate) async fn key(cx: Cx<'_>, which: WhichKey) -> Result<Data<ShownKey>, F
 }
 
 /// Lists them.
-pub(crate) async fn keys(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let register = Register::load(cx).await?;
-    let keys = cx.page()?.of(register.keys.keys().cloned());
+pub(crate) async fn list_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let registry = PkiRegistry::load(cx).await?;
+    let keys = cx.page()?.select(registry.keys.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
-    let info = keys.iter().map(|id| {
-        let is_default = *id == register.default_key;
-        let about = json!({ "is_default": is_default, "key_name": register.keys.get(id) });
-        (id.clone(), about)
+    let key_info = keys.iter().map(|id| {
+        let is_default = *id == registry.default_key;
+        let entry = json!({ "is_default": is_default, "key_name": registry.keys.get(id) });
+        (id.clone(), entry)
     });
-    let info: Map<String, Value> = info.collect();
-    Answer::of(&json!({ "keys": keys, "key_info": info }))
+    let key_info: Map<String, Value> = key_info.collect();
+    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
 /// A new name for an issuer key.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Rename {
+pub(crate) struct RenamePkiKeyRequest {
     /// ID or name of the key, or `default`.
     key_ref: String,
     /// New name of the key. Empty removes the name.
@@ -89,52 +95,55 @@ pub(crate) struct Rename {
 }
 
 /// Gives a key another name.
-pub(crate) async fn rename_key(cx: Cx<'_>, ask: Rename) -> Result<Data<ShownKey>, Failure> {
-    let mut register = Register::load(cx).await?;
-    let id = register.key(&ask.key_ref)?.to_owned();
-    check_name(&register.keys, &ask.key_name, &id, "key")?;
-    register.keys.insert(id.clone(), ask.key_name.clone());
-    register.save(cx)?;
-    let key = cx.store.need::<Key>(&id).await?;
-    Ok(Data(ShownKey {
+pub(crate) async fn rename_key(
+    cx: Cx<'_>,
+    params: RenamePkiKeyRequest,
+) -> Result<Data<PkiKeyResponse>, Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    let id = registry.resolve_key(&params.key_ref)?.to_owned();
+    check_name(&registry.keys, &params.key_name, &id, "key")?;
+    registry.keys.insert(id.clone(), params.key_name.clone());
+    registry.save(cx)?;
+    let key = cx.store.get_or_not_found::<PkiKeyMetadata>(&id).await?;
+    Ok(Data(PkiKeyResponse {
         key_id: id,
-        key_name: ask.key_name,
+        key_name: params.key_name,
         key_type: key.kind,
-        ..ShownKey::default()
+        ..PkiKeyResponse::default()
     }))
 }
 
 /// Removes a key that no issuer needs, for ever.
-pub(crate) async fn remove_key(cx: Cx<'_>, which: WhichKey) -> Result<Answer, Failure> {
-    let mut register = Register::load(cx).await?;
-    let Ok(id) = register.key(&which.key_ref).map(str::to_owned) else {
-        return Ok(Answer::default());
+pub(crate) async fn delete_key(cx: Cx<'_>, params: PkiKeyPath) -> Result<Response, Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    let Ok(id) = registry.resolve_key(&params.key_ref).map(str::to_owned) else {
+        return Ok(Response::default());
     };
-    for issuer_id in register.issuers.keys() {
-        let issuer = cx.store.get::<Issuer>(issuer_id).await?;
+    for issuer_id in registry.issuers.keys() {
+        let issuer = cx.store.get::<PkiIssuer>(issuer_id).await?;
         if issuer.is_some_and(|issuer| issuer.key_id == id) {
             return Err(Failure::BadRequest(format!(
                 "Failed to Delete Key.  Key in Use by Issuer: {issuer_id}"
             )));
         }
     }
-    let was_default = register.default_key == id;
-    forget_key(cx, &mut register, &id);
-    register.save(cx)?;
+    let was_default = registry.default_key == id;
+    remove_key(cx, &mut registry, &id);
+    registry.save(cx)?;
     Ok(if was_default {
-        Answer::default().warn(format!(
+        Response::default().with_warning(format!(
             "Deleted key {id} (reference {}), which was the default. Requests that name no key fail until you set a default at config/keys.",
-            which.key_ref
+            params.key_ref
         ))
     } else {
-        Answer::default()
+        Response::default()
     })
 }
 
 /// An issuer key to generate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct MakeKey {
+pub(crate) struct GeneratePkiKeyRequest {
     /// Name for the key. Must be unique in the mount, and cannot be `default`.
     key_name: String,
     /// Type of the key to generate.
@@ -149,36 +158,43 @@ pub(crate) struct MakeKey {
 }
 
 /// Makes a key, and shows it if the path says so.
-pub(crate) async fn make_key(cx: Cx<'_>, ask: MakeKey) -> Result<Data<ShownKey>, Failure> {
-    let kind = Kind::of(&ask.key_type, ask.key_bits)?;
-    let mut register = Register::load(cx).await?;
-    check_name(&register.keys, &ask.key_name, "", "key")?;
+pub(crate) async fn generate_key(
+    cx: Cx<'_>,
+    params: GeneratePkiKeyRequest,
+) -> Result<Data<PkiKeyResponse>, Failure> {
+    let kind = PkiKeyType::parse(&params.key_type, params.key_bits)?;
+    let mut registry = PkiRegistry::load(cx).await?;
+    check_name(&registry.keys, &params.key_name, "", "key")?;
     let is_managed = cx.request.path.ends_with("/kms");
-    let key = match Reference::given_if(is_managed, &ask.managed_key_name, &ask.managed_key_id)? {
-        Some(reference) => PrivateKey::managed(cx, reference).await?,
-        None => PrivateKey::make(kind).await?,
+    let key = match ManagedKeyRef::from_fields_if_required(
+        is_managed,
+        &params.managed_key_name,
+        &params.managed_key_id,
+    )? {
+        Some(reference) => PkiPrivateKey::from_managed_key(cx, reference).await?,
+        None => PkiPrivateKey::generate(kind).await?,
     };
-    let (key_id, _) = keep_key(cx, &mut register, &key, &ask.key_name).await?;
-    register.save(cx)?;
-    let is_shown = cx.request.path.ends_with("/exported");
-    let private_key = if is_shown {
-        Some(crate::issue::Form::of("", "")?.key(&key)?)
+    let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
+    registry.save(cx)?;
+    let is_exported = cx.request.path.ends_with("/exported");
+    let private_key = if is_exported {
+        Some(crate::issue::PkiOutputFormat::parse("", "")?.encode_private_key(&key)?)
     } else {
         None
     };
-    Ok(Data(ShownKey {
+    Ok(Data(PkiKeyResponse {
         key_id,
-        key_name: ask.key_name,
-        key_type: key.kind().name().to_owned(),
+        key_name: params.key_name,
+        key_type: key.key_type().name().to_owned(),
         private_key,
-        ..ShownKey::default()
+        ..PkiKeyResponse::default()
     }))
 }
 
 /// An issuer key to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct ImportKey {
+pub(crate) struct ImportPkiKeyRequest {
     /// Name for the key. Must be unique in the mount, and cannot be `default`.
     key_name: String,
     /// One unencrypted private key, in PEM format.
@@ -186,23 +202,28 @@ pub(crate) struct ImportKey {
 }
 
 /// Takes over a key.
-pub(crate) async fn import_key(cx: Cx<'_>, ask: ImportKey) -> Result<Data<ShownKey>, Failure> {
-    let blocks = read(ask.pem_bundle.reveal())?;
-    let [Block { der, .. }] = blocks.as_slice() else {
-        return Err(Failure::bad("pem_bundle must contain exactly one key"));
+pub(crate) async fn import_key(
+    cx: Cx<'_>,
+    params: ImportPkiKeyRequest,
+) -> Result<Data<PkiKeyResponse>, Failure> {
+    let blocks = parse_pem_bundle(params.pem_bundle.reveal())?;
+    let [PemBlock { der, .. }] = blocks.as_slice() else {
+        return Err(Failure::bad_request(
+            "pem_bundle must contain exactly one key",
+        ));
     };
-    let key = PrivateKey::import(der).await?.ok_or_else(|| {
-        Failure::bad("the key in pem_bundle is malformed or of an unsupported type")
+    let key = PkiPrivateKey::parse_der(der).await?.ok_or_else(|| {
+        Failure::bad_request("the key in pem_bundle is malformed or of an unsupported type")
     })?;
-    let mut register = Register::load(cx).await?;
-    check_name(&register.keys, &ask.key_name, "", "key")?;
-    let (key_id, _) = keep_key(cx, &mut register, &key, &ask.key_name).await?;
-    connect(cx, &mut register, None).await?;
-    register.save(cx)?;
-    Ok(Data(ShownKey {
-        key_name: register.keys.get(&key_id).cloned().unwrap_or_default(),
+    let mut registry = PkiRegistry::load(cx).await?;
+    check_name(&registry.keys, &params.key_name, "", "key")?;
+    let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
+    relink_issuers(cx, &mut registry, None).await?;
+    registry.save(cx)?;
+    Ok(Data(PkiKeyResponse {
+        key_name: registry.keys.get(&key_id).cloned().unwrap_or_default(),
         key_id,
-        key_type: key.kind().name().to_owned(),
-        ..ShownKey::default()
+        key_type: key.key_type().name().to_owned(),
+        ..PkiKeyResponse::default()
     }))
 }

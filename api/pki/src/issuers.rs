@@ -6,25 +6,25 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Envelope, Failure, Feature, Raw, Secret,
-    pem::{self, Block},
+    Cx, Data, Envelope, Failure, Feature, PartialUpdate, RawResponse, Response, Secret,
+    pem::{self, PemBlock},
 };
 
 use crate::{
     authorities::{
-        Issuer, NotAfter, Register, USAGES, chain, check_name, connect, keep_issuer, keep_key,
-        restore_revocation,
+        ISSUER_USAGES, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, chain_pem, check_name,
+        relink_issuers, restore_revocation, store_issuer_if_new, store_key_if_new,
     },
-    heavy,
-    keys::{Kind, PrivateKey, Scheme},
-    renewal, revocation,
-    settings::Urls,
+    ca_subject, cpu_work,
+    keys::{PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
+    revocation,
+    settings::PkiUrlsConfig,
     time, x509,
 };
 
 /// Selects an issuer.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Which {
+pub(crate) struct PkiIssuerPath {
     /// ID or name of the issuer, or `default`.
     issuer_ref: String,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Which {
 /// An issuer and its settings.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Shown {
+pub(crate) struct PkiIssuerSettings {
     /// Certificate of the issuer followed by its parent CAs, in PEM format. Read-only.
     ca_chain: Vec<String>,
     /// Certificate of the issuer, in PEM format. Read-only.
@@ -78,72 +78,79 @@ pub(crate) struct Shown {
 }
 
 /// Clients send `usage` as a list too; it is always returned as text with commas.
-fn list_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    let word = |value: &Value| {
+fn list_or_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let to_text = |value: &Value| {
         value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned)
     };
-    match Value::deserialize(from)? {
+    match Value::deserialize(deserializer)? {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text),
-        Value::Array(items) => Ok(items.iter().map(word).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => Ok(items.iter().map(to_text).collect::<Vec<_>>().join(",")),
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
             Err(D::Error::custom("expected a list or a string"))
         }
     }
 }
 
-async fn find(cx: Cx<'_>, reference: &str) -> Result<(Register, String, Issuer), Failure> {
-    let register = Register::load(cx).await?;
-    let id = register.issuer(reference)?.to_owned();
-    let issuer = cx.store.need::<Issuer>(&id).await?;
-    Ok((register, id, issuer))
+async fn load_issuer(
+    cx: Cx<'_>,
+    issuer_ref: &str,
+) -> Result<(PkiRegistry, String, PkiIssuer), Failure> {
+    let registry = PkiRegistry::load(cx).await?;
+    let id = registry.resolve_issuer(issuer_ref)?.to_owned();
+    let issuer = cx.store.get_or_not_found::<PkiIssuer>(&id).await?;
+    Ok((registry, id, issuer))
 }
 
-async fn shown(
+async fn issuer_settings(
     cx: Cx<'_>,
-    register: &Register,
+    registry: &PkiRegistry,
     id: &str,
-    issuer: &Issuer,
-) -> Result<Shown, Failure> {
+    issuer: &PkiIssuer,
+) -> Result<PkiIssuerSettings, Failure> {
     let urls = issuer.urls.clone();
-    let revoked = (issuer.revoked_at > 0).then_some(issuer.revoked_at);
-    Ok(Shown {
-        ca_chain: chain(cx, issuer).await?,
-        certificate: issuer.pem()?,
+    let revoked_at_ms = (issuer.revoked_at > 0).then_some(issuer.revoked_at);
+    Ok(PkiIssuerSettings {
+        ca_chain: chain_pem(cx, issuer).await?,
+        certificate: issuer.certificate_pem()?,
         crl_distribution_points: urls.crl_distribution_points,
         delta_crl_distribution_points: urls.delta_crl_distribution_points,
         enable_aia_url_templating: urls.enable_templating,
         issuer_id: id.to_owned(),
-        issuer_name: register.issuers.get(id).cloned().unwrap_or_default(),
+        issuer_name: registry.issuers.get(id).cloned().unwrap_or_default(),
         issuing_certificates: urls.issuing_certificates,
         key_id: issuer.key_id.clone(),
         leaf_not_after_behavior: match issuer.leaf_not_after {
-            NotAfter::Err => "err",
-            NotAfter::Truncate => "truncate",
-            NotAfter::Permit => "permit",
-            NotAfter::AlwaysEnforceErr => "always_enforce_err",
+            LeafNotAfterBehavior::Err => "err",
+            LeafNotAfterBehavior::Truncate => "truncate",
+            LeafNotAfterBehavior::Permit => "permit",
+            LeafNotAfterBehavior::AlwaysEnforceErr => "always_enforce_err",
         }
         .to_owned(),
         manual_chain: Some(issuer.manual_chain.clone()).filter(|chain| !chain.is_empty()),
         ocsp_servers: urls.ocsp_servers,
         revocation_signature_algorithm: issuer.revocation_signature_algorithm.clone(),
-        revoked: revoked.is_some(),
-        revocation_time: revoked.map(time::seconds),
-        revocation_time_rfc3339: revoked.map(time::of_ms),
-        usage: issuer.usages().join(","),
+        revoked: revoked_at_ms.is_some(),
+        revocation_time: revoked_at_ms.map(time::ms_to_secs),
+        revocation_time_rfc3339: revoked_at_ms.map(time::ms_to_rfc3339),
+        usage: issuer.effective_usages().join(","),
     })
 }
 
 /// Shows one. Of one that is not there Vault says 500, and clients look for that to know that it is gone.
-pub(crate) async fn show(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
-    match find(cx, &which.issuer_ref).await {
-        Ok((register, id, issuer)) => Answer::of(&shown(cx, &register, &id, &issuer).await?),
-        Err(Failure::BadRequest(why)) => Ok(Answer {
+pub(crate) async fn read_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
+    match load_issuer(cx, &params.issuer_ref).await {
+        Ok((registry, id, issuer)) => {
+            Response::from_data(&issuer_settings(cx, &registry, &id, &issuer).await?)
+        }
+        Err(Failure::BadRequest(reason)) => Ok(Response {
             status: Some(500),
             envelope: Envelope::None,
-            ..Answer::of(&json!({ "errors": [Failure::listed(&why).to_string()] }))?
+            ..Response::from_data(
+                &json!({ "errors": [Failure::bad_request_multierror(&reason).to_string()] }),
+            )?
         }),
         Err(other) => Err(other),
     }
@@ -151,7 +158,7 @@ pub(crate) async fn show(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
 
 /// The certificate and CA chain of an issuer.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Public {
+pub(crate) struct PkiIssuerCertificateResponse {
     /// Certificate of the issuer followed by its parent CAs, in PEM format.
     ca_chain: Vec<String>,
     /// Certificate of the issuer, in PEM format.
@@ -163,143 +170,166 @@ pub(crate) struct Public {
 }
 
 /// Shows it.
-pub(crate) async fn json(cx: Cx<'_>, which: Which) -> Result<Data<Public>, Failure> {
-    let (register, id, issuer) = find(cx, &which.issuer_ref).await?;
-    Ok(Data(Public {
-        ca_chain: chain(cx, &issuer).await?,
-        certificate: issuer.pem()?,
-        issuer_name: register.issuers.get(&id).cloned().unwrap_or_default(),
+pub(crate) async fn read_issuer_json(
+    cx: Cx<'_>,
+    params: PkiIssuerPath,
+) -> Result<Data<PkiIssuerCertificateResponse>, Failure> {
+    let (registry, id, issuer) = load_issuer(cx, &params.issuer_ref).await?;
+    Ok(Data(PkiIssuerCertificateResponse {
+        ca_chain: chain_pem(cx, &issuer).await?,
+        certificate: issuer.certificate_pem()?,
+        issuer_name: registry.issuers.get(&id).cloned().unwrap_or_default(),
         issuer_id: id,
     }))
 }
 
 /// Its certificate in DER.
-pub(crate) async fn der(cx: Cx<'_>, which: Which) -> Result<Raw, Failure> {
-    let (_, _, issuer) = find(cx, &which.issuer_ref).await?;
-    Ok(Raw("application/pkix-cert", issuer.der()?))
+pub(crate) async fn read_issuer_der(
+    cx: Cx<'_>,
+    params: PkiIssuerPath,
+) -> Result<RawResponse, Failure> {
+    let (_, _, issuer) = load_issuer(cx, &params.issuer_ref).await?;
+    Ok(RawResponse(
+        "application/pkix-cert",
+        issuer.certificate_der()?,
+    ))
 }
 
 /// In PEM.
-pub(crate) async fn pem(cx: Cx<'_>, which: Which) -> Result<Raw, Failure> {
-    let (_, _, issuer) = find(cx, &which.issuer_ref).await?;
-    let pem = issuer.pem()?.into_bytes();
-    Ok(Raw("application/pem-certificate-chain", pem))
+pub(crate) async fn read_issuer_pem(
+    cx: Cx<'_>,
+    params: PkiIssuerPath,
+) -> Result<RawResponse, Failure> {
+    let (_, _, issuer) = load_issuer(cx, &params.issuer_ref).await?;
+    let pem = issuer.certificate_pem()?.into_bytes();
+    Ok(RawResponse("application/pem-certificate-chain", pem))
 }
 
 /// Lists them.
-pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let register = Register::load(cx).await?;
-    let keys = cx.page()?.of(register.issuers.keys().cloned());
+pub(crate) async fn list_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let registry = PkiRegistry::load(cx).await?;
+    let keys = cx.page()?.select(registry.issuers.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
-    let mut info = Map::new();
+    let mut key_info = Map::new();
     for id in &keys {
-        let issuer = cx.store.need::<Issuer>(id).await?;
-        let about = json!({
-            "is_default": *id == register.default_issuer,
-            "issuer_name": register.issuers.get(id),
+        let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+        let entry = json!({
+            "is_default": *id == registry.default_issuer,
+            "issuer_name": registry.issuers.get(id),
             "key_id": issuer.key_id,
-            "serial_number": x509::serial_of(&x509::certificate(&issuer.der()?)?),
+            "serial_number": x509::serial_number(&x509::parse_certificate(&issuer.certificate_der()?)?),
         });
-        info.insert(id.clone(), about);
+        key_info.insert(id.clone(), entry);
     }
-    Answer::of(&json!({ "keys": keys, "key_info": info }))
+    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
 /// Puts new settings in the place of all.
-pub(crate) async fn make(cx: Cx<'_>, change: Change<Shown>) -> Result<Data<Shown>, Failure> {
-    let (_, _, issuer) = find(cx, &change.name).await?;
-    let mut usage = USAGES.to_vec();
+pub(crate) async fn replace_issuer_settings(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiIssuerSettings>,
+) -> Result<Data<PkiIssuerSettings>, Failure> {
+    let (_, _, issuer) = load_issuer(cx, &change.name).await?;
+    let mut usage = ISSUER_USAGES.to_vec();
     if !can_have_crl_signing(&issuer)? {
         usage.retain(|usage| *usage != "crl-signing");
     }
-    let usual = Shown {
+    let defaults = PkiIssuerSettings {
         leaf_not_after_behavior: "err".to_owned(),
         usage: usage.join(","),
-        ..Shown::default()
+        ..PkiIssuerSettings::default()
     };
-    set(cx, &change.name, change.onto(Some(usual))?).await
+    apply_issuer_settings(cx, &change.name, change.apply_to(Some(defaults))?).await
 }
 
 /// Changes some of its settings.
-pub(crate) async fn alter(cx: Cx<'_>, change: Change<Shown>) -> Result<Data<Shown>, Failure> {
-    let (register, id, issuer) = find(cx, &change.name).await?;
-    let old = shown(cx, &register, &id, &issuer).await?;
-    set(cx, &change.name, change.onto(Some(old))?).await
+pub(crate) async fn patch_issuer_settings(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiIssuerSettings>,
+) -> Result<Data<PkiIssuerSettings>, Failure> {
+    let (registry, id, issuer) = load_issuer(cx, &change.name).await?;
+    let old = issuer_settings(cx, &registry, &id, &issuer).await?;
+    apply_issuer_settings(cx, &change.name, change.apply_to(Some(old))?).await
 }
 
-async fn set(cx: Cx<'_>, reference: &str, wanted: Shown) -> Result<Data<Shown>, Failure> {
-    let (mut register, id, mut issuer) = find(cx, reference).await?;
-    check_name(&register.issuers, &wanted.issuer_name, &id, "issuer")?;
-    register.issuers.insert(id.clone(), wanted.issuer_name);
-    issuer.leaf_not_after = match wanted.leaf_not_after_behavior.as_str() {
-        "err" => NotAfter::Err,
-        "truncate" => NotAfter::Truncate,
-        "permit" => NotAfter::Permit,
+async fn apply_issuer_settings(
+    cx: Cx<'_>,
+    issuer_ref: &str,
+    settings: PkiIssuerSettings,
+) -> Result<Data<PkiIssuerSettings>, Failure> {
+    let (mut registry, id, mut issuer) = load_issuer(cx, issuer_ref).await?;
+    check_name(&registry.issuers, &settings.issuer_name, &id, "issuer")?;
+    registry.issuers.insert(id.clone(), settings.issuer_name);
+    issuer.leaf_not_after = match settings.leaf_not_after_behavior.as_str() {
+        "err" => LeafNotAfterBehavior::Err,
+        "truncate" => LeafNotAfterBehavior::Truncate,
+        "permit" => LeafNotAfterBehavior::Permit,
         "always_enforce_err" => {
             let field = "leaf_not_after_behavior=always_enforce_err";
             Feature::VaultSettings.require_for(field, true, cx.store.feature_level())?;
-            NotAfter::AlwaysEnforceErr
+            LeafNotAfterBehavior::AlwaysEnforceErr
         }
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "leaf_not_after_behavior must be err, truncate, permit or always_enforce_err",
             ));
         }
     };
-    issuer.usage = allowed_usages(&issuer, &wanted.usage)?;
+    issuer.usage = validate_usages(&issuer, &settings.usage)?;
     issuer.revocation_signature_algorithm =
-        signature_algorithm(&issuer, &wanted.revocation_signature_algorithm)?;
-    issuer.urls = Urls {
-        issuing_certificates: wanted.issuing_certificates,
-        crl_distribution_points: wanted.crl_distribution_points,
-        delta_crl_distribution_points: wanted.delta_crl_distribution_points,
-        ocsp_servers: wanted.ocsp_servers,
-        enable_templating: wanted.enable_aia_url_templating,
+        validate_signature_algorithm(&issuer, &settings.revocation_signature_algorithm)?;
+    issuer.urls = PkiUrlsConfig {
+        issuing_certificates: settings.issuing_certificates,
+        crl_distribution_points: settings.crl_distribution_points,
+        delta_crl_distribution_points: settings.delta_crl_distribution_points,
+        ocsp_servers: settings.ocsp_servers,
+        enable_templating: settings.enable_aia_url_templating,
     };
-    issuer.urls.check()?;
+    issuer.urls.validate()?;
     issuer.manual_chain = Vec::new();
-    for reference in wanted.manual_chain.unwrap_or_default() {
-        let is_itself = reference == "self";
-        let one = if is_itself {
+    for issuer_ref in settings.manual_chain.unwrap_or_default() {
+        let is_itself = issuer_ref == "self";
+        let member_id = if is_itself {
             &id
         } else {
-            register.issuer(&reference)?
+            registry.resolve_issuer(&issuer_ref)?
         };
-        issuer.manual_chain.push(one.to_owned());
+        issuer.manual_chain.push(member_id.to_owned());
     }
     if issuer
         .manual_chain
         .first()
         .is_some_and(|first| *first != id)
     {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the first issuer in the manual chain must be the issuer itself",
         ));
     }
     cx.store.put(&id, &issuer)?;
-    register.save(cx)?;
+    registry.save(cx)?;
     // It may be signed otherwise from now on, or by somebody else.
-    revocation::renew(cx, &issuer.crl).await?;
-    shown(cx, &register, &id, &issuer).await.map(Data)
+    revocation::rebuild_crl(cx, &issuer.crl).await?;
+    issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
 /// Version 0.1.0 gave the usage to every issuer. Taking it away would stop a CRL that is being published.
-fn can_have_crl_signing(issuer: &Issuer) -> Result<bool, Failure> {
-    Ok(issuer.may("crl-signing") || x509::may_sign_crls(&x509::certificate(&issuer.der()?)?))
+fn can_have_crl_signing(issuer: &PkiIssuer) -> Result<bool, Failure> {
+    Ok(issuer.has_usage("crl-signing")
+        || x509::may_sign_crls(&x509::parse_certificate(&issuer.certificate_der()?)?))
 }
 
-fn allowed_usages(issuer: &Issuer, text: &str) -> Result<Vec<String>, Failure> {
-    let requested = usages(text)?;
-    let has = |usage: &str| requested.iter().any(|one| one == usage);
-    if issuer.revoked_at > 0 && has("issuing-certificates") {
-        return Err(Failure::bad(
+fn validate_usages(issuer: &PkiIssuer, text: &str) -> Result<Vec<String>, Failure> {
+    let requested = parse_usages(text)?;
+    let is_requested = |usage: &str| requested.iter().any(|candidate| candidate == usage);
+    if issuer.revoked_at > 0 && is_requested("issuing-certificates") {
+        return Err(Failure::bad_request(
             "a revoked issuer cannot get the usage issuing-certificates again; leave that usage out, or change other settings with PATCH",
         ));
     }
-    if has("crl-signing") && !can_have_crl_signing(issuer)? {
-        return Err(Failure::bad(
+    if is_requested("crl-signing") && !can_have_crl_signing(issuer)? {
+        return Err(Failure::bad_request(
             "the usage crl-signing needs a certificate with the key usage CRLSign, which this issuer lacks",
         ));
     }
@@ -307,14 +337,15 @@ fn allowed_usages(issuer: &Issuer, text: &str) -> Result<Vec<String>, Failure> {
 }
 
 /// A `revocation_signature_algorithm` in Vault's spelling.
-fn signature_algorithm(issuer: &Issuer, name: &str) -> Result<String, Failure> {
+fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String, Failure> {
     if name.is_empty() || name == issuer.revocation_signature_algorithm {
         return Ok(name.to_owned());
     }
-    let scheme = Scheme::named(name)
+    let scheme = PkiSignatureScheme::from_name(name)
         .ok_or_else(|| Failure::BadRequest(format!("Unknown signature algorithm: {name}")))?;
-    let kind = Kind::of_public(x509::certificate(&issuer.der()?)?.public_key());
-    if !kind.is_some_and(|kind| kind.can(scheme)) {
+    let kind =
+        PkiKeyType::from_spki(x509::parse_certificate(&issuer.certificate_der()?)?.public_key());
+    if !kind.is_some_and(|kind| kind.supports(scheme)) {
         return Err(Failure::BadRequest(format!(
             "the issuer's key cannot sign with {}",
             scheme.name()
@@ -323,91 +354,100 @@ fn signature_algorithm(issuer: &Issuer, name: &str) -> Result<String, Failure> {
     Ok(scheme.name())
 }
 
-fn usages(text: &str) -> Result<Vec<String>, Failure> {
-    let mut all = vec!["read-only".to_owned()];
-    for word in text
+fn parse_usages(text: &str) -> Result<Vec<String>, Failure> {
+    let mut usages = vec!["read-only".to_owned()];
+    for usage in text
         .split(',')
         .map(str::trim)
-        .filter(|word| !word.is_empty())
+        .filter(|usage| !usage.is_empty())
     {
-        if !USAGES.contains(&word) {
+        if !ISSUER_USAGES.contains(&usage) {
             return Err(Failure::BadRequest(format!(
                 "Unable to parse specified usages: [{}] - valid values are {}",
                 text.replace(',', " "),
-                USAGES.join(",")
+                ISSUER_USAGES.join(",")
             )));
         }
-        if !all.iter().any(|known| known == word) {
-            all.push(word.to_owned());
+        if !usages.iter().any(|existing| existing == usage) {
+            usages.push(usage.to_owned());
         }
     }
-    all.sort_unstable();
-    Ok(all)
+    usages.sort_unstable();
+    Ok(usages)
 }
 
 /// Removes an issuer; its key stays.
-pub(crate) async fn remove(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
-    let Ok((mut register, id, _)) = find(cx, &which.issuer_ref).await else {
-        return Ok(Answer::default());
+pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
+    let Ok((mut registry, id, _)) = load_issuer(cx, &params.issuer_ref).await else {
+        return Ok(Response::default());
     };
-    cx.store.remove::<Issuer>(&id);
-    register.issuers.remove(&id);
-    let was_default = register.default_issuer == id;
+    cx.store.remove::<PkiIssuer>(&id);
+    registry.issuers.remove(&id);
+    let was_default = registry.default_issuer == id;
     if was_default {
-        register.default_issuer.clear();
+        registry.default_issuer.clear();
     }
-    connect(cx, &mut register, None).await?;
-    register.save(cx)?;
+    relink_issuers(cx, &mut registry, None).await?;
+    registry.save(cx)?;
     Ok(if was_default {
-        Answer::default().warn(format!(
+        Response::default().with_warning(format!(
             "Deleted issuer {id} (reference {}), which was the default. Requests that name no issuer fail until you set a default at config/issuers.",
-            which.issuer_ref
+            params.issuer_ref
         ))
     } else {
-        Answer::default()
+        Response::default()
     })
 }
 
 /// Revokes an issuer: it signs no more certificates, and is in the lists of those that have signed it.
-pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
-    let (register, id, mut issuer) = find(cx, &which.issuer_ref).await?;
+pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
+    let (registry, id, mut issuer) = load_issuer(cx, &params.issuer_ref).await?;
     let mut warnings = Vec::new();
     if issuer.revoked_at == 0 {
         issuer.revoked_at = cx.request.now_ms;
         issuer.usage.retain(|usage| usage != "issuing-certificates");
-        let der = issuer.der()?;
-        let own = x509::certificate(&der)?;
-        let mut is_listed = false;
-        for other in register.issuers.keys().filter(|other| **other != id) {
-            let Some(above) = cx.store.get::<Issuer>(other).await? else {
+        let der = issuer.certificate_der()?;
+        let certificate = x509::parse_certificate(&der)?;
+        let mut is_on_crl = false;
+        for other_id in registry.issuers.keys().filter(|other_id| **other_id != id) {
+            let Some(parent) = cx.store.get::<PkiIssuer>(other_id).await? else {
                 continue;
             };
-            if x509::is_signed_by(&own, &x509::certificate(&above.der()?)?) {
-                let not_after = own.validity().not_after.timestamp();
-                revocation::add(cx, &x509::serial_of(&own), not_after, &above.crl).await?;
-                is_listed = true;
+            if x509::is_signed_by(
+                &certificate,
+                &x509::parse_certificate(&parent.certificate_der()?)?,
+            ) {
+                let not_after = certificate.validity().not_after.timestamp();
+                revocation::add_to_crl(
+                    cx,
+                    &x509::serial_number(&certificate),
+                    not_after,
+                    &parent.crl,
+                )
+                .await?;
+                is_on_crl = true;
                 break;
             }
         }
-        if !is_listed {
-            let why = "No CRL of this mount will list the issuer, because its parent is not here. Unless it is self-signed, also revoke it at the CA that signed it.";
-            warnings.push(why.to_owned());
+        if !is_on_crl {
+            let warning = "No CRL of this mount will list the issuer, because its parent is not here. Unless it is self-signed, also revoke it at the CA that signed it.";
+            warnings.push(warning.to_owned());
         }
         cx.store.put(&id, &issuer)?;
     }
-    if register.default_issuer == id {
-        let why = "The revoked issuer is the mount's default. Set another at config/issuers to go on issuing certificates.";
-        warnings.push(why.to_owned());
+    if registry.default_issuer == id {
+        let warning = "The revoked issuer is the mount's default. Set another at config/issuers to go on issuing certificates.";
+        warnings.push(warning.to_owned());
     }
-    let mut answer = Answer::of(&shown(cx, &register, &id, &issuer).await?)?;
-    answer.warnings = warnings;
-    Ok(answer)
+    let mut response = Response::from_data(&issuer_settings(cx, &registry, &id, &issuer).await?)?;
+    response.warnings = warnings;
+    Ok(response)
 }
 
 /// CA certificates and keys to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Import {
+pub(crate) struct ImportPkiIssuersRequest {
     /// CA certificates and unencrypted private keys, in PEM format. `issuers/import/cert` and `intermediate/set-signed` reject keys.
     pem_bundle: Secret,
     /// CA certificate, optionally followed by its chain, in PEM format. Used if `pem_bundle` is empty.
@@ -416,7 +456,7 @@ pub(crate) struct Import {
 
 /// Result of an import.
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Imported {
+pub(crate) struct ImportPkiIssuersResponse {
     /// IDs of the issuers in the request that already existed.
     existing_issuers: Option<Vec<String>>,
     /// IDs of the keys in the request that already existed.
@@ -430,116 +470,131 @@ pub(crate) struct Imported {
 }
 
 /// Blocks of PEM. The errors are Vault's.
-pub(crate) fn read(text: &str) -> Result<Vec<Block>, Failure> {
+pub(crate) fn parse_pem_bundle(text: &str) -> Result<Vec<PemBlock>, Failure> {
     // Vault's bound.
     if text.len() < 75 {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the data is too short to be PEM; send the file's content, not its path",
         ));
     }
-    let blocks = pem::blocks(text).map_err(|why| Failure::BadRequest(why.to_string()))?;
+    let blocks = pem::blocks(text).map_err(|reason| Failure::BadRequest(reason.to_string()))?;
     if blocks.is_empty() {
-        return Err(Failure::bad("provided data contained no PEM blocks"));
+        return Err(Failure::bad_request(
+            "provided data contained no PEM blocks",
+        ));
     }
     Ok(blocks)
 }
 
 /// Takes over certificates of authorities, and their keys.
-pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
-    let text = match (ask.pem_bundle.reveal(), ask.certificate.reveal()) {
+pub(crate) async fn import_issuers(
+    cx: Cx<'_>,
+    params: ImportPkiIssuersRequest,
+) -> Result<Response, Failure> {
+    let text = match (params.pem_bundle.reveal(), params.certificate.reveal()) {
         ("", "") => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "'pem_bundle' and 'certificate' parameters were empty",
             ));
         }
         ("", text) | (text, _) => text,
     };
-    let may_bring_keys = !cx.request.path.ends_with("import/cert")
+    let accepts_keys = !cx.request.path.ends_with("import/cert")
         && !cx.request.path.ends_with("intermediate/set-signed");
-    let mut register = Register::load(cx).await?;
-    let mut made = Imported::default();
+    let mut registry = PkiRegistry::load(cx).await?;
+    let mut imported = ImportPkiIssuersResponse::default();
     let mut issuers = Vec::new();
     let bundle = zeroize::Zeroizing::new(text.to_owned());
-    let blocks = heavy::run_if(text.len() >= heavy::LARGE_BYTES, move || read(&bundle));
-    for Block { label, der } in blocks.await?? {
-        heavy::cooperate().await;
+    let blocks = cpu_work::run_on_pool_if(text.len() >= cpu_work::MIN_POOL_BYTES, move || {
+        parse_pem_bundle(&bundle)
+    });
+    for PemBlock { label, der } in blocks.await?? {
+        cpu_work::yield_if_busy().await;
         // Vault skips these in a bundle too.
         if matches!(label.as_str(), "X509 CRL" | "CRL") {
             continue;
         }
         if matches!(label.as_str(), "CERTIFICATE" | "X509 CERTIFICATE") {
-            let (id, is_new) = keep_issuer(cx, &mut register, &der, "").await?;
-            let list = if is_new {
-                &mut made.imported_issuers
+            let (id, is_new) = store_issuer_if_new(cx, &mut registry, &der, "").await?;
+            let ids = if is_new {
+                &mut imported.imported_issuers
             } else {
-                &mut made.existing_issuers
+                &mut imported.existing_issuers
             };
-            list.get_or_insert_default().push(id.clone());
+            ids.get_or_insert_default().push(id.clone());
             issuers.push((id, is_new));
             continue;
         }
-        if !may_bring_keys {
-            return Err(Failure::bad(
+        if !accepts_keys {
+            return Err(Failure::bad_request(
                 "this endpoint accepts no private keys; import them with issuers/import/bundle",
             ));
         }
-        let key = PrivateKey::import(&der).await?.ok_or_else(|| {
-            Failure::bad("a key in the PEM bundle is malformed or of an unsupported type")
+        let key = PkiPrivateKey::parse_der(&der).await?.ok_or_else(|| {
+            Failure::bad_request("a key in the PEM bundle is malformed or of an unsupported type")
         })?;
-        let (id, is_new) = keep_key(cx, &mut register, &key, "").await?;
-        let list = if is_new {
-            &mut made.imported_keys
+        let (id, is_new) = store_key_if_new(cx, &mut registry, &key, "").await?;
+        let ids = if is_new {
+            &mut imported.imported_keys
         } else {
-            &mut made.existing_keys
+            &mut imported.existing_keys
         };
-        list.get_or_insert_default().push(id);
+        ids.get_or_insert_default().push(id);
     }
-    connect(cx, &mut register, None).await?;
+    relink_issuers(cx, &mut registry, None).await?;
     // The default is one that can sign.
-    let (mut signing, mut warnings) = (None, Vec::new());
+    let (mut first_signing_id, mut warnings) = (None, Vec::new());
     for (id, is_new) in &issuers {
-        let issuer = cx.store.need::<Issuer>(id).await?;
-        if *is_new && !issuer.key_id.is_empty() && signing.is_none() {
-            signing = Some(id);
+        let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+        if *is_new && !issuer.key_id.is_empty() && first_signing_id.is_none() {
+            first_signing_id = Some(id);
         }
         if *is_new {
-            restore_revocation(cx, &register, id).await?;
-            revocation::renew(cx, &issuer.crl).await?;
-            warnings.extend(import_warnings(cx, &register, id, &issuer).await?);
+            restore_revocation(cx, &registry, id).await?;
+            revocation::rebuild_crl(cx, &issuer.crl).await?;
+            warnings.extend(import_warnings(cx, &registry, id, &issuer).await?);
         }
-        made.mapping.insert(id.clone(), issuer.key_id);
+        imported.mapping.insert(id.clone(), issuer.key_id);
     }
-    let follows = register.default_follows_latest_issuer || register.default_issuer.is_empty();
-    if let Some(id) = signing.filter(|_| follows) {
-        register.default_issuer.clone_from(id);
+    let updates_default =
+        registry.default_follows_latest_issuer || registry.default_issuer.is_empty();
+    if let Some(id) = first_signing_id.filter(|_| updates_default) {
+        registry.default_issuer.clone_from(id);
     }
-    register.save(cx)?;
-    Ok(Answer {
+    registry.save(cx)?;
+    Ok(Response {
         warnings,
-        ..Answer::of(&made)?
+        ..Response::from_data(&imported)?
     })
 }
 
 async fn import_warnings(
     cx: Cx<'_>,
-    register: &Register,
+    registry: &PkiRegistry,
     id: &str,
-    issuer: &Issuer,
+    issuer: &PkiIssuer,
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     if issuer.key_id.is_empty() {
         return Ok(warnings);
     }
-    if !issuer.may("crl-signing") {
+    if !issuer.has_usage("crl-signing") {
         warnings.push(format!(
             "The certificate of issuer {id} lacks the CRLSign key usage, so it cannot sign CRLs."
         ));
     }
-    let der = issuer.der()?;
-    for other_id in register.issuers.keys() {
-        heavy::cooperate().await;
-        let other = cx.store.need::<Issuer>(other_id).await?.der()?;
-        if renewal::differ_in_encoding(&x509::certificate(&der)?, &x509::certificate(&other)?) {
+    let der = issuer.certificate_der()?;
+    for other_id in registry.issuers.keys() {
+        cpu_work::yield_if_busy().await;
+        let other = cx
+            .store
+            .get_or_not_found::<PkiIssuer>(other_id)
+            .await?
+            .certificate_der()?;
+        if ca_subject::subjects_differ_in_encoding(
+            &x509::parse_certificate(&der)?,
+            &x509::parse_certificate(&other)?,
+        ) {
             warnings.push(format!(
                 "Issuer {id} has the key and subject attributes of issuer {other_id}, but in another order or encoding: certificates of one may not verify against the other. To renew a CA, sign its CSR with use_csr_values=true."
             ));

@@ -18,9 +18,9 @@ use aws_lc_rs::{
 };
 use strongroom_kit::{
     Cx, Failure,
-    aside::{aside, long},
+    cpu_pool::{run_long, run_on_cpu_pool},
     fips,
-    managed::{KeyType, ManagedKey, Reference},
+    managed::{ManagedKey, ManagedKeyRef, ManagedKeyType},
 };
 use x509_parser::{
     prelude::FromDer as _,
@@ -30,29 +30,29 @@ use yasna::{DERWriter, Tag};
 use zeroize::Zeroizing;
 
 use crate::{
-    asn1::{Known, known, sequence},
-    heavy,
+    asn1::{StaticOid, sequence, to_oid},
+    cpu_work,
 };
 
 /// Bytes that are wiped.
-pub(crate) type Bytes = Zeroizing<Vec<u8>>;
+pub(crate) type PkiKeyBytes = Zeroizing<Vec<u8>>;
 
-const RSA_KEY: Known = &[1, 2, 840, 113_549, 1, 1, 1];
-const RSA_PSS: Known = &[1, 2, 840, 113_549, 1, 1, 10];
-const MGF1: Known = &[1, 2, 840, 113_549, 1, 1, 8];
-const SHA1_WITH_RSA: Known = &[1, 2, 840, 113_549, 1, 1, 5];
-const SHA1_WITH_ECDSA: Known = &[1, 2, 840, 10045, 4, 1];
-const ED25519: Known = &[1, 3, 101, 112];
+const RSA_KEY: StaticOid = &[1, 2, 840, 113_549, 1, 1, 1];
+const RSA_PSS: StaticOid = &[1, 2, 840, 113_549, 1, 1, 10];
+const MGF1: StaticOid = &[1, 2, 840, 113_549, 1, 1, 8];
+const SHA1_WITH_RSA: StaticOid = &[1, 2, 840, 113_549, 1, 1, 5];
+const SHA1_WITH_ECDSA: StaticOid = &[1, 2, 840, 10045, 4, 1];
+const ED25519: StaticOid = &[1, 3, 101, 112];
 
 /// A hash, with the identifiers of what signs by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hash {
+pub(crate) enum PkiHash {
     Sha256,
     Sha384,
     Sha512,
 }
 
-impl Hash {
+impl PkiHash {
     const ALL: [Self; 3] = [Self::Sha256, Self::Sha384, Self::Sha512];
 
     fn bits(self) -> u32 {
@@ -63,11 +63,11 @@ impl Hash {
         }
     }
 
-    pub(crate) fn of_bits(bits: u32) -> Option<Self> {
+    pub(crate) fn from_bits(bits: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|hash| hash.bits() == bits)
     }
 
-    fn id(self) -> Known {
+    fn oid(self) -> StaticOid {
         match self {
             Self::Sha256 => &[2, 16, 840, 1, 101, 3, 4, 2, 1],
             Self::Sha384 => &[2, 16, 840, 1, 101, 3, 4, 2, 2],
@@ -75,7 +75,7 @@ impl Hash {
         }
     }
 
-    fn with_rsa(self) -> Known {
+    fn rsa_signature_oid(self) -> StaticOid {
         match self {
             Self::Sha256 => &[1, 2, 840, 113_549, 1, 1, 11],
             Self::Sha384 => &[1, 2, 840, 113_549, 1, 1, 12],
@@ -83,7 +83,7 @@ impl Hash {
         }
     }
 
-    fn with_ecdsa(self) -> Known {
+    fn ecdsa_signature_oid(self) -> StaticOid {
         match self {
             Self::Sha256 => &[1, 2, 840, 10045, 4, 3, 2],
             Self::Sha384 => &[1, 2, 840, 10045, 4, 3, 3],
@@ -102,58 +102,62 @@ impl Hash {
 
 /// A curve, with the hash of its size.
 #[derive(Debug)]
-pub(crate) struct Curve {
+pub(crate) struct PkiCurve {
     pub(crate) bits: u32,
-    hash: Hash,
-    id: Known,
-    signs: &'static EcdsaSigningAlgorithm,
-    verifies: &'static EcdsaVerificationAlgorithm,
+    hash: PkiHash,
+    oid: StaticOid,
+    signing: &'static EcdsaSigningAlgorithm,
+    verification: &'static EcdsaVerificationAlgorithm,
 }
 
-static CURVES: [Curve; 3] = [
-    Curve {
+static CURVES: [PkiCurve; 3] = [
+    PkiCurve {
         bits: 256,
-        hash: Hash::Sha256,
-        id: &[1, 2, 840, 10045, 3, 1, 7],
-        signs: &s::ECDSA_P256_SHA256_ASN1_SIGNING,
-        verifies: &s::ECDSA_P256_SHA256_ASN1,
+        hash: PkiHash::Sha256,
+        oid: &[1, 2, 840, 10045, 3, 1, 7],
+        signing: &s::ECDSA_P256_SHA256_ASN1_SIGNING,
+        verification: &s::ECDSA_P256_SHA256_ASN1,
     },
-    Curve {
+    PkiCurve {
         bits: 384,
-        hash: Hash::Sha384,
-        id: &[1, 3, 132, 0, 34],
-        signs: &s::ECDSA_P384_SHA384_ASN1_SIGNING,
-        verifies: &s::ECDSA_P384_SHA384_ASN1,
+        hash: PkiHash::Sha384,
+        oid: &[1, 3, 132, 0, 34],
+        signing: &s::ECDSA_P384_SHA384_ASN1_SIGNING,
+        verification: &s::ECDSA_P384_SHA384_ASN1,
     },
-    Curve {
+    PkiCurve {
         bits: 521,
-        hash: Hash::Sha512,
-        id: &[1, 3, 132, 0, 35],
-        signs: &s::ECDSA_P521_SHA512_ASN1_SIGNING,
-        verifies: &s::ECDSA_P521_SHA512_ASN1,
+        hash: PkiHash::Sha512,
+        oid: &[1, 3, 132, 0, 35],
+        signing: &s::ECDSA_P521_SHA512_ASN1_SIGNING,
+        verification: &s::ECDSA_P521_SHA512_ASN1,
     },
 ];
 
-impl Curve {
+impl PkiCurve {
     /// Whether the FIPS module does the hashing too: only then is ECDSA an approved service.
-    fn hashes_in_module(&self, hash: Hash) -> bool {
+    fn hashes_in_fips_module(&self, hash: PkiHash) -> bool {
         fips::ENABLED && hash == self.hash
     }
 
     /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
-    fn fitted(&self, hash: &'static digest::Algorithm, message: &[u8]) -> Result<Digest, Failure> {
+    fn fitted_digest(
+        &self,
+        hash: &'static digest::Algorithm,
+        message: &[u8],
+    ) -> Result<Digest, Failure> {
         let hash = digest(hash, message);
         let len = self.hash.algorithm().output_len();
-        let used = hash.as_ref().get(..len).unwrap_or(hash.as_ref());
-        let mut whole = vec![0; len - used.len()];
-        whole.extend_from_slice(used);
-        Digest::import_less_safe(&whole, self.hash.algorithm()).map_err(failed)
+        let truncated = hash.as_ref().get(..len).unwrap_or(hash.as_ref());
+        let mut padded = vec![0; len - truncated.len()];
+        padded.extend_from_slice(truncated);
+        Digest::import_less_safe(&padded, self.hash.algorithm()).map_err(crypto_failure)
     }
 }
 
 /// Type and size of a key, under Vault's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PkiKeyType {
     /// Bits.
     Rsa(u32),
     /// Bits.
@@ -161,9 +165,9 @@ pub(crate) enum Kind {
     Ed25519,
 }
 
-impl Kind {
+impl PkiKeyType {
     /// Bits of 0 mean the usual. The error is Vault's.
-    pub(crate) fn of(name: &str, bits: u32) -> Result<Self, Failure> {
+    pub(crate) fn parse(name: &str, bits: u32) -> Result<Self, Failure> {
         match (name, bits) {
             ("" | "rsa", 0) => Ok(Self::Rsa(2048)),
             ("" | "rsa", 2048 | 3072 | 4096 | 8192) => Ok(Self::Rsa(bits)),
@@ -194,97 +198,97 @@ impl Kind {
     }
 
     /// Whether a key of this type can sign with `scheme`.
-    pub(crate) fn can(self, scheme: Scheme) -> bool {
+    pub(crate) fn supports(self, scheme: PkiSignatureScheme) -> bool {
         match (self, scheme) {
-            (Self::Rsa(_), Scheme::Rsa(_) | Scheme::Pss(_))
-            | (Self::Ec(_), Scheme::Ecdsa(_))
-            | (Self::Ed25519, Scheme::Ed25519) => true,
+            (Self::Rsa(_), PkiSignatureScheme::Rsa(_) | PkiSignatureScheme::Pss(_))
+            | (Self::Ec(_), PkiSignatureScheme::Ecdsa(_))
+            | (Self::Ed25519, PkiSignatureScheme::Ed25519) => true,
             (Self::Rsa(_) | Self::Ec(_) | Self::Ed25519, _) => false,
         }
     }
 
     /// Of a public key; `None`: of a type that is not supported here.
-    pub(crate) fn of_public(key: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
-        let id = &key.algorithm.algorithm;
-        if is(id, RSA_KEY) {
-            let (_, numbers) =
-                x509_parser::public_key::RSAPublicKey::from_der(&key.subject_public_key.data)
+    pub(crate) fn from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
+        let id = &spki.algorithm.algorithm;
+        if oid_equals(id, RSA_KEY) {
+            let (_, rsa_key) =
+                x509_parser::public_key::RSAPublicKey::from_der(&spki.subject_public_key.data)
                     .ok()?;
-            let modulus = numbers.modulus;
-            let first = modulus.iter().position(|byte| *byte != 0)?;
-            let modulus = modulus.get(first..)?;
+            let modulus = rsa_key.modulus;
+            let first_nonzero = modulus.iter().position(|byte| *byte != 0)?;
+            let modulus = modulus.get(first_nonzero..)?;
             let bits = u32::try_from(modulus.len()).ok()?.checked_mul(8)?;
             return Some(Self::Rsa(bits - modulus.first()?.leading_zeros()));
         }
-        if is(id, ED25519) {
+        if oid_equals(id, ED25519) {
             return Some(Self::Ed25519);
         }
-        curve_of(&key.algorithm).map(|curve| Self::Ec(curve.bits))
+        named_curve(&spki.algorithm).map(|curve| Self::Ec(curve.bits))
     }
 }
 
 /// Whether both are the same identifier.
-pub(crate) fn is(id: &x509_parser::der_parser::Oid<'_>, known: Known) -> bool {
+pub(crate) fn oid_equals(id: &x509_parser::der_parser::Oid<'_>, expected: StaticOid) -> bool {
     id.iter()
-        .is_some_and(|parts| parts.eq(known.iter().copied()))
+        .is_some_and(|arcs| arcs.eq(expected.iter().copied()))
 }
 
-fn curve_of(algorithm: &AlgorithmIdentifier<'_>) -> Option<&'static Curve> {
+fn named_curve(algorithm: &AlgorithmIdentifier<'_>) -> Option<&'static PkiCurve> {
     let id = algorithm.parameters.as_ref()?.as_oid().ok()?;
-    CURVES.iter().find(|curve| is(&id, curve.id))
+    CURVES.iter().find(|curve| oid_equals(&id, curve.oid))
 }
 
-fn failed<E>(_: E) -> Failure {
+fn crypto_failure<E>(_: E) -> Failure {
     Failure::Internal("a private key operation failed".to_owned())
 }
 
-enum Pair {
+enum PkiKeyPair {
     Rsa(rsa::KeyPair),
     /// Bits and PKCS#8. Parsing checks the key, which is heavy, so it is part of the job that signs.
-    StoredRsa(u32, Bytes),
-    Ec(&'static Curve, EcdsaKeyPair),
+    UnparsedRsa(u32, PkiKeyBytes),
+    Ec(&'static PkiCurve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
     Managed(ManagedKey),
 }
 
 /// A private key.
-pub(crate) struct PrivateKey(Arc<Pair>);
+pub(crate) struct PkiPrivateKey(Arc<PkiKeyPair>);
 
 /// Bytes of DER that no EC or Ed25519 key reaches, and every RSA key of a supported size.
-const MIN_RSA_DER: usize = 600;
+const MIN_RSA_DER_LEN: usize = 600;
 
 /// How a signature is made, as the signed thing names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scheme {
-    Rsa(Hash),
-    Pss(Hash),
-    Ecdsa(Hash),
+pub(crate) enum PkiSignatureScheme {
+    Rsa(PkiHash),
+    Pss(PkiHash),
+    Ecdsa(PkiHash),
     Ed25519,
 }
 
-impl Scheme {
+impl PkiSignatureScheme {
     /// Its `AlgorithmIdentifier`.
-    pub(crate) fn write(self, der: DERWriter<'_>) {
+    pub(crate) fn write_algorithm_identifier(self, der: DERWriter<'_>) {
         der.write_sequence(|der| match self {
             Self::Rsa(hash) => {
-                der.next().write_oid(&known(hash.with_rsa()));
+                der.next().write_oid(&to_oid(hash.rsa_signature_oid()));
                 der.next().write_null();
             }
-            Self::Ecdsa(hash) => der.next().write_oid(&known(hash.with_ecdsa())),
-            Self::Ed25519 => der.next().write_oid(&known(ED25519)),
+            Self::Ecdsa(hash) => der.next().write_oid(&to_oid(hash.ecdsa_signature_oid())),
+            Self::Ed25519 => der.next().write_oid(&to_oid(ED25519)),
             Self::Pss(hash) => {
-                let by = sequence(|der| {
-                    der.next().write_oid(&known(hash.id()));
+                let hash_identifier = sequence(|der| {
+                    der.next().write_oid(&to_oid(hash.oid()));
                     der.next().write_null();
                 });
-                der.next().write_oid(&known(RSA_PSS));
+                der.next().write_oid(&to_oid(RSA_PSS));
                 der.next().write_sequence(|der| {
                     der.next()
-                        .write_tagged(Tag::context(0), |der| der.write_der(&by));
+                        .write_tagged(Tag::context(0), |der| der.write_der(&hash_identifier));
                     der.next().write_tagged(Tag::context(1), |der| {
                         der.write_sequence(|der| {
-                            der.next().write_oid(&known(MGF1));
-                            der.next().write_der(&by);
+                            der.next().write_oid(&to_oid(MGF1));
+                            der.next().write_der(&hash_identifier);
                         });
                     });
                     der.next()
@@ -305,29 +309,29 @@ impl Scheme {
     }
 
     /// The scheme of this name, in whatever case.
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        let all = Hash::ALL.into_iter();
-        let mut all = all
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let schemes = PkiHash::ALL.into_iter();
+        let mut schemes = schemes
             .flat_map(|hash| [Self::Rsa(hash), Self::Pss(hash), Self::Ecdsa(hash)])
             .chain([Self::Ed25519]);
-        all.find(|scheme| scheme.name().eq_ignore_ascii_case(name))
+        schemes.find(|scheme| scheme.name().eq_ignore_ascii_case(name))
     }
 }
 
-fn stored_rsa(der: &[u8]) -> Result<PrivateKey, Failure> {
-    let pair = rsa::KeyPair::from_pkcs8(der).map_err(failed)?;
-    Ok(PrivateKey::new(Pair::Rsa(pair)))
+fn parse_rsa_pkcs8(der: &[u8]) -> Result<PkiPrivateKey, Failure> {
+    let pair = rsa::KeyPair::from_pkcs8(der).map_err(crypto_failure)?;
+    Ok(PkiPrivateKey::new(PkiKeyPair::Rsa(pair)))
 }
 
-impl PrivateKey {
-    fn new(pair: Pair) -> Self {
+impl PkiPrivateKey {
+    fn new(pair: PkiKeyPair) -> Self {
         Self(Arc::new(pair))
     }
 
     /// A new one.
-    pub(crate) async fn make(kind: Kind) -> Result<Self, Failure> {
+    pub(crate) async fn generate(kind: PkiKeyType) -> Result<Self, Failure> {
         let pair = match kind {
-            Kind::Rsa(bits) => {
+            PkiKeyType::Rsa(bits) => {
                 let size = match bits {
                     2048 => KeySize::Rsa2048,
                     3072 => KeySize::Rsa3072,
@@ -335,287 +339,338 @@ impl PrivateKey {
                     _ => KeySize::Rsa8192,
                 };
                 // Some tenths of a second, or many seconds.
-                let made = long(move || rsa::KeyPair::generate(size)).await?;
-                Pair::Rsa(made.map_err(failed)?)
+                let generated = run_long(move || rsa::KeyPair::generate(size)).await?;
+                PkiKeyPair::Rsa(generated.map_err(crypto_failure)?)
             }
-            Kind::Ec(bits) => {
+            PkiKeyType::Ec(bits) => {
                 let curve = CURVES.iter().find(|curve| curve.bits == bits);
-                let curve = curve.ok_or(()).map_err(failed)?;
-                Pair::Ec(curve, EcdsaKeyPair::generate(curve.signs).map_err(failed)?)
+                let curve = curve.ok_or(()).map_err(crypto_failure)?;
+                PkiKeyPair::Ec(
+                    curve,
+                    EcdsaKeyPair::generate(curve.signing).map_err(crypto_failure)?,
+                )
             }
-            Kind::Ed25519 => Pair::Ed25519(Ed25519KeyPair::generate().map_err(failed)?),
+            PkiKeyType::Ed25519 => {
+                PkiKeyPair::Ed25519(Ed25519KeyPair::generate().map_err(crypto_failure)?)
+            }
         };
         Ok(Self::new(pair))
     }
 
     /// One that stays in an HSM, if the mount may use it.
-    pub(crate) async fn managed(cx: Cx<'_>, reference: Reference<'_>) -> Result<Self, Failure> {
+    pub(crate) async fn from_managed_key(
+        cx: Cx<'_>,
+        reference: ManagedKeyRef<'_>,
+    ) -> Result<Self, Failure> {
         let key = cx.request.managed_keys.find(reference).await?;
-        Ok(Self::new(Pair::Managed(key)))
+        Ok(Self::new(PkiKeyPair::Managed(key)))
     }
 
     /// Its id, if it is a managed key.
     pub(crate) fn managed_id(&self) -> Option<&str> {
         match &*self.0 {
-            Pair::Managed(key) => Some(&key.id),
-            Pair::Rsa(_) | Pair::StoredRsa(..) | Pair::Ec(..) | Pair::Ed25519(_) => None,
+            PkiKeyPair::Managed(key) => Some(&key.id),
+            PkiKeyPair::Rsa(_)
+            | PkiKeyPair::UnparsedRsa(..)
+            | PkiKeyPair::Ec(..)
+            | PkiKeyPair::Ed25519(_) => None,
         }
     }
 
     /// From DER of any of the usual forms; `None`: it is no key that can be used.
-    pub(crate) async fn import(der: &[u8]) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn parse_der(der: &[u8]) -> Result<Option<Self>, Failure> {
         let der = Zeroizing::new(der.to_vec());
-        heavy::run_if(der.len() >= MIN_RSA_DER, move || Self::read(&der)).await
+        cpu_work::run_on_pool_if(der.len() >= MIN_RSA_DER_LEN, move || {
+            Self::parse_der_blocking(&der)
+        })
+        .await
     }
 
-    /// As [`PrivateKey::import`], on the calling thread.
-    pub(crate) fn read(der: &[u8]) -> Option<Self> {
+    /// As [`PkiPrivateKey::parse_der`], on the calling thread.
+    pub(crate) fn parse_der_blocking(der: &[u8]) -> Option<Self> {
         for curve in &CURVES {
-            let pair = EcdsaKeyPair::from_pkcs8(curve.signs, der)
-                .or_else(|_| EcdsaKeyPair::from_private_key_der(curve.signs, der));
+            let pair = EcdsaKeyPair::from_pkcs8(curve.signing, der)
+                .or_else(|_| EcdsaKeyPair::from_private_key_der(curve.signing, der));
             if let Ok(pair) = pair {
-                return Some(Self::new(Pair::Ec(curve, pair)));
+                return Some(Self::new(PkiKeyPair::Ec(curve, pair)));
             }
         }
         if let Ok(pair) = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der) {
-            return Some(Self::new(Pair::Ed25519(pair)));
+            return Some(Self::new(PkiKeyPair::Ed25519(pair)));
         }
         let pair = rsa::KeyPair::from_pkcs8(der).or_else(|_| rsa::KeyPair::from_der(der));
         let pair = pair.ok().filter(|pair| pair.public_modulus_len() >= 256)?;
-        Some(Self::new(Pair::Rsa(pair)))
+        Some(Self::new(PkiKeyPair::Rsa(pair)))
     }
 
-    /// What [`PrivateKey::pkcs8`] gave, when its type is known.
-    pub(crate) fn stored(kind: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
+    /// What [`PkiPrivateKey::to_pkcs8`] gave, when its type is known.
+    pub(crate) fn from_stored(kind: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
         let curve = CURVES
             .iter()
             .find(|curve| kind == "ec" && curve.bits == bits);
         match curve {
-            Some(curve) => EcdsaKeyPair::from_pkcs8(curve.signs, der)
-                .map(|pair| Self::new(Pair::Ec(curve, pair)))
-                .map_err(failed),
+            Some(curve) => EcdsaKeyPair::from_pkcs8(curve.signing, der)
+                .map(|pair| Self::new(PkiKeyPair::Ec(curve, pair)))
+                .map_err(crypto_failure),
             None if kind == "rsa" => {
                 let der = Zeroizing::new(der.to_vec());
-                Ok(Self::new(Pair::StoredRsa(bits, der)))
+                Ok(Self::new(PkiKeyPair::UnparsedRsa(bits, der)))
             }
-            None => Self::read(der).ok_or(()).map_err(failed),
+            None => Self::parse_der_blocking(der)
+                .ok_or(())
+                .map_err(crypto_failure),
         }
     }
 
     /// The same key, for a caller that needs its public key too.
-    pub(crate) async fn parsed(self) -> Result<Self, Failure> {
-        let Pair::StoredRsa(_, der) = &*self.0 else {
+    pub(crate) async fn into_parsed(self) -> Result<Self, Failure> {
+        let PkiKeyPair::UnparsedRsa(_, der) = &*self.0 else {
             return Ok(self);
         };
         let der = der.clone();
-        aside(move || stored_rsa(&der)).await?
+        run_on_cpu_pool(move || parse_rsa_pkcs8(&der)).await?
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn key_type(&self) -> PkiKeyType {
         match &*self.0 {
-            Pair::Rsa(pair) => {
-                Kind::Rsa(u32::try_from(pair.public_modulus_len() * 8).unwrap_or_default())
+            PkiKeyPair::Rsa(pair) => {
+                PkiKeyType::Rsa(u32::try_from(pair.public_modulus_len() * 8).unwrap_or_default())
             }
-            Pair::StoredRsa(bits, _) => Kind::Rsa(*bits),
-            Pair::Ec(curve, _) => Kind::Ec(curve.bits),
-            Pair::Ed25519(_) => Kind::Ed25519,
-            Pair::Managed(key) => match key.key_type {
-                KeyType::Rsa(bits) => Kind::Rsa(bits),
-                KeyType::Ec(bits) => Kind::Ec(bits),
+            PkiKeyPair::UnparsedRsa(bits, _) => PkiKeyType::Rsa(*bits),
+            PkiKeyPair::Ec(curve, _) => PkiKeyType::Ec(curve.bits),
+            PkiKeyPair::Ed25519(_) => PkiKeyType::Ed25519,
+            PkiKeyPair::Managed(key) => match key.key_type {
+                ManagedKeyType::Rsa(bits) => PkiKeyType::Rsa(bits),
+                ManagedKeyType::Ec(bits) => PkiKeyType::Ec(bits),
             },
         }
     }
 
     /// How it is stored.
-    pub(crate) fn pkcs8(&self) -> Result<Bytes, Failure> {
+    pub(crate) fn to_pkcs8(&self) -> Result<PkiKeyBytes, Failure> {
         Ok(Zeroizing::new(match &*self.0 {
-            Pair::Rsa(pair) => {
-                let der: Pkcs8V1Der<'_> = pair.as_der().map_err(failed)?;
+            PkiKeyPair::Rsa(pair) => {
+                let der: Pkcs8V1Der<'_> = pair.as_der().map_err(crypto_failure)?;
                 der.as_ref().to_vec()
             }
-            Pair::StoredRsa(_, der) => der.to_vec(),
-            Pair::Ec(_, pair) => pair.to_pkcs8v1().map_err(failed)?.as_ref().to_vec(),
-            Pair::Managed(_) => {
-                return Err(Failure::bad(
+            PkiKeyPair::UnparsedRsa(_, der) => der.to_vec(),
+            PkiKeyPair::Ec(_, pair) => pair.to_pkcs8v1().map_err(crypto_failure)?.as_ref().to_vec(),
+            PkiKeyPair::Managed(_) => {
+                return Err(Failure::bad_request(
                     "a managed key cannot be exported from the HSM",
                 ));
             }
-            Pair::Ed25519(pair) => pair.to_pkcs8v1().map_err(failed)?.as_ref().to_vec(),
+            PkiKeyPair::Ed25519(pair) => {
+                pair.to_pkcs8v1().map_err(crypto_failure)?.as_ref().to_vec()
+            }
         }))
     }
 
     /// The form of its own type, and what PEM calls that.
-    pub(crate) fn own_form(&self) -> Result<(&'static str, Bytes), Failure> {
+    pub(crate) fn to_traditional_der(&self) -> Result<(&'static str, PkiKeyBytes), Failure> {
         match &*self.0 {
-            Pair::Rsa(_) | Pair::StoredRsa(..) => {
+            PkiKeyPair::Rsa(_) | PkiKeyPair::UnparsedRsa(..) => {
                 // PKCS#8 has PKCS#1 inside, behind 26 bytes: for keys of this size all lengths take three.
-                let der = self.pkcs8()?;
-                let inside = der.get(26..).ok_or(()).map_err(failed)?;
-                Ok(("RSA PRIVATE KEY", Zeroizing::new(inside.to_vec())))
+                let der = self.to_pkcs8()?;
+                let pkcs1_der = der.get(26..).ok_or(()).map_err(crypto_failure)?;
+                Ok(("RSA PRIVATE KEY", Zeroizing::new(pkcs1_der.to_vec())))
             }
-            Pair::Ec(_, pair) => {
+            PkiKeyPair::Ec(_, pair) => {
                 let der: EcPrivateKeyRfc5915Der<'_> =
-                    pair.private_key().as_der().map_err(failed)?;
+                    pair.private_key().as_der().map_err(crypto_failure)?;
                 Ok(("EC PRIVATE KEY", Zeroizing::new(der.as_ref().to_vec())))
             }
-            Pair::Managed(_) | Pair::Ed25519(_) => Ok(("PRIVATE KEY", self.pkcs8()?)),
+            PkiKeyPair::Managed(_) | PkiKeyPair::Ed25519(_) => {
+                Ok(("PRIVATE KEY", self.to_pkcs8()?))
+            }
         }
     }
 
     /// Its `SubjectPublicKeyInfo`.
-    pub(crate) fn public(&self) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn public_key_der(&self) -> Result<Vec<u8>, Failure> {
         let der: PublicKeyX509Der<'_> = match &*self.0 {
-            Pair::Rsa(pair) => pair.public_key().as_der(),
-            Pair::Ec(_, pair) => pair.public_key().as_der(),
-            Pair::Ed25519(pair) => pair.public_key().as_der(),
-            Pair::StoredRsa(_, der) => return stored_rsa(der)?.public(),
-            Pair::Managed(key) => return Ok(key.public.clone()),
+            PkiKeyPair::Rsa(pair) => pair.public_key().as_der(),
+            PkiKeyPair::Ec(_, pair) => pair.public_key().as_der(),
+            PkiKeyPair::Ed25519(pair) => pair.public_key().as_der(),
+            PkiKeyPair::UnparsedRsa(_, der) => return parse_rsa_pkcs8(der)?.public_key_der(),
+            PkiKeyPair::Managed(key) => return Ok(key.public.clone()),
         }
-        .map_err(failed)?;
+        .map_err(crypto_failure)?;
         Ok(der.as_ref().to_vec())
     }
 
     /// How it signs, if so many bits of hash are wanted; 0: as is usual for it.
-    pub(crate) fn scheme(&self, bits: u32, pss: bool) -> Scheme {
-        match self.kind() {
-            Kind::Rsa(_) => {
-                let hash = Hash::of_bits(bits).unwrap_or(Hash::Sha256);
+    pub(crate) fn signature_scheme(&self, bits: u32, pss: bool) -> PkiSignatureScheme {
+        match self.key_type() {
+            PkiKeyType::Rsa(_) => {
+                let hash = PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha256);
                 if pss {
-                    Scheme::Pss(hash)
+                    PkiSignatureScheme::Pss(hash)
                 } else {
-                    Scheme::Rsa(hash)
+                    PkiSignatureScheme::Rsa(hash)
                 }
             }
             // The curve decides, as in Vault.
-            Kind::Ec(bits) => Scheme::Ecdsa(Hash::of_bits(bits).unwrap_or(Hash::Sha512)),
-            Kind::Ed25519 => Scheme::Ed25519,
+            PkiKeyType::Ec(bits) => {
+                PkiSignatureScheme::Ecdsa(PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha512))
+            }
+            PkiKeyType::Ed25519 => PkiSignatureScheme::Ed25519,
         }
     }
 
     /// Whether it can sign so.
-    pub(crate) fn can(&self, scheme: Scheme) -> bool {
-        self.kind().can(scheme)
+    pub(crate) fn supports(&self, scheme: PkiSignatureScheme) -> bool {
+        self.key_type().supports(scheme)
     }
 
     /// Signs on the calling thread, with a key that is in memory.
-    fn sign(&self, scheme: Scheme, message: &[u8]) -> Result<Vec<u8>, Failure> {
+    fn sign_blocking(
+        &self,
+        scheme: PkiSignatureScheme,
+        message: &[u8],
+    ) -> Result<Vec<u8>, Failure> {
         match (&*self.0, scheme) {
-            (Pair::StoredRsa(_, der), _) => stored_rsa(der)?.sign(scheme, message),
-            (Pair::Rsa(pair), Scheme::Rsa(hash) | Scheme::Pss(hash)) => {
+            (PkiKeyPair::UnparsedRsa(_, der), _) => {
+                parse_rsa_pkcs8(der)?.sign_blocking(scheme, message)
+            }
+            (
+                PkiKeyPair::Rsa(pair),
+                PkiSignatureScheme::Rsa(hash) | PkiSignatureScheme::Pss(hash),
+            ) => {
                 let encoding: &'static RsaSignatureEncoding =
-                    match (hash, matches!(scheme, Scheme::Pss(_))) {
-                        (Hash::Sha256, false) => &s::RSA_PKCS1_SHA256,
-                        (Hash::Sha384, false) => &s::RSA_PKCS1_SHA384,
-                        (Hash::Sha512, false) => &s::RSA_PKCS1_SHA512,
-                        (Hash::Sha256, true) => &s::RSA_PSS_SHA256,
-                        (Hash::Sha384, true) => &s::RSA_PSS_SHA384,
-                        (Hash::Sha512, true) => &s::RSA_PSS_SHA512,
+                    match (hash, matches!(scheme, PkiSignatureScheme::Pss(_))) {
+                        (PkiHash::Sha256, false) => &s::RSA_PKCS1_SHA256,
+                        (PkiHash::Sha384, false) => &s::RSA_PKCS1_SHA384,
+                        (PkiHash::Sha512, false) => &s::RSA_PKCS1_SHA512,
+                        (PkiHash::Sha256, true) => &s::RSA_PSS_SHA256,
+                        (PkiHash::Sha384, true) => &s::RSA_PSS_SHA384,
+                        (PkiHash::Sha512, true) => &s::RSA_PSS_SHA512,
                     };
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
-                    .map_err(failed)?;
+                    .map_err(crypto_failure)?;
                 Ok(signature)
             }
-            (Pair::Ec(curve, pair), Scheme::Ecdsa(hash)) if curve.hashes_in_module(hash) => {
-                let signed = pair.sign(&SystemRandom::new(), message);
-                Ok(signed.map_err(failed)?.as_ref().to_vec())
+            (PkiKeyPair::Ec(curve, pair), PkiSignatureScheme::Ecdsa(hash))
+                if curve.hashes_in_fips_module(hash) =>
+            {
+                let result = pair.sign(&SystemRandom::new(), message);
+                Ok(result.map_err(crypto_failure)?.as_ref().to_vec())
             }
-            (Pair::Ec(curve, pair), Scheme::Ecdsa(hash)) => {
-                let signed = pair.sign_digest(&curve.fitted(hash.algorithm(), message)?);
-                Ok(signed.map_err(failed)?.as_ref().to_vec())
+            (PkiKeyPair::Ec(curve, pair), PkiSignatureScheme::Ecdsa(hash)) => {
+                let result = pair.sign_digest(&curve.fitted_digest(hash.algorithm(), message)?);
+                Ok(result.map_err(crypto_failure)?.as_ref().to_vec())
             }
-            (Pair::Ed25519(pair), Scheme::Ed25519) => Ok(pair.sign(message).as_ref().to_vec()),
-            (Pair::Rsa(_) | Pair::Ec(..) | Pair::Ed25519(_) | Pair::Managed(_), _) => {
-                Err(failed(()))
+            (PkiKeyPair::Ed25519(pair), PkiSignatureScheme::Ed25519) => {
+                Ok(pair.sign(message).as_ref().to_vec())
             }
+            (
+                PkiKeyPair::Rsa(_)
+                | PkiKeyPair::Ec(..)
+                | PkiKeyPair::Ed25519(_)
+                | PkiKeyPair::Managed(_),
+                _,
+            ) => Err(crypto_failure(())),
         }
     }
 
     /// What it has signed, as a whole: the thing, how it was signed, the signature.
-    pub(crate) async fn signed(&self, scheme: Scheme, thing: Vec<u8>) -> Result<Vec<u8>, Failure> {
-        self.signed_in::<{ heavy::CERTIFICATE_QUEUE }>(scheme, thing)
+    pub(crate) async fn sign_tbs(
+        &self,
+        scheme: PkiSignatureScheme,
+        tbs: Vec<u8>,
+    ) -> Result<Vec<u8>, Failure> {
+        self.sign_tbs_in_queue::<{ cpu_work::CERTIFICATE_QUEUE }>(scheme, tbs)
             .await
     }
 
-    /// As [`Self::signed`]. The pool has a queue for each closure type, and so for each `QUEUE`.
-    pub(crate) async fn signed_in<const QUEUE: u8>(
+    /// As [`Self::sign_tbs`]. The pool has a queue for each closure type, and so for each `QUEUE`.
+    pub(crate) async fn sign_tbs_in_queue<const QUEUE: u8>(
         &self,
-        scheme: Scheme,
-        thing: Vec<u8>,
+        scheme: PkiSignatureScheme,
+        tbs: Vec<u8>,
     ) -> Result<Vec<u8>, Failure> {
-        let is_large = thing.len() >= heavy::LARGE_BYTES;
-        if let (Pair::Managed(key), Scheme::Rsa(hash) | Scheme::Pss(hash) | Scheme::Ecdsa(hash)) =
-            (&*self.0, scheme)
-            && self.can(scheme)
+        let is_large = tbs.len() >= cpu_work::MIN_POOL_BYTES;
+        if let (
+            PkiKeyPair::Managed(key),
+            PkiSignatureScheme::Rsa(hash)
+            | PkiSignatureScheme::Pss(hash)
+            | PkiSignatureScheme::Ecdsa(hash),
+        ) = (&*self.0, scheme)
+            && self.supports(scheme)
         {
-            let hashing = move || (digest(hash.algorithm(), &thing).as_ref().to_vec(), thing);
-            let (hashed, thing) = heavy::run_if(is_large, hashing).await?;
+            let hashing = move || (digest(hash.algorithm(), &tbs).as_ref().to_vec(), tbs);
+            let (hashed, tbs) = cpu_work::run_on_pool_if(is_large, hashing).await?;
             let signature = key
-                .sign_asn1(&hashed, matches!(scheme, Scheme::Pss(_)))
+                .sign_asn1(&hashed, matches!(scheme, PkiSignatureScheme::Pss(_)))
                 .await?;
-            return heavy::run_if(is_large, move || with_signature(&thing, scheme, &signature))
-                .await;
+            return cpu_work::run_on_pool_if(is_large, move || {
+                encode_signed(&tbs, scheme, &signature)
+            })
+            .await;
         }
-        let is_heavy = is_large || matches!(self.kind(), Kind::Rsa(_));
+        let is_heavy = is_large || matches!(self.key_type(), PkiKeyType::Rsa(_));
         let key = Self(Arc::clone(&self.0));
         let signing = move || {
-            let signature = key.sign(scheme, &thing);
-            signature.map(|signature| with_signature(&thing, scheme, &signature))
+            let signature = key.sign_blocking(scheme, &tbs);
+            signature.map(|signature| encode_signed(&tbs, scheme, &signature))
         };
-        heavy::run_if(is_heavy, signing).await?
+        cpu_work::run_on_pool_if(is_heavy, signing).await?
     }
 }
 
-fn with_signature(thing: &[u8], scheme: Scheme, signature: &[u8]) -> Vec<u8> {
+fn encode_signed(tbs: &[u8], scheme: PkiSignatureScheme, signature: &[u8]) -> Vec<u8> {
     sequence(|der| {
-        der.next().write_der(thing);
-        scheme.write(der.next());
+        der.next().write_der(tbs);
+        scheme.write_algorithm_identifier(der.next());
         der.next()
             .write_bitvec_bytes(signature, signature.len() * 8);
     })
 }
 
 /// Names a public key: SHA-1 of its bits, as nearly everybody does (RFC 5280 §4.2.1.2).
-pub(crate) fn key_id(public: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
-    let bits = &public.subject_public_key.data;
-    digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, bits)
+pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
+    let key_bytes = &spki.subject_public_key.data;
+    digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, key_bytes)
         .as_ref()
         .to_vec()
 }
 
 /// Whether `signature` of `message` was made by the owner of `public`, in the way that `algorithm` says.
-pub(crate) fn verifies(
-    public: &SubjectPublicKeyInfo<'_>,
+pub(crate) fn verify_signature(
+    spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,
     message: &[u8],
     signature: &[u8],
 ) -> bool {
     let id = &algorithm.algorithm;
-    let key = &public.subject_public_key.data;
-    let check = |by: &'static dyn VerificationAlgorithm| {
-        UnparsedPublicKey::new(by, key)
+    let key = &spki.subject_public_key.data;
+    let verify_with = |verification: &'static dyn VerificationAlgorithm| {
+        UnparsedPublicKey::new(verification, key)
             .verify(message, signature)
             .is_ok()
     };
-    if is(id, ED25519) {
-        return is(&public.algorithm.algorithm, ED25519) && check(&s::ED25519);
+    if oid_equals(id, ED25519) {
+        return oid_equals(&spki.algorithm.algorithm, ED25519) && verify_with(&s::ED25519);
     }
-    if let Some(curve) = curve_of(&public.algorithm) {
-        let hash = Hash::ALL.into_iter().find(|hash| is(id, hash.with_ecdsa()));
-        if hash.is_some_and(|hash| curve.hashes_in_module(hash)) {
-            return check(curve.verifies);
+    if let Some(curve) = named_curve(&spki.algorithm) {
+        let hash = PkiHash::ALL
+            .into_iter()
+            .find(|hash| oid_equals(id, hash.ecdsa_signature_oid()));
+        if hash.is_some_and(|hash| curve.hashes_in_fips_module(hash)) {
+            return verify_with(curve.verification);
         }
-        let hashed = hash.and_then(|hash| curve.fitted(hash.algorithm(), message).ok());
+        let hashed = hash.and_then(|hash| curve.fitted_digest(hash.algorithm(), message).ok());
         return hashed.is_some_and(|hashed| {
-            UnparsedPublicKey::new(curve.verifies, key)
+            UnparsedPublicKey::new(curve.verification, key)
                 .verify_digest(&hashed, signature)
                 .is_ok()
         });
     }
-    if !is(&public.algorithm.algorithm, RSA_KEY) {
+    if !oid_equals(&spki.algorithm.algorithm, RSA_KEY) {
         return false;
     }
-    if is(id, RSA_PSS) {
+    if oid_equals(id, RSA_PSS) {
         // The salt's length is taken as it comes, and the hash is what fits.
         return [
             &s::RSA_PSS_2048_8192_SHA256 as &'static dyn VerificationAlgorithm,
@@ -623,77 +678,82 @@ pub(crate) fn verifies(
             &s::RSA_PSS_2048_8192_SHA512,
         ]
         .into_iter()
-        .any(check);
+        .any(verify_with);
     }
-    match Hash::ALL.into_iter().find(|hash| is(id, hash.with_rsa())) {
-        Some(Hash::Sha256) => check(&s::RSA_PKCS1_2048_8192_SHA256),
-        Some(Hash::Sha384) => check(&s::RSA_PKCS1_2048_8192_SHA384),
-        Some(Hash::Sha512) => check(&s::RSA_PKCS1_2048_8192_SHA512),
+    match PkiHash::ALL
+        .into_iter()
+        .find(|hash| oid_equals(id, hash.rsa_signature_oid()))
+    {
+        Some(PkiHash::Sha256) => verify_with(&s::RSA_PKCS1_2048_8192_SHA256),
+        Some(PkiHash::Sha384) => verify_with(&s::RSA_PKCS1_2048_8192_SHA384),
+        Some(PkiHash::Sha512) => verify_with(&s::RSA_PKCS1_2048_8192_SHA512),
         None => false,
     }
 }
 
 /// As [`verifies`], for the signature of a CSR. That only proves possession of the key, so SHA-1 is accepted too.
-pub(crate) fn proves_possession(
-    public: &SubjectPublicKeyInfo<'_>,
+pub(crate) fn verify_csr_signature(
+    spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let key = &public.subject_public_key.data;
-    if is(&algorithm.algorithm, SHA1_WITH_RSA) && is(&public.algorithm.algorithm, RSA_KEY) {
+    let key = &spki.subject_public_key.data;
+    if oid_equals(&algorithm.algorithm, SHA1_WITH_RSA)
+        && oid_equals(&spki.algorithm.algorithm, RSA_KEY)
+    {
         let key = UnparsedPublicKey::new(&s::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, key);
         return key.verify(message, signature).is_ok();
     }
-    if is(&algorithm.algorithm, SHA1_WITH_ECDSA)
-        && let Some(curve) = curve_of(&public.algorithm)
+    if oid_equals(&algorithm.algorithm, SHA1_WITH_ECDSA)
+        && let Some(curve) = named_curve(&spki.algorithm)
     {
-        let key = UnparsedPublicKey::new(curve.verifies, key);
-        let hashed = curve.fitted(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
+        let key = UnparsedPublicKey::new(curve.verification, key);
+        let hashed = curve.fitted_digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
         return hashed.is_ok_and(|hashed| key.verify_digest(&hashed, signature).is_ok());
     }
-    verifies(public, algorithm, message, signature)
+    verify_signature(spki, algorithm, message, signature)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const KINDS: [Kind; 5] = [
-        Kind::Rsa(2048),
-        Kind::Ec(256),
-        Kind::Ec(384),
-        Kind::Ec(521),
-        Kind::Ed25519,
+    const KINDS: [PkiKeyType; 5] = [
+        PkiKeyType::Rsa(2048),
+        PkiKeyType::Ec(256),
+        PkiKeyType::Ec(384),
+        PkiKeyType::Ec(521),
+        PkiKeyType::Ed25519,
     ];
 
     #[tokio::test]
     async fn keys_come_back_in_every_form_and_sign_what_others_can_check() {
         for kind in KINDS {
-            let key = PrivateKey::make(kind).await.unwrap();
-            assert_eq!(key.kind(), kind);
-            let public = key.public().unwrap();
-            let (_, parsed) = SubjectPublicKeyInfo::from_der(&public).unwrap();
-            assert_eq!(Kind::of_public(&parsed), Some(kind));
-            for der in [key.pkcs8().unwrap(), key.own_form().unwrap().1] {
-                let again = PrivateKey::read(&der).unwrap();
+            let key = PkiPrivateKey::generate(kind).await.unwrap();
+            assert_eq!(key.key_type(), kind);
+            let spki = key.public_key_der().unwrap();
+            let (_, parsed) = SubjectPublicKeyInfo::from_der(&spki).unwrap();
+            assert_eq!(PkiKeyType::from_spki(&parsed), Some(kind));
+            for der in [key.to_pkcs8().unwrap(), key.to_traditional_der().unwrap().1] {
+                let again = PkiPrivateKey::parse_der_blocking(&der).unwrap();
                 assert_eq!(
-                    (again.kind(), again.public().unwrap()),
-                    (kind, public.clone())
+                    (again.key_type(), again.public_key_der().unwrap()),
+                    (kind, spki.clone())
                 );
             }
             for (bits, pss) in [(0, false), (384, false), (512, true)] {
-                let scheme = key.scheme(bits, pss);
-                assert_eq!(Scheme::named(&scheme.name()), Some(scheme));
-                let signature = key.sign(scheme, b"message").unwrap();
-                let algorithm = yasna::construct_der(|der| scheme.write(der));
+                let scheme = key.signature_scheme(bits, pss);
+                assert_eq!(PkiSignatureScheme::from_name(&scheme.name()), Some(scheme));
+                let signature = key.sign_blocking(scheme, b"message").unwrap();
+                let algorithm = yasna::construct_der(|der| scheme.write_algorithm_identifier(der));
                 let (_, algorithm) = AlgorithmIdentifier::from_der(&algorithm).unwrap();
                 assert!(
-                    verifies(&parsed, &algorithm, b"message", &signature),
+                    verify_signature(&parsed, &algorithm, b"message", &signature),
                     "{scheme:?}"
                 );
                 assert!(
-                    !verifies(&parsed, &algorithm, b"Message", &signature),
+                    !verify_signature(&parsed, &algorithm, b"Message", &signature),
                     "{scheme:?}"
                 );
             }
@@ -703,7 +763,7 @@ mod tests {
     #[test]
     fn what_is_no_key_is_none() {
         for der in [b"".as_slice(), b"\x30\x00", &[0x30; 100]] {
-            assert!(PrivateKey::read(der).is_none());
+            assert!(PkiPrivateKey::parse_der_blocking(der).is_none());
         }
     }
 }

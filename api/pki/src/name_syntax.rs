@@ -1,7 +1,7 @@
 //! The syntax of host names and URIs.
 
 /// Whether it can be the name of a host, perhaps with `*.` in front.
-pub(crate) fn is_host(name: &str) -> bool {
+pub(crate) fn is_hostname(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);
     let name = name.strip_suffix('.').unwrap_or(name);
     name.len() <= 253 && name.split('.').all(is_label)
@@ -10,28 +10,30 @@ pub(crate) fn is_host(name: &str) -> bool {
 /// Whether it can be a DNS SAN: a host name, whose first label may contain a wildcard.
 pub(crate) fn is_dns_name(name: &str) -> bool {
     let parts = name.split_once('.');
-    is_host(name)
+    is_hostname(name)
         || parts.is_some_and(|(label, rest)| {
-            is_wildcard_label(label) && !rest.contains('*') && is_host(rest)
+            is_wildcard_label(label) && !rest.contains('*') && is_hostname(rest)
         })
 }
 
 /// The host of a URI reference (RFC 3986), empty if it has none; `None`: the text is malformed.
 pub(crate) fn uri_host(uri: &str) -> Option<&str> {
-    let main = uri.split(['?', '#']).next()?;
+    let without_query = uri.split(['?', '#']).next()?;
     let is_escape = |rest: &str| {
         rest.get(..2)
             .is_some_and(|digits| hex::decode(digits).is_ok())
     };
-    if uri.bytes().any(|byte| byte.is_ascii_control()) || !main.split('%').skip(1).all(is_escape) {
+    if uri.bytes().any(|byte| byte.is_ascii_control())
+        || !without_query.split('%').skip(1).all(is_escape)
+    {
         return None;
     }
-    let rest = match main
+    let rest = match without_query
         .split_once(':')
         .filter(|(scheme, _)| !scheme.contains('/'))
     {
         Some((scheme, rest)) => is_scheme(scheme).then_some(rest)?,
-        None => main,
+        None => without_query,
     };
     let Some(rest) = rest.strip_prefix("//") else {
         return Some("");
@@ -58,12 +60,12 @@ pub(crate) fn is_scheme(text: &str) -> bool {
 }
 
 fn is_label(label: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let (first, last) = (label.bytes().next(), label.bytes().last());
     label.len() <= 63
-        && first.is_some_and(is_word)
-        && last.is_some_and(is_word)
-        && label.bytes().all(|byte| is_word(byte) || byte == b'-')
+        && first.is_some_and(is_word_byte)
+        && last.is_some_and(is_word_byte)
+        && label.bytes().all(|byte| is_word_byte(byte) || byte == b'-')
 }
 
 /// `*`, or a label that it is a part of.

@@ -9,70 +9,70 @@ use aws_lc_rs::digest::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Answer, Cx, Failure, Raw, Reply as _, encoding};
+use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response, encoding};
 use yasna::{ASN1Result, BERReaderSeq, DERWriter, Tag, construct_der, models::ObjectIdentifier};
 
 use crate::{
-    asn1::{self, Known, bytes, known, long_time, sequence},
-    authorities::{Issuer, Register, Signer, private_key},
-    revoked::Revocation,
-    settings::{CrlSettings, seconds},
+    asn1::{self, StaticOid, sequence, to_oid, write_generalized_time, write_tagged_bytes},
+    authorities::{PkiIssuer, PkiRegistry, SigningIssuer, load_private_key},
+    revocation_store::CertificateRevocation,
+    settings::{CrlConfig, duration_secs},
     time, x509,
 };
 
-const BASIC: Known = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
-const NONCE: Known = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 2];
+const BASIC_RESPONSE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
+const NONCE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 2];
 /// Certificates that one request can ask about.
-const MOST: usize = 32;
+const MAX_CERT_IDS: usize = 32;
 /// Bytes of a nonce (RFC 9654).
-const MOST_NONCE: usize = 130;
+const MAX_NONCE_BYTES: usize = 130;
 
 /// Why there is no answer, and its HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Refusal {
+enum OcspErrorStatus {
     Malformed,
     Unauthorized,
 }
 
-impl Refusal {
-    fn answer(self) -> Result<Answer, Failure> {
+impl OcspErrorStatus {
+    fn to_response(self) -> Result<Response, Failure> {
         let (code, status) = match self {
             Self::Malformed => (1, 400),
             Self::Unauthorized => (6, 401),
         };
         let der = sequence(|der| der.next().write_enum(code));
-        Ok(Answer {
+        Ok(Response {
             status: Some(status),
-            ..response(der)?
+            ..ocsp_http_response(der)?
         })
     }
 }
 
-fn response(der: Vec<u8>) -> Result<Answer, Failure> {
-    Raw("application/ocsp-response", der).answer()
+fn ocsp_http_response(der: Vec<u8>) -> Result<Response, Failure> {
+    RawResponse("application/ocsp-response", der).answer()
 }
 
 /// A certificate that is asked about.
 #[derive(Debug)]
-struct Asked {
+struct OcspCertId {
     /// All of it, to be repeated.
-    whole: Vec<u8>,
-    hash: ObjectIdentifier,
-    issuer_name: Vec<u8>,
-    issuer_key: Vec<u8>,
-    serial: Vec<u8>,
+    der: Vec<u8>,
+    hash_algorithm: ObjectIdentifier,
+    issuer_name_hash: Vec<u8>,
+    issuer_key_hash: Vec<u8>,
+    serial_number: Vec<u8>,
 }
 
 /// A request: what it is about, and its nonce.
-type Request = (Vec<Asked>, Option<Vec<u8>>);
+type ParsedOcspRequest = (Vec<OcspCertId>, Option<Vec<u8>>);
 
-fn read(der: &[u8]) -> ASN1Result<Request> {
+fn parse_request(der: &[u8]) -> ASN1Result<ParsedOcspRequest> {
     if !strongroom_kit::ber::lengths_fit(der) {
         return Err(yasna::ASN1Error::new(yasna::ASN1ErrorKind::Invalid));
     }
     yasna::parse_der(der, |der| {
         der.read_sequence(|der| {
-            let request = der.next().read_sequence(read_inside)?;
+            let request = der.next().read_sequence(read_tbs_request)?;
             // A signature: who asks does not matter.
             der.read_optional(|der| der.read_tagged(Tag::context(0), |der| der.read_der()))?;
             Ok(request)
@@ -80,19 +80,19 @@ fn read(der: &[u8]) -> ASN1Result<Request> {
     })
 }
 
-fn read_inside(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Request> {
+fn read_tbs_request(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<ParsedOcspRequest> {
     for tag in [0, 1] {
         der.read_optional(|der| der.read_tagged(Tag::context(tag), |der| der.read_der()))?;
     }
-    let mut asked = Vec::new();
+    let mut cert_ids = Vec::new();
     der.next().read_sequence_of(|der| {
-        let whole = der.read_sequence(|der| {
-            let whole = der.next().read_der()?;
+        let cert_id_der = der.read_sequence(|der| {
+            let cert_id_der = der.next().read_der()?;
             der.read_optional(|der| der.read_tagged(Tag::context(0), |der| der.read_der()))?;
-            Ok(whole)
+            Ok(cert_id_der)
         })?;
-        if asked.len() < MOST {
-            asked.push(read_id(whole)?);
+        if cert_ids.len() < MAX_CERT_IDS {
+            cert_ids.push(parse_cert_id(cert_id_der)?);
         }
         Ok(())
     })?;
@@ -104,7 +104,7 @@ fn read_inside(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Request> {
                     let id = der.next().read_oid()?;
                     der.read_optional(|der| der.read_bool())?;
                     let value = der.next().read_bytes()?;
-                    if x509::is(&id, NONCE) && value.len() <= MOST_NONCE {
+                    if x509::oid_equals(&id, NONCE_OID) && value.len() <= MAX_NONCE_BYTES {
                         nonce = Some(value);
                     }
                     Ok(())
@@ -112,36 +112,37 @@ fn read_inside(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Request> {
             })
         })
     })?;
-    Ok((asked, nonce))
+    Ok((cert_ids, nonce))
 }
 
-fn read_id(whole: Vec<u8>) -> ASN1Result<Asked> {
-    let (hash, issuer_name, issuer_key, serial) = yasna::parse_der(&whole, |der| {
-        der.read_sequence(|der| {
-            let hash = der.next().read_sequence(|der| {
-                let id = der.next().read_oid()?;
-                der.read_optional(|der| der.read_der())?;
-                Ok(id)
-            })?;
-            let name = der.next().read_bytes()?;
-            let key = der.next().read_bytes()?;
-            let (serial, _) = der.next().read_bigint_bytes()?;
-            Ok((hash, name, key, serial))
-        })
-    })?;
-    Ok(Asked {
-        whole,
-        hash,
-        issuer_name,
-        issuer_key,
-        serial,
+fn parse_cert_id(cert_id_der: Vec<u8>) -> ASN1Result<OcspCertId> {
+    let (hash_algorithm, issuer_name_hash, issuer_key_hash, serial) =
+        yasna::parse_der(&cert_id_der, |der| {
+            der.read_sequence(|der| {
+                let hash_algorithm = der.next().read_sequence(|der| {
+                    let id = der.next().read_oid()?;
+                    der.read_optional(|der| der.read_der())?;
+                    Ok(id)
+                })?;
+                let name = der.next().read_bytes()?;
+                let key = der.next().read_bytes()?;
+                let (serial, _) = der.next().read_bigint_bytes()?;
+                Ok((hash_algorithm, name, key, serial))
+            })
+        })?;
+    Ok(OcspCertId {
+        der: cert_id_der,
+        hash_algorithm,
+        issuer_name_hash,
+        issuer_key_hash,
+        serial_number: serial,
     })
 }
 
-impl Asked {
+impl OcspCertId {
     /// Whether this is the issuer that is meant.
-    fn is_of(&self, der: &[u8]) -> Result<bool, Failure> {
-        let by: &'static Algorithm = match self.hash.components().as_slice() {
+    fn matches_issuer(&self, der: &[u8]) -> Result<bool, Failure> {
+        let algorithm: &'static Algorithm = match self.hash_algorithm.components().as_slice() {
             [1, 3, 14, 3, 2, 26] => &SHA1_FOR_LEGACY_USE_ONLY,
             [2, 16, 840, 1, 101, 3, 4, 2, 1] => &SHA256,
             [2, 16, 840, 1, 101, 3, 4, 2, 2] => &SHA384,
@@ -149,89 +150,102 @@ impl Asked {
             [2, 16, 840, 1, 101, 3, 4, 2, 4] => &SHA224,
             _ => return Ok(false),
         };
-        let issuer = x509::certificate(der)?;
+        let issuer = x509::parse_certificate(der)?;
         let key = &issuer.public_key().subject_public_key.data;
         Ok(
-            digest(by, issuer.subject().as_raw()).as_ref() == self.issuer_name
-                && digest(by, key).as_ref() == self.issuer_key,
+            digest(algorithm, issuer.subject().as_raw()).as_ref() == self.issuer_name_hash
+                && digest(algorithm, key).as_ref() == self.issuer_key_hash,
         )
     }
 
-    fn serial(&self) -> String {
-        let zeros = self.serial.iter().take_while(|byte| **byte == 0).count();
-        x509::colons(self.serial.get(zeros..).unwrap_or_default())
+    fn serial_number(&self) -> String {
+        let zeros = self
+            .serial_number
+            .iter()
+            .take_while(|byte| **byte == 0)
+            .count();
+        x509::colon_hex(self.serial_number.get(zeros..).unwrap_or_default())
     }
 }
 
 /// An OCSP request in the path.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct InPath {
+pub(crate) struct OcspRequestPath {
     /// Base64-encoded DER OCSP request.
     #[serde(default)]
     request: String,
 }
 
 /// Asked with GET.
-pub(crate) async fn get(cx: Cx<'_>, InPath { request }: InPath) -> Result<Answer, Failure> {
+pub(crate) async fn handle_get(
+    cx: Cx<'_>,
+    OcspRequestPath { request }: OcspRequestPath,
+) -> Result<Response, Failure> {
     match encoding::base64(&request) {
-        Ok(der) => answer(cx, &der).await,
-        Err(_) => Refusal::Malformed.answer(),
+        Ok(der) => respond(cx, &der).await,
+        Err(_) => OcspErrorStatus::Malformed.to_response(),
     }
 }
 
 /// Asked with POST.
-pub(crate) async fn post(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    answer(cx, cx.request.body).await
+pub(crate) async fn handle_post(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    respond(cx, cx.request.body).await
 }
 
-async fn answer(cx: Cx<'_>, der: &[u8]) -> Result<Answer, Failure> {
-    let settings = CrlSettings::load(cx).await?;
-    if settings.ocsp_disable {
-        return Refusal::Unauthorized.answer();
+async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
+    let config = CrlConfig::load(cx).await?;
+    if config.ocsp_disable {
+        return OcspErrorStatus::Unauthorized.to_response();
     }
-    let Ok((asked, nonce)) = read(der) else {
-        return Refusal::Malformed.answer();
+    let Ok((cert_ids, nonce)) = parse_request(der) else {
+        return OcspErrorStatus::Malformed.to_response();
     };
-    let Some(first) = asked.first() else {
-        return Refusal::Malformed.answer();
+    let Some(first) = cert_ids.first() else {
+        return OcspErrorStatus::Malformed.to_response();
     };
-    let Some(signer) = issuer_of(cx, first).await? else {
-        return Refusal::Unauthorized.answer();
+    let Some(signer) = find_responder(cx, first).await? else {
+        return OcspErrorStatus::Unauthorized.to_response();
     };
-    let mut states = Vec::with_capacity(asked.len());
-    for one in &asked {
-        let state = if one.is_of(&signer.der)? {
-            let revoked = cx.store.get::<Revocation>(&one.serial()).await?;
-            match revoked.filter(|revoked| revoked.crl == signer.issuer.crl) {
-                Some(revoked) => State::Revoked(time::seconds(revoked.at)),
+    let mut statuses = Vec::with_capacity(cert_ids.len());
+    for cert_id in &cert_ids {
+        let status = if cert_id.matches_issuer(&signer.certificate_der)? {
+            let revocation = cx
+                .store
+                .get::<CertificateRevocation>(&cert_id.serial_number())
+                .await?;
+            match revocation.filter(|revocation| revocation.crl == signer.issuer.crl) {
+                Some(revocation) => OcspCertStatus::Revoked(time::ms_to_secs(revocation.at)),
                 // Also what is not stored, or was never issued, which cannot be told apart.
-                None => State::Good,
+                None => OcspCertStatus::Good,
             }
         } else {
-            State::Unknown
+            OcspCertStatus::Unknown
         };
-        states.push((one, state));
+        statuses.push((cert_id, status));
     }
-    let now = time::seconds(cx.request.now_ms);
-    let expiry = i64::try_from(seconds(&settings.ocsp_expiry)).unwrap_or(i64::MAX);
-    let end = (expiry > 0).then(|| now.saturating_add(expiry));
-    response(signed(&signer, &states, now, end, nonce.as_deref()).await?)
+    let now = time::ms_to_secs(cx.request.now_ms);
+    let expiry = i64::try_from(duration_secs(&config.ocsp_expiry)).unwrap_or(i64::MAX);
+    let next_update = (expiry > 0).then(|| now.saturating_add(expiry));
+    ocsp_http_response(sign_response(&signer, &statuses, now, next_update, nonce.as_deref()).await?)
 }
 
 /// The issuer that is asked about, if it may answer.
-async fn issuer_of(cx: Cx<'_>, asked: &Asked) -> Result<Option<Signer>, Failure> {
-    for id in Register::load(cx).await?.issuers.keys() {
-        let Some(issuer) = cx.store.get::<Issuer>(id).await? else {
+async fn find_responder(
+    cx: Cx<'_>,
+    cert_id: &OcspCertId,
+) -> Result<Option<SigningIssuer>, Failure> {
+    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+        let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? else {
             continue;
         };
-        let der = issuer.der()?;
-        let may = issuer.may("ocsp-signing") && !issuer.key_id.is_empty();
-        if may && asked.is_of(&der)? {
-            return Ok(Some(Signer {
+        let der = issuer.certificate_der()?;
+        let can_sign = issuer.has_usage("ocsp-signing") && !issuer.key_id.is_empty();
+        if can_sign && cert_id.matches_issuer(&der)? {
+            return Ok(Some(SigningIssuer {
                 id: id.clone(),
-                key: private_key(cx, &issuer.key_id).await?,
+                key: load_private_key(cx, &issuer.key_id).await?,
                 issuer,
-                der,
+                certificate_der: der,
             }));
         }
     }
@@ -240,69 +254,73 @@ async fn issuer_of(cx: Cx<'_>, asked: &Asked) -> Result<Option<Signer>, Failure>
 
 /// What is known of a certificate.
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum OcspCertStatus {
     Good,
     /// Seconds since the Unix epoch.
     Revoked(i64),
     Unknown,
 }
 
-impl State {
+impl OcspCertStatus {
     fn write(self, der: DERWriter<'_>) {
         match self {
-            Self::Good => bytes(der, 0, &[]),
-            Self::Unknown => bytes(der, 2, &[]),
-            Self::Revoked(at) => der.write_tagged_implicit(Tag::context(1), |der| {
-                der.write_sequence(|der| long_time(der.next(), at));
+            Self::Good => write_tagged_bytes(der, 0, &[]),
+            Self::Unknown => write_tagged_bytes(der, 2, &[]),
+            Self::Revoked(revoked_at) => der.write_tagged_implicit(Tag::context(1), |der| {
+                der.write_sequence(|der| write_generalized_time(der.next(), revoked_at));
             }),
         }
     }
 }
 
-async fn signed(
-    signer: &Signer,
-    states: &[(&Asked, State)],
+async fn sign_response(
+    signer: &SigningIssuer,
+    statuses: &[(&OcspCertId, OcspCertStatus)],
     now: i64,
-    end: Option<i64>,
+    next_update: Option<i64>,
     nonce: Option<&[u8]>,
 ) -> Result<Vec<u8>, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
-    let inside = sequence(|der| {
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
+    let tbs_response_data = sequence(|der| {
         der.next().write_tagged(Tag::context(1), |der| {
             der.write_der(issuer.subject().as_raw());
         });
-        long_time(der.next(), now);
+        write_generalized_time(der.next(), now);
         der.next().write_sequence(|der| {
-            for (asked, state) in states {
+            for (cert_id, status) in statuses {
                 der.next().write_sequence(|der| {
-                    der.next().write_der(&asked.whole);
-                    state.write(der.next());
-                    long_time(der.next(), now);
-                    if let Some(end) = end {
-                        der.next()
-                            .write_tagged(Tag::context(0), |der| long_time(der, end));
+                    der.next().write_der(&cert_id.der);
+                    status.write(der.next());
+                    write_generalized_time(der.next(), now);
+                    if let Some(next_update) = next_update {
+                        der.next().write_tagged(Tag::context(0), |der| {
+                            write_generalized_time(der, next_update)
+                        });
                     }
                 });
             }
         });
         if let Some(nonce) = nonce {
-            let nonce = asn1::Extension::new(NONCE, false, nonce.to_vec());
+            let nonce = asn1::DerExtension::new(NONCE_OID, false, nonce.to_vec());
             der.next().write_tagged(Tag::context(1), |der| {
-                der.write_der(&asn1::extensions(&[nonce]));
+                der.write_der(&asn1::encode_extensions(&[nonce]));
             });
         }
     });
-    let basic = signer
+    let basic_response = signer
         .key
-        .signed_in::<{ crate::heavy::OCSP_QUEUE }>(signer.revocation_scheme(), inside)
+        .sign_tbs_in_queue::<{ crate::cpu_work::OCSP_QUEUE }>(
+            signer.revocation_scheme(),
+            tbs_response_data,
+        )
         .await?;
     Ok(construct_der(|der| {
         der.write_sequence(|der| {
             der.next().write_enum(0);
             der.next().write_tagged(Tag::context(0), |der| {
                 der.write_sequence(|der| {
-                    der.next().write_oid(&known(BASIC));
-                    der.next().write_bytes(&basic);
+                    der.next().write_oid(&to_oid(BASIC_RESPONSE_OID));
+                    der.next().write_bytes(&basic_response);
                 });
             });
         });
@@ -321,7 +339,7 @@ mod tests {
         let id = |serial: u8| {
             sequence(|der| {
                 der.next().write_sequence(|der| {
-                    der.next().write_oid(&known(&[1, 3, 14, 3, 2, 26]));
+                    der.next().write_oid(&to_oid(&[1, 3, 14, 3, 2, 26]));
                     der.next().write_null();
                 });
                 der.next().write_bytes(&[0xaa; 20]);
@@ -329,7 +347,8 @@ mod tests {
                 der.next().write_u8(serial);
             })
         };
-        let nonce = asn1::extensions(&[asn1::Extension::new(NONCE, false, vec![7; 16])]);
+        let nonce =
+            asn1::encode_extensions(&[asn1::DerExtension::new(NONCE_OID, false, vec![7; 16])]);
         sequence(|der| {
             der.next().write_sequence(|der| {
                 der.next().write_sequence(|der| {
@@ -346,17 +365,17 @@ mod tests {
 
     #[test]
     fn a_mutated_request_is_rejected_or_read_as_another_one() {
-        let summary = |(asked, nonce): Request| {
-            let ids = asked.into_iter().map(|one| (one.serial(), one.whole));
+        let summary = |(asked, nonce): ParsedOcspRequest| {
+            let ids = asked.into_iter().map(|one| (one.serial_number(), one.der));
             (ids.collect::<Vec<_>>(), nonce)
         };
         let valid = valid_request();
-        let original = summary(read(&valid).unwrap());
+        let original = summary(parse_request(&valid).unwrap());
         assert_eq!([&original.0[0].0, &original.0[1].0], ["01", "02"]);
         assert_eq!(original.1, Some(vec![7; 16]));
         let mut accepted = 0;
         for der in mutations(&valid) {
-            if let Ok(request) = read(&der) {
+            if let Ok(request) = parse_request(&der) {
                 assert_eq!(der.len(), valid.len(), "wrong length: {der:02x?}");
                 assert_ne!(summary(request), original, "{der:02x?}");
                 accepted += 1;
@@ -374,7 +393,7 @@ mod tests {
             for (at, byte) in changes {
                 *at.get_mut(&mut der) = byte;
             }
-            if let Ok((asked, _)) = read(&der) {
+            if let Ok((asked, _)) = parse_request(&der) {
                 prop_assert!(asked.len() <= 2);
             }
         }
@@ -382,6 +401,9 @@ mod tests {
 
     #[test]
     fn a_length_that_overflows_is_refused() {
-        assert!(read(b"\x30\x0e\x30\x0c\xa0\x0a\x04\x88\xff\xff\xff\xff\xff\xff\xff\xf5").is_err());
+        assert!(
+            parse_request(b"\x30\x0e\x30\x0c\xa0\x0a\x04\x88\xff\xff\xff\xff\xff\xff\xff\xf5")
+                .is_err()
+        );
     }
 }

@@ -4,132 +4,150 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Lease, pem};
+use strongroom_kit::{Cx, Data, Failure, Feature, Lease, Response, pem};
 
 use crate::{
-    authorities::{Issuer, Register},
+    authorities::{PkiIssuer, PkiRegistry},
     cert_store, crl_lock,
-    crl_log::{self, List},
+    crl_log::{self, CrlStateRecord},
     expiry_index,
-    keys::PrivateKey,
-    revoked::{self, Revocation},
-    settings::CrlSettings,
+    keys::PkiPrivateKey,
+    revocation_store::{self, CertificateRevocation},
+    settings::CrlConfig,
     time, x509,
 };
 
 /// Has the complete list of an issuer made anew.
-pub(crate) async fn renew(cx: Cx<'_>, crl: &str) -> Result<(), Failure> {
-    crl_log::record(cx, crl, None, Vec::new(), true).await?;
+pub(crate) async fn rebuild_crl(cx: Cx<'_>, crl_id: &str) -> Result<(), Failure> {
+    crl_log::record_change(cx, crl_id, None, Vec::new(), true).await?;
     Ok(())
 }
 
 /// The same for all issuers.
-pub(crate) async fn renew_all(cx: Cx<'_>) -> Result<(), Failure> {
-    let mut lists = Vec::new();
-    for id in Register::load(cx).await?.issuers.keys() {
-        let issuer = cx.store.get::<Issuer>(id).await?;
-        lists.extend(issuer.map(|issuer| issuer.crl));
+pub(crate) async fn rebuild_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
+    let mut crl_ids = Vec::new();
+    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+        let issuer = cx.store.get::<PkiIssuer>(id).await?;
+        crl_ids.extend(issuer.map(|issuer| issuer.crl));
     }
-    lists.sort_unstable();
-    lists.dedup();
-    for crl in lists {
-        renew(cx, &crl).await?;
+    crl_ids.sort_unstable();
+    crl_ids.dedup();
+    for crl_id in crl_ids {
+        rebuild_crl(cx, &crl_id).await?;
     }
     Ok(())
 }
 
 /// Result of rebuilding the CRLs.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Rotated {
+pub(crate) struct RotateCrlResponse {
     /// Always true.
     success: bool,
 }
 
 /// `crl/rotate`.
-pub(crate) async fn rotate(cx: Cx<'_>, (): ()) -> Result<Data<Rotated>, Failure> {
-    renew_all(cx).await?;
-    Ok(Data(Rotated { success: true }))
+pub(crate) async fn rotate_crls(cx: Cx<'_>, (): ()) -> Result<Data<RotateCrlResponse>, Failure> {
+    rebuild_all_crls(cx).await?;
+    Ok(Data(RotateCrlResponse { success: true }))
 }
 
 /// `crl/rotate-delta`: deltas are always up to date.
-pub(crate) async fn rotate_delta(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let answer = Answer::of(&Rotated { success: true })?;
-    if CrlSettings::load(cx).await?.enable_delta {
-        return Ok(answer);
+pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let response = Response::from_data(&RotateCrlResponse { success: true })?;
+    if CrlConfig::load(cx).await?.enable_delta {
+        return Ok(response);
     }
-    Ok(answer.warn("Nothing was rebuilt, because delta CRLs are not enabled."))
+    Ok(response.with_warning("Nothing was rebuilt, because delta CRLs are not enabled."))
 }
 
-/// As [`revoke`], in the mount's queue, and commits the transaction. Only on the leader.
+/// As [`revoke_certificate`], in the mount's queue, and commits the transaction. Only on the leader.
 pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<(), Failure> {
     let _guard = crl_lock::acquire(cx).await;
-    revoke(cx, serial, der).await?;
-    cx.store.save().await
+    revoke_certificate(cx, serial, der).await?;
+    cx.store.commit_now().await
 }
 
 /// Revokes a certificate that one of the issuers has signed. Doing it again changes nothing.
-async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Failure> {
-    if let Some(known) = cx.store.get::<Revocation>(serial).await? {
-        return Ok(known);
+async fn revoke_certificate(
+    cx: Cx<'_>,
+    serial: &str,
+    der: &[u8],
+) -> Result<CertificateRevocation, Failure> {
+    if let Some(existing) = cx.store.get::<CertificateRevocation>(serial).await? {
+        return Ok(existing);
     }
-    let certificate = x509::certificate(der)?;
-    let mut crl = None;
-    for id in Register::load(cx).await?.issuers.keys() {
-        let Some(issuer) = cx.store.get::<Issuer>(id).await? else {
+    let certificate = x509::parse_certificate(der)?;
+    let mut crl_id = None;
+    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+        let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? else {
             continue;
         };
-        let own = issuer.der()?;
-        if own == der {
+        let issuer_der = issuer.certificate_der()?;
+        if issuer_der == der {
             return Err(Failure::BadRequest(format!(
                 "issuer {id} cannot be put on its own CRL"
             )));
         }
-        if crl.is_none() && x509::is_signed_by(&certificate, &x509::certificate(&own)?) {
-            crl = Some(issuer.crl);
+        if crl_id.is_none()
+            && x509::is_signed_by(&certificate, &x509::parse_certificate(&issuer_der)?)
+        {
+            crl_id = Some(issuer.crl);
         }
     }
-    let crl = crl.ok_or_else(|| {
-        Failure::bad("no issuer of this mount has signed the certificate; to revoke it, import the CA that did, with its key")
+    let crl_id = crl_id.ok_or_else(|| {
+        Failure::bad_request("no issuer of this mount has signed the certificate; to revoke it, import the CA that did, with its key")
     })?;
-    add(
+    add_to_crl(
         cx,
         serial,
         certificate.validity().not_after.timestamp(),
-        &crl,
+        &crl_id,
     )
     .await
 }
 
 /// Adds a serial number to a list, whoever it belongs to.
-pub(crate) async fn add(
+pub(crate) async fn add_to_crl(
     cx: Cx<'_>,
     serial: &str,
     not_after: i64,
-    crl: &str,
-) -> Result<Revocation, Failure> {
-    let completes = !CrlSettings::load(cx).await?.auto_rebuild;
-    let list = crl_log::record(cx, crl, Some(serial), Vec::new(), completes).await?;
-    revoked::put(cx, serial, not_after, crl, list.latest().at)
+    crl_id: &str,
+) -> Result<CertificateRevocation, Failure> {
+    let rebuilds_complete = !CrlConfig::load(cx).await?.auto_rebuild;
+    let state =
+        crl_log::record_change(cx, crl_id, Some(serial), Vec::new(), rebuilds_complete).await?;
+    revocation_store::put(
+        cx,
+        serial,
+        not_after,
+        crl_id,
+        state.delta_position().changed_at_ms,
+    )
 }
 
 /// The number of revocations on `crl`, of which this request has added `added`. Those from feature level 1 are counted once.
-async fn size(cx: Cx<'_>, crl: &str, added: usize) -> Result<usize, Failure> {
-    let mut list = List::load(cx, crl).await?;
-    if let Some(size) = list.size {
+async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
+    let mut state = CrlStateRecord::load(cx, crl_id).await?;
+    if let Some(size) = state.size {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
     // Whatever changes the listing also changes `list`, on which the request is conditional.
-    let size = cx.store.list(&revoked::entries(crl)).await?.len() + added;
+    let size = cx
+        .store
+        .list(&revocation_store::crl_entries_folder(crl_id))
+        .await?
+        .len()
+        + added;
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
-        list.size = u64::try_from(size).ok();
-        cx.store.put(crl, &list)?;
+        state.size = u64::try_from(size).ok();
+        cx.store.put(crl_id, &state)?;
     }
     Ok(size)
 }
 
 /// What the lease of a certificate keeps.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Leased {
+pub(crate) struct PkiLeaseData {
     /// Serial number of the certificate, in colon-separated hexadecimal.
     serial_number: String,
 }
@@ -138,30 +156,34 @@ pub(crate) struct Leased {
 ///
 /// # Errors
 /// If the mount allows no lease that long: its end would revoke the certificate early.
-pub(crate) fn lease(cx: Cx<'_>, serial_number: String, not_after: i64) -> Result<Lease, Failure> {
-    let left = not_after.saturating_sub(time::seconds(cx.request.now_ms));
+pub(crate) fn certificate_lease(
+    cx: Cx<'_>,
+    serial_number: String,
+    not_after: i64,
+) -> Result<Lease, Failure> {
+    let remaining_secs = not_after.saturating_sub(time::ms_to_secs(cx.request.now_ms));
     // 0 would be the mount's default.
-    let ttl = u64::try_from(left).unwrap_or(0).max(1);
+    let ttl = u64::try_from(remaining_secs).unwrap_or(0).max(1);
     if ttl > cx.request.mount.max_lease_ttl {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "with generate_lease, the certificate's TTL cannot exceed the mount's max_lease_ttl: request a shorter TTL, or tune the mount",
         ));
     }
     Ok(Lease {
         renewable: false,
-        ..Lease::new(&Leased { serial_number })?.lasting(ttl, ttl)
+        ..Lease::new(&PkiLeaseData { serial_number })?.with_ttl(ttl, ttl)
     })
 }
 
 /// Revokes the certificate of a lease that has ended, unless it has expired with it.
-pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure> {
-    let Some(der) = cert_store::find(cx, &leased.serial_number).await? else {
+pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result<(), Failure> {
+    let Some(der) = cert_store::get(cx, &lease_data.serial_number).await? else {
         return Ok(());
     };
     if has_expired(cx, &der)? {
         return Ok(());
     }
-    match revoke_and_commit(cx, &leased.serial_number, &der).await {
+    match revoke_and_commit(cx, &lease_data.serial_number, &der).await {
         // Its issuer was deleted: there is no list to put it in, however often this is tried.
         Ok(()) | Err(Failure::BadRequest(_)) => Ok(()),
         Err(other) => Err(other),
@@ -170,13 +192,13 @@ pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure>
 
 /// Or will have before anybody reads a list.
 fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
-    Ok(x509::not_after(der)? < time::seconds(cx.request.now_ms) + 2)
+    Ok(x509::not_after(der)? < time::ms_to_secs(cx.request.now_ms) + 2)
 }
 
 /// A certificate to revoke.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Revoke {
+pub(crate) struct RevokeCertificateRequest {
     /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
     serial_number: String,
     /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
@@ -186,7 +208,7 @@ pub(crate) struct Revoke {
 /// A certificate to revoke, and its private key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct RevokeWithKey {
+pub(crate) struct RevokeWithKeyRequest {
     /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
     serial_number: String,
     /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
@@ -197,7 +219,7 @@ pub(crate) struct RevokeWithKey {
 
 /// Result of a revocation.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Outcome {
+pub(crate) struct RevokeCertificateResponse {
     /// Revocation time, in seconds since the Unix epoch.
     revocation_time: i64,
     /// Revocation time, in RFC 3339 format.
@@ -207,94 +229,115 @@ pub(crate) struct Outcome {
 }
 
 /// Serial number and DER of what is meant.
-async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>), Failure> {
+async fn resolve_certificate(
+    cx: Cx<'_>,
+    serial: &str,
+    pem: &str,
+) -> Result<(String, Vec<u8>), Failure> {
     match (serial, pem) {
-        ("", "") => Err(Failure::bad("set serial_number or certificate")),
+        ("", "") => Err(Failure::bad_request("set serial_number or certificate")),
         ("", pem) => {
-            let der = x509::certificate_of(pem)
-                .ok_or_else(|| Failure::bad("failed to parse certificate: invalid PEM"))?;
-            let serial = x509::serial_of(&x509::certificate(&der)?);
+            let der = x509::first_certificate_der(pem)
+                .ok_or_else(|| Failure::bad_request("failed to parse certificate: invalid PEM"))?;
+            let serial = x509::serial_number(&x509::parse_certificate(&der)?);
             Ok((serial, der))
         }
         (serial, "") => {
-            let serial = cert_store::normal(serial);
-            let der = cert_store::find(cx, &serial).await?.ok_or_else(|| {
+            let serial = cert_store::normalize_serial(serial);
+            let der = cert_store::get(cx, &serial).await?.ok_or_else(|| {
                 Failure::BadRequest(format!("certificate with serial {serial} not found."))
             })?;
             Ok((serial, der))
         }
-        _ => Err(Failure::bad(
+        _ => Err(Failure::bad_request(
             "serial_number and certificate are mutually exclusive",
         )),
     }
 }
 
-async fn finish(cx: Cx<'_>, certificate: (String, Vec<u8>)) -> Result<Answer, Failure> {
+async fn revoke_and_respond(
+    cx: Cx<'_>,
+    certificate: (String, Vec<u8>),
+) -> Result<Response, Failure> {
     let _guard = crl_lock::acquire(cx).await;
-    let answer = Box::pin(prepare(cx, certificate)).await?;
-    cx.store.save().await?;
-    Ok(answer)
+    let response = Box::pin(stage_revocation(cx, certificate)).await?;
+    cx.store.commit_now().await?;
+    Ok(response)
 }
 
-async fn prepare(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, Failure> {
-    let settings = CrlSettings::load(cx).await?;
-    let is_new = !cx.store.contains::<Revocation>(&serial).await?;
-    if is_new && has_expired(cx, &der)? && !settings.allow_expired_cert_revocation {
-        return Ok(Answer::default().warn(format!(
+async fn stage_revocation(
+    cx: Cx<'_>,
+    (serial, der): (String, Vec<u8>),
+) -> Result<Response, Failure> {
+    let config = CrlConfig::load(cx).await?;
+    let is_new = !cx.store.contains::<CertificateRevocation>(&serial).await?;
+    if is_new && has_expired(cx, &der)? && !config.allow_expired_cert_revocation {
+        return Ok(Response::default().with_warning(format!(
             "certificate {serial} has already expired, so it is not added to the CRL"
         )));
     }
-    let revocation = revoke(cx, &serial, &der).await?;
-    if cert_store::find(cx, &serial).await?.is_none() {
+    let revocation = revoke_certificate(cx, &serial, &der).await?;
+    if cert_store::get(cx, &serial).await?.is_none() {
         // So that it can be looked at.
         let not_after = x509::not_after(&der)?;
-        cert_store::keep(cx, &serial, &der, not_after);
+        cert_store::put(cx, &serial, &der, not_after);
         expiry_index::mark_revoked(cx, &serial, not_after);
     }
-    if settings.size_limit().is_some() && !settings.auto_rebuild && !settings.disable {
-        let size = size(cx, &revocation.crl, usize::from(is_new)).await?;
-        if let Err(why) = settings.check_size(size) {
+    if config.size_limit().is_some() && !config.auto_rebuild && !config.disable {
+        let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
+        if let Err(reason) = config.check_size(size) {
             // As in Vault, the revocation is stored, and the client learns that it is not published.
-            let why = format!("the certificate is revoked, but the CRL cannot be published: {why}");
-            return Ok(Answer {
-                refusal: Some(Box::new(Failure::Refused(why))),
-                ..Answer::default()
+            let reason =
+                format!("the certificate is revoked, but the CRL cannot be published: {reason}");
+            return Ok(Response {
+                refusal: Some(Box::new(Failure::Refused(reason))),
+                ..Response::default()
             });
         }
     }
-    Answer::of(&Outcome {
-        revocation_time: time::seconds(revocation.at),
-        revocation_time_rfc3339: time::of_ms(revocation.at),
+    Response::from_data(&RevokeCertificateResponse {
+        revocation_time: time::ms_to_secs(revocation.at),
+        revocation_time_rfc3339: time::ms_to_rfc3339(revocation.at),
         state: "revoked",
     })
 }
 
 /// For operators.
-pub(crate) async fn by_serial(cx: Cx<'_>, ask: Revoke) -> Result<Answer, Failure> {
-    finish(cx, meant(cx, &ask.serial_number, &ask.certificate).await?).await
+pub(crate) async fn revoke_by_serial_or_pem(
+    cx: Cx<'_>,
+    params: RevokeCertificateRequest,
+) -> Result<Response, Failure> {
+    revoke_and_respond(
+        cx,
+        resolve_certificate(cx, &params.serial_number, &params.certificate).await?,
+    )
+    .await
 }
 
 /// For who has the certificate's key.
-pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, Failure> {
-    let text = ask.private_key.reveal();
-    if text.is_empty() {
-        return Err(Failure::bad("revoke-with-key needs private_key"));
+pub(crate) async fn revoke_with_key(
+    cx: Cx<'_>,
+    params: RevokeWithKeyRequest,
+) -> Result<Response, Failure> {
+    let key_pem = params.private_key.reveal();
+    if key_pem.is_empty() {
+        return Err(Failure::bad_request("revoke-with-key needs private_key"));
     }
-    let (serial, der) = meant(cx, &ask.serial_number, &ask.certificate).await?;
-    let blocks = pem::blocks(text).map_err(|why| {
-        Failure::BadRequest(format!("failed to parse provided private key: {why}"))
+    let (serial, der) = resolve_certificate(cx, &params.serial_number, &params.certificate).await?;
+    let blocks = pem::blocks(key_pem).map_err(|reason| {
+        Failure::BadRequest(format!("failed to parse provided private key: {reason}"))
     })?;
     let mut key = None;
     for block in blocks {
         if key.is_none() {
-            key = PrivateKey::import(&block.der).await?;
+            key = PkiPrivateKey::parse_der(&block.der).await?;
         }
     }
-    let key = key.ok_or_else(|| Failure::bad("failed to parse provided private key"))?;
-    if key.public()? != x509::certificate(&der)?.public_key().raw {
-        return Err(Failure::listed(
+    let key = key.ok_or_else(|| Failure::bad_request("failed to parse provided private key"))?;
+    if key.public_key_der()? != x509::parse_certificate(&der)?.public_key().raw {
+        return Err(Failure::bad_request_multierror(
             "provided private key does not match certificate's public key",
         ));
     }
-    finish(cx, (serial, der)).await
+    revoke_and_respond(cx, (serial, der)).await
 }

@@ -3,18 +3,20 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Keys, Name, Seconds};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, KeyList, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
+};
 
 use crate::{
-    asn1::{self, Known},
-    authorities::{DEFAULT, Register},
-    keys::Kind,
+    asn1::{self, StaticOid},
+    authorities::{DEFAULT_REF, PkiRegistry},
+    keys::PkiKeyType,
 };
 
 /// A PKI role: the names, key types and validity periods that certificates may have.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Role {
+pub(crate) struct PkiRole {
     /// Allows any common name, DNS SAN and email SAN. `enforce_hostnames` and `allow_wildcard_certificates` still apply.
     pub(crate) allow_any_name: bool,
     /// Allows the domains in `allowed_domains` themselves, such as `example.com`.
@@ -135,16 +137,18 @@ pub(crate) struct Role {
     pub(crate) use_pss: bool,
 }
 
-impl Kept for Role {
+impl StoredRecord for PkiRole {
     const FOLDER: &str = "role";
 }
 
 /// What keys are used for if nobody says it.
-pub(crate) const USAGE: [&str; 3] = ["DigitalSignature", "KeyAgreement", "KeyEncipherment"];
+pub(crate) const DEFAULT_KEY_USAGE: [&str; 3] =
+    ["DigitalSignature", "KeyAgreement", "KeyEncipherment"];
 
-impl Default for Role {
+impl Default for PkiRole {
     fn default() -> Self {
-        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let to_strings =
+            |to_strings: &[&str]| to_strings.iter().map(|word| (*word).to_owned()).collect();
         Self {
             allow_any_name: false,
             allow_bare_domains: false,
@@ -165,7 +169,7 @@ impl Default for Role {
             allowed_user_ids: Vec::new(),
             basic_constraints_valid_for_non_ca: false,
             client_flag: true,
-            cn_validations: words(&["email", "hostname"]),
+            cn_validations: to_strings(&["email", "hostname"]),
             code_signing_flag: false,
             country: Vec::new(),
             email_protection_flag: false,
@@ -173,10 +177,10 @@ impl Default for Role {
             ext_key_usage: Vec::new(),
             ext_key_usage_oids: Vec::new(),
             generate_lease: false,
-            issuer_ref: DEFAULT.to_owned(),
+            issuer_ref: DEFAULT_REF.to_owned(),
             key_bits: 0,
             key_type: "rsa".to_owned(),
-            key_usage: words(&USAGE),
+            key_usage: to_strings(&DEFAULT_KEY_USAGE),
             locality: Vec::new(),
             max_ttl: Seconds(0),
             no_store: false,
@@ -203,16 +207,16 @@ impl Default for Role {
     }
 }
 
-impl Role {
+impl PkiRole {
     /// A role that allows everything which a holder of the issuer's rights can have signed.
-    pub(crate) fn open() -> Self {
-        let all = || vec!["*".to_owned()];
+    pub(crate) fn unrestricted() -> Self {
+        let wildcard = || vec!["*".to_owned()];
         Self {
             allow_any_name: true,
-            allowed_other_sans: all(),
-            allowed_serial_numbers: all(),
-            allowed_uri_sans: all(),
-            allowed_user_ids: all(),
+            allowed_other_sans: wildcard(),
+            allowed_serial_numbers: wildcard(),
+            allowed_uri_sans: wildcard(),
+            allowed_user_ids: wildcard(),
             cn_validations: vec!["disabled".to_owned()],
             enforce_hostnames: false,
             key_type: "any".to_owned(),
@@ -225,39 +229,39 @@ impl Role {
     }
 
     /// Finds what cannot be, in Vault's words, and says what was left open.
-    fn settle(&mut self) -> Result<(), Failure> {
-        let refuse = |why: &str| Err(Failure::bad(why));
+    fn normalize_and_validate(&mut self) -> Result<(), Failure> {
+        let reject = |reason: &str| Err(Failure::bad_request(reason));
         if self.max_ttl.0 > 0 && self.ttl > self.max_ttl {
-            return refuse("\"ttl\" value must be less than \"max_ttl\" value");
+            return reject("\"ttl\" value must be less than \"max_ttl\" value");
         }
         match self.key_type.as_str() {
-            "" => return refuse("key_type must not be empty"),
+            "" => return reject("key_type must not be empty"),
             // `key_bits` has no effect on these, and reads back as it was written.
             "any" | "ed25519" => {}
             name => {
-                let kind = Kind::of(name, self.key_bits)?;
+                let kind = PkiKeyType::parse(name, self.key_bits)?;
                 (self.key_type, self.key_bits) = (kind.name().to_owned(), kind.bits());
             }
         }
         if !matches!(self.signature_bits, 0 | 256 | 384 | 512) {
-            return refuse("invalid signature_bits: must be 0, 256, 384 or 512");
+            return reject("invalid signature_bits: must be 0, 256, 384 or 512");
         }
-        self.settle_validations()?;
+        self.normalize_cn_validations()?;
         for id in &self.ext_key_usage_oids {
-            if asn1::oid(id).is_none() {
+            if asn1::parse_oid(id).is_none() {
                 return Err(Failure::BadRequest(format!(
                     "the extended key usage {id:?} is not a valid OID"
                 )));
             }
         }
         for policy in &self.policy_identifiers {
-            let Some(parsed) = self::policy(policy) else {
+            let Some(parsed) = self::parse_policy(policy) else {
                 return Err(Failure::BadRequest(format!(
                     "the policy identifier {policy:?} is not a valid OID"
                 )));
             };
-            if !parsed.cps.is_ascii() {
-                return refuse("the cps of a policy identifier must be a URL in ASCII");
+            if !parsed.cps_uri.is_ascii() {
+                return reject("the cps of a policy identifier must be a URL in ASCII");
             }
         }
         for network in &self.allowed_ip_sans_cidr {
@@ -267,22 +271,22 @@ impl Role {
                 )));
             }
         }
-        self.settle_bounds()?;
+        self.normalize_validity_bounds()?;
         if self.issuer_ref.is_empty() {
-            DEFAULT.clone_into(&mut self.issuer_ref);
+            DEFAULT_REF.clone_into(&mut self.issuer_ref);
         }
         Ok(())
     }
 
     /// The role with the defaults that are not stored.
-    fn response(mut self) -> Self {
+    fn with_response_defaults(mut self) -> Self {
         if self.serial_number_source.is_empty() {
             "json-csr".clone_into(&mut self.serial_number_source);
         }
         self
     }
 
-    fn settle_serial_number_source(&mut self, feature_level: u32) -> Result<(), Failure> {
+    fn normalize_serial_number_source(&mut self, feature_level: u32) -> Result<(), Failure> {
         let feature = Feature::RoleConstraints;
         match self.serial_number_source.as_str() {
             "json" => feature.require_for("serial_number_source", true, feature_level)?,
@@ -290,7 +294,7 @@ impl Role {
             "json-csr" if feature_level < feature.level() => self.serial_number_source.clear(),
             "" | "json-csr" => {}
             _ => {
-                return Err(Failure::bad(
+                return Err(Failure::bad_request(
                     "unknown serial_number_source: must be json-csr or json",
                 ));
             }
@@ -298,7 +302,7 @@ impl Role {
         Ok(())
     }
 
-    fn settle_validations(&mut self) -> Result<(), Failure> {
+    fn normalize_cn_validations(&mut self) -> Result<(), Failure> {
         let mut seen = Vec::new();
         for validation in &self.cn_validations {
             let validation = validation.to_ascii_lowercase();
@@ -311,8 +315,8 @@ impl Role {
                 seen.push(validation);
             }
         }
-        if seen.len() > 1 && seen.iter().any(|one| one == "disabled") {
-            return Err(Failure::bad(
+        if seen.len() > 1 && seen.iter().any(|value| value == "disabled") {
+            return Err(Failure::bad_request(
                 "invalid cn_validations: `disabled` must be the only value",
             ));
         }
@@ -323,8 +327,8 @@ impl Role {
         Ok(())
     }
 
-    fn settle_bounds(&mut self) -> Result<(), Failure> {
-        for (bound, words) in [
+    fn normalize_validity_bounds(&mut self) -> Result<(), Failure> {
+        for (bound, keywords) in [
             (&mut self.not_before_bound, ["permit", "forbid", "duration"]),
             (
                 &mut self.not_after_bound,
@@ -334,85 +338,104 @@ impl Role {
             if bound.is_empty() {
                 "permit".clone_into(bound);
             }
-            let is_time = words.contains(&"ttl-limited") && crate::time::parse(bound).is_ok();
-            if !words.contains(&bound.as_str()) && !is_time {
-                return Err(Failure::bad(
+            let is_time =
+                keywords.contains(&"ttl-limited") && crate::time::parse_rfc3339(bound).is_ok();
+            if !keywords.contains(&bound.as_str()) && !is_time {
+                return Err(Failure::bad_request(
                     "not_before_bound must be permit, forbid or duration, and not_after_bound must be permit, forbid, ttl-limited or an RFC 3339 time",
                 ));
             }
         }
         for time in [&self.not_before, &self.not_after] {
             if !time.is_empty() {
-                crate::time::parse(time)?;
+                crate::time::parse_rfc3339(time)?;
             }
         }
         Ok(())
     }
 }
 
-impl Role {
+impl PkiRole {
     /// The role as it is for the caller: with templates filled in, and without those that cannot be.
-    pub(crate) async fn for_caller(mut self, cx: Cx<'_>) -> Result<Self, Failure> {
-        let globs = self.allow_globs_in_identity_templates;
-        for (is_template, texts) in [
+    pub(crate) async fn expand_identity_templates(mut self, cx: Cx<'_>) -> Result<Self, Failure> {
+        let allows_globs = self.allow_globs_in_identity_templates;
+        for (is_template, patterns) in [
             (self.allowed_domains_template, &mut self.allowed_domains),
             (self.allowed_uri_sans_template, &mut self.allowed_uri_sans),
         ] {
             if is_template {
-                *texts = filled(cx, std::mem::take(texts), globs).await?;
+                *patterns = expand_templates(cx, std::mem::take(patterns), allows_globs).await?;
             }
         }
         Ok(self)
     }
 }
 
-async fn filled(cx: Cx<'_>, texts: Vec<String>, globs: bool) -> Result<Vec<String>, Failure> {
+async fn expand_templates(
+    cx: Cx<'_>,
+    patterns: Vec<String>,
+    allows_globs: bool,
+) -> Result<Vec<String>, Failure> {
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
-    let stars = |text: &str| text.matches('*').count();
-    let mut all = Vec::with_capacity(texts.len());
-    for text in texts {
-        if !text.contains("{{") {
-            all.push(text);
+    let count_stars = |pattern: &str| pattern.matches('*').count();
+    let mut expanded = Vec::with_capacity(patterns.len());
+    for pattern in patterns {
+        if !pattern.contains("{{") {
+            expanded.push(pattern);
         } else if !entity_id.is_empty() {
-            let filled = cx.request.identities.fill(entity_id, &text).await?;
+            let rendered = cx.request.identities.fill(entity_id, &pattern).await?;
             // Whoever chooses a name must not thereby allow all others.
-            all.extend(filled.filter(|filled| globs || stars(filled) == stars(&text)));
+            expanded.extend(
+                rendered.filter(|rendered| {
+                    allows_globs || count_stars(rendered) == count_stars(&pattern)
+                }),
+            );
         }
     }
-    Ok(all)
+    Ok(expanded)
 }
 
 /// Makes a role, or puts a new one in its place: what is not said is as if it had never been.
-pub(crate) async fn make(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    keep(cx, &change.name, change.onto(None)?).await
+pub(crate) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiRole>,
+) -> Result<Response, Failure> {
+    validate_and_store_role(cx, &change.name, change.apply_to(None)?).await
 }
 
 /// Changes some of its settings.
-pub(crate) async fn alter(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    let Some(old) = cx.store.get::<Role>(&change.name).await? else {
-        return Err(Failure::bad("unable to fetch role entry to patch"));
+pub(crate) async fn patch_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<PkiRole>,
+) -> Result<Response, Failure> {
+    let Some(old) = cx.store.get::<PkiRole>(&change.name).await? else {
+        return Err(Failure::bad_request("unable to fetch role entry to patch"));
     };
-    keep(cx, &change.name, change.onto(Some(old))?).await
+    validate_and_store_role(cx, &change.name, change.apply_to(Some(old))?).await
 }
 
-async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure> {
-    if let Some(sent) = cx.request.fields.get("policy_identifiers")
-        && let Some(policies) = policies_in_json(sent)?
+async fn validate_and_store_role(
+    cx: Cx<'_>,
+    name: &str,
+    mut role: PkiRole,
+) -> Result<Response, Failure> {
+    if let Some(raw_field) = cx.request.fields.get("policy_identifiers")
+        && let Some(policies) = parse_json_policies(raw_field)?
     {
         role.policy_identifiers = policies;
     }
-    role.settle()?;
-    role.settle_serial_number_source(cx.store.feature_level())?;
+    role.normalize_and_validate()?;
+    role.normalize_serial_number_source(cx.store.feature_level())?;
     // What is not stored cannot be found when its lease ends.
-    let is_overruled = role.no_store && std::mem::take(&mut role.generate_lease);
+    let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
-    let register = Register::load(cx).await?;
-    let mut answer = Answer::of(&role.clone().response())?;
-    if is_overruled {
-        answer = answer.warn("generate_lease is ignored, because no_store is true");
+    let registry = PkiRegistry::load(cx).await?;
+    let mut response = Response::from_data(&role.clone().with_response_defaults())?;
+    if ignores_generate_lease {
+        response = response.with_warning("generate_lease is ignored, because no_store is true");
     }
-    if register.issuer(&role.issuer_ref).is_err() {
-        answer = answer.warn(if role.issuer_ref == DEFAULT {
+    if registry.resolve_issuer(&role.issuer_ref).is_err() {
+        response = response.with_warning(if role.issuer_ref == DEFAULT_REF {
             "The role uses the default issuer, and the mount has none yet. Set one at config/issuers.".to_owned()
         } else {
             format!(
@@ -423,25 +446,34 @@ async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure>
     }
     if role.key_type == "any" && role.allow_any_name && !role.enforce_hostnames {
         // As in Vault this is allowed; who reads the answer should know.
-        answer = answer.warn("this role allows certificates for any name and any key type");
+        response =
+            response.with_warning("this role allows certificates for any name and any key type");
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Role>, Failure> {
-    Ok(Data(cx.store.need::<Role>(&name).await?.response()))
+pub(crate) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<PkiRole>, Failure> {
+    Ok(Data(
+        cx.store
+            .get_or_not_found::<PkiRole>(&name)
+            .await?
+            .with_response_defaults(),
+    ))
 }
 
 /// Lists the names of roles.
-pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.names_page::<Role>("", &cx.page()?).await?)
+pub(crate) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(cx.store.names_page::<PkiRole>("", &cx.page()?).await?)
 }
 
 /// What a key may be used for, as bits: the first is the highest.
-pub(crate) fn key_usage(names: &[String]) -> u16 {
+pub(crate) fn key_usage_bits(names: &[String]) -> u16 {
     // RFC 5280 §4.2.1.3, in its order.
-    const NAMES: [&str; 9] = [
+    const KEY_USAGE_NAMES: [&str; 9] = [
         "digitalsignature",
         "contentcommitment",
         "keyencipherment",
@@ -456,27 +488,30 @@ pub(crate) fn key_usage(names: &[String]) -> u16 {
     for name in names {
         let name = name.trim().to_ascii_lowercase();
         let name = name.strip_prefix("keyusage").unwrap_or(&name);
-        if let Some(at) = NAMES.iter().position(|known| *known == name) {
-            usage |= 0x8000 >> at;
+        if let Some(bit) = KEY_USAGE_NAMES
+            .iter()
+            .position(|candidate| *candidate == name)
+        {
+            usage |= 0x8000 >> bit;
         }
     }
     usage
 }
 
 /// Other uses of a key, under the names that Vault knows.
-pub(crate) fn ext_key_usage(name: &str) -> Option<Known> {
+pub(crate) fn ext_key_usage_oid(name: &str) -> Option<StaticOid> {
     let name = name.trim().to_ascii_lowercase();
     Some(match name.strip_prefix("extkeyusage").unwrap_or(&name) {
         "any" => &[2, 5, 29, 37, 0],
-        "serverauth" => SERVER,
-        "clientauth" => CLIENT,
-        "codesigning" => CODE,
-        "emailprotection" => EMAIL,
+        "serverauth" => SERVER_AUTH,
+        "clientauth" => CLIENT_AUTH,
+        "codesigning" => CODE_SIGNING,
+        "emailprotection" => EMAIL_PROTECTION,
         "ipsecendsystem" => &[1, 3, 6, 1, 5, 5, 7, 3, 5],
         "ipsectunnel" => &[1, 3, 6, 1, 5, 5, 7, 3, 6],
         "ipsecuser" => &[1, 3, 6, 1, 5, 5, 7, 3, 7],
         "timestamping" => &[1, 3, 6, 1, 5, 5, 7, 3, 8],
-        "ocspsigning" => OCSP,
+        "ocspsigning" => OCSP_SIGNING,
         "microsoftservergatedcrypto" => &[1, 3, 6, 1, 4, 1, 311, 10, 3, 3],
         "netscapeservergatedcrypto" => &[2, 16, 840, 1, 113_730, 4, 1],
         "microsoftcommercialcodesigning" => &[1, 3, 6, 1, 4, 1, 311, 2, 1, 22],
@@ -485,17 +520,17 @@ pub(crate) fn ext_key_usage(name: &str) -> Option<Known> {
     })
 }
 
-pub(crate) const SERVER: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 1];
-pub(crate) const CLIENT: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 2];
-pub(crate) const CODE: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 3];
-pub(crate) const EMAIL: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 4];
-pub(crate) const OCSP: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 9];
+pub(crate) const SERVER_AUTH: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 1];
+pub(crate) const CLIENT_AUTH: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 2];
+pub(crate) const CODE_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 3];
+pub(crate) const EMAIL_PROTECTION: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 4];
+pub(crate) const OCSP_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 9];
 
 /// The policies of a `policy_identifiers` that is JSON inside a string, as Terraform sends it, and so must not be split at its commas.
-fn policies_in_json(sent: &Value) -> Result<Option<Vec<String>>, Failure> {
-    let text = match sent.as_array().map(Vec::as_slice) {
+fn parse_json_policies(raw_field: &Value) -> Result<Option<Vec<String>>, Failure> {
+    let text = match raw_field.as_array().map(Vec::as_slice) {
         Some([only]) => only.as_str(),
-        _ => sent.as_str(),
+        _ => raw_field.as_str(),
     };
     let Some(text) = text
         .map(str::trim)
@@ -504,12 +539,12 @@ fn policies_in_json(sent: &Value) -> Result<Option<Vec<String>>, Failure> {
         return Ok(None);
     };
     let parsed: Value = serde_json::from_str(text)
-        .map_err(|_| Failure::bad("policy_identifiers must be a list of OIDs, or a JSON array of objects with oid, cps and notice"))?;
+        .map_err(|_| Failure::bad_request("policy_identifiers must be a list of OIDs, or a JSON array of objects with oid, cps and notice"))?;
     let Some(items) = parsed.as_array() else {
         return Ok(Some(vec![text.to_owned()]));
     };
     // In the form in which Vault returns it.
-    let stored = |item: &Value| {
+    let to_stored_form = |item: &Value| {
         if let Some(id) = item.as_str() {
             return id.to_owned();
         }
@@ -521,29 +556,29 @@ fn policies_in_json(sent: &Value) -> Result<Option<Vec<String>>, Failure> {
         });
         format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
     };
-    Ok(Some(items.iter().map(stored).collect()))
+    Ok(Some(items.iter().map(to_stored_form).collect()))
 }
 
 /// A policy as operators write it: an identifier, or `{"oid":…,"cps":…,"notice":…}`.
-pub(crate) fn policy(text: &str) -> Option<asn1::Policy> {
+pub(crate) fn parse_policy(text: &str) -> Option<asn1::CertificatePolicy> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
-    struct Written {
+    struct PolicyIdentifierJson {
         oid: String,
         cps: String,
         notice: String,
     }
-    let written = if text.trim_start().starts_with('{') {
+    let parsed = if text.trim_start().starts_with('{') {
         serde_json::from_str(text).ok()?
     } else {
-        Written {
+        PolicyIdentifierJson {
             oid: text.trim().to_owned(),
-            ..Written::default()
+            ..PolicyIdentifierJson::default()
         }
     };
-    Some(asn1::Policy {
-        id: asn1::oid(&written.oid)?,
-        cps: written.cps,
-        notice: written.notice,
+    Some(asn1::CertificatePolicy {
+        oid: asn1::parse_oid(&parsed.oid)?,
+        cps_uri: parsed.cps,
+        user_notice: parsed.notice,
     })
 }

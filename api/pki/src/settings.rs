@@ -2,14 +2,14 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, duration};
+use strongroom_kit::{Cx, Failure, StoredRecord, duration};
 
 use crate::name_syntax::is_scheme;
 
 /// AIA, CRL and OCSP URLs for issued certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Urls {
+pub(crate) struct PkiUrlsConfig {
     /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension of issued certificates.
     pub(crate) issuing_certificates: Vec<String>,
     /// URLs of the CRL, for the CRL Distribution Points extension of issued certificates.
@@ -22,12 +22,12 @@ pub(crate) struct Urls {
     pub(crate) enable_templating: bool,
 }
 
-impl Kept for Urls {
+impl StoredRecord for PkiUrlsConfig {
     const FOLDER: &str = "config/urls";
 }
 
-impl Urls {
-    pub(crate) fn lists(&mut self) -> [(&'static str, &mut Vec<String>); 4] {
+impl PkiUrlsConfig {
+    pub(crate) fn lists_mut(&mut self) -> [(&'static str, &mut Vec<String>); 4] {
         [
             ("issuing_certificates", &mut self.issuing_certificates),
             ("crl_distribution_points", &mut self.crl_distribution_points),
@@ -39,7 +39,7 @@ impl Urls {
         ]
     }
 
-    pub(crate) fn are_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.issuing_certificates.is_empty()
             && self.crl_distribution_points.is_empty()
             && self.delta_crl_distribution_points.is_empty()
@@ -47,17 +47,17 @@ impl Urls {
     }
 
     /// Whether a certificate can hold all of them.
-    pub(crate) fn are_ascii(&mut self) -> bool {
-        let lists = self.lists();
+    pub(crate) fn is_ascii(&mut self) -> bool {
+        let lists = self.lists_mut();
         lists
             .iter()
             .all(|(_, urls)| urls.iter().all(|url| url.is_ascii()))
     }
 
     /// Finds what is no address, in Vault's words. Templates are looked at when they are filled in.
-    pub(crate) fn check(&mut self) -> Result<(), Failure> {
+    pub(crate) fn validate(&mut self) -> Result<(), Failure> {
         let is_template = self.enable_templating;
-        for (field, urls) in self.lists() {
+        for (field, urls) in self.lists_mut() {
             for url in urls.iter() {
                 if !(is_url(url) || is_template && url.contains("{{")) {
                     return Err(Failure::BadRequest(format!(
@@ -80,7 +80,7 @@ pub(crate) fn is_url(text: &str) -> bool {
 /// External URLs of this mount.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Cluster {
+pub(crate) struct PkiClusterConfig {
     /// External URL of this mount, such as `https://vault.example.com/v1/pki`. Required for ACME, and the value of `{{cluster_path}}` in
     /// URL templates.
     pub(crate) path: String,
@@ -89,14 +89,14 @@ pub(crate) struct Cluster {
     pub(crate) aia_path: String,
 }
 
-impl Kept for Cluster {
+impl StoredRecord for PkiClusterConfig {
     const FOLDER: &str = "config/cluster";
 }
 
 /// CRL and OCSP configuration.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct CrlSettings {
+pub(crate) struct CrlConfig {
     /// Validity period of a CRL.
     #[schemars(extend("format" = "duration"))]
     pub(crate) expiry: String,
@@ -131,11 +131,11 @@ pub(crate) struct CrlSettings {
     unified_crl_on_existing_paths: bool,
 }
 
-impl Kept for CrlSettings {
+impl StoredRecord for CrlConfig {
     const FOLDER: &str = "config/crl";
 }
 
-impl Default for CrlSettings {
+impl Default for CrlConfig {
     fn default() -> Self {
         Self {
             expiry: "72h".to_owned(),
@@ -156,11 +156,11 @@ impl Default for CrlSettings {
 }
 
 /// Seconds in a text that was checked when it was stored.
-pub(crate) fn seconds(text: &str) -> u64 {
+pub(crate) fn duration_secs(text: &str) -> u64 {
     duration::parse(text).unwrap_or_default()
 }
 
-impl CrlSettings {
+impl CrlConfig {
     pub(crate) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_default())
     }
@@ -171,24 +171,24 @@ impl CrlSettings {
     }
 
     /// Fails if a CRL may not have this many entries.
-    pub(crate) fn check_size(&self, entries: usize) -> Result<(), Failure> {
-        match self.size_limit().filter(|limit| entries > *limit) {
+    pub(crate) fn check_size(&self, entry_count: usize) -> Result<(), Failure> {
+        match self.size_limit().filter(|limit| entry_count > *limit) {
             Some(limit) => Err(Failure::Refused(format!(
-                "revocation list size ({entries}) exceeds configured maximum ({limit}); raise max_crl_entries in config/crl, or run tidy"
+                "revocation list size ({entry_count}) exceeds configured maximum ({limit}); raise max_crl_entries in config/crl, or run tidy"
             ))),
             None => Ok(()),
         }
     }
 
     /// The settings with the defaults that are not stored.
-    pub(crate) fn response(mut self) -> Self {
+    pub(crate) fn with_response_defaults(mut self) -> Self {
         self.max_crl_entries.get_or_insert(-1);
         self
     }
 
     /// Finds what cannot be, in Vault's words.
-    pub(crate) fn check(&self, level: u32) -> Result<(), Failure> {
-        for (what, text) in [
+    pub(crate) fn validate(&self, feature_level: u32) -> Result<(), Failure> {
+        for (field, text) in [
             ("expiry", &self.expiry),
             ("ocsp_expiry", &self.ocsp_expiry),
             ("auto_rebuild_grace_period", &self.auto_rebuild_grace_period),
@@ -196,27 +196,29 @@ impl CrlSettings {
         ] {
             if duration::parse(text).is_none() {
                 return Err(Failure::BadRequest(format!(
-                    "given {what} could not be decoded: time: invalid duration {text:?}"
+                    "given {field} could not be decoded: time: invalid duration {text:?}"
                 )));
             }
-            duration::require_level(what, text, level)?;
+            duration::require_level(field, text, feature_level)?;
         }
-        if seconds(&self.expiry) == 0 {
-            return Err(Failure::bad("expiry must be greater than 0"));
+        if duration_secs(&self.expiry) == 0 {
+            return Err(Failure::bad_request("expiry must be greater than 0"));
         }
-        if self.auto_rebuild && seconds(&self.auto_rebuild_grace_period) >= seconds(&self.expiry) {
+        if self.auto_rebuild
+            && duration_secs(&self.auto_rebuild_grace_period) >= duration_secs(&self.expiry)
+        {
             return Err(Failure::BadRequest(format!(
                 "with auto_rebuild, auto_rebuild_grace_period ({}) must be shorter than expiry ({})",
                 self.auto_rebuild_grace_period, self.expiry
             )));
         }
         if self.cross_cluster_revocation || self.unified_crl || self.unified_crl_on_existing_paths {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "Cross-cluster revocation and unified CRLs are not available: replication between clusters is not supported",
             ));
         }
         if self.enable_delta && !self.auto_rebuild {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "enable_delta needs auto_rebuild: without it, every revocation rebuilds the complete CRL",
             ));
         }

@@ -9,20 +9,20 @@ use x509_parser::certificate::X509Certificate;
 use yasna::models::ObjectIdentifier;
 
 use crate::{
-    asn1::{self, AltNames, Extension, Known, Subject},
-    authorities::{NotAfter, Signer},
+    asn1::{self, DerExtension, DistinguishedName, StaticOid, SubjectAltNames},
+    authorities::{LeafNotAfterBehavior, SigningIssuer},
     keys,
+    name_rules::{RoleNameRules, parse_other_sans},
     name_syntax::{is_dns_name, uri_host},
-    names::{Rules, other_names},
-    role::{self, Role},
-    settings::Urls,
+    role::{self, PkiRole},
+    settings::PkiUrlsConfig,
     time,
-    x509::{self, Csr},
+    x509::{self, VerifiedCsr},
 };
 
 /// What a request says, whichever it is.
 #[derive(Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedCertificateFields {
     pub(crate) common_name: String,
     /// With commas.
     pub(crate) alt_names: String,
@@ -39,9 +39,9 @@ pub(crate) struct Wanted {
 }
 
 /// Whom a certificate is for, and for how long.
-pub(crate) struct Template {
-    pub(crate) subject: Subject,
-    pub(crate) names: AltNames,
+pub(crate) struct CertificateTemplate {
+    pub(crate) subject: DistinguishedName,
+    pub(crate) sans: SubjectAltNames,
     /// Seconds since the Unix epoch.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
@@ -51,27 +51,30 @@ pub(crate) struct Template {
     pub(crate) warnings: Vec<String>,
 }
 
-impl Template {
+impl CertificateTemplate {
     /// Checks everything. `signer`: who will sign, if not the key itself.
-    pub(crate) fn of(
+    pub(crate) fn build(
         cx: Cx<'_>,
-        role: &Role,
-        wanted: &Wanted,
-        csr: Option<&Csr<'_>>,
-        signer: Option<&X509Certificate<'_>>,
-        behavior: NotAfter,
+        role: &PkiRole,
+        params: &RequestedCertificateFields,
+        csr: Option<&VerifiedCsr<'_>>,
+        issuer_certificate: Option<&X509Certificate<'_>>,
+        behavior: LeafNotAfterBehavior,
     ) -> Result<Self, Failure> {
-        let rules = Rules {
+        let rules = RoleNameRules {
             role,
             display_name: cx.request.caller.map_or("", |caller| caller.display_name),
         };
-        let (common_name, names) = requested_names(role, wanted, csr)?;
+        let (common_name, sans) = requested_names(role, params, csr)?;
         if !common_name.is_empty() {
             rules.check_common_name(&common_name)?;
         }
-        let from_csr =
-            |kind: Known| csr.map_or_else(Vec::new, |csr| x509::parts(csr.subject(), kind));
-        let serial_number = match wanted.serial_number.as_str() {
+        let from_csr = |attribute_oid: StaticOid| {
+            csr.map_or_else(Vec::new, |csr| {
+                x509::attribute_values(csr.subject(), attribute_oid)
+            })
+        };
+        let serial_number = match params.serial_number.as_str() {
             "" if role.serial_number_source == "json" => None,
             "" => from_csr(asn1::SERIAL_NUMBER).into_iter().next(),
             number => Some(number.to_owned()),
@@ -83,8 +86,8 @@ impl Template {
             Some(_) if role.use_csr_sans => "CSR",
             _ => "the API",
         };
-        rules.check_alt_names(&names, source)?;
-        let user_ids = match wanted.user_ids.as_slice() {
+        rules.check_alt_names(&sans, source)?;
+        let user_ids = match params.user_ids.as_slice() {
             [] => from_csr(asn1::USER_ID),
             ids => ids.to_vec(),
         };
@@ -92,29 +95,36 @@ impl Template {
             rules.check_user_id(id)?;
         }
         let mut warnings = Vec::new();
-        if names.dns.iter().any(|name| name.contains('_')) {
+        if sans.dns.iter().any(|name| name.contains('_')) {
             warnings.push(
                 "a DNS name in this certificate contains an underscore, which some clients reject"
                     .to_owned(),
             );
         }
-        let not_before = begin(cx, role, wanted, &mut warnings)?;
-        let (not_after, is_truncated) = end(cx, role, wanted, signer, behavior, &mut warnings)?;
+        let not_before = resolve_not_before(cx, role, params, &mut warnings)?;
+        let (not_after, is_truncated) = resolve_not_after(
+            cx,
+            role,
+            params,
+            issuer_certificate,
+            behavior,
+            &mut warnings,
+        )?;
         if not_after < not_before {
             return Err(Failure::BadRequest(format!(
                 "notAfter before notBefore: the certificate would be valid from {} to {}",
-                time::text(not_before),
-                time::text(not_after)
+                time::secs_to_rfc3339(not_before),
+                time::secs_to_rfc3339(not_after)
             )));
         }
         Ok(Self {
-            subject: subject(
+            subject: build_subject(
                 role,
                 common_name,
                 serial_number.unwrap_or_default(),
                 user_ids,
             ),
-            names,
+            sans,
             not_before,
             not_after,
             is_truncated,
@@ -123,69 +133,70 @@ impl Template {
     }
 
     /// The extension with its names. Critical if nothing else says whose certificate it is.
-    pub(crate) fn alt_names(&self) -> Result<Option<Extension>, Failure> {
-        self.names.extension(self.subject.is_empty())
+    pub(crate) fn san_extension(&self) -> Result<Option<DerExtension>, Failure> {
+        self.sans.to_extension(self.subject.is_empty())
     }
 }
 
-fn subject(
-    role: &Role,
+fn build_subject(
+    role: &PkiRole,
     common_name: String,
     serial_number: String,
     user_ids: Vec<String>,
-) -> Subject {
+) -> DistinguishedName {
     let unique = |values: &[String]| {
-        let mut kept: Vec<String> = Vec::new();
+        let mut distinct: Vec<String> = Vec::new();
         for value in values {
-            if !kept.contains(value) {
-                kept.push(value.clone());
+            if !distinct.contains(value) {
+                distinct.push(value.clone());
             }
         }
-        kept
+        distinct
     };
     // The order is part of the name, and is Vault's.
-    let mut parts = vec![
+    let mut attributes = vec![
         (asn1::COUNTRY, unique(&role.country)),
         (asn1::PROVINCE, unique(&role.province)),
         (asn1::LOCALITY, unique(&role.locality)),
-        (asn1::STREET, unique(&role.street_address)),
+        (asn1::STREET_ADDRESS, unique(&role.street_address)),
         (asn1::POSTAL_CODE, unique(&role.postal_code)),
         (asn1::ORGANIZATION, unique(&role.organization)),
-        (asn1::UNIT, unique(&role.ou)),
+        (asn1::ORGANIZATIONAL_UNIT, unique(&role.ou)),
         (asn1::COMMON_NAME, vec![common_name]),
         (asn1::SERIAL_NUMBER, vec![serial_number]),
     ];
-    parts.extend(user_ids.into_iter().map(|id| (asn1::USER_ID, vec![id])));
-    Subject(parts)
+    attributes.extend(user_ids.into_iter().map(|id| (asn1::USER_ID, vec![id])));
+    DistinguishedName(attributes)
 }
 
 /// Common name and other names, from the request for a certificate or from its fields, as the role says.
 fn requested_names(
-    role: &Role,
-    wanted: &Wanted,
-    csr: Option<&Csr<'_>>,
-) -> Result<(String, AltNames), Failure> {
-    let own = csr.filter(|_| role.use_csr_common_name);
-    let own = own.and_then(|csr| x509::part(csr.subject(), asn1::COMMON_NAME));
-    let common_name = own
+    role: &PkiRole,
+    params: &RequestedCertificateFields,
+    csr: Option<&VerifiedCsr<'_>>,
+) -> Result<(String, SubjectAltNames), Failure> {
+    let csr_common_name = csr.filter(|_| role.use_csr_common_name);
+    let csr_common_name =
+        csr_common_name.and_then(|csr| x509::first_attribute(csr.subject(), asn1::COMMON_NAME));
+    let common_name = csr_common_name
         .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| wanted.common_name.clone());
+        .unwrap_or_else(|| params.common_name.clone());
     if common_name.is_empty() && role.require_cn {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "common_name is required, unless the role has require_cn=false, or has use_csr_common_name=true and the CSR contains one",
         ));
     }
-    let of_csr = csr.filter(|_| role.use_csr_sans);
-    let mut names = match of_csr {
-        Some(csr) => csr.names()?,
-        None => AltNames::default(),
+    let san_csr = csr.filter(|_| role.use_csr_sans);
+    let mut names = match san_csr {
+        Some(csr) => csr.sans()?,
+        None => SubjectAltNames::default(),
     };
-    let sent: Vec<&str> = match of_csr {
+    let requested_sans: Vec<&str> = match san_csr {
         Some(_) => Vec::new(),
-        None => wanted.alt_names.split(',').map(str::trim).collect(),
+        None => params.alt_names.split(',').map(str::trim).collect(),
     };
-    let common = Some(common_name.as_str()).filter(|_| !wanted.exclude_cn_from_sans);
-    for name in common.into_iter().chain(sent) {
+    let common_name_san = Some(common_name.as_str()).filter(|_| !params.exclude_cn_from_sans);
+    for name in common_name_san.into_iter().chain(requested_sans) {
         let list = if name.contains('@') {
             &mut names.emails
         } else if is_dns_name(name) {
@@ -198,208 +209,224 @@ fn requested_names(
                 "the SAN {name} is not a valid DNS name"
             )));
         } else {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "non-ASCII names must be given in Punycode (xn--…)",
             ));
         };
-        if !list.iter().any(|known| known == name) {
+        if !list.iter().any(|existing| existing == name) {
             list.push(name.to_owned());
         }
     }
-    let others = other_names(&wanted.other_sans).map_err(|why| {
-        Failure::BadRequest(format!("could not parse requested other SAN: {why}"))
+    let other_sans = parse_other_sans(&params.other_sans).map_err(|reason| {
+        Failure::BadRequest(format!("could not parse requested other SAN: {reason}"))
     })?;
-    names.others.extend(others);
-    if of_csr.is_none() {
-        for text in &wanted.ip_sans {
+    names.other_names.extend(other_sans);
+    if san_csr.is_none() {
+        for text in &params.ip_sans {
             let ip = text.parse::<IpAddr>().map_err(|_| {
                 Failure::BadRequest(format!("the value {text:?} is not a valid IP address"))
             })?;
             names.ips.push(ip);
         }
-        if let Some(uri) = wanted.uri_sans.iter().find(|uri| uri_host(uri).is_none()) {
+        if let Some(uri) = params.uri_sans.iter().find(|uri| uri_host(uri).is_none()) {
             return Err(Failure::BadRequest(format!(
                 "the URI SAN {uri:?} is not a valid URI"
             )));
         }
-        names.uris.clone_from(&wanted.uri_sans);
+        names.uris.clone_from(&params.uri_sans);
     }
     Ok((common_name, names))
 }
 
 /// When it begins, seconds since the Unix epoch.
-fn begin(
+fn resolve_not_before(
     cx: Cx<'_>,
-    role: &Role,
-    wanted: &Wanted,
+    role: &PkiRole,
+    params: &RequestedCertificateFields,
     warnings: &mut Vec<String>,
 ) -> Result<i64, Failure> {
-    let now = time::seconds(cx.request.now_ms);
-    let span = i64::try_from(role.not_before_duration.0).unwrap_or(i64::MAX);
-    let earliest = now.saturating_sub(span);
+    let now = time::ms_to_secs(cx.request.now_ms);
+    let backdate_secs = i64::try_from(role.not_before_duration.0).unwrap_or(i64::MAX);
+    let earliest = now.saturating_sub(backdate_secs);
     if !role.not_before.is_empty() {
-        return time::parse(&role.not_before);
+        return time::parse_rfc3339(&role.not_before);
     }
-    if wanted.not_before.is_empty() {
+    if params.not_before.is_empty() {
         return Ok(earliest);
     }
     if role.not_before_bound == "forbid" {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "not_before_bound is set to forbid. not_before cannot be provided.",
         ));
     }
-    let begin = time::parse(&wanted.not_before)?;
-    if role.not_before_bound == "duration" && begin < earliest {
+    let not_before = time::parse_rfc3339(&params.not_before)?;
+    if role.not_before_bound == "duration" && not_before < earliest {
         return Err(Failure::BadRequest(format!(
             "notBefore would be {}, but not_before_bound=duration allows backdating by at most {}",
-            time::text(begin),
-            duration::go(Duration::from_secs(role.not_before_duration.0))
+            time::secs_to_rfc3339(not_before),
+            duration::format_go(Duration::from_secs(role.not_before_duration.0))
         )));
     }
-    if begin < earliest {
+    if not_before < earliest {
         warnings.push("not_before backdates this certificate by more than not_before_duration, which Vault does not do; a role prevents it with not_before_bound=duration".to_owned());
     }
-    Ok(begin)
+    Ok(not_before)
 }
 
 /// When it expires, in seconds since the Unix epoch, and whether that was shortened to the issuer's expiry.
-fn end(
+fn resolve_not_after(
     cx: Cx<'_>,
-    role: &Role,
-    wanted: &Wanted,
-    signer: Option<&X509Certificate<'_>>,
-    behavior: NotAfter,
+    role: &PkiRole,
+    params: &RequestedCertificateFields,
+    issuer_certificate: Option<&X509Certificate<'_>>,
+    behavior: LeafNotAfterBehavior,
     warnings: &mut Vec<String>,
 ) -> Result<(i64, bool), Failure> {
-    let now = time::seconds(cx.request.now_ms);
+    let now = time::ms_to_secs(cx.request.now_ms);
     let bound = role.not_after_bound.as_str();
-    if bound == "forbid" && !wanted.not_after.is_empty() && role.not_after.is_empty() {
-        return Err(Failure::bad(
+    if bound == "forbid" && !params.not_after.is_empty() && role.not_after.is_empty() {
+        return Err(Failure::bad_request(
             "not_after_bound is set to forbid. not_after cannot be provided.",
         ));
     }
-    let said = match (role.not_after.as_str(), wanted.not_after.as_str()) {
+    let explicit = match (role.not_after.as_str(), params.not_after.as_str()) {
         ("", "") => None,
-        ("", own) => Some(time::parse(own)?),
-        (fixed, _) => Some(time::parse(fixed)?),
+        ("", from_request) => Some(time::parse_rfc3339(from_request)?),
+        (from_role, _) => Some(time::parse_rfc3339(from_role)?),
     };
-    if wanted.ttl > 0 && said.is_some() {
-        return Err(Failure::bad("ttl and not_after are mutually exclusive"));
+    if params.ttl > 0 && explicit.is_some() {
+        return Err(Failure::bad_request(
+            "ttl and not_after are mutually exclusive",
+        ));
     }
-    let ttl = lifetime(cx, role, wanted, warnings);
-    let by_ttl = now.saturating_add(i64::try_from(ttl).unwrap_or(i64::MAX));
-    let refuse = |end: i64, why: &str| {
+    let ttl = resolve_ttl_secs(cx, role, params, warnings);
+    let ttl_limit = now.saturating_add(i64::try_from(ttl).unwrap_or(i64::MAX));
+    let reject = |not_after: i64, limit: &str| {
         Err(Failure::BadRequest(format!(
-            "with not_after_bound={bound}, notAfter cannot be {}, which is beyond {why}",
-            time::text(end)
+            "with not_after_bound={bound}, notAfter cannot be {}, which is beyond {limit}",
+            time::secs_to_rfc3339(not_after)
         )))
     };
-    let mut end = said.unwrap_or(by_ttl);
-    if bound == "ttl-limited" && end > by_ttl {
-        let ttl = duration::go(Duration::from_secs(ttl));
-        return refuse(end, &format!("the TTL of {ttl}"));
+    let mut not_after = explicit.unwrap_or(ttl_limit);
+    if bound == "ttl-limited" && not_after > ttl_limit {
+        let ttl = duration::format_go(Duration::from_secs(ttl));
+        return reject(not_after, &format!("the TTL of {ttl}"));
     }
-    let requested = end;
-    if let Some(signer) = signer {
-        let last = signer.validity().not_after.timestamp();
+    let requested = not_after;
+    if let Some(issuer_certificate) = issuer_certificate {
+        let issuer_not_after = issuer_certificate.validity().not_after.timestamp();
         match behavior {
-            NotAfter::Err | NotAfter::AlwaysEnforceErr if end > last => {
+            LeafNotAfterBehavior::Err | LeafNotAfterBehavior::AlwaysEnforceErr
+                if not_after > issuer_not_after =>
+            {
                 return Err(Failure::BadRequest(format!(
                     "the certificate's notAfter would be {}, beyond the expiration of its issuer at {}",
-                    time::text(end),
-                    time::text(last)
+                    time::secs_to_rfc3339(not_after),
+                    time::secs_to_rfc3339(issuer_not_after)
                 )));
             }
-            NotAfter::Truncate => end = end.min(last),
-            NotAfter::Err | NotAfter::AlwaysEnforceErr | NotAfter::Permit => {}
+            LeafNotAfterBehavior::Truncate => not_after = not_after.min(issuer_not_after),
+            LeafNotAfterBehavior::Err
+            | LeafNotAfterBehavior::AlwaysEnforceErr
+            | LeafNotAfterBehavior::Permit => {}
         }
     }
-    if let Ok(latest) = time::parse(bound)
-        && end > latest
+    if let Ok(max_not_after) = time::parse_rfc3339(bound)
+        && not_after > max_not_after
     {
-        return refuse(end, &format!("the maximum timestamp of {bound}"));
+        return reject(not_after, &format!("the maximum timestamp of {bound}"));
     }
-    Ok((end, end < requested))
+    Ok((not_after, not_after < requested))
 }
 
 /// Seconds.
-fn lifetime(cx: Cx<'_>, role: &Role, wanted: &Wanted, warnings: &mut Vec<String>) -> u64 {
+fn resolve_ttl_secs(
+    cx: Cx<'_>,
+    role: &PkiRole,
+    params: &RequestedCertificateFields,
+    warnings: &mut Vec<String>,
+) -> u64 {
     let mount = &cx.request.mount;
-    let ttl = match wanted.ttl {
+    let ttl = match params.ttl {
         0 => role.ttl.or(mount.default_lease_ttl),
         ttl => ttl,
     };
-    let most = role.max_ttl.or(mount.max_lease_ttl);
-    if ttl > most {
-        let go = |seconds| duration::go(Duration::from_secs(seconds));
+    let max_ttl = role.max_ttl.or(mount.max_lease_ttl);
+    if ttl > max_ttl {
+        let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
         warnings.push(format!(
             "The TTL \"{}\" exceeds the maximum, so \"{}\" is used.",
-            go(ttl),
-            go(most)
+            format_duration(ttl),
+            format_duration(max_ttl)
         ));
     }
-    ttl.min(most)
+    ttl.min(max_ttl)
 }
 
 /// What a key may be used for besides, as a role says.
-pub(crate) fn ext_key_usages(role: &Role) -> Vec<ObjectIdentifier> {
+pub(crate) fn ext_key_usage_oids(role: &PkiRole) -> Vec<ObjectIdentifier> {
     let flags = [
-        (role.server_flag, role::SERVER),
-        (role.client_flag, role::CLIENT),
-        (role.code_signing_flag, role::CODE),
-        (role.email_protection_flag, role::EMAIL),
+        (role.server_flag, role::SERVER_AUTH),
+        (role.client_flag, role::CLIENT_AUTH),
+        (role.code_signing_flag, role::CODE_SIGNING),
+        (role.email_protection_flag, role::EMAIL_PROTECTION),
     ];
     let flags = flags
         .into_iter()
         .filter_map(|(is_set, id)| is_set.then_some(id));
-    let named = role.ext_key_usage.iter();
-    let named = named.filter_map(|name| role::ext_key_usage(name));
-    let given = role.ext_key_usage_oids.iter();
-    let given = given.filter_map(|id| asn1::oid(id));
-    let mut all: Vec<ObjectIdentifier> = Vec::new();
-    for id in flags.chain(named).map(asn1::known).chain(given) {
-        if !all.contains(&id) {
-            all.push(id);
+    let by_name = role.ext_key_usage.iter();
+    let by_name = by_name.filter_map(|name| role::ext_key_usage_oid(name));
+    let by_oid = role.ext_key_usage_oids.iter();
+    let by_oid = by_oid.filter_map(|id| asn1::parse_oid(id));
+    let mut oids: Vec<ObjectIdentifier> = Vec::new();
+    for id in flags.chain(by_name).map(asn1::to_oid).chain(by_oid) {
+        if !oids.contains(&id) {
+            oids.push(id);
         }
     }
-    all
+    oids
 }
 
 /// What every certificate of an issuer says about it.
-pub(crate) fn of_issuer(signer: &Signer, urls: &Urls) -> Result<Vec<Extension>, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
-    let mut all = vec![asn1::authority_key_id(&x509::subject_key_id(&issuer))];
-    all.extend(addresses(urls));
-    Ok(all)
+pub(crate) fn issuer_extensions(
+    signing_issuer: &SigningIssuer,
+    urls: &PkiUrlsConfig,
+) -> Result<Vec<DerExtension>, Failure> {
+    let issuer = x509::parse_certificate(&signing_issuer.certificate_der)?;
+    let mut extensions = vec![asn1::authority_key_id(&x509::subject_key_id(&issuer))];
+    extensions.extend(url_extensions(urls));
+    Ok(extensions)
 }
 
 /// Where there is more to know.
-pub(crate) fn addresses(urls: &Urls) -> Vec<Extension> {
-    let mut all = Vec::new();
+pub(crate) fn url_extensions(urls: &PkiUrlsConfig) -> Vec<DerExtension> {
+    let mut extensions = Vec::new();
     if !urls.ocsp_servers.is_empty() || !urls.issuing_certificates.is_empty() {
-        all.push(asn1::authority_access(
+        extensions.push(asn1::authority_info_access(
             &urls.ocsp_servers,
             &urls.issuing_certificates,
         ));
     }
     for (id, points) in [
-        (asn1::CRL_POINTS, &urls.crl_distribution_points),
+        (asn1::CRL_DISTRIBUTION_POINTS, &urls.crl_distribution_points),
         (asn1::FRESHEST_CRL, &urls.delta_crl_distribution_points),
     ] {
         if !points.is_empty() {
-            all.push(asn1::crl_points(id, points));
+            extensions.push(asn1::crl_distribution_points(id, points));
         }
     }
-    all
+    extensions
 }
 
 /// The name of the key in `public`.
-pub(crate) fn subject_key_id(public: &x509_parser::x509::SubjectPublicKeyInfo<'_>) -> Extension {
-    named_key(&keys::key_id(public))
+pub(crate) fn computed_skid_extension(
+    spki: &x509_parser::x509::SubjectPublicKeyInfo<'_>,
+) -> DerExtension {
+    skid_extension(&keys::key_identifier(spki))
 }
 
 /// The name of a key.
-pub(crate) fn named_key(id: &[u8]) -> Extension {
+pub(crate) fn skid_extension(id: &[u8]) -> DerExtension {
     let value = yasna::construct_der(|der| der.write_bytes(id));
-    Extension::new(asn1::SUBJECT_KEY_ID, false, value)
+    DerExtension::new(asn1::SUBJECT_KEY_ID, false, value)
 }

@@ -10,7 +10,7 @@ use std::{path::PathBuf, process::Command, time::Duration};
 
 use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
 use serde_json::{Value, json};
-use strongroom_kit::{Fields, Operation, remote::Trust, testing::TestMount};
+use strongroom_kit::{Operation, RequestFields, remote::ServerTrust, testing::TestMount};
 use tempfile::TempDir;
 
 use super::{endpoints, x509};
@@ -86,7 +86,7 @@ fn read(mount: &TestMount<'_>, path: &str) -> Value {
 
 /// What an answer that is no JSON holds.
 fn raw(mount: &TestMount<'_>, path: &str) -> Vec<u8> {
-    let answer = mount.ask(Operation::Read, path, "{}").unwrap();
+    let answer = mount.run_blocking(Operation::Read, path, "{}").unwrap();
     answer.data.unwrap().to_vec()
 }
 
@@ -137,7 +137,7 @@ fn patch(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
 
 #[track_caller]
 fn refusal(mount: &TestMount<'_>, path: &str, body: Value) -> String {
-    match mount.ask(Operation::Write, path, &body) {
+    match mount.run_blocking(Operation::Write, path, &body) {
         Ok(_) => panic!("{path} accepted {body}"),
         Err(why) => why.to_string(),
     }
@@ -145,7 +145,7 @@ fn refusal(mount: &TestMount<'_>, path: &str, body: Value) -> String {
 
 fn warnings(mount: &TestMount<'_>, path: &str, body: Value) -> String {
     mount
-        .ask(Operation::Write, path, body)
+        .run_blocking(Operation::Write, path, body)
         .unwrap()
         .warnings
         .join("\n")
@@ -153,7 +153,7 @@ fn warnings(mount: &TestMount<'_>, path: &str, body: Value) -> String {
 
 /// The stored paths that start with `prefix`.
 fn stored(mount: &TestMount<'_>, prefix: &str) -> Vec<String> {
-    let paths = mount.data.all().into_iter().map(|(path, _)| path);
+    let paths = mount.data.paths().into_iter().map(|(path, _)| path);
     paths.filter(|path| path.starts_with(prefix)).collect()
 }
 
@@ -284,7 +284,7 @@ fn openssl_and_webpki_accept_and_refuse_what_they_should() {
         let [leaf, issuer] =
             [leaf, issuer].map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap());
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
-        let webpki = Trust::in_ca(root).verifier().unwrap();
+        let webpki = ServerTrust::from_ca_pem(root).verifier().unwrap();
         let said = webpki.verify_server_cert(&leaf, &[issuer], &name.try_into().unwrap(), &[], at);
         assert_eq!(said.is_ok(), verdict == "OK", "{verdict}: {said:?}");
     }
@@ -333,7 +333,7 @@ fn what_is_revoked_is_in_the_list_and_known_to_ocsp() {
 
     files.openssl("ocsp -issuer root.pem -cert good.pem -cert bad.pem -reqout request.der");
     mount.body = std::fs::read(files.0.path().join("request.der")).unwrap();
-    let answer = mount.ask(Operation::Write, "ocsp", "{}").unwrap();
+    let answer = mount.run_blocking(Operation::Write, "ocsp", "{}").unwrap();
     files.write("response.der", answer.data.unwrap());
     let said = files.openssl("ocsp -issuer root.pem -cert good.pem -cert bad.pem -no_nonce -reqin request.der -respin response.der -CAfile root.pem");
     for part in ["Response verify OK", "good.pem: good", "bad.pem: revoked"] {
@@ -358,7 +358,7 @@ fn only_its_own_key_revokes_a_certificate() {
         (text(&own, "private_key"), true),
     ] {
         let body = json!({ "serial_number": serial, "private_key": key });
-        let outcome = mount.ask(Operation::Write, "revoke-with-key", body);
+        let outcome = mount.run_blocking(Operation::Write, "revoke-with-key", body);
         assert_eq!(outcome.is_ok(), revokes, "{outcome:?}");
         let shown = read(&mount, &format!("cert/{serial}"));
         assert_eq!(shown["revocation_time"] != 0, revokes);
@@ -376,21 +376,22 @@ fn the_end_of_a_lease_revokes_a_certificate_that_is_still_valid() {
     let long = json!({ "common_name": "a", "not_after": "2999-01-01T00:00:00Z" });
     let permit = json!({ "leaf_not_after_behavior": "permit" });
     write(&mount, "issuer/default", permit);
-    let refused = mount.ask(Operation::Write, "issue/leased", long);
+    let refused = mount.run_blocking(Operation::Write, "issue/leased", long);
     assert!(refused.unwrap_err().to_string().contains("max_lease_ttl"));
     role["no_store"] = true.into();
     assert_eq!(write(&mount, "roles/not", role)["generate_lease"], false);
     for (passed, is_revoked) in [(3_000, true), (3_600, false)] {
         let wanted = json!({ "common_name": "a" });
-        let answer = mount.ask(Operation::Write, "issue/leased", wanted);
+        let answer = mount.run_blocking(Operation::Write, "issue/leased", wanted);
         let lease = answer.unwrap().lease.unwrap();
         assert_eq!((lease.ttl, lease.renewable), (3_600, false));
         let kept: serde_json::Map<_, _> = serde_json::from_slice(&lease.internal).unwrap();
         let path = format!("cert/{}", kept["serial_number"].as_str().unwrap());
-        let kept = Fields::from(kept);
+        let kept = RequestFields::from(kept);
         mount.now_ms += passed * 1000;
         for _ in 0..2 {
-            block_on(mount.within(&kept, async |cx| table.revoke(cx, &kept).await)).unwrap();
+            block_on(mount.with_transaction(&kept, async |cx| table.revoke_lease(cx, &kept).await))
+                .unwrap();
         }
         assert_eq!(read(&mount, &path)["revocation_time"] != 0, is_revoked);
     }
@@ -416,7 +417,12 @@ fn tidying_removes_what_has_expired_when_it_is_due() {
         let auto = json!({ "enabled": enabled, "interval_duration": "10h", "tidy_cert_store": true, "safety_buffer": "1h" });
         write(&mount, "config/auto-tidy", auto);
         mount.now_ms += hours * 3_600_000;
-        block_on(mount.within(&Fields::default(), async |cx| table.work(cx).await)).unwrap();
+        block_on(
+            mount.with_transaction(&RequestFields::default(), async |cx| {
+                table.run_periodic_task(cx).await
+            }),
+        )
+        .unwrap();
         let listed = mount.data(Operation::List, "certs", "{}").unwrap();
         assert_eq!(listed["keys"].as_array().unwrap().len(), left, "{hours}");
     }
@@ -473,7 +479,7 @@ fn keys_lie_behind_the_hsm_and_nothing_else_holds_them() {
         "keys/generate/internal",
         json!({ "key_type": "ed25519" }),
     );
-    let all = mount.data.all();
+    let all = mount.data.paths();
     let secrets: Vec<_> = all
         .iter()
         .filter(|(path, _)| path.starts_with("secret/"))
@@ -609,7 +615,9 @@ fn invalid_requests_are_refused_with_their_cause() {
             "Unable to parse specified usages: [foo] - valid values are crl-signing,issuing-certificates,ocsp-signing,read-only",
         ),
     ] {
-        let error = mount.ask(Operation::Write, path, &body).unwrap_err();
+        let error = mount
+            .run_blocking(Operation::Write, path, &body)
+            .unwrap_err();
         assert_eq!(error.to_string(), want, "{path} {body}");
     }
 }
@@ -623,7 +631,9 @@ fn templates_in_a_role_are_about_the_caller() {
     write(&mount, "roles/own", role);
     let issue = |mount: &TestMount<'_>, name: &str| {
         let body = json!({ "common_name": name, "ttl": "1h" });
-        mount.ask(Operation::Write, "issue/own", body).is_ok()
+        mount
+            .run_blocking(Operation::Write, "issue/own", body)
+            .is_ok()
     };
     assert!(!issue(&mount, "ann.example.com"), "nobody");
     mount.entity_id = "1";
@@ -642,7 +652,7 @@ fn only_what_is_public_needs_no_token() {
     let table = endpoints();
     let open = table
         .rows()
-        .filter(|row| row.who == strongroom_kit::Who::Anybody);
+        .filter(|row| row.auth == strongroom_kit::AuthRequirement::None);
     for row in open {
         let is_public = row.pattern.contains("acme/")
             || ["ca", "crl", "cert/", "ocsp", "issuers"]
@@ -697,17 +707,19 @@ fn serial_number_source_json_ignores_the_csrs() {
     }
     let response = write(&mount, "roles/r", role("json-csr"));
     assert_eq!(response["serial_number_source"], "json-csr");
-    let stored = block_on(mount.within(&Fields::default(), async |cx| {
-        cx.store.need::<crate::role::Role>("r").await
-    }));
+    let stored = block_on(
+        mount.with_transaction(&RequestFields::default(), async |cx| {
+            cx.store.get_or_not_found::<crate::role::PkiRole>("r").await
+        }),
+    );
     assert_eq!(stored.unwrap().serial_number_source, "");
 }
 
 #[test]
 fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
     use crate::{
-        asn1::{self, Subject},
-        keys::{Kind, PrivateKey, Scheme},
+        asn1::{self, DistinguishedName},
+        keys::{PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
     };
 
     let table = endpoints();
@@ -715,9 +727,9 @@ fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
     root(&mount);
     let role = json!({ "allow_any_name": true, "key_type": "any" });
     write(&mount, "roles/any", role);
-    let key = block_on(PrivateKey::make(Kind::Ed25519)).unwrap();
-    let subject = Subject(vec![(asn1::COMMON_NAME, vec!["a.test".to_owned()])]).der();
-    let public = key.public().unwrap();
+    let key = block_on(PkiPrivateKey::generate(PkiKeyType::Ed25519)).unwrap();
+    let subject = DistinguishedName(vec![(asn1::COMMON_NAME, vec!["a.test".to_owned()])]).to_der();
+    let public = key.public_key_der().unwrap();
     // A NULL at the end of a short sequence.
     let padded = |der: &[u8]| [&[der[0], der[1] + 2], &der[2..], &[5, 0]].concat();
     for (subject, public, want) in [
@@ -737,21 +749,21 @@ fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
             der.next().write_u8(0);
             der.next().write_der(&subject);
             der.next().write_der(&public);
-            asn1::requested(der.next(), &[]);
+            asn1::write_extension_request(der.next(), &[]);
         });
-        let csr = block_on(key.signed(Scheme::Ed25519, info)).unwrap();
-        let csr = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "common_name": "a.test", "ttl": "1h" });
-        let ca = x509::Certificate {
+        let csr = block_on(key.sign_tbs(PkiSignatureScheme::Ed25519, info)).unwrap();
+        let csr = json!({ "csr": x509::encode_pem("CERTIFICATE REQUEST", &csr), "common_name": "a.test", "ttl": "1h" });
+        let ca = x509::TbsCertificate {
             serial: &[1],
             issuer: &subject,
             subject: &subject,
             not_before: 0,
             not_after: 4_000_000_000,
-            public: &public,
+            public_key_der: &public,
             extensions: &[asn1::basic_constraints(Some(None))],
         };
-        let ca = block_on(ca.signed(&key, Scheme::Ed25519)).unwrap();
-        let ca = json!({ "certificate": x509::pem("CERTIFICATE", &ca) });
+        let ca = block_on(ca.sign(&key, PkiSignatureScheme::Ed25519)).unwrap();
+        let ca = json!({ "certificate": x509::encode_pem("CERTIFICATE", &ca) });
         for (path, body) in [
             ("sign/any", &csr),
             ("sign-verbatim", &csr),
@@ -760,7 +772,11 @@ fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
             ("issuers/import/cert", &ca),
         ] {
             let error = mount.data(Operation::Write, path, body).err();
-            assert_eq!(error, want.map(strongroom_kit::Failure::bad), "{path}");
+            assert_eq!(
+                error,
+                want.map(strongroom_kit::Failure::bad_request),
+                "{path}"
+            );
         }
     }
 }

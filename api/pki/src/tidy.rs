@@ -7,46 +7,46 @@ use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept};
+use strongroom_kit::{Cx, Data, Failure, Response, StoredRecord};
 
 use crate::{
     acme,
-    authorities::{Issuer, Register, connect},
+    authorities::{PkiIssuer, PkiRegistry, relink_issuers},
     cert_store,
-    expiry::Sweep,
-    revoked::Revocation,
-    tidy_bounds::{Cutoffs, Limits, is_cancelled},
-    tidy_settings::{Auto, NOTHING, Tidy, cutoff},
+    expiry::ExpiredCertificateSweep,
+    revocation_store::CertificateRevocation,
+    tidy_bounds::{TidyCutoffs, TidyLimits, is_cancelled},
+    tidy_settings::{NOTHING_TO_TIDY_MESSAGE, PkiAutoTidyConfig, PkiTidyOptions, cutoff_secs},
     time, time_index, x509,
 };
 
 /// What one request does, so that it responds in time.
-const REQUEST: Limits = Limits {
-    removals: 20_000,
-    backfill: 20_000,
+const REQUEST_LIMITS: TidyLimits = TidyLimits {
+    max_removals: 20_000,
+    max_backfill: 20_000,
 };
 /// Limits of one request at feature level 1, where it also reads all records.
-const UNINDEXED_REQUEST: Limits = Limits {
-    removals: 2_000,
-    ..REQUEST
+const UNINDEXED_REQUEST_LIMITS: TidyLimits = TidyLimits {
+    max_removals: 2_000,
+    ..REQUEST_LIMITS
 };
 /// What the continuation of a request does before it updates the status.
-const CONTINUATION: Limits = Limits {
-    backfill: usize::MAX,
-    ..REQUEST
+const CONTINUATION_LIMITS: TidyLimits = TidyLimits {
+    max_backfill: usize::MAX,
+    ..REQUEST_LIMITS
 };
-const UNLIMITED: Limits = Limits {
-    removals: u64::MAX,
-    backfill: usize::MAX,
+const NO_LIMITS: TidyLimits = TidyLimits {
+    max_removals: u64::MAX,
+    max_backfill: usize::MAX,
 };
 
 /// How long a request removes certificates. Its steps queue with revocations, so their number does not bound that.
-const REQUEST_TIME: Duration = Duration::from_secs(20);
+const MAX_REQUEST_DURATION: Duration = Duration::from_secs(20);
 
 /// Result of the last tidy operation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Status {
+pub(crate) struct PkiTidyStatus {
     /// `Inactive` if tidy has never run, `Running` while it continues in the background, otherwise `Finished` or `Cancelled`.
     state: String,
     /// Start time of the last tidy operation, in RFC 3339 format.
@@ -97,134 +97,154 @@ pub(crate) struct Status {
     page_size: Option<u64>,
 }
 
-impl Kept for Status {
+impl StoredRecord for PkiTidyStatus {
     const FOLDER: &str = "tidy";
 }
 
 /// `tidy-status`.
-pub(crate) async fn status(cx: Cx<'_>, (): ()) -> Result<Data<Status>, Failure> {
-    let known = cx.store.get::<Status>("").await?;
-    let mut status = known.unwrap_or_else(|| Status {
+pub(crate) async fn read_status(cx: Cx<'_>, (): ()) -> Result<Data<PkiTidyStatus>, Failure> {
+    let stored = cx.store.get::<PkiTidyStatus>("").await?;
+    let mut status = stored.unwrap_or_else(|| PkiTidyStatus {
         state: "Inactive".to_owned(),
-        ..Status::default()
+        ..PkiTidyStatus::default()
     });
-    let auto = cx.store.get::<Auto>("").await?;
-    if auto.is_some_and(|auto| auto.maintain_stored_certificate_counts) {
+    let auto_config = cx.store.get::<PkiAutoTidyConfig>("").await?;
+    if auto_config.is_some_and(|auto_config| auto_config.maintain_stored_certificate_counts) {
         let count = |names: Vec<String>| u64::try_from(names.len()).ok();
-        status.current_cert_store_count = count(cert_store::serials(cx).await?);
-        status.current_revoked_cert_count = count(cx.store.names::<Revocation>("").await?);
+        status.current_cert_store_count = count(cert_store::list_serials(cx).await?);
+        status.current_revoked_cert_count =
+            count(cx.store.names::<CertificateRevocation>("").await?);
     }
     Ok(Data(status))
 }
 
 /// `tidy`. It replaces an operation that continues in the background.
-pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
-    if !ask.wants_something() {
-        let why = format!("Manual tidy requested but {NOTHING}");
-        return Ok(accepted().warn(why));
+pub(crate) async fn start_tidy(cx: Cx<'_>, options: PkiTidyOptions) -> Result<Response, Failure> {
+    if !options.has_operation() {
+        let warning = format!("Manual tidy requested but {NOTHING_TO_TIDY_MESSAGE}");
+        return Ok(accepted_response().with_warning(warning));
     }
     let limits = if time_index::is_enabled(cx) {
-        REQUEST
+        REQUEST_LIMITS
     } else {
-        UNINDEXED_REQUEST
+        UNINDEXED_REQUEST_LIMITS
     };
-    start(cx, &ask, limits).await
+    start_with_limits(cx, &options, limits).await
 }
 
-/// Tidies within `limits`, and leaves the rest to [`resume`] if the feature level allows that.
-pub(crate) async fn start(cx: Cx<'_>, ask: &Tidy, limits: Limits) -> Result<Answer, Failure> {
+/// Tidies within `limits`, and leaves the rest to [`resume_pending`] if the feature level allows that.
+pub(crate) async fn start_with_limits(
+    cx: Cx<'_>,
+    options: &PkiTidyOptions,
+    limits: TidyLimits,
+) -> Result<Response, Failure> {
     let can_continue = time_index::is_enabled(cx);
-    let mut status = run(cx, ask, limits, Instant::now() + REQUEST_TIME).await?;
-    let mut answer = accepted();
+    let mut status =
+        run_first_round(cx, options, limits, Instant::now() + MAX_REQUEST_DURATION).await?;
+    let mut response = accepted_response();
     if can_continue && status.message.is_some() {
         "Running".clone_into(&mut status.state);
         status.time_finished = None;
         status.message = Some(format!(
-            "{UNFINISHED}, or wait while it continues in the background"
+            "{UNFINISHED_MESSAGE}, or wait while it continues in the background"
         ));
-        cx.store.put("", &ask.cutoffs(cx))?;
+        cx.store.put("", &options.cutoffs(cx))?;
     } else {
-        answer = answer.warn("Tidy operation finished; see tidy-status for the result.");
+        response =
+            response.with_warning("Tidy operation finished; see tidy-status for the result.");
         if can_continue {
-            cx.store.remove::<Cutoffs>("");
+            cx.store.remove::<TidyCutoffs>("");
         }
     }
     cx.store.put("", &status)?;
     Ok(match status.message {
-        Some(message) => answer.warn(message),
-        None => answer,
+        Some(message) => response.with_warning(message),
+        None => response,
     })
 }
 
-fn accepted() -> Answer {
-    Answer {
+fn accepted_response() -> Response {
+    Response {
         status: Some(202),
-        ..Answer::default()
+        ..Response::default()
     }
 }
 
-const UNFINISHED: &str =
+const UNFINISHED_MESSAGE: &str =
     "more certificates may have expired than one request removes: run tidy again";
 
 /// Tidies with no limit but `until`, and returns whether it has finished. It keeps the status of a request that is still running.
-pub(crate) async fn completely(cx: Cx<'_>, ask: &Tidy, until: Instant) -> Result<bool, Failure> {
-    let status = run(cx, ask, UNLIMITED, until).await?;
-    if !cx.store.contains::<Cutoffs>("").await? {
+pub(crate) async fn run_unlimited(
+    cx: Cx<'_>,
+    options: &PkiTidyOptions,
+    deadline: Instant,
+) -> Result<bool, Failure> {
+    let status = run_first_round(cx, options, NO_LIMITS, deadline).await?;
+    if !cx.store.contains::<TidyCutoffs>("").await? {
         cx.store.put("", &status)?;
     }
     Ok(status.message.is_none())
 }
 
-async fn run(cx: Cx<'_>, ask: &Tidy, limits: Limits, until: Instant) -> Result<Status, Failure> {
-    let started = time::of_ms(cx.request.now_ms);
-    let round = Round::run(cx, ask.cutoffs(cx), limits, until, None).await?;
-    if ask.tidy_expired_issuers {
-        expired_issuers(cx, |end| end < cutoff(cx, ask.issuer_safety_buffer)).await?;
+async fn run_first_round(
+    cx: Cx<'_>,
+    options: &PkiTidyOptions,
+    limits: TidyLimits,
+    deadline: Instant,
+) -> Result<PkiTidyStatus, Failure> {
+    let started = time::ms_to_rfc3339(cx.request.now_ms);
+    let round = PkiTidyRound::run(cx, options.cutoffs(cx), limits, deadline, None).await?;
+    if options.tidy_expired_issuers {
+        remove_expired_issuers(cx, |not_after| {
+            not_after < cutoff_secs(cx, options.issuer_safety_buffer)
+        })
+        .await?;
     }
-    let mut status = Status {
+    let mut status = PkiTidyStatus {
         state: "Finished".to_owned(),
         time_finished: Some(started.clone()),
         time_started: Some(started),
-        message: (!round.is_complete).then(|| UNFINISHED.to_owned()),
+        message: (!round.is_complete).then(|| UNFINISHED_MESSAGE.to_owned()),
         missing_issuer_cert_count: Some(0),
-        tidy_cert_store: Some(ask.tidy_cert_store),
-        tidy_revoked_certs: Some(ask.tidy_revoked_certs || ask.tidy_revocation_list),
-        tidy_expired_issuers: Some(ask.tidy_expired_issuers),
-        tidy_acme: Some(ask.tidy_acme),
-        safety_buffer: Some(ask.safety_buffer.0),
-        revoked_safety_buffer: Some(ask.revoked_buffer().0),
-        issuer_safety_buffer: Some(ask.issuer_safety_buffer.0),
-        acme_account_safety_buffer: Some(ask.acme_account_safety_buffer.0),
-        pause_duration: Some(ask.pause_duration.clone()),
-        page_size: Some(ask.page_size),
-        ..Status::default()
+        tidy_cert_store: Some(options.tidy_cert_store),
+        tidy_revoked_certs: Some(options.tidy_revoked_certs || options.tidy_revocation_list),
+        tidy_expired_issuers: Some(options.tidy_expired_issuers),
+        tidy_acme: Some(options.tidy_acme),
+        safety_buffer: Some(options.safety_buffer.0),
+        revoked_safety_buffer: Some(options.effective_revoked_buffer().0),
+        issuer_safety_buffer: Some(options.issuer_safety_buffer.0),
+        acme_account_safety_buffer: Some(options.acme_account_safety_buffer.0),
+        pause_duration: Some(options.pause_duration.clone()),
+        page_size: Some(options.page_size),
+        ..PkiTidyStatus::default()
     };
-    status.add(&round);
+    status.add_counts(&round);
     Ok(status)
 }
 
 /// What one round has removed.
-struct Round {
-    sweep: Sweep,
-    acme: acme::Tidied,
+struct PkiTidyRound {
+    sweep: ExpiredCertificateSweep,
+    acme: acme::AcmeTidyRun,
     is_complete: bool,
 }
 
-impl Round {
+impl PkiTidyRound {
     async fn run(
         cx: Cx<'_>,
-        cutoffs: Cutoffs,
-        limits: Limits,
-        until: Instant,
-        pending: Option<Cutoffs>,
+        cutoffs: TidyCutoffs,
+        limits: TidyLimits,
+        deadline: Instant,
+        pending: Option<TidyCutoffs>,
     ) -> Result<Self, Failure> {
         // Without the index, the next round would start from the beginning.
-        let until = time_index::is_enabled(cx).then_some(until);
-        let mut sweep = Sweep::new(cutoffs.certificates, cutoffs.revoked).bounded(until, pending);
+        let deadline = time_index::is_enabled(cx).then_some(deadline);
+        let mut sweep = ExpiredCertificateSweep::new(cutoffs.certificates, cutoffs.revoked)
+            .with_bounds(deadline, pending);
         let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
-        let mut acme = acme::Tidied {
+        let mut acme = acme::AcmeTidyRun {
             pending,
-            ..acme::Tidied::default()
+            ..acme::AcmeTidyRun::default()
         };
         if let Some(cutoff) = cutoffs.acme {
             is_complete &= Box::pin(acme.run(cx, cutoff, limits)).await?;
@@ -237,75 +257,89 @@ impl Round {
     }
 }
 
-impl Status {
-    fn add(&mut self, round: &Round) {
+impl PkiTidyStatus {
+    fn add_counts(&mut self, round: &PkiTidyRound) {
         for (count, removed) in [
-            (&mut self.cert_store_deleted_count, round.sweep.removed),
+            (
+                &mut self.cert_store_deleted_count,
+                round.sweep.removed_certificates,
+            ),
             (
                 &mut self.revoked_cert_deleted_count,
                 round.sweep.removed_revocations,
             ),
-            (&mut self.acme_orders_deleted_count, round.acme.orders),
-            (&mut self.acme_account_deleted_count, round.acme.accounts),
+            (
+                &mut self.acme_orders_deleted_count,
+                round.acme.removed_orders,
+            ),
+            (
+                &mut self.acme_account_deleted_count,
+                round.acme.removed_accounts,
+            ),
         ] {
             *count.get_or_insert(0) += removed;
         }
     }
 
     /// Ends the operation that continues in the background.
-    fn end(&mut self, cx: Cx<'_>, state: &str) {
+    fn finish(&mut self, cx: Cx<'_>, state: &str) {
         state.clone_into(&mut self.state);
-        self.time_finished = Some(time::of_ms(cx.request.now_ms));
+        self.time_finished = Some(time::ms_to_rfc3339(cx.request.now_ms));
         self.message = None;
-        cx.store.remove::<Cutoffs>("");
+        cx.store.remove::<TidyCutoffs>("");
     }
 }
 
 /// Continues what a request has left, up to `until`, unless it is cancelled or replaced meanwhile.
-pub(crate) async fn resume(cx: Cx<'_>, until: Instant) -> Result<(), Failure> {
-    while Instant::now() < until
-        && let Some(cutoffs) = cx.store.get::<Cutoffs>("").await?
+pub(crate) async fn resume_pending(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
+    while Instant::now() < deadline
+        && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
     {
-        // Each step, and the status, reads `Cutoffs` in a transaction of its own.
-        cx.store.save().await?;
-        let round = Round::run(cx, cutoffs, CONTINUATION, until, Some(cutoffs)).await?;
-        cx.store.save().await?;
+        // Each step, and the status, reads `TidyCutoffs` in a transaction of its own.
+        cx.store.commit_now().await?;
+        let round =
+            PkiTidyRound::run(cx, cutoffs, CONTINUATION_LIMITS, deadline, Some(cutoffs)).await?;
+        cx.store.commit_now().await?;
         let is_current = !is_cancelled(cx, Some(cutoffs)).await?;
-        let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
+        let mut status = cx.store.get::<PkiTidyStatus>("").await?.unwrap_or_default();
         if is_current || status.state == "Cancelled" {
-            status.add(&round);
+            status.add_counts(&round);
             if is_current && round.is_complete {
-                status.end(cx, "Finished");
+                status.finish(cx, "Finished");
             }
             cx.store.put("", &status)?;
         }
-        cx.store.save().await?;
+        cx.store.commit_now().await?;
     }
     Ok(())
 }
 
 /// Removes issuers that have ended, but the default one.
-async fn expired_issuers(cx: Cx<'_>, is_over: impl Fn(i64) -> bool) -> Result<(), Failure> {
-    let mut register = Register::load(cx).await?;
-    for id in register.issuers.clone().into_keys() {
-        let issuer = cx.store.need::<Issuer>(&id).await?;
-        if is_over(x509::not_after(&issuer.der()?)?) && id != register.default_issuer {
-            cx.store.remove::<Issuer>(&id);
-            register.issuers.remove(&id);
+async fn remove_expired_issuers(
+    cx: Cx<'_>,
+    is_expired: impl Fn(i64) -> bool,
+) -> Result<(), Failure> {
+    let mut registry = PkiRegistry::load(cx).await?;
+    for id in registry.issuers.clone().into_keys() {
+        let issuer = cx.store.get_or_not_found::<PkiIssuer>(&id).await?;
+        if is_expired(x509::not_after(&issuer.certificate_der()?)?) && id != registry.default_issuer
+        {
+            cx.store.remove::<PkiIssuer>(&id);
+            registry.issuers.remove(&id);
         }
     }
-    connect(cx, &mut register, None).await?;
-    register.save(cx)
+    relink_issuers(cx, &mut registry, None).await?;
+    registry.save(cx)
 }
 
 /// `tidy-cancel`.
-pub(crate) async fn cancel(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    if cx.store.contains::<Cutoffs>("").await? {
-        let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
-        status.end(cx, "Cancelled");
+pub(crate) async fn cancel_tidy(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    if cx.store.contains::<TidyCutoffs>("").await? {
+        let mut status = cx.store.get::<PkiTidyStatus>("").await?.unwrap_or_default();
+        status.finish(cx, "Cancelled");
         cx.store.put("", &status)?;
-        return Answer::of(&status);
+        return Response::from_data(&status);
     }
-    let why = "No tidy is running, so there is nothing to cancel.";
-    Ok(Answer::default().warn(why))
+    let warning = "No tidy is running, so there is nothing to cancel.";
+    Ok(Response::default().with_warning(warning))
 }

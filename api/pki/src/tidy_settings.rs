@@ -7,14 +7,14 @@ use std::{
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Failure, Feature, Kept, Seconds, duration, fields};
+use strongroom_kit::{Cx, Failure, Feature, Response, Seconds, StoredRecord, duration, fields};
 
-use crate::{tidy_bounds::Cutoffs, time};
+use crate::{tidy_bounds::TidyCutoffs, time};
 
 /// Options of a tidy operation.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Tidy {
+pub(crate) struct PkiTidyOptions {
     /// Deletes expired certificates that are not revoked from storage.
     pub(crate) tidy_cert_store: bool,
     /// Deletes expired revoked certificates from storage and from the CRL.
@@ -46,7 +46,7 @@ pub(crate) struct Tidy {
     pub(crate) page_size: u64,
 }
 
-impl Default for Tidy {
+impl Default for PkiTidyOptions {
     fn default() -> Self {
         Self {
             tidy_cert_store: false,
@@ -67,23 +67,25 @@ impl Default for Tidy {
     }
 }
 
-impl Tidy {
-    pub(crate) fn revoked_buffer(&self) -> Seconds {
+impl PkiTidyOptions {
+    pub(crate) fn effective_revoked_buffer(&self) -> Seconds {
         self.revoked_safety_buffer.unwrap_or(self.safety_buffer)
     }
 
-    pub(crate) fn cutoffs(&self, cx: Cx<'_>) -> Cutoffs {
+    pub(crate) fn cutoffs(&self, cx: Cx<'_>) -> TidyCutoffs {
         let tidies_revoked = self.tidy_revoked_certs || self.tidy_revocation_list;
-        Cutoffs {
-            certificates: self.tidy_cert_store.then(|| cutoff(cx, self.safety_buffer)),
-            revoked: tidies_revoked.then(|| cutoff(cx, self.revoked_buffer())),
+        TidyCutoffs {
+            certificates: self
+                .tidy_cert_store
+                .then(|| cutoff_secs(cx, self.safety_buffer)),
+            revoked: tidies_revoked.then(|| cutoff_secs(cx, self.effective_revoked_buffer())),
             acme: self
                 .tidy_acme
-                .then(|| cutoff(cx, self.acme_account_safety_buffer)),
+                .then(|| cutoff_secs(cx, self.acme_account_safety_buffer)),
         }
     }
 
-    pub(crate) fn wants_something(&self) -> bool {
+    pub(crate) fn has_operation(&self) -> bool {
         self.tidy_cert_store
             || self.tidy_revoked_certs
             || self.tidy_revocation_list
@@ -95,21 +97,21 @@ impl Tidy {
     }
 }
 
-pub(crate) const NOTHING: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
+pub(crate) const NOTHING_TO_TIDY_MESSAGE: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
 
-pub(crate) fn cutoff(cx: Cx<'_>, buffer: Seconds) -> i64 {
-    time::seconds(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
+pub(crate) fn cutoff_secs(cx: Cx<'_>, buffer: Seconds) -> i64 {
+    time::ms_to_secs(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
 }
 
 // Vault's defaults, in seconds, for settings that are stored only if they are set.
-const MIN_BACKOFF: u64 = 300;
-const MAX_BACKOFF: u64 = 900;
-const QUEUE_BUFFER: u64 = 172_800;
+const DEFAULT_MIN_BACKOFF_SECS: u64 = 300;
+const DEFAULT_MAX_BACKOFF_SECS: u64 = 900;
+const DEFAULT_QUEUE_BUFFER_SECS: u64 = 172_800;
 
 /// Automatic tidy configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Auto {
+pub(crate) struct PkiAutoTidyConfig {
     /// Enables automatic tidy.
     pub(crate) enabled: bool,
     /// Interval between automatic tidy operations.
@@ -167,11 +169,11 @@ pub(crate) struct Auto {
     tidy_cross_cluster_revoked_certs: bool,
 }
 
-impl Kept for Auto {
+impl StoredRecord for PkiAutoTidyConfig {
     const FOLDER: &str = "config/auto-tidy";
 }
 
-impl Default for Auto {
+impl Default for PkiAutoTidyConfig {
     fn default() -> Self {
         Self {
             enabled: false,
@@ -200,10 +202,10 @@ impl Default for Auto {
     }
 }
 
-impl Auto {
+impl PkiAutoTidyConfig {
     /// What it would do.
-    pub(crate) fn tidy(&self) -> Tidy {
-        Tidy {
+    pub(crate) fn tidy_options(&self) -> PkiTidyOptions {
+        PkiTidyOptions {
             tidy_cert_store: self.tidy_cert_store,
             tidy_revoked_certs: self.tidy_revoked_certs,
             tidy_expired_issuers: self.tidy_expired_issuers,
@@ -215,7 +217,7 @@ impl Auto {
             revoked_safety_buffer: Some(self.revoked_safety_buffer),
             issuer_safety_buffer: self.issuer_safety_buffer,
             acme_account_safety_buffer: self.acme_account_safety_buffer,
-            ..Tidy::default()
+            ..PkiTidyOptions::default()
         }
     }
 
@@ -223,14 +225,14 @@ impl Auto {
     fn backoff_range(&self) -> (u64, u64) {
         (
             self.min_startup_backoff_duration
-                .map_or(MIN_BACKOFF, |min| min.0),
+                .map_or(DEFAULT_MIN_BACKOFF_SECS, |min| min.0),
             self.max_startup_backoff_duration
-                .map_or(MAX_BACKOFF, |max| max.0),
+                .map_or(DEFAULT_MAX_BACKOFF_SECS, |max| max.0),
         )
     }
 
     /// Seconds for which the mount with this accessor waits.
-    pub(crate) fn startup_backoff(&self, accessor: &str) -> u64 {
+    pub(crate) fn startup_backoff_secs(&self, accessor: &str) -> u64 {
         if self
             .min_startup_backoff_duration
             .or(self.max_startup_backoff_duration)
@@ -244,18 +246,19 @@ impl Auto {
         min + hasher.finish() % max.saturating_sub(min).saturating_add(1)
     }
 
-    pub(crate) fn check(&self) -> Result<(), Failure> {
-        let has_operation = self.tidy().wants_something()
+    pub(crate) fn validate(&self) -> Result<(), Failure> {
+        let has_operation = self.tidy_options().has_operation()
             || self.tidy_revocation_queue
             || self.tidy_cross_cluster_revoked_certs;
         if self.enabled && !has_operation {
             return Err(Failure::BadRequest(format!(
-                "Auto-tidy enabled but {NOTHING}"
+                "Auto-tidy enabled but {NOTHING_TO_TIDY_MESSAGE}"
             )));
         }
         let (min, max) = self.backoff_range();
         if max < min {
-            let [min, max] = [min, max].map(|seconds| duration::go(Duration::from_secs(seconds)));
+            let [min, max] =
+                [min, max].map(|seconds| duration::format_go(Duration::from_secs(seconds)));
             return Err(Failure::BadRequest(format!(
                 "max_startup_backoff_duration {max} must be greater or equal to min_startup_backoff_duration {min}"
             )));
@@ -264,22 +267,31 @@ impl Auto {
     }
 
     /// Clears the settings that feature level 1 cannot store, none of which is a restriction. Returns a warning for each that was set.
-    pub(crate) fn clear_newer_settings(&mut self) -> Vec<String> {
+    pub(crate) fn clear_level_2_settings(&mut self) -> Vec<String> {
         let take = |value: &mut Option<Seconds>, default| {
             value.take().is_some_and(|value| value.0 != default)
         };
         let settings = [
             (
                 "min_startup_backoff_duration",
-                take(&mut self.min_startup_backoff_duration, MIN_BACKOFF),
+                take(
+                    &mut self.min_startup_backoff_duration,
+                    DEFAULT_MIN_BACKOFF_SECS,
+                ),
             ),
             (
                 "max_startup_backoff_duration",
-                take(&mut self.max_startup_backoff_duration, MAX_BACKOFF),
+                take(
+                    &mut self.max_startup_backoff_duration,
+                    DEFAULT_MAX_BACKOFF_SECS,
+                ),
             ),
             (
                 "revocation_queue_safety_buffer",
-                take(&mut self.revocation_queue_safety_buffer, QUEUE_BUFFER),
+                take(
+                    &mut self.revocation_queue_safety_buffer,
+                    DEFAULT_QUEUE_BUFFER_SECS,
+                ),
             ),
             (
                 "tidy_revocation_queue",
@@ -291,18 +303,19 @@ impl Auto {
             ),
         ];
         let level = Feature::VaultSettings.level();
-        let set = settings.into_iter().filter(|(_, was_set)| *was_set);
-        set.map(|(name, _)| format!("{name} is ignored: it needs feature level {level}"))
+        let cleared = settings.into_iter().filter(|(_, was_set)| *was_set);
+        cleared
+            .map(|(name, _)| format!("{name} is ignored: it needs feature level {level}"))
             .collect()
     }
 
     /// The settings with the defaults that are not stored.
-    pub(crate) fn response(&self) -> Result<Answer, Failure> {
-        let mut data = fields::json(self)?;
+    pub(crate) fn to_response(&self) -> Result<Response, Failure> {
+        let mut data = fields::to_object(self)?;
         for (name, default) in [
-            ("min_startup_backoff_duration", MIN_BACKOFF),
-            ("max_startup_backoff_duration", MAX_BACKOFF),
-            ("revocation_queue_safety_buffer", QUEUE_BUFFER),
+            ("min_startup_backoff_duration", DEFAULT_MIN_BACKOFF_SECS),
+            ("max_startup_backoff_duration", DEFAULT_MAX_BACKOFF_SECS),
+            ("revocation_queue_safety_buffer", DEFAULT_QUEUE_BUFFER_SECS),
         ] {
             data.entry(name).or_insert(default.into());
         }
@@ -314,6 +327,6 @@ impl Auto {
         ] {
             data.entry(name).or_insert(false.into());
         }
-        Answer::of(&data)
+        Response::from_data(&data)
     }
 }

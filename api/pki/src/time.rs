@@ -4,13 +4,13 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimePrinter};
 use strongroom_kit::Failure;
 
 /// What certificates without an end say (RFC 5280 §4.1.2.5); later than the library's last time.
-const NEVER: &str = "9999-12-31T23:59:59Z";
-const NEVER_SECONDS: i64 = 253_402_300_799;
+const NO_EXPIRY_RFC3339: &str = "9999-12-31T23:59:59Z";
+const NO_EXPIRY_SECS: i64 = 253_402_300_799;
 
 /// Seconds since the Unix epoch of a time in RFC 3339. The error is Go's, as far as it can be told.
-pub(crate) fn parse(text: &str) -> Result<i64, Failure> {
-    if text == NEVER {
-        return Ok(NEVER_SECONDS);
+pub(crate) fn parse_rfc3339(text: &str) -> Result<i64, Failure> {
+    if text == NO_EXPIRY_RFC3339 {
+        return Ok(NO_EXPIRY_SECS);
     }
     let time = text.parse::<Timestamp>().map(Timestamp::as_second);
     time.map_err(|_| {
@@ -21,12 +21,13 @@ pub(crate) fn parse(text: &str) -> Result<i64, Failure> {
 }
 
 /// RFC 3339.
-pub(crate) fn text(seconds: i64) -> String {
-    Timestamp::from_second(seconds).map_or_else(|_| NEVER.to_owned(), |time| time.to_string())
+pub(crate) fn secs_to_rfc3339(seconds: i64) -> String {
+    Timestamp::from_second(seconds)
+        .map_or_else(|_| NO_EXPIRY_RFC3339.to_owned(), |time| time.to_string())
 }
 
 /// The form of HTTP headers (RFC 9110 §5.6.7).
-pub(crate) fn http(seconds: i64) -> Option<String> {
+pub(crate) fn secs_to_http_date(seconds: i64) -> Option<String> {
     let time = Timestamp::from_second(seconds).ok()?;
     DateTimePrinter::new()
         .timestamp_to_rfc9110_string(&time)
@@ -34,7 +35,7 @@ pub(crate) fn http(seconds: i64) -> Option<String> {
 }
 
 /// RFC 3339 for milliseconds; 0 is no time.
-pub(crate) fn of_ms(ms: u64) -> String {
+pub(crate) fn ms_to_rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).map(Timestamp::from_millisecond);
     match time {
         Ok(Ok(time)) if ms > 0 => time.to_string(),
@@ -43,6 +44,6 @@ pub(crate) fn of_ms(ms: u64) -> String {
 }
 
 /// Seconds since the Unix epoch, as a signed number.
-pub(crate) fn seconds(ms: u64) -> i64 {
+pub(crate) fn ms_to_secs(ms: u64) -> i64 {
     i64::try_from(ms / 1000).unwrap_or(i64::MAX)
 }

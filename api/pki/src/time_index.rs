@@ -9,16 +9,16 @@
 //! - An entry only nominates a record: tidy decides by the record itself.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Feature, Kept, store::nothing};
+use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};
 
-use crate::heavy;
+use crate::cpu_work;
 
 /// Changing it loses the stored entries.
 const FOLDER: &str = "expiry";
 /// The low bits of a time that each level of folders leaves out. Changing them loses the stored entries.
 const FORMAT_SHIFTS: [u32; 3] = [20, 12, 4];
 /// Records that one command of a backfill indexes.
-const STEP: usize = 200;
+const BACKFILL_BATCH_SIZE: usize = 200;
 
 /// Whether the cluster's feature level allows the indexes.
 pub(crate) fn is_enabled(cx: Cx<'_>) -> bool {
@@ -27,35 +27,37 @@ pub(crate) fn is_enabled(cx: Cx<'_>) -> bool {
 
 /// An index, by its stored name.
 #[derive(Clone, Copy)]
-pub(crate) struct Index(pub(crate) &'static str);
+pub(crate) struct TimeIndex(pub(crate) &'static str);
 
-impl Index {
-    fn path(self, name: &str, at: i64) -> String {
-        let [first, second, third] = FORMAT_SHIFTS.map(|shift| at >> shift);
+impl TimeIndex {
+    fn entry_path(self, name: &str, time_secs: i64) -> String {
+        let [first, second, third] = FORMAT_SHIFTS.map(|shift| time_secs >> shift);
         let shard = name.get(..2).unwrap_or("-");
         format!(
-            "{FOLDER}/{}/{first}/{second}/{third}/{shard}/{name},{at}",
+            "{FOLDER}/{}/{first}/{second}/{third}/{shard}/{name},{time_secs}",
             self.0
         )
     }
 
     /// Adds an entry, if the feature level allows it. `name` has no slash.
-    pub(crate) fn add(self, cx: Cx<'_>, name: &str, at: i64) {
+    pub(crate) fn add(self, cx: Cx<'_>, name: &str, time_secs: i64) {
         if is_enabled(cx) {
-            cx.store.write(self.path(name, at), Some(nothing()), false);
+            cx.store
+                .write(self.entry_path(name, time_secs), Some(empty_value()), false);
         }
     }
 
     /// Removes an entry, if there is one.
-    pub(crate) fn remove(self, cx: Cx<'_>, name: &str, at: i64) {
+    pub(crate) fn remove(self, cx: Cx<'_>, name: &str, time_secs: i64) {
         if is_enabled(cx) {
-            cx.store.write(self.path(name, at), None, false);
+            cx.store
+                .write(self.entry_path(name, time_secs), None, false);
         }
     }
 
     /// The entries whose time is before `cutoff`.
-    pub(crate) fn before(self, cutoff: i64) -> Due {
-        Due {
+    pub(crate) fn entries_before(self, cutoff: i64) -> TimeIndexCursor {
+        TimeIndexCursor {
             cutoff,
             folders: vec![(format!("{FOLDER}/{}", self.0), 0)],
             entries: Vec::new(),
@@ -64,41 +66,45 @@ impl Index {
 }
 
 /// A walk through the entries that are due, oldest folder first. It lists each folder once.
-pub(crate) struct Due {
+pub(crate) struct TimeIndexCursor {
     cutoff: i64,
     /// Paths and depths of the folders that are still to be listed.
     folders: Vec<(String, usize)>,
     entries: Vec<(String, i64)>,
 }
 
-impl Due {
+impl TimeIndexCursor {
     /// The name and time of the next entry.
     pub(crate) async fn next(&mut self, cx: Cx<'_>) -> Result<Option<(String, i64)>, Failure> {
-        heavy::cooperate().await;
+        cpu_work::yield_if_busy().await;
         let cutoff = self.cutoff;
         while self.entries.is_empty()
             && let Some((folder, depth)) = self.folders.pop()
         {
             let names = cx.store.list(&folder).await?;
             if let Some(shift) = FORMAT_SHIFTS.get(depth) {
-                let last = cutoff.saturating_sub(1) >> shift;
-                let numbers = names
+                let last_bucket = cutoff.saturating_sub(1) >> shift;
+                let buckets = names
                     .iter()
                     .filter_map(|name| name.strip_suffix('/')?.parse().ok());
-                let mut numbers: Vec<i64> = numbers.filter(|number| *number <= last).collect();
-                numbers.sort_unstable();
-                let below = numbers.iter().rev();
+                let mut buckets: Vec<i64> =
+                    buckets.filter(|bucket| *bucket <= last_bucket).collect();
+                buckets.sort_unstable();
+                let newest_first = buckets.iter().rev();
                 self.folders
-                    .extend(below.map(|number| (format!("{folder}/{number}"), depth + 1)));
+                    .extend(newest_first.map(|bucket| (format!("{folder}/{bucket}"), depth + 1)));
             } else if depth == FORMAT_SHIFTS.len() {
                 let shards = names.iter().rev().filter_map(|name| name.strip_suffix('/'));
                 self.folders
                     .extend(shards.map(|shard| (format!("{folder}/{shard}"), depth + 1)));
             } else {
                 self.entries.extend(names.iter().filter_map(|name| {
-                    let (name, at) = name.rsplit_once(',')?;
-                    let at = at.parse::<i64>().ok().filter(|at| *at < cutoff)?;
-                    Some((name.to_owned(), at))
+                    let (name, time_secs) = name.rsplit_once(',')?;
+                    let time_secs = time_secs
+                        .parse::<i64>()
+                        .ok()
+                        .filter(|time_secs| *time_secs < cutoff)?;
+                    Some((name.to_owned(), time_secs))
                 }));
             }
         }
@@ -108,70 +114,74 @@ impl Due {
 
 /// How far one kind of record from before feature level 2 is indexed.
 #[derive(Default, Serialize, Deserialize)]
-struct Progress {
+struct BackfillProgress {
     /// The last name that was indexed.
     after: String,
     is_complete: bool,
 }
 
-impl Kept for Progress {
+impl StoredRecord for BackfillProgress {
     const FOLDER: &str = "expiry-backfill";
 }
 
 /// One round of a backfill, which goes through names in their order and commits its progress in steps.
-pub(crate) struct Backfill {
-    kind: &'static str,
-    progress: Progress,
-    done: usize,
+pub(crate) struct TimeIndexBackfill {
+    index_name: &'static str,
+    progress: BackfillProgress,
+    indexed_count: usize,
     limit: usize,
 }
 
-impl Backfill {
+impl TimeIndexBackfill {
     /// Continues the backfill of `kind` for up to `limit` records. `None`: it is complete.
     pub(crate) async fn resume(
         cx: Cx<'_>,
-        kind: &'static str,
+        index_name: &'static str,
         limit: usize,
     ) -> Result<Option<Self>, Failure> {
-        let progress = cx.store.get::<Progress>(kind).await?.unwrap_or_default();
+        let progress = cx
+            .store
+            .get::<BackfillProgress>(index_name)
+            .await?
+            .unwrap_or_default();
         Ok((!progress.is_complete).then_some(Self {
-            kind,
+            index_name,
             progress,
-            done: 0,
+            indexed_count: 0,
             limit,
         }))
     }
 
     /// Marks the backfill of `kind` as complete.
-    pub(crate) fn skip(cx: Cx<'_>, kind: &str) -> Result<(), Failure> {
-        let progress = Progress {
+    pub(crate) fn mark_complete(cx: Cx<'_>, index_name: &str) -> Result<(), Failure> {
+        let progress = BackfillProgress {
             is_complete: true,
-            ..Progress::default()
+            ..BackfillProgress::default()
         };
-        cx.store.put(kind, &progress)
+        cx.store.put(index_name, &progress)
     }
 
     /// The last name that was indexed.
-    pub(crate) fn after(&self) -> &str {
+    pub(crate) fn last_indexed_name(&self) -> &str {
         &self.progress.after
     }
 
     /// Notes that `name` is indexed. Returns `false` if that ends this round.
     pub(crate) async fn advance(&mut self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
-        heavy::cooperate().await;
+        cpu_work::yield_if_busy().await;
         name.clone_into(&mut self.progress.after);
-        self.done += 1;
-        let has_room = self.done < self.limit;
-        if !has_room || self.done.is_multiple_of(STEP) {
-            cx.store.put(self.kind, &self.progress)?;
-            cx.store.save().await?;
+        self.indexed_count += 1;
+        let has_room = self.indexed_count < self.limit;
+        if !has_room || self.indexed_count.is_multiple_of(BACKFILL_BATCH_SIZE) {
+            cx.store.put(self.index_name, &self.progress)?;
+            cx.store.commit_now().await?;
         }
         Ok(has_room)
     }
 
     /// Commits that all records are indexed.
     pub(crate) async fn finish(self, cx: Cx<'_>) -> Result<(), Failure> {
-        Self::skip(cx, self.kind)?;
-        cx.store.save().await
+        Self::mark_complete(cx, self.index_name)?;
+        cx.store.commit_now().await
     }
 }

@@ -1,8 +1,8 @@
 //! Certificates, requests and lists of revoked certificates: reading those of others, making our own.
 //!
-//! Invariant: nothing here decides what may be signed; that was done before ([`names`](mod@crate::names), [`template`](crate::template)).
+//! Invariant: nothing here decides what may be signed; that was done before ([`sans`](mod@crate::names), [`template`](crate::template)).
 
-use strongroom_kit::{Failure, made, pem};
+use strongroom_kit::{Failure, pem, random};
 use x509_parser::{
     certificate::X509Certificate,
     certification_request::X509CertificationRequest,
@@ -14,20 +14,20 @@ use x509_parser::{
 use yasna::{Tag, models::ObjectIdentifier};
 
 use crate::{
-    asn1::{self, AltNames, Extension, Known, sequence},
-    keys::{self, Kind, PrivateKey, Scheme},
+    asn1::{self, DerExtension, StaticOid, SubjectAltNames, sequence},
+    keys::{self, PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
 };
 
 /// Bytes of a serial number: 159 bits of them are random, which is as much as fits.
-const SERIAL: usize = 20;
+const SERIAL_LEN: usize = 20;
 
 /// PEM.
-pub(crate) fn pem(what: &str, der: &[u8]) -> String {
-    pem::encode(what, der).to_string()
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
+    pem::encode(label, der).to_string()
 }
 
 /// The first certificate in a PEM text.
-pub(crate) fn certificate_of(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn first_certificate_der(text: &str) -> Option<Vec<u8>> {
     let der = pem::certificates(text).ok()?.into_iter().next()?;
     X509Certificate::from_der(&der)
         .is_ok()
@@ -35,8 +35,8 @@ pub(crate) fn certificate_of(text: &str) -> Option<Vec<u8>> {
 }
 
 /// A new serial number.
-pub(crate) fn serial() -> Result<Vec<u8>, Failure> {
-    let mut serial = made::bytes(SERIAL)?.to_vec();
+pub(crate) fn generate_serial() -> Result<Vec<u8>, Failure> {
+    let mut serial = random::bytes(SERIAL_LEN)?.to_vec();
     if let Some(first) = serial.first_mut() {
         // Positive, and not shorter.
         *first = (*first & 0x7f).max(1);
@@ -45,7 +45,7 @@ pub(crate) fn serial() -> Result<Vec<u8>, Failure> {
 }
 
 /// `aa:bb:…`, as Vault writes bytes.
-pub(crate) fn colons(bytes: &[u8]) -> String {
+pub(crate) fn colon_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 3);
     for byte in bytes {
         if !text.is_empty() {
@@ -57,10 +57,10 @@ pub(crate) fn colons(bytes: &[u8]) -> String {
 }
 
 /// The certificate in `der`.
-pub(crate) fn certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failure> {
+pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failure> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
-        Ok(_) | Err(_) => Err(Failure::bad("failed to parse the certificate")),
+        Ok(_) | Err(_) => Err(Failure::bad_request("failed to parse the certificate")),
     }
 }
 
@@ -73,20 +73,20 @@ pub(crate) fn check_subject_and_key(
     key: &SubjectPublicKeyInfo<'_>,
 ) -> Result<(), Failure> {
     if !strongroom_kit::ber::lengths_fit(subject.as_raw()) {
-        return Err(Failure::bad("the subject is malformed"));
+        return Err(Failure::bad_request("the subject is malformed"));
     }
     if !strongroom_kit::ber::lengths_fit(key.raw) {
-        return Err(Failure::bad("the public key is malformed"));
+        return Err(Failure::bad_request("the public key is malformed"));
     }
     Ok(())
 }
 
 /// A certificate's serial number as Vault writes it.
-pub(crate) fn serial_of(certificate: &X509Certificate<'_>) -> String {
+pub(crate) fn serial_number(certificate: &X509Certificate<'_>) -> String {
     let serial = certificate.raw_serial();
     // A zero in front says that it is positive.
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    colons(serial.get(zeros..).unwrap_or_default())
+    colon_hex(serial.get(zeros..).unwrap_or_default())
 }
 
 /// The name of a certificate's key: what it says itself, or what everybody computes.
@@ -96,16 +96,16 @@ pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
             return id.0.to_vec();
         }
     }
-    keys::key_id(certificate.public_key())
+    keys::key_identifier(certificate.public_key())
 }
 
 /// The key ID of a certificate's issuer as Vault writes it; empty if it has none.
 pub(crate) fn authority_key_id(der: &[u8]) -> Result<String, Failure> {
-    for extension in certificate(der)?.extensions() {
+    for extension in parse_certificate(der)?.extensions() {
         if let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
             && let Some(id) = &authority.key_identifier
         {
-            return Ok(colons(id.0));
+            return Ok(colon_hex(id.0));
         }
     }
     Ok(String::new())
@@ -113,7 +113,7 @@ pub(crate) fn authority_key_id(der: &[u8]) -> Result<String, Failure> {
 
 /// When a certificate expires, in seconds since the Unix epoch.
 pub(crate) fn not_after(der: &[u8]) -> Result<i64, Failure> {
-    Ok(certificate(der)?.validity().not_after.timestamp())
+    Ok(parse_certificate(der)?.validity().not_after.timestamp())
 }
 
 /// Whether a certificate's key usage, if it has one, includes `cRLSign`.
@@ -128,7 +128,7 @@ pub(crate) fn is_signed_by(
     issuer: &X509Certificate<'_>,
 ) -> bool {
     certificate.issuer().as_raw() == issuer.subject().as_raw()
-        && keys::verifies(
+        && keys::verify_signature(
             issuer.public_key(),
             &certificate.signature_algorithm,
             certificate.tbs_certificate.as_ref(),
@@ -137,38 +137,38 @@ pub(crate) fn is_signed_by(
 }
 
 /// How many authorities may follow one: `None`: it is no authority.
-pub(crate) fn authority(certificate: &X509Certificate<'_>) -> Option<Option<u32>> {
+pub(crate) fn ca_path_length(certificate: &X509Certificate<'_>) -> Option<Option<u32>> {
     let constraints = certificate.basic_constraints().ok()??.value;
     constraints.ca.then_some(constraints.path_len_constraint)
 }
 
 /// The first value of a kind in a name.
-pub(crate) fn part(name: &X509Name<'_>, kind: Known) -> Option<String> {
-    parts(name, kind).into_iter().next()
+pub(crate) fn first_attribute(name: &X509Name<'_>, attribute_oid: StaticOid) -> Option<String> {
+    attribute_values(name, attribute_oid).into_iter().next()
 }
 
 /// All values of a kind in a name.
-pub(crate) fn parts(name: &X509Name<'_>, kind: Known) -> Vec<String> {
+pub(crate) fn attribute_values(name: &X509Name<'_>, attribute_oid: StaticOid) -> Vec<String> {
     name.iter_attributes()
-        .filter(|attribute| keys::is(attribute.attr_type(), kind))
-        .filter_map(text_of)
+        .filter(|attribute| keys::oid_equals(attribute.attr_type(), attribute_oid))
+        .filter_map(attribute_text)
         .collect()
 }
 
 /// The value of an attribute in any string type of X.520; `None`: it is malformed, or no string.
-pub(crate) fn text_of(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+pub(crate) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
         // In practice Latin-1.
         BerTag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
-        BerTag::BmpString => code_points(bytes, 2),
-        BerTag::UniversalString => code_points(bytes, 4),
+        BerTag::BmpString => decode_code_points(bytes, 2),
+        BerTag::UniversalString => decode_code_points(bytes, 4),
         _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 
 /// Text of big-endian code points of `width` bytes each.
-fn code_points(bytes: &[u8], width: usize) -> Option<String> {
+fn decode_code_points(bytes: &[u8], width: usize) -> Option<String> {
     let point = |bytes: &[u8]| {
         let number = bytes
             .iter()
@@ -179,15 +179,15 @@ fn code_points(bytes: &[u8], width: usize) -> Option<String> {
 }
 
 /// Names in an extension of a certificate or a request. What others there are is left out.
-pub(crate) fn alt_names<'a>(
+pub(crate) fn parse_sans<'a>(
     extensions: impl IntoIterator<Item = &'a ParsedExtension<'a>>,
-) -> Result<AltNames, Failure> {
-    let mut names = AltNames::default();
+) -> Result<SubjectAltNames, Failure> {
+    let mut names = SubjectAltNames::default();
     for extension in extensions {
-        let ParsedExtension::SubjectAlternativeName(all) = extension else {
+        let ParsedExtension::SubjectAlternativeName(san) = extension else {
             continue;
         };
-        for name in &all.general_names {
+        for name in &san.general_names {
             if let GeneralName::DNSName(name) = name {
                 names.dns.push((*name).to_owned());
             } else if let GeneralName::RFC822Name(name) = name {
@@ -195,15 +195,17 @@ pub(crate) fn alt_names<'a>(
             } else if let GeneralName::URI(name) = name {
                 names.uris.push((*name).to_owned());
             } else if let GeneralName::IPAddress(bytes) = name {
-                names.ips.extend(address(bytes));
+                names.ips.extend(ip_from_bytes(bytes));
             } else if let GeneralName::OtherName(id, value) = name {
                 let id = id.to_id_string();
-                let value = utf8(value).ok_or_else(|| {
-                    Failure::bad(
+                let value = parse_other_name_value(value).ok_or_else(|| {
+                    Failure::bad_request(
                         "could not parse requested other SAN: no UTF-8 string found in OtherName",
                     )
                 })?;
-                names.others.extend(asn1::oid(&id).map(|id| (id, value)));
+                names
+                    .other_names
+                    .extend(asn1::parse_oid(&id).map(|id| (id, value)));
             }
         }
     }
@@ -211,7 +213,7 @@ pub(crate) fn alt_names<'a>(
 }
 
 /// A text inside `[0]`.
-fn utf8(der: &[u8]) -> Option<String> {
+fn parse_other_name_value(der: &[u8]) -> Option<String> {
     if !strongroom_kit::ber::lengths_fit(der) {
         return None;
     }
@@ -221,38 +223,44 @@ fn utf8(der: &[u8]) -> Option<String> {
     .ok()
 }
 
-fn address(bytes: &[u8]) -> Option<std::net::IpAddr> {
+fn ip_from_bytes(bytes: &[u8]) -> Option<std::net::IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(Into::into);
     let v6 = || <[u8; 16]>::try_from(bytes).map(Into::into);
     v4.or_else(|_| v6()).ok()
 }
 
 /// A request whose signature is right.
-pub(crate) struct Csr<'a> {
-    inside: X509CertificationRequest<'a>,
+pub(crate) struct VerifiedCsr<'a> {
+    request: X509CertificationRequest<'a>,
 }
 
-impl<'a> Csr<'a> {
+impl<'a> VerifiedCsr<'a> {
     /// Of the DER in a PEM block. Errors are Vault's.
-    pub(crate) fn read(der: &'a [u8]) -> Result<Self, Failure> {
-        let Ok(([], inside)) = X509CertificationRequest::from_der(der) else {
-            return Err(Failure::bad("certificate request could not be parsed"));
+    pub(crate) fn parse_and_verify(der: &'a [u8]) -> Result<Self, Failure> {
+        let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
+            return Err(Failure::bad_request(
+                "certificate request could not be parsed",
+            ));
         };
-        let csr = Self { inside };
-        let info = &csr.inside.certification_request_info;
+        let csr = Self { request };
+        let info = &csr.request.certification_request_info;
         check_subject_and_key(&info.subject, &info.subject_pki)?;
-        if csr.kind().is_none() {
-            return Err(Failure::bad("the key type of the CSR is not supported"));
+        if csr.key_type().is_none() {
+            return Err(Failure::bad_request(
+                "the key type of the CSR is not supported",
+            ));
         }
-        let is_proved = keys::proves_possession(
+        let is_signature_valid = keys::verify_csr_signature(
             &info.subject_pki,
-            &csr.inside.signature_algorithm,
+            &csr.request.signature_algorithm,
             info.raw,
-            &csr.inside.signature_value.data,
+            &csr.request.signature_value.data,
         );
-        if !is_proved {
-            return Err(Failure::bad(match csr.kind() {
-                Some(Kind::Rsa(..2048)) => "RSA keys < 2048 bits are unsafe and not supported",
+        if !is_signature_valid {
+            return Err(Failure::bad_request(match csr.key_type() {
+                Some(PkiKeyType::Rsa(..2048)) => {
+                    "RSA keys < 2048 bits are unsafe and not supported"
+                }
                 _ => "request signature invalid",
             }));
         }
@@ -260,19 +268,23 @@ impl<'a> Csr<'a> {
     }
 
     pub(crate) fn subject(&self) -> &X509Name<'a> {
-        &self.inside.certification_request_info.subject
+        &self.request.certification_request_info.subject
     }
 
-    pub(crate) fn public(&self) -> &SubjectPublicKeyInfo<'a> {
-        &self.inside.certification_request_info.subject_pki
+    pub(crate) fn public_key(&self) -> &SubjectPublicKeyInfo<'a> {
+        &self.request.certification_request_info.subject_pki
     }
 
-    pub(crate) fn kind(&self) -> Option<Kind> {
-        Kind::of_public(self.public())
+    pub(crate) fn key_type(&self) -> Option<PkiKeyType> {
+        PkiKeyType::from_spki(self.public_key())
     }
 
-    pub(crate) fn names(&self) -> Result<AltNames, Failure> {
-        alt_names(self.extensions().iter().map(|one| one.parsed_extension()))
+    pub(crate) fn sans(&self) -> Result<SubjectAltNames, Failure> {
+        parse_sans(
+            self.extensions()
+                .iter()
+                .map(|extension| extension.parsed_extension()),
+        )
     }
 
     /// The requested key usage, the first bit in the highest place.
@@ -287,7 +299,7 @@ impl<'a> Csr<'a> {
 
     /// What it asks for.
     pub(crate) fn extensions(&self) -> &[X509Extension<'_>] {
-        let info = &self.inside.certification_request_info;
+        let info = &self.request.certification_request_info;
         for attribute in info.attributes() {
             if let x509_parser::cri_attributes::ParsedCriAttribute::ExtensionRequest(request) =
                 attribute.parsed_attribute()
@@ -300,16 +312,16 @@ impl<'a> Csr<'a> {
 }
 
 /// An extension of others as one of ours; `None`: its identifier cannot be written.
-pub(crate) fn taken_over(extension: &X509Extension<'_>) -> Option<Extension> {
-    Some(Extension {
-        id: asn1::oid(&extension.oid.to_id_string())?,
+pub(crate) fn copy_extension(extension: &X509Extension<'_>) -> Option<DerExtension> {
+    Some(DerExtension {
+        oid: asn1::parse_oid(&extension.oid.to_id_string())?,
         critical: extension.critical,
         value: extension.value.to_vec(),
     })
 }
 
 /// What a certificate will say.
-pub(crate) struct Certificate<'a> {
+pub(crate) struct TbsCertificate<'a> {
     pub(crate) serial: &'a [u8],
     /// DER of the name.
     pub(crate) issuer: &'a [u8],
@@ -319,99 +331,104 @@ pub(crate) struct Certificate<'a> {
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
     /// DER of the `SubjectPublicKeyInfo`.
-    pub(crate) public: &'a [u8],
-    pub(crate) extensions: &'a [Extension],
+    pub(crate) public_key_der: &'a [u8],
+    pub(crate) extensions: &'a [DerExtension],
 }
 
-impl Certificate<'_> {
+impl TbsCertificate<'_> {
     /// The certificate.
-    pub(crate) async fn signed(&self, by: &PrivateKey, scheme: Scheme) -> Result<Vec<u8>, Failure> {
-        let inside = sequence(|der| {
+    pub(crate) async fn sign(
+        &self,
+        issuer_key: &PkiPrivateKey,
+        scheme: PkiSignatureScheme,
+    ) -> Result<Vec<u8>, Failure> {
+        let tbs = sequence(|der| {
             der.next()
                 .write_tagged(Tag::context(0), |der| der.write_u8(2));
             der.next().write_bigint_bytes(self.serial, true);
-            scheme.write(der.next());
+            scheme.write_algorithm_identifier(der.next());
             der.next().write_der(self.issuer);
             der.next().write_sequence(|der| {
-                asn1::time(der.next(), self.not_before);
-                asn1::time(der.next(), self.not_after);
+                asn1::write_time(der.next(), self.not_before);
+                asn1::write_time(der.next(), self.not_after);
             });
             der.next().write_der(self.subject);
-            der.next().write_der(self.public);
+            der.next().write_der(self.public_key_der);
             if !self.extensions.is_empty() {
                 der.next().write_tagged(Tag::context(3), |der| {
-                    der.write_der(&asn1::extensions(self.extensions));
+                    der.write_der(&asn1::encode_extensions(self.extensions));
                 });
             }
         });
-        by.signed(scheme, inside).await
+        issuer_key.sign_tbs(scheme, tbs).await
     }
 }
 
 /// A request for a certificate.
-pub(crate) async fn request(
+pub(crate) async fn build_csr(
     subject: &[u8],
-    extensions: &[Extension],
-    key: &PrivateKey,
-    scheme: Scheme,
+    extensions: &[DerExtension],
+    key: &PkiPrivateKey,
+    scheme: PkiSignatureScheme,
 ) -> Result<Vec<u8>, Failure> {
-    let public = key.public()?;
-    let inside = sequence(|der| {
+    let public = key.public_key_der()?;
+    let tbs = sequence(|der| {
         der.next().write_u8(0);
         der.next().write_der(subject);
         der.next().write_der(&public);
-        asn1::requested(der.next(), extensions);
+        asn1::write_extension_request(der.next(), extensions);
     });
-    key.signed(scheme, inside).await
+    key.sign_tbs(scheme, tbs).await
 }
 
 /// A revoked certificate in a list.
-pub(crate) struct Revoked {
+pub(crate) struct RevokedCertificateEntry {
     pub(crate) serial: Vec<u8>,
     /// Seconds since the Unix epoch.
-    pub(crate) at: i64,
-    pub(crate) extensions: Vec<Extension>,
+    pub(crate) revoked_at_secs: i64,
+    pub(crate) extensions: Vec<DerExtension>,
 }
 
-impl Revoked {
+impl RevokedCertificateEntry {
     /// Its entry in a CRL.
-    pub(crate) fn der(&self) -> Vec<u8> {
+    pub(crate) fn to_der(&self) -> Vec<u8> {
         sequence(|der| {
             der.next().write_bigint_bytes(&self.serial, true);
-            asn1::time(der.next(), self.at);
+            asn1::write_time(der.next(), self.revoked_at_secs);
             if !self.extensions.is_empty() {
-                der.next().write_der(&asn1::extensions(&self.extensions));
+                der.next()
+                    .write_der(&asn1::encode_extensions(&self.extensions));
             }
         })
     }
 }
 
 /// A CRL without its entries.
-pub(crate) struct Crl {
+pub(crate) struct CrlHeader {
     /// DER of the name.
     pub(crate) issuer: Vec<u8>,
     /// Seconds since the Unix epoch.
     pub(crate) this_update: i64,
     pub(crate) next_update: i64,
-    pub(crate) extensions: Vec<Extension>,
+    pub(crate) extensions: Vec<DerExtension>,
 }
 
-impl Crl {
-    /// What is signed. `entries` are results of [`Revoked::der`], one after the other.
-    pub(crate) fn unsigned(&self, scheme: Scheme, entries: &[u8]) -> Vec<u8> {
+impl CrlHeader {
+    /// What is signed. `entries` are results of [`RevokedCertificateEntry::to_der`], one after the other.
+    pub(crate) fn tbs_der(&self, scheme: PkiSignatureScheme, entries: &[u8]) -> Vec<u8> {
         sequence(|der| {
             der.next().write_u8(1);
-            scheme.write(der.next());
+            scheme.write_algorithm_identifier(der.next());
             der.next().write_der(&self.issuer);
-            asn1::time(der.next(), self.this_update);
-            asn1::time(der.next(), self.next_update);
+            asn1::write_time(der.next(), self.this_update);
+            asn1::write_time(der.next(), self.next_update);
             if !entries.is_empty() {
                 der.next()
                     .write_sequence(|der| der.next().write_der(entries));
             }
             if !self.extensions.is_empty() {
                 der.next().write_tagged(Tag::context(0), |der| {
-                    der.write_der(&asn1::extensions(&self.extensions));
+                    der.write_der(&asn1::encode_extensions(&self.extensions));
                 });
             }
         })
@@ -419,12 +436,12 @@ impl Crl {
 }
 
 /// Number of a list.
-pub(crate) fn number(id: Known, critical: bool, number: u64) -> Extension {
+pub(crate) fn crl_number_extension(id: StaticOid, critical: bool, number: u64) -> DerExtension {
     let value = yasna::construct_der(|der| der.write_u64(number));
-    Extension::new(id, critical, value)
+    DerExtension::new(id, critical, value)
 }
 
 /// Whether the identifier is this one.
-pub(crate) fn is(id: &ObjectIdentifier, known: Known) -> bool {
-    id.components() == known
+pub(crate) fn oid_equals(id: &ObjectIdentifier, expected: StaticOid) -> bool {
+    id.components() == expected
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use strongroom_api::{Broom, ports::LocalNode as _};
+use strongroom_api::{ExpirySweeper, ports::LocalNode as _};
 
 use crate::support::{
     Fault,
@@ -71,7 +71,7 @@ async fn the_first_sweep_ends_what_has_expired_before_it() {
 #[tokio::test]
 async fn tokens_that_expire_together_cost_nothing_once_they_are_removed() {
     let lab = Lab::new(1).await;
-    let (core, mut broom) = (lab.nodes[0].core().unwrap(), Broom::default());
+    let (core, mut broom) = (lab.nodes[0].core().unwrap(), ExpirySweeper::default());
     lab.sweep().await;
     log_in(&lab, MANY).await;
     lab.cluster.pass(120);

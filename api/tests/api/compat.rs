@@ -9,10 +9,11 @@ use strongroom_api::{
     autopilot::AutopilotConfig,
     core::Core,
     ports::{
-        AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
-        ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, LocalNode, Member, MetricsFormat, NewShares, Node, PeerChange, Role,
-        SealStatus, Sharing, SnapshotError, StoredBatch, Stream, Vitals, restore::RestoreOptions,
+        AutopilotState, BodyStream, ChallengeRequest, ClusterError, ClusterKeys, ClusterMember,
+        ForwardError, InitError, InitRequest, InitResult, JoinAnswerRequest, JoinChallenge,
+        JoinError, JoinGrant, JoinRequest, LeaderStatus, LocalNode, MetricsFormat, NewShares, Node,
+        NodeRole, NodeVitals, PeerChange, SealStatus, ShamirConfig, SnapshotError, StoredBatch,
+        restore::RestoreOptions,
     },
     request_id::RequestId,
     storage::StorageError,
@@ -30,7 +31,7 @@ impl Node for Outside {
         self.0.core()
     }
 
-    fn role(&self) -> Role {
+    fn role(&self) -> NodeRole {
         self.0.role()
     }
 
@@ -46,11 +47,11 @@ impl Node for Outside {
         self.0.health().leader_status()
     }
 
-    fn members(&self) -> (Vec<Member>, u64) {
+    fn members(&self) -> (Vec<ClusterMember>, u64) {
         self.0.cluster().members()
     }
 
-    async fn sharing(&self) -> Result<Sharing, StorageError> {
+    async fn sharing(&self) -> Result<ShamirConfig, StorageError> {
         self.0.shares().sharing().await
     }
 
@@ -74,7 +75,7 @@ impl Node for Outside {
         self.0.core_soon(until).await
     }
 
-    async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
+    async fn restore(&self, file: BodyStream, force: bool) -> Result<(), SnapshotError> {
         let options = RestoreOptions {
             force,
             ..RestoreOptions::default()
@@ -90,7 +91,7 @@ impl Node for Outside {
         self.0.now_ms()
     }
 
-    fn vitals(&self) -> Vitals {
+    fn vitals(&self) -> NodeVitals {
         unreachable!()
     }
 
@@ -127,7 +128,7 @@ impl Node for Outside {
         unreachable!()
     }
 
-    fn new_shares(&self, _: Sharing) -> Result<NewShares, StorageError> {
+    fn new_shares(&self, _: ShamirConfig) -> Result<NewShares, StorageError> {
         unreachable!()
     }
 
@@ -135,7 +136,11 @@ impl Node for Outside {
         unreachable!()
     }
 
-    async fn recovery_key_rows(&self, _: &[u8], _: Sharing) -> Result<StoredBatch, StorageError> {
+    async fn recovery_key_rows(
+        &self,
+        _: &[u8],
+        _: ShamirConfig,
+    ) -> Result<StoredBatch, StorageError> {
         unreachable!()
     }
 
@@ -163,25 +168,25 @@ impl Node for Outside {
         unreachable!()
     }
 
-    async fn join_challenge(&self, _: ChallengeRequest) -> Result<Challenge, JoinError> {
+    async fn join_challenge(&self, _: ChallengeRequest) -> Result<JoinChallenge, JoinError> {
         unreachable!()
     }
 
-    async fn join_answer(&self, _: AnswerRequest) -> Result<JoinGrant, JoinError> {
+    async fn join_answer(&self, _: JoinAnswerRequest) -> Result<JoinGrant, JoinError> {
         unreachable!()
     }
 
-    async fn snapshot(&self) -> Result<Stream, SnapshotError> {
+    async fn snapshot(&self) -> Result<BodyStream, SnapshotError> {
         unreachable!()
     }
 
-    async fn create_cluster(&self, _: Stream, _: bool) -> Result<(), SnapshotError> {
+    async fn create_cluster(&self, _: BodyStream, _: bool) -> Result<(), SnapshotError> {
         unreachable!()
     }
 
     async fn forward_stream(
         &self,
-        _: http::Request<Stream>,
+        _: http::Request<BodyStream>,
         _: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         unreachable!()

@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Value, json};
 use strongroom_api::{
     ports::LocalNode as _,
-    seal_wrap::{Converter, direct_user},
+    seal_wrap::{SealWrapConverter, direct_wrap_blocker},
 };
 use tokio::sync::Notify;
 
@@ -33,7 +33,7 @@ async fn get(lab: &Lab, path: &str) -> Value {
 }
 
 async fn convert(lab: &Lab, disabled: bool) {
-    let (core, mut converter) = (lab.nodes[0].core().unwrap(), Converter::default());
+    let (core, mut converter) = (lab.nodes[0].core().unwrap(), SealWrapConverter::default());
     let deadline = Instant::now() + Duration::from_secs(60);
     while converter.step(&core, disabled, deadline).await.unwrap() {}
 }
@@ -46,7 +46,7 @@ fn forms(lab: &Lab) -> [usize; 2] {
 
 async fn is_direct_in_use(lab: &Lab) -> bool {
     let core = lab.nodes[0].core().unwrap();
-    direct_user(&core).await.unwrap().is_some()
+    direct_wrap_blocker(&core).await.unwrap().is_some()
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn a_step_that_runs_out_of_time_commits_what_it_has_read() {
     lab.set("d/b", json!({ "v": 2 })).await;
     lab.set("sys/mounts/d/tune", json!({ "seal_wrap_mode": "envelope" }))
         .await;
-    let (core, mut converter) = (lab.nodes[0].core().unwrap(), Converter::default());
+    let (core, mut converter) = (lab.nodes[0].core().unwrap(), SealWrapConverter::default());
     // The test store commits after the deadline too.
     for expected in [[1, 1], [2, 0]] {
         assert!(converter.step(&core, false, Instant::now()).await.unwrap());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    format0::{Converted, Converter, Error},
+    format0::{Format0Conversion, Format0Converter, Format0RecordError},
     ports::{Barrier as _, SealWrap as _},
 };
 
@@ -39,10 +39,13 @@ fn with_field((path, mut value, is_wrapped): Record, name: &str, field: Value) -
 }
 
 /// Converts `records`. The one at `damaged` is encrypted for another path.
-async fn convert(records: &[Record], damaged: Option<usize>) -> Result<Converted, Error> {
+async fn convert(
+    records: &[Record],
+    damaged: Option<usize>,
+) -> Result<Format0Conversion, Format0RecordError> {
     let (cluster, _, _) = Cluster::start(1).await;
     let (barrier, wrap) = (TestBarrier(Arc::clone(&cluster)), TestWrap(cluster));
-    let mut converter = Converter::new(&barrier, &wrap);
+    let mut converter = Format0Converter::new(&barrier, &wrap);
     for (at, (path, value, is_wrapped)) in records.iter().enumerate() {
         let bound_to = if damaged == Some(at) { "other" } else { path };
         let json = value.to_string();

@@ -7,7 +7,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::{Value, json};
-use strongroom_api::{HttpSettings, Service, SharesSuffice};
+use strongroom_api::{HttpSettings, Service, UnauthenticatedShareAccess};
 
 use crate::support::{Answer, Cluster, NOW_MS, TestNode, request, settings, wait::past_rate_limit};
 
@@ -24,7 +24,7 @@ struct Caller<'a> {
 impl Caller<'_> {
     async fn ask(&self, method: &str, action: &str, body: Value) -> Answer {
         let settings = HttpSettings {
-            shares_suffice: SharesSuffice {
+            shares_suffice: UnauthenticatedShareAccess {
                 for_root_token: self.shares_suffice,
                 for_rekey: false,
             },
@@ -370,7 +370,7 @@ async fn tokens_are_looked_up_and_revoked() {
     }
     // The leader's broom takes away the rest, and notes how far it is, and which version leads.
     let core = nodes[0].port().core().unwrap();
-    strongroom_api::Broom::default()
+    strongroom_api::ExpirySweeper::default()
         .sweep(&core, NOW_MS)
         .await
         .unwrap();

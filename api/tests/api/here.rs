@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::{Barrier as _, LocalNode as _, Remembered, StoreError, StoredBatch},
+    ports::{Barrier as _, IdempotencyRecord, LocalNode as _, StoreError, StoredBatch},
     request_id::RequestId,
     storage::{Batch, Layer, StorageError},
 };
@@ -187,7 +187,7 @@ async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
     let [leader, follower] = [0, 1].map(|node| nodes[node].core().unwrap().storage().clone());
     let follower = follower.guarded(Arc::default());
     let id = RequestId::new(Uuid::from_u128(7), 0);
-    assert_eq!(leader.outcome(&id).await, Ok(None));
+    assert_eq!(leader.idempotency_record(&id).await, Ok(None));
     let mut first = None;
     for (storage, generated) in [(&follower, b"one"), (&leader, b"two"), (&follower, b"six")] {
         let mut batch = Batch::default();
@@ -197,11 +197,11 @@ async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
         assert_eq!(answer.as_deref().map(|answer| &answer[..]), first);
         first = Some(b"one");
         let answer = Zeroizing::new(b"one".to_vec());
-        let known = Some(Remembered::Applied { index, answer });
-        assert_eq!(storage.outcome(&id).await, Ok(known));
+        let known = Some(IdempotencyRecord::Applied { index, answer });
+        assert_eq!(storage.idempotency_record(&id).await, Ok(known));
     }
     // Under keys that a restore has replaced since.
-    let other = id.step("other");
+    let other = id.derive_step("other");
     let unreadable = StoredBatch {
         request_id: other.bytes(),
         answer: Bytes::from_static(b"other keys"),
@@ -209,5 +209,5 @@ async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
     };
     cluster.apply(unreadable).unwrap();
     let unknown = Err(StorageError::Store(StoreError::Unknown));
-    assert_eq!(leader.outcome(&other).await, unknown);
+    assert_eq!(leader.idempotency_record(&other).await, unknown);
 }

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use strongroom_api::{
     VERSION,
-    import::{AuditDevice, Item, Row},
+    import::{AuditDevice, ImportItem, ImportedRow},
     mounts::Mount,
     ports::LocalNode as _,
 };
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 
 use crate::{
     leases::{add_engine, things_and_rounds},
@@ -54,7 +54,7 @@ async fn begin(lab: &Lab) -> String {
     answer.json()["data"]["id"].as_str().unwrap().to_owned()
 }
 
-async fn send(lab: &Lab, id: &str, sequence: u64, items: &[Item]) -> Answer {
+async fn send(lab: &Lab, id: &str, sequence: u64, items: &[ImportItem]) -> Answer {
     post(lab, &format!("batch/{id}/{sequence}"), json!(items)).await
 }
 
@@ -62,7 +62,7 @@ async fn finish(lab: &Lab, id: &str, items: usize) -> Answer {
     post(lab, &format!("finish/{id}"), json!({ "items": items })).await
 }
 
-async fn import(lab: &Lab, items: &[Item]) -> Value {
+async fn import(lab: &Lab, items: &[ImportItem]) -> Value {
     let id = begin(lab).await;
     let sent = send(lab, &id, 0, items).await;
     assert_eq!(sent.code(), 204, "{sent:?}");
@@ -71,20 +71,20 @@ async fn import(lab: &Lab, items: &[Item]) -> Value {
     finished.json()["data"].clone()
 }
 
-fn mount(mount: &Mount) -> Item {
-    Item::Mount(Box::new(mount.clone()))
+fn mount(mount: &Mount) -> ImportItem {
+    ImportItem::Mount(Box::new(mount.clone()))
 }
 
-fn row(mount: &Mount, path: &str, value: Option<Value>) -> Item {
-    Item::Row(Row {
+fn row(mount: &Mount, path: &str, value: Option<Value>) -> ImportItem {
+    ImportItem::Row(ImportedRow {
         mount: mount.uuid.clone(),
         path: path.to_owned(),
-        value: value.map(|value| Text::new(value.to_string().into_bytes())),
+        value: value.map(|value| ZeroizingVec::new(value.to_string().into_bytes())),
         wrapped: false,
     })
 }
 
-fn policy(system: &Mount, name: &str) -> Item {
+fn policy(system: &Mount, name: &str) -> ImportItem {
     row(
         system,
         &format!("policy/{name}"),
@@ -360,7 +360,7 @@ async fn a_rehearsal_rotates_no_key() {
 #[tokio::test]
 async fn an_audited_source_is_not_activated_without_an_audit_device() {
     let lab = empty(1, 2).await;
-    let items = [Item::AuditDevice(Box::new(AuditDevice {
+    let items = [ImportItem::AuditDevice(Box::new(AuditDevice {
         path: "web/".to_owned(),
         request: json!({ "type": "http" }).to_string().into(),
         salt: "salt".to_owned().into(),
@@ -378,13 +378,13 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
     let lab = empty(1, 2).await;
     let working = json!({ "type": "file", "options": { "file_path": "discard" } });
     let device = |path: &str, request: &Value| {
-        Item::AuditDevice(Box::new(AuditDevice {
+        ImportItem::AuditDevice(Box::new(AuditDevice {
             path: path.to_owned(),
             request: request.to_string().into(),
             salt: "salt".to_owned().into(),
         }))
     };
-    let header = Item::AuditedHeader {
+    let header = ImportItem::AuditedHeader {
         name: "X-A".to_owned(),
         hmac: true,
     };
@@ -422,7 +422,7 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
 async fn other_nodes_test_audit_devices_and_a_cluster_without_one_says_so() {
     let device = |options: Value| {
         let request = json!({ "type": "file", "options": options });
-        Item::AuditDevice(Box::new(AuditDevice {
+        ImportItem::AuditDevice(Box::new(AuditDevice {
             path: "a/".to_owned(),
             request: request.to_string().into(),
             salt: "salt".to_owned().into(),

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strongroom_api::engines;
-use strongroom_kit::{Answer, Cx, Endpoints, Failure, Lease, Seconds, Where, read, write};
+use strongroom_kit::{Cx, Endpoints, Failure, Lease, Placement, Response, Seconds, read, write};
 
 use crate::{
     bulk::{MANY, scanned},
@@ -55,14 +55,14 @@ static TABLE: LazyLock<Endpoints> = LazyLock::new(|| {
         "things",
         "Things elsewhere",
         [
-            read("thing", make, "Makes a thing").makes(),
+            read("thing", make, "Makes a thing").issues_credentials(),
             read("slip", slip, "A thing that needs no other system"),
-            write("fail", fail, "Makes a thing and fails").runs(Where::Leader),
+            write("fail", fail, "Makes a thing and fails").runs_on(Placement::Leader),
         ],
     )
-    .revokes_by(revoke)
-    .renews_leases_by(renew)
-    .regularly(Duration::from_secs(5), regularly)
+    .on_lease_revocation(revoke)
+    .on_lease_renewal(renew)
+    .with_periodic_task(Duration::from_secs(5), regularly)
 });
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -76,25 +76,25 @@ struct Wanted {
     ttl: Seconds,
 }
 
-async fn make(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> {
-    let name = strongroom_kit::made::uuid()?;
+async fn make(cx: Cx<'_>, wanted: Wanted) -> Result<Response, Failure> {
+    let name = strongroom_kit::random::uuid()?;
     let thing = Thing { name };
-    let lease = Lease::new(&thing)?.lasting(wanted.ttl.or(100), 1000);
-    cx.store.announce(&lease).await?;
+    let lease = Lease::new(&thing)?.with_ttl(wanted.ttl.or(100), 1000);
+    cx.store.commit_pending_lease(&lease).await?;
     let accessor = cx.request.mount.accessor;
     outside(accessor, |outside| outside.things.push(thing.name.clone()));
-    Ok(Answer::of(&thing)?.leased(lease))
+    Ok(Response::from_data(&thing)?.with_lease(lease))
 }
 
-async fn slip(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let name = strongroom_kit::made::uuid()?;
+async fn slip(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let name = strongroom_kit::random::uuid()?;
     let thing = Thing { name };
     let accessor = cx.request.mount.accessor;
     outside(accessor, |outside| outside.things.push(thing.name.clone()));
-    Ok(Answer::of(&thing)?.leased(Lease::new(&thing)?))
+    Ok(Response::from_data(&thing)?.with_lease(Lease::new(&thing)?))
 }
 
-async fn fail(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> {
+async fn fail(cx: Cx<'_>, wanted: Wanted) -> Result<Response, Failure> {
     make(cx, wanted).await?;
     Err(Failure::Refused("no more".to_owned()))
 }
@@ -110,7 +110,7 @@ async fn revoke(cx: Cx<'_>, thing: Thing) -> Result<(), Failure> {
 }
 
 async fn renew(_: Cx<'_>, thing: Thing) -> Result<Lease, Failure> {
-    Ok(Lease::new(&thing)?.lasting(200, 1000))
+    Ok(Lease::new(&thing)?.with_ttl(200, 1000))
 }
 
 async fn regularly(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
@@ -478,14 +478,14 @@ async fn each_mount_has_its_regular_work_done_whatever_others_do() {
     lab.set("sys/mounts/stuck", stuck).await;
     let stuck = accessor(lab, "stuck").await;
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
-    let mut broom = strongroom_api::Broom::default();
+    let mut broom = strongroom_api::ExpirySweeper::default();
     let rounds = |accessor: &str| outside(accessor, |outside| outside.rounds);
     while rounds(&things.accessor) < 1 || rounds(&stuck) < 1 {
         broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
         tokio::task::yield_now().await;
     }
     // Who leads next does not wait for the time that its predecessor would have waited for.
-    let mut next = strongroom_api::Broom::default();
+    let mut next = strongroom_api::ExpirySweeper::default();
     while rounds(&things.accessor) < 2 {
         next.sweep(&core, lab.cluster.now_ms()).await.unwrap();
         tokio::task::yield_now().await;

@@ -10,7 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use http::{Request, Version};
-use strongroom_api::{Connection, HttpSettings, Limits, MetricsAccess, Service, ports::Stream};
+use strongroom_api::{
+    ApiConnection, HttpSettings, MetricsAccess, RequestLimits, Service, ports::BodyStream,
+};
 
 use crate::support::{
     Answer, CLUSTER_ID, Cluster, Fault, here, request, settings, wait::unfinished_put,
@@ -22,7 +24,7 @@ const MOUNT: &str = r#"{"type":"kv"}"#;
 async fn requests_are_bounded_but_health_always_answers() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
-        limits: Limits::new(2, 1 << 20),
+        limits: RequestLimits::new(2, 1 << 20),
         ..settings()
     };
     let service = Service::client_api(nodes[0].port(), settings);
@@ -50,7 +52,7 @@ async fn requests_are_bounded_but_health_always_answers() {
 }
 
 /// A request whose body says when somebody reads it, and never ends. Over HTTP/2, where nobody has to.
-fn endless(method: &str, path: &str, token: &str) -> (Request<Stream>, Arc<AtomicUsize>) {
+fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));
     let reads = Arc::clone(&read);
     let body = futures_util::stream::unfold((), move |()| {
@@ -62,7 +64,7 @@ fn endless(method: &str, path: &str, token: &str) -> (Request<Stream>, Arc<Atomi
             Some((Ok::<_, std::convert::Infallible>(Bytes::from("{")), ()))
         }
     });
-    let mut asked = request(method, path, token, "").map(|_| Stream::from_stream(body));
+    let mut asked = request(method, path, token, "").map(|_| BodyStream::from_stream(body));
     *asked.version_mut() = Version::HTTP_2;
     (asked, read)
 }
@@ -87,7 +89,7 @@ async fn without_a_valid_token_no_body_is_read() {
         ] {
             for wrong in ["", "s.wrong"] {
                 let (asked, read) = endless("PUT", path, wrong);
-                let answer = service.answer(asked, &here()).await;
+                let answer = service.handle(asked, &here()).await;
                 assert_eq!(answer.status(), 403, "{who} {path} {wrong:?}");
                 assert_eq!(read.load(Ordering::SeqCst), 0, "{who} {path} {wrong:?}");
             }
@@ -96,14 +98,14 @@ async fn without_a_valid_token_no_body_is_read() {
     cluster.set_impatient(true);
     let service = Service::client_api(nodes[1].port(), cluster.settings());
     let (asked, read) = endless("PUT", "kv/a", &token);
-    let answer = service.answer(asked, &here()).await;
+    let answer = service.handle(asked, &here()).await;
     assert_eq!(
         (answer.status().as_u16(), read.load(Ordering::SeqCst)),
         (500, 2)
     );
     nodes[0].sealed.store(true, Ordering::SeqCst);
     let (asked, read) = endless("PUT", "kv/a", &token);
-    let answer = services[0].1.answer(asked, &here()).await;
+    let answer = services[0].1.handle(asked, &here()).await;
     assert_eq!(
         (answer.status().as_u16(), read.load(Ordering::SeqCst)),
         (503, 0)
@@ -158,7 +160,7 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
     }
     // What it takes is counted before it is there, together with all others.
     let narrow = HttpSettings {
-        limits: Limits::new(100, 1 << 20),
+        limits: RequestLimits::new(100, 1 << 20),
         ..wide
     };
     let service = Service::client_api(nodes[0].port(), narrow);
@@ -174,13 +176,13 @@ async fn unauthenticated_clients_keep_nobody_out() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
         // Room for two bodies of unauthenticated requests.
-        limits: Limits::new(64, 1 << 20),
+        limits: RequestLimits::new(64, 1 << 20),
         max_request_duration: Duration::from_secs(600),
         ..settings()
     };
     let clients = Service::client_api(nodes[0].port(), settings.clone());
     let followers = Service::follower_api(nodes[0].port(), settings);
-    let attacker = Connection::new([10, 6, 6, 6].into(), None);
+    let attacker = ApiConnection::new([10, 6, 6, 6].into(), None);
     let taken_away = Arc::new(AtomicUsize::new(0));
     let all = 200;
     let mut attacks = tokio::task::JoinSet::new();
@@ -194,7 +196,7 @@ async fn unauthenticated_clients_keep_nobody_out() {
         let (service, from) = (clients.clone(), attacker.clone());
         let taken_away = Arc::clone(&taken_away);
         attacks.spawn(async move {
-            let answer = service.answer(asked, &from).await;
+            let answer = service.handle(asked, &from).await;
             assert_eq!(answer.status(), 503);
             assert_eq!(answer.headers()["retry-after"], "1");
             taken_away.fetch_add(1, Ordering::SeqCst);
@@ -222,7 +224,7 @@ async fn unauthenticated_clients_keep_nobody_out() {
 async fn nodes_have_places_of_their_own() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
-        limits: Limits::new(1, 1 << 20),
+        limits: RequestLimits::new(1, 1 << 20),
         max_request_duration: Duration::from_secs(600),
         ..settings()
     };
@@ -231,7 +233,7 @@ async fn nodes_have_places_of_their_own() {
     for (holds, other) in [(&clients, &followers), (&followers, &clients)] {
         let (asked, read) = endless("PUT", "kv/a", &token);
         let (service, stop) = (holds.clone(), here());
-        let held = tokio::spawn(async move { service.answer(asked, &stop).await });
+        let held = tokio::spawn(async move { service.handle(asked, &stop).await });
         while read.load(Ordering::SeqCst) < 2 {
             tokio::task::yield_now().await;
         }

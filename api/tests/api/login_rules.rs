@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Fields,
     Operation::Write,
-    pem,
-    testing::{Said, StandIn, TestMount},
+    RequestFields, pem,
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
 use crate::support::lab::Lab;
@@ -25,8 +24,8 @@ async fn assert_strict(mut mount: TestMount<'_>, object: &str, login: Value, ref
         (false, "true", true),
     ] {
         if !is_new {
-            let none = Fields::default();
-            let removal = mount.within(&none, async |cx| {
+            let none = RequestFields::default();
+            let removal = mount.with_transaction(&none, async |cx| {
                 cx.store.write(format!("strict/{object}"), None, false);
                 Ok(())
             });
@@ -68,7 +67,9 @@ async fn a_secret_id_that_is_wider_than_its_role_is_refused() {
 
 #[tokio::test]
 async fn a_mount_with_an_oidc_client_refuses_jwt_logins() {
-    let provider = StandIn::start(|_| Said::new(404, "")).await.unwrap();
+    let provider = MockHttpServer::start(|_| MockResponse::new(404, ""))
+        .await
+        .unwrap();
     let mount = mount("jwt");
     let config = json!({ "oidc_discovery_url": provider.url, "oidc_client_id": "a", "oidc_client_secret": "b", "skip_jwks_validation": true });
     mount.run(Write, "config", config).await.unwrap();

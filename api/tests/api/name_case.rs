@@ -180,19 +180,23 @@ fn ldap_mappings_are_found_in_either_form() {
             let mount = TestMount::new(strongroom_methods::table("ldap").unwrap());
             let path = format!("groups/{typed}");
             mount.data.set_feature_level(level);
-            mount.ask(Write, &path, json!({ "policies": "a" })).unwrap();
+            mount
+                .run_blocking(Write, &path, json!({ "policies": "a" }))
+                .unwrap();
             mount.data.set_feature_level(3);
             assert_eq!(
                 mount.data(Read, &path, "{}").unwrap()["policies"],
                 json!(["a"])
             );
-            mount.ask(Write, &path, json!({ "policies": "b" })).unwrap();
+            mount
+                .run_blocking(Write, &path, json!({ "policies": "b" }))
+                .unwrap();
             assert_eq!(
                 mount.data(List, "groups", "{}").unwrap()["keys"],
                 json!([stored])
             );
-            mount.ask(Delete, &path, "{}").unwrap();
-            assert_eq!(mount.data.all(), []);
+            mount.run_blocking(Delete, &path, "{}").unwrap();
+            assert_eq!(mount.data.paths(), []);
         }
     }
 }

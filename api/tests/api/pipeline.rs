@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use http::HeaderValue;
 use serde_json::json;
-use strongroom_api::{HttpSettings, Limits, NOT_LEADER, Service, ports::StoredBatch};
+use strongroom_api::{HttpSettings, NOT_LEADER, RequestLimits, Service, ports::StoredBatch};
 use tokio::sync::Notify;
 
 use crate::support::{Answer, Cluster, Fault, request, settings, wait::unfinished_put};
@@ -594,7 +594,7 @@ async fn bodies_are_bounded_together_too() {
     let settings = HttpSettings {
         max_request_size: 1024,
         max_request_duration: Duration::from_secs(60),
-        limits: Limits::new(100, 16 << 10),
+        limits: RequestLimits::new(100, 16 << 10),
         ..HttpSettings::default()
     };
     let service = Service::client_api(nodes[0].port(), settings);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use serde_json::{Value, json};
-use strongroom_api::{HttpSettings, Service, SharesSuffice};
+use strongroom_api::{HttpSettings, Service, UnauthenticatedShareAccess};
 
 use crate::support::{Answer, Cluster, Fault, TestNode, request, settings, wait::past_rate_limit};
 
@@ -22,7 +22,7 @@ struct Caller<'a> {
 impl Caller<'_> {
     async fn ask(&self, method: &str, action: &str, body: Value) -> Answer {
         let settings = HttpSettings {
-            shares_suffice: SharesSuffice {
+            shares_suffice: UnauthenticatedShareAccess {
                 for_root_token: false,
                 for_rekey: self.shares_suffice,
             },

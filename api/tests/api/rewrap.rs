@@ -6,7 +6,9 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::LocalNode as _, rewrap, seal_wrap::Converter, storage::StorageError};
+use strongroom_api::{
+    ports::LocalNode as _, rewrap, seal_wrap::SealWrapConverter, storage::StorageError,
+};
 
 use crate::support::{Fault, NOW_MS, lab::Lab};
 
@@ -260,7 +262,7 @@ async fn stored_values_follow_the_seal_wrap_of_their_mount() {
     };
     // Each time as a new leader would.
     let convert = async |disabled, steps| {
-        let mut converter = Converter::default();
+        let mut converter = SealWrapConverter::default();
         for _ in 0..steps {
             let deadline = Instant::now() + Duration::from_secs(30);
             converter.step(&core, disabled, deadline).await.unwrap();

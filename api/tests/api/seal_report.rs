@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::LocalNode as _, seal_wrap::Converter};
+use strongroom_api::{ports::LocalNode as _, seal_wrap::SealWrapConverter};
 
 use crate::support::lab::{Lab, may};
 
@@ -32,7 +32,7 @@ async fn findings(lab: &Lab, subject: &str) -> Value {
 }
 
 async fn convert(lab: &Lab, disabled: bool) {
-    let (core, mut converter) = (lab.nodes[0].core().unwrap(), Converter::default());
+    let (core, mut converter) = (lab.nodes[0].core().unwrap(), SealWrapConverter::default());
     let deadline = Instant::now() + Duration::from_secs(60);
     while converter.step(&core, disabled, deadline).await.unwrap() {}
 }

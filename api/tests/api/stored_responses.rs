@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Value, json};
 use strongroom_api::{
     ports::LocalNode as _,
-    seal_wrap::{Converter, direct_user},
+    seal_wrap::{SealWrapConverter, direct_wrap_blocker},
 };
 
 use crate::support::{Answer, Fault, lab::Lab, repeated, request};
@@ -47,7 +47,7 @@ fn forms(lab: &Lab) -> String {
     responses.map(|(_, value)| char::from(value[0])).collect()
 }
 
-async fn convert(lab: &Lab, converter: &mut Converter) {
+async fn convert(lab: &Lab, converter: &mut SealWrapConverter) {
     let core = lab.nodes[0].core().unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     while converter.step(&core, false, deadline).await.unwrap() {}
@@ -175,7 +175,7 @@ async fn a_write_to_a_direct_key_value_mount_costs_no_second_hsm_call() {
 
 #[tokio::test]
 async fn earlier_wrapped_responses_are_reported_and_then_converted() {
-    let (lab, mut converter) = (lab(2, "direct").await, Converter::default());
+    let (lab, mut converter) = (lab(2, "direct").await, SealWrapConverter::default());
     let token = wrap(&lab, "d/a").await;
     convert(&lab, &mut converter).await;
     let finding = json!({
@@ -210,20 +210,20 @@ async fn a_wrapped_response_in_a_namespace_follows_its_mount() {
     wrap(&lab, "team/kv/a").await;
     lab.set("team/sys/mounts/kv/tune", json!({ "seal_wrap": true }))
         .await;
-    convert(&lab, &mut Converter::default()).await;
+    convert(&lab, &mut SealWrapConverter::default()).await;
     assert_eq!(forms(&lab), "W");
 }
 
 #[tokio::test]
 async fn a_seal_migration_waits_for_direct_wrapped_responses() {
-    let (lab, mut converter) = (lab(3, "direct").await, Converter::default());
+    let (lab, mut converter) = (lab(3, "direct").await, SealWrapConverter::default());
     wrap(&lab, "d/a").await;
     lab.set("sys/mounts/d/tune", json!({ "seal_wrap_mode": "envelope" }))
         .await;
     let core = lab.nodes[0].core().unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut last_reason = None;
-    while let Some(reason) = direct_user(&core).await.unwrap() {
+    while let Some(reason) = direct_wrap_blocker(&core).await.unwrap() {
         last_reason = Some(reason);
         converter.step(&core, false, deadline).await.unwrap();
     }

@@ -370,7 +370,7 @@ async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
     lab.cluster
         .fail_next_commits(&[Fault::None, Fault::None, Fault::NotLeader]);
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
-    let mut broom = strongroom_api::Broom::default();
+    let mut broom = strongroom_api::ExpirySweeper::default();
     let cut_off = broom.sweep(&core, lab.cluster.now_ms()).await;
     assert!(cut_off.is_err());
     assert!(!lab.stored("sys/token/id/").is_empty());
@@ -401,7 +401,7 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
     lab.sweep().await;
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let wrong = lab.cluster.now_ms() + 10_000_000;
-    let mut broom = strongroom_api::Broom::default();
+    let mut broom = strongroom_api::ExpirySweeper::default();
     broom.sweep(&core, wrong).await.unwrap();
     let wanted = json!({ "policies": "kv", "ttl": 10 });
     lab.token(wanted).await;
@@ -415,7 +415,7 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
 async fn a_new_leader_does_not_look_at_every_moment_since_the_first() {
     let lab = Lab::new(2).await;
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
-    let mut broom = strongroom_api::Broom::default();
+    let mut broom = strongroom_api::ExpirySweeper::default();
     for _ in 0..100 {
         broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
         lab.cluster.pass(600);

@@ -1,7 +1,7 @@
 //! Every endpoint is one of Vault's, declares its equivalents in Vault, or is listed here with the reason why it needs none.
 
 use strongroom_api::reference::equivalents;
-use strongroom_kit::Who;
+use strongroom_kit::AuthRequirement;
 
 use crate::{
     assert_none,
@@ -56,7 +56,7 @@ fn is_listed_as(endpoint: &Endpoint, pattern: &str) -> bool {
 fn every_endpoint_that_vault_lacks_is_guarded_or_harmless() {
     // Policies do not apply to an endpoint that is open to anybody.
     let undeclared = endpoints().filter(|endpoint| {
-        endpoint.row.who != Who::Anybody
+        endpoint.row.auth != AuthRequirement::None
             && equivalents(endpoint.row).is_none()
             && !vault_has(endpoint.method(), &recorded_form(&endpoint.pattern))
     });
@@ -83,7 +83,7 @@ fn declared_equivalents_are_operations_of_vault() {
             continue;
         };
         let mount = endpoint.route.strip_suffix(endpoint.row.pattern).unwrap();
-        let own = endpoint.row.pattern.strip_prefix(declared.shared);
+        let own = endpoint.row.pattern.strip_prefix(declared.shared_prefix);
         if own.is_none_or(str::is_empty) || declared.operations.is_empty() {
             failures.push(format!("{endpoint}: {declared:?}"));
         }

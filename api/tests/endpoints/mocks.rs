@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
-use strongroom_kit::testing::{Asked, Said, StandIn};
+use strongroom_kit::testing::{MockHttpServer, MockRequest, MockResponse};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -13,7 +13,7 @@ pub(crate) const AWS_USER: &str = "arn:aws:iam::123456789012:user/x";
 
 /// They run until the test's runtime ends.
 pub(crate) struct Mocks {
-    http: StandIn,
+    http: MockHttpServer,
     /// The key set of the OIDC provider.
     pub(crate) jwks: Arc<OnceLock<Value>>,
     pub(crate) redis_port: u16,
@@ -25,7 +25,7 @@ impl Mocks {
         let jwks = Arc::<OnceLock<Value>>::default();
         let keys = Arc::clone(&jwks);
         Self {
-            http: StandIn::start(move |request| http(request, keys.get()))
+            http: MockHttpServer::start(move |request| http(request, keys.get()))
                 .await
                 .unwrap(),
             jwks,
@@ -40,14 +40,14 @@ impl Mocks {
     }
 }
 
-fn http(request: &Asked, jwks: Option<&Value>) -> Said {
+fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
     let url = format!("http://{}", request.header("host"));
     let (_, target) = request.line.split_once(' ').unwrap_or_default();
     let body = match target.split('?').next().unwrap_or_default() {
         "/" => {
             let result = format!("<Arn>{AWS_USER}</Arn><UserId>AIDAX</UserId>");
             let result = format!("<GetCallerIdentityResult>{result}</GetCallerIdentityResult>");
-            return Said::new(
+            return MockResponse::new(
                 200,
                 format!("<GetCallerIdentityResponse>{result}</GetCallerIdentityResponse>"),
             );
@@ -73,11 +73,11 @@ fn http(request: &Asked, jwks: Option<&Value>) -> Said {
         } }),
         // RabbitMQ has one user, its administrator.
         "/api/users/x" => json!({}),
-        _ if request.line.starts_with("GET /api/users/") => return Said::new(404, "{}"),
+        _ if request.line.starts_with("GET /api/users/") => return MockResponse::new(404, "{}"),
         path if path.starts_with("/api/") => json!({}),
-        _ => return Said::new(404, "{}"),
+        _ => return MockResponse::new(404, "{}"),
     };
-    Said::new(200, body)
+    MockResponse::new(200, body)
 }
 
 /// Accepts every bind and change, and finds the entry `cn=x` in every search. Source: RFC 4511, section 4.

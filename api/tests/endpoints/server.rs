@@ -25,8 +25,8 @@ pub(crate) async fn send(
     certificates: &Certificates,
 ) -> Answer {
     let service = Service::client_api(node.port(), cluster.settings());
-    let connection = here().showing(Arc::clone(certificates));
-    let response = Box::pin(service.answer(call.encode().map(Full::new), &connection)).await;
+    let connection = here().with_certificates(Arc::clone(certificates));
+    let response = Box::pin(service.handle(call.encode().map(Full::new), &connection)).await;
     let (head, body) = response.into_parts();
     Answer {
         status: head.status,

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs};
 
 use serde_json::{Value, json};
 use strongroom_api::reference::parts;
-use strongroom_kit::{Operation, Who};
+use strongroom_kit::{AuthRequirement, Operation};
 
 use crate::harness::{RECORD_VARIABLE, Request, Server};
 
@@ -54,7 +54,11 @@ async fn unaudited(vault: &Server) -> BTreeSet<String> {
         .find(|part| part.path == "sys/")
         .unwrap();
     let mut lines = BTreeSet::new();
-    for row in system.rows.iter().filter(|row| row.who == Who::Anybody) {
+    for row in system
+        .rows
+        .iter()
+        .filter(|row| row.auth == AuthRequirement::None)
+    {
         let (path, before) = (format!("sys/{}", row.pattern), length());
         let request = match row.operation == Operation::Read {
             true => Request::new("GET", &path, vault.root_token()),

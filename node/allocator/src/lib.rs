@@ -15,19 +15,19 @@ use tikv_jemallocator::Jemalloc;
 /// `madvise` does not release locked pages. Two arenas are enough for the few threads of a node.
 ///
 /// `MALLOC_CONF` in the environment overrides each setting.
-const SETTINGS: &CStr =
+const JEMALLOC_OPTIONS: &CStr =
     c"background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,narenas:2,retain:false";
 
 // SAFETY: the only other definition is jemalloc's weak `const char *malloc_conf`, which exists to be replaced. This one has the same
 // layout and points to a constant C string. The name has no prefix because of the feature `unprefixed_malloc_on_supported_platforms`.
 #[unsafe(export_name = "malloc_conf")]
-static MALLOC_CONF: Option<&u8> = SETTINGS.to_bytes_with_nul().first();
+static MALLOC_CONF: Option<&u8> = JEMALLOC_OPTIONS.to_bytes_with_nul().first();
 
 /// Sizes at which a block is resized by copying it.
 ///
 /// jemalloc first tries to grow a block above 14 KiB in place, which with `retain:false` costs an `mmap` and a `munmap` and usually
 /// fails. rustls grows its buffer from 16 to 32 KiB for every long record.
-const COPIED: Range<usize> = 14 * 1024 + 1..64 * 1024;
+const REALLOC_BY_COPY_SIZES: Range<usize> = 14 * 1024 + 1..64 * 1024;
 
 /// jemalloc, except that it never resizes a block of 14 to 64 KiB in place.
 pub struct Allocator;
@@ -54,28 +54,30 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if !(COPIED.contains(&layout.size()) && COPIED.contains(&size)) {
+        if !(REALLOC_BY_COPY_SIZES.contains(&layout.size())
+            && REALLOC_BY_COPY_SIZES.contains(&size))
+        {
             // SAFETY: the caller's contract is the same.
             return unsafe { Jemalloc.realloc(block, layout, size) };
         }
-        let Ok(resized) = Layout::from_size_align(size, layout.align()) else {
+        let Ok(new_layout) = Layout::from_size_align(size, layout.align()) else {
             return ptr::null_mut();
         };
         // SAFETY: `size` is not zero.
-        let moved = unsafe { Jemalloc.alloc(resized) };
-        if !moved.is_null() {
+        let new_block = unsafe { Jemalloc.alloc(new_layout) };
+        if !new_block.is_null() {
             // SAFETY: these are two live blocks, and each holds at least that many bytes.
-            unsafe { ptr::copy_nonoverlapping(block, moved, layout.size().min(size)) };
+            unsafe { ptr::copy_nonoverlapping(block, new_block, layout.size().min(size)) };
             // SAFETY: the caller has given up `block`, which was allocated with `layout`.
             unsafe { Jemalloc.dealloc(block, layout) };
         }
-        moved
+        new_block
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Allocator, COPIED};
+    use super::{Allocator, REALLOC_BY_COPY_SIZES};
 
     #[global_allocator]
     static ALLOCATOR: Allocator = Allocator;
@@ -87,8 +89,14 @@ mod tests {
 
     #[test]
     fn resizing_keeps_content_and_alignment() {
-        let lengths = [1024, COPIED.start, 32 * 1024, COPIED.end - 64, COPIED.end]
-            .map(|bytes| bytes.div_ceil(size_of::<Line>()));
+        let lengths = [
+            1024,
+            REALLOC_BY_COPY_SIZES.start,
+            32 * 1024,
+            REALLOC_BY_COPY_SIZES.end - 64,
+            REALLOC_BY_COPY_SIZES.end,
+        ]
+        .map(|bytes| bytes.div_ceil(size_of::<Line>()));
         for (from, to) in lengths
             .iter()
             .flat_map(|&from| lengths.map(|to| (from, to)))

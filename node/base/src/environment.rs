@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 /// Looks up one variable.
-type Lookup = dyn Fn(&str) -> Option<String> + Send + Sync;
+type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 const PREFIXES: [&str; 3] = ["STRONGROOM", "VAULT", "BAO"];
 
 /// The environment; a function, so that tests need not change the process's own.
 #[derive(Clone)]
-pub struct Environment(Arc<Lookup>);
+pub struct Environment(Arc<VariableLookup>);
 
 impl Environment {
     /// The process's own. What is not Unicode counts as unset.
-    pub fn process() -> Self {
+    pub fn from_process() -> Self {
         Self(Arc::new(|name| std::env::var(name).ok()))
     }
 
@@ -23,7 +23,7 @@ impl Environment {
     }
 
     /// Fixed variables.
-    pub fn fixed(variables: &[(&str, &str)]) -> Self {
+    pub fn from_pairs(variables: &[(&str, &str)]) -> Self {
         let variables: std::collections::HashMap<String, String> = variables
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -31,14 +31,14 @@ impl Environment {
         Self(Arc::new(move |name| variables.get(name).cloned()))
     }
 
-    /// This environment without the variables that [`Self::find`] finds for `suffixes`.
+    /// This environment without the variables that [`Self::find_prefixed`] finds for `suffixes`.
     pub fn without(&self, suffixes: &'static [&'static str]) -> Self {
-        let all = self.clone();
+        let unfiltered = self.clone();
         Self(Arc::new(move |name: &str| match name.split_once('_') {
             Some((prefix, suffix)) if PREFIXES.contains(&prefix) && suffixes.contains(&suffix) => {
                 None
             }
-            Some(_) | None => all.get(name),
+            Some(_) | None => unfiltered.get(name),
         }))
     }
 
@@ -48,7 +48,7 @@ impl Environment {
     }
 
     /// `STRONGROOM_<suffix>`, `VAULT_<suffix>` or `BAO_<suffix>`, in this order, with the name it was found under.
-    pub fn find(&self, suffix: &str) -> Option<(String, String)> {
+    pub fn find_prefixed(&self, suffix: &str) -> Option<(String, String)> {
         PREFIXES.iter().find_map(|prefix| {
             let name = format!("{prefix}_{suffix}");
             self.get(&name).map(|value| (name, value))

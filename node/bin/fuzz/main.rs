@@ -12,15 +12,15 @@
 
 use std::{env, fs, sync::LazyLock};
 
-use strongroom_api::fuzz::{self as api, Parser};
+use strongroom_api::fuzz::{self as api, FuzzTarget};
 use strongroom_backup::snapshot;
 use strongroom_config as config;
 use strongroom_methods::fuzz as methods;
 use strongroom_pki::fuzz as pki;
 use strongroom_raft::fuzz as raft;
 
-static PARSERS: LazyLock<Vec<Parser>> = LazyLock::new(|| {
-    let parts: &[&[Parser]] = match env::var("FUZZ_TARGET").unwrap().as_str() {
+static PARSERS: LazyLock<Vec<FuzzTarget>> = LazyLock::new(|| {
+    let parts: &[&[FuzzTarget]] = match env::var("FUZZ_TARGET").unwrap().as_str() {
         "bodies" => &[api::BODIES],
         "hcl" => &[api::HCL, &[(config::fuzz::seeds, config::fuzz::check)]],
         "templates" => &[api::TEMPLATES],

@@ -2,26 +2,27 @@
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use strongroom_cli::{
-    Context, Failure, about,
-    audit::Audit,
-    auth::Auth,
-    debug::Bundle,
-    kv::Kv,
-    leases::Lease,
+    CliError, CommandContext,
+    audit::AuditCommand,
+    auth::AuthCommand,
+    debug::DebugCommand,
+    kv::KvCommand,
+    leases::LeaseCommand,
     logical, login,
-    migrate::Migrate,
-    monitor::Monitor,
-    namespaces::Namespace,
-    options::{OnServer, Run, WithField, WithFormat},
-    policy::Policy,
-    secrets::Secrets,
-    status::Status,
-    token,
-    tokens::Token,
+    migrate::MigrateCommand,
+    monitor::MonitorCommand,
+    namespaces::NamespaceCommand,
+    options::{RunCommand, WithField, WithFormat, WithServer},
+    policy::PolicyCommand,
+    secrets::SecretsCommand,
+    server_info,
+    status::StatusCommand,
+    token_storage,
+    tokens::TokenCommand,
 };
 
 use super::{manual, serve};
-use crate::{operator::Operator, version::VERSION_LINE};
+use crate::{operator::OperatorCommand, version::VERSION_LINE};
 
 /// A secrets server with HSM auto-unseal, compatible with the Vault HTTP API.
 #[derive(Parser)]
@@ -34,11 +35,11 @@ use crate::{operator::Operator, version::VERSION_LINE};
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: TopLevelCommand,
 }
 
 /// The whole command line for clap.
-pub(crate) fn definition() -> clap::Command {
+pub(crate) fn clap_command() -> clap::Command {
     fn without_help_command(command: clap::Command) -> clap::Command {
         command
             .disable_help_subcommand(true)
@@ -49,34 +50,34 @@ pub(crate) fn definition() -> clap::Command {
 
 /// In the order of the help: what people need first, then by name.
 #[derive(Subcommand)]
-enum Command {
+enum TopLevelCommand {
     /// Read data and retrieve secrets.
     ///
     /// Reads the secret, configuration or status at PATH.
     #[command(after_help = "Example:\n  $ strongroom read kv/app")]
-    Read(OnServer<WithField<logical::Read>>),
+    Read(WithServer<WithField<logical::LogicalReadCommand>>),
     /// Write data, configuration and secrets.
     ///
     /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
     /// reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom write kv/app password=x")]
-    Write(OnServer<WithField<logical::Write>>),
+    Write(WithServer<WithField<logical::LogicalWriteCommand>>),
     /// Delete secrets and configuration.
     ///
     /// The command also succeeds if nothing exists at PATH.
     #[command(after_help = "Example:\n  $ strongroom delete kv/app")]
-    Delete(OnServer<WithField<logical::Delete>>),
+    Delete(WithServer<WithField<logical::LogicalDeleteCommand>>),
     /// List data or secrets.
     ///
     /// Keys that end in a slash are folders.
     #[command(after_help = "Example:\n  $ strongroom list kv/")]
-    List(OnServer<WithFormat<logical::List>>),
+    List(WithServer<WithFormat<logical::LogicalListCommand>>),
     /// Authenticate and store the token for later commands.
     ///
     /// The token is stored in ~/.vault-token, or by the token_helper that is set in ~/.vault. Without TOKEN, the command prompts for it;
     /// "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom login")]
-    Login(OnServer<WithField<login::Login>>),
+    Login(WithServer<WithField<login::LoginCommand>>),
     /// Start a server.
     ///
     /// The server auto-unseals if a seal is configured. An uninitialized server waits for "strongroom operator init", or joins the cluster
@@ -84,30 +85,30 @@ enum Command {
     #[command(
         after_help = "Examples:\n  $ strongroom server -dev\n  $ strongroom server -config=/etc/strongroom/strongroom.hcl"
     )]
-    Server(serve::Server),
+    Server(serve::ServerCommand),
     /// Print seal and HA status.
     ///
     /// The exit code is 0 if the node is unsealed, 2 if it is sealed, and 1 for an error.
-    Status(OnServer<WithField<Status>>),
+    Status(WithServer<WithField<StatusCommand>>),
     /// Unwrap a wrapped response.
     ///
     /// A wrapping token can be used only once. Without TOKEN, the current token is unwrapped.
     #[command(after_help = "Example:\n  $ strongroom unwrap hvs.CAESIJ")]
-    Unwrap(OnServer<WithField<logical::Unwrap>>),
+    Unwrap(WithServer<WithField<logical::UnwrapCommand>>),
     /// Not included: use the agent of Vault or OpenBao.
     #[command(hide = true)]
-    Agent(Elsewhere),
+    Agent(ExternalCommand),
     /// Interact with audit devices.
     #[command(subcommand)]
-    Audit(Audit),
+    Audit(AuditCommand),
     /// Interact with auth methods.
     #[command(subcommand)]
-    Auth(Auth),
+    Auth(AuthCommand),
     /// Print a shell completion script.
     #[command(
         after_help = "Example:\n  $ strongroom completion bash > /etc/bash_completion.d/strongroom"
     )]
-    Completion(manual::Completion),
+    Completion(manual::CompletionCommand),
     /// Collect a support bundle from a server.
     ///
     /// Records the configuration, status, metrics and log of the node at -address for -duration, and writes them to a tar.gz file. The
@@ -116,104 +117,104 @@ enum Command {
     #[command(
         after_help = "Example:\n  $ strongroom debug -duration=1m -target=metrics -target=log"
     )]
-    Debug(OnServer<Bundle>),
+    Debug(WithServer<DebugCommand>),
     /// Not supported: Strongroom does not publish events.
     #[command(hide = true)]
-    Events(Events),
+    Events(EventsCommand),
     /// Interact with KV secrets engines.
     #[command(subcommand)]
-    Kv(Kv),
+    Kv(KvCommand),
     /// Interact with leases.
     #[command(subcommand)]
-    Lease(Lease),
+    Lease(LeaseCommand),
     /// Write manual pages.
     #[command(after_help = "Example:\n  $ strongroom man /usr/local/share/man/man1")]
-    Man(manual::Man),
+    Man(manual::ManCommand),
     /// Copy mounts, policies, roles and KV secrets from Vault or OpenBao.
     ///
     /// The source is not modified. Its token is read from STRONGROOM_FROM_TOKEN or from a prompt. If some items cannot be migrated, they
     /// are listed and the exit code is 3.
     #[command(after_help = "Example:\n  $ strongroom migrate -from=https://vault.example.com:8200")]
-    Migrate(OnServer<WithFormat<Migrate>>),
+    Migrate(WithServer<WithFormat<MigrateCommand>>),
     /// Stream the log of a server.
     ///
     /// -log-level is independent of the server's own log level. The command runs until it is interrupted.
     #[command(after_help = "Example:\n  $ strongroom monitor -log-level=debug")]
-    Monitor(OnServer<Monitor>),
+    Monitor(WithServer<MonitorCommand>),
     /// Interact with namespaces.
     #[command(subcommand)]
-    Namespace(Namespace),
+    Namespace(NamespaceCommand),
     /// Initialize, unseal and maintain a cluster.
     #[command(subcommand)]
-    Operator(Operator),
+    Operator(OperatorCommand),
     /// Update individual fields at a path.
     ///
     /// The endpoint must support PATCH. Pass data as for "strongroom write".
-    Patch(OnServer<WithField<logical::Patch>>),
+    Patch(WithServer<WithField<logical::LogicalPatchCommand>>),
     /// Print the API help for a path.
     #[command(after_help = "Example:\n  $ strongroom path-help sys/mounts")]
-    PathHelp(OnServer<WithFormat<about::PathHelp>>),
+    PathHelp(WithServer<WithFormat<server_info::PathHelpCommand>>),
     /// Interact with policies.
     #[command(subcommand)]
-    Policy(Policy),
+    Policy(PolicyCommand),
     /// Print the CLI's current settings.
     #[command(subcommand)]
-    Print(Print),
+    Print(PrintCommand),
     /// Not included: use the proxy of Vault or OpenBao.
     #[command(hide = true)]
-    Proxy(Elsewhere),
+    Proxy(ExternalCommand),
     /// Interact with secrets engines.
     #[command(subcommand)]
-    Secrets(Secrets),
+    Secrets(SecretsCommand),
     /// Interact with tokens.
     #[command(subcommand)]
-    Token(Token),
+    Token(TokenCommand),
     /// Print the version of this program.
-    Version(Version),
+    Version(VersionCommand),
     /// Print the server's version history.
-    VersionHistory(OnServer<WithFormat<about::VersionHistory>>),
+    VersionHistory(WithServer<WithFormat<server_info::VersionHistoryCommand>>),
 }
 
-impl Run for Cli {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for Cli {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self.command {
-            Command::Read(command) => command.run(cx),
-            Command::Write(command) => command.run(cx),
-            Command::Delete(command) => command.run(cx),
-            Command::List(command) => command.run(cx),
-            Command::Login(command) => command.run(cx),
-            Command::Server(command) => command.run(cx),
-            Command::Status(command) => command.run(cx),
-            Command::Unwrap(command) => command.run(cx),
-            Command::Agent(_) => Err(Elsewhere::refusal("agent")),
-            Command::Audit(command) => command.run(cx),
-            Command::Auth(command) => command.run(cx),
-            Command::Completion(command) => cx.print(&command.script(definition())),
-            Command::Debug(command) => command.run(cx),
-            Command::Events(command) => command.run(cx),
-            Command::Kv(command) => command.run(cx),
-            Command::Lease(command) => command.run(cx),
-            Command::Man(command) => command.write(definition(), cx),
-            Command::Migrate(command) => command.run(cx),
-            Command::Monitor(command) => command.run(cx),
-            Command::Namespace(command) => command.run(cx),
-            Command::Operator(command) => command.run(cx),
-            Command::Patch(command) => command.run(cx),
-            Command::PathHelp(command) => command.run(cx),
-            Command::Policy(command) => command.run(cx),
-            Command::Print(command) => command.run(cx),
-            Command::Proxy(_) => Err(Elsewhere::refusal("proxy")),
-            Command::Secrets(command) => command.run(cx),
-            Command::Token(command) => command.run(cx),
-            Command::Version(command) => command.run(cx),
-            Command::VersionHistory(command) => command.run(cx),
+            TopLevelCommand::Read(command) => command.run(cx),
+            TopLevelCommand::Write(command) => command.run(cx),
+            TopLevelCommand::Delete(command) => command.run(cx),
+            TopLevelCommand::List(command) => command.run(cx),
+            TopLevelCommand::Login(command) => command.run(cx),
+            TopLevelCommand::Server(command) => command.run(cx),
+            TopLevelCommand::Status(command) => command.run(cx),
+            TopLevelCommand::Unwrap(command) => command.run(cx),
+            TopLevelCommand::Agent(_) => Err(ExternalCommand::not_included_error("agent")),
+            TopLevelCommand::Audit(command) => command.run(cx),
+            TopLevelCommand::Auth(command) => command.run(cx),
+            TopLevelCommand::Completion(command) => cx.print(&command.script(clap_command())),
+            TopLevelCommand::Debug(command) => command.run(cx),
+            TopLevelCommand::Events(command) => command.run(cx),
+            TopLevelCommand::Kv(command) => command.run(cx),
+            TopLevelCommand::Lease(command) => command.run(cx),
+            TopLevelCommand::Man(command) => command.write(clap_command(), cx),
+            TopLevelCommand::Migrate(command) => command.run(cx),
+            TopLevelCommand::Monitor(command) => command.run(cx),
+            TopLevelCommand::Namespace(command) => command.run(cx),
+            TopLevelCommand::Operator(command) => command.run(cx),
+            TopLevelCommand::Patch(command) => command.run(cx),
+            TopLevelCommand::PathHelp(command) => command.run(cx),
+            TopLevelCommand::Policy(command) => command.run(cx),
+            TopLevelCommand::Print(command) => command.run(cx),
+            TopLevelCommand::Proxy(_) => Err(ExternalCommand::not_included_error("proxy")),
+            TopLevelCommand::Secrets(command) => command.run(cx),
+            TopLevelCommand::Token(command) => command.run(cx),
+            TopLevelCommand::Version(command) => command.run(cx),
+            TopLevelCommand::VersionHistory(command) => command.run(cx),
         }
     }
 }
 
 /// `agent …` and `proxy …`, which are programs of Vault and OpenBao.
 #[derive(Args)]
-struct Elsewhere {
+struct ExternalCommand {
     #[arg(
         trailing_var_arg = true,
         allow_hyphen_values = true,
@@ -222,9 +223,9 @@ struct Elsewhere {
     _arguments: Vec<String>,
 }
 
-impl Elsewhere {
-    fn refusal(name: &str) -> Failure {
-        Failure::Local(format!(
+impl ExternalCommand {
+    fn not_included_error(name: &str) -> CliError {
+        CliError::Local(format!(
             "Strongroom has no {name} of its own. Run \"vault {name}\" or \"bao {name}\" with the address of a Strongroom server."
         ))
     }
@@ -232,14 +233,14 @@ impl Elsewhere {
 
 /// `events …`, which other servers have.
 #[derive(Args)]
-struct Events {
+struct EventsCommand {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-impl Run for Events {
-    fn run(self, _: &mut Context<'_>) -> Result<(), Failure> {
-        Err(Failure::Local(format!(
+impl RunCommand for EventsCommand {
+    fn run(self, _: &mut CommandContext<'_>) -> Result<(), CliError> {
+        Err(CliError::Local(format!(
             "Strongroom does not publish events, so this command is not supported: events {}",
             self.words.join(" ")
         )))
@@ -248,10 +249,10 @@ impl Run for Events {
 
 /// `version`.
 #[derive(Args)]
-struct Version {}
+struct VersionCommand {}
 
-impl Run for Version {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for VersionCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let module = strongroom_kit::fips::module();
         let mode = module.map_or_else(String::new, |module| format!(", FIPS mode: {module}"));
         cx.print(&format!("{VERSION_LINE}{mode}\n"))
@@ -260,15 +261,15 @@ impl Run for Version {
 
 /// `print …`.
 #[derive(Subcommand)]
-enum Print {
+enum PrintCommand {
     /// Print the current token.
     ///
     /// This is the token in the environment, or else the one that "strongroom login" stored.
-    Token(PrintToken),
+    Token(PrintTokenCommand),
 }
 
-impl Run for Print {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for PrintCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Token(command) => command.run(cx),
         }
@@ -277,12 +278,12 @@ impl Run for Print {
 
 /// `print token`.
 #[derive(Args)]
-struct PrintToken {}
+struct PrintTokenCommand {}
 
-impl Run for PrintToken {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let token = token::current(cx.environment)
-            .map_err(|error| Failure::Local(format!("error getting the token: {error}")))?
+impl RunCommand for PrintTokenCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let token = token_storage::load(cx.environment)
+            .map_err(|error| CliError::Local(format!("error getting the token: {error}")))?
             .unwrap_or_default();
         cx.print(&format!("{}\n", token.as_str()))
     }

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use strongroom_cli::{Context, Failure, options::Run};
+use strongroom_cli::{CliError, CommandContext, options::RunCommand};
 use strongroom_config::{self as config, LogLevel};
 
-use super::serve::{Files, refused, start_log};
-use crate::format0::{self, Request};
+use super::serve::{ConfigFlags, config_failure, init_logging};
+use crate::format0::{self, ConvertOptions};
 
 /// `operator convert`.
 #[derive(Args)]
-pub(crate) struct Convert {
+pub(crate) struct ConvertCommand {
     #[command(flatten)]
-    files: Files,
+    files: ConfigFlags,
     /// Snapshot file, or data directory of a stopped node. For a cluster, repeat the flag for each node.
     #[arg(long, value_name = "PATH", required = true)]
     from: Vec<PathBuf>,
@@ -25,20 +25,20 @@ pub(crate) struct Convert {
     allow_data_loss: bool,
 }
 
-impl Run for Convert {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for ConvertCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let loaded = config::load(self.files.paths()?, cx.environment);
-        let mut config = loaded.map_err(|error| refused(&error))?.config;
+        let mut config = loaded.map_err(|error| config_failure(&error))?.config;
         // Also for the HSM's helper process.
         config.log_level = LogLevel::Warn;
-        start_log(config.log_level, config.log_format);
-        let request = Request {
+        init_logging(config.log_level, config.log_format);
+        let request = ConvertOptions {
             from: &self.from,
             to: &self.to,
             allow_data_loss: self.allow_data_loss,
         };
         let report = format0::convert(config, &request)
-            .map_err(|error| Failure::Local(format!("Error converting: {error}")))?;
+            .map_err(|error| CliError::Local(format!("Error converting: {error}")))?;
         cx.print(&format!(
             "Success! Converted {} to {} (key/value mounts: {}, secrets: {}).\n",
             report.source.display(),

@@ -16,15 +16,15 @@ use rcgen::{
 };
 use serde_json::json;
 use strongroom_base::environment::Environment;
-use strongroom_cli::Failure;
-use strongroom_config::Config;
+use strongroom_cli::CliError;
+use strongroom_config::ServerConfig;
 use strongroom_core::ports::InitResult;
 use strongroom_seal::secret::random_array;
 use zeroize::Zeroizing;
 
 use crate::version::VERSION_LINE;
 
-const ADDRESS: &str = "127.0.0.1:8200";
+const DEFAULT_LISTEN_ADDRESS: &str = "127.0.0.1:8200";
 /// Vault's names of the files that `-dev-tls` makes.
 const CA_FILE: &str = "vault-ca.pem";
 const CERT_FILE: &str = "vault-cert.pem";
@@ -32,7 +32,7 @@ const KEY_FILE: &str = "vault-key.pem";
 
 /// Flags of development servers.
 #[derive(Args)]
-pub(crate) struct Flags {
+pub(crate) struct DevFlags {
     /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never use it for real secrets.
     #[arg(long)]
     dev: bool,
@@ -63,79 +63,81 @@ pub(crate) struct Flags {
 }
 
 /// A development server as it was asked for.
-pub(crate) struct Dev {
+pub(crate) struct DevServerSettings {
     address: String,
     pub(crate) root_token: Option<Zeroizing<String>>,
-    pub(crate) keeps_token: bool,
+    pub(crate) stores_token: bool,
     pub(crate) kv_version: &'static str,
     /// Where `-dev-tls` puts its files; `None` inside: wherever they go with the server.
-    tls: Option<Option<PathBuf>>,
+    tls_cert_dir: Option<Option<PathBuf>>,
 }
 
-impl Flags {
+impl DevFlags {
     /// `None`: no development server was asked for.
-    pub(crate) fn wanted(self, environment: &Environment) -> Result<Option<Dev>, Failure> {
-        let refused = |why: &str| Err(Failure::Local(why.to_owned()));
+    pub(crate) fn into_settings(
+        self,
+        environment: &Environment,
+    ) -> Result<Option<DevServerSettings>, CliError> {
+        let reject = |reason: &str| Err(CliError::Local(reason.to_owned()));
         if self.dev_plugin_dir.is_some() {
-            return refused("-dev-plugin-dir: external plugins are not supported");
+            return reject("-dev-plugin-dir: external plugins are not supported");
         }
         if self.dev_three_node {
-            return refused(
+            return reject(
                 "-dev-three-node is not supported; use deploy/try-it to start a test cluster",
             );
         }
         if !self.dev && !self.dev_tls {
             return Ok(None);
         }
-        let setting = |given: Option<String>, variable: &str| {
-            given
-                .or_else(|| environment.find(variable).map(|(_, value)| value))
+        let setting = |flag: Option<String>, variable: &str| {
+            flag.or_else(|| environment.find_prefixed(variable).map(|(_, value)| value))
                 .filter(|text| !text.is_empty())
         };
         let root_token = setting(self.dev_root_token_id, "DEV_ROOT_TOKEN_ID").map(Zeroizing::new);
         if let Some(token) = &root_token
             && (token.trim() != token.as_str() || HeaderValue::from_str(token).is_err())
         {
-            return refused(
+            return reject(
                 "-dev-root-token-id: the token must not contain control characters, or leading or trailing spaces",
             );
         }
-        Ok(Some(Dev {
+        Ok(Some(DevServerSettings {
             address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
-                .unwrap_or_else(|| ADDRESS.to_owned()),
+                .unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned()),
             root_token,
-            keeps_token: !self.dev_no_store_token,
+            stores_token: !self.dev_no_store_token,
             kv_version: if self.dev_kv_v1 { "1" } else { "2" },
-            tls: self.dev_tls.then_some(self.dev_tls_cert_dir),
+            tls_cert_dir: self.dev_tls.then_some(self.dev_tls_cert_dir),
         }))
     }
 }
 
-impl Dev {
+impl DevServerSettings {
     /// The configuration, as JSON. Certificates go to `scratch` if no other place was named.
-    pub(crate) fn settings(&self, scratch: &Path) -> Result<Zeroizing<String>, Failure> {
-        let key = random_array::<32>().map_err(|error| Failure::Local(error.to_string()))?;
-        let certificates = match &self.tls {
+    pub(crate) fn config_json(&self, temp_dir: &Path) -> Result<Zeroizing<String>, CliError> {
+        let key = random_array::<32>().map_err(|error| CliError::Local(error.to_string()))?;
+        let cert_dir = match &self.tls_cert_dir {
             None => None,
             Some(directory) => {
-                let directory = directory.as_deref().unwrap_or(scratch);
+                let directory = directory.as_deref().unwrap_or(temp_dir);
                 let host = self.address.rsplit_once(':').map(|(host, _)| host);
-                make_certificates(directory, host.unwrap_or_default()).map_err(|why| {
-                    Failure::Local(format!(
-                        "generating certificates in {}: {why}",
+                generate_certificates(directory, host.unwrap_or_default()).map_err(|reason| {
+                    CliError::Local(format!(
+                        "generating certificates in {}: {reason}",
                         directory.display()
                     ))
                 })?;
                 Some(directory)
             }
         };
-        let file = |name| certificates.map(|directory| directory.join(name));
+        let file = |name| cert_dir.map(|directory| directory.join(name));
         let settings = json!({
             "listener": {"tcp": {
                 "address": self.address,
                 // Nobody joins it: any free port does.
                 "cluster_address": "127.0.0.1:0",
-                "tls_disable": certificates.is_none(),
+                "tls_disable": cert_dir.is_none(),
                 "tls_cert_file": file(CERT_FILE),
                 "tls_key_file": file(KEY_FILE),
                 "telemetry": {"unauthenticated_metrics_access": true},
@@ -150,16 +152,23 @@ impl Dev {
     }
 
     /// What it says as soon as it can be used; the form is Vault's, for programs that wait for it.
-    pub(crate) fn greeting(&self, config: &Config, made: &InitResult) -> Zeroizing<String> {
+    pub(crate) fn startup_banner(
+        &self,
+        config: &ServerConfig,
+        init_result: &InitResult,
+    ) -> Zeroizing<String> {
         let mut exports = format!("    $ export VAULT_ADDR='{}'\n", config.api_addr);
-        let tls = config.listeners.first().and_then(|one| one.tls.as_ref());
+        let tls = config
+            .listeners
+            .first()
+            .and_then(|listener| listener.tls.as_ref());
         if let Some(tls) = tls {
             let ca = tls.cert_file.with_file_name(CA_FILE);
             exports.push_str(&format!("    $ export VAULT_CACERT='{}'\n", ca.display()));
         }
-        let recovery_key = made.recovery_keys.first();
+        let recovery_key = init_result.recovery_keys.first();
         let recovery_key = recovery_key.map(|key| Zeroizing::new(BASE64.encode(&**key)));
-        let kept = if self.keeps_token {
+        let token_hint = if self.stores_token {
             "The root token\nis already stored for the CLI."
         } else {
             "Log in with\nthe root token below."
@@ -175,7 +184,7 @@ impl Dev {
              {:>24}: {VERSION_LINE}\n\n\
              ==> Strongroom server started! Log data will stream in below:\n\n\
              WARNING! dev mode is enabled! This mode is for evaluation and testing only:\n\
-             no HSM protects the keys, and all data is lost on exit. {kept}\n\n\
+             no HSM protects the keys, and all data is lost on exit. {token_hint}\n\n\
              Set these variables for the CLI:\n\n\
              {exports}\n\
              The recovery key generates further root tokens.\n\n\
@@ -194,48 +203,49 @@ impl Dev {
             config.storage.path.display(),
             "Version",
             recovery_key.as_ref().map_or("", |key| key.as_str()),
-            made.root_token.as_str(),
+            init_result.root_token.as_str(),
         ))
     }
 }
 
 /// A CA that nobody keeps the key of, and a certificate of it for this machine.
-fn make_certificates(directory: &Path, host: &str) -> Result<(), String> {
-    let text = |error: rcgen::Error| error.to_string();
-    let ca_key = KeyPair::generate().map_err(text)?;
-    let mut ca = parameters(Vec::new(), "Strongroom development CA")?;
+fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
+    let error_text = |error: rcgen::Error| error.to_string();
+    let ca_key = KeyPair::generate().map_err(error_text)?;
+    let mut ca = certificate_params(Vec::new(), "Strongroom development CA")?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let ca_certificate = ca.self_signed(&ca_key).map_err(text)?;
+    let ca_certificate = ca.self_signed(&ca_key).map_err(error_text)?;
 
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    let own = strongroom_server::hostname();
-    for name in [host.trim_matches(['[', ']']), own.as_str()] {
-        if !name.is_empty() && !names.iter().any(|known| known == name) {
+    let hostname = strongroom_server::hostname();
+    for name in [host.trim_matches(['[', ']']), hostname.as_str()] {
+        if !name.is_empty() && !names.iter().any(|existing| existing == name) {
             names.push(name.to_owned());
         }
     }
-    let key = KeyPair::generate().map_err(text)?;
-    let mut server = parameters(names, "localhost")?;
+    let key = KeyPair::generate().map_err(error_text)?;
+    let mut server = certificate_params(names, "localhost")?;
     server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let issuer = Issuer::from_params(&ca, &ca_key);
-    let certificate = server.signed_by(&key, &issuer).map_err(text)?;
+    let certificate = server.signed_by(&key, &issuer).map_err(error_text)?;
 
     fs::create_dir_all(directory).map_err(|error| error.to_string())?;
-    let private = Zeroizing::new(key.serialize_pem());
+    let key_pem = Zeroizing::new(key.serialize_pem());
     for (name, content, mode) in [
         (CA_FILE, ca_certificate.pem().as_str(), 0o644),
         (CERT_FILE, certificate.pem().as_str(), 0o644),
-        (KEY_FILE, private.as_str(), 0o600),
+        (KEY_FILE, key_pem.as_str(), 0o600),
     ] {
-        write(&directory.join(name), content, mode).map_err(|error| format!("{name}: {error}"))?;
+        replace_file(&directory.join(name), content, mode)
+            .map_err(|error| format!("{name}: {error}"))?;
     }
     Ok(())
 }
 
 /// Valid for a year, which some clients insist on, and since yesterday, for those whose clock is late.
-fn parameters(names: Vec<String>, common_name: &str) -> Result<CertificateParams, String> {
+fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, String> {
     let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
     let now = i64::try_from(strongroom_base::clock::now_ms()).unwrap_or(i64::MAX);
     let today = jiff::Timestamp::from_millisecond(now)
@@ -255,7 +265,7 @@ fn parameters(names: Vec<String>, common_name: &str) -> Result<CertificateParams
 }
 
 /// Anew, so that nobody's rights to an old file hold.
-fn write(path: &Path, content: &str, mode: u32) -> std::io::Result<()> {
+fn replace_file(path: &Path, content: &str, mode: u32) -> std::io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -276,24 +286,27 @@ mod tests {
     #[command(no_binary_name = true)]
     struct Line {
         #[command(flatten)]
-        flags: Flags,
+        flags: DevFlags,
     }
 
-    fn wanted(line: &[&str], environment: &[(&str, &str)]) -> Result<Option<Dev>, Failure> {
+    fn wanted(
+        line: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Result<Option<DevServerSettings>, CliError> {
         let flags = Line::parse_from(line).flags;
-        flags.wanted(&Environment::fixed(environment))
+        flags.into_settings(&Environment::from_pairs(environment))
     }
 
     #[test]
     fn what_cannot_be_had_is_said() {
-        for (line, why) in [
+        for (line, reason) in [
             (&["--dev", "--dev-plugin-dir=/x"][..], "external plugins"),
             (&["--dev-three-node"], "deploy/try-it"),
             (&["--dev", "--dev-root-token-id=a "], "trailing spaces"),
             (&["--dev", "--dev-root-token-id=a\nb"], "control characters"),
         ] {
             match wanted(line, &[]) {
-                Err(Failure::Local(text)) => assert!(text.contains(why), "{text}"),
+                Err(CliError::Local(text)) => assert!(text.contains(reason), "{text}"),
                 Ok(_) | Err(_) => panic!("{line:?}"),
             }
         }
@@ -322,8 +335,8 @@ mod tests {
         ] {
             let dev = wanted(line, &environment).unwrap().unwrap();
             assert_eq!(dev.root_token.as_ref().unwrap().as_str(), token);
-            let settings = dev.settings(scratch.path()).unwrap();
-            let none = Environment::fixed(&[]);
+            let settings = dev.config_json(scratch.path()).unwrap();
+            let none = Environment::from_pairs(&[]);
             let config = load_development(&settings, &[], &none).unwrap().config;
             assert_eq!(config.api_addr, url);
         }

@@ -12,14 +12,14 @@ use std::{
 
 use serde_json::json;
 use strongroom_raft::{LogContent, Op, OpenError, ReadOnlyStores, Stores};
-use strongroom_seal::inspect::{KeyName, ValueLayer, describe, describe_key};
+use strongroom_seal::inspect::{StoredKeyName, ValueLayer, describe, describe_key};
 
 /// Family of the replicated keys; the other one is Raft's own bookkeeping.
-const REPLICATED: &str = "kv";
+const REPLICATED_FAMILY: &str = "kv";
 
 /// Why a data directory could not be shown.
 #[derive(Debug, thiserror::Error)]
-enum InspectError {
+enum StorageInspectError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error("reading the data failed")]
@@ -29,91 +29,96 @@ enum InspectError {
 /// Prints the contents of `path`. 0: shown; 1: the directory is in use, damaged or none.
 pub(crate) fn run(path: &Path, json: bool) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let shown = Stores::open_read_only(path)
-        .map_err(InspectError::from)
+    let printed = Stores::open_read_only(path)
+        .map_err(StorageInspectError::from)
         .and_then(|stores| {
             if json {
-                show_json(&stores, &mut out)
+                print_json(&stores, &mut out)
             } else {
-                show_text(&stores, &mut out)
+                print_text(&stores, &mut out)
             }
         })
         .and_then(|()| Ok(out.flush()?));
-    match shown {
+    match printed {
         Ok(()) => ExitCode::SUCCESS,
         // The reader, `head` for one, has seen enough.
-        Err(InspectError::Read(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+        Err(StorageInspectError::Read(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("Error: {}", strongroom_base::errors::chain(&error));
+            eprintln!("Error: {}", strongroom_base::errors::format_chain(&error));
             ExitCode::FAILURE
         }
     }
 }
 
 /// One stored value, described.
-struct Row {
+struct InspectedRow {
     /// Where it was found: `state` or `log`.
-    place: &'static str,
+    location: &'static str,
     key: Vec<u8>,
     name: String,
     layer: String,
-    index: u64,
+    log_index: u64,
     value: Vec<u8>,
 }
 
-impl Row {
-    fn new(place: &'static str, key: &[u8], index: u64, value: &[u8]) -> Self {
+impl InspectedRow {
+    fn new(location: &'static str, key: &[u8], index: u64, value: &[u8]) -> Self {
         Self {
-            place,
+            location,
             key: key.to_vec(),
-            name: key_text(key),
-            layer: layer_text(value),
-            index,
+            name: format_key(key),
+            layer: format_layer(value),
+            log_index: index,
             value: value.to_vec(),
         }
     }
 }
 
 /// Calls `each` for every row; memory stays constant whatever the size of the data.
-fn rows(
+fn for_each_row(
     stores: &ReadOnlyStores,
-    mut each: impl FnMut(Row) -> Result<(), InspectError>,
-) -> Result<(), InspectError> {
-    let mut newest = 0;
+    mut visit: impl FnMut(InspectedRow) -> Result<(), StorageInspectError>,
+) -> Result<(), StorageInspectError> {
+    let mut newest_index = 0;
     for row in stores.state()? {
         let row = row?;
-        if row.family != REPLICATED {
+        if row.family != REPLICATED_FAMILY {
             continue;
         }
-        newest = newest.max(row.mod_index);
-        each(Row::new("state", &row.key, row.mod_index, &row.value))?;
+        newest_index = newest_index.max(row.mod_index);
+        visit(InspectedRow::new(
+            "state",
+            &row.key,
+            row.mod_index,
+            &row.value,
+        ))?;
     }
     for entry in stores.log()? {
         let entry = entry?;
         let LogContent::Command(command) = entry.content else {
             continue;
         };
-        if entry.index <= newest {
+        if entry.index <= newest_index {
             continue;
         }
         for op in command.ops {
             if let Op::Put { key, value } = op {
-                each(Row::new("log", &key, entry.index, &value))?;
+                visit(InspectedRow::new("log", &key, entry.index, &value))?;
             }
         }
     }
     Ok(())
 }
 
-fn show_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), InspectError> {
-    let (mut state, mut log) = (0_u64, 0_u64);
-    rows(stores, |row| {
-        *if row.place == "state" {
-            &mut state
+fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), StorageInspectError> {
+    let (mut state_count, mut log_count) = (0_u64, 0_u64);
+    for_each_row(stores, |row| {
+        *if row.location == "state" {
+            &mut state_count
         } else {
-            &mut log
+            &mut log_count
         } += 1;
         writeln!(
             out,
@@ -121,33 +126,33 @@ fn show_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), Inspec
             row.name,
             row.layer,
             row.value.len(),
-            row.index,
-            if row.place == "log" {
+            row.log_index,
+            if row.location == "log" {
                 ", not yet in the state"
             } else {
                 ""
             },
         )?;
-        hex_view(&row.value, out)?;
+        print_hex_dump(&row.value, out)?;
         Ok(writeln!(out)?)
     })?;
     writeln!(
         out,
-        "{state} keys in the state, {log} newer writes in the log"
+        "{state_count} keys in the state, {log_count} newer writes in the log"
     )?;
     Ok(())
 }
 
-fn show_json(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), InspectError> {
+fn print_json(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), StorageInspectError> {
     let mut separator = "[\n";
-    rows(stores, |row| {
+    for_each_row(stores, |row| {
         let object = json!({
-            "place": row.place,
+            "place": row.location,
             "key": row.name,
             "key_hex": hex::encode(&row.key),
             "layer": row.layer,
             "length": row.value.len(),
-            "log_index": row.index,
+            "log_index": row.log_index,
             "value_hex": hex::encode(&row.value),
         });
         write!(out, "{separator}{object}")?;
@@ -161,10 +166,10 @@ fn show_json(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), Inspec
     Ok(())
 }
 
-fn key_text(key: &[u8]) -> String {
+fn format_key(key: &[u8]) -> String {
     match describe_key(key) {
-        KeyName::Core(name) => name,
-        KeyName::Encrypted(lengths) => {
+        StoredKeyName::Core(name) => name,
+        StoredKeyName::Encrypted(lengths) => {
             let lengths: Vec<String> = lengths.iter().map(ToString::to_string).collect();
             format!(
                 "encrypted name {} (segments of {} bytes)",
@@ -172,11 +177,11 @@ fn key_text(key: &[u8]) -> String {
                 lengths.join(", ")
             )
         }
-        KeyName::Unknown => format!("unknown key {}", hex::encode(key)),
+        StoredKeyName::Unknown => format!("unknown key {}", hex::encode(key)),
     }
 }
 
-fn layer_text(value: &[u8]) -> String {
+fn format_layer(value: &[u8]) -> String {
     match describe(value) {
         ValueLayer::Barrier {
             term,
@@ -205,12 +210,12 @@ fn layer_text(value: &[u8]) -> String {
             wrapped,
             break_glass,
         } => {
-            let also = if break_glass {
+            let suffix = if break_glass {
                 " and for the break-glass key"
             } else {
                 ""
             };
-            format!("seal-wrapped by key {key_version}, by {wrapped} of {seals} seals{also}")
+            format!("seal-wrapped by key {key_version}, by {wrapped} of {seals} seals{suffix}")
         }
         ValueLayer::Direct {
             key_version,
@@ -228,7 +233,7 @@ fn layer_text(value: &[u8]) -> String {
 }
 
 /// Offset, sixteen bytes, and what of them is printable, as `hexdump -C` shows it.
-fn hex_view(value: &[u8], out: &mut impl Write) -> io::Result<()> {
+fn print_hex_dump(value: &[u8], out: &mut impl Write) -> io::Result<()> {
     for (line, bytes) in value.chunks(16).enumerate() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let printable: String = bytes
@@ -255,7 +260,7 @@ mod tests {
     #[test]
     fn the_hex_view_shows_offset_bytes_and_text() {
         let mut out = Vec::new();
-        hex_view(b"\x00Strongroom \xff holds", &mut out).unwrap();
+        print_hex_dump(b"\x00Strongroom \xff holds", &mut out).unwrap();
         assert_eq!(
             String::from_utf8(out).unwrap(),
             "  00000000  00 53 74 72 6f 6e 67 72 6f 6f 6d 20 ff 20 68 6f  |.Strongroom . ho|\n  \

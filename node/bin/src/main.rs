@@ -39,8 +39,8 @@ const _: () = assert!(
 
 fn main() {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
-    if let Err(why) = strongroom_kit::fips::check_mode(&provider) {
-        eprintln!("{why}");
+    if let Err(reason) = strongroom_kit::fips::check_mode(&provider) {
+        eprintln!("{reason}");
         exit(1);
     }
     // Both of our users of TLS, client and server, take the process's default provider. It fails only if there is one.

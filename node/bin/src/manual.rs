@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use clap::{Args, Command, ValueEnum};
 use clap_complete::{generate, shells};
-use strongroom_cli::{Context, Failure, words::for_people};
+use strongroom_cli::{CliError, CommandContext, flag_syntax::to_single_dash};
 
 use crate::version::VERSION_LINE;
 
@@ -18,13 +18,13 @@ enum Shell {
 
 /// `completion`.
 #[derive(Args)]
-pub(crate) struct Completion {
+pub(crate) struct CompletionCommand {
     /// Shell to generate the completion script for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-impl Completion {
+impl CompletionCommand {
     pub(crate) fn script(&self, mut commands: Command) -> String {
         let name = commands.get_name().to_owned();
         let mut script = Vec::new();
@@ -35,14 +35,14 @@ impl Completion {
         }
         let script = String::from_utf8_lossy(&script);
         match self.shell {
-            Shell::Bash | Shell::Zsh => for_people(&script),
-            Shell::Fish => script.lines().map(with_old_options).collect(),
+            Shell::Bash | Shell::Zsh => to_single_dash(&script),
+            Shell::Fish => script.lines().map(with_single_dash_options).collect(),
         }
     }
 }
 
 /// What fish calls an old-style option is a long one with one dash.
-fn with_old_options(line: &str) -> String {
+fn with_single_dash_options(line: &str) -> String {
     if line.starts_with("complete ") {
         format!("{}\n", line.replacen(" -l ", " -o ", 1))
     } else {
@@ -52,35 +52,39 @@ fn with_old_options(line: &str) -> String {
 
 /// `man`.
 #[derive(Args)]
-pub(crate) struct Man {
+pub(crate) struct ManCommand {
     /// Directory to write the pages to, such as /usr/local/share/man/man1.
     directory: PathBuf,
 }
 
-impl Man {
-    pub(crate) fn write(self, commands: Command, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let pages = pages(commands);
+impl ManCommand {
+    pub(crate) fn write(
+        self,
+        commands: Command,
+        cx: &mut CommandContext<'_>,
+    ) -> Result<(), CliError> {
+        let pages = render_pages(commands);
         for (name, text) in &pages {
             let path = self.directory.join(name);
             fs::write(&path, text).map_err(|error| {
-                Failure::Local(format!("writing {} failed: {error}", path.display()))
+                CliError::Local(format!("writing {} failed: {error}", path.display()))
             })?;
         }
-        let (count, place) = (pages.len(), self.directory.display());
-        cx.print(&format!("Success! Wrote {count} pages to: {place}\n"))
+        let (count, directory) = (pages.len(), self.directory.display());
+        cx.print(&format!("Success! Wrote {count} pages to: {directory}\n"))
     }
 }
 
 /// Every page's file name and text.
-fn pages(mut commands: Command) -> Vec<(String, String)> {
+fn render_pages(mut commands: Command) -> Vec<(String, String)> {
     commands.build();
     let mut pages = Vec::new();
-    let mut open = vec![commands];
-    while let Some(command) = open.pop() {
-        let below = command
+    let mut pending = vec![commands];
+    while let Some(command) = pending.pop() {
+        let subcommands = command
             .get_subcommands()
-            .filter(|below| !below.is_hide_set());
-        open.extend(below.cloned());
+            .filter(|subcommands| !subcommands.is_hide_set());
+        pending.extend(subcommands.cloned());
         let page = clap_mangen::Man::new(command).source(VERSION_LINE);
         let mut text = Vec::new();
         // A Vec takes everything.
@@ -94,7 +98,7 @@ fn pages(mut commands: Command) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::definition;
+    use crate::commands::clap_command;
 
     #[test]
     fn flags_have_one_dash() {
@@ -103,11 +107,11 @@ mod tests {
             (Shell::Fish, "-o output-curl-string"),
             (Shell::Zsh, "'-output-curl-string["),
         ] {
-            let script = Completion { shell }.script(definition());
+            let script = CompletionCommand { shell }.script(clap_command());
             assert!(script.contains(wanted));
             assert!(!script.contains("--output-curl-string"));
         }
-        let pages = pages(definition());
+        let pages = render_pages(clap_command());
         let (_, text) = pages
             .iter()
             .find(|(name, _)| name == "strongroom-kv-metadata-get.1")

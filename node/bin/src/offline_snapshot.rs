@@ -10,14 +10,14 @@ use std::{
 
 use clap::Args;
 use strongroom_backup::snapshot::archive::{self, Own};
-use strongroom_base::{VERSION, clock, errors::chain};
-use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
-use strongroom_raft::{Identity, OfflineState};
+use strongroom_base::{VERSION, clock, errors::format_chain};
+use strongroom_cli::{CliError, CommandContext, options::RunCommand, snapshot::SnapshotOutputFile};
+use strongroom_raft::{OfflineState, RaftIdentity};
 use strongroom_server::{cluster_uuid, describe};
 
 /// `operator storage snapshot`.
 #[derive(Args)]
-pub(crate) struct OfflineSnapshot {
+pub(crate) struct OfflineSnapshotCommand {
     /// Save the readable data even if the Raft log is missing or damaged. Acknowledged writes may be missing from the snapshot.
     #[arg(long)]
     allow_data_loss: bool,
@@ -28,23 +28,24 @@ pub(crate) struct OfflineSnapshot {
     file: PathBuf,
 }
 
-impl Run for OfflineSnapshot {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let failed = |why: String| Failure::Local(format!("Error taking the snapshot: {why}"));
-        let (identity, state) = self.open().map_err(failed)?;
+impl RunCommand for OfflineSnapshotCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let snapshot_error =
+            |reason: String| CliError::Local(format!("Error taking the snapshot: {reason}"));
+        let (identity, state) = self.open().map_err(snapshot_error)?;
         let index = state.index();
-        if let Some(why) = state.log_damage() {
+        if let Some(reason) = state.log_damage() {
             let loss = format!(
-                "the Raft log is incomplete ({why}), so acknowledged writes after index {index} may be missing"
+                "the Raft log is incomplete ({reason}), so acknowledged writes after index {index} may be missing"
             );
             if !self.allow_data_loss {
-                return Err(failed(format!(
+                return Err(snapshot_error(format!(
                     "{loss}. Use another node's data directory, or -allow-data-loss"
                 )));
             }
-            cx.complain(&format!("WARNING! {loss}."));
+            cx.print_stderr(&format!("WARNING! {loss}."));
         }
-        self.write(&identity, &state).map_err(failed)?;
+        self.write(&identity, &state).map_err(snapshot_error)?;
         cx.print(&format!(
             "Success! Saved the data of node {} at index {index}, term {}. The checksums are not sealed: restore it with \
              \"strongroom operator raft snapshot restore -force\".\n",
@@ -54,9 +55,9 @@ impl Run for OfflineSnapshot {
     }
 }
 
-impl OfflineSnapshot {
-    fn open(&self) -> Result<(Identity, OfflineState), String> {
-        let identity = Identity::load(&self.path).map_err(|error| chain(&error))?;
+impl OfflineSnapshotCommand {
+    fn open(&self) -> Result<(RaftIdentity, OfflineState), String> {
+        let identity = RaftIdentity::load(&self.path).map_err(|error| format_chain(&error))?;
         let identity = identity.ok_or_else(|| {
             let dir = self.path.display();
             format!("`{dir}` is not a data directory: it has no node.json")
@@ -67,24 +68,25 @@ impl OfflineSnapshot {
                 "`{file}` is inside the data directory; choose a path outside it"
             ));
         }
-        let state = OfflineState::open(&self.path, &identity).map_err(|error| chain(&error))?;
+        let state =
+            OfflineState::open(&self.path, &identity).map_err(|error| format_chain(&error))?;
         Ok((identity, state))
     }
 
-    fn write(&self, identity: &Identity, state: &OfflineState) -> Result<(), String> {
-        let facts = Own {
+    fn write(&self, identity: &RaftIdentity, state: &OfflineState) -> Result<(), String> {
+        let details = Own {
             software: VERSION.to_owned(),
             created: clock::rfc3339(clock::now_ms()),
             cluster_id: cluster_uuid(&identity.cluster_id),
             ..Own::default()
         };
-        let meta = describe(state, facts);
+        let meta = describe(state, details);
         let meta = meta.map_err(|error| format!("reading the state failed: {error}"))?;
         if meta.strongroom.seal_keys.is_empty() {
             return Err("the node has not received the cluster's data".to_owned());
         }
-        let failed = |error: io::Error| format!("`{}`: {error}", self.file.display());
-        let mut target = Target::open(&self.file).map_err(failed)?;
+        let file_error = |error: io::Error| format!("`{}`: {error}", self.file.display());
+        let mut target = SnapshotOutputFile::open(&self.file).map_err(file_error)?;
         let out = io::BufWriter::new(&mut target.file);
         archive::write(
             out,
@@ -93,14 +95,16 @@ impl OfflineSnapshot {
             |_| Ok(Vec::new()),
         )
         .and_then(|mut out| out.flush())
-        .map_err(failed)?;
-        target.keep()
+        .map_err(file_error)?;
+        target.commit()
     }
 }
 
 /// A path that cannot be resolved fails when it is opened.
 fn is_inside(file: &Path, dir: &Path) -> bool {
-    let parent = file.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = file
+        .parent()
+        .filter(|parent_dir| !parent_dir.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new(".")).canonicalize();
     matches!((parent, dir.canonicalize()), (Ok(parent), Ok(dir)) if parent.starts_with(&dir))
 }

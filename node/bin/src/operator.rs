@@ -2,24 +2,27 @@
 
 use clap::Subcommand;
 use strongroom_cli::{
-    Context, Failure,
+    CliError, CommandContext,
     dr::Dr,
-    generate_root::GenerateRoot,
-    init::Init,
-    operator::{KeyStatus, Members, Rotate, Seal},
-    options::{OnServer, Run, WithFormat},
-    raft::{Raft, StepDown},
-    rekey::{Rekey, RotateKeys},
-    replace::Replace,
-    unseal::Unseal,
-    upgrade::Upgrade,
+    generate_root::GenerateRootCommand,
+    init::OperatorInitCommand,
+    operator::{
+        OperatorKeyStatusCommand, OperatorMembersCommand, OperatorRotateCommand,
+        OperatorSealCommand,
+    },
+    options::{RunCommand, WithFormat, WithServer},
+    raft::{OperatorRaftCommand, OperatorStepDownCommand},
+    rekey::{OperatorRekeyCommand, OperatorRotateKeysCommand},
+    replace::OperatorReplaceCommand,
+    unseal::OperatorUnsealCommand,
+    upgrade::OperatorUpgradeCommand,
 };
 
-use super::{convert::Convert, diagnose::Diagnose, import::Import, serve};
+use super::{convert::ConvertCommand, diagnose::DiagnoseCommand, import::ImportCommand, serve};
 
 /// `operator …`.
 #[derive(Subcommand)]
-pub(crate) enum Operator {
+pub(crate) enum OperatorCommand {
     /// Convert a data directory or a snapshot of format 0.
     ///
     /// Format 0 stores the Raft log in RocksDB. The command runs offline, with the node's configuration and HSM, and does not modify the
@@ -29,7 +32,7 @@ pub(crate) enum Operator {
   $ strongroom operator convert -config=strongroom.hcl -from=data -to=data.new
   $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
   $ strongroom operator convert -config=strongroom.hcl -from=old.snap -to=new.snap")]
-    Convert(Convert),
+    Convert(ConvertCommand),
     /// Check whether a node can start: configuration, TLS, disk, seal and peers.
     ///
     /// Run it on the node's host, with the server's user and environment. If the server is stopped, the command logs in to the HSM under
@@ -38,7 +41,7 @@ pub(crate) enum Operator {
     #[command(
         after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
     )]
-    Diagnose(WithFormat<Diagnose>),
+    Diagnose(WithFormat<DiagnoseCommand>),
     /// Check disaster recovery (DR) replication, and switch to a secondary.
     #[command(subcommand)]
     Dr(Dr),
@@ -51,7 +54,7 @@ pub(crate) enum Operator {
   $ strongroom operator generate-root -init
   $ strongroom operator generate-root
   $ strongroom operator generate-root -decode=ENCODED-TOKEN -otp=OTP")]
-    GenerateRoot(OnServer<WithFormat<GenerateRoot>>),
+    GenerateRoot(WithServer<WithFormat<GenerateRootCommand>>),
     /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
     ///
     /// Requires a root token. The command prompts for the source's unseal key shares, or reads one from each line of standard input. The
@@ -61,22 +64,22 @@ pub(crate) enum Operator {
   $ strongroom operator import -dry-run vault.snap
   $ strongroom operator import vault.snap
   $ strongroom operator import -activate")]
-    Import(OnServer<WithFormat<Import>>),
+    Import(WithServer<WithFormat<ImportCommand>>),
     /// Initialize a cluster.
     ///
     /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the initial root token. These cannot be
     /// displayed again. Run it on one node only; the other nodes join that one.
     #[command(after_help = "Example:\n  $ strongroom operator init")]
-    Init(OnServer<WithFormat<Init>>),
+    Init(WithServer<WithFormat<OperatorInitCommand>>),
     /// Print the term, install time and encryption count of the barrier key.
-    KeyStatus(OnServer<WithFormat<KeyStatus>>),
+    KeyStatus(WithServer<WithFormat<OperatorKeyStatusCommand>>),
     /// List the cluster's nodes with their addresses, versions and active status.
-    Members(OnServer<WithFormat<Members>>),
+    Members(WithServer<WithFormat<OperatorMembersCommand>>),
     /// Manage the Raft cluster and its snapshots.
     #[command(subcommand)]
-    Raft(Raft),
+    Raft(OperatorRaftCommand),
     /// Replace the key shares or the root key (older form of rotate-keys).
-    Rekey(OnServer<WithFormat<Rekey>>),
+    Rekey(WithServer<WithFormat<OperatorRekeyCommand>>),
     /// Replace nodes with new ones without downtime.
     ///
     /// Starts the new nodes, then stops and removes each old node once its successor is a voter and has proved that it can unseal. The
@@ -84,7 +87,7 @@ pub(crate) enum Operator {
     #[command(
         after_help = "Example:\n  $ strongroom operator replace -start='./up $NODE' -stop='./down $NODE' a1=b1 a2=b2 a3=b3"
     )]
-    Replace(OnServer<Replace>),
+    Replace(WithServer<OperatorReplaceCommand>),
     /// Replace the recovery or unseal key shares, or the root key.
     ///
     /// Start with -init, then run the command once for each current share until the threshold is reached. Without SHARE, the command
@@ -94,39 +97,39 @@ pub(crate) enum Operator {
   $ strongroom operator rotate-keys -target=recovery -init -verify -key-shares=5 -key-threshold=3
   $ strongroom operator rotate-keys -target=recovery
   $ strongroom operator rotate-keys -target=recovery -verify")]
-    RotateKeys(OnServer<WithFormat<RotateKeys>>),
+    RotateKeys(WithServer<WithFormat<OperatorRotateKeysCommand>>),
     /// Rotate the barrier encryption key.
     ///
     /// All nodes encrypt new data with the new key. Data encrypted with older keys remains readable.
     #[command(after_help = "Example:\n  $ strongroom operator rotate")]
-    Rotate(OnServer<WithFormat<Rotate>>),
+    Rotate(WithServer<WithFormat<OperatorRotateCommand>>),
     /// Seal the node at -address, or manage the seal keys with a subcommand.
     ///
     /// The node discards its keys from memory and rejects requests until it is unsealed, or, with auto-unseal, restarted. The subcommands
     /// manage the cluster's seal keys and do not seal the node.
-    Seal(OnServer<Seal>),
+    Seal(WithServer<OperatorSealCommand>),
     /// Allow one more attempt with the HSM's PIN.
     ///
     /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or whose result is unknown, even after a
     /// restart. If the configured PIN is correct, run this command on the node's host.
-    SealResetPinGuard(serve::ResetPinGuard),
+    SealResetPinGuard(serve::ResetPinGuardCommand),
     /// Transfer leadership to another node.
     ///
     /// Any node accepts the command, which returns when the new leader is elected. Requests wait during the transfer and do not fail.
     #[command(after_help = "Example:\n  $ strongroom operator step-down -to=node-2")]
-    StepDown(OnServer<StepDown>),
+    StepDown(WithServer<OperatorStepDownCommand>),
     /// Inspect or snapshot the data directory of a stopped node.
     #[command(subcommand)]
-    Storage(Storage),
+    Storage(StorageCommand),
     /// Provide an unseal key to a node.
     ///
     /// With a Shamir seal, a node starts sealed and unseals when it has received the threshold of unseal keys, in any order. Without KEY,
     /// the command prompts for it; "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom operator unseal")]
-    Unseal(OnServer<WithFormat<Unseal>>),
+    Unseal(WithServer<WithFormat<OperatorUnsealCommand>>),
     /// Check and finalize a rolling upgrade.
     #[command(subcommand)]
-    Upgrade(Upgrade),
+    Upgrade(OperatorUpgradeCommand),
     /// Validate configuration files.
     ///
     /// Reads the files as "strongroom server" does, and prints the location of every error and of every setting that has no effect. The
@@ -134,11 +137,11 @@ pub(crate) enum Operator {
     #[command(
         after_help = "Example:\n  $ strongroom operator validate-config -config=/etc/strongroom/strongroom.hcl"
     )]
-    ValidateConfig(WithFormat<serve::ValidateConfig>),
+    ValidateConfig(WithFormat<serve::ValidateConfigCommand>),
 }
 
-impl Run for Operator {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Convert(command) => command.run(cx),
             Self::Diagnose(command) => command.run(cx),
@@ -156,8 +159,8 @@ impl Run for Operator {
             Self::Seal(command) => command.run(cx),
             Self::SealResetPinGuard(command) => command.run(cx),
             Self::StepDown(command) => command.run(cx),
-            Self::Storage(Storage::Inspect(command)) => command.run(cx),
-            Self::Storage(Storage::Snapshot(command)) => command.run(cx),
+            Self::Storage(StorageCommand::Inspect(command)) => command.run(cx),
+            Self::Storage(StorageCommand::Snapshot(command)) => command.run(cx),
             Self::Unseal(command) => command.run(cx),
             Self::Upgrade(command) => command.run(cx),
             Self::ValidateConfig(command) => command.run(cx),
@@ -167,13 +170,13 @@ impl Run for Operator {
 
 /// `operator storage …`.
 #[derive(Subcommand)]
-pub(crate) enum Storage {
+pub(crate) enum StorageCommand {
     /// List the stored entries of a stopped node.
     ///
     /// Prints every storage key with its encryption layer (plain, barrier or seal-wrapped), its length and a hex dump. Nothing is
     /// decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator storage inspect /var/lib/strongroom")]
-    Inspect(WithFormat<serve::Inspect>),
+    Inspect(WithFormat<serve::StorageInspectCommand>),
     /// Save a snapshot from the data directory of a stopped node.
     ///
     /// It includes the writes that are only in the Raft log. Needs no server and no seal, decrypts nothing, and does not change the directory.
@@ -181,5 +184,5 @@ pub(crate) enum Storage {
     #[command(
         after_help = "Example:\n  $ strongroom operator storage snapshot /var/lib/strongroom node.snap"
     )]
-    Snapshot(super::offline_snapshot::OfflineSnapshot),
+    Snapshot(super::offline_snapshot::OfflineSnapshotCommand),
 }

@@ -8,41 +8,42 @@ use std::io::{IsTerminal as _, Read, Write};
 use clap::{FromArgMatches as _, error::ErrorKind};
 use strongroom_base::environment::Environment;
 use strongroom_cli::{
-    Context, Failure, connection::ServerOptions, options::Run as _, output::Format, words,
+    CliError, CommandContext, connection::ServerOptions, flag_syntax, options::RunCommand as _,
+    output::OutputFormat,
 };
 use strongroom_server::hsm_helper;
 
 use super::{
-    commands::{Cli, definition},
+    commands::{Cli, clap_command},
     serve,
 };
 
 /// Runs the process's own command line; the exit code.
 pub(crate) fn main() -> u8 {
-    let words: Option<Vec<String>> = std::env::args_os()
+    let args: Option<Vec<String>> = std::env::args_os()
         .skip(1)
-        .map(|word| word.into_string().ok())
+        .map(|arg| arg.into_string().ok())
         .collect();
-    let Some(words) = words else {
+    let Some(args) = args else {
         eprintln!("the command line must be UTF-8");
         return 1;
     };
-    if let [first, arguments @ ..] = words.as_slice()
+    if let [first, helper_args @ ..] = args.as_slice()
         && first == hsm_helper::COMMAND
     {
-        return hsm_helper::main(arguments, serve::start_log);
+        return hsm_helper::main(helper_args, serve::init_logging);
     }
-    let environment = Environment::process();
+    let environment = Environment::from_process();
     let is_terminal = std::io::stdout().is_terminal();
-    let can_ask = std::io::stdin().is_terminal();
+    let can_prompt = std::io::stdin().is_terminal();
     let code = run(
-        &words,
+        &args,
         &environment,
         // Not locked: `operator import` reads shares from it directly.
         &mut std::io::stdin(),
         &mut std::io::stdout(),
         &mut std::io::stderr(),
-        (is_terminal, can_ask),
+        (is_terminal, can_prompt),
     );
     match std::io::stdout().flush() {
         // What nobody reads any more, `head` for one, is no loss; what does not fit on a disk is.
@@ -53,16 +54,19 @@ pub(crate) fn main() -> u8 {
 
 /// Runs one command line; the exit code.
 pub(crate) fn run(
-    words: &[String],
+    args: &[String],
     environment: &Environment,
     input: &mut dyn Read,
     out: &mut dyn Write,
     err: &mut dyn Write,
-    (is_terminal, can_ask): (bool, bool),
+    (is_terminal, can_prompt): (bool, bool),
 ) -> u8 {
-    let command = match parse(words) {
+    let command = match parse(args) {
         Ok(command) => command,
-        Err(Said { text, code }) => {
+        Err(UsageMessage {
+            text,
+            exit_code: code,
+        }) => {
             // Nobody reads it any more: nothing left to do.
             let _ = match code {
                 0 => out.write_all(text.as_bytes()),
@@ -71,9 +75,9 @@ pub(crate) fn run(
             return code;
         }
     };
-    let mut cx = Context {
+    let mut cx = CommandContext {
         server: ServerOptions::default(),
-        format: Format::Table,
+        format: OutputFormat::Table,
         is_raw: false,
         field: None,
         environment,
@@ -81,49 +85,49 @@ pub(crate) fn run(
         out,
         err,
         is_terminal,
-        can_ask,
+        can_prompt,
     };
     match command.run(&mut cx) {
         Ok(()) => 0,
-        Err(Failure::Quiet(code)) => code,
-        Err(Failure::Shown(line)) => {
+        Err(CliError::ExitCode(code)) => code,
+        Err(CliError::Preview(line)) => {
             let _ = writeln!(cx.out, "{line}");
             0
         }
-        Err(Failure::Local(why)) => {
-            cx.complain(&why);
+        Err(CliError::Local(reason)) => {
+            cx.print_stderr(&reason);
             1
         }
-        Err(Failure::Remote(why)) => {
-            cx.complain(&why);
+        Err(CliError::Remote(reason)) => {
+            cx.print_stderr(&reason);
             2
         }
     }
 }
 
 /// Help, or why there is no command to run.
-struct Said {
+struct UsageMessage {
     text: String,
-    code: u8,
+    exit_code: u8,
 }
 
-fn parse(words: &[String]) -> Result<Cli, Said> {
-    let mut definition = definition();
-    let words = match words {
+fn parse(args: &[String]) -> Result<Cli, UsageMessage> {
+    let mut definition = clap_command();
+    let args = match args {
         [only] if matches!(only.as_str(), "-v" | "-version" | "--version") => {
             vec!["version".to_owned()]
         }
-        words => words::for_clap(&definition, words),
+        args => flag_syntax::to_clap_args(&definition, args),
     };
     // As in Vault: an unknown command is 127, an unknown subcommand or flag 1.
-    let first = words.first();
-    let is_known = first.is_some_and(|first| definition.find_subcommand(first).is_some());
-    let matches = definition.try_get_matches_from_mut(words);
+    let first = args.first();
+    let is_known_command = first.is_some_and(|first| definition.find_subcommand(first).is_some());
+    let matches = definition.try_get_matches_from_mut(args);
     matches
         .and_then(|matches| Cli::from_arg_matches(&matches))
-        .map_err(|error| Said {
-            text: words::for_people(&error.to_string()),
-            code: match (error.kind() == ErrorKind::DisplayHelp, is_known) {
+        .map_err(|error| UsageMessage {
+            text: flag_syntax::to_single_dash(&error.to_string()),
+            exit_code: match (error.kind() == ErrorKind::DisplayHelp, is_known_command) {
                 (true, _) => 0,
                 (false, true) => 1,
                 (false, false) => 127,

@@ -4,29 +4,34 @@ use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time
 
 use clap::Args;
 use serde_json::json;
-use strongroom_cli::{Context, Failure, options::Run, output::Format, secret, token};
-use strongroom_config::{self as config, Config, ConfigError, Loaded, LogFormat, LogLevel, Seal};
-use strongroom_server::{Development, Scratch};
+use strongroom_cli::{
+    CliError, CommandContext, options::RunCommand, output::OutputFormat, response, token_storage,
+};
+use strongroom_config::{
+    self as config, LoadedConfig, LogFormat, LogLevel, SealSettings, ServerConfig,
+    ServerConfigError,
+};
+use strongroom_server::{DevServerOptions, ScratchDir};
 use strongroom_telemetry::log_file::{self, LogFileOptions};
 use tracing::Level;
 use tracing_subscriber::{
     Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
 };
 
-use super::dev::{self, Dev};
+use super::dev::{self, DevServerSettings};
 
 /// Which configuration to read.
 #[derive(Args)]
-pub(super) struct Files {
+pub(super) struct ConfigFlags {
     /// Configuration file, or directory of .hcl and .json files; can be repeated.
     #[arg(long, value_name = "PATH")]
     config: Vec<PathBuf>,
 }
 
-impl Files {
-    pub(super) fn paths(&self) -> Result<&[PathBuf], Failure> {
+impl ConfigFlags {
+    pub(super) fn paths(&self) -> Result<&[PathBuf], CliError> {
         if self.config.is_empty() {
-            return Err(Failure::Local(
+            return Err(CliError::Local(
                 "Must specify at least one config path using -config".to_owned(),
             ));
         }
@@ -34,27 +39,27 @@ impl Files {
     }
 }
 
-pub(super) fn refused(error: &ConfigError) -> Failure {
-    let count = error.problems.len();
+pub(super) fn config_failure(error: &ServerConfigError) -> CliError {
+    let count = error.errors.len();
     let noun = if count == 1 { "mistake" } else { "mistakes" };
-    Failure::Local(format!("{error}\n{count} {noun} in the configuration"))
+    CliError::Local(format!("{error}\n{count} {noun} in the configuration"))
 }
 
 /// `server`: starts a node; comes back when it has ended.
 #[derive(Args)]
-pub(crate) struct Server {
+pub(crate) struct ServerCommand {
     #[command(flatten)]
-    files: Files,
+    files: ConfigFlags,
     /// Log level: trace, debug, info, warn or error. Overrides the configuration.
-    #[arg(long, value_name = "LEVEL", value_parser = log_level)]
+    #[arg(long, value_name = "LEVEL", value_parser = parse_log_level)]
     log_level: Option<LogLevel>,
     /// Log format: standard or json. Overrides the configuration.
-    #[arg(long, value_name = "FORM", value_parser = log_format)]
+    #[arg(long, value_name = "FORM", value_parser = parse_log_format)]
     log_format: Option<LogFormat>,
     #[command(flatten)]
     log_file: LogFileFlags,
     #[command(flatten)]
-    dev: dev::Flags,
+    dev: dev::DevFlags,
 }
 
 /// They override the settings of the same names.
@@ -64,7 +69,7 @@ struct LogFileFlags {
     #[arg(long, value_name = "PATH")]
     log_file: Option<PathBuf>,
     /// Rotate the log file at this age [default: 24h].
-    #[arg(long, value_name = "DURATION", value_parser = log_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_log_duration)]
     log_rotate_duration: Option<Duration>,
     /// Rotate the log file at this size [default: no limit].
     #[arg(long, value_name = "BYTES")]
@@ -85,25 +90,29 @@ impl LogFileFlags {
 }
 
 /// A place for what goes when the server ends.
-fn scratch() -> Result<Scratch, Failure> {
-    Scratch::make()
-        .map_err(|error| Failure::Local(format!("creating a temporary directory: {error}")))
+fn create_temp_dir() -> Result<ScratchDir, CliError> {
+    ScratchDir::create()
+        .map_err(|error| CliError::Local(format!("creating a temporary directory: {error}")))
 }
 
 /// Runs a development server, which says how to use it as soon as it can be used.
-fn run_development(mut dev: Dev, config: Arc<Config>, cx: &mut Context<'_>) -> ExitCode {
-    let (shown, environment, out) = (Arc::clone(&config), cx.environment, &mut *cx.out);
-    let development = Development {
+fn run_development(
+    mut dev: DevServerSettings,
+    config: Arc<ServerConfig>,
+    cx: &mut CommandContext<'_>,
+) -> ExitCode {
+    let (banner_config, environment, out) = (Arc::clone(&config), cx.environment, &mut *cx.out);
+    let development = DevServerOptions {
         root_token: dev.root_token.take(),
         kv_version: dev.kv_version,
-        ready: Box::new(move |made| {
-            if dev.keeps_token
-                && let Err(error) = token::store(environment, &made.root_token)
+        on_ready: Box::new(move |init_result| {
+            if dev.stores_token
+                && let Err(error) = token_storage::store(environment, &init_result.root_token)
             {
                 tracing::warn!(%error, "the root token could not be stored for the CLI");
             }
-            let greeting = dev.greeting(&shown, made);
-            let written = out.write_all(greeting.as_bytes());
+            let banner = dev.startup_banner(&banner_config, init_result);
+            let written = out.write_all(banner.as_bytes());
             if let Err(error) = written.and_then(|()| out.flush()) {
                 tracing::warn!(%error, "the root token could not be printed");
             }
@@ -112,48 +121,48 @@ fn run_development(mut dev: Dev, config: Arc<Config>, cx: &mut Context<'_>) -> E
     strongroom_server::run(config, Some(development))
 }
 
-impl Run for Server {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let dev = self.dev.wanted(cx.environment)?;
-        let mut temporary = None;
+impl RunCommand for ServerCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let dev = self.dev.into_settings(cx.environment)?;
+        let mut temp_dir = None;
         let loaded = match &dev {
             None => config::load(self.files.paths()?, cx.environment),
             Some(dev) => {
-                let place = temporary.insert(scratch()?);
-                let settings = dev.settings(place.path())?;
+                let dir = temp_dir.insert(create_temp_dir()?);
+                let settings = dev.config_json(dir.path())?;
                 config::load_development(&settings, &self.files.config, cx.environment)
             }
         };
-        let Loaded {
+        let LoadedConfig {
             mut config,
             warnings,
-        } = loaded.map_err(|error| refused(&error))?;
-        if config.storage.temporary {
-            let place = match temporary.take() {
-                Some(place) => place,
-                None => scratch()?,
+        } = loaded.map_err(|error| config_failure(&error))?;
+        if config.storage.is_temporary {
+            let dir = match temp_dir.take() {
+                Some(dir) => dir,
+                None => create_temp_dir()?,
             };
-            config.storage.path = temporary.insert(place).path().join("data");
+            config.storage.path = temp_dir.insert(dir).path().join("data");
         }
         config.log_level = self.log_level.unwrap_or(config.log_level);
         config.log_format = self.log_format.unwrap_or(config.log_format);
         self.log_file.apply(&mut config.log_file);
         log_file::configure(&config.log_file);
-        start_log(config.log_level, config.log_format);
+        init_logging(config.log_level, config.log_format);
         log_file::reopen();
         for warning in &warnings {
             tracing::warn!("{warning}");
         }
-        strongroom_raft::format0::refuse(&config.storage.path)
-            .map_err(|error| Failure::Local(error.to_string()))?;
-        config.storage.keep_node_id().map_err(|error| {
+        strongroom_raft::format0::reject_if_format0(&config.storage.path)
+            .map_err(|error| CliError::Local(error.to_string()))?;
+        config.storage.persist_node_id().map_err(|error| {
             let path = config.storage.path.display();
-            Failure::Local(format!("storing the node ID in {path} failed: {error}"))
+            CliError::Local(format!("storing the node ID in {path} failed: {error}"))
         })?;
         let pid_file = config.pid_file.clone();
         if let Some(path) = &pid_file {
             std::fs::write(path, format!("{}\n", std::process::id())).map_err(|error| {
-                Failure::Local(format!(
+                CliError::Local(format!(
                     "writing the process ID to {} failed: {error}",
                     path.display()
                 ))
@@ -164,38 +173,38 @@ impl Run for Server {
             None => strongroom_server::run(config, None),
             Some(dev) => run_development(dev, config, cx),
         };
-        drop(temporary);
+        drop(temp_dir);
         if let Some(path) = pid_file
             && let Err(error) = std::fs::remove_file(&path)
         {
             tracing::warn!(%error, "the PID file could not be removed");
         }
-        exit(code)
+        exit_code_to_result(code)
     }
 }
 
-fn log_level(text: &str) -> Result<LogLevel, &'static str> {
+fn parse_log_level(text: &str) -> Result<LogLevel, &'static str> {
     LogLevel::parse(text).ok_or("expected trace, debug, info, warn or error")
 }
 
-fn log_format(text: &str) -> Result<LogFormat, &'static str> {
+fn parse_log_format(text: &str) -> Result<LogFormat, &'static str> {
     LogFormat::parse(text).ok_or("expected standard or json")
 }
 
-fn log_duration(text: &str) -> Result<Duration, &'static str> {
+fn parse_log_duration(text: &str) -> Result<Duration, &'static str> {
     config::parse_duration(text).ok_or("expected a duration such as 24h")
 }
 
-fn exit(code: ExitCode) -> Result<(), Failure> {
+fn exit_code_to_result(code: ExitCode) -> Result<(), CliError> {
     if code == ExitCode::SUCCESS {
         Ok(())
     } else {
-        Err(Failure::Quiet(1))
+        Err(CliError::ExitCode(1))
     }
 }
 
 /// To standard error, and to the log file if one is configured.
-pub(super) fn start_log(level: LogLevel, format: LogFormat) {
+pub(super) fn init_logging(level: LogLevel, format: LogFormat) {
     use strongroom_telemetry::{levels, monitor};
     let level = match level {
         LogLevel::Trace => Level::TRACE,
@@ -205,9 +214,9 @@ pub(super) fn start_log(level: LogLevel, format: LogFormat) {
         LogLevel::Error => Level::ERROR,
     };
     let (filter, handle) = reload::Layer::new(levels::filter(level));
-    levels::keep(level, handle);
+    levels::register_reload_handle(level, handle);
     let output = tracing_subscriber::fmt::layer()
-        .with_writer(|| log_file::Output)
+        .with_writer(|| log_file::LogOutput)
         .with_ansi(std::io::stderr().is_terminal() && !log_file::is_configured())
         // It reports a failed write on standard error too, and panics when that fails: a log whose reader has gone must not stop a node.
         .log_internal_errors(false);
@@ -226,26 +235,29 @@ pub(super) fn start_log(level: LogLevel, format: LogFormat) {
 
 /// `operator validate-config`.
 #[derive(Args)]
-pub(crate) struct ValidateConfig {
+pub(crate) struct ValidateConfigCommand {
     #[command(flatten)]
-    files: Files,
+    files: ConfigFlags,
 }
 
-impl Run for ValidateConfig {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for ValidateConfigCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;
         let (problems, warnings) = match config::load(paths, cx.environment) {
             Ok(loaded) => (Vec::new(), loaded.warnings),
-            Err(error) => (error.problems, error.warnings),
+            Err(error) => (error.errors, error.warnings),
         };
-        let lines = |findings: &[config::Finding]| -> Vec<String> {
-            findings.iter().map(config::Finding::to_string).collect()
+        let lines = |findings: &[config::ConfigDiagnostic]| -> Vec<String> {
+            findings
+                .iter()
+                .map(config::ConfigDiagnostic::to_string)
+                .collect()
         };
         let (problems, warnings) = (lines(&problems), lines(&warnings));
         let valid = problems.is_empty();
-        if cx.format != Format::Table {
+        if cx.format != OutputFormat::Table {
             let report = json!({"valid": valid, "problems": problems, "warnings": warnings});
-            secret::print_structured(cx, &report)?;
+            response::print_structured(cx, &report)?;
         } else {
             for warning in &warnings {
                 cx.print(&format!("warning: {warning}\n"))?;
@@ -260,14 +272,14 @@ impl Run for ValidateConfig {
         if valid {
             Ok(())
         } else {
-            Err(Failure::Quiet(1))
+            Err(CliError::ExitCode(1))
         }
     }
 }
 
 /// `operator seal-reset-pin-guard`.
 #[derive(Args)]
-pub(crate) struct ResetPinGuard {
+pub(crate) struct ResetPinGuardCommand {
     /// Name of the seal, if there are several [default: the one with the first priority].
     #[arg(long, value_name = "NAME")]
     seal: Option<String>,
@@ -275,31 +287,34 @@ pub(crate) struct ResetPinGuard {
     #[arg(long, value_name = "NAME", conflicts_with = "seal")]
     kms_library: Option<String>,
     #[command(flatten)]
-    files: Files,
+    files: ConfigFlags,
 }
 
-impl Run for ResetPinGuard {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for ResetPinGuardCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;
-        let loaded = config::load(paths, cx.environment).map_err(|error| refused(&error))?;
+        let loaded = config::load(paths, cx.environment).map_err(|error| config_failure(&error))?;
         let config = &loaded.config;
         if let Some(name) = &self.kms_library {
-            return reset_library(cx, config, name);
+            return reset_library_pin_guards(cx, config, name);
         }
         let name = self.seal.as_ref().unwrap_or(&config.seal_name);
         let others = config
             .other_seals
             .iter()
             .map(|other| (&other.name, &other.seal));
-        let mut all = std::iter::once((&config.seal_name, &config.seal)).chain(others);
-        let Some((_, seal)) = all.find(|(own, _)| *own == name) else {
-            return Err(Failure::Local(format!("no seal has the name {name:?}")));
+        let mut seals = std::iter::once((&config.seal_name, &config.seal)).chain(others);
+        let Some((_, seal)) = seals.find(|(seal_name, _)| *seal_name == name) else {
+            return Err(CliError::Local(format!("no seal has the name {name:?}")));
         };
         let guard = match seal {
-            Seal::Pkcs11(seal) => &seal.pin_guard,
-            seal @ (Seal::Static(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir) => {
-                let what = format!("seal {:?} has no PIN", seal.kind());
-                return Err(Failure::Local(what));
+            SealSettings::Pkcs11(seal) => &seal.pin_guard_path,
+            seal @ (SealSettings::Static(_)
+            | SealSettings::Transit(_)
+            | SealSettings::Cloud(_)
+            | SealSettings::Shamir) => {
+                let reason = format!("seal {:?} has no PIN", seal.seal_type());
+                return Err(CliError::Local(reason));
             }
         };
         match strongroom_seal::hsm::guard::reset(guard) {
@@ -307,7 +322,7 @@ impl Run for ResetPinGuard {
             "Success! The PIN will be tried once more. A running node retries within seconds, with the PIN that it was started with.\n",
         ),
         Ok(false) => cx.print("This node has no data yet, so there is no PIN guard to reset.\n"),
-        Err(error) => Err(Failure::Local(format!(
+        Err(error) => Err(CliError::Local(format!(
             "writing {} failed: {error}",
             guard.display()
         ))),
@@ -315,17 +330,21 @@ impl Run for ResetPinGuard {
     }
 }
 
-fn reset_library(cx: &mut Context<'_>, config: &config::Config, name: &str) -> Result<(), Failure> {
+fn reset_library_pin_guards(
+    cx: &mut CommandContext<'_>,
+    config: &config::ServerConfig,
+    name: &str,
+) -> Result<(), CliError> {
     let mut libraries = config.kms_libraries.iter();
     let library = libraries.find(|library| library.name.eq_ignore_ascii_case(name));
     let library =
-        library.ok_or_else(|| Failure::Local(format!("no kms_library has the name {name:?}")))?;
+        library.ok_or_else(|| CliError::Local(format!("no kms_library has the name {name:?}")))?;
     match strongroom_seal::hsm::managed::reset_guards(library) {
         Ok(true) => cx.print("Success! PINs of managed keys will be tried once more.\n"),
         Ok(false) => cx.print(
             "This node has not tried a PIN with this library, so there is no PIN guard to reset.\n",
         ),
-        Err(error) => Err(Failure::Local(format!(
+        Err(error) => Err(CliError::Local(format!(
             "writing in {} failed: {error}",
             library.guards.display()
         ))),
@@ -334,15 +353,15 @@ fn reset_library(cx: &mut Context<'_>, config: &config::Config, name: &str) -> R
 
 /// `operator storage inspect`.
 #[derive(Args)]
-pub(crate) struct Inspect {
+pub(crate) struct StorageInspectCommand {
     /// Data directory of the node.
     #[arg(value_name = "PATH-TO-DATA")]
     path: PathBuf,
 }
 
-impl Run for Inspect {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let json = cx.format != Format::Table;
-        exit(crate::inspect::run(&self.path, json))
+impl RunCommand for StorageInspectCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let json = cx.format != OutputFormat::Table;
+        exit_code_to_result(crate::inspect::run(&self.path, json))
     }
 }

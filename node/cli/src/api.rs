@@ -13,25 +13,25 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_TYPE};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use strongroom_base::{environment::Environment, errors::chain};
-use strongroom_client::{Client, ClientError, Proxies};
+use strongroom_base::{environment::Environment, errors::format_chain};
+use strongroom_client::{HttpClient, HttpClientError, OutboundProxies};
 use tokio::{runtime::Runtime, sync::mpsc::Receiver};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-pub(super) use self::settings::{switch, timeout};
-use self::{preview::Preview, settings::Settings};
-use super::{Failure, token};
+pub(super) use self::settings::{bool_variable, client_timeout};
+use self::{preview::RequestPreview, settings::CliClientSettings};
+use super::{CliError, token_storage};
 use crate::connection::ServerOptions;
 
-const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
-const WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
+const NAMESPACE_HEADER: HeaderName = HeaderName::from_static("x-vault-namespace");
+const WRAP_TTL_HEADER: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 
 /// How often an upload reports its progress.
-const TICK: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What may stand in a path as it is (RFC 3986 `pchar`, and the slash).
-const PATH: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -52,31 +52,31 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/');
 
 /// Characters that are percent-encoded in a name or value of a query.
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
+const QUERY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
 
 /// A server to talk to.
-pub struct Api {
-    client: Client,
+pub struct CliClient {
+    client: HttpClient,
     runtime: Runtime,
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
     /// Least time between two requests: `VAULT_RATE_LIMIT`.
-    spacing: Duration,
-    last_sent: Option<Instant>,
+    min_request_interval: Duration,
+    last_sent_at: Option<Instant>,
     /// Do not send; print the `preview`.
-    pub only_show: bool,
-    preview: Preview,
+    pub preview_only: bool,
+    preview: RequestPreview,
 }
 
 /// Why a request has no useful answer.
 #[derive(Debug)]
-pub enum ApiError {
+pub enum CliRequestError {
     /// There is no answer.
     Client {
         method: Method,
         url: String,
-        source: ClientError,
+        source: HttpClientError,
     },
     /// The server refused.
     Status {
@@ -90,10 +90,10 @@ pub enum ApiError {
     /// The body is not JSON.
     NotJson { url: String },
     /// Not sent: `-output-curl-string` or `-output-policy`.
-    Shown(String),
+    Preview(String),
 }
 
-impl std::fmt::Display for ApiError {
+impl std::fmt::Display for CliRequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Client {
@@ -107,7 +107,7 @@ impl std::fmt::Display for ApiError {
                     f,
                     "{}{rest} {url:?}: {}",
                     first.to_ascii_uppercase(),
-                    chain(source)
+                    format_chain(source)
                 )
             }
             Self::Status {
@@ -130,26 +130,26 @@ impl std::fmt::Display for ApiError {
                         f.write_str(&lines.join("\n"))
                     }
                     None => {
-                        let shown: String =
+                        let excerpt: String =
                             String::from_utf8_lossy(body).chars().take(1000).collect();
-                        write!(f, "Raw Message:\n\n{shown}")
+                        write!(f, "Raw Message:\n\n{excerpt}")
                     }
                 }
             }
             Self::NotJson { url } => write!(f, "the response from {url} is not JSON"),
-            Self::Shown(line) => f.write_str(line),
+            Self::Preview(line) => f.write_str(line),
         }
     }
 }
 
-impl ApiError {
+impl CliRequestError {
     /// The failure of a command: `what` goes before the text, as `Error reading x: …`.
-    pub fn during(self, what: &str) -> Failure {
+    pub fn with_context(self, context: &str) -> CliError {
         match self {
-            Self::Shown(line) => Failure::Shown(line),
+            Self::Preview(line) => CliError::Preview(line),
             Self::Client { .. } | Self::Status { .. } | Self::NotJson { .. } => {
-                let gap = if what.is_empty() { "" } else { ": " };
-                Failure::Remote(format!("{what}{gap}{self}"))
+                let separator = if context.is_empty() { "" } else { ": " };
+                CliError::Remote(format!("{context}{separator}{self}"))
             }
         }
     }
@@ -158,38 +158,38 @@ impl ApiError {
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Status { status, .. } => Some(*status),
-            Self::Client { .. } | Self::NotJson { .. } | Self::Shown(_) => None,
+            Self::Client { .. } | Self::NotJson { .. } | Self::Preview(_) => None,
         }
     }
 }
 
-impl Api {
+impl CliClient {
     /// The server that flags and environment name.
     ///
     /// # Errors
     /// A setting that cannot be used.
-    pub fn new(given: &ServerOptions, environment: &Environment) -> Result<Self, Failure> {
-        let settings = Settings::read(given, environment)?;
-        let token = token::current(environment)
-            .map_err(|error| Failure::Remote(format!("error getting the token: {error}")))?;
+    pub fn new(options: &ServerOptions, environment: &Environment) -> Result<Self, CliError> {
+        let settings = CliClientSettings::resolve(options, environment)?;
+        let token = token_storage::load(environment)
+            .map_err(|error| CliError::Remote(format!("error getting the token: {error}")))?;
         Ok(Self {
             client: settings.client,
-            runtime: runtime()?,
+            runtime: new_runtime()?,
             address: settings.address,
             token,
             headers: settings.headers,
-            spacing: settings.spacing,
-            last_sent: None,
-            only_show: given.output_curl_string || given.output_policy,
+            min_request_interval: settings.min_request_interval,
+            last_sent_at: None,
+            preview_only: options.output_curl_string || options.output_policy,
             preview: settings.preview,
         })
     }
 
     /// The same server and token, for another thread.
-    pub fn try_clone(&self) -> Result<Self, Failure> {
+    pub fn try_clone(&self) -> Result<Self, CliError> {
         Ok(Self {
             client: self.client.clone(),
-            runtime: runtime()?,
+            runtime: new_runtime()?,
             address: self.address.clone(),
             token: self.token.clone(),
             headers: self.headers.clone(),
@@ -199,7 +199,7 @@ impl Api {
     }
 
     /// Connects through `proxies` from now on.
-    pub fn set_proxies(&mut self, proxies: Proxies) {
+    pub fn set_proxies(&mut self, proxies: OutboundProxies) {
         self.client.set_proxies(proxies);
     }
 
@@ -219,29 +219,29 @@ impl Api {
     }
 
     /// Sends no token from now on.
-    pub(crate) fn without_token(&mut self) {
+    pub(crate) fn clear_token(&mut self) {
         self.token = None;
     }
 
     /// Asks for answers as they are from now on, whatever `-wrap-ttl` says.
-    pub fn without_wrapping(&mut self) {
-        self.headers.remove(WRAP_TTL);
+    pub fn disable_wrapping(&mut self) {
+        self.headers.remove(WRAP_TTL_HEADER);
     }
 
     /// Sends requests to the root namespace from now on, whatever `-namespace` says.
-    pub(crate) fn without_namespace(&mut self) {
-        self.headers.remove(NAMESPACE);
+    pub(crate) fn clear_namespace(&mut self) {
+        self.headers.remove(NAMESPACE_HEADER);
     }
 
     /// Lets the node respond to reads from its own state, without a leader.
-    pub(crate) fn allow_stale(&mut self) {
+    pub(crate) fn allow_stale_reads(&mut self) {
         let stale = HeaderValue::from_static("stale");
         self.headers.insert("x-strongroom-consistency", stale);
     }
 
     /// Does not send anything again.
-    pub(crate) fn without_retries(&mut self) {
-        self.client.set_retries(0);
+    pub(crate) fn disable_retries(&mut self) {
+        self.client.set_max_retries(0);
     }
 
     /// The server that is asked.
@@ -250,18 +250,19 @@ impl Api {
     }
 
     /// `GET`.
-    pub fn get(&mut self, path: &str) -> Result<Option<Value>, ApiError> {
+    pub fn get(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
         self.call(Method::GET, path, None)
     }
 
     /// `GET`s what is needed to make the request that the command is about: sent even if that one is not, and not wrapped.
-    pub fn prepare(&mut self, path: &str) -> Result<Option<Value>, ApiError> {
-        let only_show = std::mem::take(&mut self.only_show);
-        let wrapping = self.headers.remove(WRAP_TTL);
-        let answer = self.get(path);
-        self.only_show = only_show;
-        self.headers.extend(wrapping.map(|ttl| (WRAP_TTL, ttl)));
-        answer
+    pub fn get_preflight(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
+        let preview_only = std::mem::take(&mut self.preview_only);
+        let wrap_ttl = self.headers.remove(WRAP_TTL_HEADER);
+        let response = self.get(path);
+        self.preview_only = preview_only;
+        self.headers
+            .extend(wrap_ttl.map(|ttl| (WRAP_TTL_HEADER, ttl)));
+        response
     }
 
     /// `path` is below `/v1/` and not yet encoded. `None`: success without a body.
@@ -270,70 +271,74 @@ impl Api {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Option<Value>, ApiError> {
-        self.send(method, &encode(path), body)
+    ) -> Result<Option<Value>, CliRequestError> {
+        self.send_json(method, &encode_path(path), body)
     }
 
     /// With a query and no body.
-    pub fn ask(
+    pub fn call_with_query(
         &mut self,
         method: Method,
         path: &str,
         query: &[(String, String)],
-    ) -> Result<Option<Value>, ApiError> {
-        self.send(method, &target(path, query), None)
+    ) -> Result<Option<Value>, CliRequestError> {
+        self.send_json(method, &request_target(path, query), None)
     }
 
-    fn send(
+    fn send_json(
         &mut self,
         method: Method,
         target: &str,
         body: Option<&Value>,
-    ) -> Result<Option<Value>, ApiError> {
-        let body = self.exchange(method, target, body)?;
+    ) -> Result<Option<Value>, CliRequestError> {
+        let body = self.send_raw(method, target, body)?;
         if body.iter().all(u8::is_ascii_whitespace) {
             return Ok(None);
         }
         serde_json::from_slice(&body)
             .map(Some)
-            .map_err(|_| ApiError::NotJson {
+            .map_err(|_| CliRequestError::NotJson {
                 url: self.url(target),
             })
     }
 
     /// The body of a successful response.
-    fn exchange(
+    fn send_raw(
         &mut self,
         method: Method,
         target: &str,
         body: Option<&Value>,
-    ) -> Result<Bytes, ApiError> {
+    ) -> Result<Bytes, CliRequestError> {
         let url = self.url(target);
         let body = body.map(Value::to_string);
-        if self.only_show {
-            let data = body.as_deref().map(preview::Data::Json);
-            return Err(self.show(&method, target, data));
+        if self.preview_only {
+            let data = body.as_deref().map(preview::PreviewBody::Json);
+            return Err(self.preview_request(&method, target, data));
         }
-        let failed = |source| ApiError::Client {
+        let client_error = |source| CliRequestError::Client {
             method: method.clone(),
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&method).map_err(failed)?;
+        let headers = self.request_headers(&method).map_err(client_error)?;
         let bytes = Bytes::from(body.unwrap_or_default());
-        if let Some(last) = self.last_sent {
-            std::thread::sleep(self.spacing.saturating_sub(last.elapsed()));
+        if let Some(last) = self.last_sent_at {
+            std::thread::sleep(self.min_request_interval.saturating_sub(last.elapsed()));
         }
-        self.last_sent = Some(Instant::now());
+        self.last_sent_at = Some(Instant::now());
         let sending = Box::pin(self.client.send(&method, &url, &headers, &bytes));
-        let response = self.runtime.block_on(sending).map_err(failed)?;
+        let response = self.runtime.block_on(sending).map_err(client_error)?;
         let body = response.body().clone();
-        succeeded(method, url, response).map(|()| body)
+        check_status(method, url, response).map(|()| body)
     }
 
     /// `GET`s a body that need not be JSON.
-    pub fn get_raw(&mut self, path: &str, query: &[(String, String)]) -> Result<Bytes, ApiError> {
-        self.exchange(Method::GET, &target(path, query), None)
+    pub fn get_raw(
+        &mut self,
+        path: &str,
+        query: &[(String, String)],
+    ) -> Result<Bytes, CliRequestError> {
+        self.send_raw(Method::GET, &request_target(path, query), None)
     }
 
     /// `GET`s a stream into `sink`, until the server ends it or `stop` is cancelled.
@@ -343,21 +348,23 @@ impl Api {
         query: &[(String, String)],
         sink: &mut dyn Write,
         stop: &CancellationToken,
-    ) -> Result<(), ApiError> {
-        let target = target(path, query);
-        if self.only_show {
-            return Err(self.show(&Method::GET, &target, None));
+    ) -> Result<(), CliRequestError> {
+        let target = request_target(path, query);
+        if self.preview_only {
+            return Err(self.preview_request(&Method::GET, &target, None));
         }
         let url = self.url(&target);
-        let failed = |source| ApiError::Client {
+        let client_error = |source| CliRequestError::Client {
             method: Method::GET,
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&Method::GET).map_err(failed)?;
+        let headers = self.request_headers(&Method::GET).map_err(client_error)?;
         let receiving = Box::pin(self.client.tail(&url, &headers, sink));
         match self.runtime.block_on(stop.run_until_cancelled(receiving)) {
-            Some(response) => succeeded(Method::GET, url.clone(), response.map_err(failed)?),
+            Some(response) => {
+                check_status(Method::GET, url.clone(), response.map_err(client_error)?)
+            }
             None => Ok(()),
         }
     }
@@ -367,80 +374,92 @@ impl Api {
     }
 
     /// `GET`s something of any length into `sink`.
-    pub(crate) fn download(&mut self, path: &str, sink: &mut dyn Write) -> Result<(), ApiError> {
-        let url = format!("{}/v1/{}", self.address, encode(path));
-        let failed = |source| ApiError::Client {
+    pub(crate) fn download(
+        &mut self,
+        path: &str,
+        sink: &mut dyn Write,
+    ) -> Result<(), CliRequestError> {
+        let url = format!("{}/v1/{}", self.address, encode_path(path));
+        let client_error = |source| CliRequestError::Client {
             method: Method::GET,
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&Method::GET).map_err(failed)?;
+        let headers = self.request_headers(&Method::GET).map_err(client_error)?;
         let receiving = Box::pin(self.client.download(&url, &headers, sink));
-        let response = self.runtime.block_on(receiving).map_err(failed)?;
-        succeeded(Method::GET, url.clone(), response)
+        let response = self.runtime.block_on(receiving).map_err(client_error)?;
+        check_status(Method::GET, url.clone(), response)
     }
 
     /// `POST`s a file to `target`, an encoded path with its query, and returns the response.
-    pub fn upload(&mut self, target: &str, file: &Path) -> Result<http::Response<Bytes>, ApiError> {
+    pub fn upload(
+        &mut self,
+        target: &str,
+        file: &Path,
+    ) -> Result<http::Response<Bytes>, CliRequestError> {
         let url = format!("{}/v1/{target}", self.address);
-        if self.only_show {
-            return Err(self.show(&Method::POST, target, Some(preview::Data::File(file))));
+        if self.preview_only {
+            return Err(self.preview_request(
+                &Method::POST,
+                target,
+                Some(preview::PreviewBody::File(file)),
+            ));
         }
-        let failed = |source| ApiError::Client {
+        let client_error = |source| CliRequestError::Client {
             method: Method::POST,
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&Method::POST).map_err(failed)?;
+        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
         let sending = Box::pin(self.client.upload(&url, &headers, file));
-        let response = self.runtime.block_on(sending).map_err(failed)?;
-        succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
+        let response = self.runtime.block_on(sending).map_err(client_error)?;
+        check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
-    /// As [`Api::upload`], for a stream that `open` starts on the runtime. Calls `tick` regularly and at the end.
+    /// As [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls `tick` regularly and at the end.
     pub(crate) fn upload_stream(
         &mut self,
         target: &str,
         open: &(dyn Fn() -> Receiver<std::io::Result<Bytes>> + Sync),
-        tick: &mut dyn FnMut(),
-    ) -> Result<http::Response<Bytes>, ApiError> {
+        on_progress: &mut dyn FnMut(),
+    ) -> Result<http::Response<Bytes>, CliRequestError> {
         let url = self.url(target);
-        let failed = |source| ApiError::Client {
+        let client_error = |source| CliRequestError::Client {
             method: Method::POST,
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&Method::POST).map_err(failed)?;
+        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
         let mut sending = Box::pin(self.client.upload_stream(&url, &headers, open));
         let response = self.runtime.block_on(async {
             loop {
-                let outcome = tokio::time::timeout(TICK, &mut sending).await;
-                tick();
+                let outcome = tokio::time::timeout(PROGRESS_INTERVAL, &mut sending).await;
+                on_progress();
                 if let Ok(response) = outcome {
                     break response;
                 }
             }
         });
-        let response = response.map_err(failed)?;
-        succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
+        let response = response.map_err(client_error)?;
+        check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
     /// `POST`s `body` as it is, without copying it, and returns the body of the response.
-    pub fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, ApiError> {
-        let url = self.url(&encode(path));
-        let failed = |source| ApiError::Client {
+    pub fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, CliRequestError> {
+        let url = self.url(&encode_path(path));
+        let client_error = |source| CliRequestError::Client {
             method: Method::POST,
             url: url.clone(),
             source,
         };
-        let headers = self.request_headers(&Method::POST).map_err(failed)?;
+        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
         let sending = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
-        let response = self.runtime.block_on(sending).map_err(failed)?;
+        let response = self.runtime.block_on(sending).map_err(client_error)?;
         let body = response.body().clone();
-        succeeded(Method::POST, url, response).map(|()| body)
+        check_status(Method::POST, url, response).map(|()| body)
     }
 
-    fn request_headers(&self, method: &Method) -> Result<HeaderMap, ClientError> {
+    fn request_headers(&self, method: &Method) -> Result<HeaderMap, HttpClientError> {
         let mut headers = self.headers.clone();
         headers.insert("x-vault-request", HeaderValue::from_static("true"));
         if *method == Method::PATCH {
@@ -448,7 +467,8 @@ impl Api {
             headers.insert(CONTENT_TYPE, merge);
         }
         if let Some(token) = &self.token {
-            let mut value = HeaderValue::from_str(token).map_err(|_| ClientError::Token)?;
+            let mut value =
+                HeaderValue::from_str(token).map_err(|_| HttpClientError::InvalidToken)?;
             value.set_sensitive(true);
             headers.insert("x-vault-token", value);
         }
@@ -456,20 +476,24 @@ impl Api {
     }
 }
 
-pub(super) fn runtime() -> Result<Runtime, Failure> {
+pub(super) fn new_runtime() -> Result<Runtime, CliError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::Remote(format!("the runtime could not be started: {error}")))
+        .map_err(|error| CliError::Remote(format!("the runtime could not be started: {error}")))
 }
 
-fn succeeded(method: Method, url: String, response: http::Response<Bytes>) -> Result<(), ApiError> {
+fn check_status(
+    method: Method,
+    url: String,
+    response: http::Response<Bytes>,
+) -> Result<(), CliRequestError> {
     let (status, body) = (response.status(), response.into_body());
     if status.is_success() {
         return Ok(());
     }
-    Err(ApiError::Status {
-        errors: errors_of(&body),
+    Err(CliRequestError::Status {
+        errors: parse_errors(&body),
         method,
         url,
         status,
@@ -478,26 +502,26 @@ fn succeeded(method: Method, url: String, response: http::Response<Bytes>) -> Re
 }
 
 /// The encoded path with its query.
-fn target(path: &str, query: &[(String, String)]) -> String {
-    let escaped = |text: &str| utf8_percent_encode(text, QUERY).to_string();
+fn request_target(path: &str, query: &[(String, String)]) -> String {
+    let escape = |text: &str| utf8_percent_encode(text, QUERY_ENCODE_SET).to_string();
     let query: Vec<String> = query
         .iter()
-        .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))
+        .map(|(name, value)| format!("{}={}", escape(name), escape(value)))
         .collect();
-    let mark = if query.is_empty() { "" } else { "?" };
-    format!("{}{mark}{}", encode(path), query.join("&"))
+    let separator = if query.is_empty() { "" } else { "?" };
+    format!("{}{separator}{}", encode_path(path), query.join("&"))
 }
 
-fn encode(path: &str) -> String {
-    utf8_percent_encode(path, PATH).to_string()
+fn encode_path(path: &str) -> String {
+    utf8_percent_encode(path, PATH_ENCODE_SET).to_string()
 }
 
-fn errors_of(body: &[u8]) -> Option<Vec<String>> {
+fn parse_errors(body: &[u8]) -> Option<Vec<String>> {
     let parsed: Value = serde_json::from_slice(body).ok()?;
     let errors = parsed.get("errors")?.as_array()?;
-    let texts = errors.iter().map(|error| match error.as_str() {
+    let messages = errors.iter().map(|error| match error.as_str() {
         Some(text) => text.to_owned(),
         None => error.to_string(),
     });
-    Some(texts.collect())
+    Some(messages.collect())
 }

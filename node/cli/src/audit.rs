@@ -13,25 +13,25 @@ use serde_json::{Value, json};
 use strongroom_core::audit;
 
 use super::{
-    Context, Failure,
-    logical::{pairs, sanitize},
-    options::{OnServer, Run, WithFormat},
-    output::{Format, Ordered, plain, table},
-    secret,
+    CliError, CommandContext,
+    logical::{parse_pairs, sanitize_path},
+    options::{RunCommand, WithFormat, WithServer},
+    output::{OrderedObject, OutputFormat, display_value, render_table},
+    response,
 };
 
 /// `audit …`.
 #[derive(Subcommand)]
-pub enum Audit {
+pub enum AuditCommand {
     /// Disable an audit device.
-    Disable(OnServer<Disable>),
+    Disable(WithServer<AuditDisableCommand>),
     /// Enable an audit device.
     #[command(
         after_help = "Example:\n  $ strongroom audit enable file file_path=/var/log/strongroom/audit.log"
     )]
-    Enable(OnServer<Enable>),
+    Enable(WithServer<AuditEnableCommand>),
     /// List enabled audit devices.
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<AuditListCommand>>),
     /// Verify the integrity of audit log files.
     ///
     /// Pass the files of one device on one node, oldest first. No server or key is required. The exit code is 0 if no record is missing or
@@ -39,11 +39,11 @@ pub enum Audit {
     #[command(
         after_help = "Example:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log"
     )]
-    Verify(Verify),
+    Verify(AuditVerifyCommand),
 }
 
-impl Run for Audit {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AuditCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Disable(command) => command.run(cx),
             Self::Enable(command) => command.run(cx),
@@ -55,17 +55,17 @@ impl Run for Audit {
 
 /// `audit disable`.
 #[derive(Args)]
-pub struct Disable {
+pub struct AuditDisableCommand {
     /// Path of the audit device, as "audit list" shows it.
     path: String,
 }
 
-impl Run for Disable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
+impl RunCommand for AuditDisableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
         cx.api()?
             .call(Method::DELETE, &format!("sys/audit/{path}"), None)
-            .map_err(|error| error.during("Error disabling audit device"))?;
+            .map_err(|error| error.with_context("Error disabling audit device"))?;
         cx.print(&format!(
             "Success! Disabled audit device (if it was enabled) at: {path}/\n"
         ))
@@ -74,7 +74,7 @@ impl Run for Disable {
 
 /// `audit enable`.
 #[derive(Args)]
-pub struct Enable {
+pub struct AuditEnableCommand {
     /// Description of the audit device.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -92,19 +92,19 @@ pub struct Enable {
     data: Vec<String>,
 }
 
-impl Run for Enable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AuditEnableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let kind = self.kind.trim();
-        let path = sanitize(self.path.as_deref().unwrap_or(kind));
+        let path = sanitize_path(self.path.as_deref().unwrap_or(kind));
         let body = json!({
             "type": kind,
             "description": self.description.unwrap_or_default(),
-            "options": pairs(cx, &self.data)?,
+            "options": parse_pairs(cx, &self.data)?,
             "local": self.local,
         });
         cx.api()?
             .call(Method::PUT, &format!("sys/audit/{path}"), Some(&body))
-            .map_err(|error| error.during("Error enabling audit device"))?;
+            .map_err(|error| error.with_context("Error enabling audit device"))?;
         cx.print(&format!(
             "Success! Enabled the {kind} audit device at: {path}/\n"
         ))
@@ -113,63 +113,68 @@ impl Run for Enable {
 
 /// `audit list`.
 #[derive(Args)]
-pub struct List {
+pub struct AuditListCommand {
     /// Print the options of each device.
     #[arg(long)]
     detailed: bool,
 }
 
 /// Vault's order.
-const FIELDS: &[&str] = &["type", "description", "options", "local", "path"];
+const DEVICE_FIELDS: &[&str] = &["type", "description", "options", "local", "path"];
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
+impl RunCommand for AuditListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = cx
             .api()?
             .get("sys/audit")
-            .map_err(|error| error.during("Error listing audits"))?
+            .map_err(|error| error.with_context("Error listing audits"))?
             .unwrap_or_default();
-        let devices: BTreeMap<&String, &Value> = answer
+        let devices: BTreeMap<&String, &Value> = response
             .get("data")
             .and_then(Value::as_object)
             .into_iter()
             .flatten()
             .collect();
-        if cx.format != Format::Table {
-            let devices: BTreeMap<&String, Ordered> = devices
+        if cx.format != OutputFormat::Table {
+            let devices: BTreeMap<&String, OrderedObject> = devices
                 .into_iter()
-                .map(|(path, device)| (path, Ordered::pick(device, FIELDS)))
+                .map(|(path, device)| (path, OrderedObject::pick(device, DEVICE_FIELDS)))
                 .collect();
-            return secret::print_structured(cx, &devices);
+            return response::print_structured(cx, &devices);
         }
         if devices.is_empty() {
             cx.print("No audit devices are enabled.\n")?;
-            return Err(Failure::Quiet(2));
+            return Err(CliError::ExitCode(2));
         }
-        let shown = if self.detailed { 5 } else { 3 };
+        let column_count = if self.detailed { 5 } else { 3 };
         let headings = ["Path", "Type", "Description", "Replication", "Options"];
         let mut rows = vec![
             headings
                 .into_iter()
-                .take(shown)
+                .take(column_count)
                 .map(str::to_owned)
                 .collect(),
         ];
         for (path, device) in devices {
-            rows.push(row(path, device).into_iter().take(shown).collect());
+            rows.push(
+                device_row(path, device)
+                    .into_iter()
+                    .take(column_count)
+                    .collect(),
+            );
         }
-        cx.print(&table(&rows))
+        cx.print(&render_table(&rows))
     }
 }
 
-fn row(path: &str, device: &Value) -> [String; 5] {
-    let field = |name: &str| device.get(name).map_or_else(String::new, plain);
+fn device_row(path: &str, device: &Value) -> [String; 5] {
+    let field = |name: &str| device.get(name).map_or_else(String::new, display_value);
     let is_local = device.get("local") == Some(&Value::Bool(true));
     let options = device.get("options").and_then(Value::as_object);
     let options: Vec<String> = options
         .into_iter()
         .flatten()
-        .map(|(name, value)| format!("{name}={}", plain(value)))
+        .map(|(name, value)| format!("{name}={}", display_value(value)))
         .collect();
     [
         path.to_owned(),
@@ -182,28 +187,28 @@ fn row(path: &str, device: &Value) -> [String; 5] {
 
 /// `audit verify`.
 #[derive(Args)]
-pub struct Verify {
+pub struct AuditVerifyCommand {
     /// Files of one audit device on one node, oldest first.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 }
 
-impl Run for Verify {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let unreadable = |error: io::Error| Failure::Local(error.to_string());
+impl RunCommand for AuditVerifyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let read_error = |error: io::Error| CliError::Local(error.to_string());
         let mut files = Vec::new();
         for path in &self.files {
             let name = path.display().to_string();
             let file = File::open(path)
-                .map_err(|error| Failure::Local(format!("Error opening {name}: {error}")))?;
+                .map_err(|error| CliError::Local(format!("Error opening {name}: {error}")))?;
             files.push((name, BufReader::new(file)));
         }
-        let report = audit::verify(files).map_err(unreadable)?;
+        let report = audit::verify(files).map_err(read_error)?;
         cx.print(&format!("{report}\n"))?;
-        if report.is_whole() {
+        if report.is_intact() {
             Ok(())
         } else {
-            Err(Failure::Quiet(2))
+            Err(CliError::ExitCode(2))
         }
     }
 }

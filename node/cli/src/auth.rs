@@ -4,45 +4,48 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    logical::sanitize,
+    CliError, CommandContext,
+    logical::sanitize_path,
     login,
-    mounts::{self, Changes, Kind, Listing, NewMount, OldMount, Route},
-    options::{OnServer, Run, WithFormat, given},
+    mounts::{
+        self, DisableMountArgs, EnableMountArgs, ListMountsArgs, MountCommandKind, MoveMountArgs,
+        TuneMountArgs,
+    },
+    options::{RunCommand, WithFormat, WithServer, flags_to_body},
 };
-use crate::flag_values::duration;
+use crate::flag_values::validate_duration;
 
 /// `auth …`.
 #[derive(Subcommand)]
-pub enum Auth {
+pub enum AuthCommand {
     /// Disable an auth method and revoke all tokens that it issued.
     #[command(after_help = "Example:\n  $ strongroom auth disable userpass/")]
-    Disable(OnServer<Disable>),
+    Disable(WithServer<AuthDisableCommand>),
     /// Enable an auth method.
     #[command(after_help = "Example:\n  $ strongroom auth enable -path=people userpass")]
-    Enable(OnServer<Enable>),
+    Enable(WithServer<AuthEnableCommand>),
     /// Print login instructions for an auth method.
     #[command(
         after_help = "Example:\n  $ strongroom auth help userpass\n  $ strongroom auth help people/"
     )]
-    Help(OnServer<Help>),
+    Help(WithServer<AuthHelpCommand>),
     /// List enabled auth methods.
     #[command(after_help = "Example:\n  $ strongroom auth list -detailed")]
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<AuthListCommand>>),
     /// Move an auth method to another path.
     ///
     /// Its configuration is kept, and the tokens that it issued are revoked.
     #[command(after_help = "Example:\n  $ strongroom auth move userpass/ people/")]
-    Move(OnServer<Move>),
+    Move(WithServer<AuthMoveCommand>),
     /// Change the settings of an auth method.
     ///
     /// Omitted settings are unchanged.
     #[command(after_help = "Example:\n  $ strongroom auth tune -default-lease-ttl=1h userpass/")]
-    Tune(OnServer<Tune>),
+    Tune(WithServer<AuthTuneCommand>),
 }
 
-impl Run for Auth {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AuthCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Disable(command) => command.run(cx),
             Self::Enable(command) => command.run(cx),
@@ -56,100 +59,100 @@ impl Run for Auth {
 
 /// `auth disable`.
 #[derive(Args)]
-pub struct Disable {
+pub struct AuthDisableCommand {
     #[command(flatten)]
-    old: OldMount,
+    old: DisableMountArgs,
 }
 
-impl Run for Disable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::disable(cx, Kind::Auth, &self.old)
+impl RunCommand for AuthDisableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::disable(cx, MountCommandKind::Auth, &self.old)
     }
 }
 
 /// `auth enable`.
 #[derive(Args)]
-pub struct Enable {
+pub struct AuthEnableCommand {
     #[command(flatten)]
-    new: NewMount,
+    new: EnableMountArgs,
     /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
 }
 
-impl Run for Enable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let more = given(&json!({ "token_type": self.token_type }));
-        mounts::enable(cx, Kind::Auth, self.new, more)
+impl RunCommand for AuthEnableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let auth_config = flags_to_body(&json!({ "token_type": self.token_type }));
+        mounts::enable(cx, MountCommandKind::Auth, self.new, auth_config)
     }
 }
 
 /// `auth help`.
 #[derive(Args)]
-pub struct Help {
+pub struct AuthHelpCommand {
     /// Type of an auth method, or the path where one is enabled.
     #[arg(value_name = "TYPE | PATH")]
     named: String,
 }
 
-impl Run for Help {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AuthHelpCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         if let Some(text) = login::usage(&self.named) {
             return cx.print(&text);
         }
-        let path = format!("{}/", sanitize(&self.named));
-        let answer = cx
+        let path = format!("{}/", sanitize_path(&self.named));
+        let response = cx
             .api()?
             .get("sys/auth")
-            .map_err(|error| error.during("Error listing auth methods"))?
+            .map_err(|error| error.with_context("Error listing auth methods"))?
             .unwrap_or_default();
-        let mount = answer.get("data").and_then(|mounts| mounts.get(&path));
+        let mount = response.get("data").and_then(|mounts| mounts.get(&path));
         let Some(kind) = mount
             .and_then(|mount| mount.get("type"))
             .and_then(Value::as_str)
         else {
-            return Err(Failure::Local(format!(
+            return Err(CliError::Local(format!(
                 "No auth method available on the server at {path:?}"
             )));
         };
         match login::usage(kind) {
             Some(text) => cx.print(&text),
-            None => Err(login::unknown(kind)),
+            None => Err(login::unknown_method_error(kind)),
         }
     }
 }
 
 /// `auth list`.
 #[derive(Args)]
-pub struct List {
+pub struct AuthListCommand {
     #[command(flatten)]
-    listing: Listing,
+    listing: ListMountsArgs,
 }
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::list(cx, Kind::Auth, &self.listing)
+impl RunCommand for AuthListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::list(cx, MountCommandKind::Auth, &self.listing)
     }
 }
 
 /// `auth move`.
 #[derive(Args)]
-pub struct Move {
+pub struct AuthMoveCommand {
     #[command(flatten)]
-    route: Route,
+    route: MoveMountArgs,
 }
 
-impl Run for Move {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::relocate(cx, Kind::Auth, &self.route)
+impl RunCommand for AuthMoveCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::remount(cx, MountCommandKind::Auth, &self.route)
     }
 }
 
 /// `auth tune`.
 #[derive(Args)]
-pub struct Tune {
+pub struct AuthTuneCommand {
     #[command(flatten)]
-    changes: Changes,
+    changes: TuneMountArgs,
     /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
@@ -157,28 +160,28 @@ pub struct Tune {
     #[arg(long, value_name = "NUMBER")]
     user_lockout_threshold: Option<u64>,
     /// How long a lockout lasts.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     user_lockout_duration: Option<String>,
     /// Time without a failed login after which the failure counter is reset.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     user_lockout_counter_reset_duration: Option<String>,
     /// Disable user lockout.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     user_lockout_disable: Option<bool>,
 }
 
-impl Run for Tune {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let lockout = given(&json!({
+impl RunCommand for AuthTuneCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let lockout = flags_to_body(&json!({
             "lockout_threshold": self.user_lockout_threshold.map(|number| number.to_string()),
             "lockout_duration": self.user_lockout_duration,
             "lockout_counter_reset_duration": self.user_lockout_counter_reset_duration,
             "lockout_disable": self.user_lockout_disable,
         }));
-        let more = given(&json!({
+        let auth_config = flags_to_body(&json!({
             "token_type": self.token_type,
             "user_lockout_config": lockout,
         }));
-        mounts::tune(cx, Kind::Auth, self.changes, more)
+        mounts::tune(cx, MountCommandKind::Auth, self.changes, auth_config)
     }
 }

@@ -6,36 +6,36 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{
-    Context, Failure,
-    options::{DrToken, OnServer, Run, WithFormat, given},
-    output::{Format, Ordered, key_values, plain},
-    secret,
+    CliError, CommandContext,
+    options::{DrTokenArgs, RunCommand, WithFormat, WithServer, flags_to_body},
+    output::{OrderedObject, OutputFormat, display_value, render_key_values},
+    response,
 };
 
-const CONFIGURATION: &str = "sys/storage/raft/autopilot/configuration";
+const CONFIGURATION_PATH: &str = "sys/storage/raft/autopilot/configuration";
 
 /// `operator raft autopilot …`.
 #[derive(Subcommand)]
-pub enum Autopilot {
+pub enum AutopilotCommand {
     /// Print the autopilot configuration.
     ///
     /// It controls when nodes are promoted to voters, count as healthy, and are removed as dead.
-    GetConfig(OnServer<WithFormat<GetConfig>>),
+    GetConfig(WithServer<WithFormat<AutopilotGetConfigCommand>>),
     /// Change the autopilot configuration.
     ///
     /// Omitted settings are unchanged.
     #[command(
         after_help = "Example:\n  $ strongroom operator raft autopilot set-config -cleanup-dead-servers=true -min-quorum=3"
     )]
-    SetConfig(OnServer<SetConfig>),
+    SetConfig(WithServer<AutopilotSetConfigCommand>),
     /// Print the health of each node and the cluster's failure tolerance.
     ///
     /// The state comes from the leader, whichever node receives the request.
-    State(OnServer<WithFormat<State>>),
+    State(WithServer<WithFormat<AutopilotStateCommand>>),
 }
 
-impl Run for Autopilot {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AutopilotCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::GetConfig(command) => command.run(cx),
             Self::SetConfig(command) => command.run(cx),
@@ -45,9 +45,9 @@ impl Run for Autopilot {
 }
 
 /// The object under `data`, or the answer itself.
-fn data(answer: &Value) -> Value {
-    let inner = answer.get("data").filter(|data| data.is_object());
-    inner.unwrap_or(answer).clone()
+fn response_data(response: &Value) -> Value {
+    let inner = response.get("data").filter(|data| data.is_object());
+    inner.unwrap_or(response).clone()
 }
 
 /// Vault's order and headings.
@@ -66,34 +66,36 @@ const CONFIG_FIELDS: &[(&str, &str)] = &[
 
 /// `operator raft autopilot get-config`.
 #[derive(Args)]
-pub struct GetConfig {
+pub struct AutopilotGetConfigCommand {
     #[command(flatten)]
-    dr_token: DrToken,
+    dr_token: DrTokenArgs,
 }
 
-impl Run for GetConfig {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = self
+impl RunCommand for AutopilotGetConfigCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = self
             .dr_token
             .api(cx)?
-            .get(CONFIGURATION)
-            .map_err(|error| error.during("Error getting the autopilot configuration"))?
+            .get(CONFIGURATION_PATH)
+            .map_err(|error| error.with_context("Error getting the autopilot configuration"))?
             .unwrap_or_default();
-        let config = data(&answer);
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &config);
+        let config = response_data(&response);
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &config);
         }
         let rows: Vec<(String, String)> = CONFIG_FIELDS
             .iter()
-            .filter_map(|(name, heading)| Some(((*heading).to_owned(), plain(config.get(*name)?))))
+            .filter_map(|(name, heading)| {
+                Some(((*heading).to_owned(), display_value(config.get(*name)?)))
+            })
             .collect();
-        cx.print(&key_values(&rows))
+        cx.print(&render_key_values(&rows))
     }
 }
 
 /// `operator raft autopilot set-config`. Serialised it is the request's body.
 #[derive(Args, Serialize)]
-pub struct SetConfig {
+pub struct AutopilotSetConfigCommand {
     /// Remove dead nodes from the cluster automatically.
     #[arg(long, value_name = "BOOL")]
     cleanup_dead_servers: Option<bool>,
@@ -117,15 +119,15 @@ pub struct SetConfig {
     disable_upgrade_migration: Option<bool>,
     #[command(flatten)]
     #[serde(skip)]
-    dr_token: DrToken,
+    dr_token: DrTokenArgs,
 }
 
-impl Run for SetConfig {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for AutopilotSetConfigCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         self.dr_token
             .api(cx)?
-            .call(Method::PUT, CONFIGURATION, Some(&given(&self)))
-            .map_err(|error| error.during("Error updating the autopilot configuration"))?;
+            .call(Method::PUT, CONFIGURATION_PATH, Some(&flags_to_body(&self)))
+            .map_err(|error| error.with_context("Error updating the autopilot configuration"))?;
         Ok(())
     }
 }
@@ -152,45 +154,45 @@ const SERVER_FIELDS: &[(&str, &str, &str)] = &[
 
 /// `operator raft autopilot state`.
 #[derive(Args)]
-pub struct State {
+pub struct AutopilotStateCommand {
     #[command(flatten)]
-    dr_token: DrToken,
+    dr_token: DrTokenArgs,
 }
 
-impl Run for State {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = self
+impl RunCommand for AutopilotStateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = self
             .dr_token
             .api(cx)?
             .get("sys/storage/raft/autopilot/state")
-            .map_err(|error| error.during("Error checking autopilot state"))?
+            .map_err(|error| error.with_context("Error checking autopilot state"))?
             .unwrap_or_default();
-        let state = data(&answer);
-        if cx.format == Format::Table {
-            return cx.print(&state_text(&state));
+        let state = response_data(&response);
+        if cx.format == OutputFormat::Table {
+            return cx.print(&render_state(&state));
         }
-        secret::print_structured(cx, &state_fields(&state))
+        response::print_structured(cx, &state_fields(&state))
     }
 }
 
-fn state_fields(state: &Value) -> Ordered {
+fn state_fields(state: &Value) -> OrderedObject {
     let field = |name: &str| state.get(name).cloned().unwrap_or_default();
-    let mut servers = Ordered::default();
+    let mut servers = OrderedObject::default();
     for (name, server) in state
         .get("servers")
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
     {
-        let mut shown = Ordered::default();
-        for (wire, structured, _) in SERVER_FIELDS {
-            if let Some(value) = server.get(*wire).filter(|_| !structured.is_empty()) {
-                shown.push(structured, value.clone());
+        let mut server_fields = OrderedObject::default();
+        for (api_name, output_name, _) in SERVER_FIELDS {
+            if let Some(value) = server.get(*api_name).filter(|_| !output_name.is_empty()) {
+                server_fields.push(output_name, value.clone());
             }
         }
-        servers.push_ordered(name, shown);
+        servers.push_ordered(name, server_fields);
     }
-    let mut fields = Ordered::default();
+    let mut fields = OrderedObject::default();
     fields.push("Healthy", field("healthy"));
     fields.push("FailureTolerance", field("failure_tolerance"));
     fields.push_ordered("Servers", servers);
@@ -207,7 +209,7 @@ fn state_fields(state: &Value) -> Ordered {
 }
 
 /// As Vault lays it out: a heading, then what belongs to it three spaces further in.
-fn state_text(state: &Value) -> String {
+fn render_state(state: &Value) -> String {
     let mut text = String::new();
     let mut line = |indent: usize, heading: &str, value: &str| {
         let space = " ".repeat(indent);
@@ -223,10 +225,10 @@ fn state_text(state: &Value) -> String {
         let heading = format!("{heading}:");
         text.push_str(&format!("{space}{heading:<width$}{value}\n"));
     };
-    let field = |name: &str| state.get(name).map_or_else(String::new, plain);
+    let field = |name: &str| state.get(name).map_or_else(String::new, display_value);
     let list = |name: &str| -> Vec<String> {
         let names = state.get(name).and_then(Value::as_array);
-        names.into_iter().flatten().map(plain).collect()
+        names.into_iter().flatten().map(display_value).collect()
     };
     line(0, "Healthy", &field("healthy"));
     line(0, "Failure Tolerance", &field("failure_tolerance"));
@@ -247,20 +249,20 @@ fn state_text(state: &Value) -> String {
     let zones = state.get("redundancy_zones").and_then(Value::as_object);
     if let Some(zones) = zones {
         line(0, "Redundancy Zones:", "");
-        for (zone, inside) in zones {
+        for (zone, zone_state) in zones {
             let joined = |name: &str| -> String {
-                let names = inside.get(name).and_then(Value::as_array);
-                let names: Vec<String> = names.into_iter().flatten().map(plain).collect();
+                let names = zone_state.get(name).and_then(Value::as_array);
+                let names: Vec<String> = names.into_iter().flatten().map(display_value).collect();
                 names.join(", ")
             };
             line(3, zone, "");
             line(6, "Servers", &joined("servers"));
             line(6, "Voters", &joined("voters"));
-            let tolerance = inside.get("failure_tolerance");
+            let tolerance = zone_state.get("failure_tolerance");
             line(
                 6,
                 "Failure Tolerance",
-                &tolerance.map_or_else(String::new, plain),
+                &tolerance.map_or_else(String::new, display_value),
             );
         }
     }
@@ -270,7 +272,7 @@ fn state_text(state: &Value) -> String {
             line(
                 3,
                 heading,
-                &upgrade.get(name).map_or_else(String::new, plain),
+                &upgrade.get(name).map_or_else(String::new, display_value),
             );
         }
         for (heading, name) in [
@@ -280,7 +282,7 @@ fn state_text(state: &Value) -> String {
             ("Other Version Non-Voters", "other_version_non_voters"),
         ] {
             let names = upgrade.get(name).and_then(Value::as_array);
-            let names: Vec<String> = names.into_iter().flatten().map(plain).collect();
+            let names: Vec<String> = names.into_iter().flatten().map(display_value).collect();
             if !names.is_empty() {
                 line(3, heading, &names.join(", "));
             }
@@ -290,8 +292,10 @@ fn state_text(state: &Value) -> String {
     let servers = state.get("servers").and_then(Value::as_object);
     for (name, server) in servers.into_iter().flatten() {
         line(3, name, "");
-        for (wire, _, heading) in SERVER_FIELDS {
-            let value = server.get(*wire).map_or_else(String::new, plain);
+        for (api_name, _, heading) in SERVER_FIELDS {
+            let value = server
+                .get(*api_name)
+                .map_or_else(String::new, display_value);
             if !heading.is_empty() && !value.is_empty() {
                 line(6, heading, &value);
             }

@@ -5,15 +5,15 @@ use std::io::{Read, Write};
 use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
-use super::{api::Api, output::Format};
-use crate::{Failure, connection::ServerOptions, token::MAX_SECRET};
+use super::{api::CliClient, output::OutputFormat};
+use crate::{CliError, connection::ServerOptions, token_storage::MAX_SECRET_BYTES};
 
 /// What a command works with, and the flags that it shares with others.
-pub struct Context<'a> {
+pub struct CommandContext<'a> {
     /// How to reach a server.
     pub server: ServerOptions,
     /// How results are printed.
-    pub format: Format,
+    pub format: OutputFormat,
     /// `-format=raw`: the response body is printed unchanged.
     pub is_raw: bool,
     /// The one field to print.
@@ -29,44 +29,44 @@ pub struct Context<'a> {
     /// A person reads the output.
     pub is_terminal: bool,
     /// A person can be asked.
-    pub can_ask: bool,
+    pub can_prompt: bool,
 }
 
-impl Context<'_> {
+impl CommandContext<'_> {
     /// The server that was named.
     ///
     /// # Errors
     /// A setting that cannot be used.
-    pub fn api(&self) -> Result<Api, Failure> {
-        Api::new(&self.server, self.environment)
+    pub fn api(&self) -> Result<CliClient, CliError> {
+        CliClient::new(&self.server, self.environment)
     }
 
     /// Writes to standard output.
     ///
     /// # Errors
     /// Nobody reads it any more.
-    pub fn print(&mut self, text: &str) -> Result<(), Failure> {
+    pub fn print(&mut self, text: &str) -> Result<(), CliError> {
         self.out
             .write_all(text.as_bytes())
-            .map_err(|_| Failure::Quiet(1))
+            .map_err(|_| CliError::ExitCode(1))
     }
 
     /// Something that nobody else should read: the argument, or what a person types unseen. `-`, or nobody to ask: standard input.
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn secret(
+    pub fn secret_or_prompt(
         &mut self,
         argument: Option<String>,
-        name: &str,
+        prompt: &str,
     ) -> std::io::Result<Zeroizing<String>> {
         match argument {
-            None if self.can_ask => {
-                write!(self.err, "{name} (will be hidden): ")?;
+            None if self.can_prompt => {
+                write!(self.err, "{prompt} (will be hidden): ")?;
                 Ok(Zeroizing::new(rpassword::read_password()?))
             }
             Some(text) if text != "-" => Ok(Zeroizing::new(text)),
-            None | Some(_) => self.read_secret(),
+            None | Some(_) => self.read_secret_from_stdin(),
         }
     }
 
@@ -74,15 +74,15 @@ impl Context<'_> {
     ///
     /// # Errors
     /// It cannot be read.
-    pub(crate) fn read_secret(&mut self) -> std::io::Result<Zeroizing<String>> {
+    pub(crate) fn read_secret_from_stdin(&mut self) -> std::io::Result<Zeroizing<String>> {
         let mut text = Zeroizing::new(String::new());
         let input: &mut dyn Read = self.input;
-        input.take(MAX_SECRET).read_to_string(&mut text)?;
+        input.take(MAX_SECRET_BYTES).read_to_string(&mut text)?;
         Ok(text)
     }
 
     /// Writes a line to standard error.
-    pub fn complain(&mut self, line: &str) {
+    pub fn print_stderr(&mut self, line: &str) {
         // There is nowhere else to say it.
         let _ = writeln!(self.err, "{line}");
     }

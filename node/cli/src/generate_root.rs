@@ -10,39 +10,39 @@ use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
-    Context, Failure,
-    api::Api,
-    options::Run,
-    output::{Format, Ordered, columns, plain},
-    pgp, secret,
+    CliError, CommandContext,
+    api::CliClient,
+    options::RunCommand,
+    output::{OrderedObject, OutputFormat, display_value, render_columns},
+    pgp, response,
 };
 
 /// The kind of token that is generated.
-struct Kind {
-    attempt: &'static str,
-    update: &'static str,
+struct GeneratedTokenKind {
+    attempt_path: &'static str,
+    update_path: &'static str,
     /// The start of a sentence about it.
     title: &'static str,
     /// The command that starts a generation.
-    init: &'static str,
+    init_command: &'static str,
 }
 
-const ROOT: Kind = Kind {
-    attempt: "sys/generate-root/attempt",
-    update: "sys/generate-root/update",
+const ROOT_TOKEN: GeneratedTokenKind = GeneratedTokenKind {
+    attempt_path: "sys/generate-root/attempt",
+    update_path: "sys/generate-root/update",
     title: "Root token",
-    init: "strongroom operator generate-root -init",
+    init_command: "strongroom operator generate-root -init",
 };
-const DR_OPERATION: Kind = Kind {
-    attempt: "sys/replication/dr/secondary/generate-operation-token/attempt",
-    update: "sys/replication/dr/secondary/generate-operation-token/update",
+const DR_OPERATION_TOKEN: GeneratedTokenKind = GeneratedTokenKind {
+    attempt_path: "sys/replication/dr/secondary/generate-operation-token/attempt",
+    update_path: "sys/replication/dr/secondary/generate-operation-token/update",
     title: "DR operation token",
-    init: "strongroom operator generate-root -dr-token -init",
+    init_command: "strongroom operator generate-root -dr-token -init",
 };
 
 /// `operator generate-root`.
 #[derive(Args)]
-pub struct GenerateRoot {
+pub struct GenerateRootCommand {
     /// Generate a DR operation token on a DR secondary, instead of a root token. Pass it at every step.
     #[arg(long)]
     dr_token: bool,
@@ -83,182 +83,185 @@ pub struct GenerateRoot {
     share: Option<String>,
 }
 
-impl Run for GenerateRoot {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for GenerateRootCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         if self.dr_token && self.revoke_others {
-            let why = "-revoke-others applies only to root tokens, not to -dr-token";
-            return Err(Failure::Local(why.to_owned()));
+            let reason = "-revoke-others applies only to root tokens, not to -dr-token";
+            return Err(CliError::Local(reason.to_owned()));
         }
-        let kind = if self.dr_token { &DR_OPERATION } else { &ROOT };
+        let kind = if self.dr_token {
+            &DR_OPERATION_TOKEN
+        } else {
+            &ROOT_TOKEN
+        };
         if self.generate_otp {
-            return generate_password(cx, kind);
+            return generate_otp(cx, kind);
         }
-        let password = self.otp.unwrap_or_default();
+        let otp = self.otp.unwrap_or_default();
         if let Some(encoded) = self.decode {
-            return decode(cx, encoded, &password);
+            return decode_token(cx, encoded, &otp);
         }
         if self.cancel {
             cx.api()?
-                .call(Method::DELETE, kind.attempt, None)
-                .map_err(|error| error.during("Error canceling root token generation"))?;
+                .call(Method::DELETE, kind.attempt_path, None)
+                .map_err(|error| error.with_context("Error canceling root token generation"))?;
             return cx.print(&format!(
                 "Success! {} generation canceled (if it was started)\n",
                 kind.title
             ));
         }
         if self.init {
-            let key = self.pgp_key.as_deref().map(pgp::read).transpose()?;
-            return begin(
-                cx,
-                kind,
-                &password,
-                &key.unwrap_or_default(),
-                self.revoke_others,
-            );
+            let key = self
+                .pgp_key
+                .as_deref()
+                .map(pgp::read_public_key)
+                .transpose()?;
+            return start_generation(cx, kind, &otp, &key.unwrap_or_default(), self.revoke_others);
         }
         if self.status {
-            let status = status(&mut cx.api()?, kind)?;
-            return print(cx, &status);
+            let status = read_status(&mut cx.api()?, kind)?;
+            return print_status(cx, &status);
         }
-        give(cx, kind, self.nonce.unwrap_or_default(), self.share)
+        submit_share(cx, kind, self.nonce.unwrap_or_default(), self.share)
     }
 }
 
-fn status(api: &mut Api, kind: &Kind) -> Result<Value, Failure> {
+fn read_status(api: &mut CliClient, kind: &GeneratedTokenKind) -> Result<Value, CliError> {
     let status = api
-        .get(kind.attempt)
-        .map_err(|error| error.during("Error getting root generation status"))?;
+        .get(kind.attempt_path)
+        .map_err(|error| error.with_context("Error getting root generation status"))?;
     Ok(status.unwrap_or_default())
 }
 
 /// As long as the server's tokens are.
-fn generate_password(cx: &mut Context<'_>, kind: &Kind) -> Result<(), Failure> {
+fn generate_otp(cx: &mut CommandContext<'_>, kind: &GeneratedTokenKind) -> Result<(), CliError> {
     let mut api = cx.api()?;
-    let length = status(&mut api, kind)?
+    let length = read_status(&mut api, kind)?
         .get("otp_length")
         .and_then(Value::as_u64);
     let length = length.and_then(|length| usize::try_from(length).ok());
     let length = length.filter(|length| (1..=1024).contains(length));
     let length = length
-        .ok_or_else(|| Failure::Remote("the server did not return the OTP length".to_owned()))?;
-    let password = strongroom_kit::made::base62(length);
-    let password = password.map_err(|error| Failure::Local(error.to_string()))?;
-    print_one(cx, "otp", &password)
+        .ok_or_else(|| CliError::Remote("the server did not return the OTP length".to_owned()))?;
+    let otp = strongroom_kit::random::base62(length);
+    let otp = otp.map_err(|error| CliError::Local(error.to_string()))?;
+    print_single_field(cx, "otp", &otp)
 }
 
 /// A text alone, or as the one field of an object.
-fn print_one(cx: &mut Context<'_>, name: &str, text: &str) -> Result<(), Failure> {
-    if cx.format == Format::Table {
-        return secret::print_value(cx, &Value::from(text));
+fn print_single_field(cx: &mut CommandContext<'_>, name: &str, text: &str) -> Result<(), CliError> {
+    if cx.format == OutputFormat::Table {
+        return response::print_value(cx, &Value::from(text));
     }
-    let mut fields = Ordered::default();
+    let mut fields = OrderedObject::default();
     fields.push(name, text);
-    secret::print_structured(cx, &fields)
+    response::print_structured(cx, &fields)
 }
 
-fn begin(
-    cx: &mut Context<'_>,
-    kind: &Kind,
-    password: &str,
+fn start_generation(
+    cx: &mut CommandContext<'_>,
+    kind: &GeneratedTokenKind,
+    otp: &str,
     pgp_key: &str,
     revoke_others: bool,
-) -> Result<(), Failure> {
-    let mut body = json!({ "otp": password, "pgp_key": pgp_key });
+) -> Result<(), CliError> {
+    let mut body = json!({ "otp": otp, "pgp_key": pgp_key });
     if revoke_others && let Some(fields) = body.as_object_mut() {
         // Other servers do not know it.
         fields.insert("revoke_others".to_owned(), true.into());
     }
-    let begun = cx
+    let status = cx
         .api()?
-        .call(Method::PUT, kind.attempt, Some(&body))
-        .map_err(|error| error.during("Error initializing root generation"))?
+        .call(Method::PUT, kind.attempt_path, Some(&body))
+        .map_err(|error| error.with_context("Error initializing root generation"))?
         .unwrap_or_default();
-    if revoke_others && begun.get("revoke_others") != Some(&Value::Bool(true)) {
-        return Err(Failure::Remote(
+    if revoke_others && status.get("revoke_others") != Some(&Value::Bool(true)) {
+        return Err(CliError::Remote(
             "This server does not support -revoke-others: cancel the generation with -cancel, and restart it without the flag".to_owned(),
         ));
     }
-    if password.is_empty() && pgp_key.is_empty() && cx.format == Format::Table {
-        cx.complain(
+    if otp.is_empty() && pgp_key.is_empty() && cx.format == OutputFormat::Table {
+        cx.print_stderr(
             "Keep the one-time password in the OTP field: the new root token cannot be\ndecoded without it.",
         );
     }
-    print(cx, &begun)
+    print_status(cx, &status)
 }
 
-fn decode(cx: &mut Context<'_>, encoded: String, password: &str) -> Result<(), Failure> {
-    if password.is_empty() {
-        return Err(Failure::Local(
+fn decode_token(cx: &mut CommandContext<'_>, encoded: String, otp: &str) -> Result<(), CliError> {
+    if otp.is_empty() {
+        return Err(CliError::Local(
             "Missing otp: use -otp to supply it".to_owned(),
         ));
     }
     let encoded = if encoded == "-" {
-        cx.read_secret()
-            .map_err(|error| Failure::Local(format!("Error reading standard input: {error}")))?
+        cx.read_secret_from_stdin()
+            .map_err(|error| CliError::Local(format!("Error reading standard input: {error}")))?
     } else {
         Zeroizing::new(encoded)
     };
-    let cannot = |why: String| Failure::Local(format!("Error decoding root token: {why}"));
+    let decode_error =
+        |reason: String| CliError::Local(format!("Error decoding root token: {reason}"));
     // Servers leave the padding out.
-    let bare = encoding::trimmed(&encoded).trim_end_matches('=');
-    let padding = "=".repeat(bare.len().next_multiple_of(4) - bare.len());
-    let hidden = encoding::base64(&[bare, &padding].concat())
-        .map_err(|_| cannot("it is not valid base64".to_owned()))?;
-    if hidden.len() != password.len() {
-        let (token, password) = (hidden.len(), password.len());
-        return Err(cannot(format!(
-            "the token has {token} bytes, but the one-time password has {password}"
+    let unpadded = encoding::trimmed(&encoded).trim_end_matches('=');
+    let padding = "=".repeat(unpadded.len().next_multiple_of(4) - unpadded.len());
+    let masked_token = encoding::base64(&[unpadded, &padding].concat())
+        .map_err(|_| decode_error("it is not valid base64".to_owned()))?;
+    if masked_token.len() != otp.len() {
+        let (token, otp) = (masked_token.len(), otp.len());
+        return Err(decode_error(format!(
+            "the token has {token} bytes, but the one-time password has {otp}"
         )));
     }
-    let bytes = hidden.iter().zip(password.bytes());
+    let bytes = masked_token.iter().zip(otp.bytes());
     let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect())
-        .map_err(|_| cannot("the one-time password does not match".to_owned()))?;
-    print_one(cx, "token", &token)
+        .map_err(|_| decode_error("the one-time password does not match".to_owned()))?;
+    print_single_field(cx, "token", &token)
 }
 
 /// Gives one share to the generation in progress.
-fn give(
-    cx: &mut Context<'_>,
-    kind: &Kind,
+fn submit_share(
+    cx: &mut CommandContext<'_>,
+    kind: &GeneratedTokenKind,
     nonce: String,
     share: Option<String>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let mut api = cx.api()?;
-    let status = if api.only_show {
+    let status = if api.preview_only {
         Value::Null
     } else {
-        status(&mut api, kind)?
+        read_status(&mut api, kind)?
     };
     if status.get("started") == Some(&Value::Bool(false)) {
-        return Err(Failure::Local(format!(
+        return Err(CliError::Local(format!(
             "No root generation is in progress. Start one by running \"{}\".",
-            kind.init
+            kind.init_command
         )));
     }
-    let running = status.get("nonce").map_or_else(String::new, plain);
-    let asks = share.is_none() && cx.can_ask;
-    if asks {
-        cx.complain(&format!("Operation nonce: {running}"));
+    let current_nonce = status.get("nonce").map_or_else(String::new, display_value);
+    let will_prompt = share.is_none() && cx.can_prompt;
+    if will_prompt {
+        cx.print_stderr(&format!("Operation nonce: {current_nonce}"));
     }
     let share = cx
-        .secret(share, "Recovery share")
-        .map_err(|error| Failure::Remote(format!("Error reading recovery share: {error}")))?;
+        .secret_or_prompt(share, "Recovery share")
+        .map_err(|error| CliError::Remote(format!("Error reading recovery share: {error}")))?;
     // Who types has just read it.
-    let nonce = if asks && nonce.is_empty() {
-        running
+    let nonce = if will_prompt && nonce.is_empty() {
+        current_nonce
     } else {
         nonce
     };
     let body = json!({ "key": share.trim(), "nonce": nonce });
     let progress = api
-        .call(Method::PUT, kind.update, Some(&body))
-        .map_err(|error| error.during("Error posting recovery share"))?
+        .call(Method::PUT, kind.update_path, Some(&body))
+        .map_err(|error| error.with_context("Error posting recovery share"))?
         .unwrap_or_default();
-    print(cx, &progress)
+    print_status(cx, &progress)
 }
 
 /// Vault's order.
-const FIELDS: &[&str] = &[
+const STATUS_FIELDS: &[&str] = &[
     "nonce",
     "started",
     "progress",
@@ -271,11 +274,11 @@ const FIELDS: &[&str] = &[
     "otp_length",
 ];
 
-fn print(cx: &mut Context<'_>, status: &Value) -> Result<(), Failure> {
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, &Ordered::pick(status, FIELDS));
+fn print_status(cx: &mut CommandContext<'_>, status: &Value) -> Result<(), CliError> {
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, &OrderedObject::pick(status, STATUS_FIELDS));
     }
-    let field = |name: &str| status.get(name).map_or_else(String::new, plain);
+    let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let mut rows = vec![
         ("Nonce", field("nonce")),
         ("Started", field("started")),
@@ -302,5 +305,5 @@ fn print(cx: &mut Context<'_>, status: &Value) -> Result<(), Failure> {
         .into_iter()
         .map(|(name, value)| vec![name.to_owned(), value])
         .collect();
-    cx.print(&columns(&rows))
+    cx.print(&render_columns(&rows))
 }

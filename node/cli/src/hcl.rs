@@ -2,44 +2,44 @@
 //!
 //! Invariant: only white space changes, so that comments stay where they are and the meaning what it was.
 
-use strongroom_kit::hcl::syntax::{self, Dialect, SyntaxError, Token};
+use strongroom_kit::hcl::syntax::{self, HclDialect, HclToken, SyntaxError};
 
 /// The text in its usual form.
 ///
 /// # Errors
 /// It is not HCL.
-pub(crate) fn formatted(text: &str) -> Result<String, String> {
-    let tokens = syntax::tokens(text.trim_start_matches('\u{feff}'), Dialect::Policy)
+pub(crate) fn format_policy(text: &str) -> Result<String, String> {
+    let tokens = syntax::tokens(text.trim_start_matches('\u{feff}'), HclDialect::Policy)
         .map_err(|SyntaxError { at, what }| format!("At {}:{}: {what}", at.line, at.column))?;
     let first = tokens.iter().find(|token| !is_comment(token.text));
     if first.is_some_and(|token| token.text == "{") {
         return Err("a policy in JSON cannot be formatted".to_owned());
     }
-    Ok(arranged(&tokens))
+    Ok(lay_out_tokens(&tokens))
 }
 
-fn arranged(tokens: &[Token<'_>]) -> String {
+fn lay_out_tokens(tokens: &[HclToken<'_>]) -> String {
     let mut text = String::new();
     // The brackets that are open.
-    let mut open: Vec<&str> = Vec::new();
-    let mut last = "";
+    let mut open_brackets: Vec<&str> = Vec::new();
+    let mut previous = "";
     for token in tokens {
         if matches!(token.text, "}" | "]") {
-            open.pop();
+            open_brackets.pop();
         }
-        match breaks(last, token, &open) {
-            0 if is_close(last, token.text) => {}
+        match line_breaks_between(previous, token, &open_brackets) {
+            0 if omits_space_between(previous, token.text) => {}
             0 => text.push(' '),
             lines => {
                 text.push_str(&"\n".repeat(lines));
-                text.push_str(&"  ".repeat(open.len()));
+                text.push_str(&"  ".repeat(open_brackets.len()));
             }
         }
         text.push_str(token.text.trim_end());
         if matches!(token.text, "{" | "[") {
-            open.push(token.text);
+            open_brackets.push(token.text);
         }
-        last = token.text;
+        previous = token.text;
     }
     text.push('\n');
     text
@@ -50,31 +50,31 @@ fn is_comment(text: &str) -> bool {
 }
 
 /// Line breaks between two tokens.
-fn breaks(last: &str, next: &Token<'_>, open: &[&str]) -> usize {
-    let wanted = next.breaks_before.min(2);
+fn line_breaks_between(previous: &str, next: &HclToken<'_>, open_brackets: &[&str]) -> usize {
+    let original_breaks = next.breaks_before.min(2);
     // A line comment or a heredoc.
-    let ends_line = last.starts_with(['#', '<']) || last.starts_with("//");
-    match (last, next.text) {
+    let ends_line = previous.starts_with(['#', '<']) || previous.starts_with("//");
+    match (previous, next.text) {
         ("", _) | ("{", "}") | ("[", "]") => 0,
         (_, "}" | "]" | ",") if ends_line => 1,
-        _ if ends_line => wanted.max(1),
+        _ if ends_line => original_breaks.max(1),
         // A comment behind something stays there.
-        (_, text) if is_comment(text) && wanted == 0 => 0,
+        (_, text) if is_comment(text) && original_breaks == 0 => 0,
         ("{", _) | (_, "}") => 1,
         (_, ",") => 0,
-        ("}", _) if open.is_empty() => 2,
-        ("[", _) | (_, "]") => wanted.min(1),
-        (",", _) if open.last() == Some(&"{") => wanted.max(1),
-        (_, "{" | "=") if last != "," => 0,
-        _ if next.begins_entry && !is_comment(last) => wanted.max(1),
-        _ => wanted,
+        ("}", _) if open_brackets.is_empty() => 2,
+        ("[", _) | (_, "]") => original_breaks.min(1),
+        (",", _) if open_brackets.last() == Some(&"{") => original_breaks.max(1),
+        (_, "{" | "=") if previous != "," => 0,
+        _ if next.begins_entry && !is_comment(previous) => original_breaks.max(1),
+        _ => original_breaks,
     }
 }
 
 /// Whether nothing stands between two tokens of a line.
-fn is_close(last: &str, next: &str) -> bool {
+fn omits_space_between(previous: &str, next: &str) -> bool {
     matches!(
-        (last, next),
+        (previous, next),
         ("" | "[", _) | (_, "," | "]" | ":") | ("{", "}")
     )
 }
@@ -109,16 +109,24 @@ path \"a = {\" {
 
 path \"x\" {}
 ";
-        assert_eq!(formatted(text).unwrap(), want);
-        assert_eq!(formatted(want).unwrap(), want);
+        assert_eq!(format_policy(text).unwrap(), want);
+        assert_eq!(format_policy(want).unwrap(), want);
         let comment = "/*/ a={ */\na = 1\n";
-        assert_eq!(formatted(comment).unwrap(), comment);
+        assert_eq!(format_policy(comment).unwrap(), comment);
     }
 
     #[test]
     fn mistakes() {
-        assert!(formatted("path \"a {").unwrap_err().starts_with("At 1:"));
-        assert!(formatted(r#"{"path": {}}"#).unwrap_err().contains("JSON"));
+        assert!(
+            format_policy("path \"a {")
+                .unwrap_err()
+                .starts_with("At 1:")
+        );
+        assert!(
+            format_policy(r#"{"path": {}}"#)
+                .unwrap_err()
+                .contains("JSON")
+        );
     }
 
     #[test]
@@ -134,16 +142,16 @@ path \"x\" {}
                 "a {\n  b = <<E\n x =  1 \nE\n}\n",
             ),
         ] {
-            assert_eq!(formatted(text).as_deref(), Ok(want));
-            assert_eq!(formatted(want).as_deref(), Ok(want));
+            assert_eq!(format_policy(text).as_deref(), Ok(want));
+            assert_eq!(format_policy(want).as_deref(), Ok(want));
         }
     }
 
     proptest::proptest! {
         #[test]
         fn formats_once_or_refuses(text in "(a|=|\\{|\\}|\\[|\\]|,|\"b c\"|#|/\\*|\\*/| |\n|1){0,30}") {
-            if let Ok(once) = formatted(&text) {
-                proptest::prop_assert_eq!(formatted(&once), Ok(once));
+            if let Ok(once) = format_policy(&text) {
+                proptest::prop_assert_eq!(format_policy(&once), Ok(once));
             }
         }
     }

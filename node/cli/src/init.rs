@@ -5,16 +5,16 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    api::Api,
-    options::Run,
-    output::{Format, Ordered, plain},
-    pgp, secret,
+    CliError, CommandContext,
+    api::CliClient,
+    options::RunCommand,
+    output::{OrderedObject, OutputFormat, display_value},
+    pgp, response,
 };
 
 /// `operator init`.
 #[derive(Args)]
-pub struct Init {
+pub struct OperatorInitCommand {
     /// Number of shares to split the recovery key into [default: 5].
     #[arg(long, value_name = "NUMBER")]
     recovery_shares: Option<u32>,
@@ -63,34 +63,36 @@ pub struct Init {
     status: bool,
 }
 
-impl Run for Init {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorInitCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         if self.status {
-            return status(cx, &mut api);
+            return print_init_status(cx, &mut api);
         }
         if self.stored_shares.is_some_and(|shares| shares != -1) {
-            cx.complain("-stored-shares has no effect.\n");
+            cx.print_stderr("-stored-shares has no effect.\n");
         }
-        let owners = |files: &[String]| match files {
+        let read_pgp_keys = |files: &[String]| match files {
             [] => Ok(Value::Null),
-            files => pgp::read_all(files).map(Value::from),
+            files => pgp::read_public_keys(files).map(Value::from),
         };
-        let (pgp_keys, recovery_pgp_keys) =
-            (owners(&self.pgp_keys)?, owners(&self.recovery_pgp_keys)?);
-        let root_token_pgp_key = self.root_token_pgp_key.as_deref().map(pgp::read);
+        let (pgp_keys, recovery_pgp_keys) = (
+            read_pgp_keys(&self.pgp_keys)?,
+            read_pgp_keys(&self.recovery_pgp_keys)?,
+        );
+        let root_token_pgp_key = self.root_token_pgp_key.as_deref().map(pgp::read_public_key);
         let root_token_pgp_key = root_token_pgp_key.transpose()?.unwrap_or_default();
-        let seal = api
+        let seal_status = api
             .get("sys/seal-status")
-            .map_err(|error| error.during("Error initializing"))?
+            .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
-        let auto_seal = seal.get("recovery_seal") == Some(&Value::Bool(true));
+        let is_auto_unseal = seal_status.get("recovery_seal") == Some(&Value::Bool(true));
         // A server that unseals itself has recovery shares, another one unseal shares.
-        let only_if = |wanted: bool, number: u32| if wanted { number } else { 0 };
-        let shares = self.key_shares.unwrap_or(only_if(!auto_seal, 5));
-        let threshold = self.key_threshold.unwrap_or(only_if(!auto_seal, 3));
-        let recovery_shares = self.recovery_shares.unwrap_or(only_if(auto_seal, 5));
-        let has_recovery = auto_seal && recovery_shares > 0;
+        let only_if = |applies: bool, number: u32| if applies { number } else { 0 };
+        let shares = self.key_shares.unwrap_or(only_if(!is_auto_unseal, 5));
+        let threshold = self.key_threshold.unwrap_or(only_if(!is_auto_unseal, 3));
+        let recovery_shares = self.recovery_shares.unwrap_or(only_if(is_auto_unseal, 5));
+        let has_recovery = is_auto_unseal && recovery_shares > 0;
         let recovery_threshold = self.recovery_threshold.unwrap_or(only_if(has_recovery, 3));
         let mut body = json!({
             "secret_shares": shares,
@@ -109,25 +111,25 @@ impl Run for Init {
             );
             body.insert(
                 "break_glass_pgp_keys".to_owned(),
-                owners(&self.break_glass_pgp_keys)?,
+                read_pgp_keys(&self.break_glass_pgp_keys)?,
             );
         }
         if let (Some(level), Some(body)) = (self.feature_level, body.as_object_mut()) {
             body.insert("feature_level".to_owned(), level.into());
         }
-        let answer = api
+        let response = api
             .call(Method::PUT, "sys/init", Some(&body))
-            .map_err(|error| error.during("Error initializing"))?
+            .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
-        if cx.format == Format::Table {
-            return cx.print(&text(
-                &answer,
+        if cx.format == OutputFormat::Table {
+            return cx.print(&render_init_response(
+                &response,
                 [shares, threshold],
                 [recovery_shares, recovery_threshold],
             ));
         }
-        let list = |name: &str| answer.get(name).cloned().unwrap_or_else(|| json!([]));
-        let mut fields = Ordered::default();
+        let list = |name: &str| response.get(name).cloned().unwrap_or_else(|| json!([]));
+        let mut fields = OrderedObject::default();
         fields.push("unseal_keys_b64", list("keys_base64"));
         fields.push("unseal_keys_hex", list("keys"));
         fields.push("unseal_shares", shares);
@@ -141,38 +143,44 @@ impl Run for Init {
         }
         fields.push(
             "root_token",
-            answer.get("root_token").cloned().unwrap_or_default(),
+            response.get("root_token").cloned().unwrap_or_default(),
         );
-        secret::print_structured(cx, &fields)
+        response::print_structured(cx, &fields)
     }
 }
 
-fn text(answer: &Value, [shares, threshold]: [u32; 2], recovery: [u32; 2]) -> String {
+fn render_init_response(
+    response: &Value,
+    [shares, threshold]: [u32; 2],
+    recovery: [u32; 2],
+) -> String {
     let mut text = String::new();
     let keys = |name: &str| -> Vec<String> {
-        let list = answer.get(name).and_then(Value::as_array);
-        list.into_iter().flatten().map(plain).collect()
+        let list = response.get(name).and_then(Value::as_array);
+        list.into_iter().flatten().map(display_value).collect()
     };
-    let unseal = keys("keys_base64");
-    for (at, key) in unseal.iter().enumerate() {
-        text.push_str(&format!("Unseal Key {}: {key}\n", at + 1));
+    let unseal_keys = keys("keys_base64");
+    for (index, key) in unseal_keys.iter().enumerate() {
+        text.push_str(&format!("Unseal Key {}: {key}\n", index + 1));
     }
-    for (at, key) in keys("recovery_keys_base64").iter().enumerate() {
-        text.push_str(&format!("Recovery Key {}: {key}\n", at + 1));
+    for (index, key) in keys("recovery_keys_base64").iter().enumerate() {
+        text.push_str(&format!("Recovery Key {}: {key}\n", index + 1));
     }
-    for (at, key) in keys("break_glass_keys_base64").iter().enumerate() {
-        text.push_str(&format!("Break-glass Key {}: {key}\n", at + 1));
+    for (index, key) in keys("break_glass_keys_base64").iter().enumerate() {
+        text.push_str(&format!("Break-glass Key {}: {key}\n", index + 1));
     }
-    let token = answer.get("root_token").map_or_else(String::new, plain);
+    let token = response
+        .get("root_token")
+        .map_or_else(String::new, display_value);
     text.push_str(&format!(
         "\nInitial Root Token: {token}\n\nSuccess! Vault is initialized\n\n"
     ));
-    if unseal.is_empty() && recovery == [0, 0] {
+    if unseal_keys.is_empty() && recovery == [0, 0] {
         text.push_str(
             "No recovery shares were generated. Generate them with \"strongroom operator rotate-keys -target=recovery -init\"\n\
              before the root token is lost or revoked.\n",
         );
-    } else if unseal.is_empty() {
+    } else if unseal_keys.is_empty() {
         let [shares, threshold] = recovery;
         text.push_str(&format!(
             "The recovery key is split into {shares} shares, of which any {threshold} reconstruct it.\n\
@@ -190,28 +198,30 @@ fn text(answer: &Value, [shares, threshold]: [u32; 2], recovery: [u32; 2]) -> St
 }
 
 /// Exit code 0 initialized, 2 not, 1 error.
-fn status(cx: &mut Context<'_>, api: &mut Api) -> Result<(), Failure> {
-    let answer = match api.get("sys/init") {
-        Ok(answer) => answer.unwrap_or_default(),
+fn print_init_status(cx: &mut CommandContext<'_>, api: &mut CliClient) -> Result<(), CliError> {
+    let response = match api.get("sys/init") {
+        Ok(response) => response.unwrap_or_default(),
         Err(error) => {
-            return Err(match error.during("Error checking init status") {
-                Failure::Remote(why) => Failure::Local(why),
-                other @ (Failure::Local(_) | Failure::Shown(_) | Failure::Quiet(_)) => other,
+            return Err(match error.with_context("Error checking init status") {
+                CliError::Remote(reason) => CliError::Local(reason),
+                other @ (CliError::Local(_) | CliError::Preview(_) | CliError::ExitCode(_)) => {
+                    other
+                }
             });
         }
     };
-    let initialized = answer.get("initialized") == Some(&Value::Bool(true));
-    if cx.format == Format::Table {
+    let initialized = response.get("initialized") == Some(&Value::Bool(true));
+    if cx.format == OutputFormat::Table {
         let negation = if initialized { "" } else { "not " };
         cx.print(&format!("Vault is {negation}initialized\n"))?;
     } else {
-        let mut fields = Ordered::default();
+        let mut fields = OrderedObject::default();
         fields.push("Initialized", initialized);
-        secret::print_structured(cx, &fields)?;
+        response::print_structured(cx, &fields)?;
     }
     if initialized {
         Ok(())
     } else {
-        Err(Failure::Quiet(2))
+        Err(CliError::ExitCode(2))
     }
 }

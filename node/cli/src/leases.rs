@@ -5,29 +5,29 @@ use http::Method;
 use serde_json::json;
 
 use super::{
-    Context, Failure,
-    logical::sanitize,
-    options::{OnServer, Run, WithFormat, given},
-    secret,
+    CliError, CommandContext,
+    logical::sanitize_path,
+    options::{RunCommand, WithFormat, WithServer, flags_to_body},
+    response,
 };
-use crate::flag_values::duration;
+use crate::flag_values::validate_duration;
 
 /// `lease …`.
 #[derive(Subcommand)]
-pub enum Lease {
+pub enum LeaseCommand {
     /// Print information about a lease.
-    Lookup(OnServer<WithFormat<Lookup>>),
+    Lookup(WithServer<WithFormat<LeaseLookupCommand>>),
     /// Renew the lease of a secret.
-    Renew(OnServer<WithFormat<Renew>>),
+    Renew(WithServer<WithFormat<LeaseRenewCommand>>),
     /// Revoke leases and their secrets.
     #[command(
         after_help = "Example:\n  $ strongroom lease revoke database/creds/app/2f6a614c\n  $ strongroom lease revoke -prefix database/creds"
     )]
-    Revoke(OnServer<Revoke>),
+    Revoke(WithServer<LeaseRevokeCommand>),
 }
 
-impl Run for Lease {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for LeaseCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Lookup(command) => command.run(cx),
             Self::Renew(command) => command.run(cx),
@@ -38,51 +38,51 @@ impl Run for Lease {
 
 /// `lease lookup`.
 #[derive(Args)]
-pub struct Lookup {
+pub struct LeaseLookupCommand {
     /// Lease ID.
     id: String,
 }
 
-impl Run for Lookup {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for LeaseLookupCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let id = self.id.trim();
-        let found = cx
+        let response = cx
             .api()?
             .call(
                 Method::PUT,
                 "sys/leases/lookup",
                 Some(&json!({ "lease_id": id })),
             )
-            .map_err(|error| error.during(&format!("error looking up lease id {id}")))?;
-        secret::print(cx, &found.unwrap_or_default())
+            .map_err(|error| error.with_context(&format!("error looking up lease id {id}")))?;
+        response::print(cx, &response.unwrap_or_default())
     }
 }
 
 /// `lease renew`.
 #[derive(Args)]
-pub struct Renew {
+pub struct LeaseRenewCommand {
     /// Requested TTL, counted from now. The server can grant less.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     increment: Option<String>,
     /// Lease ID.
     id: String,
 }
 
-impl Run for Renew {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for LeaseRenewCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let id = self.id.trim();
-        let body = given(&json!({ "lease_id": id, "increment": self.increment }));
-        let renewed = cx
+        let body = flags_to_body(&json!({ "lease_id": id, "increment": self.increment }));
+        let response = cx
             .api()?
             .call(Method::PUT, "sys/leases/renew", Some(&body))
-            .map_err(|error| error.during(&format!("Error renewing {id}")))?;
-        secret::print(cx, &renewed.unwrap_or_default())
+            .map_err(|error| error.with_context(&format!("Error renewing {id}")))?;
+        response::print(cx, &response.unwrap_or_default())
     }
 }
 
 /// `lease revoke`.
 #[derive(Args)]
-pub struct Revoke {
+pub struct LeaseRevokeCommand {
     /// Remove the leases even if their credentials cannot be revoked.
     ///
     /// Use this after removing the credentials manually. Requires -prefix.
@@ -98,10 +98,10 @@ pub struct Revoke {
     id: String,
 }
 
-impl Run for Revoke {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let id = sanitize(&self.id);
-        let (endpoint, what, done) = match (self.prefix, self.force) {
+impl RunCommand for LeaseRevokeCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let id = sanitize_path(&self.id);
+        let (endpoint, subject, success_message) = match (self.prefix, self.force) {
             (false, _) => ("revoke", "lease", "Revoked lease:"),
             (true, false) => (
                 "revoke-prefix",
@@ -116,7 +116,7 @@ impl Run for Revoke {
         };
         let mut api = cx.api()?;
         let body = if self.force {
-            cx.complain(
+            cx.print_stderr(
                 "Warning! Force-removing leases can cause the server to become out of sync with\nsecret engines!",
             );
             None
@@ -128,9 +128,9 @@ impl Run for Revoke {
             &format!("sys/leases/{endpoint}/{id}"),
             body.as_ref(),
         )
-        .map_err(|error| error.during(&format!("Error revoking {what} {id}")))?;
+        .map_err(|error| error.with_context(&format!("Error revoking {subject} {id}")))?;
         if self.sync || self.force {
-            cx.print(&format!("Success! {done} {id}\n"))
+            cx.print(&format!("Success! {success_message} {id}\n"))
         } else {
             cx.print("All revocation operations queued successfully!\n")
         }

@@ -12,21 +12,21 @@
     )
 )]
 
-pub mod about;
 pub mod api;
 pub mod audit;
 pub mod auth;
 mod autopilot;
 pub mod connection;
 mod context;
-mod data;
 pub mod debug;
 pub mod dr;
 mod failure;
+pub mod flag_syntax;
 mod flag_values;
 pub mod generate_root;
 mod hcl;
 pub mod init;
+mod key_value_args;
 pub mod kv;
 pub mod leases;
 pub mod logical;
@@ -46,17 +46,17 @@ pub mod progress;
 pub mod raft;
 pub mod rekey;
 pub mod replace;
+pub mod response;
 mod seal_keys;
 mod seal_report;
-pub mod secret;
 pub mod secrets;
+pub mod server_info;
 pub mod snapshot;
 pub mod status;
-pub mod token;
+pub mod token_storage;
 pub mod tokens;
 pub mod unseal;
 pub mod upgrade;
 mod verify;
-pub mod words;
 
-pub use self::{context::Context, failure::Failure};
+pub use self::{context::CommandContext, failure::CliError};

@@ -8,16 +8,16 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::{
-    Context, Failure,
-    api::{self, Api, ApiError},
-    data,
-    options::Run,
-    output::{Format, plain, table},
-    secret,
+    CliError, CommandContext,
+    api::{self, CliClient, CliRequestError},
+    key_value_args,
+    options::RunCommand,
+    output::{OutputFormat, display_value, render_table},
+    response,
 };
 
 /// As typed, without spaces and slashes around it.
-pub(crate) fn sanitize(path: &str) -> String {
+pub(crate) fn sanitize_path(path: &str) -> String {
     path.trim().trim_matches('/').to_owned()
 }
 
@@ -25,13 +25,13 @@ pub(crate) fn sanitize(path: &str) -> String {
 ///
 /// # Errors
 /// Any other refusal.
-pub(crate) fn or_nothing(
-    outcome: Result<Option<Value>, ApiError>,
-) -> Result<Option<Value>, ApiError> {
+pub(crate) fn ignore_not_found(
+    outcome: Result<Option<Value>, CliRequestError>,
+) -> Result<Option<Value>, CliRequestError> {
     match outcome {
-        Err(ApiError::Status { status, body, .. }) if status == StatusCode::NOT_FOUND => {
+        Err(CliRequestError::Status { status, body, .. }) if status == StatusCode::NOT_FOUND => {
             let parsed: Option<Value> = serde_json::from_slice(&body).ok();
-            Ok(parsed.filter(|answer| !secret::is_empty(answer)))
+            Ok(parsed.filter(|response| !response::is_empty(response)))
         }
         other => other,
     }
@@ -41,31 +41,37 @@ pub(crate) fn or_nothing(
 ///
 /// # Errors
 /// One that says nothing.
-pub(crate) fn pairs(cx: &mut Context<'_>, pairs: &[String]) -> Result<Map<String, Value>, Failure> {
-    data::parse(pairs, cx.input)
-        .map_err(|why| Failure::Local(format!("Failed to parse K=V data: {why}")))
+pub(crate) fn parse_pairs(
+    cx: &mut CommandContext<'_>,
+    pairs: &[String],
+) -> Result<Map<String, Value>, CliError> {
+    key_value_args::parse(pairs, cx.input)
+        .map_err(|reason| CliError::Local(format!("Failed to parse K=V data: {reason}")))
 }
 
 /// The same for a query.
-fn query(cx: &mut Context<'_>, data: &[String]) -> Result<Vec<(String, String)>, Failure> {
+fn parse_query(
+    cx: &mut CommandContext<'_>,
+    data: &[String],
+) -> Result<Vec<(String, String)>, CliError> {
     let mut query = Vec::new();
-    for (name, value) in pairs(cx, data)? {
+    for (name, value) in parse_pairs(cx, data)? {
         let values = match value.as_array() {
-            Some(values) => values.iter().map(plain).collect(),
-            None => vec![plain(&value)],
+            Some(values) => values.iter().map(display_value).collect(),
+            None => vec![display_value(&value)],
         };
         query.extend(values.into_iter().map(|value| (name.clone(), value)));
     }
     Ok(query)
 }
 
-fn nothing_at(path: &str) -> Failure {
-    Failure::Remote(format!("No value found at {path}"))
+fn not_found_error(path: &str) -> CliError {
+    CliError::Remote(format!("No value found at {path}"))
 }
 
 /// `read`.
 #[derive(Args)]
-pub struct Read {
+pub struct LogicalReadCommand {
     /// API path, without /v1/.
     path: String,
     /// Query parameters, as KEY=VALUE pairs.
@@ -73,29 +79,30 @@ pub struct Read {
     data: Vec<String>,
 }
 
-impl Run for Read {
+impl RunCommand for LogicalReadCommand {
     const HAS_RAW_FORMAT: bool = true;
 
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
-        let query = query(cx, &self.data)?;
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
+        let query = parse_query(cx, &self.data)?;
         if cx.is_raw {
             let body = cx.api()?.get_raw(&path, &query);
-            let body = body.map_err(|error| error.during(&format!("Error reading {path}")))?;
-            return cx.out.write_all(&body).map_err(|_| Failure::Quiet(1));
+            let body =
+                body.map_err(|error| error.with_context(&format!("Error reading {path}")))?;
+            return cx.out.write_all(&body).map_err(|_| CliError::ExitCode(1));
         }
-        let answer = or_nothing(cx.api()?.ask(Method::GET, &path, &query))
-            .map_err(|error| error.during(&format!("Error reading {path}")))?;
-        match answer {
-            Some(answer) => secret::print(cx, &secret::with_envelope(answer)),
-            None => Err(nothing_at(&path)),
+        let response = ignore_not_found(cx.api()?.call_with_query(Method::GET, &path, &query))
+            .map_err(|error| error.with_context(&format!("Error reading {path}")))?;
+        match response {
+            Some(response) => response::print(cx, &response::with_envelope(response)),
+            None => Err(not_found_error(&path)),
         }
     }
 }
 
 /// `write`.
 #[derive(Args)]
-pub struct Write {
+pub struct LogicalWriteCommand {
     /// API path, without /v1/.
     path: String,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
@@ -106,21 +113,21 @@ pub struct Write {
     force: bool,
 }
 
-impl Run for Write {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
+impl RunCommand for LogicalWriteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
         if self.data.is_empty() && !self.force {
-            return Err(Failure::Local("Must supply data or use -force".to_owned()));
+            return Err(CliError::Local("Must supply data or use -force".to_owned()));
         }
-        let data = pairs(cx, &self.data)?;
+        let data = parse_pairs(cx, &self.data)?;
         let mut api = cx.api()?;
-        put(cx, &mut api, &path, &Value::Object(data))
+        write_and_print(cx, &mut api, &path, &Value::Object(data))
     }
 }
 
 /// `patch`.
 #[derive(Args)]
-pub struct Patch {
+pub struct LogicalPatchCommand {
     /// API path, without /v1/.
     path: String,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
@@ -131,17 +138,17 @@ pub struct Patch {
     force: bool,
 }
 
-impl Run for Patch {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
+impl RunCommand for LogicalPatchCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
         if self.data.is_empty() && !self.force {
-            return Err(Failure::Local("Must supply data or use -force".to_owned()));
+            return Err(CliError::Local("Must supply data or use -force".to_owned()));
         }
-        let data = pairs(cx, &self.data)?;
-        let answer = cx
+        let data = parse_pairs(cx, &self.data)?;
+        let response = cx
             .api()?
             .call(Method::PATCH, &path, Some(&Value::Object(data)));
-        written(cx, &path, answer)
+        print_write_result(cx, &path, response)
     }
 }
 
@@ -149,28 +156,28 @@ impl Run for Patch {
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn put(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+pub(crate) fn write_and_print(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     path: &str,
     data: &Value,
-) -> Result<(), Failure> {
-    let answer = api.call(Method::PUT, path, Some(data));
-    written(cx, path, answer)
+) -> Result<(), CliError> {
+    let response = api.call(Method::PUT, path, Some(data));
+    print_write_result(cx, path, response)
 }
 
 /// Says that something was written, or prints what came back.
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn written(
-    cx: &mut Context<'_>,
+pub(crate) fn print_write_result(
+    cx: &mut CommandContext<'_>,
     path: &str,
-    answer: Result<Option<Value>, ApiError>,
-) -> Result<(), Failure> {
-    match answer.map_err(|error| error.during(&format!("Error writing data to {path}")))? {
-        Some(answer) => secret::print(cx, &secret::with_envelope(answer)),
-        None if cx.format == Format::Table => {
+    response: Result<Option<Value>, CliRequestError>,
+) -> Result<(), CliError> {
+    match response.map_err(|error| error.with_context(&format!("Error writing data to {path}")))? {
+        Some(response) => response::print(cx, &response::with_envelope(response)),
+        None if cx.format == OutputFormat::Table => {
             cx.print(&format!("Success! Data written to: {path}\n"))
         }
         None => Ok(()),
@@ -179,7 +186,7 @@ pub(crate) fn written(
 
 /// `delete`.
 #[derive(Args)]
-pub struct Delete {
+pub struct LogicalDeleteCommand {
     /// API path, without /v1/.
     path: String,
     /// Query parameters, as KEY=VALUE pairs.
@@ -187,14 +194,14 @@ pub struct Delete {
     data: Vec<String>,
 }
 
-impl Run for Delete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
-        let query = query(cx, &self.data)?;
-        let answer = cx.api()?.ask(Method::DELETE, &path, &query);
-        match (&answer, cx.field.clone()) {
-            (Ok(Some(response)), Some(field)) => secret::print_field(cx, response, &field),
-            _ => deleted(cx, &path, answer),
+impl RunCommand for LogicalDeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
+        let query = parse_query(cx, &self.data)?;
+        let result = cx.api()?.call_with_query(Method::DELETE, &path, &query);
+        match (&result, cx.field.clone()) {
+            (Ok(Some(response)), Some(field)) => response::print_field(cx, response, &field),
+            _ => print_delete_result(cx, &path, result),
         }
     }
 }
@@ -203,16 +210,17 @@ impl Run for Delete {
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn deleted(
-    cx: &mut Context<'_>,
+pub(crate) fn print_delete_result(
+    cx: &mut CommandContext<'_>,
     path: &str,
-    answer: Result<Option<Value>, ApiError>,
-) -> Result<(), Failure> {
-    let answer = answer.map_err(|error| error.during(&format!("Error deleting {path}")))?;
-    if let Some(answer) = &answer {
-        secret::print_warnings(cx, answer);
+    response: Result<Option<Value>, CliRequestError>,
+) -> Result<(), CliError> {
+    let response =
+        response.map_err(|error| error.with_context(&format!("Error deleting {path}")))?;
+    if let Some(response) = &response {
+        response::print_warnings(cx, response);
     }
-    if cx.format == Format::Table {
+    if cx.format == OutputFormat::Table {
         cx.print(&format!(
             "Success! Data deleted (if it existed) at: {path}\n"
         ))?;
@@ -222,7 +230,7 @@ pub(crate) fn deleted(
 
 // The flags that select a page of a list.
 #[derive(Args)]
-pub(crate) struct Paging {
+pub(crate) struct PaginationArgs {
     /// List only keys that sort after this one.
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
@@ -231,23 +239,23 @@ pub(crate) struct Paging {
     limit: Option<u64>,
 }
 
-impl Paging {
-    pub(crate) fn query(self) -> Vec<(String, String)> {
+impl PaginationArgs {
+    pub(crate) fn into_query(self) -> Vec<(String, String)> {
         let after = self.after.map(|name| ("after".to_owned(), name));
         let limit = self
             .limit
-            .map(|most| ("limit".to_owned(), most.to_string()));
+            .map(|count| ("limit".to_owned(), count.to_string()));
         after.into_iter().chain(limit).collect()
     }
 }
 
 /// `list`.
 #[derive(Args)]
-pub struct List {
+pub struct LogicalListCommand {
     /// API path, without /v1/.
     path: String,
     #[command(flatten)]
-    page: Paging,
+    page: PaginationArgs,
     /// Also print the details that the server has for each key.
     ///
     /// Environment: STRONGROOM_DETAILED, VAULT_DETAILED, BAO_DETAILED.
@@ -255,12 +263,12 @@ pub struct List {
     detailed: bool,
 }
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = sanitize(&self.path);
+impl RunCommand for LogicalListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
         let mut api = cx.api()?;
-        let detailed = self.detailed || api::switch(cx.environment, "DETAILED")?;
-        list_with(cx, &mut api, &path, self.page.query(), detailed)
+        let detailed = self.detailed || api::bool_variable(cx.environment, "DETAILED")?;
+        list_keys(cx, &mut api, &path, self.page.into_query(), detailed)
     }
 }
 
@@ -269,50 +277,50 @@ impl Run for List {
 /// # Errors
 /// The server refused, or there is nothing.
 pub(crate) fn list(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     path: &str,
     query: Vec<(String, String)>,
-) -> Result<(), Failure> {
-    list_with(cx, api, path, query, false)
+) -> Result<(), CliError> {
+    list_keys(cx, api, path, query, false)
 }
 
-fn list_with(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+fn list_keys(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     path: &str,
     mut query: Vec<(String, String)>,
     detailed: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     query.push(("list".to_owned(), "true".to_owned()));
-    let answer = or_nothing(api.ask(Method::GET, path, &query))
-        .map_err(|error| error.during(&format!("Error listing {path}")))?;
-    let keys = answer
+    let response = ignore_not_found(api.call_with_query(Method::GET, path, &query))
+        .map_err(|error| error.with_context(&format!("Error listing {path}")))?;
+    let keys = response
         .as_ref()
-        .and_then(|answer| answer.pointer("/data/keys"))
+        .and_then(|response| response.pointer("/data/keys"))
         .filter(|keys| keys.is_array());
     let Some(keys) = keys else {
-        if cx.format == Format::Table {
-            return Err(nothing_at(path));
+        if cx.format == OutputFormat::Table {
+            return Err(not_found_error(path));
         }
         cx.print("{}\n")?;
-        return Err(Failure::Quiet(2));
+        return Err(CliError::ExitCode(2));
     };
-    let whole = answer.as_ref().filter(|_| detailed);
-    if cx.format != Format::Table {
-        return match whole {
-            Some(whole) => secret::print(cx, whole),
-            None => secret::print_structured(cx, keys),
+    let detailed_response = response.as_ref().filter(|_| detailed);
+    if cx.format != OutputFormat::Table {
+        return match detailed_response {
+            Some(detailed_response) => response::print(cx, detailed_response),
+            None => response::print_structured(cx, keys),
         };
     }
     let rows = key_rows(
         keys,
-        whole.and_then(|whole| whole.pointer("/data/key_info")),
+        detailed_response.and_then(|detailed_response| detailed_response.pointer("/data/key_info")),
     );
-    if let Some(answer) = &answer {
-        secret::print_warnings(cx, answer);
+    if let Some(response) = &response {
+        response::print_warnings(cx, response);
     }
-    cx.print(&table(&rows))
+    cx.print(&render_table(&rows))
 }
 
 /// A heading and a row for each key, with a column for each field of `key_info`.
@@ -325,7 +333,7 @@ fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
     let mut rows = vec![heading];
     for key in keys.as_array().into_iter().flatten() {
         let key = key.as_str().unwrap_or_default();
-        let cell = |name: &&String| Some(plain(key_info?.get(key)?.get(name.as_str())?));
+        let cell = |name: &&String| Some(display_value(key_info?.get(key)?.get(name.as_str())?));
         let mut row = vec![key.to_owned()];
         row.extend(columns.iter().map(|name| cell(name).unwrap_or_default()));
         rows.push(row);
@@ -335,13 +343,13 @@ fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
 
 /// `unwrap`.
 #[derive(Args)]
-pub struct Unwrap {
+pub struct UnwrapCommand {
     /// Wrapping token [default: the current token].
     token: Option<String>,
 }
 
-impl Run for Unwrap {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for UnwrapCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         let body = match self.token {
             // Nobody is logged in: the wrapping token may be used for what it wraps.
@@ -352,12 +360,12 @@ impl Run for Unwrap {
             Some(token) => Some(json!({ "token": token })),
             None => None,
         };
-        let answer = api
+        let response = api
             .call(Method::PUT, "sys/wrapping/unwrap", body.as_ref())
-            .map_err(|error| error.during("Error unwrapping"))?;
-        match answer {
-            Some(answer) => secret::print(cx, &answer),
-            None => Err(Failure::Remote(
+            .map_err(|error| error.with_context("Error unwrapping"))?;
+        match response {
+            Some(response) => response::print(cx, &response),
+            None => Err(CliError::Remote(
                 "Could not find wrapped response".to_owned(),
             )),
         }

@@ -7,13 +7,13 @@ use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
-    Context, Failure, api::Api, data, logical::sanitize, oidc, options::Run, output::Format,
-    secret, token,
+    CliError, CommandContext, api::CliClient, key_value_args, logical::sanitize_path, oidc,
+    options::RunCommand, output::OutputFormat, response, token_storage,
 };
 
 /// `login`.
 #[derive(Args)]
-pub struct Login {
+pub struct LoginCommand {
     /// Type of auth method to log in with; see "strongroom auth help".
     #[arg(long, default_value = "token")]
     method: String,
@@ -36,13 +36,13 @@ pub struct Login {
 
 /// What an auth method's login takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
+enum LoginCredentialKind {
     /// A token that there is already.
     Token,
     /// A name, which goes into the path, and a password.
     Password,
     /// A personal access token of GitHub.
-    AccessToken,
+    GitHubToken,
     /// What it is given.
     Fields,
     /// What an identity provider says, through a browser.
@@ -50,21 +50,25 @@ enum Takes {
 }
 
 /// Names of parameters, and what they are.
-type Parameters = &'static [(&'static str, &'static str)];
+type LoginParameters = &'static [(&'static str, &'static str)];
 
 /// Methods whose login is one request: type, what it takes, and its parameters.
-const METHODS: &[(&str, Takes, Parameters)] = &[
+const LOGIN_METHODS: &[(&str, LoginCredentialKind, LoginParameters)] = &[
     (
         "token",
-        Takes::Token,
+        LoginCredentialKind::Token,
         &[("token", "Token. Prompted for if omitted.")],
     ),
-    ("userpass", Takes::Password, PASSWORD),
-    ("ldap", Takes::Password, PASSWORD),
-    ("radius", Takes::Password, PASSWORD),
+    (
+        "userpass",
+        LoginCredentialKind::Password,
+        PASSWORD_PARAMETERS,
+    ),
+    ("ldap", LoginCredentialKind::Password, PASSWORD_PARAMETERS),
+    ("radius", LoginCredentialKind::Password, PASSWORD_PARAMETERS),
     (
         "approle",
-        Takes::Fields,
+        LoginCredentialKind::Fields,
         &[
             ("role_id", "Role ID."),
             ("secret_id", "Secret ID, if the role requires one."),
@@ -72,7 +76,7 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
     ),
     (
         "cert",
-        Takes::Fields,
+        LoginCredentialKind::Fields,
         &[(
             "name",
             "Certificate role. Defaults to the first that matches.",
@@ -80,19 +84,19 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
     ),
     (
         "github",
-        Takes::AccessToken,
+        LoginCredentialKind::GitHubToken,
         &[(
             "token",
             "Personal access token. Defaults to VAULT_AUTH_GITHUB_TOKEN, then to a prompt.",
         )],
     ),
-    ("azure", Takes::Fields, TOKEN_OF_ROLE),
-    ("gcp", Takes::Fields, TOKEN_OF_ROLE),
-    ("jwt", Takes::Fields, TOKEN_OF_ROLE),
-    ("kubernetes", Takes::Fields, TOKEN_OF_ROLE),
+    ("azure", LoginCredentialKind::Fields, JWT_PARAMETERS),
+    ("gcp", LoginCredentialKind::Fields, JWT_PARAMETERS),
+    ("jwt", LoginCredentialKind::Fields, JWT_PARAMETERS),
+    ("kubernetes", LoginCredentialKind::Fields, JWT_PARAMETERS),
     (
         "oidc",
-        Takes::Browser,
+        LoginCredentialKind::Browser,
         &[
             ("role", "Role name. Defaults to the mount's default role."),
             ("port", "Local port of the callback listener [8250]."),
@@ -111,112 +115,119 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
     ),
 ];
 
-const PASSWORD: Parameters = &[
+const PASSWORD_PARAMETERS: LoginParameters = &[
     ("username", "Username."),
     ("password", "Password. Prompted for if omitted."),
 ];
 
-const TOKEN_OF_ROLE: Parameters = &[("role", "Role name."), ("jwt", "Signed JWT.")];
+const JWT_PARAMETERS: LoginParameters = &[("role", "Role name."), ("jwt", "Signed JWT.")];
 
 /// How to log in by a method; `None` if it is not known.
 pub(crate) fn usage(method: &str) -> Option<String> {
-    let (name, _, parameters) = METHODS.iter().find(|(name, ..)| *name == method)?;
+    let (name, _, parameters) = LOGIN_METHODS.iter().find(|(name, ..)| *name == method)?;
     let mut text = format!("Usage: strongroom login -method={name} [K=V...]\n\nParameters:\n");
-    for (parameter, what) in *parameters {
-        text.push_str(&format!("  {parameter:<14}  {what}\n"));
+    for (parameter, description) in *parameters {
+        text.push_str(&format!("  {parameter:<14}  {description}\n"));
     }
     Some(text)
 }
 
 /// There is no such method here.
-pub(crate) fn unknown(method: &str) -> Failure {
-    Failure::Local(format!(
+pub(crate) fn unknown_method_error(method: &str) -> CliError {
+    CliError::Local(format!(
         "Unknown auth method: {method}. \"strongroom auth list\" shows the enabled ones.\nThis command does not support all of them; the HTTP API does."
     ))
 }
 
-const STORED: &str = "Success! You are now authenticated. The token below is stored in the token\nhelper, and later commands use it.";
-const NOT_STORED: &str = "The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\nsend it with each request.";
+const TOKEN_STORED_MESSAGE: &str = "Success! You are now authenticated. The token below is stored in the token\nhelper, and later commands use it.";
+const TOKEN_NOT_STORED_MESSAGE: &str = "The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\nsend it with each request.";
 
-impl Run for Login {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let method = METHODS.iter().find(|(name, ..)| *name == self.method);
-        let (name, takes, _) = method.ok_or_else(|| unknown(&self.method))?;
+impl RunCommand for LoginCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let method = LOGIN_METHODS.iter().find(|(name, ..)| *name == self.method);
+        let (name, credential_kind, _) =
+            method.ok_or_else(|| unknown_method_error(&self.method))?;
         let path = self.path.as_deref().unwrap_or(name);
-        let path = format!("auth/{}/login", sanitize(path));
-        let keeps = !self.no_store && !self.token_only;
+        let path = format!("auth/{}/login", sanitize_path(path));
+        let should_store = !self.no_store && !self.token_only;
         let mut api = cx.api()?;
-        let mut answer = match takes {
-            Takes::Token => by_token(cx, &mut api, &self.data)?,
-            Takes::Password => by_password(cx, &mut api, name, &path, &self.data)?,
-            Takes::AccessToken => by_access_token(cx, &mut api, &path, &self.data)?,
-            Takes::Fields => {
-                let fields = parameters(cx, &self.data)?;
+        let mut response = match credential_kind {
+            LoginCredentialKind::Token => log_in_with_token(cx, &mut api, &self.data)?,
+            LoginCredentialKind::Password => {
+                log_in_with_password(cx, &mut api, name, &path, &self.data)?
+            }
+            LoginCredentialKind::GitHubToken => {
+                log_in_with_github_token(cx, &mut api, &path, &self.data)?
+            }
+            LoginCredentialKind::Fields => {
+                let fields = parse_parameters(cx, &self.data)?;
                 log_in(&mut api, &path, fields)?
             }
-            Takes::Browser => {
-                let fields = parameters(cx, &self.data)?;
+            LoginCredentialKind::Browser => {
+                let fields = parse_parameters(cx, &self.data)?;
                 let mount = path.strip_suffix("/login").unwrap_or(&path);
                 oidc::log_in(cx, &mut api, mount, &fields)?
             }
         };
-        answer = with_second_factor(cx, &mut api, answer)?;
+        response = complete_mfa(cx, &mut api, response)?;
         // With -wrap-ttl the answer is wrapped. What is to be kept is the token itself.
-        let wrapping = answer.pointer("/wrap_info/token").and_then(Value::as_str);
-        if let Some(wrapping) = wrapping.filter(|_| keeps) {
-            api.set_token(Zeroizing::new(wrapping.to_owned()));
-            api.without_wrapping();
-            answer = api
+        let wrapping_token = response.pointer("/wrap_info/token").and_then(Value::as_str);
+        if let Some(wrapping_token) = wrapping_token.filter(|_| should_store) {
+            api.set_token(Zeroizing::new(wrapping_token.to_owned()));
+            api.disable_wrapping();
+            response = api
                 .call(Method::PUT, "sys/wrapping/unwrap", None)
-                .map_err(|error| error.during("Error authenticating"))?
+                .map_err(|error| error.with_context("Error authenticating"))?
                 .unwrap_or_default();
         }
         let token = ["/auth/client_token", "/wrap_info/token"]
             .iter()
-            .find_map(|pointer| answer.pointer(pointer).and_then(Value::as_str))
+            .find_map(|pointer| response.pointer(pointer).and_then(Value::as_str))
             .filter(|token| !token.is_empty());
         let Some(token) = token.map(|token| Zeroizing::new(token.to_owned())) else {
-            return Err(Failure::Remote(
+            return Err(CliError::Remote(
                 "Error authenticating: the server returned no token".to_owned(),
             ));
         };
         if self.token_only {
             return cx.print(&token);
         }
-        if keeps {
-            token::store(cx.environment, &token).map_err(|error| {
-                Failure::Local(format!(
+        if should_store {
+            token_storage::store(cx.environment, &token).map_err(|error| {
+                CliError::Local(format!(
                     "Error storing token: {error}\n\nThe login itself succeeded."
                 ))
             })?;
-            warn_of_environment(cx);
+            warn_if_token_variable_set(cx);
         }
         if self.no_print {
             return Ok(());
         }
-        if cx.format == Format::Table && cx.field.is_none() {
-            if keeps {
-                cx.print(STORED)?;
+        if cx.format == OutputFormat::Table && cx.field.is_none() {
+            if should_store {
+                cx.print(TOKEN_STORED_MESSAGE)?;
             } else {
-                cx.complain(NOT_STORED);
+                cx.print_stderr(TOKEN_NOT_STORED_MESSAGE);
             }
         }
-        secret::print(cx, &answer)
+        response::print(cx, &response)
     }
 }
 
 /// Asks for the codes of somebody's app, if the login waits for them, and goes on with it. One method of each enforcement is enough: the
 /// first is asked for.
-fn with_second_factor(
-    cx: &mut Context<'_>,
-    api: &mut Api,
-    answer: Value,
-) -> Result<Value, Failure> {
-    let needed = answer.pointer("/auth/mfa_requirement");
-    let Some(needed) = needed.filter(|needed| !needed.is_null()) else {
-        return Ok(answer);
+fn complete_mfa(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
+    response: Value,
+) -> Result<Value, CliError> {
+    let requirement = response.pointer("/auth/mfa_requirement");
+    let Some(requirement) = requirement.filter(|requirement| !requirement.is_null()) else {
+        return Ok(response);
     };
-    let enforcements = needed.get("mfa_constraints").and_then(Value::as_object);
+    let enforcements = requirement
+        .get("mfa_constraints")
+        .and_then(Value::as_object);
     let mut payload = Map::new();
     for enforcement in enforcements.into_iter().flat_map(Map::values) {
         let text = |name: &str| {
@@ -227,137 +238,150 @@ fn with_second_factor(
         if id.is_empty() || payload.contains_key(id) {
             continue;
         }
-        let code = cx
-            .secret(
+        let passcode = cx
+            .secret_or_prompt(
                 None,
                 &format!("Passphrase for methodID \"{id}\" of type \"{kind}\""),
             )
-            .map_err(|error| Failure::Remote(format!("Error authenticating: {error}")))?;
-        payload.insert(id.to_owned(), Value::from(vec![code.trim()]));
+            .map_err(|error| CliError::Remote(format!("Error authenticating: {error}")))?;
+        payload.insert(id.to_owned(), Value::from(vec![passcode.trim()]));
     }
     let fields = json!({
-        "mfa_request_id": needed.get("mfa_request_id"),
+        "mfa_request_id": requirement.get("mfa_request_id"),
         "mfa_payload": payload,
     });
-    let answer = api.call(Method::PUT, "sys/mfa/validate", Some(&fields));
-    let answer = answer.map_err(|error| error.during("Error authenticating"))?;
-    Ok(answer.unwrap_or_default())
+    let response = api.call(Method::PUT, "sys/mfa/validate", Some(&fields));
+    let response = response.map_err(|error| error.with_context("Error authenticating"))?;
+    Ok(response.unwrap_or_default())
 }
 
 /// A token in the environment goes before the kept one, so the login would seem to have had no effect.
-fn warn_of_environment(cx: &mut Context<'_>) {
-    if let Some((name, _)) = cx.environment.find("TOKEN") {
-        cx.complain(&format!(
+fn warn_if_token_variable_set(cx: &mut CommandContext<'_>) {
+    if let Some((name, _)) = cx.environment.find_prefixed("TOKEN") {
+        cx.print_stderr(&format!(
             "WARNING! The {name} environment variable is set, and takes precedence over the\nstored token. Unset it to use the new token.\n"
         ));
     }
 }
 
-fn parameters(cx: &mut Context<'_>, words: &[String]) -> Result<Map<String, Value>, Failure> {
-    data::parse(words, cx.input)
-        .map_err(|why| Failure::Local(format!("Error parsing configuration: {why}")))
+fn parse_parameters(
+    cx: &mut CommandContext<'_>,
+    args: &[String],
+) -> Result<Map<String, Value>, CliError> {
+    key_value_args::parse(args, cx.input)
+        .map_err(|reason| CliError::Local(format!("Error parsing configuration: {reason}")))
 }
 
-fn log_in(api: &mut Api, path: &str, fields: Map<String, Value>) -> Result<Value, Failure> {
-    api.without_token();
-    let answer = api.call(Method::PUT, path, Some(&Value::Object(fields)));
-    let answer = answer.map_err(|error| error.during("Error authenticating"))?;
-    Ok(answer.unwrap_or_default())
+fn log_in(api: &mut CliClient, path: &str, fields: Map<String, Value>) -> Result<Value, CliError> {
+    api.clear_token();
+    let response = api.call(Method::PUT, path, Some(&Value::Object(fields)));
+    let response = response.map_err(|error| error.with_context("Error authenticating"))?;
+    Ok(response.unwrap_or_default())
 }
 
-fn by_password(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+fn log_in_with_password(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     method: &str,
     path: &str,
-    words: &[String],
-) -> Result<Value, Failure> {
-    let cannot = |why: &str| Failure::Remote(format!("Error authenticating: {why}"));
-    let mut fields = parameters(cx, words)?;
+    args: &[String],
+) -> Result<Value, CliError> {
+    let auth_error = |reason: &str| CliError::Remote(format!("Error authenticating: {reason}"));
+    let mut fields = parse_parameters(cx, args)?;
     // As in Vault, only LDAP takes its defaults from the environment.
     let environment = Some(cx.environment).filter(|_| method == "ldap");
-    let own_name = environment.and_then(|it| it.get("LOGNAME").or_else(|| it.get("USER")));
-    if let Some((_, password)) = environment.and_then(|it| it.find("LDAP_PASSWORD")) {
+    let os_username = environment
+        .and_then(|variables| variables.get("LOGNAME").or_else(|| variables.get("USER")));
+    if let Some((_, password)) =
+        environment.and_then(|variables| variables.find_prefixed("LDAP_PASSWORD"))
+    {
         fields.entry("password").or_insert(password.into());
     }
-    let name = fields.remove("username").or(own_name.map(Value::from));
-    let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
-    if name.is_empty() {
-        return Err(cannot("'username' must be specified"));
+    let username = fields.remove("username").or(os_username.map(Value::from));
+    let username = username
+        .as_ref()
+        .and_then(Value::as_str)
+        .unwrap_or_default();
+    if username.is_empty() {
+        return Err(auth_error("'username' must be specified"));
     }
     if !fields.contains_key("password") {
         let password = cx
-            .secret(None, "Password")
-            .map_err(|error| cannot(&error.to_string()))?;
+            .secret_or_prompt(None, "Password")
+            .map_err(|error| auth_error(&error.to_string()))?;
         let password = password.trim_end_matches(['\r', '\n']);
         fields.insert("password".to_owned(), Value::from(password));
     }
-    log_in(api, &format!("{path}/{name}"), fields)
+    log_in(api, &format!("{path}/{username}"), fields)
 }
 
-fn by_access_token(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+fn log_in_with_github_token(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     path: &str,
-    words: &[String],
-) -> Result<Value, Failure> {
-    let mut fields = parameters(cx, words)?;
+    args: &[String],
+) -> Result<Value, CliError> {
+    let mut fields = parse_parameters(cx, args)?;
     if !fields.contains_key("token") {
-        let set = cx
+        let from_variable = cx
             .environment
-            .find("AUTH_GITHUB_TOKEN")
+            .find_prefixed("AUTH_GITHUB_TOKEN")
             .map(|(_, token)| token);
         let token = cx
-            .secret(set, "GitHub Personal Access Token")
-            .map_err(|error| Failure::Remote(format!("Error authenticating: {error}")))?;
+            .secret_or_prompt(from_variable, "GitHub Personal Access Token")
+            .map_err(|error| CliError::Remote(format!("Error authenticating: {error}")))?;
         fields.insert("token".to_owned(), Value::from(encoding::trimmed(&token)));
     }
     log_in(api, path, fields)
 }
 
 /// Looks the token up, which shows that it is one.
-fn by_token(cx: &mut Context<'_>, api: &mut Api, words: &[String]) -> Result<Value, Failure> {
-    let word = match words {
+fn log_in_with_token(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
+    args: &[String],
+) -> Result<Value, CliError> {
+    let argument = match args {
         [] => None,
         // `token=…` is what the method's parameter is called.
-        [only] => Some(only.strip_prefix("token=").unwrap_or(only).to_owned()),
+        [arg] => Some(arg.strip_prefix("token=").unwrap_or(arg).to_owned()),
         _ => {
-            return Err(Failure::Local(
+            return Err(CliError::Local(
                 "Error parsing configuration: only one token can be given".to_owned(),
             ));
         }
     };
-    let cannot = |why: String| Failure::Remote(format!("Error authenticating: {why}"));
+    let auth_error = |reason: String| CliError::Remote(format!("Error authenticating: {reason}"));
     let text = cx
-        .secret(word, "Token")
-        .map_err(|error| cannot(format!("error reading token: {error}")))?;
+        .secret_or_prompt(argument, "Token")
+        .map_err(|error| auth_error(format!("error reading token: {error}")))?;
     let token = Zeroizing::new(encoding::trimmed(&text).to_owned());
     if token.is_empty() {
-        return Err(cannot("a token must be supplied".to_owned()));
+        return Err(auth_error("a token must be supplied".to_owned()));
     }
     api.set_token(token.clone());
-    api.without_wrapping();
-    let found = api
+    api.disable_wrapping();
+    let lookup = api
         .get("auth/token/lookup-self")
-        .map_err(|error| error.during("Error authenticating: error looking up token"))?
+        .map_err(|error| error.with_context("Error authenticating: error looking up token"))?
         .unwrap_or_default();
-    Ok(authenticated(
+    Ok(login_response_from_lookup(
         &token,
-        found.get("data").unwrap_or(&Value::Null),
+        lookup.get("data").unwrap_or(&Value::Null),
     ))
 }
 
 /// The lookup's answer in the form of a login's, as Vault's token method makes it.
-fn authenticated(token: &str, data: &Value) -> Value {
+fn login_response_from_lookup(token: &str, data: &Value) -> Value {
     let field = |name: &str| data.get(name).cloned().unwrap_or_default();
     let policies = field("policies");
-    let identity = field("identity_policies");
-    let own: Vec<Value> = policies
+    let identity_policies = field("identity_policies");
+    let token_policies: Vec<Value> = policies
         .as_array()
         .into_iter()
         .flatten()
         .filter(|policy| {
-            !identity
+            !identity_policies
                 .as_array()
                 .is_some_and(|list| list.contains(policy))
         })
@@ -374,8 +398,8 @@ fn authenticated(token: &str, data: &Value) -> Value {
             "client_token": token,
             "accessor": field("accessor"),
             "policies": policies,
-            "token_policies": own,
-            "identity_policies": identity,
+            "token_policies": token_policies,
+            "identity_policies": identity_policies,
             "metadata": field("meta"),
             "orphan": false,
             "entity_id": field("entity_id"),

@@ -6,22 +6,22 @@ use std::{
 };
 
 use clap::Args;
-use strongroom_client::ClientError;
+use strongroom_client::HttpClientError;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Failure,
-    api::{Api, ApiError},
-    options::Run,
+    CliError, CommandContext,
+    api::{CliClient, CliRequestError},
+    options::RunCommand,
 };
 
 pub(super) const LOG_FORMATS: [&str; 2] = ["standard", "json"];
 /// Least time between two connections.
-const RECONNECT: Duration = Duration::from_secs(1);
+const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `monitor`.
 #[derive(Args)]
-pub struct Monitor {
+pub struct MonitorCommand {
     /// Least severe level to print.
     #[arg(long, value_name = "LEVEL", default_value = "info", ignore_case = true, value_parser = ["trace", "debug", "info", "warn", "error"])]
     log_level: String,
@@ -30,18 +30,24 @@ pub struct Monitor {
     log_format: String,
 }
 
-impl Run for Monitor {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for MonitorCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let never = CancellationToken::new();
-        match follow(&mut api, &self.log_level, &self.log_format, cx.out, &never) {
+        let never_cancelled = CancellationToken::new();
+        match follow_log(
+            &mut api,
+            &self.log_level,
+            &self.log_format,
+            cx.out,
+            &never_cancelled,
+        ) {
             Ok(()) => Ok(()),
-            Err(ApiError::Shown(text)) => Err(Failure::Shown(text)),
-            Err(ApiError::Client {
-                source: ClientError::Sink(_),
+            Err(CliRequestError::Preview(text)) => Err(CliError::Preview(text)),
+            Err(CliRequestError::Client {
+                source: HttpClientError::FileIo(_),
                 ..
-            }) => Err(Failure::Quiet(1)),
-            Err(error) => Err(Failure::Local(format!("Error starting monitor: {error}"))),
+            }) => Err(CliError::ExitCode(1)),
+            Err(error) => Err(CliError::Local(format!("Error starting monitor: {error}"))),
         }
     }
 }
@@ -50,26 +56,28 @@ impl Run for Monitor {
 ///
 /// # Errors
 /// The server refuses or cannot be reached, or `sink` fails.
-pub(super) fn follow(
-    api: &mut Api,
+pub(super) fn follow_log(
+    api: &mut CliClient,
     level: &str,
     format: &str,
     sink: &mut dyn Write,
     stop: &CancellationToken,
-) -> Result<(), ApiError> {
-    api.without_wrapping();
+) -> Result<(), CliRequestError> {
+    api.disable_wrapping();
     let query = [("log_level", level), ("log_format", format)]
         .map(|(name, value)| (name.to_owned(), value.to_ascii_lowercase()));
     while !stop.is_cancelled() {
-        let began = Instant::now();
+        let connected_at = Instant::now();
         match api.tail("sys/monitor", &query, sink, stop) {
             Ok(()) if stop.is_cancelled() => {}
-            Ok(()) => std::thread::sleep(RECONNECT.saturating_sub(began.elapsed())),
+            Ok(()) => {
+                std::thread::sleep(MIN_RECONNECT_INTERVAL.saturating_sub(connected_at.elapsed()))
+            }
             // A load balancer has cut an idle stream.
-            Err(ApiError::Client {
-                source: ClientError::Broken(_),
+            Err(CliRequestError::Client {
+                source: HttpClientError::Interrupted(_),
                 ..
-            }) if began.elapsed() >= RECONNECT => {}
+            }) if connected_at.elapsed() >= MIN_RECONNECT_INTERVAL => {}
             Err(error) => return Err(error),
         }
     }

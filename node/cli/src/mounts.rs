@@ -8,28 +8,28 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{
-    Context, Failure,
-    api::Api,
-    logical::sanitize,
-    options::given,
-    output::{Format, Ordered, plain, table},
-    secret,
+    CliError, CommandContext,
+    api::CliClient,
+    logical::sanitize_path,
+    options::flags_to_body,
+    output::{OrderedObject, OutputFormat, display_value, render_table},
+    response,
 };
-use crate::flag_values::{duration, key_value};
+use crate::flag_values::{parse_key_value, validate_duration};
 
 /// Between two questions whether a move has ended.
-const PAUSE: Duration = Duration::from_millis(500);
+const REMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Which mounts a command is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum MountCommandKind {
     /// `secrets …`.
     Secrets,
     /// `auth …`.
     Auth,
 }
 
-impl Kind {
+impl MountCommandKind {
     fn name(self) -> &'static str {
         match self {
             Self::Secrets => "secrets engine",
@@ -45,7 +45,7 @@ impl Kind {
     }
 
     /// Where a mount is among all mounts.
-    fn whole_path(self, path: &str) -> String {
+    fn qualified_path(self, path: &str) -> String {
         match self {
             Self::Auth if !path.starts_with("auth/") => format!("auth/{path}"),
             Self::Auth | Self::Secrets => path.to_owned(),
@@ -55,12 +55,12 @@ impl Kind {
 
 /// What can be set when a mount is enabled, and later. Serialised it is the mount's `config`.
 #[derive(Args, Serialize)]
-pub(crate) struct Tuning {
+pub(crate) struct MountConfigArgs {
     /// Default TTL of the mount's leases and tokens [default: the server's default_lease_ttl].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     default_lease_ttl: Option<String>,
     /// Maximum TTL of the mount's leases and tokens [default: the server's max_lease_ttl].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     max_lease_ttl: Option<String>,
     /// How a seal-wrapped mount is encrypted: default, envelope, direct (by the HSM itself) or direct-uncached.
     #[arg(long, value_name = "MODE")]
@@ -99,36 +99,36 @@ pub(crate) struct Tuning {
 
 /// Options that belong to the type of a mount.
 #[derive(Args)]
-pub(crate) struct TypeOptions {
+pub(crate) struct MountOptionsArgs {
     /// Version of the engine or method, such as 2 for KV version 2.
     #[arg(long, value_name = "NUMBER")]
     version: Option<u32>,
     /// Mount option; can be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     options: Vec<(String, String)>,
 }
 
-impl TypeOptions {
-    fn body(self) -> Value {
+impl MountOptionsArgs {
+    fn into_json(self) -> Value {
         let version = self.version.filter(|version| *version > 0);
         let version = version.map(|version| ("version".to_owned(), version.to_string()));
-        let all: Map<String, Value> = self
+        let options: Map<String, Value> = self
             .options
             .into_iter()
             .chain(version)
             .map(|(name, value)| (name, Value::from(value)))
             .collect();
-        if all.is_empty() {
+        if options.is_empty() {
             Value::Null
         } else {
-            Value::Object(all)
+            Value::Object(options)
         }
     }
 }
 
 /// A mount to be.
 #[derive(Args)]
-pub(crate) struct NewMount {
+pub(crate) struct EnableMountArgs {
     /// Type of the secrets engine or auth method, such as kv-v2 or approle.
     #[arg(value_name = "TYPE")]
     kind: String,
@@ -151,9 +151,9 @@ pub(crate) struct NewMount {
     #[arg(long, value_name = "NAME")]
     plugin_name: Option<String>,
     #[command(flatten)]
-    tuning: Tuning,
+    tuning: MountConfigArgs,
     #[command(flatten)]
-    options: TypeOptions,
+    options: MountOptionsArgs,
 }
 
 /// Enables a mount; `more` is what only one kind of mounts has in its `config`.
@@ -161,65 +161,69 @@ pub(crate) struct NewMount {
 /// # Errors
 /// The server refused.
 pub(crate) fn enable(
-    cx: &mut Context<'_>,
-    kind: Kind,
-    new: NewMount,
-    more: Value,
-) -> Result<(), Failure> {
-    let named = new.kind.trim().to_owned();
-    let path = new.path.as_deref().unwrap_or(&named);
-    let path = sanitize(path);
-    let type_ = match new.plugin_name {
-        Some(plugin) if named == "plugin" => plugin,
-        Some(_) | None => named,
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
+    args: EnableMountArgs,
+    extra_config: Value,
+) -> Result<(), CliError> {
+    let type_argument = args.kind.trim().to_owned();
+    let path = args.path.as_deref().unwrap_or(&type_argument);
+    let path = sanitize_path(path);
+    let mount_type = match args.plugin_name {
+        Some(plugin) if type_argument == "plugin" => plugin,
+        Some(_) | None => type_argument,
     };
     let body = json!({
-        "type": type_,
-        "description": new.description.unwrap_or_default(),
-        "config": merged(given(&new.tuning), more),
-        "local": new.local,
-        "seal_wrap": new.seal_wrap,
-        "external_entropy_access": new.external_entropy_access,
-        "options": new.options.body(),
+        "type": mount_type,
+        "description": args.description.unwrap_or_default(),
+        "config": merge_objects(flags_to_body(&args.tuning), extra_config),
+        "local": args.local,
+        "seal_wrap": args.seal_wrap,
+        "external_entropy_access": args.external_entropy_access,
+        "options": args.options.into_json(),
     });
-    let during = match kind {
-        Kind::Secrets => "Error enabling".to_owned(),
-        Kind::Auth => format!("Error enabling {type_} auth"),
+    let context = match kind {
+        MountCommandKind::Secrets => "Error enabling".to_owned(),
+        MountCommandKind::Auth => format!("Error enabling {mount_type} auth"),
     };
     let endpoint = format!("{}/{path}", kind.endpoint());
-    let answer = cx
+    let response = cx
         .api()?
         .call(Method::POST, &endpoint, Some(&body))
-        .map_err(|error| error.during(&during))?;
-    secret::print_warnings(cx, &answer.unwrap_or_default());
+        .map_err(|error| error.with_context(&context))?;
+    response::print_warnings(cx, &response.unwrap_or_default());
     let name = kind.name();
     // Vault's words: "the kv secrets engine", but "userpass auth method".
-    let article = if kind == Kind::Secrets { "the " } else { "" };
+    let article = if kind == MountCommandKind::Secrets {
+        "the "
+    } else {
+        ""
+    };
     cx.print(&format!(
-        "Success! Enabled {article}{type_} {name} at: {path}/\n"
+        "Success! Enabled {article}{mount_type} {name} at: {path}/\n"
     ))
 }
 
 /// The fields of both objects.
-fn merged(mut one: Value, other: Value) -> Value {
-    if let (Some(one), Value::Object(other)) = (one.as_object_mut(), other) {
-        one.extend(other);
+fn merge_objects(mut base: Value, extra: Value) -> Value {
+    if let (Some(base), Value::Object(extra)) = (base.as_object_mut(), extra) {
+        base.extend(extra);
     }
-    one
+    base
 }
 
 /// A mount to be changed.
 #[derive(Args)]
-pub(crate) struct Changes {
+pub(crate) struct TuneMountArgs {
     /// Mount path.
     path: String,
     /// Description of the mount.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]
-    tuning: Tuning,
+    tuning: MountConfigArgs,
     #[command(flatten)]
-    options: TypeOptions,
+    options: MountOptionsArgs,
 }
 
 /// Changes a mount; `more` is what only one kind of mounts has.
@@ -227,42 +231,45 @@ pub(crate) struct Changes {
 /// # Errors
 /// The server refused.
 pub(crate) fn tune(
-    cx: &mut Context<'_>,
-    kind: Kind,
-    changes: Changes,
-    more: Value,
-) -> Result<(), Failure> {
-    let own = json!({
-        "description": changes.description,
-        "options": changes.options.body(),
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
+    args: TuneMountArgs,
+    extra_config: Value,
+) -> Result<(), CliError> {
+    let common_fields = json!({
+        "description": args.description,
+        "options": args.options.into_json(),
     });
-    let body = merged(merged(given(&changes.tuning), given(&own)), more);
-    tune_with(cx, kind, &changes.path, &body)
+    let body = merge_objects(
+        merge_objects(flags_to_body(&args.tuning), flags_to_body(&common_fields)),
+        extra_config,
+    );
+    send_tune(cx, kind, &args.path, &body)
 }
 
 /// The same with a body.
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn tune_with(
-    cx: &mut Context<'_>,
-    kind: Kind,
+pub(crate) fn send_tune(
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
     path: &str,
     body: &Value,
-) -> Result<(), Failure> {
-    let (path, name) = (sanitize(path), kind.name());
-    let endpoint = format!("sys/mounts/{}/tune", kind.whole_path(&path));
-    let answer = cx
+) -> Result<(), CliError> {
+    let (path, name) = (sanitize_path(path), kind.name());
+    let endpoint = format!("sys/mounts/{}/tune", kind.qualified_path(&path));
+    let response = cx
         .api()?
         .call(Method::POST, &endpoint, Some(body))
-        .map_err(|error| error.during(&format!("Error tuning {name} {path}/")))?;
-    secret::print_warnings(cx, &answer.unwrap_or_default());
+        .map_err(|error| error.with_context(&format!("Error tuning {name} {path}/")))?;
+    response::print_warnings(cx, &response.unwrap_or_default());
     cx.print(&format!("Success! Tuned the {name} at: {path}/\n"))
 }
 
 /// A mount that is to go.
 #[derive(Args)]
-pub(crate) struct OldMount {
+pub(crate) struct DisableMountArgs {
     /// Mount path.
     path: String,
 }
@@ -271,11 +278,15 @@ pub(crate) struct OldMount {
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn disable(cx: &mut Context<'_>, kind: Kind, old: &OldMount) -> Result<(), Failure> {
-    let (path, name) = (sanitize(&old.path), kind.name());
+pub(crate) fn disable(
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
+    args: &DisableMountArgs,
+) -> Result<(), CliError> {
+    let (path, name) = (sanitize_path(&args.path), kind.name());
     cx.api()?
         .call(Method::DELETE, &format!("{}/{path}", kind.endpoint()), None)
-        .map_err(|error| error.during(&format!("Error disabling {name} at {path}/")))?;
+        .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
     cx.print(&format!(
         "Success! Disabled the {name} (if it existed) at: {path}/\n"
     ))
@@ -283,7 +294,7 @@ pub(crate) fn disable(cx: &mut Context<'_>, kind: Kind, old: &OldMount) -> Resul
 
 /// A mount that is to be elsewhere.
 #[derive(Args)]
-pub(crate) struct Route {
+pub(crate) struct MoveMountArgs {
     /// Current mount path.
     source: String,
     /// New mount path.
@@ -294,52 +305,58 @@ pub(crate) struct Route {
 ///
 /// # Errors
 /// The server refused, or the move failed.
-pub(crate) fn relocate(cx: &mut Context<'_>, kind: Kind, route: &Route) -> Result<(), Failure> {
-    let [from, to] = [&route.source, &route.destination]
-        .map(|path| format!("{}/", kind.whole_path(&sanitize(path))));
-    let what = format!("moving {} {from} to {to}", kind.name());
+pub(crate) fn remount(
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
+    args: &MoveMountArgs,
+) -> Result<(), CliError> {
+    let [from, to] = [&args.source, &args.destination]
+        .map(|path| format!("{}/", kind.qualified_path(&sanitize_path(path))));
+    let operation = format!("moving {} {from} to {to}", kind.name());
     let mut api = cx.api()?;
-    let begun = api
+    let response = api
         .call(
             Method::POST,
             "sys/remount",
             Some(&json!({"from": from, "to": to})),
         )
-        .map_err(|error| error.during(&format!("Error {what}")))?
+        .map_err(|error| error.with_context(&format!("Error {operation}")))?
         .unwrap_or_default();
-    let id = begun.pointer("/data/migration_id").map(plain);
+    let id = response.pointer("/data/migration_id").map(display_value);
     let Some(id) = id else {
-        return cx.print(&format!("Success! Finished {what}\n"));
+        return cx.print(&format!("Success! Finished {operation}\n"));
     };
-    cx.print(&format!("Started {what}, with migration ID {id}\n"))?;
-    match outcome(&mut api, &id, &what)?.as_str() {
+    cx.print(&format!("Started {operation}, with migration ID {id}\n"))?;
+    match wait_for_remount(&mut api, &id, &operation)?.as_str() {
         "success" => cx.print(&format!(
-            "Success! Finished {what}, with migration ID {id}\n"
+            "Success! Finished {operation}, with migration ID {id}\n"
         )),
-        _ => Err(Failure::Remote(format!(
-            "Failure! Error encountered {what}, with migration ID {id}"
+        _ => Err(CliError::Remote(format!(
+            "Failure! Error encountered {operation}, with migration ID {id}"
         ))),
     }
 }
 
 /// Each question has its deadline; how long the move takes is for the person who waits to judge.
-fn outcome(api: &mut Api, id: &str, what: &str) -> Result<String, Failure> {
+fn wait_for_remount(api: &mut CliClient, id: &str, operation: &str) -> Result<String, CliError> {
     loop {
-        let answer = api
+        let response = api
             .get(&format!("sys/remount/status/{id}"))
-            .map_err(|error| error.during(&format!("Error checking the status of {what}")))?
+            .map_err(|error| {
+                error.with_context(&format!("Error checking the status of {operation}"))
+            })?
             .unwrap_or_default();
-        let status = answer.pointer("/data/migration_info/status");
-        let status = status.map_or_else(String::new, plain);
+        let status = response.pointer("/data/migration_info/status");
+        let status = status.map_or_else(String::new, display_value);
         if status != "in-progress" {
             return Ok(status);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(REMOUNT_POLL_INTERVAL);
     }
 }
 
 /// Vault's order.
-const FIELDS: &[&str] = &[
+const MOUNT_FIELDS: &[&str] = &[
     "uuid",
     "type",
     "description",
@@ -371,7 +388,7 @@ const CONFIG_FIELDS: &[&str] = &[
 
 /// Which mounts to show.
 #[derive(Args)]
-pub(crate) struct Listing {
+pub(crate) struct ListMountsArgs {
     /// Print the configuration of each mount.
     #[arg(long)]
     detailed: bool,
@@ -381,41 +398,51 @@ pub(crate) struct Listing {
 ///
 /// # Errors
 /// The server refused.
-pub(crate) fn list(cx: &mut Context<'_>, kind: Kind, listing: &Listing) -> Result<(), Failure> {
-    let answer = cx
+pub(crate) fn list(
+    cx: &mut CommandContext<'_>,
+    kind: MountCommandKind,
+    args: &ListMountsArgs,
+) -> Result<(), CliError> {
+    let response = cx
         .api()?
         .get(kind.endpoint())
-        .map_err(|error| error.during(&format!("Error listing {}s", kind.name())))?
+        .map_err(|error| error.with_context(&format!("Error listing {}s", kind.name())))?
         .unwrap_or_default();
-    let mounts: BTreeMap<&String, &Value> = answer
+    let mounts: BTreeMap<&String, &Value> = response
         .get("data")
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
         .collect();
-    if cx.format != Format::Table {
-        let mounts: BTreeMap<&String, Ordered> = mounts
+    if cx.format != OutputFormat::Table {
+        let mounts: BTreeMap<&String, OrderedObject> = mounts
             .into_iter()
-            .map(|(path, mount)| (path, whole(mount)))
+            .map(|(path, mount)| (path, ordered_mount_fields(mount)))
             .collect();
-        return secret::print_structured(cx, &mounts);
+        return response::print_structured(cx, &mounts);
     }
-    let columns = if listing.detailed { DETAILED } else { SIMPLE };
+    let columns = if args.detailed {
+        DETAILED_COLUMNS
+    } else {
+        DEFAULT_COLUMNS
+    };
     let columns = columns
         .iter()
-        .filter(|column| column.2.is_none_or(|only| only == kind));
+        .filter(|column| column.2.is_none_or(|required_kind| required_kind == kind));
     let columns: Vec<_> = columns.collect();
     let mut rows = vec![columns.iter().map(|column| column.0.to_owned()).collect()];
     for (path, mount) in mounts {
-        let cells = columns.iter().map(|column| cell(path, mount, column.1));
+        let cells = columns
+            .iter()
+            .map(|column| format_cell(path, mount, column.1));
         rows.push(cells.collect());
     }
-    cx.print(&table(&rows))
+    cx.print(&render_table(&rows))
 }
 
-fn whole(mount: &Value) -> Ordered {
-    let mut fields = Ordered::pick(mount, FIELDS);
-    fields.arrange("config", CONFIG_FIELDS);
+fn ordered_mount_fields(mount: &Value) -> OrderedObject {
+    let mut fields = OrderedObject::pick(mount, MOUNT_FIELDS);
+    fields.reorder_nested("config", CONFIG_FIELDS);
     if mount.get("deprecation_status").is_none() {
         fields.push("deprecation_status", "");
     }
@@ -423,17 +450,17 @@ fn whole(mount: &Value) -> Ordered {
 }
 
 /// Heading, where the value is (empty: the path of the mount), and which kind of mounts has it.
-type Column = (&'static str, &'static str, Option<Kind>);
+type MountColumn = (&'static str, &'static str, Option<MountCommandKind>);
 
-const SIMPLE: &[Column] = &[
+const DEFAULT_COLUMNS: &[MountColumn] = &[
     ("Path", "", None),
     ("Type", "/type", None),
     ("Accessor", "/accessor", None),
     ("Description", "/description", None),
-    ("Version", "/plugin_version", Some(Kind::Auth)),
+    ("Version", "/plugin_version", Some(MountCommandKind::Auth)),
 ];
 
-const DETAILED: &[Column] = &[
+const DETAILED_COLUMNS: &[MountColumn] = &[
     ("Path", "", None),
     ("Plugin", "/type", None),
     ("Accessor", "/accessor", None),
@@ -442,9 +469,13 @@ const DETAILED: &[Column] = &[
     (
         "Force No Cache",
         "/config/force_no_cache",
-        Some(Kind::Secrets),
+        Some(MountCommandKind::Secrets),
     ),
-    ("Token Type", "/config/token_type", Some(Kind::Auth)),
+    (
+        "Token Type",
+        "/config/token_type",
+        Some(MountCommandKind::Auth),
+    ),
     ("Replication", "/local", None),
     ("Seal Wrap", "/seal_wrap", None),
     ("External Entropy Access", "/external_entropy_access", None),
@@ -457,13 +488,13 @@ const DETAILED: &[Column] = &[
     ("Deprecation Status", "/deprecation_status", None),
 ];
 
-fn cell(path: &str, mount: &Value, pointer: &str) -> String {
+fn format_cell(path: &str, mount: &Value, pointer: &str) -> String {
     let value = mount.pointer(pointer).filter(|value| !value.is_null());
     match pointer {
         "" => path.to_owned(),
         "/local" if value == Some(&Value::Bool(true)) => "local".to_owned(),
         "/local" => "replicated".to_owned(),
-        "/options" => value.map_or_else(|| "map[]".to_owned(), plain),
+        "/options" => value.map_or_else(|| "map[]".to_owned(), display_value),
         "/config/default_lease_ttl" | "/config/max_lease_ttl" => {
             match (
                 mount.get("type").and_then(Value::as_str),
@@ -475,6 +506,6 @@ fn cell(path: &str, mount: &Value, pointer: &str) -> String {
                 (_, Some(seconds)) => seconds.to_string(),
             }
         }
-        _ => value.map_or_else(String::new, plain),
+        _ => value.map_or_else(String::new, display_value),
     }
 }

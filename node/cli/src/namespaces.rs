@@ -5,42 +5,42 @@ use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::{
-    Context, Failure,
-    logical::{self, or_nothing, sanitize},
-    options::{OnServer, Run, WithField, WithFormat},
-    output::{Format, plain, table},
-    secret,
+    CliError, CommandContext,
+    logical::{self, ignore_not_found, sanitize_path},
+    options::{RunCommand, WithField, WithFormat, WithServer},
+    output::{OutputFormat, display_value, render_table},
+    response,
 };
-use crate::flag_values::key_value;
+use crate::flag_values::parse_key_value;
 
-const FOLDER: &str = "sys/namespaces";
+const NAMESPACES_PATH: &str = "sys/namespaces";
 
 /// `namespace …`.
 #[derive(Subcommand)]
-pub enum Namespace {
+pub enum NamespaceCommand {
     /// Create a namespace.
     #[command(
         after_help = "Example:\n  $ strongroom namespace create retail\n  $ strongroom namespace create -namespace=retail shop"
     )]
-    Create(OnServer<WithField<Create>>),
+    Create(WithServer<WithField<NamespaceCreateCommand>>),
     /// Delete a namespace and all its contents.
     ///
     /// The namespace stops serving requests immediately, and is removed after its leases are revoked.
-    Delete(OnServer<Delete>),
+    Delete(WithServer<NamespaceDeleteCommand>),
     /// List child namespaces.
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<NamespaceListCommand>>),
     /// Lock the API of a namespace and its descendants.
-    Lock(OnServer<WithField<Lock>>),
+    Lock(WithServer<WithField<NamespaceLockCommand>>),
     /// Print information about a namespace.
-    Lookup(OnServer<WithField<Lookup>>),
+    Lookup(WithServer<WithField<NamespaceLookupCommand>>),
     /// Update the custom metadata of a namespace.
-    Patch(OnServer<WithField<Patch>>),
+    Patch(WithServer<WithField<NamespacePatchCommand>>),
     /// Unlock the API of a locked namespace.
-    Unlock(OnServer<Unlock>),
+    Unlock(WithServer<NamespaceUnlockCommand>),
 }
 
-impl Run for Namespace {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespaceCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Create(command) => command.run(cx),
             Self::Delete(command) => command.run(cx),
@@ -53,115 +53,121 @@ impl Run for Namespace {
     }
 }
 
-/// The answer at `path` below [`FOLDER`]; `doing` is for the error.
-fn call(
-    cx: &Context<'_>,
+/// The answer at `path` below [`NAMESPACES_PATH`]; `doing` is for the error.
+fn call_namespace_api(
+    cx: &CommandContext<'_>,
     method: Method,
     path: &str,
     body: Option<&Value>,
-    doing: &str,
-) -> Result<Value, Failure> {
-    let answer = cx
-        .api()?
-        .call(method, &format!("{FOLDER}/{}", sanitize(path)), body);
-    let answer = answer.map_err(|error| error.during(&format!("Error {doing} namespace")))?;
-    Ok(answer.unwrap_or_default())
+    action: &str,
+) -> Result<Value, CliError> {
+    let response = cx.api()?.call(
+        method,
+        &format!("{NAMESPACES_PATH}/{}", sanitize_path(path)),
+        body,
+    );
+    let response =
+        response.map_err(|error| error.with_context(&format!("Error {action} namespace")))?;
+    Ok(response.unwrap_or_default())
 }
 
 /// `namespace create`.
 #[derive(Args)]
-pub struct Create {
+pub struct NamespaceCreateCommand {
     /// Custom metadata to set; can be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     custom_metadata: Vec<(String, String)>,
     /// Name of the namespace, below the current one.
     name: String,
 }
 
-impl Create {
+impl NamespaceCreateCommand {
     /// `removed` are names of custom metadata that are to go.
     fn body(&self, removed: Vec<String>) -> Value {
-        let given = self
+        let added = self
             .custom_metadata
             .iter()
             .map(|(name, value)| (name.clone(), json!(value)));
         let removed = removed.into_iter().map(|name| (name, Value::Null));
-        json!({ "custom_metadata": given.chain(removed).collect::<Map<_, _>>() })
+        json!({ "custom_metadata": added.chain(removed).collect::<Map<_, _>>() })
     }
 }
 
-impl Run for Create {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespaceCreateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = self.body(Vec::new());
-        let made = call(cx, Method::PUT, &self.name, Some(&body), "creating")?;
-        secret::print(cx, &made)
+        let response = call_namespace_api(cx, Method::PUT, &self.name, Some(&body), "creating")?;
+        response::print(cx, &response)
     }
 }
 
 /// `namespace patch`.
 #[derive(Args)]
-pub struct Patch {
+pub struct NamespacePatchCommand {
     /// Custom metadata key to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]
-    wanted: Create,
+    wanted: NamespaceCreateCommand,
 }
 
-impl Run for Patch {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespacePatchCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let (name, body) = (
             &self.wanted.name,
             self.wanted.body(self.remove_custom_metadata),
         );
-        let changed = call(cx, Method::PATCH, name, Some(&body), "patching")?;
-        secret::print(cx, &changed)
+        let response = call_namespace_api(cx, Method::PATCH, name, Some(&body), "patching")?;
+        response::print(cx, &response)
     }
 }
 
 /// `namespace delete`.
 #[derive(Args)]
-pub struct Delete {
+pub struct NamespaceDeleteCommand {
     /// Name of the namespace, below the current one.
     name: String,
 }
 
-impl Run for Delete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = call(cx, Method::DELETE, &self.name, None, "deleting")?;
-        if answer.pointer("/data/status").is_none() {
-            cx.complain("Requested namespace does not exist");
+impl RunCommand for NamespaceDeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = call_namespace_api(cx, Method::DELETE, &self.name, None, "deleting")?;
+        if response.pointer("/data/status").is_none() {
+            cx.print_stderr("Requested namespace does not exist");
             return Ok(());
         }
-        let name = sanitize(&self.name);
+        let name = sanitize_path(&self.name);
         cx.print(&format!("Success! Namespace deletion scheduled: {name}/\n"))
     }
 }
 
 /// `namespace list`.
 #[derive(Args)]
-pub struct List {
+pub struct NamespaceListCommand {
     /// Also print IDs and custom metadata.
     #[arg(long)]
     detailed: bool,
 }
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespaceListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         const COLUMNS: [&str; 6] = ["custom_metadata", "id", "locked", "path", "tainted", "uuid"];
         let mut api = cx.api()?;
         if !self.detailed {
-            return logical::list(cx, &mut api, FOLDER, Vec::new());
+            return logical::list(cx, &mut api, NAMESPACES_PATH, Vec::new());
         }
         let query = [("list".to_owned(), "true".to_owned())];
-        let answer = or_nothing(api.ask(Method::GET, FOLDER, &query))
-            .map_err(|error| error.during("Error listing namespaces"))?
+        let response = ignore_not_found(api.call_with_query(Method::GET, NAMESPACES_PATH, &query))
+            .map_err(|error| error.with_context("Error listing namespaces"))?
             .unwrap_or_default();
-        let Some(all) = answer.pointer("/data/key_info").and_then(Value::as_object) else {
-            return Err(Failure::Remote("No namespaces found".to_owned()));
+        let Some(key_info) = response
+            .pointer("/data/key_info")
+            .and_then(Value::as_object)
+        else {
+            return Err(CliError::Remote("No namespaces found".to_owned()));
         };
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, all);
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, key_info);
         }
         let mut rows = vec![
             ["Keys"]
@@ -170,49 +176,51 @@ impl Run for List {
                 .map(str::to_owned)
                 .collect(),
         ];
-        for (name, known) in all {
-            let cells = COLUMNS.map(|column| known.get(column).map(plain).unwrap_or_default());
+        for (name, info) in key_info {
+            let cells =
+                COLUMNS.map(|column| info.get(column).map(display_value).unwrap_or_default());
             rows.push([name.clone()].into_iter().chain(cells).collect());
         }
-        cx.print(&table(&rows))
+        cx.print(&render_table(&rows))
     }
 }
 
 /// `namespace lookup`.
 #[derive(Args)]
-pub struct Lookup {
+pub struct NamespaceLookupCommand {
     /// Name of the namespace, below the current one.
     name: String,
 }
 
-impl Run for Lookup {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let path = format!("{FOLDER}/{}", sanitize(&self.name));
-        let found = or_nothing(cx.api()?.get(&path))
-            .map_err(|error| error.during("Error looking up namespace"))?;
-        let found = found.ok_or_else(|| Failure::Remote("Namespace not found".to_owned()))?;
-        secret::print(cx, &found)
+impl RunCommand for NamespaceLookupCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = format!("{NAMESPACES_PATH}/{}", sanitize_path(&self.name));
+        let response = ignore_not_found(cx.api()?.get(&path))
+            .map_err(|error| error.with_context("Error looking up namespace"))?;
+        let response =
+            response.ok_or_else(|| CliError::Remote("Namespace not found".to_owned()))?;
+        response::print(cx, &response)
     }
 }
 
 /// `namespace lock`.
 #[derive(Args)]
-pub struct Lock {
+pub struct NamespaceLockCommand {
     /// Descendant namespace to lock [default: the current namespace].
     path: Option<String>,
 }
 
-impl Run for Lock {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespaceLockCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = format!("api-lock/lock/{}", self.path.unwrap_or_default());
-        let key = call(cx, Method::PUT, &path, None, "locking")?;
-        secret::print(cx, &key)
+        let response = call_namespace_api(cx, Method::PUT, &path, None, "locking")?;
+        response::print(cx, &response)
     }
 }
 
 /// `namespace unlock`.
 #[derive(Args)]
-pub struct Unlock {
+pub struct NamespaceUnlockCommand {
     /// Unlock key that "namespace lock" printed. Not required for a token with sudo in an ancestor namespace.
     #[arg(long, value_name = "KEY")]
     unlock_key: Option<String>,
@@ -220,12 +228,12 @@ pub struct Unlock {
     path: Option<String>,
 }
 
-impl Run for Unlock {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for NamespaceUnlockCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = format!("api-lock/unlock/{}", self.path.unwrap_or_default());
         let body = json!({ "unlock_key": self.unlock_key.unwrap_or_default() });
-        let answer = call(cx, Method::PUT, &path, Some(&body), "unlocking")?;
-        secret::print_warnings(cx, &answer);
+        let response = call_namespace_api(cx, Method::PUT, &path, Some(&body), "unlocking")?;
+        response::print_warnings(cx, &response);
         cx.print("Success! The namespace is unlocked.\n")
     }
 }

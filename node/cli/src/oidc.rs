@@ -13,81 +13,82 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::{Context, Failure, api::Api};
+use super::{CliError, CommandContext, api::CliClient};
 
 /// Time for people to log in.
-const LONGEST: Duration = Duration::from_secs(120);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest request that the browser can send here, bytes.
-const MAX_REQUEST: u64 = 64 << 10;
+const MAX_REQUEST_BYTES: u64 = 64 << 10;
 
-const DONE: &str = "Signed in. You can close this page and return to the command line.";
+const SUCCESS_MESSAGE: &str = "Signed in. You can close this page and return to the command line.";
 
 /// Gets a token from the method at `mount`, as `auth/oidc`.
 pub(super) fn log_in(
-    cx: &mut Context<'_>,
-    api: &mut Api,
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
     mount: &str,
     fields: &Map<String, Value>,
-) -> Result<Value, Failure> {
-    let cannot = |why: &str| Failure::Remote(format!("Error authenticating: {why}"));
-    let field = |name: &str, usual: &str| match fields.get(name) {
+) -> Result<Value, CliError> {
+    let auth_error = |reason: &str| CliError::Remote(format!("Error authenticating: {reason}"));
+    let field = |name: &str, fallback: &str| match fields.get(name) {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
-        None => usual.to_owned(),
+        None => fallback.to_owned(),
     };
     let port = field("port", "8250");
     let host = field("callbackhost", "localhost");
-    let back = format!(
+    let redirect_uri = format!(
         "{}://{host}:{}/oidc/callback",
         field("callbackmethod", "http"),
         field("callbackport", &port)
     );
     let nonce = Uuid::new_v4().to_string();
-    let wanted = json!({"role": field("role", ""), "redirect_uri": back, "client_nonce": nonce});
-    api.without_token();
-    let answer = api.call(
+    let auth_url_request =
+        json!({"role": field("role", ""), "redirect_uri": redirect_uri, "client_nonce": nonce});
+    api.clear_token();
+    let response = api.call(
         Method::PUT,
         &format!("{mount}/oidc/auth_url"),
-        Some(&wanted),
+        Some(&auth_url_request),
     );
-    let answer = answer.map_err(|error| error.during("Error authenticating"))?;
-    let data = answer
-        .and_then(|answer| answer.get("data").cloned())
+    let response = response.map_err(|error| error.with_context("Error authenticating"))?;
+    let data = response
+        .and_then(|response| response.get("data").cloned())
         .unwrap_or_default();
-    let said = |name: &str| data.get(name).and_then(Value::as_str).unwrap_or_default();
-    let url = said("auth_url");
+    let response_field = |name: &str| data.get(name).and_then(Value::as_str).unwrap_or_default();
+    let url = response_field("auth_url");
     if url.is_empty() {
-        return Err(cannot(&format!(
-            "the role does not allow the redirect_uri {back:?}"
+        return Err(auth_error(&format!(
+            "the role does not allow the redirect_uri {redirect_uri:?}"
         )));
     }
-    if !said("state").is_empty() {
-        cx.complain(&format!(
+    if !response_field("state").is_empty() {
+        cx.print_stderr(&format!(
             "Complete the login at your identity provider, on any device:\n\n    {url}\n"
         ));
-        if !said("user_code").is_empty() {
-            cx.complain(&format!(
+        if !response_field("user_code").is_empty() {
+            cx.print_stderr(&format!(
                 "When prompted, enter code {}\n",
-                said("user_code")
+                response_field("user_code")
             ));
         }
-        let interval = said("poll_interval").parse().unwrap_or(5);
-        let waiting = json!({"state": said("state"), "client_nonce": nonce});
-        return poll(api, mount, &waiting, interval);
+        let interval = response_field("poll_interval").parse().unwrap_or(5);
+        let poll_request = json!({"state": response_field("state"), "client_nonce": nonce});
+        return poll_until_authorized(api, mount, &poll_request, interval);
     }
     let listener = TcpListener::bind(format!("{}:{port}", field("listenaddress", "localhost")));
     let listener =
-        listener.map_err(|error| cannot(&format!("listening on port {port}: {error}")))?;
-    cx.complain(&format!("Complete the login via your identity provider. Open the following link in your browser:\n\n    {url}\n"));
+        listener.map_err(|error| auth_error(&format!("listening on port {port}: {error}")))?;
+    cx.print_stderr(&format!("Complete the login via your identity provider. Open the following link in your browser:\n\n    {url}\n"));
     if !matches!(field("skip_browser", "false").as_str(), "true" | "1") {
-        open(url);
+        open_browser(url);
     }
-    cx.complain("Waiting for OIDC authentication to complete...");
-    let state = parameter(url, "state");
-    let until = Instant::now() + LONGEST;
-    while let Some(mut stream) = accept(&listener, until) {
-        let Some((method, mut query)) = returned(&mut stream, &state) else {
-            answer_browser(
+    cx.print_stderr("Waiting for OIDC authentication to complete...");
+    let state = query_parameter(url, "state");
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
+    while let Some(mut stream) = accept_before(&listener, deadline) {
+        let Some((method, mut query)) = read_callback(&mut stream, &state) else {
+            respond_to_browser(
                 stream,
                 404,
                 "This callback does not belong to the login in progress.",
@@ -104,40 +105,49 @@ pub(super) fn log_in(
         } else {
             Ok(())
         };
-        let answer = posted.and_then(|()| api.ask(Method::GET, &path, &query));
-        return match answer {
-            Ok(answer) => {
-                answer_browser(stream, 200, DONE);
-                Ok(answer.unwrap_or_default())
+        let response = posted.and_then(|()| api.call_with_query(Method::GET, &path, &query));
+        return match response {
+            Ok(response) => {
+                respond_to_browser(stream, 200, SUCCESS_MESSAGE);
+                Ok(response.unwrap_or_default())
             }
             Err(error) => {
-                answer_browser(
+                respond_to_browser(
                     stream,
                     400,
                     "The login failed. See the terminal for details.",
                 );
-                Err(error.during("Error authenticating"))
+                Err(error.with_context("Error authenticating"))
             }
         };
     }
-    Err(cannot("timed out waiting for response from provider"))
+    Err(auth_error("timed out waiting for response from provider"))
 }
 
 /// Asks until the other device has logged in.
-fn poll(api: &mut Api, mount: &str, waiting: &Value, mut interval: u64) -> Result<Value, Failure> {
+fn poll_until_authorized(
+    api: &mut CliClient,
+    mount: &str,
+    poll_request: &Value,
+    mut interval: u64,
+) -> Result<Value, CliError> {
     loop {
         std::thread::sleep(Duration::from_secs(interval.clamp(1, 60)));
-        match api.call(Method::PUT, &format!("{mount}/oidc/poll"), Some(waiting)) {
-            Ok(answer) => return Ok(answer.unwrap_or_default()),
+        match api.call(
+            Method::PUT,
+            &format!("{mount}/oidc/poll"),
+            Some(poll_request),
+        ) {
+            Ok(response) => return Ok(response.unwrap_or_default()),
             Err(error) if error.to_string().contains("slow_down") => interval += 5,
             Err(error) if error.to_string().contains("authorization_pending") => {}
-            Err(error) => return Err(error.during("Error authenticating")),
+            Err(error) => return Err(error.with_context("Error authenticating")),
         }
     }
 }
 
 /// Has the desktop show the page. Where there is none, people open it themselves.
-fn open(url: &str) {
+fn open_browser(url: &str) {
     let mut browser = Command::new("xdg-open");
     browser
         .arg(url)
@@ -148,9 +158,9 @@ fn open(url: &str) {
 }
 
 /// The next connection, if one comes in time.
-fn accept(listener: &TcpListener, until: Instant) -> Option<TcpStream> {
+fn accept_before(listener: &TcpListener, deadline: Instant) -> Option<TcpStream> {
     listener.set_nonblocking(true).ok()?;
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         if let Ok((stream, _)) = listener.accept() {
             stream.set_nonblocking(false).ok()?;
             stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
@@ -162,8 +172,8 @@ fn accept(listener: &TcpListener, until: Instant) -> Option<TcpStream> {
 }
 
 /// What the browser brings back for the login with `state`. Any page can have it call here: what is not for this login is passed over.
-fn returned(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String, String)>)> {
-    let mut reader = BufReader::new(stream.take(MAX_REQUEST));
+fn read_callback(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String, String)>)> {
+    let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
     // All of the head: some browsers take an answer that comes before it for an error.
@@ -190,24 +200,26 @@ fn returned(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String,
     let query: Vec<_> = names
         .iter()
         .filter(|name| method == Method::POST || **name != "id_token")
-        .map(|name| ((*name).to_owned(), parameter(&target, name)))
+        .map(|name| ((*name).to_owned(), query_parameter(&target, name)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    (parameter(&target, "state") == state && query.len() > 1).then_some((method, query))
+    (query_parameter(&target, "state") == state && query.len() > 1).then_some((method, query))
 }
 
 /// A parameter of a URL's query, or nothing.
-fn parameter(url: &str, name: &str) -> String {
+fn query_parameter(url: &str, name: &str) -> String {
     let query = url.split_once('?').map_or("", |(_, query)| query);
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let value = pairs
         .find(|(other, _)| *other == name)
         .map_or("", |(_, value)| value);
-    let spaces = value.replace('+', " ");
-    percent_decode_str(&spaces).decode_utf8_lossy().into_owned()
+    let with_spaces = value.replace('+', " ");
+    percent_decode_str(&with_spaces)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
-fn answer_browser(mut stream: TcpStream, status: u16, text: &str) {
+fn respond_to_browser(mut stream: TcpStream, status: u16, text: &str) {
     let page =
         format!("<!doctype html><meta charset=\"utf-8\"><title>Strongroom</title><p>{text}</p>");
     let head = format!(
@@ -250,18 +262,18 @@ mod tests {
             browser
                 .write_all(format!("{line}\r\nhost: x\r\n\r\n").as_bytes())
                 .unwrap();
-            let mut stream = accept(&listener, Instant::now() + LONGEST).unwrap();
+            let mut stream = accept_before(&listener, Instant::now() + LOGIN_TIMEOUT).unwrap();
             let want = want.map(|want| {
                 let pairs = want.into_iter();
                 let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
                 pairs.collect::<Vec<_>>()
             });
             assert_eq!(
-                returned(&mut stream, "a/b").map(|(_, query)| query),
+                read_callback(&mut stream, "a/b").map(|(_, query)| query),
                 want,
                 "{line}"
             );
         }
-        assert!(accept(&listener, Instant::now()).is_none());
+        assert!(accept_before(&listener, Instant::now()).is_none());
     }
 }

@@ -5,64 +5,64 @@ use http::Method;
 use serde_json::Value;
 
 use super::{
-    Context, Failure,
-    options::{OnServer, Run, WithFormat},
-    output::{Format, Ordered, columns, plain, table},
-    seal_keys, seal_report, secret,
+    CliError, CommandContext,
+    options::{RunCommand, WithFormat, WithServer},
+    output::{OrderedObject, OutputFormat, display_value, render_columns, render_table},
+    response, seal_keys, seal_report,
 };
 
 /// `operator seal`.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Seal {
+pub struct OperatorSealCommand {
     #[command(subcommand)]
-    instead: Option<SealKey>,
+    instead: Option<SealKeyCommand>,
 }
 
 /// `operator seal …`: about the key, and seals nothing.
 #[derive(Subcommand)]
-pub(crate) enum SealKey {
+pub(crate) enum SealKeyCommand {
     /// Rotate the seal key in the HSM.
     ///
     /// The server generates the new key if generate_key is set, and every node must find it in its HSM. Data is then rewrapped in the
     /// background. "strongroom operator seal may-destroy" reports when the old key can be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal rotate")]
-    Rotate(OnServer<RotateSeal>),
+    Rotate(WithServer<SealRotateCommand>),
     /// Cancel a seal key rotation whose new key is not active yet.
     ///
     /// If the nodes' configuration still specifies the new key, the command warns that the rotation will start again.
     #[command(after_help = "Example:\n  $ strongroom operator seal cancel")]
-    Cancel(OnServer<seal_keys::Cancel>),
+    Cancel(WithServer<seal_keys::SealCancelCommand>),
     /// List the seal keys, and whether each may be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal keys")]
-    Keys(OnServer<WithFormat<seal_keys::Keys>>),
+    Keys(WithServer<WithFormat<seal_keys::SealKeysListCommand>>),
     /// Check whether a seal key may be destroyed.
     ///
     /// The exit code is 0 if it may, 2 if it must be kept, and 1 for an error or an unknown label. If several keys have the label, all must be
     /// destroyable. Snapshots that were saved manually are not checked: "operator raft snapshot inspect" lists the keys that one needs.
     #[command(after_help = "Example:\n  $ strongroom operator seal may-destroy strongroom-2025")]
-    MayDestroy(OnServer<seal_keys::MayDestroy>),
+    MayDestroy(WithServer<seal_keys::SealMayDestroyCommand>),
     /// Report which layer, mechanism and key protect the stored data.
     ///
     /// The report covers the cluster's own keys and every mount in every namespace, the attributes of the keys in the HSM, and the algorithms
     /// that run outside it. The exit code is 0 without findings, 3 if a value lacks protection that it should have, and 1 or 2 for an error.
     #[command(after_help = "Example:\n  $ strongroom operator seal report -format=json")]
-    Report(OnServer<WithFormat<seal_report::Report>>),
+    Report(WithServer<WithFormat<seal_report::SealReportCommand>>),
 }
 
-impl Run for Seal {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorSealCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self.instead {
-            Some(SealKey::Rotate(command)) => return command.run(cx),
-            Some(SealKey::Cancel(command)) => return command.run(cx),
-            Some(SealKey::Keys(command)) => return command.run(cx),
-            Some(SealKey::MayDestroy(command)) => return command.run(cx),
-            Some(SealKey::Report(command)) => return command.run(cx),
+            Some(SealKeyCommand::Rotate(command)) => return command.run(cx),
+            Some(SealKeyCommand::Cancel(command)) => return command.run(cx),
+            Some(SealKeyCommand::Keys(command)) => return command.run(cx),
+            Some(SealKeyCommand::MayDestroy(command)) => return command.run(cx),
+            Some(SealKeyCommand::Report(command)) => return command.run(cx),
             None => {}
         }
         cx.api()?
             .call(Method::PUT, "sys/seal", None)
-            .map_err(|error| error.during("Error sealing"))?;
+            .map_err(|error| error.with_context("Error sealing"))?;
         cx.print("Success! Vault is sealed.\n")
     }
 }
@@ -83,27 +83,27 @@ const MEMBER_FIELDS: &[&str] = &[
 
 /// `operator members`.
 #[derive(Args)]
-pub struct Members {}
+pub struct OperatorMembersCommand {}
 
-impl Run for Members {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
+impl RunCommand for OperatorMembersCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = cx
             .api()?
             .get("sys/ha-status")
-            .map_err(|error| error.during(""))?
+            .map_err(|error| error.with_context(""))?
             .unwrap_or_default();
         // Vault's name has a capital, OpenBao's wire has none.
         let nodes = ["/Nodes", "/nodes", "/data/Nodes", "/data/nodes"]
             .iter()
-            .find_map(|pointer| answer.pointer(pointer).and_then(Value::as_array));
+            .find_map(|pointer| response.pointer(pointer).and_then(Value::as_array));
         let empty = Vec::new();
         let nodes = nodes.unwrap_or(&empty);
-        if cx.format != Format::Table {
-            let nodes: Vec<Ordered> = nodes
+        if cx.format != OutputFormat::Table {
+            let nodes: Vec<OrderedObject> = nodes
                 .iter()
-                .map(|node| Ordered::pick(node, MEMBER_FIELDS))
+                .map(|node| OrderedObject::pick(node, MEMBER_FIELDS))
                 .collect();
-            return secret::print_structured(
+            return response::print_structured(
                 cx,
                 &std::collections::BTreeMap::from([("Nodes", nodes)]),
             );
@@ -124,7 +124,7 @@ impl Run for Members {
         for node in nodes {
             let field = |name: &str| match node.get(name) {
                 None | Some(Value::Null) => String::new(),
-                Some(value) => plain(value),
+                Some(value) => display_value(value),
             };
             rows.push(vec![
                 field("hostname"),
@@ -136,47 +136,47 @@ impl Run for Members {
                 field("last_echo"),
             ]);
         }
-        cx.print(&table(&rows))
+        cx.print(&render_table(&rows))
     }
 }
 
 /// `operator key-status`.
 #[derive(Args)]
-pub struct KeyStatus {}
+pub struct OperatorKeyStatusCommand {}
 
-impl Run for KeyStatus {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorKeyStatusCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         print_key_status(cx, "")
     }
 }
 
 /// `operator rotate`.
 #[derive(Args)]
-pub struct Rotate {}
+pub struct OperatorRotateCommand {}
 
-impl Run for Rotate {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorRotateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         cx.api()?
             .call(Method::PUT, "sys/rotate", None)
-            .map_err(|error| error.during("Error rotating key"))?;
+            .map_err(|error| error.with_context("Error rotating key"))?;
         print_key_status(cx, "Success! Rotated key\n\n")
     }
 }
 
 /// `operator seal rotate`.
 #[derive(Args)]
-pub(crate) struct RotateSeal {}
+pub(crate) struct SealRotateCommand {}
 
-impl Run for RotateSeal {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
+impl RunCommand for SealRotateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = cx
             .api()?
             .call(Method::PUT, "sys/rotate/seal", None)
-            .map_err(|error| error.during("Error rotating the seal key"))?
+            .map_err(|error| error.with_context("Error rotating the seal key"))?
             .unwrap_or_default();
-        secret::print_warnings(cx, &answer);
-        let waits = answer.get("warnings").is_some_and(Value::is_array);
-        cx.print(if waits {
+        response::print_warnings(cx, &response);
+        let is_pending = response.get("warnings").is_some_and(Value::is_array);
+        cx.print(if is_pending {
             "The new seal key is not active yet. See: strongroom read sys/sealwrap/rewrap\n"
         } else {
             "Success! The new seal key is active.\n"
@@ -185,22 +185,22 @@ impl Run for RotateSeal {
 }
 
 /// Prints the facts about the key that encrypts new values, behind `before` if they are for people.
-fn print_key_status(cx: &mut Context<'_>, before: &str) -> Result<(), Failure> {
-    let answer = cx
+fn print_key_status(cx: &mut CommandContext<'_>, preamble: &str) -> Result<(), CliError> {
+    let response = cx
         .api()?
         .get("sys/key-status")
-        .map_err(|error| error.during("Error reading key status"))?
+        .map_err(|error| error.with_context("Error reading key status"))?
         .unwrap_or_default();
-    secret::print_warnings(cx, &answer);
-    let status = answer
+    response::print_warnings(cx, &response);
+    let status = response
         .get("data")
         .filter(|data| data.is_object())
-        .unwrap_or(&answer);
-    if cx.format != Format::Table {
-        let fields = Ordered::pick(status, &["term", "install_time", "encryptions"]);
-        return secret::print_structured(cx, &fields);
+        .unwrap_or(&response);
+    if cx.format != OutputFormat::Table {
+        let fields = OrderedObject::pick(status, &["term", "install_time", "encryptions"]);
+        return response::print_structured(cx, &fields);
     }
-    let field = |name: &str| status.get(name).map_or_else(String::new, plain);
+    let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let installed = field("install_time");
     // As Vault writes it: "23 Nov 26 21:41 UTC".
     let installed = installed
@@ -213,5 +213,5 @@ fn print_key_status(cx: &mut Context<'_>, before: &str) -> Result<(), Failure> {
         ("Encryption Count", field("encryptions")),
     ]
     .map(|(name, value)| vec![name.to_owned(), value]);
-    cx.print(&format!("{before}{}", columns(&rows)))
+    cx.print(&format!("{preamble}{}", render_columns(&rows)))
 }

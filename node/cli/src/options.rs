@@ -1,17 +1,17 @@
 //! Flags that commands share, and the wrappers that give them to a command.
 //!
 //! `OnServer<WithFormat<List>>` is a command `List` that also takes the flags for reaching a server and `-format`. The wrappers put what was
-//! given into the [`Context`], where the functions that connect and print find it.
+//! given into the [`CommandContext`], where the functions that connect and print find it.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Context, Failure, output::Format};
+use super::{CliError, CommandContext, output::OutputFormat};
 use crate::connection::ServerOptions;
 
 /// A command: the arguments it takes, and what it does with them.
-pub trait Run {
+pub trait RunCommand {
     /// Whether it takes `-format=raw`.
     const HAS_RAW_FORMAT: bool = false;
 
@@ -19,11 +19,11 @@ pub trait Run {
     ///
     /// # Errors
     /// It could not be done.
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure>;
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError>;
 }
 
 /// Flags as a request's body: only those that were given, so that the server decides about the others.
-pub(crate) fn given(flags: &impl Serialize) -> Value {
+pub(crate) fn flags_to_body(flags: &impl Serialize) -> Value {
     // Strings, numbers and lists of them under string keys always serialise.
     let mut body = serde_json::to_value(flags).unwrap_or_default();
     if let Some(fields) = body.as_object_mut() {
@@ -39,15 +39,15 @@ pub(crate) fn given(flags: &impl Serialize) -> Value {
 
 /// `-dr-token`.
 #[derive(Args)]
-pub(crate) struct DrToken {
+pub(crate) struct DrTokenArgs {
     /// DR operation token, or batch token of the primary, to authorize the request on a DR secondary.
     #[arg(long, value_name = "TOKEN")]
     dr_token: Option<String>,
 }
 
-impl DrToken {
+impl DrTokenArgs {
     /// The server, with this token instead of the usual one if it was given.
-    pub(crate) fn api(&self, cx: &Context<'_>) -> Result<super::api::Api, Failure> {
+    pub(crate) fn api(&self, cx: &CommandContext<'_>) -> Result<super::api::CliClient, CliError> {
         let mut api = cx.api()?;
         let token = self.dr_token.as_deref().map(str::trim);
         if let Some(token) = token.filter(|token| !token.is_empty()) {
@@ -59,16 +59,16 @@ impl DrToken {
 
 /// A command that talks to a server.
 #[derive(Args)]
-pub struct OnServer<C: Args> {
+pub struct WithServer<C: Args> {
     #[command(flatten)]
     command: C,
     #[command(flatten)]
     server: ServerOptions,
 }
 
-impl<C: Args + Run> Run for OnServer<C> {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        cx.can_ask &= !self.server.non_interactive;
+impl<C: Args + RunCommand> RunCommand for WithServer<C> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        cx.can_prompt &= !self.server.non_interactive;
         cx.server = self.server;
         self.command.run(cx)
     }
@@ -76,7 +76,7 @@ impl<C: Args + Run> Run for OnServer<C> {
 
 /// Values of `-format`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum FormatName {
+enum OutputFormatArg {
     // Without help of their own, so that they are shown in one line.
     #[value(alias = "pretty")]
     Table,
@@ -94,7 +94,7 @@ struct FormatOption {
     ///
     /// Environment: STRONGROOM_FORMAT, VAULT_FORMAT, BAO_FORMAT.
     #[arg(long, value_enum, ignore_case = true)]
-    format: Option<FormatName>,
+    format: Option<OutputFormatArg>,
 }
 
 /// A command that prints in the format one wants.
@@ -106,23 +106,23 @@ pub struct WithFormat<C: Args> {
     output: FormatOption,
 }
 
-impl<C: Args + Run> Run for WithFormat<C> {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let name = match (self.output.format, cx.environment.find("FORMAT")) {
+impl<C: Args + RunCommand> RunCommand for WithFormat<C> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let name = match (self.output.format, cx.environment.find_prefixed("FORMAT")) {
             (Some(name), _) => name,
-            (None, Some((_, named))) => FormatName::from_str(&named, true)
-                .map_err(|_| Failure::Local(format!("Invalid output format: {named}")))?,
-            (None, None) => FormatName::Table,
+            (None, Some((_, from_variable))) => OutputFormatArg::from_str(&from_variable, true)
+                .map_err(|_| CliError::Local(format!("Invalid output format: {from_variable}")))?,
+            (None, None) => OutputFormatArg::Table,
         };
-        cx.is_raw = name == FormatName::Raw;
+        cx.is_raw = name == OutputFormatArg::Raw;
         if cx.is_raw && !C::HAS_RAW_FORMAT {
-            let why = "The raw output format is only supported by \"read\"";
-            return Err(Failure::Local(why.to_owned()));
+            let reason = "The raw output format is only supported by \"read\"";
+            return Err(CliError::Local(reason.to_owned()));
         }
         cx.format = match name {
-            FormatName::Table | FormatName::Raw => Format::Table,
-            FormatName::Json => Format::Json,
-            FormatName::Yaml => Format::Yaml,
+            OutputFormatArg::Table | OutputFormatArg::Raw => OutputFormat::Table,
+            OutputFormatArg::Json => OutputFormat::Json,
+            OutputFormatArg::Yaml => OutputFormat::Yaml,
         };
         self.command.run(cx)
     }
@@ -146,8 +146,8 @@ pub struct WithField<C: Args> {
     output: FieldOption,
 }
 
-impl<C: Args + Run> Run for WithField<C> {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl<C: Args + RunCommand> RunCommand for WithField<C> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         cx.field = self.output.field;
         self.command.run(cx)
     }

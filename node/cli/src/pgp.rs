@@ -5,46 +5,47 @@ use std::{fs, io::Read as _, path::Path};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use strongroom_kit::encoding;
 
-use super::Failure;
+use super::CliError;
 
 /// Longest file, bytes.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The keys in `files`, in their order.
-pub(crate) fn read_all(files: &[String]) -> Result<Vec<String>, Failure> {
-    files.iter().map(|file| read(file)).collect()
+pub(crate) fn read_public_keys(files: &[String]) -> Result<Vec<String>, CliError> {
+    files.iter().map(|file| read_public_key(file)).collect()
 }
 
 /// The key in `file`: binary, armored, or in base64 already.
-pub(crate) fn read(file: &str) -> Result<String, Failure> {
-    let bad = |why: &str| Failure::Local(format!("Error reading the PGP key {file}: {why}"));
+pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
+    let key_error =
+        |reason: &str| CliError::Local(format!("Error reading the PGP key {file}: {reason}"));
     if let Some(name) = file.strip_prefix("keybase:") {
-        return Err(Failure::Local(format!(
+        return Err(CliError::Local(format!(
             "Keybase lookups are not supported. Get the public key from {name}, verify its fingerprint with {name}, and pass it as a file"
         )));
     }
     let mut content = Vec::new();
     let opened = fs::File::open(Path::new(file));
     opened
-        .and_then(|opened| opened.take(MAX_FILE).read_to_end(&mut content))
-        .map_err(|error| bad(&error.to_string()))?;
+        .and_then(|opened| opened.take(MAX_FILE_BYTES).read_to_end(&mut content))
+        .map_err(|error| key_error(&error.to_string()))?;
     let Ok(text) = std::str::from_utf8(&content) else {
         return Ok(BASE64.encode(content));
     };
     let text = encoding::trimmed(text);
     let encoded = if text.starts_with("-----BEGIN") {
-        armored(text).ok_or_else(|| bad("it is not an ASCII-armored public key"))?
+        armored_body(text).ok_or_else(|| key_error("it is not an ASCII-armored public key"))?
     } else {
         text.split_whitespace().collect()
     };
     match encoding::base64(&encoded) {
         Ok(key) if !key.is_empty() => Ok(BASE64.encode(&*key)),
-        Ok(_) | Err(_) => Err(bad("expected a binary, ASCII-armored or base64 key")),
+        Ok(_) | Err(_) => Err(key_error("expected a binary, ASCII-armored or base64 key")),
     }
 }
 
 /// What stands between the headers and the checksum.
-fn armored(text: &str) -> Option<String> {
+fn armored_body(text: &str) -> Option<String> {
     let (_, inside) = text.split_once("-----BEGIN PGP PUBLIC KEY BLOCK-----")?;
     let (inside, _) = inside.split_once("-----END")?;
     let lines = inside
@@ -89,9 +90,11 @@ mod tests {
         ] {
             let file = dir.path().join(name);
             fs::write(&file, content).unwrap();
-            let read = read(file.to_str().unwrap()).ok();
+            let read = read_public_key(file.to_str().unwrap()).ok();
             assert_eq!(read, wanted.map(|()| encoded.clone()), "{name}");
         }
-        assert!(read("keybase:somebody").is_err() && read("/nowhere").is_err());
+        assert!(
+            read_public_key("keybase:somebody").is_err() && read_public_key("/nowhere").is_err()
+        );
     }
 }

@@ -12,39 +12,39 @@ use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 
 use super::{
-    Context, Failure,
-    hcl::formatted,
-    logical::or_nothing,
-    options::{OnServer, Run, WithFormat},
-    output::{Format, Ordered, plain},
-    secret,
+    CliError, CommandContext,
+    hcl::format_policy,
+    logical::ignore_not_found,
+    options::{RunCommand, WithFormat, WithServer},
+    output::{OrderedObject, OutputFormat, display_value},
+    response,
 };
 
 /// Largest policy taken, bytes.
-const MAX_POLICY: u64 = 4 << 20;
+const MAX_POLICY_BYTES: u64 = 4 << 20;
 
 /// `policy …`.
 #[derive(Subcommand)]
-pub enum Policy {
+pub enum PolicyCommand {
     /// Delete a policy.
     ///
     /// Tokens with this policy lose its capabilities immediately.
-    Delete(OnServer<Delete>),
+    Delete(WithServer<PolicyDeleteCommand>),
     /// Format a policy file.
-    Fmt(Fmt),
+    Fmt(PolicyFmtCommand),
     /// List the policies.
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<PolicyListCommand>>),
     /// Print a policy.
-    Read(OnServer<WithFormat<Read>>),
+    Read(WithServer<WithFormat<PolicyReadCommand>>),
     /// Upload a policy from a file.
     ///
     /// "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom policy write app app.hcl")]
-    Write(OnServer<Write>),
+    Write(WithServer<PolicyWriteCommand>),
 }
 
-impl Run for Policy {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for PolicyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Delete(command) => command.run(cx),
             Self::Fmt(command) => command.run(cx),
@@ -56,7 +56,7 @@ impl Run for Policy {
 }
 
 /// The server keeps names in lower case.
-fn endpoint(name: &str) -> (String, String) {
+fn name_and_path(name: &str) -> (String, String) {
     let name = name.trim().fold_if_unambiguous();
     let path = format!("sys/policies/acl/{name}");
     (name, path)
@@ -64,42 +64,42 @@ fn endpoint(name: &str) -> (String, String) {
 
 /// `policy delete`.
 #[derive(Args)]
-pub struct Delete {
+pub struct PolicyDeleteCommand {
     /// Name of the policy.
     name: String,
 }
 
-impl Run for Delete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (name, path) = endpoint(&self.name);
+impl RunCommand for PolicyDeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (name, path) = name_and_path(&self.name);
         cx.api()?
             .call(Method::DELETE, &path, None)
-            .map_err(|error| error.during(&format!("Error deleting {name}")))?;
+            .map_err(|error| error.with_context(&format!("Error deleting {name}")))?;
         cx.print(&format!("Success! Deleted policy: {name}\n"))
     }
 }
 
 /// `policy list`.
 #[derive(Args)]
-pub struct List {}
+pub struct PolicyListCommand {}
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for PolicyListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let query = [("list".to_owned(), "true".to_owned())];
-        let answer = cx
+        let response = cx
             .api()?
-            .ask(Method::GET, "sys/policies/acl", &query)
-            .map_err(|error| error.during("Error listing policies"))?
+            .call_with_query(Method::GET, "sys/policies/acl", &query)
+            .map_err(|error| error.with_context("Error listing policies"))?
             .unwrap_or_default();
-        let names = answer
+        let names = response
             .pointer("/data/keys")
             .cloned()
             .unwrap_or_else(|| json!([]));
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &names);
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &names);
         }
         for name in names.as_array().into_iter().flatten() {
-            cx.print(&format!("{}\n", plain(name)))?;
+            cx.print(&format!("{}\n", display_value(name)))?;
         }
         Ok(())
     }
@@ -107,35 +107,35 @@ impl Run for List {
 
 /// `policy read`.
 #[derive(Args)]
-pub struct Read {
+pub struct PolicyReadCommand {
     /// Name of the policy.
     name: String,
 }
 
-impl Run for Read {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (name, path) = endpoint(&self.name);
-        let answer = or_nothing(cx.api()?.get(&path))
-            .map_err(|error| error.during(&format!("Error reading policy named {name}")))?;
-        let rules = answer
+impl RunCommand for PolicyReadCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (name, path) = name_and_path(&self.name);
+        let response = ignore_not_found(cx.api()?.get(&path))
+            .map_err(|error| error.with_context(&format!("Error reading policy named {name}")))?;
+        let rules = response
             .as_ref()
-            .and_then(|answer| answer.pointer("/data/policy"));
+            .and_then(|response| response.pointer("/data/policy"));
         let rules = rules
             .and_then(Value::as_str)
             .filter(|rules| !rules.is_empty());
-        let rules = rules.ok_or_else(|| Failure::Remote(format!("No policy named: {name}")))?;
-        if cx.format == Format::Table {
+        let rules = rules.ok_or_else(|| CliError::Remote(format!("No policy named: {name}")))?;
+        if cx.format == OutputFormat::Table {
             return cx.print(&format!("{}\n", rules.trim()));
         }
-        let mut fields = Ordered::default();
+        let mut fields = OrderedObject::default();
         fields.push("policy", rules);
-        secret::print_structured(cx, &fields)
+        response::print_structured(cx, &fields)
     }
 }
 
 /// `policy write`.
 #[derive(Args)]
-pub struct Write {
+pub struct PolicyWriteCommand {
     /// Name of the policy.
     name: String,
     /// Policy file, or "-" for standard input.
@@ -143,51 +143,52 @@ pub struct Write {
     file: PathBuf,
 }
 
-impl Run for Write {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (name, path) = endpoint(&self.name);
+impl RunCommand for PolicyWriteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (name, path) = name_and_path(&self.name);
         let mut rules = String::new();
         let input: &mut dyn io::Read = cx.input;
         let read = if self.file.as_os_str() == "-" {
-            input.take(MAX_POLICY).read_to_string(&mut rules)
+            input.take(MAX_POLICY_BYTES).read_to_string(&mut rules)
         } else {
             let file = fs::File::open(&self.file);
-            file.and_then(|file| file.take(MAX_POLICY).read_to_string(&mut rules))
+            file.and_then(|file| file.take(MAX_POLICY_BYTES).read_to_string(&mut rules))
         };
         read.map_err(|error| {
             let file = self.file.display();
-            Failure::Remote(format!("Error opening policy file: {file}: {error}"))
+            CliError::Remote(format!("Error opening policy file: {file}: {error}"))
         })?;
         if name != self.name {
-            cx.complain(&format!(
+            cx.print_stderr(&format!(
                 "Policy name was converted from {:?} to {name:?}",
                 self.name
             ));
         }
         cx.api()?
             .call(Method::PUT, &path, Some(&json!({ "policy": rules })))
-            .map_err(|error| error.during("Error uploading policy"))?;
+            .map_err(|error| error.with_context("Error uploading policy"))?;
         cx.print(&format!("Success! Uploaded policy: {name}\n"))
     }
 }
 
 /// `policy fmt`.
 #[derive(Args)]
-pub struct Fmt {
+pub struct PolicyFmtCommand {
     /// Policy file to format.
     file: PathBuf,
 }
 
-impl Run for Fmt {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for PolicyFmtCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let file = self.file.display();
         let rules = fs::read_to_string(&self.file).map_err(|error| {
-            Failure::Local(format!("Error reading source file: {file}: {error}"))
+            CliError::Local(format!("Error reading source file: {file}: {error}"))
         })?;
-        let rules = formatted(&rules)
-            .map_err(|why| Failure::Local(format!("failed to parse policy: {file}: {why}")))?;
+        let rules = format_policy(&rules).map_err(|reason| {
+            CliError::Local(format!("failed to parse policy: {file}: {reason}"))
+        })?;
         fs::write(&self.file, rules)
-            .map_err(|error| Failure::Local(format!("Error writing result: {file}: {error}")))?;
+            .map_err(|error| CliError::Local(format!("Error writing result: {file}: {error}")))?;
         cx.print(&format!("Success! Formatted policy: {file}\n"))
     }
 }

@@ -5,56 +5,56 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    autopilot::Autopilot,
-    options::{DrToken, OnServer, Run, WithFormat},
-    output::{Format, key_values, plain, table},
-    secret,
-    snapshot::Snapshot,
-    verify::Verify,
+    CliError, CommandContext,
+    autopilot::AutopilotCommand,
+    options::{DrTokenArgs, RunCommand, WithFormat, WithServer},
+    output::{OutputFormat, display_value, render_key_values, render_table},
+    response,
+    snapshot::SnapshotCommand,
+    verify::RaftVerifyCommand,
 };
 
 /// `operator raft …`.
 #[derive(Subcommand)]
-pub enum Raft {
+pub enum OperatorRaftCommand {
     /// Read and configure autopilot.
     #[command(subcommand)]
-    Autopilot(Autopilot),
+    Autopilot(AutopilotCommand),
     /// Demote a voter to a non-voter.
     ///
     /// The node keeps its data and continues to serve requests. If it is the leader, leadership is transferred first. "strongroom operator
     /// raft promote" reverses this.
     #[command(after_help = "Example:\n  $ strongroom operator raft demote node-3")]
-    Demote(OnServer<Demote>),
+    Demote(WithServer<RaftDemoteCommand>),
     /// Join a node to a cluster.
     ///
     /// The node at -address joins the cluster of the node at LEADER-API-ADDR. Pass certificates and keys as PEM text or as "@FILE".
     #[command(after_help = "Example:\n  $ strongroom operator raft join https://10.0.0.1:8200")]
-    Join(OnServer<WithFormat<Join>>),
+    Join(WithServer<WithFormat<RaftJoinCommand>>),
     /// List the Raft peers with their state and voter status.
-    ListPeers(OnServer<WithFormat<ListPeers>>),
+    ListPeers(WithServer<WithFormat<RaftListPeersCommand>>),
     /// Promote a non-voter to a voter once it has caught up.
     #[command(after_help = "Example:\n  $ strongroom operator raft promote node-3")]
-    Promote(OnServer<Promote>),
+    Promote(WithServer<RaftPromoteCommand>),
     /// Remove a node from the cluster.
     ///
     /// The node stops serving requests, and can rejoin only with an empty data directory. A removal that would break quorum is rejected. If
     /// the node is the leader, leadership is transferred first.
     #[command(after_help = "Example:\n  $ strongroom operator raft remove-peer node-3")]
-    RemovePeer(OnServer<WithFormat<RemovePeer>>),
+    RemovePeer(WithServer<WithFormat<RaftRemovePeerCommand>>),
     /// Save, restore and inspect snapshots of all data.
     #[command(subcommand)]
-    Snapshot(Snapshot),
+    Snapshot(SnapshotCommand),
     /// Verify the stored data of every node.
     ///
     /// Each node verifies all its checksums, and the digests of their states are compared at one log index. A damaged node then repairs
     /// itself from a healthy one. The exit code is 0 if every node is healthy, and 2 otherwise.
     #[command(after_help = "Example:\n  $ strongroom operator raft verify")]
-    Verify(OnServer<WithFormat<Verify>>),
+    Verify(WithServer<WithFormat<RaftVerifyCommand>>),
 }
 
-impl Run for Raft {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorRaftCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Autopilot(command) => command.run(cx),
             Self::Demote(command) => command.run(cx),
@@ -70,126 +70,129 @@ impl Run for Raft {
 
 /// `operator step-down`.
 #[derive(Args)]
-pub struct StepDown {
+pub struct OperatorStepDownCommand {
     /// The node_id of the new leader [default: the most up-to-date voter].
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
 }
 
-impl Run for StepDown {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let named = self.to.filter(|name| !name.is_empty());
-        let body = named.map(|name| json!({ "to": name }));
+impl RunCommand for OperatorStepDownCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let successor = self.to.filter(|name| !name.is_empty());
+        let body = successor.map(|name| json!({ "to": name }));
         let mut api = cx.api()?;
         // Once is what was asked for: a second one would take leadership from the next leader.
-        api.without_retries();
+        api.disable_retries();
         api.call(Method::PUT, "sys/step-down", body.as_ref())
-            .map_err(|error| error.during("Error stepping down"))?;
+            .map_err(|error| error.with_context("Error stepping down"))?;
         cx.print(&format!("Success! Stepped down: {}\n", api.address()))
     }
 }
 
 /// A node of the cluster.
 #[derive(Args)]
-struct Peer {
+struct RaftPeerArgs {
     /// The node_id of the node.
     #[arg(value_name = "SERVER-ID")]
     id: String,
     #[command(flatten)]
-    dr_token: DrToken,
+    dr_token: DrTokenArgs,
 }
 
-impl Peer {
-    fn change(
+impl RaftPeerArgs {
+    fn change_membership(
         &self,
-        cx: &mut Context<'_>,
-        what: &str,
-        during: &str,
-        done: &str,
-    ) -> Result<(), Failure> {
-        let path = format!("sys/storage/raft/{what}");
+        cx: &mut CommandContext<'_>,
+        endpoint: &str,
+        error_context: &str,
+        success_message: &str,
+    ) -> Result<(), CliError> {
+        let path = format!("sys/storage/raft/{endpoint}");
         let body = json!({ "server_id": self.id.trim() });
         self.dr_token
             .api(cx)?
             .call(Method::PUT, &path, Some(&body))
-            .map_err(|error| error.during(during))?;
-        cx.print(done)
+            .map_err(|error| error.with_context(error_context))?;
+        cx.print(success_message)
     }
 }
 
 /// `operator raft remove-peer`.
 #[derive(Args)]
-pub struct RemovePeer {
+pub struct RaftRemovePeerCommand {
     #[command(flatten)]
-    peer: Peer,
+    peer: RaftPeerArgs,
 }
 
-impl Run for RemovePeer {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let during = "Error removing the peer from raft cluster";
-        let done = "Peer removed successfully!\n";
-        self.peer.change(cx, "remove-peer", during, done)
+impl RunCommand for RaftRemovePeerCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let error_context = "Error removing the peer from raft cluster";
+        let success_message = "Peer removed successfully!\n";
+        self.peer
+            .change_membership(cx, "remove-peer", error_context, success_message)
     }
 }
 
 /// `operator raft promote`.
 #[derive(Args)]
-pub struct Promote {
+pub struct RaftPromoteCommand {
     #[command(flatten)]
-    peer: Peer,
+    peer: RaftPeerArgs,
 }
 
-impl Run for Promote {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let during = "Error promoting server";
-        let done = "Server promoted successfully!\n";
-        self.peer.change(cx, "promote", during, done)
+impl RunCommand for RaftPromoteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let error_context = "Error promoting server";
+        let success_message = "Server promoted successfully!\n";
+        self.peer
+            .change_membership(cx, "promote", error_context, success_message)
     }
 }
 
 /// `operator raft demote`.
 #[derive(Args)]
-pub struct Demote {
+pub struct RaftDemoteCommand {
     #[command(flatten)]
-    peer: Peer,
+    peer: RaftPeerArgs,
 }
 
-impl Run for Demote {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let during = "Error demoting server";
-        let done = "Server demoted successfully!\n";
-        self.peer.change(cx, "demote", during, done)
+impl RunCommand for RaftDemoteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let error_context = "Error demoting server";
+        let success_message = "Server demoted successfully!\n";
+        self.peer
+            .change_membership(cx, "demote", error_context, success_message)
     }
 }
 
 /// `operator raft list-peers`.
 #[derive(Args)]
-pub struct ListPeers {
+pub struct RaftListPeersCommand {
     #[command(flatten)]
-    dr_token: DrToken,
+    dr_token: DrTokenArgs,
 }
 
-impl Run for ListPeers {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = self
+impl RunCommand for RaftListPeersCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = self
             .dr_token
             .api(cx)?
             .get("sys/storage/raft/configuration")
-            .map_err(|error| error.during("Error reading the raft cluster configuration"))?
+            .map_err(|error| error.with_context("Error reading the raft cluster configuration"))?
             .unwrap_or_default();
-        if cx.format != Format::Table {
-            return secret::print(cx, &answer);
+        if cx.format != OutputFormat::Table {
+            return response::print(cx, &response);
         }
         let mut rows = vec![
             ["Node", "Address", "State", "Voter"]
                 .map(str::to_owned)
                 .to_vec(),
         ];
-        let servers = answer
+        let servers = response
             .pointer("/data/config/servers")
             .and_then(Value::as_array);
         for server in servers.into_iter().flatten() {
-            let field = |name: &str| server.get(name).map_or_else(String::new, plain);
+            let field = |name: &str| server.get(name).map_or_else(String::new, display_value);
             let state = if server.get("leader") == Some(&Value::Bool(true)) {
                 "leader"
             } else {
@@ -202,13 +205,13 @@ impl Run for ListPeers {
                 field("voter"),
             ]);
         }
-        cx.print(&table(&rows))
+        cx.print(&render_table(&rows))
     }
 }
 
 /// `operator raft join`.
 #[derive(Args)]
-pub struct Join {
+pub struct RaftJoinCommand {
     /// CA certificate to verify the remote node's certificate with.
     #[arg(long, value_name = "PEM")]
     leader_ca_cert: Option<String>,
@@ -232,9 +235,9 @@ pub struct Join {
     leader: Option<String>,
 }
 
-impl Run for Join {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let pem = |text: Option<String>| from_file(text.unwrap_or_default());
+impl RunCommand for RaftJoinCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let pem = |text: Option<String>| read_pem_argument(text.unwrap_or_default());
         let body = json!({
             "auto_join": "",
             "auto_join_scheme": "",
@@ -247,24 +250,26 @@ impl Run for Join {
             "retry": self.retry,
             "non_voter": self.non_voter,
         });
-        let answer = cx
+        let response = cx
             .api()?
             .call(Method::POST, "sys/storage/raft/join", Some(&body))
-            .map_err(|error| error.during("Error joining the node to the Raft cluster"))?
+            .map_err(|error| error.with_context("Error joining the node to the Raft cluster"))?
             .unwrap_or_default();
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &answer);
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &response);
         }
-        let joined = answer.get("joined").map_or_else(String::new, plain);
-        cx.print(&key_values(&[("Joined".to_owned(), joined)]))
+        let joined = response
+            .get("joined")
+            .map_or_else(String::new, display_value);
+        cx.print(&render_key_values(&[("Joined".to_owned(), joined)]))
     }
 }
 
 /// PEM text as it is, or the content of the file behind an at sign.
-fn from_file(text: String) -> Result<String, Failure> {
+fn read_pem_argument(text: String) -> Result<String, CliError> {
     let Some(path) = text.strip_prefix('@') else {
         return Ok(text);
     };
     std::fs::read_to_string(path)
-        .map_err(|error| Failure::Local(format!("error reading {path}: {error}")))
+        .map_err(|error| CliError::Local(format!("error reading {path}: {error}")))
 }

@@ -7,70 +7,72 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    api::Api,
-    options::Run,
-    output::{Format, Ordered, key_values, plain},
-    pgp, secret,
+    CliError, CommandContext,
+    api::CliClient,
+    options::RunCommand,
+    output::{OrderedObject, OutputFormat, display_value, render_key_values},
+    pgp, response,
 };
 
 /// `operator rotate-keys`.
 #[derive(Args)]
-pub struct RotateKeys {
+pub struct OperatorRotateKeysCommand {
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: RekeyArgs,
 }
 
 /// `operator rekey`.
 #[derive(Args)]
-pub struct Rekey {
+pub struct OperatorRekeyCommand {
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: RekeyArgs,
 }
 
-impl Run for RotateKeys {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let place = match self.wanted.target {
-            Target::Barrier => "sys/rotate/root/",
-            Target::Recovery => "sys/rotate/recovery/",
+impl RunCommand for OperatorRotateKeysCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path_prefix = match self.wanted.target {
+            RekeyTargetArg::Barrier => "sys/rotate/root/",
+            RekeyTargetArg::Recovery => "sys/rotate/recovery/",
         };
-        let backup = format!("{place}backup");
-        let words = Words {
-            command: self.wanted.command("rotate-keys"),
-            doing: "rotation",
-            verb: "rotation",
-            place,
-            backup,
+        let backup_path = format!("{path_prefix}backup");
+        let flavor = RekeyFlavor {
+            command: self.wanted.command_with_target("rotate-keys"),
+            operation_noun: "rotation",
+            operation_verb: "rotation",
+            path_prefix,
+            backup_path,
         };
-        self.wanted.run(cx, &words)
+        self.wanted.run(cx, &flavor)
     }
 }
 
-impl Run for Rekey {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (place, backup) = match self.wanted.target {
-            Target::Barrier => ("sys/rekey/", "sys/rekey/backup"),
-            Target::Recovery => ("sys/rekey-recovery-key/", "sys/rekey/recovery-key-backup"),
+impl RunCommand for OperatorRekeyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (path_prefix, backup_path) = match self.wanted.target {
+            RekeyTargetArg::Barrier => ("sys/rekey/", "sys/rekey/backup"),
+            RekeyTargetArg::Recovery => {
+                ("sys/rekey-recovery-key/", "sys/rekey/recovery-key-backup")
+            }
         };
-        let words = Words {
-            command: self.wanted.command("rekey"),
-            doing: "rekey",
-            verb: "rekeying",
-            place,
-            backup: backup.to_owned(),
+        let flavor = RekeyFlavor {
+            command: self.wanted.command_with_target("rekey"),
+            operation_noun: "rekey",
+            operation_verb: "rekeying",
+            path_prefix,
+            backup_path: backup_path.to_owned(),
         };
-        self.wanted.run(cx, &words)
+        self.wanted.run(cx, &flavor)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Target {
+enum RekeyTargetArg {
     Barrier,
     Recovery,
 }
 
 #[derive(Args)]
-struct Wanted {
+struct RekeyArgs {
     /// Start the operation; only one can be in progress.
     #[arg(long)]
     init: bool,
@@ -87,7 +89,7 @@ struct Wanted {
     ///
     /// With auto-unseal, "barrier" is the root key, which has no shares.
     #[arg(long, value_enum, default_value = "barrier")]
-    target: Target,
+    target: RekeyTargetArg,
     /// Number of new shares.
     #[arg(long, visible_alias = "n", value_name = "NUMBER", default_value_t = 5)]
     key_shares: u32,
@@ -116,175 +118,200 @@ struct Wanted {
 }
 
 /// What the two commands call things, and where they ask.
-struct Words {
+struct RekeyFlavor {
     /// As it is typed.
     command: String,
-    doing: &'static str,
-    verb: &'static str,
-    place: &'static str,
-    backup: String,
+    operation_noun: &'static str,
+    operation_verb: &'static str,
+    path_prefix: &'static str,
+    backup_path: String,
 }
 
-impl Words {
-    fn at(&self, what: &str) -> String {
-        format!("{}{what}", self.place)
+impl RekeyFlavor {
+    fn endpoint_path(&self, endpoint: &str) -> String {
+        format!("{}{endpoint}", self.path_prefix)
     }
 }
 
 /// The fields of an answer, wherever they stand in it.
-fn fields(answer: Option<Value>) -> Value {
-    let mut answer = answer.unwrap_or_default();
-    match answer.get_mut("data") {
+fn response_data(response: Option<Value>) -> Value {
+    let mut response = response.unwrap_or_default();
+    match response.get_mut("data") {
         Some(data) if data.is_object() => data.take(),
-        Some(_) | None => answer,
+        Some(_) | None => response,
     }
 }
 
-impl Wanted {
-    fn command(&self, name: &str) -> String {
+impl RekeyArgs {
+    fn command_with_target(&self, name: &str) -> String {
         match self.target {
-            Target::Barrier => name.to_owned(),
-            Target::Recovery => format!("{name} -target=recovery"),
+            RekeyTargetArg::Barrier => name.to_owned(),
+            RekeyTargetArg::Recovery => format!("{name} -target=recovery"),
         }
     }
 
-    fn run(self, cx: &mut Context<'_>, words: &Words) -> Result<(), Failure> {
-        let doing = words.doing;
+    fn run(self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
+        let operation = flavor.operation_noun;
         if self.backup_delete {
-            let deleted = cx.api()?.call(Method::DELETE, &words.backup, None);
-            deleted.map_err(|e| e.during(&format!("Error deleting {doing} backed up keys")))?;
+            let deleted = cx.api()?.call(Method::DELETE, &flavor.backup_path, None);
+            deleted.map_err(|error| {
+                error.with_context(&format!("Error deleting {operation} backed up keys"))
+            })?;
             return cx.print("Success! Deleted backed up keys (if they existed)\n");
         }
         if self.backup_retrieve {
-            let kept = cx.api()?.get(&words.backup);
-            let kept = kept
-                .map_err(|e| e.during(&format!("Error retrieving {doing} backed up keys")))?
+            let backed_up_shares = cx.api()?.get(&flavor.backup_path);
+            let backed_up_shares = backed_up_shares
+                .map_err(|error| {
+                    error.with_context(&format!("Error retrieving {operation} backed up keys"))
+                })?
                 .unwrap_or_default();
-            return secret::print(cx, &kept);
+            return response::print(cx, &backed_up_shares);
         }
         if self.cancel {
-            return self.cancel(cx, words);
+            return self.cancel(cx, flavor);
         }
         if self.init {
-            return self.begin(cx, words);
+            return self.start(cx, flavor);
         }
         let mut api = cx.api()?;
         if self.status {
-            let status = status(&mut api, words, self.verify)?;
-            return print(cx, &status, self.verify);
+            let status = read_status(&mut api, flavor, self.verify)?;
+            return print_status(cx, &status, self.verify);
         }
-        self.give(cx, api, words)
+        self.submit_share(cx, api, flavor)
     }
 
-    fn cancel(&self, cx: &mut Context<'_>, words: &Words) -> Result<(), Failure> {
-        let what = if self.verify { "verify" } else { "init" };
+    fn cancel(&self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
+        let endpoint = if self.verify { "verify" } else { "init" };
         let nonce = self.nonce.as_ref().filter(|_| !self.verify);
         let body = nonce.map(|nonce| json!({ "nonce": nonce }));
-        let canceled = cx
-            .api()?
-            .call(Method::DELETE, &words.at(what), body.as_ref());
-        canceled.map_err(|e| e.during(&format!("Error canceling {}", words.verb)))?;
+        let canceled = cx.api()?.call(
+            Method::DELETE,
+            &flavor.endpoint_path(endpoint),
+            body.as_ref(),
+        );
+        canceled.map_err(|error| {
+            error.with_context(&format!("Error canceling {}", flavor.operation_verb))
+        })?;
         cx.print(&if self.verify {
             format!(
                 "Success! Discarded the shares provided for verification. The {} continues with a new verification nonce.\n",
-                words.doing
+                flavor.operation_noun
             )
         } else {
-            format!("Success! Canceled {} (if it was started)\n", words.verb)
+            format!("Success! Canceled {} (if it was started)\n", flavor.operation_verb)
         })
     }
 
-    fn begin(&self, cx: &mut Context<'_>, words: &Words) -> Result<(), Failure> {
+    fn start(&self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
         let body = json!({
             "secret_shares": self.key_shares,
             "secret_threshold": self.key_threshold,
-            "pgp_keys": pgp::read_all(&self.pgp_keys)?,
+            "pgp_keys": pgp::read_public_keys(&self.pgp_keys)?,
             "backup": self.backup,
             "require_verification": self.verify,
         });
-        let begun = cx
+        let response = cx
             .api()?
-            .call(Method::PUT, &words.at("init"), Some(&body))
-            .map_err(|e| e.during(&format!("Error initializing {}", words.verb)))?;
-        let begun = fields(begun);
+            .call(Method::PUT, &flavor.endpoint_path("init"), Some(&body))
+            .map_err(|error| {
+                error.with_context(&format!("Error initializing {}", flavor.operation_verb))
+            })?;
+        let response = response_data(response);
         // For a root key, of which nobody gets a share, the server says 1.
-        let gives_out = self.target == Target::Recovery || begun.get("n") != Some(&json!(1));
-        if gives_out && !self.verify && cx.format == Format::Table {
-            cx.complain(
+        let issues_shares =
+            self.target == RekeyTargetArg::Recovery || response.get("n") != Some(&json!(1));
+        if issues_shares && !self.verify && cx.format == OutputFormat::Table {
+            cx.print_stderr(
                 "WARNING! The old shares become invalid as soon as the new ones are issued. If that response is lost, no valid shares \
                  remain.\n\
                  To keep the old shares valid until the new ones are verified, cancel this operation and start it again with -verify.\n",
             );
         }
-        if begun.get("complete") == Some(&Value::Bool(true)) {
-            return print_new(cx, &begun, words);
+        if response.get("complete") == Some(&Value::Bool(true)) {
+            return print_new_shares(cx, &response, flavor);
         }
-        print(cx, &begun, false)
+        print_status(cx, &response, false)
     }
 
     /// Gives one share: an old one, or to verify a new one.
-    fn give(self, cx: &mut Context<'_>, mut api: Api, words: &Words) -> Result<(), Failure> {
-        let status = if api.only_show {
+    fn submit_share(
+        self,
+        cx: &mut CommandContext<'_>,
+        mut api: CliClient,
+        flavor: &RekeyFlavor,
+    ) -> Result<(), CliError> {
+        let status = if api.preview_only {
             Value::Null
         } else {
-            status(&mut api, words, self.verify)?
+            read_status(&mut api, flavor, self.verify)?
         };
         if status.get("started") == Some(&Value::Bool(false)) {
-            return Err(Failure::Local(format!(
+            return Err(CliError::Local(format!(
                 "No {} is in progress. Start one by running \"strongroom operator {} -init\".",
-                words.doing, words.command
+                flavor.operation_noun, flavor.command
             )));
         }
-        let running = status.get("nonce").map_or_else(String::new, plain);
-        let asks = self.share.is_none() && cx.can_ask;
-        if asks {
-            cx.complain(&format!("Operation nonce: {running}"));
+        let current_nonce = status.get("nonce").map_or_else(String::new, display_value);
+        let will_prompt = self.share.is_none() && cx.can_prompt;
+        if will_prompt {
+            cx.print_stderr(&format!("Operation nonce: {current_nonce}"));
         }
         let share = cx
-            .secret(self.share, if self.verify { "New share" } else { "Share" })
-            .map_err(|error| Failure::Remote(format!("Error reading the share: {error}")))?;
+            .secret_or_prompt(self.share, if self.verify { "New share" } else { "Share" })
+            .map_err(|error| CliError::Remote(format!("Error reading the share: {error}")))?;
         // Who types has just read it.
         let nonce = self.nonce.unwrap_or_default();
-        let nonce = if asks && nonce.is_empty() {
-            running
+        let nonce = if will_prompt && nonce.is_empty() {
+            current_nonce
         } else {
             nonce
         };
         let body = json!({ "key": share.trim(), "nonce": nonce });
-        let what = if self.verify { "verify" } else { "update" };
-        let answer = api
-            .call(Method::PUT, &words.at(what), Some(&body))
-            .map_err(|error| error.during("Error posting the share"))?;
-        let answer = fields(answer);
-        if answer.get("complete") != Some(&Value::Bool(true)) {
-            return print(cx, &answer, self.verify);
+        let endpoint = if self.verify { "verify" } else { "update" };
+        let response = api
+            .call(Method::PUT, &flavor.endpoint_path(endpoint), Some(&body))
+            .map_err(|error| error.with_context("Error posting the share"))?;
+        let response = response_data(response);
+        if response.get("complete") != Some(&Value::Bool(true)) {
+            return print_status(cx, &response, self.verify);
         }
-        let warnings = answer.get("warnings").and_then(Value::as_array);
+        let warnings = response.get("warnings").and_then(Value::as_array);
         for warning in warnings.into_iter().flatten() {
-            cx.complain(&format!("WARNING! {}", plain(warning)));
+            cx.print_stderr(&format!("WARNING! {}", display_value(warning)));
         }
         if !self.verify {
-            return print_new(cx, &answer, words);
+            return print_new_shares(cx, &response, flavor);
         }
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &Ordered::pick(&answer, &["nonce", "complete"]));
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(
+                cx,
+                &OrderedObject::pick(&response, &["nonce", "complete"]),
+            );
         }
         cx.print(&format!(
             "Success! The {} is complete: the new shares are valid, and the old ones are invalid.\n",
-            words.doing
+            flavor.operation_noun
         ))
     }
 }
 
-fn status(api: &mut Api, words: &Words, of_verification: bool) -> Result<Value, Failure> {
-    let what = if of_verification { "verify" } else { "init" };
-    let status = api.get(&words.at(what));
-    let status = status.map_err(|e| e.during(&format!("Error getting {} status", words.doing)))?;
-    Ok(fields(status))
+fn read_status(
+    api: &mut CliClient,
+    flavor: &RekeyFlavor,
+    is_verification: bool,
+) -> Result<Value, CliError> {
+    let endpoint = if is_verification { "verify" } else { "init" };
+    let status = api.get(&flavor.endpoint_path(endpoint));
+    let status = status.map_err(|error| {
+        error.with_context(&format!("Error getting {} status", flavor.operation_noun))
+    })?;
+    Ok(response_data(status))
 }
 
 /// Vault's order.
-const FIELDS: &[&str] = &[
+const STATUS_FIELDS: &[&str] = &[
     "nonce",
     "started",
     "t",
@@ -297,7 +324,7 @@ const FIELDS: &[&str] = &[
     "verification_nonce",
 ];
 /// The same of what the last share brings.
-const NEW_FIELDS: &[&str] = &[
+const NEW_SHARES_FIELDS: &[&str] = &[
     "nonce",
     "complete",
     "keys",
@@ -309,26 +336,30 @@ const NEW_FIELDS: &[&str] = &[
 ];
 
 /// How far it is.
-fn print(cx: &mut Context<'_>, status: &Value, of_verification: bool) -> Result<(), Failure> {
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, &Ordered::pick(status, FIELDS));
+fn print_status(
+    cx: &mut CommandContext<'_>,
+    status: &Value,
+    is_verification: bool,
+) -> Result<(), CliError> {
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, &OrderedObject::pick(status, STATUS_FIELDS));
     }
-    let field = |name: &str| status.get(name).map_or_else(String::new, plain);
+    let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let is_true = |name: &str| status.get(name) == Some(&Value::Bool(true));
     let mut rows = Vec::new();
     let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
-    if !of_verification {
+    if !is_verification {
         row("Nonce", field("nonce"));
     }
     row("Started", field("started"));
     if is_true("started") {
-        if !of_verification {
+        if !is_verification {
             let progress = format!("{}/{}", field("progress"), field("required"));
             row("Progress", progress);
         }
         row("New Shares", field("n"));
         row("New Threshold", field("t"));
-        if of_verification {
+        if is_verification {
             row("Verification Nonce", field("nonce"));
             let progress = format!("{}/{}", field("progress"), field("t"));
             row("Verification Progress", progress);
@@ -338,47 +369,51 @@ fn print(cx: &mut Context<'_>, status: &Value, of_verification: bool) -> Result<
                 row("Verification Nonce", field("verification_nonce"));
             }
         }
-        let owners = status.get("pgp_fingerprints").and_then(Value::as_array);
-        if owners.is_some_and(|owners| !owners.is_empty()) {
+        let fingerprints = status.get("pgp_fingerprints").and_then(Value::as_array);
+        if fingerprints.is_some_and(|fingerprints| !fingerprints.is_empty()) {
             row("PGP Fingerprints", field("pgp_fingerprints"));
             row("Backup", field("backup"));
         }
     }
-    cx.print(&key_values(&rows))
+    cx.print(&render_key_values(&rows))
 }
 
 /// The new shares, this once.
-fn print_new(cx: &mut Context<'_>, answer: &Value, words: &Words) -> Result<(), Failure> {
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, &Ordered::pick(answer, NEW_FIELDS));
+fn print_new_shares(
+    cx: &mut CommandContext<'_>,
+    response: &Value,
+    flavor: &RekeyFlavor,
+) -> Result<(), CliError> {
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, &OrderedObject::pick(response, NEW_SHARES_FIELDS));
     }
     let list = |name: &str| -> Vec<String> {
-        let list = answer.get(name).and_then(Value::as_array);
-        list.into_iter().flatten().map(plain).collect()
+        let list = response.get(name).and_then(Value::as_array);
+        list.into_iter().flatten().map(display_value).collect()
     };
-    let field = |name: &str| answer.get(name).map_or_else(String::new, plain);
-    let (keys, owners) = (list("keys_base64"), list("pgp_fingerprints"));
+    let field = |name: &str| response.get(name).map_or_else(String::new, display_value);
+    let (keys, fingerprints) = (list("keys_base64"), list("pgp_fingerprints"));
     if keys.is_empty() {
         return cx.print("Success! The root key was replaced. It has no shares.\n");
     }
     let mut text = "\n".to_owned();
-    for (at, key) in keys.iter().enumerate() {
-        match owners.get(at) {
-            Some(owner) => {
+    for (index, key) in keys.iter().enumerate() {
+        match fingerprints.get(index) {
+            Some(fingerprint) => {
                 text.push_str(&format!(
-                    "Key {} fingerprint: {owner}; value: {key}\n",
-                    at + 1
+                    "Key {} fingerprint: {fingerprint}; value: {key}\n",
+                    index + 1
                 ));
             }
-            None => text.push_str(&format!("Key {}: {key}\n", at + 1)),
+            None => text.push_str(&format!("Key {}: {key}\n", index + 1)),
         }
     }
     text.push_str(&format!("\nOperation nonce: {}\n\n", field("nonce")));
-    if answer.get("backup") == Some(&Value::Bool(true)) {
+    if response.get("backup") == Some(&Value::Bool(true)) {
         text.push_str(&format!(
             "The server has stored a backup of these encrypted shares. Print it with \"strongroom operator {0} -backup-retrieve\",\n\
              or delete it with \"strongroom operator {0} -backup-delete\".\n\n",
-            words.command
+            flavor.command
         ));
     }
     let (shares, nonce) = (keys.len(), field("verification_nonce"));
@@ -392,7 +427,7 @@ fn print_new(cx: &mut Context<'_>, answer: &Value, words: &Words) -> Result<(), 
             "These {shares} shares are NOT valid yet: keep the old ones. Give each share to a different person.\n\
              The new shares replace the old ones when a threshold of them has been verified with:\n\n  \
              strongroom operator {} -verify -nonce={nonce}\n",
-            words.command
+            flavor.command
         ));
     }
     cx.print(&text)

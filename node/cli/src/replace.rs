@@ -18,14 +18,14 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Context, Failure, api::Api, options::Run};
-use crate::flag_values::key_value;
+use super::{CliError, CommandContext, api::CliClient, options::RunCommand};
+use crate::flag_values::parse_key_value;
 
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `operator replace`.
 #[derive(Args)]
-pub struct Replace {
+pub struct OperatorReplaceCommand {
     /// Shell command that starts the node named in $NODE. It must be idempotent.
     #[arg(long, value_name = "COMMAND")]
     start: String,
@@ -34,56 +34,60 @@ pub struct Replace {
     #[arg(long, value_name = "COMMAND")]
     stop: String,
     /// How long to wait for the cluster at each step.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parse_duration)]
     wait: Duration,
     /// The node_id of a member, and that of its successor.
-    #[arg(value_name = "OLD=NEW", required = true, value_parser = key_value)]
+    #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_key_value)]
     pairs: Vec<(String, String)>,
 }
 
 /// A member, as autopilot sees it.
 #[derive(Deserialize)]
-struct Member {
+struct ReplacementMemberState {
     healthy: bool,
     status: String,
     node_type: String,
 }
 
-type Members = BTreeMap<String, Member>;
+type ReplacementMemberMap = BTreeMap<String, ReplacementMemberState>;
 
-impl Run for Replace {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorReplaceCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let api = &mut cx.api()?;
-        let at_first = members(api).map_err(Failure::Remote)?;
-        self.check_names(&at_first).map_err(Failure::Local)?;
+        let initial_members = read_members(api).map_err(CliError::Remote)?;
+        self.validate_pairs(&initial_members)
+            .map_err(CliError::Local)?;
         for (_, new) in &self.pairs {
-            if !at_first.get(new).is_some_and(|member| member.healthy) {
+            if !initial_members
+                .get(new)
+                .is_some_and(|member| member.healthy)
+            {
                 cx.print(&format!("Starting {new}\n"))?;
-                shell(&self.start, new)?;
+                run_shell_command(&self.start, new)?;
             }
-            self.wait_until(|| can_unseal(api, new))?;
+            self.wait_until(|| check_can_unseal(api, new))?;
         }
         for (old, new) in self
             .pairs
             .iter()
-            .filter(|(old, _)| at_first.contains_key(old))
+            .filter(|(old, _)| initial_members.contains_key(old))
         {
             self.wait_until(|| {
-                self.may_retire(&members(api)?, old, new)
-                    .and_then(|()| can_unseal(api, new))
+                self.check_can_retire(&read_members(api)?, old, new)
+                    .and_then(|()| check_can_unseal(api, new))
             })?;
             cx.print(&format!(
                 "Retiring {old}: {new} has taken over and can unseal\n"
             ))?;
-            shell(&self.stop, old)?;
-            self.wait_until(|| remove(api, old))?;
+            run_shell_command(&self.stop, old)?;
+            self.wait_until(|| remove_peer(api, old))?;
         }
         cx.print("Success! All nodes are replaced.\n")
     }
 }
 
-impl Replace {
-    fn check_names(&self, members: &Members) -> Result<(), String> {
+impl OperatorReplaceCommand {
+    fn validate_pairs(&self, members: &ReplacementMemberMap) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         for (old, new) in &self.pairs {
             if new.is_empty() || !seen.insert(old) || !seen.insert(new) {
@@ -100,21 +104,26 @@ impl Replace {
         Ok(())
     }
 
-    fn may_retire(&self, members: &Members, old: &str, new: &str) -> Result<(), String> {
-        let stays = |name: &String| self.pairs.iter().all(|(old, _)| old != name);
+    fn check_can_retire(
+        &self,
+        members: &ReplacementMemberMap,
+        old: &str,
+        new: &str,
+    ) -> Result<(), String> {
+        let is_staying = |name: &String| self.pairs.iter().all(|(old, _)| old != name);
         if let Some((name, _)) = members
             .iter()
-            .find(|(name, member)| stays(name) && !member.healthy)
+            .find(|(name, member)| is_staying(name) && !member.healthy)
         {
             return Err(format!("{name} is not healthy"));
         }
-        let votes = members
+        let successor_is_voter = members
             .get(new)
             .is_some_and(|new| new.status != "non-voter");
-        let never_voted = members
+        let is_read_replica = members
             .get(old)
             .is_some_and(|old| old.node_type == "read-replica");
-        if votes || never_voted {
+        if successor_is_voter || is_read_replica {
             return Ok(());
         }
         Err(format!(
@@ -123,26 +132,26 @@ impl Replace {
     }
 
     /// Tries `step` until it succeeds or the time is over.
-    fn wait_until(&self, mut step: impl FnMut() -> Result<(), String>) -> Result<(), Failure> {
-        let began = Instant::now();
-        while let Err(why) = step() {
-            if began.elapsed() >= self.wait {
-                return Err(Failure::Remote(stopped(&why)));
+    fn wait_until(&self, mut step: impl FnMut() -> Result<(), String>) -> Result<(), CliError> {
+        let started_at = Instant::now();
+        while let Err(reason) = step() {
+            if started_at.elapsed() >= self.wait {
+                return Err(CliError::Remote(stopped_message(&reason)));
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 }
 
-fn stopped(why: &str) -> String {
+fn stopped_message(reason: &str) -> String {
     format!(
-        "The replacement has stopped: {why}\n\nFix the problem, then run the same command to resume."
+        "The replacement has stopped: {reason}\n\nFix the problem, then run the same command to resume."
     )
 }
 
-fn shell(command: &str, node: &str) -> Result<(), Failure> {
-    let why = match Command::new("sh")
+fn run_shell_command(command: &str, node: &str) -> Result<(), CliError> {
+    let reason = match Command::new("sh")
         .args(["-c", command])
         .env("NODE", node)
         .status()
@@ -151,24 +160,24 @@ fn shell(command: &str, node: &str) -> Result<(), Failure> {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    Err(Failure::Local(stopped(&format!(
-        "the command for {node} failed ({why})"
+    Err(CliError::Local(stopped_message(&format!(
+        "the command for {node} failed ({reason})"
     ))))
 }
 
-fn members(api: &mut Api) -> Result<Members, String> {
+fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, String> {
     let state = api
         .get("sys/storage/raft/autopilot/state")
         .map_err(|error| error.to_string())?;
     let servers = state
         .as_ref()
         .and_then(|state| state.pointer("/data/servers"));
-    Members::deserialize(servers.ok_or("the server returned no members")?)
+    ReplacementMemberMap::deserialize(servers.ok_or("the server returned no members")?)
         .map_err(|error| error.to_string())
 }
 
-fn can_unseal(api: &mut Api, node: &str) -> Result<(), String> {
-    if !members(api)?.contains_key(node) {
+fn check_can_unseal(api: &mut CliClient, node: &str) -> Result<(), String> {
+    if !read_members(api)?.contains_key(node) {
         return Err(format!("{node} has not joined; check its log"));
     }
     let checked = api.call(
@@ -182,9 +191,9 @@ fn can_unseal(api: &mut Api, node: &str) -> Result<(), String> {
         .ok_or_else(|| format!("{node} was not checked"))
 }
 
-fn remove(api: &mut Api, node: &str) -> Result<(), String> {
+fn remove_peer(api: &mut CliClient, node: &str) -> Result<(), String> {
     // It may have left by itself, or an earlier answer was lost.
-    if !members(api)?.contains_key(node) {
+    if !read_members(api)?.contains_key(node) {
         return Ok(());
     }
     let removed = api.call(

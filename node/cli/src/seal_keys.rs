@@ -5,25 +5,25 @@ use http::Method;
 use serde_json::Value;
 
 use super::{
-    Context, Failure,
-    options::Run,
-    output::{Format, plain, table},
-    secret,
+    CliError, CommandContext,
+    options::RunCommand,
+    output::{OutputFormat, display_value, render_table},
+    response,
 };
 
-const PATH: &str = "sys/sealwrap/keys";
+const SEAL_KEYS_PATH: &str = "sys/sealwrap/keys";
 /// The exit code of `may-destroy` for a key that must be kept.
-const KEEP: u8 = 2;
+const EXIT_MUST_KEEP: u8 = 2;
 
 /// `operator seal keys`.
 #[derive(Args)]
-pub(crate) struct Keys {}
+pub(crate) struct SealKeysListCommand {}
 
-impl Run for Keys {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let data = read(cx)?;
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &data);
+impl RunCommand for SealKeysListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let data = read_seal_keys(cx)?;
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &data);
         }
         let columns = [
             ("Label", "label"),
@@ -36,21 +36,21 @@ impl Run for Keys {
         ];
         let mut rows = vec![columns.map(|(heading, _)| heading.to_owned()).to_vec()];
         let mut explanations = String::new();
-        for key in list(&data, "keys") {
-            rows.push(columns.map(|(_, name)| field(key, name)).to_vec());
-            if field(key, "state") != "active" {
-                explanations.push_str(&explain(key));
+        for key in array_field(&data, "keys") {
+            rows.push(columns.map(|(_, name)| display_field(key, name)).to_vec());
+            if display_field(key, "state") != "active" {
+                explanations.push_str(&render_verdict(key));
                 explanations.push('\n');
             }
         }
-        let note = field(&data, "note");
-        cx.print(&format!("{}\n{explanations}{note}\n", table(&rows)))
+        let note = display_field(&data, "note");
+        cx.print(&format!("{}\n{explanations}{note}\n", render_table(&rows)))
     }
 }
 
 /// `operator seal may-destroy`.
 #[derive(Args)]
-pub(crate) struct MayDestroy {
+pub(crate) struct SealMayDestroyCommand {
     /// Only the key with this ID, if several have the label.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
@@ -59,75 +59,83 @@ pub(crate) struct MayDestroy {
     label: String,
 }
 
-impl Run for MayDestroy {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let data = match read(cx) {
+impl RunCommand for SealMayDestroyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let data = match read_seal_keys(cx) {
             Ok(data) => data,
             // Exit code 2 is an answer here, and 0 must never come without one.
-            Err(Failure::Remote(why) | Failure::Shown(why)) => return Err(Failure::Local(why)),
+            Err(CliError::Remote(reason) | CliError::Preview(reason)) => {
+                return Err(CliError::Local(reason));
+            }
             Err(failure) => return Err(failure),
         };
         let has_id = |key: &Value| {
             let id = self.id.as_ref();
-            id.is_none_or(|id| field(key, "id").eq_ignore_ascii_case(id))
+            id.is_none_or(|id| display_field(key, "id").eq_ignore_ascii_case(id))
         };
-        let is_meant = |key: &&Value| field(key, "label") == self.label && has_id(key);
-        let keys: Vec<_> = list(&data, "keys").filter(is_meant).collect();
+        let is_selected = |key: &&Value| display_field(key, "label") == self.label && has_id(key);
+        let keys: Vec<_> = array_field(&data, "keys").filter(is_selected).collect();
         if keys.is_empty() {
             let id = self.id.map(|id| format!(" and the ID \"{id}\""));
-            return Err(Failure::Local(format!(
+            return Err(CliError::Local(format!(
                 "The cluster has no seal key with the label \"{}\"{}. \"strongroom operator seal keys\" lists them.",
                 self.label,
                 id.unwrap_or_default()
             )));
         }
         for key in &keys {
-            cx.print(&explain(key))?;
+            cx.print(&render_verdict(key))?;
         }
         if !keys.into_iter().all(may_destroy) {
-            return Err(Failure::Quiet(KEEP));
+            return Err(CliError::ExitCode(EXIT_MUST_KEEP));
         }
-        cx.print(&format!("\n{}\n", field(&data, "note")))
+        cx.print(&format!("\n{}\n", display_field(&data, "note")))
     }
 }
 
 /// `operator seal cancel`.
 #[derive(Args)]
-pub(crate) struct Cancel {}
+pub(crate) struct SealCancelCommand {}
 
-impl Run for Cancel {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for SealCancelCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let response = cx
             .api()?
             .call(Method::DELETE, "sys/rotate/seal", None)
-            .map_err(|error| error.during("Error canceling the seal key rotation"))?
+            .map_err(|error| error.with_context("Error canceling the seal key rotation"))?
             .unwrap_or_default();
-        secret::print_warnings(cx, &response);
+        response::print_warnings(cx, &response);
         cx.print("Success! Canceled the seal key rotation (if one was pending).\n")
     }
 }
 
-fn read(cx: &mut Context<'_>) -> Result<Value, Failure> {
+fn read_seal_keys(cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
     const CONTEXT: &str = "Error listing the seal keys";
     let mut api = cx.api()?;
-    api.without_wrapping();
-    let response = api.get(PATH).map_err(|error| error.during(CONTEXT))?;
+    api.disable_wrapping();
+    let response = api
+        .get(SEAL_KEYS_PATH)
+        .map_err(|error| error.with_context(CONTEXT))?;
     let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
     data.filter(|data| data.get("keys").is_some()).ok_or_else(|| {
-        Failure::Remote(format!(
-            "{CONTEXT}: the node has no {PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
+        CliError::Remote(format!(
+            "{CONTEXT}: the node has no {SEAL_KEYS_PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
         ))
     })
 }
 
-fn list<'v>(of: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
-    of.get(name).and_then(Value::as_array).into_iter().flatten()
+fn array_field<'v>(object: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
+    object
+        .get(name)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
 }
 
-fn field(of: &Value, name: &str) -> String {
-    match of.get(name) {
+fn display_field(object: &Value, name: &str) -> String {
+    match object.get(name) {
         None | Some(Value::Null) => "unknown".to_owned(),
-        Some(value) => plain(value),
+        Some(value) => display_value(value),
     }
 }
 
@@ -136,19 +144,22 @@ fn may_destroy(key: &Value) -> bool {
 }
 
 /// The verdict on one key, and a line for each reason.
-fn explain(key: &Value) -> String {
-    let id = Some(field(key, "id")).filter(|id| !id.is_empty());
+fn render_verdict(key: &Value) -> String {
+    let id = Some(display_field(key, "id")).filter(|id| !id.is_empty());
     let id = id.map(|id| format!(", ID {id}")).unwrap_or_default();
     let verdict = if !may_destroy(key) {
         "must be kept:"
-    } else if field(key, "type") == "azurekeyvault" {
+    } else if display_field(key, "type") == "azurekeyvault" {
         "may be disabled. Azure deletes a key only with all its versions: do not delete it while another version must be kept."
     } else {
         "may be destroyed."
     };
-    let (label, seal) = (field(key, "label"), field(key, "seal"));
+    let (label, seal) = (display_field(key, "label"), display_field(key, "seal"));
     let mut lines = vec![format!("The key \"{label}\" (seal {seal}{id}) {verdict}")];
-    lines.extend(list(key, "reasons").map(|reason| format!("  - {}", field(reason, "message"))));
+    lines.extend(
+        array_field(key, "reasons")
+            .map(|reason| format!("  - {}", display_field(reason, "message"))),
+    );
     lines.join("\n") + "\n"
 }
 
@@ -156,11 +167,11 @@ fn explain(key: &Value) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::explain;
+    use super::render_verdict;
 
     #[test]
     fn a_version_of_an_azure_key_is_not_called_destroyable() {
-        let verdict = |kind: &str| explain(&json!({ "type": kind, "may_destroy": true }));
+        let verdict = |kind: &str| render_verdict(&json!({ "type": kind, "may_destroy": true }));
         assert!(verdict("gcpckms").contains("may be destroyed"));
         assert!(verdict("azurekeyvault").contains("do not delete it"));
     }

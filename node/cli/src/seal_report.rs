@@ -5,18 +5,18 @@ use http::Method;
 use serde_json::Value;
 
 use super::{
-    Context, Failure,
-    options::Run,
-    output::{Format, plain, table},
-    secret,
+    CliError, CommandContext,
+    options::RunCommand,
+    output::{OutputFormat, display_value, render_table},
+    response,
 };
 
-const PATH: &str = "sys/sealwrap/report";
-const CONTEXT: &str = "Error reading the seal report";
+const SEAL_REPORT_PATH: &str = "sys/sealwrap/report";
+const ERROR_CONTEXT: &str = "Error reading the seal report";
 /// The exit code for a report with findings. 1 and 2 are errors.
-const FINDINGS: u8 = 3;
-const PROTECTION: [&str; 5] = ["Values", "Layer", "Required", "Mechanism", "Key"];
-const ATTRIBUTES: [(&str, &str); 5] = [
+const EXIT_FINDINGS: u8 = 3;
+const PROTECTION_COLUMNS: [&str; 5] = ["Values", "Layer", "Required", "Mechanism", "Key"];
+const KEY_ATTRIBUTE_COLUMNS: [(&str, &str); 5] = [
     ("Sensitive", "sensitive"),
     ("Always Sensitive", "always_sensitive"),
     ("Extractable", "extractable"),
@@ -26,50 +26,53 @@ const ATTRIBUTES: [(&str, &str); 5] = [
 
 /// `operator seal report`.
 #[derive(Args)]
-pub(crate) struct Report {
+pub(crate) struct SealReportCommand {
     /// The maximum number of stored values that one request examines. The report always covers all values.
     #[arg(long, value_name = "NUMBER")]
     page_size: Option<u32>,
 }
 
-impl Run for Report {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let report = self.read(cx)?;
-        if cx.format == Format::Table {
-            cx.print(&tables(&report))?;
+impl RunCommand for SealReportCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let report = self.read_all_pages(cx)?;
+        if cx.format == OutputFormat::Table {
+            cx.print(&render_report(&report))?;
         } else {
-            secret::print_structured(cx, &report)?;
+            response::print_structured(cx, &report)?;
         }
-        match list(&report, "findings") {
+        match array_field(&report, "findings") {
             [] => Ok(()),
-            _ => Err(Failure::Quiet(FINDINGS)),
+            _ => Err(CliError::ExitCode(EXIT_FINDINGS)),
         }
     }
 }
 
-impl Report {
+impl SealReportCommand {
     /// All pages as one.
-    fn read(&self, cx: &mut Context<'_>) -> Result<Value, Failure> {
+    fn read_all_pages(&self, cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
         let mut api = cx.api()?;
-        api.without_wrapping();
+        api.disable_wrapping();
         let mut report = serde_json::Map::new();
         let mut cursor = None;
         loop {
             let limit = self.page_size.map(|size| size.to_string());
             let query = [("cursor", cursor), ("limit", limit)].into_iter();
             let query = query.filter_map(|(name, value)| Some((name.to_owned(), value?)));
-            let response = api.ask(Method::GET, PATH, &query.collect::<Vec<_>>());
-            let response = response.map_err(|error| error.during(CONTEXT))?;
+            let response =
+                api.call_with_query(Method::GET, SEAL_REPORT_PATH, &query.collect::<Vec<_>>());
+            let response = response.map_err(|error| error.with_context(ERROR_CONTEXT))?;
             let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
-            let is_page = |data: &Value| at(data, "findings").is_array();
+            let is_page = |data: &Value| field_or_null(data, "findings").is_array();
             let Some(Value::Object(page)) = data.filter(is_page) else {
-                return Err(Failure::Remote(format!(
-                    "{CONTEXT}: the node has no {PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
+                return Err(CliError::Remote(format!(
+                    "{ERROR_CONTEXT}: the node has no {SEAL_REPORT_PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
                 )));
             };
             for (name, value) in page {
                 match (report.get_mut(&name), value) {
-                    (Some(Value::Array(all)), Value::Array(more)) => all.extend(more),
+                    (Some(Value::Array(items)), Value::Array(page_items)) => {
+                        items.extend(page_items)
+                    }
                     (_, value) => drop(report.insert(name, value)),
                 }
             }
@@ -79,117 +82,146 @@ impl Report {
             };
         }
         report.insert("complete".to_owned(), true.into());
-        for (name, by) in [("mounts", "path"), ("findings", "subject")] {
-            if let Some(Value::Array(all)) = report.get_mut(name) {
-                all.sort_by_cached_key(|one| field(one, by));
+        for (name, sort_field) in [("mounts", "path"), ("findings", "subject")] {
+            if let Some(Value::Array(items)) = report.get_mut(name) {
+                items.sort_by_cached_key(|item| display_field(item, sort_field));
             }
         }
         Ok(report.into())
     }
 }
 
-fn at<'v>(of: &'v Value, name: &str) -> &'v Value {
-    of.get(name).unwrap_or(&Value::Null)
+fn field_or_null<'v>(object: &'v Value, name: &str) -> &'v Value {
+    object.get(name).unwrap_or(&Value::Null)
 }
 
-fn list<'v>(of: &'v Value, name: &str) -> &'v [Value] {
-    at(of, name).as_array().map_or(&[], Vec::as_slice)
+fn array_field<'v>(object: &'v Value, name: &str) -> &'v [Value] {
+    field_or_null(object, name)
+        .as_array()
+        .map_or(&[], Vec::as_slice)
 }
 
-fn field(of: &Value, name: &str) -> String {
-    let value = of.get(name).filter(|value| !value.is_null());
-    value.map_or_else(|| "unknown".to_owned(), plain)
+fn display_field(object: &Value, name: &str) -> String {
+    let value = object.get(name).filter(|value| !value.is_null());
+    value.map_or_else(|| "unknown".to_owned(), display_value)
 }
 
-fn section(title: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+fn render_section(
+    title: &str,
+    columns: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> String {
     let columns = columns.iter().map(|name| (*name).to_owned()).collect();
     let rows: Vec<_> = std::iter::once(columns).chain(rows).collect();
-    format!("{title}\n\n{}\n", table(&rows))
+    format!("{title}\n\n{}\n", render_table(&rows))
 }
 
-fn tables(report: &Value) -> String {
-    let parameters = list(report, "parameters").iter().map(protection);
-    let mounts = list(report, "mounts").iter().flat_map(mount_rows);
+fn render_report(report: &Value) -> String {
+    let parameters = array_field(report, "parameters").iter().map(protection_row);
+    let mounts = array_field(report, "mounts").iter().flat_map(mount_rows);
     let key_columns = ["Seal", "Label", "Version", "State", "Mechanism", "Location"];
-    let algorithms = list(report, "algorithms").iter().map(|algorithm| {
-        let users: Vec<_> = list(algorithm, "used_by").iter().map(plain).collect();
+    let algorithms = array_field(report, "algorithms").iter().map(|algorithm| {
+        let users: Vec<_> = array_field(algorithm, "used_by")
+            .iter()
+            .map(display_value)
+            .collect();
         let users = Some(users.join(", ")).filter(|users| !users.is_empty());
         let users = users.unwrap_or_else(|| "every cluster".to_owned());
-        vec![field(algorithm, "name"), users, field(algorithm, "purpose")]
+        vec![
+            display_field(algorithm, "name"),
+            users,
+            display_field(algorithm, "purpose"),
+        ]
     });
-    let outside = match at(report, "fips").as_bool() {
+    let algorithms_title = match field_or_null(report, "fips").as_bool() {
         Some(true) => "Algorithms outside the HSM and the FIPS module",
         _ => "Algorithms outside the HSM (this build has no FIPS module)",
     };
     let mut parts = vec![
-        section(
+        render_section(
             "Critical security parameters",
-            &[&["Parameter"][..], &PROTECTION].concat(),
+            &[&["Parameter"][..], &PROTECTION_COLUMNS].concat(),
             parameters,
         ),
-        section(
+        render_section(
             "Mounts",
-            &[&["Path", "Type", "Contents"][..], &PROTECTION].concat(),
+            &[&["Path", "Type", "Contents"][..], &PROTECTION_COLUMNS].concat(),
             mounts,
         ),
-        section(
+        render_section(
             "Seal keys",
-            &[&key_columns[..], &ATTRIBUTES.map(|(heading, _)| heading)].concat(),
-            list(report, "keys").iter().map(key_row),
+            &[
+                &key_columns[..],
+                &KEY_ATTRIBUTE_COLUMNS.map(|(heading, _)| heading),
+            ]
+            .concat(),
+            array_field(report, "keys").iter().map(key_row),
         ),
-        section(outside, &["Algorithm", "Used By", "Purpose"], algorithms),
+        render_section(
+            algorithms_title,
+            &["Algorithm", "Used By", "Purpose"],
+            algorithms,
+        ),
     ];
-    let notes = list(report, "notes").iter();
-    parts.extend(notes.map(|note| format!("Note: {}\n\n", plain(note))));
-    parts.push(match list(report, "findings") {
+    let notes = array_field(report, "notes").iter();
+    parts.extend(notes.map(|note| format!("Note: {}\n\n", display_value(note))));
+    parts.push(match array_field(report, "findings") {
         [] => "No findings: every value has the layers that it should have.\n".to_owned(),
-        findings => section(
+        findings => render_section(
             &format!("Findings: {}", findings.len()),
             &["Subject", "Values", "Finding"],
             findings.iter().map(|finding| {
-                let values = at(finding, "values").as_u64();
+                let values = field_or_null(finding, "values").as_u64();
                 let values = values.map_or_else(|| "n/a".to_owned(), |count| count.to_string());
-                vec![field(finding, "subject"), values, field(finding, "message")]
+                vec![
+                    display_field(finding, "subject"),
+                    values,
+                    display_field(finding, "message"),
+                ]
             }),
         ),
     });
     parts.concat()
 }
 
-/// The contents of a group of values, and the columns of [`PROTECTION`].
-fn protection(group: &Value) -> Vec<String> {
-    let keys = list(group, "keys").iter().map(|key| {
-        let [seal, label, version] = ["seal", "label", "version"].map(|name| field(key, name));
+/// The contents of a group of values, and the columns of [`PROTECTION_COLUMNS`].
+fn protection_row(group: &Value) -> Vec<String> {
+    let keys = array_field(group, "keys").iter().map(|key| {
+        let [seal, label, version] =
+            ["seal", "label", "version"].map(|name| display_field(key, name));
         format!("{seal}: {label} (version {version})")
     });
-    let term = at(group, "barrier_key_term").as_u64();
+    let term = field_or_null(group, "barrier_key_term").as_u64();
     let keys = keys.chain(term.map(|term| format!("barrier key (term {term})")));
     let columns = ["contents", "values", "layer", "required_layer", "mechanism"];
-    let mut row = columns.map(|name| field(group, name)).to_vec();
+    let mut row = columns.map(|name| display_field(group, name)).to_vec();
     let keys = Some(keys.collect::<Vec<_>>().join(", ")).filter(|keys| !keys.is_empty());
     row.push(keys.unwrap_or_else(|| "unknown".to_owned()));
     row
 }
 
 fn mount_rows(mount: &Value) -> Vec<Vec<String>> {
-    let mut rows: Vec<_> = list(mount, "groups").iter().map(protection).collect();
+    let mut rows: Vec<_> = array_field(mount, "groups")
+        .iter()
+        .map(protection_row)
+        .collect();
     if rows.is_empty() {
-        let required = field(mount, "required_layer");
+        let required = display_field(mount, "required_layer");
         let empty = ["n/a", "0", "n/a", &required, "n/a", "n/a"];
         rows.push(empty.map(str::to_owned).to_vec());
     }
-    let name = vec![field(mount, "path"), field(mount, "type")];
+    let name = vec![display_field(mount, "path"), display_field(mount, "type")];
     let rows = rows.into_iter();
     rows.map(|row| [name.clone(), row].concat()).collect()
 }
 
 fn key_row(key: &Value) -> Vec<String> {
-    let in_hsm = at(key, "in_hsm") == true;
+    let in_hsm = field_or_null(key, "in_hsm") == true;
     let columns = ["seal", "label", "version", "state", "mechanism"];
-    let mut row = columns.map(|name| field(key, name)).to_vec();
+    let mut row = columns.map(|name| display_field(key, name)).to_vec();
     row.push(if in_hsm { "HSM" } else { "node memory" }.to_owned());
-    row.extend(ATTRIBUTES.map(|(_, name)| match in_hsm {
-        true => field(at(key, "attributes"), name),
+    row.extend(KEY_ATTRIBUTE_COLUMNS.map(|(_, name)| match in_hsm {
+        true => display_field(field_or_null(key, "attributes"), name),
         false => "n/a".to_owned(),
     }));
     row

@@ -4,39 +4,42 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{
-    Context, Failure,
-    mounts::{self, Changes, Kind, Listing, NewMount, OldMount, Route},
-    options::{OnServer, Run, WithFormat},
+    CliError, CommandContext,
+    mounts::{
+        self, DisableMountArgs, EnableMountArgs, ListMountsArgs, MountCommandKind, MoveMountArgs,
+        TuneMountArgs,
+    },
+    options::{RunCommand, WithFormat, WithServer},
 };
 
 /// `secrets …`.
 #[derive(Subcommand)]
-pub enum Secrets {
+pub enum SecretsCommand {
     /// Disable a secrets engine, revoke its leases and delete all its data.
     #[command(after_help = "Example:\n  $ strongroom secrets disable kv/")]
-    Disable(OnServer<Disable>),
+    Disable(WithServer<SecretsDisableCommand>),
     /// Enable a secrets engine.
     ///
     /// With -seal-wrap, the engine's data is also encrypted with the seal.
     #[command(after_help = "Example:\n  $ strongroom secrets enable -path=kv -version=2 kv")]
-    Enable(OnServer<Enable>),
+    Enable(WithServer<SecretsEnableCommand>),
     /// List enabled secrets engines.
     #[command(after_help = "Example:\n  $ strongroom secrets list -detailed")]
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<SecretsListCommand>>),
     /// Move a secrets engine to another path.
     ///
     /// Its data is kept, and its leases are revoked.
     #[command(after_help = "Example:\n  $ strongroom secrets move kv/ old/")]
-    Move(OnServer<Move>),
+    Move(WithServer<SecretsMoveCommand>),
     /// Change the settings of a secrets engine.
     ///
     /// Omitted settings are unchanged.
     #[command(after_help = "Example:\n  $ strongroom secrets tune -default-lease-ttl=1h kv/")]
-    Tune(OnServer<Tune>),
+    Tune(WithServer<SecretsTuneCommand>),
 }
 
-impl Run for Secrets {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for SecretsCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Disable(command) => command.run(cx),
             Self::Enable(command) => command.run(cx),
@@ -49,69 +52,69 @@ impl Run for Secrets {
 
 /// `secrets disable`.
 #[derive(Args)]
-pub struct Disable {
+pub struct SecretsDisableCommand {
     #[command(flatten)]
-    old: OldMount,
+    old: DisableMountArgs,
 }
 
-impl Run for Disable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::disable(cx, Kind::Secrets, &self.old)
+impl RunCommand for SecretsDisableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::disable(cx, MountCommandKind::Secrets, &self.old)
     }
 }
 
 /// `secrets enable`.
 #[derive(Args)]
-pub struct Enable {
+pub struct SecretsEnableCommand {
     #[command(flatten)]
-    new: NewMount,
+    new: EnableMountArgs,
     /// Disable caching for the engine.
     #[arg(long)]
     force_no_cache: bool,
 }
 
-impl Run for Enable {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let more = json!({ "force_no_cache": self.force_no_cache });
-        mounts::enable(cx, Kind::Secrets, self.new, more)
+impl RunCommand for SecretsEnableCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let engine_config = json!({ "force_no_cache": self.force_no_cache });
+        mounts::enable(cx, MountCommandKind::Secrets, self.new, engine_config)
     }
 }
 
 /// `secrets list`.
 #[derive(Args)]
-pub struct List {
+pub struct SecretsListCommand {
     #[command(flatten)]
-    listing: Listing,
+    listing: ListMountsArgs,
 }
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::list(cx, Kind::Secrets, &self.listing)
+impl RunCommand for SecretsListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::list(cx, MountCommandKind::Secrets, &self.listing)
     }
 }
 
 /// `secrets move`.
 #[derive(Args)]
-pub struct Move {
+pub struct SecretsMoveCommand {
     #[command(flatten)]
-    route: Route,
+    route: MoveMountArgs,
 }
 
-impl Run for Move {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::relocate(cx, Kind::Secrets, &self.route)
+impl RunCommand for SecretsMoveCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::remount(cx, MountCommandKind::Secrets, &self.route)
     }
 }
 
 /// `secrets tune`.
 #[derive(Args)]
-pub struct Tune {
+pub struct SecretsTuneCommand {
     #[command(flatten)]
-    changes: Changes,
+    changes: TuneMountArgs,
 }
 
-impl Run for Tune {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        mounts::tune(cx, Kind::Secrets, self.changes, json!({}))
+impl RunCommand for SecretsTuneCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        mounts::tune(cx, MountCommandKind::Secrets, self.changes, json!({}))
     }
 }

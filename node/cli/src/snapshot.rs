@@ -14,30 +14,30 @@ use strongroom_backup::snapshot::{
     archive::{self, ArchiveError, Whole},
     needs::{Collector, SnapshotNeeds},
 };
-use strongroom_base::errors::chain;
-use strongroom_seal::inspect::{KeyName, describe_key};
+use strongroom_base::errors::format_chain;
+use strongroom_seal::inspect::{StoredKeyName, describe_key};
 
 use super::{
-    Context, Failure,
-    api::ApiError,
-    options::{OnServer, Run, WithFormat},
-    output::{Format, columns, plain},
+    CliError, CommandContext,
+    api::CliRequestError,
+    options::{RunCommand, WithFormat, WithServer},
+    output::{OutputFormat, display_value, render_columns},
     point_in_time::PointInTime,
-    secret,
+    response,
 };
 
-const SAVE: &str = "sys/storage/raft/snapshot";
-const FORCE: &str = "sys/storage/raft/snapshot-force";
-const VERIFY: &str = "sys/storage/raft/snapshot-verify";
+const SNAPSHOT_PATH: &str = "sys/storage/raft/snapshot";
+const SNAPSHOT_FORCE_PATH: &str = "sys/storage/raft/snapshot-force";
+const SNAPSHOT_VERIFY_PATH: &str = "sys/storage/raft/snapshot-verify";
 
 /// `operator raft snapshot …`.
 #[derive(Subcommand)]
-pub enum Snapshot {
+pub enum SnapshotCommand {
     /// Verify a snapshot file and print its metadata.
     ///
     /// Shows the snapshot's index, its cluster, and the seal keys that it requires. No server is required, and nothing is decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
-    Inspect(WithFormat<Inspect>),
+    Inspect(WithFormat<SnapshotInspectCommand>),
     /// Restore a snapshot, replacing all data in the cluster.
     ///
     /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept. On an uninitialized server, the command
@@ -45,16 +45,16 @@ pub enum Snapshot {
     #[command(
         after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
     )]
-    Restore(OnServer<WithFormat<Restore>>),
+    Restore(WithServer<WithFormat<SnapshotRestoreCommand>>),
     /// Save a snapshot of the cluster's data to a file.
     ///
     /// Any node accepts the command. The data stays encrypted, and restoring it requires the cluster's seal key.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
-    Save(OnServer<WithFormat<Save>>),
+    Save(WithServer<WithFormat<SnapshotSaveCommand>>),
 }
 
-impl Run for Snapshot {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for SnapshotCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Inspect(command) => command.run(cx),
             Self::Restore(command) => command.run(cx),
@@ -65,7 +65,7 @@ impl Run for Snapshot {
 
 /// `operator raft snapshot save`.
 #[derive(Args)]
-pub struct Save {
+pub struct SnapshotSaveCommand {
     /// Save this node's local data, without a leader or quorum. Recent writes may be missing.
     #[arg(long)]
     stale: bool,
@@ -73,38 +73,40 @@ pub struct Save {
     file: PathBuf,
 }
 
-impl Run for Save {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for SnapshotSaveCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         if self.stale {
-            api.allow_stale();
+            api.allow_stale_reads();
         }
-        let failed = |what: String| Failure::Remote(format!("Error taking the snapshot: {what}"));
-        if api.only_show {
+        let snapshot_error =
+            |reason: String| CliError::Remote(format!("Error taking the snapshot: {reason}"));
+        if api.preview_only {
             // Says so without opening anything.
-            return match api.get(SAVE) {
+            return match api.get(SNAPSHOT_PATH) {
                 Ok(_) => Ok(()),
-                Err(error) => Err(error.during("")),
+                Err(error) => Err(error.with_context("")),
             };
         }
-        let mut target = Target::open(&self.file).map_err(|error| failed(error.to_string()))?;
-        api.download(SAVE, &mut target.file)
-            .map_err(|error| error.during("Error taking the snapshot"))?;
-        target.keep().map_err(failed)
+        let mut output = SnapshotOutputFile::open(&self.file)
+            .map_err(|error| snapshot_error(error.to_string()))?;
+        api.download(SNAPSHOT_PATH, &mut output.file)
+            .map_err(|error| error.with_context("Error taking the snapshot"))?;
+        output.commit().map_err(snapshot_error)
     }
 }
 
 /// The file to write: aside until it is whole, if it is a file at all.
-pub struct Target {
+pub struct SnapshotOutputFile {
     pub file: File,
-    aside: Option<PathBuf>,
+    partial_path: Option<PathBuf>,
     path: PathBuf,
 }
 
-impl Target {
+impl SnapshotOutputFile {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let is_special = fs::metadata(path).is_ok_and(|found| {
-            let kind = found.file_type();
+        let is_special = fs::metadata(path).is_ok_and(|metadata| {
+            let kind = metadata.file_type();
             kind.is_char_device() || kind.is_fifo() || kind.is_socket()
         });
         let mut options = OpenOptions::new();
@@ -112,7 +114,7 @@ impl Target {
         if is_special {
             return Ok(Self {
                 file: options.open(path)?,
-                aside: None,
+                partial_path: None,
                 path: path.to_owned(),
             });
         }
@@ -121,33 +123,33 @@ impl Target {
             .ok_or_else(|| io::Error::other(format!("{} is not a file", path.display())))?
             .to_owned();
         name.push(".part");
-        let aside = path.with_file_name(name);
+        let partial_path = path.with_file_name(name);
         Ok(Self {
-            file: options.create(true).truncate(true).open(&aside)?,
-            aside: Some(aside),
+            file: options.create(true).truncate(true).open(&partial_path)?,
+            partial_path: Some(partial_path),
             path: path.to_owned(),
         })
     }
 
     /// Verifies what was written and gives it its name.
-    pub fn keep(mut self) -> Result<(), String> {
+    pub fn commit(mut self) -> Result<(), String> {
         self.file.flush().map_err(|error| error.to_string())?;
-        let Some(aside) = self.aside.clone() else {
+        let Some(partial_path) = self.partial_path.clone() else {
             return Ok(());
         };
-        let written = File::open(&aside).map_err(|error| error.to_string())?;
+        let written = File::open(&partial_path).map_err(|error| error.to_string())?;
         archive::read(written, |_, _| Ok(())).map_err(|error| {
             format!(
                 "incomplete snapshot, the file was discarded: {}",
-                chain(&error)
+                format_chain(&error)
             )
         })?;
-        let kept = self
+        let renamed = self
             .file
             .sync_all()
-            .and_then(|()| fs::rename(&aside, &self.path));
-        kept.map_err(|error| error.to_string())?;
-        self.aside = None;
+            .and_then(|()| fs::rename(&partial_path, &self.path));
+        renamed.map_err(|error| error.to_string())?;
+        self.partial_path = None;
         let parent = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))
             .and_then(|dir| dir.sync_all())
@@ -155,18 +157,18 @@ impl Target {
     }
 }
 
-impl Drop for Target {
+impl Drop for SnapshotOutputFile {
     fn drop(&mut self) {
-        if let Some(aside) = &self.aside {
+        if let Some(partial_path) = &self.partial_path {
             // A half of a snapshot is of no use; if it stays, its name says what it is.
-            let _ = fs::remove_file(aside);
+            let _ = fs::remove_file(partial_path);
         }
     }
 }
 
 /// `operator raft snapshot restore`.
 #[derive(Args)]
-pub struct Restore {
+pub struct SnapshotRestoreCommand {
     /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a member cannot provide its proof.
     ///
     /// The restore is still rejected if a node reports that it cannot use a required key.
@@ -185,33 +187,38 @@ pub struct Restore {
     file: Option<PathBuf>,
 }
 
-impl Run for Restore {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for SnapshotRestoreCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match &self.file {
             Some(file) => {
                 File::open(file).map_err(|error| {
-                    Failure::Remote(format!("Error opening source file: {error}"))
+                    CliError::Remote(format!("Error opening source file: {error}"))
                 })?;
             }
             None if self.point.from.is_none() => {
-                return Err(Failure::Local(
+                return Err(CliError::Local(
                     "A snapshot file or -from is required.".to_owned(),
                 ));
             }
-            None if self.point.list => return self.list(cx),
+            None if self.point.list => return self.list_chains(cx),
             None => {}
         }
         if self.verify_only {
             return self.verify(cx);
         }
-        let path = if self.force { FORCE } else { SAVE };
+        let path = if self.force {
+            SNAPSHOT_FORCE_PATH
+        } else {
+            SNAPSHOT_PATH
+        };
         let query = if self.allow_data_loss {
             "?allow_data_loss=true"
         } else {
             ""
         };
         let response = self.upload(cx, &format!("{path}{query}"))?;
-        let response = response.map_err(|error| error.during("Error installing the snapshot"))?;
+        let response =
+            response.map_err(|error| error.with_context("Error installing the snapshot"))?;
         let warnings = response
             .headers()
             .get_all(strongroom_core::restore::WARNING_HEADER)
@@ -219,39 +226,39 @@ impl Run for Restore {
         let warnings: Vec<_> = warnings
             .map(|text| String::from_utf8_lossy(text.as_bytes()))
             .collect();
-        secret::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
+        response::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
         if self.file.is_some() {
             return Ok(());
         }
         let report: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        if cx.format != Format::Table {
-            return secret::print(cx, &report);
+        if cx.format != OutputFormat::Table {
+            return response::print(cx, &report);
         }
-        secret::print_warnings(cx, &report);
+        response::print_warnings(cx, &report);
         cx.print(&format!(
             "{}Success! The backup was restored.\n",
-            point_table(&report)
+            render_restore_point(&report)
         ))
     }
 }
 
-impl Restore {
+impl SnapshotRestoreCommand {
     /// The inner error is the request's.
     fn upload(
         &self,
-        cx: &mut Context<'_>,
+        cx: &mut CommandContext<'_>,
         target: &str,
-    ) -> Result<Result<http::Response<Bytes>, ApiError>, Failure> {
+    ) -> Result<Result<http::Response<Bytes>, CliRequestError>, CliError> {
         match &self.file {
             Some(file) => Ok(cx.api()?.upload(target, file)),
             None => self.point.upload(cx, target),
         }
     }
 
-    fn list(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+    fn list_chains(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let chains = self.point.chains()?;
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &chains);
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &chains);
         }
         let fields = [
             ("Cluster ID", "cluster_id"),
@@ -262,37 +269,37 @@ impl Restore {
             ("Until Time", "until_time"),
             ("Gap", "gap"),
         ];
-        cx.print(&table(&chains, &fields))
+        cx.print(&render_object_table(&chains, &fields))
     }
 
-    fn verify(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+    fn verify(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         const FAILED: &str = "Error verifying the snapshot";
         let target = format!(
-            "{VERIFY}?force={}&allow_data_loss={}",
+            "{SNAPSHOT_VERIFY_PATH}?force={}&allow_data_loss={}",
             self.force, self.allow_data_loss
         );
         let response = self.upload(cx, &target)?;
         let response = response.map_err(|error| {
             // Version 0.1.0 takes the file for the JSON body of an unknown endpoint.
             if error.to_string().contains("JSON input") {
-                return error.during(
+                return error.with_context(
                     "The node or its leader runs version 0.1.0, which cannot verify snapshots",
                 );
             }
-            error.during(FAILED)
+            error.with_context(FAILED)
         })?;
         let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let Some(nodes) = response.pointer("/data/nodes") else {
-            let why = format!("{FAILED}: the server's response is not a report");
-            return Err(Failure::Remote(why));
+            let reason = format!("{FAILED}: the server's response is not a report");
+            return Err(CliError::Remote(reason));
         };
-        if cx.format != Format::Table {
-            return secret::print(cx, &response);
+        if cx.format != OutputFormat::Table {
+            return response::print(cx, &response);
         }
-        secret::print_warnings(cx, &response);
-        let keys = key_table(response.pointer("/data/keys").unwrap_or(&Value::Null));
-        let nodes = table(nodes, &[("Node", "node_id"), ("Status", "status")]);
-        let point = point_table(&response);
+        response::print_warnings(cx, &response);
+        let keys = render_needed_keys(response.pointer("/data/keys").unwrap_or(&Value::Null));
+        let nodes = render_object_table(nodes, &[("Node", "node_id"), ("Status", "status")]);
+        let point = render_restore_point(&response);
         cx.print(&format!(
             "{keys}\n{nodes}\n{point}Success! The snapshot can be restored. Nothing was changed.\n"
         ))
@@ -300,7 +307,7 @@ impl Restore {
 }
 
 /// The point that a restore reaches; empty for an ordinary snapshot.
-fn point_table(report: &Value) -> String {
+fn render_restore_point(report: &Value) -> String {
     let Some(point) = report.pointer("/data/point_in_time") else {
         return String::new();
     };
@@ -310,10 +317,10 @@ fn point_table(report: &Value) -> String {
         ("Changes", "changes"),
         ("Files", "files"),
     ];
-    format!("{}\n", table(&json!([point]), &fields))
+    format!("{}\n", render_object_table(&json!([point]), &fields))
 }
 
-fn key_table(keys: &Value) -> String {
+fn render_needed_keys(keys: &Value) -> String {
     let fields = [
         ("Needed Key", "label"),
         ("ID", "id"),
@@ -323,11 +330,11 @@ fn key_table(keys: &Value) -> String {
         ("Values", "values"),
         ("Only By This Key", "exclusive_values"),
     ];
-    table(keys, &fields)
+    render_object_table(keys, &fields)
 }
 
 /// A row for each object in `items`, and a column for each title and field name.
-fn table(items: &Value, fields: &[(&str, &str)]) -> String {
+fn render_object_table(items: &Value, fields: &[(&str, &str)]) -> String {
     let line = |cell: &dyn Fn(&str, &str) -> String| {
         let cells = fields.iter().map(|(title, name)| cell(title, name));
         let mut cells: Vec<String> = cells.collect();
@@ -346,76 +353,80 @@ fn table(items: &Value, fields: &[(&str, &str)]) -> String {
             let value = item
                 .get(name)
                 .filter(|value| !value.is_null() && *value != "");
-            value.map_or_else(|| "n/a".to_owned(), plain)
+            value.map_or_else(|| "n/a".to_owned(), display_value)
         }));
     }
-    columns(&rows)
+    render_columns(&rows)
 }
 
 /// `operator raft snapshot inspect`.
 #[derive(Args)]
-pub struct Inspect {
+pub struct SnapshotInspectCommand {
     /// Snapshot file.
     file: PathBuf,
 }
 
-impl Run for Inspect {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let failed = |error: &dyn std::error::Error| {
-            Failure::Local(format!("Failed to read snapshot: {}", chain(error)))
+impl RunCommand for SnapshotInspectCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let read_error = |error: &dyn std::error::Error| {
+            CliError::Local(format!("Failed to read snapshot: {}", format_chain(error)))
         };
-        let file = File::open(&self.file).map_err(|error| failed(&error))?;
+        let file = File::open(&self.file).map_err(|error| read_error(&error))?;
         let mut collector = Collector::new();
-        let (whole, kinds) = count(file, &mut collector).map_err(|error| failed(&error))?;
+        let (snapshot, categories) =
+            count_keys(file, &mut collector).map_err(|error| read_error(&error))?;
         // The rest can be shown of a newer version's snapshot, too.
         let needs = collector.finish();
         let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
-        match needs.map(|found| found.needs.without_key(&found.config)) {
+        match needs.map(|collected| collected.needs.without_key(&collected.config)) {
             Ok(0) => {}
-            Ok(values) => cx.complain(&format!(
+            Ok(values) => cx.print_stderr(&format!(
                 "WARNING! No recorded seal key decrypts {values} of the values; they may require a break-glass key."
             )),
-            Err(why) => cx.complain(&format!("WARNING! The needed keys are unknown: {why}")),
+            Err(reason) => cx.print_stderr(&format!("WARNING! The needed keys are unknown: {reason}")),
         }
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &as_json(&whole, &kinds, &keys));
+        if cx.format != OutputFormat::Table {
+            return response::print_structured(cx, &inspection_json(&snapshot, &categories, &keys));
         }
-        let text = as_text(&whole, &kinds, &keys);
-        cx.print(&format!("{text}\n{}", key_table(&keys)))
+        let text = inspection_text(&snapshot, &categories, &keys);
+        cx.print(&format!("{text}\n{}", render_needed_keys(&keys)))
     }
 }
 
 /// Keys of one kind, and their bytes in the file.
 #[derive(Default)]
-struct Kind {
+struct SnapshotKeyCategory {
     name: &'static str,
     count: u64,
     size: u64,
 }
 
-fn count(file: File, needs: &mut Collector) -> Result<(Whole, Vec<Kind>), ArchiveError> {
-    let kind = |name| Kind {
+fn count_keys(
+    file: File,
+    collector: &mut Collector,
+) -> Result<(Whole, Vec<SnapshotKeyCategory>), ArchiveError> {
+    let kind = |name| SnapshotKeyCategory {
         name,
-        ..Kind::default()
+        ..SnapshotKeyCategory::default()
     };
     let mut encrypted = kind("(encrypted names)");
     let mut core = kind("core");
-    let whole = archive::read(file, |_, row| {
-        needs.add(&row.key, &row.value);
+    let snapshot = archive::read(file, |_, row| {
+        collector.add(&row.key, &row.value);
         let kind = match describe_key(&row.key) {
-            KeyName::Core(_) => &mut core,
-            KeyName::Encrypted(_) | KeyName::Unknown => &mut encrypted,
+            StoredKeyName::Core(_) => &mut core,
+            StoredKeyName::Encrypted(_) | StoredKeyName::Unknown => &mut encrypted,
         };
         kind.count += 1;
         kind.size += (row.key.len() + row.value.len()) as u64;
         Ok(())
     })?;
-    Ok((whole, vec![encrypted, core]))
+    Ok((snapshot, vec![encrypted, core]))
 }
 
-fn as_json(whole: &Whole, kinds: &[Kind], keys: &Value) -> Value {
-    let meta = &whole.meta;
-    let stats: Vec<Value> = kinds
+fn inspection_json(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &Value) -> Value {
+    let meta = &snapshot.meta;
+    let stats: Vec<Value> = categories
         .iter()
         .map(|kind| json!({ "Name": kind.name, "Count": kind.count, "Size": kind.size }))
         .collect();
@@ -428,55 +439,68 @@ fn as_json(whole: &Whole, kinds: &[Kind], keys: &Value) -> Value {
             "Version": meta.version,
         },
         "StatsKV": stats,
-        "TotalCountKV": kinds.iter().map(|kind| kind.count).sum::<u64>(),
-        "TotalSizeKV": kinds.iter().map(|kind| kind.size).sum::<u64>(),
+        "TotalCountKV": categories.iter().map(|kind| kind.count).sum::<u64>(),
+        "TotalSizeKV": categories.iter().map(|kind| kind.size).sum::<u64>(),
         "Strongroom": meta.strongroom,
         "NeededKeys": keys,
     })
 }
 
-fn as_text(whole: &Whole, kinds: &[Kind], keys: &Value) -> String {
-    let (meta, own) = (&whole.meta, &whole.meta.strongroom);
-    let mut facts = vec![
+fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &Value) -> String {
+    let (meta, cluster_meta) = (&snapshot.meta, &snapshot.meta.strongroom);
+    let mut summary = vec![
         ("ID", meta.id.clone()),
         ("Size", meta.size.to_string()),
         ("Index", meta.index.to_string()),
         ("Term", meta.term.to_string()),
         ("Version", meta.version.to_string()),
-        ("Created", own.created.clone()),
+        ("Created", cluster_meta.created.clone()),
         (
             "Cluster",
-            format!("{} ({})", own.cluster_name, own.cluster_id),
+            format!(
+                "{} ({})",
+                cluster_meta.cluster_name, cluster_meta.cluster_id
+            ),
         ),
-        ("Seal", own.seal_type.clone()),
+        ("Seal", cluster_meta.seal_type.clone()),
     ];
-    for key in &own.seal_keys {
+    for key in &cluster_meta.seal_keys {
         let is_unneeded = keys.as_array().is_some_and(|needed| {
-            let is_same = |one: &Value| one.get("version") == Some(&key.version.into());
+            let is_same =
+                |needed_key: &Value| needed_key.get("version") == Some(&key.version.into());
             !needed.iter().any(is_same)
         });
         let note = if is_unneeded { ", not needed" } else { "" };
-        let shown = format!("{} ({}){note}", key.label, key.fingerprint);
-        facts.push(("HSM Key", shown));
+        let description = format!("{} ({}){note}", key.label, key.fingerprint);
+        summary.push(("HSM Key", description));
     }
-    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 6;
+    let width = summary
+        .iter()
+        .map(|(name, _)| name.len())
+        .max()
+        .unwrap_or(0)
+        + 6;
     let mut text = String::new();
-    for (name, value) in facts {
+    for (name, value) in summary {
         text.push_str(&format!(" {name:width$}{value}\n"));
     }
     let mut rows = vec![
         row([" Key Name", "Count", "Size"]),
         row([" ----", "----", "----"]),
     ];
-    for kind in kinds {
+    for kind in categories {
         let name = format!(" {}", kind.name);
-        rows.push(row([&name, &kind.count.to_string(), &bytes(kind.size)]));
+        rows.push(row([
+            &name,
+            &kind.count.to_string(),
+            &format_size(kind.size),
+        ]));
     }
     rows.push(row([" ----", "----", " "]));
-    let total = kinds.iter().map(|kind| kind.size).sum();
-    rows.push(row([" Total Size", " ", &bytes(total)]));
+    let total = categories.iter().map(|kind| kind.size).sum();
+    rows.push(row([" Total Size", " ", &format_size(total)]));
     text.push('\n');
-    text.push_str(&columns(&rows));
+    text.push_str(&render_columns(&rows));
     text
 }
 
@@ -485,15 +509,18 @@ fn row(cells: [&str; 3]) -> Vec<String> {
 }
 
 /// As Vault prints sizes: `0`, `17B`, `1.5KB`, `2MB`.
-fn bytes(size: u64) -> String {
+fn format_size(size: u64) -> String {
     let units = [(40, "TB"), (30, "GB"), (20, "MB"), (10, "KB"), (0, "B")];
     let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size >= 1 << shift) else {
         return "0".to_owned();
     };
     #[expect(clippy::cast_precision_loss, reason = "one decimal place is shown")]
     let value = size as f64 / (1_u64 << shift) as f64;
-    let shown = format!("{value:.1}");
-    format!("{}{unit}", shown.strip_suffix(".0").unwrap_or(&shown))
+    let formatted = format!("{value:.1}");
+    format!(
+        "{}{unit}",
+        formatted.strip_suffix(".0").unwrap_or(&formatted)
+    )
 }
 
 #[cfg(test)]
@@ -510,7 +537,7 @@ mod tests {
             (5 << 20, "5MB"),
             (3 << 40, "3TB"),
         ] {
-            assert_eq!(bytes(size), want);
+            assert_eq!(format_size(size), want);
         }
     }
 }

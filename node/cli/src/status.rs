@@ -4,11 +4,11 @@ use clap::Args;
 use serde_json::Value;
 
 use super::{
-    Context, Failure,
-    api::Api,
-    options::Run,
-    output::{Format, Ordered, key_values, plain},
-    secret,
+    CliError, CommandContext,
+    api::CliClient,
+    options::RunCommand,
+    output::{OrderedObject, OutputFormat, display_value, render_key_values},
+    response,
 };
 
 /// Vault's order.
@@ -49,20 +49,20 @@ const LEADER_FIELDS: &[&str] = &[
 
 /// `status`.
 #[derive(Args)]
-pub struct Status {}
+pub struct StatusCommand {}
 
-impl Run for Status {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for StatusCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         // Asked for the state of this moment: waiting for a better one would be wrong.
-        api.without_retries();
-        let seal = api
+        api.disable_retries();
+        let seal_status = api
             .get("sys/seal-status")
-            .map_err(|error| local(error.during("Error checking seal status")))?
+            .map_err(|error| into_local_error(error.with_context("Error checking seal status")))?
             .unwrap_or_default();
-        print(cx, &mut api, &seal)?;
-        if is_true(&seal, "sealed") {
-            Err(Failure::Quiet(2))
+        print(cx, &mut api, &seal_status)?;
+        if is_true(&seal_status, "sealed") {
+            Err(CliError::ExitCode(2))
         } else {
             Ok(())
         }
@@ -70,33 +70,41 @@ impl Run for Status {
 }
 
 /// Prints what a server has said of its seal, and who leads.
-pub(super) fn print(cx: &mut Context<'_>, api: &mut Api, seal: &Value) -> Result<(), Failure> {
+pub(super) fn print(
+    cx: &mut CommandContext<'_>,
+    api: &mut CliClient,
+    seal_status: &Value,
+) -> Result<(), CliError> {
     // A sealed node does not say who leads.
     let leader = match api.get("sys/leader") {
         Ok(leader) => leader.unwrap_or_default(),
         Err(error) if error.status().is_some_and(|status| status == 503) => Value::Null,
-        Err(error) => return Err(local(error.during("Error checking leader status"))),
+        Err(error) => {
+            return Err(into_local_error(
+                error.with_context("Error checking leader status"),
+            ));
+        }
     };
     if let Some(field) = cx.field.clone() {
-        let found = seal.get(&field).or_else(|| leader.get(&field));
-        let Some(found) = found else {
-            return Err(Failure::Local(format!(
+        let value = seal_status.get(&field).or_else(|| leader.get(&field));
+        let Some(value) = value else {
+            return Err(CliError::Local(format!(
                 "Field {field:?} not present in seal status"
             )));
         };
-        secret::print_value(cx, found)
-    } else if cx.format == Format::Table {
-        cx.print(&key_values(&rows(seal, &leader)))
+        response::print_value(cx, value)
+    } else if cx.format == OutputFormat::Table {
+        cx.print(&render_key_values(&status_rows(seal_status, &leader)))
     } else {
-        secret::print_structured(cx, &fields(seal, &leader))
+        response::print_structured(cx, &status_fields(seal_status, &leader))
     }
 }
 
 /// Here an error is 1, since 2 means sealed.
-fn local(failure: Failure) -> Failure {
+fn into_local_error(failure: CliError) -> CliError {
     match failure {
-        Failure::Remote(why) => Failure::Local(why),
-        other @ (Failure::Local(_) | Failure::Shown(_) | Failure::Quiet(_)) => other,
+        CliError::Remote(reason) => CliError::Local(reason),
+        other @ (CliError::Local(_) | CliError::Preview(_) | CliError::ExitCode(_)) => other,
     }
 }
 
@@ -104,10 +112,10 @@ fn is_true(object: &Value, field: &str) -> bool {
     object.get(field) == Some(&Value::Bool(true))
 }
 
-fn fields(seal: &Value, leader: &Value) -> Ordered {
-    let mut fields = Ordered::pick(seal, SEAL_FIELDS);
-    let highly_available = ha_enabled(seal, leader);
-    let mut cluster = Ordered::pick(leader, LEADER_FIELDS);
+fn status_fields(seal_status: &Value, leader: &Value) -> OrderedObject {
+    let mut fields = OrderedObject::pick(seal_status, SEAL_FIELDS);
+    let highly_available = ha_enabled(seal_status, leader);
+    let mut cluster = OrderedObject::pick(leader, LEADER_FIELDS);
     if cluster.0.is_empty() {
         cluster.push("ha_enabled", highly_available);
     }
@@ -116,15 +124,19 @@ fn fields(seal: &Value, leader: &Value) -> Ordered {
 }
 
 /// A sealed node says nothing about its cluster, but Raft storage is always one.
-fn ha_enabled(seal: &Value, leader: &Value) -> bool {
-    is_true(leader, "ha_enabled") || seal.get("storage_type") == Some(&Value::from("raft"))
+fn ha_enabled(seal_status: &Value, leader: &Value) -> bool {
+    is_true(leader, "ha_enabled") || seal_status.get("storage_type") == Some(&Value::from("raft"))
 }
 
-fn rows(seal: &Value, leader: &Value) -> Vec<(String, String)> {
-    let field = |name: &str| seal.get(name).map_or_else(String::new, plain);
+fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
+    let field = |name: &str| {
+        seal_status
+            .get(name)
+            .map_or_else(String::new, display_value)
+    };
     let mut rows: Vec<(String, String)> = Vec::new();
     let mut add = |name: &str, value: String| rows.push((name.to_owned(), value));
-    let recovery = is_true(seal, "recovery_seal");
+    let recovery = is_true(seal_status, "recovery_seal");
     add("Seal Type", field("type"));
     if recovery {
         add("Recovery Seal Type", field("recovery_seal_type"));
@@ -138,14 +150,14 @@ fn rows(seal: &Value, leader: &Value) -> Vec<(String, String)> {
     };
     add(shares, field("n"));
     add("Threshold", field("t"));
-    if is_true(seal, "sealed") {
+    if is_true(seal_status, "sealed") {
         add(
             "Unseal Progress",
             format!("{}/{}", field("progress"), field("t")),
         );
         add("Unseal Nonce", field("nonce"));
     }
-    if is_true(seal, "migration") {
+    if is_true(seal_status, "migration") {
         add("Seal Migration in Progress", "true".to_owned());
     }
     add("Version", field("version"));
@@ -164,23 +176,23 @@ fn rows(seal: &Value, leader: &Value) -> Vec<(String, String)> {
             add(name, value);
         }
     }
-    add("HA Enabled", ha_enabled(seal, leader).to_string());
-    if !is_true(seal, "sealed") && is_true(leader, "ha_enabled") {
-        ha_rows(leader, &mut add);
+    add("HA Enabled", ha_enabled(seal_status, leader).to_string());
+    if !is_true(seal_status, "sealed") && is_true(leader, "ha_enabled") {
+        add_ha_rows(leader, &mut add);
     }
-    for warning in seal
+    for warning in seal_status
         .get("warnings")
         .and_then(Value::as_array)
         .into_iter()
         .flatten()
     {
-        add("Warning", plain(warning));
+        add("Warning", display_value(warning));
     }
     rows
 }
 
-fn ha_rows(leader: &Value, add: &mut dyn FnMut(&str, String)) {
-    let field = |name: &str| leader.get(name).map_or_else(String::new, plain);
+fn add_ha_rows(leader: &Value, add: &mut dyn FnMut(&str, String)) {
+    let field = |name: &str| leader.get(name).map_or_else(String::new, display_value);
     add("HA Cluster", field("leader_cluster_address"));
     if is_true(leader, "is_self") {
         add("HA Mode", "active".to_owned());
@@ -190,13 +202,13 @@ fn ha_rows(leader: &Value, add: &mut dyn FnMut(&str, String)) {
         }
     } else {
         let address = field("leader_address");
-        let shown = if address.is_empty() {
+        let active_address = if address.is_empty() {
             "<none>".to_owned()
         } else {
             address
         };
         add("HA Mode", "standby".to_owned());
-        add("Active Node Address", shown);
+        add("Active Node Address", active_address);
         if is_true(leader, "performance_standby") {
             add("Performance Standby Node", "true".to_owned());
         }

@@ -6,37 +6,37 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    logical::sanitize,
-    options::{OnServer, Run, WithField, WithFormat, given},
-    output::{Format, plain},
-    secret,
+    CliError, CommandContext,
+    logical::sanitize_path,
+    options::{RunCommand, WithField, WithFormat, WithServer, flags_to_body},
+    output::{OutputFormat, display_value},
+    response,
 };
-use crate::flag_values::{duration, key_value, parsed_duration};
+use crate::flag_values::{parse_duration, parse_key_value, validate_duration};
 
 /// `token …`.
 #[derive(Subcommand)]
-pub enum Token {
+pub enum TokenCommand {
     /// Print a token's capabilities on a path.
     ///
     /// Without TOKEN, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token capabilities kv/app")]
-    Capabilities(OnServer<WithFormat<Capabilities>>),
+    Capabilities(WithServer<WithFormat<TokenCapabilitiesCommand>>),
     /// Create a token.
     ///
     /// By default, it is a child of the current token and inherits its policies.
     #[command(after_help = "Example:\n  $ strongroom token create -policy=app -ttl=1h")]
-    Create(Box<OnServer<WithField<Create>>>),
+    Create(Box<WithServer<WithField<TokenCreateCommand>>>),
     /// Print information about a token.
     ///
     /// Without an argument, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token lookup")]
-    Lookup(OnServer<WithField<Lookup>>),
+    Lookup(WithServer<WithField<TokenLookupCommand>>),
     /// Renew a token.
     ///
     /// Without an argument, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token renew -increment=30m")]
-    Renew(OnServer<WithField<Renew>>),
+    Renew(WithServer<WithField<TokenRenewCommand>>),
     /// Revoke a token and its children.
     ///
     /// The tokens become invalid on all nodes immediately, and their cubbyholes are deleted. To replace the last root token, use
@@ -44,11 +44,11 @@ pub enum Token {
     #[command(
         after_help = "Example:\n  $ strongroom token revoke -accessor 9793c9b3-e04a-46f3-e7b8-748d7da248da"
     )]
-    Revoke(OnServer<Revoke>),
+    Revoke(WithServer<TokenRevokeCommand>),
 }
 
-impl Run for Token {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Capabilities(command) => command.run(cx),
             Self::Create(command) => command.run(cx),
@@ -61,38 +61,42 @@ impl Run for Token {
 
 /// `token capabilities`.
 #[derive(Args)]
-pub struct Capabilities {
+pub struct TokenCapabilitiesCommand {
     /// An API path, optionally preceded by the token to check.
     #[arg(value_names = ["TOKEN", "PATH"], num_args = 1..=2, required = true)]
     words: Vec<String>,
 }
 
-impl Run for Capabilities {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenCapabilitiesCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let (endpoint, body) = match self.words.as_slice() {
             [token, path] => ("sys/capabilities", json!({"token": token, "path": path})),
-            words => ("sys/capabilities-self", json!({"path": words.concat()})),
+            args => ("sys/capabilities-self", json!({"path": args.concat()})),
         };
-        let answer = cx
+        let response = cx
             .api()?
             .call(Method::POST, endpoint, Some(&body))
-            .map_err(|error| error.during("Error listing capabilities"))?
+            .map_err(|error| error.with_context("Error listing capabilities"))?
             .unwrap_or_default();
-        let found = ["/data/capabilities", "/capabilities"]
+        let capabilities = ["/data/capabilities", "/capabilities"]
             .iter()
-            .find_map(|pointer| answer.pointer(pointer).and_then(Value::as_array));
-        let mut names: Vec<String> = found.into_iter().flatten().map(plain).collect();
+            .find_map(|pointer| response.pointer(pointer).and_then(Value::as_array));
+        let mut names: Vec<String> = capabilities
+            .into_iter()
+            .flatten()
+            .map(display_value)
+            .collect();
         names.sort();
-        if cx.format == Format::Table {
+        if cx.format == OutputFormat::Table {
             return cx.print(&format!("{}\n", names.join(", ")));
         }
-        secret::print_structured(cx, &names)
+        response::print_structured(cx, &names)
     }
 }
 
 /// `token create`. Serialised it is the request's body.
 #[derive(Args, Serialize)]
-pub struct Create {
+pub struct TokenCreateCommand {
     /// Value of the token [default: random]; requires sudo.
     #[arg(long)]
     id: Option<String>,
@@ -101,17 +105,17 @@ pub struct Create {
     #[serde(rename = "policies")]
     policy: Vec<String>,
     /// Token metadata, which also appears in audit logs; can be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     #[serde(rename = "meta", serialize_with = "as_object")]
     metadata: Vec<(String, String)>,
     /// Initial TTL of the token.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     ttl: Option<String>,
     /// Maximum lifetime of the token, which renewals cannot extend.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     explicit_max_ttl: Option<String>,
     /// Create a periodic token, whose TTL is reset to this value at every renewal; requires sudo.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     period: Option<String>,
     /// Create a token without a parent, which is not revoked with the current token; requires sudo.
     #[arg(long)]
@@ -147,23 +151,23 @@ fn as_object<S: Serializer>(pairs: &[(String, String)], serializer: S) -> Result
     serializer.collect_map(pairs.iter().map(|(name, value)| (name, value)))
 }
 
-impl Run for Create {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenCreateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = match &self.role {
             Some(role) => format!("auth/token/create/{role}"),
             None => "auth/token/create".to_owned(),
         };
-        let answer = cx
+        let response = cx
             .api()?
-            .call(Method::POST, &path, Some(&given(&self)))
-            .map_err(|error| error.during("Error creating token"))?;
-        secret::print(cx, &answer.unwrap_or_default())
+            .call(Method::POST, &path, Some(&flags_to_body(&self)))
+            .map_err(|error| error.with_context("Error creating token"))?;
+        response::print(cx, &response.unwrap_or_default())
     }
 }
 
 /// `token lookup`.
 #[derive(Args)]
-pub struct Lookup {
+pub struct TokenLookupCommand {
     /// Treat the argument as a token accessor.
     #[arg(long, requires = "token")]
     accessor: bool,
@@ -172,33 +176,36 @@ pub struct Lookup {
     token: Option<String>,
 }
 
-impl Run for Lookup {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenLookupCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let found = match &self.token {
+        let response = match &self.token {
             None => api.get("auth/token/lookup-self"),
-            Some(named) => {
+            Some(token_or_accessor) => {
                 let (path, body) = if self.accessor {
-                    ("auth/token/lookup-accessor", json!({ "accessor": named }))
+                    (
+                        "auth/token/lookup-accessor",
+                        json!({ "accessor": token_or_accessor }),
+                    )
                 } else {
-                    ("auth/token/lookup", json!({ "token": named }))
+                    ("auth/token/lookup", json!({ "token": token_or_accessor }))
                 };
                 api.call(Method::POST, path, Some(&body))
             }
         };
-        let found = found.map_err(|error| error.during("Error looking up token"))?;
-        secret::print(cx, &found.unwrap_or_default())
+        let response = response.map_err(|error| error.with_context("Error looking up token"))?;
+        response::print(cx, &response.unwrap_or_default())
     }
 }
 
 /// `token renew`.
 #[derive(Args)]
-pub struct Renew {
+pub struct TokenRenewCommand {
     /// Treat the argument as a token accessor.
     #[arg(long, requires = "token")]
     accessor: bool,
     /// Requested TTL, counted from now. The server can grant less.
-    #[arg(long, visible_alias = "i", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, visible_alias = "i", value_name = "DURATION", value_parser = validate_duration)]
     increment: Option<String>,
     /// Exit with 1 if the new TTL is shorter than -increment.
     #[arg(long)]
@@ -208,43 +215,47 @@ pub struct Renew {
     token: Option<String>,
 }
 
-impl Run for Renew {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenRenewCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let increment = self.increment;
         let (method, path, body) = match self.token {
             None => (Method::PUT, "renew-self", json!({ "increment": increment })),
-            Some(named) if self.accessor => {
-                let body = json!({ "accessor": named, "increment": increment });
+            Some(token_or_accessor) if self.accessor => {
+                let body = json!({ "accessor": token_or_accessor, "increment": increment });
                 (Method::POST, "renew-accessor", body)
             }
-            Some(named) => {
-                let body = json!({ "token": named, "increment": increment });
+            Some(token_or_accessor) => {
+                let body = json!({ "token": token_or_accessor, "increment": increment });
                 (Method::PUT, "renew", body)
             }
         };
-        let renewed = cx
+        let response = cx
             .api()?
-            .call(method, &format!("auth/token/{path}"), Some(&given(&body)))
-            .map_err(|error| error.during("Error renewing token"))?;
-        let renewed = renewed.unwrap_or_default();
-        let requested = increment.and_then(|text| parsed_duration(&text).ok());
-        let granted = renewed
+            .call(
+                method,
+                &format!("auth/token/{path}"),
+                Some(&flags_to_body(&body)),
+            )
+            .map_err(|error| error.with_context("Error renewing token"))?;
+        let response = response.unwrap_or_default();
+        let requested = increment.and_then(|text| parse_duration(&text).ok());
+        let granted = response
             .pointer("/auth/lease_duration")
             .and_then(Value::as_u64);
         if self.fail_if_not_fulfilled
             && requested.is_some_and(|requested| granted.unwrap_or(0) < requested.as_secs())
         {
-            return Err(Failure::Local(
+            return Err(CliError::Local(
                 "The token was renewed for less than the requested time, and -fail-if-not-fulfilled is set".to_owned(),
             ));
         }
-        secret::print(cx, &renewed)
+        response::print(cx, &response)
     }
 }
 
 /// What goes with a token that is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Mode {
+enum TokenRevokeMode {
     /// Revoke only the token, and orphan its children.
     Orphan,
     /// Treat the argument as an auth path, and revoke all tokens issued under it.
@@ -253,13 +264,13 @@ enum Mode {
 
 /// `token revoke`.
 #[derive(Args)]
-pub struct Revoke {
+pub struct TokenRevokeCommand {
     /// Treat the argument as a token accessor.
     #[arg(long, conflicts_with = "mode")]
     accessor: bool,
     /// Revocation mode [default: revoke the token and its children].
     #[arg(long, value_enum)]
-    mode: Option<Mode>,
+    mode: Option<TokenRevokeMode>,
     /// Revoke the current token.
     #[arg(long = "self", conflicts_with_all = ["token", "accessor", "mode"])]
     own: bool,
@@ -268,30 +279,30 @@ pub struct Revoke {
     token: Option<String>,
 }
 
-impl Run for Revoke {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for TokenRevokeCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let (path, body) = match (self.token, self.mode) {
             (None, _) => ("auth/token/revoke-self".to_owned(), None),
-            (Some(prefix), Some(Mode::Path)) => {
-                let path = format!("sys/leases/revoke-prefix/{}", sanitize(&prefix));
+            (Some(prefix), Some(TokenRevokeMode::Path)) => {
+                let path = format!("sys/leases/revoke-prefix/{}", sanitize_path(&prefix));
                 (path, None)
             }
-            (Some(named), Some(Mode::Orphan)) => {
+            (Some(token_or_accessor), Some(TokenRevokeMode::Orphan)) => {
                 let path = "auth/token/revoke-orphan".to_owned();
-                (path, Some(json!({ "token": named })))
+                (path, Some(json!({ "token": token_or_accessor })))
             }
-            (Some(named), None) if self.accessor => {
+            (Some(token_or_accessor), None) if self.accessor => {
                 let path = "auth/token/revoke-accessor".to_owned();
-                (path, Some(json!({ "accessor": named })))
+                (path, Some(json!({ "accessor": token_or_accessor })))
             }
-            (Some(named), None) => {
+            (Some(token_or_accessor), None) => {
                 let path = "auth/token/revoke".to_owned();
-                (path, Some(json!({ "token": named })))
+                (path, Some(json!({ "token": token_or_accessor })))
             }
         };
         cx.api()?
             .call(Method::PUT, &path, body.as_ref())
-            .map_err(|error| error.during("Error revoking token"))?;
+            .map_err(|error| error.with_context("Error revoking token"))?;
         cx.print("Success! Revoked token (if it existed)\n")
     }
 }

@@ -4,11 +4,11 @@ use clap::Args;
 use http::Method;
 use serde_json::json;
 
-use super::{Context, Failure, options::Run, status};
+use super::{CliError, CommandContext, options::RunCommand, status};
 
 /// `operator unseal`.
 #[derive(Args)]
-pub struct Unseal {
+pub struct OperatorUnsealCommand {
     /// Discard the unseal keys provided so far.
     #[arg(long)]
     reset: bool,
@@ -19,21 +19,21 @@ pub struct Unseal {
     key: Option<String>,
 }
 
-impl Run for Unseal {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorUnsealCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = if self.reset {
             json!({ "reset": true })
         } else {
             let key = cx
-                .secret(self.key, "Unseal Key (will be hidden)")
-                .map_err(|error| Failure::Remote(format!("Error reading unseal key: {error}")))?;
+                .secret_or_prompt(self.key, "Unseal Key (will be hidden)")
+                .map_err(|error| CliError::Remote(format!("Error reading unseal key: {error}")))?;
             json!({ "key": key.trim(), "migrate": self.migrate })
         };
         let mut api = cx.api()?;
-        let seal = api
+        let seal_status = api
             .call(Method::PUT, "sys/unseal", Some(&body))
-            .map_err(|error| error.during("Error unsealing"))?
+            .map_err(|error| error.with_context("Error unsealing"))?
             .unwrap_or_default();
-        status::print(cx, &mut api, &seal)
+        status::print(cx, &mut api, &seal_status)
     }
 }

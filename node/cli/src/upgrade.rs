@@ -5,31 +5,31 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure,
-    api::ApiError,
-    options::{OnServer, Run, WithFormat},
-    output::{Format, key_values, plain, table},
-    secret,
+    CliError, CommandContext,
+    api::CliRequestError,
+    options::{RunCommand, WithFormat, WithServer},
+    output::{OutputFormat, display_value, render_key_values, render_table},
+    response,
 };
 
-const PATH: &str = "sys/storage/raft/feature-level";
+const FEATURE_LEVEL_PATH: &str = "sys/storage/raft/feature-level";
 
 /// `operator upgrade …`.
 #[derive(Subcommand)]
-pub enum Upgrade {
+pub enum OperatorUpgradeCommand {
     /// Print the cluster's feature level and the levels that each node supports.
     #[command(after_help = "Example:\n  $ strongroom operator upgrade status")]
-    Status(OnServer<WithFormat<Status>>),
+    Status(WithServer<WithFormat<UpgradeStatusCommand>>),
     /// Raise the feature level after every node has been upgraded.
     ///
     /// This cannot be undone: afterwards older versions cannot start or join. Save a snapshot first. Every node, non-voters included, must
     /// be running and support the new level.
     #[command(after_help = "Example:\n  $ strongroom operator upgrade finalize")]
-    Finalize(OnServer<WithFormat<Finalize>>),
+    Finalize(WithServer<WithFormat<UpgradeFinalizeCommand>>),
 }
 
-impl Run for Upgrade {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for OperatorUpgradeCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Status(command) => command.run(cx),
             Self::Finalize(command) => command.run(cx),
@@ -39,60 +39,60 @@ impl Run for Upgrade {
 
 /// `operator upgrade status`.
 #[derive(Args)]
-pub struct Status {}
+pub struct UpgradeStatusCommand {}
 
-impl Run for Status {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let response = cx.api()?.get(PATH);
-        print(cx, response, "Error reading the upgrade status")
+impl RunCommand for UpgradeStatusCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let response = cx.api()?.get(FEATURE_LEVEL_PATH);
+        print_upgrade_status(cx, response, "Error reading the upgrade status")
     }
 }
 
 /// `operator upgrade finalize`.
 #[derive(Args)]
-pub struct Finalize {
+pub struct UpgradeFinalizeCommand {
     /// The level to raise the cluster to [default: the highest that the leader supports].
     #[arg(long, value_name = "NUMBER")]
     level: Option<u32>,
 }
 
-impl Run for Finalize {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for UpgradeFinalizeCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = json!({ "level": self.level });
-        let response = cx.api()?.call(Method::PUT, PATH, Some(&body));
-        print(cx, response, "Error finalizing the upgrade")?;
-        if cx.format == Format::Table {
+        let response = cx.api()?.call(Method::PUT, FEATURE_LEVEL_PATH, Some(&body));
+        print_upgrade_status(cx, response, "Error finalizing the upgrade")?;
+        if cx.format == OutputFormat::Table {
             cx.print("\nSuccess! The upgrade is finalized.\n")?;
         }
         Ok(())
     }
 }
 
-fn print(
-    cx: &mut Context<'_>,
-    response: Result<Option<Value>, ApiError>,
+fn print_upgrade_status(
+    cx: &mut CommandContext<'_>,
+    response: Result<Option<Value>, CliRequestError>,
     context: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let response = match response {
         Ok(Some(response)) => response,
         Err(error) if error.status() != Some(StatusCode::NOT_FOUND) => {
-            return Err(error.during(context));
+            return Err(error.with_context(context));
         }
         Ok(None) | Err(_) => {
-            return Err(Failure::Remote(format!(
+            return Err(CliError::Remote(format!(
                 "{context}: the node that handled the request has no feature-level endpoint. Either it runs version 0.1.0, so the \
                  cluster is at level 1 and its upgrade is not complete, or the request was sent to a namespace"
             )));
         }
     };
-    secret::print_warnings(cx, &response);
+    response::print_warnings(cx, &response);
     let status = response.get("data").unwrap_or(&Value::Null);
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, status);
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, status);
     }
-    let field = |of: &Value, name: &str| match of.get(name) {
+    let field = |object: &Value, name: &str| match object.get(name) {
         None | Some(Value::Null) => "n/a".to_owned(),
-        Some(value) => plain(value),
+        Some(value) => display_value(value),
     };
     let summary = [
         ("Active Feature Level", "active"),
@@ -113,5 +113,9 @@ fn print(
     for member in members.into_iter().flatten() {
         rows.push(columns.map(|(_, name)| field(member, name)).to_vec());
     }
-    cx.print(&format!("{}\n{}", key_values(&summary), table(&rows)))
+    cx.print(&format!(
+        "{}\n{}",
+        render_key_values(&summary),
+        render_table(&rows)
+    ))
 }

@@ -5,53 +5,56 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{
-    Context, Failure, api,
-    options::Run,
-    output::{Format, plain, table},
-    secret,
+    CliError, CommandContext, api,
+    options::RunCommand,
+    output::{OutputFormat, display_value, render_table},
+    response,
 };
 
 #[derive(Args)]
-pub struct Verify {
+pub struct RaftVerifyCommand {
     /// Limit each node to its `scrub_rate`, instead of reading as fast as possible.
     #[arg(long)]
     throttle: bool,
 }
 
-impl Run for Verify {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for RaftVerifyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         // The server reports what it has found before the client gives up.
-        let timeout = api::timeout(cx.environment)?.as_secs().saturating_mul(9) / 10;
+        let timeout = api::client_timeout(cx.environment)?
+            .as_secs()
+            .saturating_mul(9)
+            / 10;
         let body = json!({ "throttle": self.throttle, "timeout": timeout });
         let response = cx
             .api()?
             .call(Method::POST, "sys/storage/raft/verify", Some(&body))
             .map_err(|error| {
 if error.status() == Some(http::StatusCode::NOT_FOUND) {
-return error.during("Error verifying the storage (version 0.1.0 does not support this, and a damaged node forwards the request to its \
+return error.with_context("Error verifying the storage (version 0.1.0 does not support this, and a damaged node forwards the request to its \
     leader)");
 }
-error.during("Error verifying the storage")
+error.with_context("Error verifying the storage")
 })?
             .unwrap_or_default();
         let result = response.get("data").unwrap_or(&Value::Null);
-        if cx.format == Format::Table {
-            cx.print(&describe(result))?;
+        if cx.format == OutputFormat::Table {
+            cx.print(&render_result(result))?;
         } else {
-            secret::print_structured(cx, result)?;
+            response::print_structured(cx, result)?;
         }
         if result.get("healthy") == Some(&Value::Bool(true)) {
             Ok(())
         } else {
-            Err(Failure::Quiet(2))
+            Err(CliError::ExitCode(2))
         }
     }
 }
 
-fn describe(result: &Value) -> String {
-    let field = |of: &Value, name: &str| match of.get(name) {
+fn render_result(result: &Value) -> String {
+    let field = |object: &Value, name: &str| match object.get(name) {
         None | Some(Value::Null) => "n/a".to_owned(),
-        Some(value) => plain(value),
+        Some(value) => display_value(value),
     };
     let headings = ["Node", "Status", "Digest", "Bytes Read"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
@@ -59,7 +62,10 @@ fn describe(result: &Value) -> String {
     let nodes = result.get("nodes").and_then(Value::as_array);
     for node in nodes.into_iter().flatten() {
         let (name, detail) = (field(node, "node_id"), node.get("detail"));
-        if let Some(detail) = detail.and_then(Value::as_str).filter(|it| !it.is_empty()) {
+        if let Some(detail) = detail
+            .and_then(Value::as_str)
+            .filter(|text| !text.is_empty())
+        {
             lines.push(format!("{name}: {detail}"));
         }
         let digest = field(node, "digest").chars().take(16).collect();
@@ -70,5 +76,5 @@ fn describe(result: &Value) -> String {
         Some(index) => format!("Digests were computed at log index {index}."),
         None => "Digests were not compared: that needs a quorum.".to_owned(),
     });
-    format!("{}\n{}\n", table(&rows), lines.join("\n"))
+    format!("{}\n{}\n", render_table(&rows), lines.join("\n"))
 }

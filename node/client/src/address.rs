@@ -8,8 +8,10 @@ pub fn host_and_port(address: &str) -> Result<String, String> {
         .unwrap_or(text)
         .trim_end_matches('/');
     let authority = text.parse::<http::uri::Authority>().ok();
-    let is_valid = |it: &http::uri::Authority| {
-        it.port_u16().is_some_and(|port| port > 0) && !it.host().is_empty() && !text.contains('@')
+    let is_valid = |candidate: &http::uri::Authority| {
+        candidate.port_u16().is_some_and(|port| port > 0)
+            && !candidate.host().is_empty()
+            && !text.contains('@')
     };
     match authority.filter(is_valid) {
         Some(_) => Ok(text.to_owned()),

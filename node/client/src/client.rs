@@ -1,7 +1,7 @@
 //! Deadlines, redirects and retries.
 //!
 //! Invariants
-//! - Every request ends by its deadline; a response body is at most [`MAX_BODY`](crate::limits::MAX_BODY) bytes.
+//! - Every request ends by its deadline; a response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes.
 //! - Token and body follow a redirect only if that does not leave TLS.
 //! - A request that may have been executed is not sent again, unless it is a read.
 
@@ -16,20 +16,20 @@ use tokio::time::{Instant, timeout_at};
 use url::Url;
 
 use crate::{
-    ClientError, Proxies, TlsParameters,
+    ClientTlsSettings, HttpClientError, OutboundProxies,
     limits::MAX_REDIRECTS,
-    transport::{Transport, collect},
+    transport::{HttpTransport, collect_body},
 };
 
 /// Before the first retry; doubled for each further one.
-const FIRST_PAUSE: Duration = Duration::from_millis(300);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(300);
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// Settings of a client.
 #[derive(Clone, Debug)]
-pub struct ClientSettings {
+pub struct HttpClientSettings {
     /// How to verify servers.
-    pub tls: TlsParameters,
+    pub tls: ClientTlsSettings,
     /// For a request with all its retries and redirects.
     pub timeout: Duration,
     /// How often a request is retried after a transient error.
@@ -38,8 +38,8 @@ pub struct ClientSettings {
 
 /// Sends requests, each over a connection of its own.
 #[derive(Clone)]
-pub struct Client {
-    pub(crate) transport: Transport,
+pub struct HttpClient {
+    pub(crate) transport: HttpTransport,
     pub(crate) timeout: Duration,
     max_retries: u32,
     follows_redirects: bool,
@@ -48,30 +48,30 @@ pub struct Client {
 /// Sends one request without headers, redirects or retries, through the proxies of the process's environment.
 ///
 /// # Errors
-/// See [`ClientError`].
-pub async fn one_request(
+/// See [`HttpClientError`].
+pub async fn send_once(
     method: Method,
     url: &str,
     body: Option<Bytes>,
-    tls: &TlsParameters,
+    tls: &ClientTlsSettings,
     timeout: Duration,
-) -> Result<Response<Bytes>, ClientError> {
-    let mut client = Client::new(ClientSettings {
+) -> Result<Response<Bytes>, HttpClientError> {
+    let mut client = HttpClient::new(HttpClientSettings {
         tls: tls.clone(),
         timeout,
         max_retries: 0,
     });
-    client.set_proxies(Proxies::of_process());
+    client.set_proxies(OutboundProxies::from_process_env());
     client.disable_redirects();
     let (headers, body) = (HeaderMap::new(), body.unwrap_or_default());
     client.send(&method, url, &headers, &body).await
 }
 
-impl Client {
+impl HttpClient {
     /// A client that uses no proxy; nothing is read or connected yet.
-    pub fn new(settings: ClientSettings) -> Self {
+    pub fn new(settings: HttpClientSettings) -> Self {
         Self {
-            transport: Transport::new(settings.tls, settings.timeout),
+            transport: HttpTransport::new(settings.tls, settings.timeout),
             timeout: settings.timeout,
             max_retries: settings.max_retries,
             follows_redirects: true,
@@ -79,16 +79,16 @@ impl Client {
     }
 
     /// How often a request is retried from now on.
-    pub fn set_retries(&mut self, max_retries: u32) {
+    pub fn set_max_retries(&mut self, max_retries: u32) {
         self.max_retries = max_retries;
     }
 
     /// Connects through `proxies` from now on.
-    pub fn set_proxies(&mut self, proxies: Proxies) {
+    pub fn set_proxies(&mut self, proxies: OutboundProxies) {
         self.transport.proxies = proxies;
     }
 
-    /// Sends requests for [`SOCKET_ADDRESS`](crate::SOCKET_ADDRESS) to the Unix socket at `path`.
+    /// Sends requests for [`UNIX_SOCKET_URL`](crate::UNIX_SOCKET_URL) to the Unix socket at `path`.
     pub fn set_socket(&mut self, path: PathBuf) {
         self.transport.socket = Some(path);
     }
@@ -101,65 +101,66 @@ impl Client {
     /// Sends a request; follows redirects, and retries where that is safe.
     ///
     /// # Errors
-    /// See [`ClientError`]. A response, whatever its status, is no error.
+    /// See [`HttpClientError`]. A response, whatever its status, is no error.
     pub async fn send(
         &mut self,
         method: &Method,
         url: &str,
         headers: &HeaderMap,
         body: &Bytes,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let url = parse(url)?;
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        let url = parse_url(url)?;
         let deadline = Instant::now() + self.timeout;
-        let mut pause = FIRST_PAUSE;
-        let mut left = self.max_retries;
+        let mut backoff = INITIAL_BACKOFF;
+        let mut retries_left = self.max_retries;
         loop {
-            let once = Box::pin(self.follow(method, url.clone(), headers, body));
-            let outcome = timeout_at(deadline, once)
+            let attempt =
+                Box::pin(self.send_following_redirects(method, url.clone(), headers, body));
+            let outcome = timeout_at(deadline, attempt)
                 .await
-                .map_err(|_elapsed| ClientError::Timeout)?;
-            let again = match &outcome {
-                Ok(response) => is_read(method) && may_pass(response),
+                .map_err(|_elapsed| HttpClientError::Timeout)?;
+            let should_retry = match &outcome {
+                Ok(response) => is_read(method) && is_transient_failure(response),
                 Err(error) => error.is_retryable(is_read(method)),
             };
-            if !again || left == 0 || Instant::now() + pause >= deadline {
+            if !should_retry || retries_left == 0 || Instant::now() + backoff >= deadline {
                 return outcome;
             }
-            tokio::time::sleep(pause).await;
-            pause = LONGEST_PAUSE.min(pause * 2);
-            left -= 1;
+            tokio::time::sleep(backoff).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
+            retries_left -= 1;
         }
     }
 
-    async fn follow(
+    async fn send_following_redirects(
         &mut self,
         method: &Method,
         mut url: Url,
         headers: &HeaderMap,
         body: &Bytes,
-    ) -> Result<Response<Bytes>, ClientError> {
+    ) -> Result<Response<Bytes>, HttpClientError> {
         for _ in 0..=MAX_REDIRECTS {
-            let sending = self
+            let pending_response = self
                 .transport
                 .send(method, &url, headers, body.clone().into());
-            let response = collect(sending.await?).await?;
-            match self.next(&url, method, &response)? {
+            let response = collect_body(pending_response.await?).await?;
+            match self.redirect_target(&url, method, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
             }
         }
-        Err(ClientError::Redirects)
+        Err(HttpClientError::TooManyRedirects)
     }
 
     /// The URL to send the request to after `response`, if there is one.
-    pub(crate) fn next(
+    pub(crate) fn redirect_target(
         &self,
         from: &Url,
         method: &Method,
         response: &Response<Bytes>,
-    ) -> Result<Option<Url>, ClientError> {
+    ) -> Result<Option<Url>, HttpClientError> {
         if self.follows_redirects {
-            redirect(from, method, response)
+            resolve_redirect(from, method, response)
         } else {
             Ok(None)
         }
@@ -171,26 +172,30 @@ fn is_read(method: &Method) -> bool {
 }
 
 /// An absolute `http` or `https` URL.
-pub(crate) fn parse(text: &str) -> Result<Url, ClientError> {
-    let invalid = || ClientError::Address(text.to_owned());
+pub(crate) fn parse_url(text: &str) -> Result<Url, HttpClientError> {
+    let invalid = || HttpClientError::InvalidAddress(text.to_owned());
     // `Url` would take `http:///v1/x` for the host `v1`.
     let uri: http::Uri = text.parse().map_err(|_| invalid())?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return Err(invalid());
     }
     // And it would resolve these, so that a request reaches another path than the one that was named.
-    if uri.path().split('/').any(|part| matches!(part, "." | "..")) {
-        return Err(ClientError::DotSegment);
+    if uri
+        .path()
+        .split('/')
+        .any(|segment| matches!(segment, "." | ".."))
+    {
+        return Err(HttpClientError::DotSegment);
     }
     text.parse().map_err(|_| invalid())
 }
 
 /// Statuses that Vault's client tries again; a sealed node stays sealed until somebody acts.
-fn may_pass(response: &Response<Bytes>) -> bool {
+fn is_transient_failure(response: &Response<Bytes>) -> bool {
     let status = response.status();
-    let passing = status == StatusCode::PRECONDITION_FAILED
+    let is_transient = status == StatusCode::PRECONDITION_FAILED
         || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
-    passing && !contains(response.body(), b"Vault is sealed")
+    is_transient && !contains(response.body(), b"Vault is sealed")
 }
 
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {
@@ -200,12 +205,12 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
 }
 
 /// Where to go on: 307 and 308 with everything, 301 and 302 only for reads.
-fn redirect(
+fn resolve_redirect(
     from: &Url,
     method: &Method,
     response: &Response<Bytes>,
-) -> Result<Option<Url>, ClientError> {
-    let follow = match response.status() {
+) -> Result<Option<Url>, HttpClientError> {
+    let should_follow = match response.status() {
         StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
         StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND => is_read(method),
         _ => false,
@@ -215,14 +220,14 @@ fn redirect(
         .get(LOCATION)
         .and_then(|value| value.to_str().ok())
         .filter(|location| !location.is_empty());
-    let (true, Some(location)) = (follow, location) else {
+    let (true, Some(location)) = (should_follow, location) else {
         return Ok(None);
     };
     let next = from.join(location).ok();
     let next = next.filter(|next| matches!(next.scheme(), "http" | "https"));
-    let next = next.ok_or_else(|| ClientError::Address(location.to_owned()))?;
+    let next = next.ok_or_else(|| HttpClientError::InvalidAddress(location.to_owned()))?;
     if from.scheme() == "https" && next.scheme() != "https" {
-        return Err(ClientError::Downgrade);
+        return Err(HttpClientError::InsecureRedirect);
     }
     Ok(Some(next))
 }

@@ -2,27 +2,27 @@
 
 use std::{error::Error, io};
 
-use super::{TlsError, tls};
-use crate::limits::{MAX_BODY, MAX_REDIRECTS};
+use super::{ClientTlsError, tls};
+use crate::limits::{MAX_BODY_BYTES, MAX_REDIRECTS};
 
-/// Why there is no response. After `Broken`, `Timeout` and `TooLarge` the server may have executed the request.
+/// Why there is no response. After `Interrupted`, `Timeout` and `ResponseTooLarge` the server may have executed the request.
 #[derive(Debug, thiserror::Error)]
-pub enum ClientError {
+pub enum HttpClientError {
     /// The address cannot be used.
     #[error("{0:?} is not a valid http:// or https:// address")]
-    Address(String),
+    InvalidAddress(String),
     /// The path would be resolved to another one.
     #[error("a path must not have \".\" or \"..\" as a segment")]
     DotSegment,
     /// The named variable holds no proxy. Its value may have a password, and is left out.
     #[error("{0} is not a valid http://, https:// or socks5:// address of a proxy")]
-    Proxy(String),
+    InvalidProxy(String),
     /// The token holds characters that no header may hold.
     #[error("the token contains characters that are invalid in an HTTP header")]
-    Token,
+    InvalidToken,
     /// TLS cannot be set up.
     #[error(transparent)]
-    Tls(#[from] TlsError),
+    Tls(#[from] ClientTlsError),
     /// The server was not reached; nothing was sent.
     #[error("connecting to {authority} failed")]
     Connect {
@@ -34,66 +34,70 @@ pub enum ClientError {
     },
     /// The connection broke after the request was sent.
     #[error("the connection was interrupted")]
-    Broken(#[source] Box<dyn Error + Send + Sync>),
+    Interrupted(#[source] Box<dyn Error + Send + Sync>),
     /// Nothing came in time.
     #[error("the request timed out")]
     Timeout,
     /// The response is larger than it may be.
-    #[error("the response is larger than {MAX_BODY} bytes")]
-    TooLarge,
+    #[error("the response is larger than {MAX_BODY_BYTES} bytes")]
+    ResponseTooLarge,
     /// The server sends the client around.
     #[error("more than {MAX_REDIRECTS} redirects")]
-    Redirects,
+    TooManyRedirects,
     /// What was received could not be kept, or what is to be sent not be read.
     #[error("reading or writing the file failed")]
-    Sink(#[source] io::Error),
+    FileIo(#[source] io::Error),
     /// The redirect would send the token in the clear.
     #[error("refused a redirect from https to http")]
-    Downgrade,
+    InsecureRedirect,
 }
 
-impl ClientError {
+impl HttpClientError {
     /// For an error of reqwest on the way to `authority`.
-    pub fn of(error: &reqwest::Error, authority: String) -> Self {
+    pub fn from_reqwest(error: &reqwest::Error, authority: String) -> Self {
         if error.is_connect() || error.is_builder() {
-            let source = cause(error);
+            let source = root_cause(error);
             Self::Connect { authority, source }
         } else {
-            Self::broken(error)
+            Self::interrupted(error)
         }
     }
 
     /// For an error of reqwest after the request was sent.
-    pub(super) fn broken(error: &reqwest::Error) -> Self {
-        Self::Broken(Box::new(cause(error)))
+    pub(super) fn interrupted(error: &reqwest::Error) -> Self {
+        Self::Interrupted(Box::new(root_cause(error)))
     }
 
     /// Whether the TLS handshake was refused, which a retry would not change.
-    pub fn is_tls_refusal(&self) -> bool {
+    pub fn is_tls_handshake_failure(&self) -> bool {
         matches!(self, Self::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData)
     }
 
     /// Whether a retry may help and cannot execute a write twice.
     pub(super) fn is_retryable(&self, is_read: bool) -> bool {
         let is_unsent = matches!(self, Self::Connect { .. });
-        (is_unsent && !self.is_tls_refusal()) || (is_read && matches!(self, Self::Broken(_)))
+        (is_unsent && !self.is_tls_handshake_failure())
+            || (is_read && matches!(self, Self::Interrupted(_)))
     }
 }
 
 /// The innermost cause: the layers around it only repeat the URL and name themselves.
-fn cause(error: &reqwest::Error) -> io::Error {
+fn root_cause(error: &reqwest::Error) -> io::Error {
     let mut cause: &(dyn Error + 'static) = error;
-    while let Some(inner) = inner(cause) {
+    while let Some(inner) = source_error(cause) {
         cause = inner;
-        if let Some(refusal) = cause.downcast_ref::<rustls::Error>() {
-            return io::Error::new(io::ErrorKind::InvalidData, tls::explain(refusal));
+        if let Some(tls_error) = cause.downcast_ref::<rustls::Error>() {
+            return io::Error::new(
+                io::ErrorKind::InvalidData,
+                tls::describe_handshake_error(tls_error),
+            );
         }
     }
     io::Error::other(cause.to_string())
 }
 
 /// `source`, except that it does not skip the error that an `io::Error` wraps.
-fn inner<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+fn source_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     match error.downcast_ref().and_then(io::Error::get_ref) {
         Some(wrapped) => Some(wrapped),
         None => error.source(),

@@ -21,9 +21,9 @@ mod transfer;
 mod transport;
 
 pub use self::{
-    client::{Client, ClientSettings, one_request},
-    error::ClientError,
-    proxy::Proxies,
-    tls::{Pem, TlsError, TlsParameters},
-    transport::SOCKET_ADDRESS,
+    client::{HttpClient, HttpClientSettings, send_once},
+    error::HttpClientError,
+    proxy::OutboundProxies,
+    tls::{ClientTlsError, ClientTlsSettings, PemSource},
+    transport::UNIX_SOCKET_URL,
 };

@@ -11,41 +11,41 @@ use ipnet::IpNet;
 use strongroom_kit::remote::is_loopback;
 use url::Url;
 
-use super::ClientError;
+use super::HttpClientError;
 
 /// Name and value of a variable.
-type Variable = (String, String);
+type ProxyVariable = (String, String);
 
 /// The proxy settings; the default is none. No `Debug`: a value may have a password.
 #[derive(Clone, Default)]
-pub struct Proxies {
-    always: Option<Variable>,
-    https: Option<Variable>,
-    http: Option<Variable>,
-    exceptions: String,
+pub struct OutboundProxies {
+    all_requests: Option<ProxyVariable>,
+    https: Option<ProxyVariable>,
+    http: Option<ProxyVariable>,
+    no_proxy: String,
 }
 
-impl Proxies {
+impl OutboundProxies {
     /// For the server's own requests, only `VAULT_PROXY_ADDR`. Servers have `HTTPS_PROXY` for identity providers, and a node that sent its
     /// seal's requests there would stay sealed.
-    pub fn of_process() -> Self {
-        let always = Self::from_variables(|name| std::env::var(name).ok()).always;
+    pub fn from_process_env() -> Self {
+        let all_requests = Self::from_variables(|name| std::env::var(name).ok()).all_requests;
         Self {
-            always,
+            all_requests,
             ..Self::default()
         }
     }
 
     /// From the variables that `lookup` finds.
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
-        let first = |names: &[&str]| {
+        let first_set = |names: &[&str]| {
             names.iter().find_map(|name| {
                 let value = lookup(name).filter(|value| !value.is_empty())?;
                 Some(((*name).to_owned(), value))
             })
         };
         Self {
-            always: first(&[
+            all_requests: first_set(&[
                 "STRONGROOM_PROXY_ADDR",
                 "VAULT_PROXY_ADDR",
                 "BAO_PROXY_ADDR",
@@ -53,37 +53,39 @@ impl Proxies {
                 "VAULT_HTTP_PROXY",
                 "BAO_HTTP_PROXY",
             ]),
-            https: first(&["HTTPS_PROXY", "https_proxy"]),
-            http: first(&["HTTP_PROXY", "http_proxy"]),
-            exceptions: first(&["NO_PROXY", "no_proxy"]).unwrap_or_default().1,
+            https: first_set(&["HTTPS_PROXY", "https_proxy"]),
+            http: first_set(&["HTTP_PROXY", "http_proxy"]),
+            no_proxy: first_set(&["NO_PROXY", "no_proxy"]).unwrap_or_default().1,
         }
     }
 
     /// Without `VAULT_PROXY_ADDR`: for another server than the one that `VAULT_ADDR` names.
     pub fn standard_only(self) -> Self {
         Self {
-            always: None,
+            all_requests: None,
             ..self
         }
     }
 
     /// The proxy for `url`; `None`: connect directly.
-    pub(super) fn for_url(&self, url: &Url) -> Result<Option<Url>, ClientError> {
-        let mut exceptions = self.exceptions.split(',');
-        let variable = if self.always.is_some() {
-            &self.always
-        } else if is_loopback(url) || exceptions.any(|entry| covers(entry.trim(), url)) {
+    pub(super) fn for_url(&self, url: &Url) -> Result<Option<Url>, HttpClientError> {
+        let mut no_proxy_entries = self.no_proxy.split(',');
+        let variable = if self.all_requests.is_some() {
+            &self.all_requests
+        } else if is_loopback(url)
+            || no_proxy_entries.any(|entry| no_proxy_matches(entry.trim(), url))
+        {
             &None
         } else if url.scheme() == "https" {
             &self.https
         } else {
             &self.http
         };
-        variable.as_ref().map(address).transpose()
+        variable.as_ref().map(parse_proxy_url).transpose()
     }
 }
 
-fn address((name, value): &Variable) -> Result<Url, ClientError> {
+fn parse_proxy_url((name, value): &ProxyVariable) -> Result<Url, HttpClientError> {
     let value = value.trim();
     let text = match value.split_once("://") {
         None => format!("http://{value}"),
@@ -93,26 +95,26 @@ fn address((name, value): &Variable) -> Result<Url, ClientError> {
     };
     let url = Url::parse(&text).ok();
     url.filter(|url| url.has_host() && matches!(url.scheme(), "http" | "https" | "socks5h"))
-        .ok_or_else(|| ClientError::Proxy(name.clone()))
+        .ok_or_else(|| HttpClientError::InvalidProxy(name.clone()))
 }
 
 /// Whether an entry of `NO_PROXY` covers `url`.
-fn covers(entry: &str, url: &Url) -> bool {
+fn no_proxy_matches(entry: &str, url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
-    let ip = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let parse_ip = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     if entry == "*" {
         return true;
     }
     if let Ok(network) = entry.parse::<IpNet>() {
-        return ip(host).is_some_and(|host| network.contains(&host));
+        return parse_ip(host).is_some_and(|host| network.contains(&host));
     }
-    let name = match entry.rsplit_once(':').filter(|_| ip(entry).is_none()) {
+    let name = match entry.rsplit_once(':').filter(|_| parse_ip(entry).is_none()) {
         Some((name, port)) if port.parse().ok() == url.port_or_known_default() => name,
         Some(_) => return false,
         None => entry,
     };
-    if ip(name).is_some() || ip(host).is_some() {
-        return ip(name) == ip(host);
+    if parse_ip(name).is_some() || parse_ip(host).is_some() {
+        return parse_ip(name) == parse_ip(host);
     }
     let name = name.to_ascii_lowercase();
     match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
@@ -126,7 +128,7 @@ mod tests {
     use super::*;
 
     fn chosen(variables: &[(&str, &str)], url: &str) -> Result<Option<String>, String> {
-        let proxies = Proxies::from_variables(|name| {
+        let proxies = OutboundProxies::from_variables(|name| {
             let found = variables.iter().find(|(other, _)| *other == name);
             found.map(|(_, value)| (*value).to_owned())
         });
@@ -177,7 +179,11 @@ mod tests {
             ("fd00::1", "https://[fd00::1]:8200", true),
             ("[fd00::1]:8200", "https://[fd00::1]:8200", true),
         ] {
-            assert_eq!(covers(entry, &url.parse().unwrap()), want, "{entry} {url}");
+            assert_eq!(
+                no_proxy_matches(entry, &url.parse().unwrap()),
+                want,
+                "{entry} {url}"
+            );
         }
     }
 }

@@ -9,13 +9,13 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, Error, sign::Cert
 use rustls_pki_types::CertificateDer;
 use strongroom_kit::{
     pem::{self, PemError},
-    tls::{self, ServerVerifier, Verification},
+    tls::{self, ServerVerificationMode, ServerVerifier},
 };
 use zeroize::Zeroizing;
 
 /// PEM text, by path or given as such. The text is wiped on drop, since it may be a key.
 #[derive(Clone, PartialEq)]
-pub enum Pem {
+pub enum PemSource {
     /// A file, read when it is used.
     File(PathBuf),
     /// The text itself.
@@ -23,7 +23,7 @@ pub enum Pem {
 }
 
 /// Leaves the text out.
-impl std::fmt::Debug for Pem {
+impl std::fmt::Debug for PemSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) => write!(f, "{}", path.display()),
@@ -34,13 +34,13 @@ impl std::fmt::Debug for Pem {
 
 /// How to verify a server, and what to show it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct TlsParameters {
+pub struct ClientTlsSettings {
     /// Certificate authorities; the system's when there is neither this nor a directory.
-    pub ca: Option<Pem>,
+    pub ca: Option<PemSource>,
     /// Directory of PEM files with certificate authorities.
     pub ca_dir: Option<PathBuf>,
     /// Certificate chain and key of the client.
-    pub client: Option<(Pem, Pem)>,
+    pub client_identity: Option<(PemSource, PemSource)>,
     /// Expected name of the server, when it is not the host of the address.
     pub server_name: Option<String>,
     /// Take any certificate. Dangerous.
@@ -49,7 +49,7 @@ pub struct TlsParameters {
 
 /// Why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub enum ClientTlsError {
     /// A file or directory cannot be read.
     #[error("{} cannot be read", path.display())]
     Read {
@@ -61,16 +61,16 @@ pub enum TlsError {
     },
     /// The text is no certificate.
     #[error("{0} contains no usable PEM certificate")]
-    Certificate(String, #[source] Box<dyn std::error::Error + Send + Sync>),
+    InvalidCertificate(String, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// The text is no private key.
     #[error("{0} contains no usable, unencrypted PEM private key")]
-    Key(String, #[source] PemError),
+    InvalidKey(String, #[source] PemError),
     /// Certificate and key do not fit.
     #[error("the client certificate and its key cannot be used together")]
-    Pair(#[source] tls::TlsError),
+    InvalidKeyPair(#[source] tls::TlsSetupError),
     /// Another setting cannot be used, such as the server name.
     #[error(transparent)]
-    Setting(#[from] tls::TlsError),
+    InvalidSetting(#[from] tls::TlsSetupError),
     /// The directory has no certificate.
     #[error("{} contains no PEM certificate", .0.display())]
     EmptyDirectory(PathBuf),
@@ -79,7 +79,7 @@ pub enum TlsError {
     NoRoots,
 }
 
-impl TlsParameters {
+impl ClientTlsSettings {
     /// From PEM texts as they come over the API; the empty text is none.
     ///
     /// # Errors
@@ -89,16 +89,17 @@ impl TlsParameters {
         client_cert: &str,
         client_key: &str,
         server_name: &str,
-    ) -> Result<Self, TlsError> {
-        let inline = |text: &str| Pem::Inline(Arc::new(Zeroizing::new(text.as_bytes().to_vec())));
+    ) -> Result<Self, ClientTlsError> {
+        let inline =
+            |text: &str| PemSource::Inline(Arc::new(Zeroizing::new(text.as_bytes().to_vec())));
         let parameters = Self {
             ca: (!ca.is_empty()).then(|| inline(ca)),
-            client: (!client_cert.is_empty() || !client_key.is_empty())
+            client_identity: (!client_cert.is_empty() || !client_key.is_empty())
                 .then(|| (inline(client_cert), inline(client_key))),
             server_name: (!server_name.is_empty()).then(|| server_name.to_owned()),
             ..Self::default()
         };
-        parameters.check()?;
+        parameters.validate()?;
         Ok(parameters)
     }
 
@@ -106,9 +107,9 @@ impl TlsParameters {
     ///
     /// # Errors
     /// The first thing that cannot be used.
-    pub fn check(&self) -> Result<(), TlsError> {
+    pub fn validate(&self) -> Result<(), ClientTlsError> {
         if let Some(ca) = &self.ca {
-            trusting(ca)?;
+            verifier_for_ca(ca)?;
         }
         if let Some(name) = &self.server_name {
             ServerVerifier::server_name(name)?;
@@ -119,8 +120,8 @@ impl TlsParameters {
     /// The rustls configuration; offers HTTP/1.1 only.
     ///
     /// # Errors
-    /// As [`TlsParameters::check`], or no certificate authority at all.
-    pub(crate) fn client_config(&self) -> Result<ClientConfig, TlsError> {
+    /// As [`ClientTlsSettings::validate`], or no certificate authority at all.
+    pub(crate) fn client_config(&self) -> Result<ClientConfig, ClientTlsError> {
         let verifier = self.verifier()?.with_names(self.server_name.as_slice())?;
         let mut config = tls::client_config(Arc::new(verifier), self.identity()?)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -128,46 +129,53 @@ impl TlsParameters {
     }
 
     /// For plain HTTP, where reqwest still needs a configuration: it reads no file and trusts no server.
-    pub(super) fn unused_config() -> Result<ClientConfig, TlsError> {
-        let verifier = ServerVerifier::new(Verification::Full, Vec::new())?;
+    pub(super) fn placeholder_config() -> Result<ClientConfig, ClientTlsError> {
+        let verifier = ServerVerifier::new(ServerVerificationMode::Full, Vec::new())?;
         Ok(tls::client_config(Arc::new(verifier), None)?)
     }
 
-    fn verifier(&self) -> Result<ServerVerifier, TlsError> {
+    fn verifier(&self) -> Result<ServerVerifier, ClientTlsError> {
         if self.skip_verify {
-            return Ok(ServerVerifier::new(Verification::None, Vec::new())?);
+            return Ok(ServerVerifier::new(
+                ServerVerificationMode::None,
+                Vec::new(),
+            )?);
         }
-        let (trusted, if_empty) = match (&self.ca, &self.ca_dir) {
-            (Some(ca), _) => return trusting(ca),
-            (None, Some(dir)) => (directory(dir)?, TlsError::EmptyDirectory(dir.clone())),
-            (None, None) => (tls::system_roots(), TlsError::NoRoots),
+        let (roots, error_if_empty) = match (&self.ca, &self.ca_dir) {
+            (Some(ca), _) => return verifier_for_ca(ca),
+            (None, Some(dir)) => (
+                read_ca_directory(dir)?,
+                ClientTlsError::EmptyDirectory(dir.clone()),
+            ),
+            (None, None) => (tls::system_roots(), ClientTlsError::NoRoots),
         };
-        if trusted.is_empty() {
-            return Err(if_empty);
+        if roots.is_empty() {
+            return Err(error_if_empty);
         }
-        Ok(ServerVerifier::new(Verification::Full, trusted)?)
+        Ok(ServerVerifier::new(ServerVerificationMode::Full, roots)?)
     }
 
-    fn identity(&self) -> Result<Option<CertifiedKey>, TlsError> {
-        let Some((cert, key)) = &self.client else {
+    fn identity(&self) -> Result<Option<CertifiedKey>, ClientTlsError> {
+        let Some((cert, key)) = &self.client_identity else {
             return Ok(None);
         };
-        let chain = certificates(cert)?;
-        let parsed = pem::private_key(&read(key)?);
-        let parsed = parsed.map_err(|error| TlsError::Key(format!("{key:?}"), error))?;
-        tls::identity(chain, parsed)
+        let chain = read_certificates(cert)?;
+        let private_key = pem::private_key(&read_pem(key)?);
+        let private_key =
+            private_key.map_err(|error| ClientTlsError::InvalidKey(format!("{key:?}"), error))?;
+        tls::identity(chain, private_key)
             .map(Some)
-            .map_err(TlsError::Pair)
+            .map_err(ClientTlsError::InvalidKeyPair)
     }
 }
 
 /// What a refused handshake means. rustls prints several of its errors as Rust values.
-pub(super) fn explain(error: &Error) -> String {
-    let why = if let Error::InvalidCertificate(problem) = error {
-        let Some(why) = certificate_problem(problem) else {
+pub(super) fn describe_handshake_error(error: &Error) -> String {
+    let reason = if let Error::InvalidCertificate(certificate_error) = error {
+        let Some(reason) = describe_certificate_error(certificate_error) else {
             return error.to_string();
         };
-        return format!("invalid peer certificate: {why}");
+        return format!("invalid peer certificate: {reason}");
     } else if matches!(error, Error::InvalidMessage(_)) {
         "the response is not TLS; if the server has tls_disable, use an http:// address"
     } else if *error == Error::AlertReceived(AlertDescription::CertificateRequired) {
@@ -185,19 +193,19 @@ pub(super) fn explain(error: &Error) -> String {
     } else {
         return error.to_string();
     };
-    format!("{why} ({error})")
+    format!("{reason} ({error})")
 }
 
-fn certificate_problem(problem: &CertificateError) -> Option<&'static str> {
-    if matches!(problem, CertificateError::UnknownIssuer) {
+fn describe_certificate_error(error: &CertificateError) -> Option<&'static str> {
+    if matches!(error, CertificateError::UnknownIssuer) {
         Some("it is signed by an unknown authority; check the configured CA certificate")
-    } else if matches!(problem, CertificateError::BadSignature) {
+    } else if matches!(error, CertificateError::BadSignature) {
         Some(
             "it is not signed by the configured CA certificate, although that has its issuer's name",
         )
-    } else if matches!(problem, CertificateError::BadEncoding) {
+    } else if matches!(error, CertificateError::BadEncoding) {
         Some("it cannot be parsed")
-    } else if format!("{problem:?}").contains("CaUsedAsEndEntity") {
+    } else if format!("{error:?}").contains("CaUsedAsEndEntity") {
         Some(
             "it is a CA certificate that is neither configured as trusted nor signed directly by one that is",
         )
@@ -207,48 +215,48 @@ fn certificate_problem(problem: &CertificateError) -> Option<&'static str> {
 }
 
 /// Text between the blocks may be in any encoding.
-fn text(bytes: &[u8]) -> Zeroizing<String> {
+fn decode_lossy(bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(String::from_utf8_lossy(bytes).into_owned())
 }
 
-fn read(pem: &Pem) -> Result<Zeroizing<String>, TlsError> {
+fn read_pem(pem: &PemSource) -> Result<Zeroizing<String>, ClientTlsError> {
     match pem {
-        Pem::Inline(bytes) => Ok(text(bytes)),
-        Pem::File(path) => read_file(path),
+        PemSource::Inline(bytes) => Ok(decode_lossy(bytes)),
+        PemSource::File(path) => read_file(path),
     }
 }
 
-fn read_file(path: &Path) -> Result<Zeroizing<String>, TlsError> {
+fn read_file(path: &Path) -> Result<Zeroizing<String>, ClientTlsError> {
     std::fs::read(path)
-        .map(|bytes| text(&Zeroizing::new(bytes)))
-        .map_err(|source| TlsError::Read {
+        .map(|bytes| decode_lossy(&Zeroizing::new(bytes)))
+        .map_err(|source| ClientTlsError::Read {
             path: path.to_owned(),
             source,
         })
 }
 
-fn certificates(source: &Pem) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    pem::certificates(&read(source)?)
-        .map_err(|error| TlsError::Certificate(format!("{source:?}"), error.into()))
+fn read_certificates(source: &PemSource) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
+    pem::certificates(&read_pem(source)?)
+        .map_err(|error| ClientTlsError::InvalidCertificate(format!("{source:?}"), error.into()))
 }
 
-fn trusting(ca: &Pem) -> Result<ServerVerifier, TlsError> {
-    ServerVerifier::new(Verification::Full, certificates(ca)?)
-        .map_err(|error| TlsError::Certificate(format!("{ca:?}"), error.into()))
+fn verifier_for_ca(ca: &PemSource) -> Result<ServerVerifier, ClientTlsError> {
+    ServerVerifier::new(ServerVerificationMode::Full, read_certificates(ca)?)
+        .map_err(|error| ClientTlsError::InvalidCertificate(format!("{ca:?}"), error.into()))
 }
 
 /// The certificates of every file in a directory; other files are ignored.
-fn directory(dir: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let unreadable = |source| TlsError::Read {
+fn read_ca_directory(dir: &Path) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
+    let read_error = |source| ClientTlsError::Read {
         path: dir.to_owned(),
         source,
     };
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(unreadable)? {
-        let path = entry.map_err(unreadable)?.path();
+    let mut roots = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(read_error)? {
+        let path = entry.map_err(read_error)?.path();
         if path.is_file() {
-            found.extend(pem::certificates(&read_file(&path)?).unwrap_or_default());
+            roots.extend(pem::certificates(&read_file(&path)?).unwrap_or_default());
         }
     }
-    Ok(found)
+    Ok(roots)
 }

@@ -19,139 +19,149 @@ use reqwest::Body;
 use tokio::{io::AsyncReadExt as _, sync::mpsc::Receiver};
 
 use crate::limits::MAX_REDIRECTS;
-use crate::{Client, ClientError, client::parse, transport::collect};
+use crate::{HttpClient, HttpClientError, client::parse_url, transport::collect_body};
 
 /// Bytes read from a file at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
-impl Client {
+impl HttpClient {
     /// `GET`s `url`; the body of a success goes to `sink`, that of a refusal is in the response.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`HttpClientError`].
     pub async fn download(
         &mut self,
         url: &str,
         headers: &HeaderMap,
         sink: &mut dyn Write,
-    ) -> Result<Response<Bytes>, ClientError> {
-        self.receive(url, headers, sink, self.timeout).await
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        self.download_with_idle_timeout(url, headers, sink, self.timeout)
+            .await
     }
 
-    /// As [`Client::download`], for a body that may be silent for any time.
+    /// As [`HttpClient::download`], for a body that may be silent for any time.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`HttpClientError`].
     pub async fn tail(
         &mut self,
         url: &str,
         headers: &HeaderMap,
         sink: &mut dyn Write,
-    ) -> Result<Response<Bytes>, ClientError> {
-        self.receive(url, headers, sink, Duration::MAX).await
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        self.download_with_idle_timeout(url, headers, sink, Duration::MAX)
+            .await
     }
 
     /// `POST`s the content of `file` to `url`. The response may take as long as the server works on it.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`HttpClientError`].
     pub async fn upload(
         &mut self,
         url: &str,
         headers: &HeaderMap,
         file: &Path,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let (mut url, mut headers) = (parse(url)?, headers.clone());
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        let (mut url, mut headers) = (parse_url(url)?, headers.clone());
         for _ in 0..=MAX_REDIRECTS {
-            let (body, len) = content(file).await.map_err(ClientError::Sink)?;
+            let (body, len) = file_body(file).await.map_err(HttpClientError::FileIo)?;
             headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
-            let sending = self.transport.send(&Method::POST, &url, &headers, body);
-            let response = within(self.timeout, collect(sending.await?)).await??;
-            match self.next(&url, &Method::POST, &response)? {
+            let pending_response = self.transport.send(&Method::POST, &url, &headers, body);
+            let response =
+                with_timeout(self.timeout, collect_body(pending_response.await?)).await??;
+            match self.redirect_target(&url, &Method::POST, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
             }
         }
-        Err(ClientError::Redirects)
+        Err(HttpClientError::TooManyRedirects)
     }
 
-    /// As [`Client::upload`], for a body of unknown length. `open` starts it again after a redirect. An error in it aborts the request.
+    /// As [`HttpClient::upload`], for a body of unknown length. `open` starts it again after a redirect. An error in it aborts the request.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`HttpClientError`].
     pub async fn upload_stream(
         &mut self,
         url: &str,
         headers: &HeaderMap,
-        open: &(dyn Fn() -> Receiver<io::Result<Bytes>> + Sync),
-    ) -> Result<Response<Bytes>, ClientError> {
-        let mut url = parse(url)?;
+        open_body: &(dyn Fn() -> Receiver<io::Result<Bytes>> + Sync),
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        let mut url = parse_url(url)?;
         for _ in 0..=MAX_REDIRECTS {
-            let pieces = stream::unfold(open(), |mut pieces| async move {
-                let piece = pieces.recv().await?;
-                Some((piece.map(Frame::data), pieces))
+            let chunks = stream::unfold(open_body(), |mut chunks| async move {
+                let chunk = chunks.recv().await?;
+                Some((chunk.map(Frame::data), chunks))
             });
-            let body = Body::wrap(StreamBody::new(pieces));
-            let sending = self.transport.send(&Method::POST, &url, headers, body);
-            let response = within(self.timeout, collect(sending.await?)).await??;
-            match self.next(&url, &Method::POST, &response)? {
+            let body = Body::wrap(StreamBody::new(chunks));
+            let pending_response = self.transport.send(&Method::POST, &url, headers, body);
+            let response =
+                with_timeout(self.timeout, collect_body(pending_response.await?)).await??;
+            match self.redirect_target(&url, &Method::POST, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
             }
         }
-        Err(ClientError::Redirects)
+        Err(HttpClientError::TooManyRedirects)
     }
 
-    async fn receive(
+    async fn download_with_idle_timeout(
         &mut self,
         url: &str,
         headers: &HeaderMap,
         sink: &mut dyn Write,
-        idle: Duration,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let mut url = parse(url)?;
+        idle_timeout: Duration,
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        let mut url = parse_url(url)?;
         for _ in 0..=MAX_REDIRECTS {
-            let sending = self
-                .transport
-                .send(&Method::GET, &url, headers, Body::default());
-            let mut response = within(self.timeout, sending).await??;
+            let pending_response =
+                self.transport
+                    .send(&Method::GET, &url, headers, Body::default());
+            let mut response = with_timeout(self.timeout, pending_response).await??;
             if response.status().is_success() {
-                let broken = |error| ClientError::broken(&error);
-                while let Some(data) = within(idle, response.chunk()).await?.map_err(broken)? {
-                    sink.write_all(&data).map_err(ClientError::Sink)?;
+                let interrupted = |error| HttpClientError::interrupted(&error);
+                while let Some(data) = with_timeout(idle_timeout, response.chunk())
+                    .await?
+                    .map_err(interrupted)?
+                {
+                    sink.write_all(&data).map_err(HttpClientError::FileIo)?;
                 }
                 return Ok(Response::<Body>::from(response).map(|_| Bytes::new()));
             }
-            let response = within(self.timeout, collect(response)).await??;
-            match self.next(&url, &Method::GET, &response)? {
+            let response = with_timeout(self.timeout, collect_body(response)).await??;
+            match self.redirect_target(&url, &Method::GET, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
             }
         }
-        Err(ClientError::Redirects)
+        Err(HttpClientError::TooManyRedirects)
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, ClientError> {
-    tokio::time::timeout(limit, work)
+async fn with_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
+) -> Result<T, HttpClientError> {
+    tokio::time::timeout(timeout, future)
         .await
-        .map_err(|_elapsed| ClientError::Timeout)
+        .map_err(|_elapsed| HttpClientError::Timeout)
 }
 
 /// A file's content as a body, and its length.
-async fn content(file: &Path) -> io::Result<(Body, u64)> {
+async fn file_body(file: &Path) -> io::Result<(Body, u64)> {
     let file = tokio::fs::File::open(file).await?;
     let len = file.metadata().await?.len();
-    let pieces = stream::unfold(file, |mut file| async move {
-        let mut piece = vec![0; PIECE];
-        match file.read(&mut piece).await {
+    let chunks = stream::unfold(file, |mut file| async move {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        match file.read(&mut chunk).await {
             Ok(0) => None,
-            Ok(read) => {
-                piece.truncate(read);
-                Some((Ok(Frame::data(Bytes::from(piece))), file))
+            Ok(bytes_read) => {
+                chunk.truncate(bytes_read);
+                Some((Ok(Frame::data(Bytes::from(chunk))), file))
             }
             Err(error) => Some((Err(error), file)),
         }
     });
-    Ok((Body::wrap(StreamBody::new(pieces)), len))
+    Ok((Body::wrap(StreamBody::new(chunks)), len))
 }

@@ -14,42 +14,42 @@ use reqwest::{
 };
 use url::Url;
 
-use super::{ClientError, Proxies, TlsParameters};
-use crate::limits::MAX_BODY;
+use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
+use crate::limits::MAX_BODY_BYTES;
 
 /// What stands for the Unix socket in URLs, as in Vault.
-pub const SOCKET_ADDRESS: &str = "http://localhost";
-const LONGEST_CONNECT: Duration = Duration::from_secs(30);
+pub const UNIX_SOCKET_URL: &str = "http://localhost";
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a URL is reached.
 #[derive(Clone, PartialEq)]
-enum Route {
+enum ConnectionRoute {
     Direct,
     /// To this host, whatever the URL says: reqwest takes the SNI name from the URL, so that has the TLS server name.
-    Renamed(String),
+    SniOverride(String),
     Proxy(Url),
-    Socket(PathBuf),
+    UnixSocket(PathBuf),
 }
 
 #[derive(Clone)]
-pub(super) struct Transport {
-    pub(super) proxies: Proxies,
+pub(super) struct HttpTransport {
+    pub(super) proxies: OutboundProxies,
     pub(super) socket: Option<PathBuf>,
-    tls: TlsParameters,
+    tls: ClientTlsSettings,
     connect_timeout: Duration,
     /// The client of the last request, with its route and whether it speaks TLS.
-    last: Option<(Route, bool, reqwest::Client)>,
+    cached_client: Option<(ConnectionRoute, bool, reqwest::Client)>,
 }
 
-impl Transport {
-    pub(super) fn new(tls: TlsParameters, timeout: Duration) -> Self {
+impl HttpTransport {
+    pub(super) fn new(tls: ClientTlsSettings, timeout: Duration) -> Self {
         Self {
-            proxies: Proxies::default(),
+            proxies: OutboundProxies::default(),
             socket: None,
             tls,
             // Before the request's deadline, so that "not sent" is not reported as an unknown outcome.
-            connect_timeout: LONGEST_CONNECT.min(timeout - timeout / 10),
-            last: None,
+            connect_timeout: MAX_CONNECT_TIMEOUT.min(timeout - timeout / 10),
+            cached_client: None,
         }
     }
 
@@ -60,57 +60,64 @@ impl Transport {
         url: &Url,
         headers: &HeaderMap,
         body: Body,
-    ) -> Result<reqwest::Response, ClientError> {
+    ) -> Result<reqwest::Response, HttpClientError> {
         let (route, target) = self.route(url)?;
         let mut headers = headers.clone();
         let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
         let host = HeaderValue::from_str(host);
-        let host = host.map_err(|_| ClientError::Address(url.to_string()))?;
+        let host = host.map_err(|_| HttpClientError::InvalidAddress(url.to_string()))?;
         headers.insert(HOST, host);
-        let client = self.client(&route, url)?;
+        let client = self.client_for_route(&route, url)?;
         let request = client.request(method.clone(), target);
         Box::pin(request.headers(headers).body(body).send())
             .await
-            .map_err(|error| ClientError::of(&error, describe(&route, url)))
+            .map_err(|error| {
+                HttpClientError::from_reqwest(&error, describe_destination(&route, url))
+            })
     }
 
     /// The route to `url`, and the URL for reqwest.
-    fn route(&self, url: &Url) -> Result<(Route, Url), ClientError> {
+    fn route(&self, url: &Url) -> Result<(ConnectionRoute, Url), HttpClientError> {
         if let Some(path) = &self.socket
-            && url.origin().ascii_serialization() == SOCKET_ADDRESS
+            && url.origin().ascii_serialization() == UNIX_SOCKET_URL
         {
-            return Ok((Route::Socket(path.clone()), url.clone()));
+            return Ok((ConnectionRoute::UnixSocket(path.clone()), url.clone()));
         }
         if let Some(proxy) = self.proxies.for_url(url)? {
-            return Ok((Route::Proxy(proxy), url.clone()));
+            return Ok((ConnectionRoute::Proxy(proxy), url.clone()));
         }
-        let mut renamed = url.clone();
+        let mut sni_url = url.clone();
         if let (Some(name), Some(host)) = (&self.tls.server_name, url.host_str())
             && url.scheme() == "https"
             && !name.contains(['*', ':'])
-            && renamed.set_host(Some(name)).is_ok()
-            && renamed.domain().is_some()
+            && sni_url.set_host(Some(name)).is_ok()
+            && sni_url.domain().is_some()
         {
             let host = host.trim_matches(['[', ']']).to_owned();
-            return Ok((Route::Renamed(host), renamed));
+            return Ok((ConnectionRoute::SniOverride(host), sni_url));
         }
-        Ok((Route::Direct, url.clone()))
+        Ok((ConnectionRoute::Direct, url.clone()))
     }
 
-    fn client(&mut self, route: &Route, url: &Url) -> Result<reqwest::Client, ClientError> {
+    fn client_for_route(
+        &mut self,
+        route: &ConnectionRoute,
+        url: &Url,
+    ) -> Result<reqwest::Client, HttpClientError> {
         let has_tls = url.scheme() == "https"
-            || matches!(route, Route::Proxy(proxy) if proxy.scheme() == "https");
-        if let Some((last, had_tls, client)) = &self.last
-            && (last, *had_tls) == (route, has_tls)
+            || matches!(route, ConnectionRoute::Proxy(proxy) if proxy.scheme() == "https");
+        if let Some((cached_route, had_tls, client)) = &self.cached_client
+            && (cached_route, *had_tls) == (route, has_tls)
         {
             return Ok(client.clone());
         }
         let tls = if has_tls {
             self.tls.client_config()?
         } else {
-            TlsParameters::unused_config()?
+            ClientTlsSettings::placeholder_config()?
         };
-        let failed = |error| ClientError::of(&error, describe(route, url));
+        let to_client_error =
+            |error| HttpClientError::from_reqwest(&error, describe_destination(route, url));
         let builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .no_proxy()
@@ -121,47 +128,53 @@ impl Transport {
             .tcp_user_timeout(None)
             .connect_timeout(self.connect_timeout);
         let builder = match route {
-            Route::Direct => builder,
-            Route::Renamed(host) => builder.dns_resolver(FixedHost(host.clone())),
-            Route::Proxy(proxy) => builder.proxy(Proxy::all(proxy.clone()).map_err(failed)?),
-            Route::Socket(path) => builder.unix_socket(path.clone()),
+            ConnectionRoute::Direct => builder,
+            ConnectionRoute::SniOverride(host) => {
+                builder.dns_resolver(FixedHostResolver(host.clone()))
+            }
+            ConnectionRoute::Proxy(proxy) => {
+                builder.proxy(Proxy::all(proxy.clone()).map_err(to_client_error)?)
+            }
+            ConnectionRoute::UnixSocket(path) => builder.unix_socket(path.clone()),
         };
-        let client = builder.build().map_err(failed)?;
-        self.last = Some((route.clone(), has_tls, client.clone()));
+        let client = builder.build().map_err(to_client_error)?;
+        self.cached_client = Some((route.clone(), has_tls, client.clone()));
         Ok(client)
     }
 }
 
 /// Reads the whole body.
-pub(super) async fn collect(response: reqwest::Response) -> Result<Response<Bytes>, ClientError> {
+pub(super) async fn collect_body(
+    response: reqwest::Response,
+) -> Result<Response<Bytes>, HttpClientError> {
     let (parts, body) = Response::<Body>::from(response).into_parts();
-    match Limited::new(body, MAX_BODY).collect().await {
+    match Limited::new(body, MAX_BODY_BYTES).collect().await {
         Ok(body) => Ok(Response::from_parts(parts, body.to_bytes())),
-        Err(error) if error.is::<LengthLimitError>() => Err(ClientError::TooLarge),
-        Err(error) => Err(ClientError::Broken(error)),
+        Err(error) if error.is::<LengthLimitError>() => Err(HttpClientError::ResponseTooLarge),
+        Err(error) => Err(HttpClientError::Interrupted(error)),
     }
 }
 
 /// Where a connection goes, without any password.
-fn describe(route: &Route, url: &Url) -> String {
+fn describe_destination(route: &ConnectionRoute, url: &Url) -> String {
     let host = |url: &Url| url[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
     match route {
-        Route::Direct | Route::Renamed(_) => host(url),
-        Route::Proxy(proxy) => format!("{} through the proxy {}", host(url), host(proxy)),
-        Route::Socket(path) => path.display().to_string(),
+        ConnectionRoute::Direct | ConnectionRoute::SniOverride(_) => host(url),
+        ConnectionRoute::Proxy(proxy) => format!("{} through the proxy {}", host(url), host(proxy)),
+        ConnectionRoute::UnixSocket(path) => path.display().to_string(),
     }
 }
 
 /// Resolves every name to the addresses of one host.
-struct FixedHost(String);
+struct FixedHostResolver(String);
 
-impl Resolve for FixedHost {
+impl Resolve for FixedHostResolver {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
         Box::pin(async move {
             // reqwest puts the URL's port in place of 0.
-            let found: Addrs = Box::new(tokio::net::lookup_host((host, 0)).await?);
-            Ok(found)
+            let addresses: Addrs = Box::new(tokio::net::lookup_host((host, 0)).await?);
+            Ok(addresses)
         })
     }
 }

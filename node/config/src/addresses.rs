@@ -5,16 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use super::sockaddr;
 
 /// Expands the templates in `text` and parses the result, which an error then shows.
-pub(super) fn expanded<T>(
+pub(super) fn expand_and_parse<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<T, String> {
-    let result = sockaddr::expand(text)?;
-    parse(&result).map_err(|why| {
-        if result == text {
-            why
+    let expansion = sockaddr::expand(text)?;
+    parse(&expansion).map_err(|reason| {
+        if expansion == text {
+            reason
         } else {
-            format!("{why}; its template evaluates to {result:?}")
+            format!("{reason}; its template evaluates to {expansion:?}")
         }
     })
 }
@@ -22,13 +22,15 @@ pub(super) fn expanded<T>(
 /// `scheme://host:port` of a URL.
 pub fn without_path(url: &str) -> &str {
     let third_slash = url.match_indices('/').nth(2);
-    third_slash.and_then(|(at, _)| url.get(..at)).unwrap_or(url)
+    third_slash
+        .and_then(|(index, _)| url.get(..index))
+        .unwrap_or(url)
 }
 
 /// An address to bind: `host:port`, `[v6]:port`, or `:port` for every interface.
-pub(super) fn bind_address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn parse_bind_address(text: &str) -> Result<SocketAddr, String> {
     if let Some(port) = text.strip_prefix(':') {
-        let port = port_number(port).ok_or("has no valid port")?;
+        let port = parse_port(port).ok_or("has no valid port")?;
         return Ok(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port));
     }
     if let Ok(address) = text.parse::<SocketAddr>() {
@@ -39,7 +41,7 @@ pub(super) fn bind_address(text: &str) -> Result<SocketAddr, String> {
     (host, port)
         .to_socket_addrs()
         .ok()
-        .and_then(|mut found| found.next())
+        .and_then(|mut resolved| resolved.next())
         .ok_or_else(|| "does not resolve to an address".to_owned())
 }
 
@@ -51,15 +53,15 @@ pub(super) fn split_host_port(text: &str) -> Result<(&str, u16), String> {
     if host.is_empty() || (host.contains(':') && !(host.starts_with('[') && host.ends_with(']'))) {
         return Err("must be host:port, with an IPv6 address in brackets".to_owned());
     }
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "-._[]:%".contains(c);
-    if !host.chars().all(allowed) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._[]:%".contains(c);
+    if !host.chars().all(is_allowed) {
         return Err("must be host:port; the host name is not valid".to_owned());
     }
-    let port = port_number(port).ok_or("must be host:port; the port is not valid")?;
+    let port = parse_port(port).ok_or("must be host:port; the port is not valid")?;
     Ok((host, port))
 }
 
-fn port_number(text: &str) -> Option<u16> {
+fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0)
 }
 
@@ -121,7 +123,7 @@ impl NodeUrl {
     }
 
     /// The URL of an address.
-    pub(super) fn of(scheme: &str, address: SocketAddr) -> Self {
+    pub(super) fn from_socket_addr(scheme: &str, address: SocketAddr) -> Self {
         let host = match address.ip() {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
@@ -135,7 +137,7 @@ impl NodeUrl {
     }
 
     /// What Vault tells other nodes when only the API address is known: the next port, always TLS.
-    pub(super) fn cluster_default(&self) -> Option<Self> {
+    pub(super) fn default_cluster_url(&self) -> Option<Self> {
         Some(Self {
             scheme: "https".to_owned(),
             host: self.host.clone(),
@@ -146,7 +148,7 @@ impl NodeUrl {
 }
 
 /// The address of this machine that it would use to reach others. Asks the routing table; nothing is sent.
-pub(super) fn own_address() -> Option<IpAddr> {
+pub(super) fn default_route_ip() -> Option<IpAddr> {
     // Documentation addresses (RFC 5737, RFC 3849): routed by default, never answered.
     let v4 = (
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -179,7 +181,9 @@ mod tests {
             ("::1:8200", None),
             ("", None),
         ] {
-            let got = bind_address(text).ok().map(|address| address.to_string());
+            let got = parse_bind_address(text)
+                .ok()
+                .map(|address| address.to_string());
             assert_eq!(got.as_deref(), want, "{text:?}");
         }
     }
@@ -210,6 +214,6 @@ mod tests {
             assert_eq!(without_path(url), "https://a:1");
         }
         let last = NodeUrl::parse("https://a:65535").unwrap();
-        assert_eq!(last.cluster_default(), None);
+        assert_eq!(last.default_cluster_url(), None);
     }
 }

@@ -3,11 +3,11 @@
 //! Source: Vault's seal of that name, whose settings and variables are taken.
 
 use super::{
-    CloudKey, Seal,
-    cloud_seal::CloudReader,
+    CloudSealKey, SealSettings,
+    cloud_seal::CloudSealReader,
     setting::{Setting, settings},
 };
-use crate::{AwsKey, seal_reader::Reader};
+use crate::{AwsKmsKey, seal_reader::SealStanzaReader};
 
 settings! {
     table:
@@ -38,29 +38,29 @@ settings! {
 
 const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 
-pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
-    let mut cloud = CloudReader::new(reader);
-    let id = cloud.required_name(KMS_KEY_ID, "-_:/");
+pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
+    let mut cloud = CloudSealReader::new(reader);
+    let id = cloud.take_required_name(KMS_KEY_ID, "-_:/");
     // A named seal has its own variables, but the machine's region is still its default.
-    let region = cloud.name(REGION, "-").or_else(|| {
+    let region = cloud.take_name(REGION, "-").or_else(|| {
         let environment = &cloud.reader.section.environment;
-        let mut names = REGION.plain_variables.iter();
-        let of_machine = names.find_map(|name| environment.get(name));
-        of_machine.filter(|_| !id.starts_with("arn:"))
+        let mut names = REGION.unprefixed_variables.iter();
+        let host_region = names.find_map(|name| environment.get(name));
+        host_region.filter(|_| !id.starts_with("arn:"))
     });
-    let role_arn = credentials(&mut cloud);
-    let key = AwsKey {
+    let role_arn = configure_credentials(&mut cloud);
+    let key = AwsKmsKey {
         id,
         region,
         role_arn,
     };
-    cloud.finish(CloudKey::Aws(key), ENDPOINT, &[])
+    cloud.finish(CloudSealKey::Aws(key), ENDPOINT, &[])
 }
 
 /// Makes the source that the stanza names the first of the chain. Returns the role to assume afterwards.
-fn credentials(cloud: &mut CloudReader<'_>) -> Option<String> {
+fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
     let [access_key, secret_key, session_token] =
-        [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].map(|setting| cloud.secret(setting));
+        [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].map(|setting| cloud.take_secret(setting));
     let [file, profile, role_arn, session_name, token_file] = [
         SHARED_CREDS_FILENAME,
         SHARED_CREDS_PROFILE,
@@ -68,9 +68,9 @@ fn credentials(cloud: &mut CloudReader<'_>) -> Option<String> {
         ROLE_SESSION_NAME,
         WEB_IDENTITY_TOKEN_FILE,
     ]
-    .map(|setting| cloud.text(setting));
+    .map(|setting| cloud.take_string(setting));
     if access_key.is_some() != secret_key.is_some() {
-        cloud.problem("access_key and secret_key must be set together");
+        cloud.add_error("access_key and secret_key must be set together");
     }
     let has_source = access_key.is_some() || file.is_some() || profile.is_some();
     let has_token = token_file.is_some()
@@ -82,26 +82,26 @@ fn credentials(cloud: &mut CloudReader<'_>) -> Option<String> {
             .is_some();
     let is_web_identity =
         !has_source && (token_file.is_some() || (has_token && role_arn.is_some()));
-    cloud.set("AWS_ACCESS_KEY_ID", access_key);
-    cloud.set("AWS_SECRET_ACCESS_KEY", secret_key);
-    cloud.set("AWS_SESSION_TOKEN", session_token);
-    cloud.set("AWS_SHARED_CREDENTIALS_FILE", file);
-    cloud.set("AWS_PROFILE", profile);
-    cloud.set("AWS_ROLE_SESSION_NAME", session_name);
-    cloud.set(TOKEN_FILE_VARIABLE, token_file);
+    cloud.set_variable("AWS_ACCESS_KEY_ID", access_key);
+    cloud.set_variable("AWS_SECRET_ACCESS_KEY", secret_key);
+    cloud.set_variable("AWS_SESSION_TOKEN", session_token);
+    cloud.set_variable("AWS_SHARED_CREDENTIALS_FILE", file);
+    cloud.set_variable("AWS_PROFILE", profile);
+    cloud.set_variable("AWS_ROLE_SESSION_NAME", session_name);
+    cloud.set_variable(TOKEN_FILE_VARIABLE, token_file);
     if has_source || is_web_identity {
-        cloud.hide(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
+        cloud.hide_variables(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
     }
     if !is_web_identity {
         return role_arn;
     }
-    cloud.hide(&[
+    cloud.hide_variables(&[
         "AWS_PROFILE",
         "AWS_DEFAULT_PROFILE",
         "AWS_CONFIG_FILE",
         "AWS_SHARED_CREDENTIALS_FILE",
         "HOME",
     ]);
-    cloud.set("AWS_ROLE_ARN", role_arn);
+    cloud.set_variable("AWS_ROLE_ARN", role_arn);
     None
 }

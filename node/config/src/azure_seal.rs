@@ -2,14 +2,14 @@
 //!
 //! Source: Vault's seal of that name, whose settings and variables are taken.
 
-use strongroom_cloud::azure::Cloud;
+use strongroom_cloud::azure::AzureCloud;
 
 use super::{
-    CloudKey, Seal,
-    cloud_seal::CloudReader,
+    CloudSealKey, SealSettings,
+    cloud_seal::CloudSealReader,
     setting::{Setting, settings},
 };
-use crate::{AzureKey, seal_reader::Reader};
+use crate::{AzureKeyVaultKey, seal_reader::SealStanzaReader};
 
 settings! {
     table:
@@ -31,46 +31,49 @@ settings! {
     ENDPOINT = Setting::described("endpoint", "`https://VAULT_NAME.RESOURCE`");
 }
 
-pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
-    let mut cloud = CloudReader::new(reader);
+pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
+    let mut cloud = CloudSealReader::new(reader);
     let [vault, name] = [VAULT_NAME, KEY_NAME]
-        .map(|setting| cloud.required_name(setting, "-").to_ascii_lowercase());
-    let environment = Cloud::named(&cloud.text(ENVIRONMENT).unwrap_or_default());
+        .map(|setting| cloud.take_required_name(setting, "-").to_ascii_lowercase());
+    let environment = AzureCloud::from_name(&cloud.take_string(ENVIRONMENT).unwrap_or_default());
     if environment.is_none() {
-        cloud.problem(
+        cloud.add_error(
             "environment must be AzurePublicCloud, AzureChinaCloud or AzureUSGovernmentCloud",
         );
     }
-    let environment = environment.unwrap_or(Cloud::PUBLIC);
-    let default_suffix = if environment == Cloud::CHINA {
+    let environment = environment.unwrap_or(AzureCloud::PUBLIC);
+    let default_suffix = if environment == AzureCloud::CHINA {
         "vault.azure.cn"
-    } else if environment == Cloud::US_GOVERNMENT {
+    } else if environment == AzureCloud::US_GOVERNMENT {
         "vault.usgovcloudapi.net"
     } else {
         "vault.azure.net"
     };
-    let suffix = cloud.name(RESOURCE, "-.");
+    let suffix = cloud.take_name(RESOURCE, "-.");
     let suffix = suffix
         .as_deref()
         .unwrap_or(default_suffix)
         .to_ascii_lowercase();
-    let (tenant_id, client_id) = (cloud.name(TENANT_ID, "-."), cloud.text(CLIENT_ID));
-    let secret = cloud.secret(CLIENT_SECRET);
+    let (tenant_id, client_id) = (
+        cloud.take_name(TENANT_ID, "-."),
+        cloud.take_string(CLIENT_ID),
+    );
+    let secret = cloud.take_secret(CLIENT_SECRET);
     if secret.is_some() && (tenant_id.is_none() || client_id.is_none()) {
-        cloud.problem("client_secret requires tenant_id and client_id");
+        cloud.add_error("client_secret requires tenant_id and client_id");
     }
-    cloud.set("AZURE_CLIENT_SECRET", secret);
+    cloud.set_variable("AZURE_CLIENT_SECRET", secret);
     if client_id.is_some() {
         // It would be another application's.
-        cloud.hide(&["AZURE_CLIENT_SECRET"]);
+        cloud.hide_variables(&["AZURE_CLIENT_SECRET"]);
     }
-    cloud.set("AZURE_TENANT_ID", tenant_id);
-    cloud.set("AZURE_CLIENT_ID", client_id);
-    let key = AzureKey {
+    cloud.set_variable("AZURE_TENANT_ID", tenant_id);
+    cloud.set_variable("AZURE_CLIENT_ID", client_id);
+    let key = AzureKeyVaultKey {
         vault_url: format!("https://{vault}.{suffix}"),
         name,
         resource: format!("https://{suffix}"),
         authority: environment.authority,
     };
-    cloud.finish(CloudKey::Azure(key), ENDPOINT, &[])
+    cloud.finish(CloudSealKey::Azure(key), ENDPOINT, &[])
 }

@@ -1,4 +1,4 @@
-//! From merged entries to a [`Config`]: the top level, and how the parts fit together.
+//! From merged entries to a [`ServerConfig`]: the top level, and how the parts fit together.
 //!
 //! Goes on after a mistake, with a stand-in, so that all of them are found in one run.
 
@@ -8,15 +8,15 @@ use strongroom_base::environment::Environment;
 use strongroom_core::mounts::LeaseLimits;
 
 use super::{
-    Config, Listener, LogFormat, LogLevel, Seal,
-    addresses::{NodeUrl, expanded, own_address, without_path},
-    entropy, kms, known, listener, log,
-    report::{Origin, Report},
-    seals::{self, Seals},
-    section::{Located, Section},
+    ListenerConfig, LogFormat, LogLevel, SealSettings, ServerConfig,
+    addresses::{NodeUrl, default_route_ip, expand_and_parse, without_path},
+    entropy, ignored_settings, kms, listener, log,
+    report::{ConfigReport, SettingOrigin},
+    seals::{self, SealStanzas},
+    section::{ConfigSection, WithOrigin},
     setting::{Setting, settings},
     storage,
-    syntax::Entry,
+    syntax::ConfigEntry,
     telemetry,
 };
 
@@ -58,49 +58,49 @@ settings! {
 }
 
 /// Checks everything. `None` only together with problems.
-pub(super) fn check(
-    entries: Vec<Entry>,
+pub(super) fn build_config(
+    entries: Vec<ConfigEntry>,
     environment: &Environment,
-    report: &mut Report,
-) -> Option<Config> {
-    let mut top = Section::top(entries, environment);
-    let (listeners, unix_listeners) = listener::check_all(&mut top, report);
-    let mut advertised = storage::Advertised::default();
-    let storage = storage::check(&mut top, &mut advertised, report);
+    report: &mut ConfigReport,
+) -> Option<ServerConfig> {
+    let mut top = ConfigSection::top_level(entries, environment);
+    let (listeners, unix_listeners) = listener::parse_stanzas(&mut top, report);
+    let mut advertised = storage::AdvertisedAddresses::default();
+    let storage = storage::parse_stanza(&mut top, &mut advertised, report);
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
-    let seals = seals::check(&mut top, data_dir.as_deref(), report);
+    let seals = seals::parse_stanzas(&mut top, data_dir.as_deref(), report);
     let disable_sealwrap = top.take_flag(DISABLE_SEALWRAP, report);
     let strict_policies = top.take_bool(STRICT_POLICIES, report);
-    refuse_ha_storage(&mut top, report);
-    let all_seals = || seals.iter().flat_map(Seals::all);
+    reject_ha_storage(&mut top, report);
+    let all_seals = || seals.iter().flat_map(SealStanzas::iter);
     if let Some(storage) = &storage
         && all_seals().any(|seal| seal.hsm().is_some())
-        && storage.temporary
+        && storage.is_temporary
     {
-        report.problem(
-            &Origin::Whole,
+        report.add_error(
+            &SettingOrigin::Unlocated,
             "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use storage \"raft\" with seal \"pkcs11\"",
         );
     }
 
     let api_addr = top.take_string(API_ADDR, report);
     let api_addr = api_addr
-        .or_else(|| older_api_addr(environment))
+        .or_else(|| legacy_api_addr(environment))
         .or(advertised.api_addr);
     let cluster_addr = top
         .take_string(CLUSTER_ADDR, report)
         .or(advertised.cluster_addr);
-    let api_url = api_url(api_addr, &listeners, report);
-    let cluster_url = cluster_url(cluster_addr, api_url.as_ref(), report);
+    let api_url = resolve_api_url(api_addr, &listeners, report);
+    let cluster_url = resolve_cluster_url(cluster_addr, api_url.as_ref(), report);
 
-    if let Some(own) = api_url.as_ref().map(ToString::to_string)
+    if let Some(own_api_addr) = api_url.as_ref().map(ToString::to_string)
         && all_seals().any(
-            |seal| matches!(seal, Seal::Transit(seal) if seal.address == own.trim_end_matches('/')),
+            |seal| matches!(seal, SealSettings::Transit(seal) if seal.address == own_api_addr.trim_end_matches('/')),
         )
     {
-        let what =
+        let message =
             "seal \"transit\": address points to this node; a sealed node cannot unseal itself";
-        report.problem(&Origin::Whole, what);
+        report.add_error(&SettingOrigin::Unlocated, message);
     }
 
     let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
@@ -111,29 +111,29 @@ pub(super) fn check(
         .take_number(CACHE_SIZE, 0..=1 << 32, report)
         .filter(|entries| *entries > 0);
     let levels = "trace, debug, info, warn or error";
-    let log_level = choice(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
+    let log_level = take_enum(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
     let formats = "standard or json";
-    let log_format = choice(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
-    let log_file = log::check(&mut top, report);
+    let log_format = take_enum(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
+    let log_file = log::take_log_file_options(&mut top, report);
     let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
     let ui = top.take_flag(UI, report);
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
-    let augments_entropy = entropy::check(&mut top, has_hsm, report);
-    let lasting = storage.as_ref().filter(|storage| !storage.temporary);
-    let kms_libraries = kms::check(
+    let augments_entropy = entropy::parse_stanza(&mut top, has_hsm, report);
+    let persistent_storage = storage.as_ref().filter(|storage| !storage.is_temporary);
+    let kms_libraries = kms::parse_stanzas(
         &mut top,
-        lasting.map(|storage| storage.path.as_path()),
+        persistent_storage.map(|storage| storage.path.as_path()),
         report,
     );
-    let lease_limits = leases(&mut top, report);
-    let telemetry = telemetry::check(&mut top, report);
+    let lease_limits = take_lease_limits(&mut top, report);
+    let telemetry = telemetry::parse_stanza(&mut top, report);
     let pid_file = top
         .take_string(PID_FILE, report)
         .map(|path| PathBuf::from(path.value));
-    top.finish(known::TOP, report);
+    top.finish(ignored_settings::TOP_LEVEL, report);
 
     let seals = seals?;
-    Some(Config {
+    Some(ServerConfig {
         paths: Vec::new(),
         listeners,
         unix_listeners,
@@ -163,17 +163,17 @@ pub(super) fn check(
 }
 
 /// `API_ADDR` by its older names.
-fn older_api_addr(environment: &Environment) -> Option<Located<String>> {
+fn legacy_api_addr(environment: &Environment) -> Option<WithOrigin<String>> {
     let mut names = ["REDIRECT_ADDR", "ADVERTISE_ADDR"].into_iter();
-    let (name, value) = names.find_map(|name| environment.find(name))?;
-    Some(Located::new(value, Origin::Env(name)))
+    let (name, value) = names.find_map(|name| environment.find_prefixed(name))?;
+    Some(WithOrigin::new(value, SettingOrigin::Env(name)))
 }
 
-fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
+fn reject_ha_storage(top: &mut ConfigSection, report: &mut ConfigReport) {
     for key in ["ha_storage", "ha_backend"] {
         for entry in top.take_all(key) {
-            report.problem(
-                &entry.at,
+            report.add_error(
+                &entry.origin,
                 format!(
                     "{key} is not supported: storage \"raft\" already provides high availability"
                 ),
@@ -183,44 +183,44 @@ fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
 }
 
 /// One of the words that `wanted` lists, or the default.
-fn choice<T: Copy>(
-    top: &mut Section,
+fn take_enum<T: Copy>(
+    top: &mut ConfigSection,
     setting: Setting<T>,
-    wanted: &str,
+    expected: &str,
     parse: fn(&str) -> Option<T>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> T {
-    let Some(found) = top.take_string(setting, report) else {
+    let Some(text) = top.take_string(setting, report) else {
         return setting.default;
     };
-    parse(&found.value).unwrap_or_else(|| {
-        report.problem(&found.at, format!("{} must be {wanted}", setting.key));
+    parse(&text.value).unwrap_or_else(|| {
+        report.add_error(&text.origin, format!("{} must be {expected}", setting.key));
         setting.default
     })
 }
 
 /// How long things are valid that are given out, where their mount does not say.
-fn leases(top: &mut Section, report: &mut Report) -> LeaseLimits {
+fn take_lease_limits(top: &mut ConfigSection, report: &mut ConfigReport) -> LeaseLimits {
     let default = top.take_duration(DEFAULT_LEASE_TTL, report);
     let max = top.take_duration(MAX_LEASE_TTL, report);
-    let nonzero = |found: &Option<Located<Duration>>| {
-        found
+    let nonzero = |configured: &Option<WithOrigin<Duration>>| {
+        configured
             .as_ref()
             .map(|ttl| ttl.value)
             .filter(|ttl| !ttl.is_zero())
     };
-    let longest = nonzero(&max).unwrap_or(MAX_LEASE_TTL.default);
-    let usual = DEFAULT_LEASE_TTL.default.min(longest);
+    let max_ttl = nonzero(&max).unwrap_or(MAX_LEASE_TTL.default);
+    let fallback_ttl = DEFAULT_LEASE_TTL.default.min(max_ttl);
     let limits = LeaseLimits {
-        default: nonzero(&default).unwrap_or(usual).as_secs(),
-        longest: longest.as_secs(),
+        default: nonzero(&default).unwrap_or(fallback_ttl).as_secs(),
+        longest: max_ttl.as_secs(),
     };
-    if nonzero(&default).is_some_and(|default| default > longest)
-        && let Some(place) = default.or(max)
+    if nonzero(&default).is_some_and(|default| default > max_ttl)
+        && let Some(offending) = default.or(max)
     {
         let hours = MAX_LEASE_TTL.default.as_secs() / 3600;
-        report.problem(
-            &place.at,
+        report.add_error(
+            &offending.origin,
             format!(
                 "default_lease_ttl must not be longer than max_lease_ttl ({hours}h unless set)"
             ),
@@ -231,15 +231,15 @@ fn leases(top: &mut Section, report: &mut Report) -> LeaseLimits {
 
 /// What clients are told. Without a setting: the first listener, and this machine's address if that one is for all
 /// of them.
-fn api_url(
-    setting: Option<Located<String>>,
-    listeners: &[Listener],
-    report: &mut Report,
+fn resolve_api_url(
+    setting: Option<WithOrigin<String>>,
+    listeners: &[ListenerConfig],
+    report: &mut ConfigReport,
 ) -> Option<NodeUrl> {
     if let Some(setting) = setting {
-        let parsed = expanded(&setting.value, NodeUrl::parse);
-        if let Err(why) = &parsed {
-            report.problem(&setting.at, format!("api_addr {why}"));
+        let parsed = expand_and_parse(&setting.value, NodeUrl::parse);
+        if let Err(reason) = &parsed {
+            report.add_error(&setting.origin, format!("api_addr {reason}"));
         }
         return parsed.ok();
     }
@@ -250,42 +250,42 @@ fn api_url(
     };
     let address = first.map_or(listener::ADDRESS.default, |listener| listener.address);
     if !address.ip().is_unspecified() {
-        return Some(NodeUrl::of(scheme, address));
+        return Some(NodeUrl::from_socket_addr(scheme, address));
     }
-    let Some(ip) = own_address() else {
-        report.problem(
-            &Origin::Whole,
+    let Some(ip) = default_route_ip() else {
+        report.add_error(
+            &SettingOrigin::Unlocated,
             "api_addr must be set: the listener binds all interfaces, and this host's address cannot be determined",
         );
         return None;
     };
-    let url = NodeUrl::of(scheme, SocketAddr::new(ip, address.port()));
-    report.warn(
-        &Origin::Whole,
+    let url = NodeUrl::from_socket_addr(scheme, SocketAddr::new(ip, address.port()));
+    report.add_warning(
+        &SettingOrigin::Unlocated,
         format!("api_addr is not set; advertising {url}"),
     );
     Some(url)
 }
 
 /// What other nodes are told: a URL or `host:port`; always TLS.
-fn cluster_url(
-    setting: Option<Located<String>>,
+fn resolve_cluster_url(
+    setting: Option<WithOrigin<String>>,
     api: Option<&NodeUrl>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> Option<NodeUrl> {
     let Some(setting) = setting else {
-        let default = api?.cluster_default();
+        let default = api?.default_cluster_url();
         if default.is_none() {
-            report.problem(
-                &Origin::Whole,
+            report.add_error(
+                &SettingOrigin::Unlocated,
                 "cluster_addr must be set: api_addr uses the highest port, so no default can be derived",
             );
         }
         return default;
     };
-    let parsed = expanded(&setting.value, parse_cluster_url);
-    if let Err(why) = &parsed {
-        report.problem(&setting.at, format!("cluster_addr {why}"));
+    let parsed = expand_and_parse(&setting.value, parse_cluster_url);
+    if let Err(reason) = &parsed {
+        report.add_error(&setting.origin, format!("cluster_addr {reason}"));
     }
     parsed.ok()
 }

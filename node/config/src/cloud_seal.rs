@@ -9,111 +9,111 @@ use std::{path::Path, sync::Arc};
 use strongroom_kit::{Secret, encoding, remote::is_loopback};
 use url::Url;
 
-use super::{Seal, setting::Setting};
+use super::{SealSettings, setting::Setting};
 use crate::{
-    CloudKey, CloudSeal,
-    seal_reader::{Reader, secret_file},
+    CloudSealConfig, CloudSealKey,
+    seal_reader::{SealStanzaReader, read_secret_file},
 };
 
 /// The longest name of a key, in bytes. With its version it must fit the 255 of a seal record.
-const MAX_NAME: usize = 220;
+const MAX_KEY_NAME_BYTES: usize = 220;
 
 /// Reads the settings of a cloud seal.
-pub(super) struct CloudReader<'a> {
-    pub(super) reader: Reader<'a>,
+pub(super) struct CloudSealReader<'a> {
+    pub(super) reader: SealStanzaReader<'a>,
     variables: Vec<(&'static str, Option<Secret>)>,
-    earlier_problems: usize,
+    initial_error_count: usize,
 }
 
-impl<'a> CloudReader<'a> {
-    pub(super) fn new(reader: Reader<'a>) -> Self {
+impl<'a> CloudSealReader<'a> {
+    pub(super) fn new(reader: SealStanzaReader<'a>) -> Self {
         Self {
-            earlier_problems: reader.report.problems.len(),
+            initial_error_count: reader.report.errors.len(),
             reader,
             variables: Vec::new(),
         }
     }
 
-    pub(super) fn problem(&mut self, what: &str) {
-        let at = self.reader.section.at.clone();
-        self.reader.problem(&at, what);
+    pub(super) fn add_error(&mut self, message: &str) {
+        let origin = self.reader.section.origin.clone();
+        self.reader.add_error(&origin, message);
     }
 
-    pub(super) fn text(&mut self, setting: Setting) -> Option<String> {
-        self.reader.text(setting).map(|text| text.value)
+    pub(super) fn take_string(&mut self, setting: Setting) -> Option<String> {
+        self.reader.take_string(setting).map(|text| text.value)
     }
 
     /// A name of letters, digits and `punctuation`.
-    pub(super) fn name(&mut self, setting: Setting, punctuation: &str) -> Option<String> {
-        let found = self.reader.text(setting)?;
+    pub(super) fn take_name(&mut self, setting: Setting, punctuation: &str) -> Option<String> {
+        let configured = self.reader.take_string(setting)?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
-        if !found.value.chars().all(is_allowed) || found.value.starts_with('.') {
-            let what = format!(
+        if !configured.value.chars().all(is_allowed) || configured.value.starts_with('.') {
+            let message = format!(
                 "{} may contain only letters, digits and {punctuation}",
                 setting.key
             );
-            self.reader.problem(&found.at, what);
+            self.reader.add_error(&configured.origin, message);
         }
-        Some(found.value)
+        Some(configured.value)
     }
 
-    pub(super) fn required_name(&mut self, setting: Setting, punctuation: &str) -> String {
-        self.name(setting, punctuation).unwrap_or_else(|| {
-            self.problem(&format!("{} must be set", setting.key));
+    pub(super) fn take_required_name(&mut self, setting: Setting, punctuation: &str) -> String {
+        self.take_name(setting, punctuation).unwrap_or_else(|| {
+            self.add_error(&format!("{} must be set", setting.key));
             String::new()
         })
     }
 
     /// A secret, or `file://PATH` or `env://NAME`.
-    pub(super) fn secret(&mut self, setting: Setting) -> Option<Secret> {
-        let (found, key) = (self.reader.secret(setting)?, setting.key);
+    pub(super) fn take_secret(&mut self, setting: Setting) -> Option<Secret> {
+        let (configured, key) = (self.reader.take_secret(setting)?, setting.key);
         let trimmed = |text: &str| Secret::from(encoding::trimmed(text).to_owned());
-        let secret = if let Some(path) = found.value.strip_prefix("file://") {
-            let bytes = secret_file(key, Path::new(path));
+        let secret = if let Some(path) = configured.value.strip_prefix("file://") {
+            let bytes = read_secret_file(key, Path::new(path));
             bytes.map(|bytes| trimmed(&String::from_utf8_lossy(&bytes)))
-        } else if let Some(name) = found.value.strip_prefix("env://") {
+        } else if let Some(name) = configured.value.strip_prefix("env://") {
             let value = self.reader.section.environment.get(name).map(Secret::from);
             let value = value.map(|value| trimmed(value.reveal()));
             value.ok_or_else(|| format!("{key}: the environment variable {name} is not set"))
         } else {
-            Ok(trimmed(&found.value))
+            Ok(trimmed(&configured.value))
         };
         match &secret {
-            Ok(secret) if secret.reveal().is_empty() => {
-                self.reader.problem(&found.at, format!("{key} is empty"))
-            }
+            Ok(secret) if secret.reveal().is_empty() => self
+                .reader
+                .add_error(&configured.origin, format!("{key} is empty")),
             Ok(_) => {}
-            Err(why) => self.reader.problem(&found.at, why),
+            Err(reason) => self.reader.add_error(&configured.origin, reason),
         }
         Some(secret.unwrap_or_default())
     }
 
     /// Sets a variable for the credential chain, if there is a `value`.
-    pub(super) fn set(&mut self, name: &'static str, value: Option<impl Into<Secret>>) {
+    pub(super) fn set_variable(&mut self, name: &'static str, value: Option<impl Into<Secret>>) {
         self.variables
             .extend(value.map(|value| (name, Some(value.into()))));
     }
 
     /// Hides the process's variables from the credential chain, unless they were set before.
-    pub(super) fn hide(&mut self, names: &[&'static str]) {
+    pub(super) fn hide_variables(&mut self, names: &[&'static str]) {
         self.variables
             .extend(names.iter().map(|name| (*name, None)));
     }
 
-    fn endpoint(&mut self, setting: Setting) -> Option<String> {
-        let found = self.reader.text(setting)?;
-        let scheme = if found.value.contains("://") {
+    fn take_endpoint(&mut self, setting: Setting) -> Option<String> {
+        let configured = self.reader.take_string(setting)?;
+        let scheme = if configured.value.contains("://") {
             ""
         } else {
             "https://"
         };
-        let text = format!("{scheme}{}", found.value.trim_end_matches('/'));
-        let is_plain =
+        let text = format!("{scheme}{}", configured.value.trim_end_matches('/'));
+        let is_valid =
             |url: &Url| matches!(url.scheme(), "http" | "https") && !text.contains(['?', '#', '@']);
-        match Url::parse(&text).ok().filter(is_plain) {
-            None => self.reader.problem(&found.at, "endpoint must be a URL such as https://host:port"),
-            Some(url) if url.scheme() == "http" && !is_loopback(&url) => self.reader.warn(
-                &found.at,
+        match Url::parse(&text).ok().filter(is_valid) {
+            None => self.reader.add_error(&configured.origin, "endpoint must be a URL such as https://host:port"),
+            Some(url) if url.scheme() == "http" && !is_loopback(&url) => self.reader.add_warning(
+                &configured.origin,
                 "endpoint does not use TLS: an attacker between this node and the service can obtain the seal key",
             ),
             Some(_) => {}
@@ -124,22 +124,23 @@ impl<'a> CloudReader<'a> {
     /// `None`: a mistake was reported. `known` are Vault's settings that have no effect.
     pub(super) fn finish(
         mut self,
-        key: CloudKey,
+        key: CloudSealKey,
         endpoint: Setting,
-        known: &[(&'static str, &str)],
-    ) -> Option<Seal> {
-        let seal = CloudSeal {
+        ignored: &[(&'static str, &str)],
+    ) -> Option<SealSettings> {
+        let seal = CloudSealConfig {
             key,
-            endpoint: self.endpoint(endpoint),
+            endpoint: self.take_endpoint(endpoint),
             variables: std::mem::take(&mut self.variables),
         };
-        if seal.key_name().len() > MAX_NAME {
-            self.problem(&format!(
-                "the full name of the key must be at most {MAX_NAME} bytes"
+        if seal.key_name().len() > MAX_KEY_NAME_BYTES {
+            self.add_error(&format!(
+                "the full name of the key must be at most {MAX_KEY_NAME_BYTES} bytes"
             ));
         }
-        let Reader { section, report } = self.reader;
-        section.finish(known, report);
-        (report.problems.len() == self.earlier_problems).then(|| Seal::Cloud(Arc::new(seal)))
+        let SealStanzaReader { section, report } = self.reader;
+        section.finish(ignored, report);
+        (report.errors.len() == self.initial_error_count)
+            .then(|| SealSettings::Cloud(Arc::new(seal)))
     }
 }

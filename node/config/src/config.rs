@@ -3,28 +3,29 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use crate::{
-    Listener, LogFormat, LogLevel, NamedSeal, RaftStorage, Seal, Seals, Telemetry, UnixListener,
+    ListenerConfig, LogFormat, LogLevel, NamedSealSettings, RaftStorageConfig, SealSettings,
+    SealStanzas, TelemetryConfig, UnixListenerConfig,
 };
 use strongroom_core::mounts::LeaseLimits;
 use strongroom_telemetry::log_file::LogFileOptions;
 
 /// Everything a node is told by its operator, checked.
 #[derive(Debug)]
-pub struct Config {
+pub struct ServerConfig {
     /// What it was read from; nothing for a development server.
     pub paths: Vec<PathBuf>,
     /// Where clients connect by TCP; at least one, unless there is a Unix socket.
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<ListenerConfig>,
     /// `listener "unix"`.
-    pub unix_listeners: Vec<UnixListener>,
+    pub unix_listeners: Vec<UnixListenerConfig>,
     /// `storage "raft"`.
-    pub storage: RaftStorage,
+    pub storage: RaftStorageConfig,
     /// What protects the root key; of several seals, the first.
-    pub seal: Seal,
+    pub seal: SealSettings,
     /// Its name.
     pub seal_name: String,
     /// The other enabled seals by priority, then those with `disabled = true`.
-    pub other_seals: Vec<NamedSeal>,
+    pub other_seals: Vec<NamedSealSettings>,
     /// The seals are lost: the node waits for the shares of the break-glass key.
     pub break_glass: bool,
     /// While this node leads, mounts write without seal wrap.
@@ -60,14 +61,14 @@ pub struct Config {
     /// `default_lease_ttl` and `max_lease_ttl`.
     pub lease_limits: LeaseLimits,
     /// `telemetry`.
-    pub telemetry: Telemetry,
+    pub telemetry: TelemetryConfig,
 }
 
-impl Config {
+impl ServerConfig {
     /// All seals together. A running node may have reloaded others since.
-    pub fn seals(&self) -> Seals {
-        Seals {
-            first: NamedSeal {
+    pub fn seals(&self) -> SealStanzas {
+        SealStanzas {
+            first: NamedSealSettings {
                 name: self.seal_name.clone(),
                 seal: self.seal.clone(),
                 disabled: false,
@@ -78,12 +79,12 @@ impl Config {
     }
 
     /// The settings for requests of all listeners, Unix sockets included.
-    pub fn all_listeners(&self) -> impl Iterator<Item = &Listener> {
+    pub fn all_listeners(&self) -> impl Iterator<Item = &ListenerConfig> {
         let unix = self.unix_listeners.iter().map(|listener| &listener.http);
         self.listeners.iter().chain(unix)
     }
 
-    /// `host:port` of [`Config::cluster_addr`].
+    /// `host:port` of [`ServerConfig::cluster_addr`].
     pub fn cluster_host_port(&self) -> String {
         self.cluster_addr
             .split_once("://")
@@ -92,7 +93,7 @@ impl Config {
     }
 
     /// The addresses to accept other nodes on, each once.
-    pub fn cluster_listeners(&self) -> Vec<SocketAddr> {
+    pub fn cluster_listen_addresses(&self) -> Vec<SocketAddr> {
         let mut addresses: Vec<SocketAddr> = Vec::new();
         for listener in &self.listeners {
             if !addresses.contains(&listener.cluster_address) {

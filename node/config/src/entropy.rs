@@ -3,8 +3,8 @@
 //! Invariant: it is never pretended. Without an HSM the stanza is a mistake.
 
 use super::{
-    report::Report,
-    section::Section,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
 };
 
@@ -15,22 +15,26 @@ settings! {
 }
 
 /// Whether entropy is to be augmented.
-pub(super) fn check(top: &mut Section, has_hsm: bool, report: &mut Report) -> bool {
+pub(super) fn parse_stanza(
+    top: &mut ConfigSection,
+    has_hsm: bool,
+    report: &mut ConfigReport,
+) -> bool {
     let blocks = top.take_labelled("entropy", report);
-    let is_wanted = !blocks.is_empty();
+    let is_enabled = !blocks.is_empty();
     for block in blocks {
         let title = format!("entropy {:?}", block.label);
-        let mut section = top.inner(title, block.at, block.entries);
+        let mut section = top.subsection(title, block.origin, block.entries);
         let mode = section.take_string(MODE, report);
         if block.label != "seal" || mode.is_none_or(|mode| mode.value != "augmentation") {
-            report.problem(
-                &section.at,
+            report.add_error(
+                &section.origin,
                 "the only supported entropy source is entropy \"seal\" { mode = \"augmentation\" }",
             );
         } else if !has_hsm {
-            report.problem(&section.at, "entropy \"seal\" needs seal \"pkcs11\"");
+            report.add_error(&section.origin, "entropy \"seal\" needs seal \"pkcs11\"");
         }
         section.finish(&[("seal_name", "entropy is drawn from every HSM")], report);
     }
-    is_wanted
+    is_enabled
 }

@@ -1,8 +1,8 @@
 //! Fuzz target for the syntax of configuration files. It stops before the settings are checked, which opens files and resolves names.
 
 use super::{
-    report::Report,
-    syntax::{self, Source},
+    report::ConfigReport,
+    syntax::{self, ConfigSource},
 };
 
 /// Valid inputs.
@@ -22,19 +22,19 @@ pub fn check(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;
     };
-    let source = Source {
-        order: 0,
+    let source = ConfigSource {
+        file_index: 0,
         name: "fuzz".into(),
         text,
     };
-    let mut report = Report::default();
+    let mut report = ConfigReport::default();
     syntax::parse(&source, &mut report);
-    report.problems.is_empty()
+    report.errors.is_empty()
 }
 
 #[test]
 fn the_parser_accepts_its_seeds() {
-    for (at, seed) in seeds().iter().enumerate() {
-        assert!(check(seed), "seed {at}");
+    for (index, seed) in seeds().iter().enumerate() {
+        assert!(check(seed), "seed {index}");
     }
 }

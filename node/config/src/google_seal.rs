@@ -3,11 +3,11 @@
 //! Source: Vault's seal of that name, whose settings and variables are taken.
 
 use super::{
-    CloudKey, Seal,
-    cloud_seal::CloudReader,
+    CloudSealKey, SealSettings,
+    cloud_seal::CloudSealReader,
     setting::{Setting, settings},
 };
-use crate::{GoogleKey, seal_reader::Reader};
+use crate::{GoogleKmsKey, seal_reader::SealStanzaReader};
 
 settings! {
     table:
@@ -26,20 +26,24 @@ settings! {
     ENDPOINT = Setting::described("endpoint", "`https://cloudkms.googleapis.com`");
 }
 
-const KNOWN: &[(&str, &str)] = &[("user_agent", "the user agent is always `strongroom`")];
+const IGNORED_SETTINGS: &[(&str, &str)] =
+    &[("user_agent", "the user agent is always `strongroom`")];
 
-pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
-    let mut cloud = CloudReader::new(reader);
+pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
+    let mut cloud = CloudSealReader::new(reader);
     // A project of a domain is `example.com:name`.
-    let project = cloud.required_name(PROJECT, "-.:");
+    let project = cloud.take_required_name(PROJECT, "-.:");
     let [region, ring, key] =
-        [REGION, KEY_RING, CRYPTO_KEY].map(|setting| cloud.required_name(setting, "-_"));
-    let credentials = cloud.reader.secret(CREDENTIALS);
-    cloud.set("GOOGLE_CREDENTIALS", credentials.map(|found| found.value));
+        [REGION, KEY_RING, CRYPTO_KEY].map(|setting| cloud.take_required_name(setting, "-_"));
+    let credentials = cloud.reader.take_secret(CREDENTIALS);
+    cloud.set_variable(
+        "GOOGLE_CREDENTIALS",
+        credentials.map(|configured| configured.value),
+    );
     let path = format!("locations/{region}/keyRings/{ring}/cryptoKeys/{key}");
     cloud.finish(
-        CloudKey::Google(GoogleKey { project, path }),
+        CloudSealKey::Google(GoogleKmsKey { project, path }),
         ENDPOINT,
-        KNOWN,
+        IGNORED_SETTINGS,
     )
 }

@@ -3,8 +3,8 @@
 use strongroom_core::JsonLimits;
 
 use super::{
-    report::Report,
-    section::Section,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
 };
 
@@ -28,35 +28,38 @@ settings! {
     MAX_REQUEST_JSON_MEMORY = Setting::described("max_request_json_memory", "no limit");
 }
 
-pub(super) fn take(section: &mut Section, report: &mut Report) -> JsonLimits {
+pub(super) fn take_json_limits(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> JsonLimits {
     JsonLimits {
-        max_json_depth: limit(section, MAX_JSON_DEPTH, DEFAULT.max_json_depth, report),
-        max_json_string_value_length: limit(
+        max_json_depth: take_limit(section, MAX_JSON_DEPTH, DEFAULT.max_json_depth, report),
+        max_json_string_value_length: take_limit(
             section,
             MAX_JSON_STRING_VALUE_LENGTH,
             DEFAULT.max_json_string_value_length,
             report,
         ),
-        max_json_object_entry_count: limit(
+        max_json_object_entry_count: take_limit(
             section,
             MAX_JSON_OBJECT_ENTRY_COUNT,
             DEFAULT.max_json_object_entry_count,
             report,
         ),
-        max_json_array_element_count: limit(
+        max_json_array_element_count: take_limit(
             section,
             MAX_JSON_ARRAY_ELEMENT_COUNT,
             DEFAULT.max_json_array_element_count,
             report,
         ),
-        max_json_token: limit(section, MAX_JSON_TOKEN, DEFAULT.max_json_token, report),
-        max_request_json_strings: limit(
+        max_json_token: take_limit(section, MAX_JSON_TOKEN, DEFAULT.max_json_token, report),
+        max_request_json_strings: take_limit(
             section,
             MAX_REQUEST_JSON_STRINGS,
             DEFAULT.max_request_json_strings,
             report,
         ),
-        max_request_json_memory: limit(
+        max_request_json_memory: take_limit(
             section,
             MAX_REQUEST_JSON_MEMORY,
             DEFAULT.max_request_json_memory,
@@ -66,11 +69,11 @@ pub(super) fn take(section: &mut Section, report: &mut Report) -> JsonLimits {
 }
 
 /// Zero is the default, and a negative number is no limit.
-fn limit(
-    section: &mut Section,
+fn take_limit(
+    section: &mut ConfigSection,
     setting: Setting<impl Copy>,
     default: usize,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> usize {
     let key = setting.key;
     let Some(text) = section.take_string(setting, report) else {
@@ -80,8 +83,8 @@ fn limit(
         Ok(0) => default,
         Ok(limit) => usize::try_from(limit).unwrap_or(usize::MAX),
         Err(_) => {
-            report.problem(
-                &text.at,
+            report.add_error(
+                &text.origin,
                 format!("{}: {key} must be a whole number", section.title),
             );
             default

@@ -7,8 +7,8 @@ use std::path::Path;
 use strongroom_seal::hsm::managed::Library;
 
 use super::{
-    report::Report,
-    section::Section,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
 };
 
@@ -25,40 +25,44 @@ settings! {
 }
 
 /// In the data directory. If it changes, refused PINs are forgotten.
-const GUARDS: &str = "kms-pin-guards";
+const PIN_GUARD_DIR: &str = "kms-pin-guards";
 
 /// All libraries. `data_dir`: `None` if there is none that lasts.
-pub(super) fn check(
-    top: &mut Section,
+pub(super) fn parse_stanzas(
+    top: &mut ConfigSection,
     data_dir: Option<&Path>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> Vec<Library> {
     let mut libraries: Vec<Library> = Vec::new();
     for block in top.take_labelled("kms_library", report) {
         let title = format!("kms_library {:?}", block.label);
-        let mut section = top.inner(title, block.at, block.entries);
-        let checked = match library(&mut section, data_dir, report) {
+        let mut section = top.subsection(title, block.origin, block.entries);
+        let parsed = match parse_library(&mut section, data_dir, report) {
             _ if block.label != "pkcs11" => {
                 Err("the only supported kms_library type is \"pkcs11\"")
             }
-            Ok(new) if libraries.iter().any(|known| known.name == new.name) => {
+            Ok(candidate)
+                if libraries
+                    .iter()
+                    .any(|existing| existing.name == candidate.name) =>
+            {
                 Err("another kms_library has this name")
             }
-            checked => checked,
+            parsed => parsed,
         };
-        match checked {
+        match parsed {
             Ok(library) => libraries.push(library),
-            Err(why) => report.problem(&section.at, why),
+            Err(reason) => report.add_error(&section.origin, reason),
         }
         section.finish(&[], report);
     }
     libraries
 }
 
-fn library(
-    section: &mut Section,
+fn parse_library(
+    section: &mut ConfigSection,
     data_dir: Option<&Path>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> Result<Library, &'static str> {
     let name = section
         .take_string(NAME, report)
@@ -68,20 +72,20 @@ fn library(
         .filter(|path| path.value.contains('/'));
     let module_parameters = section.take_string(MODULE_PARAMETERS, report);
     let max_parallel = section.take_number(MAX_PARALLEL, 1..=64, report);
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let name = name
-        .filter(|name| name.chars().all(is_plain))
+        .filter(|name| name.chars().all(is_allowed))
         .ok_or("kms_library needs a name of letters, digits, '-' and '_'")?;
     let path = path.ok_or("kms_library needs library, the absolute path of a PKCS#11 module")?;
     let data_dir = data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
     Ok(Library {
-        guards: data_dir.join(GUARDS).join(&name),
+        guards: data_dir.join(PIN_GUARD_DIR).join(&name),
         data_dir: data_dir.to_owned(),
         name,
         path: path.value.into(),
         module_parameters: module_parameters.map(|text| text.value),
         max_parallel: max_parallel
-            .and_then(|most| most.try_into().ok())
+            .and_then(|limit| limit.try_into().ok())
             .unwrap_or(MAX_PARALLEL.default),
     })
 }

@@ -29,9 +29,9 @@ mod config;
 pub mod discovery;
 mod entropy;
 mod google_seal;
+mod ignored_settings;
 mod json_limits;
 mod kms;
-mod known;
 mod listener;
 mod load;
 mod log;
@@ -40,8 +40,8 @@ pub mod pem;
 mod pkcs11_seal;
 mod pkcs11_settings;
 mod pkcs11_uri;
-mod public;
 mod report;
+mod sanitized;
 mod seal;
 mod seal_reader;
 mod seals;
@@ -66,14 +66,14 @@ mod tests;
 
 pub use self::{
     addresses::without_path,
-    config::Config,
-    load::{Loaded, load, load_development},
+    config::ServerConfig,
+    load::{LoadedConfig, load, load_development},
     model::*,
-    report::{ConfigError, Finding},
-    seals::{NamedSeal, Seals},
-    source_seal::source_seal,
-    telemetry::Telemetry,
-    transit_seal::TransitSeal,
-    unix_listener::{SocketFile, UnixListener},
+    report::{ConfigDiagnostic, ServerConfigError},
+    seals::{NamedSealSettings, SealStanzas},
+    source_seal::load_source_seal,
+    telemetry::TelemetryConfig,
+    transit_seal::TransitSealConfig,
+    unix_listener::{SocketFile, UnixListenerConfig},
     values::parse_duration,
 };

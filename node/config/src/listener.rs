@@ -8,14 +8,15 @@ use std::{
 
 use http::HeaderName;
 use ipnet::IpNet;
-use strongroom_core::{ForwardedFor, SharesSuffice};
+use strongroom_core::{ForwardedFor, UnauthenticatedShareAccess};
 
 use super::{
-    ClientAuth, HttpTimeouts, Listener, ListenerTls, Proxies, TlsVersion, UnixListener,
-    addresses::{bind_address, expanded},
-    known, pem,
-    report::{Origin, Report},
-    section::{Labelled, Located, Section},
+    HttpTimeouts, ListenerConfig, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion,
+    UnixListenerConfig,
+    addresses::{expand_and_parse, parse_bind_address},
+    ignored_settings, pem,
+    report::{ConfigReport, SettingOrigin},
+    section::{ConfigSection, LabelledBlock, WithOrigin},
     setting::{Setting, settings},
     unix_listener,
     values::parse_signed,
@@ -87,40 +88,46 @@ settings! {
 }
 
 /// Load balancers in a row; more is a mistake.
-const MAX_HOPS: u64 = 100;
+const MAX_HOP_SKIPS: u64 = 100;
 
 /// Every listener; none at all, or one address twice, is a mistake.
-pub(super) fn check_all(
-    top: &mut Section,
-    report: &mut Report,
-) -> (Vec<Listener>, Vec<UnixListener>) {
+pub(super) fn parse_stanzas(
+    top: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> (Vec<ListenerConfig>, Vec<UnixListenerConfig>) {
     let blocks = top.take_labelled("listener", report);
     if blocks.is_empty() {
-        report.problem(&Origin::Whole, "no listener \"tcp\" is configured");
+        report.add_error(
+            &SettingOrigin::Unlocated,
+            "no listener \"tcp\" is configured",
+        );
     }
-    let mut listeners: Vec<Listener> = Vec::new();
-    let mut sockets: Vec<UnixListener> = Vec::new();
+    let mut listeners: Vec<ListenerConfig> = Vec::new();
+    let mut unix_listeners: Vec<UnixListenerConfig> = Vec::new();
     for block in blocks {
-        let at = block.at.clone();
+        let origin = block.origin.clone();
         if block.label == "unix" {
-            let unix = check_unix(top, block, report);
+            let unix = parse_unix_listener(top, block, report);
             let path = &unix.socket.path;
-            if sockets.iter().any(|earlier| earlier.socket.path == *path) {
-                report.problem(
-                    &at,
+            if unix_listeners
+                .iter()
+                .any(|earlier| earlier.socket.path == *path)
+            {
+                report.add_error(
+                    &origin,
                     format!("{} is used by more than one listener", path.display()),
                 );
             }
-            sockets.push(unix);
+            unix_listeners.push(unix);
             continue;
         }
-        let Some(listener) = check(top, block, report) else {
+        let Some(listener) = parse_tcp_listener(top, block, report) else {
             continue;
         };
         for earlier in &listeners {
             if earlier.address == listener.address {
-                report.problem(
-                    &at,
+                report.add_error(
+                    &origin,
                     format!("{} is used by more than one listener", listener.address),
                 );
             }
@@ -132,8 +139,8 @@ pub(super) fn check_all(
             .iter()
             .any(|other| other.address == listener.cluster_address)
         {
-            report.problem(
-                &Origin::Whole,
+            report.add_error(
+                &SettingOrigin::Unlocated,
                 format!(
                     "{} is used as both address and cluster_address",
                     listener.cluster_address
@@ -141,21 +148,25 @@ pub(super) fn check_all(
             );
         }
     }
-    if listeners.is_empty() && !sockets.is_empty() && report.problems.is_empty() {
-        let what = "without a listener \"tcp\" no other node can reach this one";
-        report.warn(&Origin::Whole, what);
+    if listeners.is_empty() && !unix_listeners.is_empty() && report.errors.is_empty() {
+        let message = "without a listener \"tcp\" no other node can reach this one";
+        report.add_warning(&SettingOrigin::Unlocated, message);
     }
-    (listeners, sockets)
+    (listeners, unix_listeners)
 }
 
-fn check_unix(top: &Section, block: Labelled, report: &mut Report) -> UnixListener {
-    let mut section = top.inner("listener \"unix\"", block.at, block.entries);
-    let socket = unix_listener::socket_file(&mut section, report);
+fn parse_unix_listener(
+    top: &ConfigSection,
+    block: LabelledBlock,
+    report: &mut ConfigReport,
+) -> UnixListenerConfig {
+    let mut section = top.subsection("listener \"unix\"", block.origin, block.entries);
+    let socket = unix_listener::take_socket_file(&mut section, report);
     section.take_flag(TLS_DISABLE, report);
     section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
     if section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
-        let what = "has no TLS, so it cannot require client certificates";
-        report.problem(&section.at, format!("{} {what}", section.title));
+        let message = "has no TLS, so it cannot require client certificates";
+        report.add_error(&section.origin, format!("{} {message}", section.title));
     }
     for key in [
         CLUSTER_ADDRESS.key,
@@ -167,19 +178,23 @@ fn check_unix(top: &Section, block: Labelled, report: &mut Report) -> UnixListen
         TLS_MAX_VERSION.key,
     ] {
         for entry in section.take_all(key) {
-            let what = "has no effect: a Unix socket has no TLS and no cluster port";
-            report.warn(&entry.at, format!("{}: {key} {what}", section.title));
+            let message = "has no effect: a Unix socket has no TLS and no cluster port";
+            report.add_warning(&entry.origin, format!("{}: {key} {message}", section.title));
         }
     }
-    let address = SocketAddr::new(UnixListener::CLIENT, 0);
-    let http = http(section, address, true, report);
-    UnixListener { socket, http }
+    let address = SocketAddr::new(UnixListenerConfig::CLIENT_IP, 0);
+    let http = parse_http_settings(section, address, true, report);
+    UnixListenerConfig { socket, http }
 }
 
-fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener> {
+fn parse_tcp_listener(
+    top: &ConfigSection,
+    block: LabelledBlock,
+    report: &mut ConfigReport,
+) -> Option<ListenerConfig> {
     if block.label != "tcp" {
-        report.problem(
-            &block.at,
+        report.add_error(
+            &block.origin,
             format!(
                 "listener {:?} is not supported; use listener \"tcp\" or \"unix\"",
                 block.label
@@ -187,21 +202,26 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         );
         return None;
     }
-    let mut section = top.inner("listener \"tcp\"", block.at, block.entries);
-    let address = address(&mut section, report);
-    let given_cluster = address_setting(&mut section, CLUSTER_ADDRESS, report);
-    let tls = tls(&mut section, report);
-    let at = section.at.clone();
-    let bound = address.unwrap_or(ADDRESS.default);
-    let listener = http(section, bound, bound.ip().is_loopback(), report);
+    let mut section = top.subsection("listener \"tcp\"", block.origin, block.entries);
+    let address = take_api_address(&mut section, report);
+    let configured_cluster_address = take_bind_address(&mut section, CLUSTER_ADDRESS, report);
+    let tls = take_tls(&mut section, report);
+    let origin = section.origin.clone();
+    let listen_address = address.unwrap_or(ADDRESS.default);
+    let listener = parse_http_settings(
+        section,
+        listen_address,
+        listen_address.ip().is_loopback(),
+        report,
+    );
 
     let address = address?;
-    let cluster_address = match given_cluster {
-        Given::Value(cluster) => cluster,
-        Given::Absent => next_port(address, &at, report)?,
-        Given::Wrong => return None,
+    let cluster_address = match configured_cluster_address {
+        SettingState::Value(cluster) => cluster,
+        SettingState::Absent => default_cluster_address(address, &origin, report)?,
+        SettingState::Invalid => return None,
     };
-    Some(Listener {
+    Some(ListenerConfig {
         cluster_address,
         tls: tls?,
         ..listener
@@ -209,40 +229,44 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
 }
 
 /// Takes the rest of `section`: a listener at `address` without TLS. `is_local`: only this machine can connect to it.
-fn http(
-    mut section: Section,
+fn parse_http_settings(
+    mut section: ConfigSection,
     address: SocketAddr,
     is_local: bool,
-    report: &mut Report,
-) -> Listener {
-    let max_request_size = request_size(&mut section, report);
-    let json_limits = super::json_limits::take(&mut section, report);
-    let max_request_duration =
-        timeout(&mut section, MAX_REQUEST_DURATION, report).unwrap_or(MAX_REQUEST_DURATION.default);
+    report: &mut ConfigReport,
+) -> ListenerConfig {
+    let max_request_size = take_max_request_size(&mut section, report);
+    let json_limits = super::json_limits::take_json_limits(&mut section, report);
+    let max_request_duration = take_timeout(&mut section, MAX_REQUEST_DURATION, report)
+        .unwrap_or(MAX_REQUEST_DURATION.default);
     let timeouts = HttpTimeouts {
-        read_header: timeout(&mut section, HTTP_READ_HEADER_TIMEOUT, report)
+        read_header: take_timeout(&mut section, HTTP_READ_HEADER_TIMEOUT, report)
             .unwrap_or(HTTP_READ_HEADER_TIMEOUT.default),
-        idle: timeout(&mut section, HTTP_IDLE_TIMEOUT, report).unwrap_or(HTTP_IDLE_TIMEOUT.default),
-        read: timeout(&mut section, HTTP_READ_TIMEOUT, report),
-        write: timeout(&mut section, HTTP_WRITE_TIMEOUT, report),
+        idle: take_timeout(&mut section, HTTP_IDLE_TIMEOUT, report)
+            .unwrap_or(HTTP_IDLE_TIMEOUT.default),
+        read: take_timeout(&mut section, HTTP_READ_TIMEOUT, report),
+        write: take_timeout(&mut section, HTTP_WRITE_TIMEOUT, report),
     };
-    let forwarded_for = forwarded_for(&mut section, report);
-    let proxies = proxies(&mut section, report);
-    let metrics = super::telemetry::listener(&mut section, report);
-    let closed = [
+    let forwarded_for = take_forwarded_for(&mut section, report);
+    let proxy_protocol = take_proxy_protocol(&mut section, report);
+    let metrics = super::telemetry::take_metrics_access(&mut section, report);
+    let requires_token = [
         DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
-    .map(|option| section.take_bool(option, report));
+    .map(|setting| section.take_bool(setting, report));
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
-    section.finish(known::LISTENER, report);
+    section.finish(ignored_settings::LISTENER, report);
 
     // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
     // owners of the shares.
-    let balanced = proxies.is_some() || !forwarded_for.authorized_addrs.is_empty();
-    let local = is_local && !balanced;
-    let [for_root_token, for_rekey] = closed.map(|closed| closed.map_or(local, |closed| !closed));
-    Listener {
+    let is_behind_load_balancer =
+        proxy_protocol.is_some() || !forwarded_for.authorized_addrs.is_empty();
+    let has_only_local_clients = is_local && !is_behind_load_balancer;
+    let [for_root_token, for_rekey] = requires_token.map(|requires_token| {
+        requires_token.map_or(has_only_local_clients, |requires_token| !requires_token)
+    });
+    ListenerConfig {
         address,
         cluster_address: address,
         tls: None,
@@ -250,65 +274,69 @@ fn http(
         json_limits,
         max_request_duration,
         timeouts,
-        metrics,
+        metrics_access: metrics,
         hides_replication_status: hides_replication_status.unwrap_or_default(),
-        shares_suffice: SharesSuffice {
+        unauthenticated_recovery: UnauthenticatedShareAccess {
             for_root_token,
             for_rekey,
         },
         forwarded_for,
-        proxies,
+        proxy_protocol,
     }
 }
 
 /// As in Vault, zero is the same as no value.
-fn timeout(
-    section: &mut Section,
+fn take_timeout(
+    section: &mut ConfigSection,
     setting: Setting<impl Copy>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> Option<Duration> {
-    let found = section.take_duration(setting, report)?;
-    (!found.value.is_zero()).then_some(found.value)
+    let configured = section.take_duration(setting, report)?;
+    (!configured.value.is_zero()).then_some(configured.value)
 }
 
 /// A setting that may be absent, or there and wrong (and reported).
-enum Given<T> {
+enum SettingState<T> {
     Absent,
-    Wrong,
+    Invalid,
     Value(T),
 }
 
-fn address_setting(
-    section: &mut Section,
+fn take_bind_address(
+    section: &mut ConfigSection,
     setting: Setting<impl Copy>,
-    report: &mut Report,
-) -> Given<SocketAddr> {
+    report: &mut ConfigReport,
+) -> SettingState<SocketAddr> {
     let key = setting.key;
     let Some(text) = section.take_string(setting, report) else {
-        return Given::Absent;
+        return SettingState::Absent;
     };
-    match expanded(&text.value, bind_address) {
-        Ok(address) => Given::Value(address),
-        Err(why) => {
-            report.problem(&text.at, format!("{}: {key} {why}", section.title));
-            Given::Wrong
+    match expand_and_parse(&text.value, parse_bind_address) {
+        Ok(address) => SettingState::Value(address),
+        Err(reason) => {
+            report.add_error(&text.origin, format!("{}: {key} {reason}", section.title));
+            SettingState::Invalid
         }
     }
 }
 
-fn address(section: &mut Section, report: &mut Report) -> Option<SocketAddr> {
-    match address_setting(section, ADDRESS, report) {
-        Given::Value(address) => Some(address),
-        Given::Absent => Some(ADDRESS.default),
-        Given::Wrong => None,
+fn take_api_address(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<SocketAddr> {
+    match take_bind_address(section, ADDRESS, report) {
+        SettingState::Value(address) => Some(address),
+        SettingState::Absent => Some(ADDRESS.default),
+        SettingState::Invalid => None,
     }
 }
 
-fn next_port(address: SocketAddr, at: &Origin, report: &mut Report) -> Option<SocketAddr> {
+fn default_cluster_address(
+    address: SocketAddr,
+    origin: &SettingOrigin,
+    report: &mut ConfigReport,
+) -> Option<SocketAddr> {
     let port = address.port().checked_add(1);
     if port.is_none() {
-        report.problem(
-            at,
+        report.add_error(
+            origin,
             "listener \"tcp\": cluster_address must be set: address uses the highest port, so no default can be derived",
         );
     }
@@ -316,7 +344,7 @@ fn next_port(address: SocketAddr, at: &Origin, report: &mut Report) -> Option<So
 }
 
 /// Zero is the default, a negative number is no limit: as in Vault.
-fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
+fn take_max_request_size(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<usize> {
     let Some(text) = section.take_string(MAX_REQUEST_SIZE, report) else {
         return Some(MAX_REQUEST_SIZE.default);
     };
@@ -325,8 +353,8 @@ fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
         Some(size) if size < 0 => None,
         Some(size) => Some(usize::try_from(size).unwrap_or(usize::MAX)),
         None => {
-            report.problem(
-                &text.at,
+            report.add_error(
+                &text.origin,
                 format!(
                     "{}: max_request_size must be a number of bytes",
                     section.title
@@ -338,13 +366,17 @@ fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
 }
 
 /// Addresses and networks, as `10.0.0.1` or `10.0.0.0/8`.
-fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec<IpNet> {
+fn take_networks(
+    section: &mut ConfigSection,
+    setting: Setting,
+    report: &mut ConfigReport,
+) -> Vec<IpNet> {
     let mut networks = Vec::new();
     for text in section.take_list(setting, report) {
-        match network(&text.value) {
+        match parse_network(&text.value) {
             Some(network) => networks.push(network),
-            None => report.problem(
-                &text.at,
+            None => report.add_error(
+                &text.origin,
                 format!(
                     "{}: {}: {:?} is not an IP address or a CIDR block such as 10.0.0.0/8",
                     section.title, setting.key, text.value
@@ -356,56 +388,61 @@ fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec
 }
 
 /// As in Vault, a port is taken and ignored. `@` is whoever connects to a Unix socket.
-fn network(text: &str) -> Option<IpNet> {
+fn parse_network(text: &str) -> Option<IpNet> {
     if text == "@" {
-        return Some(UnixListener::CLIENT.into());
+        return Some(UnixListenerConfig::CLIENT_IP.into());
     }
-    let bracketed = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    strongroom_kit::addresses::block(bracketed.unwrap_or(text))
+    let bracketed = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    strongroom_kit::addresses::parse_cidr(bracketed.unwrap_or(text))
         .or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip().into()))
 }
 
 /// The header in which load balancers hand certificates on. How they write them shows, so that decoders need not be named.
-fn client_cert_header(section: &mut Section, report: &mut Report) -> Option<HeaderName> {
+fn take_client_cert_header(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> Option<HeaderName> {
     let setting = X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS;
     if let Some(decoders) = section.take_string(setting, report) {
         let mut names = decoders.value.split(',').map(str::trim);
         if !names.all(|name| ["", "BASE64", "DER", "URL"].contains(&name)) {
-            let what = format!(
+            let message = format!(
                 "{}: {}: expected BASE64, DER, URL",
                 section.title, setting.key
             );
-            report.problem(&decoders.at, what);
+            report.add_error(&decoders.origin, message);
         }
     }
     let name = section.take_string(X_FORWARDED_FOR_CLIENT_CERT_HEADER, report)?;
     let header = HeaderName::from_bytes(name.value.as_bytes());
     if header.is_err() {
-        let what = format!(
+        let message = format!(
             "{}: x_forwarded_for_client_cert_header is not a valid header name",
             section.title
         );
-        report.problem(&name.at, what);
+        report.add_error(&name.origin, message);
     }
     header.ok()
 }
 
 /// Whose `X-Forwarded-For` is believed. As in Vault's code, nothing is refused unless that is asked for (its documentation says
 /// otherwise).
-fn forwarded_for(section: &mut Section, report: &mut Report) -> ForwardedFor {
+fn take_forwarded_for(section: &mut ConfigSection, report: &mut ConfigReport) -> ForwardedFor {
     let settings = ForwardedFor {
-        authorized_addrs: networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
+        authorized_addrs: take_networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
         hop_skips: section
-            .take_number(X_FORWARDED_FOR_HOP_SKIPS, 0..=MAX_HOPS, report)
+            .take_number(X_FORWARDED_FOR_HOP_SKIPS, 0..=MAX_HOP_SKIPS, report)
             .and_then(|skips| usize::try_from(skips).ok())
             .unwrap_or(X_FORWARDED_FOR_HOP_SKIPS.default),
         reject_not_authorized: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED, report),
         reject_not_present: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_PRESENT, report),
-        client_cert_header: client_cert_header(section, report),
+        client_cert_header: take_client_cert_header(section, report),
     };
     if settings.authorized_addrs.is_empty() && settings != ForwardedFor::default() {
-        report.warn(
-            &section.at,
+        report.add_warning(
+            &section.origin,
             format!(
                 "{}: x_forwarded_for_* has no effect without x_forwarded_for_authorized_addrs",
                 section.title
@@ -416,12 +453,15 @@ fn forwarded_for(section: &mut Section, report: &mut Report) -> ForwardedFor {
 }
 
 /// Who may speak the PROXY protocol.
-fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
-    let addresses = networks(section, PROXY_PROTOCOL_AUTHORIZED_ADDRS, report);
+fn take_proxy_protocol(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> Option<ProxyProtocolPolicy> {
+    let addresses = take_networks(section, PROXY_PROTOCOL_AUTHORIZED_ADDRS, report);
     let Some(behavior) = section.take_string(PROXY_PROTOCOL_BEHAVIOR, report) else {
         if !addresses.is_empty() {
-            report.warn(
-                &section.at,
+            report.add_warning(
+                &section.origin,
                 format!(
                     "{}: proxy_protocol_authorized_addrs has no effect without proxy_protocol_behavior",
                     section.title
@@ -430,13 +470,13 @@ fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
         }
         return None;
     };
-    let only = match behavior.value.as_str() {
-        "use_always" => return Some(Proxies::Everybody),
+    let deny_unauthorized = match behavior.value.as_str() {
+        "use_always" => return Some(ProxyProtocolPolicy::UseAlways),
         "allow_authorized" => false,
         "deny_unauthorized" => true,
         _ => {
-            report.problem(
-                &behavior.at,
+            report.add_error(
+                &behavior.origin,
                 format!(
                     "{}: proxy_protocol_behavior must be use_always, allow_authorized or deny_unauthorized",
                     section.title
@@ -446,30 +486,33 @@ fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
         }
     };
     if addresses.is_empty() {
-        report.problem(
-            &behavior.at,
+        report.add_error(
+            &behavior.origin,
             format!(
                 "{}: proxy_protocol_behavior = {:?} needs proxy_protocol_authorized_addrs",
                 section.title, behavior.value
             ),
         );
     }
-    Some(Proxies::At { addresses, only })
+    Some(ProxyProtocolPolicy::Authorized {
+        addresses,
+        deny_unauthorized,
+    })
 }
 
 /// `Some(None)`: plain HTTP, on purpose. `None`: wrong, and reported.
 #[expect(clippy::option_option, reason = "wrong, off and on are three things")]
-fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>> {
-    let problems_before = report.problems.len();
+fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Option<ListenerTls>> {
+    let initial_error_count = report.errors.len();
     let disabled = section.take_flag(TLS_DISABLE, report);
-    let unclear = report.problems.len() > problems_before;
-    let cert_file = file(section, TLS_CERT_FILE, report);
-    let key_file = file(section, TLS_KEY_FILE, report);
-    let min = version(section, TLS_MIN_VERSION, report);
-    let max = version(section, TLS_MAX_VERSION, report);
-    let client_auth = client_auth(section, disabled, report);
+    let is_tls_disable_invalid = report.errors.len() > initial_error_count;
+    let cert_file = take_path(section, TLS_CERT_FILE, report);
+    let key_file = take_path(section, TLS_KEY_FILE, report);
+    let min = take_tls_version(section, TLS_MIN_VERSION, report);
+    let max = take_tls_version(section, TLS_MAX_VERSION, report);
+    let client_auth = take_client_auth(section, disabled, report);
     if disabled {
-        return (report.problems.len() == problems_before).then_some(None);
+        return (report.errors.len() == initial_error_count).then_some(None);
     }
     let max_version = max
         .as_ref()
@@ -478,21 +521,21 @@ fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>
     if let Some(max) = max
         && max.value < min_version
     {
-        report.problem(
-            &max.at,
+        report.add_error(
+            &max.origin,
             format!(
                 "{}: tls_max_version is below tls_min_version",
                 section.title
             ),
         );
     }
-    for (name, given) in [
+    for (name, path) in [
         (TLS_CERT_FILE.key, &cert_file),
         (TLS_KEY_FILE.key, &key_file),
     ] {
-        if given.is_none() && !unclear {
-            report.problem(
-                &section.at,
+        if path.is_none() && !is_tls_disable_invalid {
+            report.add_error(
+                &section.origin,
                 format!(
                     "{}: {name} must be set (or tls_disable = true)",
                     section.title
@@ -501,10 +544,13 @@ fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>
         }
     }
     let (cert_file, key_file) = (cert_file?, key_file?);
-    if let Err(problems) = pem::pair(&cert_file.value, &key_file.value) {
-        for (problem, at) in [(problems.cert, &cert_file.at), (problems.key, &key_file.at)] {
-            if let Some(problem) = problem {
-                report.problem(at, format!("{}: {problem}", section.title));
+    if let Err(errors) = pem::load_key_pair(&cert_file.value, &key_file.value) {
+        for (error, origin) in [
+            (errors.cert, &cert_file.origin),
+            (errors.key, &key_file.origin),
+        ] {
+            if let Some(error) = error {
+                report.add_error(origin, format!("{}: {error}", section.title));
             }
         }
     }
@@ -515,28 +561,32 @@ fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>
         max_version,
         client_auth,
     };
-    (report.problems.len() == problems_before).then_some(Some(tls))
+    (report.errors.len() == initial_error_count).then_some(Some(tls))
 }
 
-fn file(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Located<PathBuf>> {
+fn take_path(
+    section: &mut ConfigSection,
+    setting: Setting,
+    report: &mut ConfigReport,
+) -> Option<WithOrigin<PathBuf>> {
     section
         .take_string(setting, report)
-        .map(|path| Located::new(PathBuf::from(path.value), path.at))
+        .map(|path| WithOrigin::new(PathBuf::from(path.value), path.origin))
 }
 
-fn version(
-    section: &mut Section,
+fn take_tls_version(
+    section: &mut ConfigSection,
     setting: Setting<TlsVersion>,
-    report: &mut Report,
-) -> Option<Located<TlsVersion>> {
+    report: &mut ConfigReport,
+) -> Option<WithOrigin<TlsVersion>> {
     let key = setting.key;
     let text = section.take_string(setting, report)?;
     let version = match text.value.as_str() {
         "tls12" => TlsVersion::Tls12,
         "tls13" => TlsVersion::Tls13,
         "tls10" | "tls11" => {
-            report.problem(
-                &text.at,
+            report.add_error(
+                &text.origin,
                 format!(
                     "{}: {key}: TLS 1.0 and 1.1 are not supported",
                     section.title
@@ -545,60 +595,64 @@ fn version(
             return None;
         }
         _ => {
-            report.problem(
-                &text.at,
+            report.add_error(
+                &text.origin,
                 format!("{}: {key} must be tls12 or tls13", section.title),
             );
             return None;
         }
     };
-    Some(Located::new(version, text.at))
+    Some(WithOrigin::new(version, text.origin))
 }
 
-fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -> ClientAuth {
+fn take_client_auth(
+    section: &mut ConfigSection,
+    tls_disabled: bool,
+    report: &mut ConfigReport,
+) -> TlsClientAuth {
     let required = section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
-    let if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
-    let off = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
-    let ca = file(section, TLS_CLIENT_CA_FILE, report);
+    let verify_if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
+    let client_certs_disabled = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    let ca = take_path(section, TLS_CLIENT_CA_FILE, report);
     if tls_disabled {
-        return ClientAuth::Off;
+        return TlsClientAuth::Off;
     }
-    let verifying = if required {
+    let verifying_setting = if required {
         Some(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT.key)
     } else {
-        (if_given == Some(true)).then_some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
+        (verify_if_given == Some(true)).then_some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
     };
-    if off && let Some(key) = verifying {
-        report.problem(
-            &section.at,
+    if client_certs_disabled && let Some(key) = verifying_setting {
+        report.add_error(
+            &section.origin,
             format!(
                 "{}: {key} and tls_disable_client_certs are mutually exclusive",
                 section.title
             ),
         );
-        return ClientAuth::Off;
+        return TlsClientAuth::Off;
     }
     if let Some(ca) = &ca
-        && let Err(problem) = pem::client_verifier(&ca.value)
+        && let Err(error) = pem::load_client_verifier(&ca.value)
     {
-        report.problem(&ca.at, format!("{}: {problem}", section.title));
+        report.add_error(&ca.origin, format!("{}: {error}", section.title));
     }
-    match (ca, verifying) {
-        (Some(ca), Some(_)) if required => ClientAuth::Required { ca_file: ca.value },
-        (Some(ca), Some(_)) => ClientAuth::Optional { ca_file: ca.value },
+    match (ca, verifying_setting) {
+        (Some(ca), Some(_)) if required => TlsClientAuth::Required { ca_file: ca.value },
+        (Some(ca), Some(_)) => TlsClientAuth::VerifiedIfGiven { ca_file: ca.value },
         (None, Some(key)) => {
-            let what = format!("{}: {key} needs tls_client_ca_file", section.title);
-            report.problem(&section.at, what);
-            ClientAuth::Off
+            let message = format!("{}: {key} needs tls_client_ca_file", section.title);
+            report.add_error(&section.origin, message);
+            TlsClientAuth::Off
         }
-        (_, None) if off => ClientAuth::Off,
-        (Some(ca), None) if if_given.is_none() => {
+        (_, None) if client_certs_disabled => TlsClientAuth::Off,
+        (Some(ca), None) if verify_if_given.is_none() => {
             // Version 0.2.0 verified certificates here, which may have kept some roles of the cert auth method off this listener.
-            let what = "tls_client_ca_file alone has no effect; to reject certificates of other CAs, set \
+            let message = "tls_client_ca_file alone has no effect; to reject certificates of other CAs, set \
                         tls_verify_client_cert_if_given or tls_require_and_verify_client_cert";
-            report.warn(&ca.at, format!("{}: {what}", section.title));
-            ClientAuth::Asked
+            report.add_warning(&ca.origin, format!("{}: {message}", section.title));
+            TlsClientAuth::Requested
         }
-        (_, None) => ClientAuth::Asked,
+        (_, None) => TlsClientAuth::Requested,
     }
 }

@@ -10,42 +10,45 @@ use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
 use super::{
-    Config, ConfigError,
-    check::check,
-    report::{Finding, Origin, Report, Warning},
-    syntax::{self, Entry, Source},
+    ServerConfig, ServerConfigError,
+    check::build_config,
+    report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SettingOrigin},
+    syntax::{self, ConfigEntry, ConfigSource},
 };
 
 /// What messages call the settings of a development server.
-const DEVELOPMENT: &str = "-dev";
+const DEV_SOURCE_NAME: &str = "-dev";
 /// Files larger than this are no configuration.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Settings of which every file adds its own; of all others the last file's counts.
-const ADDED_UP: &[&str] = &["listener", "seal"];
+const REPEATABLE_STANZAS: &[&str] = &["listener", "seal"];
 
 /// A configuration that a node can start with.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The configuration.
-    pub config: Config,
+    pub config: ServerConfig,
     /// What was odd.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<ConfigWarning>,
 }
 
 /// Reads and checks `paths`: files, or directories of which all `*.hcl` and `*.json` are taken in order of name.
 ///
 /// # Errors
 /// Every mistake at once.
-pub fn load(paths: &[PathBuf], environment: &Environment) -> Result<Loaded, ConfigError> {
-    let mut report = Report::default();
+pub fn load(
+    paths: &[PathBuf],
+    environment: &Environment,
+) -> Result<LoadedConfig, ServerConfigError> {
+    let mut report = ConfigReport::default();
     if paths.is_empty() {
-        report.problem(
-            &Origin::Whole,
+        report.add_error(
+            &SettingOrigin::Unlocated,
             "no configuration file was specified; use -config=FILE",
         );
     }
-    let mut loaded = add_files(Vec::new(), paths, environment, report)?;
+    let mut loaded = merge_and_validate(Vec::new(), paths, environment, report)?;
     loaded.config.paths = paths.to_vec();
     Ok(loaded)
 }
@@ -58,111 +61,117 @@ pub fn load_development(
     settings: &str,
     paths: &[PathBuf],
     environment: &Environment,
-) -> Result<Loaded, ConfigError> {
-    let source = Source {
-        order: 0,
-        name: DEVELOPMENT.into(),
+) -> Result<LoadedConfig, ServerConfigError> {
+    let source = ConfigSource {
+        file_index: 0,
+        name: DEV_SOURCE_NAME.into(),
         text: settings,
     };
-    let mut report = Report::default();
+    let mut report = ConfigReport::default();
     let entries = syntax::parse(&source, &mut report);
-    let mut loaded = add_files(entries, paths, environment, report)?;
-    if !loaded.config.storage.temporary {
-        let what = "dev mode does not persist data: remove the storage stanza, or omit -dev";
-        return Err(ConfigError {
-            problems: vec![Finding {
-                origin: Origin::Whole,
-                what: what.to_owned(),
+    let mut loaded = merge_and_validate(entries, paths, environment, report)?;
+    if !loaded.config.storage.is_temporary {
+        let message = "dev mode does not persist data: remove the storage stanza, or omit -dev";
+        return Err(ServerConfigError {
+            errors: vec![ConfigDiagnostic {
+                origin: SettingOrigin::Unlocated,
+                message: message.to_owned(),
             }],
             warnings: loaded.warnings,
         });
     }
     // What it warns of is what was asked for, and the server's output says it.
     loaded.warnings.retain(
-        |warning| !matches!(&warning.origin, Origin::Place { file, .. } if **file == *DEVELOPMENT),
+        |warning| !matches!(&warning.origin, SettingOrigin::File { file, .. } if **file == *DEV_SOURCE_NAME),
     );
     Ok(loaded)
 }
 
-fn add_files(
-    mut merged: Vec<Entry>,
+fn merge_and_validate(
+    mut merged: Vec<ConfigEntry>,
     paths: &[PathBuf],
     environment: &Environment,
-    mut report: Report,
-) -> Result<Loaded, ConfigError> {
-    for (order, path) in expand(paths, &mut report).iter().enumerate() {
-        if let Some(entries) = read(order, path, &mut report) {
+    mut report: ConfigReport,
+) -> Result<LoadedConfig, ServerConfigError> {
+    for (file_index, path) in list_config_files(paths, &mut report).iter().enumerate() {
+        if let Some(entries) = parse_file(file_index, path, &mut report) {
             merge(&mut merged, entries);
         }
     }
     // A file that could not be read would make everything in it look missing.
-    if !report.problems.is_empty() && merged.is_empty() {
-        return Err(failed(report));
+    if !report.errors.is_empty() && merged.is_empty() {
+        return Err(into_error(report));
     }
-    let config = check(merged, environment, &mut report);
+    let config = build_config(merged, environment, &mut report);
     match config {
-        Some(config) if report.problems.is_empty() => {
+        Some(config) if report.errors.is_empty() => {
             report.sort();
-            Ok(Loaded {
+            Ok(LoadedConfig {
                 config,
                 warnings: report.warnings,
             })
         }
-        _ => Err(failed(report)),
+        _ => Err(into_error(report)),
     }
 }
 
 /// The entries of a file or directory, unchecked.
-pub(super) fn entries_of(path: &Path, report: &mut Report) -> Vec<Entry> {
+pub(super) fn read_entries(path: &Path, report: &mut ConfigReport) -> Vec<ConfigEntry> {
     let mut merged = Vec::new();
-    for (order, path) in expand(&[path.to_owned()], report).iter().enumerate() {
-        merge(&mut merged, read(order, path, report).unwrap_or_default());
+    for (file_index, path) in list_config_files(&[path.to_owned()], report)
+        .iter()
+        .enumerate()
+    {
+        merge(
+            &mut merged,
+            parse_file(file_index, path, report).unwrap_or_default(),
+        );
     }
     merged
 }
 
-pub(super) fn failed(mut report: Report) -> ConfigError {
+pub(super) fn into_error(mut report: ConfigReport) -> ServerConfigError {
     report.sort();
-    ConfigError {
-        problems: report.problems,
+    ServerConfigError {
+        errors: report.errors,
         warnings: report.warnings,
     }
 }
 
 /// The files behind `paths`.
-fn expand(paths: &[PathBuf], report: &mut Report) -> Vec<PathBuf> {
+fn list_config_files(paths: &[PathBuf], report: &mut ConfigReport) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for path in paths {
         if !path.is_dir() {
             files.push(path.clone());
             continue;
         }
-        match directory(path) {
-            Ok(found) if found.is_empty() => {
-                report.problem(
-                    &whole(path),
+        match list_directory(path) {
+            Ok(listed) if listed.is_empty() => {
+                report.add_error(
+                    &path_origin(path),
                     "the directory contains no *.hcl or *.json file",
                 );
             }
-            Ok(found) => files.extend(found),
-            Err(error) => report.problem(&whole(path), format!("cannot be read: {error}")),
+            Ok(listed) => files.extend(listed),
+            Err(error) => report.add_error(&path_origin(path), format!("cannot be read: {error}")),
         }
     }
     files
 }
 
-fn directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn list_directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {
         let file = entry?.path();
-        let wanted = file
+        let has_config_extension = file
             .extension()
             .is_some_and(|extension| extension == "hcl" || extension == "json");
         // Editors leave such files beside the real ones.
-        let hidden = file
+        let is_hidden = file
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with('.'));
-        if wanted && !hidden && file.is_file() {
+        if has_config_extension && !is_hidden && file.is_file() {
             files.push(file);
         }
     }
@@ -170,31 +179,35 @@ fn directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn whole(path: &Path) -> Origin {
-    place(0, path)
+fn path_origin(path: &Path) -> SettingOrigin {
+    file_origin(0, path)
 }
 
-fn place(order: usize, path: &Path) -> Origin {
-    Origin::Place {
-        order,
+fn file_origin(file_index: usize, path: &Path) -> SettingOrigin {
+    SettingOrigin::File {
+        file_index,
         file: path.display().to_string().into(),
         line: 1,
         column: 1,
     }
 }
 
-fn read(order: usize, path: &Path, report: &mut Report) -> Option<Vec<Entry>> {
-    let at = place(order, path);
+fn parse_file(
+    file_index: usize,
+    path: &Path,
+    report: &mut ConfigReport,
+) -> Option<Vec<ConfigEntry>> {
+    let origin = file_origin(file_index, path);
     let text = match read_text(path) {
         Ok(text) => text,
-        Err(why) => {
-            report.problem(&at, why);
+        Err(reason) => {
+            report.add_error(&origin, reason);
             return None;
         }
     };
     let name: Arc<str> = path.display().to_string().into();
-    let source = Source {
-        order,
+    let source = ConfigSource {
+        file_index,
         name,
         text: &text,
     };
@@ -202,12 +215,12 @@ fn read(order: usize, path: &Path, report: &mut Report) -> Option<Vec<Entry>> {
 }
 
 fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
-    let cannot = |error: std::io::Error| format!("cannot be read: {error}");
-    let file = std::fs::File::open(path).map_err(cannot)?;
+    let read_error = |error: std::io::Error| format!("cannot be read: {error}");
+    let file = std::fs::File::open(path).map_err(read_error)?;
     let mut bytes = Zeroizing::new(Vec::new());
     file.take(MAX_FILE_BYTES + 1)
         .read_to_end(&mut bytes)
-        .map_err(cannot)?;
+        .map_err(read_error)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err("is larger than 1 MiB".to_owned());
     }
@@ -221,14 +234,15 @@ fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
 
 /// Adds a file's entries: what it sets replaces what earlier files set, except where every file adds its own.
 /// `backend` is Vault's old name of `storage`.
-fn merge(merged: &mut Vec<Entry>, mut entries: Vec<Entry>) {
+fn merge(merged: &mut Vec<ConfigEntry>, mut entries: Vec<ConfigEntry>) {
     for entry in &mut entries {
         if entry.name == "backend" {
             entry.name = "storage".to_owned();
         }
     }
     merged.retain(|old| {
-        ADDED_UP.contains(&old.name.as_str()) || entries.iter().all(|new| new.name != old.name)
+        REPEATABLE_STANZAS.contains(&old.name.as_str())
+            || entries.iter().all(|new| new.name != old.name)
     });
     merged.extend(entries);
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use strongroom_telemetry::log_file::LogFileOptions;
 
 use super::{
-    report::Report,
-    section::Section,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
     values::parse_signed,
 };
@@ -23,7 +23,10 @@ settings! {
     LOG_ROTATE_MAX_FILES: i64 = Setting::new("log_rotate_max_files", 0);
 }
 
-pub(super) fn check(top: &mut Section, report: &mut Report) -> LogFileOptions {
+pub(super) fn take_log_file_options(
+    top: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> LogFileOptions {
     let duration = top.take_duration(LOG_ROTATE_DURATION, report);
     let bytes = top.take_number(LOG_ROTATE_BYTES, 0..=u64::MAX, report);
     let files = top.take_parsed(LOG_ROTATE_MAX_FILES, "a whole number", parse_signed, report);

@@ -6,7 +6,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use strongroom_kit::{
     pem::{self, PemError},
-    tls::{self, ClientVerifier, TlsError},
+    tls::{self, ClientVerifier, TlsSetupError},
 };
 use zeroize::Zeroizing;
 
@@ -15,17 +15,17 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// What is wrong with a certificate and key, each to be shown where its file is named.
 #[derive(Default)]
-pub struct PairProblems {
+pub struct KeyPairErrors {
     pub cert: Option<String>,
     pub key: Option<String>,
 }
 
 /// A certificate chain and its key.
-pub fn pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, PairProblems> {
-    let (chain, key) = match (certificates(cert_file), private_key(key_file)) {
+pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, KeyPairErrors> {
+    let (chain, key) = match (read_certificates(cert_file), read_private_key(key_file)) {
         (Ok(chain), Ok(key)) => (chain, key),
         (chain, key) => {
-            return Err(PairProblems {
+            return Err(KeyPairErrors {
                 cert: chain.err(),
                 key: key.err(),
             });
@@ -33,34 +33,34 @@ pub fn pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, PairProbl
     };
     let (cert_file, key_file) = (cert_file.display(), key_file.display());
     tls::identity(chain, key).map_err(|error| {
-        let mut problems = PairProblems::default();
-        if error == TlsError::KeyMismatch {
-            let what = format!("{key_file} is not the key of the certificate in {cert_file}");
-            problems.key = Some(what);
-        } else if error == TlsError::KeyType {
-            problems.key = Some(format!("{key_file}: {error}"));
+        let mut errors = KeyPairErrors::default();
+        if error == TlsSetupError::KeyMismatch {
+            let message = format!("{key_file} is not the key of the certificate in {cert_file}");
+            errors.key = Some(message);
+        } else if error == TlsSetupError::KeyType {
+            errors.key = Some(format!("{key_file}: {error}"));
         } else {
-            problems.cert = Some(format!("{cert_file}: {error}"));
+            errors.cert = Some(format!("{cert_file}: {error}"));
         }
-        problems
+        errors
     })
 }
 
 /// Requires client certificates that a CA in `ca_file` has issued.
-pub fn client_verifier(ca_file: &Path) -> Result<ClientVerifier, String> {
-    ClientVerifier::issued_by(certificates(ca_file)?)
+pub fn load_client_verifier(ca_file: &Path) -> Result<ClientVerifier, String> {
+    ClientVerifier::issued_by(read_certificates(ca_file)?)
         .map_err(|error| format!("{}: {error}", ca_file.display()))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    pem::certificates(&read(path)?).map_err(|error| explain(path, error))
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    pem::certificates(&read_pem_file(path)?).map_err(|error| describe_pem_error(path, error))
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    pem::private_key(&read(path)?).map_err(|error| explain(path, error))
+fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    pem::private_key(&read_pem_file(path)?).map_err(|error| describe_pem_error(path, error))
 }
 
-fn explain(path: &Path, error: PemError) -> String {
+fn describe_pem_error(path: &Path, error: PemError) -> String {
     let path = path.display();
     if error == PemError::NoCertificate {
         format!("{path} contains no PEM certificate")
@@ -72,13 +72,13 @@ fn explain(path: &Path, error: PemError) -> String {
 }
 
 /// What stands between the blocks, such as bag attributes, may be in any encoding.
-fn read(path: &Path) -> Result<Zeroizing<String>, String> {
-    let cannot = |error| format!("{} cannot be read: {error}", path.display());
-    let file = std::fs::File::open(path).map_err(cannot)?;
+fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, String> {
+    let read_error = |error| format!("{} cannot be read: {error}", path.display());
+    let file = std::fs::File::open(path).map_err(read_error)?;
     // Room for any key: a buffer that grows leaves copies behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(64 << 10));
     let mut file = file.take(MAX_FILE_BYTES + 1);
-    file.read_to_end(&mut bytes).map_err(cannot)?;
+    file.read_to_end(&mut bytes).map_err(read_error)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("{} is larger than 16 MiB", path.display()));
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    OaepHash,
+    ConfiguredOaepHash,
     setting::{Setting, settings},
 };
 
@@ -40,7 +40,7 @@ settings! {
     /// HMAC mechanism. Only `CKM_SHA256_HMAC` is supported
     HMAC_MECHANISM = Setting::described("hmac_mechanism", "0x0251").env("HSM_HMAC_MECHANISM");
     /// Hash for RSA-OAEP: `sha1`, `sha224`, `sha256`, `sha384` or `sha512`
-    RSA_OAEP_HASH: OaepHash = Setting::new("rsa_oaep_hash", OaepHash::Sha256).env("HSM_RSA_OAEP_HASH");
+    RSA_OAEP_HASH: ConfiguredOaepHash = Setting::new("rsa_oaep_hash", ConfiguredOaepHash::Sha256).env("HSM_RSA_OAEP_HASH");
     /// Perform RSA encryption in the server, with the public key. Not supported with `sha224`
     RSA_ENCRYPT_LOCAL = Setting::described("rsa_encrypt_local", "`true` if the HSM cannot encrypt").env("HSM_RSA_ENCRYPT_LOCAL");
     /// Inverse of `rsa_encrypt_local`. From OpenBao

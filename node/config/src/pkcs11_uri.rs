@@ -9,26 +9,26 @@
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;
 
-use super::{pkcs11_settings as settings, seal_reader::Reader, setting::Setting};
+use super::{pkcs11_settings as settings, seal_reader::SealStanzaReader, setting::Setting};
 
-type Assignment = (Setting, Zeroizing<String>);
+type UriSetting = (Setting, Zeroizing<String>);
 
 /// Puts the settings that `uri` stands for into the stanza; one that is there already is then set twice.
-pub(super) fn expand(reader: &mut Reader<'_>) {
-    let Some(uri) = reader.secret(settings::URI) else {
+pub(super) fn expand_into_settings(reader: &mut SealStanzaReader<'_>) {
+    let Some(uri) = reader.take_secret(settings::URI) else {
         return;
     };
     match parse(&uri.value) {
         Ok(settings) => {
             for (setting, text) in settings {
-                reader.section.add_text(setting.key, text, &uri.at);
+                reader.section.add_text(setting.key, text, &uri.origin);
             }
         }
-        Err(why) => reader.problem(&uri.at, format!("uri {why}")),
+        Err(reason) => reader.add_error(&uri.origin, format!("uri {reason}")),
     }
 }
 
-fn parse(uri: &str) -> Result<Vec<Assignment>, &'static str> {
+fn parse(uri: &str) -> Result<Vec<UriSetting>, &'static str> {
     let parts = uri
         .split_once(':')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("pkcs11"));
@@ -41,11 +41,11 @@ fn parse(uri: &str) -> Result<Vec<Assignment>, &'static str> {
     let attributes = path.split(';').chain(query.split('&'));
     let attributes = attributes.filter(|attribute| !attribute.is_empty());
     attributes
-        .filter_map(|attribute| setting(attribute).transpose())
+        .filter_map(|attribute| parse_attribute(attribute).transpose())
         .collect()
 }
 
-fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
+fn parse_attribute(attribute: &str) -> Result<Option<UriSetting>, &'static str> {
     let (name, value) = attribute
         .split_once('=')
         .ok_or("has an attribute without =")?;
@@ -67,7 +67,7 @@ fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
         "object" => (settings::KEY_LABEL, "", text),
         "module-path" => (settings::LIB, "", text),
         "pin-value" => (settings::PIN, "string://", text),
-        "pin-source" => (settings::PIN, "file://", pin_path(text)?),
+        "pin-source" => (settings::PIN, "file://", parse_pin_source(text)?),
         // Keys of two kinds under one label are refused in any case.
         "type" if matches!(text, "secret-key" | "private" | "public") => return Ok(None),
         _ => {
@@ -80,7 +80,7 @@ fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
     Ok(Some((setting, [prefix, text].concat().into())))
 }
 
-fn pin_path(source: &str) -> Result<&str, &'static str> {
+fn parse_pin_source(source: &str) -> Result<&str, &'static str> {
     let path = source
         .strip_prefix("file://")
         .or(source.strip_prefix("file:"));

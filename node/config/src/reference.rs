@@ -7,18 +7,18 @@ use strongroom_base::environment::Environment;
 
 use super::{
     aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log, pkcs11_settings,
-    report::Report,
+    report::ConfigReport,
     seals,
-    setting::{Described, Setting},
+    setting::{DefaultDescription, Setting},
     static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
 };
 
 /// Set, the test writes the page instead of comparing it.
-const WRITE: &str = "STRONGROOM_WRITE_DOCS";
+const WRITE_DOCS_VARIABLE: &str = "STRONGROOM_WRITE_DOCS";
 
 /// Each stanza's heading on the page, a file with `@` where its settings go, and those settings.
 #[rustfmt::skip]
-fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
+fn stanzas() -> Vec<(&'static str, &'static str, Vec<SettingDocRow>)> {
     vec![
         ("Top level", "@", check::table()),
         ("Log file", "@", log::table()),
@@ -42,20 +42,20 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
 }
 
 /// A setting as the page shows it.
-pub(super) struct Row {
+pub(super) struct SettingDocRow {
     key: &'static str,
     default: String,
     variable: Option<&'static str>,
-    plain_variables: &'static [&'static str],
+    unprefixed_variables: &'static [&'static str],
     help: &'static str,
 }
 
-impl Row {
+impl SettingDocRow {
     pub(super) fn new<T: Any + Debug>(setting: Setting<T>, help: &'static str) -> Self {
         let any: &dyn Any = &setting.default;
         let seconds = any.downcast_ref().map(Duration::as_secs);
         let default = match (any.downcast_ref(), seconds) {
-            (Some(Described(words)), _) => (*words).to_owned(),
+            (Some(DefaultDescription(description)), _) => (*description).to_owned(),
             (None, Some(seconds)) if seconds % 3600 == 0 => format!("`{}h`", seconds / 3600),
             // Variants, such as `Tls12`, are named as they are written in a file.
             (None, _) => format!("`{:?}`", setting.default)
@@ -66,13 +66,13 @@ impl Row {
             key: setting.key,
             default,
             variable: setting.variable,
-            plain_variables: setting.plain_variables,
+            unprefixed_variables: setting.unprefixed_variables,
             help: help.trim(),
         }
     }
 }
 
-fn table(rows: &[Row]) -> String {
+fn render_table(rows: &[SettingDocRow]) -> String {
     let has_variables = rows.iter().any(|row| row.variable.is_some());
     let mut table = String::from(if has_variables {
         "| Key | Default | Environment | Description |\n|---|---|---|---|"
@@ -80,8 +80,11 @@ fn table(rows: &[Row]) -> String {
         "| Key | Default | Description |\n|---|---|---|"
     });
     for row in rows {
-        let plain = row.plain_variables.iter().map(|name| format!("`${name}`"));
-        let names = plain.chain(row.variable.map(|name| format!("`{name}`")));
+        let unprefixed = row
+            .unprefixed_variables
+            .iter()
+            .map(|name| format!("`${name}`"));
+        let names = unprefixed.chain(row.variable.map(|name| format!("`{name}`")));
         let variable = match names.collect::<Vec<_>>().join(", ").as_str() {
             "" if has_variables => " |".to_owned(),
             "" => String::new(),
@@ -107,7 +110,7 @@ fn the_tables_of_the_page_are_the_declarations() {
         if part.starts_with("| Key |") {
             let found = stanzas.iter().position(|stanza| stanza.0 == heading);
             let found = found.unwrap_or_else(|| panic!("no settings are declared for {heading}"));
-            parts.push(table(&stanzas.remove(found).2));
+            parts.push(render_table(&stanzas.remove(found).2));
         } else {
             parts.push(part.to_owned());
         }
@@ -115,7 +118,7 @@ fn the_tables_of_the_page_are_the_declarations() {
     let missing: Vec<_> = stanzas.iter().map(|stanza| stanza.0).collect();
     assert!(missing.is_empty(), "no `| Key |` table under {missing:?}");
     let page = parts.join("\n\n");
-    if std::env::var_os(WRITE).is_some() {
+    if std::env::var_os(WRITE_DOCS_VARIABLE).is_some() {
         return std::fs::write(&path, page).unwrap();
     }
     let differs = written
@@ -125,7 +128,7 @@ fn the_tables_of_the_page_are_the_declarations() {
     assert!(
         written == page,
         "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
-         regenerate it: {WRITE}=1 deploy/cargo test -p strongroom-config reference"
+         regenerate it: {WRITE_DOCS_VARIABLE}=1 deploy/cargo test -p strongroom-config reference"
     );
 }
 
@@ -133,26 +136,26 @@ fn the_tables_of_the_page_are_the_declarations() {
 #[test]
 fn every_declared_setting_is_read() {
     for (heading, file, rows) in stanzas() {
-        for Row { key, variable, .. } in rows {
+        for SettingDocRow { key, variable, .. } in rows {
             let text = file.replace('@', &format!("\n{key} = [1]\n"));
-            let source = syntax::Source {
-                order: 0,
+            let source = syntax::ConfigSource {
+                file_index: 0,
                 name: "c.hcl".into(),
                 text: &text,
             };
             let variable = format!("VAULT_{}", variable.unwrap_or_default());
             for environment in [
                 Environment::empty(),
-                Environment::fixed(&[(&variable, "1")]),
+                Environment::from_pairs(&[(&variable, "1")]),
             ] {
-                let mut report = Report::default();
+                let mut report = ConfigReport::default();
                 let entries = syntax::parse(&source, &mut report);
-                check::check(entries, &environment, &mut report);
-                let is_read = report.problems.iter().any(|problem| {
-                    problem.what.contains(&format!("{key} must be a"))
-                        && problem.what.contains(", not a ")
+                check::build_config(entries, &environment, &mut report);
+                let is_read = report.errors.iter().any(|problem| {
+                    problem.message.contains(&format!("{key} must be a"))
+                        && problem.message.contains(", not a ")
                 });
-                assert!(is_read, "{heading}: {key}: {:?}", report.problems);
+                assert!(is_read, "{heading}: {key}: {:?}", report.errors);
             }
         }
     }

@@ -6,11 +6,11 @@ use std::{fmt, sync::Arc};
 
 /// Where a setting came from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Origin {
+pub enum SettingOrigin {
     /// A place in a file; line and column count from 1, columns in characters.
-    Place {
+    File {
         /// Position of the file among all that were read, so that reports come out in reading order.
-        order: usize,
+        file_index: usize,
         /// The file as the operator named it.
         file: Arc<str>,
         /// Line, from 1.
@@ -21,87 +21,87 @@ pub enum Origin {
     /// An environment variable.
     Env(String),
     /// Something that is missing from all of it.
-    Whole,
+    Unlocated,
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SettingOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Place {
+            Self::File {
                 file, line, column, ..
             } => write!(f, "{file}:{line}:{column}"),
             Self::Env(name) => write!(f, "environment variable {name}"),
-            Self::Whole => f.write_str("configuration"),
+            Self::Unlocated => f.write_str("configuration"),
         }
     }
 }
 
 /// One mistake or warning.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finding {
+pub struct ConfigDiagnostic {
     /// Where.
-    pub origin: Origin,
+    pub origin: SettingOrigin,
     /// What, in the operator's key names.
-    pub what: String,
+    pub message: String,
 }
 
 /// A finding that lets the node start.
-pub(crate) type Warning = Finding;
+pub(crate) type ConfigWarning = ConfigDiagnostic;
 
-impl fmt::Display for Finding {
+impl fmt::Display for ConfigDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.origin, self.what)
+        write!(f, "{}: {}", self.origin, self.message)
     }
 }
 
 /// Every mistake of a configuration; one line each.
 #[derive(Debug)]
-pub struct ConfigError {
+pub struct ServerConfigError {
     /// The mistakes, in reading order.
-    pub problems: Vec<Finding>,
+    pub errors: Vec<ConfigDiagnostic>,
     /// What was odd besides.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<ConfigWarning>,
 }
 
-impl fmt::Display for ConfigError {
+impl fmt::Display for ServerConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, problem) in self.problems.iter().enumerate() {
-            if at > 0 {
+        for (index, error) in self.errors.iter().enumerate() {
+            if index > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{problem}")?;
+            write!(f, "{error}")?;
         }
         Ok(())
     }
 }
 
-impl std::error::Error for ConfigError {}
+impl std::error::Error for ServerConfigError {}
 
 /// Collects findings while a configuration is checked.
 #[derive(Debug, Default)]
-pub(super) struct Report {
-    pub(super) problems: Vec<Finding>,
-    pub(super) warnings: Vec<Finding>,
+pub(super) struct ConfigReport {
+    pub(super) errors: Vec<ConfigDiagnostic>,
+    pub(super) warnings: Vec<ConfigDiagnostic>,
 }
 
-impl Report {
-    pub(super) fn problem(&mut self, origin: &Origin, what: impl Into<String>) {
-        self.problems.push(Finding {
+impl ConfigReport {
+    pub(super) fn add_error(&mut self, origin: &SettingOrigin, message: impl Into<String>) {
+        self.errors.push(ConfigDiagnostic {
             origin: origin.clone(),
-            what: what.into(),
+            message: message.into(),
         });
     }
 
-    pub(super) fn warn(&mut self, origin: &Origin, what: impl Into<String>) {
-        self.warnings.push(Finding {
+    pub(super) fn add_warning(&mut self, origin: &SettingOrigin, message: impl Into<String>) {
+        self.warnings.push(ConfigDiagnostic {
             origin: origin.clone(),
-            what: what.into(),
+            message: message.into(),
         });
     }
 
     /// Puts both lists into reading order, each finding once.
     pub(super) fn sort(&mut self) {
-        for list in [&mut self.problems, &mut self.warnings] {
+        for list in [&mut self.errors, &mut self.warnings] {
             list.sort();
             list.dedup();
         }

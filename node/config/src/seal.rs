@@ -2,54 +2,62 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::seal_reader::Reader;
+use super::seal_reader::SealStanzaReader;
 use super::{
-    Seal, aws_seal, azure_seal, google_seal,
-    report::{Origin, Report},
-    section::Section,
+    SealSettings, aws_seal, azure_seal, google_seal,
+    report::{ConfigReport, SettingOrigin},
+    section::ConfigSection,
     static_seal, transit_seal,
 };
 use super::{pkcs11_seal, pkcs11_settings::LIB};
 
 /// The seal of one stanza. `data_dir` is where the PIN guard lives.
-pub(super) fn of_kind(
+pub(super) fn parse_by_type(
     label: &str,
-    section: Section,
+    section: ConfigSection,
     data_dir: Option<&Path>,
-    report: &mut Report,
-) -> Option<Seal> {
+    report: &mut ConfigReport,
+) -> Option<SealSettings> {
     match label {
-        "pkcs11" => pkcs11_seal::check(Reader { section, report }, data_dir),
-        "static" => static_seal::check(Reader { section, report }).map(Seal::Static),
-        "transit" => transit_seal::check(Reader { section, report })
-            .map(|seal| Seal::Transit(Arc::new(seal))),
-        "awskms" => aws_seal::check(Reader { section, report }),
-        "gcpckms" => google_seal::check(Reader { section, report }),
-        "azurekeyvault" => azure_seal::check(Reader { section, report }),
+        "pkcs11" => pkcs11_seal::parse_stanza(SealStanzaReader { section, report }, data_dir),
+        "static" => static_seal::parse_stanza(SealStanzaReader { section, report })
+            .map(SealSettings::Static),
+        "transit" => transit_seal::parse_stanza(SealStanzaReader { section, report })
+            .map(|seal| SealSettings::Transit(Arc::new(seal))),
+        "awskms" => aws_seal::parse_stanza(SealStanzaReader { section, report }),
+        "gcpckms" => google_seal::parse_stanza(SealStanzaReader { section, report }),
+        "azurekeyvault" => azure_seal::parse_stanza(SealStanzaReader { section, report }),
         "shamir" => {
             section.finish(&[], report);
-            Some(Seal::Shamir)
+            Some(SealSettings::Shamir)
         }
         _ => {
-            let what = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
-            report.problem(&section.at, format!("{} {what}", section.title));
+            let message = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
+            report.add_error(&section.origin, format!("{} {message}", section.title));
             None
         }
     }
 }
 
 /// As in Vault, the environment alone can configure the seal; if it does not either, operators unseal the nodes.
-pub(super) fn without_stanza(
-    top: &Section,
+pub(super) fn from_environment(
+    top: &ConfigSection,
     data_dir: Option<&Path>,
-    report: &mut Report,
-) -> Option<Seal> {
-    let kind = top.environment.find("SEAL_TYPE").map(|(_, kind)| kind);
-    let label = match kind.as_deref() {
-        Some(kind) => kind,
-        None if top.variable(LIB).is_some() => "pkcs11",
+    report: &mut ConfigReport,
+) -> Option<SealSettings> {
+    let seal_type = top
+        .environment
+        .find_prefixed("SEAL_TYPE")
+        .map(|(_, seal_type)| seal_type);
+    let label = match seal_type.as_deref() {
+        Some(seal_type) => seal_type,
+        None if top.env_value(LIB).is_some() => "pkcs11",
         None => "shamir",
     };
-    let section = top.inner(format!("seal {label:?}"), Origin::Whole, Vec::new());
-    of_kind(label, section, data_dir, report)
+    let section = top.subsection(
+        format!("seal {label:?}"),
+        SettingOrigin::Unlocated,
+        Vec::new(),
+    );
+    parse_by_type(label, section, data_dir, report)
 }

@@ -6,80 +6,87 @@ use strongroom_base::environment::parse_bool;
 use zeroize::Zeroizing;
 
 use crate::{
-    report::{Origin, Report},
-    section::{Located, Section},
+    report::{ConfigReport, SettingOrigin},
+    section::{ConfigSection, WithOrigin},
     setting::Setting,
 };
 
-const MAX_SECRET_FILE: u64 = 4096;
+const MAX_SECRET_FILE_BYTES: u64 = 4096;
 
 /// Reads the settings of a seal. An empty text counts as absent, and only the value that counts is parsed.
-pub(super) struct Reader<'a> {
-    pub(super) section: Section,
-    pub(super) report: &'a mut Report,
+pub(super) struct SealStanzaReader<'a> {
+    pub(super) section: ConfigSection,
+    pub(super) report: &'a mut ConfigReport,
 }
 
-impl Reader<'_> {
-    pub(super) fn secret(&mut self, setting: Setting) -> Option<Located<Zeroizing<String>>> {
-        let found = self.section.take_text(setting.verbatim(), self.report);
-        found.filter(|text| !text.value.is_empty())
+impl SealStanzaReader<'_> {
+    pub(super) fn take_secret(
+        &mut self,
+        setting: Setting,
+    ) -> Option<WithOrigin<Zeroizing<String>>> {
+        let configured = self.section.take_text(setting.verbatim(), self.report);
+        configured.filter(|text| !text.value.is_empty())
     }
 
-    pub(super) fn text(&mut self, setting: Setting<impl Copy>) -> Option<Located<String>> {
+    pub(super) fn take_string(
+        &mut self,
+        setting: Setting<impl Copy>,
+    ) -> Option<WithOrigin<String>> {
         self.section.take_string(setting, self.report)
     }
 
-    pub(super) fn parsed<T>(
+    pub(super) fn take_parsed<T>(
         &mut self,
         setting: Setting<impl Copy>,
-        wanted: &str,
+        expected: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
-        let text = self.text(setting)?;
+        let text = self.take_string(setting)?;
         let parsed = parse(&text.value);
         if parsed.is_none() {
-            self.problem(&text.at, format!("{} must be {wanted}", setting.key));
+            self.add_error(&text.origin, format!("{} must be {expected}", setting.key));
         }
         parsed
     }
 
-    pub(super) fn flag(&mut self, setting: Setting<bool>) -> bool {
-        self.parsed(setting, "true or false", parse_bool)
+    pub(super) fn take_flag(&mut self, setting: Setting<bool>) -> bool {
+        self.take_parsed(setting, "true or false", parse_bool)
             .unwrap_or(setting.default)
     }
 
-    pub(super) fn required(&mut self, setting: Setting) -> Option<Located<String>> {
-        let found = self.text(setting);
-        if found.is_none() {
-            let at = self.section.at.clone();
-            self.problem(&at, format!("{} must be set", setting.key));
+    pub(super) fn take_required(&mut self, setting: Setting) -> Option<WithOrigin<String>> {
+        let configured = self.take_string(setting);
+        if configured.is_none() {
+            let origin = self.section.origin.clone();
+            self.add_error(&origin, format!("{} must be set", setting.key));
         }
-        found
+        configured
     }
 
-    pub(super) fn problem(&mut self, at: &Origin, what: impl std::fmt::Display) {
-        let what = format!("{}: {what}", self.section.title);
-        self.report.problem(at, what);
+    pub(super) fn add_error(&mut self, origin: &SettingOrigin, message: impl std::fmt::Display) {
+        let message = format!("{}: {message}", self.section.title);
+        self.report.add_error(origin, message);
     }
 
-    pub(super) fn warn(&mut self, at: &Origin, what: impl std::fmt::Display) {
-        let what = format!("{}: {what}", self.section.title);
-        self.report.warn(at, what);
+    pub(super) fn add_warning(&mut self, origin: &SettingOrigin, message: impl std::fmt::Display) {
+        let message = format!("{}: {message}", self.section.title);
+        self.report.add_warning(origin, message);
     }
 }
 
 /// The content of a file that holds the secret `key`.
-pub(super) fn secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
+pub(super) fn read_secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     use std::io::Read as _;
-    let shown = path.display();
-    let cannot = |error: std::io::Error| format!("{key}: {shown} cannot be read: {error}");
-    let file = std::fs::File::open(path).map_err(cannot)?;
+    let display_path = path.display();
+    let read_error =
+        |error: std::io::Error| format!("{key}: {display_path} cannot be read: {error}");
+    let file = std::fs::File::open(path).map_err(read_error)?;
     let mut bytes = Zeroizing::new(Vec::new());
-    file.take(MAX_SECRET_FILE + 1)
+    file.take(MAX_SECRET_FILE_BYTES + 1)
         .read_to_end(&mut bytes)
-        .map_err(cannot)?;
-    if bytes.len() as u64 > MAX_SECRET_FILE {
-        return Err(format!("{key}: {shown} is too long"));
+        .map_err(read_error)?;
+    if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
+        return Err(format!("{key}: {display_path} is too long"));
     }
     Ok(bytes)
 }

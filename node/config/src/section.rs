@@ -1,7 +1,7 @@
 //! One block of settings, each read by its declaration from the file and the environment.
 //!
 //! Every `take_*` reports what does not fit and gives `None`, so that a check runs to its end and all mistakes come
-//! out at once. [`Section::finish`] then judges the keys that were not taken: known to Vault and not needed (warning) or
+//! out at once. [`ConfigSection::finish`] then judges the keys that were not taken: known to Vault and not needed (warning) or
 //! unknown (mistake).
 
 use std::time::Duration;
@@ -10,63 +10,68 @@ use strongroom_base::environment::{Environment, parse_bool};
 use zeroize::Zeroizing;
 
 use super::{
-    report::{Origin, Report},
+    report::{ConfigReport, SettingOrigin},
     setting::Setting,
-    syntax::{Entry, Node, Value},
-    values::{nearest, parse_duration, parse_number},
+    syntax::{ConfigEntry, ConfigNode, ConfigValue},
+    values::{closest_match, parse_duration, parse_number},
 };
 
 /// A value and where it came from.
 #[derive(Clone, Debug)]
-pub(super) struct Located<T> {
+pub(super) struct WithOrigin<T> {
     pub(super) value: T,
-    pub(super) at: Origin,
+    pub(super) origin: SettingOrigin,
 }
 
-impl<T> Located<T> {
-    pub(super) fn new(value: T, at: Origin) -> Self {
-        Self { value, at }
+impl<T> WithOrigin<T> {
+    pub(super) fn new(value: T, origin: SettingOrigin) -> Self {
+        Self { value, origin }
     }
 }
 
 /// A block being read.
-pub(super) struct Section {
+pub(super) struct ConfigSection {
     /// For messages, e.g. `listener "tcp"`; empty for the top level.
     pub(super) title: String,
-    pub(super) at: Origin,
+    pub(super) origin: SettingOrigin,
     pub(super) environment: Environment,
     /// A seal's own name, which those of its variables end with: one HSM's PIN must never reach another.
     pub(super) seal_name: Option<String>,
-    entries: Vec<Entry>,
-    asked: Vec<&'static str>,
+    entries: Vec<ConfigEntry>,
+    supported_keys: Vec<&'static str>,
 }
 
 /// A block with its label, as in `listener "tcp" { … }`.
-pub(super) struct Labelled {
+pub(super) struct LabelledBlock {
     pub(super) label: String,
-    pub(super) at: Origin,
-    pub(super) entries: Vec<Entry>,
+    pub(super) origin: SettingOrigin,
+    pub(super) entries: Vec<ConfigEntry>,
 }
 
-impl Section {
+impl ConfigSection {
     /// The top level.
-    pub(super) fn top(entries: Vec<Entry>, environment: &Environment) -> Self {
+    pub(super) fn top_level(entries: Vec<ConfigEntry>, environment: &Environment) -> Self {
         Self {
             title: String::new(),
-            at: Origin::Whole,
+            origin: SettingOrigin::Unlocated,
             environment: environment.clone(),
             seal_name: None,
             entries,
-            asked: Vec::new(),
+            supported_keys: Vec::new(),
         }
     }
 
     /// A block inside this one.
-    pub(super) fn inner(&self, title: impl Into<String>, at: Origin, entries: Vec<Entry>) -> Self {
+    pub(super) fn subsection(
+        &self,
+        title: impl Into<String>,
+        origin: SettingOrigin,
+        entries: Vec<ConfigEntry>,
+    ) -> Self {
         Self {
             title: title.into(),
-            at,
-            ..Self::top(entries, &self.environment)
+            origin,
+            ..Self::top_level(entries, &self.environment)
         }
     }
 
@@ -77,7 +82,7 @@ impl Section {
     }
 
     /// `title.key`, for messages.
-    fn name(&self, key: &str) -> String {
+    fn qualified_key(&self, key: &str) -> String {
         if self.title.is_empty() {
             key.to_owned()
         } else {
@@ -86,92 +91,108 @@ impl Section {
     }
 
     /// As if `key = "text"` were written at `at`.
-    pub(super) fn add_text(&mut self, key: &str, text: Zeroizing<String>, at: &Origin) {
-        let (name, value) = (key.to_owned(), Value::Text(text));
-        let node = Node {
-            at: at.clone(),
+    pub(super) fn add_text(&mut self, key: &str, text: Zeroizing<String>, origin: &SettingOrigin) {
+        let (name, value) = (key.to_owned(), ConfigValue::Text(text));
+        let node = ConfigNode {
+            origin: origin.clone(),
             value,
         };
-        self.entries.push(Entry {
+        self.entries.push(ConfigEntry {
             name,
-            at: at.clone(),
+            origin: origin.clone(),
             node,
         });
     }
 
     /// Removes every entry called `key`.
-    pub(super) fn take_all(&mut self, key: &'static str) -> Vec<Entry> {
-        self.asked.push(key);
-        let (taken, kept) = std::mem::take(&mut self.entries)
+    pub(super) fn take_all(&mut self, key: &'static str) -> Vec<ConfigEntry> {
+        self.supported_keys.push(key);
+        let (taken, remaining) = std::mem::take(&mut self.entries)
             .into_iter()
             .partition(|entry| entry.name == key);
-        self.entries = kept;
+        self.entries = remaining;
         taken
     }
 
     /// Removes the one entry called `key`; a second one is a mistake. `null` counts as absent.
-    fn take(&mut self, key: &'static str, report: &mut Report) -> Option<Entry> {
-        let mut found = self.take_all(key).into_iter();
-        let first = found.next();
-        for again in found {
-            report.problem(&again.at, format!("{} is set twice", self.name(key)));
+    fn take_entry(&mut self, key: &'static str, report: &mut ConfigReport) -> Option<ConfigEntry> {
+        let mut matching = self.take_all(key).into_iter();
+        let first = matching.next();
+        for duplicate in matching {
+            report.add_error(
+                &duplicate.origin,
+                format!("{} is set twice", self.qualified_key(key)),
+            );
         }
-        first.filter(|entry| !matches!(entry.node.value, Value::Null))
+        first.filter(|entry| !matches!(entry.node.value, ConfigValue::Null))
     }
 
-    fn mismatch(&self, key: &str, node: &Node, wanted: &str, report: &mut Report) {
-        report.problem(
-            &node.at,
+    fn report_type_mismatch(
+        &self,
+        key: &str,
+        node: &ConfigNode,
+        expected: &str,
+        report: &mut ConfigReport,
+    ) {
+        report.add_error(
+            &node.origin,
             format!(
-                "{} must be {wanted}, not {}",
-                self.name(key),
-                node.value.kind()
+                "{} must be {expected}, not {}",
+                self.qualified_key(key),
+                node.value.type_name()
             ),
         );
     }
 
     /// What the setting's environment variable says.
-    pub(super) fn variable(
+    pub(super) fn env_value(
         &self,
         setting: Setting<impl Copy>,
-    ) -> Option<Located<Zeroizing<String>>> {
-        let plain = setting.plain_variables.iter().find_map(|name| {
+    ) -> Option<WithOrigin<Zeroizing<String>>> {
+        let unprefixed = setting.unprefixed_variables.iter().find_map(|name| {
             let name = self.with_seal_name(name);
             self.environment.get(&name).map(|value| (name, value))
         });
         let prefixed = || {
             self.environment
-                .find(&self.with_seal_name(setting.variable?))
+                .find_prefixed(&self.with_seal_name(setting.variable?))
         };
-        let (name, value) = plain.or_else(prefixed)?;
-        Some(Located::new(Zeroizing::new(value), Origin::Env(name)))
+        let (name, value) = unprefixed.or_else(prefixed)?;
+        Some(WithOrigin::new(
+            Zeroizing::new(value),
+            SettingOrigin::Env(name),
+        ))
     }
 
     /// What the file says; numbers and booleans count as what was written.
-    fn take_written(
+    fn take_file_value(
         &mut self,
         setting: Setting<impl Copy>,
-        report: &mut Report,
-    ) -> Option<Located<Zeroizing<String>>> {
+        report: &mut ConfigReport,
+    ) -> Option<WithOrigin<Zeroizing<String>>> {
         let key = setting.key;
-        let Entry { node, .. } = self.take(key, report)?;
+        let ConfigEntry { node, .. } = self.take_entry(key, report)?;
         match node.value {
-            Value::Text(text) => Some(Located::new(text, node.at)),
-            Value::Number(number) if setting.is_verbatim => {
-                Some(Located::new(number.written, node.at))
+            ConfigValue::Text(text) => Some(WithOrigin::new(text, node.origin)),
+            ConfigValue::Number(number) if setting.is_verbatim => {
+                Some(WithOrigin::new(number.literal, node.origin))
             }
-            Value::Number(number) => {
-                if matches!(number.written.as_bytes(), [b'0', b'0'..=b'9', ..]) {
-                    let what = "is read as a decimal number without its leading zeros; put it in quotes to keep them";
-                    report.warn(&node.at, format!("{} {what}", self.name(key)));
+            ConfigValue::Number(number) => {
+                if matches!(number.literal.as_bytes(), [b'0', b'0'..=b'9', ..]) {
+                    let message = "is read as a decimal number without its leading zeros; put it in quotes to keep them";
+                    report.add_warning(
+                        &node.origin,
+                        format!("{} {message}", self.qualified_key(key)),
+                    );
                 }
-                Some(Located::new(number.normalized, node.at))
+                Some(WithOrigin::new(number.normalized, node.origin))
             }
-            Value::Bool(boolean) => {
-                Some(Located::new(Zeroizing::new(boolean.to_string()), node.at))
-            }
-            Value::Null | Value::List(_) | Value::Table(_) => {
-                self.mismatch(key, &node, "a string", report);
+            ConfigValue::Bool(boolean) => Some(WithOrigin::new(
+                Zeroizing::new(boolean.to_string()),
+                node.origin,
+            )),
+            ConfigValue::Null | ConfigValue::List(_) | ConfigValue::Table(_) => {
+                self.report_type_mismatch(key, &node, "a string", report);
                 None
             }
         }
@@ -181,19 +202,22 @@ impl Section {
     pub(super) fn take_text(
         &mut self,
         setting: Setting<impl Copy>,
-        report: &mut Report,
-    ) -> Option<Located<Zeroizing<String>>> {
-        setting.choose(self.take_written(setting, report), self.variable(setting))
+        report: &mut ConfigReport,
+    ) -> Option<WithOrigin<Zeroizing<String>>> {
+        setting.apply_precedence(
+            self.take_file_value(setting, report),
+            self.env_value(setting),
+        )
     }
 
     /// A text that is no secret and, when given, not empty: the empty one counts as absent.
     pub(super) fn take_string(
         &mut self,
         setting: Setting<impl Copy>,
-        report: &mut Report,
-    ) -> Option<Located<String>> {
+        report: &mut ConfigReport,
+    ) -> Option<WithOrigin<String>> {
         self.take_text(setting, report)
-            .map(|text| Located::new((*text.value).clone(), text.at))
+            .map(|text| WithOrigin::new((*text.value).clone(), text.origin))
             .filter(|text| !text.value.is_empty())
     }
 
@@ -201,62 +225,62 @@ impl Section {
     pub(super) fn take_list(
         &mut self,
         Setting { key, .. }: Setting,
-        report: &mut Report,
-    ) -> Vec<Located<String>> {
-        let mut found = Vec::new();
+        report: &mut ConfigReport,
+    ) -> Vec<WithOrigin<String>> {
+        let mut items = Vec::new();
         for node in self
-            .take(key, report)
+            .take_entry(key, report)
             .into_iter()
             .flat_map(|entry| flatten(entry.node))
         {
-            let Value::Text(text) = &node.value else {
-                self.mismatch(key, &node, "a list of strings", report);
+            let ConfigValue::Text(text) = &node.value else {
+                self.report_type_mismatch(key, &node, "a list of strings", report);
                 continue;
             };
             let parts = text
                 .split(',')
                 .map(str::trim)
                 .filter(|part| !part.is_empty());
-            found.extend(parts.map(|part| Located::new(part.to_owned(), node.at.clone())));
+            items.extend(parts.map(|part| WithOrigin::new(part.to_owned(), node.origin.clone())));
         }
-        found
+        items
     }
 
     /// Takes a scalar and parses its text.
     pub(super) fn take_parsed<T>(
         &mut self,
         setting: Setting<impl Copy>,
-        wanted: &str,
+        expected: &str,
         parse: impl Fn(&str) -> Option<T>,
-        report: &mut Report,
-    ) -> Option<Located<T>> {
-        let in_file = self.take_written(setting, report);
-        let mut parsed = |text: Located<Zeroizing<String>>, subject: &str| {
+        report: &mut ConfigReport,
+    ) -> Option<WithOrigin<T>> {
+        let in_file = self.take_file_value(setting, report);
+        let mut parsed = |text: WithOrigin<Zeroizing<String>>, subject: &str| {
             let parsed = parse(&text.value);
             if parsed.is_none() {
-                report.problem(&text.at, format!("{subject}must be {wanted}"));
+                report.add_error(&text.origin, format!("{subject}must be {expected}"));
             }
-            Some(Located::new(parsed?, text.at))
+            Some(WithOrigin::new(parsed?, text.origin))
         };
-        let subject = format!("{} ", self.name(setting.key));
+        let subject = format!("{} ", self.qualified_key(setting.key));
         let in_file = in_file.and_then(|text| parsed(text, &subject));
         // The origin of a variable names it already.
-        let in_environment = self.variable(setting).and_then(|text| parsed(text, ""));
-        setting.choose(in_file, in_environment)
+        let in_environment = self.env_value(setting).and_then(|text| parsed(text, ""));
+        setting.apply_precedence(in_file, in_environment)
     }
 
     /// A boolean; also `"true"`, `1` and what else Go takes.
     pub(super) fn take_bool(
         &mut self,
         setting: Setting<impl Copy>,
-        report: &mut Report,
+        report: &mut ConfigReport,
     ) -> Option<bool> {
         self.take_parsed(setting, "true or false", parse_bool, report)
-            .map(|found| found.value)
+            .map(|parsed| parsed.value)
     }
 
     /// A boolean, or its default.
-    pub(super) fn take_flag(&mut self, setting: Setting<bool>, report: &mut Report) -> bool {
+    pub(super) fn take_flag(&mut self, setting: Setting<bool>, report: &mut ConfigReport) -> bool {
         self.take_bool(setting, report).unwrap_or(setting.default)
     }
 
@@ -265,24 +289,24 @@ impl Section {
         &mut self,
         setting: Setting<impl Copy>,
         range: std::ops::RangeInclusive<u64>,
-        report: &mut Report,
+        report: &mut ConfigReport,
     ) -> Option<u64> {
-        let wanted = if *range.end() == u64::MAX {
+        let expected = if *range.end() == u64::MAX {
             format!("a whole number of at least {}", range.start())
         } else {
             format!("a whole number from {} to {}", range.start(), range.end())
         };
         let parse = |text: &str| parse_number(text).filter(|number| range.contains(number));
-        self.take_parsed(setting, &wanted, parse, report)
-            .map(|found| found.value)
+        self.take_parsed(setting, &expected, parse, report)
+            .map(|parsed| parsed.value)
     }
 
     /// A duration; a bare number is seconds.
     pub(super) fn take_duration(
         &mut self,
         setting: Setting<impl Copy>,
-        report: &mut Report,
-    ) -> Option<Located<Duration>> {
+        report: &mut ConfigReport,
+    ) -> Option<WithOrigin<Duration>> {
         self.take_parsed(
             setting,
             "a duration such as \"30s\" or \"1h\"",
@@ -295,93 +319,113 @@ impl Section {
     pub(super) fn take_blocks(
         &mut self,
         key: &'static str,
-        report: &mut Report,
-    ) -> Vec<Located<Vec<Entry>>> {
-        let mut found = Vec::new();
+        report: &mut ConfigReport,
+    ) -> Vec<WithOrigin<Vec<ConfigEntry>>> {
+        let mut blocks = Vec::new();
         for entry in self.take_all(key) {
             for node in flatten(entry.node) {
                 match node.value {
-                    Value::Table(entries) => found.push(Located::new(entries, node.at)),
-                    Value::Null => {}
-                    Value::Bool(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => {
-                        self.mismatch(key, &node, "a block", report);
+                    ConfigValue::Table(entries) => {
+                        blocks.push(WithOrigin::new(entries, node.origin))
+                    }
+                    ConfigValue::Null => {}
+                    ConfigValue::Bool(_)
+                    | ConfigValue::Number(_)
+                    | ConfigValue::Text(_)
+                    | ConfigValue::List(_) => {
+                        self.report_type_mismatch(key, &node, "a block", report);
                     }
                 }
             }
         }
-        found
+        blocks
     }
 
     /// Every block called `key` that has one label, as `listener "tcp" { … }`; `type = "tcp"` inside does too.
     pub(super) fn take_labelled(
         &mut self,
         key: &'static str,
-        report: &mut Report,
-    ) -> Vec<Labelled> {
-        let mut found = Vec::new();
+        report: &mut ConfigReport,
+    ) -> Vec<LabelledBlock> {
+        let mut blocks = Vec::new();
         for block in self.take_blocks(key, report) {
-            let Located {
+            let WithOrigin {
                 value: mut entries,
-                at,
+                origin,
             } = block;
-            let named = entries.iter().position(|entry| {
-                entry.name == "type" && matches!(entry.node.value, Value::Text(_))
+            let type_position = entries.iter().position(|entry| {
+                entry.name == "type" && matches!(entry.node.value, ConfigValue::Text(_))
             });
-            if let Some(position) = named {
-                let kind = entries.remove(position);
-                if let Value::Text(label) = kind.node.value {
-                    found.push(Labelled {
+            if let Some(position) = type_position {
+                let type_entry = entries.remove(position);
+                if let ConfigValue::Text(label) = type_entry.node.value {
+                    blocks.push(LabelledBlock {
                         label: (*label).clone(),
-                        at,
+                        origin,
                         entries,
                     });
                 }
                 continue;
             }
             if entries.is_empty() {
-                report.problem(&at, format!("{key} needs a type: {key} \"…\" {{ … }}"));
+                report.add_error(&origin, format!("{key} needs a type: {key} \"…\" {{ … }}"));
             }
             for inner in entries {
-                labelled(key, inner, &mut found, report);
+                collect_labelled_blocks(key, inner, &mut blocks, report);
             }
         }
-        found
+        blocks
     }
 
     /// Judges the keys that were not taken.
-    pub(super) fn finish(self, known: &[(&'static str, &str)], report: &mut Report) {
-        let mut candidates = self.asked.clone();
-        candidates.extend(known.iter().map(|(name, _)| *name));
+    pub(super) fn finish(self, ignored: &[(&'static str, &str)], report: &mut ConfigReport) {
+        let mut candidates = self.supported_keys.clone();
+        candidates.extend(ignored.iter().map(|(name, _)| *name));
         for entry in &self.entries {
-            if let Some((_, why)) = known.iter().find(|(name, _)| *name == entry.name) {
-                report.warn(
-                    &entry.at,
-                    format!("{} has no effect: {why}", self.name(&entry.name)),
+            if let Some((_, reason)) = ignored.iter().find(|(name, _)| *name == entry.name) {
+                report.add_warning(
+                    &entry.origin,
+                    format!(
+                        "{} has no effect: {reason}",
+                        self.qualified_key(&entry.name)
+                    ),
                 );
                 continue;
             }
-            let hint = nearest(&entry.name, &candidates)
+            let hint = closest_match(&entry.name, &candidates)
                 .map(|name| format!("; did you mean {name}?"))
                 .unwrap_or_default();
-            report.problem(
-                &entry.at,
-                format!("{} is not a known setting{hint}", self.name(&entry.name)),
+            report.add_error(
+                &entry.origin,
+                format!(
+                    "{} is not a known setting{hint}",
+                    self.qualified_key(&entry.name)
+                ),
             );
         }
     }
 }
 
-fn labelled(key: &str, inner: Entry, found: &mut Vec<Labelled>, report: &mut Report) {
-    for node in flatten(inner.node) {
+fn collect_labelled_blocks(
+    key: &str,
+    entry: ConfigEntry,
+    blocks: &mut Vec<LabelledBlock>,
+    report: &mut ConfigReport,
+) {
+    for node in flatten(entry.node) {
         match node.value {
-            Value::Table(entries) => found.push(Labelled {
-                label: inner.name.clone(),
-                at: inner.at.clone(),
+            ConfigValue::Table(entries) => blocks.push(LabelledBlock {
+                label: entry.name.clone(),
+                origin: entry.origin.clone(),
                 entries,
             }),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => {
-                report.problem(
-                    &inner.at,
+            ConfigValue::Null
+            | ConfigValue::Bool(_)
+            | ConfigValue::Number(_)
+            | ConfigValue::Text(_)
+            | ConfigValue::List(_) => {
+                report.add_error(
+                    &entry.origin,
                     format!("{key} needs a type in front of its settings: {key} \"…\" {{ … }}"),
                 );
             }
@@ -390,10 +434,14 @@ fn labelled(key: &str, inner: Entry, found: &mut Vec<Labelled>, report: &mut Rep
 }
 
 /// The elements of a list, lists in it included; a single value is a list of one.
-fn flatten(node: Node) -> Vec<Node> {
+fn flatten(node: ConfigNode) -> Vec<ConfigNode> {
     match node.value {
-        Value::List(items) => items.into_iter().flat_map(flatten).collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) | Value::Table(_) => {
+        ConfigValue::List(items) => items.into_iter().flat_map(flatten).collect(),
+        ConfigValue::Null
+        | ConfigValue::Bool(_)
+        | ConfigValue::Number(_)
+        | ConfigValue::Text(_)
+        | ConfigValue::Table(_) => {
             vec![node]
         }
     }

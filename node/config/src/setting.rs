@@ -5,22 +5,22 @@
 
 /// One setting whose default is a `T`.
 #[derive(Clone, Copy)]
-pub(super) struct Setting<T = Described> {
+pub(super) struct Setting<T = DefaultDescription> {
     pub(super) key: &'static str,
     pub(super) default: T,
     /// Its environment variable, without the prefix.
     pub(super) variable: Option<&'static str>,
     /// Variables that have no prefix, such as a cloud's own. They go before `variable`.
-    pub(super) plain_variables: &'static [&'static str],
+    pub(super) unprefixed_variables: &'static [&'static str],
     /// Whether the file goes before that variable.
-    file_first: bool,
+    file_takes_precedence: bool,
     /// Whether a value without quotes keeps its digits as they are written.
     pub(super) is_verbatim: bool,
 }
 
 /// Words in place of a default that is not a fixed value, such as "required" or "none".
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Described(
+pub(super) struct DefaultDescription(
     #[cfg_attr(not(test), expect(dead_code, reason = "for the documentation"))]
     pub(super)  &'static str,
 );
@@ -28,7 +28,7 @@ pub(super) struct Described(
 impl Setting {
     /// A setting without a fixed default; `default` tells the reader what holds if it is absent.
     pub(super) const fn described(key: &'static str, default: &'static str) -> Self {
-        Self::new(key, Described(default))
+        Self::new(key, DefaultDescription(default))
     }
 }
 
@@ -38,8 +38,8 @@ impl<T: Copy> Setting<T> {
             key,
             default,
             variable: None,
-            plain_variables: &[],
-            file_first: false,
+            unprefixed_variables: &[],
+            file_takes_precedence: false,
             is_verbatim: false,
         }
     }
@@ -58,19 +58,23 @@ impl<T: Copy> Setting<T> {
 
     /// Adds variables by their whole names, which go before the file.
     pub(super) const fn plain_env(mut self, variables: &'static [&'static str]) -> Self {
-        self.plain_variables = variables;
+        self.unprefixed_variables = variables;
         self
     }
 
     /// Adds a variable that clients read too. The file goes first: the variable may be meant for somebody who works at this machine.
     pub(super) const fn client_env(mut self, variable: &'static str) -> Self {
-        self.file_first = true;
+        self.file_takes_precedence = true;
         self.env(variable)
     }
 
     /// The one of the two values that counts.
-    pub(super) fn choose<V>(self, in_file: Option<V>, in_environment: Option<V>) -> Option<V> {
-        if self.file_first {
+    pub(super) fn apply_precedence<V>(
+        self,
+        in_file: Option<V>,
+        in_environment: Option<V>,
+    ) -> Option<V> {
+        if self.file_takes_precedence {
             in_file.or(in_environment)
         } else {
             in_environment.or(in_file)
@@ -84,8 +88,8 @@ macro_rules! settings {
         $($(#[doc = $help])+ pub(super) const $name: Setting$(<$type>)? = $setting;)+
 
         #[cfg(test)]
-        pub(super) fn $table() -> Vec<super::reference::Row> {
-            vec![$(super::reference::Row::new($name, concat!($($help),+))),+]
+        pub(super) fn $table() -> Vec<super::reference::SettingDocRow> {
+            vec![$(super::reference::SettingDocRow::new($name, concat!($($help),+))),+]
         }
     };
 }

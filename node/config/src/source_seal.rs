@@ -9,12 +9,12 @@ use std::path::Path;
 use strongroom_base::environment::Environment;
 
 use super::{
-    Seal,
-    load::{entries_of, failed},
-    report::Report,
-    seal::of_kind,
+    SealSettings,
+    load::{into_error, read_entries},
+    report::ConfigReport,
+    seal::parse_by_type,
     seals::{DISABLED, NAME, PRIORITY},
-    section::Section,
+    section::ConfigSection,
 };
 
 /// What follows `VAULT_` in the variables that both clients and the transit seal read.
@@ -31,62 +31,70 @@ const CLIENT_VARIABLES: &[&str] = &[
 const TRANSIT_HINT: &str = "\nVAULT_ADDR, VAULT_TOKEN and the other client variables are for the target, and are not used for this seal";
 
 /// The seal of type `kind` in the file or directory at `path`. An enabled one is preferred.
-pub fn source_seal(path: &Path, kind: &str, environment: &Environment) -> Result<Seal, String> {
-    let mut report = Report::default();
+pub fn load_source_seal(
+    path: &Path,
+    seal_type: &str,
+    environment: &Environment,
+) -> Result<SealSettings, String> {
+    let mut report = ConfigReport::default();
     let environment = environment.without(CLIENT_VARIABLES);
-    let mut top = Section::top(entries_of(path, &mut report), &environment);
+    let mut top = ConfigSection::top_level(read_entries(path, &mut report), &environment);
     let mut stanzas = Vec::new();
-    let mut others = Vec::new();
+    let mut other_titles = Vec::new();
     for block in top.take_labelled("seal", &mut report) {
         let title = format!("seal {:?}", block.label);
-        if block.label == kind {
-            let mut section = top.inner(title, block.at, block.entries);
+        if block.label == seal_type {
+            let mut section = top.subsection(title, block.origin, block.entries);
             stanzas.push((section.take_flag(DISABLED, &mut report), section));
         } else {
-            others.push(title);
+            other_titles.push(title);
         }
     }
-    if !report.problems.is_empty() {
-        return Err(failed(report).to_string());
+    if !report.errors.is_empty() {
+        return Err(into_error(report).to_string());
     }
     let Some((_, mut section)) = stanzas.into_iter().min_by_key(|(disabled, _)| *disabled) else {
-        if others.is_empty() {
-            others.push("no seal stanza".to_owned());
+        if other_titles.is_empty() {
+            other_titles.push("no seal stanza".to_owned());
         }
         return Err(format!(
-            "the snapshot has a {kind:?} seal, but {} has {}",
+            "the snapshot has a {seal_type:?} seal, but {} has {}",
             path.display(),
-            others.join(" and ")
+            other_titles.join(" and ")
         ));
     };
     let name = section.take_string(NAME, &mut report);
-    section.seal_name = name.map(|name| name.value).filter(|name| name != kind);
+    section.seal_name = name.map(|name| name.value).filter(|name| name != seal_type);
     // They do not affect decryption.
     for key in [PRIORITY.key, "key_id_prefix"] {
         section.take_all(key);
     }
-    let seal = of_kind(kind, section, None, &mut report);
-    let hint = if kind == "transit" { TRANSIT_HINT } else { "" };
-    let seal = seal.filter(|_| report.problems.is_empty());
-    seal.ok_or_else(|| format!("{}{hint}", failed(report)))
+    let seal = parse_by_type(seal_type, section, None, &mut report);
+    let hint = if seal_type == "transit" {
+        TRANSIT_HINT
+    } else {
+        ""
+    };
+    let seal = seal.filter(|_| report.errors.is_empty());
+    seal.ok_or_else(|| format!("{}{hint}", into_error(report)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Environment, Seal, source_seal};
+    use super::{Environment, SealSettings, load_source_seal};
 
-    fn transit(settings: &str) -> Result<Seal, String> {
+    fn transit(settings: &str) -> Result<SealSettings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let stanza = format!("seal \"transit\" {{\nmount_path = \"t\"\n{settings}\n}}");
         std::fs::write(&file, format!("storage \"consul\" {{}}\n{stanza}")).unwrap();
-        let environment = Environment::fixed(&[
+        let environment = Environment::from_pairs(&[
             ("VAULT_ADDR", "https://target"),
             ("BAO_TOKEN", "target"),
             ("VAULT_NAMESPACE", "target"),
             ("VAULT_SKIP_VERIFY", "true"),
             ("VAULT_TRANSIT_SEAL_KEY_NAME", "k"),
         ]);
-        source_seal(file.path(), "transit", &environment)
+        load_source_seal(file.path(), "transit", &environment)
     }
 
     #[test]
@@ -94,7 +102,9 @@ mod tests {
         let error = transit("").unwrap_err();
         assert!(error.contains("address must be set"), "{error}");
         assert!(error.contains("token must be set"), "{error}");
-        let Ok(Seal::Transit(seal)) = transit("address = \"https://seal\"\ntoken = \"own\"") else {
+        let Ok(SealSettings::Transit(seal)) =
+            transit("address = \"https://seal\"\ntoken = \"own\"")
+        else {
             panic!("the stanza was refused");
         };
         assert_eq!((&*seal.key_name, &*seal.namespace), ("k", ""));

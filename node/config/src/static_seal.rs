@@ -13,7 +13,7 @@ use strongroom_seal::hsm::StaticKey;
 use zeroize::Zeroizing;
 
 use super::setting::{Setting, settings};
-use crate::seal_reader::{Reader, secret_file};
+use crate::seal_reader::{SealStanzaReader, read_secret_file};
 
 settings! {
     table:
@@ -28,87 +28,87 @@ settings! {
 }
 
 /// Longest name of a key, bytes.
-const MAX_ID: usize = 255;
+const MAX_KEY_ID_BYTES: usize = 255;
 
 /// The configured keys, the current one first.
-pub(super) fn check(mut reader: Reader<'_>) -> Option<Vec<Arc<StaticKey>>> {
-    let at = reader.section.at.clone();
-    let problems = reader.report.problems.len();
-    let current = key(&mut reader, [CURRENT_KEY_ID, CURRENT_KEY]);
-    let previous = key(&mut reader, [PREVIOUS_KEY_ID, PREVIOUS_KEY]);
-    if current.is_none() && reader.report.problems.len() == problems {
-        reader.problem(&at, "current_key_id and current_key must be set");
+pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<Vec<Arc<StaticKey>>> {
+    let origin = reader.section.origin.clone();
+    let initial_error_count = reader.report.errors.len();
+    let current = take_key(&mut reader, [CURRENT_KEY_ID, CURRENT_KEY]);
+    let previous = take_key(&mut reader, [PREVIOUS_KEY_ID, PREVIOUS_KEY]);
+    if current.is_none() && reader.report.errors.len() == initial_error_count {
+        reader.add_error(&origin, "current_key_id and current_key must be set");
     }
     if let (Some(current), Some(previous)) = (&current, &previous)
         && current.is_same_key(previous) != (current.id() == previous.id())
     {
-        reader.problem(
-            &at,
+        reader.add_error(
+            &origin,
             "each key must have exactly one ID, and different keys different IDs: check current_key_id and previous_key_id",
         );
     }
-    reader.warn(
-        &at,
+    reader.add_warning(
+        &origin,
         "no HSM protects the keys: anyone with this key and a data directory or a snapshot can decrypt all data",
     );
-    let failed = reader.report.problems.len() > problems;
+    let failed = reader.report.errors.len() > initial_error_count;
     reader.section.finish(&[], reader.report);
     let keys = [Some(current?), previous];
     (!failed).then(|| keys.into_iter().flatten().map(Arc::new).collect())
 }
 
 /// A key and its id; they belong together.
-fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
+fn take_key(reader: &mut SealStanzaReader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
     let (id_name, key_name) = (id.key, key.key);
-    let (id, text) = (reader.text(id), reader.secret(key));
+    let (id, text) = (reader.take_string(id), reader.take_secret(key));
     let (id, text) = match (id, text) {
         (Some(id), Some(text)) => (id, text),
         (None, None) => return None,
-        (Some(alone), None) => {
-            reader.problem(&alone.at, format!("{id_name} needs {key_name}"));
+        (Some(unpaired), None) => {
+            reader.add_error(&unpaired.origin, format!("{id_name} needs {key_name}"));
             return None;
         }
-        (None, Some(alone)) => {
-            let what = format!("{key_name} needs {id_name}, a permanent identifier for the key");
-            reader.problem(&alone.at, what);
+        (None, Some(unpaired)) => {
+            let message = format!("{key_name} needs {id_name}, a permanent identifier for the key");
+            reader.add_error(&unpaired.origin, message);
             return None;
         }
     };
-    if id.value.len() > MAX_ID {
-        reader.problem(&id.at, format!("{id_name} is too long"));
+    if id.value.len() > MAX_KEY_ID_BYTES {
+        reader.add_error(&id.origin, format!("{id_name} is too long"));
         return None;
     }
     let bytes = if let Some(name) = text.value.strip_prefix("env://") {
-        let found = reader.section.environment.get(name);
-        found
+        let variable = reader.section.environment.get(name);
+        variable
             .map(|value| Zeroizing::new(value.into_bytes()))
             .ok_or_else(|| format!("{key_name}: the environment variable {name} is not set"))
     } else if let Some(path) = text.value.strip_prefix("file://") {
-        secret_file(key_name, Path::new(path))
+        read_secret_file(key_name, Path::new(path))
     } else {
         Ok(Zeroizing::new(text.value.as_bytes().to_vec()))
     };
     let decoded = bytes.and_then(|bytes| {
-        decode(&bytes).ok_or_else(|| {
+        decode_key(&bytes).ok_or_else(|| {
             format!("{key_name} must be 32 bytes, in hexadecimal, in base64, or raw in a file")
         })
     });
     match decoded {
         Ok(key) => Some(StaticKey::new(id.value, key)),
-        Err(why) => {
-            reader.problem(&text.at, why);
+        Err(reason) => {
+            reader.add_error(&text.origin, reason);
             None
         }
     }
 }
 
 /// Tells the forms apart by their length.
-fn decode(given: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
+fn decode_key(input: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     // Before anything is trimmed: the last byte of a key may be a line break.
-    if let Ok(key) = <[u8; 32]>::try_from(given) {
+    if let Ok(key) = <[u8; 32]>::try_from(input) {
         return Some(Zeroizing::new(key));
     }
-    let text = encoding::trimmed(str::from_utf8(given).ok()?);
+    let text = encoding::trimmed(str::from_utf8(input).ok()?);
     let decoded = match text.len() {
         64 => Zeroizing::new(hex::decode(text).ok()?),
         44 => encoding::base64(text).ok()?,
@@ -149,7 +149,7 @@ mod tests {
             ("x".repeat(64).as_bytes(), None),
             ("=".repeat(44).as_bytes(), None),
         ] {
-            assert_eq!(decode(given).map(|key| *key), want, "{given:?}");
+            assert_eq!(decode_key(given).map(|key| *key), want, "{given:?}");
         }
     }
 }

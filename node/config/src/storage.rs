@@ -7,21 +7,21 @@ use std::{
     time::Duration,
 };
 
-use strongroom_base::errors::chain;
-use strongroom_client::{Pem, TlsParameters};
+use strongroom_base::errors::format_chain;
+use strongroom_client::{ClientTlsSettings, PemSource};
 use strongroom_kit::tls::ServerVerifier;
 use strongroom_raft::{ScrubOptions, SnapshotOptions};
 use zeroize::Zeroizing;
 
 use super::{
-    Peers, RaftStorage, RetryJoin,
-    addresses::{NodeUrl, expanded},
-    known,
-    report::{Origin, Report},
-    section::{Labelled, Located, Section},
+    RaftStorageConfig, RetryJoin, RetryJoinTarget,
+    addresses::{NodeUrl, expand_and_parse},
+    ignored_settings,
+    report::{ConfigReport, SettingOrigin},
+    section::{ConfigSection, LabelledBlock, WithOrigin},
     setting::{Setting, settings},
 };
-use crate::discovery::Provider;
+use crate::discovery::AutoJoinProvider;
 
 settings! {
     table:
@@ -98,25 +98,25 @@ settings! {
 
 /// Where a made-up name is kept, as in Vault.
 const NODE_ID_FILE: &str = "node-id";
-const MAX_NODE_ID: usize = 256;
+const MAX_NODE_ID_BYTES: usize = 256;
 /// The storage that is gone when the server ends.
-const IN_MEMORY: &str = "inmem";
-const SHORTEST_INTERVAL: Duration = Duration::from_millis(5);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const INMEM_STORAGE_TYPE: &str = "inmem";
+const MIN_SNAPSHOT_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Autopilot that looks less often looks at nothing.
-const LONGEST_LOOK: Duration = Duration::from_secs(3600);
-const SCRUB_INTERVALS: RangeInclusive<Duration> =
+const MAX_AUTOPILOT_INTERVAL: Duration = Duration::from_secs(3600);
+const SCRUB_INTERVAL_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
-const SLOWEST_SCRUB: u64 = 64 << 10;
+const MIN_SCRUB_BYTES_PER_SECOND: u64 = 64 << 10;
 /// Peers refuse larger frames.
-const LARGEST_ENTRY: u64 = 4 << 20;
+const ENTRY_SIZE_LIMIT_BYTES: u64 = 4 << 20;
 
-impl RaftStorage {
+impl RaftStorageConfig {
     /// Keeps a made-up name in the data directory, which is created if need be, for the next start.
     ///
     /// # Errors
     /// The directory or the file cannot be written.
-    pub fn keep_node_id(&self) -> std::io::Result<()> {
+    pub fn persist_node_id(&self) -> std::io::Result<()> {
         use std::{
             io::Write as _,
             os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
@@ -140,78 +140,82 @@ impl RaftStorage {
 
 /// The node's own addresses, where the storage block has them.
 #[derive(Default)]
-pub(super) struct Advertised {
-    pub(super) api_addr: Option<Located<String>>,
-    pub(super) cluster_addr: Option<Located<String>>,
+pub(super) struct AdvertisedAddresses {
+    pub(super) api_addr: Option<WithOrigin<String>>,
+    pub(super) cluster_addr: Option<WithOrigin<String>>,
 }
 
 /// The one storage block.
-pub(super) fn check(
-    top: &mut Section,
-    advertised: &mut Advertised,
-    report: &mut Report,
-) -> Option<RaftStorage> {
+pub(super) fn parse_stanza(
+    top: &mut ConfigSection,
+    advertised: &mut AdvertisedAddresses,
+    report: &mut ConfigReport,
+) -> Option<RaftStorageConfig> {
     let mut blocks = top.take_labelled("storage", report).into_iter();
     let Some(block) = blocks.next() else {
-        report.problem(&Origin::Whole, "no storage \"raft\" is configured");
+        report.add_error(
+            &SettingOrigin::Unlocated,
+            "no storage \"raft\" is configured",
+        );
         return None;
     };
     for extra in blocks {
-        report.problem(&extra.at, "storage is configured twice");
+        report.add_error(&extra.origin, "storage is configured twice");
     }
     // What Vault's first lessons use.
     if block.label == "file" {
-        report.warn(
-            &block.at,
+        report.add_warning(
+            &block.origin,
             "storage \"file\" is treated as a single-node storage \"raft\" cluster in path; existing Vault data in that directory is not \
              read",
         );
-    } else if block.label == IN_MEMORY {
-        report.warn(
-            &block.at,
+    } else if block.label == INMEM_STORAGE_TYPE {
+        report.add_warning(
+            &block.origin,
             "storage \"inmem\" is for testing only: all data is lost when the server stops",
         );
     } else if block.label != "raft" {
-        let hint = if known::OTHER_STORAGES.contains(&block.label.as_str()) {
+        let hint = if ignored_settings::UNSUPPORTED_STORAGE_BACKENDS.contains(&block.label.as_str())
+        {
             "is not supported, and its data cannot be read in place. To migrate: replace this block with storage \"raft\" { path = \"…\" } \
              on an empty directory, run `strongroom operator init`, then copy from the running Vault with `strongroom migrate \
              -from=URL` (docs/start/migrate.md), or import a Raft snapshot (docs/start/import.md)"
         } else {
             "is not a known storage type; use storage \"raft\""
         };
-        report.problem(&block.at, format!("storage {:?} {hint}", block.label));
+        report.add_error(&block.origin, format!("storage {:?} {hint}", block.label));
         return None;
     }
-    raft(top, block, advertised, report)
+    parse_raft_storage(top, block, advertised, report)
 }
 
-fn raft(
-    top: &Section,
-    block: Labelled,
-    advertised: &mut Advertised,
-    report: &mut Report,
-) -> Option<RaftStorage> {
-    let temporary = block.label == IN_MEMORY;
+fn parse_raft_storage(
+    top: &ConfigSection,
+    block: LabelledBlock,
+    advertised: &mut AdvertisedAddresses,
+    report: &mut ConfigReport,
+) -> Option<RaftStorageConfig> {
+    let is_temporary = block.label == INMEM_STORAGE_TYPE;
     let title = format!("storage {:?}", block.label);
-    let mut section = top.inner(title, block.at, block.entries);
-    let path = if temporary {
+    let mut section = top.subsection(title, block.origin, block.entries);
+    let path = if is_temporary {
         Some(PathBuf::new())
     } else {
-        data_path(&mut section, report)
+        take_data_dir(&mut section, report)
     };
-    let kept_in = path.as_deref().filter(|_| !temporary);
-    let node_id = match node_id(&mut section, kept_in, report) {
-        None if temporary => Some((uuid::Uuid::new_v4().to_string(), false)),
-        found => found,
+    let data_dir = path.as_deref().filter(|_| !is_temporary);
+    let node_id = match resolve_node_id(&mut section, data_dir, report) {
+        None if is_temporary => Some((uuid::Uuid::new_v4().to_string(), false)),
+        resolved => resolved,
     };
     let multiplier = section
         .take_number(PERFORMANCE_MULTIPLIER, 0..=10, report)
         .filter(|multiplier| *multiplier != 0)
         .unwrap_or(PERFORMANCE_MULTIPLIER.default);
-    let snapshots = snapshots(&mut section, report);
-    let scrub = scrub(&mut section, report);
+    let snapshots = take_snapshot_options(&mut section, report);
+    let scrub = take_scrub_options(&mut section, report);
     let max_entry_size = section
-        .take_number(MAX_ENTRY_SIZE, 0..=LARGEST_ENTRY, report)
+        .take_number(MAX_ENTRY_SIZE, 0..=ENTRY_SIZE_LIMIT_BYTES, report)
         .filter(|size| *size != 0)
         .unwrap_or(MAX_ENTRY_SIZE.default);
     let disk_reserve = section
@@ -220,30 +224,36 @@ fn raft(
     let non_voter = section.take_flag(RETRY_JOIN_AS_NON_VOTER, report);
     let leader_ineligible = section.take_flag(LEADER_INELIGIBLE, report);
     let leave_on_shutdown = section.take_flag(LEAVE_ON_SHUTDOWN, report);
-    let upgrade_version = upgrade_version(&mut section, report);
-    let redundancy_zone = redundancy_zone(&mut section, report);
-    let update = interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);
-    let reconcile = interval(&mut section, AUTOPILOT_RECONCILE_INTERVAL, report);
+    let upgrade_version = take_upgrade_version(&mut section, report);
+    let redundancy_zone = take_redundancy_zone(&mut section, report);
+    let update_interval = take_autopilot_interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);
+    let reconcile_interval =
+        take_autopilot_interval(&mut section, AUTOPILOT_RECONCILE_INTERVAL, report);
     let retry_join: Vec<RetryJoin> = section
         .take_blocks("retry_join", report)
         .into_iter()
-        .filter_map(|join| retry_join(top.inner("retry_join", join.at, join.value), report))
+        .filter_map(|join| {
+            parse_retry_join(
+                top.subsection("retry_join", join.origin, join.value),
+                report,
+            )
+        })
         .collect();
     let redirect_addr = section.take_string(REDIRECT_ADDR, report);
-    *advertised = Advertised {
+    *advertised = AdvertisedAddresses {
         api_addr: redirect_addr.or(section.take_string(ADVERTISE_ADDR, report)),
         cluster_addr: section.take_string(CLUSTER_ADDR, report),
     };
-    section.finish(known::STORAGE, report);
+    section.finish(ignored_settings::STORAGE, report);
     let (node_id, node_id_is_new) = node_id?;
-    Some(RaftStorage {
+    Some(RaftStorageConfig {
         path: path?,
-        temporary,
+        is_temporary,
         node_id,
         node_id_is_new,
         performance_multiplier: u32::try_from(multiplier).unwrap_or(u32::MAX),
         max_entry_size: usize::try_from(max_entry_size).unwrap_or(usize::MAX),
-        disk_reserve,
+        disk_reserve_bytes: disk_reserve,
         snapshots,
         scrub,
         retry_join,
@@ -252,13 +262,16 @@ fn raft(
         leave_on_shutdown,
         autopilot_upgrade_version: upgrade_version,
         autopilot_redundancy_zone: redundancy_zone,
-        autopilot_update_interval: update,
-        autopilot_reconcile_interval: reconcile,
+        autopilot_update_interval: update_interval,
+        autopilot_reconcile_interval: reconcile_interval,
     })
 }
 
 /// When to take snapshots and how much log to keep.
-fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
+fn take_snapshot_options(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> SnapshotOptions {
     let mut options = SnapshotOptions {
         interval: SNAPSHOT_INTERVAL.default,
         trailing_logs: TRAILING_LOGS.default,
@@ -272,91 +285,95 @@ fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
         options.trailing_bytes = u64::MAX;
     }
     if let Some(interval) = section.take_duration(SNAPSHOT_INTERVAL, report) {
-        if (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(&interval.value) {
+        if (MIN_SNAPSHOT_INTERVAL..=MAX_SNAPSHOT_INTERVAL).contains(&interval.value) {
             options.interval = interval.value;
         } else {
-            let what = "snapshot_interval must be from 5ms to 24h";
-            report.problem(&interval.at, format!("{}: {what}", section.title));
+            let message = "snapshot_interval must be from 5ms to 24h";
+            report.add_error(&interval.origin, format!("{}: {message}", section.title));
         }
     }
     options
 }
 
-fn scrub(section: &mut Section, report: &mut Report) -> ScrubOptions {
+fn take_scrub_options(section: &mut ConfigSection, report: &mut ConfigReport) -> ScrubOptions {
     let mut options = ScrubOptions::DEFAULT;
     if let Some(interval) = section.take_duration(SCRUB_INTERVAL, report) {
         options.interval = Some(interval.value).filter(|interval| !interval.is_zero());
         if options
             .interval
-            .is_some_and(|it| !SCRUB_INTERVALS.contains(&it))
+            .is_some_and(|period| !SCRUB_INTERVAL_RANGE.contains(&period))
         {
-            let what = "scrub_interval must be from 1s to 8760h, or 0";
-            report.problem(&interval.at, format!("{}: {what}", section.title));
+            let message = "scrub_interval must be from 1s to 8760h, or 0";
+            report.add_error(&interval.origin, format!("{}: {message}", section.title));
         }
     }
     if let Some(rate) = section.take_number(SCRUB_RATE, 0..=u64::MAX, report) {
         options.bytes_per_second = rate;
-        if (1..SLOWEST_SCRUB).contains(&rate) {
-            let what = "scrub_rate is in bytes per second, and must be at least 65536, or 0";
-            report.problem(&section.at, format!("{}: {what}", section.title));
+        if (1..MIN_SCRUB_BYTES_PER_SECOND).contains(&rate) {
+            let message = "scrub_rate is in bytes per second, and must be at least 65536, or 0";
+            report.add_error(&section.origin, format!("{}: {message}", section.title));
         }
     }
     options
 }
 
-fn upgrade_version(section: &mut Section, report: &mut Report) -> String {
-    let Some(found) = section.take_string(AUTOPILOT_UPGRADE_VERSION, report) else {
+fn take_upgrade_version(section: &mut ConfigSection, report: &mut ConfigReport) -> String {
+    let Some(configured) = section.take_string(AUTOPILOT_UPGRADE_VERSION, report) else {
         return String::new();
     };
-    if semver::Version::parse(&found.value).is_err() {
-        report.problem(
-            &found.at,
+    if semver::Version::parse(&configured.value).is_err() {
+        report.add_error(
+            &configured.origin,
             format!(
                 "{}: autopilot_upgrade_version must be a version such as \"1.2.3\"",
                 section.title
             ),
         );
     }
-    found.value
+    configured.value
 }
 
-fn redundancy_zone(section: &mut Section, report: &mut Report) -> String {
-    let Some(found) = section.take_string(AUTOPILOT_REDUNDANCY_ZONE, report) else {
+fn take_redundancy_zone(section: &mut ConfigSection, report: &mut ConfigReport) -> String {
+    let Some(configured) = section.take_string(AUTOPILOT_REDUNDANCY_ZONE, report) else {
         return String::new();
     };
-    if let Err(why) = checked_name(&found.value) {
-        report.problem(
-            &found.at,
-            format!("{}: autopilot_redundancy_zone {why}", section.title),
+    if let Err(reason) = validate_name(&configured.value) {
+        report.add_error(
+            &configured.origin,
+            format!("{}: autopilot_redundancy_zone {reason}", section.title),
         );
     }
-    found.value
+    configured.value
 }
 
 /// 0 is as good as absent, as in Vault.
-fn interval(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Duration> {
-    let found = section.take_duration(setting, report)?;
-    if found.value > LONGEST_LOOK {
-        report.problem(
-            &found.at,
+fn take_autopilot_interval(
+    section: &mut ConfigSection,
+    setting: Setting,
+    report: &mut ConfigReport,
+) -> Option<Duration> {
+    let configured = section.take_duration(setting, report)?;
+    if configured.value > MAX_AUTOPILOT_INTERVAL {
+        report.add_error(
+            &configured.origin,
             format!("{}: {} must be at most 1h", section.title, setting.key),
         );
     }
-    Some(found.value).filter(|interval| !interval.is_zero())
+    Some(configured.value).filter(|interval| !interval.is_zero())
 }
 
-fn data_path(section: &mut Section, report: &mut Report) -> Option<PathBuf> {
-    let Some(found) = section.take_string(PATH, report) else {
-        report.problem(
-            &section.at,
+fn take_data_dir(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<PathBuf> {
+    let Some(configured) = section.take_string(PATH, report) else {
+        report.add_error(
+            &section.origin,
             format!("{}: path must be set to the data directory", section.title),
         );
         return None;
     };
-    let path = PathBuf::from(&found.value);
+    let path = PathBuf::from(&configured.value);
     if path.exists() && !path.is_dir() {
-        report.problem(
-            &found.at,
+        report.add_error(
+            &configured.origin,
             format!("{}: path is not a directory", section.title),
         );
         return None;
@@ -365,28 +382,31 @@ fn data_path(section: &mut Section, report: &mut Report) -> Option<PathBuf> {
 }
 
 /// The name and whether it was generated just now.
-fn node_id(
-    section: &mut Section,
+fn resolve_node_id(
+    section: &mut ConfigSection,
     data_dir: Option<&Path>,
-    report: &mut Report,
+    report: &mut ConfigReport,
 ) -> Option<(String, bool)> {
-    if let Some(found) = section.take_string(NODE_ID, report) {
-        if let Err(why) = checked_name(&found.value) {
-            report.problem(&found.at, format!("{}: node_id {why}", section.title));
+    if let Some(configured) = section.take_string(NODE_ID, report) {
+        if let Err(reason) = validate_name(&configured.value) {
+            report.add_error(
+                &configured.origin,
+                format!("{}: node_id {reason}", section.title),
+            );
             return None;
         }
-        return Some((found.value, false));
+        return Some((configured.value, false));
     }
-    let kept_in = data_dir?.join(NODE_ID_FILE);
-    match std::fs::read_to_string(&kept_in) {
-        Ok(text) if checked_name(text.trim()).is_ok() => Some((text.trim().to_owned(), false)),
+    let id_file = data_dir?.join(NODE_ID_FILE);
+    match std::fs::read_to_string(&id_file) {
+        Ok(text) if validate_name(text.trim()).is_ok() => Some((text.trim().to_owned(), false)),
         Ok(_) => {
-            report.problem(
-                &section.at,
+            report.add_error(
+                &section.origin,
                 format!(
                     "{}: node_id is not set, and {} contains no valid node ID",
                     section.title,
-                    kept_in.display()
+                    id_file.display()
                 ),
             );
             None
@@ -395,12 +415,12 @@ fn node_id(
             Some((uuid::Uuid::new_v4().to_string(), true))
         }
         Err(error) => {
-            report.problem(
-                &section.at,
+            report.add_error(
+                &section.origin,
                 format!(
                     "{}: node_id is not set, and {} cannot be read: {error}",
                     section.title,
-                    kept_in.display()
+                    id_file.display()
                 ),
             );
             None
@@ -408,8 +428,8 @@ fn node_id(
     }
 }
 
-fn checked_name(name: &str) -> Result<(), &'static str> {
-    if name.is_empty() || name.len() > MAX_NODE_ID {
+fn validate_name(name: &str) -> Result<(), &'static str> {
+    if name.is_empty() || name.len() > MAX_NODE_ID_BYTES {
         return Err("must be 1 to 256 characters long");
     }
     if name.chars().any(|c| c.is_control() || c.is_whitespace()) {
@@ -418,130 +438,149 @@ fn checked_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn retry_join(mut section: Section, report: &mut Report) -> Option<RetryJoin> {
-    let before = report.problems.len();
-    let peers = peers(&mut section, report);
-    let mut tls = join_tls(&mut section, report);
+fn parse_retry_join(mut section: ConfigSection, report: &mut ConfigReport) -> Option<RetryJoin> {
+    let initial_error_count = report.errors.len();
+    let target = take_join_target(&mut section, report);
+    let mut tls = take_join_tls(&mut section, report);
     section.finish(&[], report);
-    if report.problems.len() > before {
+    if report.errors.len() > initial_error_count {
         return None;
     }
-    if let Some(Peers::Discovered { provider, .. }) = &peers
-        && let Provider::Dns(name) = &**provider
+    if let Some(RetryJoinTarget::AutoJoin { provider, .. }) = &target
+        && let AutoJoinProvider::Dns(name) = &**provider
     {
         tls.server_name.get_or_insert_with(|| name.clone());
     }
-    Some(RetryJoin { peers: peers?, tls })
+    Some(RetryJoin {
+        target: target?,
+        tls,
+    })
 }
 
-fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
+fn take_join_target(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> Option<RetryJoinTarget> {
     let address = section.take_string(LEADER_API_ADDR, report);
     let auto_join = section.take_text(AUTO_JOIN, report);
     let scheme = section.take_string(AUTO_JOIN_SCHEME, report);
     if let Some(scheme) = &scheme
         && !["http", "https"].contains(&scheme.value.as_str())
     {
-        report.problem(
-            &scheme.at,
+        report.add_error(
+            &scheme.origin,
             "retry_join: auto_join_scheme must be http or https",
         );
     }
-    let scheme = scheme.map_or_else(|| AUTO_JOIN_SCHEME.default.to_owned(), |found| found.value);
+    let scheme = scheme.map_or_else(
+        || AUTO_JOIN_SCHEME.default.to_owned(),
+        |configured| configured.value,
+    );
     let port = section.take_number(AUTO_JOIN_PORT, 1..=u16::MAX.into(), report);
     let port = port
         .and_then(|port| port.try_into().ok())
         .unwrap_or(AUTO_JOIN_PORT.default);
-    let (at, why) = match (&address, &auto_join) {
-        (Some(found), None) => match expanded(&found.value, NodeUrl::parse) {
-            Ok(url) => return Some(Peers::Listed(url.to_string())),
-            Err(why) => (&found.at, format!("leader_api_addr {why}")),
+    let (origin, reason) = match (&address, &auto_join) {
+        (Some(configured), None) => match expand_and_parse(&configured.value, NodeUrl::parse) {
+            Ok(url) => return Some(RetryJoinTarget::LeaderApiAddr(url.to_string())),
+            Err(reason) => (&configured.origin, format!("leader_api_addr {reason}")),
         },
-        (None, Some(found)) => match Provider::parse(&found.value) {
+        (None, Some(configured)) => match AutoJoinProvider::parse(&configured.value) {
             Ok(provider) => {
-                return Some(Peers::Discovered {
+                return Some(RetryJoinTarget::AutoJoin {
                     provider: provider.into(),
                     scheme,
                     port,
                 });
             }
-            Err(why) => (&found.at, format!("auto_join: {why}")),
+            Err(reason) => (&configured.origin, format!("auto_join: {reason}")),
         },
         _ => (
-            &section.at,
+            &section.origin,
             "either leader_api_addr or auto_join must be set".to_owned(),
         ),
     };
-    report.problem(at, format!("retry_join: {why}"));
+    report.add_error(origin, format!("retry_join: {reason}"));
     None
 }
 
 /// Files or PEM text for each of the three, not both.
-fn join_tls(section: &mut Section, report: &mut Report) -> TlsParameters {
+fn take_join_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> ClientTlsSettings {
     let server_name = section.take_string(LEADER_TLS_SERVERNAME, report);
     // Only a warning: a node that has joined does not use it any more.
     if let Some(name) = &server_name
         && let Err(error) = ServerVerifier::server_name(&name.value)
     {
-        report.warn(
-            &name.at,
+        report.add_warning(
+            &name.origin,
             format!("retry_join: leader_tls_servername: {error}"),
         );
     }
     let server_name = server_name.map(|name| name.value);
-    let ca = pem_setting(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
-    let cert = pem_setting(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
-    let key = pem_setting(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);
-    let mut tls = TlsParameters {
+    let ca = take_pem(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
+    let cert = take_pem(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
+    let key = take_pem(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);
+    let mut tls = ClientTlsSettings {
         server_name,
-        ..TlsParameters::default()
+        ..ClientTlsSettings::default()
     };
     if let Some(ca) = &ca {
         tls.ca = Some(ca.value.clone());
-        report_pem(tls.check(), &ca.at, report);
+        report_tls_error(tls.validate(), &ca.origin, report);
     }
     match (cert, key) {
         (Some(cert), Some(key)) => {
-            tls.client = Some((cert.value, key.value));
-            report_pem(tls.check(), &cert.at, report);
+            tls.client_identity = Some((cert.value, key.value));
+            report_tls_error(tls.validate(), &cert.origin, report);
         }
         (None, None) => {}
-        (Some(alone), None) | (None, Some(alone)) => report.problem(
-            &alone.at,
+        (Some(unpaired), None) | (None, Some(unpaired)) => report.add_error(
+            &unpaired.origin,
             "retry_join: leader_client_cert and leader_client_key (or their files) must be set together",
         ),
     }
     tls
 }
 
-fn report_pem(checked: Result<(), strongroom_client::TlsError>, at: &Origin, report: &mut Report) {
-    if let Err(error) = checked {
-        report.problem(at, format!("retry_join: {}", chain(&error)));
+fn report_tls_error(
+    result: Result<(), strongroom_client::ClientTlsError>,
+    origin: &SettingOrigin,
+    report: &mut ConfigReport,
+) {
+    if let Err(error) = result {
+        report.add_error(origin, format!("retry_join: {}", format_chain(&error)));
     }
 }
 
-fn pem_setting(
-    section: &mut Section,
-    as_text: Setting,
-    as_file: Setting,
-    report: &mut Report,
-) -> Option<Located<Pem>> {
+fn take_pem(
+    section: &mut ConfigSection,
+    inline_setting: Setting,
+    file_setting: Setting,
+    report: &mut ConfigReport,
+) -> Option<WithOrigin<PemSource>> {
     let inline = section
-        .take_text(as_text, report)
+        .take_text(inline_setting, report)
         .filter(|text| !text.value.is_empty());
-    let file = section.take_string(as_file, report);
+    let file = section.take_string(file_setting, report);
     match (inline, file) {
         (Some(inline), None) => {
             let bytes = Zeroizing::new(inline.value.as_bytes().to_vec());
-            Some(Located::new(Pem::Inline(bytes.into()), inline.at))
+            Some(WithOrigin::new(
+                PemSource::Inline(bytes.into()),
+                inline.origin,
+            ))
         }
-        (None, Some(file)) => Some(Located::new(Pem::File(file.value.into()), file.at)),
+        (None, Some(file)) => Some(WithOrigin::new(
+            PemSource::File(file.value.into()),
+            file.origin,
+        )),
         (None, None) => None,
         (Some(_), Some(file)) => {
-            report.problem(
-                &file.at,
+            report.add_error(
+                &file.origin,
                 format!(
                     "retry_join: set {} or {}, not both",
-                    as_text.key, as_file.key
+                    inline_setting.key, file_setting.key
                 ),
             );
             None

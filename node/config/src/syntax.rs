@@ -9,61 +9,61 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use strongroom_kit::hcl::syntax::{self as hcl, Dialect, Position};
+use strongroom_kit::hcl::syntax::{self as hcl, HclDialect, HclPosition};
 use zeroize::Zeroizing;
 
-use super::report::{Origin, Report};
+use super::report::{ConfigReport, SettingOrigin};
 
 /// A file's text and name, for turning positions into places.
-pub(super) struct Source<'a> {
-    pub(super) order: usize,
+pub(super) struct ConfigSource<'a> {
+    pub(super) file_index: usize,
     pub(super) name: Arc<str>,
     pub(super) text: &'a str,
 }
 
 /// One `name = value`, or one block.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct ConfigEntry {
     pub(super) name: String,
-    pub(super) at: Origin,
-    pub(super) node: Node,
+    pub(super) origin: SettingOrigin,
+    pub(super) node: ConfigNode,
 }
 
 /// A value and its place.
 #[derive(Debug)]
-pub(super) struct Node {
-    pub(super) at: Origin,
-    pub(super) value: Value,
+pub(super) struct ConfigNode {
+    pub(super) origin: SettingOrigin,
+    pub(super) value: ConfigValue,
 }
 
 /// What a setting may hold.
-pub(super) enum Value {
+pub(super) enum ConfigValue {
     Null,
     Bool(bool),
-    Number(Number),
+    Number(ConfigNumber),
     Text(Zeroizing<String>),
-    List(Vec<Node>),
-    Table(Vec<Entry>),
+    List(Vec<ConfigNode>),
+    Table(Vec<ConfigEntry>),
 }
 
 /// A number, which may turn out to be a secret.
-pub(super) struct Number {
+pub(super) struct ConfigNumber {
     /// With its leading zeros.
-    pub(super) written: Zeroizing<String>,
+    pub(super) literal: Zeroizing<String>,
     /// In HCL, `010` and `1e1` are `10`.
     pub(super) normalized: Zeroizing<String>,
 }
 
 /// Says the kind only: a text may be secret.
-impl std::fmt::Debug for Value {
+impl std::fmt::Debug for ConfigValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.kind())
+        f.write_str(self.type_name())
     }
 }
 
-impl Value {
+impl ConfigValue {
     /// For messages: what it is.
-    pub(super) fn kind(&self) -> &'static str {
+    pub(super) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
             Self::Bool(_) => "a boolean",
@@ -75,10 +75,10 @@ impl Value {
     }
 }
 
-impl Source<'_> {
-    fn at(&self, position: Position) -> Origin {
-        Origin::Place {
-            order: self.order,
+impl ConfigSource<'_> {
+    fn origin_at(&self, position: HclPosition) -> SettingOrigin {
+        SettingOrigin::File {
+            file_index: self.file_index,
             file: Arc::clone(&self.name),
             line: position.line as usize,
             column: position.column as usize,
@@ -87,86 +87,98 @@ impl Source<'_> {
 }
 
 /// The entries of a file; none if it has a syntax error, which is reported.
-pub(super) fn parse(source: &Source<'_>, report: &mut Report) -> Vec<Entry> {
-    match hcl::parse(source.text, Dialect::Configuration) {
+pub(super) fn parse(source: &ConfigSource<'_>, report: &mut ConfigReport) -> Vec<ConfigEntry> {
+    match hcl::parse(source.text, HclDialect::Configuration) {
         Ok(document) => {
-            let mut converter = Converter {
+            let mut converter = HclTreeConverter {
                 source,
                 report,
                 is_json: document.is_json,
             };
-            converter.entries(document.entries)
+            converter.convert_entries(document.entries)
         }
         Err(error) => {
             let is_json = source.text.trim_start().starts_with('{');
             let language = if is_json { "JSON" } else { "HCL" };
-            let what = format!("not valid {language}: {}", error.what);
-            report.problem(&source.at(error.at), what);
+            let message = format!("not valid {language}: {}", error.what);
+            report.add_error(&source.origin_at(error.at), message);
             Vec::new()
         }
     }
 }
 
 /// Converts the parser's tree. Numbers, `$${` and objects keep the meaning that they have in HCL 2, for which existing files were written.
-struct Converter<'a, 's> {
-    source: &'a Source<'s>,
-    report: &'a mut Report,
+struct HclTreeConverter<'a, 's> {
+    source: &'a ConfigSource<'s>,
+    report: &'a mut ConfigReport,
     is_json: bool,
 }
 
-impl Converter<'_, '_> {
-    fn entries(&mut self, entries: Vec<hcl::Entry>) -> Vec<Entry> {
-        let convert = |entry: hcl::Entry| Entry {
-            node: self.node(&entry.name, entry.node, entry.is_attribute),
+impl HclTreeConverter<'_, '_> {
+    fn convert_entries(&mut self, entries: Vec<hcl::HclEntry>) -> Vec<ConfigEntry> {
+        let convert = |entry: hcl::HclEntry| ConfigEntry {
+            node: self.convert_node(&entry.name, entry.node, entry.is_attribute),
             name: entry.name,
-            at: self.source.at(entry.at),
+            origin: self.source.origin_at(entry.at),
         };
         entries.into_iter().map(convert).collect()
     }
 
-    fn node(&mut self, name: &str, node: hcl::Node, is_attribute: bool) -> Node {
-        let at = self.source.at(node.at);
+    fn convert_node(
+        &mut self,
+        name: &str,
+        node: hcl::HclSyntaxNode,
+        is_attribute: bool,
+    ) -> ConfigNode {
+        let origin = self.source.origin_at(node.at);
         let value = match node.value {
-            hcl::Value::Null => Value::Null,
-            hcl::Value::Bool(value) => Value::Bool(value),
-            hcl::Value::Number(written) => {
-                let normalized = normalized(&written).filter(|_| !self.is_json);
-                Value::Number(Number {
-                    normalized: normalized.map_or_else(|| written.clone(), Zeroizing::new),
-                    written,
+            hcl::HclValue::Null => ConfigValue::Null,
+            hcl::HclValue::Bool(value) => ConfigValue::Bool(value),
+            hcl::HclValue::Number(literal) => {
+                let normalized = normalize_number(&literal).filter(|_| !self.is_json);
+                ConfigValue::Number(ConfigNumber {
+                    normalized: normalized.map_or_else(|| literal.clone(), Zeroizing::new),
+                    literal,
                 })
             }
-            hcl::Value::Text(text) if self.is_json => Value::Text(text),
-            hcl::Value::Text(text) => Value::Text(self.text(name, text, &at)),
-            hcl::Value::List(nodes) => {
-                let nodes = nodes.into_iter().map(|node| self.node(name, node, true));
-                Value::List(nodes.collect())
+            hcl::HclValue::Text(text) if self.is_json => ConfigValue::Text(text),
+            hcl::HclValue::Text(text) => ConfigValue::Text(self.unescape_text(name, text, &origin)),
+            hcl::HclValue::List(nodes) => {
+                let nodes = nodes
+                    .into_iter()
+                    .map(|node| self.convert_node(name, node, true));
+                ConfigValue::List(nodes.collect())
             }
-            hcl::Value::Block(entries) if is_attribute && !self.is_json => {
-                Value::Table(self.entries(last_of_each_key(entries)))
+            hcl::HclValue::Block(entries) if is_attribute && !self.is_json => {
+                ConfigValue::Table(self.convert_entries(last_of_each_key(entries)))
             }
-            hcl::Value::Block(entries) => Value::Table(self.entries(entries)),
+            hcl::HclValue::Block(entries) => ConfigValue::Table(self.convert_entries(entries)),
         };
-        Node { at, value }
+        ConfigNode { origin, value }
     }
 
     /// Nothing is interpolated, as in Vault. A placeholder that a deployment tool has left in a PIN would cost an attempt.
-    fn text(&mut self, name: &str, text: Zeroizing<String>, at: &Origin) -> Zeroizing<String> {
+    fn unescape_text(
+        &mut self,
+        name: &str,
+        text: Zeroizing<String>,
+        origin: &SettingOrigin,
+    ) -> Zeroizing<String> {
         let has_placeholder = text.matches("${").count() > text.matches("$${").count();
         let is_closed = text
             .split_once("${")
             .is_some_and(|(_, rest)| rest.contains('}'));
         if name == "pin" && has_placeholder && is_closed && !text.starts_with("string://") {
-            let what = "pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN";
-            self.report.problem(at, what);
+            let message = "pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN";
+            self.report.add_error(origin, message);
         } else if has_placeholder && name != "pin" {
-            let what = format!("{name}: ${{…}} is not expanded, and is taken as written");
-            self.report.warn(at, what);
+            let message = format!("{name}: ${{…}} is not expanded, and is taken as written");
+            self.report.add_warning(origin, message);
         }
         let escapes = [("$${", "${"), ("%%{", "%{")];
-        escapes.into_iter().fold(text, |text, (escape, plain)| {
+        escapes.into_iter().fold(text, |text, (escape, unescaped)| {
             if text.contains(escape) {
-                Zeroizing::new(text.replace(escape, plain))
+                Zeroizing::new(text.replace(escape, unescaped))
             } else {
                 text
             }
@@ -175,19 +187,21 @@ impl Converter<'_, '_> {
 }
 
 /// A decimal number without leading zeros and exponent; `None` for anything else, such as `0x1087`.
-fn normalized(written: &str) -> Option<String> {
-    if let Some(digits) = written.strip_prefix('-') {
-        return normalized(digits).map(|number| format!("-{number}"));
+fn normalize_number(literal: &str) -> Option<String> {
+    if let Some(digits) = literal.strip_prefix('-') {
+        return normalize_number(digits).map(|number| format!("-{number}"));
     }
-    if let Ok(integer) = written.parse::<u64>() {
+    if let Ok(integer) = literal.parse::<u64>() {
         return Some(integer.to_string());
     }
-    let float = written.parse::<f64>().ok();
-    float.filter(|it| it.is_finite()).map(|it| it.to_string())
+    let float = literal.parse::<f64>().ok();
+    float
+        .filter(|value| value.is_finite())
+        .map(|value| value.to_string())
 }
 
 /// Of a key that an object (`name = {…}`) has twice, the last value counts.
-fn last_of_each_key(mut entries: Vec<hcl::Entry>) -> Vec<hcl::Entry> {
+fn last_of_each_key(mut entries: Vec<hcl::HclEntry>) -> Vec<hcl::HclEntry> {
     let mut seen = HashSet::new();
     entries.reverse();
     entries.retain(|entry| !entry.is_attribute || seen.insert(entry.name.clone()));

@@ -5,9 +5,9 @@ use std::time::Duration;
 use strongroom_core::MetricsAccess;
 
 use super::{
-    known,
-    report::Report,
-    section::Section,
+    ignored_settings,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
     values::{parse_duration, parse_number},
 };
@@ -38,9 +38,9 @@ settings! {
 
 /// `telemetry` at the top.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Telemetry {
+pub struct TelemetryConfig {
     /// Whether `sys/metrics` speaks Prometheus's format: a retention time of zero turns it off.
-    pub prometheus: bool,
+    pub prometheus_enabled: bool,
     /// First part of the names that are Vault's.
     pub metrics_prefix: String,
     /// Every series carries the machine's name.
@@ -51,10 +51,10 @@ pub struct Telemetry {
     pub maximum_gauge_cardinality: usize,
 }
 
-impl Default for Telemetry {
+impl Default for TelemetryConfig {
     fn default() -> Self {
         Self {
-            prometheus: !PROMETHEUS_RETENTION_TIME.default.is_zero(),
+            prometheus_enabled: !PROMETHEUS_RETENTION_TIME.default.is_zero(),
             metrics_prefix: METRICS_PREFIX.default.to_owned(),
             enable_hostname_label: ENABLE_HOSTNAME_LABEL.default,
             usage_gauge_period: Some(USAGE_GAUGE_PERIOD.default),
@@ -64,52 +64,56 @@ impl Default for Telemetry {
 }
 
 /// The one `telemetry` block; without it everything is as Vault's defaults have it.
-pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
-    let mut telemetry = Telemetry::default();
+pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -> TelemetryConfig {
+    let mut telemetry = TelemetryConfig::default();
     let mut blocks = top.take_blocks("telemetry", report).into_iter();
     let Some(block) = blocks.next() else {
         return telemetry;
     };
     for extra in blocks {
-        report.problem(&extra.at, "telemetry is configured twice");
+        report.add_error(&extra.origin, "telemetry is configured twice");
     }
-    let mut section = top.inner("telemetry", block.at, block.value);
+    let mut section = top.subsection("telemetry", block.origin, block.value);
     if let Some(retention) = section.take_duration(PROMETHEUS_RETENTION_TIME, report) {
         // How long a series outlives its last change: here for as long as the process, so only "not at all" counts.
-        telemetry.prometheus = retention.value > Duration::ZERO;
+        telemetry.prometheus_enabled = retention.value > Duration::ZERO;
     }
     if let Some(prefix) = section.take_string(METRICS_PREFIX, report) {
-        let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        if prefix.value.chars().all(fits) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        if prefix.value.chars().all(is_allowed) {
             telemetry.metrics_prefix = prefix.value;
         } else {
-            report.problem(
-                &prefix.at,
+            report.add_error(
+                &prefix.origin,
                 "telemetry: metrics_prefix can contain only letters, digits and underscores",
             );
         }
     }
     telemetry.enable_hostname_label = section.take_flag(ENABLE_HOSTNAME_LABEL, report);
-    let at = section.at.clone();
+    let origin = section.origin.clone();
     if !section.take_flag(DISABLE_HOSTNAME, report) {
-        report.warn(
-            &at,
+        report.add_warning(
+            &origin,
             "telemetry: disable_hostname = false has no effect: metric names never include the host name; set enable_hostname_label",
         );
     }
     take_usage_gauges(&mut section, &mut telemetry, report);
-    section.finish(known::TELEMETRY, report);
+    section.finish(ignored_settings::TELEMETRY, report);
     telemetry
 }
 
 /// Version 0.1.0 starts with any value of these settings, so an invalid one is only a warning.
-fn take_usage_gauges(section: &mut Section, telemetry: &mut Telemetry, report: &mut Report) {
+fn take_usage_gauges(
+    section: &mut ConfigSection,
+    telemetry: &mut TelemetryConfig,
+    report: &mut ConfigReport,
+) {
     if let Some(text) = section.take_string(USAGE_GAUGE_PERIOD, report) {
         match parse_duration(&text.value) {
             Some(period) => telemetry.usage_gauge_period = (!period.is_zero()).then_some(period),
             None if text.value == "none" => telemetry.usage_gauge_period = None,
-            None => report.warn(
-                &text.at,
+            None => report.add_warning(
+                &text.origin,
                 "telemetry: usage_gauge_period must be a duration such as \"10m\", or \"none\"; the default is used",
             ),
         }
@@ -119,8 +123,8 @@ fn take_usage_gauges(section: &mut Section, telemetry: &mut Telemetry, report: &
             // The default, as in Vault.
             Some(0) => {}
             Some(number) => telemetry.maximum_gauge_cardinality = number,
-            None => report.warn(
-                &text.at,
+            None => report.add_warning(
+                &text.origin,
                 "telemetry: maximum_gauge_cardinality must be a whole number; the default is used",
             ),
         }
@@ -128,24 +132,27 @@ fn take_usage_gauges(section: &mut Section, telemetry: &mut Telemetry, report: &
 }
 
 /// `telemetry` in a listener.
-pub(super) fn listener(listener: &mut Section, report: &mut Report) -> MetricsAccess {
+pub(super) fn take_metrics_access(
+    listener: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> MetricsAccess {
     let mut access = MetricsAccess::default();
     for block in listener.take_blocks("telemetry", report) {
         let title = format!("{}: telemetry", listener.title);
-        let mut section = listener.inner(title, block.at, block.value);
-        let open = section.take_flag(UNAUTHENTICATED_METRICS_ACCESS, report);
-        let closed = section.take_flag(DISALLOW_METRICS, report);
-        if open && closed {
-            report.problem(
-                &section.at,
+        let mut section = listener.subsection(title, block.origin, block.value);
+        let allow_unauthenticated = section.take_flag(UNAUTHENTICATED_METRICS_ACCESS, report);
+        let disallow = section.take_flag(DISALLOW_METRICS, report);
+        if allow_unauthenticated && disallow {
+            report.add_error(
+                &section.origin,
                 format!(
                     "{}: unauthenticated_metrics_access and disallow_metrics are mutually exclusive",
                     section.title
                 ),
             );
-        } else if closed {
+        } else if disallow {
             access = MetricsAccess::Nobody;
-        } else if open {
+        } else if allow_unauthenticated {
             access = MetricsAccess::Everybody;
         }
         section.finish(&[], report);

@@ -53,21 +53,21 @@ impl Files {
     }
 }
 
-fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<LoadedConfig, ServerConfigError> {
     let files = Files::new();
     let path = files.write("c.hcl", text);
-    load(&[path], &Environment::fixed(variables))
+    load(&[path], &Environment::from_pairs(variables))
 }
 
 /// Problems without the directory of the file.
 fn problems(text: &str) -> Vec<String> {
     match load_text(text, &[]) {
         Ok(_) => Vec::new(),
-        Err(error) => short(&error.problems),
+        Err(error) => short(&error.errors),
     }
 }
 
-fn short(findings: &[report::Finding]) -> Vec<String> {
+fn short(findings: &[report::ConfigDiagnostic]) -> Vec<String> {
     findings
         .iter()
         .map(|finding| {
@@ -80,10 +80,13 @@ fn short(findings: &[report::Finding]) -> Vec<String> {
         .collect()
 }
 
-fn hsm(config: &Config) -> &HsmSeal {
+fn hsm(config: &ServerConfig) -> &HsmSeal {
     match &config.seal {
-        Seal::Pkcs11(seal) => seal,
-        Seal::Static(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir => panic!("no HSM"),
+        SealSettings::Pkcs11(seal) => seal,
+        SealSettings::Static(_)
+        | SealSettings::Transit(_)
+        | SealSettings::Cloud(_)
+        | SealSettings::Shamir => panic!("no HSM"),
     }
 }
 
@@ -163,7 +166,7 @@ fn a_small_file_gets_vaults_defaults() {
     assert_eq!(config.cluster_addr, "https://127.0.0.1:8201");
     assert_eq!(config.cluster_host_port(), "127.0.0.1:8201");
     assert_eq!(
-        config.cluster_listeners(),
+        config.cluster_listen_addresses(),
         ["127.0.0.1:8201".parse().unwrap()]
     );
     let listener = &config.listeners[0];
@@ -178,7 +181,7 @@ fn a_small_file_gets_vaults_defaults() {
     assert_eq!(*seal.pin, "1234");
     assert_eq!(seal.max_parallel, 4);
     assert!(!seal.generate_key);
-    assert_eq!(seal.pin_guard, Path::new("data/hsm-pin-guard"));
+    assert_eq!(seal.pin_guard_path, Path::new("data/hsm-pin-guard"));
     assert!(!config.disable_mlock);
     // The module is not there yet: odd, but a node waits for its HSM.
     assert_eq!(loaded.warnings.len(), 1, "{:?}", loaded.warnings);
@@ -206,7 +209,7 @@ fn load_balancers_are_believed_when_they_are_listed() {
     };
     let none = listener("");
     assert_eq!(
-        (none.forwarded_for, none.proxies),
+        (none.forwarded_for, none.proxy_protocol),
         (ForwardedFor::default(), None)
     );
     let all = listener(
@@ -231,14 +234,14 @@ fn load_balancers_are_believed_when_they_are_listed() {
     assert_eq!(all.forwarded_for, forwarded_for);
     let addresses = nets("::1/128 10.0.0.1/32");
     assert_eq!(
-        all.proxies,
-        Some(Proxies::At {
+        all.proxy_protocol,
+        Some(ProxyProtocolPolicy::Authorized {
             addresses,
-            only: true
+            deny_unauthorized: true
         })
     );
     let always = listener(r#"proxy_protocol_behavior = "use_always""#);
-    assert_eq!(always.proxies, Some(Proxies::Everybody));
+    assert_eq!(always.proxy_protocol, Some(ProxyProtocolPolicy::UseAlways));
     for (lines, want) in [
         (
             r#"proxy_protocol_behavior = "sometimes""#,
@@ -354,16 +357,16 @@ pid_file = "/run/x.pid"
         pin.display()
     );
     let path = files.write("c.hcl", &text);
-    let Loaded { config, warnings } = load(&[path], &Environment::fixed(&[])).unwrap();
+    let LoadedConfig { config, warnings } = load(&[path], &Environment::from_pairs(&[])).unwrap();
     let [first, second] = &config.listeners[..] else {
         panic!("two listeners")
     };
     let tls = first.tls.as_ref().unwrap();
     assert_eq!(tls.min_version, TlsVersion::Tls13);
-    assert!(matches!(tls.client_auth, ClientAuth::Required { .. }));
+    assert!(matches!(tls.client_auth, TlsClientAuth::Required { .. }));
     for (line, want) in [
-        ("", ClientAuth::Asked),
-        ("tls_disable_client_certs = true", ClientAuth::Off),
+        ("", TlsClientAuth::Requested),
+        ("tls_disable_client_certs = true", TlsClientAuth::Off),
     ] {
         let (cert, key) = pair(&files);
         let tls = format!(
@@ -386,7 +389,7 @@ pid_file = "/run/x.pid"
     };
     assert_eq!(first.timeouts, timeouts);
     assert!(second.tls.is_none());
-    assert_eq!(config.cluster_listeners().len(), 2);
+    assert_eq!(config.cluster_listen_addresses().len(), 2);
     assert_eq!(config.cluster_addr, "https://vault.example:8201");
     assert_eq!(config.storage.performance_multiplier, 1);
     let snapshots = SnapshotOptions {
@@ -399,22 +402,22 @@ pid_file = "/run/x.pid"
     };
     assert_eq!(config.storage.snapshots, snapshots);
     let joins = &config.storage.retry_join;
-    assert!(joins[0].peers.is("https://10.0.0.2:8200"));
-    let tls = joins[0].tls_parameters().unwrap();
+    assert!(joins[0].target.matches_url("https://10.0.0.2:8200"));
+    let tls = joins[0].validated_tls_settings().unwrap();
     assert_eq!(tls.server_name.as_deref(), Some("vault"));
-    assert!(tls.client.is_some() && tls.ca.is_some());
-    assert!(joins[1].peers.is("http://10.0.0.3:8200"));
+    assert!(tls.client_identity.is_some() && tls.ca.is_some());
+    assert!(joins[1].target.matches_url("http://10.0.0.3:8200"));
     let seal = hsm(&config);
     assert_eq!((seal.slot, seal.max_parallel), (Some(3), 2));
     assert_eq!(*seal.pin, "9876");
-    assert_eq!(seal.mechanism, Some(Mechanism::AesCbcPadHmac));
+    assert_eq!(seal.mechanism, Some(ConfiguredMechanism::AesCbcPadHmac));
     assert_eq!(seal.key_id.as_deref(), Some(&[10][..]));
     assert!(seal.generate_key && config.disable_mlock);
     assert_eq!(config.log_level, LogLevel::Warn);
     assert_eq!(config.log_format, LogFormat::Json);
     let LeaseLimits { default, longest } = config.lease_limits;
     assert_eq!((default, longest), (3600, 7200));
-    let odd: Vec<_> = warnings.iter().map(|w| w.what.as_str()).collect();
+    let odd: Vec<_> = warnings.iter().map(|w| w.message.as_str()).collect();
     assert!(!odd.iter().any(|what| what.contains("http_")), "{odd:?}");
 }
 
@@ -553,13 +556,16 @@ fn telemetry_is_vaults() {
     let telemetry = &loaded.config.telemetry;
     assert_eq!(
         (
-            telemetry.prometheus,
+            telemetry.prometheus_enabled,
             telemetry.metrics_prefix.as_str(),
             telemetry.enable_hostname_label
         ),
         (false, "bank", true)
     );
-    assert_eq!(loaded.config.listeners[0].metrics, MetricsAccess::Everybody);
+    assert_eq!(
+        loaded.config.listeners[0].metrics_access,
+        MetricsAccess::Everybody
+    );
     let said = short(&loaded.warnings).join("\n");
     for name in ["statsd_address", "filter_default"] {
         assert!(
@@ -570,11 +576,11 @@ fn telemetry_is_vaults() {
     assert!(!said.contains("disable_hostname"), "{said}");
 
     let plain = load_text(GOOD, &[]).unwrap().config;
-    assert_eq!(plain.telemetry, Telemetry::default());
-    assert_eq!(plain.listeners[0].metrics, MetricsAccess::Token);
+    assert_eq!(plain.telemetry, TelemetryConfig::default());
+    assert_eq!(plain.listeners[0].metrics_access, MetricsAccess::Token);
     let closed = open("telemetry {\n disallow_metrics = true\n}");
     assert_eq!(
-        load_text(&closed, &[]).unwrap().config.listeners[0].metrics,
+        load_text(&closed, &[]).unwrap().config.listeners[0].metrics_access,
         MetricsAccess::Nobody
     );
 
@@ -657,7 +663,7 @@ fn the_seal_can_come_from_the_environment_alone() {
         (text.to_owned(), &[("VAULT_SEAL_TYPE", "shamir")]),
     ] {
         let config = load_text(&text, variables).unwrap().config;
-        assert!(matches!(config.seal, Seal::Shamir), "{text}");
+        assert!(matches!(config.seal, SealSettings::Shamir), "{text}");
     }
 }
 
@@ -804,13 +810,13 @@ fn files_and_directories_merge() {
     files.write("30-last.hcl", "cluster_name = \"b\"\n");
     files.write("README.txt", "not read");
     let dir = files.path().to_owned();
-    let config = load(&[dir], &Environment::fixed(&[])).unwrap().config;
+    let config = load(&[dir], &Environment::from_pairs(&[])).unwrap().config;
     assert_eq!(config.cluster_name.as_deref(), Some("b"));
     assert_eq!(config.log_level, LogLevel::Warn);
     assert_eq!(config.listeners.len(), 2);
 
     let empty = tempfile::tempdir().unwrap();
-    let error = load(&[empty.path().to_owned()], &Environment::fixed(&[])).unwrap_err();
+    let error = load(&[empty.path().to_owned()], &Environment::from_pairs(&[])).unwrap_err();
     assert!(
         error
             .to_string()
@@ -818,7 +824,7 @@ fn files_and_directories_merge() {
     );
     let error = load(
         &[PathBuf::from("/nonexistent/c.hcl")],
-        &Environment::fixed(&[]),
+        &Environment::from_pairs(&[]),
     )
     .unwrap_err();
     assert!(
@@ -826,7 +832,7 @@ fn files_and_directories_merge() {
             .to_string()
             .starts_with("/nonexistent/c.hcl:1:1: cannot be read")
     );
-    assert!(load(&[], &Environment::fixed(&[])).is_err());
+    assert!(load(&[], &Environment::from_pairs(&[])).is_err());
 }
 
 #[test]
@@ -857,7 +863,7 @@ fn a_name_is_made_up_once() {
         .replace("\"data\"", &format!("{:?}", data.display().to_string()));
     let path = files.write("c.hcl", &text);
     let load_it = || {
-        load(std::slice::from_ref(&path), &Environment::fixed(&[]))
+        load(std::slice::from_ref(&path), &Environment::from_pairs(&[]))
             .unwrap()
             .config
             .storage
@@ -865,11 +871,11 @@ fn a_name_is_made_up_once() {
     let first = load_it();
     assert!(first.node_id_is_new && first.node_id.len() == 36);
     assert!(!data.exists(), "a check writes nothing");
-    first.keep_node_id().unwrap();
+    first.persist_node_id().unwrap();
     let second = load_it();
     assert_eq!(second.node_id, first.node_id);
     assert!(!second.node_id_is_new);
-    second.keep_node_id().unwrap();
+    second.persist_node_id().unwrap();
 }
 
 proptest! {
@@ -877,11 +883,11 @@ proptest! {
 
     #[test]
     fn no_text_panics(text in ".{0,300}") {
-        let mut report = report::Report::default();
+        let mut report = report::ConfigReport::default();
         for name in ["c.hcl", "c.json"] {
-            let source = syntax::Source { order: 0, name: name.into(), text: &text };
+            let source = syntax::ConfigSource { file_index: 0, name: name.into(), text: &text };
             let entries = syntax::parse(&source, &mut report);
-            check::check(entries, &Environment::fixed(&[]), &mut report);
+            check::build_config(entries, &Environment::from_pairs(&[]), &mut report);
         }
     }
 
@@ -890,11 +896,11 @@ proptest! {
     fn no_edit_panics(cut in 0..GOOD.len(), len in 0usize..40, put in "[-a-z0-9\"{}=\\[\\]$%<\n ]{0,12}") {
         let end = (cut + len).min(GOOD.len());
         let text = format!("{}{put}{}", &GOOD[..cut], &GOOD[end..]);
-        let mut report = report::Report::default();
-        let source = syntax::Source { order: 0, name: "c.hcl".into(), text: &text };
+        let mut report = report::ConfigReport::default();
+        let source = syntax::ConfigSource { file_index: 0, name: "c.hcl".into(), text: &text };
         let entries = syntax::parse(&source, &mut report);
-        let config = check::check(entries, &Environment::fixed(&[]), &mut report);
-        prop_assert!(config.is_some() || !report.problems.is_empty());
+        let config = check::build_config(entries, &Environment::from_pairs(&[]), &mut report);
+        prop_assert!(config.is_some() || !report.errors.is_empty());
     }
 }
 
@@ -915,9 +921,12 @@ fn keys_without_an_hsm() {
     let files = Files::new();
     let raw = files.write("raw.key", &"k".repeat(32));
     let hex = "6b".repeat(32);
-    let ids = |loaded: &Loaded| match &loaded.config.seal {
-        Seal::Static(keys) => keys.iter().map(|key| key.id().to_owned()).collect(),
-        Seal::Pkcs11(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir => Vec::new(),
+    let ids = |loaded: &LoadedConfig| match &loaded.config.seal {
+        SealSettings::Static(keys) => keys.iter().map(|key| key.id().to_owned()).collect(),
+        SealSettings::Pkcs11(_)
+        | SealSettings::Transit(_)
+        | SealSettings::Cloud(_)
+        | SealSettings::Shamir => Vec::new(),
     };
     let more = |lines: &str| STATIC.replace("KEY\"", &format!("{hex}\"\n{lines}"));
     for text in [
@@ -927,7 +936,7 @@ fn keys_without_an_hsm() {
     ] {
         let loaded = load_text(&text, &[("A_KEY", &hex)]).unwrap();
         assert_eq!(ids(&loaded), ["2026-1"]);
-        assert!(loaded.config.storage.temporary);
+        assert!(loaded.config.storage.is_temporary);
         let warned = short(&loaded.warnings).join("\n");
         for warning in ["all data is lost", "no HSM protects the keys"] {
             assert!(warned.contains(warning), "{warned}");
@@ -943,7 +952,7 @@ fn keys_without_an_hsm() {
     ];
     assert_eq!(ids(&load_text(plain, &variables).unwrap()), ["a"]);
     let by_itself = load_text(plain, &[]).unwrap().config.seal;
-    assert!(matches!(by_itself, Seal::Shamir), "never by itself");
+    assert!(matches!(by_itself, SealSettings::Shamir), "never by itself");
     let rotated = more("previous_key_id = \"2025-1\"\nprevious_key = \"OLD\"");
     let environment = [("BAO_STATIC_SEAL_PREVIOUS_KEY", "6c".repeat(32))];
     let environment = environment.each_ref().map(|(n, v)| (*n, v.as_str()));
@@ -998,7 +1007,7 @@ fn a_development_server_takes_more_settings_and_no_other_storage() {
         "listener": {"tcp": {"address": "127.0.0.1:8300", "tls_disable": true}},
     })
     .to_string();
-    let none = Environment::fixed(&[]);
+    let none = Environment::from_pairs(&[]);
     let alone = load_development(&settings, &[], &none).unwrap();
     assert_eq!(alone.config.api_addr, "http://127.0.0.1:8300");
     assert!(alone.warnings.is_empty(), "{:?}", alone.warnings);
@@ -1035,7 +1044,7 @@ fn a_key_of_another_cluster() {
         ("VAULT_NAMESPACE", "ns"),
     ];
     let loaded = load_text(&text(&whole), &variables).unwrap();
-    let Seal::Transit(seal) = &loaded.config.seal else {
+    let SealSettings::Transit(seal) = &loaded.config.seal else {
         panic!("another seal")
     };
     assert_eq!(
@@ -1047,8 +1056,8 @@ fn a_key_of_another_cluster() {
         ),
         ("http://other:8200", "transit", "from-env", "ns")
     );
-    assert_eq!(seal.token.get().unwrap().as_str(), "s.abc");
-    assert!(!format!("{seal:?}").contains("s.abc") && seal.renews);
+    assert_eq!(seal.token.read().unwrap().as_str(), "s.abc");
+    assert!(!format!("{seal:?}").contains("s.abc") && seal.renews_token);
     for (lines, want) in [
         ("address = \"http://other:8200\"", "token must be set"),
         ("token = \"t\"", "address must be set"),
@@ -1082,8 +1091,11 @@ fn a_disabled_seal_stands_beside_another() {
         text.replace("current_key_id", &format!("{more}\n  current_key_id"))
     };
     let loaded = load_text(&static_seal("disabled = \"true\""), &[]).unwrap();
-    assert!(matches!(loaded.config.seal, Seal::Shamir));
-    assert!(matches!(loaded.config.other_seals[0].seal, Seal::Static(_)));
+    assert!(matches!(loaded.config.seal, SealSettings::Shamir));
+    assert!(matches!(
+        loaded.config.other_seals[0].seal,
+        SealSettings::Static(_)
+    ));
     // Under one name the new seal would be taken for the old one, and nothing would move.
     let old = format!(
         "seal \"static\" {{\ndisabled = true\ncurrent_key_id = \"old\"\ncurrent_key = \"{}\"\n}}\n",
@@ -1120,7 +1132,7 @@ fn several_seals_have_names_and_priorities() {
     );
     assert_eq!((a.pin.as_str(), a.slot), ("of a", Some(0)));
     assert_eq!((b.pin.as_str(), b.slot), ("file", Some(7)));
-    assert_ne!(a.pin_guard, b.pin_guard);
+    assert_ne!(a.pin_guard_path, b.pin_guard_path);
     for (second, want) in [
         (hsm("b", "priority = 1"), "same name"),
         (hsm("b", "disabled = true"), "same name"),

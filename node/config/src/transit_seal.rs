@@ -8,15 +8,15 @@
 
 use std::path::{Path, PathBuf};
 
-use strongroom_client::{Pem, TlsParameters};
+use strongroom_client::{ClientTlsSettings, PemSource};
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
-    section::Located,
+    section::WithOrigin,
     setting::{Setting, settings},
 };
-use crate::seal_reader::{Reader, secret_file};
+use crate::seal_reader::{SealStanzaReader, read_secret_file};
 
 settings! {
     table:
@@ -46,49 +46,49 @@ settings! {
 
 /// See the module's description.
 #[derive(Debug, PartialEq)]
-pub struct TransitSeal {
+pub struct TransitSealConfig {
     /// `https://host:port`.
     pub address: String,
-    pub token: Token,
+    pub token: TransitSealToken,
     /// Name of the key.
     pub key_name: String,
     /// Where the engine is mounted, without slashes around it.
     pub mount_path: String,
     /// Empty: the root namespace.
     pub namespace: String,
-    pub tls: TlsParameters,
+    pub tls: ClientTlsSettings,
     /// Whether this node renews the token.
-    pub renews: bool,
+    pub renews_token: bool,
 }
 
 /// What this node shows to the other cluster.
 #[derive(PartialEq)]
-pub enum Token {
-    Given(Zeroizing<String>),
+pub enum TransitSealToken {
+    Inline(Zeroizing<String>),
     File(PathBuf),
 }
 
 /// Leaves the token out.
-impl std::fmt::Debug for Token {
+impl std::fmt::Debug for TransitSealToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Given(_) => f.write_str("Given(..)"),
+            Self::Inline(_) => f.write_str("Given(..)"),
             Self::File(path) => write!(f, "{}", path.display()),
         }
     }
 }
 
-impl Token {
-    fn given(text: &str) -> Self {
-        Self::Given(Zeroizing::new(encoding::trimmed(text).to_owned()))
+impl TransitSealToken {
+    fn inline(text: &str) -> Self {
+        Self::Inline(Zeroizing::new(encoding::trimmed(text).to_owned()))
     }
 
     /// The token as of now.
-    pub fn get(&self) -> Result<Zeroizing<String>, String> {
+    pub fn read(&self) -> Result<Zeroizing<String>, String> {
         match self {
-            Self::Given(token) => Ok(token.clone()),
+            Self::Inline(token) => Ok(token.clone()),
             Self::File(path) => {
-                let bytes = secret_file(TOKEN.key, path)?;
+                let bytes = read_secret_file(TOKEN.key, path)?;
                 let text = std::str::from_utf8(&bytes).map(encoding::trimmed);
                 match text {
                     Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
@@ -99,12 +99,12 @@ impl Token {
     }
 }
 
-pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
-    let problems = reader.report.problems.len();
-    let key_name = reader.required(KEY_NAME);
-    let mount_path = reader.required(MOUNT_PATH);
-    let disable_renewal = reader.flag(DISABLE_RENEWAL);
-    let address = reader.required(ADDRESS);
+pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSealConfig> {
+    let initial_error_count = reader.report.errors.len();
+    let key_name = reader.take_required(KEY_NAME);
+    let mount_path = reader.take_required(MOUNT_PATH);
+    let disable_renewal = reader.take_flag(DISABLE_RENEWAL);
+    let address = reader.take_required(ADDRESS);
     let is_url = |text: &str| {
         let rest = text
             .strip_prefix("https://")
@@ -112,82 +112,88 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
         rest.is_some_and(|rest| !rest.is_empty())
     };
     if let Some(address) = address.as_ref().filter(|address| !is_url(&address.value)) {
-        reader.problem(&address.at, "address must begin with https:// or http://");
+        reader.add_error(
+            &address.origin,
+            "address must begin with https:// or http://",
+        );
     }
-    let token = token(&mut reader);
-    let namespace = reader.text(NAMESPACE);
+    let token = take_token(&mut reader);
+    let namespace = reader.take_string(NAMESPACE);
     let mut file = |setting: Setting| {
-        let path = reader.text(setting)?;
-        Some(Located::new(Pem::File(path.value.into()), path.at))
+        let path = reader.take_string(setting)?;
+        Some(WithOrigin::new(
+            PemSource::File(path.value.into()),
+            path.origin,
+        ))
     };
     let ca = file(TLS_CA_CERT);
     let client = (file(TLS_CLIENT_CERT), file(TLS_CLIENT_KEY));
-    let at = reader.section.at.clone();
+    let origin = reader.section.origin.clone();
     let client = match client {
         (Some(cert), Some(key)) => Some((cert.value, key.value)),
         (None, None) => None,
-        (Some(alone), None) | (None, Some(alone)) => {
-            let what = "tls_client_cert and tls_client_key must be set together";
-            reader.problem(&alone.at, what);
+        (Some(unpaired), None) | (None, Some(unpaired)) => {
+            let message = "tls_client_cert and tls_client_key must be set together";
+            reader.add_error(&unpaired.origin, message);
             None
         }
     };
-    let tls = TlsParameters {
+    let tls = ClientTlsSettings {
         ca: ca.map(|ca| ca.value),
-        client,
-        server_name: reader.text(TLS_SERVER_NAME).map(|name| name.value),
-        skip_verify: reader.flag(TLS_SKIP_VERIFY),
-        ..TlsParameters::default()
+        client_identity: client,
+        server_name: reader.take_string(TLS_SERVER_NAME).map(|name| name.value),
+        skip_verify: reader.take_flag(TLS_SKIP_VERIFY),
+        ..ClientTlsSettings::default()
     };
-    if let Err(error) = tls.check() {
-        reader.problem(&at, error);
+    if let Err(error) = tls.validate() {
+        reader.add_error(&origin, error);
     }
     if tls.skip_verify {
-        reader.warn(
-            &at,
+        reader.add_warning(
+            &origin,
             "tls_skip_verify: an attacker between this node and the transit server can obtain the seal key",
         );
     }
-    let failed = reader.report.problems.len() > problems;
+    let failed = reader.report.errors.len() > initial_error_count;
     reader.section.finish(&[], reader.report);
-    let seal = TransitSeal {
+    let seal = TransitSealConfig {
         address: address?.value.trim_end_matches('/').to_owned(),
         token: token?,
         key_name: key_name?.value,
         mount_path: mount_path?.value.trim_matches('/').to_owned(),
         namespace: namespace.map_or_else(String::new, |name| name.value),
         tls,
-        renews: !disable_renewal,
+        renews_token: !disable_renewal,
     };
     (!failed).then_some(seal)
 }
 
 /// The token itself, or where it is.
-fn token(reader: &mut Reader<'_>) -> Option<Token> {
-    let Some(found) = reader.secret(TOKEN) else {
-        let at = reader.section.at.clone();
-        reader.problem(
-            &at,
+fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
+    let Some(configured) = reader.take_secret(TOKEN) else {
+        let origin = reader.section.origin.clone();
+        reader.add_error(
+            &origin,
             "token must be set (the token, or file://PATH, env://NAME)",
         );
         return None;
     };
-    if let Some(path) = found.value.strip_prefix("file://") {
-        let token = Token::File(Path::new(path).to_owned());
-        if let Err(why) = token.get() {
+    if let Some(path) = configured.value.strip_prefix("file://") {
+        let token = TransitSealToken::File(Path::new(path).to_owned());
+        if let Err(reason) = token.read() {
             // Whatever writes it may start later.
-            reader.warn(&found.at, why);
+            reader.add_warning(&configured.origin, reason);
         }
         return Some(token);
     }
-    let Some(name) = found.value.strip_prefix("env://") else {
-        return Some(Token::given(&found.value));
+    let Some(name) = configured.value.strip_prefix("env://") else {
+        return Some(TransitSealToken::inline(&configured.value));
     };
     match reader.section.environment.get(name) {
-        Some(token) => Some(Token::given(&Zeroizing::new(token))),
+        Some(token) => Some(TransitSealToken::inline(&Zeroizing::new(token))),
         None => {
-            let what = format!("token: the environment variable {name} is not set");
-            reader.problem(&found.at, what);
+            let message = format!("token: the environment variable {name} is not set");
+            reader.add_error(&configured.origin, message);
             None
         }
     }

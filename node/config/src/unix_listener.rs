@@ -6,9 +6,9 @@ use std::{
 };
 
 use super::{
-    Listener,
-    report::Report,
-    section::Section,
+    ListenerConfig,
+    report::ConfigReport,
+    section::ConfigSection,
     setting::{Setting, settings},
 };
 
@@ -25,19 +25,19 @@ settings! {
 }
 
 /// Bytes of `sun_path`, without its NUL. Source: unix(7).
-const MAX_PATH: usize = 107;
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// One `listener "unix"`.
 #[derive(Clone, Debug)]
-pub struct UnixListener {
+pub struct UnixListenerConfig {
     pub socket: SocketFile,
-    /// Limits and rules for requests. It has no TLS, and its addresses are [`UnixListener::CLIENT`].
-    pub http: Listener,
+    /// Limits and rules for requests. It has no TLS, and its addresses are [`UnixListenerConfig::CLIENT_IP`].
+    pub http: ListenerConfig,
 }
 
-impl UnixListener {
+impl UnixListenerConfig {
     /// The address that its clients are recorded with. Not a loopback address: what is bound to one must not work here.
-    pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 }
 
 /// Where a Unix socket is, and who may connect to it.
@@ -49,18 +49,23 @@ pub struct SocketFile {
     pub group: Option<u32>,
 }
 
-pub(super) fn socket_file(section: &mut Section, report: &mut Report) -> SocketFile {
-    let path = parsed(section, ADDRESS, report, |path| {
+pub(super) fn take_socket_file(
+    section: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> SocketFile {
+    let path = take_parsed(section, ADDRESS, report, |path| {
         let path = path.strip_prefix("unix://").unwrap_or(path);
         if path.starts_with('@') {
             Err("must be a path: an abstract socket has no permissions".to_owned())
-        } else if path.len() > MAX_PATH {
-            Err(format!("must not be longer than {MAX_PATH} bytes"))
+        } else if path.len() > MAX_SOCKET_PATH_BYTES {
+            Err(format!(
+                "must not be longer than {MAX_SOCKET_PATH_BYTES} bytes"
+            ))
         } else {
             Ok(PathBuf::from(path))
         }
     });
-    let mode = parsed(section, SOCKET_MODE, report, |mode| {
+    let mode = take_parsed(section, SOCKET_MODE, report, |mode| {
         let mode = u32::from_str_radix(mode, 8).ok();
         mode.filter(|mode| *mode <= 0o777)
             .ok_or_else(|| "must be permissions in octal, such as \"660\"".to_owned())
@@ -68,29 +73,33 @@ pub(super) fn socket_file(section: &mut Section, report: &mut Report) -> SocketF
     SocketFile {
         path: path.unwrap_or_else(|| ADDRESS.default.into()),
         mode,
-        user: parsed(section, SOCKET_USER, report, |name| id(name, "/etc/passwd")),
-        group: parsed(section, SOCKET_GROUP, report, |name| id(name, "/etc/group")),
+        user: take_parsed(section, SOCKET_USER, report, |name| {
+            resolve_id(name, "/etc/passwd")
+        }),
+        group: take_parsed(section, SOCKET_GROUP, report, |name| {
+            resolve_id(name, "/etc/group")
+        }),
     }
 }
 
-fn parsed<T>(
-    section: &mut Section,
+fn take_parsed<T>(
+    section: &mut ConfigSection,
     setting: Setting<impl Copy>,
-    report: &mut Report,
+    report: &mut ConfigReport,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Option<T> {
     let text = section.take_string(setting, report)?;
-    let problem = |why| {
-        report.problem(
-            &text.at,
-            format!("{}: {} {why}", section.title, setting.key),
+    let report_error = |reason| {
+        report.add_error(
+            &text.origin,
+            format!("{}: {} {reason}", section.title, setting.key),
         )
     };
-    parse(&text.value).map_err(problem).ok()
+    parse(&text.value).map_err(report_error).ok()
 }
 
 /// A numeric ID, or that of `name` in a file with lines of `name:password:ID:…`.
-fn id(name: &str, file: &str) -> Result<u32, String> {
+fn resolve_id(name: &str, file: &str) -> Result<u32, String> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }

@@ -7,7 +7,7 @@ const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// A duration, as the API takes it. Absurdly long ones are refused.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    strongroom_kit::duration::exact(text).filter(|duration| *duration <= MAX_DURATION)
+    strongroom_kit::duration::parse_exact(text).filter(|duration| *duration <= MAX_DURATION)
 }
 
 /// Bytes from hex, with or without `0x`; at least one.
@@ -37,19 +37,19 @@ pub(super) fn parse_signed(text: &str) -> Option<i64> {
 }
 
 /// The candidate that `word` was probably meant to be.
-pub(super) fn nearest<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
+pub(super) fn closest_match<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('-', "_");
-    let allowed = word.chars().count().div_ceil(3).min(3);
+    let max_distance = word.chars().count().div_ceil(3).min(3);
     candidates
         .iter()
-        .map(|candidate| (distance(&word, candidate), *candidate))
-        .filter(|(distance, _)| *distance <= allowed)
+        .map(|candidate| (edit_distance(&word, candidate), *candidate))
+        .filter(|(distance, _)| *distance <= max_distance)
         .min()
         .map(|(_, candidate)| candidate)
 }
 
 /// Levenshtein's distance.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {
@@ -57,8 +57,8 @@ fn distance(a: &str, b: &str) -> usize {
         for (to, pair) in b.iter().zip(row.windows(2)) {
             let &[diagonal, above] = pair else { continue };
             let left = next.last().copied().unwrap_or(usize::MAX);
-            let change = diagonal + usize::from(from != *to);
-            next.push(change.min(above + 1).min(left.saturating_add(1)));
+            let substitution = diagonal + usize::from(from != *to);
+            next.push(substitution.min(above + 1).min(left.saturating_add(1)));
         }
         row = next;
     }
@@ -138,7 +138,7 @@ mod tests {
             ("uj", Some("ui")),
             ("nothing_like_it", None),
         ] {
-            assert_eq!(nearest(word, &known), want, "{word}");
+            assert_eq!(closest_match(word, &known), want, "{word}");
         }
     }
 
@@ -146,7 +146,7 @@ mod tests {
         #[test]
         fn no_text_panics(text in "[0-9.a-zµ-]{0,30}|.{0,30}", other in ".{0,10}") {
             let _ = (parse_duration(&text), parse_bool(&text), parse_number(&text), parse_hex(&text));
-            let _ = nearest(&text, &[&other]);
+            let _ = closest_match(&text, &[&other]);
         }
     }
 }

@@ -5,7 +5,7 @@ use strongroom_kit::Failure;
 /// Stops the import.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum ImportError {
     /// The file is no snapshot, or is truncated or damaged.
     #[error("{0}")]
     Damaged(String),
@@ -18,52 +18,52 @@ pub enum Error {
     /// A local file cannot be read or written.
     #[error("{0}")]
     Io(String),
-    /// The [`Sink`](crate::Sink) takes no more.
+    /// The [`ImportSink`](crate::ImportSink) takes no more.
     #[error("the import was stopped")]
     Stopped,
 }
 
 /// Why a record was not converted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Problem {
+pub(crate) enum ConversionError {
     /// The import goes on without it. The text is for the report, and contains no secret value.
-    Record(String),
-    Fatal(Error),
+    Skipped(String),
+    Fatal(ImportError),
 }
 
-impl Problem {
-    pub(crate) fn new(reason: impl Into<String>) -> Self {
-        Self::Record(reason.into())
+impl ConversionError {
+    pub(crate) fn skipped(reason: impl Into<String>) -> Self {
+        Self::Skipped(reason.into())
     }
 }
 
-impl From<Error> for Problem {
-    fn from(error: Error) -> Self {
+impl From<ImportError> for ConversionError {
+    fn from(error: ImportError) -> Self {
         Self::Fatal(error)
     }
 }
 
-impl From<Failure> for Problem {
+impl From<Failure> for ConversionError {
     fn from(failure: Failure) -> Self {
         if let Failure::Internal(details) = failure {
-            return Self::Record(details);
+            return Self::Skipped(details);
         }
         let text = failure.to_string();
         let text = text.trim_start_matches("1 error occurred:\n\t* ");
-        Self::new(text.trim())
+        Self::skipped(text.trim())
     }
 }
 
-impl From<prost::DecodeError> for Problem {
+impl From<prost::DecodeError> for ConversionError {
     fn from(_: prost::DecodeError) -> Self {
-        Self::new("the record is not the expected protobuf message")
+        Self::skipped("the record is not the expected protobuf message")
     }
 }
 
 /// serde's own text may quote a value.
-impl From<serde_json::Error> for Problem {
+impl From<serde_json::Error> for ConversionError {
     fn from(error: serde_json::Error) -> Self {
-        Self::Record(format!(
+        Self::Skipped(format!(
             "the record is not the expected JSON (at byte {})",
             error.column()
         ))

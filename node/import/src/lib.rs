@@ -1,6 +1,6 @@
 //! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only `strongroom operator import` uses it.
 //!
-//! In: a snapshot, and what opens its seal. Out: [`Item`]s for the server, and a [`Report`].
+//! In: a snapshot, and what opens its seal. Out: [`ImportItem`]s for the server, and a [`ConversionReport`].
 //!
 //! Invariants
 //! - Every record of the snapshot is converted, known to be unneeded, or reported.
@@ -32,12 +32,12 @@ mod system;
 mod testing;
 mod tokens;
 
-pub use strongroom_api::import::Item;
+pub use strongroom_api::import::ImportItem;
 
 pub use self::{
-    convert::{Options, convert},
-    error::Error,
-    job::Sink,
-    report::{Counts, Effect, Finding, Report},
-    source::{Product, Source},
+    convert::{ConversionOptions, convert},
+    error::ImportError,
+    job::ImportSink,
+    report::{ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts},
+    source::{SourceProduct, SourceSnapshot},
 };

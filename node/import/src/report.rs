@@ -6,18 +6,18 @@ use serde::Serialize;
 
 /// The outcome of a conversion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Report {
+pub struct ConversionReport {
     /// All records of the snapshot.
-    pub total: Counts,
+    pub total: ImportRecordCounts,
     /// The records by the full path of their mount. The server's own records count under `sys/`.
-    pub mounts: BTreeMap<String, Counts>,
+    pub mounts: BTreeMap<String, ImportRecordCounts>,
     /// What the operator has to know or do.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ImportFinding>,
 }
 
 /// Numbers of records. Each record is in exactly one of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Counts {
+pub struct ImportRecordCounts {
     /// Their content is in the import.
     pub converted: u64,
     /// Indexes, caches, expired entries, and the source's own cluster state.
@@ -29,7 +29,7 @@ pub struct Counts {
 /// How the imported cluster differs from the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Effect {
+pub enum FindingEffect {
     /// Something is refused, because a restriction on it cannot be carried over.
     Disabled,
     /// Something is missing.
@@ -40,9 +40,9 @@ pub enum Effect {
 
 /// One difference from the source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Finding {
+pub struct ImportFinding {
     /// How it differs.
-    pub effect: Effect,
+    pub effect: FindingEffect,
     /// The full path of the mount.
     pub mount: String,
     /// Why, and what to do about it.
@@ -51,10 +51,12 @@ pub struct Finding {
     pub subject: String,
 }
 
-impl Report {
+impl ConversionReport {
     /// Whether nothing is missing or disabled.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.findings.iter().all(|it| it.effect == Effect::Changed)
+        self.findings
+            .iter()
+            .all(|finding| finding.effect == FindingEffect::Changed)
     }
 }

@@ -5,12 +5,15 @@ use quote::ToTokens;
 use syn::{Attribute, Meta};
 
 /// The options in all attributes of one name. `#[serde(a, b = "x", c(d = "y"))]` has `a`, `b` with the value `x`, and `c.d` with `y`.
-pub(crate) struct Options(pub(crate) Vec<(String, String)>);
+pub(crate) struct AttributeOptions(pub(crate) Vec<(String, String)>);
 
-impl Options {
-    pub(crate) fn of(attributes: &[Attribute], name: &str) -> Self {
+impl AttributeOptions {
+    pub(crate) fn parse(attributes: &[Attribute], name: &str) -> Self {
         let mut options = Self(Vec::new());
-        for attribute in attributes.iter().filter(|one| one.path().is_ident(name)) {
+        for attribute in attributes
+            .iter()
+            .filter(|candidate| candidate.path().is_ident(name))
+        {
             if let Meta::List(list) = &attribute.meta {
                 options.add("", list.tokens.clone());
             }
@@ -35,7 +38,7 @@ impl Options {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        let option = self.0.iter().find(|(known, _)| known == name);
+        let option = self.0.iter().find(|(option_name, _)| option_name == name);
         option.map(|(_, value)| value.as_str())
     }
 
@@ -45,23 +48,23 @@ impl Options {
 }
 
 pub(crate) fn derives(attributes: &[Attribute], name: &str) -> bool {
-    Options::of(attributes, "derive").has(name)
+    AttributeOptions::parse(attributes, "derive").has(name)
 }
 
 /// Fuzz targets count as tests.
 pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
-    let conditions = Options::of(attributes, "cfg");
+    let conditions = AttributeOptions::parse(attributes, "cfg");
     let fuzz: Attribute = syn::parse_quote!(#[cfg(any(test, feature = "fuzz"))]);
-    let is_fuzz = |attribute: &Attribute| tokens(&attribute.meta) == tokens(&fuzz.meta);
+    let is_fuzz = |attribute: &Attribute| flat_tokens(&attribute.meta) == flat_tokens(&fuzz.meta);
     conditions.has("test") || conditions.has("all.test") || attributes.iter().any(is_fuzz)
 }
 
-pub(crate) fn is_punct(token: &TokenTree, wanted: char) -> bool {
-    matches!(token, TokenTree::Punct(punct) if punct.as_char() == wanted)
+pub(crate) fn is_punct(token: &TokenTree, expected: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == expected)
 }
 
 /// The tokens of a node, without attributes, doc comments and commas, whose presence depends on formatting.
-pub(crate) fn tokens(node: &impl ToTokens) -> Vec<String> {
+pub(crate) fn flat_tokens(node: &impl ToTokens) -> Vec<String> {
     let mut flat = Vec::new();
     let mut stream = node.to_token_stream().into_iter();
     while let Some(token) = stream.next() {
@@ -70,7 +73,7 @@ pub(crate) fn tokens(node: &impl ToTokens) -> Vec<String> {
             _ if is_punct(&token, ',') => {}
             TokenTree::Group(group) => {
                 flat.push("(".to_owned());
-                flat.extend(tokens(&group.stream()));
+                flat.extend(flat_tokens(&group.stream()));
                 flat.push(")".to_owned());
             }
             _ => flat.push(token.to_string()),
@@ -80,7 +83,7 @@ pub(crate) fn tokens(node: &impl ToTokens) -> Vec<String> {
 }
 
 /// A node as one line of text. The spacing is defined here, so that it does not change with a library's version.
-pub(crate) fn text(node: &impl ToTokens) -> String {
+pub(crate) fn source_text(node: &impl ToTokens) -> String {
     let (mut line, mut follows_word) = (String::new(), false);
     for token in node.to_token_stream() {
         let is_word = matches!(token, TokenTree::Ident(_) | TokenTree::Literal(_));
@@ -92,7 +95,7 @@ pub(crate) fn text(node: &impl ToTokens) -> String {
             line += &token.to_string().replace('\n', "\\n");
             continue;
         };
-        let inner = text(&group.stream());
+        let inner = source_text(&group.stream());
         line += &match group.delimiter() {
             Delimiter::Parenthesis => format!("({inner})"),
             Delimiter::Brace => format!("{{{inner}}}"),
@@ -103,7 +106,7 @@ pub(crate) fn text(node: &impl ToTokens) -> String {
     line.trim_end_matches(',').to_owned()
 }
 
-pub(crate) fn segments(path: &syn::Path) -> Vec<String> {
+pub(crate) fn path_segments(path: &syn::Path) -> Vec<String> {
     let segments = path.segments.iter();
     segments.map(|segment| segment.ident.to_string()).collect()
 }

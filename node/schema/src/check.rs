@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::schema::{Declaration, Gate, Items, Schema, declarations, kind, line};
+use crate::schema::{
+    CompatibilityGate, LevelDeclaration, SectionItems, StoredFormatSchema, format_item,
+    parse_declarations, section_kind,
+};
 
 /// What to do about the problems that [`check`] reports.
 pub const HELP: &str = "\
@@ -17,30 +20,34 @@ See node/schema/README.md.";
 /// Declares that an item of a `code` section no longer exists.
 const REMOVED: &str = "removed";
 
-type Sections = BTreeMap<String, Items>;
+type SchemaSections = BTreeMap<String, SectionItems>;
 
 /// Returns every difference that is not declared, and every declaration that breaks a rule. `levels` are the files, from level 1 up.
 #[must_use]
-pub fn check(actual: &Schema, levels: &[String], features: &BTreeMap<String, u32>) -> Vec<String> {
-    let (mut expected, mut problems) = (Sections::new(), Vec::new());
+pub fn check(
+    actual: &StoredFormatSchema,
+    levels: &[String],
+    features: &BTreeMap<String, u32>,
+) -> Vec<String> {
+    let (mut expected, mut problems) = (SchemaSections::new(), Vec::new());
     for (level, text) in (1..).zip(levels) {
-        let declared = declarations(text).unwrap_or_else(|error| {
+        let declared = parse_declarations(text).unwrap_or_else(|error| {
             problems.push(format!("level-{level}.txt: {error}"));
             Vec::new()
         });
         let earlier = expected.clone();
-        for one in &declared {
-            let broken = broken_gate(one.gate, level, features)
-                .or_else(|| broken_rule(one, &declared, &earlier));
-            if let Some(why) = broken {
-                let Declaration { section, item, .. } = one;
-                problems.push(format!("level-{level}.txt: [{section}] {item}: {why}"));
+        for declaration in &declared {
+            let violation = gate_violation(declaration.gate, level, features)
+                .or_else(|| rule_violation(declaration, &declared, &earlier));
+            if let Some(reason) = violation {
+                let LevelDeclaration { section, item, .. } = declaration;
+                problems.push(format!("level-{level}.txt: [{section}] {item}: {reason}"));
             }
-            let items = expected.entry(one.section.to_owned()).or_default();
-            if one.value == REMOVED {
-                items.remove(one.item);
+            let items = expected.entry(declaration.section.to_owned()).or_default();
+            if declaration.value == REMOVED {
+                items.remove(declaration.item);
             } else {
-                items.insert(one.item.to_owned(), one.value.to_owned());
+                items.insert(declaration.item.to_owned(), declaration.value.to_owned());
             }
         }
     }
@@ -49,45 +56,59 @@ pub fn check(actual: &Schema, levels: &[String], features: &BTreeMap<String, u32
     problems
 }
 
-fn broken_gate(gate: Gate<'_>, level: u32, features: &BTreeMap<String, u32>) -> Option<String> {
+fn gate_violation(
+    gate: CompatibilityGate<'_>,
+    level: u32,
+    features: &BTreeMap<String, u32>,
+) -> Option<String> {
     match gate {
-        Gate::None if level > 1 => Some("needs a `feature:` or `compatible:` line".to_owned()),
-        Gate::Compatible("") => Some("`compatible:` needs a reason".to_owned()),
-        Gate::Feature(name) if features.get(name) != Some(&level) => Some(format!(
+        CompatibilityGate::None if level > 1 => {
+            Some("needs a `feature:` or `compatible:` line".to_owned())
+        }
+        CompatibilityGate::Compatible("") => Some("`compatible:` needs a reason".to_owned()),
+        CompatibilityGate::Feature(name) if features.get(name) != Some(&level) => Some(format!(
             "`{name}` is not a variant of `enum Feature` with level {level}"
         )),
         _ => None,
     }
 }
 
-fn broken_rule(
-    one: &Declaration<'_>,
-    declared: &[Declaration<'_>],
-    earlier: &Sections,
+fn rule_violation(
+    declaration: &LevelDeclaration<'_>,
+    declared: &[LevelDeclaration<'_>],
+    earlier: &SchemaSections,
 ) -> Option<String> {
-    let (kind, items) = (kind(one.section), earlier.get(one.section)?);
-    if let Some(old) = items.get(one.item) {
+    let (kind, items) = (
+        section_kind(declaration.section),
+        earlier.get(declaration.section)?,
+    );
+    if let Some(old) = items.get(declaration.item) {
         let without_name = |value: &str| value.rsplit_once(" (").map(|(ty, _)| ty.to_owned());
         // The Rust name of a prost field is not encoded. It must not move to another tag, which would change what both tags mean.
         let is_renamed = kind == "proto"
-            && without_name(old) == without_name(one.value)
-            && !items
-                .iter()
-                .any(|(item, value)| parent(item) == parent(one.item) && value == one.value);
+            && without_name(old) == without_name(declaration.value)
+            && !items.iter().any(|(item, value)| {
+                parent_item(item) == parent_item(declaration.item) && value == declaration.value
+            });
         return (kind != "code" && !is_renamed)
             .then(|| "an item of an earlier level cannot be changed or removed".to_owned());
     }
     let is_in_new_item = declared.iter().any(|outer| {
-        let inner = one.item.strip_prefix(outer.item);
-        outer.section == one.section
+        let inner = declaration.item.strip_prefix(outer.item);
+        outer.section == declaration.section
             && !items.contains_key(outer.item)
             && inner.is_some_and(|inner| inner.starts_with(['.', ':', '<']))
     });
-    let is_field = one.item.rfind('.') > one.item.rfind(':');
+    let is_field = declaration.item.rfind('.') > declaration.item.rfind(':');
     if !is_field || is_in_new_item {
         return None;
     }
-    let has = |flag| one.value.split([',', '(']).any(|part| part.trim() == flag);
+    let has = |flag| {
+        declaration
+            .value
+            .split([',', '('])
+            .any(|part| part.trim() == flag)
+    };
     match kind {
         "json" if !has("default") || !(has("omitted") || has("read-only")) => Some(
             "an added field must be absent at its default: use `#[serde(default, skip_serializing_if = …)]`".to_owned(),
@@ -99,21 +120,21 @@ fn broken_rule(
     }
 }
 
-fn parent(item: &str) -> &str {
+fn parent_item(item: &str) -> &str {
     item.rsplit_once(['.', ':'])
         .map_or("", |(parent, _)| parent)
 }
 
-fn differences(expected: &Sections, actual: &Schema) -> Vec<String> {
+fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<String> {
     let mut unpaired: BTreeMap<_, _> = actual.sections.iter().collect();
     let mut pairs = BTreeMap::new();
-    let mut pair = |is_match: &dyn Fn(&str, &Items, &str, &Items) -> bool| {
+    let mut pair = |is_match: &dyn Fn(&str, &SectionItems, &str, &SectionItems) -> bool| {
         for (name, items) in expected {
             let mut candidates = unpaired.iter();
-            let found = candidates.find(|(other, others)| {
-                kind(name) == kind(other) && is_match(name, items, other, others)
+            let matched = candidates.find(|(other, others)| {
+                section_kind(name) == section_kind(other) && is_match(name, items, other, others)
             });
-            if let Some((&other, &others)) = found.filter(|_| !pairs.contains_key(name)) {
+            if let Some((&other, &others)) = matched.filter(|_| !pairs.contains_key(name)) {
                 pairs.insert(name, others);
                 unpaired.remove(other);
             }
@@ -121,7 +142,9 @@ fn differences(expected: &Sections, actual: &Schema) -> Vec<String> {
     };
     // A section that was renamed or moved is recognized by its content. Its name is only for people.
     pair(&|name, items, other, others| name == other && items == others);
-    pair(&|name, items, other, others| stem(name) == stem(other) && items == others);
+    pair(&|name, items, other, others| {
+        name_without_number(name) == name_without_number(other) && items == others
+    });
     pair(&|name, _, other, _| name == other);
     pair(&|_, items, _, others| items == others);
     pair(&|_, items, _, others| {
@@ -131,37 +154,40 @@ fn differences(expected: &Sections, actual: &Schema) -> Vec<String> {
         3 * same.count() > 2 * items.len().max(2)
     });
 
-    let (nothing, mut problems) = (Items::new(), Vec::new());
+    let (empty, mut problems) = (SectionItems::new(), Vec::new());
     for (name, items) in expected {
-        let found = pairs.get(name).copied().or(actual.nested.get(name));
-        problems.extend(section_differences(name, items, found.unwrap_or(&nothing)));
+        let matched = pairs.get(name).copied().or(actual.nested.get(name));
+        problems.extend(section_differences(name, items, matched.unwrap_or(&empty)));
     }
     for (name, items) in unpaired {
-        problems.extend(section_differences(name, &nothing, items));
+        problems.extend(section_differences(name, &empty, items));
     }
     problems
 }
 
 /// The name of a section without the number that tells equal names apart.
-fn stem(name: &str) -> &str {
+fn name_without_number(name: &str) -> &str {
     name.split_once(" #").map_or(name, |(stem, _)| stem)
 }
 
-fn section_differences(name: &str, expected: &Items, actual: &Items) -> Vec<String> {
+fn section_differences(name: &str, expected: &SectionItems, actual: &SectionItems) -> Vec<String> {
     let (mut removed, mut changed, mut added) = (Vec::new(), Vec::new(), Vec::new());
     for (item, old) in expected {
         match actual.get(item) {
-            None => removed.push(line(item, old)),
-            Some(new) if new != old => changed.push(format!("# was: {old}\n{}", line(item, new))),
+            None => removed.push(format_item(item, old)),
+            Some(new) if new != old => {
+                changed.push(format!("# was: {old}\n{}", format_item(item, new)))
+            }
             Some(_) => {}
         }
     }
     let new = actual
         .iter()
         .filter(|(item, _)| !expected.contains_key(*item));
-    added.extend(new.map(|(item, value)| line(item, value)));
-    let all = [("Removed", removed), ("Changed", changed), ("Added", added)];
-    let all = all.into_iter().filter(|(_, lines)| !lines.is_empty());
-    all.map(|(what, lines)| format!("# {what}:\n[{name}]\n{}", lines.join("\n")))
+    added.extend(new.map(|(item, value)| format_item(item, value)));
+    let groups = [("Removed", removed), ("Changed", changed), ("Added", added)];
+    let groups = groups.into_iter().filter(|(_, lines)| !lines.is_empty());
+    groups
+        .map(|(heading, lines)| format!("# {heading}:\n[{name}]\n{}", lines.join("\n")))
         .collect()
 }

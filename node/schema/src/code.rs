@@ -9,47 +9,47 @@ use syn::{
 };
 
 use crate::{
-    attributes::{segments, text, tokens},
-    schema::{Items, Schema},
+    attributes::{flat_tokens, path_segments, source_text},
+    schema::{SectionItems, StoredFormatSchema},
     scope,
-    workspace::{Body, Definition, Workspace},
+    workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
 /// Constants that are followed to find a value.
-const MAX_ALIASES: usize = 8;
+const MAX_ALIAS_DEPTH: usize = 8;
 
-pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
-    let types = workspace.definitions.iter().filter(|one| one.is_type());
-    let types: BTreeSet<_> = types.map(|one| one.name.as_str()).collect();
-    let mut words = BTreeMap::<&str, Items>::new();
-    let mut rocksdb = Items::new();
-    rocksdb.extend((workspace.rocksdb_version.clone()).map(|one| ("version".to_owned(), one)));
+pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSchema) {
+    let types = workspace.definitions.iter().filter(|item| item.is_type());
+    let types: BTreeSet<_> = types.map(|item| item.name.as_str()).collect();
+    let mut words = BTreeMap::<&str, SectionItems>::new();
+    let mut rocksdb = SectionItems::new();
+    rocksdb.extend((workspace.rocksdb_version.clone()).map(|item| ("version".to_owned(), item)));
     for definition in &workspace.definitions {
         if definition.is_ignored(&[]) {
             continue;
         }
-        let mut found = Found::default();
+        let mut literals = LiteralCollector::default();
         match &definition.body {
-            Body::Const(value) => found.visit_expr(value),
-            Body::Fn(_, block) => found.visit_block(block),
+            DefinitionBody::Const(value) => literals.visit_expr(value),
+            DefinitionBody::Fn(_, block) => literals.visit_block(block),
             _ => continue,
         }
         let mut add_words = |list, new: &[String]| {
             let new = new.iter().map(|word| (word.clone(), String::new()));
             words.entry(list).or_default().extend(new);
         };
-        if !found.mount_types.is_empty() {
-            add_words(scope::MOUNT_TYPES, &found.mount_types);
+        if !literals.mount_types.is_empty() {
+            add_words(scope::MOUNT_TYPES, &literals.mount_types);
         }
         for (list, sources) in scope::WORDS {
             if definition.is_listed(sources) {
-                add_words(list, &found.words);
+                add_words(list, &literals.words);
             }
         }
-        rocksdb.append(&mut found.rocksdb_options);
-        let module = definition.place.module.get(1..).and_then(<[_]>::last);
+        rocksdb.append(&mut literals.rocksdb_options);
+        let module = definition.location.module.get(1..).and_then(<[_]>::last);
         let module = module.map_or("crate", String::as_str);
-        let member = definition.place.member();
+        let member = definition.location.crate_label();
         let name = format!("{member} {module}::{}", definition.qualified_name());
         if let Some(value) = constant_value(workspace, definition)
             && is_format_constant(definition, &value)
@@ -57,8 +57,8 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
             let items = [("value".to_owned(), value)].into();
             schema.add(&format!("const {name}"), items);
         }
-        if let Body::Fn(_, block) = &definition.body {
-            let body = tokens(block);
+        if let DefinitionBody::Fn(_, block) = &definition.body {
+            let body = flat_tokens(block);
             if is_encoding(definition, &body) {
                 let items = [(
                     "body".to_owned(),
@@ -77,51 +77,57 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
 }
 
 /// The expression of a constant; if that only names another constant, the expression of that one.
-pub(crate) fn constant_value(workspace: &Workspace, constant: &Definition) -> Option<String> {
+pub(crate) fn constant_value(
+    workspace: &ParsedWorkspace,
+    constant: &ItemDefinition,
+) -> Option<String> {
     let mut constant = constant;
-    for _ in 0..MAX_ALIASES {
-        let Body::Const(value) = &constant.body else {
+    for _ in 0..MAX_ALIAS_DEPTH {
+        let DefinitionBody::Const(value) = &constant.body else {
             return None;
         };
         let other = match value {
-            Expr::Path(name) => workspace.resolve(&constant.place.module, &segments(&name.path)),
+            Expr::Path(name) => {
+                workspace.resolve(&constant.location.module, &path_segments(&name.path))
+            }
             _ => None,
         };
         match other {
             Some(other) => constant = other,
-            None => return Some(text(value)),
+            None => return Some(source_text(value)),
         }
     }
     None
 }
 
-fn is_format_constant(constant: &Definition, value: &str) -> bool {
+fn is_format_constant(constant: &ItemDefinition, value: &str) -> bool {
     let mut name = constant.name.split('_');
-    let is_named_so = name.any(|part| scope::CONSTANT_NAMES.contains(&part));
+    let has_format_name = name.any(|part| scope::CONSTANT_NAMES.contains(&part));
     let mut prefixes = scope::CONSTANT_PREFIXES.iter();
     // One string, perhaps as the argument of a constructor.
     let string = match value.split('"').collect::<Vec<_>>()[..] {
         [_, string, "" | ")"] => string,
         _ => "",
     };
-    let is_found = (is_named_so && !value.contains("env!"))
+    let matches_rule = (has_format_name && !value.contains("env!"))
         || prefixes.any(|prefix| string.starts_with(prefix));
-    (is_found || constant.is_listed(scope::CONSTANTS))
-        && constant.of_trait.is_empty()
+    (matches_rule || constant.is_listed(scope::CONSTANTS))
+        && constant.trait_name.is_empty()
         && !constant.is_listed(scope::NOT_CONSTANTS)
 }
 
-fn is_encoding(function: &Definition, body: &[String]) -> bool {
+fn is_encoding(function: &ItemDefinition, body: &[String]) -> bool {
     let is_conversion = |token: &String| scope::BYTE_CONVERSIONS.contains(&token.as_str());
-    let is_found =
+    let matches_rule =
         scope::ENCODER_NAMES.contains(&function.name.as_str()) || body.iter().any(is_conversion);
-    function.is_listed(scope::ENCODINGS) || (is_found && !function.is_listed(scope::NOT_ENCODINGS))
+    function.is_listed(scope::ENCODINGS)
+        || (matches_rule && !function.is_listed(scope::NOT_ENCODINGS))
 }
 
 /// A hash of a function's body and of the constants that it uses. The names of modules and of the workspace's types are left out.
 fn fingerprint(
-    workspace: &Workspace,
-    function: &Definition,
+    workspace: &ParsedWorkspace,
+    function: &ItemDefinition,
     body: &[String],
     types: &BTreeSet<&str>,
 ) -> String {
@@ -137,11 +143,11 @@ fn fingerprint(
             rest = after;
             continue;
         }
-        let named = workspace.resolve(&function.place.module, &path);
+        let resolved = workspace.resolve(&function.location.module, &path);
         normalized.push(
-            match named.and_then(|named| constant_value(workspace, named)) {
+            match resolved.and_then(|resolved| constant_value(workspace, resolved)) {
                 Some(value) => value,
-                None if types.contains(token.as_str()) && named.is_some() => "Type".to_owned(),
+                None if types.contains(token.as_str()) && resolved.is_some() => "Type".to_owned(),
                 None => token.clone(),
             },
         );
@@ -155,15 +161,15 @@ fn fingerprint(
 
 /// What one function or constant contains.
 #[derive(Default)]
-struct Found {
+struct LiteralCollector {
     /// String literals that are one word, except in a match arm that only refuses them.
     words: Vec<String>,
     /// The names in `Endpoints::new("name", …)`.
     mount_types: Vec<String>,
-    rocksdb_options: Items,
+    rocksdb_options: SectionItems,
 }
 
-impl Visit<'_> for Found {
+impl Visit<'_> for LiteralCollector {
     fn visit_lit_str(&mut self, literal: &syn::LitStr) {
         let word = literal.value();
         let is_word = |letter: char| letter.is_ascii_alphanumeric() || "_-".contains(letter);
@@ -173,7 +179,7 @@ impl Visit<'_> for Found {
     }
 
     fn visit_arm(&mut self, arm: &syn::Arm) {
-        let body = tokens(&arm.body);
+        let body = flat_tokens(&arm.body);
         let first = body
             .iter()
             .find(|token| *token != "(" && *token != "return");
@@ -185,7 +191,7 @@ impl Visit<'_> for Found {
     fn visit_attribute(&mut self, _: &syn::Attribute) {}
 
     fn visit_expr_call(&mut self, call: &syn::ExprCall) {
-        if text(&call.func).ends_with("Endpoints::new")
+        if source_text(&call.func).ends_with("Endpoints::new")
             && let Some(Expr::Lit(name)) = call.args.first()
             && let syn::Lit::Str(name) = &name.lit
         {
@@ -199,7 +205,7 @@ impl Visit<'_> for Found {
             .iter()
             .any(|name| call.method == name)
         {
-            let option = format!("{}({})", call.method, text(&call.args));
+            let option = format!("{}({})", call.method, source_text(&call.args));
             self.rocksdb_options.insert(option, String::new());
         }
         visit::visit_expr_method_call(self, call);

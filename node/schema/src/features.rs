@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use syn::visit::Visit;
 
 use crate::{
-    attributes::{segments, text, tokens},
+    attributes::{flat_tokens, path_segments, source_text},
     code::constant_value,
-    workspace::{Body, Workspace},
+    workspace::{DefinitionBody, ParsedWorkspace},
 };
 
 /// The level of each variant, from the arms of the `match` in `Feature::level`.
 #[must_use]
-pub fn feature_levels(workspace: &Workspace) -> BTreeMap<String, u32> {
+pub fn feature_levels(workspace: &ParsedWorkspace) -> BTreeMap<String, u32> {
     #[derive(Default)]
-    struct Arms(Vec<syn::Arm>);
+    struct MatchArmCollector(Vec<syn::Arm>);
 
-    impl Visit<'_> for Arms {
+    impl Visit<'_> for MatchArmCollector {
         fn visit_arm(&mut self, arm: &syn::Arm) {
             self.0.push(arm.clone());
         }
@@ -24,23 +24,24 @@ pub fn feature_levels(workspace: &Workspace) -> BTreeMap<String, u32> {
 
     let mut levels = BTreeMap::new();
     for function in &workspace.definitions {
-        let (Body::Fn(_, block), "Feature::level") = (&function.body, &*function.qualified_name())
+        let (DefinitionBody::Fn(_, block), "Feature::level") =
+            (&function.body, &*function.qualified_name())
         else {
             continue;
         };
-        let mut arms = Arms::default();
+        let mut arms = MatchArmCollector::default();
         arms.visit_block(block);
         for arm in arms.0 {
             let level = match &*arm.body {
                 syn::Expr::Path(name) => workspace
-                    .resolve(&function.place.module, &segments(&name.path))
+                    .resolve(&function.location.module, &path_segments(&name.path))
                     .and_then(|constant| constant_value(workspace, constant)),
-                other => Some(text(other)),
+                other => Some(source_text(other)),
             };
             let Some(level) = level.and_then(|level| level.parse().ok()) else {
                 continue;
             };
-            for pattern in tokens(&arm.pat).split(|token| token == "|") {
+            for pattern in flat_tokens(&arm.pat).split(|token| token == "|") {
                 levels.extend(pattern.last().map(|variant| (variant.clone(), level)));
             }
         }

@@ -5,15 +5,15 @@ use std::ptr;
 use syn::{Fields, Type, ext::IdentExt as _, visit::Visit};
 
 use crate::{
-    attributes::{Options, derives, segments, text, type_arguments},
-    schema::{Items, Schema},
+    attributes::{AttributeOptions, derives, path_segments, source_text, type_arguments},
+    schema::{SectionItems, StoredFormatSchema},
     scope,
-    workspace::{Body, Definition, Workspace},
+    workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
 /// serde options whose effect the schema shows. `record::decode` cannot find unknown fields behind `flatten`, `untagged` or `tag`, and
 /// would refuse what `skip_deserializing` writes.
-const SUPPORTED: &[&str] = &[
+const SUPPORTED_SERDE_OPTIONS: &[&str] = &[
     "alias",
     "default",
     "deny_unknown_fields",
@@ -34,24 +34,27 @@ const SUPPORTED: &[&str] = &[
     "with",
 ];
 
-pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), String> {
-    let mut writer = Writer {
+pub(crate) fn extract(
+    workspace: &ParsedWorkspace,
+    schema: &mut StoredFormatSchema,
+) -> Result<(), String> {
+    let mut writer = JsonSectionWriter {
         workspace,
-        items: Items::new(),
-        open: Vec::new(),
+        items: SectionItems::new(),
+        in_progress: Vec::new(),
         nested: Vec::new(),
     };
-    let mut kept = Vec::new();
+    let mut stored_records = Vec::new();
     for folder in &workspace.definitions {
-        let Some((record, mut items)) = kept_record(workspace, folder)? else {
+        let Some((record, mut items)) = stored_record(workspace, folder)? else {
             continue;
         };
         let path = items.get("folder").cloned().unwrap_or_default();
-        items.append(&mut writer.section(record)?);
+        items.append(&mut writer.build_section(record)?);
         schema.add(&format!("json {} {path}", folder.component()), items);
-        kept.push(record);
+        stored_records.push(record);
     }
-    let handler_data = handler_data(workspace);
+    let handler_data = handler_data_types(workspace);
     let mut others = Vec::new();
     for definition in &workspace.definitions {
         let is_record = contains(&handler_data, definition)
@@ -60,10 +63,10 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), 
                 && derives(&definition.attributes, "Deserialize"));
         if is_record
             && definition.is_type()
-            && !contains(&kept, definition)
+            && !contains(&stored_records, definition)
             && !definition.is_ignored(scope::NOT_STORED)
         {
-            others.push((definition, writer.section(definition)?));
+            others.push((definition, writer.build_section(definition)?));
         }
     }
     for (definition, items) in others {
@@ -77,58 +80,62 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), 
     Ok(())
 }
 
-pub(crate) fn contains(definitions: &[&Definition], wanted: &Definition) -> bool {
-    definitions.iter().any(|one| ptr::eq(*one, wanted))
+pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition) -> bool {
+    definitions
+        .iter()
+        .any(|candidate| ptr::eq(*candidate, target))
 }
 
 /// If `folder` is the `FOLDER` of an `impl Kept` or `impl Storable`: the type, and where and how it is stored.
-fn kept_record<'w>(
-    workspace: &'w Workspace,
-    folder: &Definition,
-) -> Result<Option<(&'w Definition, Items)>, String> {
+fn stored_record<'w>(
+    workspace: &'w ParsedWorkspace,
+    folder: &ItemDefinition,
+) -> Result<Option<(&'w ItemDefinition, SectionItems)>, String> {
     let (Some(owner), "FOLDER", "Kept" | "Storable") =
-        (&folder.owner, &*folder.name, &*folder.of_trait)
+        (&folder.owner, &*folder.name, &*folder.trait_name)
     else {
         return Ok(None);
     };
     let constant = |name: &str| {
-        let found = workspace.definitions.iter().find(|one| {
-            (&*one.name, &one.owner, &one.of_trait) == (name, &folder.owner, &folder.of_trait)
-                && one.place.module == folder.place.module
+        let definition = workspace.definitions.iter().find(|candidate| {
+            (&*candidate.name, &candidate.owner, &candidate.trait_name)
+                == (name, &folder.owner, &folder.trait_name)
+                && candidate.location.module == folder.location.module
         });
-        found.and_then(|found| crate::code::constant_value(workspace, found))
+        definition.and_then(|definition| crate::code::constant_value(workspace, definition))
     };
     let path = constant("FOLDER").unwrap_or_default();
     // `impl<T: Kept> Storable for T`
-    if path.ends_with("::FOLDER") && folder.of_trait == "Storable" {
+    if path.ends_with("::FOLDER") && folder.trait_name == "Storable" {
         return Ok(None);
     }
-    let record = workspace.resolve(&folder.place.module, owner);
-    let record = record.ok_or_else(|| format!("{}: cannot find {owner:?}", folder.place.file))?;
+    let record = workspace.resolve(&folder.location.module, owner);
+    let record =
+        record.ok_or_else(|| format!("{}: cannot find {owner:?}", folder.location.file))?;
     let wrapped = constant("WRAPPED").unwrap_or_else(|| "false".to_owned());
     let items = [("folder".to_owned(), path), ("wrapped".to_owned(), wrapped)];
     Ok(Some((record, items.into())))
 }
 
 /// The types in which renewal and revocation handlers get what was stored with a token or a lease.
-fn handler_data(workspace: &Workspace) -> Vec<&Definition> {
+fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
     #[derive(Default)]
-    struct Handlers(Vec<Vec<String>>);
+    struct HandlerPathCollector(Vec<Vec<String>>);
 
-    impl Visit<'_> for Handlers {
+    impl Visit<'_> for HandlerPathCollector {
         fn visit_expr_method_call(&mut self, call: &syn::ExprMethodCall) {
             if scope::HANDLERS.iter().any(|name| call.method == name)
                 && let Some(syn::Expr::Path(handler)) = call.args.first()
             {
-                self.0.push(segments(&handler.path));
+                self.0.push(path_segments(&handler.path));
             }
             syn::visit::visit_expr_method_call(self, call);
         }
     }
 
-    let data = |caller: &Definition, path: &[String]| {
-        let handler = workspace.resolve(&caller.place.module, path)?;
-        let Body::Fn(signature, _) = &handler.body else {
+    let data_type = |caller: &ItemDefinition, path: &[String]| {
+        let handler = workspace.resolve(&caller.location.module, path)?;
+        let DefinitionBody::Fn(signature, _) = &handler.body else {
             return None;
         };
         let syn::FnArg::Typed(argument) = signature.inputs.last()? else {
@@ -137,93 +144,101 @@ fn handler_data(workspace: &Workspace) -> Vec<&Definition> {
         let Type::Path(ty) = &*argument.ty else {
             return None;
         };
-        workspace.resolve(&handler.place.module, &segments(&ty.path))
+        workspace.resolve(&handler.location.module, &path_segments(&ty.path))
     };
-    let mut all = Vec::new();
+    let mut types = Vec::new();
     for caller in &workspace.definitions {
-        let mut handlers = Handlers::default();
+        let mut handlers = HandlerPathCollector::default();
         match &caller.body {
-            Body::Fn(_, block) => handlers.visit_block(block),
-            Body::Const(value) => handlers.visit_expr(value),
+            DefinitionBody::Fn(_, block) => handlers.visit_block(block),
+            DefinitionBody::Const(value) => handlers.visit_expr(value),
             _ => {}
         }
-        all.extend(handlers.0.iter().filter_map(|path| data(caller, path)));
+        types.extend(handlers.0.iter().filter_map(|path| data_type(caller, path)));
     }
-    all
+    types
 }
 
 /// Describes types. A description is returned, and the fields and variants in it are added to `items` below `path`.
-struct Writer<'w> {
-    workspace: &'w Workspace,
-    items: Items,
+struct JsonSectionWriter<'w> {
+    workspace: &'w ParsedWorkspace,
+    items: SectionItems,
     /// The types that are being described, outermost first.
-    open: Vec<&'w Definition>,
-    nested: Vec<&'w Definition>,
+    in_progress: Vec<&'w ItemDefinition>,
+    nested: Vec<&'w ItemDefinition>,
 }
 
-impl<'w> Writer<'w> {
-    fn section(&mut self, record: &'w Definition) -> Result<Items, String> {
-        let description = self.definition(record, "")?;
+impl<'w> JsonSectionWriter<'w> {
+    fn build_section(&mut self, record: &'w ItemDefinition) -> Result<SectionItems, String> {
+        let description = self.describe_definition(record, "")?;
         self.items.insert("type".to_owned(), description);
         Ok(std::mem::take(&mut self.items))
     }
 
-    fn definition(&mut self, definition: &'w Definition, path: &str) -> Result<String, String> {
-        if contains(&self.open, definition) {
+    fn describe_definition(
+        &mut self,
+        definition: &'w ItemDefinition,
+        path: &str,
+    ) -> Result<String, String> {
+        if contains(&self.in_progress, definition) {
             return Ok("recursive".to_owned());
         }
-        if !self.open.is_empty() {
+        if !self.in_progress.is_empty() {
             self.nested.push(definition);
         }
-        self.open.push(definition);
-        let options = options(definition, &definition.attributes)?;
+        self.in_progress.push(definition);
+        let options = serde_options(definition, &definition.attributes)?;
         let mut description = match &definition.body {
-            Body::Struct(fields) => self.fields(definition, fields, &options, path)?,
-            Body::Enum(variants) => self.variants(definition, variants, &options, path)?,
-            Body::Alias(ty) => self.ty(definition, ty, path)?,
-            Body::Const(_) | Body::Fn(..) => definition.name.clone(),
+            DefinitionBody::Struct(fields) => {
+                self.describe_fields(definition, fields, &options, path)?
+            }
+            DefinitionBody::Enum(variants) => {
+                self.describe_variants(definition, variants, &options, path)?
+            }
+            DefinitionBody::Alias(ty) => self.describe_type(definition, ty, path)?,
+            DefinitionBody::Const(_) | DefinitionBody::Fn(..) => definition.name.clone(),
         };
         for (option, role) in [("from", "read"), ("try_from", "read"), ("into", "written")] {
             if let Some(other) = options.get(option) {
                 let other = syn::parse_str(other).map_err(|error| error.to_string())?;
-                let other = self.ty(definition, &other, &format!("{path}<{role}>"))?;
+                let other = self.describe_type(definition, &other, &format!("{path}<{role}>"))?;
                 description += &format!(" {role} as {other}");
             }
         }
-        self.open.pop();
+        self.in_progress.pop();
         Ok(description)
     }
 
-    fn variants(
+    fn describe_variants(
         &mut self,
-        owner: &'w Definition,
+        owner: &'w ItemDefinition,
         variants: &[syn::Variant],
-        container: &Options,
+        container: &AttributeOptions,
         path: &str,
     ) -> Result<String, String> {
         for variant in variants {
-            let options = options(owner, &variant.attrs)?;
+            let options = serde_options(owner, &variant.attrs)?;
             if options.has("skip") {
                 continue;
             }
-            let (name, aliases) = names(owner, &variant.ident, &options, container)?;
+            let (name, aliases) = serialized_names(owner, &variant.ident, &options, container)?;
             let path = format!("{path}::{name}");
-            let content = self.fields(owner, &variant.fields, &options, &path)?;
+            let content = self.describe_fields(owner, &variant.fields, &options, &path)?;
             self.items.insert(path, content + &aliases);
         }
         Ok("enum".to_owned())
     }
 
-    fn fields(
+    fn describe_fields(
         &mut self,
-        owner: &'w Definition,
+        owner: &'w ItemDefinition,
         fields: &Fields,
-        container: &Options,
+        container: &AttributeOptions,
         path: &str,
     ) -> Result<String, String> {
         let mut unnamed = Vec::new();
         for (position, field) in fields.iter().enumerate() {
-            let options = options(owner, &field.attrs)?;
+            let options = serde_options(owner, &field.attrs)?;
             if options.has("skip") {
                 continue;
             }
@@ -236,13 +251,16 @@ impl<'w> Writer<'w> {
                     1 => path.to_owned(),
                     _ => format!("{path}<{position}>"),
                 };
-                unnamed.push(self.ty(owner, &field.ty, &path)? + &conversions(&options));
+                unnamed.push(
+                    self.describe_type(owner, &field.ty, &path)? + &describe_conversions(&options),
+                );
                 continue;
             };
-            let (name, aliases) = names(owner, ident, &options, container)?;
+            let (name, aliases) = serialized_names(owner, ident, &options, container)?;
             let path = format!("{path}.{name}");
-            let mut description = self.ty(owner, &field.ty, &path)?;
-            let is_option = description.starts_with("option<") && conversions(&options).is_empty();
+            let mut description = self.describe_type(owner, &field.ty, &path)?;
+            let is_option =
+                description.starts_with("option<") && describe_conversions(&options).is_empty();
             if is_option || options.has("default") || container.has("default") {
                 description += ", default";
             }
@@ -251,7 +269,7 @@ impl<'w> Writer<'w> {
             } else if options.has("skip_serializing_if") {
                 description += ", omitted";
             }
-            let description = description + &aliases + &conversions(&options);
+            let description = description + &aliases + &describe_conversions(&options);
             self.items.insert(path, description);
         }
         Ok(match (fields, unnamed.len()) {
@@ -262,29 +280,41 @@ impl<'w> Writer<'w> {
         })
     }
 
-    fn ty(&mut self, owner: &'w Definition, ty: &Type, path: &str) -> Result<String, String> {
+    fn describe_type(
+        &mut self,
+        owner: &'w ItemDefinition,
+        ty: &Type,
+        path: &str,
+    ) -> Result<String, String> {
         let name = match ty {
             Type::Path(name) => &name.path,
-            Type::Reference(inner) => return self.ty(owner, &inner.elem, path),
-            Type::Slice(list) => return Ok(format!("list<{}>", self.ty(owner, &list.elem, path)?)),
+            Type::Reference(inner) => return self.describe_type(owner, &inner.elem, path),
+            Type::Slice(list) => {
+                return Ok(format!(
+                    "list<{}>",
+                    self.describe_type(owner, &list.elem, path)?
+                ));
+            }
             Type::Array(list) => {
-                let element = self.ty(owner, &list.elem, path)?;
-                return Ok(format!("array<{element}; {}>", text(&list.len)));
+                let element = self.describe_type(owner, &list.elem, path)?;
+                return Ok(format!("array<{element}; {}>", source_text(&list.len)));
             }
             Type::Tuple(tuple) => {
-                return self.generic(owner, "tuple", &Vec::from_iter(&tuple.elems), path);
+                return self.describe_generic(owner, "tuple", &Vec::from_iter(&tuple.elems), path);
             }
-            other => return Ok(text(other)),
+            other => return Ok(source_text(other)),
         };
-        let (segments, arguments) = (segments(name), type_arguments(name));
-        if let Some(definition) = self.workspace.resolve(&owner.place.module, &segments) {
+        let (segments, arguments) = (path_segments(name), type_arguments(name));
+        if let Some(definition) = self.workspace.resolve(&owner.location.module, &segments) {
             if !arguments.is_empty() {
-                return Err(refusal(owner, "a generic type of the workspace"));
+                return Err(unsupported_error(owner, "a generic type of the workspace"));
             }
-            return self.definition(definition, path);
+            return self.describe_definition(definition, path);
         }
         let name = match (segments.last().map_or("", String::as_str), &arguments[..]) {
-            ("Arc" | "Box" | "Cow" | "Zeroizing", [inner]) => return self.ty(owner, inner, path),
+            ("Arc" | "Box" | "Cow" | "Zeroizing", [inner]) => {
+                return self.describe_type(owner, inner, path);
+            }
             ("String" | "str", _) => "string",
             ("Option", _) => "option",
             ("Vec" | "VecDeque", _) => "list",
@@ -292,12 +322,12 @@ impl<'w> Writer<'w> {
             ("BTreeMap" | "HashMap" | "Map", _) => "map",
             (other, _) => other,
         };
-        self.generic(owner, name, &arguments, path)
+        self.describe_generic(owner, name, &arguments, path)
     }
 
-    fn generic(
+    fn describe_generic(
         &mut self,
-        owner: &'w Definition,
+        owner: &'w ItemDefinition,
         name: &str,
         arguments: &[&Type],
         path: &str,
@@ -308,7 +338,7 @@ impl<'w> Writer<'w> {
                 1 => path.to_owned(),
                 _ => format!("{path}<{position}>"),
             };
-            described.push(self.ty(owner, argument, &path)?);
+            described.push(self.describe_type(owner, argument, &path)?);
         }
         if described.is_empty() {
             return Ok(name.to_owned());
@@ -317,48 +347,56 @@ impl<'w> Writer<'w> {
     }
 }
 
-fn refusal(owner: &Definition, what: &str) -> String {
+fn unsupported_error(owner: &ItemDefinition, feature: &str) -> String {
     format!(
-        "{}: the stored type `{}` uses {what}, which the schema or the strict decoder of records does not support. \
+        "{}: the stored type `{}` uses {feature}, which the schema or the strict decoder of records does not support. \
          If the type is neither stored nor sent between nodes, add it to NOT_STORED in node/schema/src/scope.rs.",
-        owner.place.file, owner.name
+        owner.location.file, owner.name
     )
 }
 
-fn options(owner: &Definition, attributes: &[syn::Attribute]) -> Result<Options, String> {
-    let options = Options::of(attributes, "serde");
+fn serde_options(
+    owner: &ItemDefinition,
+    attributes: &[syn::Attribute],
+) -> Result<AttributeOptions, String> {
+    let options = AttributeOptions::parse(attributes, "serde");
     let mut names = options.0.iter().map(|(name, _)| name.as_str());
-    match names.find(|name| !SUPPORTED.contains(name)) {
-        Some(name) => Err(refusal(owner, &format!("`serde({name})`"))),
+    match names.find(|name| !SUPPORTED_SERDE_OPTIONS.contains(name)) {
+        Some(name) => Err(unsupported_error(owner, &format!("`serde({name})`"))),
         None => Ok(options),
     }
 }
 
-fn conversions(options: &Options) -> String {
-    let all = ["with", "serialize_with", "deserialize_with"].into_iter();
-    let used = all.filter(|name| options.has(name));
+fn describe_conversions(options: &AttributeOptions) -> String {
+    let option_names = ["with", "serialize_with", "deserialize_with"].into_iter();
+    let used = option_names.filter(|name| options.has(name));
     used.map(|name| format!(", {name}")).collect()
 }
 
 /// The name under which a field or variant is written, and a description of the other names under which it is read.
-fn names(
-    owner: &Definition,
+fn serialized_names(
+    owner: &ItemDefinition,
     ident: &syn::Ident,
-    options: &Options,
-    container: &Options,
+    options: &AttributeOptions,
+    container: &AttributeOptions,
 ) -> Result<(String, String), String> {
-    let own = ident.unraw().to_string();
-    let own = match container.get("rename_all") {
-        Some(rule) => renamed(&own, rule).ok_or_else(|| refusal(owner, rule))?,
-        None => own,
+    let default_name = ident.unraw().to_string();
+    let default_name = match container.get("rename_all") {
+        Some(rule) => {
+            apply_rename_rule(&default_name, rule).ok_or_else(|| unsupported_error(owner, rule))?
+        }
+        None => default_name,
     };
     let name = |option| options.get(option).or(options.get("rename"));
-    let written = name("rename.serialize").unwrap_or(&own);
+    let written = name("rename.serialize").unwrap_or(&default_name);
     let aliases = options.0.iter().filter(|(option, _)| option == "alias");
     let mut read: Vec<_> = aliases.map(|(_, alias)| alias.as_str()).collect();
-    read.push(name("rename.deserialize").unwrap_or(&own));
+    read.push(name("rename.deserialize").unwrap_or(&default_name));
     if !read.contains(&written) {
-        return Err(refusal(owner, "a name that it writes and does not read"));
+        return Err(unsupported_error(
+            owner,
+            "a name that it writes and does not read",
+        ));
     }
     read.retain(|name| *name != written);
     read.sort_unstable();
@@ -367,7 +405,7 @@ fn names(
 }
 
 /// What `serde(rename_all)` makes of a name.
-fn renamed(name: &str, rule: &str) -> Option<String> {
+fn apply_rename_rule(name: &str, rule: &str) -> Option<String> {
     let mut snake = String::new();
     for (position, letter) in name.char_indices() {
         if position > 0 && letter.is_uppercase() {

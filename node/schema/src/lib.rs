@@ -24,17 +24,17 @@ mod workspace;
 pub use self::{
     check::{HELP, check},
     features::feature_levels,
-    schema::Schema,
-    sources::Sources,
-    workspace::Workspace,
+    schema::StoredFormatSchema,
+    sources::WorkspaceSources,
+    workspace::ParsedWorkspace,
 };
 
 /// Extracts the schema of a workspace.
 ///
 /// # Errors
 /// A stored type uses something that the schema, or the strict decoder of records, cannot handle.
-pub fn extract(workspace: &Workspace) -> Result<Schema, String> {
-    let mut schema = Schema::default();
+pub fn extract(workspace: &ParsedWorkspace) -> Result<StoredFormatSchema, String> {
+    let mut schema = StoredFormatSchema::default();
     json::extract(workspace, &mut schema)?;
     proto::extract(workspace, &mut schema)?;
     code::extract(workspace, &mut schema);

@@ -2,12 +2,12 @@
 
 use std::{env, path::Path, process::ExitCode};
 
-use strongroom_schema::{Sources, Workspace, extract};
+use strongroom_schema::{ParsedWorkspace, WorkspaceSources, extract};
 
 fn main() -> ExitCode {
     let root = env::args().nth(1).unwrap_or_else(|| ".".to_owned());
-    let schema = Sources::read(Path::new(&root))
-        .and_then(|sources| Workspace::parse(&sources))
+    let schema = WorkspaceSources::read(Path::new(&root))
+        .and_then(|sources| ParsedWorkspace::parse(&sources))
         .and_then(|workspace| extract(&workspace));
     match schema {
         Ok(schema) => {

@@ -3,24 +3,27 @@
 use syn::Type;
 
 use crate::{
-    attributes::{Options, derives, segments, text, type_arguments},
+    attributes::{AttributeOptions, derives, path_segments, source_text, type_arguments},
     json::contains,
-    schema::{Items, Schema},
-    workspace::{Body, Definition, Workspace},
+    schema::{SectionItems, StoredFormatSchema},
+    workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
-pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), String> {
-    let mut writer = Writer {
+pub(crate) fn extract(
+    workspace: &ParsedWorkspace,
+    schema: &mut StoredFormatSchema,
+) -> Result<(), String> {
+    let mut writer = ProtoSectionWriter {
         workspace,
-        items: Items::new(),
-        open: Vec::new(),
+        items: SectionItems::new(),
+        in_progress: Vec::new(),
         nested: Vec::new(),
     };
     let mut messages = Vec::new();
     for definition in &workspace.definitions {
         let is_prost = |name| derives(&definition.attributes, name);
         if (is_prost("Message") || is_prost("Enumeration")) && !definition.is_ignored(&[]) {
-            writer.definition(definition, "")?;
+            writer.add_definition(definition, "")?;
             let kind = if is_prost("Message") {
                 "message"
             } else {
@@ -41,69 +44,69 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), 
     Ok(())
 }
 
-struct Writer<'w> {
-    workspace: &'w Workspace,
-    items: Items,
+struct ProtoSectionWriter<'w> {
+    workspace: &'w ParsedWorkspace,
+    items: SectionItems,
     /// The messages that are being described, outermost first.
-    open: Vec<&'w Definition>,
-    nested: Vec<&'w Definition>,
+    in_progress: Vec<&'w ItemDefinition>,
+    nested: Vec<&'w ItemDefinition>,
 }
 
-impl<'w> Writer<'w> {
+impl<'w> ProtoSectionWriter<'w> {
     /// Adds the fields of a message, the variants of a oneof or the values of an enumeration.
-    fn definition(&mut self, definition: &'w Definition, path: &str) -> Result<(), String> {
-        if contains(&self.open, definition) {
+    fn add_definition(&mut self, definition: &'w ItemDefinition, path: &str) -> Result<(), String> {
+        if contains(&self.in_progress, definition) {
             return Ok(());
         }
-        if !self.open.is_empty() {
+        if !self.in_progress.is_empty() {
             self.nested.push(definition);
         }
-        self.open.push(definition);
+        self.in_progress.push(definition);
         match &definition.body {
-            Body::Struct(fields) => {
+            DefinitionBody::Struct(fields) => {
                 for field in fields {
-                    let name = field.ident.as_ref().map(text).unwrap_or_default();
-                    let options = Options::of(&field.attrs, "prost");
-                    self.field(definition, (&name, &field.ty), &options, path)?;
+                    let name = field.ident.as_ref().map(source_text).unwrap_or_default();
+                    let options = AttributeOptions::parse(&field.attrs, "prost");
+                    self.add_field(definition, (&name, &field.ty), &options, path)?;
                 }
             }
-            Body::Enum(variants) => {
+            DefinitionBody::Enum(variants) => {
                 let mut first_tag = None;
                 for variant in variants {
                     let name = variant.ident.to_string();
                     if let Some((_, number)) = &variant.discriminant {
-                        let path = format!("{path}::{}", text(number));
+                        let path = format!("{path}::{}", source_text(number));
                         self.items.insert(path, format!("value ({name})"));
                     }
-                    let mut options = Options::of(&variant.attrs, "prost");
+                    let mut options = AttributeOptions::parse(&variant.attrs, "prost");
                     let tag = options.get("tag").unwrap_or_default().to_owned();
                     let group = format!("in oneof {}", first_tag.get_or_insert(tag));
                     options.0.push((group, String::new()));
                     for field in &variant.fields {
-                        self.field(definition, (&name, &field.ty), &options, path)?;
+                        self.add_field(definition, (&name, &field.ty), &options, path)?;
                     }
                 }
             }
-            Body::Alias(ty) => self.types_in(definition, ty, path)?,
-            Body::Const(_) | Body::Fn(..) => {}
+            DefinitionBody::Alias(ty) => self.add_nested_types(definition, ty, path)?,
+            DefinitionBody::Const(_) | DefinitionBody::Fn(..) => {}
         }
-        self.open.pop();
+        self.in_progress.pop();
         Ok(())
     }
 
-    fn field(
+    fn add_field(
         &mut self,
-        owner: &'w Definition,
+        owner: &'w ItemDefinition,
         (name, ty): (&str, &Type),
-        options: &Options,
+        options: &AttributeOptions,
         path: &str,
     ) -> Result<(), String> {
         if options.has("oneof") {
-            return self.types_in(owner, ty, path);
+            return self.add_nested_types(owner, ty, path);
         }
         let tag = options.get("tag");
         let tag =
-            tag.ok_or_else(|| format!("{}: `{name}` has no explicit tag", owner.place.file))?;
+            tag.ok_or_else(|| format!("{}: `{name}` has no explicit tag", owner.location.file))?;
         let path = format!("{path}.{tag}");
         let mut words = Vec::new();
         for (option, value) in &options.0 {
@@ -114,28 +117,33 @@ impl<'w> Writer<'w> {
                 "bytes" => words.push(option.clone()),
                 "enumeration" => {
                     let ty = syn::parse_str(value).map_err(|error| error.to_string())?;
-                    self.types_in(owner, &ty, &path)?;
+                    self.add_nested_types(owner, &ty, &path)?;
                     words.push(option.clone());
                 }
                 _ => words.push(format!("{option} {value}").trim_end().to_owned()),
             }
         }
-        self.types_in(owner, ty, &path)?;
+        self.add_nested_types(owner, ty, &path)?;
         // The name shows when two fields of one type exchange their tags.
         let description = format!("{} ({name})", words.join(", "));
         self.items.insert(path, description);
         Ok(())
     }
 
-    fn types_in(&mut self, owner: &'w Definition, ty: &Type, path: &str) -> Result<(), String> {
+    fn add_nested_types(
+        &mut self,
+        owner: &'w ItemDefinition,
+        ty: &Type,
+        path: &str,
+    ) -> Result<(), String> {
         let Type::Path(ty) = ty else {
             return Ok(());
         };
-        let name = segments(&ty.path);
-        if let Some(definition) = self.workspace.resolve(&owner.place.module, &name) {
-            return self.definition(definition, path);
+        let name = path_segments(&ty.path);
+        if let Some(definition) = self.workspace.resolve(&owner.location.module, &name) {
+            return self.add_definition(definition, path);
         }
         let mut arguments = type_arguments(&ty.path).into_iter();
-        arguments.try_for_each(|argument| self.types_in(owner, argument, path))
+        arguments.try_for_each(|argument| self.add_nested_types(owner, argument, path))
     }
 }

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 /// Manifests, the lock file and Rust sources, by their path from the root of the workspace.
 #[derive(Clone, Debug, Default)]
-pub struct Sources(pub BTreeMap<String, String>);
+pub struct WorkspaceSources(pub BTreeMap<String, String>);
 
-impl Sources {
+impl WorkspaceSources {
     /// Reads the workspace at `root`.
     ///
     /// # Errors
@@ -25,14 +25,14 @@ impl Sources {
     }
 
     fn add(&mut self, root: &Path, path: &str) -> Result<(), String> {
-        let (full, failed) = (root.join(path), |error| format!("{path}: {error}"));
-        if !full.is_dir() {
-            let text = fs::read_to_string(full).map_err(failed)?;
+        let (full_path, read_error) = (root.join(path), |error| format!("{path}: {error}"));
+        if !full_path.is_dir() {
+            let text = fs::read_to_string(full_path).map_err(read_error)?;
             self.0.insert(path.to_owned(), text);
             return Ok(());
         }
-        for entry in fs::read_dir(full).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
+        for entry in fs::read_dir(full_path).map_err(read_error)? {
+            let entry = entry.map_err(read_error)?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.ends_with(".rs") || entry.path().is_dir() {
                 self.add(root, &format!("{path}/{name}"))?;
@@ -42,26 +42,26 @@ impl Sources {
     }
 
     /// The text between `start` and the next `end` in a file.
-    fn between(&self, path: &str, start: &str, end: char) -> Option<&str> {
+    fn text_between(&self, path: &str, start: &str, end: char) -> Option<&str> {
         let (_, rest) = self.0.get(path)?.split_once(start)?;
         Some(rest.split_once(end)?.0)
     }
 
     /// The directories of the workspace's crates.
     pub(crate) fn members(&self) -> Vec<String> {
-        let list = self.between("Cargo.toml", "\nmembers = [", ']');
+        let list = self.text_between("Cargo.toml", "\nmembers = [", ']');
         let quoted = list.unwrap_or_default().split('"').skip(1).step_by(2);
         quoted.map(str::to_owned).collect()
     }
 
     /// The name under which other crates import a member.
     pub(crate) fn crate_name(&self, member: &str) -> Option<String> {
-        let name = self.between(&format!("{member}/Cargo.toml"), "\nname = \"", '"')?;
+        let name = self.text_between(&format!("{member}/Cargo.toml"), "\nname = \"", '"')?;
         Some(name.replace('-', "_"))
     }
 
     pub(crate) fn locked_version(&self, package: &str) -> Option<&str> {
         let start = format!("name = \"{package}\"\nversion = \"");
-        self.between("Cargo.lock", &start, '"')
+        self.text_between("Cargo.lock", &start, '"')
     }
 }

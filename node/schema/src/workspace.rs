@@ -9,18 +9,18 @@ use syn::{
 };
 
 use crate::{
-    Sources,
-    attributes::{is_punct, is_test_only, segments, tokens},
+    WorkspaceSources,
+    attributes::{flat_tokens, is_punct, is_test_only, path_segments},
     scope,
 };
 
 /// A crate's name, then the names of modules.
-pub(crate) type Module = Vec<String>;
+pub(crate) type ModulePath = Vec<String>;
 
 /// Imports that are followed for one path: glob imports may form cycles.
-const MAX_IMPORTS: usize = 8;
+const MAX_IMPORT_DEPTH: usize = 8;
 
-pub(crate) enum Body {
+pub(crate) enum DefinitionBody {
     Struct(Fields),
     Enum(Vec<syn::Variant>),
     Alias(syn::Type),
@@ -30,26 +30,26 @@ pub(crate) enum Body {
 }
 
 /// A type, constant or function.
-pub(crate) struct Definition {
+pub(crate) struct ItemDefinition {
     pub(crate) name: String,
-    pub(crate) body: Body,
+    pub(crate) body: DefinitionBody,
     pub(crate) attributes: Vec<Attribute>,
-    pub(crate) place: Place,
+    pub(crate) location: DefinitionLocation,
     /// The type of the `impl` block that it is in.
     pub(crate) owner: Option<Vec<String>>,
     /// The trait of that block; empty if there is none.
-    pub(crate) of_trait: String,
+    pub(crate) trait_name: String,
 }
 
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct DefinitionLocation {
     /// The last part of the crate's directory.
     directory: String,
     pub(crate) file: String,
-    pub(crate) module: Module,
+    pub(crate) module: ModulePath,
 }
 
-impl Place {
+impl DefinitionLocation {
     fn owner(&self) -> &str {
         let listed = scope::OWNERS
             .iter()
@@ -58,17 +58,19 @@ impl Place {
     }
 
     /// The name of the crate in the level files.
-    pub(crate) fn member(&self) -> &str {
+    pub(crate) fn crate_label(&self) -> &str {
         self.owner().split('/').next().unwrap_or_default()
     }
 }
 
-impl Definition {
+impl ItemDefinition {
     /// Whether an entry of `list`, one of those in [`scope`], matches it.
     pub(crate) fn is_listed(&self, list: &[&str]) -> bool {
         list.iter().any(|entry| match entry.split_once(' ') {
-            Some((member, name)) => member == self.place.member() && name == self.qualified_name(),
-            None => self.place.file.starts_with(entry),
+            Some((member, name)) => {
+                member == self.location.crate_label() && name == self.qualified_name()
+            }
+            None => self.location.file.starts_with(entry),
         })
     }
 
@@ -87,38 +89,41 @@ impl Definition {
 
     /// The crate, with the engine or auth method if the crate has several.
     pub(crate) fn component(&self) -> String {
-        let owner = self.place.owner();
-        match self.place.module.get(1) {
+        let owner = self.location.owner();
+        match self.location.module.get(1) {
             Some(first) if scope::COLLECTIONS.contains(&owner) => format!("{owner}/{first}"),
             _ => owner.to_owned(),
         }
     }
 
     pub(crate) fn is_type(&self) -> bool {
-        matches!(self.body, Body::Struct(_) | Body::Enum(_) | Body::Alias(_))
+        matches!(
+            self.body,
+            DefinitionBody::Struct(_) | DefinitionBody::Enum(_) | DefinitionBody::Alias(_)
+        )
     }
 }
 
 /// The parsed sources of the product.
 #[derive(Default)]
-pub struct Workspace {
-    pub(crate) definitions: Vec<Definition>,
+pub struct ParsedWorkspace {
+    pub(crate) definitions: Vec<ItemDefinition>,
     pub(crate) rocksdb_version: Option<String>,
     by_path: BTreeMap<Vec<String>, usize>,
     /// For each module, the names that it imports and their paths. The name of a glob import is `*`.
-    imports: BTreeMap<Module, Vec<(String, Vec<String>)>>,
+    imports: BTreeMap<ModulePath, Vec<(String, Vec<String>)>>,
     /// Fields that a macro of this name appends to the struct that it is given.
     macro_fields: BTreeMap<String, syn::FieldsNamed>,
     /// Structs that are declared through a macro, and its name.
     macro_structs: Vec<(usize, String)>,
 }
 
-impl Workspace {
+impl ParsedWorkspace {
     /// Parses every module of every crate.
     ///
     /// # Errors
     /// A module is missing or does not parse, or a macro hides what may be a stored type.
-    pub fn parse(sources: &Sources) -> Result<Self, String> {
+    pub fn parse(sources: &WorkspaceSources) -> Result<Self, String> {
         let mut workspace = Self {
             rocksdb_version: sources.locked_version("librocksdb-sys").map(str::to_owned),
             ..Self::default()
@@ -130,21 +135,24 @@ impl Workspace {
             let name = sources.crate_name(&member);
             let name = name.ok_or_else(|| format!("{member}: the package has no name"))?;
             for root in ["lib.rs", "main.rs"] {
-                let place = Place {
+                let location = DefinitionLocation {
                     directory: member.rsplit('/').next().unwrap_or_default().to_owned(),
                     file: format!("{member}/src/{root}"),
                     module: vec![name.clone()],
                 };
-                if sources.0.contains_key(&place.file) {
-                    workspace.add_file(sources, &place, &format!("{member}/src"))?;
+                if sources.0.contains_key(&location.file) {
+                    workspace.add_file(sources, &location, &format!("{member}/src"))?;
                 }
             }
         }
-        for (at, name) in &workspace.macro_structs {
+        for (index, name) in &workspace.macro_structs {
             let added = workspace.macro_fields.get(name);
             let added = added.ok_or_else(|| format!("cannot tell what `{name}!` declares"))?;
-            let body = workspace.definitions.get_mut(*at).map(|one| &mut one.body);
-            if let Some(Body::Struct(Fields::Named(fields))) = body {
+            let body = workspace
+                .definitions
+                .get_mut(*index)
+                .map(|definition| &mut definition.body);
+            if let Some(DefinitionBody::Struct(Fields::Named(fields))) = body {
                 fields.named.extend(added.named.clone());
             }
         }
@@ -154,30 +162,30 @@ impl Workspace {
     /// `directory` holds the files of the module's children.
     fn add_file(
         &mut self,
-        sources: &Sources,
-        place: &Place,
+        sources: &WorkspaceSources,
+        location: &DefinitionLocation,
         directory: &str,
     ) -> Result<(), String> {
-        let text = sources.0.get(&place.file);
-        let text = text.ok_or_else(|| format!("{}: no such file", place.file))?;
-        let file = syn::parse_file(text).map_err(|error| format!("{}: {error}", place.file))?;
-        self.add_items(sources, file.items, place, directory)
+        let text = sources.0.get(&location.file);
+        let text = text.ok_or_else(|| format!("{}: no such file", location.file))?;
+        let file = syn::parse_file(text).map_err(|error| format!("{}: {error}", location.file))?;
+        self.add_items(sources, file.items, location, directory)
     }
 
     fn add_items(
         &mut self,
-        sources: &Sources,
+        sources: &WorkspaceSources,
         items: Vec<Item>,
-        place: &Place,
+        location: &DefinitionLocation,
         directory: &str,
     ) -> Result<(), String> {
-        self.imports.entry(place.module.clone()).or_default();
+        self.imports.entry(location.module.clone()).or_default();
         let first = self.definitions.len();
         for item in items {
             match item {
                 Item::Mod(module) if !is_test_only(&module.attrs) => {
                     let directory = format!("{directory}/{}", module.ident);
-                    let mut inner = place.clone();
+                    let mut inner = location.clone();
                     inner.module.push(module.ident.to_string());
                     if let Some((_, items)) = module.content {
                         self.add_items(sources, items, &inner, &directory)?;
@@ -190,92 +198,115 @@ impl Workspace {
                     self.add_file(sources, &inner, &directory)?;
                 }
                 Item::Use(import) if !is_test_only(&import.attrs) => {
-                    let imports = self.imports.entry(place.module.clone()).or_default();
+                    let imports = self.imports.entry(location.module.clone()).or_default();
                     add_imports(&import.tree, Vec::new(), imports);
                 }
-                Item::Macro(call) if !is_test_only(&call.attrs) => self.add_macro(call, place)?,
-                item => self.add_item(item, place),
+                Item::Macro(call) if !is_test_only(&call.attrs) => {
+                    self.add_macro(call, location)?
+                }
+                item => self.add_item(item, location),
             }
         }
         // What is declared inside a function counts as an item of its module, unless that has one of the same name.
-        let mut local = LocalItems::default();
+        let mut local = LocalItemCollector::default();
         for definition in self.definitions.iter().skip(first) {
-            if let Body::Fn(_, block) = &definition.body
-                && definition.place.module == place.module
+            if let DefinitionBody::Fn(_, block) = &definition.body
+                && definition.location.module == location.module
             {
                 local.visit_block(block);
             }
         }
         for item in local.0 {
-            self.add_item(item, place);
+            self.add_item(item, location);
         }
         Ok(())
     }
 
-    fn add_item(&mut self, item: Item, place: &Place) {
+    fn add_item(&mut self, item: Item, location: &DefinitionLocation) {
         let (name, attributes, body) = match item {
-            Item::Struct(it) => (it.ident, it.attrs, Body::Struct(it.fields)),
-            Item::Enum(it) => (it.ident, it.attrs, Body::Enum(Vec::from_iter(it.variants))),
-            Item::Type(it) => (it.ident, it.attrs, Body::Alias(*it.ty)),
-            Item::Const(it) => (it.ident, it.attrs, Body::Const(*it.expr)),
-            Item::Static(it) => (it.ident, it.attrs, Body::Const(*it.expr)),
-            Item::Fn(it) => (it.sig.ident.clone(), it.attrs, Body::Fn(it.sig, *it.block)),
-            Item::Impl(block) if !is_test_only(&block.attrs) => return self.add_impl(block, place),
+            Item::Struct(node) => (node.ident, node.attrs, DefinitionBody::Struct(node.fields)),
+            Item::Enum(node) => (
+                node.ident,
+                node.attrs,
+                DefinitionBody::Enum(Vec::from_iter(node.variants)),
+            ),
+            Item::Type(node) => (node.ident, node.attrs, DefinitionBody::Alias(*node.ty)),
+            Item::Const(node) => (node.ident, node.attrs, DefinitionBody::Const(*node.expr)),
+            Item::Static(node) => (node.ident, node.attrs, DefinitionBody::Const(*node.expr)),
+            Item::Fn(node) => (
+                node.sig.ident.clone(),
+                node.attrs,
+                DefinitionBody::Fn(node.sig, *node.block),
+            ),
+            Item::Impl(block) if !is_test_only(&block.attrs) => {
+                return self.add_impl(block, location);
+            }
             _ => return,
         };
         if is_test_only(&attributes) {
             return;
         }
-        let path = [&place.module[..], &[name.to_string()]].concat();
+        let path = [&location.module[..], &[name.to_string()]].concat();
         self.by_path.entry(path).or_insert(self.definitions.len());
-        self.definitions.push(Definition {
+        self.definitions.push(ItemDefinition {
             name: name.to_string(),
             body,
             attributes,
-            place: place.clone(),
+            location: location.clone(),
             owner: None,
-            of_trait: String::new(),
+            trait_name: String::new(),
         });
     }
 
-    fn add_impl(&mut self, block: syn::ItemImpl, place: &Place) {
+    fn add_impl(&mut self, block: syn::ItemImpl, location: &DefinitionLocation) {
         let syn::Type::Path(owner) = &*block.self_ty else {
             return;
         };
-        let of_trait = block.trait_.and_then(|(_, path, _)| segments(&path).pop());
+        let trait_name = block
+            .trait_
+            .and_then(|(_, path, _)| path_segments(&path).pop());
         for item in block.items {
             let (name, attributes, body) = match item {
-                ImplItem::Const(it) => (it.ident, it.attrs, Body::Const(it.expr)),
-                ImplItem::Fn(it) => (it.sig.ident.clone(), it.attrs, Body::Fn(it.sig, it.block)),
+                ImplItem::Const(node) => (node.ident, node.attrs, DefinitionBody::Const(node.expr)),
+                ImplItem::Fn(node) => (
+                    node.sig.ident.clone(),
+                    node.attrs,
+                    DefinitionBody::Fn(node.sig, node.block),
+                ),
                 _ => continue,
             };
             if !is_test_only(&attributes) {
-                self.definitions.push(Definition {
+                self.definitions.push(ItemDefinition {
                     name: name.to_string(),
                     body,
                     attributes,
-                    place: place.clone(),
-                    owner: Some(segments(&owner.path)),
-                    of_trait: of_trait.clone().unwrap_or_default(),
+                    location: location.clone(),
+                    owner: Some(path_segments(&owner.path)),
+                    trait_name: trait_name.clone().unwrap_or_default(),
                 });
             }
         }
     }
 
-    fn add_macro(&mut self, call: syn::ItemMacro, place: &Place) -> Result<(), String> {
-        let name = segments(&call.mac.path).pop().unwrap_or_default();
+    fn add_macro(
+        &mut self,
+        call: syn::ItemMacro,
+        location: &DefinitionLocation,
+    ) -> Result<(), String> {
+        let name = path_segments(&call.mac.path).pop().unwrap_or_default();
         if let Ok(item) = call.mac.parse_body::<syn::ItemStruct>() {
             self.macro_structs.push((self.definitions.len(), name));
-            self.add_item(Item::Struct(item), place);
+            self.add_item(Item::Struct(item), location);
             return Ok(());
         }
-        let words = tokens(&call.mac.tokens);
-        let hides = |word: &String| ["Kept", "Storable", "Serialize", "prost"].contains(&&**word);
-        if words.iter().any(hides) {
-            let file = &place.file;
+        let words = flat_tokens(&call.mac.tokens);
+        let may_hide_stored_type =
+            |word: &String| ["Kept", "Storable", "Serialize", "prost"].contains(&&**word);
+        if words.iter().any(may_hide_stored_type) {
+            let file = &location.file;
             return Err(format!("{file}: a macro hides what may be a stored type"));
         }
-        let crate_name = place.module.first().map_or("", String::as_str);
+        let crate_name = location.module.first().map_or("", String::as_str);
         if let Some(defined) = call.ident
             && let Some(fields) = appended_fields(call.mac.tokens, crate_name)
         {
@@ -285,39 +316,41 @@ impl Workspace {
     }
 
     /// The definition that `path` names in `module`; `None` if it is not one of the workspace.
-    pub(crate) fn resolve(&self, module: &[String], path: &[String]) -> Option<&Definition> {
-        let full = self.full_path(module, path, MAX_IMPORTS)?;
+    pub(crate) fn resolve(&self, module: &[String], path: &[String]) -> Option<&ItemDefinition> {
+        let full = self.full_path(module, path, MAX_IMPORT_DEPTH)?;
         self.definitions.get(*self.by_path.get(&full)?)
     }
 
     fn full_path(&self, module: &[String], path: &[String], depth: usize) -> Option<Vec<String>> {
-        let mut at = module.to_vec();
+        let mut resolved = module.to_vec();
         for (position, name) in path.iter().enumerate() {
             match name.as_str() {
-                "crate" => at.truncate(1),
-                "super" => drop(at.pop()),
+                "crate" => resolved.truncate(1),
+                "super" => drop(resolved.pop()),
                 "self" => {}
                 _ if position == 0 && self.imports.contains_key(std::slice::from_ref(name)) => {
-                    at = vec![name.clone()];
+                    resolved = vec![name.clone()];
                 }
-                _ => at = self.member(&at, name, depth)?,
+                _ => resolved = self.resolve_member(&resolved, name, depth)?,
             }
         }
-        Some(at)
+        Some(resolved)
     }
 
     /// The full path of what `module` declares or imports under `name`.
-    fn member(&self, module: &[String], name: &str, depth: usize) -> Option<Vec<String>> {
-        let own = [module, &[name.to_owned()]].concat();
-        if self.by_path.contains_key(&own) || self.imports.contains_key(&own) {
-            return Some(own);
+    fn resolve_member(&self, module: &[String], name: &str, depth: usize) -> Option<Vec<String>> {
+        let declared_path = [module, &[name.to_owned()]].concat();
+        if self.by_path.contains_key(&declared_path) || self.imports.contains_key(&declared_path) {
+            return Some(declared_path);
         }
         let (imports, depth) = (self.imports.get(module)?, depth.checked_sub(1)?);
         if let Some((_, path)) = imports.iter().find(|(imported, _)| imported == name) {
             return self.full_path(module, path, depth);
         }
         let mut globs = imports.iter().filter(|(imported, _)| imported == "*");
-        globs.find_map(|(_, path)| self.member(&self.full_path(module, path, depth)?, name, depth))
+        globs.find_map(|(_, path)| {
+            self.resolve_member(&self.full_path(module, path, depth)?, name, depth)
+        })
     }
 }
 
@@ -374,9 +407,9 @@ fn appended_fields(rules: TokenStream, crate_name: &str) -> Option<syn::FieldsNa
 }
 
 #[derive(Default)]
-struct LocalItems(Vec<Item>);
+struct LocalItemCollector(Vec<Item>);
 
-impl Visit<'_> for LocalItems {
+impl Visit<'_> for LocalItemCollector {
     fn visit_item(&mut self, item: &Item) {
         self.0.push(item.clone());
         visit::visit_item(self, item);

@@ -24,24 +24,24 @@ mod replication;
 mod restore;
 mod rotation;
 mod run;
-mod running;
 mod shared;
 mod stop;
 mod tasks;
+mod unsealed_node;
 
 pub use self::{
     backup::save::describe,
-    cluster::{candidate::Candidate, format0::is_format0, init::bootstrap},
+    cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},
     keys::{
+        adapters::{BarrierPort, SealWrapPort},
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
-        cloud::KeyService,
-        seals::seals,
-        transit::TransitKey,
-        wire::{BarrierPort, SealWrapPort},
+        cloud::CloudKmsKey,
+        seals::build_seals,
+        transit::TransitSealKey,
     },
-    lifecycle::development::Development,
+    lifecycle::development::DevServerOptions,
     process::{
-        files, harden::harden, hostname, hsm_helper, options::cluster_uuid, scratch::Scratch,
+        files, harden::harden, hostname, hsm_helper, options::cluster_uuid, scratch::ScratchDir,
     },
     run::run,
 };

@@ -6,7 +6,7 @@ use strongroom_raft::Raft;
 
 /// Who reads the change stream.
 #[derive(Clone, Copy)]
-pub(crate) enum Consumer {
+pub(crate) enum ChangeStreamConsumer {
     Backup,
     Replication,
 }
@@ -17,12 +17,12 @@ pub(crate) struct LogHold(Mutex<(Option<u64>, Option<u64>)>);
 
 impl LogHold {
     /// `None`: the consumer needs nothing.
-    pub(crate) fn set(&self, raft: &Raft, consumer: Consumer, after: Option<u64>) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<u64>) {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match consumer {
-            Consumer::Backup => held.0 = after,
-            Consumer::Replication => held.1 = after,
+            ChangeStreamConsumer::Backup => holds.0 = after,
+            ChangeStreamConsumer::Replication => holds.1 = after,
         }
-        raft.hold_changes(held.0.into_iter().chain(held.1).min());
+        raft.hold_changes(holds.0.into_iter().chain(holds.1).min());
     }
 }

@@ -8,15 +8,15 @@
 
 use std::sync::Arc;
 
-use strongroom_base::{environment::Environment, errors::chain};
-use strongroom_config::{self as config, Loaded, Seals};
+use strongroom_base::{environment::Environment, errors::format_chain};
+use strongroom_config::{self as config, LoadedConfig, SealStanzas};
 use strongroom_seal::hsm;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{keys::seals::seals, process::hsm_helper, shared::Shared};
+use crate::{keys::seals::build_seals, process::hsm_helper, shared::SharedNodeState};
 
 /// Runs as long as the node.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<SharedNodeState>) {
     if shared.config.paths.is_empty() {
         return;
     }
@@ -25,24 +25,26 @@ pub(super) async fn run(shared: Arc<Shared>) {
         Err(error) => return tracing::error!(%error, "SIGHUP will not reload the seals"),
     };
     while hangups.recv().await.is_some() {
-        if let Err(why) = reload(&shared).await {
-            tracing::error!("reloading the seals failed, so they are unchanged: {why}");
+        if let Err(reason) = reload_seals(&shared).await {
+            tracing::error!("reloading the seals failed, so they are unchanged: {reason}");
         }
     }
 }
 
-async fn reload(shared: &Shared) -> Result<(), String> {
+async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
     let paths = shared.config.paths.clone();
-    let loaded = tokio::task::spawn_blocking(move || config::load(&paths, &Environment::process()));
-    let loaded = loaded.await.map_err(|error| chain(&error))?;
-    let Loaded { config, warnings } = loaded.map_err(|error| chain(&error))?;
+    let loaded =
+        tokio::task::spawn_blocking(move || config::load(&paths, &Environment::from_process()));
+    let loaded = loaded.await.map_err(|error| format_chain(&error))?;
+    let LoadedConfig { config, warnings } = loaded.map_err(|error| format_chain(&error))?;
     let (before, after) = (shared.seals.borrow().clone(), config.seals());
     if before == after {
         tracing::info!("reloading the seals: nothing has changed");
         return Ok(());
     }
-    let needs_operators = |seals: &Seals| seals.break_glass || seals.first.seal.is_opened_by_hand();
-    if needs_operators(&before) || needs_operators(&after) {
+    let is_manual_unseal =
+        |seals: &SealStanzas| seals.break_glass || seals.first.seal.needs_unseal_keys();
+    if is_manual_unseal(&before) || is_manual_unseal(&after) {
         return Err(
             "a change to or from a Shamir seal, or with break_glass, requires a restart".to_owned(),
         );
@@ -55,19 +57,19 @@ async fn reload(shared: &Shared) -> Result<(), String> {
         );
     }
     let unchanged: Vec<_> = after
-        .named()
+        .iter_named()
         .filter(|new| {
             before
-                .named()
+                .iter_named()
                 .any(|old| old.name == new.name && old.seal == new.seal)
         })
         .map(|new| new.name.as_str())
         .collect();
-    let mut seals = seals(&after, &shared.config);
+    let mut seals = build_seals(&after, &shared.config);
     for named in &mut seals {
         if let hsm::Seal::Hsm(hsm) = &mut named.seal {
             hsm.helper.get_or_insert_with(|| {
-                hsm_helper::command(&shared.config, hsm_helper::DEFAULT_MEMORY)
+                hsm_helper::command(&shared.config, hsm_helper::DEFAULT_MAX_MEMORY_BYTES)
             });
         }
     }
@@ -75,7 +77,7 @@ async fn reload(shared: &Shared) -> Result<(), String> {
         .hsm
         .reload(seals, &unchanged)
         .await
-        .map_err(|error| chain(&error))?;
+        .map_err(|error| format_chain(&error))?;
     shared.seals.send_replace(after);
     for warning in warnings {
         tracing::warn!("{warning}");

@@ -12,10 +12,10 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use strongroom_base::errors::chain;
-use strongroom_config::Config;
+use strongroom_base::errors::format_chain;
+use strongroom_config::ServerConfig;
 use strongroom_core::Service;
-use strongroom_raft::Identity;
+use strongroom_raft::RaftIdentity;
 use strongroom_seal::hsm::Hsm;
 use tokio::{
     net::TcpListener,
@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::leave,
-    keys::{attempt::Unsealing, bundle::SealBundle, seals::seals},
+    keys::{bundle::SealBundle, seals::build_seals, unseal_attempt::SharedUnsealAttempt},
     lifecycle::{
         self,
-        development::{self, Development},
+        development::{self, DevServerOptions},
         stage::FatalError,
     },
     net::{
@@ -40,11 +40,11 @@ use crate::{
     port::{self, NodePort},
     process::{
         harden, low_priority, memory,
-        options::{limits, listener_settings},
+        options::{listener_settings, shared_limits},
         scheduling, systemd,
     },
     reload,
-    shared::{self, Phase, Shared},
+    shared::{self, NodePhase, SharedNodeState},
     stop,
 };
 
@@ -55,24 +55,27 @@ const MIN_WORKERS: usize = 2;
 /// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's poll of the disk, every 200 ms, so
 /// as many stay as that fits in here, with their stacks and the allocator's caches. One must: work fails if there is none and none
 /// can be started.
-const IDLE_THREADS: Duration = Duration::from_millis(500);
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Open requests get this long to end at shutdown.
-const DRAIN: Duration = Duration::from_secs(15);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same, when there is nothing left that could answer them.
-const FATAL_DRAIN: Duration = Duration::from_secs(1);
+const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a node until a signal ends it; with `development`, one that is ready to be tried out. 0: stopped as told; 1: could not start or
 /// cannot go on.
-pub fn run(config: Arc<Config>, development: Option<Development<'_>>) -> ExitCode {
+pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>) -> ExitCode {
     strongroom_telemetry::install();
     strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
     // Before there are other threads: they take it over.
-    scheduling::no_interrupting();
-    strongroom_kit::aside::configure(config.cpu_pool_threads, low_priority::lower);
+    scheduling::use_batch_scheduling();
+    strongroom_kit::cpu_pool::configure(
+        config.cpu_pool_threads,
+        low_priority::lower_thread_priority,
+    );
     let workers = std::thread::available_parallelism().map_or(MIN_WORKERS, usize::from);
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.max(MIN_WORKERS))
-        .thread_keep_alive(IDLE_THREADS)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .enable_all()
         .build()
     {
@@ -89,40 +92,43 @@ pub fn run(config: Arc<Config>, development: Option<Development<'_>>) -> ExitCod
     runtime.shutdown_timeout(Duration::from_secs(2));
     match outcome.unwrap_or_else(|_| Err("the node panicked".to_owned())) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            tracing::error!("{why}");
+        Err(reason) => {
+            tracing::error!("{reason}");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Result<(), String> {
-    harden::harden(!config.disable_mlock).map_err(|error| chain(&error))?;
+async fn serve(
+    config: Arc<ServerConfig>,
+    development: Option<DevServerOptions<'_>>,
+) -> Result<(), String> {
+    harden::harden(!config.disable_mlock).map_err(|error| format_chain(&error))?;
     strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
-    let (orders, incoming_orders) = mpsc::channel(1);
-    let hsm = Hsm::with_seals(seals(&config.seals(), &config), config.break_glass)
-        .map_err(|error| chain(&error))?;
+    let (request_sender, request_receiver) = mpsc::channel(1);
+    let hsm = Hsm::with_seals(build_seals(&config.seals(), &config), config.break_glass)
+        .map_err(|error| format_chain(&error))?;
     let stop = CancellationToken::new();
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedNodeState {
         config: Arc::clone(&config),
         seals: watch::Sender::new(config.seals()),
         hsm,
-        phase: ArcSwap::from_pointee(first_phase(&config)),
-        orders,
+        phase: ArcSwap::from_pointee(initial_phase(&config)),
+        lifecycle_requests: request_sender,
         restorer: Arc::default(),
-        unsealing: Unsealing::default(),
-        founding: ArcSwapOption::empty(),
+        unseal_attempt: SharedUnsealAttempt::default(),
+        init_attempt_id: ArcSwapOption::empty(),
         has_joined: AtomicBool::new(false),
-        leaving: AtomicBool::new(false),
+        shutting_down: AtomicBool::new(false),
         stop: stop.clone(),
-        started: Instant::now(),
-        changed: Arc::default(),
-        limits: limits(&config),
+        started_at: Instant::now(),
+        core_changed: Arc::default(),
+        limits: shared_limits(&config),
     });
-    port::held_requests();
-    let intervals = tokio::spawn(strongroom_telemetry::run());
-    let stop_clients = CancellationToken::new();
-    let mut clients = JoinSet::new();
+    port::held_requests_counter();
+    let telemetry_task = tokio::spawn(strongroom_telemetry::run_interval_timer());
+    let stop_listeners = CancellationToken::new();
+    let mut listener_tasks = JoinSet::new();
     let mut certificates = Vec::new();
     for listener in &config.listeners {
         let socket = TcpListener::bind(listener.address)
@@ -131,8 +137,9 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         let tls = match &listener.tls {
             None => None,
             Some(settings) => {
-                let certificate = ReloadableCert::load(settings.clone()).map_err(|e| chain(&e))?;
-                let tls = certificate.server_config().map_err(|e| chain(&e))?;
+                let certificate =
+                    ReloadableCert::load(settings.clone()).map_err(|e| format_chain(&e))?;
+                let tls = certificate.server_config().map_err(|e| format_chain(&e))?;
                 certificates.push(certificate);
                 Some(tls)
             }
@@ -140,13 +147,13 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         tracing::info!(address = %listener.address, tls = tls.is_some(), "listening");
         let node = Arc::new(NodePort(Arc::clone(&shared)));
         let settings = listener_settings(&shared.config, listener, &shared.limits);
-        clients.spawn(listen::serve(
+        listener_tasks.spawn(listen::serve(
             socket,
             listener.timeouts,
-            listener.proxies.clone(),
+            listener.proxy_protocol.clone(),
             tls,
             Service::client_api(node, settings),
-            stop_clients.clone(),
+            stop_listeners.clone(),
         ));
     }
 
@@ -158,71 +165,71 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         tracing::info!(%path, "listening");
         let node = Arc::new(NodePort(Arc::clone(&shared)));
         let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
-        clients.spawn(listen::serve(
+        listener_tasks.spawn(listen::serve(
             socket,
             listener.http.timeouts,
-            listener.http.proxies.clone(),
+            listener.http.proxy_protocol.clone(),
             None,
             Service::client_api(node, settings),
-            stop_clients.clone(),
+            stop_listeners.clone(),
         ));
     }
 
-    let signals = tokio::spawn(watch_signals(
+    let signal_task = tokio::spawn(watch_signals(
         stop.clone(),
         certificates,
         Arc::clone(&shared),
     ));
-    let reloads = tokio::spawn(reload::run(Arc::clone(&shared)));
+    let reload_task = tokio::spawn(reload::run(Arc::clone(&shared)));
     let outcome = tokio::select! {
-        outcome = lifecycle::drive(Arc::clone(&shared), incoming_orders, stop.clone()) => outcome,
+        outcome = lifecycle::drive(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
         // They end when they are told to, below.
-        Some(_) = clients.join_next() => Err(FatalError::Task("a listener")),
+        Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
         error = development::prepare(&shared, development) => Err(error),
     };
     stop.cancel();
-    reloads.abort();
-    systemd::stopping().await;
-    let drain = match &outcome {
+    reload_task.abort();
+    systemd::notify_stopping().await;
+    let drain_timeout = match &outcome {
         Ok(()) => {
-            stop::leave(&shared).await;
-            DRAIN
+            stop::prepare_shutdown(&shared).await;
+            DRAIN_TIMEOUT
         }
         Err(error) => {
             // Now: a disk that hangs can hold up the rest.
-            tracing::error!(error = %chain(error), "fatal error; the node is stopping");
-            FATAL_DRAIN
+            tracing::error!(error = %format_chain(error), "fatal error; the node is stopping");
+            FATAL_DRAIN_TIMEOUT
         }
     };
     // Clients learn first; a new leader has been chosen by now if this node led.
-    stop_clients.cancel();
-    let drained = tokio::time::timeout(drain, async {
-        while clients.join_next().await.is_some() {}
+    stop_listeners.cancel();
+    let drained = tokio::time::timeout(drain_timeout, async {
+        while listener_tasks.join_next().await.is_some() {}
     });
     if drained.await.is_err() {
         tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
     }
     // Nobody is left who may use a key.
     stop::close(&shared).await;
-    signals.abort();
-    intervals.abort();
-    outcome.map_err(|error| chain(&error))
+    signal_task.abort();
+    telemetry_task.abort();
+    outcome.map_err(|error| format_chain(&error))
 }
 
 /// What `seal-status` says until the data directory has been opened, which takes a while after a crash.
-fn first_phase(config: &Config) -> Phase {
+fn initial_phase(config: &ServerConfig) -> NodePhase {
     let dir = &config.storage.path;
     // A join that was cut off, or a node that has left, may have the one file and not be a member. What does not parse is reported by
     // the lifecycle.
     let is_member =
-        matches!(Identity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
+        matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
     match SealBundle::load(dir) {
-        Ok(Some(bundle)) if is_member => Phase::Sealed {
+        Ok(Some(bundle)) if is_member => NodePhase::Sealed {
             config: bundle.config,
-            why: shared::STARTING.to_owned(),
-            failed: false,
+            reason: shared::STARTING_MESSAGE.to_owned(),
+            unseal_failed: false,
         },
-        Ok(_) | Err(_) => Phase::Starting,
+        Ok(_) | Err(_) => NodePhase::Starting,
     }
 }
 
@@ -230,7 +237,7 @@ fn first_phase(config: &Config) -> Phase {
 async fn watch_signals(
     stop: CancellationToken,
     certificates: Vec<Arc<ReloadableCert>>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
 ) {
     let (Ok(mut term), Ok(mut int), Ok(mut hup)) = (
         signal(SignalKind::terminate()),
@@ -241,26 +248,26 @@ async fn watch_signals(
         return;
     };
     // Not earlier: the service manager may answer with a signal.
-    systemd::ready().await;
+    systemd::notify_ready().await;
     loop {
         tokio::select! {
             _ = hup.recv() => {
                 let is_running = !stop.is_cancelled();
                 if is_running {
-                    systemd::reloading().await;
+                    systemd::notify_reloading().await;
                 }
                 strongroom_telemetry::log_file::reopen();
                 for certificate in &certificates {
                     match certificate.reload() {
                         Ok(()) => tracing::info!("reloaded the TLS certificates"),
-                        Err(error) => tracing::error!(error = %chain(&error), "reloading failed; the old TLS certificate stays in use"),
+                        Err(error) => tracing::error!(error = %format_chain(&error), "reloading failed; the old TLS certificate stays in use"),
                     }
                 }
-                if let Some(core) = shared.running().and_then(|running| running.core()) {
+                if let Some(core) = shared.unsealed().and_then(|unsealed| unsealed.core()) {
                     core.audit().reopen().await;
                 }
                 if is_running {
-                    systemd::ready().await;
+                    systemd::notify_ready().await;
                 }
                 continue;
             }

@@ -5,31 +5,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::errors::chain;
-use strongroom_raft::{Next, Raft};
+use strongroom_base::errors::format_chain;
+use strongroom_raft::{NextLeader, Raft};
 
-use crate::{cluster::leave, running::Running, shared::Shared};
+use crate::{cluster::leave, shared::SharedNodeState, unsealed_node::UnsealedNode};
 
 /// Closing the stores takes longer only on a disk that hangs.
-const CLOSE: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Requests are still taken this long after health has turned unhealthy: two checks of a load balancer that looks every
 /// half second, and some.
-const NOTICE: Duration = Duration::from_millis(1500);
+const LOAD_BALANCER_GRACE: Duration = Duration::from_millis(1500);
 /// Time a planned leadership transfer may take at shutdown.
-const TRANSFER: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// For `seal-status`.
-pub(crate) const SEALED: &str =
+pub(crate) const SEALED_BY_REQUEST: &str =
     "this node was sealed by request (`operator seal`); restart it to auto-unseal";
 
 /// Transfers leadership, has the node forget its keys, and waits until nothing is served by them.
-pub(crate) async fn seal(shared: &Shared, running: &Running) {
-    if has_successors(running) {
-        transfer_leadership(&running.raft).await;
+pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
+    if has_other_voters(unsealed) {
+        transfer_leadership(&unsealed.raft).await;
     }
-    running.seal.cancel();
+    unsealed.seal_token.cancel();
     loop {
-        let changed = shared.changed.notified();
-        if shared.running().is_none() {
+        let changed = shared.core_changed.notified();
+        if shared.unsealed().is_none() {
             return;
         }
         tokio::select! {
@@ -41,9 +41,9 @@ pub(crate) async fn seal(shared: &Shared, running: &Running) {
 }
 
 /// Ends Raft and closes its stores.
-pub(crate) async fn shut_down(running: &Running) {
-    running.serving.current.store(None);
-    let closing = tokio::time::timeout(CLOSE, running.raft.shutdown());
+pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
+    unsealed.serving.current.store(None);
+    let closing = tokio::time::timeout(CLOSE_TIMEOUT, unsealed.raft.shutdown());
     if closing.await.is_err() {
         tracing::error!("storage did not close in time; the next start replays its log");
     }
@@ -51,42 +51,42 @@ pub(crate) async fn shut_down(running: &Running) {
 
 /// Leaves a cluster that goes on: health turns unhealthy, leadership is transferred, and requests are served until every
 /// load balancer has noticed. A node alone has nobody to leave to.
-pub(crate) async fn leave(shared: &Shared) {
-    let Some(running) = shared.running() else {
+pub(crate) async fn prepare_shutdown(shared: &SharedNodeState) {
+    let Some(unsealed) = shared.unsealed() else {
         return;
     };
-    running.raft.prepare_to_stop();
-    if !has_successors(&running) || running.core().is_none() {
+    unsealed.raft.prepare_to_stop();
+    if !has_other_voters(&unsealed) || unsealed.core().is_none() {
         return;
     }
-    shared.leaving.store(true, Ordering::Relaxed);
-    let noticed = tokio::time::sleep(NOTICE);
-    let led = running.raft.role().is_ready_leader;
-    transfer_leadership(&running.raft).await;
-    noticed.await;
-    if !led {
+    shared.shutting_down.store(true, Ordering::Relaxed);
+    let grace_period = tokio::time::sleep(LOAD_BALANCER_GRACE);
+    let was_leader = unsealed.raft.role().is_ready_leader;
+    transfer_leadership(&unsealed.raft).await;
+    grace_period.await;
+    if !was_leader {
         // It may have won an election that had begun before the signal.
-        transfer_leadership(&running.raft).await;
+        transfer_leadership(&unsealed.raft).await;
     }
     let storage = &shared.config.storage;
-    if storage.leave_on_shutdown && !running.raft.watch().borrow().is_ready_leader {
-        leave::leave(&running.raft, &storage.path).await;
+    if storage.leave_on_shutdown && !unsealed.raft.watch().borrow().is_ready_leader {
+        leave::leave(&unsealed.raft, &storage.path).await;
     }
 }
 
 /// Whether another node could lead.
-fn has_successors(running: &Running) -> bool {
-    let status = running.raft.status();
+fn has_other_voters(unsealed: &UnsealedNode) -> bool {
+    let status = unsealed.raft.status();
     let mut members = status.members.iter();
     members.any(|member| member.voter && member.raft_id != status.raft_id)
 }
 
 /// Stops Raft after the listeners have drained.
-pub(crate) async fn close(shared: &Shared) {
-    if let Some(running) = shared.running() {
-        shut_down(&running).await;
+pub(crate) async fn close(shared: &SharedNodeState) {
+    if let Some(unsealed) = shared.unsealed() {
+        shut_down_raft(&unsealed).await;
     }
-    if tokio::time::timeout(CLOSE, shared.hsm.shutdown())
+    if tokio::time::timeout(CLOSE_TIMEOUT, shared.hsm.shutdown())
         .await
         .is_err()
     {
@@ -99,9 +99,9 @@ async fn transfer_leadership(raft: &Raft) {
     if !raft.watch().borrow().is_ready_leader {
         return;
     }
-    let deadline = Instant::now() + TRANSFER;
-    match raft.transfer_leader(Next::Anybody, deadline).await {
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    match raft.transfer_leader(NextLeader::Anybody, deadline).await {
         Ok(()) => tracing::info!("transferred leadership"),
-        Err(error) => tracing::warn!(error = %chain(&error), "leadership transfer failed"),
+        Err(error) => tracing::warn!(error = %format_chain(&error), "leadership transfer failed"),
     }
 }

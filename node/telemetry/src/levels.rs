@@ -6,7 +6,7 @@ use tracing::Level;
 use tracing_subscriber::{EnvFilter, reload};
 
 /// Crates that have levels of their own; the first stands for all others of ours.
-const PARTS: [&str; 4] = [
+const LOGGERS: [&str; 4] = [
     "strongroom",
     "strongroom_api",
     "strongroom_raft",
@@ -14,33 +14,33 @@ const PARTS: [&str; 4] = [
 ];
 
 /// `None` until the log is started.
-static LEVELS: Mutex<Option<Levels>> = Mutex::new(None);
+static LEVELS: Mutex<Option<LogFilterState>> = Mutex::new(None);
 
-struct Levels {
+struct LogFilterState {
     configured: Level,
-    /// As `PARTS`.
-    now: [Level; PARTS.len()],
+    /// As `LOGGERS`.
+    current: [Level; LOGGERS.len()],
     /// Puts another filter in place.
-    put: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send>,
+    reload_filter: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send>,
 }
 
-fn lock() -> MutexGuard<'static, Option<Levels>> {
+fn lock() -> MutexGuard<'static, Option<LogFilterState>> {
     LEVELS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The filter by which all parts log from `level` on.
 pub fn filter(level: Level) -> EnvFilter {
-    filter_of(level, &[level; PARTS.len()])
+    build_filter(level, &[level; LOGGERS.len()])
 }
 
 /// The most that `sys/monitor` may stream: everything of ours, and the warnings of libraries.
 pub(super) fn monitor_filter() -> EnvFilter {
-    filter_of(Level::INFO, &[Level::TRACE; PARTS.len()])
+    build_filter(Level::INFO, &[Level::TRACE; LOGGERS.len()])
 }
 
-fn filter_of(configured: Level, now: &[Level; PARTS.len()]) -> EnvFilter {
+fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilter {
     // Libraries speak from one level higher, or an info log would be mostly theirs.
-    let quieter = match configured.as_str() {
+    let library_level = match configured.as_str() {
         "TRACE" => "debug",
         "DEBUG" => "info",
         "ERROR" => "error",
@@ -49,47 +49,47 @@ fn filter_of(configured: Level, now: &[Level; PARTS.len()]) -> EnvFilter {
     // Two libraries overdo it: cryptoki reports every mechanism it has no name for as an error. openraft warns of every missed heartbeat, which
     // our own transport reports once, and has an error for every change of the membership that another one overtook, which is planned anew,
     // and for every message that finds it stopped, also at an orderly stop. Why it has stopped is logged all the same.
-    let mut text = format!(
-        "{quieter},cryptoki::mechanism=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off"
+    let mut directives = format!(
+        "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off"
     );
-    for (part, level) in PARTS.iter().zip(now) {
-        text.push_str(&format!(",{part}={level}"));
-        if *part == "strongroom_api" {
-            text.push_str(&format!(",strongroom_core={level}"));
+    for (logger, level) in LOGGERS.iter().zip(current) {
+        directives.push_str(&format!(",{logger}={level}"));
+        if *logger == "strongroom_api" {
+            directives.push_str(&format!(",strongroom_core={level}"));
         }
     }
-    EnvFilter::new(text)
+    EnvFilter::new(directives)
 }
 
 /// The log was started with the filter for `configured`, which `handle` can replace.
-pub fn keep<S: 'static>(configured: Level, handle: reload::Handle<EnvFilter, S>) {
-    *lock() = Some(Levels {
+pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Handle<EnvFilter, S>) {
+    *lock() = Some(LogFilterState {
         configured,
-        now: [configured; PARTS.len()],
-        put: Box::new(move |filter| handle.reload(filter)),
+        current: [configured; LOGGERS.len()],
+        reload_filter: Box::new(move |filter| handle.reload(filter)),
     });
 }
 
 /// Parts of the server, and the level of each.
-pub fn all() -> Vec<(&'static str, Level)> {
+pub fn current_levels() -> Vec<(&'static str, Level)> {
     let levels = lock();
-    let now = levels.iter().flat_map(|levels| levels.now);
-    PARTS.into_iter().zip(now).collect()
+    let current = levels.iter().flat_map(|levels| levels.current);
+    LOGGERS.into_iter().zip(current).collect()
 }
 
 /// Changes the level of a part, or of all; `None`: as configured.
-pub fn set(part: Option<&str>, level: Option<Level>) -> Result<(), String> {
+pub fn set(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
     let mut levels = lock();
     let levels = levels.as_mut().ok_or("the log was not started")?;
-    let mut now = levels.now;
-    for (name, of_part) in PARTS.iter().zip(&mut now) {
-        if part.is_none_or(|part| part == *name) {
-            *of_part = level.unwrap_or(levels.configured);
+    let mut current = levels.current;
+    for (name, logger_level) in LOGGERS.iter().zip(&mut current) {
+        if logger.is_none_or(|logger| logger == *name) {
+            *logger_level = level.unwrap_or(levels.configured);
         }
     }
-    let put = (levels.put)(filter_of(levels.configured, &now));
-    put.map_err(|error| format!("the log's filter was not replaced: {error}"))?;
-    levels.now = now;
+    let reloaded = (levels.reload_filter)(build_filter(levels.configured, &current));
+    reloaded.map_err(|error| format!("the log's filter was not replaced: {error}"))?;
+    levels.current = current;
     Ok(())
 }
 
@@ -103,7 +103,7 @@ mod tests {
             .with_env_filter(filter(Level::INFO))
             .with_writer(std::io::sink)
             .with_filter_reloading();
-        keep(Level::INFO, subscriber.reload_handle());
+        register_reload_handle(Level::INFO, subscriber.reload_handle());
         tracing::subscriber::with_default(subscriber.finish(), || {
             let speaks = || {
                 [
@@ -113,7 +113,7 @@ mod tests {
                     tracing::enabled!(target: "strongroom_core::http", Level::DEBUG),
                 ]
             };
-            for (part, level, want) in [
+            for (logger, level, want) in [
                 (None, None, [false, false, false, false]),
                 (
                     Some("strongroom_raft"),
@@ -133,11 +133,15 @@ mod tests {
                 ),
                 (None, Some(Level::ERROR), [false, false, false, false]),
             ] {
-                set(part, level).unwrap();
-                assert_eq!(speaks(), want, "{part:?} {level:?}");
+                set(logger, level).unwrap();
+                assert_eq!(speaks(), want, "{logger:?} {level:?}");
             }
         });
-        assert_eq!(all().len(), PARTS.len());
-        assert!(all().iter().all(|(_, level)| *level == Level::ERROR));
+        assert_eq!(current_levels().len(), LOGGERS.len());
+        assert!(
+            current_levels()
+                .iter()
+                .all(|(_, level)| *level == Level::ERROR)
+        );
     }
 }

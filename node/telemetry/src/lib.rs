@@ -1,7 +1,7 @@
 //! Internal: the node's metrics (`sys/metrics`) and its log.
 //!
 //! Events come through the `metrics` facade into the [`registry`]; current values
-//! (indexes, roles, sizes) are passed in as [`Gauge`]s. Names are Vault's where Vault has the thing, so that its
+//! (indexes, roles, sizes) are passed in as [`GaugeSample`]s. Names are Vault's where Vault has the thing, so that its
 //! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
 //! Every duration is recorded in seconds, and converted when it is shown. `docs/reference/metrics.md` lists all metrics.
 #![allow(missing_docs, reason = "an internal crate")]
@@ -20,48 +20,48 @@ pub mod levels;
 pub mod log_file;
 pub mod monitor;
 mod registry;
-mod show;
+mod render;
 
 use std::{sync::LazyLock, time::Duration};
 
 use strongroom_base::clock;
 
-use self::registry::{Listener, Registry};
+use self::registry::{MetricsRegistry, RegistryRecorder};
 pub use self::{
-    registry::{Reading, Series},
-    show::{Naming, json, prometheus},
+    registry::{MetricSeries, MetricsSnapshot},
+    render::{MetricNaming, render_json, render_prometheus},
 };
 
 /// Length of an interval, as in go-metrics.
-const INTERVAL: Duration = Duration::from_secs(10);
+const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The metrics of the whole process.
-pub static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::default);
+pub static REGISTRY: LazyLock<MetricsRegistry> = LazyLock::new(MetricsRegistry::default);
 
 /// A current value with its help text.
-pub struct Gauge {
-    pub series: Series,
+pub struct GaugeSample {
+    pub series: MetricSeries,
     pub value: f64,
     pub help: &'static str,
 }
 
 /// When this was first asked, which is when the process starts to count. Milliseconds since the Unix epoch.
-pub fn started_ms() -> u64 {
+pub fn process_start_ms() -> u64 {
     static START: LazyLock<u64> = LazyLock::new(clock::now_ms);
     *START
 }
 
 /// Starts counting: before anything that counts, or its counts go nowhere.
 pub fn install() {
-    started_ms();
-    if metrics::set_global_recorder(Listener(&REGISTRY)).is_err() {
+    process_start_ms();
+    if metrics::set_global_recorder(RegistryRecorder(&REGISTRY)).is_err() {
         tracing::error!("a metrics recorder is already installed");
     }
 }
 
 /// Ends intervals for as long as it is polled.
-pub async fn run() {
-    let mut ticks = tokio::time::interval(INTERVAL);
+pub async fn run_interval_timer() {
+    let mut ticks = tokio::time::interval(METRICS_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

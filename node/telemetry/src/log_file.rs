@@ -18,9 +18,9 @@ use std::{
 use strongroom_base::clock;
 
 /// In a directory. Vault's, so that what collects its log finds ours.
-const DEFAULT_NAME: &str = "vault.log";
+const DEFAULT_FILE_NAME: &str = "vault.log";
 /// After a failure to open or rotate the file.
-const RETRY_MS: u64 = 10_000;
+const RETRY_DELAY_MS: u64 = 10_000;
 /// Of the time in a rotated file's name: nanoseconds since the Unix epoch.
 const STAMP_DIGITS: usize = 19;
 
@@ -39,7 +39,7 @@ pub struct LogFileOptions {
     pub max_files: i64,
 }
 
-/// Makes [`Output`] write to the configured file, if there is one.
+/// Makes [`LogOutput`] write to the configured file, if there is one.
 pub fn configure(options: &LogFileOptions) {
     if let Some(path) = &options.path {
         LOG_FILE.get_or_init(|| Mutex::new(LogFile::new(path, options.clone())));
@@ -64,9 +64,9 @@ pub fn reopen() {
 }
 
 /// Standard error and the log file. Each `write` is one whole line.
-pub struct Output;
+pub struct LogOutput;
 
-impl Write for Output {
+impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if let Some(file) = LOG_FILE.get() {
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,7 +93,7 @@ struct LogFile {
     path: PathBuf,
     options: LogFileOptions,
     file: Option<File>,
-    bytes: u64,
+    size_bytes: u64,
     created_ms: u64,
     /// Not opened or rotated before this time.
     retry_at_ms: u64,
@@ -106,13 +106,13 @@ impl LogFile {
         let is_directory = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         Self {
             path: if is_directory {
-                path.join(DEFAULT_NAME)
+                path.join(DEFAULT_FILE_NAME)
             } else {
                 path.to_owned()
             },
             options,
             file: None,
-            bytes: 0,
+            size_bytes: 0,
             created_ms: 0,
             retry_at_ms: 0,
             is_failing: false,
@@ -120,21 +120,21 @@ impl LogFile {
     }
 
     fn append(&mut self, line: &[u8], now_ms: u64) -> io::Result<()> {
-        let prepared = self.prepare(now_ms);
+        let prepared = self.open_or_rotate_if_due(now_ms);
         if prepared.is_err() {
-            self.retry_at_ms = now_ms.saturating_add(RETRY_MS);
+            self.retry_at_ms = now_ms.saturating_add(RETRY_DELAY_MS);
         }
         // Also to a file that could not be rotated.
         let Some(file) = &mut self.file else {
             return prepared.and(Err(io::ErrorKind::NotFound.into()));
         };
         file.write_all(line)?;
-        self.bytes = self.bytes.saturating_add(line.len() as u64);
+        self.size_bytes = self.size_bytes.saturating_add(line.len() as u64);
         prepared
     }
 
     /// Opens and rotates the file, as far as that is due.
-    fn prepare(&mut self, now_ms: u64) -> io::Result<()> {
+    fn open_or_rotate_if_due(&mut self, now_ms: u64) -> io::Result<()> {
         if now_ms < self.retry_at_ms {
             return Ok(());
         }
@@ -146,8 +146,8 @@ impl LogFile {
         } = self.options;
         let age = Duration::from_millis(now_ms.saturating_sub(self.created_ms));
         let is_old = !max_age.is_zero() && age >= max_age;
-        let is_full = max_bytes > 0 && self.bytes >= max_bytes;
-        if self.bytes > 0 && (is_old || is_full) {
+        let is_full = max_bytes > 0 && self.size_bytes >= max_bytes;
+        if self.size_bytes > 0 && (is_old || is_full) {
             self.rotate(now_ms)?;
         }
         Ok(())
@@ -166,7 +166,7 @@ impl LogFile {
         let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let created_ms = created.and_then(|time| u64::try_from(time.as_millis()).ok());
         self.created_ms = created_ms.unwrap_or(now_ms);
-        self.bytes = metadata.len();
+        self.size_bytes = metadata.len();
         self.file = Some(file);
         Ok(())
     }
@@ -176,47 +176,49 @@ impl LogFile {
             Ok(metadata) if metadata.is_file() => {}
             // Such as /dev/stdout, which must keep its name.
             Ok(_) => {
-                (self.bytes, self.created_ms) = (0, now_ms);
+                (self.size_bytes, self.created_ms) = (0, now_ms);
                 return Ok(());
             }
             // Another program has moved it.
             Err(_) => return self.reopen(now_ms),
         }
-        let mut stamps = self.rotated()?;
-        let after_last = stamps.last().map_or(0, |last| last.saturating_add(1));
-        let stamp = now_ms.saturating_mul(1_000_000).max(after_last);
-        fs::rename(&self.path, self.rotated_path(stamp))?;
-        stamps.push(stamp);
+        let mut timestamps = self.list_rotated_timestamps()?;
+        let after_last = timestamps.last().map_or(0, |last| last.saturating_add(1));
+        let timestamp = now_ms.saturating_mul(1_000_000).max(after_last);
+        fs::rename(&self.path, self.rotated_path(timestamp))?;
+        timestamps.push(timestamp);
         self.file = None;
         self.reopen(now_ms)?;
-        let kept = match self.options.max_files {
+        let max_retained = match self.options.max_files {
             0 => usize::MAX,
             count => usize::try_from(count).unwrap_or(0),
         };
-        let mut expired = stamps.iter().rev().skip(kept);
-        expired.try_for_each(|stamp| fs::remove_file(self.rotated_path(*stamp)))
+        let mut expired = timestamps.iter().rev().skip(max_retained);
+        expired.try_for_each(|timestamp| fs::remove_file(self.rotated_path(*timestamp)))
     }
 
     /// `vault.log` becomes `vault-STAMP.log`.
-    fn rotated_path(&self, stamp: u64) -> PathBuf {
+    fn rotated_path(&self, timestamp: u64) -> PathBuf {
         let mut name = self.path.file_stem().unwrap_or_default().to_owned();
-        name.push(format!("-{stamp:0STAMP_DIGITS$}."));
+        name.push(format!("-{timestamp:0STAMP_DIGITS$}."));
         name.push(self.path.extension().unwrap_or("log".as_ref()));
         self.path.with_file_name(name)
     }
 
     /// The stamps of the rotated files, oldest first.
-    fn rotated(&self) -> io::Result<Vec<u64>> {
-        let mut stamps = Vec::new();
+    fn list_rotated_timestamps(&self) -> io::Result<Vec<u64>> {
+        let mut timestamps = Vec::new();
         for entry in fs::read_dir(self.path.with_file_name("."))? {
             let name = entry?.file_name();
             let stem = Path::new(&name).file_stem().and_then(|stem| stem.to_str());
-            let stamp = stem.and_then(|stem| stem.rsplit_once('-')?.1.parse().ok());
-            stamps
-                .extend(stamp.filter(|stamp| self.rotated_path(*stamp).file_name() == Some(&name)));
+            let timestamp = stem.and_then(|stem| stem.rsplit_once('-')?.1.parse().ok());
+            timestamps.extend(
+                timestamp
+                    .filter(|timestamp| self.rotated_path(*timestamp).file_name() == Some(&name)),
+            );
         }
-        stamps.sort_unstable();
-        Ok(stamps)
+        timestamps.sort_unstable();
+        Ok(timestamps)
     }
 }
 
@@ -285,7 +287,7 @@ mod tests {
         let mut file = log_file(&dir, 0, 0);
         assert!(file.append(b"a", NOW).is_err());
         fs::create_dir(&dir).unwrap();
-        file.append(b"b", NOW + RETRY_MS).unwrap();
+        file.append(b"b", NOW + RETRY_DELAY_MS).unwrap();
         assert_eq!(contents(&dir), ["b"]);
     }
 }

@@ -37,18 +37,18 @@ const MAX_SUBSCRIBERS: usize = 16;
 /// For each subscriber; Vault's number.
 const BUFFERED_LINES: usize = 512;
 /// Characters of a message or of a field's value.
-const MAX_VALUE: usize = 4096;
+const MAX_VALUE_CHARS: usize = 4096;
 
-static SUBSCRIBERS: Mutex<Vec<Subscription>> = Mutex::new(Vec::new());
+static SUBSCRIBERS: Mutex<Vec<MonitorSubscription>> = Mutex::new(Vec::new());
 /// The most verbose level of all subscribers. It has its own lock, because `tracing` reads it while it holds locks of its own.
-static WANTED: RwLock<LevelFilter> = RwLock::new(LevelFilter::OFF);
+static MAX_SUBSCRIBED_LEVEL: RwLock<LevelFilter> = RwLock::new(LevelFilter::OFF);
 /// Two rebuilds of the callsite cache at once could leave the older level in it.
-static REBUILDING: Mutex<()> = Mutex::new(());
+static CALLSITE_REBUILD_LOCK: Mutex<()> = Mutex::new(());
 
 /// The layer. The node's own log must have a per-layer filter too: a global one would hide events from this layer.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
-    let filter = FilterExt::<S>::and(Wanted, levels::monitor_filter());
-    Layer::<S>::with_filter(Monitor, filter)
+    let filter = FilterExt::<S>::and(SubscribedLevelFilter, levels::monitor_filter());
+    Layer::<S>::with_filter(MonitorLayer, filter)
 }
 
 /// Subscribes until the receiver is dropped or `stop` is cancelled.
@@ -57,65 +57,73 @@ pub fn subscribe(
     format: MonitorFormat,
     stop: CancellationToken,
 ) -> Result<mpsc::Receiver<Bytes>, ClusterError> {
-    let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
-    change(|subscribers| {
+    let (sender, receiver) = mpsc::channel(BUFFERED_LINES);
+    update_subscribers(|subscribers| {
         if subscribers.len() >= MAX_SUBSCRIBERS {
             return Err(ClusterError::Unavailable(format!(
                 "this node already streams its log to {MAX_SUBSCRIBERS} clients"
             )));
         }
-        subscribers.push(Subscription {
+        subscribers.push(MonitorSubscription {
             level,
             format,
-            lines: lines.clone(),
-            dropped: 0,
+            sender: sender.clone(),
+            dropped_lines: 0,
         });
         Ok(())
     })?;
     tokio::spawn(async move {
-        stop.run_until_cancelled(lines.closed()).await;
-        change(|subscribers| subscribers.retain(|other| !other.lines.same_channel(&lines)));
+        stop.run_until_cancelled(sender.closed()).await;
+        update_subscribers(|subscribers| {
+            subscribers.retain(|other| !other.sender.same_channel(&sender))
+        });
     });
     Ok(receiver)
 }
 
-fn subscribers() -> MutexGuard<'static, Vec<Subscription>> {
+fn lock_subscribers() -> MutexGuard<'static, Vec<MonitorSubscription>> {
     SUBSCRIBERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn wanted() -> LevelFilter {
-    *WANTED.read().unwrap_or_else(PoisonError::into_inner)
+fn max_subscribed_level() -> LevelFilter {
+    *MAX_SUBSCRIBED_LEVEL
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Changes the subscribers, and enables the events that they want.
-fn change<T>(change: impl FnOnce(&mut Vec<Subscription>) -> T) -> T {
-    let mut subscribers = subscribers();
-    let outcome = change(&mut subscribers);
+fn update_subscribers<T>(update: impl FnOnce(&mut Vec<MonitorSubscription>) -> T) -> T {
+    let mut subscribers = lock_subscribers();
+    let outcome = update(&mut subscribers);
     let level = subscribers.iter().map(|subscriber| subscriber.level).max();
-    *WANTED.write().unwrap_or_else(PoisonError::into_inner) = level.into();
+    *MAX_SUBSCRIBED_LEVEL
+        .write()
+        .unwrap_or_else(PoisonError::into_inner) = level.into();
     drop(subscribers);
-    let _rebuilding = REBUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _rebuilding = CALLSITE_REBUILD_LOCK
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     tracing::callsite::rebuild_interest_cache();
     outcome
 }
 
-struct Subscription {
+struct MonitorSubscription {
     level: Level,
     format: MonitorFormat,
-    lines: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<Bytes>,
     /// Lines that were lost since the last one was queued.
-    dropped: u64,
+    dropped_lines: u64,
 }
 
-impl Subscription {
-    fn send(&mut self, line: &Line<'_>) {
+impl MonitorSubscription {
+    fn send(&mut self, line: &MonitorLine<'_>) {
         // After a loss, the notice needs room too.
-        if self.lines.capacity() <= usize::from(self.dropped > 0) {
-            self.dropped += 1;
+        if self.sender.capacity() <= usize::from(self.dropped_lines > 0) {
+            self.dropped_lines += 1;
             return;
         }
-        let dropped = std::mem::take(&mut self.dropped);
-        let notice = (dropped > 0).then(|| Line {
+        let dropped = std::mem::take(&mut self.dropped_lines);
+        let notice = (dropped > 0).then(|| MonitorLine {
             time_ms: line.time_ms,
             level: Level::WARN,
             module: module_path!(),
@@ -124,21 +132,21 @@ impl Subscription {
         });
         for line in notice.iter().chain([line]) {
             // There is room, so this fails only if the client has gone.
-            drop(self.lines.try_send(line.render(self.format).into()));
+            drop(self.sender.try_send(line.render(self.format).into()));
         }
     }
 }
 
 /// Enables what some subscriber wants.
-struct Wanted;
+struct SubscribedLevelFilter;
 
-impl<S> Filter<S> for Wanted {
+impl<S> Filter<S> for SubscribedLevelFilter {
     fn enabled(&self, metadata: &Metadata<'_>, _: &Context<'_, S>) -> bool {
-        *metadata.level() <= wanted()
+        *metadata.level() <= max_subscribed_level()
     }
 
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if *metadata.level() <= wanted() {
+        if *metadata.level() <= max_subscribed_level() {
             Interest::always()
         } else {
             Interest::never()
@@ -146,33 +154,33 @@ impl<S> Filter<S> for Wanted {
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(wanted())
+        Some(max_subscribed_level())
     }
 }
 
-struct Monitor;
+struct MonitorLayer;
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Monitor {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for MonitorLayer {
     fn on_new_span(&self, attributes: &span::Attributes<'_>, id: &span::Id, cx: Context<'_, S>) {
         if let Some(span) = cx.span(id) {
-            let mut fields = Fields::default();
+            let mut fields = LogEventFields::default();
             attributes.record(&mut fields);
             span.extensions_mut().replace(fields);
         }
     }
 
     fn on_event(&self, event: &Event<'_>, cx: Context<'_, S>) {
-        let mut fields = Fields::default();
+        let mut fields = LogEventFields::default();
         for span in cx.event_scope(event).into_iter().flat_map(Scope::from_root) {
-            if let Some(Fields(inherited)) = span.extensions().get::<Fields>() {
+            if let Some(LogEventFields(inherited)) = span.extensions().get::<LogEventFields>() {
                 fields.0.extend(inherited.clone());
             }
         }
         // Before the lock is taken: formatting a value may log.
         event.record(&mut fields);
-        let Fields(mut fields) = fields;
+        let LogEventFields(mut fields) = fields;
         let message = fields.remove("message");
-        let line = Line {
+        let line = MonitorLine {
             time_ms: clock::now_ms(),
             level: *event.metadata().level(),
             module: event.metadata().target(),
@@ -183,7 +191,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Monitor {
                 .to_owned(),
             fields,
         };
-        for subscriber in subscribers()
+        for subscriber in lock_subscribers()
             .iter_mut()
             .filter(|subscriber| line.level <= subscriber.level)
         {
@@ -194,9 +202,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Monitor {
 
 /// The fields of an event or a span.
 #[derive(Default)]
-struct Fields(Map<String, Value>);
+struct LogEventFields(Map<String, Value>);
 
-impl Visit for Fields {
+impl Visit for LogEventFields {
     fn record_bool(&mut self, field: &Field, value: bool) {
         self.0.insert(field.name().to_owned(), value.into());
     }
@@ -210,8 +218,8 @@ impl Visit for Fields {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        let start: String = value.chars().take(MAX_VALUE).collect();
-        self.0.insert(field.name().to_owned(), start.into());
+        let truncated: String = value.chars().take(MAX_VALUE_CHARS).collect();
+        self.0.insert(field.name().to_owned(), truncated.into());
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
@@ -219,7 +227,7 @@ impl Visit for Fields {
     }
 }
 
-struct Line<'a> {
+struct MonitorLine<'a> {
     time_ms: u64,
     level: Level,
     module: &'a str,
@@ -227,7 +235,7 @@ struct Line<'a> {
     fields: Map<String, Value>,
 }
 
-impl Line<'_> {
+impl MonitorLine<'_> {
     /// Exactly one line, with its line break.
     fn render(&self, format: MonitorFormat) -> String {
         let time = i64::try_from(self.time_ms)
@@ -241,34 +249,34 @@ impl Line<'_> {
                     self.message.replace(char::is_control, " "),
                 );
                 let mut text = format!("{time:.3} {level:<7} {}: {message}", self.module);
-                for (at, (name, value)) in self.fields.iter().enumerate() {
-                    let separator = if at == 0 { ": " } else { " " };
-                    let is_plain = |text: &&str| {
+                for (index, (name, value)) in self.fields.iter().enumerate() {
+                    let separator = if index == 0 { ": " } else { " " };
+                    let needs_no_quotes = |text: &&str| {
                         !text.is_empty()
                             && text
                                 .bytes()
                                 .all(|byte| byte.is_ascii_graphic() && byte != b'"')
                     };
-                    let _ = match value.as_str().filter(is_plain) {
-                        Some(plain) => write!(text, "{separator}{name}={plain}"),
+                    let _ = match value.as_str().filter(needs_no_quotes) {
+                        Some(unquoted) => write!(text, "{separator}{name}={unquoted}"),
                         None => write!(text, "{separator}{name}={value}"),
                     };
                 }
                 text + "\n"
             }
             MonitorFormat::Json => {
-                let own = [
+                let standard_fields = [
                     ("@level", self.level.as_str().to_ascii_lowercase()),
                     ("@message", self.message.clone()),
                     ("@module", self.module.to_owned()),
                     ("@timestamp", format!("{time:.6}")),
                 ];
-                let own = own
+                let standard_fields = standard_fields
                     .into_iter()
                     .map(|(name, value)| (name.to_owned(), Value::from(value)));
                 format!(
                     "{}\n",
-                    Value::Object(own.chain(self.fields.clone()).collect())
+                    Value::Object(standard_fields.chain(self.fields.clone()).collect())
                 )
             }
         }
@@ -284,7 +292,7 @@ mod tests {
 
     #[test]
     fn lines_have_vaults_formats() {
-        let line = Line {
+        let line = MonitorLine {
             time_ms: 1_795_455_635_100,
             level: Level::INFO,
             module: "core",
@@ -354,7 +362,7 @@ mod tests {
             .collect();
         assert_eq!(others.len(), MAX_SUBSCRIBERS - 2);
         drop(debug);
-        while wanted() != LevelFilter::WARN {
+        while max_subscribed_level() != LevelFilter::WARN {
             tokio::task::yield_now().await;
         }
         assert!(open(Level::ERROR).is_ok());

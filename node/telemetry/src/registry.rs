@@ -3,9 +3,9 @@
 //!
 //! Invariants
 //! - Recording through a handle takes no lock and no memory.
-//! - A name has at most [`MAX_PER_NAME`] series, and one more for all further labels. So labels that name mounts or namespaces cannot crowd
+//! - A name has at most [`MAX_SERIES_PER_NAME`] series, and one more for all further labels. So labels that name mounts or namespaces cannot crowd
 //!   out other metrics.
-//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTES`], and one more for each operation. One that has no
+//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTE_TIMERS`], and one more for each operation. One that has no
 //!   handle is dropped when an interval ends.
 //! - The number of series is bounded by [`MAX_SERIES`]; what comes after is not counted.
 
@@ -25,28 +25,28 @@ use strongroom_core::{mounts::ROUTE_METRICS, usage::OVERFLOW};
 /// Series of one type that are kept: room for all that the code can register.
 const MAX_SERIES: usize = 4096;
 /// Series of one name that keep their own labels.
-const MAX_PER_NAME: usize = 256;
+const MAX_SERIES_PER_NAME: usize = 256;
 /// Route timers that keep their own names.
-const MAX_ROUTES: usize = 512;
+const MAX_ROUTE_TIMERS: usize = 512;
 /// The longest name of such a timer, in bytes.
-const MAX_ROUTE_NAME: usize = 256;
+const MAX_ROUTE_NAME_BYTES: usize = 256;
 /// Quarters of a power of two, from 2^-24 (60 ns in seconds) to 2^32.
-const BUCKETS: usize = 56 * 4;
+const BUCKET_COUNT: usize = 56 * 4;
 /// Of a float: bits above the two highest of its fraction, at 2^-24.
-const FIRST: u64 = (1023 - 24) << 2;
+const FIRST_BUCKET_BITS: u64 = (1023 - 24) << 2;
 /// Ends of intervals that are remembered: a minute, as go-metrics does.
-const INTERVALS: usize = 6;
+const RETAINED_INTERVALS: usize = 6;
 
 /// Name and labels of a series; the name is dotted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Series {
+pub struct MetricSeries {
     pub name: String,
     pub labels: Vec<(String, String)>,
 }
 
-impl Series {
+impl MetricSeries {
     /// The series of `name` without labels.
-    pub(super) fn bare(name: &str) -> Self {
+    pub(super) fn unlabelled(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             labels: Vec::new(),
@@ -57,7 +57,7 @@ impl Series {
         self.name.starts_with(ROUTE_METRICS)
     }
 
-    fn of(key: &Key) -> Self {
+    fn from_key(key: &Key) -> Self {
         let label = |label: &metrics::Label| (label.key().to_owned(), label.value().to_owned());
         Self {
             name: key.name().to_owned(),
@@ -67,13 +67,13 @@ impl Series {
 }
 
 /// A distribution: counts by size, so that quantiles are known to within a quarter of a power of two.
-struct Buckets {
-    counts: [AtomicU64; BUCKETS],
+struct HistogramBuckets {
+    counts: [AtomicU64; BUCKET_COUNT],
     /// Bits of a float.
     sum: AtomicU64,
 }
 
-impl Default for Buckets {
+impl Default for HistogramBuckets {
     fn default() -> Self {
         Self {
             counts: std::array::from_fn(|_| AtomicU64::new(0)),
@@ -83,27 +83,28 @@ impl Default for Buckets {
 }
 
 /// Bucket `i` holds what is above the bound of `i - 1` and not above its own.
-fn bucket(value: f64) -> usize {
+fn bucket_index(value: f64) -> usize {
     if value.is_nan() || value <= 0.0 {
         return 0;
     }
-    let place = (value.to_bits() - 1) >> 50;
-    usize::try_from(place.saturating_sub(FIRST)).map_or(BUCKETS - 1, |i| i.min(BUCKETS - 1))
+    let high_bits = (value.to_bits() - 1) >> 50;
+    usize::try_from(high_bits.saturating_sub(FIRST_BUCKET_BITS))
+        .map_or(BUCKET_COUNT - 1, |i| i.min(BUCKET_COUNT - 1))
 }
 
 /// The largest value of bucket `i`.
-fn bound(i: usize) -> f64 {
-    f64::from_bits((FIRST + i as u64 + 1) << 50)
+fn bucket_upper_bound(i: usize) -> f64 {
+    f64::from_bits((FIRST_BUCKET_BITS + i as u64 + 1) << 50)
 }
 
-impl HistogramFn for Buckets {
+impl HistogramFn for HistogramBuckets {
     fn record(&self, value: f64) {
         self.record_many(value, 1);
     }
 
     fn record_many(&self, value: f64, times: usize) {
         let times = u32::try_from(times).unwrap_or(u32::MAX);
-        if let Some(count) = self.counts.get(bucket(value)) {
+        if let Some(count) = self.counts.get(bucket_index(value)) {
             count.fetch_add(times.into(), Ordering::Relaxed);
         }
         let total = value * f64::from(times);
@@ -117,14 +118,14 @@ impl HistogramFn for Buckets {
 
 /// A distribution at one moment, or what came between two.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Distribution {
+pub struct HistogramSnapshot {
     counts: Vec<u64>,
     pub count: u64,
     pub sum: f64,
 }
 
-impl Distribution {
-    fn read(buckets: &Buckets) -> Self {
+impl HistogramSnapshot {
+    fn from_buckets(buckets: &HistogramBuckets) -> Self {
         let counts: Vec<u64> = buckets
             .counts
             .iter()
@@ -144,14 +145,16 @@ impl Distribution {
         };
         let pairs = self.counts.iter().zip(&earlier.counts);
         Self {
-            counts: pairs.map(|(now, then)| now.saturating_sub(*then)).collect(),
+            counts: pairs
+                .map(|(current, previous)| current.saturating_sub(*previous))
+                .collect(),
             count: self.count.saturating_sub(earlier.count),
             sum: (self.sum - earlier.sum).max(0.0),
         }
     }
 
     /// Both together.
-    pub(crate) fn plus(&self, other: &Self) -> Self {
+    pub(crate) fn merged_with(&self, other: &Self) -> Self {
         if self.counts.is_empty() {
             return other.clone();
         }
@@ -164,39 +167,40 @@ impl Distribution {
     }
 
     /// How many were not above `limit`, which must be a bound: a power of two is.
-    pub(crate) fn upto(&self, limit: f64) -> u64 {
-        let inside = self.counts.iter().take(bucket(limit) + 1);
-        inside.sum()
+    pub(crate) fn count_up_to(&self, limit: f64) -> u64 {
+        let included = self.counts.iter().take(bucket_index(limit) + 1);
+        included.sum()
     }
 
     /// The value that `share` of all are not above; `None` without any.
-    pub fn quantile(&self, share: f64) -> Option<f64> {
+    pub fn quantile(&self, fraction: f64) -> Option<f64> {
         #[expect(
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "counts of samples"
         )]
-        let wanted = ((self.count as f64 * share).ceil() as u64).max(1);
-        let mut seen = 0;
+        let rank = ((self.count as f64 * fraction).ceil() as u64).max(1);
+        let mut cumulative = 0;
         for (i, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= wanted {
-                return Some(bound(i));
+            cumulative += count;
+            if cumulative >= rank {
+                return Some(bucket_upper_bound(i));
             }
         }
         None
     }
 
     /// Mean and standard deviation; the latter as close as the buckets tell.
-    pub(crate) fn spread(&self) -> (f64, f64) {
+    pub(crate) fn mean_and_stddev(&self) -> (f64, f64) {
         if self.count == 0 {
             return (0.0, 0.0);
         }
         #[expect(clippy::cast_precision_loss, reason = "counts of samples")]
         let (total, weight) = (self.count as f64, |count: u64| count as f64);
         let mean = self.sum / total;
-        let square = |(i, count): (usize, &u64)| (bound(i) - mean).powi(2) * weight(*count);
+        let square =
+            |(i, count): (usize, &u64)| (bucket_upper_bound(i) - mean).powi(2) * weight(*count);
         let squares: f64 = self.counts.iter().enumerate().map(square).sum();
         (mean, (squares / total).sqrt())
     }
@@ -204,22 +208,22 @@ impl Distribution {
 
 /// Everything counted, at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Reading {
+pub struct MetricsSnapshot {
     /// Milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    pub counters: BTreeMap<Series, u64>,
-    pub gauges: BTreeMap<Series, f64>,
-    pub distributions: BTreeMap<Series, Distribution>,
+    pub timestamp_ms: u64,
+    pub counters: BTreeMap<MetricSeries, u64>,
+    pub gauges: BTreeMap<MetricSeries, f64>,
+    pub distributions: BTreeMap<MetricSeries, HistogramSnapshot>,
 }
 
 /// See the module.
 #[derive(Default)]
-pub struct Registry {
-    counters: Mutex<BTreeMap<Series, Arc<AtomicU64>>>,
-    gauges: Mutex<BTreeMap<Series, Arc<AtomicU64>>>,
-    distributions: Mutex<BTreeMap<Series, Arc<Buckets>>>,
+pub struct MetricsRegistry {
+    counters: Mutex<BTreeMap<MetricSeries, Arc<AtomicU64>>>,
+    gauges: Mutex<BTreeMap<MetricSeries, Arc<AtomicU64>>>,
+    distributions: Mutex<BTreeMap<MetricSeries, Arc<HistogramBuckets>>>,
     help: Mutex<BTreeMap<String, String>>,
-    past: Mutex<VecDeque<Reading>>,
+    history: Mutex<VecDeque<MetricsSnapshot>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -227,62 +231,71 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The one that is kept under `key`; `None` when there are too many.
-fn find<T: Default>(all: &Mutex<BTreeMap<Series, Arc<T>>>, key: &Key) -> Option<Arc<T>> {
-    let mut series = Series::of(key);
-    let mut all = lock(all);
-    if let Some(known) = all.get(&series) {
-        return Some(Arc::clone(known));
+fn get_or_register<T: Default>(
+    metrics: &Mutex<BTreeMap<MetricSeries, Arc<T>>>,
+    key: &Key,
+) -> Option<Arc<T>> {
+    let mut series = MetricSeries::from_key(key);
+    let mut metrics = lock(metrics);
+    if let Some(existing) = metrics.get(&series) {
+        return Some(Arc::clone(existing));
     }
-    let from_name = all.range(Series::bare(&series.name)..);
-    let last_allowed = from_name.map(|(known, _)| known).nth(MAX_PER_NAME - 1);
-    if last_allowed.is_some_and(|known| known.name == series.name) {
+    let from_name = metrics.range(MetricSeries::unlabelled(&series.name)..);
+    let last_allowed = from_name
+        .map(|(existing, _)| existing)
+        .nth(MAX_SERIES_PER_NAME - 1);
+    if last_allowed.is_some_and(|existing| existing.name == series.name) {
         for (_, value) in &mut series.labels {
             OVERFLOW.clone_into(value);
         }
     }
-    if all.len() >= MAX_SERIES && !all.contains_key(&series) {
+    if metrics.len() >= MAX_SERIES && !metrics.contains_key(&series) {
         return None;
     }
-    Some(Arc::clone(all.entry(series).or_default()))
+    Some(Arc::clone(metrics.entry(series).or_default()))
 }
 
 /// The characters of a name in Prometheus's format: letters, digits and underscores.
 pub(super) fn prometheus_chars(name: &str) -> impl Iterator<Item = char> {
-    let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-    name.chars().map(fits)
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+    name.chars().map(sanitize)
 }
 
 /// The route timer that is kept under `name`. Names that are equal in Prometheus's format share one, because a duplicate fails a scrape.
-fn find_route(all: &mut BTreeMap<Series, Arc<Buckets>>, name: &str) -> Arc<Buckets> {
+fn get_or_register_route(
+    metrics: &mut BTreeMap<MetricSeries, Arc<HistogramBuckets>>,
+    name: &str,
+) -> Arc<HistogramBuckets> {
     let routes = || {
-        let from_prefix = all.range(Series::bare(ROUTE_METRICS)..);
+        let from_prefix = metrics.range(MetricSeries::unlabelled(ROUTE_METRICS)..);
         from_prefix.take_while(|(series, _)| series.is_route())
     };
-    let known = |name: &str| {
-        let found = routes().find(|(it, _)| prometheus_chars(&it.name).eq(prometheus_chars(name)));
-        found.map(|(series, _)| series.clone())
+    let find_existing = |name: &str| {
+        let entry = routes()
+            .find(|(candidate, _)| prometheus_chars(&candidate.name).eq(prometheus_chars(name)));
+        entry.map(|(series, _)| series.clone())
     };
-    let series = known(name).unwrap_or_else(|| {
-        if name.len() <= MAX_ROUTE_NAME && routes().count() < MAX_ROUTES {
-            return Series::bare(name);
+    let series = find_existing(name).unwrap_or_else(|| {
+        if name.len() <= MAX_ROUTE_NAME_BYTES && routes().count() < MAX_ROUTE_TIMERS {
+            return MetricSeries::unlabelled(name);
         }
         let rest = name.strip_prefix(ROUTE_METRICS).unwrap_or_default();
         let (operation, _) = rest.split_once('.').unwrap_or_default();
         let overflow = format!("{ROUTE_METRICS}{operation}.{OVERFLOW}");
-        known(&overflow).unwrap_or_else(|| Series::bare(&overflow))
+        find_existing(&overflow).unwrap_or_else(|| MetricSeries::unlabelled(&overflow))
     });
-    Arc::clone(all.entry(series).or_default())
+    Arc::clone(metrics.entry(series).or_default())
 }
 
-impl Registry {
+impl MetricsRegistry {
     /// Everything as it is now.
-    pub fn read(&self, now_ms: u64) -> Reading {
+    pub fn snapshot(&self, now_ms: u64) -> MetricsSnapshot {
         let value = |atomic: &Arc<AtomicU64>| atomic.load(Ordering::Relaxed);
         let counters = lock(&self.counters);
         let gauges = lock(&self.gauges);
         let distributions = lock(&self.distributions);
-        Reading {
-            at_ms: now_ms,
+        MetricsSnapshot {
+            timestamp_ms: now_ms,
             counters: counters
                 .iter()
                 .map(|(s, c)| (s.clone(), value(c)))
@@ -293,41 +306,41 @@ impl Registry {
                 .collect(),
             distributions: distributions
                 .iter()
-                .map(|(s, d)| (s.clone(), Distribution::read(d)))
+                .map(|(s, d)| (s.clone(), HistogramSnapshot::from_buckets(d)))
                 .collect(),
         }
     }
 
     /// Ends an interval.
     pub(crate) fn end_interval(&self, now_ms: u64) {
-        let is_in_use = |series: &Series, buckets: &mut Arc<Buckets>| {
+        let is_in_use = |series: &MetricSeries, buckets: &mut Arc<HistogramBuckets>| {
             !series.is_route() || Arc::strong_count(buckets) > 1
         };
         lock(&self.distributions).retain(is_in_use);
-        let reading = self.read(now_ms);
-        let mut past = lock(&self.past);
+        let snapshot = self.snapshot(now_ms);
+        let mut history = lock(&self.history);
         // A new mount at the same path starts at 0.
-        for earlier in &mut *past {
+        for earlier in &mut *history {
             let distributions = &mut earlier.distributions;
-            distributions.retain(|series, _| reading.distributions.contains_key(series));
+            distributions.retain(|series, _| snapshot.distributions.contains_key(series));
         }
-        past.push_back(reading);
-        while past.len() > INTERVALS + 1 {
-            past.pop_front();
+        history.push_back(snapshot);
+        while history.len() > RETAINED_INTERVALS + 1 {
+            history.pop_front();
         }
     }
 
     /// Begin and end of the last whole interval.
-    pub(crate) fn last_interval(&self) -> Option<(Reading, Reading)> {
-        let past = lock(&self.past);
-        let end = past.back()?.clone();
-        let begin = past.len().checked_sub(2).and_then(|i| past.get(i));
+    pub(crate) fn last_interval(&self) -> Option<(MetricsSnapshot, MetricsSnapshot)> {
+        let history = lock(&self.history);
+        let end = history.back()?.clone();
+        let begin = history.len().checked_sub(2).and_then(|i| history.get(i));
         Some((begin.cloned().unwrap_or_default(), end))
     }
 
     /// The oldest reading that is remembered.
-    pub fn oldest(&self) -> Option<Reading> {
-        lock(&self.past).front().cloned()
+    pub fn oldest_snapshot(&self) -> Option<MetricsSnapshot> {
+        lock(&self.history).front().cloned()
     }
 
     /// What a series is, in words.
@@ -343,10 +356,10 @@ impl Registry {
     }
 }
 
-/// The `metrics` facade's listener on a [`Registry`] that lives as long as the process.
-pub(crate) struct Listener(pub(crate) &'static Registry);
+/// The `metrics` facade's listener on a [`MetricsRegistry`] that lives as long as the process.
+pub(crate) struct RegistryRecorder(pub(crate) &'static MetricsRegistry);
 
-impl Recorder for Listener {
+impl Recorder for RegistryRecorder {
     fn describe_counter(&self, key: KeyName, _unit: Option<Unit>, text: SharedString) {
         self.0.describe(&key, &text);
     }
@@ -360,18 +373,22 @@ impl Recorder for Listener {
     }
 
     fn register_counter(&self, key: &Key, _metadata: &Metadata<'_>) -> Counter {
-        find(&self.0.counters, key).map_or_else(Counter::noop, Counter::from_arc)
+        get_or_register(&self.0.counters, key).map_or_else(Counter::noop, Counter::from_arc)
     }
 
     fn register_gauge(&self, key: &Key, _metadata: &Metadata<'_>) -> Gauge {
-        find(&self.0.gauges, key).map_or_else(Gauge::noop, Gauge::from_arc)
+        get_or_register(&self.0.gauges, key).map_or_else(Gauge::noop, Gauge::from_arc)
     }
 
     fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> Histogram {
         if key.name().starts_with(ROUTE_METRICS) {
-            return Histogram::from_arc(find_route(&mut lock(&self.0.distributions), key.name()));
+            return Histogram::from_arc(get_or_register_route(
+                &mut lock(&self.0.distributions),
+                key.name(),
+            ));
         }
-        find(&self.0.distributions, key).map_or_else(Histogram::noop, Histogram::from_arc)
+        get_or_register(&self.0.distributions, key)
+            .map_or_else(Histogram::noop, Histogram::from_arc)
     }
 }
 
@@ -379,26 +396,26 @@ impl Recorder for Listener {
 mod tests {
     use super::*;
 
-    fn distribution(values: &[f64]) -> Distribution {
-        let buckets = Buckets::default();
+    fn distribution(values: &[f64]) -> HistogramSnapshot {
+        let buckets = HistogramBuckets::default();
         values.iter().for_each(|value| buckets.record(*value));
-        Distribution::read(&buckets)
+        HistogramSnapshot::from_buckets(&buckets)
     }
 
     #[test]
     fn a_bucket_holds_what_its_bounds_say() {
         for value in [1e-7, 0.000_3, 0.5, 1.0, 1.1, 4.0, 5.0, 1000.0, 65536.0] {
-            let i = bucket(value);
-            assert!(value <= bound(i), "{value}");
-            assert!(i == 0 || value > bound(i - 1), "{value}");
+            let i = bucket_index(value);
+            assert!(value <= bucket_upper_bound(i), "{value}");
+            assert!(i == 0 || value > bucket_upper_bound(i - 1), "{value}");
         }
         for (value, want) in [
             (0.0, 0),
             (-1.0, 0),
             (f64::NAN, 0),
-            (f64::INFINITY, BUCKETS - 1),
+            (f64::INFINITY, BUCKET_COUNT - 1),
         ] {
-            assert_eq!(bucket(value), want, "{value}");
+            assert_eq!(bucket_index(value), want, "{value}");
         }
     }
 
@@ -410,15 +427,15 @@ mod tests {
             let got = all.quantile(share).unwrap();
             assert!((want..=want * 1.25).contains(&got), "{share}: {got}");
         }
-        assert_eq!(all.upto(4.0), 4);
+        assert_eq!(all.count_up_to(4.0), 4);
         assert_eq!((all.count, all.sum), (1000, 500_500.0));
         assert_eq!(distribution(&[]).quantile(0.5), None);
     }
 
     #[test]
     fn an_interval_holds_what_came_in_it() {
-        let registry: &'static Registry = Box::leak(Box::default());
-        let listener = Listener(registry);
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
+        let listener = RegistryRecorder(registry);
         let (key, metadata) = (
             Key::from_name("a"),
             Metadata::new("", metrics::Level::INFO, None),
@@ -430,7 +447,7 @@ mod tests {
             number.increment(values.len() as u64);
             registry.end_interval(interval as u64);
             let (begin, end) = registry.last_interval().unwrap();
-            let series = Series {
+            let series = MetricSeries {
                 name: "a".to_owned(),
                 labels: Vec::new(),
             };
@@ -441,63 +458,72 @@ mod tests {
         for interval in 3..30 {
             registry.end_interval(interval);
         }
-        assert_eq!(registry.oldest().unwrap().at_ms, 29 - INTERVALS as u64);
+        assert_eq!(
+            registry.oldest_snapshot().unwrap().timestamp_ms,
+            29 - RETAINED_INTERVALS as u64
+        );
     }
 
     #[test]
     fn further_labels_of_a_name_share_one_series() {
-        let registry: &'static Registry = Box::leak(Box::default());
-        let listener = Listener(registry);
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
+        let listener = RegistryRecorder(registry);
         let metadata = Metadata::new("", metrics::Level::INFO, None);
-        for number in 0..2 * MAX_PER_NAME {
+        for number in 0..2 * MAX_SERIES_PER_NAME {
             let key = Key::from_parts("a", &[("mount", number.to_string())]);
             listener.register_counter(&key, &metadata).increment(1);
         }
-        let counters = registry.read(0).counters;
-        assert_eq!(counters.len(), MAX_PER_NAME + 1);
-        assert_eq!(counters.values().sum::<u64>(), 2 * MAX_PER_NAME as u64);
+        let counters = registry.snapshot(0).counters;
+        assert_eq!(counters.len(), MAX_SERIES_PER_NAME + 1);
+        assert_eq!(
+            counters.values().sum::<u64>(),
+            2 * MAX_SERIES_PER_NAME as u64
+        );
     }
 
     #[test]
     fn route_timers_are_bounded_and_last_as_long_as_their_handles() {
-        let registry: &'static Registry = Box::leak(Box::default());
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
         let metadata = Metadata::new("", metrics::Level::INFO, None);
         let timer = |mount: &str| {
             let key = Key::from_name(format!("{ROUTE_METRICS}read.{mount}"));
-            let timer = Listener(registry).register_histogram(&key, &metadata);
+            let timer = RegistryRecorder(registry).register_histogram(&key, &metadata);
             timer.record(1.0);
             timer
         };
         let count = |mount: &str| {
-            let series = Series::bare(&format!("{ROUTE_METRICS}read.{mount}"));
-            Some(registry.read(0).distributions.get(&series)?.count)
+            let series = MetricSeries::unlabelled(&format!("{ROUTE_METRICS}read.{mount}"));
+            Some(registry.snapshot(0).distributions.get(&series)?.count)
         };
         let kept = [timer("a-b-"), timer("a_b-")];
         assert_eq!((count("a-b-"), count("a_b-")), (Some(2), None));
-        let many: Vec<_> = (0..MAX_ROUTES + 9)
+        let many: Vec<_> = (0..MAX_ROUTE_TIMERS + 9)
             .map(|n| timer(&format!("{n}-")))
             .collect();
         registry.end_interval(0);
-        assert_eq!(registry.read(0).distributions.len(), MAX_ROUTES + 1);
+        assert_eq!(
+            registry.snapshot(0).distributions.len(),
+            MAX_ROUTE_TIMERS + 1
+        );
         assert_eq!(count(OVERFLOW), Some(10));
 
         drop(many);
         registry.end_interval(1);
-        assert_eq!(registry.read(0).distributions.len(), 1);
-        assert_eq!(registry.oldest().unwrap().distributions.len(), 1);
-        drop((kept, timer(&"x".repeat(MAX_ROUTE_NAME))));
+        assert_eq!(registry.snapshot(0).distributions.len(), 1);
+        assert_eq!(registry.oldest_snapshot().unwrap().distributions.len(), 1);
+        drop((kept, timer(&"x".repeat(MAX_ROUTE_NAME_BYTES))));
         assert_eq!(count(OVERFLOW), Some(1));
     }
 
     #[test]
     fn the_number_of_series_is_bounded() {
-        let registry: &'static Registry = Box::leak(Box::default());
-        let listener = Listener(registry);
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
+        let listener = RegistryRecorder(registry);
         let metadata = Metadata::new("", metrics::Level::INFO, None);
         for number in 0..2 * MAX_SERIES {
             let key = Key::from_name(format!("n{number}"));
             listener.register_counter(&key, &metadata).increment(1);
         }
-        assert_eq!(registry.read(0).counters.len(), MAX_SERIES);
+        assert_eq!(registry.snapshot(0).counters.len(), MAX_SERIES);
     }
 }

@@ -30,7 +30,7 @@ const FILE: &str = "node.json";
 
 /// Who a data directory is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct RaftIdentity {
     /// The cluster, chosen at random when it was initialized.
     pub cluster_id: [u8; 16],
     /// This data directory's number in the cluster; never used twice.
@@ -52,7 +52,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file is not what this program writes.
-    #[error("`{}` is damaged, so the node and cluster that own this data are unknown. {}", path.display(), crate::types::error::REJOIN)]
+    #[error("`{}` is damaged, so the node and cluster that own this data are unknown. {}", path.display(), crate::types::error::REJOIN_ADVICE)]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -93,12 +93,12 @@ pub enum IdentityError {
 
 /// Read first, so that a newer layout gives its version and not a parse error.
 #[derive(Deserialize)]
-struct Versioned {
+struct IdentityFileVersion {
     version: u32,
     feature_level: Option<u32>,
 }
 
-impl Versioned {
+impl IdentityFileVersion {
     fn check(self, path: &Path) -> Result<(), IdentityError> {
         let path = path.to_owned();
         match (self.version, self.feature_level) {
@@ -113,7 +113,7 @@ impl Versioned {
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct OnDisk {
+struct IdentityFile {
     version: u32,
     /// 32 hexadecimal digits.
     #[serde(with = "cluster_id")]
@@ -125,7 +125,7 @@ struct OnDisk {
     feature_level: Option<u32>,
 }
 
-impl OnDisk {
+impl IdentityFile {
     fn read(dir: &Path) -> Result<Self, IdentityError> {
         let path = dir.join(FILE);
         match fs::read(&path) {
@@ -139,14 +139,14 @@ impl OnDisk {
             path: path.to_owned(),
             source,
         };
-        let versioned: Versioned = serde_json::from_slice(bytes).map_err(damaged)?;
+        let versioned: IdentityFileVersion = serde_json::from_slice(bytes).map_err(damaged)?;
         versioned.check(path)?;
         serde_json::from_slice(bytes).map_err(damaged)
     }
 
     fn write(&self, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join(FILE);
-        let versioned = Versioned {
+        let versioned = IdentityFileVersion {
             version: self.version,
             feature_level: self.feature_level,
         };
@@ -165,7 +165,7 @@ impl OnDisk {
     }
 
     /// For a level above 1.
-    fn at_level(self, level: u32) -> Self {
+    fn with_level(self, level: u32) -> Self {
         Self {
             version: VERSION_WITH_LEVEL,
             feature_level: Some(level),
@@ -174,10 +174,10 @@ impl OnDisk {
     }
 }
 
-impl Identity {
+impl RaftIdentity {
     /// Makes sure that the log or database at `path`, which is marked with `found`, is this node's and of this layout.
-    pub(crate) fn check_owns(&self, path: &Path, found: &[u8]) -> Result<(), OpenError> {
-        let Some((format, owner)) = found.split_first_chunk::<4>() else {
+    pub(crate) fn check_owns(&self, path: &Path, format_value: &[u8]) -> Result<(), OpenError> {
+        let Some((format, owner)) = format_value.split_first_chunk::<4>() else {
             return Err(OpenError::Damaged {
                 path: path.to_owned(),
                 why: "its format key is malformed".to_owned(),
@@ -204,7 +204,7 @@ impl Identity {
     /// # Errors
     /// `Damaged` or `UnknownVersion` when there is a file that cannot be trusted; `Io` otherwise.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        match OnDisk::read(dir) {
+        match IdentityFile::read(dir) {
             Ok(file) => Ok(Some(Self {
                 cluster_id: file.cluster_id,
                 raft_id: file.raft_id,
@@ -241,7 +241,7 @@ impl Identity {
     /// # Errors
     /// `Io` when it cannot be written.
     pub fn rewrite(&self, dir: &Path, level: u32) -> Result<(), IdentityError> {
-        let file = OnDisk {
+        let file = IdentityFile {
             version: VERSION,
             cluster_id: self.cluster_id,
             raft_id: self.raft_id,
@@ -249,7 +249,7 @@ impl Identity {
             feature_level: None,
         };
         if level > 1 {
-            return file.at_level(level).write(dir);
+            return file.with_level(level).write(dir);
         }
         file.write(dir)
     }
@@ -260,21 +260,21 @@ impl Identity {
 /// # Errors
 /// `UnsupportedLevel` if this build cannot run at `level`; `Io` if `dir` has no identity or cannot be written.
 pub fn record_feature_level(dir: &Path, level: u32) -> Result<u32, IdentityError> {
-    let file = OnDisk::read(dir)?;
+    let file = IdentityFile::read(dir)?;
     if file.level() >= level {
         return Ok(file.level());
     }
-    file.at_level(level).write(dir)?;
+    file.with_level(level).write(dir)?;
     Ok(level)
 }
 
 /// Replaces `path` by a file holding `bytes`, so that after a crash it is there whole or not at all.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let aside = path.with_extension("tmp");
-    let mut file = File::create(&aside)?;
+    let temp_path = path.with_extension("tmp");
+    let mut file = File::create(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&aside, path)?;
+    fs::rename(&temp_path, path)?;
     // The rename itself is durable only once the directory is.
     match path.parent() {
         Some(parent) => File::open(parent)?.sync_all(),
@@ -325,8 +325,8 @@ mod tests {
 
     use super::*;
 
-    fn some() -> Identity {
-        Identity {
+    fn some() -> RaftIdentity {
+        RaftIdentity {
             cluster_id: [0xab; 16],
             raft_id: 7,
             name: "node \"one\"".to_owned(),
@@ -336,17 +336,17 @@ mod tests {
     #[test]
     fn an_identity_is_written_once() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Identity::load(dir.path()).unwrap(), None);
+        assert_eq!(RaftIdentity::load(dir.path()).unwrap(), None);
         some().save(dir.path()).unwrap();
         some().save(dir.path()).unwrap();
-        assert_eq!(Identity::load(dir.path()).unwrap(), Some(some()));
-        let other = Identity {
+        assert_eq!(RaftIdentity::load(dir.path()).unwrap(), Some(some()));
+        let other = RaftIdentity {
             raft_id: 8,
             ..some()
         };
         let error = other.save(dir.path()).unwrap_err();
         assert!(matches!(error, IdentityError::Taken { .. }), "{error}");
-        assert_eq!(Identity::load(dir.path()).unwrap(), Some(some()));
+        assert_eq!(RaftIdentity::load(dir.path()).unwrap(), Some(some()));
     }
 
     #[test]
@@ -371,14 +371,14 @@ mod tests {
             ),
         ] {
             fs::write(dir.path().join(FILE), &text).unwrap();
-            let error = Identity::load(dir.path()).unwrap_err().to_string();
+            let error = RaftIdentity::load(dir.path()).unwrap_err().to_string();
             assert!(error.contains(want), "{text}: {error}");
         }
     }
 
-    fn directory() -> (tempfile::TempDir, Identity) {
+    fn directory() -> (tempfile::TempDir, RaftIdentity) {
         let dir = tempfile::tempdir().unwrap();
-        let identity = Identity {
+        let identity = RaftIdentity {
             cluster_id: [7; 16],
             raft_id: 3,
             name: "a".to_owned(),
@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(record_feature_level(dir, 2).unwrap(), 2);
         let second = text(dir);
         assert!(second.contains("\"version\": 2"), "{second}");
-        assert_eq!(Identity::load(dir).unwrap().as_ref(), Some(&identity));
+        assert_eq!(RaftIdentity::load(dir).unwrap().as_ref(), Some(&identity));
         identity.save(dir).unwrap();
         assert_eq!(record_feature_level(dir, 1).unwrap(), 2);
         assert_eq!(text(dir), second);
@@ -420,7 +420,7 @@ mod tests {
         let newer = format!("\"more\": 0, \"feature_level\": {higher}");
         let newer = before.replace("\"feature_level\": 2", &newer);
         std::fs::write(dir.join("node.json"), newer).unwrap();
-        let error = Identity::load(dir).unwrap_err();
+        let error = RaftIdentity::load(dir).unwrap_err();
         assert!(
             matches!(error, IdentityError::UnsupportedLevel { level, .. } if level == higher),
             "{error}"
@@ -435,7 +435,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(OnDisk::parse(Path::new("x"), &bytes).is_err());
+            prop_assert!(IdentityFile::parse(Path::new("x"), &bytes).is_err());
         }
     }
 }

@@ -44,7 +44,7 @@ pub(crate) const RECEIVE_DIR: &str = "recv";
 pub(crate) const WITNESS_FILE: &str = "DURABLE";
 
 /// Inside [`LOG_DIR`]: this log lacks entries that the node had acknowledged; its text says which. It is never opened again.
-pub(crate) const SET_BACK_FILE: &str = "SET-BACK";
+pub(crate) const ROLLED_BACK_FILE: &str = "SET-BACK";
 
 /// State database: opaque key → `mod_index u64 BE | value`.
 pub(crate) const CF_KV: &str = "kv";
@@ -67,14 +67,14 @@ pub(crate) const META_PUT_COUNT: &[u8] = b"put_count";
 pub(crate) const META_RESTORED: &[u8] = b"restored";
 /// State: the restore in progress, see [`crate::types::restore::Staging`].
 pub(crate) const META_STAGING: &[u8] = b"staging";
-/// State: `since u64 BE | through u64 BE`: the rows of [`void_at`] and [`restore_at`] are complete for `(since, through]`.
+/// State: `since u64 BE | through u64 BE`: the rows of [`no_effect_key`] and [`restore_key`] are complete for `(since, through]`.
 pub(crate) const META_TRACKED: &[u8] = b"tracked";
 
-const VOID_AT: u8 = b'V';
-const RESTORE_AT: u8 = b'R';
-const REQUEST_AT: u8 = b'i';
-const ANSWERS_AT: u8 = b'B';
-const ANSWER_AT: u8 = b'A';
+const NO_EFFECT_PREFIX: u8 = b'V';
+const RESTORE_PREFIX: u8 = b'R';
+const REQUEST_PREFIX: u8 = b'i';
+const RESPONSES_PREFIX: u8 = b'B';
+const LEGACY_RESPONSE_PREFIX: u8 = b'A';
 
 /// Name of a segment inside [`LOG_DIR`].
 pub(crate) fn segment_file(number: u64) -> String {
@@ -88,49 +88,49 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 }
 
 /// State meta CF: request ids and outcomes of the run of commands that ends at `index`.
-pub(crate) fn request_at(index: u64) -> [u8; 9] {
-    at(REQUEST_AT, index)
+pub(crate) fn request_key(index: u64) -> [u8; 9] {
+    indexed_key(REQUEST_PREFIX, index)
 }
 
-/// Sorts after every [`request_at`] and before [`META_INSTALLED`], which has the same first byte and length.
-pub(crate) fn requests_end() -> [u8; 9] {
-    request_at(1 << 62)
+/// Sorts after every [`request_key`] and before [`META_INSTALLED`], which has the same first byte and length.
+pub(crate) fn request_keys_end() -> [u8; 9] {
+    request_key(1 << 62)
 }
 
 /// State meta CF: answers of the run of commands that ends at `index`; absent if all are empty.
-pub(crate) fn answers_at(index: u64) -> [u8; 9] {
-    at(ANSWERS_AT, index)
+pub(crate) fn responses_key(index: u64) -> [u8; 9] {
+    indexed_key(RESPONSES_PREFIX, index)
 }
 
 /// State meta CF: answer of the command at `index`, as earlier builds have written it.
-pub(crate) fn answer_at(index: u64) -> [u8; 9] {
-    at(ANSWER_AT, index)
+pub(crate) fn legacy_response_key(index: u64) -> [u8; 9] {
+    indexed_key(LEGACY_RESPONSE_PREFIX, index)
 }
 
 /// State meta CF: empty; the command at `index` had no effect.
-pub(crate) fn void_at(index: u64) -> [u8; 9] {
-    at(VOID_AT, index)
+pub(crate) fn no_effect_key(index: u64) -> [u8; 9] {
+    indexed_key(NO_EFFECT_PREFIX, index)
 }
 
 /// State meta CF: a restore was committed at `index`; the ID of the one before it.
-pub(crate) fn restore_at(index: u64) -> [u8; 9] {
-    at(RESTORE_AT, index)
+pub(crate) fn restore_key(index: u64) -> [u8; 9] {
+    indexed_key(RESTORE_PREFIX, index)
 }
 
-fn at(kind: u8, index: u64) -> [u8; 9] {
-    let mut key = [kind; 9];
+fn indexed_key(prefix: u8, index: u64) -> [u8; 9] {
+    let mut key = [prefix; 9];
     let (_, rest) = key.split_at_mut(1);
     rest.copy_from_slice(&index.to_be_bytes());
     key
 }
 
-/// Reads the index from [`request_at`]'s key.
+/// Reads the index from [`request_key`]'s key.
 pub(crate) fn request_index(key: &[u8]) -> Option<u64> {
-    be_u64(key.strip_prefix(&[REQUEST_AT])?)
+    be_u64(key.strip_prefix(&[REQUEST_PREFIX])?)
 }
 
 /// The live family after `restores` restores.
-pub(crate) fn live(restores: u64) -> &'static str {
+pub(crate) fn live_family_after(restores: u64) -> &'static str {
     if restores.is_multiple_of(2) {
         CF_KV
     } else {
@@ -139,8 +139,8 @@ pub(crate) fn live(restores: u64) -> &'static str {
 }
 
 /// The family that is not live after `restores` restores: what a restore in progress has brought, else leftovers.
-pub(crate) fn staging(restores: u64) -> &'static str {
-    live(restores + 1)
+pub(crate) fn staging_family_after(restores: u64) -> &'static str {
+    live_family_after(restores + 1)
 }
 
 /// Reads a big-endian `u64` that must be the whole of `bytes`.

@@ -20,40 +20,46 @@ use std::{
 
 use crate::types::error::OpenError;
 
-const BLOCK: usize = 32 << 10;
-const HEADER: usize = 7;
+const BLOCK_BYTES: usize = 32 << 10;
+const HEADER_BYTES: usize = 7;
 
 /// Kinds of parts: a whole record, or the first, one in the middle, the last of one.
-const WHOLE: u8 = 1;
-const FIRST: u8 = 2;
-const MIDDLE: u8 = 3;
-const LAST: u8 = 4;
+const FRAGMENT_FULL: u8 = 1;
+const FRAGMENT_FIRST: u8 = 2;
+const FRAGMENT_MIDDLE: u8 = 3;
+const FRAGMENT_LAST: u8 = 4;
 
 /// Refuses a database at `path` that has lost something which was synced. A new one passes. If it is to be `written` to, what was
 /// torn is cut off, and the rest is made durable: what comes next is proof that it was.
-pub(crate) fn check(path: &Path, written: bool) -> Result<(), OpenError> {
-    let Some(file) = manifest(path) else {
+pub(crate) fn check(path: &Path, for_writing: bool) -> Result<(), OpenError> {
+    let Some(file) = current_manifest_path(path) else {
         return Ok(());
     };
-    let read = |source| OpenError::Read {
+    let io_error = |source| OpenError::Read {
         path: file.clone(),
         source,
     };
-    match File::open(&file).and_then(look).map_err(read)? {
-        Look::Damaged(at) => {
-            let why = format!("the record at byte {at} is damaged, and it is not the last");
-            return Err(OpenError::Damaged { path: file, why });
+    match File::open(&file)
+        .and_then(scan_manifest)
+        .map_err(io_error)?
+    {
+        ManifestState::Damaged(offset) => {
+            let reason = format!("the record at byte {offset} is damaged, and it is not the last");
+            return Err(OpenError::Damaged {
+                path: file,
+                why: reason,
+            });
         }
-        _ if !written => return Ok(()),
-        Look::Torn(at) => cut(&file, at).map_err(read)?,
-        Look::Empty | Look::Whole => {}
+        _ if !for_writing => return Ok(()),
+        ManifestState::Torn(offset) => truncate_torn_write(&file, offset).map_err(io_error)?,
+        ManifestState::Empty | ManifestState::Intact => {}
     }
     File::open(&file)
         .and_then(|file| file.sync_all())
-        .map_err(read)
+        .map_err(io_error)
 }
 
-fn cut(file: &Path, at: u64) -> io::Result<()> {
+fn truncate_torn_write(file: &Path, at: u64) -> io::Result<()> {
     tracing::info!(
         file = %file.display(),
         at,
@@ -63,7 +69,7 @@ fn cut(file: &Path, at: u64) -> io::Result<()> {
 }
 
 /// The manifest that `CURRENT` names. If something is wrong with that, RocksDB says so.
-fn manifest(path: &Path) -> Option<PathBuf> {
+fn current_manifest_path(path: &Path) -> Option<PathBuf> {
     let current = std::fs::read_to_string(path.join("CURRENT")).ok()?;
     let file = path.join(Path::new(current.trim_end()).file_name()?);
     file.is_file().then_some(file)
@@ -71,61 +77,65 @@ fn manifest(path: &Path) -> Option<PathBuf> {
 
 /// What a log is like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum ManifestState {
     Empty,
-    Whole,
+    Intact,
     /// Whole up to this byte, and no record begins behind the one there.
     Torn(u64),
     /// Whole up to this byte, and a record begins behind the one there.
     Damaged(u64),
 }
 
-fn look(mut log: impl Read) -> io::Result<Look> {
-    let mut block = Vec::with_capacity(BLOCK);
+fn scan_manifest(mut log: impl Read) -> io::Result<ManifestState> {
+    let mut block = Vec::with_capacity(BLOCK_BYTES);
     // Of bytes: before this block; whole.
-    let (mut before, mut whole) = (0, 0);
-    let (mut inside, mut torn) = (false, false);
+    let (mut block_start, mut intact_len) = (0, 0);
+    let (mut in_record, mut torn) = (false, false);
     loop {
         block.clear();
-        log.by_ref().take(BLOCK as u64).read_to_end(&mut block)?;
-        let mut at = 0;
-        while !torn && at + HEADER <= block.len() {
-            match (part(&block, at), inside) {
-                (Some((kind @ (WHOLE | FIRST), end)), false)
-                | (Some((kind @ (MIDDLE | LAST), end)), true) => {
-                    inside = matches!(kind, FIRST | MIDDLE);
-                    at = end;
-                    if !inside {
-                        whole = before + at as u64;
+        log.by_ref()
+            .take(BLOCK_BYTES as u64)
+            .read_to_end(&mut block)?;
+        let mut offset = 0;
+        while !torn && offset + HEADER_BYTES <= block.len() {
+            match (parse_fragment(&block, offset), in_record) {
+                (Some((kind @ (FRAGMENT_FULL | FRAGMENT_FIRST), end)), false)
+                | (Some((kind @ (FRAGMENT_MIDDLE | FRAGMENT_LAST), end)), true) => {
+                    in_record = matches!(kind, FRAGMENT_FIRST | FRAGMENT_MIDDLE);
+                    offset = end;
+                    if !in_record {
+                        intact_len = block_start + offset as u64;
                     }
                 }
                 _ => torn = true,
             }
         }
         // How long the damaged one was is not known: others may begin anywhere.
-        let begins = |at: usize| {
-            matches!(block.get(at + HEADER - 1), Some(&(WHOLE | FIRST)))
-                && part(&block, at).is_some()
+        let begins_record = |offset: usize| {
+            matches!(
+                block.get(offset + HEADER_BYTES - 1),
+                Some(&(FRAGMENT_FULL | FRAGMENT_FIRST))
+            ) && parse_fragment(&block, offset).is_some()
         };
-        if torn && (at..block.len()).any(begins) {
-            return Ok(Look::Damaged(whole));
+        if torn && (offset..block.len()).any(begins_record) {
+            return Ok(ManifestState::Damaged(intact_len));
         }
-        before += block.len() as u64;
-        if block.len() < BLOCK {
-            return Ok(match before {
-                0 => Look::Empty,
-                _ if whole == before => Look::Whole,
-                _ => Look::Torn(whole),
+        block_start += block.len() as u64;
+        if block.len() < BLOCK_BYTES {
+            return Ok(match block_start {
+                0 => ManifestState::Empty,
+                _ if intact_len == block_start => ManifestState::Intact,
+                _ => ManifestState::Torn(intact_len),
             });
         }
     }
 }
 
 /// Kind and end of the part that begins at `at`, if it is whole.
-fn part(block: &[u8], at: usize) -> Option<(u8, usize)> {
-    let [c0, c1, c2, c3, low, high, kind] = *block.get(at..)?.first_chunk::<HEADER>()?;
-    let end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
-    let crc = crc32c::crc32c(block.get(at + HEADER - 1..end)?);
+fn parse_fragment(block: &[u8], offset: usize) -> Option<(u8, usize)> {
+    let [c0, c1, c2, c3, low, high, kind] = *block.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
+    let end = offset + HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
+    let crc = crc32c::crc32c(block.get(offset + HEADER_BYTES - 1..end)?);
     let masked = crc.rotate_right(15).wrapping_add(0xa282_ead8);
     (masked == u32::from_le_bytes([c0, c1, c2, c3])).then_some((kind, end))
 }
@@ -139,14 +149,17 @@ pub(crate) mod tests {
     /// Where the records of a log are.
     pub(crate) fn places(log: &[u8]) -> Vec<usize> {
         let mut places = Vec::new();
-        for (number, block) in log.chunks(BLOCK).enumerate() {
+        for (number, block) in log.chunks(BLOCK_BYTES).enumerate() {
             let mut at = 0;
-            while let Some(header) = block.get(at..).and_then(<[u8]>::first_chunk::<HEADER>) {
-                if *header == [0; HEADER] {
+            while let Some(header) = block
+                .get(at..)
+                .and_then(<[u8]>::first_chunk::<HEADER_BYTES>)
+            {
+                if *header == [0; HEADER_BYTES] {
                     break;
                 }
-                places.push(number * BLOCK + at);
-                at += HEADER + usize::from(u16::from_le_bytes([header[4], header[5]]));
+                places.push(number * BLOCK_BYTES + at);
+                at += HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]]));
             }
         }
         places
@@ -158,18 +171,18 @@ pub(crate) mod tests {
         for length in lengths {
             let (mut left, mut is_first) = (*length, true);
             loop {
-                let room = BLOCK - log.len() % BLOCK;
-                if room < HEADER {
+                let room = BLOCK_BYTES - log.len() % BLOCK_BYTES;
+                if room < HEADER_BYTES {
                     log.resize(log.len() + room, 0);
                     continue;
                 }
-                let part = left.min(room - HEADER);
+                let part = left.min(room - HEADER_BYTES);
                 left -= part;
                 let kind = match (is_first, left == 0) {
-                    (true, true) => WHOLE,
-                    (true, false) => FIRST,
-                    (false, false) => MIDDLE,
-                    (false, true) => LAST,
+                    (true, true) => FRAGMENT_FULL,
+                    (true, false) => FRAGMENT_FIRST,
+                    (false, false) => FRAGMENT_MIDDLE,
+                    (false, true) => FRAGMENT_LAST,
                 };
                 let checked = [vec![kind], vec![7; part]].concat();
                 let crc = crc32c::crc32c(&checked);
@@ -189,9 +202,15 @@ pub(crate) mod tests {
     #[test]
     fn only_the_last_record_may_be_damaged() {
         // Less than a header is left of the first block; the last record lies in three.
-        let lengths = [BLOCK - HEADER - 3, 0, 4, 100, 2 * BLOCK + 5];
+        let lengths = [
+            BLOCK_BYTES - HEADER_BYTES - 3,
+            0,
+            4,
+            100,
+            2 * BLOCK_BYTES + 5,
+        ];
         let good = log(&lengths);
-        assert_eq!(look(&good[..]).unwrap(), Look::Whole);
+        assert_eq!(scan_manifest(&good[..]).unwrap(), ManifestState::Intact);
         let starts: Vec<usize> = (0..lengths.len())
             .map(|count| log(&lengths[..count]).len())
             .collect();
@@ -200,29 +219,35 @@ pub(crate) mod tests {
         let some = (0..starts[1])
             .step_by(97)
             .chain((last..good.len()).step_by(97));
-        for at in some.chain(BLOCK..last + HEADER + 1) {
+        for at in some.chain(BLOCK_BYTES..last + HEADER_BYTES + 1) {
             let mut bad = good.clone();
             bad[at] ^= 1;
             let record = *starts.iter().filter(|start| **start <= at).max().unwrap() as u64;
             let want = if at < last {
-                Look::Damaged(record)
+                ManifestState::Damaged(record)
             } else {
-                Look::Torn(record)
+                ManifestState::Torn(record)
             };
-            assert_eq!(look(&bad[..]).unwrap(), want, "{at}");
+            assert_eq!(scan_manifest(&bad[..]).unwrap(), want, "{at}");
         }
         for end in (1..good.len()).step_by(61) {
-            let cut = look(&good[..end]).unwrap();
-            assert!(matches!(cut, Look::Whole | Look::Torn(_)), "{end}: {cut:?}");
+            let cut = scan_manifest(&good[..end]).unwrap();
+            assert!(
+                matches!(cut, ManifestState::Intact | ManifestState::Torn(_)),
+                "{end}: {cut:?}"
+            );
         }
-        assert_eq!(look(io::empty()).unwrap(), Look::Empty);
-        assert_eq!(look(&[0; 3 * BLOCK][..]).unwrap(), Look::Torn(0));
+        assert_eq!(scan_manifest(io::empty()).unwrap(), ManifestState::Empty);
+        assert_eq!(
+            scan_manifest(&[0; 3 * BLOCK_BYTES][..]).unwrap(),
+            ManifestState::Torn(0)
+        );
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let _ = look(&bytes[..]);
+            let _ = scan_manifest(&bytes[..]);
         }
     }
 }

@@ -11,13 +11,13 @@ pub(crate) mod keys;
 pub(crate) mod level;
 pub(crate) mod log;
 mod manifest;
-mod meter;
 pub(crate) mod offline;
 pub(crate) mod rocks;
 mod salvage;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::{
     fs::{File, TryLockError},
@@ -28,21 +28,21 @@ use std::{
 
 use crate::{
     disk::{
-        identity::Identity,
+        identity::RaftIdentity,
         keys::{LOCK_FILE, LOG_DIR, STATE_DIR},
         log::{LogStore, ReadOnlyLog},
         rocks::cf,
-        state::State,
+        state::RaftState,
     },
     process::runtime::spawn_blocking,
-    types::{Entry, command::Command, error::OpenError},
+    types::{RaftEntry, command::Command, error::OpenError},
 };
 
 /// The open log and state of one node.
 pub struct Stores {
-    pub(crate) identity: Identity,
+    pub(crate) identity: RaftIdentity,
     pub(crate) log: LogStore,
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<RaftState>,
     pub(crate) lock: DirLock,
 }
 
@@ -57,31 +57,31 @@ impl std::fmt::Debug for Stores {
 pub(crate) struct DirLock(#[expect(dead_code, reason = "held for its lock")] Option<File>);
 
 impl DirLock {
-    fn take(dir: &Path) -> Result<Self, OpenError> {
+    fn acquire_exclusive(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
-        let read = |source| OpenError::Read {
+        let io_error = |source| OpenError::Read {
             path: path.clone(),
             source,
         };
-        let file = File::create(&path).map_err(read)?;
+        let file = File::create(&path).map_err(io_error)?;
         let locked = file.try_lock();
-        Self::outcome(dir, file, locked)
+        Self::from_lock_result(dir, file, locked)
     }
 
     /// For readers: changes nothing. A node creates the file before it opens anything, but a copy of the directory may lack it.
-    fn share(dir: &Path) -> Result<Self, OpenError> {
+    fn acquire_shared(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         match File::open(&path) {
             Ok(file) => {
                 let locked = file.try_lock_shared();
-                Self::outcome(dir, file, locked)
+                Self::from_lock_result(dir, file, locked)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self(None)),
             Err(source) => Err(OpenError::Read { path, source }),
         }
     }
 
-    fn outcome(
+    fn from_lock_result(
         dir: &Path,
         file: File,
         locked: Result<(), TryLockError>,
@@ -106,7 +106,7 @@ impl Stores {
     /// # Errors
     /// `Locked` while another process has them; `Foreign` or `UnknownFormat` when they are not this node's or this
     /// version's; `Damaged` when data that was there once is gone.
-    pub fn open(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
+    pub fn open(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         // The log is created before these.
         let current = dir.join(STATE_DIR).join(keys::CURRENT_FILE);
         let has_state = current.exists() || dir.join(keys::SNAPSHOT_DIR).exists();
@@ -121,10 +121,10 @@ impl Stores {
     ///
     /// # Errors
     /// As [`Stores::open`]; also `Damaged` when the log or its vote is gone.
-    pub fn reopen(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
+    pub fn reopen(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         let log_dir = dir.join(LOG_DIR);
         if matches!(log_dir.try_exists(), Ok(false)) {
-            return Err(log::existence::lost(&log_dir));
+            return Err(log::existence::missing_log_error(&log_dir));
         }
         Self::open_with(dir, identity, LogStore::reopen)
     }
@@ -132,30 +132,30 @@ impl Stores {
     /// Like [`Stores::open`], with another way to open the log.
     pub(crate) fn open_with(
         dir: &Path,
-        identity: &Identity,
-        open_log: impl FnOnce(&Path, &Identity) -> Result<LogStore, OpenError>,
+        identity: &RaftIdentity,
+        open_log: impl FnOnce(&Path, &RaftIdentity) -> Result<LogStore, OpenError>,
     ) -> Result<Self, OpenError> {
-        Self::open_parts(dir, identity, open_log, State::open)
+        Self::open_parts(dir, identity, open_log, RaftState::open)
     }
 
     fn open_parts(
         dir: &Path,
-        identity: &Identity,
-        open_log: impl FnOnce(&Path, &Identity) -> Result<LogStore, OpenError>,
-        open_state: impl FnOnce(&Path, &Identity) -> Result<State, OpenError>,
+        identity: &RaftIdentity,
+        open_log: impl FnOnce(&Path, &RaftIdentity) -> Result<LogStore, OpenError>,
+        open_state: impl FnOnce(&Path, &RaftIdentity) -> Result<RaftState, OpenError>,
     ) -> Result<Self, OpenError> {
-        let read = |path: &Path| {
+        let io_error = |path: &Path| {
             let path = path.to_owned();
             move |source| OpenError::Read { path, source }
         };
-        format0::refuse(dir)?;
+        format0::reject_if_format0(dir)?;
         let log_dir = dir.join(LOG_DIR);
-        std::fs::create_dir_all(&log_dir).map_err(read(&log_dir))?;
-        let lock = DirLock::take(dir)?;
+        std::fs::create_dir_all(&log_dir).map_err(io_error(&log_dir))?;
+        let lock = DirLock::acquire_exclusive(dir)?;
         // The log's directory must not be lost with the power, either.
         File::open(dir)
             .and_then(|dir| dir.sync_all())
-            .map_err(read(dir))?;
+            .map_err(io_error(dir))?;
         let log = open_log(&log_dir, identity)?;
         let state = match open_state(dir, identity) {
             Ok(state) => Arc::new(state),
@@ -172,9 +172,9 @@ impl Stores {
         };
         if let Err(error) = stores
             .finish_install()
-            .and_then(|()| stores.check_agreement())
+            .and_then(|()| stores.check_log_matches_state())
         {
-            stores.close_now();
+            stores.close_blocking();
             return Err(error);
         }
         Ok(stores)
@@ -183,22 +183,22 @@ impl Stores {
     /// Ends what a crash has interrupted while a snapshot was installed: the state becomes the snapshot, and the log, if
     /// it ends before that, begins behind it.
     fn finish_install(&self) -> Result<(), OpenError> {
-        let read = |source| OpenError::Read {
+        let io_error = |source| OpenError::Read {
             path: self.log.path().to_owned(),
             source,
         };
-        self.state.finish_install().map_err(read)?;
+        self.state.finish_install().map_err(io_error)?;
         let applied = self.state.position().borrow().applied;
-        let installed = self.state.installed().map_err(read)?;
+        let installed = self.state.installed_log_id().map_err(io_error)?;
         match applied {
             // Only then: entries applied after an installation are in the log, and with them what was purged.
             Some(applied) if Some(applied) == installed => {
                 if self
                     .log
-                    .last()
+                    .last_log_id()
                     .is_none_or(|last| last.index < applied.index)
                 {
-                    self.log.purge(applied).map_err(read)?;
+                    self.log.purge(applied).map_err(io_error)?;
                 }
                 Ok(())
             }
@@ -206,13 +206,13 @@ impl Stores {
         }
     }
 
-    fn check_agreement(&self) -> Result<(), OpenError> {
-        let damaged = |why: String| OpenError::Damaged {
+    fn check_log_matches_state(&self) -> Result<(), OpenError> {
+        let damaged = |reason: String| OpenError::Damaged {
             path: self.log.path().to_owned(),
-            why,
+            why: reason,
         };
         let applied = self.state.position().borrow().applied;
-        if let Some(purged) = self.log.purged()
+        if let Some(purged) = self.log.last_purged()
             && applied.is_none_or(|applied| applied.index < purged.index)
         {
             return Err(damaged(format!(
@@ -224,8 +224,8 @@ impl Stores {
         let Some(applied) = applied else {
             return Ok(());
         };
-        let last = self.log.last().map_or(0, |id| id.index);
-        if self.log.last().is_none() || last < applied.index {
+        let last = self.log.last_log_id().map_or(0, |id| id.index);
+        if self.log.last_log_id().is_none() || last < applied.index {
             return Err(damaged(format!(
                 "the log ends at entry {last} but entry {} was applied",
                 applied.index
@@ -233,7 +233,7 @@ impl Stores {
         }
         let logged = self
             .log
-            .id_at(applied.index)
+            .log_id_at(applied.index)
             .map_err(|error| damaged(error.to_string()))?;
         if logged.is_some_and(|logged| logged != applied) {
             return Err(damaged(format!(
@@ -246,20 +246,20 @@ impl Stores {
 
     /// Local reads of the state.
     #[must_use]
-    pub fn state(&self) -> Arc<State> {
+    pub fn state(&self) -> Arc<RaftState> {
         Arc::clone(&self.state)
     }
 
     /// Closes log and state and releases the lock, without ever starting Raft on them.
     pub async fn close(self) {
-        let closing = spawn_blocking(move || self.close_now()).await;
+        let closing = spawn_blocking(move || self.close_blocking()).await;
         if let Err(error) = closing {
             tracing::error!(%error, "closing the stores failed");
         }
     }
 
     /// State first: it is the one that can be behind.
-    pub(crate) fn close_now(self) {
+    pub(crate) fn close_blocking(self) {
         self.state.close();
         self.log.close();
     }
@@ -325,7 +325,7 @@ impl Stores {
     /// # Errors
     /// `Locked` while a node runs on them; otherwise as [`Stores::open`].
     pub fn open_read_only(dir: &Path) -> Result<ReadOnlyStores, OpenError> {
-        format0::refuse(dir)?;
+        format0::reject_if_format0(dir)?;
         let log_dir = dir.join(LOG_DIR);
         if !log_dir.is_dir() {
             return Err(OpenError::Read {
@@ -333,7 +333,7 @@ impl Stores {
                 source: io::Error::new(io::ErrorKind::NotFound, "this is not a data directory"),
             });
         }
-        let lock = DirLock::share(dir)?;
+        let lock = DirLock::acquire_shared(dir)?;
         let state_dir = dir.join(STATE_DIR);
         let number = state::current_generation(&state_dir)?.unwrap_or(keys::FIRST_GENERATION);
         let generation = state::generation_dir(&state_dir, number);
@@ -360,20 +360,20 @@ impl ReadOnlyStores {
     /// When the state cannot be read; each row for itself when it is damaged.
     pub fn state(&self) -> io::Result<impl Iterator<Item = io::Result<StateRow>> + '_> {
         let live = state::live_family(&self.state)?;
-        let rows = |family: &'static str, shown: &'static str| -> io::Result<_> {
+        let rows = |family: &'static str, reported_family: &'static str| -> io::Result<_> {
             let family_handle = cf(&self.state, family)?;
             let items = self
                 .state
                 .iterator_cf(family_handle, rocksdb::IteratorMode::Start);
             Ok(items.map(move |item| {
                 let (key, value) = item.map_err(io::Error::other)?;
-                let (mod_index, value) = if shown == keys::CF_META {
+                let (mod_index, value) = if reported_family == keys::CF_META {
                     (0, &value[..])
                 } else {
                     state::split_value(&value)?
                 };
                 Ok(StateRow {
-                    family: shown,
+                    family: reported_family,
                     key: key.into_vec(),
                     mod_index,
                     value: value.to_vec(),
@@ -385,7 +385,7 @@ impl ReadOnlyStores {
     }
 }
 
-fn log_row(entry: Entry) -> io::Result<LogRow> {
+fn log_row(entry: RaftEntry) -> io::Result<LogRow> {
     let content = match &entry.payload {
         openraft::EntryPayload::Blank => LogContent::Blank,
         openraft::EntryPayload::Normal(encoded) => {

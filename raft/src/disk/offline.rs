@@ -18,16 +18,19 @@ use rocksdb::DB;
 use crate::{
     disk::{
         DirLock,
-        format0::{self, Replayed, newest_snapshot},
-        identity::Identity,
+        format0::{self, ReplayedChanges, newest_snapshot},
+        identity::RaftIdentity,
         keys::{DIVERGED_FILE, LOG_DIR, STATE_DIR},
         log::ReadOnlyLog,
         rocks,
         state::{
-            apply::{Changes, View},
+            apply::{ApplyView, BatchChanges},
             current_generation, generation_dir,
-            outcomes::{self, Outcomes},
-            stored::{Position, index_in, index_of, read_position, read_staging, stored},
+            idempotency::{self, IdempotencyIndex},
+            stored::{
+                StatePosition, applied_index, parse_mod_index, read_position, read_raw,
+                read_staging,
+            },
         },
     },
     process::lock,
@@ -35,7 +38,7 @@ use crate::{
         PeerInfo, StoredMembership,
         command::{Applied, Command},
         error::OpenError,
-        restore::Staging,
+        restore::StagedRestore,
     },
 };
 
@@ -43,8 +46,8 @@ use crate::{
 pub struct OfflineState {
     db: Arc<DB>,
     /// After the log is applied.
-    position: Position,
-    replayed: Replayed,
+    position: StatePosition,
+    replayed: ReplayedChanges,
     log_damage: Option<String>,
     _lock: DirLock,
 }
@@ -60,21 +63,21 @@ impl OfflineState {
     ///
     /// # Errors
     /// `Locked` while a node runs on it; otherwise when the state cannot be read.
-    pub fn open(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
-        format0::refuse(dir)?;
-        let lock = DirLock::share(dir)?;
-        let (path, base) = Base::open(dir, identity)?;
-        let mut changes = Changes::default();
-        let log_damage = replay(dir, identity, &base, &mut changes);
+    pub fn open(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
+        format0::reject_if_format0(dir)?;
+        let lock = DirLock::acquire_shared(dir)?;
+        let (path, base) = OnDiskState::open(dir, identity)?;
+        let mut changes = BatchChanges::default();
+        let log_damage = replay_log(dir, identity, &base, &mut changes);
         let log_damage = log_damage.map_err(|source| OpenError::Read { path, source })?;
-        let Base {
+        let OnDiskState {
             db, mut position, ..
         } = base;
         position.applied = changes.applied.or(position.applied);
         position.membership = changes.membership.take().unwrap_or(position.membership);
         Ok(Self {
             db,
-            replayed: Replayed::new(&position, changes),
+            replayed: ReplayedChanges::new(&position, changes),
             position,
             log_damage,
             _lock: lock,
@@ -90,7 +93,7 @@ impl OfflineState {
     /// Index of the last entry in it.
     #[must_use]
     pub fn index(&self) -> u64 {
-        index_of(&self.position)
+        applied_index(&self.position)
     }
 
     /// Term of that entry.
@@ -108,10 +111,15 @@ impl OfflineState {
     /// As [`Checkpoint::members`](super::state::Checkpoint::members).
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
-        let stored = &self.position.membership;
-        let votes = |id: &u64| stored.voter_ids().any(|voter| voter == *id);
-        let members = stored.nodes().map(|(id, info)| (info.clone(), votes(id)));
-        (members.collect(), stored.log_id().map_or(0, |id| id.index))
+        let membership = &self.position.membership;
+        let is_voter = |id: &u64| membership.voter_ids().any(|voter| voter == *id);
+        let members = membership
+            .nodes()
+            .map(|(id, info)| (info.clone(), is_voter(id)));
+        (
+            members.collect(),
+            membership.log_id().map_or(0, |id| id.index),
+        )
     }
 
     /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
@@ -127,91 +135,92 @@ impl OfflineState {
 }
 
 /// The state as it is on disk.
-struct Base {
+struct OnDiskState {
     db: Arc<DB>,
-    position: Position,
-    outcomes: Mutex<Outcomes>,
+    position: StatePosition,
+    idempotency_index: Mutex<IdempotencyIndex>,
 }
 
-impl Base {
+impl OnDiskState {
     /// The live generation, or the snapshot whose installation a crash has interrupted; and its path.
-    fn open(dir: &Path, identity: &Identity) -> Result<(PathBuf, Self), OpenError> {
-        let states = dir.join(STATE_DIR);
-        let Some(number) = current_generation(&states)? else {
+    fn open(dir: &Path, identity: &RaftIdentity) -> Result<(PathBuf, Self), OpenError> {
+        let state_dir = dir.join(STATE_DIR);
+        let Some(number) = current_generation(&state_dir)? else {
             return Err(OpenError::Read {
-                path: states,
+                path: state_dir,
                 source: io::Error::new(io::ErrorKind::NotFound, "the directory contains no state"),
             });
         };
-        let path = generation_dir(&states, number);
+        let path = generation_dir(&state_dir, number);
         if path.join(DIVERGED_FILE).exists() {
-            let why = "its data differs from that of the other members".to_owned();
-            return Err(OpenError::Damaged { path, why });
+            let reason = "its data differs from that of the other members".to_owned();
+            return Err(OpenError::Damaged { path, why: reason });
         }
-        let live = Self::at(&path)?;
+        let live = Self::open_path(&path)?;
         rocks::check_identity(&live.db, &path, identity)?;
         let snapshot = newest_snapshot(dir).map_err(|source| OpenError::Read {
             path: dir.to_owned(),
             source,
         })?;
-        match snapshot.filter(|(covers, _)| Some(*covers) > live.position.applied) {
-            Some((_, path)) => Self::at(&path).map(|base| (path, base)),
+        match snapshot.filter(|(snapshot_log_id, _)| Some(*snapshot_log_id) > live.position.applied)
+        {
+            Some((_, path)) => Self::open_path(&path).map(|base| (path, base)),
             None => Ok((path, live)),
         }
     }
 
-    fn at(path: &Path) -> Result<Self, OpenError> {
-        let read = |source| OpenError::Read {
+    fn open_path(path: &Path) -> Result<Self, OpenError> {
+        let io_error = |source| OpenError::Read {
             path: path.to_owned(),
             source,
         };
         let db = Arc::new(rocks::open_read_only(path)?);
-        let position = read_position(&db).map_err(read)?;
-        let outcomes = Outcomes::open(&db, index_of(&position)).map_err(read)?;
+        let position = read_position(&db).map_err(io_error)?;
+        let outcomes = IdempotencyIndex::open(&db, applied_index(&position)).map_err(io_error)?;
         Ok(Self {
             db,
             position,
-            outcomes: Mutex::new(outcomes),
+            idempotency_index: Mutex::new(outcomes),
         })
     }
 }
 
-impl View for Base {
+impl ApplyView for OnDiskState {
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        index_in(stored(&self.db, family, key)?.as_deref())
+        parse_mod_index(read_raw(&self.db, family, key)?.as_deref())
     }
 
-    fn restores(&self) -> u64 {
-        self.position.restored.0
+    fn restore_count(&self) -> u64 {
+        self.position.last_restore.0
     }
 
-    fn staging(&self) -> io::Result<Option<Staging>> {
+    fn staging(&self) -> io::Result<Option<StagedRestore>> {
         read_staging(&self.db)
     }
 
-    fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let candidates = lock(&self.outcomes).find(request)?;
-        outcomes::get(&self.db, request, &candidates)
+    fn idempotency_record(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
+        let candidates = lock(&self.idempotency_index).candidates(request)?;
+        idempotency::read_record(&self.db, request, &candidates)
     }
 }
 
 /// Applies the entries behind `base` to `changes`. Returns why it stopped before the end of the log; an error is the state's.
-fn replay(
+fn replay_log(
     dir: &Path,
-    identity: &Identity,
-    base: &Base,
-    changes: &mut Changes,
+    identity: &RaftIdentity,
+    base: &OnDiskState,
+    changes: &mut BatchChanges,
 ) -> io::Result<Option<String>> {
-    let why = |error: OpenError| {
-        if let OpenError::Damaged { why, .. } = error {
-            return why;
+    let reason = |error: OpenError| {
+        if let OpenError::Damaged { why: reason, .. } = error {
+            return reason;
         }
         error.to_string()
     };
     let path = dir.join(LOG_DIR);
     let log = match ReadOnlyLog::open_after(&path, identity, base.position.applied) {
         Ok(log) => log,
-        Err(error) => return Ok(Some(why(error))),
+        Err(error) => return Ok(Some(reason(error))),
     };
     let mut next = base.position.applied.map_or(0, |id| id.index + 1);
     for entry in log.entries() {
@@ -229,8 +238,8 @@ fn replay(
                 Err(error) => return Ok(Some(format!("log entry {next}: {error}"))),
             },
         }
-        changes.enter(id);
+        changes.set_applied(id);
         next = id.index + 1;
     }
-    Ok(log.check_complete().err().map(why))
+    Ok(log.check_complete().err().map(reason))
 }

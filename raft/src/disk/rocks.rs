@@ -17,14 +17,14 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::meter::Meter;
+use super::throttle::ReadThrottle;
 use crate::{
     disk::{
-        identity::Identity,
+        identity::RaftIdentity,
         keys::{CF_KV, CF_KV_B, CF_META, DAMAGED_FILE, META_FORMAT},
         manifest,
     },
-    process::SIMULATED,
+    process::IS_SIMULATED,
     types::error::OpenError,
 };
 
@@ -32,10 +32,10 @@ const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
 /// Table files travel in Raft snapshots and must open after a rollback, so a newer RocksDB's default must not apply by itself.
 const TABLE_FORMAT: i32 = 7;
 
-fn options() -> Options {
+fn db_options() -> Options {
     let mut options = Options::default();
     options.set_paranoid_checks(true);
-    options.set_avoid_unnecessary_blocking_io(!SIMULATED);
+    options.set_avoid_unnecessary_blocking_io(!IS_SIMULATED);
     options.set_max_open_files(512);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
@@ -47,13 +47,13 @@ fn options() -> Options {
     options
 }
 
-fn descriptors(blocks: &Cache) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
-    descriptors_with(blocks, !SIMULATED)
+fn family_descriptors(block_cache: &Cache) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
+    family_descriptors_with(block_cache, !IS_SIMULATED)
 }
 
-fn descriptors_with(
-    blocks: &Cache,
-    compacts: bool,
+fn family_descriptors_with(
+    block_cache: &Cache,
+    auto_compaction: bool,
 ) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
     let descriptor = |name: &&str| {
         // The blocks of a file leave the cache with it. Or listings, which look into every new file, fill it with those of deleted ones.
@@ -65,11 +65,11 @@ fn descriptors_with(
         // All are flushed when one is full: remembered answers should not be what fills the first.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
         options.set_write_buffer_size(buffer);
-        options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
-        options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
-        options.set_level_zero_stop_writes_trigger(5 * FLUSHED_FILES);
-        options.set_block_based_table_factory(&table(name, blocks));
-        options.set_disable_auto_compactions(!compacts);
+        options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
+        options.set_level_zero_slowdown_writes_trigger(3 * L0_COMPACTION_TRIGGER);
+        options.set_level_zero_stop_writes_trigger(5 * L0_COMPACTION_TRIGGER);
+        options.set_block_based_table_factory(&table_options(name, block_cache));
+        options.set_disable_auto_compactions(!auto_compaction);
         Ok(ColumnFamilyDescriptor::new(*name, options))
     };
     FAMILIES.iter().map(descriptor).collect()
@@ -77,38 +77,39 @@ fn descriptors_with(
 
 /// So many flushed files are merged into the rest at once. The rest is written again for it, in part or as a whole: fewer times, the
 /// more there is to merge. A reader may look into the filter of each.
-const FLUSHED_FILES: i32 = 12;
+const L0_COMPACTION_TRIGGER: i32 = 12;
 
 /// Blocks read from files: one cache for all live states, or each column family of each database has its own.
-static BLOCKS: LazyLock<Cache> = LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE));
+static SHARED_BLOCK_CACHE: LazyLock<Cache> =
+    LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE_BYTES));
 /// For listings and bookkeeping; rows are kept by themselves (`state/rows.rs`). What is not in memory is one
 /// call to the kernel away, which caches the files.
-const BLOCK_CACHE: usize = 8 << 20;
+const BLOCK_CACHE_BYTES: usize = 8 << 20;
 
 /// For reading what will not be read again soon: other blocks stay in the cache.
-pub(crate) fn once() -> ReadOptions {
-    let mut once = ReadOptions::default();
-    once.fill_cache(false);
-    once
+pub(crate) fn uncached_read_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
 }
 
 /// For reading the keys that start with `prefix`. Without the bound, an iterator that leaves the prefix steps over every tombstone up to
 /// the next live key: after a bulk deletion, a scan of an empty folder would take as long as one of all that was deleted beside it.
-pub(crate) fn under(prefix: &[u8]) -> ReadOptions {
+pub(crate) fn prefix_read_options(prefix: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(PrefixRange(prefix));
     options
 }
 
 /// For reading one row, which is kept by itself or not at all. Made once: every request reads.
-pub(crate) fn row() -> &'static ReadOptions {
-    static ROW: LazyLock<ReadOptions> = LazyLock::new(once);
+pub(crate) fn point_read_options() -> &'static ReadOptions {
+    static ROW: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
     &ROW
 }
 
-fn table(family: &str, blocks: &Cache) -> BlockBasedOptions {
+fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(blocks);
+    table.set_block_cache(block_cache);
     table.set_format_version(TABLE_FORMAT);
     // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
     table.set_index_block_restart_interval(16);
@@ -126,7 +127,7 @@ fn table(family: &str, blocks: &Cache) -> BlockBasedOptions {
 /// Opens the database at `path`, creating it when there is none.
 pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, true)?;
-    let mut options = options();
+    let mut options = db_options();
     // Table files go past the page cache: what a node writes is rarely read again soon, what it merges is deleted next, and new pages
     // cost more than the disk.
     if has_direct_io(path) {
@@ -140,13 +141,16 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // See `stop_compacting`.
-    descriptors_with(&BLOCKS, !SIMULATED && !path.join(DAMAGED_FILE).exists())
-        .and_then(|families| DB::open_cf_descriptors(&options, path, families))
-        .map_err(|error| open_error(path, error))
+    family_descriptors_with(
+        &SHARED_BLOCK_CACHE,
+        !IS_SIMULATED && !path.join(DAMAGED_FILE).exists(),
+    )
+    .and_then(|families| DB::open_cf_descriptors(&options, path, families))
+    .map_err(|error| open_error(path, error))
 }
 
 /// Disabled for a damaged database: a compaction that reads the damage would make every later write fail.
-pub(crate) fn set_compacting(db: &DB, enabled: bool) -> io::Result<()> {
+pub(crate) fn set_auto_compaction(db: &DB, enabled: bool) -> io::Result<()> {
     let disabled = if enabled { "false" } else { "true" };
     FAMILIES.iter().try_for_each(|name| {
         db.set_options_cf(cf(db, name)?, &[("disable_auto_compactions", disabled)])
@@ -156,44 +160,46 @@ pub(crate) fn set_compacting(db: &DB, enabled: bool) -> io::Result<()> {
 
 /// Whether files beside `path` can be written past the page cache. Not every file system can; the answer is only about speed.
 fn has_direct_io(path: &Path) -> bool {
-    let beside = path.parent().unwrap_or(path);
+    let parent = path.parent().unwrap_or(path);
     let flags = OFlags::TMPFILE | OFlags::DIRECT | OFlags::WRONLY | OFlags::CLOEXEC;
-    rustix::fs::open(beside, flags, Mode::RUSR | Mode::WUSR).is_ok()
+    rustix::fs::open(parent, flags, Mode::RUSR | Mode::WUSR).is_ok()
 }
 
 /// Opens an existing database without changing a byte of it.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, false)?;
     // A cache that ends with it. Every snapshot is opened once, and would leave blocks in the other one that nobody can ask for again.
-    let blocks = Cache::new_lru_cache(BLOCK_CACHE);
-    descriptors(&blocks)
-        .and_then(|families| DB::open_cf_descriptors_read_only(&options(), path, families, false))
+    let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+    family_descriptors(&block_cache)
+        .and_then(|families| {
+            DB::open_cf_descriptors_read_only(&db_options(), path, families, false)
+        })
         .map_err(|error| open_error(path, error))
 }
 
 /// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `meter` is told the
 /// size of each row.
-pub(crate) fn read_every_block(path: &Path, meter: Meter<'_>) -> io::Result<DB> {
+pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::Result<DB> {
     manifest::check(path, false).map_err(io::Error::other)?;
-    let mut options = options();
+    let mut options = db_options();
     options.set_use_direct_reads(has_direct_io(path));
     options.enable_statistics();
-    let blocks = Cache::new_lru_cache(BLOCK_CACHE);
-    let db = descriptors(&blocks)
+    let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+    let db = family_descriptors(&block_cache)
         .and_then(|families| DB::open_cf_descriptors_read_only(&options, path, families, false))
         .map_err(|error| io::Error::other(open_error(path, error)))?;
     for name in FAMILIES {
-        let mut read = once();
-        read.set_readahead_size(256 << 10);
+        let mut read_options = uncached_read_options();
+        read_options.set_readahead_size(256 << 10);
         #[expect(
             deprecated,
             reason = "blocks under a range deletion are skipped otherwise"
         )]
-        read.set_ignore_range_deletions(true);
-        let mut rows = db.raw_iterator_cf_opt(cf(&db, name)?, read);
+        read_options.set_ignore_range_deletions(true);
+        let mut rows = db.raw_iterator_cf_opt(cf(&db, name)?, read_options);
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {
-            meter(key.len() + value.len())?;
+            throttle(key.len() + value.len())?;
             rows.next();
         }
         rows.status().map_err(io::Error::other)?;
@@ -203,8 +209,8 @@ pub(crate) fn read_every_block(path: &Path, meter: Meter<'_>) -> io::Result<DB> 
     let mut lines = statistics.lines();
     let count = lines.find_map(|line| line.strip_prefix("rocksdb.block.checksum.mismatch.count "));
     if count.is_some_and(|count| count != "COUNT : 0") {
-        let why = format!("a table file in {} has a damaged filter", path.display());
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let message = format!("a table file in {} has a damaged filter", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     Ok(db)
 }
@@ -218,8 +224,8 @@ fn open_error(path: &Path, source: rocksdb::Error) -> OpenError {
         };
     }
     // A file that RocksDB knows of and does not find is no less a loss than one that does not check.
-    let is_gone = source.as_ref().contains("No such file");
-    if source.kind() == rocksdb::ErrorKind::Corruption || is_gone {
+    let is_missing = source.as_ref().contains("No such file");
+    if source.kind() == rocksdb::ErrorKind::Corruption || is_missing {
         return OpenError::Damaged {
             path: path.to_owned(),
             why: source.to_string(),
@@ -243,7 +249,7 @@ pub struct DatabaseSize {
 }
 
 /// Asks RocksDB; a number it does not give counts as 0.
-pub(crate) fn size(db: &DB) -> DatabaseSize {
+pub(crate) fn database_size(db: &DB) -> DatabaseSize {
     let sum = |property: &str| {
         let families = FAMILIES.iter();
         families
@@ -261,17 +267,21 @@ pub(crate) fn size(db: &DB) -> DatabaseSize {
 /// Makes sure that the database is this node's. A new one (no format key) is claimed by the caller.
 ///
 /// `Ok(false)`: it has no format key yet.
-pub(crate) fn check_identity(db: &DB, path: &Path, identity: &Identity) -> Result<bool, OpenError> {
-    let found = cf(db, CF_META)
+pub(crate) fn check_identity(
+    db: &DB,
+    path: &Path,
+    identity: &RaftIdentity,
+) -> Result<bool, OpenError> {
+    let format_value = cf(db, CF_META)
         .and_then(|meta| db.get_cf(meta, META_FORMAT).map_err(io::Error::other))
         .map_err(|source| OpenError::Read {
             path: path.to_owned(),
             source,
         })?;
-    let Some(found) = found else {
+    let Some(format_value) = format_value else {
         return Ok(false);
     };
-    identity.check_owns(path, &found)?;
+    identity.check_owns(path, &format_value)?;
     Ok(true)
 }
 
@@ -282,7 +292,7 @@ pub(crate) fn cf<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFamily> 
 }
 
 /// Drops the last reference to a database here and now, so that it is closed when this returns.
-pub(crate) fn drop_last(db: Arc<DB>) {
+pub(crate) fn close_when_unshared(db: Arc<DB>) {
     let mut db = db;
     for _ in 0..500 {
         match Arc::try_unwrap(db) {
@@ -303,11 +313,11 @@ mod tests {
     #[test]
     fn blocks_leave_the_cache_with_their_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut options, blocks) = (options(), Cache::new_lru_cache(BLOCK_CACHE));
+        let (mut options, block_cache) = (db_options(), Cache::new_lru_cache(BLOCK_CACHE_BYTES));
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_avoid_unnecessary_blocking_io(false);
-        let families = descriptors(&blocks).unwrap();
+        let families = family_descriptors(&block_cache).unwrap();
         let db = DB::open_cf_descriptors(&options, dir.path(), families).unwrap();
         let family = cf(&db, CF_KV).unwrap();
         for _ in 0..4 {
@@ -317,10 +327,14 @@ mod tests {
             db.flush_cf(family).unwrap();
             assert_eq!(db.iterator_cf(family, IteratorMode::Start).count(), 2);
         }
-        assert!(blocks.get_usage() >= 256 << 10);
+        assert!(block_cache.get_usage() >= 256 << 10);
         db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
         // Its threads may still be deleting the files.
         db.cancel_all_background_work(true);
-        assert!(blocks.get_usage() < 64 << 10, "{}", blocks.get_usage());
+        assert!(
+            block_cache.get_usage() < 64 << 10,
+            "{}",
+            block_cache.get_usage()
+        );
     }
 }

@@ -8,13 +8,13 @@ use std::{io, path::Path, sync::Arc};
 
 use super::{
     Stores,
-    identity::Identity,
+    identity::RaftIdentity,
     keys::STATE_DIR,
     log::LogStore,
-    state::{State, snapshot::blocking},
+    state::{RaftState, snapshot::run_blocking_io},
 };
 use crate::types::{
-    damage::{DamageKind, damage_at_open},
+    damage::{DamageKind, open_damage_reason},
     error::OpenError,
 };
 
@@ -24,7 +24,7 @@ impl Stores {
     ///
     /// # Errors
     /// Those of [`Stores::reopen`]; for a state that does not open, only if it cannot be rebuilt and there is no other member.
-    pub fn reopen_or_repair(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
+    pub fn reopen_or_repair(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         let error = match Self::reopen(dir, identity) {
             Ok(stores) => {
                 rebuild_if_damaged(&stores.state, &stores.log);
@@ -32,18 +32,19 @@ impl Stores {
             }
             Err(error) => error,
         };
-        let is_elsewhere = matches!(&error, OpenError::Damaged { path, .. } if !path.starts_with(dir.join(STATE_DIR)));
-        let Some(reason) = damage_at_open(&error).filter(|_| !is_elsewhere) else {
+        let is_outside_state = matches!(&error, OpenError::Damaged { path, .. } if !path.starts_with(dir.join(STATE_DIR)));
+        let Some(reason) = open_damage_reason(&error).filter(|_| !is_outside_state) else {
             return Err(error);
         };
-        let placeholder =
-            |dir: &Path, identity: &Identity| State::placeholder(dir, identity, &reason);
+        let placeholder = |dir: &Path, identity: &RaftIdentity| {
+            RaftState::open_placeholder(dir, identity, &reason)
+        };
         let Ok(stores) = Self::open_parts(dir, identity, LogStore::reopen, placeholder) else {
             return Err(error);
         };
         rebuild_if_damaged(&stores.state, &stores.log);
         if stores.state.is_withheld() && !stores.has_peers() {
-            stores.close_now();
+            stores.close_blocking();
             return Err(error);
         }
         Ok(stores)
@@ -52,7 +53,7 @@ impl Stores {
     /// Verifies every checksum of the state, and rebuilds a damaged one if this node can by itself. Only before Raft starts.
     pub(crate) async fn scrub_and_rebuild(&self) -> io::Result<()> {
         let (state, log) = (Arc::clone(&self.state), self.log.clone());
-        blocking(move || {
+        run_blocking_io(move || {
             let scrubbed = state.scrub(&mut |_| Ok(()));
             if state.damage().is_none() {
                 return scrubbed;
@@ -75,13 +76,16 @@ impl Stores {
     }
 }
 
-fn rebuild_if_damaged(state: &State, log: &LogStore) {
+fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
     // A diverged state may have left its rows in the snapshot.
-    let Some(damage) = state.damage().filter(|it| it.kind == DamageKind::State) else {
+    let Some(damage) = state
+        .damage()
+        .filter(|damage_found| damage_found.kind == DamageKind::State)
+    else {
         return;
     };
     let intact_log = log.scrub(&mut |_| Ok(()));
-    match intact_log.and_then(|()| state.rebuild(log.purged())) {
+    match intact_log.and_then(|()| state.rebuild(log.last_purged())) {
         Ok(()) => tracing::warn!("{damage}; rebuilt it from this node's own snapshot and log"),
         Err(error) => {
             tracing::error!(%error, "{damage}; it cannot be rebuilt from this node's own snapshot and log");

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - What is purged is covered by a snapshot on this disk (openraft checks that as well).
-//! - A member that answers and is behind does not lose the log it still needs, within [`MAX_HELD`]: otherwise one that
+//! - A member that answers and is behind does not lose the log it still needs, within [`MAX_HELD_BYTES`]: otherwise one that
 //!   has just got a snapshot would need the next one, for ever.
 //! - Nor does a consumer of the change stream, within the same bound and while the disk has room.
 //! - A failure (a full disk) costs nothing but the snapshot; it is tried again.
@@ -24,37 +24,37 @@ use crate::{
     disk::{
         log::LogStore,
         state::{
-            State, snapshot,
-            snapshot::{add, set, set_time},
+            RaftState, snapshot,
+            snapshot::{increment, set_duration_us, set_gauge},
         },
     },
-    health::vitals::{Room, Vitals},
-    net::cluster::Cluster,
+    health::vitals::{FreeSpace, RaftVitals},
+    net::cluster::ClusterHandle,
     process::{
-        SIMULATED, now_ms,
+        IS_SIMULATED, now_ms,
         runtime::{Instant, random},
     },
     types::age,
 };
 
 /// Log kept for members that are behind, bytes.
-const MAX_HELD: u64 = 1 << 30;
+const MAX_HELD_BYTES: u64 = 1 << 30;
 /// The hold of a node whose change stream has no consumer.
 pub(crate) const NO_HOLD: u64 = u64::MAX;
 /// A member that has not answered for this many election time-outs catches up by snapshot, if need be.
-const AWAY: u32 = 5;
+const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
 /// At least this long between two snapshots that the amount of log asks for.
-const SHORTEST_GAP: Duration = Duration::from_secs(5);
+const MIN_SNAPSHOT_GAP: Duration = Duration::from_secs(5);
 /// After a failure.
-const RETRY: Duration = Duration::from_secs(15);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// At most this long between two checks whether a member still needs the log before the same snapshot.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A load has ended when the memtables have grown by less than [`LITTLE`] bytes in this time.
-const QUIET: Duration = Duration::from_secs(2);
-const LITTLE: u64 = 64 << 10;
+/// A load has ended when the memtables have grown by less than [`QUIET_GROWTH_BYTES`] bytes in this time.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
+const QUIET_GROWTH_BYTES: u64 = 64 << 10;
 /// Bytes of memtables that are flushed then. Smaller files would have the rest merged again too often.
-const WORTH_FLUSHING: u64 = 4 << 20;
+const MIN_FLUSH_BYTES: u64 = 4 << 20;
 
 /// When a node takes a snapshot, and how much log it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,38 +92,41 @@ impl Default for SnapshotOptions {
 
 /// What decides.
 #[derive(Clone, Copy, Debug, Default)]
-struct Facts {
+struct CompactionInputs {
     applied: u64,
     /// Index of the newest snapshot.
-    snapshot: Option<u64>,
+    snapshot_index: Option<u64>,
     /// Index of the last purged entry; 0: none.
     purged: u64,
     /// Bytes of log behind the snapshot.
-    bytes_since: u64,
+    bytes_since_snapshot: u64,
     /// The lowest index behind which there are at most `trailing_bytes`.
-    by_bytes: u64,
+    trailing_bytes_index: u64,
     /// The first entry that a member or the change stream still needs is behind this one; `None`: nobody needs any.
-    needed: Option<u64>,
-    /// The lowest index behind which there are at most [`MAX_HELD`] bytes.
-    held: u64,
+    needed_after: Option<u64>,
+    /// The lowest index behind which there are at most [`MAX_HELD_BYTES`] bytes.
+    max_held_index: u64,
 }
 
-impl Facts {
+impl CompactionInputs {
     /// Whether a snapshot is to be taken now. `looked`: the interval is over.
-    fn due(&self, options: &SnapshotOptions, looked: bool) -> bool {
-        let since = self.applied.saturating_sub(self.snapshot.unwrap_or(0));
-        since > 0
-            && (self.bytes_since >= options.log_bytes || (looked && since >= options.threshold))
+    fn is_snapshot_due(&self, options: &SnapshotOptions, interval_elapsed: bool) -> bool {
+        let new_entries = self
+            .applied
+            .saturating_sub(self.snapshot_index.unwrap_or(0));
+        new_entries > 0
+            && (self.bytes_since_snapshot >= options.log_bytes
+                || (interval_elapsed && new_entries >= options.threshold))
     }
 
     /// The last entry to purge.
     fn purge_upto(&self, options: &SnapshotOptions) -> Option<u64> {
-        let snapshot = self.snapshot?;
+        let snapshot = self.snapshot_index?;
         let by_count = snapshot.saturating_sub(options.trailing_logs);
-        let wanted = by_count.max(self.by_bytes).min(snapshot);
-        let upto = match self.needed {
-            Some(needed) => wanted.min(needed.max(self.held)),
-            None => wanted,
+        let target = by_count.max(self.trailing_bytes_index).min(snapshot);
+        let upto = match self.needed_after {
+            Some(needed) => target.min(needed.max(self.max_held_index)),
+            None => target,
         };
         (upto > self.purged).then_some(upto)
     }
@@ -131,24 +134,24 @@ impl Facts {
 
 /// Takes snapshots and purges the log until cancelled.
 pub(crate) async fn run(
-    cluster: Cluster,
-    vitals: Arc<Vitals>,
-    state: Arc<State>,
+    cluster: ClusterHandle,
+    vitals: Arc<RaftVitals>,
+    state: Arc<RaftState>,
     log: LogStore,
     hold: Arc<AtomicU64>,
     options: SnapshotOptions,
 ) {
-    let mut task = Task {
-        look_at: Instant::now() + staggered(options.interval),
-        not_before: Instant::now(),
-        purged_for: None,
-        purge_again: Instant::now(),
-        measured: (Instant::now(), 0),
+    let mut task = CompactionTask {
+        next_threshold_check: Instant::now() + with_jitter(options.interval),
+        no_snapshot_before: Instant::now(),
+        purged_for_snapshot: None,
+        next_purge_check: Instant::now(),
+        memtable_sample: (Instant::now(), 0),
         cluster,
         vitals,
         state,
         log,
-        hold,
+        change_stream_hold: hold,
         options,
     };
     let tick = (options.interval / 2).clamp(Duration::from_millis(20), Duration::from_millis(500));
@@ -158,154 +161,163 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether little was written to memtables that had `before` bytes [`QUIET`] ago, and have `now`.
-fn is_quiet(before: u64, now: u64) -> bool {
-    now.abs_diff(before) < LITTLE
+/// Whether little was written to memtables that had `before` bytes [`QUIET_PERIOD`] ago, and have `now`.
+fn is_quiet(previous_bytes: u64, current_bytes: u64) -> bool {
+    current_bytes.abs_diff(previous_bytes) < QUIET_GROWTH_BYTES
 }
 
 /// Whether such memtables are to be flushed.
-fn has_ended(before: u64, now: u64) -> bool {
-    now >= WORTH_FLUSHING && is_quiet(before, now)
+fn should_flush(previous_bytes: u64, current_bytes: u64) -> bool {
+    current_bytes >= MIN_FLUSH_BYTES && is_quiet(previous_bytes, current_bytes)
 }
 
 /// Between once and twice `interval`.
-fn staggered(interval: Duration) -> Duration {
+fn with_jitter(interval: Duration) -> Duration {
     interval
         + interval
             .mul_f64(f64::from(u32::try_from(random() >> 32).unwrap_or(0)) / f64::from(u32::MAX))
 }
 
-struct Task {
-    cluster: Cluster,
-    vitals: Arc<Vitals>,
-    state: Arc<State>,
+struct CompactionTask {
+    cluster: ClusterHandle,
+    vitals: Arc<RaftVitals>,
+    state: Arc<RaftState>,
     log: LogStore,
     /// See [`crate::Raft::hold_changes`].
-    hold: Arc<AtomicU64>,
+    change_stream_hold: Arc<AtomicU64>,
     options: SnapshotOptions,
     /// When the threshold is looked at next.
-    look_at: Instant,
+    next_threshold_check: Instant,
     /// No snapshot before this.
-    not_before: Instant,
+    no_snapshot_before: Instant,
     /// The snapshot behind which the log was purged last, and when to look at that again.
-    purged_for: Option<u64>,
-    purge_again: Instant,
+    purged_for_snapshot: Option<u64>,
+    next_purge_check: Instant,
     /// When the memtables were last measured, and their bytes then.
-    measured: (Instant, u64),
+    memtable_sample: (Instant, u64),
 }
 
-impl Task {
+impl CompactionTask {
     async fn tick(&mut self) {
         let now = Instant::now();
-        let looked = now >= self.look_at;
-        if looked {
-            self.look_at = now + staggered(self.options.interval);
+        let interval_elapsed = now >= self.next_threshold_check;
+        if interval_elapsed {
+            self.next_threshold_check = now + with_jitter(self.options.interval);
         }
-        if now >= self.not_before
+        if now >= self.no_snapshot_before
             && self.state.may_snapshot()
-            && self.facts().due(&self.options, looked)
+            && self
+                .inputs()
+                .is_snapshot_due(&self.options, interval_elapsed)
         {
-            self.take().await;
+            self.take_snapshot().await;
         }
         self.purge().await;
-        let has_room = self.vitals.room() == Room::Plenty;
-        if let Err(error) = self.log.reclaim(has_room).await {
+        let has_free_space = self.vitals.free_space() == FreeSpace::Sufficient;
+        if let Err(error) = self.log.reclaim(has_free_space).await {
             tracing::warn!(%error, "failed to reclaim the disk space of purged log entries");
         }
         // A flush that finds the disk full stops the state; and RocksDB's threads are not simulated.
-        if has_room && !SIMULATED && self.measured.0.elapsed() >= QUIET {
+        if has_free_space && !IS_SIMULATED && self.memtable_sample.0.elapsed() >= QUIET_PERIOD {
             self.release_memory().await;
         }
     }
 
     /// Has the memtables flushed, and the log's tail dropped, if a load has ended.
     async fn release_memory(&mut self) {
-        let (state, before) = (Arc::clone(&self.state), self.measured.1);
-        let flushed = snapshot::blocking(move || {
+        let (state, previous_bytes) = (Arc::clone(&self.state), self.memtable_sample.1);
+        let flushed = snapshot::run_blocking_io(move || {
             state.observe_background_errors();
-            let memory = state.size().memory;
-            if has_ended(before, memory) {
+            let memtable_bytes = state.database_size().memory;
+            if should_flush(previous_bytes, memtable_bytes) {
                 state.begin_flush()?;
             }
-            Ok(memory)
+            Ok(memtable_bytes)
         });
-        let memory = flushed.await.unwrap_or_else(|error| {
+        let memtable_bytes = flushed.await.unwrap_or_else(|error| {
             tracing::warn!(%error, "flushing the state after a load failed");
             0
         });
-        if is_quiet(before, memory) {
+        if is_quiet(previous_bytes, memtable_bytes) {
             self.log.release_memory();
         }
-        self.measured = (Instant::now(), memory);
+        self.memtable_sample = (Instant::now(), memtable_bytes);
     }
 
-    fn facts(&self) -> Facts {
+    fn inputs(&self) -> CompactionInputs {
         let snapshot = self.state.snapshots.newest().map(|newest| newest.index());
-        Facts {
+        CompactionInputs {
             applied: self.state.applied(),
-            snapshot,
-            purged: self.log.purged().map_or(0, |id| id.index),
-            bytes_since: self.log.bytes_after(snapshot.unwrap_or(0)),
-            by_bytes: self.log.index_keeping(self.options.trailing_bytes),
-            needed: self.needed().into_iter().chain(self.consumer()).min(),
-            held: self.log.index_keeping(MAX_HELD),
+            snapshot_index: snapshot,
+            purged: self.log.last_purged().map_or(0, |id| id.index),
+            bytes_since_snapshot: self.log.bytes_after(snapshot.unwrap_or(0)),
+            trailing_bytes_index: self.log.purge_index_for_size(self.options.trailing_bytes),
+            needed_after: self
+                .slowest_member_index()
+                .into_iter()
+                .chain(self.change_consumer_index())
+                .min(),
+            max_held_index: self.log.purge_index_for_size(MAX_HELD_BYTES),
         }
     }
 
     /// How far the change stream's consumer is, if it can still continue and the disk has room for that.
-    fn consumer(&self) -> Option<u64> {
-        let purged = self.log.purged().map_or(0, |id| id.index);
-        let after = self.hold.load(Ordering::Relaxed);
-        ((purged..NO_HOLD).contains(&after) && self.vitals.room() == Room::Plenty).then_some(after)
+    fn change_consumer_index(&self) -> Option<u64> {
+        let purged = self.log.last_purged().map_or(0, |id| id.index);
+        let after = self.change_stream_hold.load(Ordering::Relaxed);
+        ((purged..NO_HOLD).contains(&after) && self.vitals.free_space() == FreeSpace::Sufficient)
+            .then_some(after)
     }
 
     /// How far the member is that is furthest behind, of those that can still be caught up by log.
-    fn needed(&self) -> Option<u64> {
-        let purged = self.log.purged().map_or(0, |id| id.index);
-        let own = self.cluster.raft_id;
-        let away = self.cluster.timing.election_max * AWAY;
+    fn slowest_member_index(&self) -> Option<u64> {
+        let purged = self.log.last_purged().map_or(0, |id| id.index);
+        let own_id = self.cluster.raft_id;
+        let unreachable_after = self.cluster.timing.election_max * UNREACHABLE_ELECTION_TIMEOUTS;
         let links = self.cluster.links.as_ref()?;
         self.cluster.metrics(|metrics| {
             let (matched, acked) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
-            let member = |(id, matched): (&u64, &Option<crate::types::LogId>)| {
-                if let Some(sending) = links.sending(*id) {
+            let needed_by_member = |(id, matched): (&u64, &Option<crate::types::LogId>)| {
+                if let Some(sending) = links.snapshots_in_flight(*id) {
                     return Some(sending);
                 }
-                let answered = acked.get(id).copied().flatten();
-                if *id == own || answered.is_none_or(|answered| age(&answered) > away) {
+                let last_ack = acked.get(id).copied().flatten();
+                if *id == own_id
+                    || last_ack.is_none_or(|last_ack| age(&last_ack) > unreachable_after)
+                {
                     return None;
                 }
                 let matched = matched.map_or(0, |id| id.index);
                 // Who is further behind needs a snapshot anyway, and continues behind that.
                 (matched >= purged).then_some(matched)
             };
-            matched.iter().filter_map(member).min()
+            matched.iter().filter_map(needed_by_member).min()
         })
     }
 
-    async fn take(&mut self) {
+    async fn take_snapshot(&mut self) {
         let (started, counters) = (Instant::now(), &self.state.counters);
-        self.not_before = started + SHORTEST_GAP;
+        self.no_snapshot_before = started + MIN_SNAPSHOT_GAP;
         let state = Arc::clone(&self.state);
-        match snapshot::blocking(move || snapshot::build(&state)).await {
+        match snapshot::run_blocking_io(move || snapshot::build(&state)).await {
             Ok(built) => {
-                add(&counters.built, 1);
-                set(&counters.last_built_ms, now_ms());
-                set(&counters.last_bytes, built.bytes());
-                set_time(&counters.last_build_us, started.elapsed());
+                increment(&counters.built, 1);
+                set_gauge(&counters.last_built_ms, now_ms());
+                set_gauge(&counters.last_bytes, built.size_bytes());
+                set_duration_us(&counters.last_build_us, started.elapsed());
                 tracing::info!(
                     index = built.index(),
-                    bytes = built.bytes(),
+                    bytes = built.size_bytes(),
                     took = ?started.elapsed(),
                     "took a snapshot"
                 );
                 // An error means that Raft has stopped, which its owner learns elsewhere.
-                drop(self.cluster.core.trigger().snapshot().await);
+                drop(self.cluster.raft_core.trigger().snapshot().await);
             }
             Err(error) => {
-                add(&counters.build_failures, 1);
-                self.not_before = started + RETRY;
-                self.look_at = self.look_at.min(self.not_before);
+                increment(&counters.build_failures, 1);
+                self.no_snapshot_before = started + SNAPSHOT_RETRY_DELAY;
+                self.next_threshold_check = self.next_threshold_check.min(self.no_snapshot_before);
                 tracing::warn!(%error, "taking a snapshot failed; the log grows until a snapshot succeeds");
             }
         }
@@ -313,20 +325,20 @@ impl Task {
 
     async fn purge(&mut self) {
         // A log that was never purged may be the last intact copy.
-        if self.state.damage().is_some() && self.log.purged().is_none() {
+        if self.state.damage().is_some() && self.log.last_purged().is_none() {
             return;
         }
-        let (facts, now) = (self.facts(), Instant::now());
-        if self.purged_for == facts.snapshot && now < self.purge_again {
+        let (inputs, now) = (self.inputs(), Instant::now());
+        if self.purged_for_snapshot == inputs.snapshot_index && now < self.next_purge_check {
             return;
         }
-        let Some(upto) = facts.purge_upto(&self.options) else {
+        let Some(upto) = inputs.purge_upto(&self.options) else {
             return;
         };
-        self.purged_for = facts.snapshot;
-        self.purge_again = now + self.options.interval.min(LONGEST_PAUSE);
+        self.purged_for_snapshot = inputs.snapshot_index;
+        self.next_purge_check = now + self.options.interval.min(MAX_PURGE_INTERVAL);
         // An error means that Raft has stopped, which its owner learns elsewhere.
-        drop(self.cluster.core.trigger().purge_log(upto).await);
+        drop(self.cluster.raft_core.trigger().purge_log(upto).await);
     }
 }
 
@@ -344,13 +356,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_due_by_entries_when_looked_at_and_by_bytes_always() {
-        let facts = |applied, snapshot, bytes_since| Facts {
+        let facts = |applied, snapshot, bytes_since| CompactionInputs {
             applied,
-            snapshot,
-            bytes_since,
-            ..Facts::default()
+            snapshot_index: snapshot,
+            bytes_since_snapshot: bytes_since,
+            ..CompactionInputs::default()
         };
-        for (facts, looked, want) in [
+        for (facts, interval_elapsed, want) in [
             (facts(99, None, 0), true, false),
             (facts(100, None, 0), true, true),
             (facts(100, None, 0), false, false),
@@ -361,36 +373,40 @@ mod tests {
             (facts(100, Some(100), 5000), true, false),
             (facts(90, Some(100), 0), true, false),
         ] {
-            assert_eq!(facts.due(&OPTIONS, looked), want, "{facts:?} {looked}");
+            assert_eq!(
+                facts.is_snapshot_due(&OPTIONS, interval_elapsed),
+                want,
+                "{facts:?} {interval_elapsed}"
+            );
         }
     }
 
     #[test]
     fn what_is_kept_is_what_somebody_may_need() {
-        let some = Facts {
+        let some = CompactionInputs {
             applied: 1000,
-            snapshot: Some(900),
+            snapshot_index: Some(900),
             purged: 100,
-            ..Facts::default()
+            ..CompactionInputs::default()
         };
         for (facts, want) in [
             (some, Some(850)),
             (
-                Facts {
-                    snapshot: None,
+                CompactionInputs {
+                    snapshot_index: None,
                     ..some
                 },
                 None,
             ),
             (
-                Facts {
-                    snapshot: Some(120),
+                CompactionInputs {
+                    snapshot_index: Some(120),
                     ..some
                 },
                 None,
             ),
             (
-                Facts {
+                CompactionInputs {
                     purged: 850,
                     ..some
                 },
@@ -398,54 +414,54 @@ mod tests {
             ),
             // Large entries: fewer of them are kept, but never one that no snapshot covers is lost.
             (
-                Facts {
-                    by_bytes: 880,
+                CompactionInputs {
+                    trailing_bytes_index: 880,
                     ..some
                 },
                 Some(880),
             ),
             (
-                Facts {
-                    by_bytes: 950,
+                CompactionInputs {
+                    trailing_bytes_index: 950,
                     ..some
                 },
                 Some(900),
             ),
             // A member is behind.
             (
-                Facts {
-                    needed: Some(300),
+                CompactionInputs {
+                    needed_after: Some(300),
                     ..some
                 },
                 Some(300),
             ),
             (
-                Facts {
-                    needed: Some(100),
+                CompactionInputs {
+                    needed_after: Some(100),
                     ..some
                 },
                 None,
             ),
             (
-                Facts {
-                    needed: Some(950),
+                CompactionInputs {
+                    needed_after: Some(950),
                     ..some
                 },
                 Some(850),
             ),
             // It is too far behind.
             (
-                Facts {
-                    needed: Some(300),
-                    held: 500,
+                CompactionInputs {
+                    needed_after: Some(300),
+                    max_held_index: 500,
                     ..some
                 },
                 Some(500),
             ),
             (
-                Facts {
-                    needed: Some(300),
-                    held: 870,
+                CompactionInputs {
+                    needed_after: Some(300),
+                    max_held_index: 870,
                     ..some
                 },
                 Some(850),
@@ -458,7 +474,7 @@ mod tests {
     #[test]
     fn nodes_do_not_all_look_at_once() {
         let interval = Duration::from_secs(120);
-        let waits: Vec<_> = (0..20).map(|_| staggered(interval)).collect();
+        let waits: Vec<_> = (0..20).map(|_| with_jitter(interval)).collect();
         assert!(
             waits
                 .iter()
@@ -476,7 +492,7 @@ mod tests {
             (4 << 20, 9 << 20, false),
             (30 << 20, 9 << 20, false),
         ] {
-            assert_eq!(has_ended(before, now), want, "{before} {now}");
+            assert_eq!(should_flush(before, now), want, "{before} {now}");
         }
     }
 }

@@ -6,24 +6,28 @@ pub(crate) mod watchdog;
 
 use std::time::Duration;
 
-use self::vitals::{Health, Room};
-use crate::net::{Call, HealthReply, Reply, cluster::Cluster};
+use self::vitals::{FreeSpace, ReportedHealth};
+use crate::net::{HealthReply, PeerCall, PeerReply, cluster::ClusterHandle};
 
 /// How fit member `id` says it is; `None`: it does not say.
-pub(crate) async fn health_of(cluster: &Cluster, id: u64, limit: Duration) -> Option<Health> {
+pub(crate) async fn fetch_health(
+    cluster: &ClusterHandle,
+    id: u64,
+    timeout: Duration,
+) -> Option<ReportedHealth> {
     let link = cluster.links.as_ref()?.control(id);
-    match link.call(Call::Health(true), limit).await {
-        Ok(Reply::Health(health)) => Some(health.into()),
+    match link.call(PeerCall::Health(true), timeout).await {
+        Ok(PeerReply::Health(health)) => Some(health.into()),
         Ok(_) | Err(_) => None,
     }
 }
 
-impl From<Health> for HealthReply {
-    fn from(health: Health) -> Self {
+impl From<ReportedHealth> for HealthReply {
+    fn from(health: ReportedHealth) -> Self {
         Self {
-            room: health.room.number(),
-            sync_us: health.sync_us.unwrap_or(0),
-            running_us: health.running_us,
+            room: health.free_space.to_u32(),
+            sync_us: health.median_sync_us.unwrap_or(0),
+            running_us: health.in_flight_sync_us,
             // All that keeps a leader of version 0.1.0 from transferring leadership to this node.
             stopping: health.stopping || health.damaged,
             min_level: health.min_level,
@@ -34,12 +38,12 @@ impl From<Health> for HealthReply {
     }
 }
 
-impl From<HealthReply> for Health {
+impl From<HealthReply> for ReportedHealth {
     fn from(reply: HealthReply) -> Self {
         Self {
-            room: Room::of(reply.room),
-            sync_us: Some(reply.sync_us).filter(|time| *time != 0),
-            running_us: reply.running_us,
+            free_space: FreeSpace::from_u32(reply.room),
+            median_sync_us: Some(reply.sync_us).filter(|time| *time != 0),
+            in_flight_sync_us: reply.running_us,
             stopping: reply.stopping && !reply.damaged,
             min_level: reply.min_level,
             max_level: reply.max_level,

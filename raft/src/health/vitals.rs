@@ -12,44 +12,44 @@ use std::{
     time::Duration,
 };
 
-use crate::disk::{level::FEATURE_LEVELS, log::times::micros};
+use crate::disk::{level::FEATURE_LEVELS, log::sync_times::micros};
 
 /// Entries, and their bytes, that may be in the log and not applied before proposals are refused.
-pub(crate) const MAX_BACKLOG: u64 = 200_000;
+pub(crate) const MAX_BACKLOG_ENTRIES: u64 = 200_000;
 /// Free room counts as enough again only this much above the limit it fell below: a quarter.
-const SPARE: u64 = 4;
+const HYSTERESIS_DIVISOR: u64 = 4;
 /// A disk on which one sync has been running this long hangs, however quick the others were.
-const HANGING: Duration = Duration::from_secs(1);
+const HUNG_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 /// A better node syncs in less than this part of the time.
-const BETTER: u64 = 4;
+const SUCCESSOR_SPEEDUP_FACTOR: u64 = 4;
 /// Entries by which a node that is to lead may lag.
-const MAX_LAG: u64 = 1000;
+const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
 
 /// Room on the data directory's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Room {
+pub(crate) enum FreeSpace {
     /// Enough.
     #[default]
-    Plenty,
+    Sufficient,
     /// Below the reserve: the node does not lead if it can help it, and takes no proposals.
     Low,
     /// Below half of the reserve: it takes no entries from a leader either, and does not stand for election.
     Critical,
 }
 
-impl Room {
-    pub(crate) fn number(self) -> u32 {
+impl FreeSpace {
+    pub(crate) fn to_u32(self) -> u32 {
         match self {
-            Self::Plenty => 0,
+            Self::Sufficient => 0,
             Self::Low => 1,
             Self::Critical => 2,
         }
     }
 
     /// An unknown number, of a newer version, is no recommendation.
-    pub(crate) fn of(number: u32) -> Self {
+    pub(crate) fn from_u32(number: u32) -> Self {
         match number {
-            0 => Self::Plenty,
+            0 => Self::Sufficient,
             1 => Self::Low,
             _ => Self::Critical,
         }
@@ -57,17 +57,21 @@ impl Room {
 }
 
 /// What `free` bytes mean after `before`, with `reserve` bytes to keep free.
-pub(crate) fn room(before: Room, free: u64, reserve: u64) -> Room {
-    let below = |limit: u64, was_below: bool| {
-        let spare = if was_below { limit / SPARE } else { 0 };
-        free < limit.saturating_add(spare)
+pub(crate) fn classify_free_space(previous: FreeSpace, free: u64, reserve: u64) -> FreeSpace {
+    let is_below = |limit: u64, was_below: bool| {
+        let margin = if was_below {
+            limit / HYSTERESIS_DIVISOR
+        } else {
+            0
+        };
+        free < limit.saturating_add(margin)
     };
-    if below(reserve / 2, before == Room::Critical) {
-        Room::Critical
-    } else if below(reserve, before >= Room::Low) {
-        Room::Low
+    if is_below(reserve / 2, previous == FreeSpace::Critical) {
+        FreeSpace::Critical
+    } else if is_below(reserve, previous >= FreeSpace::Low) {
+        FreeSpace::Low
     } else {
-        Room::Plenty
+        FreeSpace::Sufficient
     }
 }
 
@@ -79,56 +83,57 @@ pub(crate) fn default_reserve(size: u64) -> u64 {
 
 /// Why a proposal is refused before it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum Backpressure {
     /// Too many entries wait to be applied.
     Backlog,
     /// The disk has no room.
-    Room,
+    DiskFull,
 }
 
 /// Shared by those who watch and those who act on it.
 #[derive(Debug, Default)]
-pub(crate) struct Vitals {
-    room: AtomicU8,
-    backlog: AtomicU8,
+pub(crate) struct RaftVitals {
+    free_space: AtomicU8,
+    is_backlogged: AtomicU8,
     /// Median time of a sync over the last seconds, microseconds; 0: not known.
-    sync_us: AtomicU64,
+    median_sync_us: AtomicU64,
     /// Age of the sync that runs, microseconds; 0: none does.
-    running_us: AtomicU64,
+    in_flight_sync_us: AtomicU64,
     stopping: AtomicBool,
     damaged: AtomicBool,
     recorded_level: AtomicU32,
 }
 
-impl Vitals {
+impl RaftVitals {
     /// `None`: go on.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        if self.room() != Room::Plenty {
-            return Some(Refusal::Room);
+    pub(crate) fn backpressure(&self) -> Option<Backpressure> {
+        if self.free_space() != FreeSpace::Sufficient {
+            return Some(Backpressure::DiskFull);
         }
-        (self.backlog.load(Ordering::Relaxed) != 0).then_some(Refusal::Backlog)
+        (self.is_backlogged.load(Ordering::Relaxed) != 0).then_some(Backpressure::Backlog)
     }
 
-    pub(crate) fn room(&self) -> Room {
-        Room::of(self.room.load(Ordering::Relaxed).into())
+    pub(crate) fn free_space(&self) -> FreeSpace {
+        FreeSpace::from_u32(self.free_space.load(Ordering::Relaxed).into())
     }
 
-    pub(crate) fn set_room(&self, room: Room) {
-        let number = u8::try_from(room.number()).unwrap_or(u8::MAX);
-        self.room.store(number, Ordering::Relaxed);
+    pub(crate) fn set_free_space(&self, free_space: FreeSpace) {
+        let number = u8::try_from(free_space.to_u32()).unwrap_or(u8::MAX);
+        self.free_space.store(number, Ordering::Relaxed);
     }
 
     pub(crate) fn set_backlog(&self, entries: u64) {
-        let full = u8::from(entries > MAX_BACKLOG);
-        self.backlog.store(full, Ordering::Relaxed);
+        let full = u8::from(entries > MAX_BACKLOG_ENTRIES);
+        self.is_backlogged.store(full, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_running_us(&self, age: u64) {
-        self.running_us.store(age, Ordering::Relaxed);
+    pub(crate) fn set_in_flight_sync_us(&self, age: u64) {
+        self.in_flight_sync_us.store(age, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_sync_us(&self, time: Option<u64>) {
-        self.sync_us.store(time.unwrap_or(0), Ordering::Relaxed);
+    pub(crate) fn set_median_sync_us(&self, time: Option<u64>) {
+        self.median_sync_us
+            .store(time.unwrap_or(0), Ordering::Relaxed);
     }
 
     pub(crate) fn set_stopping(&self) {
@@ -143,11 +148,12 @@ impl Vitals {
         self.recorded_level.store(level, Ordering::Relaxed);
     }
 
-    pub(crate) fn health(&self) -> Health {
-        Health {
-            room: self.room(),
-            sync_us: Some(self.sync_us.load(Ordering::Relaxed)).filter(|time| *time != 0),
-            running_us: self.running_us.load(Ordering::Relaxed),
+    pub(crate) fn health(&self) -> ReportedHealth {
+        ReportedHealth {
+            free_space: self.free_space(),
+            median_sync_us: Some(self.median_sync_us.load(Ordering::Relaxed))
+                .filter(|time| *time != 0),
+            in_flight_sync_us: self.in_flight_sync_us.load(Ordering::Relaxed),
             stopping: self.stopping.load(Ordering::Relaxed),
             damaged: self.damaged.load(Ordering::Relaxed),
             min_level: *FEATURE_LEVELS.start(),
@@ -159,12 +165,12 @@ impl Vitals {
 
 /// How fit a node says it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Health {
-    pub(crate) room: Room,
+pub(crate) struct ReportedHealth {
+    pub(crate) free_space: FreeSpace,
     /// Median time of its log's syncs, microseconds.
-    pub(crate) sync_us: Option<u64>,
+    pub(crate) median_sync_us: Option<u64>,
     /// Age of the sync that runs, microseconds; 0: none does.
-    pub(crate) running_us: u64,
+    pub(crate) in_flight_sync_us: u64,
     /// It is about to shut down, and must not become the leader.
     pub(crate) stopping: bool,
     /// It has found damage in its data, and should not lead until that is repaired.
@@ -175,28 +181,28 @@ pub(crate) struct Health {
     pub(crate) recorded_level: u32,
 }
 
-impl Health {
+impl ReportedHealth {
     /// Whether it may start an election. On a full disk a new leader's first entry would not fit.
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.stopping && self.room != Room::Critical
+        !self.stopping && self.free_space != FreeSpace::Critical
     }
 
     /// Whether its disk hangs.
-    pub(crate) fn hangs(&self) -> bool {
-        self.running_us >= micros(HANGING)
+    pub(crate) fn is_disk_hung(&self) -> bool {
+        self.in_flight_sync_us >= micros(HUNG_SYNC_THRESHOLD)
     }
 
     /// What the next sync may take, microseconds; `None`: nobody knows.
-    fn next_sync_us(&self) -> Option<u64> {
-        self.sync_us
-            .max(Some(self.running_us).filter(|age| *age != 0))
+    fn expected_sync_us(&self) -> Option<u64> {
+        self.median_sync_us
+            .max(Some(self.in_flight_sync_us).filter(|age| *age != 0))
     }
 }
 
 /// Why a leader would rather not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unfit {
-    /// See [`Health::damaged`].
+pub(crate) enum UnfitToLead {
+    /// See [`ReportedHealth::damaged`].
     Damaged,
     /// See [`Room`].
     NoRoom,
@@ -207,58 +213,67 @@ pub(crate) enum Unfit {
 }
 
 /// Whether a leader in this state should look for another one.
-pub(crate) fn unfit(own: Health, heartbeat: Duration) -> Option<Unfit> {
+pub(crate) fn unfit_reason(own: ReportedHealth, heartbeat: Duration) -> Option<UnfitToLead> {
     if own.damaged {
-        return Some(Unfit::Damaged);
+        return Some(UnfitToLead::Damaged);
     }
-    if own.room != Room::Plenty {
-        return Some(Unfit::NoRoom);
+    if own.free_space != FreeSpace::Sufficient {
+        return Some(UnfitToLead::NoRoom);
     }
-    if own.hangs() {
-        return Some(Unfit::Hangs);
+    if own.is_disk_hung() {
+        return Some(UnfitToLead::Hangs);
     }
-    own.sync_us
+    own.median_sync_us
         .is_some_and(|time| time > micros(heartbeat))
-        .then_some(Unfit::Slow)
+        .then_some(UnfitToLead::Slow)
 }
 
 /// Another voter, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
+pub(crate) struct SuccessorCandidate {
     pub(crate) id: u64,
     /// Entries of the leader's log that are not known to be on it.
     pub(crate) lag: u64,
     /// `None`: it does not say; an older version does not.
-    pub(crate) health: Option<Health>,
+    pub(crate) health: Option<ReportedHealth>,
 }
 
 /// Who should lead instead of a node that is `why` unfit. `candidates` have answered the leader lately.
-pub(crate) fn successor(why: Unfit, own: Health, candidates: &[Candidate]) -> Option<u64> {
-    let fits = |candidate: &&Candidate| match (why, candidate.health) {
+pub(crate) fn choose_successor(
+    reason: UnfitToLead,
+    own: ReportedHealth,
+    candidates: &[SuccessorCandidate],
+) -> Option<u64> {
+    let is_eligible = |candidate: &&SuccessorCandidate| match (reason, candidate.health) {
         (_, Some(health)) if health.stopping || health.damaged => false,
-        (Unfit::Damaged, health) => {
-            candidate.lag <= MAX_LAG && health.is_some_and(|health| health.room == Room::Plenty)
+        (UnfitToLead::Damaged, health) => {
+            candidate.lag <= MAX_SUCCESSOR_LAG_ENTRIES
+                && health.is_some_and(|health| health.free_space == FreeSpace::Sufficient)
         }
-        (Unfit::NoRoom, health) => health.is_none_or(|health| health.room == Room::Plenty),
-        (Unfit::Hangs | Unfit::Slow, None) => false,
-        (Unfit::Hangs | Unfit::Slow, Some(health)) => {
-            let own = own.next_sync_us().unwrap_or(0);
-            let quick = |time: u64| time.saturating_mul(BETTER) <= own;
+        (UnfitToLead::NoRoom, health) => {
+            health.is_none_or(|health| health.free_space == FreeSpace::Sufficient)
+        }
+        (UnfitToLead::Hangs | UnfitToLead::Slow, None) => false,
+        (UnfitToLead::Hangs | UnfitToLead::Slow, Some(health)) => {
+            let own = own.expected_sync_us().unwrap_or(0);
+            let is_fast_enough = |time: u64| time.saturating_mul(SUCCESSOR_SPEEDUP_FACTOR) <= own;
             // One that has had little to sync is better than one that cannot.
-            let unknown = why == Unfit::Hangs;
-            health.room == Room::Plenty
-                && candidate.lag <= MAX_LAG
-                && health.next_sync_us().map_or(unknown, quick)
+            let accept_unknown = reason == UnfitToLead::Hangs;
+            health.free_space == FreeSpace::Sufficient
+                && candidate.lag <= MAX_SUCCESSOR_LAG_ENTRIES
+                && health
+                    .expected_sync_us()
+                    .map_or(accept_unknown, is_fast_enough)
         }
     };
-    let rank = |candidate: &&Candidate| {
-        let known = candidate.health.is_some();
-        let sync = candidate.health.and_then(|health| health.sync_us);
+    let rank = |candidate: &&SuccessorCandidate| {
+        let has_health = candidate.health.is_some();
+        let sync = candidate.health.and_then(|health| health.median_sync_us);
         // A damaged leader may be unable to bring its successor up to date.
-        let sync = sync.filter(|_| why != Unfit::Damaged);
+        let sync = sync.filter(|_| reason != UnfitToLead::Damaged);
         (
-            !known,
-            candidate.lag > MAX_LAG,
+            !has_health,
+            candidate.lag > MAX_SUCCESSOR_LAG_ENTRIES,
             sync.unwrap_or(0),
             candidate.lag,
             candidate.id,
@@ -266,7 +281,7 @@ pub(crate) fn successor(why: Unfit, own: Health, candidates: &[Candidate]) -> Op
     };
     candidates
         .iter()
-        .filter(fits)
+        .filter(is_eligible)
         .min_by_key(rank)
         .map(|candidate| candidate.id)
 }
@@ -277,26 +292,34 @@ mod tests {
 
     #[test]
     fn room_ends_below_the_reserve_and_comes_back_a_quarter_above() {
-        use Room::{Critical, Low, Plenty};
+        use FreeSpace::{Critical, Low, Sufficient};
         for (before, free, want) in [
-            (Plenty, 1000, Plenty),
-            (Plenty, 100, Plenty),
-            (Plenty, 99, Low),
+            (Sufficient, 1000, Sufficient),
+            (Sufficient, 100, Sufficient),
+            (Sufficient, 99, Low),
             (Low, 100, Low),
             (Low, 124, Low),
-            (Low, 125, Plenty),
+            (Low, 125, Sufficient),
             (Low, 50, Low),
             (Low, 49, Critical),
-            (Plenty, 0, Critical),
+            (Sufficient, 0, Critical),
             (Critical, 50, Critical),
             (Critical, 61, Critical),
             (Critical, 62, Low),
             (Critical, 124, Low),
-            (Critical, 125, Plenty),
+            (Critical, 125, Sufficient),
         ] {
-            assert_eq!(room(before, free, 100), want, "{before:?} {free}");
+            assert_eq!(
+                classify_free_space(before, free, 100),
+                want,
+                "{before:?} {free}"
+            );
         }
-        assert_eq!(room(Plenty, 0, 0), Plenty, "a reserve of nothing");
+        assert_eq!(
+            classify_free_space(Sufficient, 0, 0),
+            Sufficient,
+            "a reserve of nothing"
+        );
     }
 
     #[test]
@@ -312,182 +335,182 @@ mod tests {
 
     #[test]
     fn proposals_are_refused_by_room_and_by_backlog() {
-        let vitals = Vitals::default();
-        assert_eq!(vitals.refusal(), None);
-        vitals.set_backlog(MAX_BACKLOG);
-        assert_eq!(vitals.refusal(), None);
-        vitals.set_backlog(MAX_BACKLOG + 1);
-        assert_eq!(vitals.refusal(), Some(Refusal::Backlog));
-        vitals.set_room(Room::Low);
-        assert_eq!(vitals.refusal(), Some(Refusal::Room));
-        vitals.set_room(Room::Plenty);
+        let vitals = RaftVitals::default();
+        assert_eq!(vitals.backpressure(), None);
+        vitals.set_backlog(MAX_BACKLOG_ENTRIES);
+        assert_eq!(vitals.backpressure(), None);
+        vitals.set_backlog(MAX_BACKLOG_ENTRIES + 1);
+        assert_eq!(vitals.backpressure(), Some(Backpressure::Backlog));
+        vitals.set_free_space(FreeSpace::Low);
+        assert_eq!(vitals.backpressure(), Some(Backpressure::DiskFull));
+        vitals.set_free_space(FreeSpace::Sufficient);
         vitals.set_backlog(0);
-        assert_eq!(vitals.refusal(), None);
+        assert_eq!(vitals.backpressure(), None);
     }
 
-    fn health(room: Room, sync_us: u64) -> Health {
-        Health {
-            room,
-            sync_us: Some(sync_us).filter(|time| *time != 0),
-            ..Health::default()
+    fn health(room: FreeSpace, sync_us: u64) -> ReportedHealth {
+        ReportedHealth {
+            free_space: room,
+            median_sync_us: Some(sync_us).filter(|time| *time != 0),
+            ..ReportedHealth::default()
         }
     }
 
     #[test]
     fn a_stopping_node_is_no_successor() {
-        for why in [Unfit::NoRoom, Unfit::Hangs, Unfit::Slow] {
+        for reason in [UnfitToLead::NoRoom, UnfitToLead::Hangs, UnfitToLead::Slow] {
             for (stopping, want) in [(false, Some(2)), (true, None)] {
-                let own = health(Room::Low, 1_000_000);
-                let health = Some(Health {
+                let own = health(FreeSpace::Low, 1_000_000);
+                let health = Some(ReportedHealth {
                     stopping,
-                    ..health(Room::Plenty, 100)
+                    ..health(FreeSpace::Sufficient, 100)
                 });
-                let only = Candidate {
+                let only = SuccessorCandidate {
                     id: 2,
                     lag: 0,
                     health,
                 };
-                assert_eq!(successor(why, own, &[only]), want, "{why:?}");
+                assert_eq!(choose_successor(reason, own, &[only]), want, "{reason:?}");
             }
         }
     }
 
-    fn syncing(sync_us: u64, running_us: u64) -> Health {
-        Health {
-            running_us,
-            ..health(Room::Plenty, sync_us)
+    fn syncing(sync_us: u64, running_us: u64) -> ReportedHealth {
+        ReportedHealth {
+            in_flight_sync_us: running_us,
+            ..health(FreeSpace::Sufficient, sync_us)
         }
     }
 
     #[test]
     fn who_is_unfit() {
-        use Room::{Critical, Low, Plenty};
+        use FreeSpace::{Critical, Low, Sufficient};
         let beat = Duration::from_millis(100);
         for (own, want) in [
-            (health(Plenty, 0), None),
-            (health(Plenty, 100_000), None),
-            (health(Plenty, 131_072), Some(Unfit::Slow)),
-            (health(Low, 10), Some(Unfit::NoRoom)),
-            (health(Critical, 131_072), Some(Unfit::NoRoom)),
+            (health(Sufficient, 0), None),
+            (health(Sufficient, 100_000), None),
+            (health(Sufficient, 131_072), Some(UnfitToLead::Slow)),
+            (health(Low, 10), Some(UnfitToLead::NoRoom)),
+            (health(Critical, 131_072), Some(UnfitToLead::NoRoom)),
             // However quick the others were.
             (syncing(10, 999_999), None),
-            (syncing(10, 1_000_000), Some(Unfit::Hangs)),
+            (syncing(10, 1_000_000), Some(UnfitToLead::Hangs)),
         ] {
-            assert_eq!(unfit(own, beat), want, "{own:?}");
+            assert_eq!(unfit_reason(own, beat), want, "{own:?}");
         }
     }
 
     #[test]
     fn who_takes_over() {
-        use Room::{Critical, Low, Plenty};
-        let candidate = |id, lag, health| Candidate { id, lag, health };
-        let slow = health(Plenty, 1 << 18);
-        let quick = Some(health(Plenty, 1 << 10));
+        use FreeSpace::{Critical, Low, Sufficient};
+        let candidate = |id, lag, health| SuccessorCandidate { id, lag, health };
+        let slow = health(Sufficient, 1 << 18);
+        let quick = Some(health(Sufficient, 1 << 10));
         let full = health(Low, 1 << 10);
-        for (case, why, own, candidates, want) in [
-            ("nobody", Unfit::Slow, slow, vec![], None),
+        for (case, reason, own, candidates, want) in [
+            ("nobody", UnfitToLead::Slow, slow, vec![], None),
             (
                 "the quick one",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
                 vec![candidate(2, 0, Some(slow)), candidate(3, 5, quick)],
                 Some(3),
             ),
             (
                 "all are slow: it stays",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
                 vec![
                     candidate(2, 0, Some(slow)),
-                    candidate(3, 0, Some(health(Plenty, 1 << 17))),
+                    candidate(3, 0, Some(health(Sufficient, 1 << 17))),
                 ],
                 None,
             ),
             (
                 "four times better is better",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
-                vec![candidate(2, 0, Some(health(Plenty, 1 << 16)))],
+                vec![candidate(2, 0, Some(health(Sufficient, 1 << 16)))],
                 Some(2),
             ),
             (
                 "unknown is not better",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
                 vec![
                     candidate(2, 0, None),
-                    candidate(3, 0, Some(health(Plenty, 0))),
+                    candidate(3, 0, Some(health(Sufficient, 0))),
                 ],
                 None,
             ),
             (
                 "quick, but far behind",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
                 vec![candidate(2, 5000, quick)],
                 None,
             ),
             (
                 "quick, but full",
-                Unfit::Slow,
+                UnfitToLead::Slow,
                 slow,
                 vec![candidate(2, 0, Some(health(Low, 1 << 10)))],
                 None,
             ),
             (
                 "it hangs: one that has had nothing to sync will do",
-                Unfit::Hangs,
+                UnfitToLead::Hangs,
                 syncing(10, 1_000_000),
                 vec![
                     candidate(2, 0, None),
-                    candidate(3, 0, Some(health(Plenty, 0))),
+                    candidate(3, 0, Some(health(Sufficient, 0))),
                 ],
                 Some(3),
             ),
             (
                 "all hang, one of them a little later: it stays",
-                Unfit::Hangs,
+                UnfitToLead::Hangs,
                 syncing(10, 1_000_000),
                 vec![candidate(2, 0, Some(syncing(10, 800_000)))],
                 None,
             ),
             (
                 "room first",
-                Unfit::NoRoom,
+                UnfitToLead::NoRoom,
                 full,
                 vec![candidate(2, 0, Some(full)), candidate(3, 9, Some(slow))],
                 Some(3),
             ),
             (
                 "known before unknown",
-                Unfit::NoRoom,
+                UnfitToLead::NoRoom,
                 full,
                 vec![candidate(2, 0, None), candidate(3, 0, quick)],
                 Some(3),
             ),
             (
                 "an older version will do",
-                Unfit::NoRoom,
+                UnfitToLead::NoRoom,
                 full,
                 vec![candidate(2, 0, None)],
                 Some(2),
             ),
             (
                 "the nearest of equals",
-                Unfit::NoRoom,
+                UnfitToLead::NoRoom,
                 full,
                 vec![candidate(2, 9, quick), candidate(3, 1, quick)],
                 Some(3),
             ),
             (
                 "all are full: it stays",
-                Unfit::NoRoom,
+                UnfitToLead::NoRoom,
                 full,
                 vec![candidate(2, 0, Some(health(Critical, 1)))],
                 None,
             ),
         ] {
-            assert_eq!(successor(why, own, &candidates), want, "{case}");
+            assert_eq!(choose_successor(reason, own, &candidates), want, "{case}");
         }
     }
 }

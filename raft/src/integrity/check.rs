@@ -12,88 +12,88 @@ use std::{
 };
 
 use super::{
-    Integrity, VerifySpeed,
-    throttle::{POLL, Throttle},
+    IntegrityMonitor, VerifySpeed,
+    throttle::{CANCEL_POLL_INTERVAL, ScrubThrottle},
 };
 use crate::{
     disk::state::{DigestPoint, StateDigest},
-    net::{CheckReply, CheckVerdict, PollCheck, Reply, StartCheck},
+    net::{CheckReply, CheckVerdict, PeerReply, PollCheckCall, StartCheckCall},
     process::{lock, now_ms, runtime, runtime::spawn_blocking},
-    types::damage::{Damage, DamageKind, is_guarded},
+    types::damage::{Damage, DamageKind, is_damage_detection_enabled},
 };
 
 /// Checks at a time.
-const MAX_CHECKS: usize = 8;
+const MAX_CONCURRENT_CHECKS: usize = 8;
 /// Election timeouts without a poll after which a check is cancelled.
-const LEASE: u32 = 20;
+const CHECK_TTL_ELECTION_TIMEOUTS: u32 = 20;
 /// Election timeouts within which this node must apply the entry at which digests are computed.
-const APPLY_TIMEOUT: u32 = 30;
+const APPLY_ELECTION_TIMEOUTS: u32 = 30;
 
 /// By the request id of the command at which their digests are computed.
 #[derive(Default)]
-pub(super) struct Checks(Mutex<BTreeMap<[u8; 16], Arc<Mutex<Check>>>>);
+pub(super) struct IntegrityChecks(Mutex<BTreeMap<[u8; 16], Arc<Mutex<IntegrityCheck>>>>);
 
-struct Check {
+struct IntegrityCheck {
     /// When it is cancelled, unless it is polled before.
-    expires: Instant,
+    expires_at: Instant,
     digest: Option<StateDigest>,
     reply: CheckReply,
 }
 
-impl Integrity {
+impl IntegrityMonitor {
     /// Begins a check. The coordinator proposes the command afterwards.
-    pub(crate) fn start_check(self: &Arc<Self>, call: &StartCheck) -> Reply {
-        let Ok(round) = <[u8; 16]>::try_from(call.round.as_slice()) else {
-            return Reply::Failed("the verification ID is not 16 bytes".to_owned());
+    pub(crate) fn start_check(self: &Arc<Self>, call: &StartCheckCall) -> PeerReply {
+        let Ok(verification_id) = <[u8; 16]>::try_from(call.round.as_slice()) else {
+            return PeerReply::Failed("the verification ID is not 16 bytes".to_owned());
         };
-        if !is_guarded() {
-            return Reply::Failed("verification is disabled".to_owned());
+        if !is_damage_detection_enabled() {
+            return PeerReply::Failed("verification is disabled".to_owned());
         }
-        let check = Arc::new(Mutex::new(Check {
-            expires: Instant::now() + self.election_timeouts(LEASE),
+        let check = Arc::new(Mutex::new(IntegrityCheck {
+            expires_at: Instant::now() + self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
             digest: None,
             reply: CheckReply::default(),
         }));
         {
             let mut checks = lock(&self.checks.0);
-            checks.retain(|_, check| lock(check).expires > Instant::now());
-            if checks.len() >= MAX_CHECKS || checks.contains_key(&round) {
-                return Reply::Failed("too many verifications are running".to_owned());
+            checks.retain(|_, check| lock(check).expires_at > Instant::now());
+            if checks.len() >= MAX_CONCURRENT_CHECKS || checks.contains_key(&verification_id) {
+                return PeerReply::Failed("too many verifications are running".to_owned());
             }
-            checks.insert(round, Arc::clone(&check));
+            checks.insert(verification_id, Arc::clone(&check));
         }
-        let point = self.state.digests.register(round);
+        let point = self.state.digest_requests.register(verification_id);
         let speed = if call.throttled {
             VerifySpeed::Throttled
         } else {
             VerifySpeed::Full
         };
-        let (this, running, scrub) = (Arc::clone(self), self.tasks.tracker.token(), call.scrub);
+        let (this, task_token, scrub) = (Arc::clone(self), self.tasks.tracker.token(), call.scrub);
         spawn_blocking(move || {
-            let _running = running;
+            let _running = task_token;
             let is_cancelled =
-                || this.stop.is_cancelled() || lock(&check).expires <= Instant::now();
-            let mut throttle = Throttle::new(this.rate(speed), &is_cancelled);
-            let digest = this.digest(&point, &mut throttle);
-            drop(this.state.digests.take(&round));
+                || this.stop.is_cancelled() || lock(&check).expires_at <= Instant::now();
+            let mut throttle = ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled);
+            let digest = this.compute_digest(&point, &mut throttle);
+            drop(this.state.digest_requests.remove(&verification_id));
             this.finish_check(&check, digest, scrub.then_some(&mut throttle));
         });
-        Reply::Done(true)
+        PeerReply::Done(true)
     }
 
-    fn digest(
+    fn compute_digest(
         &self,
         point: &mpsc::Receiver<DigestPoint>,
-        throttle: &mut Throttle<'_>,
+        throttle: &mut ScrubThrottle<'_>,
     ) -> io::Result<StateDigest> {
-        let deadline = Instant::now() + self.election_timeouts(APPLY_TIMEOUT);
+        let deadline = Instant::now() + self.election_timeouts(APPLY_ELECTION_TIMEOUTS);
         let point = loop {
-            match point.recv_timeout(POLL) {
+            match point.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(point) => break point,
                 Err(mpsc::RecvTimeoutError::Timeout)
                     if Instant::now() < deadline && !self.state.is_halted() =>
                 {
-                    throttle.check()?;
+                    throttle.check_not_cancelled()?;
                 }
                 Err(_) => {
                     return Err(io::Error::other(
@@ -102,16 +102,16 @@ impl Integrity {
                 }
             }
         };
-        let mut meter = |bytes| throttle.spend(bytes).map(drop);
+        let mut meter = |bytes| throttle.consume(bytes).map(drop);
         self.state.digest(point, &mut meter)
     }
 
     /// Scrubs if there is a throttle for it, and publishes the result.
     fn finish_check(
         &self,
-        check: &Mutex<Check>,
+        check: &Mutex<IntegrityCheck>,
         digest: io::Result<StateDigest>,
-        scrub: Option<&mut Throttle<'_>>,
+        scrub: Option<&mut ScrubThrottle<'_>>,
     ) {
         let mut reply = CheckReply {
             done: true,
@@ -140,38 +140,38 @@ impl Integrity {
     }
 
     /// Reports how far a check is. With a verdict, ends it.
-    pub(crate) fn poll_check(&self, call: PollCheck) -> Reply {
-        let round = <[u8; 16]>::try_from(call.round.as_slice()).unwrap_or_default();
-        let Some(check) = lock(&self.checks.0).get(&round).cloned() else {
-            return Reply::Failed(
+    pub(crate) fn poll_check(&self, call: PollCheckCall) -> PeerReply {
+        let verification_id = <[u8; 16]>::try_from(call.round.as_slice()).unwrap_or_default();
+        let Some(check) = lock(&self.checks.0).get(&verification_id).cloned() else {
+            return PeerReply::Failed(
                 "the node has restarted, or the verification has expired".to_owned(),
             );
         };
         // The entry came within a snapshot, or was never written.
         if self.state.applied() >= call.index {
-            drop(self.state.digests.take(&round));
+            drop(self.state.digest_requests.remove(&verification_id));
         }
-        let lease = match call.verdict {
+        let ttl = match call.verdict {
             Some(_) => Duration::ZERO,
-            None => self.election_timeouts(LEASE),
+            None => self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
         };
         let (digest, reply) = {
             let mut check = lock(&check);
-            check.expires = Instant::now() + lease;
+            check.expires_at = Instant::now() + ttl;
             (check.digest.clone(), check.reply.clone())
         };
         if let Some(verdict) = call.verdict {
-            lock(&self.checks.0).remove(&round);
+            lock(&self.checks.0).remove(&verification_id);
             if let Some(digest) = digest.filter(|digest| digest.index == call.index) {
-                self.accept(verdict, &digest);
+                self.apply_verdict(verdict, &digest);
             }
         }
-        Reply::Check(reply)
+        PeerReply::Check(reply)
     }
 
-    fn accept(&self, verdict: CheckVerdict, own: &StateDigest) {
-        let index = own.index;
-        *lock(&self.compared) = Some(runtime::Instant::now());
+    fn apply_verdict(&self, verdict: CheckVerdict, own_digest: &StateDigest) {
+        let index = own_digest.index;
+        *lock(&self.last_comparison_at) = Some(runtime::Instant::now());
         let mut stats = lock(&self.stats);
         if verdict.undecided {
             stats.digests_undecided = true;
@@ -185,11 +185,12 @@ impl Integrity {
         }
         stats.digests_undecided = false;
         stats.last_comparison_ms = now_ms();
-        if verdict.digest != own.sha256 {
+        if verdict.digest != own_digest.sha256 {
             stats.digest_mismatches += 1;
-            *lock(&self.majority) = verdict.voters;
+            *lock(&self.majority_voters) = verdict.voters;
             let reason = format!("at log index {index} it differed from a majority of voters");
-            own.condition
+            own_digest
+                .condition
                 .withhold(Damage::new(DamageKind::Diverged, reason));
         }
     }

@@ -12,10 +12,13 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::{
-    Integrity, MemberVerification, Verification, VerifySpeed, VerifyStatus, report::Verdict,
+    ClusterVerification, IntegrityMonitor, MemberVerification, VerifySpeed, VerifyStatus,
+    report::DigestVerdict,
 };
 use crate::{
-    net::{Call, CheckReply, CheckVerdict, PollCheck, Reply, StartCheck, UNKNOWN_CALL},
+    net::{
+        CheckReply, CheckVerdict, PeerCall, PeerReply, PollCheckCall, StartCheckCall, UNKNOWN_CALL,
+    },
     process::{
         lock,
         runtime::{Instant, random},
@@ -23,31 +26,31 @@ use crate::{
 };
 
 /// Election timeouts for which a member may fail to respond to polls.
-const SILENCE: u32 = 5;
+const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 5;
 /// Longest periodic comparison.
 const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A periodic comparison that this node could not take part in is repeated after this, or after the interval.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// One member in a verification.
-struct Participant {
+struct VerificationParticipant {
     result: MemberVerification,
-    progress: Progress,
+    phase: ParticipantPhase,
     last_response: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum ParticipantPhase {
     Running,
     /// It waits for the verdict.
     Done,
     /// It takes no part, or no longer.
-    Out,
+    Excluded,
 }
 
-impl Participant {
-    fn set(&mut self, progress: Progress, status: VerifyStatus, detail: String) {
-        (self.progress, self.result.status, self.result.detail) = (progress, status, detail);
+impl VerificationParticipant {
+    fn set_status(&mut self, phase: ParticipantPhase, status: VerifyStatus, detail: String) {
+        (self.phase, self.result.status, self.result.detail) = (phase, status, detail);
     }
 
     fn finish(&mut self, reply: CheckReply, index: Option<u64>) {
@@ -68,23 +71,24 @@ impl Participant {
         } else {
             (VerifyStatus::Healthy, String::new())
         };
-        self.set(Progress::Done, status, detail);
+        self.set_status(ParticipantPhase::Done, status, detail);
     }
 }
 
-impl Integrity {
+impl IntegrityMonitor {
     /// Starts a comparison when this node has not taken part in one for an interval, whoever started that.
     pub(super) async fn compare_periodically(self: Arc<Self>) {
         loop {
-            self.until_due(|| *lock(&self.compared)).await;
-            let before = *lock(&self.compared);
+            self.wait_until_due(|| *lock(&self.last_comparison_at))
+                .await;
+            let previous_comparison = *lock(&self.last_comparison_at);
             let deadline = Instant::now() + PERIODIC_TIMEOUT;
             let verification = self.verify(false, VerifySpeed::Throttled, deadline).await;
             let (index, healthy) = (verification.index, verification.is_healthy());
             tracing::info!(index, healthy, "digest comparison finished");
-            if *lock(&self.compared) == before {
+            if *lock(&self.last_comparison_at) == previous_comparison {
                 let interval = self.options.borrow().interval;
-                sleep(interval.map_or(RETRY, |interval| interval.min(RETRY))).await;
+                sleep(interval.map_or(RETRY_DELAY, |interval| interval.min(RETRY_DELAY))).await;
             }
         }
     }
@@ -95,121 +99,151 @@ impl Integrity {
         scrub: bool,
         speed: VerifySpeed,
         deadline: Instant,
-    ) -> Verification {
-        let round = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
-        let start = StartCheck {
-            round: round.to_vec(),
+    ) -> ClusterVerification {
+        let verification_id = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
+        let start = StartCheckCall {
+            round: verification_id.to_vec(),
             scrub,
             throttled: speed == VerifySpeed::Throttled,
         };
         let mut members = self.participants();
-        join_all(members.iter_mut().map(|member| self.enlist(member, &start))).await;
-        let proposed = tokio::time::timeout_at(deadline, self.propose_empty(round)).await;
-        let index = proposed.ok().and_then(Result::ok).map(|it| it.index);
-        let mut poll = PollCheck {
-            round: round.to_vec(),
+        join_all(
+            members
+                .iter_mut()
+                .map(|member| self.start_member_check(member, &start)),
+        )
+        .await;
+        let proposed = tokio::time::timeout_at(deadline, self.propose_empty(verification_id)).await;
+        let index = proposed.ok().and_then(Result::ok).map(|item| item.index);
+        let mut poll = PollCheckCall {
+            round: verification_id.to_vec(),
             index: index.unwrap_or(0),
             verdict: None,
         };
         loop {
-            join_all(members.iter_mut().map(|it| self.poll(it, &poll, index))).await;
-            let is_running = |member: &Participant| member.progress == Progress::Running;
+            join_all(
+                members
+                    .iter_mut()
+                    .map(|item| self.poll_participant(item, &poll, index)),
+            )
+            .await;
+            let is_running =
+                |member: &VerificationParticipant| member.phase == ParticipantPhase::Running;
             if !members.iter().any(is_running) || Instant::now() >= deadline {
                 break;
             }
             sleep(self.cluster.timing.heartbeat).await;
         }
-        let mut results: Vec<_> = members.iter().map(|it| it.result.clone()).collect();
-        let verdict = Verdict::of(&results);
+        let mut results: Vec<_> = members.iter().map(|item| item.result.clone()).collect();
+        let verdict = DigestVerdict::from_members(&results);
         for result in &mut results {
             verdict.apply_to(result);
         }
         poll.verdict = Some(verdict.into());
-        let taking_part = members.iter().filter(|it| it.progress != Progress::Out);
-        join_all(taking_part.map(|member| self.announce(member.result.raft_id, &poll))).await;
-        Verification {
+        let participating = members
+            .iter()
+            .filter(|item| item.phase != ParticipantPhase::Excluded);
+        join_all(participating.map(|member| self.send_verdict(member.result.raft_id, &poll))).await;
+        ClusterVerification {
             index,
             members: results,
         }
     }
 
-    fn participants(&self) -> Vec<Participant> {
+    fn participants(&self) -> Vec<VerificationParticipant> {
         self.cluster.metrics(|metrics| {
             let membership = &metrics.membership_config;
-            let participant = |(id, info): (&u64, &crate::types::PeerInfo)| Participant {
-                result: MemberVerification {
-                    raft_id: *id,
-                    name: info.name.clone(),
-                    voter: membership.voter_ids().any(|voter| voter == *id),
-                    status: VerifyStatus::Incomplete,
-                    detail: "it did not finish before the deadline".to_owned(),
-                    digest: None,
-                    scrubbed_bytes: 0,
-                },
-                progress: Progress::Running,
-                last_response: Instant::now(),
-            };
+            let participant =
+                |(id, info): (&u64, &crate::types::PeerInfo)| VerificationParticipant {
+                    result: MemberVerification {
+                        raft_id: *id,
+                        name: info.name.clone(),
+                        voter: membership.voter_ids().any(|voter| voter == *id),
+                        status: VerifyStatus::Incomplete,
+                        detail: "it did not finish before the deadline".to_owned(),
+                        digest: None,
+                        scrubbed_bytes: 0,
+                    },
+                    phase: ParticipantPhase::Running,
+                    last_response: Instant::now(),
+                };
             membership.nodes().map(participant).collect()
         })
     }
 
-    async fn enlist(self: &Arc<Self>, member: &mut Participant, start: &StartCheck) {
+    async fn start_member_check(
+        self: &Arc<Self>,
+        member: &mut VerificationParticipant,
+        start: &StartCheckCall,
+    ) {
         let id = member.result.raft_id;
         let reply = if id == self.cluster.raft_id {
             Ok(self.start_check(start))
         } else {
-            self.call(id, Call::StartCheck(start.clone())).await
+            self.call_member(id, PeerCall::StartCheck(start.clone()))
+                .await
         };
         let (status, detail) = match reply {
-            Ok(Reply::Done(_)) => return,
-            Ok(Reply::Failed(why)) if why == UNKNOWN_CALL => (
+            Ok(PeerReply::Done(_)) => return,
+            Ok(PeerReply::Failed(reason)) if reason == UNKNOWN_CALL => (
                 VerifyStatus::Unsupported,
                 "its version cannot verify its data; upgrade it".to_owned(),
             ),
-            Ok(Reply::Failed(why)) | Err(why) => (VerifyStatus::Incomplete, why),
+            Ok(PeerReply::Failed(reason)) | Err(reason) => (VerifyStatus::Incomplete, reason),
             Ok(_) => (VerifyStatus::Incomplete, "unexpected response".to_owned()),
         };
-        member.set(Progress::Out, status, detail);
+        member.set_status(ParticipantPhase::Excluded, status, detail);
     }
 
     /// Also polls a member that is done, which would otherwise forget its digest before the verdict.
-    async fn poll(&self, member: &mut Participant, poll: &PollCheck, index: Option<u64>) {
-        if member.progress == Progress::Out {
+    async fn poll_participant(
+        &self,
+        member: &mut VerificationParticipant,
+        poll: &PollCheckCall,
+        index: Option<u64>,
+    ) {
+        if member.phase == ParticipantPhase::Excluded {
             return;
         }
-        let why = match self.poll_member(member.result.raft_id, poll).await {
-            Ok(Reply::Check(reply)) => {
+        let reason = match self.poll_member(member.result.raft_id, poll).await {
+            Ok(PeerReply::Check(reply)) => {
                 member.last_response = Instant::now();
                 if reply.done {
                     member.finish(reply, index);
                 }
                 return;
             }
-            Err(_) if member.last_response.elapsed() < self.election_timeouts(SILENCE) => return,
-            Ok(Reply::Failed(why)) | Err(why) => why,
+            Err(_)
+                if member.last_response.elapsed()
+                    < self.election_timeouts(UNRESPONSIVE_ELECTION_TIMEOUTS) =>
+            {
+                return;
+            }
+            Ok(PeerReply::Failed(reason)) | Err(reason) => reason,
             Ok(_) => "unexpected response".to_owned(),
         };
-        if member.progress == Progress::Running {
-            member.set(Progress::Out, VerifyStatus::Incomplete, why);
+        if member.phase == ParticipantPhase::Running {
+            member.set_status(ParticipantPhase::Excluded, VerifyStatus::Incomplete, reason);
         }
-        member.progress = Progress::Out;
+        member.phase = ParticipantPhase::Excluded;
     }
 
     /// A member that misses the verdict learns it from the next comparison.
-    async fn announce(&self, id: u64, verdict: &PollCheck) {
+    async fn send_verdict(&self, id: u64, verdict: &PollCheckCall) {
         if let Err(error) = self.poll_member(id, verdict).await {
             tracing::warn!(node = id, %error, "a member did not receive the result of a digest comparison");
         }
     }
 
-    async fn poll_member(&self, id: u64, poll: &PollCheck) -> Result<Reply, String> {
+    async fn poll_member(&self, id: u64, poll: &PollCheckCall) -> Result<PeerReply, String> {
         if id == self.cluster.raft_id {
             return Ok(self.poll_check(poll.clone()));
         }
-        self.call(id, Call::PollCheck(poll.clone())).await
+        self.call_member(id, PeerCall::PollCheck(poll.clone()))
+            .await
     }
 
-    async fn call(&self, id: u64, call: Call) -> Result<Reply, String> {
+    async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, String> {
         let links = self.cluster.links.as_ref();
         let link = links.ok_or("this node has no cluster network")?.control(id);
         let reply = link.call(call, self.election_timeouts(2)).await;
@@ -217,12 +251,12 @@ impl Integrity {
     }
 }
 
-impl From<Verdict> for CheckVerdict {
-    fn from(verdict: Verdict) -> Self {
-        let undecided = verdict == Verdict::Undecided;
+impl From<DigestVerdict> for CheckVerdict {
+    fn from(verdict: DigestVerdict) -> Self {
+        let undecided = verdict == DigestVerdict::Undecided;
         let (digest, voters) = match verdict {
-            Verdict::Majority(digest, voters) => (digest.to_vec(), voters),
-            Verdict::Undecided | Verdict::TooFew => Default::default(),
+            DigestVerdict::Majority(digest, voters) => (digest.to_vec(), voters),
+            DigestVerdict::Undecided | DigestVerdict::TooFew => Default::default(),
         };
         Self {
             digest,

@@ -22,63 +22,63 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::check::Checks;
+use self::check::IntegrityChecks;
 pub use self::{
-    report::{IntegrityStats, MemberVerification, Verification, VerifyStatus},
+    report::{ClusterVerification, IntegrityStats, MemberVerification, VerifyStatus},
     scrub::{ScrubOptions, VerifySpeed},
 };
 use crate::{
-    disk::state::{State, snapshot::blocking},
-    health::vitals::Vitals,
-    net::{Receiver, cluster::Cluster},
-    process::{SIMULATED, lock, runtime::Instant, tasks::Tasks},
+    disk::state::{RaftState, snapshot::run_blocking_io},
+    health::vitals::RaftVitals,
+    net::{SnapshotReceiver, cluster::ClusterHandle},
+    process::{IS_SIMULATED, lock, runtime::Instant, tasks::TaskSupervisor},
     types::{
         command::{Applied, Command},
-        damage::{Damage, is_guarded},
+        damage::{Damage, is_damage_detection_enabled},
         error::ProposeError,
     },
-    writes::Writes,
+    writes::CommandProposer,
 };
 
 /// Election timeouts for which an empty command is retried: enough for a leader change.
-const PROPOSE_TIMEOUT: u32 = 10;
+const PROPOSE_ELECTION_TIMEOUTS: u32 = 10;
 
 /// See the module's description.
-pub(crate) struct Integrity {
-    cluster: Cluster,
-    state: Arc<State>,
-    vitals: Arc<Vitals>,
-    writes: Arc<Writes>,
-    snapshots: Receiver,
-    tasks: Tasks,
+pub(crate) struct IntegrityMonitor {
+    cluster: ClusterHandle,
+    state: Arc<RaftState>,
+    vitals: Arc<RaftVitals>,
+    writes: Arc<CommandProposer>,
+    snapshot_receiver: SnapshotReceiver,
+    tasks: TaskSupervisor,
     /// Ends the work on blocking threads.
     stop: CancellationToken,
     options: watch::Sender<ScrubOptions>,
     stats: Mutex<IntegrityStats>,
-    checks: Checks,
+    checks: IntegrityChecks,
     /// When this node last took part in a comparison.
-    compared: Mutex<Option<Instant>>,
+    last_comparison_at: Mutex<Option<Instant>>,
     /// The majority that last overruled this node's digest.
-    majority: Mutex<Vec<u64>>,
+    majority_voters: Mutex<Vec<u64>>,
     /// The damage that has been contained, and may now be repaired.
-    contained: watch::Sender<Option<Damage>>,
+    contained_damage: watch::Sender<Option<Damage>>,
 }
 
-impl Integrity {
+impl IntegrityMonitor {
     /// Starts the background tasks.
     pub(crate) fn start(
-        snapshots: Receiver,
-        vitals: Arc<Vitals>,
-        writes: Arc<Writes>,
-        tasks: &Tasks,
+        snapshot_receiver: SnapshotReceiver,
+        vitals: Arc<RaftVitals>,
+        writes: Arc<CommandProposer>,
+        tasks: &TaskSupervisor,
     ) -> Arc<Self> {
-        let rebuilt = snapshots.state.counters.rebuilt();
+        let rebuilt = snapshot_receiver.state.counters.rebuilt();
         let integrity = Arc::new(Self {
-            cluster: snapshots.cluster.clone(),
-            state: Arc::clone(&snapshots.state),
+            cluster: snapshot_receiver.cluster.clone(),
+            state: Arc::clone(&snapshot_receiver.state),
             vitals,
             writes,
-            snapshots,
+            snapshot_receiver,
             tasks: tasks.clone(),
             stop: tasks.closing.child_token(),
             options: watch::Sender::default(),
@@ -87,18 +87,18 @@ impl Integrity {
                 repairs: rebuilt,
                 ..IntegrityStats::default()
             }),
-            checks: Checks::default(),
-            compared: Mutex::default(),
-            majority: Mutex::default(),
-            contained: watch::Sender::default(),
+            checks: IntegrityChecks::default(),
+            last_comparison_at: Mutex::default(),
+            majority_voters: Mutex::default(),
+            contained_damage: watch::Sender::default(),
         });
-        if !is_guarded() {
+        if !is_damage_detection_enabled() {
             return integrity;
         }
         tasks.spawn_critical("damage monitor", Arc::clone(&integrity).monitor());
-        tasks.spawn_critical("repair", Arc::clone(&integrity).keep_repaired());
+        tasks.spawn_critical("repair", Arc::clone(&integrity).run_repair_loop());
         // They sleep on blocking threads, which the simulation does not have.
-        if !SIMULATED {
+        if !IS_SIMULATED {
             tasks.spawn_critical("scrub", Arc::clone(&integrity).scrub_periodically());
             tasks.spawn_critical("damage recheck", Arc::clone(&integrity).recheck_damage());
             let compare = Arc::clone(&integrity).compare_periodically();
@@ -126,16 +126,16 @@ impl Integrity {
         loop {
             let damage = self.damage();
             self.vitals.set_damaged(damage.is_some());
-            let known = self.contained.borrow().clone();
-            if damage != known {
+            let contained = self.contained_damage.borrow().clone();
+            if damage != contained {
                 if let Some(damage) = &damage {
-                    lock(&self.stats).damage_found += u64::from(known.is_none());
+                    lock(&self.stats).damage_found += u64::from(contained.is_none());
                     self.contain(damage).await;
                 } else {
                     lock(&self.stats).repairs += 1;
                     tracing::info!("the damage is repaired");
                 }
-                self.contained.send_replace(damage);
+                self.contained_damage.send_replace(damage);
             }
             sleep(self.cluster.timing.heartbeat).await;
         }
@@ -147,7 +147,7 @@ impl Integrity {
             "{damage}. This node is unhealthy until it has repaired itself; check its disk"
         );
         let state = Arc::clone(&self.state);
-        if let Err(error) = blocking(move || state.record_damage()).await {
+        if let Err(error) = run_blocking_io(move || state.record_damage()).await {
             tracing::warn!(%error, "failed to record the damage; after a restart it must be detected again");
         }
     }
@@ -155,7 +155,7 @@ impl Integrity {
     /// Appends a command that changes nothing, and that every version understands.
     async fn propose_empty(&self, request_id: [u8; 16]) -> Result<Applied, ProposeError> {
         let timing = self.cluster.timing;
-        let deadline = Instant::now() + timing.election_max * PROPOSE_TIMEOUT;
+        let deadline = Instant::now() + timing.election_max * PROPOSE_ELECTION_TIMEOUTS;
         let committed = self.cluster.metrics(|metrics| metrics.local_committed);
         let command = Command {
             request_id,

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 /// The result of [`Raft::verify`](crate::Raft::verify).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Verification {
+pub struct ClusterVerification {
     /// Log index at which the digests were computed. `None`: there was no quorum, so the members only scrubbed.
     pub index: Option<u64>,
     /// Every member, by Raft id.
     pub members: Vec<MemberVerification>,
 }
 
-impl Verification {
+impl ClusterVerification {
     /// Whether every member is [`VerifyStatus::Healthy`].
     #[must_use]
     pub fn is_healthy(&self) -> bool {
@@ -35,7 +35,7 @@ pub struct MemberVerification {
     pub status: VerifyStatus,
     /// The reason for the outcome; empty if it is healthy.
     pub detail: String,
-    /// SHA-256 of its state at [`Verification::index`].
+    /// SHA-256 of its state at [`ClusterVerification::index`].
     pub digest: Option<[u8; 32]>,
     /// Bytes of state, snapshot and log that it has verified.
     pub scrubbed_bytes: u64,
@@ -102,7 +102,7 @@ pub struct IntegrityStats {
 
 /// What a set of digests shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum DigestVerdict {
     /// This is the right digest, and these voters have it.
     Majority([u8; 32], Vec<u64>),
     /// They differ, and nothing shows which is right.
@@ -111,8 +111,8 @@ pub(super) enum Verdict {
     TooFew,
 }
 
-impl Verdict {
-    pub(super) fn of(members: &[MemberVerification]) -> Self {
+impl DigestVerdict {
+    pub(super) fn from_members(members: &[MemberVerification]) -> Self {
         let mut groups: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
         for member in members {
             if let Some(digest) = member.digest {
@@ -123,8 +123,11 @@ impl Verdict {
         let voters = members.iter().filter(|member| member.voter).count();
         let differ = groups.len() > 1;
         // A single voter is a majority, but one copy is no evidence against another.
-        let needed = (voters / 2 + 1).max(if differ { 2 } else { 1 });
-        match groups.into_iter().find(|(_, group)| group.len() >= needed) {
+        let required_voters = (voters / 2 + 1).max(if differ { 2 } else { 1 });
+        match groups
+            .into_iter()
+            .find(|(_, group)| group.len() >= required_voters)
+        {
             Some((digest, group)) => Self::Majority(digest, group),
             None if differ => Self::Undecided,
             None => Self::TooFew,
@@ -133,11 +136,11 @@ impl Verdict {
 
     /// Adds the verdict to the result of a member's own scrub.
     pub(super) fn apply_to(&self, member: &mut MemberVerification) {
-        let Some(own) = member.digest else {
+        let Some(own_digest) = member.digest else {
             return;
         };
         let (status, detail) = match self {
-            Self::Majority(digest, _) if *digest == own => return,
+            Self::Majority(digest, _) if *digest == own_digest => return,
             Self::Majority(..) => (
                 VerifyStatus::Diverged,
                 "its state differs from that of a majority of voters",
@@ -162,17 +165,18 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_all_voters_overrules_a_member() {
-        let majority = |digest, voters: &[u64]| Verdict::Majority([digest; 32], voters.to_vec());
+        let majority =
+            |digest, voters: &[u64]| DigestVerdict::Majority([digest; 32], voters.to_vec());
         // Digests of voters and of learners; 0: none.
         for (voters, learners, want) in [
             (&[7][..], &[][..], majority(7, &[1])),
-            (&[7], &[8], Verdict::Undecided),
-            (&[7, 8], &[], Verdict::Undecided),
+            (&[7], &[8], DigestVerdict::Undecided),
+            (&[7, 8], &[], DigestVerdict::Undecided),
             (&[8, 7, 7], &[8, 8], majority(7, &[2, 3])),
             (&[7, 7, 0], &[], majority(7, &[1, 2])),
-            (&[7, 8, 0], &[7], Verdict::Undecided),
-            (&[7, 0, 0], &[7], Verdict::TooFew),
-            (&[7, 7, 8, 0, 0], &[], Verdict::Undecided),
+            (&[7, 8, 0], &[7], DigestVerdict::Undecided),
+            (&[7, 0, 0], &[7], DigestVerdict::TooFew),
+            (&[7, 7, 8, 0, 0], &[], DigestVerdict::Undecided),
         ] {
             let member = |(raft_id, digest): (u64, &u8)| MemberVerification {
                 raft_id,
@@ -187,7 +191,11 @@ mod tests {
                 .zip(voters.iter().chain(learners))
                 .map(member)
                 .collect();
-            assert_eq!(Verdict::of(&members), want, "{voters:?} {learners:?}");
+            assert_eq!(
+                DigestVerdict::from_members(&members),
+                want,
+                "{voters:?} {learners:?}"
+            );
         }
     }
 }

@@ -4,22 +4,22 @@ use std::{io, sync::Arc, time::Duration};
 
 use tokio::time::sleep_until;
 
-use super::{Integrity, throttle::Throttle};
+use super::{IntegrityMonitor, throttle::ScrubThrottle};
 use crate::{
-    disk::state::snapshot::blocking,
-    health::vitals::Room,
+    disk::state::snapshot::run_blocking_io,
+    health::vitals::FreeSpace,
     process::{
         lock, now_ms,
         runtime::{Instant, random},
     },
-    types::damage::{Damage, DamageKind, damage_in},
+    types::damage::{Damage, DamageKind, damage_reason},
 };
 
 /// The first periodic run begins between half of this and this after a start: a node may never live for a whole interval, and its
 /// files may have changed while it was stopped.
-const FIRST_RUN: Duration = Duration::from_secs(600);
+const FIRST_RUN_DELAY: Duration = Duration::from_secs(600);
 /// A longer interval counts as this one, which a clock can still add.
-const LONGEST_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// How often and how fast a node verifies its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,45 +54,45 @@ pub enum VerifySpeed {
 }
 
 /// A scrub that ran to its end.
-pub(super) struct Scrubbed {
+pub(super) struct ScrubReport {
     pub(super) bytes: u64,
     /// It may be repaired by now.
     pub(super) damage: Option<Damage>,
 }
 
-impl Integrity {
+impl IntegrityMonitor {
     pub(super) async fn scrub_periodically(self: Arc<Self>) {
-        let mut last = None;
+        let mut last_run = None;
         loop {
-            self.until_due(|| last).await;
+            self.wait_until_due(|| last_run).await;
             let scrubbed = self
                 .run_throttled(VerifySpeed::Throttled, Self::scrub)
                 .await;
             match scrubbed {
-                Ok(Scrubbed { bytes, damage }) => {
+                Ok(ScrubReport { bytes, damage }) => {
                     tracing::info!(bytes, damaged = damage.is_some(), "scrub finished");
                 }
                 Err(error) => tracing::warn!(%error, "the scrub did not finish"),
             }
-            last = Some(Instant::now());
+            last_run = Some(Instant::now());
         }
     }
 
     /// Returns when periodic work is due that was `last` done then. Randomized, so that the members do not all begin at once.
-    pub(super) async fn until_due(&self, last: impl Fn() -> Option<Instant>) {
-        let (began, mut options) = (Instant::now(), self.options.subscribe());
+    pub(super) async fn wait_until_due(&self, last_run: impl Fn() -> Option<Instant>) {
+        let (started_at, mut options) = (Instant::now(), self.options.subscribe());
         let percent = u32::try_from(random() % 100).unwrap_or(0);
         loop {
             let interval = options.borrow_and_update().interval;
-            let due = interval.map(|interval| match last() {
-                None => began + interval.min(FIRST_RUN) / 200 * (100 + percent),
-                Some(last) => last + interval.min(LONGEST_INTERVAL) / 1000 * (900 + percent),
+            let due = interval.map(|interval| match last_run() {
+                None => started_at + interval.min(FIRST_RUN_DELAY) / 200 * (100 + percent),
+                Some(last_run) => last_run + interval.min(MAX_INTERVAL) / 1000 * (900 + percent),
             });
             if due.is_some_and(|due| due <= Instant::now()) {
                 return;
             }
             tokio::select! {
-                () = sleep_until(due.unwrap_or(began)), if due.is_some() => {}
+                () = sleep_until(due.unwrap_or(started_at)), if due.is_some() => {}
                 // Its sender is in `self`.
                 _ = options.changed() => {}
             }
@@ -103,18 +103,21 @@ impl Integrity {
     pub(super) async fn run_throttled<T: Send + 'static>(
         self: &Arc<Self>,
         speed: VerifySpeed,
-        work: impl FnOnce(&Self, &mut Throttle<'_>) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Self, &mut ScrubThrottle<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (this, running) = (Arc::clone(self), self.tasks.tracker.token());
-        blocking(move || {
-            let _running = running;
+        let (this, task_token) = (Arc::clone(self), self.tasks.tracker.token());
+        run_blocking_io(move || {
+            let _running = task_token;
             let is_cancelled = || this.stop.is_cancelled();
-            work(&this, &mut Throttle::new(this.rate(speed), &is_cancelled))
+            work(
+                &this,
+                &mut ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled),
+            )
         })
         .await
     }
 
-    pub(super) fn rate(&self, speed: VerifySpeed) -> u64 {
+    pub(super) fn bytes_per_second(&self, speed: VerifySpeed) -> u64 {
         match speed {
             VerifySpeed::Throttled => self.options.borrow().bytes_per_second,
             VerifySpeed::Full => 0,
@@ -125,48 +128,53 @@ impl Integrity {
     ///
     /// # Errors
     /// When something could not be read for another reason than damage, and no damage was found elsewhere.
-    pub(super) fn scrub(&self, throttle: &mut Throttle<'_>) -> io::Result<Scrubbed> {
+    pub(super) fn scrub(&self, throttle: &mut ScrubThrottle<'_>) -> io::Result<ScrubReport> {
         let (state, log) = (&self.state, &self.cluster.log);
-        let kept_bytes = state.snapshots.newest().map_or(0, |kept| kept.bytes());
-        let total = state.size().files + kept_bytes + log.size();
-        let (mut bytes, mut counted) = (0, 0);
-        let mut meter = |read: usize| {
+        let snapshot_bytes = state
+            .snapshots
+            .newest()
+            .map_or(0, |snapshot| snapshot.size_bytes());
+        let total = state.database_size().files + snapshot_bytes + log.size_bytes();
+        let (mut bytes, mut reported_bytes) = (0, 0);
+        let mut on_read = |read: usize| {
             bytes += read as u64;
-            if throttle.spend(read)? {
+            if throttle.consume(read)? {
                 let permille = u32::try_from(bytes * 1000 / total.max(bytes).max(1));
                 let mut stats = lock(&self.stats);
                 stats.scrub_progress = Some(f64::from(permille.unwrap_or(0)) / 1000.0);
-                stats.scrubbed_bytes += bytes - std::mem::replace(&mut counted, bytes);
+                stats.scrubbed_bytes += bytes - std::mem::replace(&mut reported_bytes, bytes);
             }
             Ok(())
         };
         lock(&self.stats).scrub_progress = Some(0.0);
-        let live = self.check_room().and_then(|()| state.scrub(&mut meter));
-        let kept = state.snapshots.newest();
-        let kept = kept.map_or(Ok(()), |kept| kept.scrub(&mut meter));
+        let live = self
+            .check_free_space()
+            .and_then(|()| state.scrub(&mut on_read));
+        let snapshot = state.snapshots.newest();
+        let snapshot = snapshot.map_or(Ok(()), |snapshot| snapshot.scrub(&mut on_read));
         let results = [
             (DamageKind::State, live),
-            (DamageKind::Snapshot, kept),
-            (DamageKind::Log, log.scrub(&mut meter)),
+            (DamageKind::Snapshot, snapshot),
+            (DamageKind::Log, log.scrub(&mut on_read)),
         ];
-        let found = results.iter().find_map(|(kind, result)| {
-            damage_in(result.as_ref().err()?).map(|reason| Damage::new(*kind, reason))
+        let new_damage = results.iter().find_map(|(kind, result)| {
+            damage_reason(result.as_ref().err()?).map(|reason| Damage::new(*kind, reason))
         });
-        let damage = self.damage().or(found);
+        let damage = self.damage().or(new_damage);
         let mut stats = lock(&self.stats);
         stats.scrub_progress = None;
-        stats.scrubbed_bytes += bytes - counted;
+        stats.scrubbed_bytes += bytes - reported_bytes;
         if damage.is_none() {
             results.into_iter().try_for_each(|(_, result)| result)?;
         }
         stats.scrubs += 1;
         stats.last_scrub_ms = now_ms();
-        Ok(Scrubbed { bytes, damage })
+        Ok(ScrubReport { bytes, damage })
     }
 
     /// A scrub of the state begins with a flush, and one that finds the disk full stops the state.
-    pub(super) fn check_room(&self) -> io::Result<()> {
-        if self.vitals.room() == Room::Plenty {
+    pub(super) fn check_free_space(&self) -> io::Result<()> {
+        if self.vitals.free_space() == FreeSpace::Sufficient {
             return Ok(());
         }
         Err(io::Error::other("the disk is nearly full"))

@@ -6,51 +6,51 @@ use std::{
 };
 
 /// Bytes between two checks of clock and cancellation.
-const SLICE: u64 = 128 << 10;
+const SLICE_BYTES: u64 = 128 << 10;
 /// Added for each row: small rows cost processor time, not bandwidth.
-const ROW_COST: u64 = 64;
+const ROW_COST_BYTES: u64 = 64;
 /// Longest sleep without a check of cancellation.
-pub(super) const POLL: Duration = Duration::from_millis(50);
+pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// See the module's description.
-pub(super) struct Throttle<'a> {
+pub(super) struct ScrubThrottle<'a> {
     /// 0: unlimited.
     bytes_per_second: u64,
     is_cancelled: &'a dyn Fn() -> bool,
-    slice_began: Instant,
+    slice_started_at: Instant,
     slice_bytes: u64,
 }
 
-impl<'a> Throttle<'a> {
+impl<'a> ScrubThrottle<'a> {
     pub(super) fn new(bytes_per_second: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
         Self {
             bytes_per_second,
             is_cancelled,
-            slice_began: Instant::now(),
+            slice_started_at: Instant::now(),
             slice_bytes: 0,
         }
     }
 
     /// Accounts for one row or record, and returns whether it has ended a slice. Time in which nothing was read earns no burst.
-    pub(super) fn spend(&mut self, bytes: usize) -> io::Result<bool> {
-        self.slice_bytes += bytes as u64 + ROW_COST;
-        if self.slice_bytes < SLICE {
+    pub(super) fn consume(&mut self, bytes: usize) -> io::Result<bool> {
+        self.slice_bytes += bytes as u64 + ROW_COST_BYTES;
+        if self.slice_bytes < SLICE_BYTES {
             return Ok(false);
         }
         let micros = (self.slice_bytes * 1_000_000).checked_div(self.bytes_per_second);
-        let length = Duration::from_micros(micros.unwrap_or(0));
+        let slice_duration = Duration::from_micros(micros.unwrap_or(0));
         loop {
-            self.check()?;
-            let left = length.saturating_sub(self.slice_began.elapsed());
-            if left.is_zero() {
-                (self.slice_began, self.slice_bytes) = (Instant::now(), 0);
+            self.check_not_cancelled()?;
+            let remaining = slice_duration.saturating_sub(self.slice_started_at.elapsed());
+            if remaining.is_zero() {
+                (self.slice_started_at, self.slice_bytes) = (Instant::now(), 0);
                 return Ok(true);
             }
-            std::thread::sleep(left.min(POLL));
+            std::thread::sleep(remaining.min(CANCEL_POLL_INTERVAL));
         }
     }
 
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(super) fn check_not_cancelled(&self) -> io::Result<()> {
         if (self.is_cancelled)() {
             return Err(io::Error::other("the verification was cancelled"));
         }

@@ -1,6 +1,6 @@
 //! Autopilot's state between polls, and the status that it reports.
 //!
-//! In: openraft's metrics on the leader, the operator's settings. Out: the [`View`] decisions are made on; the health of
+//! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] decisions are made on; the health of
 //! every member for `autopilot/state`.
 //!
 //! Invariants
@@ -10,18 +10,21 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use crate::{
-    members::plan::{Autopilot, Progress, UpgradeStatus, View, look_at_versions, majority},
-    net::role::Timing,
+    members::plan::{
+        AutopilotUpgradeStatus, AutopilotView, MemberProgress, RaftAutopilotSettings, majority,
+        upgrade_status,
+    },
+    net::role::RaftTimeouts,
     process::{lock, runtime::Instant},
-    types::{LogId, Metrics, PeerInfo, age},
+    types::{LogId, OpenraftMetrics, PeerInfo, age},
 };
 
 /// Pause between leadership transfers that autopilot makes by itself.
-const BETWEEN_TRANSFERS: Duration = Duration::from_secs(60);
+const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// Pause after one that did not work out.
-const AFTER_FAILED_TRANSFER: Duration = Duration::from_secs(10);
+const FAILED_TRANSFER_COOLDOWN: Duration = Duration::from_secs(10);
 /// How long a leader that an operator named stays although a newer version is there.
-pub(crate) const CHOSEN_FOR: Duration = Duration::from_secs(3600);
+pub(crate) const OPERATOR_CHOICE_TTL: Duration = Duration::from_secs(3600);
 
 /// How one member is doing, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,113 +59,117 @@ pub struct AutopilotStatus {
     /// Healthy voters that may fail before the cluster stops.
     pub failure_tolerance: usize,
     /// Where a change of version stands.
-    pub upgrade: UpgradeStatus,
+    pub upgrade: AutopilotUpgradeStatus,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Health {
+struct HealthSince {
     healthy: bool,
     since: Instant,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
+struct AutopilotTrackerState {
     /// The term this node leads in, and since when.
-    leads: Option<(u64, Instant)>,
-    health: BTreeMap<u64, Health>,
-    damaged: Vec<u64>,
+    leadership: Option<(u64, Instant)>,
+    health: BTreeMap<u64, HealthSince>,
+    damaged_members: Vec<u64>,
     no_transfer_before: Option<Instant>,
-    chosen_until: Option<Instant>,
-    settings: Option<Autopilot>,
+    operator_choice_until: Option<Instant>,
+    settings: Option<RaftAutopilotSettings>,
 }
 
 /// Autopilot's memory; shared by everything that looks at the cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Tracker(Mutex<Memory>);
+pub(crate) struct AutopilotTracker(Mutex<AutopilotTrackerState>);
 
-impl Tracker {
+impl AutopilotTracker {
     /// What the operator wants, as of now.
-    pub(crate) fn set(&self, settings: Autopilot) {
+    pub(crate) fn set_settings(&self, settings: RaftAutopilotSettings) {
         lock(&self.0).settings = Some(settings);
     }
 
     /// The members that report damaged storage.
     pub(crate) fn set_damaged(&self, members: Vec<u64>) {
-        lock(&self.0).damaged = members;
+        lock(&self.0).damaged_members = members;
     }
 
     /// An operator named this node as the leader.
-    pub(crate) fn choose(&self) {
-        lock(&self.0).chosen_until = Some(Instant::now() + CHOSEN_FOR);
+    pub(crate) fn mark_chosen_by_operator(&self) {
+        lock(&self.0).operator_choice_until = Some(Instant::now() + OPERATOR_CHOICE_TTL);
     }
 
     /// Notes that leadership is being offered by autopilot, or was in vain.
-    pub(crate) fn transferred(&self, worked: bool) {
-        let pause = if worked {
-            BETWEEN_TRANSFERS
+    pub(crate) fn record_transfer(&self, succeeded: bool) {
+        let cooldown = if succeeded {
+            TRANSFER_COOLDOWN
         } else {
-            AFTER_FAILED_TRANSFER
+            FAILED_TRANSFER_COOLDOWN
         };
-        lock(&self.0).no_transfer_before = Some(Instant::now() + pause);
+        lock(&self.0).no_transfer_before = Some(Instant::now() + cooldown);
     }
 
     /// The cluster now; `None` on a node that does not lead.
-    pub(crate) fn view(&self, metrics: &Metrics, timing: Timing) -> Option<View> {
-        let mut memory = lock(&self.0);
+    pub(crate) fn view(
+        &self,
+        metrics: &OpenraftMetrics,
+        timing: RaftTimeouts,
+    ) -> Option<AutopilotView> {
+        let mut state = lock(&self.0);
         if !metrics.state.is_leader() {
-            memory.leads = None;
-            memory.health.clear();
+            state.leadership = None;
+            state.health.clear();
             return None;
         }
         let now = Instant::now();
         let term = metrics.vote.leader_id.term;
-        let since = match memory.leads {
-            Some((known, since)) if known == term => since,
+        let since = match state.leadership {
+            Some((known_term, since)) if known_term == term => since,
             Some(_) | None => {
-                memory.health.clear();
-                memory.leads = Some((term, now));
+                state.health.clear();
+                state.leadership = Some((term, now));
                 now
             }
         };
         let leader_age = now.duration_since(since);
-        let mut view = View {
+        let mut view = AutopilotView {
             leader: metrics.id,
             membership: metrics.membership_config.membership().clone(),
-            progress: progress(metrics),
-            last_log: metrics.last_log_index.unwrap_or(0),
-            fresh: timing.election_max,
+            progress: member_progress(metrics),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            max_ack_age: timing.election_max,
             leader_age,
-            defaults: Autopilot::default(),
-            autopilot: memory.settings.clone(),
+            defaults: RaftAutopilotSettings::default(),
+            autopilot: state.settings.clone(),
             // A leader that has not heard from its nodes yet knows too little.
             may_transfer: leader_age >= timing.election_max
-                && memory.no_transfer_before.is_none_or(|until| now >= until),
-            is_chosen: memory.chosen_until.is_some_and(|until| now < until),
+                && state.no_transfer_before.is_none_or(|until| now >= until),
+            is_chosen_by_operator: state.operator_choice_until.is_some_and(|until| now < until),
         };
-        memory.observe(&mut view, now);
+        state.update_health(&mut view, now);
         Some(view)
     }
 }
 
-impl Memory {
+impl AutopilotTrackerState {
     /// Since when each member is as it is.
-    fn observe(&mut self, view: &mut View, now: Instant) {
+    fn update_health(&mut self, view: &mut AutopilotView, now: Instant) {
         let members: Vec<u64> = view.membership.nodes().map(|(id, _)| *id).collect();
         self.health.retain(|id, _| members.contains(id));
         for id in members {
-            let healthy = is_healthy(view, id) && !self.damaged.contains(&id);
-            let known = self.health.entry(id).or_insert(Health {
+            let healthy = is_healthy(view, id) && !self.damaged_members.contains(&id);
+            let recorded = self.health.entry(id).or_insert(HealthSince {
                 healthy,
                 since: now,
             });
-            if known.healthy != healthy {
-                *known = Health {
+            if recorded.healthy != healthy {
+                *recorded = HealthSince {
                     healthy,
                     since: now,
                 };
             }
             let progress = view.progress.entry(id).or_default();
-            let since = Some(now.duration_since(known.since));
+            let since = Some(now.duration_since(recorded.since));
             if healthy {
                 progress.healthy_for = since;
             } else {
@@ -173,60 +180,64 @@ impl Memory {
 }
 
 /// By the operator's thresholds. One that was never heard of is not, however short the time.
-fn is_healthy(view: &View, id: u64) -> bool {
+fn is_healthy(view: &AutopilotView, id: u64) -> bool {
     if id == view.leader {
         return true;
     }
     let settings = view.settings();
-    let known = view.progress.get(&id).and_then(|progress| progress.ack_age);
-    known.is_some_and(|age| age <= settings.last_contact_threshold)
+    let ack_age = view.progress.get(&id).and_then(|progress| progress.ack_age);
+    ack_age.is_some_and(|age| age <= settings.last_contact_threshold)
         && view.lag(id) <= settings.max_trailing_logs
 }
 
-fn progress(metrics: &Metrics) -> BTreeMap<u64, Progress> {
+fn member_progress(metrics: &OpenraftMetrics) -> BTreeMap<u64, MemberProgress> {
     let acks = metrics.heartbeat.as_ref();
     let members = metrics.membership_config.nodes().map(|(id, _)| *id);
     members
         .map(|id| {
             let acked = acks.and_then(|acks| acks.get(&id).copied().flatten());
-            let progress = Progress {
-                matched: matched(metrics, id).map(|id| id.index),
+            let progress = MemberProgress {
+                matched: matched_log_id(metrics, id).map(|id| id.index),
                 ack_age: acked.map(|acked| age(&acked)),
-                ..Progress::default()
+                ..MemberProgress::default()
             };
             (id, progress)
         })
         .collect()
 }
 
-fn matched(metrics: &Metrics, id: u64) -> Option<LogId> {
+fn matched_log_id(metrics: &OpenraftMetrics, id: u64) -> Option<LogId> {
     metrics.replication.as_ref()?.get(&id).copied().flatten()
 }
 
-impl Tracker {
+impl AutopilotTracker {
     /// For people; `None` on a node that does not lead.
-    pub(crate) fn status(&self, metrics: &Metrics, timing: Timing) -> Option<AutopilotStatus> {
+    pub(crate) fn status(
+        &self,
+        metrics: &OpenraftMetrics,
+        timing: RaftTimeouts,
+    ) -> Option<AutopilotStatus> {
         let view = self.view(metrics, timing)?;
         let now = Instant::now();
         // Two sets while the voters change.
         let configs = view.membership.get_joint_config();
-        let memory = lock(&self.0);
+        let state = lock(&self.0);
         let server = |(id, info): (&u64, &PeerInfo)| {
-            let leads = *id == view.leader;
-            let last = if leads {
-                (metrics.vote.leader_id.term, view.last_log)
+            let is_leader = *id == view.leader;
+            let last = if is_leader {
+                (metrics.vote.leader_id.term, view.last_log_index)
             } else {
-                matched(metrics, *id).map_or((0, 0), |id| (id.leader_id.term, id.index))
+                matched_log_id(metrics, *id).map_or((0, 0), |id| (id.leader_id.term, id.index))
             };
-            let health = memory.health.get(id);
+            let health = state.health.get(id);
             ServerHealth {
                 raft_id: *id,
                 info: info.clone(),
                 voter: configs.iter().all(|voters| voters.contains(id)),
-                leader: leads,
-                alive: view.silence(*id) <= view.settings().last_contact_threshold,
+                leader: is_leader,
+                alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,
                 healthy: health.is_some_and(|health| health.healthy),
-                last_contact: view.silence(*id),
+                last_contact: view.time_since_contact(*id),
                 last_term: last.0,
                 last_index: last.1,
                 stable_for: health
@@ -237,13 +248,13 @@ impl Tracker {
         let tolerances = configs.iter().map(|voters| {
             let healthy = servers
                 .iter()
-                .filter(|s| s.healthy && voters.contains(&s.raft_id));
+                .filter(|member| member.healthy && voters.contains(&member.raft_id));
             healthy.count().saturating_sub(majority(voters.len()))
         });
         Some(AutopilotStatus {
             failure_tolerance: tolerances.min().unwrap_or(0),
             servers,
-            upgrade: look_at_versions(&view),
+            upgrade: upgrade_status(&view),
         })
     }
 }

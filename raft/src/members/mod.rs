@@ -1,30 +1,30 @@
 //! Membership, voting rights and leadership.
 
 pub(crate) mod autopilot;
+pub(crate) mod candidacy;
+pub(crate) mod failure_detector;
 pub(crate) mod plan;
 pub(crate) mod reconcile;
 mod record;
-pub(crate) mod standing;
-pub(crate) mod suspect;
 pub(crate) mod transfer;
 
 use std::sync::Arc;
 
-use self::{autopilot::Tracker, plan::View};
-use crate::{health::vitals::Vitals, net::cluster::Cluster};
+use self::{autopilot::AutopilotTracker, plan::AutopilotView};
+use crate::{health::vitals::RaftVitals, net::cluster::ClusterHandle};
 
 /// What decisions about members are based on. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Members {
-    pub(crate) cluster: Cluster,
-    pub(crate) vitals: Arc<Vitals>,
+pub(crate) struct MembershipManager {
+    pub(crate) cluster: ClusterHandle,
+    pub(crate) vitals: Arc<RaftVitals>,
     /// What autopilot remembers.
-    pub(crate) tracker: Arc<Tracker>,
+    pub(crate) tracker: Arc<AutopilotTracker>,
 }
 
-impl Members {
+impl MembershipManager {
     /// The cluster as autopilot sees it; `None` on a node that does not lead.
-    pub(crate) fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<AutopilotView> {
         self.cluster
             .metrics(|metrics| self.tracker.view(metrics, self.cluster.timing))
     }

@@ -17,13 +17,13 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    health::{health_of, vitals::Room},
+    health::{fetch_health, vitals::FreeSpace},
     members::{
-        Members,
-        plan::{Action, Successor, View, plan},
+        MembershipManager,
+        plan::{AutopilotAction, AutopilotView, TransferTarget, plan},
         transfer::transfer,
     },
-    net::role::Role,
+    net::role::RaftRole,
     process::runtime::Instant,
     types::{LogId, PeerInfo, TypeConfig, error::MembershipError},
 };
@@ -31,7 +31,7 @@ use crate::{
 /// How often autopilot polls the cluster and changes it. `None`: several times a second, so that a node that is ready
 /// does not wait.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
+pub struct AutopilotIntervals {
     /// Time between two polls of the cluster's state.
     pub update: Option<Duration>,
     /// Least time between two changes.
@@ -39,45 +39,55 @@ pub struct Pace {
 }
 
 /// Polls for something to do until cancelled.
-pub(crate) async fn run(members: Members, role: watch::Receiver<Role>, pace: Pace) {
-    let mut last_why = String::new();
+pub(crate) async fn run(
+    members: MembershipManager,
+    role: watch::Receiver<RaftRole>,
+    intervals: AutopilotIntervals,
+) {
+    let mut last_reason = String::new();
     let mut last_change: Option<Instant> = None;
     loop {
-        let pause = pace.update.unwrap_or(members.cluster.timing.heartbeat * 2);
-        tokio::time::sleep(pause).await;
-        let Some((action, seen)) = next_action(&members) else {
+        let interval = intervals
+            .update
+            .unwrap_or(members.cluster.timing.heartbeat * 2);
+        tokio::time::sleep(interval).await;
+        let Some((action, membership_log_id)) = next_action(&members) else {
             continue;
         };
         // What is half done is finished at once.
-        let waits = |since: Instant| pace.reconcile.is_some_and(|pace| since.elapsed() < pace);
-        if action != Action::FinishJoint && last_change.is_some_and(waits) {
+        let is_too_soon = |since: Instant| {
+            intervals
+                .reconcile
+                .is_some_and(|intervals| since.elapsed() < intervals)
+        };
+        if action != AutopilotAction::FinishJoint && last_change.is_some_and(is_too_soon) {
             continue;
         }
         last_change = Some(Instant::now());
-        let why = match carry_out(&members, &role, action, seen).await {
+        let reason = match execute_action(&members, &role, action, membership_log_id).await {
             Ok(()) => String::new(),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        if why != last_why && !why.is_empty() {
-            tracing::warn!("{why}");
+        if reason != last_reason && !reason.is_empty() {
+            tracing::warn!("{reason}");
         }
-        last_why = why;
+        last_reason = reason;
     }
 }
 
 /// While this node leads, tells autopilot which members report damage. Runs until cancelled.
-pub(crate) async fn poll_damage(members: Members) {
+pub(crate) async fn poll_damage(members: MembershipManager) {
     let cluster = &members.cluster;
     loop {
         tokio::time::sleep(cluster.timing.election_max).await;
         let view = members.view();
-        let all = view.iter().flat_map(|view| view.membership.nodes());
-        let all: Vec<u64> = all.map(|(id, _)| *id).collect();
-        let damaged = all.into_iter().map(async |id| {
+        let member_ids = view.iter().flat_map(|view| view.membership.nodes());
+        let member_ids: Vec<u64> = member_ids.map(|(id, _)| *id).collect();
+        let damaged = member_ids.into_iter().map(async |id| {
             let health = if id == cluster.raft_id {
                 members.vitals.health()
             } else {
-                health_of(cluster, id, cluster.timing.election_max).await?
+                fetch_health(cluster, id, cluster.timing.election_max).await?
             };
             health.damaged.then_some(id)
         });
@@ -88,98 +98,111 @@ pub(crate) async fn poll_damage(members: Members) {
     }
 }
 
-async fn carry_out(
-    members: &Members,
-    role: &watch::Receiver<Role>,
-    action: Action,
-    seen: Option<LogId>,
+async fn execute_action(
+    members: &MembershipManager,
+    role: &watch::Receiver<RaftRole>,
+    action: AutopilotAction,
+    membership_log_id: Option<LogId>,
 ) -> Result<(), String> {
-    if let Action::Transfer(to) = action {
-        return give_away(members, role, to).await;
+    if let AutopilotAction::Transfer(to) = action {
+        return transfer_to_preferred_leader(members, role, to).await;
     }
     tracing::info!(?action, "changing the membership");
-    let (change, retain) = change_for(action);
-    change_with_limit(members, change, retain, seen)
+    let (change, retain) = to_membership_change(action);
+    change_membership_with_timeout(members, change, retain, membership_log_id)
         .await
         .map_err(|error| format!("a membership change failed: {error}"))
 }
 
 /// Autopilot's own leadership transfer, to a node that should rather lead.
-async fn give_away(members: &Members, role: &watch::Receiver<Role>, to: u64) -> Result<(), String> {
-    let health = health_of(&members.cluster, to, members.cluster.timing.heartbeat * 2).await;
+async fn transfer_to_preferred_leader(
+    members: &MembershipManager,
+    role: &watch::Receiver<RaftRole>,
+    to: u64,
+) -> Result<(), String> {
+    let health = fetch_health(&members.cluster, to, members.cluster.timing.heartbeat * 2).await;
     if health.is_some_and(|health| health.stopping || health.damaged) {
-        members.tracker.transferred(false);
+        members.tracker.record_transfer(false);
         return Ok(());
     }
-    if health.is_some_and(|health| health.room != Room::Plenty) {
-        members.tracker.transferred(false);
+    if health.is_some_and(|health| health.free_space != FreeSpace::Sufficient) {
+        members.tracker.record_transfer(false);
         return Err(format!(
             "node {to} is the preferred leader, but its disk is nearly full"
         ));
     }
     tracing::info!(to, "another node is the preferred leader");
     // Before: this node may lead again before it comes to saying so.
-    members.tracker.transferred(true);
+    members.tracker.record_transfer(true);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
-    let result = transfer(members, role.clone(), &Successor::Best, deadline).await;
+    let result = transfer(
+        members,
+        role.clone(),
+        &TransferTarget::BestEligible,
+        deadline,
+    )
+    .await;
     result.map_err(|error| {
-        members.tracker.transferred(false);
+        members.tracker.record_transfer(false);
         format!("leadership transfer failed: {error}")
     })
 }
 
-async fn change_with_limit(
-    members: &Members,
+async fn change_membership_with_timeout(
+    members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
     retain: bool,
-    seen: Option<LogId>,
+    membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
     // A change that cannot commit must not keep the loop from seeing what is true later.
-    let limit = members.cluster.timing.election_max * 5;
-    tokio::time::timeout(limit, self::change(members, change, retain, seen))
-        .await
-        .unwrap_or(Err(MembershipError::NoQuorum))
+    let timeout = members.cluster.timing.election_max * 5;
+    tokio::time::timeout(
+        timeout,
+        self::change_membership(members, change, retain, membership_log_id),
+    )
+    .await
+    .unwrap_or(Err(MembershipError::NoQuorum))
 }
 
 /// The view, and the log id of its membership; `None` on a node that does not lead, or while a change is in progress.
-fn settled_view(members: &Members) -> Option<(View, Option<LogId>)> {
+fn committed_view(members: &MembershipManager) -> Option<(AutopilotView, Option<LogId>)> {
     members.cluster.metrics(|metrics| {
-        let stored = &metrics.membership_config;
+        let membership = &metrics.membership_config;
         let view = members.tracker.view(metrics, members.cluster.timing)?;
-        let settled = stored.log_id() == metrics.committed_membership_config.log_id();
-        settled.then(|| (view, *stored.log_id()))
+        let is_committed = membership.log_id() == metrics.committed_membership_config.log_id();
+        is_committed.then(|| (view, *membership.log_id()))
     })
 }
 
-fn next_action(members: &Members) -> Option<(Action, Option<LogId>)> {
-    let (view, seen) = settled_view(members)?;
-    Some((plan(&view)?, seen))
+fn next_action(members: &MembershipManager) -> Option<(AutopilotAction, Option<LogId>)> {
+    let (view, membership_log_id) = committed_view(members)?;
+    Some((plan(&view)?, membership_log_id))
 }
 
 /// openraft's form of it, and whether voters that lose their vote stay as learners.
-fn change_for(action: Action) -> (ChangeMembers<u64, PeerInfo>, bool) {
+fn to_membership_change(action: AutopilotAction) -> (ChangeMembers<u64, PeerInfo>, bool) {
     let set = |ids: Vec<u64>| ids.into_iter().collect::<BTreeSet<u64>>();
     match action {
         // Adding nobody: openraft steps from the joint configuration to its second half. Who loses the vote stays as a
         // learner, since nobody knows any more whether it was to leave; a replaced one is dropped next.
-        Action::FinishJoint | Action::Transfer(_) => {
+        AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => {
             (ChangeMembers::AddVoterIds(BTreeSet::new()), true)
         }
-        Action::DropLearner(id) | Action::RemoveDead { id, voter: false } => {
+        AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, voter: false } => {
             (ChangeMembers::RemoveNodes(set(vec![id])), true)
         }
-        Action::RemoveVoters(ids) => (ChangeMembers::RemoveVoters(set(ids)), false),
-        Action::RemoveDead { id, voter: true } => {
+        AutopilotAction::RemoveVoters(ids) => (ChangeMembers::RemoveVoters(set(ids)), false),
+        AutopilotAction::RemoveDead { id, voter: true } => {
             (ChangeMembers::RemoveVoters(set(vec![id])), false)
         }
-        Action::Promote { id, replaces } => (
+        AutopilotAction::Promote { id, replaces } => (
             ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(vec![id])),
                 ChangeMembers::RemoveVoters(set(replaces)),
             ]),
             false,
         ),
-        Action::Reshape { promote, demote } => (
+        AutopilotAction::Reshape { promote, demote } => (
             ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(promote)),
                 ChangeMembers::RemoveVoters(set(demote)),
@@ -191,18 +214,18 @@ fn change_for(action: Action) -> (ChangeMembers<u64, PeerInfo>, bool) {
 
 /// Makes one change and waits until it is committed. `seen`: fail unless this is the last membership. `retain`: voters
 /// that lose their vote stay as learners.
-pub(crate) async fn change(
-    members: &Members,
+pub(crate) async fn change_membership(
+    members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
     retain: bool,
-    seen: Option<LogId>,
+    membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
-    let preconditions = seen.map(|id| Precondition::LastMembershipLogId {
+    let preconditions = membership_log_id.map(|id| Precondition::LastMembershipLogId {
         last_membership_log_id: Some(id),
     });
     members
         .cluster
-        .core
+        .raft_core
         .change_membership_if(change, retain, preconditions)
         .await
         .map(|_| ())
@@ -213,26 +236,26 @@ pub(crate) async fn change(
 ///
 /// In the view, only who has answered since the call is there: one that has just died must not be counted on. So a
 /// quorum is waited for, as long as a node that is well takes to answer.
-async fn settled<F>(
-    members: &Members,
-    attempt: impl Fn(View, Option<LogId>) -> F,
+async fn retry_on_committed_view<F>(
+    members: &MembershipManager,
+    attempt: impl Fn(AutopilotView, Option<LogId>) -> F,
 ) -> Result<(), MembershipError>
 where
     F: Future<Output = Result<(), MembershipError>>,
 {
     let started = Instant::now();
-    let patience = members.cluster.timing.election_max;
+    let quorum_timeout = members.cluster.timing.election_max;
     loop {
-        if !members.cluster.leads() {
+        if !members.cluster.is_leading() {
             return Err(MembershipError::NotLeader {
                 leader: members.cluster.leader(),
             });
         }
-        if let Some((mut view, seen)) = settled_view(members) {
-            view.fresh = view.fresh.min(started.elapsed());
-            match attempt(view, seen).await {
+        if let Some((mut view, membership_log_id)) = committed_view(members) {
+            view.max_ack_age = view.max_ack_age.min(started.elapsed());
+            match attempt(view, membership_log_id).await {
                 Err(MembershipError::InProgress) => {}
-                Err(MembershipError::Quorum(_)) if started.elapsed() < patience => {}
+                Err(MembershipError::Quorum(_)) if started.elapsed() < quorum_timeout => {}
                 result => return result,
             }
         }
@@ -241,10 +264,10 @@ where
 }
 
 /// Members for which `which` holds.
-fn chosen(view: &View, which: impl Fn(u64, &PeerInfo) -> bool) -> Vec<u64> {
+fn matching_members(view: &AutopilotView, predicate: impl Fn(u64, &PeerInfo) -> bool) -> Vec<u64> {
     let members = view.membership.nodes();
     members
-        .filter(|(id, info)| which(**id, info))
+        .filter(|(id, info)| predicate(**id, info))
         .map(|(id, _)| *id)
         .collect()
 }
@@ -253,18 +276,18 @@ fn chosen(view: &View, which: impl Fn(u64, &PeerInfo) -> bool) -> Vec<u64> {
 ///
 /// # Errors
 /// `Refused` when the rest would have no quorum; `IsLeader`.
-pub(crate) async fn remove(
-    members: &Members,
-    which: impl Fn(u64, &PeerInfo) -> bool,
+pub(crate) async fn remove_members(
+    members: &MembershipManager,
+    predicate: impl Fn(u64, &PeerInfo) -> bool,
 ) -> Result<(), MembershipError> {
-    settled(members, |view, seen| {
-        let ids = chosen(&view, &which);
+    retry_on_committed_view(members, |view, membership_log_id| {
+        let ids = matching_members(&view, &predicate);
         async move {
             if ids.is_empty() {
                 // Gone already, by the first copy of this request for one; the caller has looked before.
                 return Ok(());
             }
-            view.may_lose(&ids)?;
+            view.check_quorum_without(&ids)?;
             if ids.contains(&view.leader) {
                 return Err(MembershipError::IsLeader);
             }
@@ -276,7 +299,7 @@ pub(crate) async fn remove(
                 ChangeMembers::RemoveNodes(learners),
                 ChangeMembers::RemoveVoters(voters),
             ]);
-            change(members, batch, false, seen).await
+            change_membership(members, batch, false, membership_log_id).await
         }
     })
     .await
@@ -287,14 +310,14 @@ pub(crate) async fn remove(
 /// # Errors
 /// `Refused` when there is nothing to change, or when the rest would have no quorum; `IsLeader`.
 pub(crate) async fn set_non_voter(
-    members: &Members,
+    members: &MembershipManager,
     name: &str,
     non_voter: bool,
 ) -> Result<(), MembershipError> {
     let proposed = &AtomicBool::new(false);
-    settled(members, |view, seen| {
+    retry_on_committed_view(members, |view, membership_log_id| {
         // The newest of its name is meant.
-        let id = chosen(&view, |_, info| info.name == name).pop();
+        let id = matching_members(&view, |_, info| info.name == name).pop();
         async move {
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
             let info = view.info(id).cloned().unwrap_or_default();
@@ -303,15 +326,15 @@ pub(crate) async fn set_non_voter(
                 if proposed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                let why = if non_voter {
+                let reason = if non_voter {
                     "is already a non-voter"
                 } else {
                     "is not a non-voter"
                 };
-                return Err(MembershipError::Refused(format!("node `{name}` {why}")));
+                return Err(MembershipError::Refused(format!("node `{name}` {reason}")));
             }
             if non_voter {
-                view.may_lose(&[id])?;
+                view.check_quorum_without(&[id])?;
                 if id == view.leader {
                     return Err(MembershipError::IsLeader);
                 }
@@ -323,17 +346,26 @@ pub(crate) async fn set_non_voter(
             }
             tracing::info!(id, name, non_voter, "changing a member's voter status");
             proposed.store(true, Ordering::Relaxed);
-            change(members, ChangeMembers::Batch(batch), true, seen).await
+            change_membership(
+                members,
+                ChangeMembers::Batch(batch),
+                true,
+                membership_log_id,
+            )
+            .await
         }
     })
     .await
 }
 
 /// Takes a Raft id that was never used and never will be again, and adds its node as a learner.
-pub(crate) async fn add_node(members: &Members, info: PeerInfo) -> Result<u64, MembershipError> {
+pub(crate) async fn add_node(
+    members: &MembershipManager,
+    info: PeerInfo,
+) -> Result<u64, MembershipError> {
     let blank = members
         .cluster
-        .core
+        .raft_core
         .write_blank()
         .await
         .map_err(membership_error)?;
@@ -341,7 +373,7 @@ pub(crate) async fn add_node(members: &Members, info: PeerInfo) -> Result<u64, M
     loop {
         let added = members
             .cluster
-            .core
+            .raft_core
             .add_learner(id, info.clone(), false)
             .await;
         match added.map_err(membership_error) {
@@ -354,12 +386,12 @@ pub(crate) async fn add_node(members: &Members, info: PeerInfo) -> Result<u64, M
     }
 }
 
-type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+type OpenraftWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-fn membership_error(error: WriteError) -> MembershipError {
+fn membership_error(error: OpenraftWriteError) -> MembershipError {
     match error {
         RaftError::Fatal(fatal) => MembershipError::Fatal(fatal.to_string()),
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => not_leader(&forward),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => forward_error(&forward),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => MembershipError::NoQuorum,
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => MembershipError::InProgress,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
@@ -375,7 +407,7 @@ fn membership_error(error: WriteError) -> MembershipError {
     }
 }
 
-fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> MembershipError {
+fn forward_error(forward: &ForwardToLeader<TypeConfig>) -> MembershipError {
     match forward.reason {
         openraft::errors::ForwardReason::LeaseExpired => MembershipError::NoQuorum,
         openraft::errors::ForwardReason::NotLeader

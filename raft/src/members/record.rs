@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    members::{Members, reconcile},
-    net::{Call, CallError, Reply},
+    members::{MembershipManager, reconcile},
+    net::{PeerCall, PeerCallError, PeerReply},
     types::{PeerInfo, error::MembershipError, proto::PeerProto},
 };
 
-impl Members {
+impl MembershipManager {
     /// Tells the leader how this node is reached.
     pub(crate) async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
-        if self.cluster.leads() {
+        if self.cluster.is_leading() {
             return self.set_info(self.cluster.raft_id, info).await;
         }
         if self.is_on_record(&info) {
@@ -21,20 +21,20 @@ impl Members {
         let (Some(links), Some(id)) = (&self.cluster.links, leader) else {
             return Err(MembershipError::NotLeader { leader });
         };
-        let call = Call::Announce(info.into());
+        let call = PeerCall::Announce(info.into());
         match links
             .control(id)
             .call(call, self.cluster.timing.election_max)
             .await
         {
-            Ok(Reply::Announced(_)) => Ok(()),
-            Ok(Reply::Failed(why)) => Err(MembershipError::Refused(why)),
+            Ok(PeerReply::Announced(_)) => Ok(()),
+            Ok(PeerReply::Failed(reason)) => Err(MembershipError::Refused(reason)),
             Ok(_) => Err(MembershipError::NotLeader { leader }),
             Err(
-                CallError::Unreachable(_)
-                | CallError::Busy
-                | CallError::TimedOut
-                | CallError::Broken,
+                PeerCallError::Unreachable(_)
+                | PeerCallError::Busy
+                | PeerCallError::TimedOut
+                | PeerCallError::ConnectionLost,
             ) => Err(MembershipError::NoQuorum),
         }
     }
@@ -48,43 +48,43 @@ impl Members {
         let (Some(links), Some(id)) = (&self.cluster.links, leader) else {
             return Err(MembershipError::NotLeader { leader });
         };
-        let limit = self.cluster.timing.election_max * 5;
-        match links.control(id).call(Call::Leave(true), limit).await {
-            Ok(Reply::Done(_)) => Ok(()),
-            Ok(Reply::Failed(why)) => Err(MembershipError::Refused(why)),
+        let timeout = self.cluster.timing.election_max * 5;
+        match links.control(id).call(PeerCall::Leave(true), timeout).await {
+            Ok(PeerReply::Done(_)) => Ok(()),
+            Ok(PeerReply::Failed(reason)) => Err(MembershipError::Refused(reason)),
             Ok(_) => Err(MembershipError::NotLeader { leader }),
             Err(_) => Err(MembershipError::NoQuorum),
         }
     }
 
-    pub(crate) async fn answer_announce(&self, from: u64, info: PeerProto) -> Reply {
+    pub(crate) async fn handle_announce(&self, from: u64, info: PeerProto) -> PeerReply {
         match self.set_info(from, info.into()).await {
-            Ok(()) => Reply::Announced(true),
-            Err(MembershipError::NotLeader { .. }) => Reply::NotLeader(true),
-            Err(error) => Reply::Failed(error.to_string()),
+            Ok(()) => PeerReply::Announced(true),
+            Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
+            Err(error) => PeerReply::Failed(error.to_string()),
         }
     }
 
-    pub(crate) async fn answer_leave(&self, from: u64) -> Reply {
-        match reconcile::remove(self, |id, _| id == from).await {
-            Ok(()) => Reply::Done(true),
-            Err(MembershipError::NotLeader { .. }) => Reply::NotLeader(true),
-            Err(error) => Reply::Failed(error.to_string()),
+    pub(crate) async fn handle_leave(&self, from: u64) -> PeerReply {
+        match reconcile::remove_members(self, |id, _| id == from).await {
+            Ok(()) => PeerReply::Done(true),
+            Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
+            Err(error) => PeerReply::Failed(error.to_string()),
         }
     }
 
     /// Puts member `id`'s facts on record; the leader only. Its name never changes, and whether it may vote is the
     /// operator's decision after it has joined.
     pub(crate) async fn set_info(&self, id: u64, info: PeerInfo) -> Result<(), MembershipError> {
-        self.update(id, |known| {
-            if known.name != info.name {
+        self.update_peer_info(id, |recorded| {
+            if recorded.name != info.name {
                 return Err(MembershipError::Refused(format!(
                     "node {id} is named `{}`",
-                    known.name
+                    recorded.name
                 )));
             }
             Ok(PeerInfo {
-                non_voter: known.non_voter,
+                non_voter: recorded.non_voter,
                 ..info.clone()
             })
         })
@@ -92,28 +92,28 @@ impl Members {
     }
 
     /// Changes what is on record about member `id`; the leader only.
-    pub(crate) async fn update(
+    pub(crate) async fn update_peer_info(
         &self,
         id: u64,
         change: impl Fn(&PeerInfo) -> Result<PeerInfo, MembershipError>,
     ) -> Result<(), MembershipError> {
         loop {
-            let (known, seen) = self.cluster.metrics(|metrics| {
-                let stored = &metrics.membership_config;
-                (stored.get_node(&id).cloned(), *stored.log_id())
+            let (recorded, membership_log_id) = self.cluster.metrics(|metrics| {
+                let membership = &metrics.membership_config;
+                (membership.get_node(&id).cloned(), *membership.log_id())
             });
-            if !self.cluster.leads() {
+            if !self.cluster.is_leading() {
                 return Err(MembershipError::NotLeader {
                     leader: self.cluster.leader(),
                 });
             }
-            let known = known.ok_or(MembershipError::NotMember(id))?;
-            let info = change(&known)?;
-            if known == info {
+            let recorded = recorded.ok_or(MembershipError::NotMember(id))?;
+            let info = change(&recorded)?;
+            if recorded == info {
                 return Ok(());
             }
             let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(id, info)]));
-            match reconcile::change(self, change, true, seen).await {
+            match reconcile::change_membership(self, change, true, membership_log_id).await {
                 // Another change is in progress; the caller's limit bounds the wait for it.
                 Err(MembershipError::InProgress) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -125,13 +125,13 @@ impl Members {
 
     fn is_on_record(&self, info: &PeerInfo) -> bool {
         self.cluster.metrics(|metrics| {
-            let known = metrics.membership_config.get_node(&self.cluster.raft_id);
-            known.is_some_and(|known| {
+            let recorded = metrics.membership_config.get_node(&self.cluster.raft_id);
+            recorded.is_some_and(|recorded| {
                 let info = PeerInfo {
-                    non_voter: known.non_voter,
+                    non_voter: recorded.non_voter,
                     ..info.clone()
                 };
-                *known == info
+                *recorded == info
             })
         })
     }

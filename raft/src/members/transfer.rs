@@ -10,66 +10,69 @@
 use tokio::{sync::watch, time::timeout_at};
 
 use crate::{
-    health::health_of,
+    health::fetch_health,
     members::{
-        Members,
-        plan::{Successor, View, newer, successor, taken_over},
+        MembershipManager,
+        plan::{
+            AutopilotView, TransferTarget, check_transfer_result, choose_transfer_target,
+            has_newer_version,
+        },
     },
-    net::{Call, role::Role},
+    net::{PeerCall, role::RaftRole},
     process::runtime::Instant,
     types::error::TransferError,
 };
 
 /// Transfers leadership and waits until another node has it.
 pub(crate) async fn transfer(
-    members: &Members,
-    mut role: watch::Receiver<Role>,
-    wanted: &Successor,
+    members: &MembershipManager,
+    mut role: watch::Receiver<RaftRole>,
+    requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
     // The members' answers stop with the first offer: who was well then is all there is to go by.
     let view = members.view().ok_or(TransferError::NotLeader)?;
-    let own = members.cluster.raft_id;
-    let (mut tried, mut stopping) = (Vec::new(), Vec::new());
+    let own_id = members.cluster.raft_id;
+    let (mut tried, mut unavailable) = (Vec::new(), Vec::new());
     loop {
-        let excluded = [&tried[..], &stopping[..]].concat();
-        let target = match successor(&view, wanted, &excluded) {
+        let excluded = [&tried[..], &unavailable[..]].concat();
+        let target = match choose_transfer_target(&view, requested, &excluded) {
             Err(TransferError::NoTarget) if !tried.is_empty() => {
                 tried.clear();
                 continue;
             }
             target => target?,
         };
-        let health = health_of(
+        let health = fetch_health(
             &members.cluster,
             target,
             members.cluster.timing.heartbeat * 2,
         )
         .await;
         if let Some(health) = health.filter(|health| health.stopping || health.damaged) {
-            if let Successor::Named(name) = wanted {
+            if let TransferTarget::Named(name) = requested {
                 return Err(if health.stopping {
                     TransferError::Stopping(name.clone())
                 } else {
                     TransferError::Damaged(name.clone())
                 });
             }
-            stopping.push(target);
+            unavailable.push(target);
             continue;
         }
-        if matches!(wanted, Successor::Named(_)) {
-            say_that_it_is_chosen(members, &view, target).await;
+        if matches!(requested, TransferTarget::Named(_)) {
+            notify_chosen_leader(members, &view, target).await;
         }
         tracing::info!(to = target, "transferring leadership");
-        let trigger = members.cluster.core.trigger();
+        let trigger = members.cluster.raft_core.trigger();
         trigger
             .transfer_leader(target)
             .await
             .map_err(|fatal| TransferError::Fatal(fatal.to_string()))?;
-        let until = deadline.min(Instant::now() + members.cluster.timing.election_min);
-        let taken = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own));
-        if let Ok(Ok(role)) = timeout_at(until, taken).await {
-            return taken_over(&view, wanted, target, role.leader.unwrap_or(target));
+        let attempt_deadline = deadline.min(Instant::now() + members.cluster.timing.election_min);
+        let new_leader = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own_id));
+        if let Ok(Ok(role)) = timeout_at(attempt_deadline, new_leader).await {
+            return check_transfer_result(&view, requested, target, role.leader.unwrap_or(target));
         }
         if Instant::now() >= deadline || role.has_changed().is_err() {
             return Err(TransferError::TimedOut);
@@ -79,20 +82,21 @@ pub(crate) async fn transfer(
 }
 
 /// An operator wants a node of an older version to lead: it must not give leadership back at once.
-async fn say_that_it_is_chosen(members: &Members, view: &View, target: u64) {
-    let (Some(chosen), Some(links)) = (view.info(target), members.cluster.links.as_ref()) else {
+async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView, target: u64) {
+    let (Some(target_info), Some(links)) = (view.info(target), members.cluster.links.as_ref())
+    else {
         return;
     };
     let mut nodes = view.membership.nodes();
-    if !nodes.any(|(_, other)| newer(other, chosen)) {
+    if !nodes.any(|(_, other)| has_newer_version(other, target_info)) {
         return;
     }
-    let call = Call::Chosen(true);
-    let told = links
+    let call = PeerCall::Chosen(true);
+    let result = links
         .control(target)
         .call(call, members.cluster.timing.heartbeat)
         .await;
-    if let Err(error) = told {
+    if let Err(error) = result {
         tracing::warn!(%error, "failed to notify the next leader that it was chosen; it may transfer leadership back");
     }
 }

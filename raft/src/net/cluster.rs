@@ -12,47 +12,47 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
 use crate::{
-    disk::{log::LogStore, state::Core},
-    net::{Links, role::Timing},
+    disk::{log::LogStore, state::OpenraftHandle},
+    net::{PeerLinks, role::RaftTimeouts},
     process::runtime::Instant,
-    types::{LeaderId, Metrics, age},
+    types::{LeaderId, OpenraftMetrics, age},
 };
 
 /// openraft's handle and the links to the other nodes. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterHandle {
     pub(crate) raft_id: u64,
-    pub(crate) core: Core,
-    pub(crate) links: Option<Arc<Links>>,
-    pub(crate) timing: Timing,
+    pub(crate) raft_core: OpenraftHandle,
+    pub(crate) links: Option<Arc<PeerLinks>>,
+    pub(crate) timing: RaftTimeouts,
     pub(crate) log: LogStore,
     /// When something last came from a leader, milliseconds after `started`.
-    heard: Arc<AtomicU64>,
+    last_leader_contact_ms: Arc<AtomicU64>,
     /// The newest leader that something came from. Openraft knows it too, unless it waits for the disk to save its vote.
-    newest: Arc<watch::Sender<LeaderId>>,
+    newest_leader: Arc<watch::Sender<LeaderId>>,
     started: Instant,
 }
 
 /// Election time-outs without a leader after which it is no election any more, but a node that is cut off or a cluster
 /// without a quorum.
-const LOST: u32 = 5;
+const LEADERLESS_ELECTION_TIMEOUTS: u32 = 5;
 
-impl Cluster {
+impl ClusterHandle {
     pub(crate) fn new(
         raft_id: u64,
-        core: Core,
+        raft_core: OpenraftHandle,
         log: LogStore,
-        links: Option<Arc<Links>>,
-        timing: Timing,
+        links: Option<Arc<PeerLinks>>,
+        timing: RaftTimeouts,
     ) -> Self {
         Self {
             raft_id,
-            core,
+            raft_core,
             log,
             links,
             timing,
-            heard: Arc::default(),
-            newest: Arc::new(watch::Sender::new(LeaderId {
+            last_leader_contact_ms: Arc::default(),
+            newest_leader: Arc::new(watch::Sender::new(LeaderId {
                 term: 0,
                 node_id: 0,
             })),
@@ -61,13 +61,13 @@ impl Cluster {
     }
 
     /// Something came from `leader`. One that this node has voted against is none any more.
-    pub(crate) fn heard_from(&self, leader: LeaderId) {
+    pub(crate) fn record_contact_from(&self, leader: LeaderId) {
         let vote = self.log.vote().map(|vote| vote.leader_id);
         if vote.is_some_and(|vote| leader < vote) {
             return;
         }
-        self.heard_now();
-        self.newest.send_if_modified(|newest| {
+        self.record_leader_contact();
+        self.newest_leader.send_if_modified(|newest| {
             let is_newer = *newest < leader;
             if is_newer {
                 *newest = leader;
@@ -78,64 +78,68 @@ impl Cluster {
 
     /// The newest leader that something came from, now and whenever there is another.
     pub(crate) fn newest_leader(&self) -> watch::Receiver<LeaderId> {
-        self.newest.subscribe()
+        self.newest_leader.subscribe()
     }
 
     /// Something came from a leader, or this node leads.
-    pub(crate) fn heard_now(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard.store(now, Ordering::Relaxed);
+        self.last_leader_contact_ms.store(now, Ordering::Relaxed);
     }
 
-    fn heard_at(&self) -> Instant {
-        self.started + Duration::from_millis(self.heard.load(Ordering::Relaxed))
+    fn last_leader_contact(&self) -> Instant {
+        self.started + Duration::from_millis(self.last_leader_contact_ms.load(Ordering::Relaxed))
     }
 
     /// How long nothing has come from a leader; since the start, if nothing ever has.
-    pub(crate) fn silence(&self) -> Duration {
-        self.heard_at().elapsed()
+    pub(crate) fn time_since_leader_contact(&self) -> Duration {
+        self.last_leader_contact().elapsed()
     }
 
     /// Whether this node leads and its quorum answers, or a leader was heard of lately.
     pub(crate) fn has_leader(&self) -> bool {
-        let longest = self.timing.election_max * LOST;
-        let quorum = self.metrics(|metrics| {
-            let alone = metrics.membership_config.voter_ids().eq([metrics.id]);
-            let acked = metrics.last_quorum_acked.as_ref().filter(|_| !alone);
-            let leads = self.is_leader(metrics);
-            leads.then(|| acked.map(age).unwrap_or_default())
+        let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
+        let quorum_ack_age = self.metrics(|metrics| {
+            let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
+            let acked = metrics
+                .last_quorum_acked
+                .as_ref()
+                .filter(|_| !is_sole_voter);
+            let is_leading = self.is_leader_in(metrics);
+            is_leading.then(|| acked.map(age).unwrap_or_default())
         });
-        quorum.unwrap_or_else(|| self.silence()) < longest
+        quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
     }
 
     /// In whose words this node was removed from the cluster, if that is certain.
-    pub(crate) fn removed(&self) -> Option<String> {
+    pub(crate) fn removal_reason(&self) -> Option<String> {
         let links = self.links.as_ref()?;
         // Also while there is a leader: former members may have a quorum among themselves, whose writes would be lost.
-        if let Some(reason) = links.dialer.superseded() {
+        if let Some(reason) = links.dialer.superseded_reason() {
             return Some(reason.clone());
         }
-        let said = links.dialer.removals(self.heard_at())?;
-        let for_long = said.last.duration_since(said.first) >= self.timing.election_max * 2;
-        for_long.then_some(said.reason)
+        let notices = links.dialer.removal_notices(self.last_leader_contact())?;
+        let is_confirmed =
+            notices.last_at.duration_since(notices.first_at) >= self.timing.election_max * 2;
+        is_confirmed.then_some(notices.reason)
     }
 
     /// Reads openraft's metrics without holding them.
-    pub(crate) fn metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
-        read(&self.core.metrics().borrow_watched())
+    pub(crate) fn metrics<T>(&self, read: impl FnOnce(&OpenraftMetrics) -> T) -> T {
+        read(&self.raft_core.metrics().borrow_watched())
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.metrics(|metrics| self.is_leader(metrics))
+    pub(crate) fn is_leading(&self) -> bool {
+        self.metrics(|metrics| self.is_leader_in(metrics))
     }
 
     /// Openraft takes itself for the leader while it waits for the disk to save the vote for another one.
-    fn is_leader(&self, metrics: &Metrics) -> bool {
-        metrics.state.is_leader() && *self.newest.borrow() <= metrics.vote.leader_id
+    fn is_leader_in(&self, metrics: &OpenraftMetrics) -> bool {
+        metrics.state.is_leader() && *self.newest_leader.borrow() <= metrics.vote.leader_id
     }
 
     /// Whether this node leads and a quorum has confirmed it within one election time-out.
-    pub(crate) fn leads_with_quorum(&self) -> bool {
+    pub(crate) fn is_leading_with_quorum(&self) -> bool {
         self.metrics(|metrics| {
             metrics.state.is_leader()
                 && metrics
@@ -145,10 +149,10 @@ impl Cluster {
     }
 
     /// A peer connected: if its log stream waits in a back-off, that ends now.
-    pub(crate) async fn peer_is_back(&self, id: u64) {
-        if self.leads() {
+    pub(crate) async fn reset_backoff(&self, id: u64) {
+        if self.is_leading() {
             // An error means that Raft has stopped, which its owner learns elsewhere.
-            drop(self.core.trigger().reset_backoff([id]).await);
+            drop(self.raft_core.trigger().reset_backoff([id]).await);
         }
     }
 
@@ -160,18 +164,18 @@ impl Cluster {
 
 /// The leader as far as this node can tell. Itself only while it does lead and its quorum answers: openraft goes on
 /// naming a node that has restarted, or that has lost its quorum.
-pub(crate) fn known_leader(metrics: &Metrics, timing: Timing) -> Option<u64> {
-    let leads = metrics.state.is_leader() && quorum_answers(metrics, timing);
+pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Option<u64> {
+    let is_leading = metrics.state.is_leader() && is_quorum_responsive(metrics, timing);
     metrics
         .current_leader
-        .filter(|leader| *leader != metrics.id || leads)
+        .filter(|leader| *leader != metrics.id || is_leading)
 }
 
 /// Whether a leader's quorum has answered it lately; true as well before its first answer.
-pub(crate) fn quorum_answers(metrics: &Metrics, timing: Timing) -> bool {
-    let alone = metrics.membership_config.voter_ids().eq([metrics.id]);
-    let heard = metrics
+pub(crate) fn is_quorum_responsive(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> bool {
+    let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
+    let has_recent_ack = metrics
         .last_quorum_acked
         .is_none_or(|acked| age(&acked) < timing.election_max * 2);
-    alone || heard
+    is_sole_voter || has_recent_ack
 }

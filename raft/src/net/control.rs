@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - A call is never sent twice by this layer.
-//! - A connection on which calls wait and nothing arrives for [`ControlLink::silence`], since the oldest of them or since
+//! - A connection on which calls wait and nothing arrives for [`ControlLink::response_timeout`], since the oldest of them or since
 //!   the last answer, is given up, so that a half-dead one does not swallow calls for minutes.
 
 use std::{
@@ -23,14 +23,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    frame::{Frame, Kind},
+    frame::{Frame, FrameKind},
     peer::{Dialer, feed, flush},
-    wire::{Call, CallMessage, Purpose, Reply, ReplyMessage},
+    wire::{ConnectionPurpose, PeerCall, PeerCallMessage, PeerReply, PeerReplyMessage},
 };
 use crate::{
     net::{
         error::PeerError,
-        role::{Role, dial_leader},
+        role::{RaftRole, dial_leader},
     },
     process::{IdMap, lock},
 };
@@ -38,11 +38,11 @@ use crate::{
 /// Calls that may wait for one member.
 const MAX_CALLS: usize = 256;
 /// Bytes after which no more calls go out in the same write: answers are not read meanwhile, and a write has a limit.
-const MAX_WRITE: usize = 1 << 20;
+const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// Why a call has no answer. In every case it may have been carried out, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CallError {
+pub(crate) enum PeerCallError {
     #[error("no connection: {0}")]
     Unreachable(String),
     #[error("too many calls are waiting for this node; the call was not sent")]
@@ -50,75 +50,79 @@ pub(crate) enum CallError {
     #[error("the call timed out")]
     TimedOut,
     #[error("the connection was lost")]
-    Broken,
+    ConnectionLost,
 }
 
-type Waiting = (Call, oneshot::Sender<Result<Reply, CallError>>);
+type PendingCall = (PeerCall, oneshot::Sender<Result<PeerReply, PeerCallError>>);
 
 /// The connection to one member for one purpose; dials when there is something to say.
 pub(crate) struct ControlLink {
     id: u64,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     dialer: Arc<Dialer>,
     /// Longest silence while calls wait.
-    silence: Duration,
+    response_timeout: Duration,
     closing: CancellationToken,
-    role: watch::Receiver<Role>,
-    calls: Mutex<Option<mpsc::Sender<Waiting>>>,
+    role: watch::Receiver<RaftRole>,
+    calls: Mutex<Option<mpsc::Sender<PendingCall>>>,
     /// Whether the last attempt failed, so that a failure is logged once and not ten times a second.
-    down: Arc<Mutex<bool>>,
+    is_down: Arc<Mutex<bool>>,
 }
 
 impl ControlLink {
     pub(crate) fn new(
         id: u64,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
         dialer: Arc<Dialer>,
-        silence: Duration,
+        response_timeout: Duration,
         closing: CancellationToken,
-        role: watch::Receiver<Role>,
+        role: watch::Receiver<RaftRole>,
     ) -> Self {
         Self {
             id,
             purpose,
             dialer,
-            silence,
+            response_timeout,
             closing,
             role,
             calls: Mutex::default(),
-            down: Arc::default(),
+            is_down: Arc::default(),
         }
     }
 
     /// Sends `call` and waits for its answer, at most `limit`.
-    pub(crate) async fn call(&self, call: Call, limit: Duration) -> Result<Reply, CallError> {
+    pub(crate) async fn call(
+        &self,
+        call: PeerCall,
+        call_timeout: Duration,
+    ) -> Result<PeerReply, PeerCallError> {
         let (tx, rx) = oneshot::channel();
         self.sender()
             .try_send((call, tx))
             .map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => CallError::Busy,
-                mpsc::error::TrySendError::Closed(_) => CallError::Broken,
+                mpsc::error::TrySendError::Full(_) => PeerCallError::Busy,
+                mpsc::error::TrySendError::Closed(_) => PeerCallError::ConnectionLost,
             })?;
-        match timeout(limit, rx).await {
+        match timeout(call_timeout, rx).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(CallError::Broken),
-            Err(_) => Err(CallError::TimedOut),
+            Ok(Err(_)) => Err(PeerCallError::ConnectionLost),
+            Err(_) => Err(PeerCallError::TimedOut),
         }
     }
 
-    fn sender(&self) -> mpsc::Sender<Waiting> {
+    fn sender(&self) -> mpsc::Sender<PendingCall> {
         let mut calls = lock(&self.calls);
         if let Some(sender) = calls.as_ref().filter(|sender| !sender.is_closed()) {
             return sender.clone();
         }
         let (sender, receiver) = mpsc::channel(MAX_CALLS);
-        let connection = Running {
+        let connection = ControlConnection {
             id: self.id,
             purpose: self.purpose,
             dialer: Arc::clone(&self.dialer),
-            silence: self.silence,
+            response_timeout: self.response_timeout,
             role: self.role.clone(),
-            down: Arc::clone(&self.down),
+            is_down: Arc::clone(&self.is_down),
         };
         let closing = self.closing.clone();
         tokio::spawn(async move { closing.run_until_cancelled(connection.run(receiver)).await });
@@ -126,43 +130,44 @@ impl ControlLink {
     }
 }
 
-struct Running {
+struct ControlConnection {
     id: u64,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     dialer: Arc<Dialer>,
-    silence: Duration,
-    role: watch::Receiver<Role>,
-    down: Arc<Mutex<bool>>,
+    response_timeout: Duration,
+    role: watch::Receiver<RaftRole>,
+    is_down: Arc<Mutex<bool>>,
 }
 
-impl Running {
-    async fn run(self, mut calls: mpsc::Receiver<Waiting>) {
+impl ControlConnection {
+    async fn run(self, mut calls: mpsc::Receiver<PendingCall>) {
         let opened = match self.purpose {
             // Only a leader proposes.
-            Purpose::Propose => {
+            ConnectionPurpose::Propose => {
                 let opening = self.dialer.open(self.id, self.purpose);
                 dial_leader(self.role.clone(), self.id, opening).await
             }
-            Purpose::Append | Purpose::Control | Purpose::Snapshot | Purpose::Repair => {
-                self.dialer.open(self.id, self.purpose).await
-            }
+            ConnectionPurpose::Append
+            | ConnectionPurpose::Control
+            | ConnectionPurpose::Snapshot
+            | ConnectionPurpose::Repair => self.dialer.open(self.id, self.purpose).await,
         };
         let connection = match opened {
             Ok(connection) => connection,
             Err(error) => {
-                let why = chain(&error);
-                if !std::mem::replace(&mut *lock(&self.down), true) {
-                    tracing::warn!(node = self.id, "no connection to a member: {why}");
+                let reason = error_chain(&error);
+                if !std::mem::replace(&mut *lock(&self.is_down), true) {
+                    tracing::warn!(node = self.id, "no connection to a member: {reason}");
                 }
                 calls.close();
                 while let Some((_, tx)) = calls.recv().await {
                     // The caller may have given up waiting.
-                    drop(tx.send(Err(CallError::Unreachable(why.clone()))));
+                    drop(tx.send(Err(PeerCallError::Unreachable(reason.clone()))));
                 }
                 return;
             }
         };
-        if std::mem::replace(&mut *lock(&self.down), false) {
+        if std::mem::replace(&mut *lock(&self.is_down), false) {
             tracing::info!(node = self.id, "reconnected to a member");
         }
         if let Err(error) = self.serve(connection, &mut calls).await {
@@ -173,15 +178,16 @@ impl Running {
     async fn serve(
         &self,
         mut connection: impl Stream<Item = io::Result<Frame>> + Sink<Frame, Error = io::Error> + Unpin,
-        calls: &mut mpsc::Receiver<Waiting>,
+        calls: &mut mpsc::Receiver<PendingCall>,
     ) -> io::Result<()> {
-        let mut waiting: IdMap<oneshot::Sender<Result<Reply, CallError>>> = IdMap::default();
+        let mut in_flight: IdMap<oneshot::Sender<Result<PeerReply, PeerCallError>>> =
+            IdMap::default();
         let mut seq = 0u64;
         // Since when something is asked and nothing comes back; callers giving up do not reset it.
-        let mut unheard: Option<Instant> = None;
+        let mut waiting_since: Option<Instant> = None;
         loop {
-            let silent_at = unheard.map(|since| since + self.silence);
-            waiting.retain(|_, tx| !tx.is_closed());
+            let deadline = waiting_since.map(|since| since + self.response_timeout);
+            in_flight.retain(|_, tx| !tx.is_closed());
             tokio::select! {
                 // Answers first: one that came during a long write proves that the other side is there.
                 biased;
@@ -189,43 +195,43 @@ impl Running {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
-                    let (seq, reply) = reply_of(frame)?;
-                    if let Some(tx) = waiting.remove(&seq) {
+                    let (seq, reply) = decode_reply(frame)?;
+                    if let Some(tx) = in_flight.remove(&seq) {
                         // The caller may have given up waiting.
                         drop(tx.send(Ok(reply)));
                     }
-                    unheard = (!waiting.is_empty()).then(Instant::now);
+                    waiting_since = (!in_flight.is_empty()).then(Instant::now);
                 }
-                call = calls.recv(), if waiting.len() < MAX_CALLS => {
+                call = calls.recv(), if in_flight.len() < MAX_CALLS => {
                     let Some(mut next) = call else {
                         return Ok(());
                     };
-                    unheard.get_or_insert_with(Instant::now);
+                    waiting_since.get_or_insert_with(Instant::now);
                     // What waits already goes out in the same write.
                     let sending = async {
                         let mut bytes = 0;
                         loop {
                             let (call, tx) = next;
                             seq += 1;
-                            waiting.insert(seq, tx);
+                            in_flight.insert(seq, tx);
                             let frame = call_frame(seq, call);
                             bytes += frame.body.len();
                             feed(&mut connection, frame).await?;
-                            if waiting.len() >= MAX_CALLS || bytes >= MAX_WRITE {
+                            if in_flight.len() >= MAX_CALLS || bytes >= MAX_WRITE_BYTES {
                                 break;
                             }
                             match calls.try_recv() {
-                                Ok(more) => next = more,
+                                Ok(queued) => next = queued,
                                 Err(_) => break,
                             }
                         }
                         flush(&mut connection).await
                     };
-                    timeout(self.silence, sending)
+                    timeout(self.response_timeout, sending)
                         .await
                         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
                 }
-                () = tokio::time::sleep_until(silent_at.unwrap_or_else(Instant::now)), if silent_at.is_some() => {
+                () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
                 }
             }
@@ -233,30 +239,30 @@ impl Running {
     }
 }
 
-fn call_frame(seq: u64, call: Call) -> Frame {
-    let message = CallMessage { call: Some(call) };
+fn call_frame(seq: u64, call: PeerCall) -> Frame {
+    let message = PeerCallMessage { call: Some(call) };
     Frame {
-        kind: Kind::Call,
+        kind: FrameKind::Call,
         flags: 0,
         seq,
         body: message.encode_to_vec().into(),
     }
 }
 
-fn reply_of(frame: Frame) -> io::Result<(u64, Reply)> {
-    if frame.kind != Kind::Reply {
-        return Err(io::Error::other(PeerError::Expected("a reply")));
+fn decode_reply(frame: Frame) -> io::Result<(u64, PeerReply)> {
+    if frame.kind != FrameKind::Reply {
+        return Err(io::Error::other(PeerError::UnexpectedMessage("a reply")));
     }
-    let message = ReplyMessage::decode(frame.body).map_err(io::Error::other)?;
+    let message = PeerReplyMessage::decode(frame.body).map_err(io::Error::other)?;
     // A kind of answer that this version does not know.
     let reply = message
         .reply
-        .unwrap_or_else(|| Reply::Failed("a response of an unknown type".to_owned()));
+        .unwrap_or_else(|| PeerReply::Failed("a response of an unknown type".to_owned()));
     Ok((frame.seq, reply))
 }
 
 /// An error with its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -273,19 +279,19 @@ mod tests {
 
     use super::*;
     use crate::{
-        disk::identity::Identity,
-        net::{Directory, ProposeCall, frame::FrameCodec},
+        disk::identity::RaftIdentity,
+        net::{PeerDirectory, ProposeCall, frame::FrameCodec},
         types::error::DialError,
     };
 
     const SILENCE: Duration = Duration::from_secs(1);
     const LONG: Duration = Duration::from_secs(60);
 
-    type Answer = oneshot::Receiver<Result<Reply, CallError>>;
+    type Answer = oneshot::Receiver<Result<PeerReply, PeerCallError>>;
 
     /// A connection whose other side the test plays.
     struct Wire {
-        calls: mpsc::Sender<Waiting>,
+        calls: mpsc::Sender<PendingCall>,
         peer: Framed<DuplexStream, FrameCodec>,
         serving: tokio::task::JoinHandle<io::Result<()>>,
     }
@@ -299,19 +305,24 @@ mod tests {
                 .unwrap()
                 .with_root_certificates(rustls::RootCertStore::empty())
                 .with_no_client_auth();
-            let identity = Identity {
+            let identity = RaftIdentity {
                 cluster_id: [0; 16],
                 raft_id: 1,
                 name: String::new(),
             };
-            let dialer = Dialer::new(identity, Arc::<Directory>::default(), Arc::new(tls), LONG);
-            let running = Running {
+            let dialer = Dialer::new(
+                identity,
+                Arc::<PeerDirectory>::default(),
+                Arc::new(tls),
+                LONG,
+            );
+            let running = ControlConnection {
                 id: 2,
-                purpose: Purpose::Control,
+                purpose: ConnectionPurpose::Control,
                 dialer: Arc::new(dialer),
-                silence: SILENCE,
-                role: watch::channel(Role::default()).1,
-                down: Arc::default(),
+                response_timeout: SILENCE,
+                role: watch::channel(RaftRole::default()).1,
+                is_down: Arc::default(),
             };
             let (calls, mut receiver) = mpsc::channel(MAX_CALLS);
             let serving = tokio::spawn(async move {
@@ -325,7 +336,7 @@ mod tests {
             }
         }
 
-        fn ask(&self, call: Call) -> Answer {
+        fn ask(&self, call: PeerCall) -> Answer {
             let (tx, rx) = oneshot::channel();
             self.calls.try_send((call, tx)).unwrap();
             rx
@@ -336,11 +347,11 @@ mod tests {
         }
 
         async fn answer(&mut self, seq: u64) {
-            let message = ReplyMessage {
-                reply: Some(Reply::Done(true)),
+            let message = PeerReplyMessage {
+                reply: Some(PeerReply::Done(true)),
             };
             let frame = Frame {
-                kind: Kind::Reply,
+                kind: FrameKind::Reply,
                 flags: 0,
                 seq,
                 body: message.encode_to_vec().into(),
@@ -353,14 +364,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_stops_after_an_answer_is_given_up() {
         let mut wire = Wire::new();
-        let answered = wire.ask(Call::Standing(true));
-        let lost = wire.ask(Call::Standing(true));
+        let answered = wire.ask(PeerCall::Standing(true));
+        let lost = wire.ask(PeerCall::Standing(true));
         let first = wire.take().await;
         wire.take().await;
         tokio::time::sleep(SILENCE / 2).await;
         let last = Instant::now();
         wire.answer(first).await;
-        assert!(matches!(answered.await, Ok(Ok(Reply::Done(true)))));
+        assert!(matches!(answered.await, Ok(Ok(PeerReply::Done(true)))));
         // The answer counts as a sign of life, and is the last one.
         let Ok(lost) = timeout(LONG, lost).await else {
             panic!("the second call still waits");
@@ -373,9 +384,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_that_does_not_answer_is_dialed_only_as_long_as_it_leads() {
-        let leads = |leader| Role {
+        let leads = |leader| RaftRole {
             leader,
-            ..Role::default()
+            ..RaftRole::default()
         };
         let (role, receiver) = watch::channel(leads(Some(2)));
         let dialing = std::future::pending::<Result<(), DialError>>();
@@ -389,10 +400,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn answers_keep_a_slow_call_alive_and_silence_alone_ends_nothing() {
         let mut wire = Wire::new();
-        let mut slow = wire.ask(Call::Leave(true));
+        let mut slow = wire.ask(PeerCall::Leave(true));
         let slow_seq = wire.take().await;
         for _ in 0..4 {
-            let quick = wire.ask(Call::Standing(true));
+            let quick = wire.ask(PeerCall::Standing(true));
             let seq = wire.take().await;
             tokio::time::sleep(SILENCE / 2).await;
             wire.answer(seq).await;
@@ -403,7 +414,7 @@ mod tests {
         assert!(slow.await.unwrap().is_ok());
         // Nothing is asked, so nothing is missing.
         tokio::time::sleep(SILENCE * 2).await;
-        let after = wire.ask(Call::Standing(true));
+        let after = wire.ask(PeerCall::Standing(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
         assert!(after.await.unwrap().is_ok());
@@ -412,7 +423,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_there_wins_over_the_silence_before_it() {
         let mut wire = Wire::new();
-        let asked = wire.ask(Call::Standing(true));
+        let asked = wire.ask(PeerCall::Standing(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
         // As a long write does: the answer and the end of the silence are found together.
@@ -424,8 +435,8 @@ mod tests {
     async fn calls_that_are_large_do_not_all_go_out_in_one_write() {
         let mut wire = Wire::new();
         let large = || {
-            Call::Propose(ProposeCall {
-                command: vec![0; MAX_WRITE / 2].into(),
+            PeerCall::Propose(ProposeCall {
+                command: vec![0; MAX_WRITE_BYTES / 2].into(),
                 wait_ms: 0,
             })
         };

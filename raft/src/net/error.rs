@@ -4,7 +4,7 @@
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     #[error("the peer sent something other than {0}")]
-    Expected(&'static str),
+    UnexpectedMessage(&'static str),
     #[error("the peer sent a message out of order")]
     OutOfOrder,
     #[error("the peer named a file or sent bytes that were not offered")]

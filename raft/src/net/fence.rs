@@ -11,16 +11,16 @@ use crate::types::epoch::Epoch;
 
 /// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it
 /// is accepted only if it `is_known` as a member.
-pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known: bool) -> bool {
+pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known_member: bool) -> bool {
     match peer {
         Some(peer) => peer == own || own == Epoch::default(),
-        None => own == Epoch::default() || is_known,
+        None => own == Epoch::default() || is_known_member,
     }
 }
 
 /// Why node `from` is refused; `is_out`: it is certainly no member.
-pub(super) fn refusal(from: u64, is_out: bool) -> String {
-    if !is_out {
+pub(super) fn rejection_message(from: u64, is_removed: bool) -> String {
+    if !is_removed {
         return format!(
             "the cluster was recovered with raft/peers.json, and node {from} has not been part of it since"
         );

@@ -13,12 +13,12 @@ use tokio_util::codec::{Decoder, Encoder};
 
 /// Largest frame without its length field, bytes.
 pub(crate) const MAX_FRAME: usize = 8 << 20;
-const LENGTH: usize = 4;
-const HEADER: usize = 12;
+const LENGTH_PREFIX_BYTES: usize = 4;
+const HEADER_BYTES: usize = 12;
 
 /// What a frame's body is. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     /// First frame of the dialing side.
     Hello,
     /// First frame of the accepting side.
@@ -39,8 +39,8 @@ pub(crate) enum Kind {
     SnapshotReply,
 }
 
-impl Kind {
-    fn number(self) -> u8 {
+impl FrameKind {
+    fn to_u8(self) -> u8 {
         match self {
             Self::Hello => 1,
             Self::Welcome => 2,
@@ -54,7 +54,7 @@ impl Kind {
         }
     }
 
-    fn of(number: u8) -> Option<Self> {
+    fn from_u8(number: u8) -> Option<Self> {
         let all = [
             Self::Hello,
             Self::Welcome,
@@ -66,17 +66,17 @@ impl Kind {
             Self::SnapshotData,
             Self::SnapshotReply,
         ];
-        all.into_iter().find(|kind| kind.number() == number)
+        all.into_iter().find(|kind| kind.to_u8() == number)
     }
 }
 
-/// On [`Kind::Append`]: the first request of a new session; what is left of the one before is void.
-pub(crate) const FIRST: u8 = 1;
+/// On [`FrameKind::Append`]: the first request of a new session; what is left of the one before is void.
+pub(crate) const FLAG_SESSION_START: u8 = 1;
 
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) flags: u8,
     pub(crate) seq: u64,
     pub(crate) body: Bytes,
@@ -91,31 +91,33 @@ impl Decoder for FrameCodec {
     type Error = io::Error;
 
     fn decode(&mut self, src: &mut BytesMut) -> io::Result<Option<Frame>> {
-        let Some(length) = src.first_chunk::<LENGTH>() else {
+        let Some(length) = src.first_chunk::<LENGTH_PREFIX_BYTES>() else {
             return Ok(None);
         };
         // A length above `usize` cannot occur below the limit, so saturating is refusing.
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-        if !(HEADER..=MAX_FRAME).contains(&length) {
-            return Err(invalid(format!("invalid frame length: {length} bytes")));
+        if !(HEADER_BYTES..=MAX_FRAME).contains(&length) {
+            return Err(invalid_data(format!(
+                "invalid frame length: {length} bytes"
+            )));
         }
-        if src.len() < LENGTH + length {
-            src.reserve(LENGTH + length - src.len());
+        if src.len() < LENGTH_PREFIX_BYTES + length {
+            src.reserve(LENGTH_PREFIX_BYTES + length - src.len());
             return Ok(None);
         }
-        let mut frame = src.split_to(LENGTH + length).freeze();
-        frame.advance(LENGTH);
+        let mut frame = src.split_to(LENGTH_PREFIX_BYTES + length).freeze();
+        frame.advance(LENGTH_PREFIX_BYTES);
         let (kind, flags, zero, seq) = (
             frame.get_u8(),
             frame.get_u8(),
             frame.get_u16(),
             frame.get_u64(),
         );
-        let Some(kind) = Kind::of(kind) else {
-            return Err(invalid(format!("unknown frame type {kind}")));
+        let Some(kind) = FrameKind::from_u8(kind) else {
+            return Err(invalid_data(format!("unknown frame type {kind}")));
         };
         if zero != 0 {
-            return Err(invalid("malformed frame header".to_owned()));
+            return Err(invalid_data("malformed frame header".to_owned()));
         }
         Ok(Some(Frame {
             kind,
@@ -130,35 +132,37 @@ impl Encoder<Frame> for FrameCodec {
     type Error = io::Error;
 
     fn encode(&mut self, frame: Frame, dst: &mut BytesMut) -> io::Result<()> {
-        begin(frame.kind, frame.flags, frame.seq, frame.body.len(), dst)?;
+        write_header(frame.kind, frame.flags, frame.seq, frame.body.len(), dst)?;
         dst.extend_from_slice(&frame.body);
         Ok(())
     }
 }
 
 /// Adds the header of a frame to `dst`, and makes room for the `body` bytes that must follow.
-pub(crate) fn begin(
-    kind: Kind,
+pub(crate) fn write_header(
+    kind: FrameKind,
     flags: u8,
     seq: u64,
-    body: usize,
+    body_len: usize,
     dst: &mut BytesMut,
 ) -> io::Result<()> {
-    let length = HEADER + body;
+    let length = HEADER_BYTES + body_len;
     let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= MAX_FRAME) else {
-        return Err(invalid(format!("invalid frame length: {length} bytes")));
+        return Err(invalid_data(format!(
+            "invalid frame length: {length} bytes"
+        )));
     };
-    dst.reserve(LENGTH + length);
+    dst.reserve(LENGTH_PREFIX_BYTES + length);
     dst.put_u32(prefix);
-    dst.put_u8(kind.number());
+    dst.put_u8(kind.to_u8());
     dst.put_u8(flags);
     dst.put_u16(0);
     dst.put_u64(seq);
     Ok(())
 }
 
-fn invalid(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid_data(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -169,10 +173,10 @@ mod tests {
 
     fn any_frame() -> impl Strategy<Value = Frame> {
         let kind = prop_oneof![
-            Just(Kind::Hello),
-            Just(Kind::Append),
-            Just(Kind::Call),
-            Just(Kind::Reply)
+            Just(FrameKind::Hello),
+            Just(FrameKind::Append),
+            Just(FrameKind::Call),
+            Just(FrameKind::Reply)
         ];
         (
             kind,
@@ -234,7 +238,7 @@ mod tests {
             assert!(FrameCodec.decode(&mut src).is_err(), "{why}");
         }
         let huge = Frame {
-            kind: Kind::Append,
+            kind: FrameKind::Append,
             flags: 0,
             seq: 0,
             body: vec![0; MAX_FRAME].into(),

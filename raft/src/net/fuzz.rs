@@ -7,47 +7,48 @@ use prost::Message;
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
 use super::{
-    frame::{Frame, FrameCodec, Kind},
-    peer::frame,
+    frame::{Frame, FrameCodec, FrameKind},
+    peer::message_frame,
     snapshot,
     wire::{
-        self, Append, AppendReply, Call, CallMessage, Hello, PollCheck, ProposeCall, ProposeReply,
-        Proposed, Reply, ReplyMessage, Report, TransferReply, TransferResult, Welcome,
+        self, AppendCall, AppendReply, Hello, HelloReply, PeerCall, PeerCallMessage,
+        PeerRecoveryReport, PeerReply, PeerReplyMessage, PollCheckCall, ProposeCall,
+        ProposeOutcome, ProposeReply, TransferReply, TransferResult,
     },
 };
 use crate::types::{
     AppendRequest, AppendResult, TypeConfig, Vote,
-    command::Encoded,
-    fuzz::{Parser, check_command, check_entry, commands, entries},
+    command::EncodedCommand,
+    fuzz::{RaftFuzzTarget, check_command, check_entry, sample_commands, sample_entries},
     log_id,
 };
 
-const KINDS: [Kind; 8] = [
-    Kind::Hello,
-    Kind::Welcome,
-    Kind::Append,
-    Kind::AppendReply,
-    Kind::Call,
-    Kind::Reply,
-    Kind::Snapshot,
-    Kind::SnapshotReply,
+const KINDS: [FrameKind; 8] = [
+    FrameKind::Hello,
+    FrameKind::Welcome,
+    FrameKind::Append,
+    FrameKind::AppendReply,
+    FrameKind::Call,
+    FrameKind::Reply,
+    FrameKind::Snapshot,
+    FrameKind::SnapshotReply,
 ];
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (stream_seeds, stream),
-    (body_seeds, body),
+pub(crate) const PARSERS: &[RaftFuzzTarget] = &[
+    (stream_seeds, fuzz_stream),
+    (body_seeds, fuzz_body),
     (
-        || commands().iter().map(|it| it.0.to_vec()).collect(),
-        |input| check_command(&Encoded(Bytes::copy_from_slice(input))),
+        || sample_commands().iter().map(|it| it.0.to_vec()).collect(),
+        |input| check_command(&EncodedCommand(Bytes::copy_from_slice(input))),
     ),
 ];
 
-fn frames() -> Vec<Frame> {
+fn seed_frames() -> Vec<Frame> {
     let (vote, last) = (Vote::new_committed(1, 1), Some(log_id(1, 1, 2)));
-    let append = Append::from(&AppendRequest {
+    let append = AppendCall::from(&AppendRequest {
         vote,
         prev_log_id: None,
-        entries: entries(),
+        entries: sample_entries(),
         leader_commit: last,
     });
     let matched: AppendResult = Ok(last);
@@ -60,13 +61,13 @@ fn frames() -> Vec<Frame> {
         purpose: 2,
         ..Hello::default()
     };
-    let welcome = Welcome {
-        report: Some(Report::default()),
-        ..Welcome::default()
+    let welcome = HelloReply {
+        report: Some(PeerRecoveryReport::default()),
+        ..HelloReply::default()
     };
     let calls = [
-        Call::Append(append.clone()),
-        Call::Vote(
+        PeerCall::Append(append.clone()),
+        PeerCall::Vote(
             (&VoteRequest::<TypeConfig> {
                 vote,
                 last_log_id: last,
@@ -74,15 +75,15 @@ fn frames() -> Vec<Frame> {
             })
                 .into(),
         ),
-        Call::Transfer((&TransferLeaderRequest::<TypeConfig>::new(vote, 2, last)).into()),
-        Call::Propose(ProposeCall {
-            command: commands().swap_remove(0).0,
+        PeerCall::Transfer((&TransferLeaderRequest::<TypeConfig>::new(vote, 2, last)).into()),
+        PeerCall::Propose(ProposeCall {
+            command: sample_commands().swap_remove(0).0,
             wait_ms: 5,
         }),
-        Call::PollCheck(PollCheck::default()),
+        PeerCall::PollCheck(PollCheckCall::default()),
     ];
     let replies = [
-        Reply::Vote(
+        PeerReply::Vote(
             (&VoteResponse::<TypeConfig> {
                 vote,
                 vote_granted: true,
@@ -90,25 +91,30 @@ fn frames() -> Vec<Frame> {
             })
                 .into(),
         ),
-        Reply::Transfer(TransferReply::from(&transferred)),
-        Reply::Proposed(ProposeReply {
-            outcome: Some(Proposed::Applied(2)),
+        PeerReply::Transfer(TransferReply::from(&transferred)),
+        PeerReply::Proposed(ProposeReply {
+            outcome: Some(ProposeOutcome::Applied(2)),
             first_answer: Some("a".into()),
         }),
     ];
     let mut frames = vec![
-        frame(Kind::Hello, &hello),
-        frame(Kind::Welcome, &welcome),
-        frame(Kind::Append, &append),
-        frame(Kind::AppendReply, &AppendReply::from(&matched)),
+        message_frame(FrameKind::Hello, &hello),
+        message_frame(FrameKind::Welcome, &welcome),
+        message_frame(FrameKind::Append, &append),
+        message_frame(FrameKind::AppendReply, &AppendReply::from(&matched)),
     ];
-    frames.extend(calls.map(|call| frame(Kind::Call, &CallMessage { call: Some(call) })));
-    frames.extend(replies.map(|reply| frame(Kind::Reply, &ReplyMessage { reply: Some(reply) })));
-    frames.extend(snapshot::fuzz::frames());
+    frames.extend(
+        calls.map(|call| message_frame(FrameKind::Call, &PeerCallMessage { call: Some(call) })),
+    );
+    frames
+        .extend(replies.map(|reply| {
+            message_frame(FrameKind::Reply, &PeerReplyMessage { reply: Some(reply) })
+        }));
+    frames.extend(snapshot::fuzz::seed_frames());
     frames
 }
 
-fn encoded(frames: &[Frame]) -> Vec<u8> {
+fn encode_frames(frames: &[Frame]) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     for frame in frames {
         FrameCodec.encode(frame.clone(), &mut bytes).unwrap();
@@ -117,13 +123,13 @@ fn encoded(frames: &[Frame]) -> Vec<u8> {
 }
 
 fn stream_seeds() -> Vec<Vec<u8>> {
-    frames().chunks(2).map(encoded).collect()
+    seed_frames().chunks(2).map(encode_frames).collect()
 }
 
 /// The frames before the first error, when the bytes arrive `step` at a time.
-fn received(input: &[u8], step: usize) -> Vec<Frame> {
+fn decode_in_chunks(input: &[u8], chunk_size: usize) -> Vec<Frame> {
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
-    for piece in input.chunks(step) {
+    for piece in input.chunks(chunk_size) {
         buffer.extend_from_slice(piece);
         while let Some(decoded) = FrameCodec.decode(&mut buffer).transpose() {
             match decoded {
@@ -136,12 +142,15 @@ fn received(input: &[u8], step: usize) -> Vec<Frame> {
 }
 
 /// Frames do not depend on how the bytes arrive, and encode to the same bytes.
-fn stream(input: &[u8]) -> bool {
-    let frames = received(input, usize::MAX);
-    assert_eq!(received(input, 13), frames);
-    let again = encoded(&frames);
-    assert!(input.starts_with(&again));
-    frames.into_iter().all(|frame| message(frame).is_some()) && again == input
+fn fuzz_stream(input: &[u8]) -> bool {
+    let frames = decode_in_chunks(input, usize::MAX);
+    assert_eq!(decode_in_chunks(input, 13), frames);
+    let reencoded = encode_frames(&frames);
+    assert!(input.starts_with(&reencoded));
+    frames
+        .into_iter()
+        .all(|frame| check_message(frame).is_some())
+        && reencoded == input
 }
 
 fn body_seeds() -> Vec<Vec<u8>> {
@@ -149,11 +158,11 @@ fn body_seeds() -> Vec<Vec<u8>> {
         let kind = (0_u8..).zip(KINDS).find(|(_, kind)| *kind == frame.kind);
         [&[kind.unwrap().0], &frame.body[..]].concat()
     };
-    frames().into_iter().map(seed).collect()
+    seed_frames().into_iter().map(seed).collect()
 }
 
 /// `index into KINDS | body`, so that a mutation need not fit the frame's length.
-fn body(input: &[u8]) -> bool {
+fn fuzz_body(input: &[u8]) -> bool {
     let frame = input.split_first().and_then(|(kind, body)| {
         let kind = *KINDS.get(usize::from(*kind))?;
         Some(Frame {
@@ -163,31 +172,34 @@ fn body(input: &[u8]) -> bool {
             body: Bytes::copy_from_slice(body),
         })
     });
-    frame.and_then(message).is_some()
+    frame.and_then(check_message).is_some()
 }
 
 /// Decodes and converts a message as its receiver does.
-fn message(frame: Frame) -> Option<()> {
+fn check_message(frame: Frame) -> Option<()> {
     match frame.kind {
-        Kind::Hello => decode::<Hello>(frame).map(drop),
-        Kind::Welcome => decode::<Welcome>(frame).map(drop),
-        Kind::Append => append(decode(frame)?),
-        Kind::AppendReply => decode::<AppendReply>(frame)?.into_result().ok().map(drop),
-        Kind::Call => call(decode::<CallMessage>(frame)?.call?),
-        Kind::Reply => reply(decode::<ReplyMessage>(frame)?.reply?),
-        Kind::Snapshot | Kind::SnapshotReply => snapshot::fuzz::message(frame),
-        Kind::SnapshotData => Some(()),
+        FrameKind::Hello => decode_round_trip::<Hello>(frame).map(drop),
+        FrameKind::Welcome => decode_round_trip::<HelloReply>(frame).map(drop),
+        FrameKind::Append => check_append(decode_round_trip(frame)?),
+        FrameKind::AppendReply => decode_round_trip::<AppendReply>(frame)?
+            .into_result()
+            .ok()
+            .map(drop),
+        FrameKind::Call => check_call(decode_round_trip::<PeerCallMessage>(frame)?.call?),
+        FrameKind::Reply => check_reply(decode_round_trip::<PeerReplyMessage>(frame)?.reply?),
+        FrameKind::Snapshot | FrameKind::SnapshotReply => snapshot::fuzz::check_message(frame),
+        FrameKind::SnapshotData => Some(()),
     }
 }
 
 /// A message that decodes survives encoding.
-fn decode<M: Message + Default + PartialEq>(frame: Frame) -> Option<M> {
+fn decode_round_trip<M: Message + Default + PartialEq>(frame: Frame) -> Option<M> {
     let message = M::decode(frame.body).ok()?;
     assert!(M::decode(message.encode_to_vec().as_slice()).unwrap() == message);
     Some(message)
 }
 
-fn append(message: Append) -> Option<()> {
+fn check_append(message: AppendCall) -> Option<()> {
     let request = AppendRequest::try_from(message).ok()?;
     request.entries.iter().for_each(check_entry);
     wire::is_contiguous(&request).then_some(())
@@ -197,16 +209,16 @@ fn append(message: Append) -> Option<()> {
     clippy::wildcard_enum_match_arm,
     reason = "the others need no conversion"
 )]
-fn call(call: Call) -> Option<()> {
+fn check_call(call: PeerCall) -> Option<()> {
     match call {
-        Call::Append(message) => append(message),
-        Call::Vote(call) | Call::PreVote(call) => {
+        PeerCall::Append(message) => check_append(message),
+        PeerCall::Vote(call) | PeerCall::PreVote(call) => {
             VoteRequest::<TypeConfig>::try_from(call).ok().map(drop)
         }
-        Call::Transfer(call) => TransferLeaderRequest::<TypeConfig>::try_from(call)
+        PeerCall::Transfer(call) => TransferLeaderRequest::<TypeConfig>::try_from(call)
             .ok()
             .map(drop),
-        Call::Propose(call) => check_command(&Encoded(call.command)).then_some(()),
+        PeerCall::Propose(call) => check_command(&EncodedCommand(call.command)).then_some(()),
         _ => Some(()),
     }
 }
@@ -215,11 +227,11 @@ fn call(call: Call) -> Option<()> {
     clippy::wildcard_enum_match_arm,
     reason = "the others need no conversion"
 )]
-fn reply(reply: Reply) -> Option<()> {
+fn check_reply(reply: PeerReply) -> Option<()> {
     match reply {
-        Reply::Append(reply) => reply.into_result().ok().map(drop),
-        Reply::Vote(reply) => VoteResponse::<TypeConfig>::try_from(reply).ok().map(drop),
-        Reply::Transfer(reply) => TransferResult::try_from(reply).ok().map(drop),
+        PeerReply::Append(reply) => reply.into_result().ok().map(drop),
+        PeerReply::Vote(reply) => VoteResponse::<TypeConfig>::try_from(reply).ok().map(drop),
+        PeerReply::Transfer(reply) => TransferResult::try_from(reply).ok().map(drop),
         _ => Some(()),
     }
 }

@@ -18,7 +18,7 @@ use crate::process::runtime::TcpStream;
 pub struct GuestProtocol {
     alpn: &'static str,
     tls: Arc<ServerConfig>,
-    owner: mpsc::Sender<PeerStream>,
+    handler: mpsc::Sender<PeerStream>,
 }
 
 impl GuestProtocol {
@@ -27,20 +27,20 @@ impl GuestProtocol {
     pub fn new(
         alpn: &'static str,
         tls: Arc<ServerConfig>,
-        owner: mpsc::Sender<PeerStream>,
+        handler: mpsc::Sender<PeerStream>,
     ) -> Self {
-        Self { alpn, tls, owner }
+        Self { alpn, tls, handler }
     }
 }
 
 /// The guest protocol in effect.
-pub(crate) type Guests = Arc<ArcSwapOption<GuestProtocol>>;
+pub(crate) type SharedGuestProtocol = Arc<ArcSwapOption<GuestProtocol>>;
 
 /// Completes the TLS handshake. `None`: it was a guest's, and its owner has the connection.
 pub(super) async fn accept(
     tcp: TcpStream,
-    members: &Arc<ServerConfig>,
-    guests: &Guests,
+    member_tls: &Arc<ServerConfig>,
+    guests: &SharedGuestProtocol,
 ) -> io::Result<Option<TlsStream<ReadAhead<TcpStream>>>> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(tcp)).await?;
     let guest = guests.load_full().filter(|guest| {
@@ -49,10 +49,10 @@ pub(super) async fn accept(
         offered.any(|name| name == guest.alpn.as_bytes())
     });
     let Some(guest) = guest else {
-        return start.into_stream(Arc::clone(members)).await.map(Some);
+        return start.into_stream(Arc::clone(member_tls)).await.map(Some);
     };
     let stream = start.into_stream(Arc::clone(&guest.tls)).await?;
-    let passed = guest.owner.try_send(stream.into());
-    passed.map_err(|_| io::Error::other("too many guest connections"))?;
+    let sent = guest.handler.try_send(stream.into());
+    sent.map_err(|_| io::Error::other("too many guest connections"))?;
     Ok(None)
 }

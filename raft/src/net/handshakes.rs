@@ -20,77 +20,82 @@ use tokio_util::sync::CancellationToken;
 use crate::{net::error::PeerError, process::lock};
 
 /// Handshakes in flight.
-const MOST: usize = 256;
+const MAX_IN_FLIGHT_HANDSHAKES: usize = 256;
 
 /// The places of a node.
 #[derive(Default)]
-pub(crate) struct Handshakes(Mutex<Taken>);
+pub(crate) struct HandshakeLimiter(Mutex<HandshakeTable>);
 
 #[derive(Default)]
-struct Taken {
+struct HandshakeTable {
     /// In the order in which they came.
-    places: BTreeMap<u64, (IpAddr, CancellationToken)>,
-    last: u64,
+    permits: BTreeMap<u64, (IpAddr, CancellationToken)>,
+    last_id: u64,
 }
 
 /// A place; free when dropped.
-pub(crate) struct Place {
-    handshakes: Arc<Handshakes>,
-    number: u64,
-    lost: CancellationToken,
+pub(crate) struct HandshakePermit {
+    limiter: Arc<HandshakeLimiter>,
+    id: u64,
+    evicted: CancellationToken,
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// A place for a connection from `address`.
-    pub(crate) fn enter(self: &Arc<Self>, address: IpAddr) -> Place {
-        let mut taken = lock(&self.0);
-        if taken.places.len() >= MOST
-            && let Some(oldest) = taken.oldest_of_most()
-            && let Some((_, lost)) = taken.places.remove(&oldest)
+    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> HandshakePermit {
+        let mut table = lock(&self.0);
+        if table.permits.len() >= MAX_IN_FLIGHT_HANDSHAKES
+            && let Some(oldest) = table.oldest_of_busiest_source()
+            && let Some((_, evicted)) = table.permits.remove(&oldest)
         {
-            lost.cancel();
+            evicted.cancel();
         }
-        taken.last += 1;
-        let (number, lost) = (taken.last, CancellationToken::new());
-        taken.places.insert(number, (site(address), lost.clone()));
-        Place {
-            handshakes: Arc::clone(self),
-            number,
-            lost,
+        table.last_id += 1;
+        let (id, evicted) = (table.last_id, CancellationToken::new());
+        table
+            .permits
+            .insert(id, (source_prefix(address), evicted.clone()));
+        HandshakePermit {
+            limiter: Arc::clone(self),
+            id,
+            evicted,
         }
     }
 }
 
-impl Taken {
+impl HandshakeTable {
     /// The oldest place of the address that holds most.
-    fn oldest_of_most(&self) -> Option<u64> {
-        let mut held: HashMap<IpAddr, (usize, Reverse<u64>)> = HashMap::new();
-        for (number, (address, _)) in &self.places {
-            held.entry(*address).or_insert((0, Reverse(*number))).0 += 1;
+    fn oldest_of_busiest_source(&self) -> Option<u64> {
+        let mut per_source: HashMap<IpAddr, (usize, Reverse<u64>)> = HashMap::new();
+        for (id, (address, _)) in &self.permits {
+            per_source.entry(*address).or_insert((0, Reverse(*id))).0 += 1;
         }
-        held.into_values().max().map(|(_, Reverse(oldest))| oldest)
+        per_source
+            .into_values()
+            .max()
+            .map(|(_, Reverse(oldest))| oldest)
     }
 }
 
-impl Place {
+impl HandshakePermit {
     /// What comes of `handshake`, unless others need the place.
-    pub(crate) async fn hold<T>(
+    pub(crate) async fn run<T>(
         self,
         handshake: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let done = self.lost.run_until_cancelled(handshake).await;
-        done.unwrap_or_else(|| Err(io::Error::other(PeerError::Displaced)))
+        let result = self.evicted.run_until_cancelled(handshake).await;
+        result.unwrap_or_else(|| Err(io::Error::other(PeerError::Displaced)))
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        lock(&self.handshakes.0).places.remove(&self.number);
+        lock(&self.limiter.0).permits.remove(&self.id);
     }
 }
 
 /// What one owner of addresses is counted by: with IPv6 a whole network of 2^64 belongs to one.
-fn site(address: IpAddr) -> IpAddr {
+fn source_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address @ IpAddr::V4(_) => address,
@@ -104,52 +109,54 @@ mod tests {
     const NON_MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
-    fn lost(places: &[Place]) -> Vec<usize> {
+    fn lost(places: &[HandshakePermit]) -> Vec<usize> {
         let places = places.iter().enumerate();
         places
-            .filter(|(_, place)| place.lost.is_cancelled())
+            .filter(|(_, place)| place.evicted.is_cancelled())
             .map(|(at, _)| at)
             .collect()
     }
 
     #[test]
     fn who_holds_most_places_loses_the_oldest() {
-        let handshakes = Arc::<Handshakes>::default();
-        let members: Vec<Place> = (0..4).map(|_| handshakes.enter(MEMBER)).collect();
-        let others: Vec<Place> = (0..MOST + 10)
-            .map(|_| handshakes.enter(NON_MEMBER))
+        let handshakes = Arc::<HandshakeLimiter>::default();
+        let members: Vec<HandshakePermit> = (0..4).map(|_| handshakes.acquire(MEMBER)).collect();
+        let others: Vec<HandshakePermit> = (0..MAX_IN_FLIGHT_HANDSHAKES + 10)
+            .map(|_| handshakes.acquire(NON_MEMBER))
             .collect();
         assert!(lost(&members).is_empty(), "older, and fewer");
         assert_eq!(lost(&others), (0..14).collect::<Vec<_>>());
-        let late = handshakes.enter(MEMBER);
+        let late = handshakes.acquire(MEMBER);
         assert_eq!(lost(&others).len(), 15);
-        assert!(!late.lost.is_cancelled());
+        assert!(!late.evicted.is_cancelled());
         drop((members, others, late));
-        assert!(lock(&handshakes.0).places.is_empty());
+        assert!(lock(&handshakes.0).permits.is_empty());
     }
 
     #[test]
     fn a_network_of_many_addresses_is_one() {
-        let handshakes = Arc::<Handshakes>::default();
-        let member = handshakes.enter(MEMBER);
-        let network = (1..=MOST * 2).map(|host| {
+        let handshakes = Arc::<HandshakeLimiter>::default();
+        let member = handshakes.acquire(MEMBER);
+        let network = (1..=MAX_IN_FLIGHT_HANDSHAKES * 2).map(|host| {
             let host = Ipv6Addr::from_bits((0x2001_0db8 << 96) | host as u128);
-            handshakes.enter(host.into())
+            handshakes.acquire(host.into())
         });
-        let network: Vec<Place> = network.collect();
-        assert_eq!(lost(&network).len(), MOST + 1);
-        assert!(!member.lost.is_cancelled());
+        let network: Vec<HandshakePermit> = network.collect();
+        assert_eq!(lost(&network).len(), MAX_IN_FLIGHT_HANDSHAKES + 1);
+        assert!(!member.evicted.is_cancelled());
     }
 
     #[tokio::test]
     async fn a_handshake_ends_with_its_place() {
-        let handshakes = Arc::<Handshakes>::default();
-        let silent = handshakes.enter(NON_MEMBER);
-        let silent = tokio::spawn(silent.hold(std::future::pending::<io::Result<()>>()));
-        let others: Vec<Place> = (0..MOST).map(|_| handshakes.enter(NON_MEMBER)).collect();
+        let handshakes = Arc::<HandshakeLimiter>::default();
+        let silent = handshakes.acquire(NON_MEMBER);
+        let silent = tokio::spawn(silent.run(std::future::pending::<io::Result<()>>()));
+        let others: Vec<HandshakePermit> = (0..MAX_IN_FLIGHT_HANDSHAKES)
+            .map(|_| handshakes.acquire(NON_MEMBER))
+            .collect();
         assert!(silent.await.unwrap().is_err());
         assert!(lost(&others).is_empty());
-        let quick = handshakes.enter(MEMBER);
-        assert!(quick.hold(async { Ok(()) }).await.is_ok());
+        let quick = handshakes.acquire(MEMBER);
+        assert!(quick.run(async { Ok(()) }).await.is_ok());
     }
 }

@@ -13,47 +13,47 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    append::Acked,
-    control::{ControlLink, chain},
-    peer::{Dialer, Directory},
-    role::Role,
-    wire::Purpose,
+    append::AckedIndex,
+    control::{ControlLink, error_chain},
+    peer::{Dialer, PeerDirectory},
+    role::RaftRole,
+    wire::ConnectionPurpose,
 };
 use crate::{
-    disk::state::snapshot::{Counters, add},
+    disk::state::snapshot::{SnapshotCounters, increment},
     process::{IdMap, lock},
     types::Vote,
 };
 
 /// Connections to every member, shared by openraft's clients and by this crate's own calls.
-pub(crate) struct Links {
+pub(crate) struct PeerLinks {
     pub(super) raft_id: u64,
     pub(crate) dialer: Arc<Dialer>,
     /// What each member has acknowledged, whichever client of openraft's heard it.
-    acked: Mutex<IdMap<Arc<Acked>>>,
+    acked: Mutex<IdMap<Arc<AckedIndex>>>,
     control: Mutex<IdMap<Arc<ControlLink>>>,
     propose: Mutex<IdMap<Arc<ControlLink>>>,
-    pub(super) silence: Duration,
+    pub(super) response_timeout: Duration,
     closing: CancellationToken,
     /// Index of the snapshot that each member is being sent.
-    sending: Mutex<IdMap<u64>>,
+    snapshots_in_flight: Mutex<IdMap<u64>>,
     /// Why the last snapshot for a member was not sent.
-    unsent: Mutex<IdMap<String>>,
-    pub(super) counters: Arc<Counters>,
-    /// See [`Links::told`].
-    told: AtomicU64,
+    last_snapshot_errors: Mutex<IdMap<String>>,
+    pub(super) counters: Arc<SnapshotCounters>,
+    /// See [`PeerLinks::announced_commit_index`].
+    announced_commit_index: AtomicU64,
     /// The part this node plays.
-    role: watch::Receiver<Role>,
+    role: watch::Receiver<RaftRole>,
 }
 
-impl Links {
+impl PeerLinks {
     pub(crate) fn new(
         raft_id: u64,
         dialer: Arc<Dialer>,
-        silence: Duration,
+        response_timeout: Duration,
         closing: CancellationToken,
-        counters: Arc<Counters>,
-        role: watch::Receiver<Role>,
+        counters: Arc<SnapshotCounters>,
+        role: watch::Receiver<RaftRole>,
     ) -> Self {
         Self {
             raft_id,
@@ -61,60 +61,61 @@ impl Links {
             acked: Mutex::default(),
             control: Mutex::default(),
             propose: Mutex::default(),
-            silence,
+            response_timeout,
             closing,
-            sending: Mutex::default(),
-            unsent: Mutex::default(),
+            snapshots_in_flight: Mutex::default(),
+            last_snapshot_errors: Mutex::default(),
             counters,
-            told: AtomicU64::new(0),
+            announced_commit_index: AtomicU64::new(0),
             role,
         }
     }
 
     /// Highest log index that this node has told another is committed: what any other has applied on its word is not behind it.
-    pub(crate) fn told(&self) -> u64 {
-        self.told.load(Ordering::SeqCst)
+    pub(crate) fn announced_commit_index(&self) -> u64 {
+        self.announced_commit_index.load(Ordering::SeqCst)
     }
 
     /// Another node is about to be told.
-    pub(super) fn tell(&self, committed: Option<u64>) {
+    pub(super) fn announce_commit_index(&self, committed: Option<u64>) {
         if let Some(index) = committed {
-            self.told.fetch_max(index, Ordering::SeqCst);
+            self.announced_commit_index
+                .fetch_max(index, Ordering::SeqCst);
         }
     }
 
     /// Index of the snapshot that member `id` is being sent.
-    pub(crate) fn sending(&self, id: u64) -> Option<u64> {
-        lock(&self.sending).get(&id).copied()
+    pub(crate) fn snapshots_in_flight(&self, id: u64) -> Option<u64> {
+        lock(&self.snapshots_in_flight).get(&id).copied()
     }
 
-    pub(super) fn begin_sending(self: &Arc<Self>, id: u64, index: u64) -> Sending {
-        lock(&self.sending).insert(id, index);
-        Sending {
+    pub(super) fn begin_snapshot_send(self: &Arc<Self>, id: u64, index: u64) -> SnapshotSendGuard {
+        lock(&self.snapshots_in_flight).insert(id, index);
+        SnapshotSendGuard {
             links: Arc::clone(self),
             id,
             index,
         }
     }
 
-    pub(super) fn acked(&self, id: u64) -> Arc<Acked> {
+    pub(super) fn acked(&self, id: u64) -> Arc<AckedIndex> {
         Arc::clone(lock(&self.acked).entry(id).or_default())
     }
 
     pub(crate) fn control(&self, id: u64) -> Arc<ControlLink> {
-        self.link(&self.control, id, Purpose::Control)
+        self.link(&self.control, id, ConnectionPurpose::Control)
     }
 
     /// For commands that member `id`, the leader, shall propose.
     pub(crate) fn propose(&self, id: u64) -> Arc<ControlLink> {
-        self.link(&self.propose, id, Purpose::Propose)
+        self.link(&self.propose, id, ConnectionPurpose::Propose)
     }
 
     fn link(
         &self,
         links: &Mutex<IdMap<Arc<ControlLink>>>,
         id: u64,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
     ) -> Arc<ControlLink> {
         let mut links = lock(links);
         let link = links.entry(id).or_insert_with(|| {
@@ -122,7 +123,7 @@ impl Links {
                 id,
                 purpose,
                 Arc::clone(&self.dialer),
-                self.silence,
+                self.response_timeout,
                 self.closing.clone(),
                 self.role.clone(),
             ))
@@ -131,7 +132,7 @@ impl Links {
     }
 
     /// Drops the links to nodes that are no members any more.
-    pub(crate) fn retain(&self, directory: &Directory) {
+    pub(crate) fn retain(&self, directory: &PeerDirectory) {
         lock(&self.acked).retain(|id, _| directory.contains(*id));
         lock(&self.control).retain(|id, _| directory.contains(*id));
         lock(&self.propose).retain(|id, _| directory.contains(*id));
@@ -139,37 +140,38 @@ impl Links {
 }
 
 /// A member is being sent a snapshot as long as this is there.
-pub(super) struct Sending {
-    links: Arc<Links>,
+pub(super) struct SnapshotSendGuard {
+    links: Arc<PeerLinks>,
     id: u64,
     index: u64,
 }
 
-impl Sending {
-    pub(super) fn ended(&self, sent: &Result<Vote, impl Error>) {
+impl SnapshotSendGuard {
+    pub(super) fn record_result(&self, result: &Result<Vote, impl Error>) {
         let counters = &self.links.counters;
         let (node, index) = (self.id, self.index);
-        match sent {
+        match result {
             Ok(_) => {
-                add(&counters.sent, 1);
+                increment(&counters.sent, 1);
                 tracing::info!(node, index, "sent a snapshot");
-                lock(&self.links.unsent).remove(&node);
+                lock(&self.links.last_snapshot_errors).remove(&node);
             }
             Err(error) => {
-                add(&counters.send_failures, 1);
-                let why = chain(error);
+                increment(&counters.send_failures, 1);
+                let reason = error_chain(error);
                 // Tried again every second; said once.
-                let said = lock(&self.links.unsent).insert(node, why.clone());
-                if said.as_ref() != Some(&why) {
-                    tracing::warn!(node, index, "failed to send a snapshot; retrying: {why}");
+                let previous_reason =
+                    lock(&self.links.last_snapshot_errors).insert(node, reason.clone());
+                if previous_reason.as_ref() != Some(&reason) {
+                    tracing::warn!(node, index, "failed to send a snapshot; retrying: {reason}");
                 }
             }
         }
     }
 }
 
-impl Drop for Sending {
+impl Drop for SnapshotSendGuard {
     fn drop(&mut self) {
-        lock(&self.links.sending).remove(&self.id);
+        lock(&self.links.snapshots_in_flight).remove(&self.id);
     }
 }

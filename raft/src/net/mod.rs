@@ -25,17 +25,17 @@ mod snapshot;
 mod wire;
 
 pub(crate) use self::{
-    control::CallError,
-    links::Links,
-    network::Factory,
-    peer::{Dialer, Directory, Probe},
+    control::PeerCallError,
+    links::PeerLinks,
+    network::PeerClientFactory,
+    peer::{Dialer, PeerDirectory, TcpProbeResult},
     recovery::{RecoveryPort, members_digest},
-    server::{Host, Server},
-    snapshot::Receiver,
-    wire::Report,
+    server::{ClusterPortHandler, ClusterPortServer},
+    snapshot::SnapshotReceiver,
+    wire::PeerRecoveryReport,
     wire::{
-        Call, CheckReply, CheckVerdict, FailedCheck, HealthReply, PollCheck, ProposeCall,
-        ProposeReply, Proposed, Reply, StartCheck, UNKNOWN_CALL,
+        CheckReply, CheckVerdict, FailedCheck, HealthReply, PeerCall, PeerReply, PollCheckCall,
+        ProposeCall, ProposeOutcome, ProposeReply, StartCheckCall, UNKNOWN_CALL,
     },
 };
 pub use self::{

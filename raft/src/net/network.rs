@@ -25,11 +25,11 @@ use openraft::{
 };
 
 use super::{
-    append::{Lane, SET_BACK, Session},
-    control::{CallError, chain},
-    links::Links,
-    snapshot::{SendError, send},
-    wire::{Append, Call, Purpose, Reply, TransferResult},
+    append::{AppendChannel, AppendClientSession, ROLLED_BACK_MESSAGE},
+    control::{PeerCallError, error_chain},
+    links::PeerLinks,
+    snapshot::{SnapshotSendError, send},
+    wire::{AppendCall, ConnectionPurpose, PeerCall, PeerReply, TransferResult},
 };
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
@@ -38,70 +38,74 @@ use crate::{
 
 /// Makes clients for openraft. `None`: a node without a network, which has no other member either.
 #[derive(Clone)]
-pub(crate) struct Factory(pub(crate) Option<Arc<Links>>);
+pub(crate) struct PeerClientFactory(pub(crate) Option<Arc<PeerLinks>>);
 
 /// openraft's client to one member.
-pub(crate) struct Client {
+pub(crate) struct RaftPeerClient {
     id: u64,
-    links: Option<Arc<Links>>,
-    lane: LaneKind,
+    links: Option<Arc<PeerLinks>>,
+    channel: PeerChannel,
 }
 
-enum LaneKind {
+enum PeerChannel {
     /// Log entries: a connection of its own.
-    Append(Box<Lane>),
+    Append(Box<AppendChannel>),
     /// Heartbeats: the control connection, never behind log entries.
     Heartbeat,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Factory {
-    type Network = Client;
+impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
+    type Network = RaftPeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &PeerInfo) -> Client {
+    async fn new_client(&mut self, target: u64, node: &PeerInfo) -> RaftPeerClient {
         let acked = self.0.as_ref().map(|links| links.acked(target));
-        let lane = Lane::new(acked.unwrap_or_default());
-        self.client(target, node, LaneKind::Append(Box::new(lane)))
+        let channel = AppendChannel::new(acked.unwrap_or_default());
+        self.client(target, node, PeerChannel::Append(Box::new(channel)))
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &PeerInfo) -> Client {
-        self.client(target, node, LaneKind::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &PeerInfo) -> RaftPeerClient {
+        self.client(target, node, PeerChannel::Heartbeat)
     }
 }
 
-impl Factory {
-    fn client(&self, id: u64, info: &PeerInfo, lane: LaneKind) -> Client {
+impl PeerClientFactory {
+    fn client(&self, id: u64, info: &PeerInfo, channel: PeerChannel) -> RaftPeerClient {
         if let Some(links) = &self.0 {
-            links.dialer.directory.note(id, info);
+            links.dialer.directory.add_pending(id, info);
         }
-        Client {
+        RaftPeerClient {
             id,
             links: self.0.clone(),
-            lane,
+            channel,
         }
     }
 }
 
-impl Client {
+impl RaftPeerClient {
     async fn call(
         &self,
         action: RPCTypes,
-        call: Call,
+        call: PeerCall,
         option: &RPCOption,
-    ) -> Result<Reply, RpcError> {
-        let links = self.links.as_ref().ok_or_else(no_network)?;
-        let limit = option.hard_ttl();
+    ) -> Result<PeerReply, RpcError> {
+        let links = self.links.as_ref().ok_or_else(no_network_error)?;
+        let rpc_timeout = option.hard_ttl();
         let link = links.control(self.id);
-        match link.call(call, limit).await {
-            Ok(Reply::Failed(why)) => Err(network(&why)),
+        match link.call(call, rpc_timeout).await {
+            Ok(PeerReply::Failed(reason)) => Err(network_error(&reason)),
             Ok(reply) => Ok(reply),
-            Err(CallError::TimedOut) => Err(RPCError::Timeout(Timeout {
+            Err(PeerCallError::TimedOut) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: links.raft_id,
                 target: self.id,
-                timeout: limit,
+                timeout: rpc_timeout,
             })),
-            Err(error @ CallError::Unreachable(_)) => Err(unreachable(&error.to_string())),
-            Err(error @ (CallError::Busy | CallError::Broken)) => Err(network(&error.to_string())),
+            Err(error @ PeerCallError::Unreachable(_)) => {
+                Err(unreachable_error(&error.to_string()))
+            }
+            Err(error @ (PeerCallError::Busy | PeerCallError::ConnectionLost)) => {
+                Err(network_error(&error.to_string()))
+            }
         }
     }
 
@@ -111,41 +115,42 @@ impl Client {
         option: &RPCOption,
     ) -> Result<AppendResult, RpcError> {
         if let Some(links) = &self.links {
-            links.tell(request.leader_commit.map(|id| id.index));
+            links.announce_commit_index(request.leader_commit.map(|id| id.index));
         }
-        let call = Call::Append(Append::from(&request));
-        let Reply::Append(reply) = self.call(RPCTypes::AppendEntries, call, option).await? else {
-            return Err(wrong_answer());
+        let call = PeerCall::Append(AppendCall::from(&request));
+        let PeerReply::Append(reply) = self.call(RPCTypes::AppendEntries, call, option).await?
+        else {
+            return Err(unexpected_response_error());
         };
         match reply.into_result() {
             // What a heartbeat names was acknowledged. Openraft must not hear that it is gone: see `append.rs`.
             Ok(Err(StreamAppendError::Conflict(id))) => {
-                tracing::error!(node = self.id, index = id.index, "{SET_BACK}");
-                Err(unreachable(SET_BACK))
+                tracing::error!(node = self.id, index = id.index, "{ROLLED_BACK_MESSAGE}");
+                Err(unreachable_error(ROLLED_BACK_MESSAGE))
             }
             Ok(result) => Ok(result),
-            Err(why) => Err(network(&why)),
+            Err(reason) => Err(network_error(&reason)),
         }
     }
 }
 
-fn unreachable(why: &str) -> RpcError {
-    RPCError::Unreachable(Unreachable::from_string(why))
+fn unreachable_error(reason: &str) -> RpcError {
+    RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-fn network(why: &str) -> RpcError {
-    RPCError::Network(NetworkError::from_string(why))
+fn network_error(reason: &str) -> RpcError {
+    RPCError::Network(NetworkError::from_string(reason))
 }
 
-fn no_network() -> RpcError {
-    unreachable("this node has no cluster network")
+fn no_network_error() -> RpcError {
+    unreachable_error("this node has no cluster network")
 }
 
-fn wrong_answer() -> RpcError {
-    network("the response does not match the call")
+fn unexpected_response_error() -> RpcError {
+    network_error("the response does not match the call")
 }
 
-impl NetStreamAppend<TypeConfig> for Client {
+impl NetStreamAppend<TypeConfig> for RaftPeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -155,58 +160,60 @@ impl NetStreamAppend<TypeConfig> for Client {
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            if matches!(self.lane, LaneKind::Heartbeat) {
+            if matches!(self.channel, PeerChannel::Heartbeat) {
                 let client: &'s Self = self;
-                return Ok(client.heartbeats(input, option));
+                return Ok(client.heartbeat_stream(input, option));
             }
-            let links = self.links.clone().ok_or_else(no_network)?;
-            let LaneKind::Append(lane) = &mut self.lane else {
-                return Err(wrong_answer());
+            let links = self.links.clone().ok_or_else(no_network_error)?;
+            let PeerChannel::Append(channel) = &mut self.channel else {
+                return Err(unexpected_response_error());
             };
-            if lane.connection.is_none() {
-                match links.dialer.open(self.id, Purpose::Append).await {
-                    Ok(connection) => lane.connected(connection),
+            if channel.connection.is_none() {
+                match links.dialer.open(self.id, ConnectionPurpose::Append).await {
+                    Ok(connection) => channel.set_connection(connection),
                     Err(error) => {
                         // openraft's back-off sits in `input`, which is not read before there is a connection.
-                        tokio::time::sleep(lane.pause_after_failure()).await;
-                        return Err(unreachable(&chain(&error)));
+                        tokio::time::sleep(channel.next_backoff()).await;
+                        return Err(unreachable_error(&error_chain(&error)));
                     }
                 }
             }
-            let silence = links.silence;
+            let response_timeout = links.response_timeout;
             let is_blocked = Arc::new(AtomicBool::new(false));
-            let blocks = Arc::clone(&is_blocked);
+            let blocked_flag = Arc::clone(&is_blocked);
             let input = input.take_while(move |request| {
-                links.tell(request.leader_commit.map(|id| id.index));
+                links.announce_commit_index(request.leader_commit.map(|id| id.index));
                 let is_stuck = links
                     .dialer
                     .log()
-                    .is_some_and(|log| meets_damage(log, request));
-                blocks.store(is_stuck, Ordering::Relaxed);
+                    .is_some_and(|log| is_blocked_by_damage(log, request));
+                blocked_flag.store(is_stuck, Ordering::Relaxed);
                 ready(!is_stuck)
             });
             // Only an error has openraft release the entries in flight, so that they can be purged and a snapshot is sent instead.
             let failure = stream::iter([()]).filter_map(move |()| {
                 let failure = || {
-                    unreachable("the log entries that the member needs are damaged on this node")
+                    unreachable_error(
+                        "the log entries that the member needs are damaged on this node",
+                    )
                 };
                 ready(is_blocked.load(Ordering::Relaxed).then(failure).map(Err))
             });
-            let answers: BoxStream<'s, _> =
-                Box::pin(Session::new(lane, input, silence).chain(failure));
-            Ok(answers)
+            let responses: BoxStream<'s, _> =
+                Box::pin(AppendClientSession::new(channel, input, response_timeout).chain(failure));
+            Ok(responses)
         })
     }
 }
 
 /// Whether `request` is empty because the entries that it should carry could not be read.
-fn meets_damage(log: &LogStore, request: &AppendRequest) -> bool {
-    request.entries.is_empty() && log.damage().is_some() && request.prev_log_id < log.last()
+fn is_blocked_by_damage(log: &LogStore, request: &AppendRequest) -> bool {
+    request.entries.is_empty() && log.damage().is_some() && request.prev_log_id < log.last_log_id()
 }
 
-impl Client {
+impl RaftPeerClient {
     /// One request after the other; ends with the first that is not simply accepted.
-    fn heartbeats<'s, S>(
+    fn heartbeat_stream<'s, S>(
         &'s self,
         input: S,
         option: RPCOption,
@@ -219,25 +226,25 @@ impl Client {
             async move {
                 let mut input = input?;
                 let request = input.next().await?;
-                let answer = self.heartbeat(request, &option).await;
-                let goes_on = matches!(answer, Ok(Ok(_)));
-                Some((answer, goes_on.then_some(input)))
+                let response = self.heartbeat(request, &option).await;
+                let should_continue = matches!(response, Ok(Ok(_)));
+                Some((response, should_continue.then_some(input)))
             }
         }))
     }
 }
 
-impl NetVote<TypeConfig> for Client {
+impl NetVote<TypeConfig> for RaftPeerClient {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let call = Call::Vote((&rpc).into());
-        let Reply::Vote(reply) = self.call(RPCTypes::Vote, call, &option).await? else {
-            return Err(wrong_answer());
+        let call = PeerCall::Vote((&rpc).into());
+        let PeerReply::Vote(reply) = self.call(RPCTypes::Vote, call, &option).await? else {
+            return Err(unexpected_response_error());
         };
-        reply.try_into().map_err(|_| wrong_answer())
+        reply.try_into().map_err(|_| unexpected_response_error())
     }
 
     async fn pre_vote(
@@ -245,30 +252,30 @@ impl NetVote<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let call = Call::PreVote((&rpc).into());
-        let Reply::Vote(reply) = self.call(RPCTypes::Vote, call, &option).await? else {
-            return Err(wrong_answer());
+        let call = PeerCall::PreVote((&rpc).into());
+        let PeerReply::Vote(reply) = self.call(RPCTypes::Vote, call, &option).await? else {
+            return Err(unexpected_response_error());
         };
-        reply.try_into().map_err(|_| wrong_answer())
+        reply.try_into().map_err(|_| unexpected_response_error())
     }
 }
 
-impl NetTransferLeader<TypeConfig> for Client {
+impl NetTransferLeader<TypeConfig> for RaftPeerClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        let call = Call::Transfer((&request).into());
-        let answer = self.call(RPCTypes::TransferLeader, call, &option).await?;
-        let Reply::Transfer(reply) = answer else {
-            return Err(wrong_answer());
+        let call = PeerCall::Transfer((&request).into());
+        let response = self.call(RPCTypes::TransferLeader, call, &option).await?;
+        let PeerReply::Transfer(reply) = response else {
+            return Err(unexpected_response_error());
         };
-        TransferResult::try_from(reply).map_err(|_| wrong_answer())
+        TransferResult::try_from(reply).map_err(|_| unexpected_response_error())
     }
 }
 
-impl NetSnapshot<TypeConfig> for Client {
+impl NetSnapshot<TypeConfig> for RaftPeerClient {
     type SnapshotData = SnapshotDir;
 
     async fn full_snapshot(
@@ -278,26 +285,26 @@ impl NetSnapshot<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let SnapshotDir::Kept(kept) = snapshot.snapshot else {
-            return Err(wrong_answer().into());
+        let SnapshotDir::Local(local_snapshot) = snapshot.snapshot else {
+            return Err(unexpected_response_error().into());
         };
-        let links = self.links.clone().ok_or_else(no_network)?;
-        let sending = links.begin_sending(self.id, kept.index());
-        links.tell(Some(kept.index()));
+        let links = self.links.clone().ok_or_else(no_network_error)?;
+        let send_guard = links.begin_snapshot_send(self.id, local_snapshot.index());
+        links.announce_commit_index(Some(local_snapshot.index()));
         let sent = tokio::select! {
-            sent = Box::pin(send(&links.dialer, self.id, vote, kept, &links.counters)) => sent,
+            sent = Box::pin(send(&links.dialer, self.id, vote, local_snapshot, &links.counters)) => sent,
             closed = cancel => return Err(closed.into()),
         };
-        sending.ended(&sent);
+        send_guard.record_result(&sent);
         match sent {
             Ok(vote) => Ok(SnapshotResponse { vote }),
-            Err(SendError::Unreachable(why)) => Err(unreachable(&why).into()),
-            Err(SendError::Broken(error)) => Err(network(&error.to_string()).into()),
+            Err(SnapshotSendError::Unreachable(reason)) => Err(unreachable_error(&reason).into()),
+            Err(SnapshotSendError::Io(error)) => Err(network_error(&error.to_string()).into()),
         }
     }
 }
 
-impl NetBackoff<TypeConfig> for Client {
+impl NetBackoff<TypeConfig> for RaftPeerClient {
     fn backoff(&self) -> Option<Backoff> {
         let steps = [50, 100, 200, 500].map(Duration::from_millis);
         let last = Duration::from_secs(1);

@@ -25,13 +25,13 @@ use tokio_util::codec::Framed;
 use x509_parser::{extensions::GeneralName, prelude::FromDer};
 
 use super::{
-    frame::{Frame, FrameCodec, Kind},
+    frame::{Frame, FrameCodec, FrameKind},
     read_ahead::ReadAhead,
-    wire::{Hello, PROTOCOL, Purpose, Welcome},
+    wire::{ConnectionPurpose, Hello, HelloReply, PROTOCOL},
 };
 use crate::{
     disk::{
-        identity::{Identity, cluster_id_from_hex, cluster_id_hex},
+        identity::{RaftIdentity, cluster_id_from_hex, cluster_id_hex},
         log::LogStore,
     },
     net::error::PeerError,
@@ -46,7 +46,7 @@ use crate::{
 pub const ALPN: &str = "strongroom-raft/1";
 
 /// A framed connection after the handshake.
-pub(crate) type Connection = Framed<PeerStream, FrameCodec>;
+pub(crate) type PeerConnection = Framed<PeerStream, FrameCodec>;
 
 /// A connection between two nodes, both of which have proved who they are.
 pub type PeerStream = TlsStream<ReadAhead<TcpStream>>;
@@ -69,34 +69,34 @@ fn parse_dns_name(name: &str) -> Option<([u8; 16], u64)> {
 pub(crate) fn certificate_identity(certificate: &CertificateDer<'_>) -> Option<([u8; 16], u64)> {
     let (_, parsed) = x509_parser::certificate::X509Certificate::from_der(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()??;
-    let mut found = names.value.general_names.iter().filter_map(|name| {
+    let mut identities = names.value.general_names.iter().filter_map(|name| {
         let GeneralName::DNSName(name) = name else {
             return None;
         };
         parse_dns_name(name)
     });
-    let identity = found.next()?;
+    let identity = identities.next()?;
     // A certificate that stands for two nodes stands for none.
-    found.next().is_none().then_some(identity)
+    identities.next().is_none().then_some(identity)
 }
 
 /// How members are reached, from the newest membership this node knows.
 #[derive(Default)]
-pub(crate) struct Directory {
+pub(crate) struct PeerDirectory {
     members: ArcSwap<BTreeMap<u64, PeerInfo>>,
     /// Members that openraft already dials although the membership above does not have them yet.
-    early: Mutex<BTreeMap<u64, PeerInfo>>,
+    pending_members: Mutex<BTreeMap<u64, PeerInfo>>,
 }
 
-impl Directory {
+impl PeerDirectory {
     pub(crate) fn replace(&self, members: BTreeMap<u64, PeerInfo>) {
-        lock(&self.early).retain(|id, _| !members.contains_key(id));
+        lock(&self.pending_members).retain(|id, _| !members.contains_key(id));
         self.members.store(Arc::new(members));
     }
 
-    pub(crate) fn note(&self, id: u64, info: &PeerInfo) {
+    pub(crate) fn add_pending(&self, id: u64, info: &PeerInfo) {
         if !self.members.load().contains_key(&id) {
-            lock(&self.early).insert(id, info.clone());
+            lock(&self.pending_members).insert(id, info.clone());
         }
     }
 
@@ -113,7 +113,7 @@ impl Directory {
         if let Some(info) = self.members.load().get(&id) {
             return Some(info.cluster_addr.clone());
         }
-        lock(&self.early)
+        lock(&self.pending_members)
             .get(&id)
             .map(|info| info.cluster_addr.clone())
     }
@@ -121,49 +121,49 @@ impl Directory {
 
 /// That leaders have said that this node was removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Removals {
+pub(crate) struct RemovalNotices {
     /// When it was said first.
-    pub(crate) first: Instant,
+    pub(crate) first_at: Instant,
     /// When it was said last.
-    pub(crate) last: Instant,
+    pub(crate) last_at: Instant,
     /// In whose words.
     pub(crate) reason: String,
 }
 
 /// What became of a bare TCP connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
+pub(crate) enum TcpProbeResult {
     /// The machine is there, and no process listens.
     Refused,
     /// Something listens, or did a moment ago.
-    Answers,
+    Listening,
     /// Nothing is known.
-    Silent,
+    Unknown,
 }
 
 /// Makes connections to members.
 pub(crate) struct Dialer {
-    identity: Identity,
+    identity: RaftIdentity,
     tcp: Tcp,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) directory: Arc<PeerDirectory>,
     /// The caller's configuration; the ALPN name is set per connection.
     client_tls: Arc<rustls::ClientConfig>,
     by_alpn: Mutex<HashMap<&'static str, TlsConnector>>,
     /// For each step: connecting, TLS, hello.
-    step: Duration,
-    removals: Mutex<Option<Removals>>,
+    step_timeout: Duration,
+    removal_notices: Mutex<Option<RemovalNotices>>,
     /// Tells this node's epoch; `None` before Raft runs.
     log: Option<LogStore>,
     /// In whose words the cluster was recovered without this node.
-    superseded: OnceLock<String>,
+    superseded_reason: OnceLock<String>,
 }
 
 impl Dialer {
     pub(crate) fn new(
-        identity: Identity,
-        directory: Arc<Directory>,
+        identity: RaftIdentity,
+        directory: Arc<PeerDirectory>,
         client_tls: Arc<rustls::ClientConfig>,
-        step: Duration,
+        step_timeout: Duration,
     ) -> Self {
         Self {
             identity,
@@ -171,10 +171,10 @@ impl Dialer {
             client_tls,
             tcp: Tcp::new(),
             by_alpn: Mutex::default(),
-            step,
-            removals: Mutex::default(),
+            step_timeout,
+            removal_notices: Mutex::default(),
             log: None,
-            superseded: OnceLock::new(),
+            superseded_reason: OnceLock::new(),
         }
     }
 
@@ -189,28 +189,31 @@ impl Dialer {
     }
 
     /// In whose words the cluster was recovered without this node, if a member of the recovered cluster has said so.
-    pub(crate) fn superseded(&self) -> Option<&String> {
-        self.superseded.get()
+    pub(crate) fn superseded_reason(&self) -> Option<&String> {
+        self.superseded_reason.get()
     }
 
     /// What has been said about a removal of this node since a leader was last heard, at `heard`.
-    pub(crate) fn removals(&self, heard: Instant) -> Option<Removals> {
-        let mut removals = lock(&self.removals);
-        if removals.as_ref().is_some_and(|said| said.first < heard) {
+    pub(crate) fn removal_notices(&self, last_leader_contact: Instant) -> Option<RemovalNotices> {
+        let mut removals = lock(&self.removal_notices);
+        if removals
+            .as_ref()
+            .is_some_and(|notices| notices.first_at < last_leader_contact)
+        {
             *removals = None;
         }
         removals.clone()
     }
 
-    fn note_removal(&self, reason: &str) {
+    fn record_removal(&self, reason: &str) {
         let now = Instant::now();
-        let mut removals = lock(&self.removals);
-        let said = removals.get_or_insert_with(|| Removals {
-            first: now,
-            last: now,
+        let mut removals = lock(&self.removal_notices);
+        let notices = removals.get_or_insert_with(|| RemovalNotices {
+            first_at: now,
+            last_at: now,
             reason: reason.to_owned(),
         });
-        said.last = now;
+        notices.last_at = now;
     }
 
     fn connector(&self, alpn: &'static str) -> TlsConnector {
@@ -224,24 +227,24 @@ impl Dialer {
     }
 
     /// Whether anything listens at member `id`'s address; refused only if every address behind its name refuses.
-    pub(crate) async fn probe(&self, id: u64, limit: Duration) -> Probe {
+    pub(crate) async fn probe(&self, id: u64, probe_timeout: Duration) -> TcpProbeResult {
         let Some(addr) = self.directory.address(id) else {
-            return Probe::Silent;
+            return TcpProbeResult::Unknown;
         };
-        let Ok(Ok(addresses)) = timeout(limit, tokio::net::lookup_host(addr)).await else {
-            return Probe::Silent;
+        let Ok(Ok(addresses)) = timeout(probe_timeout, tokio::net::lookup_host(addr)).await else {
+            return TcpProbeResult::Unknown;
         };
-        let mut outcome = Probe::Silent;
+        let mut outcome = TcpProbeResult::Unknown;
         for address in addresses {
-            match timeout(limit, self.tcp.connect(address)).await {
-                Ok(Ok(_)) => return Probe::Answers,
+            match timeout(probe_timeout, self.tcp.connect(address)).await {
+                Ok(Ok(_)) => return TcpProbeResult::Listening,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    outcome = Probe::Refused;
+                    outcome = TcpProbeResult::Refused;
                 }
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => {
-                    return Probe::Answers;
+                    return TcpProbeResult::Listening;
                 }
-                Ok(Err(_)) | Err(_) => return Probe::Silent,
+                Ok(Err(_)) | Err(_) => return TcpProbeResult::Unknown,
             }
         }
         outcome
@@ -257,47 +260,56 @@ impl Dialer {
         let is_current = !self.log.as_ref().is_some_and(LogStore::awaits_epoch);
         let addr = self.directory.address(id).filter(|_| is_current);
         let addr = addr.ok_or(DialError::UnknownMember(id))?;
-        let failed = |source| DialError::Connect {
+        let connect_error = |source| DialError::Connect {
             id,
             addr: addr.clone(),
             source,
         };
         let name = ServerName::try_from(dns_name(&self.identity.cluster_id, id))
-            .map_err(|error| failed(io::Error::other(error)))?;
-        let tcp = timeout(self.step, self.tcp.connect(&addr))
+            .map_err(|error| connect_error(io::Error::other(error)))?;
+        let tcp = timeout(self.step_timeout, self.tcp.connect(&addr))
             .await
             .map_err(|_| DialError::TimedOut(id))?
-            .map_err(failed)?;
-        tcp.set_nodelay(true).map_err(failed)?;
+            .map_err(connect_error)?;
+        tcp.set_nodelay(true).map_err(connect_error)?;
         let tcp = ReadAhead::new(tcp);
-        let tls = timeout(self.step, self.connector(alpn).connect(name, tcp))
+        let tls = timeout(self.step_timeout, self.connector(alpn).connect(name, tcp))
             .await
             .map_err(|_| DialError::TimedOut(id))?
-            .map_err(failed)?;
+            .map_err(connect_error)?;
         if tls.get_ref().1.alpn_protocol() != Some(alpn.as_bytes()) {
-            return Err(failed(io::Error::other(PeerError::AlpnNotAgreed(alpn))));
+            return Err(connect_error(io::Error::other(PeerError::AlpnNotAgreed(
+                alpn,
+            ))));
         }
         Ok(tls.into())
     }
 
     /// Connects to member `id` for Raft's own messages.
-    pub(crate) async fn open(&self, id: u64, purpose: Purpose) -> Result<Connection, DialError> {
-        let own = &self.identity;
+    pub(crate) async fn open(
+        &self,
+        id: u64,
+        purpose: ConnectionPurpose,
+    ) -> Result<PeerConnection, DialError> {
+        let identity = &self.identity;
         let epoch = self.log.as_ref().map(LogStore::epoch).unwrap_or_default();
         let hello = Hello {
-            purpose: purpose.number(),
+            purpose: purpose.to_u32(),
             epoch: Some(epoch.0),
-            ..hello(&own.cluster_id, own.raft_id, id)
+            ..new_hello(&identity.cluster_id, identity.raft_id, id)
         };
-        let (connection, welcome) = self.greet(id, &hello).await?;
+        let (connection, welcome) = self.handshake(id, &hello).await?;
         if welcome.refused.is_empty() {
             return Ok(connection);
         }
         // What a former member says about removal does not count.
         match welcome.epoch.map_or(epoch, Epoch) {
-            theirs if welcome.removed && theirs == epoch => self.note_removal(&welcome.refused),
-            theirs if welcome.removed && theirs.supersedes(epoch) => {
-                self.superseded.get_or_init(|| welcome.refused.clone());
+            peer_epoch if welcome.removed && peer_epoch == epoch => {
+                self.record_removal(&welcome.refused)
+            }
+            peer_epoch if welcome.removed && peer_epoch.supersedes(epoch) => {
+                self.superseded_reason
+                    .get_or_init(|| welcome.refused.clone());
             }
             _ => {}
         }
@@ -308,13 +320,13 @@ impl Dialer {
     }
 
     /// Connects to member `id` and exchanges the first messages.
-    pub(super) async fn greet(
+    pub(super) async fn handshake(
         &self,
         id: u64,
         hello: &Hello,
-    ) -> Result<(Connection, Welcome), DialError> {
+    ) -> Result<(PeerConnection, HelloReply), DialError> {
         let mut connection = Framed::new(self.connect(id, ALPN).await?, FrameCodec);
-        let welcome = timeout(self.step, exchange(&mut connection, hello))
+        let welcome = timeout(self.step_timeout, exchange_hello(&mut connection, hello))
             .await
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(|source| DialError::Connect {
@@ -326,20 +338,20 @@ impl Dialer {
     }
 }
 
-async fn exchange(connection: &mut Connection, hello: &Hello) -> io::Result<Welcome> {
-    send(connection, frame(Kind::Hello, hello)).await?;
-    let answer = connection
+async fn exchange_hello(connection: &mut PeerConnection, hello: &Hello) -> io::Result<HelloReply> {
+    send(connection, message_frame(FrameKind::Hello, hello)).await?;
+    let response = connection
         .next()
         .await
         .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-    if answer.kind != Kind::Welcome {
-        return Err(io::Error::other(PeerError::Expected("a welcome")));
+    if response.kind != FrameKind::Welcome {
+        return Err(io::Error::other(PeerError::UnexpectedMessage("a welcome")));
     }
-    Welcome::decode(answer.body).map_err(io::Error::other)
+    HelloReply::decode(response.body).map_err(io::Error::other)
 }
 
 /// The first message of node `from` to node `to`, without a purpose.
-pub(crate) fn hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
+pub(crate) fn new_hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
     Hello {
         protocol: PROTOCOL,
         cluster_id: cluster_id.to_vec(),
@@ -350,7 +362,7 @@ pub(crate) fn hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
 }
 
 /// Sends one frame and waits until it is on its way.
-pub(crate) async fn send(connection: &mut Connection, frame: Frame) -> io::Result<()> {
+pub(crate) async fn send(connection: &mut PeerConnection, frame: Frame) -> io::Result<()> {
     feed(connection, frame).await?;
     flush(connection).await
 }
@@ -372,7 +384,7 @@ pub(crate) async fn flush(
 }
 
 /// A frame without flags or number.
-pub(crate) fn frame(kind: Kind, body: &impl Message) -> Frame {
+pub(crate) fn message_frame(kind: FrameKind, body: &impl Message) -> Frame {
     Frame {
         kind,
         flags: 0,

@@ -14,13 +14,13 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 /// Bytes read at once: two of the longest records of TLS, nearly.
-const AHEAD: usize = 32 << 10;
+const READ_AHEAD_BYTES: usize = 32 << 10;
 
 /// A stream that is read in pieces of up to 32 KiB while much is coming. Writes pass through.
 #[derive(Debug)]
 pub struct ReadAhead<S> {
     stream: S,
-    held: Bytes,
+    buffered: Bytes,
     /// The last read gave as much as was asked for.
     expects_more: bool,
 }
@@ -30,7 +30,7 @@ impl<S> ReadAhead<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
-            held: Bytes::new(),
+            buffered: Bytes::new(),
             expects_more: false,
         }
     }
@@ -40,23 +40,23 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.held.is_empty() {
+        if this.buffered.is_empty() {
             if !this.expects_more {
-                ready!(Pin::new(&mut this.stream).poll_read(context, into))?;
-                this.expects_more = into.remaining() == 0;
+                ready!(Pin::new(&mut this.stream).poll_read(context, out))?;
+                this.expects_more = out.remaining() == 0;
                 return Poll::Ready(Ok(()));
             }
-            let mut piece = Vec::with_capacity(AHEAD);
-            let length = ready!(pin!(this.stream.read_buf(&mut piece)).poll(context))?;
-            this.expects_more = length == AHEAD;
-            this.held = piece.into();
+            let mut chunk = Vec::with_capacity(READ_AHEAD_BYTES);
+            let length = ready!(pin!(this.stream.read_buf(&mut chunk)).poll(context))?;
+            this.expects_more = length == READ_AHEAD_BYTES;
+            this.buffered = chunk.into();
         }
-        into.put((&mut this.held).take(into.remaining()));
-        if this.held.is_empty() {
-            this.held = Bytes::new();
+        out.put((&mut this.buffered).take(out.remaining()));
+        if this.buffered.is_empty() {
+            this.buffered = Bytes::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -110,13 +110,13 @@ mod tests {
         fn poll_read(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
-            into: &mut ReadBuf<'_>,
+            out: &mut ReadBuf<'_>,
         ) -> Poll<io::Result<()>> {
             match self.bursts.pop_front() {
                 Some(pause) if pause.is_empty() => return Poll::Pending,
                 Some(mut burst) => {
                     self.reads += 1;
-                    into.put_slice(&burst.split_to(burst.len().min(into.remaining())));
+                    out.put_slice(&burst.split_to(burst.len().min(out.remaining())));
                     if !burst.is_empty() {
                         self.bursts.push_front(burst);
                     }
@@ -139,7 +139,7 @@ mod tests {
             let mut into = ReadBuf::new(&mut room);
             let context = &mut Context::from_waker(Waker::noop());
             match Pin::new(&mut stream).poll_read(context, &mut into) {
-                Poll::Pending => assert!(stream.held.is_empty() && into.filled().is_empty()),
+                Poll::Pending => assert!(stream.buffered.is_empty() && into.filled().is_empty()),
                 Poll::Ready(_) if into.filled().is_empty() => break,
                 Poll::Ready(_) => got.extend_from_slice(into.filled()),
             }
@@ -154,7 +154,7 @@ mod tests {
             (&[300, 0, 300][..], 2),
             (&[17_000], 2),
             (&[17_000, 0, 17_000], 4),
-            (&[4096 + 3 * AHEAD], 4),
+            (&[4096 + 3 * READ_AHEAD_BYTES], 4),
         ] {
             assert_eq!(reads(lengths, 4096), want, "{lengths:?}");
         }
@@ -163,8 +163,8 @@ mod tests {
     proptest! {
         #[test]
         fn bytes_come_as_they_were_sent(
-            lengths in vec(prop_oneof![Just(0), Just(AHEAD), 1..2 * AHEAD], 0..6),
-            step in prop_oneof![Just(AHEAD), 100..2 * AHEAD],
+            lengths in vec(prop_oneof![Just(0), Just(READ_AHEAD_BYTES), 1..2 * READ_AHEAD_BYTES], 0..6),
+            step in prop_oneof![Just(READ_AHEAD_BYTES), 100..2 * READ_AHEAD_BYTES],
         ) {
             reads(&lengths, step);
         }

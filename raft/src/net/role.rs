@@ -8,7 +8,7 @@ use crate::types::error::DialError;
 
 /// What part this node plays; changes are announced by [`crate::Raft::watch`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Role {
+pub struct RaftRole {
     /// Current term.
     pub term: u64,
     /// The leader's Raft id, if known.
@@ -21,7 +21,7 @@ pub struct Role {
 /// What comes of `dialing`, unless `leader` leads no more as far as `role` says: one that has vanished may never answer, and
 /// its successor does at once.
 pub(crate) async fn dial_leader<T>(
-    mut role: watch::Receiver<Role>,
+    mut role: watch::Receiver<RaftRole>,
     leader: u64,
     dialing: impl Future<Output = Result<T, DialError>>,
 ) -> Result<T, DialError> {
@@ -35,13 +35,13 @@ pub(crate) async fn dial_leader<T>(
 
 /// Every time-out, from one multiplier.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
+pub(crate) struct RaftTimeouts {
     pub(crate) heartbeat: Duration,
     pub(crate) election_min: Duration,
     pub(crate) election_max: Duration,
 }
 
-impl Timing {
+impl RaftTimeouts {
     pub(crate) fn new(multiplier: u32) -> Self {
         Self {
             heartbeat: Duration::from_millis(100) * multiplier,
@@ -51,7 +51,7 @@ impl Timing {
     }
 
     /// For each step of connecting.
-    pub(crate) fn step(&self) -> Duration {
+    pub(crate) fn connect_step_timeout(&self) -> Duration {
         self.election_max * 3
     }
 }

@@ -31,26 +31,27 @@ use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
     fence,
-    frame::{FIRST, Frame, FrameCodec, Kind},
-    guest::{self, Guests},
-    handshakes::{Handshakes, Place},
+    frame::{FLAG_SESSION_START, Frame, FrameCodec, FrameKind},
+    guest::{self, SharedGuestProtocol},
+    handshakes::{HandshakeLimiter, HandshakePermit},
     peer::{
-        ALPN, Connection, Directory, PeerStream, certificate_identity, feed, flush, frame, send,
+        ALPN, PeerConnection, PeerDirectory, PeerStream, certificate_identity, feed, flush,
+        message_frame, send,
     },
     recovery::running_report,
-    snapshot::Receiver,
+    snapshot::SnapshotReceiver,
     wire::{
-        Append, AppendReply, Call, CallMessage, Hello, PROTOCOL, Purpose, Reply, ReplyMessage,
-        UNKNOWN_CALL, Welcome, is_contiguous,
+        AppendCall, AppendReply, ConnectionPurpose, Hello, HelloReply, PROTOCOL, PeerCall,
+        PeerCallMessage, PeerReply, PeerReplyMessage, UNKNOWN_CALL, is_contiguous,
     },
 };
 use crate::{
-    disk::{identity::Identity, state::Core},
-    net::{cluster::Cluster, error::PeerError},
+    disk::{identity::RaftIdentity, state::OpenraftHandle},
+    net::{cluster::ClusterHandle, error::PeerError},
     process::{
         lock,
         runtime::{Instant, TcpListener, TcpStream},
-        tasks::Tasks,
+        tasks::TaskSupervisor,
     },
     types::{AppendRequest, AppendResult, TypeConfig, epoch::Epoch},
 };
@@ -60,7 +61,7 @@ const MAX_CONNECTIONS: usize = 512;
 /// Append requests taken from one connection and not answered yet.
 const MAX_APPENDS: usize = 64;
 /// Before a leader is told that there is no room for its entries.
-const NO_ROOM_PAUSE: Duration = Duration::from_millis(500);
+const DISK_FULL_DELAY: Duration = Duration::from_millis(500);
 /// Calls of one connection in flight.
 const MAX_CALLS: usize = 256;
 
@@ -79,9 +80,9 @@ impl std::fmt::Debug for IncomingStream {
 }
 
 /// What the cluster port needs of the node behind it.
-pub(crate) trait Host: Send + Sync + 'static {
+pub(crate) trait ClusterPortHandler: Send + Sync + 'static {
     /// Whether the disk has room for log entries.
-    fn takes_entries(&self) -> bool;
+    fn accepts_entries(&self) -> bool;
 
     /// Whether the node is about to shut down.
     fn is_stopping(&self) -> bool;
@@ -90,33 +91,33 @@ pub(crate) trait Host: Send + Sync + 'static {
     fn connection_ended(&self, from: u64);
 
     /// Answers a call that is not one of Raft's own.
-    fn answer(&self, call: Call, from: u64) -> impl Future<Output = Reply> + Send;
+    fn handle_call(&self, call: PeerCall, from: u64) -> impl Future<Output = PeerReply> + Send;
 }
 
 /// Everything the accepting side needs.
-pub(crate) struct Server<H> {
-    pub(crate) identity: Identity,
-    pub(crate) cluster: Cluster,
-    pub(crate) host: H,
-    pub(crate) directory: Arc<Directory>,
+pub(crate) struct ClusterPortServer<H> {
+    pub(crate) identity: RaftIdentity,
+    pub(crate) cluster: ClusterHandle,
+    pub(crate) handler: H,
+    pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) tls: Arc<rustls::ServerConfig>,
-    pub(crate) guests: Guests,
-    pub(crate) streams: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
+    pub(crate) guests: SharedGuestProtocol,
+    pub(crate) stream_handlers: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
     /// For each step of a handshake, and for an answer to be taken.
-    pub(crate) step: Duration,
-    pub(crate) tasks: Tasks,
+    pub(crate) step_timeout: Duration,
+    pub(crate) tasks: TaskSupervisor,
     /// The connection that each peer uses now, by purpose.
-    pub(crate) newest: Mutex<HashMap<(u64, u32), CancellationToken>>,
-    pub(crate) snapshots: Receiver,
+    pub(crate) current_connections: Mutex<HashMap<(u64, u32), CancellationToken>>,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
     /// Refusals that were logged: when, and in which words.
-    pub(crate) refused: Mutex<HashMap<u64, (Instant, String)>>,
+    pub(crate) logged_rejections: Mutex<HashMap<u64, (Instant, String)>>,
 }
 
-impl<H: Host> Server<H> {
+impl<H: ClusterPortHandler> ClusterPortServer<H> {
     /// Accepts on every listener until closing.
     pub(crate) fn spawn(self, listeners: Vec<TcpListener>) {
         let server = Arc::new(self);
-        let handshakes = Arc::<Handshakes>::default();
+        let handshakes = Arc::<HandshakeLimiter>::default();
         let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for listener in listeners {
             let accepting = Arc::clone(&server).accept(
@@ -131,16 +132,17 @@ impl<H: Host> Server<H> {
     async fn accept(
         self: Arc<Self>,
         listener: TcpListener,
-        handshakes: Arc<Handshakes>,
+        handshakes: Arc<HandshakeLimiter>,
         connections: Arc<Semaphore>,
     ) {
         loop {
             match listener.accept().await {
                 Ok((tcp, from)) => {
                     let (server, connections) = (Arc::clone(&self), Arc::clone(&connections));
-                    let place = handshakes.enter(from.ip());
+                    let permit = handshakes.acquire(from.ip());
                     self.tasks.spawn_connection(async move {
-                        if let Err(error) = Box::pin(server.handle(tcp, place, &connections)).await
+                        if let Err(error) =
+                            Box::pin(server.handle_connection(tcp, permit, &connections)).await
                         {
                             tracing::debug!(%error, "a connection on the cluster port closed");
                         }
@@ -154,27 +156,31 @@ impl<H: Host> Server<H> {
         }
     }
 
-    async fn handle(
+    async fn handle_connection(
         &self,
         tcp: TcpStream,
-        place: Place,
+        permit: HandshakePermit,
         connections: &Semaphore,
     ) -> io::Result<()> {
         tcp.set_nodelay(true)?;
         let handshake = async {
             // A peer speaks at once.
-            timeout(self.step / 3, tcp.peek(&mut [0])).await??;
-            timeout(self.step, guest::accept(tcp, &self.tls, &self.guests)).await?
+            timeout(self.step_timeout / 3, tcp.peek(&mut [0])).await??;
+            timeout(
+                self.step_timeout,
+                guest::accept(tcp, &self.tls, &self.guests),
+            )
+            .await?
         };
-        let Some(tls) = place.hold(handshake).await? else {
+        let Some(tls) = permit.run(handshake).await? else {
             return Ok(());
         };
         let (_, session) = tls.get_ref();
-        let proved = session
+        let peer_identity = session
             .peer_certificates()
             .and_then(<[_]>::first)
             .and_then(certificate_identity);
-        let from = match proved {
+        let from = match peer_identity {
             Some((cluster, from)) if cluster == self.identity.cluster_id => from,
             _ => return Err(io::Error::other(PeerError::ForeignCertificate)),
         };
@@ -183,42 +189,48 @@ impl<H: Host> Server<H> {
         };
         let alpn = session.alpn_protocol().unwrap_or_default().to_vec();
         if alpn != ALPN.as_bytes() {
-            return self.pass_on(from, &alpn, tls.into()).await;
+            return self.dispatch_stream(from, &alpn, tls.into()).await;
         }
         let mut connection = Framed::new(tls.into(), FrameCodec);
-        let greeted = timeout(self.step, self.greet(&mut connection, from)).await??;
-        let Some(purpose) = greeted else {
+        let accepted_purpose =
+            timeout(self.step_timeout, self.read_hello(&mut connection, from)).await??;
+        let Some(purpose) = accepted_purpose else {
             return Ok(());
         };
         // Before the welcome: after it the peer may connect again, and this connection must not end that newer one.
-        let replaced = self.supersede(from, purpose);
+        let replaced = self.replace_connection(from, purpose);
         let serving = async {
             // In here, so that a failure is reported: the former connection no longer reports its end.
-            timeout(self.step, self.welcome(&mut connection, from)).await??;
+            timeout(self.step_timeout, self.send_welcome(&mut connection, from)).await??;
             match purpose {
-                Purpose::Append => self.serve_append(connection).await,
-                Purpose::Snapshot => self.snapshots.serve(connection, from).await,
-                Purpose::Repair => self.snapshots.supply(connection, from).await,
-                Purpose::Control | Purpose::Propose => self.serve_control(connection, from).await,
+                ConnectionPurpose::Append => self.serve_append(connection).await,
+                ConnectionPurpose::Snapshot => self.snapshot_receiver.serve(connection, from).await,
+                ConnectionPurpose::Repair => {
+                    self.snapshot_receiver.serve_repair(connection, from).await
+                }
+                ConnectionPurpose::Control | ConnectionPurpose::Propose => {
+                    self.serve_control(connection, from).await
+                }
             }
         };
-        let Some(ended) = replaced.run_until_cancelled(serving).await else {
+        let Some(result) = replaced.run_until_cancelled(serving).await else {
             return Ok(());
         };
-        self.host.connection_ended(from);
-        ended
+        self.handler.connection_ended(from);
+        result
     }
 
     /// Ends the peer's former connection for the same purpose: a peer uses one at a time, so the former one is dead, and
     /// may never say so if the network swallowed its end.
-    fn supersede(&self, from: u64, purpose: Purpose) -> CancellationToken {
+    fn replace_connection(&self, from: u64, purpose: ConnectionPurpose) -> CancellationToken {
         let token = CancellationToken::new();
-        let former = lock(&self.newest).insert((from, purpose.number()), token.clone());
-        former.inspect(CancellationToken::cancel);
+        let previous =
+            lock(&self.current_connections).insert((from, purpose.to_u32()), token.clone());
+        previous.inspect(CancellationToken::cancel);
         token
     }
 
-    async fn pass_on(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
+    async fn dispatch_stream(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
         if !self.is_member(from) {
             tracing::warn!(
                 node = from,
@@ -226,63 +238,72 @@ impl<H: Host> Server<H> {
             );
             return Err(io::Error::other(PeerError::NotMember));
         }
-        let owner = self
-            .streams
+        let handler = self
+            .stream_handlers
             .iter()
             .find(|(name, _)| name.as_bytes() == alpn);
-        let Some((_, owner)) = owner else {
+        let Some((_, handler)) = handler else {
             return Err(io::Error::other(PeerError::NoHandler(
                 alpn.escape_ascii().to_string(),
             )));
         };
-        timeout(self.step, owner.send(IncomingStream { from, stream }))
-            .await?
-            .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
+        timeout(
+            self.step_timeout,
+            handler.send(IncomingStream { from, stream }),
+        )
+        .await?
+        .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
     }
 
     /// Checks the hello; `None`: refused, and the peer has been told why.
-    async fn greet(&self, connection: &mut Connection, from: u64) -> io::Result<Option<Purpose>> {
+    async fn read_hello(
+        &self,
+        connection: &mut PeerConnection,
+        from: u64,
+    ) -> io::Result<Option<ConnectionPurpose>> {
         let hello = connection
             .next()
             .await
             .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-        if hello.kind != Kind::Hello {
-            return Err(io::Error::other(PeerError::Expected("a hello")));
+        if hello.kind != FrameKind::Hello {
+            return Err(io::Error::other(PeerError::UnexpectedMessage("a hello")));
         }
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
         if hello.inquiry {
             let report = running_report(&self.cluster, &hello).await?;
-            send(connection, frame(Kind::Welcome, &report)).await?;
+            send(connection, message_frame(FrameKind::Welcome, &report)).await?;
             return Ok(None);
         }
-        let (refused, removed) = match self.fence(&hello, from) {
+        let (refused, removed) = match self.check_epoch(&hello, from) {
             Some(refusal) => refusal,
-            None => match self.check(&hello, from) {
+            None => match self.validate_hello(&hello, from) {
                 Ok(purpose) => return Ok(Some(purpose)),
-                Err(why) => (why, self.knows_as_removed(from)),
+                Err(reason) => (reason, self.is_known_removed(from)),
             },
         };
-        self.log_refusal(from, &refused);
-        let refusal = Welcome {
+        self.log_rejection(from, &refused);
+        let refusal = HelloReply {
             refused,
             removed,
             epoch: Some(self.cluster.log.epoch().0),
             report: None,
         };
-        send(connection, frame(Kind::Welcome, &refusal)).await?;
+        send(connection, message_frame(FrameKind::Welcome, &refusal)).await?;
         Ok(None)
     }
 
     /// Why a node of another epoch is refused, and whether it is certainly no member.
-    fn fence(&self, hello: &Hello, from: u64) -> Option<(String, bool)> {
+    fn check_epoch(&self, hello: &Hello, from: u64) -> Option<(String, bool)> {
         let log = &self.cluster.log;
-        let is_voted_for = log.vote().is_some_and(|it| it.leader_id.node_id == from);
+        let is_voted_for = log
+            .vote()
+            .is_some_and(|vote| vote.leader_id.node_id == from);
         let is_known = self.is_member(from) || is_voted_for;
         if fence::accepts(log.epoch(), hello.epoch.map(Epoch), is_known) {
             return None;
         }
-        let is_out = !is_known && !log.awaits_epoch() && self.cluster.leader().is_some();
-        Some((fence::refusal(from, is_out), is_out))
+        let is_removed = !is_known && !log.awaits_epoch() && self.cluster.leader().is_some();
+        Some((fence::rejection_message(from, is_removed), is_removed))
     }
 
     /// Whether `from` is in this node's membership, unless that is from before a recovery.
@@ -291,54 +312,60 @@ impl<H: Host> Server<H> {
     }
 
     /// Tells the peer that its hello was accepted.
-    async fn welcome(&self, connection: &mut Connection, from: u64) -> io::Result<()> {
-        send(connection, frame(Kind::Welcome, &Welcome::default())).await?;
-        self.cluster.peer_is_back(from).await;
+    async fn send_welcome(&self, connection: &mut PeerConnection, from: u64) -> io::Result<()> {
+        send(
+            connection,
+            message_frame(FrameKind::Welcome, &HelloReply::default()),
+        )
+        .await?;
+        self.cluster.reset_backoff(from).await;
         Ok(())
     }
 
     /// Whether `from` is no member, and this node leads with a fresh quorum, so that it knows.
-    fn knows_as_removed(&self, from: u64) -> bool {
-        !self.directory.contains(from) && self.cluster.leads_with_quorum()
+    fn is_known_removed(&self, from: u64) -> bool {
+        !self.directory.contains(from) && self.cluster.is_leading_with_quorum()
     }
 
     /// A node that was removed asks again and again: once an hour is enough.
-    fn log_refusal(&self, from: u64, why: &str) {
+    fn log_rejection(&self, from: u64, reason: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
-        let mut refused = lock(&self.refused);
-        refused.retain(|_, (said, _)| now.duration_since(*said) < HOUR);
-        let known = refused.get(&from).is_some_and(|(_, known)| known == why);
-        if !known && refused.len() < MAX_CONNECTIONS {
-            refused.insert(from, (now, why.to_owned()));
-            tracing::warn!(node = from, "rejected a connection: {why}");
+        let mut rejections = lock(&self.logged_rejections);
+        rejections.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < HOUR);
+        let already_logged = rejections
+            .get(&from)
+            .is_some_and(|(_, already_logged)| already_logged == reason);
+        if !already_logged && rejections.len() < MAX_CONNECTIONS {
+            rejections.insert(from, (now, reason.to_owned()));
+            tracing::warn!(node = from, "rejected a connection: {reason}");
         }
     }
 
-    fn check(&self, hello: &Hello, from: u64) -> Result<Purpose, String> {
-        let own = &self.identity;
+    fn validate_hello(&self, hello: &Hello, from: u64) -> Result<ConnectionPurpose, String> {
+        let identity = &self.identity;
         if hello.protocol != PROTOCOL {
             return Err(format!(
                 "protocol {} is not supported; this node uses protocol {PROTOCOL}",
                 hello.protocol
             ));
         }
-        if hello.cluster_id != own.cluster_id {
+        if hello.cluster_id != identity.cluster_id {
             return Err("this node belongs to another cluster".to_owned());
         }
         if hello.from != from {
             return Err(format!("the certificate belongs to node {from}"));
         }
-        if hello.to != own.raft_id {
-            return Err(format!("this is node {}", own.raft_id));
+        if hello.to != identity.raft_id {
+            return Err(format!("this is node {}", identity.raft_id));
         }
-        if self.knows_as_removed(from) {
+        if self.is_known_removed(from) {
             return Err(format!(
                 "node {from} is not a member of the cluster: it was removed or replaced, and must \
                  rejoin with an empty data directory"
             ));
         }
-        Purpose::of(hello.purpose).ok_or_else(|| {
+        ConnectionPurpose::from_u32(hello.purpose).ok_or_else(|| {
             format!(
                 "connection purpose {} is not supported by this node",
                 hello.purpose
@@ -346,44 +373,46 @@ impl<H: Host> Server<H> {
         })
     }
 
-    async fn serve_append(&self, mut connection: Connection) -> io::Result<()> {
-        let mut session: Option<AppendSession> = None;
+    async fn serve_append(&self, mut connection: PeerConnection) -> io::Result<()> {
+        let mut session: Option<AppendServerSession> = None;
         loop {
-            let room = session.as_ref().is_none_or(AppendSession::has_room);
+            let has_capacity = session
+                .as_ref()
+                .is_none_or(AppendServerSession::has_capacity);
             tokio::select! {
-                frame = connection.next(), if room => {
+                frame = connection.next(), if has_capacity => {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
-                    if !self.host.takes_entries() {
+                    if !self.handler.accepts_entries() {
                         // Not at once: the leader would only ask again.
-                        tokio::time::sleep(NO_ROOM_PAUSE).await;
+                        tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
-                    take_append(&self.cluster, &mut session, frame)?;
+                    submit_append(&self.cluster, &mut session, frame)?;
                 }
                 (seq, result) = next_result(&mut session) => {
-                    let (reply, goes_on) = match &result {
+                    let (reply, should_continue) = match &result {
                         Some(Ok(result)) => (AppendReply::from(result), result.is_ok()),
-                        Some(Err(why)) => (AppendReply::failed(why.clone()), false),
+                        Some(Err(reason)) => (AppendReply::failed(reason.clone()), false),
                         None => (AppendReply::failed("the stream ended".to_owned()), false),
                     };
-                    if !goes_on {
+                    if !should_continue {
                         session = None;
                     }
                     let frame = Frame {
-                        kind: Kind::AppendReply,
+                        kind: FrameKind::AppendReply,
                         flags: 0,
                         seq,
                         body: reply.encode_to_vec().into(),
                     };
-                    timeout(self.step, send(&mut connection, frame)).await??;
+                    timeout(self.step_timeout, send(&mut connection, frame)).await??;
                 }
             }
         }
     }
 
-    async fn serve_control(&self, mut connection: Connection, from: u64) -> io::Result<()> {
+    async fn serve_control(&self, mut connection: PeerConnection, from: u64) -> io::Result<()> {
         let mut in_flight = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -391,15 +420,15 @@ impl<H: Host> Server<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
-                    if frame.kind != Kind::Call {
-                        return Err(io::Error::other(PeerError::Expected("a call")));
+                    if frame.kind != FrameKind::Call {
+                        return Err(io::Error::other(PeerError::UnexpectedMessage("a call")));
                     }
                     // It learns of it when it connects again.
-                    if self.knows_as_removed(from) {
+                    if self.is_known_removed(from) {
                         return Err(io::Error::other(PeerError::NotMember));
                     }
-                    let message = CallMessage::decode(frame.body).map_err(io::Error::other)?;
-                    in_flight.push(async move { (frame.seq, self.answer(message.call, from).await) });
+                    let message = PeerCallMessage::decode(frame.body).map_err(io::Error::other)?;
+                    in_flight.push(async move { (frame.seq, self.handle_call(message.call, from).await) });
                 }
                 Some((seq, reply)) = in_flight.next() => {
                     // What is ready too goes out in the same write.
@@ -411,57 +440,57 @@ impl<H: Host> Server<H> {
                         }
                         flush(&mut connection).await
                     };
-                    timeout(self.step, sending).await??;
+                    timeout(self.step_timeout, sending).await??;
                 }
             }
         }
     }
 
-    async fn answer(&self, call: Option<Call>, from: u64) -> Reply {
-        let answered = match call {
+    async fn handle_call(&self, call: Option<PeerCall>, from: u64) -> PeerReply {
+        let outcome = match call {
             None => Err(UNKNOWN_CALL.to_owned()),
-            Some(Call::Append(append)) => self.heartbeat(append).await,
-            Some(Call::Vote(vote)) => match vote.try_into() {
+            Some(PeerCall::Append(append)) => self.handle_heartbeat(append).await,
+            Some(PeerCall::Vote(vote)) => match vote.try_into() {
                 Err(error) => Err(format!("{error}")),
-                Ok(request) => match self.cluster.core.vote(request).await {
-                    Ok(response) => Ok(Reply::Vote((&response).into())),
+                Ok(request) => match self.cluster.raft_core.vote(request).await {
+                    Ok(response) => Ok(PeerReply::Vote((&response).into())),
                     Err(error) => Err(error.to_string()),
                 },
             },
-            Some(Call::PreVote(vote)) => match vote.try_into() {
+            Some(PeerCall::PreVote(vote)) => match vote.try_into() {
                 Err(error) => Err(format!("{error}")),
-                Ok(request) => match self.cluster.core.pre_vote(request).await {
-                    Ok(response) => Ok(Reply::Vote((&response).into())),
+                Ok(request) => match self.cluster.raft_core.pre_vote(request).await {
+                    Ok(response) => Ok(PeerReply::Vote((&response).into())),
                     Err(error) => Err(error.to_string()),
                 },
             },
-            Some(Call::Transfer(transfer)) => match TransferLeaderRequest::try_from(transfer) {
+            Some(PeerCall::Transfer(transfer)) => match TransferLeaderRequest::try_from(transfer) {
                 Err(error) => Err(format!("{error}")),
                 Ok(request)
                     if *request.to_node_id() == self.identity.raft_id
-                        && self.host.is_stopping() =>
+                        && self.handler.is_stopping() =>
                 {
                     Err("this node is stopping".to_owned())
                 }
-                Ok(request) => match self.cluster.core.handle_transfer_leader(request).await {
-                    Ok(result) => Ok(Reply::Transfer((&result).into())),
+                Ok(request) => match self.cluster.raft_core.handle_transfer_leader(request).await {
+                    Ok(result) => Ok(PeerReply::Transfer((&result).into())),
                     Err(error) => Err(error.to_string()),
                 },
             },
-            Some(call) => Ok(self.host.answer(call, from).await),
+            Some(call) => Ok(self.handler.handle_call(call, from).await),
         };
-        answered.unwrap_or_else(Reply::Failed)
+        outcome.unwrap_or_else(PeerReply::Failed)
     }
 
-    async fn heartbeat(&self, append: Append) -> Result<Reply, String> {
+    async fn handle_heartbeat(&self, append: AppendCall) -> Result<PeerReply, String> {
         let request = AppendRequest::try_from(append).map_err(|error| error.to_string())?;
         if !is_contiguous(&request) {
             return Err("the log entries are not contiguous".to_owned());
         }
-        self.cluster.heard_from(request.vote.leader_id);
+        self.cluster.record_contact_from(request.vote.leader_id);
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let response = self.cluster.core.append_entries(request).await;
+        let response = self.cluster.raft_core.append_entries(request).await;
         let response = response.map_err(|error| error.to_string())?;
         let result: AppendResult = match response {
             AppendEntriesResponse::Success => Ok(last),
@@ -470,7 +499,7 @@ impl<H: Host> Server<H> {
             AppendEntriesResponse::Conflict => match prev {
                 // A heartbeat names what this node has acknowledged to this very leader.
                 Some(prev) => {
-                    self.cluster.log.set_back(prev.index);
+                    self.cluster.log.mark_rolled_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
                 }
                 None => {
@@ -478,33 +507,33 @@ impl<H: Host> Server<H> {
                 }
             },
         };
-        Ok(Reply::Append((&result).into()))
+        Ok(PeerReply::Append((&result).into()))
     }
 }
 
-fn reply_frame(seq: u64, reply: Reply) -> Frame {
-    let message = ReplyMessage { reply: Some(reply) };
+fn reply_frame(seq: u64, reply: PeerReply) -> Frame {
+    let message = PeerReplyMessage { reply: Some(reply) };
     Frame {
-        kind: Kind::Reply,
+        kind: FrameKind::Reply,
         flags: 0,
         seq,
         body: message.encode_to_vec().into(),
     }
 }
 
-type Results =
+type AppendResultStream =
     Pin<Box<dyn Stream<Item = Result<AppendResult, openraft::errors::Fatal<TypeConfig>>> + Send>>;
 
 /// One session on an append connection: requests handed to openraft, answers awaited in order.
-struct AppendSession {
+struct AppendServerSession {
     requests: mpsc::Sender<AppendRequest>,
-    results: Results,
+    results: AppendResultStream,
     /// Numbers of the requests in flight.
     in_flight: VecDeque<u64>,
 }
 
-impl AppendSession {
-    fn new(core: &Core) -> Self {
+impl AppendServerSession {
+    fn new(core: &OpenraftHandle) -> Self {
         let (requests, receiver) = mpsc::channel(MAX_APPENDS);
         let input = stream::unfold(
             receiver,
@@ -519,27 +548,29 @@ impl AppendSession {
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < MAX_APPENDS
     }
 }
 
-fn take_append(
-    cluster: &Cluster,
-    session: &mut Option<AppendSession>,
+fn submit_append(
+    cluster: &ClusterHandle,
+    session: &mut Option<AppendServerSession>,
     frame: Frame,
 ) -> io::Result<()> {
-    if frame.kind != Kind::Append {
-        return Err(io::Error::other(PeerError::Expected("an append")));
+    if frame.kind != FrameKind::Append {
+        return Err(io::Error::other(PeerError::UnexpectedMessage("an append")));
     }
-    let message = Append::decode(frame.body).map_err(io::Error::other)?;
+    let message = AppendCall::decode(frame.body).map_err(io::Error::other)?;
     let request = AppendRequest::try_from(message).map_err(io::Error::other)?;
     if !is_contiguous(&request) {
-        return Err(io::Error::other(PeerError::Expected("contiguous entries")));
+        return Err(io::Error::other(PeerError::UnexpectedMessage(
+            "contiguous entries",
+        )));
     }
-    cluster.heard_from(request.vote.leader_id);
-    if frame.flags & FIRST != 0 {
-        *session = Some(AppendSession::new(&cluster.core));
+    cluster.record_contact_from(request.vote.leader_id);
+    if frame.flags & FLAG_SESSION_START != 0 {
+        *session = Some(AppendServerSession::new(&cluster.raft_core));
     }
     // No session: requests that were on their way when the last one ended; the dialing side knows.
     if let Some(session) = session {
@@ -554,7 +585,7 @@ fn take_append(
 
 /// Waits for the next reply and its sequence number. Pending while no request is in flight.
 async fn next_result(
-    session: &mut Option<AppendSession>,
+    session: &mut Option<AppendServerSession>,
 ) -> (u64, Option<Result<AppendResult, String>>) {
     let Some(session) = session else {
         return std::future::pending().await;

@@ -13,8 +13,8 @@ use prost::Message;
 use crate::types::{
     AppendRequest, AppendResult, TypeConfig,
     proto::{
-        EntryProto, LogIdProto, PeerProto, ProtoError, VoteProto, entry_of, log_id_of,
-        log_id_proto, vote_of,
+        EntryProto, LogIdProto, PeerProto, ProtoError, VoteProto, entry_from_proto,
+        log_id_from_proto, log_id_to_proto, vote_from_proto,
     },
 };
 
@@ -26,7 +26,7 @@ pub(crate) const UNKNOWN_CALL: &str = "a call of unknown kind";
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ConnectionPurpose {
     /// A pipelined stream of log entries.
     Append,
     /// Heartbeats, votes, transfers, read indexes: small and urgent.
@@ -39,8 +39,8 @@ pub(crate) enum Purpose {
     Repair,
 }
 
-impl Purpose {
-    pub(crate) fn number(self) -> u32 {
+impl ConnectionPurpose {
+    pub(crate) fn to_u32(self) -> u32 {
         match self {
             Self::Append => 1,
             Self::Control => 2,
@@ -50,7 +50,7 @@ impl Purpose {
         }
     }
 
-    pub(crate) fn of(number: u32) -> Option<Self> {
+    pub(crate) fn from_u32(number: u32) -> Option<Self> {
         match number {
             1 => Some(Self::Append),
             2 => Some(Self::Control),
@@ -77,7 +77,7 @@ pub(crate) struct Hello {
     /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and from version 0.1.0.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) epoch: Option<u64>,
-    /// The sender has a `peers.json`, and only asks for a [`Report`].
+    /// The sender has a `peers.json`, and only asks for a [`PeerRecoveryReport`].
     #[prost(bool, tag = "7")]
     pub(crate) inquiry: bool,
     /// In an inquiry: the sender's last committed entry.
@@ -87,7 +87,7 @@ pub(crate) struct Hello {
 
 /// Answer to a [`Hello`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Welcome {
+pub(crate) struct HelloReply {
     /// Empty: accepted. Otherwise why not, for people to read.
     #[prost(string, tag = "1")]
     pub(crate) refused: String,
@@ -99,12 +99,12 @@ pub(crate) struct Welcome {
     pub(crate) epoch: Option<u64>,
     /// In the response to an inquiry.
     #[prost(message, optional, tag = "4")]
-    pub(crate) report: Option<Report>,
+    pub(crate) report: Option<PeerRecoveryReport>,
 }
 
 /// What a node tells one that has a `peers.json`.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Report {
+pub(crate) struct PeerRecoveryReport {
     /// Digest of the members in its own file or, if it is running, in its membership.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) members: Vec<u8>,
@@ -129,7 +129,7 @@ pub(crate) struct Report {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Append {
+pub(crate) struct AppendCall {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteProto>,
     #[prost(message, optional, tag = "2")]
@@ -140,40 +140,40 @@ pub(crate) struct Append {
     entries: Vec<EntryProto>,
 }
 
-impl From<&AppendRequest> for Append {
+impl From<&AppendRequest> for AppendCall {
     fn from(request: &AppendRequest) -> Self {
         Self {
             vote: Some((&request.vote).into()),
-            prev: log_id_proto(request.prev_log_id.as_ref()),
-            leader_commit: log_id_proto(request.leader_commit.as_ref()),
+            prev: log_id_to_proto(request.prev_log_id.as_ref()),
+            leader_commit: log_id_to_proto(request.leader_commit.as_ref()),
             entries: request.entries.iter().map(EntryProto::from).collect(),
         }
     }
 }
 
-impl TryFrom<Append> for AppendRequest {
+impl TryFrom<AppendCall> for AppendRequest {
     type Error = ProtoError;
 
-    fn try_from(append: Append) -> Result<Self, ProtoError> {
-        let entries: Result<Vec<_>, _> = append.entries.into_iter().map(entry_of).collect();
+    fn try_from(append: AppendCall) -> Result<Self, ProtoError> {
+        let entries: Result<Vec<_>, _> = append.entries.into_iter().map(entry_from_proto).collect();
         Ok(AppendEntriesRequest {
-            vote: vote_of(append.vote)?,
-            prev_log_id: log_id_of(append.prev),
+            vote: vote_from_proto(append.vote)?,
+            prev_log_id: log_id_from_proto(append.prev),
             entries: entries?,
-            leader_commit: log_id_of(append.leader_commit),
+            leader_commit: log_id_from_proto(append.leader_commit),
         })
     }
 }
 
 /// The message form of a request that must stay whole for the answer: the first entry has to follow `prev`.
 pub(crate) fn is_contiguous(request: &AppendRequest) -> bool {
-    let mut next = request
+    let mut next_index = request
         .prev_log_id
         .map_or(0, |id| id.index.saturating_add(1));
     request.entries.iter().all(|entry| {
-        let fits = entry.log_id.index == next;
-        next = next.saturating_add(1);
-        fits
+        let is_next = entry.log_id.index == next_index;
+        next_index = next_index.saturating_add(1);
+        is_next
     })
 }
 
@@ -201,9 +201,9 @@ enum AppendOutcome {
 }
 
 impl AppendReply {
-    pub(crate) fn failed(why: String) -> Self {
+    pub(crate) fn failed(reason: String) -> Self {
         Self {
-            outcome: Some(AppendOutcome::Failed(why)),
+            outcome: Some(AppendOutcome::Failed(reason)),
         }
     }
 
@@ -216,7 +216,7 @@ impl AppendReply {
             Some(AppendOutcome::HigherVote(vote)) => {
                 Ok(Err(StreamAppendError::HigherVote(vote.into())))
             }
-            Some(AppendOutcome::Failed(why)) => Err(why),
+            Some(AppendOutcome::Failed(reason)) => Err(reason),
             None => Err("a response of an unknown type".to_owned()),
         }
     }
@@ -237,15 +237,15 @@ impl From<&AppendResult> for AppendReply {
 
 /// Request on a control connection.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct CallMessage {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
-    pub(crate) call: Option<Call>,
+pub(crate) struct PeerCallMessage {
+    #[prost(oneof = "PeerCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    pub(crate) call: Option<PeerCall>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum Call {
+pub(crate) enum PeerCall {
     #[prost(message, tag = "1")]
-    Append(Append),
+    Append(AppendCall),
     #[prost(message, tag = "2")]
     Vote(VoteCall),
     #[prost(message, tag = "3")]
@@ -275,20 +275,20 @@ pub(crate) enum Call {
     #[prost(message, tag = "11")]
     Propose(ProposeCall),
     #[prost(message, tag = "12")]
-    StartCheck(StartCheck),
+    StartCheck(StartCheckCall),
     #[prost(message, tag = "13")]
-    PollCheck(PollCheck),
+    PollCheck(PollCheckCall),
 }
 
 /// Answer on a control connection.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ReplyMessage {
-    #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub(crate) reply: Option<Reply>,
+pub(crate) struct PeerReplyMessage {
+    #[prost(oneof = "PeerReply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    pub(crate) reply: Option<PeerReply>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum Reply {
+pub(crate) enum PeerReply {
     #[prost(message, tag = "1")]
     Append(AppendReply),
     #[prost(message, tag = "2")]
@@ -346,7 +346,7 @@ pub(crate) struct HealthReply {
 
 /// Has a node compute the digest of its state after a command that is yet to be proposed.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StartCheck {
+pub(crate) struct StartCheckCall {
     /// That command's request id.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
@@ -359,7 +359,7 @@ pub(crate) struct StartCheck {
 
 /// Requests the result of a [`StartCheck`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct PollCheck {
+pub(crate) struct PollCheckCall {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
     /// Log index of the command; 0: it was not committed.
@@ -420,15 +420,15 @@ pub(crate) struct ProposeCall {
 /// What became of a [`ProposeCall`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ProposeReply {
-    #[prost(oneof = "Proposed", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    pub(crate) outcome: Option<Proposed>,
+    #[prost(oneof = "ProposeOutcome", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub(crate) outcome: Option<ProposeOutcome>,
     /// The command repeats a request; see [`crate::Applied::first_answer`].
     #[prost(bytes = "bytes", optional, tag = "11")]
     pub(crate) first_answer: Option<bytes::Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum Proposed {
+pub(crate) enum ProposeOutcome {
     /// Log index of the command that took effect.
     #[prost(uint64, tag = "1")]
     Applied(u64),
@@ -482,7 +482,7 @@ impl From<&VoteRequest<TypeConfig>> for VoteCall {
     fn from(request: &VoteRequest<TypeConfig>) -> Self {
         Self {
             vote: Some((&request.vote).into()),
-            last: log_id_proto(request.last_log_id.as_ref()),
+            last: log_id_to_proto(request.last_log_id.as_ref()),
             transfer: request.leadership_transfer,
         }
     }
@@ -493,8 +493,8 @@ impl TryFrom<VoteCall> for VoteRequest<TypeConfig> {
 
     fn try_from(call: VoteCall) -> Result<Self, ProtoError> {
         Ok(Self {
-            vote: vote_of(call.vote)?,
-            last_log_id: log_id_of(call.last),
+            vote: vote_from_proto(call.vote)?,
+            last_log_id: log_id_from_proto(call.last),
             leadership_transfer: call.transfer,
         })
     }
@@ -515,7 +515,7 @@ impl From<&VoteResponse<TypeConfig>> for VoteReply {
         Self {
             vote: Some((&response.vote).into()),
             granted: response.vote_granted,
-            last: log_id_proto(response.last_log_id.as_ref()),
+            last: log_id_to_proto(response.last_log_id.as_ref()),
         }
     }
 }
@@ -525,9 +525,9 @@ impl TryFrom<VoteReply> for VoteResponse<TypeConfig> {
 
     fn try_from(reply: VoteReply) -> Result<Self, ProtoError> {
         Ok(Self {
-            vote: vote_of(reply.vote)?,
+            vote: vote_from_proto(reply.vote)?,
             vote_granted: reply.granted,
-            last_log_id: log_id_of(reply.last),
+            last_log_id: log_id_from_proto(reply.last),
         })
     }
 }
@@ -547,7 +547,7 @@ impl From<&TransferLeaderRequest<TypeConfig>> for TransferCall {
         Self {
             from: Some(request.from_leader().into()),
             to: *request.to_node_id(),
-            last: log_id_proto(request.last_log_id()),
+            last: log_id_to_proto(request.last_log_id()),
         }
     }
 }
@@ -557,9 +557,9 @@ impl TryFrom<TransferCall> for TransferLeaderRequest<TypeConfig> {
 
     fn try_from(call: TransferCall) -> Result<Self, ProtoError> {
         Ok(Self::new(
-            vote_of(call.from)?,
+            vote_from_proto(call.from)?,
             call.to,
-            log_id_of(call.last),
+            log_id_from_proto(call.last),
         ))
     }
 }
@@ -611,8 +611,8 @@ impl From<&TransferResult> for TransferReply {
                 }
                 Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
                     TransferOutcome::LogNotFlushed(LogNotFlushed {
-                        expected: log_id_proto(expected.as_ref()),
-                        actual: log_id_proto(actual.as_ref()),
+                        expected: log_id_to_proto(expected.as_ref()),
+                        actual: log_id_to_proto(actual.as_ref()),
                     })
                 }
             }),
@@ -624,16 +624,18 @@ impl TryFrom<TransferReply> for TransferResult {
     type Error = ProtoError;
 
     fn try_from(reply: TransferReply) -> Result<Self, ProtoError> {
-        Ok(match reply.outcome.ok_or(ProtoError::Missing("outcome"))? {
-            TransferOutcome::Accepted(_) => Ok(()),
-            TransferOutcome::VoteChanged(votes) => Err(TransferLeaderError::VoteChanged {
-                expected: vote_of(votes.expected)?,
-                actual: vote_of(votes.actual)?,
-            }),
-            TransferOutcome::LogNotFlushed(ids) => Err(TransferLeaderError::LogNotFlushed {
-                expected: log_id_of(ids.expected),
-                actual: log_id_of(ids.actual),
-            }),
-        })
+        Ok(
+            match reply.outcome.ok_or(ProtoError::MissingField("outcome"))? {
+                TransferOutcome::Accepted(_) => Ok(()),
+                TransferOutcome::VoteChanged(votes) => Err(TransferLeaderError::VoteChanged {
+                    expected: vote_from_proto(votes.expected)?,
+                    actual: vote_from_proto(votes.actual)?,
+                }),
+                TransferOutcome::LogNotFlushed(ids) => Err(TransferLeaderError::LogNotFlushed {
+                    expected: log_id_from_proto(ids.expected),
+                    actual: log_id_from_proto(ids.actual),
+                }),
+            },
+        )
     }
 }

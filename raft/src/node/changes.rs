@@ -7,7 +7,7 @@ use crate::{
     net::guest::GuestProtocol,
     node::Raft,
     process::now,
-    types::change::{Changes, ChangesError},
+    types::change::{ChangeStreamBatch, ChangesError},
 };
 
 impl Raft {
@@ -16,7 +16,11 @@ impl Raft {
     ///
     /// # Errors
     /// `Forked` if the next entry is such a fork. After that and `Unavailable`, a consumer starts again from a checkpoint.
-    pub async fn changes(&self, after: u64, max_bytes: usize) -> Result<Changes, ChangesError> {
+    pub async fn changes(
+        &self,
+        after: u64,
+        max_bytes: usize,
+    ) -> Result<ChangeStreamBatch, ChangesError> {
         let cluster = &self.0.cluster;
         // A checkpoint can be ahead of the announced position for a moment, and another node can be.
         self.wait_applied(after, now() + cluster.timing.election_max)
@@ -29,17 +33,17 @@ impl Raft {
     /// it. There is one hold, and it ends with the process.
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_HOLD);
-        self.0.hold.store(after, Ordering::Relaxed);
+        self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 
     /// Lets consumers outside the cluster connect to this node's cluster port; `None` stops that. Open connections stay open.
     pub fn set_guest_protocol(&self, protocol: Option<GuestProtocol>) {
-        self.0.guests.store(protocol.map(Arc::new));
+        self.0.guest_protocol.store(protocol.map(Arc::new));
     }
 
     /// From now on, commands that this node proposes or is forwarded carry this clock's time; `None` stops that. Version 0.1.0 cannot apply
     /// such commands, so the feature level must allow them.
-    pub fn stamp_commands(&self, clock: Option<fn() -> u64>) {
+    pub fn set_command_clock(&self, clock: Option<fn() -> u64>) {
         self.0.writes.set_clock(clock);
     }
 }

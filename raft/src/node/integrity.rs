@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::Raft;
 use crate::{
-    integrity::{IntegrityStats, ScrubOptions, Verification, VerifySpeed},
+    integrity::{ClusterVerification, IntegrityStats, ScrubOptions, VerifySpeed},
     types::damage::Damage,
 };
 
@@ -30,7 +30,7 @@ impl Raft {
     /// A member that is found damaged begins to repair itself; this does not wait for that.
     ///
     /// Returns at most a few election timeouts after `deadline`; members that have not finished by then are reported as incomplete.
-    pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> Verification {
+    pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> ClusterVerification {
         Box::pin(self.0.integrity.verify(true, speed, deadline.into())).await
     }
 }

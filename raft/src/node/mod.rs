@@ -7,11 +7,11 @@
 //! - A read index is never answered from local knowledge alone, unless this node is the only voter.
 //! - Every wait ends at the caller's deadline, but for reads of the state, which wait for the disk and end when they are dropped.
 
-mod answers;
+mod call_handler;
 mod changes;
-mod follow;
 mod integrity;
 mod restore;
+mod role_tracker;
 pub(crate) mod start;
 pub(crate) mod survey;
 
@@ -36,43 +36,43 @@ use tokio_util::task::TaskTracker;
 use crate::{
     disk::{
         DirLock,
-        identity::Identity,
+        identity::RaftIdentity,
         rocks::DatabaseSize,
-        state::{SnapshotStats, State},
+        state::{RaftState, SnapshotStats},
     },
-    health::{compaction::SnapshotOptions, vitals::Room},
-    integrity::Integrity,
+    health::{compaction::SnapshotOptions, vitals::FreeSpace},
+    integrity::IntegrityMonitor,
     members::{
-        Members,
+        MembershipManager,
         autopilot::AutopilotStatus,
-        plan::{Autopilot, Successor},
+        plan::{RaftAutopilotSettings, TransferTarget},
         reconcile,
-        reconcile::Pace,
+        reconcile::AutopilotIntervals,
         transfer::transfer,
     },
     net::{
         Dialer, PeerStream,
-        cluster::{Cluster, known_leader},
-        role::{Role, Timing, dial_leader},
+        cluster::{ClusterHandle, known_leader},
+        role::{RaftRole, RaftTimeouts, dial_leader},
     },
-    process::{lock, now, runtime::spawn_blocking, tasks::Tasks},
-    reads::{ReadIndex, batcher::ProbeError, local::Reads},
+    process::{lock, now, runtime::spawn_blocking, tasks::TaskSupervisor},
+    reads::{ReadIndex, batcher::ReadIndexError, local::LocalStateReader},
     types::{
-        Metrics, PeerInfo, age,
+        OpenraftMetrics, PeerInfo, age,
         command::{Applied, Command},
         error::{
             DialError, InitializeError, MembershipError, ProposeError, ReadError, StateError,
             TransferError,
         },
     },
-    writes::Writes,
+    writes::CommandProposer,
 };
 
 /// How a node takes part.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RaftOptions {
     /// As saved in the data directory.
-    pub identity: Identity,
+    pub identity: RaftIdentity,
     /// What the cluster keeps on record about this node.
     pub me: PeerInfo,
     /// Scales every time-out; 1 is for a local network and fast disks. 1 to 10.
@@ -84,12 +84,12 @@ pub struct Options {
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,
     /// How often autopilot looks and acts.
-    pub pace: Pace,
+    pub pace: AutopilotIntervals,
 }
 
 /// Who is to lead next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum NextLeader {
     /// The best one that is eligible.
     Best,
     /// The best one; one that is marked ineligible is better than nobody.
@@ -100,7 +100,7 @@ pub enum Next {
 
 /// One member as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberStatus {
+pub struct RaftMemberStatus {
     /// Its Raft id.
     pub raft_id: u64,
     /// What the cluster has on record about it.
@@ -117,14 +117,14 @@ pub struct MemberStatus {
 
 /// A node's view of itself and the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftNodeStatus {
     /// This node's Raft id.
     pub raft_id: u64,
     /// Current term.
     pub term: u64,
     /// The leader's Raft id, if known.
     pub leader: Option<u64>,
-    /// See [`Role::is_ready_leader`].
+    /// See [`RaftRole::is_ready_leader`].
     pub is_ready_leader: bool,
     /// When this node became a ready leader, milliseconds since the Unix epoch; only while it is one.
     pub leader_since_ms: Option<u64>,
@@ -135,14 +135,14 @@ pub struct Status {
     /// Index of the last entry in this node's log.
     pub last_log: u64,
     /// Every member, by Raft id.
-    pub members: Vec<MemberStatus>,
+    pub members: Vec<RaftMemberStatus>,
     /// Log index of the membership.
     pub membership_index: u64,
 }
 
 /// What a node holds, for its operator; see [`Raft::usage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Usage {
+pub struct RaftResourceUsage {
     /// Bytes of proposals that wait for their outcome.
     pub in_flight_bytes: usize,
     /// Bytes of the log's files.
@@ -153,28 +153,28 @@ pub struct Usage {
 
 /// A running Raft node. Clones share it.
 #[derive(Clone)]
-pub struct Raft(Arc<Inner>);
+pub struct Raft(Arc<RaftInner>);
 
-struct Inner {
-    cluster: Cluster,
-    pub(crate) members: Members,
+struct RaftInner {
+    cluster: ClusterHandle,
+    pub(crate) members: MembershipManager,
     pub(crate) read_index: ReadIndex,
-    state: Arc<State>,
-    reads: Reads,
-    options: Options,
+    state: Arc<RaftState>,
+    reads: LocalStateReader,
+    options: RaftOptions,
     dialer: Option<Arc<Dialer>>,
-    role: watch::Receiver<Role>,
+    role: watch::Receiver<RaftRole>,
     leader_since_ms: Arc<AtomicU64>,
     /// See [`Raft::hold_changes`].
-    hold: Arc<AtomicU64>,
-    guests: crate::net::guest::Guests,
-    writes: Arc<Writes>,
-    integrity: Arc<Integrity>,
-    tasks: Tasks,
+    change_stream_hold: Arc<AtomicU64>,
+    guest_protocol: crate::net::guest::SharedGuestProtocol,
+    writes: Arc<CommandProposer>,
+    integrity: Arc<IntegrityMonitor>,
+    tasks: TaskSupervisor,
     /// openraft's part of the stores' users.
-    users: TaskTracker,
-    lock: Mutex<Option<DirLock>>,
-    closed: tokio::sync::Mutex<bool>,
+    store_users: TaskTracker,
+    dir_lock: Mutex<Option<DirLock>>,
+    is_closed: tokio::sync::Mutex<bool>,
 }
 
 impl std::fmt::Debug for Raft {
@@ -195,8 +195,14 @@ impl Raft {
     /// # Errors
     /// `NotPristine` when it already takes part in one.
     pub async fn initialize(&self) -> Result<(), InitializeError> {
-        let me = (self.0.options.identity.raft_id, self.0.options.me.clone());
-        match self.0.cluster.core.initialize(BTreeMap::from([me])).await {
+        let own_member = (self.0.options.identity.raft_id, self.0.options.me.clone());
+        match self
+            .0
+            .cluster
+            .raft_core
+            .initialize(BTreeMap::from([own_member]))
+            .await
+        {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(
                 CoreInitializeError::NotAllowed(_) | CoreInitializeError::NotInMembers(_),
@@ -218,7 +224,7 @@ impl Raft {
     }
 
     /// As [`Raft::propose`], up to the largest entry that any node accepts: for the server's own work, which a low
-    /// [`Options::max_entry_size`] must not stop.
+    /// [`RaftOptions::max_entry_size`] must not stop.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -259,16 +265,16 @@ impl Raft {
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         loop {
             // Probes are bounded by themselves; a timer per read costs as much as the read's share of a probe.
-            let bounded = self.0.cluster.timing.election_max * 3;
-            let asked = if deadline.saturating_duration_since(now()) > bounded {
+            let max_probe_time = self.0.cluster.timing.election_max * 3;
+            let result = if deadline.saturating_duration_since(now()) > max_probe_time {
                 Ok(self.0.read_index.get().await)
             } else {
                 timeout_at(deadline.into(), self.0.read_index.get()).await
             };
-            match asked {
+            match result {
                 Ok(Ok(index)) => return Ok(index),
-                Ok(Err(ProbeError::Fatal(why))) => return Err(ReadError::Fatal(why)),
-                Ok(Err(ProbeError::NoLeader | ProbeError::NoQuorum)) => {}
+                Ok(Err(ReadIndexError::Fatal(reason))) => return Err(ReadError::Fatal(reason)),
+                Ok(Err(ReadIndexError::NoLeader | ReadIndexError::NoQuorum)) => {}
                 Err(_) => return Err(ReadError::NoQuorum),
             }
             let mut role = self.watch();
@@ -277,8 +283,8 @@ impl Raft {
                 return Err(ReadError::NoQuorum);
             }
             // A leader may be known any moment; the question is asked again unless Raft has stopped.
-            let pause = Duration::from_millis(20).min(deadline - now());
-            if let Ok(Err(_stopped)) = tokio::time::timeout(pause, role.changed()).await {
+            let retry_delay = Duration::from_millis(20).min(deadline - now());
+            if let Ok(Err(_stopped)) = tokio::time::timeout(retry_delay, role.changed()).await {
                 return Err(ReadError::NoQuorum);
             }
         }
@@ -324,10 +330,10 @@ impl Raft {
         }
     }
 
-    /// As [`State::get_at`]; other work goes on while the disk is read.
+    /// As [`RaftState::get_at`]; other work goes on while the disk is read.
     ///
     /// # Errors
-    /// Those of [`State::get_at`].
+    /// Those of [`RaftState::get_at`].
     pub async fn get_at(
         &self,
         restores: u64,
@@ -336,10 +342,10 @@ impl Raft {
         self.0.reads.get_at(restores, key).await
     }
 
-    /// As [`State::keys_at`]; other work goes on while the disk is read.
+    /// As [`RaftState::keys_at`]; other work goes on while the disk is read.
     ///
     /// # Errors
-    /// Those of [`State::keys_at`].
+    /// Those of [`RaftState::keys_at`].
     pub async fn keys_at(
         &self,
         restores: u64,
@@ -350,10 +356,10 @@ impl Raft {
         self.0.reads.keys_at(restores, prefix, after, limit).await
     }
 
-    /// As [`State::walk_at`]; other work goes on meanwhile. The walk ends when `visit` says so, not when nobody waits for it.
+    /// As [`RaftState::walk_at`]; other work goes on meanwhile. The walk ends when `visit` says so, not when nobody waits for it.
     ///
     /// # Errors
-    /// Those of [`State::walk_at`].
+    /// Those of [`RaftState::walk_at`].
     pub async fn walk_at(
         &self,
         restores: u64,
@@ -363,38 +369,38 @@ impl Raft {
         self.0.reads.walk_at(restores, prefix, visit).await
     }
 
-    /// As [`State::mod_index`]; other work goes on while the disk is read.
+    /// As [`RaftState::mod_index`]; other work goes on while the disk is read.
     ///
     /// # Errors
-    /// Those of [`State::mod_index`].
+    /// Those of [`RaftState::mod_index`].
     pub async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StateError> {
         self.0.reads.mod_index(key).await
     }
 
-    /// As [`State::outcome`]; other work goes on while the disk is read. What a leader that is ready does not know has not been applied,
+    /// As [`RaftState::outcome`]; other work goes on while the disk is read. What a leader that is ready does not know has not been applied,
     /// and will not be unless it was proposed on that node.
     ///
     /// # Errors
-    /// Those of [`State::outcome`].
-    pub async fn outcome(&self, request: [u8; 16]) -> Result<Option<Applied>, StateError> {
-        self.0.reads.outcome(request).await
+    /// Those of [`RaftState::outcome`].
+    pub async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Applied>, StateError> {
+        self.0.reads.outcome(request_id).await
     }
 
     /// The log indexes and [answers](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
     ///
     /// # Errors
-    /// Those of [`State::outcome`].
-    pub async fn answers_after(
+    /// Those of [`RaftState::outcome`].
+    pub async fn responses_after(
         &self,
         index: u64,
         limit: usize,
     ) -> Result<Vec<(u64, Bytes)>, StateError> {
-        self.0.reads.answers_after(index, limit).await
+        self.0.reads.responses_after(index, limit).await
     }
 
     /// Local reads of the state.
     #[must_use]
-    pub fn state(&self) -> Arc<State> {
+    pub fn state(&self) -> Arc<RaftState> {
         Arc::clone(&self.0.state)
     }
 
@@ -403,29 +409,29 @@ impl Raft {
     pub fn snapshot_stats(&self) -> SnapshotStats {
         let newest = self.0.state.snapshots.newest();
         let last = newest.map_or(0, |newest| newest.index());
-        let purged = self.0.cluster.log.purged().map_or(0, |id| id.index);
+        let purged = self.0.cluster.log.last_purged().map_or(0, |id| id.index);
         self.0.state.counters.stats(last, purged)
     }
 
     /// This node's view of itself and the cluster. Cheap and never waits.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftNodeStatus {
         let role = *self.0.role.borrow();
         let since = self.0.leader_since_ms.load(Ordering::Relaxed);
         let applied = self.0.state.applied();
         let raft_id = self.0.options.identity.raft_id;
         let timing = self.0.cluster.timing;
         let has_leader = self.0.cluster.has_leader();
-        self.0.cluster.metrics(|metrics| Status {
+        self.0.cluster.metrics(|metrics| RaftNodeStatus {
             raft_id,
             term: metrics.current_term,
             leader: known_leader(metrics, timing).filter(|_| has_leader),
             is_ready_leader: role.is_ready_leader && metrics.state.is_leader(),
             leader_since_ms: role.is_ready_leader.then_some(since),
-            committed: committed(metrics).max(applied),
+            committed: committed_index(metrics).max(applied),
             applied,
             last_log: metrics.last_log_index.unwrap_or(0),
-            members: members(metrics, timing),
+            members: member_statuses(metrics, timing),
             membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),
         })
     }
@@ -434,13 +440,13 @@ impl Raft {
     /// behind it. Cheap.
     #[must_use]
     pub fn committed(&self) -> u64 {
-        let known = self.0.cluster.metrics(committed);
-        known.max(self.0.state.applied())
+        let committed_so_far = self.0.cluster.metrics(committed_index);
+        committed_so_far.max(self.0.state.applied())
     }
 
     /// The part this node plays now. Cheap.
     #[must_use]
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> RaftRole {
         *self.0.role.borrow()
     }
 
@@ -460,26 +466,26 @@ impl Raft {
 
     /// What the node holds at this moment, for its operator.
     #[must_use]
-    pub fn usage(&self) -> Usage {
-        Usage {
+    pub fn usage(&self) -> RaftResourceUsage {
+        RaftResourceUsage {
             in_flight_bytes: self.0.writes.in_flight_bytes(),
-            log_bytes: self.0.cluster.log.size(),
-            state: self.0.state.size(),
+            log_bytes: self.0.cluster.log.size_bytes(),
+            state: self.0.state.database_size(),
         }
     }
 
     /// Whether this node falls behind and knows it: its disk is so full that it takes no log entries, or hangs; or it is a damaged follower.
     #[must_use]
-    pub fn falls_behind(&self) -> bool {
+    pub fn is_falling_behind(&self) -> bool {
         let health = self.0.members.vitals.health();
-        health.room == Room::Critical
-            || health.hangs()
-            || (health.damaged && !self.0.cluster.leads())
+        health.free_space == FreeSpace::Critical
+            || health.is_disk_hung()
+            || (health.damaged && !self.0.cluster.is_leading())
     }
 
     /// The part this node plays, now and whenever it changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Role> {
+    pub fn watch(&self) -> watch::Receiver<RaftRole> {
         self.0.role.clone()
     }
 
@@ -489,8 +495,8 @@ impl Raft {
     /// # Errors
     /// Only the leader can; `InProgress` and `NoQuorum` are worth another try.
     pub async fn add_node(&self, info: PeerInfo) -> Result<u64, MembershipError> {
-        let limit = self.0.cluster.timing.election_max * 5;
-        tokio::time::timeout(limit, reconcile::add_node(&self.0.members, info))
+        let timeout = self.0.cluster.timing.election_max * 5;
+        tokio::time::timeout(timeout, reconcile::add_node(&self.0.members, info))
             .await
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
@@ -500,8 +506,8 @@ impl Raft {
     /// # Errors
     /// `NotLeader` and `NoQuorum` are worth another try; `Refused` says why not.
     pub async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
-        let limit = self.0.cluster.timing.election_max * 5;
-        tokio::time::timeout(limit, self.0.members.announce(info))
+        let timeout = self.0.cluster.timing.election_max * 5;
+        tokio::time::timeout(timeout, self.0.members.announce(info))
             .await
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
@@ -537,22 +543,26 @@ impl Raft {
     /// # Errors
     /// Why there is nobody to hand it to, or why the named node cannot lead: nothing has changed then. `TimedOut` at the
     /// deadline.
-    pub async fn transfer_leader(&self, to: Next, deadline: Instant) -> Result<(), TransferError> {
-        let wanted = match to {
-            Next::Best => Successor::Best,
-            Next::Anybody => Successor::Anybody,
-            Next::Named(name) => Successor::Named(name),
+    pub async fn transfer_leader(
+        &self,
+        to: NextLeader,
+        deadline: Instant,
+    ) -> Result<(), TransferError> {
+        let target = match to {
+            NextLeader::Best => TransferTarget::BestEligible,
+            NextLeader::Anybody => TransferTarget::AnyVoter,
+            NextLeader::Named(name) => TransferTarget::Named(name),
         };
         if self.status().leader != Some(self.0.options.identity.raft_id) {
             return Err(TransferError::NotLeader);
         }
-        transfer(&self.0.members, self.watch(), &wanted, deadline.into()).await
+        transfer(&self.0.members, self.watch(), &target, deadline.into()).await
     }
 
     /// What the operator wants of autopilot. To be told on every node, or at least on the leader whenever it becomes
     /// one: until then autopilot does nothing that the operator might have forbidden.
-    pub fn set_autopilot(&self, settings: Autopilot) {
-        self.0.members.tracker.set(settings);
+    pub fn set_autopilot(&self, settings: RaftAutopilotSettings) {
+        self.0.members.tracker.set_settings(settings);
     }
 
     /// The cluster as autopilot sees it; `None` on a node that does not lead.
@@ -571,8 +581,8 @@ impl Raft {
         if !members.iter().any(|member| member.info.name == name) {
             return Err(MembershipError::Unknown(name.to_owned()));
         }
-        let removing = reconcile::remove(&self.0.members, |_, info| info.name == name);
-        self.limited(removing).await
+        let removing = reconcile::remove_members(&self.0.members, |_, info| info.name == name);
+        self.with_membership_timeout(removing).await
     }
 
     /// Takes the vote of the node of this name until it is given back, or gives it back: the node then votes as soon as
@@ -582,7 +592,7 @@ impl Raft {
     /// `Unknown`; `Refused` when there is nothing to change or the rest would have no quorum; `IsLeader`.
     pub async fn set_non_voter(&self, name: &str, non_voter: bool) -> Result<(), MembershipError> {
         let changing = reconcile::set_non_voter(&self.0.members, name, non_voter);
-        self.limited(changing).await
+        self.with_membership_timeout(changing).await
     }
 
     /// Asks the leader to remove this node; not while it leads itself.
@@ -590,23 +600,23 @@ impl Raft {
     /// # Errors
     /// `Refused` when the rest would have no quorum; `NotLeader` and `NoQuorum` are worth another try.
     pub async fn leave(&self) -> Result<(), MembershipError> {
-        self.limited(self.0.members.leave()).await
+        self.with_membership_timeout(self.0.members.leave()).await
     }
 
-    async fn limited(
+    async fn with_membership_timeout(
         &self,
         change: impl Future<Output = Result<(), MembershipError>>,
     ) -> Result<(), MembershipError> {
-        let limit = self.0.cluster.timing.election_max * 5;
-        tokio::time::timeout(limit, change)
+        let timeout = self.0.cluster.timing.election_max * 5;
+        tokio::time::timeout(timeout, change)
             .await
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
 
     /// Resolves, in words for the operator, when it is certain that the cluster has removed this node.
-    pub async fn removed(&self) -> String {
+    pub async fn wait_for_removal(&self) -> String {
         loop {
-            if let Some(reason) = self.0.cluster.removed() {
+            if let Some(reason) = self.0.cluster.removal_reason() {
                 return reason;
             }
             tokio::time::sleep(self.0.cluster.timing.heartbeat).await;
@@ -615,17 +625,17 @@ impl Raft {
 
     /// Resolves, with the reason, when this node cannot go on: a failed sync, a damaged log entry to apply, a stopped core, a task that has
     /// panicked. The process should end. Never resolves because of [`Raft::shutdown`].
-    pub async fn fatal(&self) -> String {
-        let mut metrics = self.0.cluster.core.metrics();
+    pub async fn wait_for_fatal_error(&self) -> String {
+        let mut metrics = self.0.cluster.raft_core.metrics();
         let mut log = self.0.cluster.log.progress();
-        let mut tasks = self.0.tasks.died();
+        let mut tasks = self.0.tasks.failure();
         loop {
-            if let Some(why) = tasks.borrow_and_update().clone() {
-                return why;
+            if let Some(reason) = tasks.borrow_and_update().clone() {
+                return reason;
             }
-            let failed = log.borrow_and_update().failed.clone();
-            if let Some(why) = failed {
-                return why;
+            let failed = log.borrow_and_update().failure.clone();
+            if let Some(reason) = failed {
+                return reason;
             }
             let running = metrics.borrow_and_update().running_state.clone();
             if let Err(fatal) = running
@@ -660,17 +670,17 @@ impl Raft {
 
     /// Stops the node and closes its stores, so that they can be opened again. Calling it again does nothing.
     pub async fn shutdown(&self) {
-        let mut closed = self.0.closed.lock().await;
+        let mut closed = self.0.is_closed.lock().await;
         if std::mem::replace(&mut *closed, true) {
             return;
         }
         // Peers first: nothing new comes in.
         self.0.tasks.closing.cancel();
-        wait(&self.0.tasks.tracker, "connections").await;
-        if let Err(error) = self.0.cluster.core.shutdown().await {
+        wait_for_tasks(&self.0.tasks.tracker, "connections").await;
+        if let Err(error) = self.0.cluster.raft_core.shutdown().await {
             tracing::error!(%error, "stopping Raft failed");
         }
-        wait(&self.0.users, "applying").await;
+        wait_for_tasks(&self.0.store_users, "applying").await;
         // Last, when nobody writes any more.
         let (state, log) = (Arc::clone(&self.0.state), self.0.cluster.log.clone());
         let closing = spawn_blocking(move || {
@@ -680,32 +690,32 @@ impl Raft {
         if let Err(error) = closing.await {
             tracing::error!(%error, "closing the stores failed");
         }
-        drop(lock(&self.0.lock).take());
+        drop(lock(&self.0.dir_lock).take());
     }
 }
 
 /// Waits a bounded time for everything tracked to end.
-async fn wait(tracker: &TaskTracker, what: &str) {
+async fn wait_for_tasks(tracker: &TaskTracker, description: &str) {
     tracker.close();
-    let ended = tokio::time::timeout(Duration::from_secs(5), tracker.wait()).await;
-    if ended.is_err() {
-        tracing::warn!("timed out waiting for {what} to stop");
+    let result = tokio::time::timeout(Duration::from_secs(5), tracker.wait()).await;
+    if result.is_err() {
+        tracing::warn!("timed out waiting for {description} to stop");
     }
 }
 
-fn committed(metrics: &Metrics) -> u64 {
-    let known = metrics.cluster_committed.max(metrics.local_committed);
-    known.map_or(0, |id| id.index)
+fn committed_index(metrics: &OpenraftMetrics) -> u64 {
+    let committed_so_far = metrics.cluster_committed.max(metrics.local_committed);
+    committed_so_far.map_or(0, |id| id.index)
 }
 
-fn members(metrics: &Metrics, timing: Timing) -> Vec<MemberStatus> {
+fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftMemberStatus> {
     let leader = known_leader(metrics, timing);
-    let stored = &metrics.membership_config;
-    let configs = stored.get_joint_config();
+    let membership = &metrics.membership_config;
+    let configs = membership.get_joint_config();
     let member = |(id, info): (&u64, &PeerInfo)| {
         let acks = metrics.heartbeat.as_ref();
         let matched = metrics.replication.as_ref();
-        MemberStatus {
+        RaftMemberStatus {
             raft_id: *id,
             info: info.clone(),
             voter: configs.iter().all(|voters| voters.contains(id)),
@@ -719,5 +729,5 @@ fn members(metrics: &Metrics, timing: Timing) -> Vec<MemberStatus> {
                 .map(|id| id.index),
         }
     };
-    stored.nodes().map(member).collect()
+    membership.nodes().map(member).collect()
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Between two attempts to end a restore.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Raft {
     /// Has the leader, whoever that is, abort restore `id` behind all its steps, and tells what came first. `restores`: how many there
@@ -29,7 +29,7 @@ impl Raft {
                 Err(ProposeError::Fatal(_)) => return RestoreEnd::Unknown,
                 Err(_) if now() >= deadline => return RestoreEnd::Unknown,
                 // It may come twice: the second one finds nothing and does nothing.
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         if applied.is_applied() {

@@ -17,25 +17,28 @@ use tokio_util::task::TaskTracker;
 use crate::{
     disk::{
         Stores,
-        state::{Core, Machine},
+        state::{OpenraftHandle, StateMachine},
     },
     health::{compaction, watchdog::Watchdog},
-    integrity::Integrity,
-    members::{Members, reconcile, standing, suspect::Suspicion},
+    integrity::IntegrityMonitor,
+    members::{MembershipManager, candidacy, failure_detector::LeaderFailureDetector, reconcile},
     net::{
-        Dialer, Directory, Factory, IncomingStream, Links, Receiver, Server,
-        cluster::Cluster,
-        role::{Role, Timing},
+        ClusterPortServer, Dialer, IncomingStream, PeerClientFactory, PeerDirectory, PeerLinks,
+        SnapshotReceiver,
+        cluster::ClusterHandle,
+        role::{RaftRole, RaftTimeouts},
     },
-    node::{Inner, Options, Raft, answers::Answers, follow::Follow},
-    process::{runtime::TcpListener, tasks::Tasks},
-    reads::{ReadIndex, local::Reads},
-    types::error::StartError,
-    writes::{MAX_ENTRY_SIZE, Writes},
+    node::{
+        Raft, RaftInner, RaftOptions, call_handler::PeerCallHandler, role_tracker::RoleTracker,
+    },
+    process::{runtime::TcpListener, tasks::TaskSupervisor},
+    reads::{ReadIndex, local::LocalStateReader},
+    types::error::RaftStartError,
+    writes::{CommandProposer, MAX_ENTRY_SIZE},
 };
 
 /// The cluster port.
-pub struct Transport {
+pub struct RaftTransport {
     /// Bound listeners.
     pub listeners: Vec<TcpListener>,
     /// Asks for and verifies the peer's certificate; offers [`crate::ALPN`] and the names in `streams`.
@@ -46,7 +49,7 @@ pub struct Transport {
     pub streams: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
 }
 
-impl std::fmt::Debug for Transport {
+impl std::fmt::Debug for RaftTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Transport({} listeners)", self.listeners.len())
     }
@@ -59,27 +62,29 @@ impl Raft {
     /// `Settings` for options out of range; `Raft` when openraft refuses the stored state.
     pub async fn start(
         stores: Stores,
-        options: Options,
-        transport: Option<Transport>,
-    ) -> Result<Self, StartError> {
+        options: RaftOptions,
+        transport: Option<RaftTransport>,
+    ) -> Result<Self, RaftStartError> {
         start(stores, options, transport).await
     }
 }
 
-fn settings(options: &Options) -> Result<(Timing, openraft::Config), StartError> {
+fn openraft_config(
+    options: &RaftOptions,
+) -> Result<(RaftTimeouts, openraft::Config), RaftStartError> {
     if !(1..=10).contains(&options.multiplier) {
-        return Err(StartError::Settings(format!(
+        return Err(RaftStartError::Settings(format!(
             "performance_multiplier is {}; it must be 1 to 10",
             options.multiplier
         )));
     }
     if options.max_entry_size > MAX_ENTRY_SIZE {
-        return Err(StartError::Settings(format!(
+        return Err(RaftStartError::Settings(format!(
             "max_entry_size is {}; the maximum is {MAX_ENTRY_SIZE}",
             options.max_entry_size
         )));
     }
-    let timing = Timing::new(options.multiplier);
+    let timing = RaftTimeouts::new(options.multiplier);
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
         cluster_name: "strongroom".to_owned(),
@@ -105,17 +110,17 @@ fn settings(options: &Options) -> Result<(Timing, openraft::Config), StartError>
     };
     let config = config
         .validate()
-        .map_err(|error| StartError::Settings(error.to_string()))?;
+        .map_err(|error| RaftStartError::Settings(error.to_string()))?;
     Ok((timing, config))
 }
 
 /// See [`Raft::start`].
 async fn start(
     stores: Stores,
-    options: Options,
-    transport: Option<Transport>,
-) -> Result<Raft, StartError> {
-    let (timing, config) = match settings(&options) {
+    options: RaftOptions,
+    transport: Option<RaftTransport>,
+) -> Result<Raft, RaftStartError> {
+    let (timing, config) = match openraft_config(&options) {
         Ok(settings) => settings,
         Err(error) => {
             stores.close().await;
@@ -123,16 +128,21 @@ async fn start(
         }
     };
     let raft_id = options.identity.raft_id;
-    let tasks = Tasks::default();
-    let role = watch::Sender::new(Role::default());
-    let directory = Arc::<Directory>::default();
+    let tasks = TaskSupervisor::default();
+    let role = watch::Sender::new(RaftRole::default());
+    let directory = Arc::<PeerDirectory>::default();
     let dialer = transport.as_ref().map(|transport| {
         let (identity, tls) = (options.identity.clone(), Arc::clone(&transport.client_tls));
-        let dialer = Dialer::new(identity, Arc::clone(&directory), tls, timing.step());
+        let dialer = Dialer::new(
+            identity,
+            Arc::clone(&directory),
+            tls,
+            timing.connect_step_timeout(),
+        );
         Arc::new(dialer.with_log(stores.log.clone()))
     });
     let links = dialer.clone().map(|dialer| {
-        Arc::new(Links::new(
+        Arc::new(PeerLinks::new(
             raft_id,
             dialer,
             timing.election_max,
@@ -141,37 +151,41 @@ async fn start(
             role.subscribe(),
         ))
     });
-    let users = TaskTracker::new();
-    let machine = Machine::new(Arc::clone(&stores.state), stores.log.clone());
-    let machine = machine.tolerating_damage().tracked(&users);
-    let created = Core::new(
+    let store_users = TaskTracker::new();
+    let machine = StateMachine::new(Arc::clone(&stores.state), stores.log.clone());
+    let machine = machine.tolerating_damage().tracked_by(&store_users);
+    let created = OpenraftHandle::new(
         raft_id,
         Arc::new(openraft::Config {
             enable_elect: !stores.log.awaits_epoch(),
             ..config
         }),
-        Factory(links.clone()),
+        PeerClientFactory(links.clone()),
         stores.log.clone(),
         machine,
     );
-    let core = match created.await {
-        Ok(core) => core,
+    let raft_core = match created.await {
+        Ok(raft_core) => raft_core,
         Err(fatal) => {
             stores.close().await;
-            return Err(StartError::Raft(fatal.to_string()));
+            return Err(RaftStartError::Raft(fatal.to_string()));
         }
     };
-    let cluster = Cluster::new(raft_id, core, stores.log, links, timing);
+    let cluster = ClusterHandle::new(raft_id, raft_core, stores.log, links, timing);
     let vitals = Arc::default();
-    let members = Members {
+    let members = MembershipManager {
         cluster: cluster.clone(),
         vitals: Arc::clone(&vitals),
         tracker: Arc::default(),
     };
-    let suspicion = dialer
-        .clone()
-        .map(|dialer| Arc::new(Suspicion::new(members.clone(), dialer, tasks.clone())));
-    let writes = Writes::new(
+    let failure_detector = dialer.clone().map(|dialer| {
+        Arc::new(LeaderFailureDetector::new(
+            members.clone(),
+            dialer,
+            tasks.clone(),
+        ))
+    });
+    let writes = CommandProposer::new(
         cluster.clone(),
         Arc::clone(&vitals),
         role.subscribe(),
@@ -179,38 +193,38 @@ async fn start(
         tasks.clone(),
     );
     let writes = Arc::new(writes);
-    let snapshots = Receiver {
+    let snapshot_receiver = SnapshotReceiver {
         cluster: cluster.clone(),
         state: Arc::clone(&stores.state),
         incoming: Arc::default(),
     };
-    let integrity = Integrity::start(
-        snapshots.clone(),
+    let integrity = IntegrityMonitor::start(
+        snapshot_receiver.clone(),
         Arc::clone(&vitals),
         Arc::clone(&writes),
         &tasks,
     );
     let leader_since_ms = Arc::default();
-    let raft = Raft(Arc::new(Inner {
+    let raft = Raft(Arc::new(RaftInner {
         cluster: cluster.clone(),
         members: members.clone(),
         read_index: ReadIndex::new(cluster.clone(), Arc::clone(&stores.state), &tasks),
-        reads: Reads::new(Arc::clone(&stores.state)),
+        reads: LocalStateReader::new(Arc::clone(&stores.state)),
         state: stores.state,
         options,
         dialer,
         role: role.subscribe(),
         leader_since_ms: Arc::clone(&leader_since_ms),
-        guests: Arc::default(),
-        hold: Arc::new(compaction::NO_HOLD.into()),
+        guest_protocol: Arc::default(),
+        change_stream_hold: Arc::new(compaction::NO_HOLD.into()),
         writes,
         integrity,
         tasks: tasks.clone(),
-        users,
-        lock: Mutex::new(Some(stores.lock)),
-        closed: tokio::sync::Mutex::new(false),
+        store_users,
+        dir_lock: Mutex::new(Some(stores.lock)),
+        is_closed: tokio::sync::Mutex::new(false),
     }));
-    let follow = Follow {
+    let role_tracker = RoleTracker {
         cluster: cluster.clone(),
         state: raft.state(),
         directory: Arc::clone(&directory),
@@ -218,20 +232,20 @@ async fn start(
         leader_since_ms,
     };
     // Before the first connection is accepted: a member must not be taken for a non-member.
-    follow.take();
-    tasks.spawn_critical("role", follow.run());
-    let pace = raft.0.options.pace;
-    let reconcile = reconcile::run(members.clone(), raft.watch(), pace);
+    role_tracker.refresh();
+    tasks.spawn_critical("role", role_tracker.run());
+    let intervals = raft.0.options.pace;
+    let reconcile = reconcile::run(members.clone(), raft.watch(), intervals);
     tasks.spawn_critical("autopilot", reconcile);
     tasks.spawn_critical("members' damage", reconcile::poll_damage(members.clone()));
-    tasks.spawn_critical("standing for election", standing::run(members.clone()));
+    tasks.spawn_critical("standing for election", candidacy::run(members.clone()));
     let watchdog = Watchdog {
         vitals: Arc::clone(&vitals),
         cluster: cluster.clone(),
         state: raft.state(),
         log: cluster.log.clone(),
         dir: cluster.log.path().to_owned(),
-        reserve: raft.0.options.min_free_disk,
+        reserve_bytes: raft.0.options.min_free_disk,
     };
     tasks.spawn_critical("watchdog", watchdog.run());
     let compaction = compaction::run(
@@ -239,45 +253,45 @@ async fn start(
         vitals,
         raft.state(),
         cluster.log.clone(),
-        Arc::clone(&raft.0.hold),
+        Arc::clone(&raft.0.change_stream_hold),
         raft.0.options.snapshots,
     );
     tasks.spawn_critical("snapshots and purge", compaction);
-    if let (Some(transport), Some(suspicion)) = (transport, suspicion) {
-        let server = Server {
+    if let (Some(transport), Some(failure_detector)) = (transport, failure_detector) {
+        let server = ClusterPortServer {
             identity: raft.0.options.identity.clone(),
             cluster: cluster.clone(),
-            host: Answers {
+            handler: PeerCallHandler {
                 node: Arc::clone(&raft.0),
-                suspicion,
+                failure_detector,
             },
             directory,
             tls: transport.server_tls,
-            guests: Arc::clone(&raft.0.guests),
-            streams: transport.streams,
-            step: timing.step(),
+            guests: Arc::clone(&raft.0.guest_protocol),
+            stream_handlers: transport.streams,
+            step_timeout: timing.connect_step_timeout(),
             tasks,
-            newest: Mutex::default(),
-            snapshots,
-            refused: Mutex::default(),
+            current_connections: Mutex::default(),
+            snapshot_receiver,
+            logged_rejections: Mutex::default(),
         };
         server.spawn(transport.listeners);
     }
-    elect_at_once_if_alone(&cluster, raft_id).await;
+    elect_if_sole_voter(&cluster, raft_id).await;
     Ok(raft)
 }
 
 /// The only voter has nobody to wait for.
-async fn elect_at_once_if_alone(cluster: &Cluster, raft_id: u64) {
-    let alone = cluster
-        .core
+async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
+    let is_sole_voter = cluster
+        .raft_core
         .with_raft_state(move |state| {
             let voters: Vec<u64> = state.membership_state.effective().voter_ids().collect();
             voters == [raft_id]
         })
         .await;
-    if matches!(alone, Ok(true)) && !cluster.log.awaits_epoch() {
+    if matches!(is_sole_voter, Ok(true)) && !cluster.log.awaits_epoch() {
         // An error means that Raft has stopped, which `fatal` tells.
-        drop(cluster.core.trigger().elect(false).await);
+        drop(cluster.raft_core.trigger().elect(false).await);
     }
 }

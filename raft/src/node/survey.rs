@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::join_all;
 
-use super::{MemberStatus, Raft};
-use crate::health::{health_of, vitals::Health};
+use super::{Raft, RaftMemberStatus};
+use crate::health::{fetch_health, vitals::ReportedHealth};
 
 /// A member's own response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,8 +21,8 @@ pub struct MemberReport {
     pub is_available: bool,
 }
 
-impl From<Health> for MemberReport {
-    fn from(health: Health) -> Self {
+impl From<ReportedHealth> for MemberReport {
+    fn from(health: ReportedHealth) -> Self {
         // Version 0.1.0 sends no levels.
         Self {
             levels: health.min_level.max(1)..=health.max_level.max(1),
@@ -34,16 +34,16 @@ impl From<Health> for MemberReport {
 
 impl Raft {
     /// Asks `members` in parallel; works on any node. `None` for a member that does not respond within an election timeout.
-    pub async fn survey(&self, members: &[MemberStatus]) -> Vec<Option<MemberReport>> {
+    pub async fn survey(&self, members: &[RaftMemberStatus]) -> Vec<Option<MemberReport>> {
         let cluster = &self.0.cluster;
-        let ask = async |id: u64| {
+        let query = async |id: u64| {
             if id == cluster.raft_id {
                 return Some(self.0.members.vitals.health().into());
             }
-            let health = health_of(cluster, id, cluster.timing.election_max).await;
+            let health = fetch_health(cluster, id, cluster.timing.election_max).await;
             health.map(MemberReport::from)
         };
-        join_all(members.iter().map(|member| ask(member.raft_id))).await
+        join_all(members.iter().map(|member| query(member.raft_id))).await
     }
 
     /// Sets the level that this node reports as recorded; see [`record_feature_level`](crate::record_feature_level).

@@ -10,15 +10,15 @@ pub fn point(name: &str) {
         LazyLock,
         atomic::{AtomicU32, Ordering},
     };
-    static CHOSEN: LazyLock<Option<(String, u32)>> = LazyLock::new(|| {
-        let chosen = std::env::var("STRONGROOM_FAIL_POINT").ok()?;
-        let (name, time) = chosen.split_once(':').unwrap_or((&chosen, "1"));
-        Some((name.to_owned(), time.parse().ok()?))
+    static CONFIGURED_POINT: LazyLock<Option<(String, u32)>> = LazyLock::new(|| {
+        let configured = std::env::var("STRONGROOM_FAIL_POINT").ok()?;
+        let (name, occurrence) = configured.split_once(':').unwrap_or((&configured, "1"));
+        Some((name.to_owned(), occurrence.parse().ok()?))
     });
-    static PASSED: AtomicU32 = AtomicU32::new(0);
-    if let Some((chosen, time)) = &*CHOSEN
-        && chosen == name
-        && PASSED.fetch_add(1, Ordering::SeqCst) + 1 == *time
+    static HIT_COUNT: AtomicU32 = AtomicU32::new(0);
+    if let Some((configured, occurrence)) = &*CONFIGURED_POINT
+        && configured == name
+        && HIT_COUNT.fetch_add(1, Ordering::SeqCst) + 1 == *occurrence
     {
         eprintln!("fail-point {name}");
         std::process::abort();
@@ -34,5 +34,5 @@ pub fn point(_name: &str) {}
 #[must_use]
 pub fn is_safeguard_disabled(name: &str) -> bool {
     cfg!(debug_assertions)
-        && std::env::var("STRONGROOM_DISABLE_SAFEGUARD").is_ok_and(|chosen| chosen == name)
+        && std::env::var("STRONGROOM_DISABLE_SAFEGUARD").is_ok_and(|configured| configured == name)
 }

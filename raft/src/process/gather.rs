@@ -7,29 +7,37 @@ use tokio::{sync::mpsc::Receiver, task::yield_now};
 use super::runtime::Instant;
 
 /// After this time nobody more is let ahead.
-const LONGEST: Duration = Duration::from_millis(2);
+const MAX_GATHER_TIME: Duration = Duration::from_millis(2);
 /// So many share what a batch costs well enough.
-const ENOUGH: usize = 128;
+const TARGET_BATCH_SIZE: usize = 128;
 
 /// Yields to tasks that are ready and adds what they send to `batch`, up to `most` in all; again as long as that brings more. Who is alone
 /// waits for one yield.
-pub(crate) async fn gather<T>(from: &mut Receiver<T>, batch: &mut Vec<T>, most: usize) {
-    gather_for(from, batch, most, LONGEST).await;
+pub(crate) async fn gather<T>(receiver: &mut Receiver<T>, batch: &mut Vec<T>, max_items: usize) {
+    gather_for(receiver, batch, max_items, MAX_GATHER_TIME).await;
 }
 
-async fn gather_for<T>(from: &mut Receiver<T>, batch: &mut Vec<T>, most: usize, longest: Duration) {
-    let (began, mut before) = (Instant::now(), 1);
+async fn gather_for<T>(
+    receiver: &mut Receiver<T>,
+    batch: &mut Vec<T>,
+    max_items: usize,
+    max_time: Duration,
+) {
+    let (started_at, mut previous_len) = (Instant::now(), 1);
     loop {
         yield_now().await;
-        while batch.len() < most
-            && let Ok(one) = from.try_recv()
+        while batch.len() < max_items
+            && let Ok(item) = receiver.try_recv()
         {
-            batch.push(one);
+            batch.push(item);
         }
-        if batch.len() <= before || batch.len() >= ENOUGH || began.elapsed() >= longest {
+        if batch.len() <= previous_len
+            || batch.len() >= TARGET_BATCH_SIZE
+            || started_at.elapsed() >= max_time
+        {
             return;
         }
-        before = batch.len();
+        previous_len = batch.len();
     }
 }
 
@@ -43,11 +51,11 @@ mod tests {
     use super::*;
 
     /// The size of a batch of one, to which so many come during each yield. A yield too many fails.
-    fn gathered(arrivals: &[usize], most: usize, longest: Duration) -> usize {
-        let (to, mut from) = channel(1024);
+    fn gathered(arrivals: &[usize], max_items: usize, longest: Duration) -> usize {
+        let (to, mut receiver) = channel(1024);
         let mut batch = vec![()];
         {
-            let mut gathering = pin!(gather_for(&mut from, &mut batch, most, longest));
+            let mut gathering = pin!(gather_for(&mut receiver, &mut batch, max_items, longest));
             let mut arrivals = arrivals.iter();
             while gathering.as_mut().now_or_never().is_none() {
                 for _ in 0..*arrivals.next().unwrap() {
@@ -60,14 +68,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_grows_while_more_come_and_within_bounds() {
-        for (arrivals, most, longest, size) in [
+        for (arrivals, max_items, longest, size) in [
             (&[0][..], 1000, Duration::MAX, 1),
             (&[2, 3, 0], 1000, Duration::MAX, 6),
-            (&[50, ENOUGH], 1000, Duration::MAX, 51 + ENOUGH),
+            (
+                &[50, TARGET_BATCH_SIZE],
+                1000,
+                Duration::MAX,
+                51 + TARGET_BATCH_SIZE,
+            ),
             (&[2], 1000, Duration::ZERO, 3),
             (&[9, 9], 4, Duration::MAX, 4),
         ] {
-            assert_eq!(gathered(arrivals, most, longest), size, "{arrivals:?}");
+            assert_eq!(gathered(arrivals, max_items, longest), size, "{arrivals:?}");
         }
     }
 }

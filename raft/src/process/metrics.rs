@@ -9,7 +9,7 @@ use std::{sync::LazyLock, time::Duration};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
 /// Every counter and distribution of this crate. Times are seconds.
-pub(crate) struct Instruments {
+pub(crate) struct RaftInstruments {
     /// One sync of the log.
     pub(crate) log_sync: Histogram,
     /// Appends that one sync made durable.
@@ -23,19 +23,19 @@ pub(crate) struct Instruments {
     /// From proposal to applied, of proposals that were.
     pub(crate) commit: Histogram,
     /// From sending a command to the leader to its outcome, of commands that got one.
-    pub(crate) sent_command: Histogram,
+    pub(crate) forwarded_command: Histogram,
     /// Commands sent to the leader that got no outcome.
-    pub(crate) sent_command_failed: Counter,
+    pub(crate) forwarded_command_failed: Counter,
     /// Probes of this node's own quorum.
-    pub(crate) quorum_probe: Probe,
+    pub(crate) quorum_probe: ReadIndexInstruments,
     /// Questions to the leader.
-    pub(crate) leader_probe: Probe,
+    pub(crate) leader_probe: ReadIndexInstruments,
     /// Proposals refused because too much is in flight.
-    pub(crate) refused_busy: Counter,
+    pub(crate) rejected_busy: Counter,
     /// Proposals refused because the disk has no room.
-    pub(crate) refused_room: Counter,
+    pub(crate) rejected_disk_full: Counter,
     /// Proposals refused because the entry is too large.
-    pub(crate) refused_size: Counter,
+    pub(crate) rejected_too_large: Counter,
     /// Elections in which this node was a candidate.
     pub(crate) elections: Counter,
     /// Times this node became leader.
@@ -49,16 +49,16 @@ pub(crate) struct Instruments {
 }
 
 /// One kind of read-index question.
-pub(crate) struct Probe {
-    pub(crate) time: Histogram,
+pub(crate) struct ReadIndexInstruments {
+    pub(crate) duration: Histogram,
     /// Readers that one probe served.
     pub(crate) readers: Histogram,
     pub(crate) failed: Counter,
 }
 
-/// See [`Instruments`].
-pub(crate) fn instruments() -> &'static Instruments {
-    static INSTRUMENTS: LazyLock<Instruments> = LazyLock::new(Instruments::register);
+/// See [`RaftInstruments`].
+pub(crate) fn instruments() -> &'static RaftInstruments {
+    static INSTRUMENTS: LazyLock<RaftInstruments> = LazyLock::new(RaftInstruments::register);
     &INSTRUMENTS
 }
 
@@ -68,20 +68,21 @@ pub(crate) fn seconds(time: Duration) -> f64 {
 }
 
 /// For a distribution; exact up to 2^32.
-pub(crate) fn count(number: usize) -> f64 {
+pub(crate) fn count_as_f64(number: usize) -> f64 {
     u32::try_from(number).map_or(f64::MAX, f64::from)
 }
 
-impl Instruments {
+impl RaftInstruments {
     fn register() -> Self {
         describe();
-        let probe = |asks: &'static str| Probe {
-            time: histogram!("strongroom.read_index_seconds", "asks" => asks),
-            readers: histogram!("strongroom.read_index_readers", "asks" => asks),
-            failed: counter!("strongroom.read_index_failures_total", "asks" => asks),
+        let probe = |target: &'static str| ReadIndexInstruments {
+            duration: histogram!("strongroom.read_index_seconds", "asks" => target),
+            readers: histogram!("strongroom.read_index_readers", "asks" => target),
+            failed: counter!("strongroom.read_index_failures_total", "asks" => target),
         };
-        let refused = |why: &'static str| counter!("strongroom.refused_total", "why" => why);
-        let became = |role: &'static str| counter!("strongroom.role_changes_total", "to" => role);
+        let rejected = |reason: &'static str| counter!("strongroom.refused_total", "why" => reason);
+        let role_change =
+            |role: &'static str| counter!("strongroom.role_changes_total", "to" => role);
         Self {
             log_sync: histogram!("strongroom.log_sync_seconds"),
             log_sync_appends: histogram!("strongroom.log_sync_appends"),
@@ -89,17 +90,17 @@ impl Instruments {
             apply: histogram!("strongroom.apply_seconds"),
             apply_entries: histogram!("strongroom.apply_entries"),
             commit: histogram!("strongroom.commit_seconds"),
-            sent_command: histogram!("strongroom.sent_command_seconds"),
-            sent_command_failed: counter!("strongroom.sent_command_failures_total"),
+            forwarded_command: histogram!("strongroom.sent_command_seconds"),
+            forwarded_command_failed: counter!("strongroom.sent_command_failures_total"),
             quorum_probe: probe("quorum"),
             leader_probe: probe("leader"),
-            refused_busy: refused("unapplied"),
-            refused_room: refused("disk"),
-            refused_size: refused("entry_size"),
+            rejected_busy: rejected("unapplied"),
+            rejected_disk_full: rejected("disk"),
+            rejected_too_large: rejected("entry_size"),
             elections: counter!("vault.raft.state.candidate"),
-            became_leader: became("leader"),
-            became_follower: became("follower"),
-            lost_leader: became("none"),
+            became_leader: role_change("leader"),
+            became_follower: role_change("follower"),
+            lost_leader: role_change("none"),
             leader_contact: histogram!("strongroom.leader_contact_seconds"),
         }
     }

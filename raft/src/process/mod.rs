@@ -20,7 +20,7 @@ use std::{
 pub(crate) use self::simulated as runtime;
 
 /// Whether this is a build for the deterministic simulation, where nothing may race with the one thread.
-pub(crate) const SIMULATED: bool = cfg!(feature = "simulation");
+pub(crate) const IS_SIMULATED: bool = cfg!(feature = "simulation");
 
 /// A map by numbers that no outsider chooses. It drops its values, and so wakes tasks, in the same order in every run.
 pub(crate) type IdMap<V> = HashMap<u64, V, BuildHasherDefault<DefaultHasher>>;

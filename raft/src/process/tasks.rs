@@ -15,13 +15,13 @@ use super::runtime::seeded;
 
 /// Shared by all that start tasks.
 #[derive(Clone, Default)]
-pub(crate) struct Tasks {
+pub(crate) struct TaskSupervisor {
     pub(crate) tracker: TaskTracker,
     pub(crate) closing: CancellationToken,
-    died: watch::Sender<Option<String>>,
+    failure: watch::Sender<Option<String>>,
 }
 
-impl Tasks {
+impl TaskSupervisor {
     /// Runs a task that the node needs as long as it lives.
     pub(crate) fn spawn_critical(
         &self,
@@ -36,13 +36,13 @@ impl Tasks {
         let Self {
             tracker,
             closing,
-            died,
+            failure,
         } = self.clone();
         tracker.spawn(async move {
             let guarded = AssertUnwindSafe(seeded(task)).catch_unwind();
             // The panic's own text went to standard error.
             if let Some(Err(_panic)) = closing.run_until_cancelled(guarded).await {
-                died.send_replace(Some(format!("the task `{name}` panicked")));
+                failure.send_replace(Some(format!("the task `{name}` panicked")));
             }
         });
     }
@@ -55,15 +55,15 @@ impl Tasks {
     }
 
     /// Ends the node, as the panic of a critical task would.
-    pub(crate) fn fail(&self, why: String) {
+    pub(crate) fn fail(&self, reason: String) {
         if !self.closing.is_cancelled() {
-            self.died.send_replace(Some(why));
+            self.failure.send_replace(Some(reason));
         }
     }
 
     /// What has become of a critical task, now and later.
-    pub(crate) fn died(&self) -> watch::Receiver<Option<String>> {
-        self.died.subscribe()
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.failure.subscribe()
     }
 }
 
@@ -73,18 +73,18 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_panic_of_a_critical_task_is_told() {
-        let tasks = Tasks::default();
-        let mut died = tasks.died();
+        let tasks = TaskSupervisor::default();
+        let mut failure = tasks.failure();
         tasks.spawn_connection(async { panic!("ordered by the test") });
         tasks.spawn_critical("ends", async {});
         tasks.spawn_critical("goes on", std::future::pending());
         while tasks.tracker.len() > 1 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(*died.borrow_and_update(), None);
+        assert_eq!(*failure.borrow_and_update(), None);
         tasks.spawn_critical("watchdog", async { panic!("ordered by the test") });
-        died.changed().await.unwrap();
-        let told = died.borrow().clone();
+        failure.changed().await.unwrap();
+        let told = failure.borrow().clone();
         assert_eq!(told.as_deref(), Some("the task `watchdog` panicked"));
         tasks.closing.cancel();
         tasks.tracker.close();

@@ -17,17 +17,17 @@ use tokio::{
 
 use crate::process::{
     gather::gather,
-    metrics::{Probe, count, seconds},
+    metrics::{ReadIndexInstruments, count_as_f64, seconds},
     runtime::Instant,
-    tasks::Tasks,
+    tasks::TaskSupervisor,
 };
 
 /// Readers that may wait, and as many again whom a probe is for; more get `NoQuorum`.
-const MAX_WAITING: usize = 65_536;
+const MAX_WAITING_READERS: usize = 65_536;
 
 /// Why there is no index now. Trying again is right for all but `Fatal`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ProbeError {
+pub(crate) enum ReadIndexError {
     /// No leader is known, or the one that was asked does not lead.
     #[error("no leader")]
     NoLeader,
@@ -39,67 +39,67 @@ pub(crate) enum ProbeError {
     Fatal(String),
 }
 
-type Answer = Result<u64, ProbeError>;
+type ReadIndexResult = Result<u64, ReadIndexError>;
 
 /// Joins readers into probes.
 #[derive(Clone)]
-pub(crate) struct ReadBatcher(mpsc::Sender<oneshot::Sender<Answer>>);
+pub(crate) struct ReadBatcher(mpsc::Sender<oneshot::Sender<ReadIndexResult>>);
 
 impl ReadBatcher {
     /// Starts the task that runs `probe`, each at most `limit`.
     pub(crate) fn spawn<F>(
         probe: impl Fn() -> F + Send + Sync + 'static,
-        limit: Duration,
-        metrics: &'static Probe,
-        tasks: &Tasks,
+        probe_timeout: Duration,
+        metrics: &'static ReadIndexInstruments,
+        tasks: &TaskSupervisor,
     ) -> Self
     where
-        F: Future<Output = Answer> + Send + 'static,
+        F: Future<Output = ReadIndexResult> + Send + 'static,
     {
-        let (tx, rx) = mpsc::channel(MAX_WAITING);
-        tasks.spawn_critical("read indexes", run(rx, probe, limit, metrics));
+        let (tx, rx) = mpsc::channel(MAX_WAITING_READERS);
+        tasks.spawn_critical("read indexes", run(rx, probe, probe_timeout, metrics));
         Self(tx)
     }
 
     /// An index from a probe that begins after this call.
-    pub(crate) async fn read(&self) -> Answer {
+    pub(crate) async fn read(&self) -> ReadIndexResult {
         let (tx, rx) = oneshot::channel();
-        self.0.try_send(tx).map_err(|_| ProbeError::NoQuorum)?;
-        rx.await.unwrap_or(Err(ProbeError::NoLeader))
+        self.0.try_send(tx).map_err(|_| ReadIndexError::NoQuorum)?;
+        rx.await.unwrap_or(Err(ReadIndexError::NoLeader))
     }
 }
 
 async fn run<F>(
-    mut readers: mpsc::Receiver<oneshot::Sender<Answer>>,
+    mut readers: mpsc::Receiver<oneshot::Sender<ReadIndexResult>>,
     probe: impl Fn() -> F + Send + Sync,
-    limit: Duration,
-    metrics: &Probe,
+    probe_timeout: Duration,
+    metrics: &ReadIndexInstruments,
 ) where
-    F: Future<Output = Answer> + Send,
+    F: Future<Output = ReadIndexResult> + Send,
 {
     let mut batch = Vec::new();
-    while readers.recv_many(&mut batch, MAX_WAITING).await > 0 {
+    while readers.recv_many(&mut batch, MAX_WAITING_READERS).await > 0 {
         // Requests that have arrived, and only wait for a thread, join this probe.
-        gather(&mut readers, &mut batch, MAX_WAITING).await;
+        gather(&mut readers, &mut batch, MAX_WAITING_READERS).await;
         // Some may have given up.
         batch.retain(|reader| !reader.is_closed());
         if batch.is_empty() {
             continue;
         }
-        let began = Instant::now();
-        let answer = timeout(limit, probe())
+        let started_at = Instant::now();
+        let result = timeout(probe_timeout, probe())
             .await
-            .unwrap_or(Err(ProbeError::NoQuorum));
-        match &answer {
+            .unwrap_or(Err(ReadIndexError::NoQuorum));
+        match &result {
             Ok(_) => {
-                metrics.time.record(seconds(began.elapsed()));
-                metrics.readers.record(count(batch.len()));
+                metrics.duration.record(seconds(started_at.elapsed()));
+                metrics.readers.record(count_as_f64(batch.len()));
             }
             Err(_) => metrics.failed.increment(1),
         }
         for reader in batch.drain(..) {
             // The reader may have given up.
-            drop(reader.send(answer.clone()));
+            drop(reader.send(result.clone()));
         }
     }
 }
@@ -130,7 +130,7 @@ mod tests {
             },
             Duration::from_secs(5),
             &crate::process::metrics::instruments().quorum_probe,
-            &Tasks::default(),
+            &TaskSupervisor::default(),
         );
         let reader = || {
             let batcher = batcher.clone();
@@ -157,11 +157,11 @@ mod tests {
     #[tokio::test]
     async fn a_probe_that_hangs_is_given_up() {
         let batcher = ReadBatcher::spawn(
-            std::future::pending::<Answer>,
+            std::future::pending::<ReadIndexResult>,
             Duration::from_millis(50),
             &crate::process::metrics::instruments().quorum_probe,
-            &Tasks::default(),
+            &TaskSupervisor::default(),
         );
-        assert_eq!(batcher.read().await, Err(ProbeError::NoQuorum));
+        assert_eq!(batcher.read().await, Err(ReadIndexError::NoQuorum));
     }
 }

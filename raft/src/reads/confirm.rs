@@ -33,90 +33,90 @@ use tokio::time::{sleep, timeout};
 use crate::{
     disk::{
         log::LogStore,
-        state::{Core, State},
+        state::{OpenraftHandle, RaftState},
     },
-    net::{Call, Links, Reply},
+    net::{PeerCall, PeerLinks, PeerReply},
     process::lock,
     types::{LeaderId, LogId, proto::VoteProto},
 };
 
 /// After this part of the patience a further voter is asked: longer than an answer takes, unless something is wrong.
-const HEDGE: u32 = 8;
+const HEDGE_DELAY_DIVISOR: u32 = 8;
 /// Every so many probes one voter more than needed is asked.
-const COMPARED: u32 = 256;
+const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
 
 /// What a leader can be confirmed by.
 #[derive(Clone)]
-pub(crate) struct Confirm(Arc<Inner>);
+pub(crate) struct LeadershipConfirmer(Arc<ConfirmerInner>);
 
-struct Inner {
+struct ConfirmerInner {
     raft_id: u64,
-    core: Core,
+    raft_core: OpenraftHandle,
     log: LogStore,
-    state: Arc<State>,
-    links: Option<Arc<Links>>,
+    state: Arc<RaftState>,
+    links: Option<Arc<PeerLinks>>,
     /// How long the voters that are asked may take.
-    patience: Duration,
+    probe_timeout: Duration,
     /// The voters of the last quorum, in the order of their answers.
-    quickest: Mutex<Vec<u64>>,
-    probes: AtomicU32,
+    fastest_voters: Mutex<Vec<u64>>,
+    probe_count: AtomicU32,
 }
 
 /// A leader's index, good if a quorum of `voters` stands by `vote`.
-struct Claim {
+struct LeadershipClaim {
     vote: LeaderId,
     index: u64,
     /// Voters of the newest membership, and those of the one before as long as it counts too.
     voters: Vec<BTreeSet<u64>>,
 }
 
-impl Claim {
+impl LeadershipClaim {
     /// Returns a claim if openraft reports this node as leader under `vote` and it has applied an entry of that term. Everything up to `shown` may have been seen.
-    fn of(
+    fn new(
         vote: LeaderId,
-        leads: Option<LeaderId>,
+        leading_as: Option<LeaderId>,
         applied: Option<LogId>,
-        shown: u64,
+        visible_index: u64,
         voters: Vec<BTreeSet<u64>>,
     ) -> Option<Self> {
         // After a restart the vote is still there, and the leader is not.
-        let applied = applied.filter(|id| leads == Some(vote) && id.leader_id == vote)?;
+        let applied = applied.filter(|id| leading_as == Some(vote) && id.leader_id == vote)?;
         Some(Self {
             vote,
-            index: applied.index.max(shown),
+            index: applied.index.max(visible_index),
             voters,
         })
     }
 
-    fn is_proven_by(&self, standing: &BTreeSet<u64>) -> bool {
+    fn is_proven_by(&self, confirmed: &BTreeSet<u64>) -> bool {
         #[cfg(feature = "simulation")]
         if crate::simulated::Bug::ReadWithoutQuorum.is_planted() {
             return true;
         }
         let has_majority =
-            |voters: &BTreeSet<u64>| voters.intersection(standing).count() > voters.len() / 2;
+            |voters: &BTreeSet<u64>| voters.intersection(confirmed).count() > voters.len() / 2;
         !self.voters.is_empty() && self.voters.iter().all(has_majority)
     }
 }
 
-impl Confirm {
+impl LeadershipConfirmer {
     pub(crate) fn new(
         raft_id: u64,
-        core: Core,
+        raft_core: OpenraftHandle,
         log: LogStore,
-        state: Arc<State>,
-        links: Option<Arc<Links>>,
-        patience: Duration,
+        state: Arc<RaftState>,
+        links: Option<Arc<PeerLinks>>,
+        probe_timeout: Duration,
     ) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ConfirmerInner {
             raft_id,
-            core,
+            raft_core,
             log,
             state,
             links,
-            patience,
-            quickest: Mutex::default(),
-            probes: AtomicU32::new(0),
+            probe_timeout,
+            fastest_voters: Mutex::default(),
+            probe_count: AtomicU32::new(0),
         }))
     }
 
@@ -126,70 +126,70 @@ impl Confirm {
     }
 
     /// The index, if that voter `id`, another node, stands by `vote` proves it. `id` said so after the reader came.
-    pub(crate) fn by(&self, id: u64, vote: LeaderId) -> Option<u64> {
+    pub(crate) fn confirm_with_vote(&self, id: u64, vote: LeaderId) -> Option<u64> {
         let claim = self.claim().filter(|claim| claim.vote == vote)?;
-        let standing = BTreeSet::from([self.0.raft_id, id]);
-        claim.is_proven_by(&standing).then_some(claim.index)
+        let confirmed = BTreeSet::from([self.0.raft_id, id]);
+        claim.is_proven_by(&confirmed).then_some(claim.index)
     }
 
     /// The index, after asking as many voters as are needed; `None` as well when too few of them answer in time.
-    pub(crate) async fn ask(&self) -> Option<u64> {
+    pub(crate) async fn confirm_with_quorum(&self) -> Option<u64> {
         let claim = self.claim()?;
-        let proven = timeout(self.0.patience, self.ask_voters(&claim)).await;
+        let proven = timeout(self.0.probe_timeout, self.poll_voters(&claim)).await;
         (proven == Ok(true)).then_some(claim.index)
     }
 
     /// Whether enough voters stand by the claim's vote. Asks the quickest of the last time, and further ones when an answer is of no
     /// use or takes long.
-    async fn ask_voters(&self, claim: &Claim) -> bool {
-        let mut standing = BTreeSet::from([self.0.raft_id]);
+    async fn poll_voters(&self, claim: &LeadershipClaim) -> bool {
+        let mut confirmed = BTreeSet::from([self.0.raft_id]);
         // Those asked of whom nothing is known yet are in it too.
-        let mut hoped = standing.clone();
-        let mut others = self.in_order(claim).into_iter();
+        let mut confirmed_or_pending = confirmed.clone();
+        let mut others = self.voters_fastest_first(claim).into_iter();
         // All that have not refused.
-        let mut possible: BTreeSet<u64> = others.clone().collect();
-        possible.insert(self.0.raft_id);
-        let mut quickest = Vec::new();
-        let mut answers = FuturesUnordered::new();
+        let mut not_refused: BTreeSet<u64> = others.clone().collect();
+        not_refused.insert(self.0.raft_id);
+        let mut fastest = Vec::new();
+        let mut responses = FuturesUnordered::new();
         // Now and then one more than is needed: it may have become quicker.
-        let probe = self.0.probes.fetch_add(1, Ordering::Relaxed);
-        let compared = probe.is_multiple_of(COMPARED);
-        if compared && let Some(id) = others.next_back() {
-            answers.push(self.stands_by(id, claim.vote));
+        let probe = self.0.probe_count.fetch_add(1, Ordering::Relaxed);
+        let poll_extra_voter = probe.is_multiple_of(EXTRA_VOTER_PROBE_INTERVAL);
+        if poll_extra_voter && let Some(id) = others.next_back() {
+            responses.push(self.is_vote_unchanged(id, claim.vote));
         }
         loop {
-            if claim.is_proven_by(&standing) {
-                if !quickest.is_empty() {
-                    *lock(&self.0.quickest) = quickest;
+            if claim.is_proven_by(&confirmed) {
+                if !fastest.is_empty() {
+                    *lock(&self.0.fastest_voters) = fastest;
                 }
                 return true;
             }
-            while !claim.is_proven_by(&hoped)
+            while !claim.is_proven_by(&confirmed_or_pending)
                 && let Some(id) = others.next()
             {
-                hoped.insert(id);
-                answers.push(self.stands_by(id, claim.vote));
+                confirmed_or_pending.insert(id);
+                responses.push(self.is_vote_unchanged(id, claim.vote));
             }
             tokio::select! {
                 biased;
-                answer = answers.next() => match answer {
+                response = responses.next() => match response {
                     Some((id, true)) => {
-                        standing.insert(id);
-                        quickest.push(id);
+                        confirmed.insert(id);
+                        fastest.push(id);
                     }
                     Some((id, false)) => {
-                        hoped.remove(&id);
-                        possible.remove(&id);
-                        if !claim.is_proven_by(&possible) {
+                        confirmed_or_pending.remove(&id);
+                        not_refused.remove(&id);
+                        if !claim.is_proven_by(&not_refused) {
                             return false;
                         }
                     }
                     None => return false,
                 },
-                () = sleep(self.0.patience / HEDGE), if others.len() > 0 => {
+                () = sleep(self.0.probe_timeout / HEDGE_DELAY_DIVISOR), if others.len() > 0 => {
                     if let Some(id) = others.next() {
-                        hoped.insert(id);
-                        answers.push(self.stands_by(id, claim.vote));
+                        confirmed_or_pending.insert(id);
+                        responses.push(self.is_vote_unchanged(id, claim.vote));
                     }
                 }
             }
@@ -197,45 +197,49 @@ impl Confirm {
     }
 
     /// Whether voter `id` has voted for nobody else since.
-    async fn stands_by(&self, id: u64, vote: LeaderId) -> (u64, bool) {
+    async fn is_vote_unchanged(&self, id: u64, vote: LeaderId) -> (u64, bool) {
         let Some(links) = &self.0.links else {
             return (id, false);
         };
         let link = links.control(id);
-        let answer = link.call(Call::Standing(true), self.0.patience).await;
+        let response = link
+            .call(PeerCall::Standing(true), self.0.probe_timeout)
+            .await;
         // Anything else: it has moved on, or is of a version that does not know the question.
-        let stands =
-            matches!(answer, Ok(Reply::Standing(theirs)) if LeaderId::from(theirs) == vote);
-        (id, stands)
+        let is_unchanged = matches!(response, Ok(PeerReply::Standing(peer_vote)) if LeaderId::from(peer_vote) == vote);
+        (id, is_unchanged)
     }
 
     /// The other voters, those to ask first in front.
-    fn in_order(&self, claim: &Claim) -> Vec<u64> {
+    fn voters_fastest_first(&self, claim: &LeadershipClaim) -> Vec<u64> {
         let mut others: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
         others.remove(&self.0.raft_id);
-        let quickest = lock(&self.0.quickest).clone();
-        let mut order: Vec<u64> = quickest
-            .into_iter()
-            .filter(|id| others.remove(id))
-            .collect();
+        let fastest = lock(&self.0.fastest_voters).clone();
+        let mut order: Vec<u64> = fastest.into_iter().filter(|id| others.remove(id)).collect();
         order.extend(others);
         order
     }
 
     /// What this node knows as a leader; `None`: it does not lead, or has not applied an entry of its own yet.
-    fn claim(&self) -> Option<Claim> {
+    fn claim(&self) -> Option<LeadershipClaim> {
         let inner = &*self.0;
         let vote = inner.log.vote()?.leader_id;
-        let (leads, voters) = {
-            let metrics = inner.core.metrics();
+        let (leading_as, voters) = {
+            let metrics = inner.raft_core.metrics();
             let metrics = metrics.borrow_watched();
-            let leads = metrics.state.is_leader().then_some(metrics.vote.leader_id);
-            (leads, metrics.membership_config.get_joint_config().clone())
+            let leading_as = metrics.state.is_leader().then_some(metrics.vote.leader_id);
+            (
+                leading_as,
+                metrics.membership_config.get_joint_config().clone(),
+            )
         };
         let applied = inner.state.position().borrow().applied;
-        let told = inner.links.as_ref().map_or(0, |links| links.told());
-        let shown = inner.state.readable().max(told);
-        Claim::of(vote, leads, applied, shown, voters)
+        let announced_index = inner
+            .links
+            .as_ref()
+            .map_or(0, |links| links.announced_commit_index());
+        let visible_index = inner.state.readable_index().max(announced_index);
+        LeadershipClaim::new(vote, leading_as, applied, visible_index, voters)
     }
 }
 
@@ -251,7 +255,7 @@ mod tests {
     #[test]
     fn only_a_leader_of_this_life_that_has_applied_its_own_entry_claims_an_index() {
         let own = leader(3, 1);
-        for (vote, leads, applied, shown, index) in [
+        for (vote, leading_as, applied, visible_index, index) in [
             (own, Some(own), Some(log_id(3, 1, 7)), 0, Some(7)),
             // A reader may have seen more, here or on a follower.
             (own, Some(own), Some(log_id(3, 1, 7)), 9, Some(9)),
@@ -265,11 +269,17 @@ mod tests {
             (own, Some(own), Some(log_id(2, 1, 7)), 9, None),
             (own, Some(own), None, 0, None),
         ] {
-            let claim = Claim::of(vote, leads, applied, shown, vec![BTreeSet::from([1])]);
+            let claim = LeadershipClaim::new(
+                vote,
+                leading_as,
+                applied,
+                visible_index,
+                vec![BTreeSet::from([1])],
+            );
             assert_eq!(
                 claim.map(|claim| claim.index),
                 index,
-                "{vote:?} {leads:?} {applied:?} {shown}"
+                "{vote:?} {leading_as:?} {applied:?} {visible_index}"
             );
         }
     }
@@ -280,7 +290,7 @@ mod tests {
             let sets = sets.iter().map(|set| set.iter().copied().collect());
             sets.collect::<Vec<BTreeSet<u64>>>()
         };
-        for (voters, standing, proven) in [
+        for (voters, confirmed, proven) in [
             (sets(&[&[1]]), vec![1], true),
             (sets(&[&[1, 2]]), vec![1], false),
             (sets(&[&[1, 2, 3]]), vec![1], false),
@@ -295,13 +305,13 @@ mod tests {
             (sets(&[&[1, 2, 3], &[2, 3]]), vec![1, 2], false),
             (sets(&[]), vec![1], false),
         ] {
-            let claim = Claim {
+            let claim = LeadershipClaim {
                 vote: leader(1, 1),
                 index: 0,
                 voters,
             };
-            let said = claim.is_proven_by(&standing.iter().copied().collect());
-            assert_eq!(said, proven, "{:?} {standing:?}", claim.voters);
+            let said = claim.is_proven_by(&confirmed.iter().copied().collect());
+            assert_eq!(said, proven, "{:?} {confirmed:?}", claim.voters);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariants
 //! - A row that is kept in memory is read at once, on the caller's thread. None of the callers' threads ever waits for the disk, or
 //!   steps over keys without number.
-//! - A disk that hangs holds as many threads as [`Readers`] have, and no more.
+//! - A disk that hangs holds as many threads as [`DiskReadPool`] have, and no more.
 //! - Walks, which may take seconds, leave most of these threads to others.
 
 use std::{io, ops::ControlFlow, sync::Arc};
@@ -12,72 +12,76 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use crate::{
-    disk::state::{AtHand, State},
-    reads::readers::Readers,
+    disk::state::{CachedRead, RaftState},
+    reads::read_pool::DiskReadPool,
     types::{command::Applied, error::StateError},
 };
 
 /// At a time; a quarter of the readers.
-const MAX_WALKS: usize = 8;
+const MAX_CONCURRENT_WALKS: usize = 8;
 
 /// The state, and who reads it from the disk.
-pub(crate) struct Reads {
-    state: Arc<State>,
-    readers: Readers,
-    walks: Arc<Semaphore>,
+pub(crate) struct LocalStateReader {
+    state: Arc<RaftState>,
+    pool: DiskReadPool,
+    walk_permits: Arc<Semaphore>,
 }
 
-impl Reads {
-    pub(crate) fn new(state: Arc<State>) -> Self {
+impl LocalStateReader {
+    pub(crate) fn new(state: Arc<RaftState>) -> Self {
         Self {
             state,
-            readers: Readers::new(),
-            walks: Arc::new(Semaphore::new(MAX_WALKS)),
+            pool: DiskReadPool::new(),
+            walk_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WALKS)),
         }
     }
 
-    /// See [`State::get_at`].
+    /// See [`RaftState::get_at`].
     pub(crate) async fn get_at(
         &self,
         restores: u64,
         key: &[u8],
     ) -> Result<Option<(u64, Bytes)>, StateError> {
-        match self.state.get_at_hand(restores, key)? {
-            AtHand::Found(found) => Ok(found),
-            AtHand::OnDisk => {
+        match self.state.get_cached(restores, key)? {
+            CachedRead::Hit(cached) => Ok(cached),
+            CachedRead::Miss => {
                 let key = key.to_vec();
-                Box::pin(self.handed_over(move |state| state.get_at(restores, &key))).await
+                Box::pin(self.read_on_pool(move |state| state.get_at(restores, &key))).await
             }
         }
     }
 
-    /// See [`State::mod_index`].
+    /// See [`RaftState::mod_index`].
     pub(crate) async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StateError> {
-        match self.state.mod_index_at_hand(key)? {
-            AtHand::Found(found) => Ok(found),
-            AtHand::OnDisk => {
+        match self.state.mod_index_cached(key)? {
+            CachedRead::Hit(cached) => Ok(cached),
+            CachedRead::Miss => {
                 let key = key.to_vec();
-                Box::pin(self.handed_over(move |state| state.mod_index(&key))).await
+                Box::pin(self.read_on_pool(move |state| state.mod_index(&key))).await
             }
         }
     }
 
-    /// See [`State::outcome`].
-    pub(crate) async fn outcome(&self, request: [u8; 16]) -> Result<Option<Applied>, StateError> {
-        self.handed_over(move |state| state.outcome(&request)).await
+    /// See [`RaftState::outcome`].
+    pub(crate) async fn outcome(
+        &self,
+        request_id: [u8; 16],
+    ) -> Result<Option<Applied>, StateError> {
+        self.read_on_pool(move |state| state.outcome(&request_id))
+            .await
     }
 
-    /// See [`State::answers_after`].
-    pub(crate) async fn answers_after(
+    /// See [`RaftState::responses_after`].
+    pub(crate) async fn responses_after(
         &self,
         index: u64,
         limit: usize,
     ) -> Result<Vec<(u64, Bytes)>, StateError> {
-        self.scan(move |state| state.answers_after(index, limit))
+        self.scan_on_pool(move |state| state.responses_after(index, limit))
             .await
     }
 
-    /// See [`State::keys_at`].
+    /// See [`RaftState::keys_at`].
     pub(crate) async fn keys_at(
         &self,
         restores: u64,
@@ -86,45 +90,45 @@ impl Reads {
         limit: usize,
     ) -> Result<Vec<Bytes>, StateError> {
         let (prefix, after) = (prefix.to_vec(), after.map(<[u8]>::to_vec));
-        self.scan(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
+        self.scan_on_pool(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
             .await
     }
 
-    /// See [`State::walk_at`].
+    /// See [`RaftState::walk_at`].
     pub(crate) async fn walk_at(
         &self,
         restores: u64,
         prefix: &[u8],
         visit: impl FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send + 'static,
     ) -> Result<(), StateError> {
-        let place = Arc::clone(&self.walks).acquire_owned().await;
-        let place = place.map_err(io::Error::other)?;
+        let permit = Arc::clone(&self.walk_permits).acquire_owned().await;
+        let permit = permit.map_err(io::Error::other)?;
         let prefix = prefix.to_vec();
-        self.scan(move |state| {
+        self.scan_on_pool(move |state| {
             // Until it ends, also when nobody waits for it any more.
-            let _place = place;
+            let _permit = permit;
             state.walk_at(restores, &prefix, visit)
         })
         .await
     }
 
     /// Steps over keys on another thread.
-    async fn scan<T: Send + 'static>(
+    async fn scan_on_pool<T: Send + 'static>(
         &self,
-        scan: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
+        scan: impl FnOnce(&RaftState) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
         let state = Arc::clone(&self.state);
-        let scanned = self.readers.scan(move || scan(&state)).await;
+        let scanned = self.pool.scan(move || scan(&state)).await;
         scanned.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
 
     /// Reads on another thread.
-    async fn handed_over<T: Send + 'static>(
+    async fn read_on_pool<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
+        read: impl FnOnce(&RaftState) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
         let state = Arc::clone(&self.state);
-        let read = self.readers.run(move || read(&state)).await;
+        let read = self.pool.run(move || read(&state)).await;
         read.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
 }
@@ -141,7 +145,7 @@ mod tests {
             Stores,
             state::tests::{append, apply, identity, put},
         },
-        reads::readers::tests::hold,
+        reads::read_pool::tests::hold,
         types::command::{Command, Op},
     };
 
@@ -151,7 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         apply(&stores, vec![put(0, "b"), put(1, "c"), put(2, "d")]).await;
-        let reads = Reads::new(stores.state());
+        let reads = LocalStateReader::new(stores.state());
         let (seen, mut at) = tokio::sync::mpsc::unbounded_channel();
         let (go_on, gone_on) = std::sync::mpsc::channel::<()>();
         let visit = move |key: &[u8]| {
@@ -182,15 +186,15 @@ mod tests {
         apply(&stores, entries.collect()).await;
         let state = stores.state();
         for (from, past, to) in [(0, "000", 1), (3, "009", 10), (3, "070", 71), (3, "1", 100)] {
-            let mut found = Vec::new();
+            let mut cached = Vec::new();
             let visit = |key: &[u8]| {
-                found.push(String::from_utf8(key.to_vec()).unwrap());
-                let at = found.len() - 1;
+                cached.push(String::from_utf8(key.to_vec()).unwrap());
+                let at = cached.len() - 1;
                 ControlFlow::Continue((at == from).then(|| past.into()))
             };
             state.walk_at(0, b"0", visit).unwrap();
             let want: Vec<_> = names(0, from + 1).chain(names(to, 100)).collect();
-            assert_eq!(found, want, "{past}");
+            assert_eq!(cached, want, "{past}");
         }
         stores.close().await;
     }
@@ -229,15 +233,15 @@ mod tests {
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
-        let reads = Reads::new(stores.state());
+        let reads = LocalStateReader::new(stores.state());
         // With every reader held up, as by a disk that hangs.
-        let held = hold(&reads.readers).await;
+        let held = hold(&reads.pool).await;
         assert!(reads.get_at(0, b"a").now_or_never().is_none());
         assert!(reads.mod_index(b"b").now_or_never().is_none());
         assert!(reads.keys_at(0, b"", None, 9).now_or_never().is_none());
         drop(held);
-        let found = reads.get_at(0, b"a").await.unwrap();
-        assert_eq!(found.map(|(index, _)| index), Some(0));
+        let cached = reads.get_at(0, b"a").await.unwrap();
+        assert_eq!(cached.map(|(index, _)| index), Some(0));
         assert_eq!(reads.mod_index(b"b").await.unwrap(), Some(1));
         assert_eq!(reads.get_at(0, b"c").await.unwrap(), None);
         assert_eq!(reads.keys_at(0, b"", None, 9).await.unwrap(), ["a", "b"]);

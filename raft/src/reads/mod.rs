@@ -3,7 +3,7 @@
 pub(crate) mod batcher;
 pub(crate) mod confirm;
 pub(crate) mod local;
-pub(crate) mod readers;
+pub(crate) mod read_pool;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,20 +14,20 @@ use openraft::{
 };
 
 use crate::{
-    disk::state::{Core, State},
-    net::{Call, Links, Reply, cluster::Cluster},
-    process::{metrics::instruments, tasks::Tasks},
+    disk::state::{OpenraftHandle, RaftState},
+    net::{PeerCall, PeerLinks, PeerReply, cluster::ClusterHandle},
+    process::{metrics::instruments, tasks::TaskSupervisor},
     reads::{
-        batcher::{ProbeError, ReadBatcher},
-        confirm::Confirm,
+        batcher::{ReadBatcher, ReadIndexError},
+        confirm::LeadershipConfirmer,
     },
     types::LeaderId,
 };
 
 /// Finds read indexes, for this node and for followers that ask it.
 pub(crate) struct ReadIndex {
-    cluster: Cluster,
-    confirm: Confirm,
+    cluster: ClusterHandle,
+    confirmer: LeadershipConfirmer,
     /// Asks this node's own quorum.
     leader_reads: ReadBatcher,
     /// Asks the leader.
@@ -35,16 +35,20 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
-    pub(crate) fn new(cluster: Cluster, state: Arc<State>, tasks: &Tasks) -> Self {
-        let Cluster {
+    pub(crate) fn new(
+        cluster: ClusterHandle,
+        state: Arc<RaftState>,
+        tasks: &TaskSupervisor,
+    ) -> Self {
+        let ClusterHandle {
             raft_id,
-            core,
+            raft_core: core,
             log,
             links,
             timing,
             ..
         } = cluster.clone();
-        let confirm = Confirm::new(
+        let confirmer = LeadershipConfirmer::new(
             raft_id,
             core.clone(),
             log,
@@ -52,32 +56,40 @@ impl ReadIndex {
             links.clone(),
             timing.heartbeat,
         );
-        let limit = timing.election_max;
-        let (own, votes) = (core.clone(), confirm.clone());
+        let probe_timeout = timing.election_max;
+        let (leader_core, probe_confirmer) = (core.clone(), confirmer.clone());
         let leader_reads = ReadBatcher::spawn(
-            move || probe_quorum(own.clone(), votes.clone()),
-            limit,
+            move || probe_quorum(leader_core.clone(), probe_confirmer.clone()),
+            probe_timeout,
             &instruments().quorum_probe,
             tasks,
         );
-        let (theirs, votes, dial) = (core.clone(), confirm.clone(), links.clone());
+        let (follower_core, probe_confirmer, probe_links) =
+            (core.clone(), confirmer.clone(), links.clone());
         let follower_reads = ReadBatcher::spawn(
-            move || ask_leader(theirs.clone(), votes.clone(), dial.clone(), limit),
-            limit,
+            move || {
+                fetch_from_leader(
+                    follower_core.clone(),
+                    probe_confirmer.clone(),
+                    probe_links.clone(),
+                    probe_timeout,
+                )
+            },
+            probe_timeout,
             &instruments().leader_probe,
             tasks,
         );
         Self {
             cluster,
-            confirm,
+            confirmer,
             leader_reads,
             follower_reads,
         }
     }
 
     /// An index that covers every write acknowledged before the call.
-    pub(crate) async fn get(&self) -> Result<u64, ProbeError> {
-        if self.cluster.leads() {
+    pub(crate) async fn get(&self) -> Result<u64, ReadIndexError> {
+        if self.cluster.is_leading() {
             self.leader_reads.read().await
         } else {
             self.follower_reads.read().await
@@ -85,64 +97,67 @@ impl ReadIndex {
     }
 
     /// `vote`: that of the node that asks.
-    pub(crate) async fn answer_read_index(&self, from: u64, vote: LeaderId) -> Reply {
-        if let Some(index) = self.confirm.by(from, vote) {
-            return Reply::ReadIndex(index);
+    pub(crate) async fn handle_read_index(&self, from: u64, vote: LeaderId) -> PeerReply {
+        if let Some(index) = self.confirmer.confirm_with_vote(from, vote) {
+            return PeerReply::ReadIndex(index);
         }
-        if !self.cluster.leads() {
-            return Reply::NotLeader(true);
+        if !self.cluster.is_leading() {
+            return PeerReply::NotLeader(true);
         }
         match self.leader_reads.read().await {
-            Ok(index) => Reply::ReadIndex(index),
-            Err(ProbeError::NoLeader | ProbeError::NoQuorum) => Reply::NotLeader(true),
-            Err(error @ ProbeError::Fatal(_)) => Reply::Failed(error.to_string()),
+            Ok(index) => PeerReply::ReadIndex(index),
+            Err(ReadIndexError::NoLeader | ReadIndexError::NoQuorum) => PeerReply::NotLeader(true),
+            Err(error @ ReadIndexError::Fatal(_)) => PeerReply::Failed(error.to_string()),
         }
     }
 
-    pub(crate) fn answer_standing(&self) -> Reply {
-        match self.confirm.vote() {
-            Some(vote) => Reply::Standing(vote),
-            None => Reply::Failed("the node has not voted yet".to_owned()),
+    pub(crate) fn handle_vote_query(&self) -> PeerReply {
+        match self.confirmer.vote() {
+            Some(vote) => PeerReply::Standing(vote),
+            None => PeerReply::Failed("the node has not voted yet".to_owned()),
         }
     }
 }
 
-async fn probe_quorum(core: Core, confirm: Confirm) -> Result<u64, ProbeError> {
-    if let Some(index) = confirm.ask().await {
+async fn probe_quorum(
+    core: OpenraftHandle,
+    confirmer: LeadershipConfirmer,
+) -> Result<u64, ReadIndexError> {
+    if let Some(index) = confirmer.confirm_with_quorum().await {
         return Ok(index);
     }
     match core.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-            Err(ProbeError::NoLeader)
+            Err(ReadIndexError::NoLeader)
         }
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-            Err(ProbeError::NoQuorum)
+            Err(ReadIndexError::NoQuorum)
         }
-        Err(RaftError::Fatal(fatal)) => Err(ProbeError::Fatal(fatal.to_string())),
+        Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Fatal(fatal.to_string())),
     }
 }
 
-async fn ask_leader(
-    core: Core,
-    confirm: Confirm,
-    links: Option<Arc<Links>>,
-    limit: Duration,
-) -> Result<u64, ProbeError> {
-    let (own, leader) = {
+async fn fetch_from_leader(
+    core: OpenraftHandle,
+    confirmer: LeadershipConfirmer,
+    links: Option<Arc<PeerLinks>>,
+    probe_timeout: Duration,
+) -> Result<u64, ReadIndexError> {
+    let (own_id, leader) = {
         let metrics = core.metrics();
         let metrics = metrics.borrow_watched();
         (metrics.id, metrics.current_leader)
     };
     // After a restart openraft may still name this node, whose own word would count for nothing.
-    let leader = leader.filter(|leader| *leader != own);
+    let leader = leader.filter(|leader| *leader != own_id);
     let (Some(links), Some(leader)) = (links, leader) else {
-        return Err(ProbeError::NoLeader);
+        return Err(ReadIndexError::NoLeader);
     };
-    let call = Call::ReadIndex(confirm.vote().unwrap_or_default());
-    match links.control(leader).call(call, limit).await {
-        Ok(Reply::ReadIndex(index)) => Ok(index),
-        Ok(_) => Err(ProbeError::NoLeader),
-        Err(_) => Err(ProbeError::NoQuorum),
+    let call = PeerCall::ReadIndex(confirmer.vote().unwrap_or_default());
+    match links.control(leader).call(call, probe_timeout).await {
+        Ok(PeerReply::ReadIndex(index)) => Ok(index),
+        Ok(_) => Err(ReadIndexError::NoLeader),
+        Err(_) => Err(ReadIndexError::NoQuorum),
     }
 }

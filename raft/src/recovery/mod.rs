@@ -25,49 +25,49 @@ use openraft::{
 };
 
 use self::{
-    peers::{Peer, Peers},
-    plan::{Listed, SEPARATE, Step, may_follow, plan},
+    peers::{PeersFile, PeersFileEntry},
+    plan::{ListedPeer, QuorumRecoveryStep, RECOVERED_SEPARATELY_MESSAGE, may_follow, plan},
 };
 use crate::{
     disk::{
         Stores,
         keys::LOG_DIR,
-        state::snapshot::{blocking, sync_dir},
+        state::snapshot::{run_blocking_io, sync_dir},
     },
-    net::{RecoveryPort, Report, members_digest, role::Timing},
-    node::{Options, start::Transport},
+    net::{PeerRecoveryReport, RecoveryPort, members_digest, role::RaftTimeouts},
+    node::{RaftOptions, start::RaftTransport},
     process::{fail, runtime::random},
     types::{
-        Entry, LogId, Membership, Vote, damage::DamageKind, epoch::Epoch, log_id,
-        proto::log_id_proto,
+        LogId, Membership, RaftEntry, Vote, damage::DamageKind, epoch::Epoch, log_id,
+        proto::log_id_to_proto,
     },
 };
 
 /// Inside the log's directory, where Vault has it.
-const PEERS: &str = "peers.json";
-const APPLIED: &str = "peers.applied";
+const PEERS_FILE: &str = "peers.json";
+const APPLIED_PEERS_FILE: &str = "peers.applied";
 /// Pause between two rounds of inquiries, and between two reads of the file.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Where operators put `peers.json` in data directory `dir`.
 #[must_use]
 pub fn peers_file(dir: &Path) -> PathBuf {
-    dir.join(LOG_DIR).join(PEERS)
+    dir.join(LOG_DIR).join(PEERS_FILE)
 }
 
 /// Exists after a recovery, until the owner of the node has recorded that and removes it.
 #[must_use]
 pub fn applied_peers_file(dir: &Path) -> PathBuf {
-    dir.join(LOG_DIR).join(APPLIED)
+    dir.join(LOG_DIR).join(APPLIED_PEERS_FILE)
 }
 
 /// How a valid file was dealt with.
-enum Decision {
+enum QuorumRecoveryDecision {
     /// The operator has changed or removed it.
     Reread,
-    Unneeded,
-    Follow(Epoch),
-    Begin(Epoch, Membership),
+    NotNeeded,
+    FollowEpoch(Epoch),
+    BeginEpoch(Epoch, Membership),
 }
 
 impl Stores {
@@ -80,174 +80,207 @@ impl Stores {
     /// When the log cannot be read or written, or the file cannot be removed.
     pub async fn recover(
         &self,
-        options: &Options,
-        transport: &Transport,
-        mut waiting: impl FnMut(&str) + Send,
+        options: &RaftOptions,
+        transport: &RaftTransport,
+        mut on_wait: impl FnMut(&str) + Send,
     ) -> io::Result<()> {
-        let recovery = Recovery {
+        let recovery = QuorumRecovery {
             stores: self,
-            path: self.log.path().join(PEERS),
+            path: self.log.path().join(PEERS_FILE),
             port: RecoveryPort {
                 identity: &self.identity,
                 listeners: &transport.listeners,
                 server_tls: &transport.server_tls,
                 client_tls: &transport.client_tls,
-                step: Timing::new(options.multiplier).step(),
+                step_timeout: RaftTimeouts::new(options.multiplier).connect_step_timeout(),
             },
         };
-        let mut last = String::new();
-        let mut waiting = |why: String| {
-            if why != last {
-                waiting(&why);
-                last = why;
+        let mut last_reason = String::new();
+        let mut on_wait = |reason: String| {
+            if reason != last_reason {
+                on_wait(&reason);
+                last_reason = reason;
             }
         };
         loop {
-            let peers = match recovery.read() {
+            let peers = match recovery.read_peers_file() {
                 Ok(None) => return Ok(()),
                 Ok(Some(peers)) => peers,
-                Err(why) => {
-                    waiting(format!(
-                        "raft/peers.json is invalid, and nothing was changed: {why}. Correct or remove the file"
+                Err(reason) => {
+                    on_wait(format!(
+                        "raft/peers.json is invalid, and nothing was changed: {reason}. Correct or remove the file"
                     ));
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
-            warn_of_oddities(&peers, options);
+            warn_about_peers_file(&peers, options);
             self.scrub_and_rebuild().await?;
-            match recovery.decide(&peers, &mut waiting).await? {
-                Decision::Reread => continue,
-                Decision::Unneeded => {
+            match recovery.decide(&peers, &mut on_wait).await? {
+                QuorumRecoveryDecision::Reread => continue,
+                QuorumRecoveryDecision::NotNeeded => {
                     tracing::info!("the cluster has a leader and the members of raft/peers.json");
                     return recovery.finish(std::fs::remove_file(&recovery.path));
                 }
-                Decision::Follow(epoch) => recovery.follow(epoch).await?,
-                Decision::Begin(epoch, membership) => recovery.begin(epoch, membership).await?,
+                QuorumRecoveryDecision::FollowEpoch(epoch) => recovery.follow_epoch(epoch).await?,
+                QuorumRecoveryDecision::BeginEpoch(epoch, membership) => {
+                    recovery.begin_epoch(epoch, membership).await?
+                }
             }
-            let applied = self.log.path().join(APPLIED);
+            let applied = self.log.path().join(APPLIED_PEERS_FILE);
             return recovery.finish(std::fs::rename(&recovery.path, applied));
         }
     }
 }
 
-fn warn_of_oddities(peers: &Peers, options: &Options) {
-    if !peers.ignored.is_empty() {
-        tracing::warn!(fields = ?peers.ignored, "raft/peers.json has unknown fields, which are ignored");
+fn warn_about_peers_file(peers: &PeersFile, options: &RaftOptions) {
+    if !peers.ignored_fields.is_empty() {
+        tracing::warn!(fields = ?peers.ignored_fields, "raft/peers.json has unknown fields, which are ignored");
     }
-    let own = &options.me;
-    let differs = |peer: &&Peer| peer.name == own.name && peer.address != own.cluster_addr;
-    if let Some(listed) = peers.list.iter().find(differs) {
+    let own_info = &options.me;
+    let differs = |peer: &&PeersFileEntry| {
+        peer.name == own_info.name && peer.address != own_info.cluster_addr
+    };
+    if let Some(listed) = peers.entries.iter().find(differs) {
         tracing::warn!(
             listed = listed.address,
-            cluster_addr = own.cluster_addr,
+            cluster_addr = own_info.cluster_addr,
             "this node's address in raft/peers.json differs from its cluster_addr, which applies once there is a leader"
         );
     }
 }
 
-struct Recovery<'a> {
+struct QuorumRecovery<'a> {
     stores: &'a Stores,
     path: PathBuf,
     port: RecoveryPort<'a>,
 }
 
-impl Recovery<'_> {
-    fn read(&self) -> Result<Option<Peers>, String> {
+impl QuorumRecovery<'_> {
+    fn read_peers_file(&self) -> Result<Option<PeersFile>, String> {
         peers::read(&self.path, &self.stores.identity.name)
     }
 
     /// Exchanges reports with the listed nodes until it is clear what to do. Writes nothing.
     async fn decide(
         &self,
-        peers: &Peers,
-        waiting: &mut (impl FnMut(String) + Send),
-    ) -> io::Result<Decision> {
-        let (own, old) = (self.report(peers), self.newest_membership().await?);
-        let fork = OnceLock::new();
+        peers: &PeersFile,
+        on_wait: &mut (impl FnMut(String) + Send),
+    ) -> io::Result<QuorumRecoveryDecision> {
+        let (own_report, old_membership) =
+            (self.own_report(peers), self.newest_membership().await?);
+        let forked_peer = OnceLock::new();
         let rounds = async {
             let mut previous = None;
-            while self.read().is_ok_and(|now| now.as_ref() == Some(peers)) {
-                let inquiries = peers.list.iter().map(|peer| self.inquire(peer, &own, &old));
+            while self
+                .read_peers_file()
+                .is_ok_and(|current| current.as_ref() == Some(peers))
+            {
+                let inquiries = peers
+                    .entries
+                    .iter()
+                    .map(|peer| self.fetch_peer_report(peer, &own_report, &old_membership));
                 let listed = join_all(inquiries).await;
-                let step = match fork.get() {
-                    Some(name) => Step::Wait(format!("`{name}` {SEPARATE}")),
-                    None => plan(self.stores.identity.raft_id, &own, &old, &listed),
+                let step = match forked_peer.get() {
+                    Some(name) => {
+                        QuorumRecoveryStep::Wait(format!("`{name}` {RECOVERED_SEPARATELY_MESSAGE}"))
+                    }
+                    None => plan(
+                        self.stores.identity.raft_id,
+                        &own_report,
+                        &old_membership,
+                        &listed,
+                    ),
                 };
                 // A node that has not seen this one may be beginning right now. By the next round it reports that.
                 let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
-                let why = match step {
-                    Step::Wait(why) => Some(why),
-                    Step::Unneeded => return Ok(Decision::Unneeded),
-                    Step::Begin { .. } if !is_repeated => None,
-                    Step::Begin {
-                        after,
+                let reason = match step {
+                    QuorumRecoveryStep::Wait(reason) => Some(reason),
+                    QuorumRecoveryStep::NotNeeded => return Ok(QuorumRecoveryDecision::NotNeeded),
+                    QuorumRecoveryStep::BeginEpoch { .. } if !is_repeated => None,
+                    QuorumRecoveryStep::BeginEpoch {
+                        previous_epoch: after,
                         membership,
                         committed,
-                    } => match self.first_lacking(&committed).await? {
-                        None => return Ok(Decision::Begin(after.next(random()), membership)),
+                    } => match self.first_peer_with_missing_commit(&committed).await? {
+                        None => {
+                            return Ok(QuorumRecoveryDecision::BeginEpoch(
+                                after.next(random()),
+                                membership,
+                            ));
+                        }
                         Some(name) => Some(format!(
                             "`{name}` has committed entries that are not in this node's log; list only one of the two"
                         )),
                     },
                 };
-                if let Some(why) = why {
-                    waiting(format!("recovery with raft/peers.json: {why}"));
+                if let Some(reason) = reason {
+                    on_wait(format!("recovery with raft/peers.json: {reason}"));
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Ok(Decision::Reread)
+            Ok(QuorumRecoveryDecision::Reread)
         };
         tokio::select! {
-            epoch = self.epoch_to_follow(peers, &own, &fork) => Ok(Decision::Follow(epoch)),
+            epoch = self.epoch_to_follow(peers, &own_report, &forked_peer) => Ok(QuorumRecoveryDecision::FollowEpoch(epoch)),
             decision = rounds => decision,
         }
     }
 
     /// Responds to inquiries until a listed node connects that is recovered and has what this node has committed. Sets `fork` to the
     /// name of one that lacks it, and follows nobody from then on.
-    async fn epoch_to_follow(&self, peers: &Peers, own: &Report, fork: &OnceLock<String>) -> Epoch {
+    async fn epoch_to_follow(
+        &self,
+        peers: &PeersFile,
+        own_report: &PeerRecoveryReport,
+        forked_peer: &OnceLock<String>,
+    ) -> Epoch {
         loop {
-            let is_wanted = |epoch| may_follow(own, epoch) && fork.get().is_none();
-            let (from, epoch) = self.port.serve(own, is_wanted).await;
+            let accepts_epoch =
+                |epoch| may_follow(own_report, epoch) && forked_peer.get().is_none();
+            let (from, epoch) = self.port.serve(own_report, accepts_epoch).await;
             // At every address, because this node's log may not know that Raft id.
-            let inquiries = peers.list.iter().map(|peer| {
+            let inquiries = peers.entries.iter().map(|peer| {
                 Box::pin(async move {
-                    let report = self.port.inquire(from, &peer.address, own).await;
+                    let report = self
+                        .port
+                        .fetch_report(from, &peer.address, own_report)
+                        .await;
                     report.map(|report| (&peer.name, report))
                 })
             });
-            let found = tokio::select! {
-                found = select_ok(inquiries) => found,
+            let first_report = tokio::select! {
+                first_report = select_ok(inquiries) => first_report,
                 // The other listed nodes are inquiring too.
-                _ = self.port.serve(own, |_| false) => continue,
+                _ = self.port.serve(own_report, |_| false) => continue,
             };
-            if let Ok(((name, report), _)) = found
+            if let Ok(((name, report), _)) = first_report
                 && report.is_running
                 && report.epoch == epoch.0
             {
                 if !report.lacks_committed {
                     return epoch;
                 }
-                fork.get_or_init(|| name.clone());
+                forked_peer.get_or_init(|| name.clone());
             }
         }
     }
 
-    fn report(&self, peers: &Peers) -> Report {
+    fn own_report(&self, peers: &PeersFile) -> PeerRecoveryReport {
         let Stores { log, state, .. } = self.stores;
-        let members = peers.list.iter();
-        let members = members.map(|peer| (peer.name.as_str(), peer.address.as_str(), peer.votes));
+        let members = peers.entries.iter();
+        let members =
+            members.map(|peer| (peer.name.as_str(), peer.address.as_str(), peer.is_voter));
         let applied = state.position().borrow().applied;
-        Report {
+        PeerRecoveryReport {
             members: members_digest(members),
             epoch: log.epoch().0,
-            last: log_id_proto(log.last().as_ref()),
-            committed: log_id_proto(log.committed().max(applied).as_ref()),
+            last: log_id_to_proto(log.last_log_id().as_ref()),
+            committed: log_id_to_proto(log.committed().max(applied).as_ref()),
             is_damaged: state
                 .damage()
-                .is_some_and(|it| it.kind != DamageKind::Snapshot),
-            ..Report::default()
+                .is_some_and(|detected| detected.kind != DamageKind::Snapshot),
+            ..PeerRecoveryReport::default()
         }
     }
 
@@ -256,42 +289,52 @@ impl Recovery<'_> {
         let position = self.stores.state.position().borrow().clone();
         let next = position.applied.map_or(0, |id| id.index + 1);
         let log = self.stores.log.clone();
-        let logged = blocking(move || log.last_membership(next)).await?;
+        let logged = run_blocking_io(move || log.last_membership(next)).await?;
         Ok(logged.unwrap_or_else(|| position.membership.membership().clone()))
     }
 
     /// While a node is being replaced, two members have its name. The one that responds is meant, or else the newer one.
-    async fn inquire(&self, peer: &Peer, own: &Report, old: &Membership) -> Listed {
-        let listed = |raft_id, report| Listed {
+    async fn fetch_peer_report(
+        &self,
+        peer: &PeersFileEntry,
+        own_report: &PeerRecoveryReport,
+        old_membership: &Membership,
+    ) -> ListedPeer {
+        let listed = |raft_id, report| ListedPeer {
             peer: peer.clone(),
             raft_id,
             report,
         };
         let identity = &self.stores.identity;
         if peer.name == identity.name {
-            return listed(Some(identity.raft_id), Ok(own.clone()));
+            return listed(Some(identity.raft_id), Ok(own_report.clone()));
         }
-        let named = old.nodes().filter(|(_, info)| info.name == peer.name);
-        let ids: Vec<u64> = named.map(|(id, _)| *id).collect();
+        let same_name = old_membership
+            .nodes()
+            .filter(|(_, info)| info.name == peer.name);
+        let ids: Vec<u64> = same_name.map(|(id, _)| *id).collect();
         let unknown = "no member in this node's log has that node_id";
-        let mut found = listed(None, Err(unknown.to_owned()));
+        let mut result = listed(None, Err(unknown.to_owned()));
         for id in ids {
-            found = listed(Some(id), self.port.inquire(id, &peer.address, own).await);
-            if found.report.is_ok() {
+            result = listed(
+                Some(id),
+                self.port.fetch_report(id, &peer.address, own_report).await,
+            );
+            if result.report.is_ok() {
                 break;
             }
         }
-        found
+        result
     }
 
     /// The first node whose last committed entry is not in this node's log. Without a quorum, the most up-to-date log may lack it
     /// (Ongaro's dissertation, figure 3.7).
-    async fn first_lacking<'n>(
+    async fn first_peer_with_missing_commit<'n>(
         &self,
         committed: &'n [(String, LogId)],
     ) -> io::Result<Option<&'n str>> {
         for (name, id) in committed {
-            if self.stores.log.lacks(*id).await? {
+            if self.stores.log.lacks_entry(*id).await? {
                 return Ok(Some(name));
             }
         }
@@ -299,21 +342,24 @@ impl Recovery<'_> {
     }
 
     /// Durably leaves the former epoch, and returns the first term of the new one.
-    async fn enter(&self, epoch: Epoch, candidate: u64) -> io::Result<u64> {
+    async fn vote_in_epoch(&self, epoch: Epoch, candidate: u64) -> io::Result<u64> {
         let term = epoch.first_term();
         let term =
             term.ok_or_else(|| io::Error::other("the Raft term cannot be raised further"))?;
         let (mut log, vote) = (self.stores.log.clone(), Vote::new(term, candidate));
-        if log.vote().is_none_or(|old| old.leader_id < vote.leader_id) {
+        if log
+            .vote()
+            .is_none_or(|current| current.leader_id < vote.leader_id)
+        {
             log.save_vote(&vote).await?;
         }
         fail::point("recovery-voted");
         Ok(term)
     }
 
-    async fn follow(&self, epoch: Epoch) -> io::Result<()> {
+    async fn follow_epoch(&self, epoch: Epoch) -> io::Result<()> {
         // No node has id 0, so every candidate of the epoch is newer.
-        let term = self.enter(epoch, 0).await?;
+        let term = self.vote_in_epoch(epoch, 0).await?;
         tracing::warn!(
             term,
             "recovered with raft/peers.json: this node follows the one with the most up-to-date log"
@@ -321,13 +367,13 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    async fn begin(&self, epoch: Epoch, membership: Membership) -> io::Result<()> {
+    async fn begin_epoch(&self, epoch: Epoch, membership: Membership) -> io::Result<()> {
         let (mut log, own_id) = (self.stores.log.clone(), self.stores.identity.raft_id);
-        let term = self.enter(epoch, own_id).await?;
-        let index = log.last().map_or(0, |id| id.index + 1);
+        let term = self.vote_in_epoch(epoch, own_id).await?;
+        let index = log.last_log_id().map_or(0, |id| id.index + 1);
         let members = membership.nodes().map(|(_, info)| info.name.clone());
         let members: Vec<String> = members.collect();
-        let entry = Entry {
+        let entry = RaftEntry {
             log_id: log_id(term, own_id, index),
             payload: EntryPayload::Membership(membership),
         };
@@ -346,10 +392,10 @@ impl Recovery<'_> {
     fn finish(&self, removed: io::Result<()>) -> io::Result<()> {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let why = format!(
+                let reason = format!(
                     "the node is recovered, but the file could not be removed ({error}); remove it and start again"
                 );
-                Err(io::Error::new(error.kind(), why))
+                Err(io::Error::new(error.kind(), reason))
             }
             Ok(()) | Err(_) => sync_dir(self.stores.log.path()),
         }

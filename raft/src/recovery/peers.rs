@@ -13,43 +13,43 @@ use std::{
 use serde_json::{Map, Value};
 
 /// No list of members comes near this size, in bytes, or this length.
-const MAX_SIZE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_PEERS: usize = 256;
 const EXAMPLE: &str = r#"[{"id": "NODE_ID", "address": "HOST:8201", "non_voter": false}]"#;
 
 /// One entry of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Peer {
+pub(super) struct PeersFileEntry {
     /// The `node_id`.
     pub(super) name: String,
     /// `host:port` of the cluster port.
     pub(super) address: String,
-    pub(super) votes: bool,
+    pub(super) is_voter: bool,
     /// The cluster may continue from this node although no listed node has an intact state. Not in Vault.
     pub(super) allow_damaged: bool,
 }
 
 /// The content of a valid file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Peers {
-    pub(super) list: Vec<Peer>,
+pub(super) struct PeersFile {
+    pub(super) entries: Vec<PeersFileEntry>,
     /// Names of the fields that were ignored.
-    pub(super) ignored: Vec<String>,
+    pub(super) ignored_fields: Vec<String>,
 }
 
 /// Reads the file at `path` on the node named `own`. `Ok(None)`: there is no such file. The error is for the operator. Blocks.
-pub(super) fn read(path: &Path, own: &str) -> Result<Option<Peers>, String> {
+pub(super) fn read(path: &Path, own_name: &str) -> Result<Option<PeersFile>, String> {
     let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(MAX_SIZE + 1).read_to_end(&mut bytes)) {
-        Ok(size) if size as u64 > MAX_SIZE => Err("it is larger than 1 MiB".to_owned()),
-        Ok(_) => parse(&bytes, own).map(Some),
+    match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
+        Ok(size) if size as u64 > MAX_FILE_BYTES => Err("it is larger than 1 MiB".to_owned()),
+        Ok(_) => parse(&bytes, own_name).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("it cannot be read: {error}")),
     }
 }
 
-fn parse(bytes: &[u8], own: &str) -> Result<Peers, String> {
-    let text = text_of(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
+fn parse(bytes: &[u8], own_name: &str) -> Result<PeersFile, String> {
+    let text = decode_text(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
     let value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| format!("it is not valid JSON ({error}); expected {EXAMPLE}"))?;
     let Value::Array(entries) = value else {
@@ -58,34 +58,38 @@ fn parse(bytes: &[u8], own: &str) -> Result<Peers, String> {
     if entries.len() > MAX_PEERS {
         return Err(format!("it lists more than {MAX_PEERS} nodes"));
     }
-    let mut peers = Peers::default();
+    let mut peers = PeersFile::default();
     for (entry, number) in entries.iter().zip(1_usize..) {
         let object = entry.as_object();
         let object =
             object.ok_or_else(|| format!("entry {number} is not an object; expected {EXAMPLE}"))?;
-        let peer = peer_of(object, &mut peers.ignored);
-        let peer = peer.map_err(|why| format!("entry {number}: {why}"))?;
-        if peers.list.iter().any(|other| other.name == peer.name) {
+        let peer = parse_peer(object, &mut peers.ignored_fields);
+        let peer = peer.map_err(|reason| format!("entry {number}: {reason}"))?;
+        if peers.entries.iter().any(|other| other.name == peer.name) {
             return Err(format!("it has the id {:?} twice", peer.name));
         }
-        if peers.list.iter().any(|other| other.address == peer.address) {
+        if peers
+            .entries
+            .iter()
+            .any(|other| other.address == peer.address)
+        {
             return Err(format!("it has the address {:?} twice", peer.address));
         }
-        peers.list.push(peer);
+        peers.entries.push(peer);
     }
-    if !peers.list.iter().any(|peer| peer.votes) {
+    if !peers.entries.iter().any(|peer| peer.is_voter) {
         return Err("it needs at least one voter".to_owned());
     }
-    if !peers.list.iter().any(|peer| peer.name == own) {
-        let names: Vec<&String> = peers.list.iter().map(|peer| &peer.name).collect();
+    if !peers.entries.iter().any(|peer| peer.name == own_name) {
+        let names: Vec<&String> = peers.entries.iter().map(|peer| &peer.name).collect();
         return Err(format!(
-            "it lists {names:?}, but not this node, whose node_id is {own:?}"
+            "it lists {names:?}, but not this node, whose node_id is {own_name:?}"
         ));
     }
     Ok(peers)
 }
 
-fn text_of(bytes: &[u8]) -> Option<String> {
+fn decode_text(bytes: &[u8]) -> Option<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
@@ -98,7 +102,10 @@ fn text_of(bytes: &[u8]) -> Option<String> {
     }
 }
 
-fn peer_of(object: &Map<String, Value>, ignored: &mut Vec<String>) -> Result<Peer, String> {
+fn parse_peer(
+    object: &Map<String, Value>,
+    ignored: &mut Vec<String>,
+) -> Result<PeersFileEntry, String> {
     let (mut id, mut address, mut non_voter, mut allow_damaged) = (None, None, None, None);
     for (name, value) in object {
         let field = match name.to_ascii_lowercase().as_str() {
@@ -127,20 +134,23 @@ fn peer_of(object: &Map<String, Value>, ignored: &mut Vec<String>) -> Result<Pee
         Some(Value::Bool(value)) => Ok(*value),
         Some(other) => Err(format!("\"{field}\" must be true or false, not {other}")),
     };
-    Ok(Peer {
+    Ok(PeersFileEntry {
         name: text("id", id)?,
-        address: host_and_port(&text("address", address)?)?,
-        votes: !flag("non_voter", non_voter)?,
+        address: parse_host_and_port(&text("address", address)?)?,
+        is_voter: !flag("non_voter", non_voter)?,
         allow_damaged: flag("allow_damaged", allow_damaged)?,
     })
 }
 
-fn host_and_port(address: &str) -> Result<String, String> {
+fn parse_host_and_port(address: &str) -> Result<String, String> {
     let trimmed = address.trim().trim_end_matches('/');
     let mut schemes = ["https://", "http://", "tcp://"].into_iter();
     let bare = schemes.find_map(|scheme| trimmed.strip_prefix(scheme));
     let bare = bare.unwrap_or(trimmed);
-    let is_host = |host: &str| match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+    let is_host = |host: &str| match host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+    {
         Some(literal) => literal.parse::<Ipv6Addr>().is_ok(),
         None => {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -164,8 +174,8 @@ mod tests {
 
     #[test]
     fn equivalent_forms_give_the_same_list() {
-        let want = parse(ONE.as_bytes(), "a").unwrap().list;
-        assert!(matches!(&want[..], [peer] if peer.votes && peer.address == "h:1"));
+        let want = parse(ONE.as_bytes(), "a").unwrap().entries;
+        assert!(matches!(&want[..], [peer] if peer.is_voter && peer.address == "h:1"));
         let marked = format!("\u{feff}{ONE}\r\n");
         for bytes in [
             marked.clone().into_bytes(),
@@ -173,7 +183,7 @@ mod tests {
             marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             br#"[{"ID": "a", "Address": " https://h:1/", "non_voter": null, "x": 1}]"#.to_vec(),
         ] {
-            assert_eq!(parse(&bytes, "a").unwrap().list, want);
+            assert_eq!(parse(&bytes, "a").unwrap().entries, want);
         }
     }
 

@@ -9,151 +9,176 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::peers::Peer;
+use super::peers::PeersFileEntry;
 use crate::{
     members::plan::majority,
-    net::Report,
-    types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_of},
+    net::PeerRecoveryReport,
+    types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_from_proto},
 };
 
-pub(super) const SEPARATE: &str = "was recovered separately from this node, so their data cannot be merged; list only one of them";
-const ALL_DAMAGED: &str = "this node's state is damaged, and no listed node has an intact one; recover from another node, or restore a \
+pub(super) const RECOVERED_SEPARATELY_MESSAGE: &str = "was recovered separately from this node, so their data cannot be merged; list only one of them";
+const ALL_DAMAGED_MESSAGE: &str = "this node's state is damaged, and no listed node has an intact one; recover from another node, or restore a \
     snapshot. If this is the last copy, add \"allow_damaged\": true to its entry, and read out what is left";
 
 /// A listed node, this one included, and what is known of it.
 #[derive(Clone, Debug)]
-pub(super) struct Listed {
-    pub(super) peer: Peer,
+pub(super) struct ListedPeer {
+    pub(super) peer: PeersFileEntry,
     /// `None`: no member of that name is in this node's membership.
     pub(super) raft_id: Option<u64>,
-    pub(super) report: Result<Report, String>,
+    pub(super) report: Result<PeerRecoveryReport, String>,
 }
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum QuorumRecoveryStep {
     /// Nothing yet; why, for the operator.
     Wait(String),
     /// The cluster has a leader and these very members.
-    Unneeded,
+    NotNeeded,
     /// Begin an epoch `after` this one with `membership`, if this node's log has all that the others have `committed`.
-    Begin {
-        after: Epoch,
+    BeginEpoch {
+        previous_epoch: Epoch,
         membership: Membership,
         committed: Vec<(String, LogId)>,
     },
 }
 
 /// The next step of node `own_id`, whose report is `own` and whose newest membership is `old`.
-pub(super) fn plan(own_id: u64, own: &Report, old: &Membership, listed: &[Listed]) -> Step {
+pub(super) fn plan(
+    own_id: u64,
+    own_report: &PeerRecoveryReport,
+    old_membership: &Membership,
+    listed: &[ListedPeer],
+) -> QuorumRecoveryStep {
     let (mut present, mut missing) = (BTreeMap::new(), Vec::new());
     for node in listed {
         let name = &node.peer.name;
         match (node.raft_id, &node.report) {
             (Some(id), Ok(report)) if !report.is_running => {
-                if let Some(why) = conflict(own, report) {
-                    return Step::Wait(format!("`{name}` {why}"));
+                if let Some(reason) = conflict_reason(own_report, report) {
+                    return QuorumRecoveryStep::Wait(format!("`{name}` {reason}"));
                 }
                 present.insert(id, (&node.peer, report));
             }
-            (_, Ok(report)) if is_settled(own, report) => return Step::Unneeded,
-            (_, Ok(report)) if is_elsewhere(own, report) => {
-                return Step::Wait(format!("`{name}` {}", describe_recovered(own, report)));
+            (_, Ok(report)) if is_recovery_unneeded(own_report, report) => {
+                return QuorumRecoveryStep::NotNeeded;
+            }
+            (_, Ok(report)) if is_in_later_or_sibling_epoch(own_report, report) => {
+                return QuorumRecoveryStep::Wait(format!(
+                    "`{name}` {}",
+                    describe_recovered(own_report, report)
+                ));
             }
             (_, Ok(_)) => missing.push(format!(
                 "`{name}` (it is running: restart it with the same file)"
             )),
-            (_, Err(why)) => missing.push(format!("`{name}` ({why})")),
+            (_, Err(reason)) => missing.push(format!("`{name}` ({reason})")),
         }
     }
     let has_majority = |voters: &BTreeSet<u64>| {
         voters.iter().filter(|id| present.contains_key(id)).count() >= majority(voters.len())
     };
-    let voters = listed.iter().filter(|node| node.peer.votes);
+    let voters = listed.iter().filter(|node| node.peer.is_voter);
     let voters: BTreeSet<u64> = voters.filter_map(|node| node.raft_id).collect();
     let has_quorums = listed.iter().all(|node| node.raft_id.is_some())
         && has_majority(&voters)
-        && !old.get_joint_config().is_empty()
-        && old.get_joint_config().iter().all(has_majority);
+        && !old_membership.get_joint_config().is_empty()
+        && old_membership.get_joint_config().iter().all(has_majority);
     if !missing.is_empty() && !has_quorums {
-        return Step::Wait(format!(
+        return QuorumRecoveryStep::Wait(format!(
             "waiting for {}; start and unseal every listed node, and list only nodes that have their data",
             missing.join(", ")
         ));
     }
-    let best = present.iter().max_by_key(|(id, (peer, report))| {
-        (log_id_of(report.last), !report.is_damaged, peer.votes, **id)
+    let most_up_to_date = present.iter().max_by_key(|(id, (peer, report))| {
+        (
+            log_id_from_proto(report.last),
+            !report.is_damaged,
+            peer.is_voter,
+            **id,
+        )
     });
-    if let Some((_, (peer, _))) = best.filter(|(id, _)| **id != own_id) {
-        return Step::Wait(format!(
+    if let Some((_, (peer, _))) = most_up_to_date.filter(|(id, _)| **id != own_id) {
+        return QuorumRecoveryStep::Wait(format!(
             "waiting for `{}`, whose log is the most up to date, to start the cluster",
             peer.name
         ));
     }
     let mut states = present.values();
     if states.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
-        return Step::Wait(ALL_DAMAGED.to_owned());
+        return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
     }
     // A Raft id is the index of an entry that was written for it.
-    if own.last.is_none_or(|last| last.index < own_id) {
-        let why = "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot";
-        return Step::Wait(why.to_owned());
+    if own_report.last.is_none_or(|last| last.index < own_id) {
+        let reason = "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot";
+        return QuorumRecoveryStep::Wait(reason.to_owned());
     }
     let epochs = present.values().map(|(_, report)| report.epoch);
-    let after = Epoch(epochs.max().unwrap_or_default());
-    let committed = present
-        .values()
-        .filter_map(|(peer, report)| Some((peer.name.clone(), log_id_of(report.committed)?)));
-    match new_membership(own_id, voters, old, listed) {
-        Ok(membership) => Step::Begin {
-            after,
+    let previous_epoch = Epoch(epochs.max().unwrap_or_default());
+    let committed = present.values().filter_map(|(peer, report)| {
+        Some((peer.name.clone(), log_id_from_proto(report.committed)?))
+    });
+    match new_membership(own_id, voters, old_membership, listed) {
+        Ok(membership) => QuorumRecoveryStep::BeginEpoch {
+            previous_epoch,
             membership,
             committed: committed.collect(),
         },
-        Err(why) => Step::Wait(why),
+        Err(reason) => QuorumRecoveryStep::Wait(reason),
     }
 }
 
 /// The epoch of the last entry in a node's log.
-fn log_epoch(report: &Report) -> Epoch {
-    Epoch::of(report.last.map_or(0, |id| id.term))
+fn log_epoch(report: &PeerRecoveryReport) -> Epoch {
+    Epoch::from_term(report.last.map_or(0, |id| id.term))
 }
 
 /// Whether `epoch` is later than this node's log, and its vote allows it.
-pub(super) fn may_follow(own: &Report, epoch: Epoch) -> bool {
-    let voted = Epoch(own.epoch);
-    epoch.supersedes(log_epoch(own)) && (epoch == voted || epoch.supersedes(voted))
+pub(super) fn may_follow(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
+    let voted_epoch = Epoch(own_report.epoch);
+    epoch.supersedes(log_epoch(own_report))
+        && (epoch == voted_epoch || epoch.supersedes(voted_epoch))
 }
 
 /// Why `other`, which has a `peers.json` too, cannot be recovered together with this node.
-fn conflict(own: &Report, other: &Report) -> Option<&'static str> {
-    let (ours, theirs) = (log_epoch(own), log_epoch(other));
-    if other.members != own.members {
+fn conflict_reason(
+    own_report: &PeerRecoveryReport,
+    other: &PeerRecoveryReport,
+) -> Option<&'static str> {
+    let (own_epoch, peer_epoch) = (log_epoch(own_report), log_epoch(other));
+    if other.members != own_report.members {
         Some("has a different peers.json; every node needs the same list")
-    } else if ours != theirs && ours.recoveries() == theirs.recoveries() {
-        Some(SEPARATE)
+    } else if own_epoch != peer_epoch && own_epoch.recoveries() == peer_epoch.recoveries() {
+        Some(RECOVERED_SEPARATELY_MESSAGE)
     } else {
         None
     }
 }
 
-fn is_settled(own: &Report, running: &Report) -> bool {
-    running.has_leader && running.members == own.members && running.epoch == own.epoch
+fn is_recovery_unneeded(own_report: &PeerRecoveryReport, running: &PeerRecoveryReport) -> bool {
+    running.has_leader && running.members == own_report.members && running.epoch == own_report.epoch
 }
 
-fn is_elsewhere(own: &Report, running: &Report) -> bool {
-    let (ours, theirs) = (log_epoch(own), Epoch(running.epoch));
-    ours != theirs && !ours.supersedes(theirs)
+fn is_in_later_or_sibling_epoch(
+    own_report: &PeerRecoveryReport,
+    running: &PeerRecoveryReport,
+) -> bool {
+    let (own_epoch, peer_epoch) = (log_epoch(own_report), Epoch(running.epoch));
+    own_epoch != peer_epoch && !own_epoch.supersedes(peer_epoch)
 }
 
 /// What it means for this node that another one is `running` in a later or a sibling epoch.
-fn describe_recovered(own: &Report, running: &Report) -> &'static str {
-    let theirs = Epoch(running.epoch);
-    if log_epoch(running) != theirs {
+fn describe_recovered(
+    own_report: &PeerRecoveryReport,
+    running: &PeerRecoveryReport,
+) -> &'static str {
+    let peer_epoch = Epoch(running.epoch);
+    if log_epoch(running) != peer_epoch {
         "is waiting for the node that began the recovery; start that node, or restart every node with the file"
-    } else if running.lacks_committed || !may_follow(own, theirs) {
-        SEPARATE
-    } else if running.members == own.members {
+    } else if running.lacks_committed || !may_follow(own_report, peer_epoch) {
+        RECOVERED_SEPARATELY_MESSAGE
+    } else if running.members == own_report.members {
         "is recovered; waiting for it to connect to this node"
     } else {
         "has been recovered already; if this node was not listed there, it must rejoin with an empty data directory"
@@ -164,17 +189,17 @@ fn describe_recovered(own: &Report, running: &Report) -> &'static str {
 fn new_membership(
     own_id: u64,
     mut voters: BTreeSet<u64>,
-    old: &Membership,
-    listed: &[Listed],
+    old_membership: &Membership,
+    listed: &[ListedPeer],
 ) -> Result<Membership, String> {
     voters.insert(own_id);
-    let member = |node: &Listed| {
+    let member = |node: &ListedPeer| {
         let id = node.raft_id?;
         let info = PeerInfo {
             name: node.peer.name.clone(),
             cluster_addr: node.peer.address.clone(),
-            non_voter: !node.peer.votes,
-            ..old.get_node(&id).cloned().unwrap_or_default()
+            non_voter: !node.peer.is_voter,
+            ..old_membership.get_node(&id).cloned().unwrap_or_default()
         };
         Some((id, info))
     };
@@ -187,15 +212,18 @@ mod tests {
     use super::*;
     use crate::types::log_id;
 
-    fn at(term: u64, index: u64) -> Result<Report, String> {
-        Ok(Report {
+    fn at(term: u64, index: u64) -> Result<PeerRecoveryReport, String> {
+        Ok(PeerRecoveryReport {
             last: Some((&log_id(term, 1, index)).into()),
-            epoch: Epoch::of(term).0,
-            ..Report::default()
+            epoch: Epoch::from_term(term).0,
+            ..PeerRecoveryReport::default()
         })
     }
 
-    fn changed(report: Result<Report, String>, change: fn(&mut Report)) -> Result<Report, String> {
+    fn changed(
+        report: Result<PeerRecoveryReport, String>,
+        change: fn(&mut PeerRecoveryReport),
+    ) -> Result<PeerRecoveryReport, String> {
         report.map(|mut report| {
             change(&mut report);
             report
@@ -203,24 +231,27 @@ mod tests {
     }
 
     /// The step of node 1, of `members` voters, if nodes 1, 2, … are listed and report so.
-    fn step(members: u64, reports: &[Result<Report, String>]) -> String {
+    fn step(members: u64, reports: &[Result<PeerRecoveryReport, String>]) -> String {
         let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
-        let old = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
-        let listed = reports.iter().zip(1..).map(|(report, id)| Listed {
-            peer: Peer {
+        let old_membership = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
+        let listed = reports.iter().zip(1..).map(|(report, id)| ListedPeer {
+            peer: PeersFileEntry {
                 name: format!("n{id}"),
                 address: format!("h:{id}"),
-                votes: true,
+                is_voter: true,
                 allow_damaged: false,
             },
             raft_id: (id <= members).then_some(id),
             report: report.clone(),
         });
-        let own = reports[0].as_ref().unwrap();
-        match plan(1, own, &old, &listed.collect::<Vec<_>>()) {
-            Step::Wait(why) => why,
-            Step::Unneeded => "unneeded".to_owned(),
-            Step::Begin { after, .. } => format!("begin {}", after.recoveries() + 1),
+        let own_report = reports[0].as_ref().unwrap();
+        match plan(1, own_report, &old_membership, &listed.collect::<Vec<_>>()) {
+            QuorumRecoveryStep::Wait(reason) => reason,
+            QuorumRecoveryStep::NotNeeded => "unneeded".to_owned(),
+            QuorumRecoveryStep::BeginEpoch {
+                previous_epoch: after,
+                ..
+            } => format!("begin {}", after.recoveries() + 1),
         }
     }
 
@@ -283,7 +314,7 @@ mod tests {
             ),
             (3, vec![at(2, 9), damaged.clone()], "begin 1"),
             (3, vec![damaged], "damaged"),
-            (3, vec![Ok(Report::default())], "not received"),
+            (3, vec![Ok(PeerRecoveryReport::default())], "not received"),
         ] {
             let step = step(members, &reports);
             assert!(step.contains(want), "{reports:?}: {step}");

@@ -11,7 +11,7 @@ use crate::types::epoch::Epoch;
 
 /// What a command did to one key.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum KeyEffect {
     /// `value` was stored under `key`.
     Put {
         /// Opaque key.
@@ -26,7 +26,7 @@ pub enum Effect {
     },
 }
 
-impl fmt::Debug for Effect {
+impl fmt::Debug for KeyEffect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Put { key, value } => write!(f, "Put({}B, {}B)", key.len(), value.len()),
@@ -37,20 +37,20 @@ impl fmt::Debug for Effect {
 
 /// One command that took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct AppliedChange {
     /// Its log index.
     pub index: u64,
     /// The proposer's clock, milliseconds since the Unix epoch; 0: unknown. Not monotonic.
     pub time_ms: u64,
     /// In order, and never empty.
-    pub effects: Vec<Effect>,
+    pub effects: Vec<KeyEffect>,
 }
 
 /// All changes in `(after, through]`; see [`crate::Raft::changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changes {
+pub struct ChangeStreamBatch {
     /// In log order. May be empty although `through` has advanced.
-    pub changes: Vec<Change>,
+    pub changes: Vec<AppliedChange>,
     /// The last log index that is covered.
     pub through: u64,
     /// Term of the entry at `through`.
@@ -76,11 +76,15 @@ pub enum ChangesError {
 }
 
 /// `restore`: ID of the last restore, zeroes before the first. Backups store the result, so the derivation must not change.
-pub(crate) fn timeline(cluster_id: &[u8; 16], restore: &[u8; 16], term: u64) -> [u8; 16] {
+pub(crate) fn timeline_id(
+    cluster_id: &[u8; 16],
+    last_restore_id: &[u8; 16],
+    term: u64,
+) -> [u8; 16] {
     let mut hash = Sha256::new_with_prefix(b"strongroom timeline");
     hash.update(cluster_id);
-    hash.update(restore);
-    hash.update(Epoch::of(term).0.to_be_bytes());
+    hash.update(last_restore_id);
+    hash.update(Epoch::from_term(term).0.to_be_bytes());
     let hash: [u8; 32] = hash.finalize().into();
     hash.first_chunk().copied().unwrap_or_default()
 }

@@ -17,11 +17,11 @@ use crate::types::{error::ProposeError, restore::RestoreStep};
 const FORMAT: u32 = 1;
 
 /// Longest [`Command::answer`], bytes: a certificate with its key and its chain fits.
-const MAX_ANSWER: usize = 32 << 10;
+const MAX_RESPONSE_BYTES: usize = 32 << 10;
 
 /// What a key must look like for a command to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub enum KeyPrecondition {
     /// Nothing is stored under the key.
     Absent,
     /// The value was last written by the command at this log index.
@@ -48,7 +48,7 @@ pub enum Op {
         /// Opaque key.
         key: Bytes,
         /// The condition.
-        expect: Expect,
+        expect: KeyPrecondition,
     },
     /// A step of a restore: always the first operation of its command.
     Restore(RestoreStep),
@@ -95,7 +95,7 @@ impl fmt::Debug for Command {
 
 /// What a committed command did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ApplyOutcome {
     /// Every put and delete took effect.
     Applied,
     /// A check did not hold and nothing changed.
@@ -115,7 +115,7 @@ pub struct Applied {
     /// Log index of the command that took effect: for a repeated request, the first copy's.
     pub index: u64,
     /// What it did.
-    pub outcome: Outcome,
+    pub outcome: ApplyOutcome,
     /// `Some`: the command repeats a request, and this is the [`Command::answer`] of its first copy; empty if that was not applied.
     pub first_answer: Option<Bytes>,
 }
@@ -123,8 +123,8 @@ pub struct Applied {
 impl fmt::Debug for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Applied({}, {:?}", self.index, self.outcome)?;
-        if let Some(answer) = &self.first_answer {
-            write!(f, ", before, answer {}B", answer.len())?;
+        if let Some(response) = &self.first_answer {
+            write!(f, ", before, answer {}B", response.len())?;
         }
         f.write_str(")")
     }
@@ -134,7 +134,7 @@ impl Applied {
     /// Whether the command's changes took effect.
     #[must_use]
     pub fn is_applied(&self) -> bool {
-        self.outcome == Outcome::Applied
+        self.outcome == ApplyOutcome::Applied
     }
 }
 
@@ -209,12 +209,12 @@ struct DeleteProto {
 struct CheckProto {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
-    #[prost(oneof = "WantProto", tags = "2, 3")]
-    want: Option<WantProto>,
+    #[prost(oneof = "PreconditionProto", tags = "2, 3")]
+    want: Option<PreconditionProto>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Oneof)]
-enum WantProto {
+enum PreconditionProto {
     #[prost(bool, tag = "2")]
     Absent(bool),
     #[prost(uint64, tag = "3")]
@@ -225,24 +225,24 @@ enum WantProto {
 struct RestoreProto {
     #[prost(bytes = "bytes", tag = "1")]
     id: Bytes,
-    #[prost(oneof = "StepProto", tags = "2, 3, 4, 5")]
-    step: Option<StepProto>,
+    #[prost(oneof = "RestoreStepProto", tags = "2, 3, 4, 5")]
+    step: Option<RestoreStepProto>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum StepProto {
+enum RestoreStepProto {
     #[prost(bool, tag = "2")]
     Begin(bool),
     #[prost(message, tag = "3")]
-    Chunk(ChunkProto),
+    Chunk(RestoreChunkProto),
     #[prost(message, tag = "4")]
-    Commit(CommitProto),
+    Commit(RestoreCommitProto),
     #[prost(bool, tag = "5")]
     Abort(bool),
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ChunkProto {
+struct RestoreChunkProto {
     #[prost(uint64, tag = "1")]
     seq: u64,
     #[prost(message, repeated, tag = "2")]
@@ -250,7 +250,7 @@ struct ChunkProto {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct CommitProto {
+struct RestoreCommitProto {
     #[prost(uint64, tag = "1")]
     rows: u64,
     #[prost(uint32, tag = "2")]
@@ -269,8 +269,8 @@ impl Command {
     }
 
     /// Refuses an answer that is too long to be remembered.
-    pub(crate) fn check_answer(&self) -> Result<(), ProposeError> {
-        let (len, max) = (self.answer.len(), MAX_ANSWER);
+    pub(crate) fn check_response_size(&self) -> Result<(), ProposeError> {
+        let (len, max) = (self.answer.len(), MAX_RESPONSE_BYTES);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
@@ -279,12 +279,12 @@ impl Command {
 
     /// As [`Command::encode_timed`], without a time.
     #[cfg(any(test, feature = "fuzz"))]
-    pub(crate) fn encode(self) -> Encoded {
+    pub(crate) fn encode(self) -> EncodedCommand {
         self.encode_timed(0)
     }
 
     /// The bytes that travel in the log. `time_ms`: the proposer's clock, or 0.
-    pub(crate) fn encode_timed(self, time_ms: u64) -> Encoded {
+    pub(crate) fn encode_timed(self, time_ms: u64) -> EncodedCommand {
         let ops = self.ops.into_iter().map(|op| OpProto {
             kind: Some(match op {
                 Op::Put { key, value } => OpKind::Put(PutProto { key, value }),
@@ -292,8 +292,8 @@ impl Command {
                 Op::Check { key, expect } => OpKind::Check(CheckProto {
                     key,
                     want: Some(match expect {
-                        Expect::Absent => WantProto::Absent(true),
-                        Expect::ModIndex(index) => WantProto::ModIndex(index),
+                        KeyPrecondition::Absent => PreconditionProto::Absent(true),
+                        KeyPrecondition::ModIndex(index) => PreconditionProto::ModIndex(index),
                     }),
                 }),
                 Op::Restore(step) => OpKind::Restore(step_to_proto(step)),
@@ -309,19 +309,19 @@ impl Command {
             answer: self.answer,
             time_ms,
         };
-        Encoded(proto.encode_to_vec().into())
+        EncodedCommand(proto.encode_to_vec().into())
     }
 
     /// Reads what [`Command::encode_timed`] gave.
     ///
     /// # Errors
     /// `UnknownFormat` for a newer version's command, otherwise `Malformed` or `Decode`.
-    pub(crate) fn decode(encoded: &Encoded) -> Result<Self, CommandError> {
+    pub(crate) fn decode(encoded: &EncodedCommand) -> Result<Self, CommandError> {
         Self::decode_timed(encoded).map(|(command, _)| command)
     }
 
     /// As [`Command::decode`], with the proposer's time.
-    pub(crate) fn decode_timed(encoded: &Encoded) -> Result<(Self, u64), CommandError> {
+    pub(crate) fn decode_timed(encoded: &EncodedCommand) -> Result<(Self, u64), CommandError> {
         let mut proto = CommandProto::default();
         // Few commands have more, and every node decodes every one.
         proto.ops.reserve(8);
@@ -339,7 +339,7 @@ impl Command {
             .map_err(|_| CommandError::Malformed("the request ID is not 16 bytes"))?;
         let mut ops = Vec::with_capacity(proto.ops.len());
         for op in proto.ops {
-            ops.push(op_of(op.kind)?);
+            ops.push(op_from_proto(op.kind)?);
         }
         if ops.iter().skip(1).any(|op| matches!(op, Op::Restore(_))) {
             return Err(CommandError::Malformed(
@@ -358,21 +358,21 @@ impl Command {
     }
 }
 
-fn op_of(kind: Option<OpKind>) -> Result<Op, CommandError> {
+fn op_from_proto(kind: Option<OpKind>) -> Result<Op, CommandError> {
     Ok(match kind {
         Some(OpKind::Put(PutProto { key, value })) => Op::Put { key, value },
         Some(OpKind::Delete(DeleteProto { key })) => Op::Delete { key },
         Some(OpKind::Check(CheckProto { key, want })) => Op::Check {
             key,
             expect: match want {
-                Some(WantProto::Absent(true)) => Expect::Absent,
-                Some(WantProto::ModIndex(index)) => Expect::ModIndex(index),
-                Some(WantProto::Absent(false)) | None => {
+                Some(PreconditionProto::Absent(true)) => KeyPrecondition::Absent,
+                Some(PreconditionProto::ModIndex(index)) => KeyPrecondition::ModIndex(index),
+                Some(PreconditionProto::Absent(false)) | None => {
                     return Err(CommandError::Malformed("a check has no condition"));
                 }
             },
         },
-        Some(OpKind::Restore(proto)) => Op::Restore(step_of(proto)?),
+        Some(OpKind::Restore(proto)) => Op::Restore(step_from_proto(proto)?),
         None => {
             return Err(CommandError::Malformed(
                 "unknown operation; this node runs an older version than the leader",
@@ -383,13 +383,13 @@ fn op_of(kind: Option<OpKind>) -> Result<Op, CommandError> {
 
 fn step_to_proto(step: RestoreStep) -> RestoreProto {
     let (id, step) = match step {
-        RestoreStep::Begin { id } => (id, StepProto::Begin(true)),
+        RestoreStep::Begin { id } => (id, RestoreStepProto::Begin(true)),
         RestoreStep::Chunk { id, seq, rows } => {
             let rows = rows
                 .into_iter()
                 .map(|(key, value)| PutProto { key, value })
                 .collect();
-            (id, StepProto::Chunk(ChunkProto { seq, rows }))
+            (id, RestoreStepProto::Chunk(RestoreChunkProto { seq, rows }))
         }
         RestoreStep::Commit {
             id,
@@ -397,14 +397,14 @@ fn step_to_proto(step: RestoreStep) -> RestoreProto {
             checksum,
             puts,
         } => {
-            let commit = CommitProto {
+            let commit = RestoreCommitProto {
                 rows,
                 checksum,
                 puts,
             };
-            (id, StepProto::Commit(commit))
+            (id, RestoreStepProto::Commit(commit))
         }
-        RestoreStep::Abort { id } => (id, StepProto::Abort(true)),
+        RestoreStep::Abort { id } => (id, RestoreStepProto::Abort(true)),
     };
     RestoreProto {
         id: Bytes::copy_from_slice(&id),
@@ -412,23 +412,23 @@ fn step_to_proto(step: RestoreStep) -> RestoreProto {
     }
 }
 
-fn step_of(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
+fn step_from_proto(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
     let id = <[u8; 16]>::try_from(&proto.id[..])
         .map_err(|_| CommandError::Malformed("the restore ID is not 16 bytes"))?;
     Ok(match proto.step {
-        Some(StepProto::Begin(_)) => RestoreStep::Begin { id },
-        Some(StepProto::Chunk(ChunkProto { seq, rows })) => RestoreStep::Chunk {
+        Some(RestoreStepProto::Begin(_)) => RestoreStep::Begin { id },
+        Some(RestoreStepProto::Chunk(RestoreChunkProto { seq, rows })) => RestoreStep::Chunk {
             id,
             seq,
             rows: rows.into_iter().map(|row| (row.key, row.value)).collect(),
         },
-        Some(StepProto::Commit(commit)) => RestoreStep::Commit {
+        Some(RestoreStepProto::Commit(commit)) => RestoreStep::Commit {
             id,
             rows: commit.rows,
             checksum: commit.checksum,
             puts: commit.puts,
         },
-        Some(StepProto::Abort(_)) => RestoreStep::Abort { id },
+        Some(RestoreStepProto::Abort(_)) => RestoreStep::Abort { id },
         None => {
             return Err(CommandError::Malformed(
                 "unknown restore step; this node runs an older version than the leader",
@@ -439,11 +439,11 @@ fn step_of(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
 
 /// An encoded [`crate::Command`]: encoded once by the proposer, then shared by reference count.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Encoded(pub(crate) Bytes);
+pub(crate) struct EncodedCommand(pub(crate) Bytes);
 
-impl Encoded {
+impl EncodedCommand {
     /// The size that limits apply to: without `time_ms`, the time that it carries.
-    pub(crate) fn len_without(&self, time_ms: u64) -> usize {
+    pub(crate) fn len_without_timestamp(&self, time_ms: u64) -> usize {
         let time = CommandProto {
             time_ms,
             ..CommandProto::default()
@@ -452,13 +452,13 @@ impl Encoded {
     }
 }
 
-impl fmt::Debug for Encoded {
+impl fmt::Debug for EncodedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command[{}B]", self.0.len())
     }
 }
 
-impl fmt::Display for Encoded {
+impl fmt::Display for EncodedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -477,7 +477,7 @@ pub(crate) mod tests {
             bytes().prop_map(|key| Op::Delete { key }),
             (bytes(), any::<Option<u64>>()).prop_map(|(key, index)| Op::Check {
                 key,
-                expect: index.map_or(Expect::Absent, Expect::ModIndex),
+                expect: index.map_or(KeyPrecondition::Absent, KeyPrecondition::ModIndex),
             }),
         ]
     }
@@ -521,7 +521,7 @@ pub(crate) mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             // Either outcome is fine; the property is that it returns.
-            let _ = Command::decode(&Encoded(bytes.into()));
+            let _ = Command::decode(&EncodedCommand(bytes.into()));
         }
     }
 
@@ -530,7 +530,7 @@ pub(crate) mod tests {
         let plain = Command::default().encode().0.len();
         for time_ms in [0, 1, 1_795_455_635_159, u64::MAX] {
             let timed = Command::default().encode_timed(time_ms);
-            assert_eq!(timed.len_without(time_ms), plain);
+            assert_eq!(timed.len_without_timestamp(time_ms), plain);
         }
     }
 
@@ -541,14 +541,15 @@ pub(crate) mod tests {
             request_id: Bytes::from_static(&[0; 16]),
             ..CommandProto::default()
         };
-        let error = Command::decode(&Encoded(proto.encode_to_vec().into())).unwrap_err();
+        let error = Command::decode(&EncodedCommand(proto.encode_to_vec().into())).unwrap_err();
         assert!(matches!(error, CommandError::UnknownFormat(_)), "{error}");
     }
 
     #[test]
     fn an_unknown_field_is_refused() {
         let known = Command::default().encode();
-        let decode = |added: &[u8]| Command::decode(&Encoded([&known.0, added].concat().into()));
+        let decode =
+            |added: &[u8]| Command::decode(&EncodedCommand([&known.0, added].concat().into()));
         // A deletion of the key `k`.
         assert!(decode(&[0x22, 5, 0x12, 3, 0x0a, 1, b'k']).is_ok());
         // Field 15 with the value 1: in the command, and in that deletion.
@@ -589,7 +590,7 @@ pub(crate) mod tests {
         };
         let applied = Applied {
             index: 1,
-            outcome: Outcome::Applied,
+            outcome: ApplyOutcome::Applied,
             first_answer: Some(command.answer.clone()),
         };
         let texts = [

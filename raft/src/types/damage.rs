@@ -52,50 +52,50 @@ impl Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.kind {
+        let description = match self.kind {
             DamageKind::State => "the state is damaged",
             DamageKind::Diverged => "the state has diverged",
             DamageKind::Snapshot => "the Raft snapshot is damaged",
             DamageKind::Log => "the Raft log is damaged",
         };
-        write!(f, "{what}: {}", self.reason)
+        write!(f, "{description}: {}", self.reason)
     }
 }
 
 /// Whether damage is looked for and acted on. Only a test build can switch that off.
-pub(crate) fn is_guarded() -> bool {
+pub(crate) fn is_damage_detection_enabled() -> bool {
     !is_safeguard_disabled("corruption")
 }
 
 /// The cause, if `error` means that stored data are lost. A full disk or a missing permission is not damage.
-pub(crate) fn damage_in(error: &io::Error) -> Option<String> {
+pub(crate) fn damage_reason(error: &io::Error) -> Option<String> {
     if let Some(open) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        return damage_at_open(open);
+        return open_damage_reason(open);
     }
     let text = error.to_string();
-    let is_damage = error.kind() == io::ErrorKind::InvalidData || names_damage(&text);
-    (is_damage && is_guarded()).then_some(text)
+    let is_damage = error.kind() == io::ErrorKind::InvalidData || is_damage_message(&text);
+    (is_damage && is_damage_detection_enabled()).then_some(text)
 }
 
-/// As [`damage_in`], for a database that did not open.
-pub(crate) fn damage_at_open(error: &OpenError) -> Option<String> {
+/// As [`damage_reason`], for a database that did not open.
+pub(crate) fn open_damage_reason(error: &OpenError) -> Option<String> {
     let reason = match error {
         OpenError::Damaged { path, why } => Some(format!("{}: {why}", path.display())),
         OpenError::Database { source, .. } => {
-            Some(source.to_string()).filter(|text| names_damage(text))
+            Some(source.to_string()).filter(|text| is_damage_message(text))
         }
-        OpenError::Read { source, .. } => damage_in(source),
+        OpenError::Read { source, .. } => damage_reason(source),
         OpenError::Locked { .. }
         | OpenError::Foreign { .. }
         | OpenError::UnknownFormat { .. }
         | OpenError::Format0 { .. }
         | OpenError::Newer { .. } => None,
     };
-    reason.filter(|_| is_guarded())
+    reason.filter(|_| is_damage_detection_enabled())
 }
 
 /// RocksDB's errors carry their kind in their text only.
-fn names_damage(text: &str) -> bool {
+fn is_damage_message(text: &str) -> bool {
     let files = [".sst", "MANIFEST-", "OPTIONS-"];
     let is_missing = text.contains("No such file") && files.iter().any(|name| text.contains(name));
     is_missing || text.contains("Corruption:") || text.contains("Input/output error")

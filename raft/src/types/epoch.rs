@@ -8,9 +8,9 @@
 //! takes a former member's term past the recovered cluster's. The tag is random, and tells apart two recoveries of the same cluster.
 
 /// Terms in one epoch.
-const TERMS: u64 = 1_000_000_000;
+const TERMS_PER_EPOCH: u64 = 1_000_000_000;
 /// Epochs with the same number of recoveries.
-const TAGS: u64 = 100_000;
+const TAGS_PER_RECOVERY: u64 = 100_000;
 
 /// See the module's description. The default is the epoch of a cluster that was never recovered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,15 +18,15 @@ pub(crate) struct Epoch(pub(crate) u64);
 
 impl Epoch {
     /// The epoch that `term` belongs to.
-    pub(crate) fn of(term: u64) -> Self {
-        Some(Self(term / TERMS))
+    pub(crate) fn from_term(term: u64) -> Self {
+        Some(Self(term / TERMS_PER_EPOCH))
             .filter(|epoch| epoch.recoveries() > 0)
             .unwrap_or_default()
     }
 
     /// How many recoveries have led to it.
     pub(crate) fn recoveries(self) -> u64 {
-        self.0 / TAGS
+        self.0 / TAGS_PER_RECOVERY
     }
 
     /// Whether it has had more recoveries than `other`. Of two epochs with equally many, neither supersedes the other.
@@ -36,13 +36,13 @@ impl Epoch {
 
     /// The epoch after one more recovery, tagged by `seed`.
     pub(crate) fn next(self, seed: u64) -> Self {
-        let first = (self.recoveries() + 1).saturating_mul(TAGS);
-        Self(first.saturating_add(seed % TAGS))
+        let first = (self.recoveries() + 1).saturating_mul(TAGS_PER_RECOVERY);
+        Self(first.saturating_add(seed % TAGS_PER_RECOVERY))
     }
 
     /// Its lowest term; `None` if terms cannot hold it.
     pub(crate) fn first_term(self) -> Option<u64> {
-        self.0.checked_mul(TERMS)
+        self.0.checked_mul(TERMS_PER_EPOCH)
     }
 }
 
@@ -53,10 +53,10 @@ mod tests {
     #[test]
     fn elections_stay_in_their_epoch() {
         let original = Epoch::default();
-        assert_eq!(Epoch::of(5 * TERMS), original);
+        assert_eq!(Epoch::from_term(5 * TERMS_PER_EPOCH), original);
         let (one, other) = (original.next(7), original.next(u64::MAX));
         assert_eq!(one.first_term(), Some(100_007_000_000_000));
-        assert_eq!(Epoch::of(100_007_999_999_999), one);
+        assert_eq!(Epoch::from_term(100_007_999_999_999), one);
         assert!(one.supersedes(original) && one.next(0).supersedes(other));
         assert!(one != other && !one.supersedes(other) && !other.supersedes(one));
         assert_eq!(Epoch(u64::MAX).next(1).first_term(), None);

@@ -7,11 +7,11 @@
 use std::{io, path::PathBuf};
 
 /// What to do about a data directory that cannot be trusted.
-pub(crate) const REJOIN: &str = "If the cluster has other nodes, move this data directory aside and start the node with an empty one: it rejoins under its \
+pub(crate) const REJOIN_ADVICE: &str = "If the cluster has other nodes, move this data directory aside and start the node with an empty one: it rejoins under its \
  name and receives all data from the others. A single node must be restored from a backup";
 
 /// What an operator can do about an error of the disk, to be put behind its text.
-pub(crate) fn advice(error: &impl ToString) -> &'static str {
+pub(crate) fn disk_full_advice(error: &impl ToString) -> &'static str {
     // RocksDB tells it by words only.
     if error.to_string().contains("No space left") {
         "; free up disk space and start the node again: no acknowledged write is lost"
@@ -70,7 +70,7 @@ pub enum OpenError {
     },
     /// Data that was there once is gone or damaged: running on would break promises made to the cluster.
     #[error(
-        "`{}` is damaged ({why}); this node must not run on it. {REJOIN}",
+        "`{}` is damaged ({why}); this node must not run on it. {REJOIN_ADVICE}",
         path.display()
     )]
     Damaged {
@@ -80,7 +80,7 @@ pub enum OpenError {
         why: String,
     },
     /// RocksDB did not open.
-    #[error("opening the database `{}` failed{}", path.display(), advice(source))]
+    #[error("opening the database `{}` failed{}", path.display(), disk_full_advice(source))]
     Database {
         /// The database.
         path: PathBuf,
@@ -115,7 +115,7 @@ pub enum StateError {
 
 /// Why Raft did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     /// A setting is out of range.
     #[error("the Raft settings are invalid: {0}")]
     Settings(String),

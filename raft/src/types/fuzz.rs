@@ -7,17 +7,17 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::{
-    Entry, Membership, PeerInfo,
-    command::{Command, Encoded, Expect, Op},
+    Membership, PeerInfo, RaftEntry,
+    command::{Command, EncodedCommand, KeyPrecondition, Op},
     log_id,
-    proto::{EntryProto, entry_of},
+    proto::{EntryProto, entry_from_proto},
     restore::RestoreStep,
 };
 
 /// Returns valid inputs; checks one input, and returns whether the parser accepted it.
-pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+pub type RaftFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
-pub(crate) fn membership() -> Membership {
+pub(crate) fn sample_membership() -> Membership {
     let node = PeerInfo {
         name: "n".to_owned(),
         cluster_addr: "n:8201".to_owned(),
@@ -28,12 +28,12 @@ pub(crate) fn membership() -> Membership {
 }
 
 /// Every kind of operation.
-pub(crate) fn commands() -> Vec<Encoded> {
+pub(crate) fn sample_commands() -> Vec<EncodedCommand> {
     let (id, key, value) = ([7; 16], || Bytes::from("key"), || Bytes::from("value"));
     let check = |expect| Op::Check { key: key(), expect };
     let write = vec![
-        check(Expect::Absent),
-        check(Expect::ModIndex(3)),
+        check(KeyPrecondition::Absent),
+        check(KeyPrecondition::ModIndex(3)),
         Op::Delete { key: key() },
         Op::Put {
             key: key(),
@@ -68,13 +68,13 @@ pub(crate) fn commands() -> Vec<Encoded> {
 }
 
 /// One entry of each kind, at indexes 0 to 2.
-pub(crate) fn entries() -> Vec<Entry> {
+pub(crate) fn sample_entries() -> Vec<RaftEntry> {
     let payloads = [
-        EntryPayload::Membership(membership()),
+        EntryPayload::Membership(sample_membership()),
         EntryPayload::Blank,
-        EntryPayload::Normal(commands().swap_remove(0)),
+        EntryPayload::Normal(sample_commands().swap_remove(0)),
     ];
-    let entry = |(index, payload)| Entry {
+    let entry = |(index, payload)| RaftEntry {
         log_id: log_id(1, 1, index),
         payload,
     };
@@ -82,7 +82,7 @@ pub(crate) fn entries() -> Vec<Entry> {
 }
 
 /// A command that decodes survives encoding.
-pub(crate) fn check_command(encoded: &Encoded) -> bool {
+pub(crate) fn check_command(encoded: &EncodedCommand) -> bool {
     let Ok(command) = Command::decode(encoded) else {
         return false;
     };
@@ -91,8 +91,8 @@ pub(crate) fn check_command(encoded: &Encoded) -> bool {
 }
 
 /// So does an entry.
-pub(crate) fn check_entry(entry: &Entry) {
-    assert_eq!(&entry_of(EntryProto::from(entry)).unwrap(), entry);
+pub(crate) fn check_entry(entry: &RaftEntry) {
+    assert_eq!(&entry_from_proto(EntryProto::from(entry)).unwrap(), entry);
     if let EntryPayload::Normal(command) = &entry.payload {
         check_command(command);
     }

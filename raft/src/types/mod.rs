@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 
-use crate::types::command::{Applied, Encoded};
+use crate::types::command::{Applied, EncodedCommand};
 
 /// What the operator and the other nodes must know about one member. Replicated with the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct PeerInfo {
 pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
-    type D = Encoded;
+    type D = EncodedCommand;
     type R = Applied;
     type NodeId = u64;
     type Node = PeerInfo;
@@ -72,11 +72,11 @@ impl RaftTypeConfig for TypeConfig {
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
-pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
-pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
+pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
+pub(crate) type RaftPayload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, PeerInfo>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
@@ -99,7 +99,7 @@ pub(crate) fn age(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Dura
 }
 
 /// Bytes of the command in an entry.
-pub(crate) fn payload_size(payload: &Payload) -> usize {
+pub(crate) fn payload_size(payload: &RaftPayload) -> usize {
     match payload {
         openraft::EntryPayload::Normal(command) => command.0.len(),
         openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,

@@ -13,7 +13,8 @@ use openraft::EntryPayload;
 use prost::Message;
 
 use crate::types::{
-    Entry, LeaderId, LogId, Membership, PeerInfo, StoredMembership, Vote, command::Encoded, log_id,
+    LeaderId, LogId, Membership, PeerInfo, RaftEntry, StoredMembership, Vote,
+    command::EncodedCommand, log_id,
 };
 
 /// Why a message does not stand for a valid value.
@@ -22,9 +23,9 @@ pub(crate) enum ProtoError {
     #[error("a message cannot be decoded")]
     Decode(#[from] prost::DecodeError),
     #[error("a message lacks its {0}")]
-    Missing(&'static str),
+    MissingField(&'static str),
     #[error("a membership is not valid")]
-    Membership,
+    InvalidMembership,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -53,11 +54,11 @@ impl From<LogIdProto> for LogId {
     }
 }
 
-pub(crate) fn log_id_proto(id: Option<&LogId>) -> Option<LogIdProto> {
+pub(crate) fn log_id_to_proto(id: Option<&LogId>) -> Option<LogIdProto> {
     id.map(LogIdProto::from)
 }
 
-pub(crate) fn log_id_of(id: Option<LogIdProto>) -> Option<LogId> {
+pub(crate) fn log_id_from_proto(id: Option<LogIdProto>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
@@ -99,8 +100,8 @@ impl From<VoteProto> for Vote {
     }
 }
 
-pub(crate) fn vote_of(vote: Option<VoteProto>) -> Result<Vote, ProtoError> {
-    vote.map(Vote::from).ok_or(ProtoError::Missing("vote"))
+pub(crate) fn vote_from_proto(vote: Option<VoteProto>) -> Result<Vote, ProtoError> {
+    vote.map(Vote::from).ok_or(ProtoError::MissingField("vote"))
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -213,7 +214,7 @@ impl TryFrom<MembershipProto> for Membership {
             // The membership of a node that has none yet; openraft's constructor refuses it.
             return Ok(Self::default());
         }
-        Self::new(configs, nodes).map_err(|_| ProtoError::Membership)
+        Self::new(configs, nodes).map_err(|_| ProtoError::InvalidMembership)
     }
 }
 
@@ -228,7 +229,7 @@ pub(crate) struct StoredMembershipProto {
 impl From<&StoredMembership> for StoredMembershipProto {
     fn from(stored: &StoredMembership) -> Self {
         Self {
-            log_id: log_id_proto(stored.log_id().as_ref()),
+            log_id: log_id_to_proto(stored.log_id().as_ref()),
             membership: Some(stored.membership().into()),
         }
     }
@@ -240,9 +241,9 @@ impl TryFrom<StoredMembershipProto> for StoredMembership {
     fn try_from(proto: StoredMembershipProto) -> Result<Self, ProtoError> {
         let membership = proto
             .membership
-            .ok_or(ProtoError::Missing("membership"))?
+            .ok_or(ProtoError::MissingField("membership"))?
             .try_into()?;
-        Ok(Self::new(log_id_of(proto.log_id), membership))
+        Ok(Self::new(log_id_from_proto(proto.log_id), membership))
     }
 }
 
@@ -264,8 +265,8 @@ enum PayloadProto {
     Membership(MembershipProto),
 }
 
-impl From<&Entry> for EntryProto {
-    fn from(entry: &Entry) -> Self {
+impl From<&RaftEntry> for EntryProto {
+    fn from(entry: &RaftEntry) -> Self {
         Self {
             log_id: Some((&entry.log_id).into()),
             payload: Some(match &entry.payload {
@@ -278,14 +279,17 @@ impl From<&Entry> for EntryProto {
 }
 
 /// Reads an entry.
-pub(crate) fn entry_of(proto: EntryProto) -> Result<Entry, ProtoError> {
-    let log_id = proto.log_id.ok_or(ProtoError::Missing("log id"))?.into();
-    let payload = match proto.payload.ok_or(ProtoError::Missing("payload"))? {
+pub(crate) fn entry_from_proto(proto: EntryProto) -> Result<RaftEntry, ProtoError> {
+    let log_id = proto
+        .log_id
+        .ok_or(ProtoError::MissingField("log id"))?
+        .into();
+    let payload = match proto.payload.ok_or(ProtoError::MissingField("payload"))? {
         PayloadProto::Blank(_) => EntryPayload::Blank,
-        PayloadProto::Normal(command) => EntryPayload::Normal(Encoded(command)),
+        PayloadProto::Normal(command) => EntryPayload::Normal(EncodedCommand(command)),
         PayloadProto::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
     };
-    Ok(Entry { log_id, payload })
+    Ok(RaftEntry { log_id, payload })
 }
 
 #[cfg(test)]
@@ -323,14 +327,14 @@ pub(crate) mod tests {
         })
     }
 
-    pub(crate) fn any_entry() -> impl Strategy<Value = Entry> {
+    pub(crate) fn any_entry() -> impl Strategy<Value = RaftEntry> {
         let payload = prop_oneof![
             Just(EntryPayload::Blank),
             proptest::collection::vec(any::<u8>(), 0..100)
-                .prop_map(|bytes| EntryPayload::Normal(Encoded(bytes.into()))),
+                .prop_map(|bytes| EntryPayload::Normal(EncodedCommand(bytes.into()))),
             any_membership().prop_map(EntryPayload::Membership),
         ];
-        (any::<(u64, u64, u64)>(), payload).prop_map(|((term, node, index), payload)| Entry {
+        (any::<(u64, u64, u64)>(), payload).prop_map(|((term, node, index), payload)| RaftEntry {
             log_id: log_id(term, node, index),
             payload,
         })
@@ -340,7 +344,7 @@ pub(crate) mod tests {
         #[test]
         fn an_entry_survives_encoding(entry in any_entry()) {
             let bytes = EntryProto::from(&entry).encode_to_vec();
-            let back = entry_of(EntryProto::decode(&bytes[..]).unwrap()).unwrap();
+            let back = entry_from_proto(EntryProto::decode(&bytes[..]).unwrap()).unwrap();
             prop_assert_eq!(back, entry);
         }
 
@@ -348,7 +352,7 @@ pub(crate) mod tests {
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(proto) = EntryProto::decode(&bytes[..]) {
                 // Either outcome is fine; the property is that it returns.
-                let _ = entry_of(proto);
+                let _ = entry_from_proto(proto);
             }
             if let Ok(proto) = StoredMembershipProto::decode(&bytes[..]) {
                 let _ = StoredMembership::try_from(proto);

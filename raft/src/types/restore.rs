@@ -99,18 +99,18 @@ impl RowSum {
 
 /// A restore in progress. In the state: `id 16 | next u64 BE | rows u64 BE | checksum u32 BE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Staging {
+pub(crate) struct StagedRestore {
     pub(crate) id: [u8; 16],
     /// Number of the chunk that must come next.
-    pub(crate) next: u64,
+    pub(crate) next_seq: u64,
     pub(crate) sum: RowSum,
 }
 
-impl Staging {
+impl StagedRestore {
     pub(crate) fn new(id: [u8; 16]) -> Self {
         Self {
             id,
-            next: 0,
+            next_seq: 0,
             sum: RowSum::default(),
         }
     }
@@ -118,7 +118,7 @@ impl Staging {
     pub(crate) fn encode(&self) -> Vec<u8> {
         [
             &self.id[..],
-            &self.next.to_be_bytes(),
+            &self.next_seq.to_be_bytes(),
             &self.sum.rows.to_be_bytes(),
             &self.sum.checksum.to_be_bytes(),
         ]
@@ -132,7 +132,7 @@ impl Staging {
         let (rows, rest) = rest.split_first_chunk()?;
         Some(Self {
             id: *id,
-            next: u64::from_be_bytes(*next),
+            next_seq: u64::from_be_bytes(*next),
             sum: RowSum {
                 rows: u64::from_be_bytes(*rows),
                 checksum: u32::from_be_bytes(rest.try_into().ok()?),
@@ -147,15 +147,15 @@ mod tests {
 
     #[test]
     fn what_is_staged_survives_encoding_and_nothing_else_is_taken_for_it() {
-        let mut staging = Staging::new([7; 16]);
-        staging.next = 3;
+        let mut staging = StagedRestore::new([7; 16]);
+        staging.next_seq = 3;
         staging.sum.add(b"k", b"v");
         let stored = staging.encode();
-        assert_eq!(Staging::decode(&stored), Some(staging));
+        assert_eq!(StagedRestore::decode(&stored), Some(staging));
         for len in 0..stored.len() {
-            assert_eq!(Staging::decode(&stored[..len]), None);
+            assert_eq!(StagedRestore::decode(&stored[..len]), None);
         }
-        assert_eq!(Staging::decode(&[stored, vec![0]].concat()), None);
+        assert_eq!(StagedRestore::decode(&[stored, vec![0]].concat()), None);
     }
 
     #[test]

@@ -36,34 +36,34 @@ use tokio::{
 };
 
 use crate::{
-    disk::log::Progress,
-    process::{gather::gather, tasks::Tasks},
-    types::{TypeConfig, command::Encoded},
+    disk::log::FlushProgress,
+    process::{gather::gather, tasks::TaskSupervisor},
+    types::{TypeConfig, command::EncodedCommand},
 };
 
 /// Longest time a proposal waits for the log. A sync takes less, unless the disk is in trouble.
-pub(crate) const LONGEST: Duration = Duration::from_millis(10);
+pub(crate) const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Proposals handed over together, about at most.
-const MOST: usize = 1024;
+const MAX_BATCH_SIZE: usize = 1024;
 
-type Outcome = ClientWriteResult<TypeConfig>;
-pub(crate) type Responder = OneshotResponder<TypeConfig, Outcome>;
+type OpenraftWriteResult = ClientWriteResult<TypeConfig>;
+pub(crate) type ProposalResponder = OneshotResponder<TypeConfig, OpenraftWriteResult>;
 
 /// What has become of a proposal: nothing yet, nobody wants it, or the number of the batch it was handed over in.
 const WAITING: u64 = 0;
-const GIVEN_UP: u64 = u64::MAX;
+const CANCELLED: u64 = u64::MAX;
 
-struct Proposal {
-    command: Encoded,
-    responder: Responder,
-    fate: Arc<AtomicU64>,
+struct QueuedProposal {
+    command: EncodedCommand,
+    responder: ProposalResponder,
+    state: Arc<AtomicU64>,
     /// What was given up still takes up memory here.
-    _admitted: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
 /// Why a proposal was not queued; nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotQueued {
+pub(crate) enum ProposalQueueError {
     /// Too many wait: Raft does not keep up.
     Full,
     /// Raft has stopped.
@@ -72,16 +72,16 @@ pub(crate) enum NotQueued {
 
 /// Why a proposal has no outcome: Raft has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stopped {
+pub(crate) enum RaftStoppedError {
     /// Nothing was written.
-    Before,
+    BeforeSubmit,
     /// It may have been written.
-    Meanwhile,
+    AfterSubmit,
 }
 
 /// The last batch of which a proposal has its outcome.
 #[derive(Default)]
-struct Finished {
+struct LastFinishedBatch {
     batch: AtomicU64,
     changed: Notify,
 }
@@ -89,28 +89,28 @@ struct Finished {
 /// Hands proposals over. Clones share it.
 #[derive(Clone)]
 pub(crate) struct WriteBatcher {
-    queue: mpsc::Sender<Proposal>,
-    finished: Arc<Finished>,
+    queue: mpsc::Sender<QueuedProposal>,
+    finished: Arc<LastFinishedBatch>,
 }
 
 impl WriteBatcher {
     /// Starts the task that hands over through `submit`, which says whether Raft still takes proposals; `durable` changes
     /// with every sync of the log. `limit`: proposals that may wait; `longest`: for how long for the log.
     pub(crate) fn spawn<F>(
-        submit: impl Fn(Encoded, Responder) -> F + Send + Sync + 'static,
-        durable: watch::Receiver<Progress>,
-        limit: usize,
-        longest: Duration,
-        tasks: &Tasks,
+        submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync + 'static,
+        flush_progress: watch::Receiver<FlushProgress>,
+        capacity: usize,
+        max_delay: Duration,
+        tasks: &TaskSupervisor,
     ) -> Self
     where
         F: Future<Output = bool> + Send,
     {
-        let (queue, proposals) = mpsc::channel(limit);
-        let finished = Arc::<Finished>::default();
-        let theirs = Arc::clone(&finished);
+        let (queue, proposals) = mpsc::channel(capacity);
+        let finished = Arc::<LastFinishedBatch>::default();
+        let task_finished = Arc::clone(&finished);
         tasks.spawn_critical("write batcher", async move {
-            run(proposals, submit, durable, &theirs, longest).await;
+            run(proposals, submit, flush_progress, &task_finished, max_delay).await;
         });
         Self { queue, finished }
     }
@@ -121,126 +121,128 @@ impl WriteBatcher {
     /// Nothing was written.
     pub(crate) fn propose(
         &self,
-        command: Encoded,
-        admitted: Arc<OwnedSemaphorePermit>,
-    ) -> Result<Ticket, NotQueued> {
-        let (responder, answer) = OneshotResponder::new_pair();
-        let fate = Arc::<AtomicU64>::default();
-        let proposal = Proposal {
+        command: EncodedCommand,
+        permit: Arc<OwnedSemaphorePermit>,
+    ) -> Result<ProposalTicket, ProposalQueueError> {
+        let (responder, receiver) = OneshotResponder::new_pair();
+        let state = Arc::<AtomicU64>::default();
+        let proposal = QueuedProposal {
             command,
             responder,
-            fate: Arc::clone(&fate),
-            _admitted: admitted,
+            state: Arc::clone(&state),
+            _permit: permit,
         };
         self.queue.try_send(proposal).map_err(|error| match error {
-            TrySendError::Full(_) => NotQueued::Full,
-            TrySendError::Closed(_) => NotQueued::Stopped,
+            TrySendError::Full(_) => ProposalQueueError::Full,
+            TrySendError::Closed(_) => ProposalQueueError::Stopped,
         })?;
-        Ok(Ticket {
-            answer,
-            fate,
+        Ok(ProposalTicket {
+            receiver,
+            state,
             finished: Arc::clone(&self.finished),
         })
     }
 }
 
 /// Becomes a proposal's outcome.
-pub(crate) struct Ticket {
-    answer: oneshot::Receiver<Outcome>,
-    fate: Arc<AtomicU64>,
-    finished: Arc<Finished>,
+pub(crate) struct ProposalTicket {
+    receiver: oneshot::Receiver<OpenraftWriteResult>,
+    state: Arc<AtomicU64>,
+    finished: Arc<LastFinishedBatch>,
 }
 
-impl Ticket {
+impl ProposalTicket {
     /// Whether the proposal was never handed over, and never will be.
-    pub(crate) fn give_up(&self) -> bool {
-        self.fate
-            .compare_exchange(WAITING, GIVEN_UP, Ordering::AcqRel, Ordering::Acquire)
-            .map_or_else(|fate| fate == GIVEN_UP, |_| true)
+    pub(crate) fn try_cancel(&self) -> bool {
+        self.state
+            .compare_exchange(WAITING, CANCELLED, Ordering::AcqRel, Ordering::Acquire)
+            .map_or_else(|state| state == CANCELLED, |_| true)
     }
 }
 
-impl Future for Ticket {
-    type Output = Result<Outcome, Stopped>;
+impl Future for ProposalTicket {
+    type Output = Result<OpenraftWriteResult, RaftStoppedError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(context));
-        Poll::Ready(match answer {
+        let received = ready!(Pin::new(&mut self.receiver).poll(context));
+        Poll::Ready(match received {
             Ok(outcome) => {
-                let batch = self.fate.load(Ordering::Acquire);
+                let batch = self.state.load(Ordering::Acquire);
                 if self.finished.batch.fetch_max(batch, Ordering::AcqRel) < batch {
                     self.finished.changed.notify_one();
                 }
                 Ok(outcome)
             }
-            Err(_) if self.give_up() => Err(Stopped::Before),
-            Err(_) => Err(Stopped::Meanwhile),
+            Err(_) if self.try_cancel() => Err(RaftStoppedError::BeforeSubmit),
+            Err(_) => Err(RaftStoppedError::AfterSubmit),
         })
     }
 }
 
 async fn run<F>(
-    mut proposals: mpsc::Receiver<Proposal>,
-    submit: impl Fn(Encoded, Responder) -> F + Send + Sync,
-    mut durable: watch::Receiver<Progress>,
-    finished: &Finished,
-    longest: Duration,
+    mut proposals: mpsc::Receiver<QueuedProposal>,
+    submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync,
+    mut flush_progress: watch::Receiver<FlushProgress>,
+    finished: &LastFinishedBatch,
+    max_delay: Duration,
 ) where
     F: Future<Output = bool> + Send,
 {
-    let mut together = Vec::new();
-    let mut outstanding = Outstanding::default();
+    let mut pending = Vec::new();
+    let mut in_flight = InFlightBatches::default();
     // What was gathered while a batch was waited for is handed over even if nothing more comes.
-    while !together.is_empty() || proposals.recv_many(&mut together, MOST).await > 0 {
+    while !pending.is_empty() || proposals.recv_many(&mut pending, MAX_BATCH_SIZE).await > 0 {
         // Requests that have arrived, and only wait for a thread, join this batch.
-        gather(&mut proposals, &mut together, MOST).await;
-        let batch = outstanding.newest + 1;
-        let mut handed_over = 0;
-        durable.mark_unchanged();
-        for proposal in together.drain(..) {
-            let taken =
-                proposal
-                    .fate
-                    .compare_exchange(WAITING, batch, Ordering::AcqRel, Ordering::Acquire);
-            if taken.is_err() {
+        gather(&mut proposals, &mut pending, MAX_BATCH_SIZE).await;
+        let batch = in_flight.newest_batch + 1;
+        let mut submitted = 0;
+        flush_progress.mark_unchanged();
+        for proposal in pending.drain(..) {
+            let claimed = proposal.state.compare_exchange(
+                WAITING,
+                batch,
+                Ordering::AcqRel,
+                Ordering::Acquire,
+            );
+            if claimed.is_err() {
                 continue;
             }
             if !submit(proposal.command, proposal.responder).await {
                 // Raft has stopped for good: it takes nothing more either.
-                proposal.fate.store(GIVEN_UP, Ordering::Release);
+                proposal.state.store(CANCELLED, Ordering::Release);
                 return;
             }
-            handed_over += 1;
+            submitted += 1;
         }
-        if handed_over == 0 {
+        if submitted == 0 {
             continue;
         }
-        outstanding.begin(batch, handed_over);
+        in_flight.push(batch, submitted);
         let mut is_durable = false;
         let next = async {
             loop {
                 tokio::select! {
-                    changed = durable.changed() => match changed {
+                    changed = flush_progress.changed() => match changed {
                         Ok(()) => is_durable = true,
                         // Gone with the log: nothing is handed over any more.
                         Err(_) => return false,
                     },
                     () = finished.changed.notified() => {}
-                    more = proposals.recv_many(&mut together, MOST), if is_durable && together.len() < MOST => {
-                        if more == 0 {
+                    received = proposals.recv_many(&mut pending, MAX_BATCH_SIZE), if is_durable && pending.len() < MAX_BATCH_SIZE => {
+                        if received == 0 {
                             return false;
                         }
                     }
                 }
-                outstanding.end(finished.batch.load(Ordering::Acquire));
-                let waiting = together.len() + proposals.len();
-                let enough = waiting > 0 && waiting * 2 >= outstanding.proposals;
-                if outstanding.proposals == 0 || (is_durable && enough) {
+                in_flight.finish_through(finished.batch.load(Ordering::Acquire));
+                let waiting = pending.len() + proposals.len();
+                let has_enough = waiting > 0 && waiting * 2 >= in_flight.proposals;
+                if in_flight.proposals == 0 || (is_durable && has_enough) {
                     return true;
                 }
             }
         };
-        if matches!(timeout(longest, next).await, Ok(false)) {
+        if matches!(timeout(max_delay, next).await, Ok(false)) {
             return;
         }
     }
@@ -248,28 +250,28 @@ async fn run<F>(
 
 /// Proposals that were handed over and have no outcome yet.
 #[derive(Default)]
-struct Outstanding {
+struct InFlightBatches {
     /// Number and size of each batch, oldest first.
     batches: VecDeque<(u64, usize)>,
     /// In all of them.
     proposals: usize,
     /// Number of the newest one.
-    newest: u64,
+    newest_batch: u64,
 }
 
-impl Outstanding {
+impl InFlightBatches {
     /// A new batch was handed over.
-    fn begin(&mut self, batch: u64, proposals: usize) {
-        self.newest = batch;
+    fn push(&mut self, batch: u64, proposals: usize) {
+        self.newest_batch = batch;
         self.batches.push_back((batch, proposals));
         self.proposals += proposals;
     }
 
     /// Batch `last` and those before count as done. Outcomes come in order, but for refusals: a node that refuses does not
     /// lead, and writes nothing.
-    fn end(&mut self, last: u64) {
+    fn finish_through(&mut self, last_batch: u64) {
         while let Some((batch, proposals)) = self.batches.front()
-            && *batch <= last
+            && *batch <= last_batch
         {
             self.proposals -= proposals;
             self.batches.pop_front();
@@ -295,17 +297,17 @@ mod tests {
     /// A batcher whose proposals end up in a list, and the log's progress.
     struct Bench {
         batcher: WriteBatcher,
-        handed: Arc<Mutex<Vec<(Encoded, Responder)>>>,
-        durable: watch::Sender<Progress>,
-        tasks: Tasks,
+        handed: Arc<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>,
+        durable: watch::Sender<FlushProgress>,
+        tasks: TaskSupervisor,
         admission: Arc<Semaphore>,
     }
 
     impl Bench {
-        fn new(takes: bool, longest: Duration) -> Self {
-            let handed = Arc::<Mutex<Vec<(Encoded, Responder)>>>::default();
-            let (theirs, tasks) = (Arc::clone(&handed), Tasks::default());
-            let (durable, progress) = watch::channel(Progress::default());
+        fn new(takes: bool, max_delay: Duration) -> Self {
+            let handed = Arc::<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>::default();
+            let (theirs, tasks) = (Arc::clone(&handed), TaskSupervisor::default());
+            let (flush_progress, progress) = watch::channel(FlushProgress::default());
             let batcher = WriteBatcher::spawn(
                 move |command, responder| {
                     if takes {
@@ -315,25 +317,25 @@ mod tests {
                 },
                 progress,
                 QUEUE,
-                longest,
+                max_delay,
                 &tasks,
             );
             Self {
                 batcher,
                 handed,
-                durable,
+                durable: flush_progress,
                 tasks,
                 admission: Arc::new(Semaphore::new(ROOM)),
             }
         }
 
-        fn try_propose(&self, name: &'static str) -> Result<Ticket, NotQueued> {
-            let command = Encoded(Bytes::from_static(name.as_bytes()));
+        fn try_propose(&self, name: &'static str) -> Result<ProposalTicket, ProposalQueueError> {
+            let command = EncodedCommand(Bytes::from_static(name.as_bytes()));
             let permit = Arc::clone(&self.admission).try_acquire_owned().unwrap();
             self.batcher.propose(command, Arc::new(permit))
         }
 
-        fn propose(&self, name: &'static str) -> Ticket {
+        fn propose(&self, name: &'static str) -> ProposalTicket {
             self.try_propose(name).unwrap()
         }
 
@@ -355,7 +357,8 @@ mod tests {
         }
 
         fn sync(&self) {
-            self.durable.send_modify(|progress| progress.durable += 1);
+            self.durable
+                .send_modify(|progress| progress.durable_change += 1);
         }
     }
 
@@ -426,9 +429,9 @@ mod tests {
         let bench = Bench::new(true, NEVER);
         let first = bench.propose("a");
         assert_eq!(bench.handed().await, ["a"]);
-        assert!(!first.give_up(), "it is handed over");
+        assert!(!first.try_cancel(), "it is handed over");
         let (second, _third) = (bench.propose("b"), bench.propose("c"));
-        assert!(second.give_up());
+        assert!(second.try_cancel());
         drop(second);
         assert_eq!(
             bench.admission.available_permits(),
@@ -446,7 +449,10 @@ mod tests {
         let _first = bench.propose("a");
         assert_eq!(bench.handed().await, ["a"]);
         let _waiting: Vec<_> = (0..QUEUE).map(|_| bench.propose("b")).collect();
-        assert!(matches!(bench.try_propose("c"), Err(NotQueued::Full)));
+        assert!(matches!(
+            bench.try_propose("c"),
+            Err(ProposalQueueError::Full)
+        ));
     }
 
     #[tokio::test]
@@ -456,11 +462,11 @@ mod tests {
         assert_eq!(bench.handed().await, ["a"]);
         let waiting = bench.propose("b");
         bench.tasks.closing.cancel();
-        assert_eq!(waiting.await.unwrap_err(), Stopped::Before);
+        assert_eq!(waiting.await.unwrap_err(), RaftStoppedError::BeforeSubmit);
         lock(&bench.handed).clear();
-        assert_eq!(handed.await.unwrap_err(), Stopped::Meanwhile);
+        assert_eq!(handed.await.unwrap_err(), RaftStoppedError::AfterSubmit);
         let late = bench.try_propose("c");
-        assert!(matches!(late, Err(NotQueued::Stopped)));
+        assert!(matches!(late, Err(ProposalQueueError::Stopped)));
 
         let stopped = Bench::new(false, NEVER);
         let ticket = stopped.propose("a");
@@ -468,6 +474,6 @@ mod tests {
         // The one that found out may be taken for one that was handed over; those behind it never.
         assert!(ticket.await.is_err());
         let late = stopped.try_propose("b");
-        assert!(matches!(late, Err(NotQueued::Stopped)));
+        assert!(matches!(late, Err(ProposalQueueError::Stopped)));
     }
 }

@@ -17,58 +17,58 @@ use tokio::{
 };
 
 use crate::{
-    health::vitals::{Refusal, Vitals},
-    net::{cluster::Cluster, role::Role},
+    health::vitals::{Backpressure, RaftVitals},
+    net::{cluster::ClusterHandle, role::RaftRole},
     process::{
         metrics::{instruments, seconds},
         runtime::Instant,
-        tasks::Tasks,
+        tasks::TaskSupervisor,
     },
     types::{
-        command::{Applied, Command, Encoded},
+        command::{Applied, Command, EncodedCommand},
         error::ProposeError,
     },
-    writes::batcher::{NotQueued, Stopped, Ticket, WriteBatcher},
+    writes::batcher::{ProposalQueueError, ProposalTicket, RaftStoppedError, WriteBatcher},
 };
 
 /// Bytes of commands proposed here that may wait for their outcome; beyond that proposals get `Busy`.
-const MAX_IN_FLIGHT: usize = 256 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// Admission is counted in units of this many bytes.
-const UNIT: usize = 1 << 10;
+const BYTES_PER_PERMIT: usize = 1 << 10;
 /// Units of admission a node has.
-const ADMISSION: usize = MAX_IN_FLIGHT / UNIT;
+const MAX_PERMITS: usize = MAX_IN_FLIGHT_BYTES / BYTES_PER_PERMIT;
 /// Largest value that [`crate::Options::max_entry_size`] may have: an append frame holds a chunk and one such entry.
 pub(crate) const MAX_ENTRY_SIZE: usize = 4 << 20;
 
 /// Proposes commands.
-pub(crate) struct Writes {
-    cluster: Cluster,
-    vitals: Arc<Vitals>,
-    role: watch::Receiver<Role>,
+pub(crate) struct CommandProposer {
+    cluster: ClusterHandle,
+    vitals: Arc<RaftVitals>,
+    role: watch::Receiver<RaftRole>,
     max_entry_size: usize,
-    in_flight: Arc<Semaphore>,
+    in_flight_permits: Arc<Semaphore>,
     batcher: WriteBatcher,
     clock: ArcSwapOption<fn() -> u64>,
-    tasks: Tasks,
+    tasks: TaskSupervisor,
 }
 
-impl Writes {
+impl CommandProposer {
     pub(crate) fn new(
-        cluster: Cluster,
-        vitals: Arc<Vitals>,
-        role: watch::Receiver<Role>,
+        cluster: ClusterHandle,
+        vitals: Arc<RaftVitals>,
+        role: watch::Receiver<RaftRole>,
         max_entry_size: usize,
-        tasks: Tasks,
+        tasks: TaskSupervisor,
     ) -> Self {
-        let own = cluster.core.clone();
+        let raft_core = cluster.raft_core.clone();
         let batcher = WriteBatcher::spawn(
             move |command, responder| {
-                let core = own.clone();
+                let core = raft_core.clone();
                 async move { core.client_write_ff(command, Some(responder)).await.is_ok() }
             },
             cluster.log.progress(),
-            ADMISSION,
-            batcher::LONGEST,
+            MAX_PERMITS,
+            batcher::MAX_BATCH_DELAY,
             &tasks,
         );
         Self {
@@ -76,27 +76,27 @@ impl Writes {
             vitals,
             role,
             max_entry_size,
-            in_flight: Arc::new(Semaphore::new(ADMISSION)),
+            in_flight_permits: Arc::new(Semaphore::new(MAX_PERMITS)),
             batcher,
             clock: ArcSwapOption::empty(),
             tasks,
         }
     }
 
-    /// See [`crate::Raft::stamp_commands`].
+    /// See [`crate::Raft::set_command_clock`].
     pub(crate) fn set_clock(&self, clock: Option<fn() -> u64>) {
         self.clock.store(clock.map(Arc::new));
     }
 
     /// With this node's time, if it stamps commands. Returns that time too.
-    fn encode(&self, command: Command) -> (Encoded, u64) {
+    fn encode(&self, command: Command) -> (EncodedCommand, u64) {
         let time_ms = self.clock.load().as_deref().map_or(0, |clock| clock());
         (command.encode_timed(time_ms), time_ms)
     }
 
     /// Bytes of proposals that wait for their outcome.
     pub(crate) fn in_flight_bytes(&self) -> usize {
-        ADMISSION.saturating_sub(self.in_flight.available_permits()) * UNIT
+        MAX_PERMITS.saturating_sub(self.in_flight_permits.available_permits()) * BYTES_PER_PERMIT
     }
 
     /// See [`crate::Raft::propose`].
@@ -105,7 +105,7 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        command.check_answer()?;
+        command.check_response_size()?;
         // A restored row may be as large as another cluster's entries were.
         let max = match command.restore_step() {
             Some(_) => MAX_ENTRY_SIZE,
@@ -121,7 +121,7 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        command.check_answer()?;
+        command.check_response_size()?;
         self.propose_encoded(self.encode(command), MAX_ENTRY_SIZE, deadline)
             .await
     }
@@ -129,48 +129,48 @@ impl Writes {
     /// See [`crate::Raft::propose`]; `max`: largest size, bytes.
     pub(crate) async fn propose_encoded(
         &self,
-        (encoded, time_ms): (Encoded, u64),
+        (encoded, time_ms): (EncodedCommand, u64),
         max: usize,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        let len = encoded.len_without(time_ms);
+        let len = encoded.len_without_timestamp(time_ms);
         if len > max {
-            instruments().refused_size.increment(1);
+            instruments().rejected_too_large.increment(1);
             return Err(ProposeError::TooLarge { len, max });
         }
         if Instant::now() >= deadline {
             return Err(ProposeError::Busy);
         }
-        let units = u32::try_from(len / UNIT + 1).unwrap_or(u32::MAX);
-        match self.vitals.refusal() {
+        let permits = u32::try_from(len / BYTES_PER_PERMIT + 1).unwrap_or(u32::MAX);
+        match self.vitals.backpressure() {
             None => {}
-            Some(Refusal::Room) => {
-                instruments().refused_room.increment(1);
+            Some(Backpressure::DiskFull) => {
+                instruments().rejected_disk_full.increment(1);
                 return Err(ProposeError::NoRoom);
             }
-            Some(Refusal::Backlog) => {
-                instruments().refused_busy.increment(1);
+            Some(Backpressure::Backlog) => {
+                instruments().rejected_busy.increment(1);
                 return Err(ProposeError::Busy);
             }
         }
-        let in_flight = Arc::clone(&self.in_flight);
-        let admitted = in_flight
-            .try_acquire_many_owned(units)
+        let in_flight = Arc::clone(&self.in_flight_permits);
+        let permit = in_flight
+            .try_acquire_many_owned(permits)
             .map(Arc::new)
             .map_err(|_| {
-                instruments().refused_busy.increment(1);
+                instruments().rejected_busy.increment(1);
                 ProposeError::Busy
             })?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         // Directly after an election the leader's lease is not confirmed yet; one heartbeat confirms it.
-        let patience = Instant::now() + self.cluster.timing.heartbeat;
+        let retry_until = Instant::now() + self.cluster.timing.heartbeat;
         loop {
-            match self.propose_once(&encoded, &admitted, deadline).await {
-                Err(ProposeError::NoQuorum) if Instant::now() < patience.min(deadline) => {
+            match self.propose_once(&encoded, &permit, deadline).await {
+                Err(ProposeError::NoQuorum) if Instant::now() < retry_until.min(deadline) => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
                 Ok(applied) => {
-                    instruments().commit.record(seconds(began.elapsed()));
+                    instruments().commit.record(seconds(started_at.elapsed()));
                     return Ok(applied);
                 }
                 result => return result,
@@ -180,31 +180,33 @@ impl Writes {
 
     async fn propose_once(
         &self,
-        encoded: &Encoded,
-        admitted: &Arc<OwnedSemaphorePermit>,
+        encoded: &EncodedCommand,
+        permit: &Arc<OwnedSemaphorePermit>,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        let queued = self.batcher.propose(encoded.clone(), Arc::clone(admitted));
+        let queued = self.batcher.propose(encoded.clone(), Arc::clone(permit));
         let ticket = match queued {
             Ok(ticket) => ticket,
-            Err(NotQueued::Full) => return Err(ProposeError::Busy),
-            Err(NotQueued::Stopped) => return Err(self.stopped(Stopped::Before)),
+            Err(ProposalQueueError::Full) => return Err(ProposeError::Busy),
+            Err(ProposalQueueError::Stopped) => {
+                return Err(self.stopped_error(RaftStoppedError::BeforeSubmit));
+            }
         };
-        let mut pending = Pending {
+        let mut pending = InFlightProposal {
             ticket: Some(ticket),
-            admitted,
+            permit,
         };
         let outcome = tokio::select! {
             biased;
             outcome = timeout_at(deadline, pending.outcome()) => {
                 outcome.map_err(|_| ProposeError::Busy)
             }
-            leader = self.replaced() => Err(ProposeError::NotLeader { leader }),
+            leader = self.wait_until_deposed() => Err(ProposeError::NotLeader { leader }),
         };
         match outcome {
-            Err(nothing_written) if pending.give_up() => Err(nothing_written),
+            Err(nothing_written) if pending.try_cancel() => Err(nothing_written),
             Err(_) => Err(ProposeError::Unknown),
-            Ok(Err(stopped)) => Err(self.stopped(stopped)),
+            Ok(Err(stopped)) => Err(self.stopped_error(stopped)),
             Ok(Ok(Ok(response))) => Ok(response.data),
             Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => Err(match forward.reason {
                 ForwardReason::LeaseExpired => ProposeError::NoQuorum,
@@ -224,43 +226,43 @@ impl Writes {
 
     /// Resolves when another node has led for a while. By then openraft has said what became of the proposals that were made here,
     /// unless it waits for the disk to save its vote.
-    async fn replaced(&self) -> Option<u64> {
-        let own = self.cluster.raft_id;
-        let by_another = |role: &Role| role.leader.is_some_and(|leader| leader != own);
+    async fn wait_until_deposed(&self) -> Option<u64> {
+        let own_id = self.cluster.raft_id;
+        let is_led_by_other = |role: &RaftRole| role.leader.is_some_and(|leader| leader != own_id);
         let mut role = self.role.clone();
         loop {
-            if role.wait_for(by_another).await.is_err() {
+            if role.wait_for(is_led_by_other).await.is_err() {
                 // Raft stops, which the proposal learns by itself.
                 std::future::pending::<()>().await;
             }
             tokio::time::sleep(self.cluster.timing.election_min).await;
-            let now = *self.role.borrow();
-            if by_another(&now) {
-                return now.leader;
+            let current = *self.role.borrow();
+            if is_led_by_other(&current) {
+                return current.leader;
             }
         }
     }
 
-    fn stopped(&self, stopped: Stopped) -> ProposeError {
+    fn stopped_error(&self, stopped: RaftStoppedError) -> ProposeError {
         match stopped {
-            Stopped::Meanwhile => ProposeError::Unknown,
-            Stopped::Before if self.tasks.closing.is_cancelled() => {
+            RaftStoppedError::AfterSubmit => ProposeError::Unknown,
+            RaftStoppedError::BeforeSubmit if self.tasks.closing.is_cancelled() => {
                 ProposeError::NotLeader { leader: None }
             }
-            Stopped::Before => ProposeError::Fatal("Raft has stopped".to_owned()),
+            RaftStoppedError::BeforeSubmit => ProposeError::Fatal("Raft has stopped".to_owned()),
         }
     }
 }
 
 /// A proposal in flight. When nobody waits for its outcome any more it still counts as in flight until it has one: what may
 /// yet be applied is bounded, not only what is waited for.
-struct Pending<'a> {
-    ticket: Option<Ticket>,
-    admitted: &'a Arc<OwnedSemaphorePermit>,
+struct InFlightProposal<'a> {
+    ticket: Option<ProposalTicket>,
+    permit: &'a Arc<OwnedSemaphorePermit>,
 }
 
-impl Pending<'_> {
-    async fn outcome(&mut self) -> <Ticket as Future>::Output {
+impl InFlightProposal<'_> {
+    async fn outcome(&mut self) -> <ProposalTicket as Future>::Output {
         match &mut self.ticket {
             None => std::future::pending().await,
             Some(ticket) => {
@@ -271,29 +273,29 @@ impl Pending<'_> {
         }
     }
 
-    /// See [`Ticket::give_up`].
-    fn give_up(&mut self) -> bool {
-        let given_up = self.ticket.as_ref().is_some_and(Ticket::give_up);
-        if given_up {
+    /// See [`ProposalTicket::try_cancel`].
+    fn try_cancel(&mut self) -> bool {
+        let is_cancelled = self.ticket.as_ref().is_some_and(ProposalTicket::try_cancel);
+        if is_cancelled {
             self.ticket = None;
         }
-        given_up
+        is_cancelled
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for InFlightProposal<'_> {
     fn drop(&mut self) {
-        if self.give_up() {
+        if self.try_cancel() {
             return;
         }
         let Some(ticket) = self.ticket.take() else {
             return;
         };
-        let admitted = Arc::clone(self.admitted);
+        let permit = Arc::clone(self.permit);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 drop(ticket.await);
-                drop(admitted);
+                drop(permit);
             });
         }
     }

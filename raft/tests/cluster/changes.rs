@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use strongroom_raft::{
-    Change, ChangesError, Checkpoint, Effect, Expect, Op, Raft, SnapshotOptions,
+    AppliedChange, ChangesError, Checkpoint, KeyEffect, KeyPrecondition, Op, Raft, SnapshotOptions,
 };
 
 use crate::harness::{Cluster, check, put, soon};
@@ -17,7 +17,7 @@ fn rows(checkpoint: &Checkpoint) -> Rows {
 }
 
 /// The changes in `(after, last]`, read in pieces of `max_bytes`.
-async fn stream(raft: &Raft, mut after: u64, last: u64, max_bytes: usize) -> Vec<Change> {
+async fn stream(raft: &Raft, mut after: u64, last: u64, max_bytes: usize) -> Vec<AppliedChange> {
     raft.wait_applied(last, soon()).await.unwrap();
     let mut all = Vec::new();
     while after < last {
@@ -44,7 +44,7 @@ async fn write_randomly(cluster: &Cluster, seed: &mut u64) -> u64 {
         }
         if below(2) == 0 {
             let key = format!("k{}", below(12));
-            command.ops.push(check(&key, Expect::Absent));
+            command.ops.push(check(&key, KeyPrecondition::Absent));
         }
         command.request_id = [below(2) * below(30); 16];
         command.restores = u64::from(below(10) == 0);
@@ -73,10 +73,10 @@ async fn the_stream_over_a_checkpoint_is_the_state_on_every_node() {
     for change in &changes {
         for effect in &change.effects {
             match effect {
-                Effect::Put { key, value } => {
+                KeyEffect::Put { key, value } => {
                     replayed.insert(key.to_vec(), (change.index, value.to_vec()))
                 }
-                Effect::Delete { key } => replayed.remove(&key[..]),
+                KeyEffect::Delete { key } => replayed.remove(&key[..]),
             };
         }
     }
@@ -98,11 +98,11 @@ async fn commands_carry_a_time_only_while_there_is_a_clock() {
         stream(leader, index - 1, index, 0).await[0].time_ms
     };
     assert_eq!((time_of(leader).await, time_of(follower).await), (0, 0));
-    leader.stamp_commands(Some(|| 7));
+    leader.set_command_clock(Some(|| 7));
     assert_eq!((time_of(leader).await, time_of(follower).await), (7, 7));
-    follower.stamp_commands(Some(|| 8));
+    follower.set_command_clock(Some(|| 8));
     assert_eq!(time_of(follower).await, 8);
-    leader.stamp_commands(None);
+    leader.set_command_clock(None);
     assert_eq!(time_of(leader).await, 0);
     cluster.shutdown().await;
 }

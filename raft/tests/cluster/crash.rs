@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use strongroom_raft::{Identity, SnapshotOptions};
+use strongroom_raft::{RaftIdentity, SnapshotOptions};
 
 use crate::harness::{Cluster, Stopped, local, put, read};
 
@@ -206,7 +206,7 @@ fn known_nodes(dir: &Path) -> Vec<Stopped> {
     for entry in fs::read_dir(dir).unwrap() {
         let dir = entry.unwrap().path();
         if let Ok(addr) = fs::read_to_string(dir.join("addr")) {
-            let identity = Identity::load(&dir).unwrap().unwrap();
+            let identity = RaftIdentity::load(&dir).unwrap().unwrap();
             found.push(Stopped {
                 identity,
                 addr,

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_raft::{Identity, Next, ProposeError, Raft};
+use strongroom_raft::{NextLeader, ProposeError, Raft, RaftIdentity};
 use tokio::{net::TcpListener, runtime::Runtime};
 
 use crate::harness::{CLUSTER, Cluster, Relay, info, local, put, read, soon};
@@ -35,7 +35,7 @@ async fn a_leader_that_was_frozen_never_answers_with_the_past() {
         .add_node(info("d", &addr))
         .await
         .unwrap();
-    let identity = Identity {
+    let identity = RaftIdentity {
         cluster_id: CLUSTER,
         raft_id,
         name: "d".to_owned(),
@@ -53,7 +53,7 @@ async fn a_leader_that_was_frozen_never_answers_with_the_past() {
     if leader != 3 {
         cluster.nodes[leader]
             .raft
-            .transfer_leader(Next::Named("d".to_owned()), soon())
+            .transfer_leader(NextLeader::Named("d".to_owned()), soon())
             .await
             .unwrap();
     }
@@ -99,7 +99,7 @@ trait Elsewhere {
     async fn start_node(
         &self,
         cluster: &Cluster,
-        identity: Identity,
+        identity: RaftIdentity,
         addr: String,
         listener: TcpListener,
     ) -> crate::harness::Node;
@@ -117,7 +117,7 @@ impl Elsewhere for Runtime {
     async fn start_node(
         &self,
         cluster: &Cluster,
-        identity: Identity,
+        identity: RaftIdentity,
         addr: String,
         listener: TcpListener,
     ) -> crate::harness::Node {
@@ -141,7 +141,7 @@ async fn a_follower_behind_a_dead_network_catches_up_when_it_is_back() {
     let leader = cluster.leader().await;
     let info = info("c", &relay.addr);
     let raft_id = cluster.nodes[leader].raft.add_node(info).await.unwrap();
-    let identity = Identity {
+    let identity = RaftIdentity {
         cluster_id: CLUSTER,
         raft_id,
         name: "c".to_owned(),
@@ -261,7 +261,7 @@ async fn every_write_is_applied_once_through_restarts_and_hand_overs() {
             1 => {
                 let handed = cluster.nodes[leader]
                     .raft
-                    .transfer_leader(Next::Best, soon())
+                    .transfer_leader(NextLeader::Best, soon())
                     .await;
                 // Somebody may have been too far behind just then.
                 drop(handed);

@@ -17,8 +17,9 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use strongroom_raft::{
-    Applied, Command, Expect, Identity, IncomingStream, Op, Options, Pace, PeerInfo, ProposeError,
-    Raft, ServerHealth, SnapshotOptions, Stores, Transport,
+    Applied, AutopilotIntervals, Command, IncomingStream, KeyPrecondition, Op, PeerInfo,
+    ProposeError, Raft, RaftIdentity, RaftOptions, RaftTransport, ServerHealth, SnapshotOptions,
+    Stores,
 };
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::mpsc};
@@ -37,7 +38,7 @@ const SLOW: u32 = 10;
 /// One node and where it lives; it can be stopped and started again.
 pub(crate) struct Node {
     pub(crate) raft: Raft,
-    pub(crate) identity: Identity,
+    pub(crate) identity: RaftIdentity,
     pub(crate) addr: String,
     pub(crate) dir: PathBuf,
     pub(crate) streams: Option<mpsc::Receiver<IncomingStream>>,
@@ -147,7 +148,7 @@ pub(crate) fn put(key: &str, value: &str) -> Command {
     }
 }
 
-pub(crate) fn check(key: &str, expect: Expect) -> Op {
+pub(crate) fn check(key: &str, expect: KeyPrecondition) -> Op {
     Op::Check {
         key: Bytes::copy_from_slice(key.as_bytes()),
         expect,
@@ -206,7 +207,7 @@ impl Cluster {
             let leader = cluster.leader().await;
             let info = info(name, &relay.addr);
             let raft_id = cluster.nodes[leader].raft.add_node(info).await.unwrap();
-            let identity = Identity {
+            let identity = RaftIdentity {
                 cluster_id: CLUSTER,
                 raft_id,
                 name: name.to_owned(),
@@ -249,7 +250,7 @@ impl Cluster {
 
     async fn begin_at(&mut self, listener: TcpListener, addr: String) {
         let cluster = self;
-        let identity = Identity {
+        let identity = RaftIdentity {
             cluster_id: CLUSTER,
             raft_id: 1,
             name: "a".to_owned(),
@@ -289,7 +290,7 @@ impl Cluster {
     /// A further node of this cluster, in whatever runtime this is called from; not in `nodes`.
     pub(crate) async fn start(
         &self,
-        identity: Identity,
+        identity: RaftIdentity,
         addr: String,
         listener: TcpListener,
     ) -> Node {
@@ -314,19 +315,19 @@ impl Cluster {
             }));
         let client_tls = Arc::new(client_tls);
         let (tx, rx) = mpsc::channel(8);
-        let transport = Transport {
+        let transport = RaftTransport {
             listeners: vec![listener],
             server_tls,
             client_tls,
             streams: HashMap::from([(ECHO, tx)]),
         };
-        let options = Options {
+        let options = RaftOptions {
             snapshots: self.snapshots,
             multiplier: self.multiplier,
             // The default at multiplier 1.
-            pace: Pace {
+            pace: AutopilotIntervals {
                 update: Some(Duration::from_millis(200)),
-                ..Pace::default()
+                ..AutopilotIntervals::default()
             },
             ..options(&identity, &addr)
         };
@@ -354,7 +355,7 @@ impl Cluster {
             .add_node(info.clone())
             .await
             .unwrap();
-        let identity = Identity {
+        let identity = RaftIdentity {
             cluster_id: CLUSTER,
             raft_id,
             name: info.name,
@@ -467,20 +468,20 @@ impl Cluster {
 
 /// A node that was stopped.
 pub(crate) struct Stopped {
-    pub(crate) identity: Identity,
+    pub(crate) identity: RaftIdentity,
     pub(crate) addr: String,
     pub(crate) dir: PathBuf,
 }
 
-pub(crate) fn options(identity: &Identity, addr: &str) -> Options {
-    Options {
+pub(crate) fn options(identity: &RaftIdentity, addr: &str) -> RaftOptions {
+    RaftOptions {
         identity: identity.clone(),
         me: info(&identity.name, addr),
         multiplier: 1,
         max_entry_size: 1 << 20,
         min_free_disk: Some(1),
         snapshots: SnapshotOptions::default(),
-        pace: Pace::default(),
+        pace: AutopilotIntervals::default(),
     }
 }
 
@@ -503,14 +504,14 @@ pub(crate) async fn solo(dir: &Path) -> Raft {
 
 /// The same, with snapshots like this.
 pub(crate) async fn solo_with(dir: &Path, snapshots: SnapshotOptions) -> Raft {
-    let identity = Identity {
+    let identity = RaftIdentity {
         cluster_id: CLUSTER,
         raft_id: 1,
         name: "a".to_owned(),
     };
     identity.save(dir).unwrap();
     let stores = Stores::open(dir, &identity).unwrap();
-    let options = Options {
+    let options = RaftOptions {
         snapshots,
         ..options(&identity, "127.0.0.1:1")
     };

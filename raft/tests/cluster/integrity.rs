@@ -9,8 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_raft::{
-    DamageKind, Expect, Next, OpenError, ScrubOptions, SnapshotOptions, Stores, TransferError,
-    Verification, VerifySpeed, VerifyStatus,
+    ClusterVerification, DamageKind, KeyPrecondition, NextLeader, OpenError, ScrubOptions,
+    SnapshotOptions, Stores, TransferError, VerifySpeed, VerifyStatus,
 };
 
 use crate::harness::{Cluster, Node, Stopped, check, put, read, soon};
@@ -59,13 +59,13 @@ async fn fill(cluster: &mut Cluster) {
     assert!(verification.is_healthy(), "{verification:#?}");
 }
 
-async fn verify(node: &Node) -> Verification {
+async fn verify(node: &Node) -> ClusterVerification {
     let deadline = Instant::now() + Duration::from_secs(60);
     node.raft.verify(VerifySpeed::Full, deadline).await
 }
 
 /// In the order of Raft ids.
-fn statuses(verification: &Verification) -> Vec<VerifyStatus> {
+fn statuses(verification: &ClusterVerification) -> Vec<VerifyStatus> {
     verification.members.iter().map(|it| it.status).collect()
 }
 
@@ -268,7 +268,7 @@ async fn a_row_that_was_rolled_back_is_repaired_only_from_a_majority() {
     let node = &cluster.nodes[position];
     assert_eq!(read(node, "policy").await.unwrap(), "allow");
     let leader = &cluster.nodes[cluster.leader().await].raft;
-    let to = Next::Named(node.identity.name.clone());
+    let to = NextLeader::Named(node.identity.name.clone());
     let transferred = leader.transfer_leader(to, soon()).await;
     assert!(
         matches!(transferred, Ok(()) | Err(TransferError::LeadsAlready(_))),
@@ -315,7 +315,7 @@ async fn damage_that_apply_or_a_compaction_meets_is_repaired() {
     flip(&find(&live_dir(&stopped.dir), 20));
     let position = cluster.restart(stopped).await;
     let mut command = put("conditional", "written");
-    command.ops.push(check("row-020", Expect::Absent));
+    command.ops.push(check("row-020", KeyPrecondition::Absent));
     assert!(!cluster.write(command).await.is_applied());
     until_repaired(&cluster, position, 1).await;
     assert_eq!(read(&cluster.nodes[position], "conditional").await, None);

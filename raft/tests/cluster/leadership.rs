@@ -2,20 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use strongroom_raft::{Autopilot, MembershipError, Next, PeerInfo, Raft, TransferError};
+use strongroom_raft::{
+    MembershipError, NextLeader, PeerInfo, Raft, RaftAutopilotSettings, TransferError,
+};
 use tokio::net::TcpListener;
 
 use crate::harness::{Cluster, Relay, info, put, read, soon};
 
 /// Settings with which nobody waits long.
-fn hasty() -> Autopilot {
-    Autopilot {
+fn hasty() -> RaftAutopilotSettings {
+    RaftAutopilotSettings {
         server_stabilization_time: Duration::from_secs(1),
-        ..Autopilot::default()
+        ..RaftAutopilotSettings::default()
     }
 }
 
-fn set_everywhere(cluster: &Cluster, settings: &Autopilot) {
+fn set_everywhere(cluster: &Cluster, settings: &RaftAutopilotSettings) {
     for node in &cluster.nodes {
         node.raft.set_autopilot(settings.clone());
     }
@@ -73,7 +75,7 @@ async fn a_successor_that_dies_on_the_way_stops_nobody() {
         .add_node(info("d", &relay.addr))
         .await
         .unwrap();
-    let identity = strongroom_raft::Identity {
+    let identity = strongroom_raft::RaftIdentity {
         cluster_id: crate::harness::CLUSTER,
         raft_id,
         name: "d".to_owned(),
@@ -88,7 +90,7 @@ async fn a_successor_that_dies_on_the_way_stops_nobody() {
     let named = cluster.nodes[leader]
         .raft
         .transfer_leader(
-            Next::Named("d".to_owned()),
+            NextLeader::Named("d".to_owned()),
             Instant::now() + Duration::from_millis(1200),
         )
         .await;
@@ -117,7 +119,7 @@ async fn who_is_ineligible_leads_only_if_nobody_else_can() {
     assert_eq!(leads(&cluster).await, "a");
     let named = cluster.nodes[0]
         .raft
-        .transfer_leader(Next::Named("b".to_owned()), soon())
+        .transfer_leader(NextLeader::Named("b".to_owned()), soon())
         .await;
     assert!(
         matches!(named, Err(TransferError::Ineligible(_))),
@@ -160,7 +162,7 @@ async fn leadership_follows_the_newer_version_unless_an_operator_says_otherwise(
     cluster.join_as(newer("d")).await;
     set_everywhere(
         &cluster,
-        &Autopilot {
+        &RaftAutopilotSettings {
             disable_upgrade_migration: true,
             ..hasty()
         },
@@ -173,7 +175,10 @@ async fn leadership_follows_the_newer_version_unless_an_operator_says_otherwise(
         .await;
     let d = cluster.nodes[cluster.leader().await].raft.clone();
     // A new leader has not heard from everybody yet.
-    while let Err(error) = d.transfer_leader(Next::Named("a".to_owned()), soon()).await {
+    while let Err(error) = d
+        .transfer_leader(NextLeader::Named("a".to_owned()), soon())
+        .await
+    {
         assert!(matches!(error, TransferError::Silent(_)), "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -277,7 +282,7 @@ async fn a_removed_node_learns_it() {
     let name = cluster.nodes[there].identity.name.clone();
     patiently(|| raft.remove_node(&name)).await.unwrap();
     let limit = Duration::from_secs(10);
-    let why = tokio::time::timeout(limit, cluster.nodes[there].raft.removed()).await;
+    let why = tokio::time::timeout(limit, cluster.nodes[there].raft.wait_for_removal()).await;
     assert!(why.unwrap().contains("was removed or replaced"));
     // It can neither read nor write any more.
     let read_after = cluster.nodes[there]
@@ -308,7 +313,7 @@ async fn a_node_that_was_removed_while_away_learns_it_when_it_comes_back() {
     );
     patiently(|| raft.remove_node(&name)).await.unwrap();
     let restarted = cluster.restart(stopped).await;
-    let removed = cluster.nodes[restarted].raft.removed();
+    let removed = cluster.nodes[restarted].raft.wait_for_removal();
     let why = tokio::time::timeout(Duration::from_secs(10), removed).await;
     assert!(why.unwrap().contains("was removed or replaced"));
     let stopped = cluster.stop(restarted).await;
@@ -369,7 +374,7 @@ async fn leadership_does_not_return_to_a_node_that_is_stopping() {
     cluster.until_three_voters().await;
     stopping.prepare_to_stop();
     stopping
-        .transfer_leader(Next::Anybody, soon())
+        .transfer_leader(NextLeader::Anybody, soon())
         .await
         .unwrap();
     cluster.until_stable().await;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use strongroom_raft::{
-    Command, Expect, Identity, InitializeError, LogContent, Op, OpenError, Outcome, ProposeError,
-    StateError, Stores,
+    ApplyOutcome, Command, InitializeError, KeyPrecondition, LogContent, Op, OpenError,
+    ProposeError, RaftIdentity, StateError, Stores,
 };
 
 use crate::harness::{CLUSTER, Cluster, check, put, solo, soon, until_ready};
@@ -103,11 +103,11 @@ async fn a_repeated_request_changes_nothing_and_gets_the_first_outcome() {
     // A failed check is an outcome too, and is remembered as such.
     let mut failing = Command {
         request_id: [8; 16],
-        ops: vec![check("k", Expect::Absent)],
+        ops: vec![check("k", KeyPrecondition::Absent)],
         ..Command::default()
     };
     let mut failed = raft.propose(failing.clone(), soon()).await.unwrap();
-    assert_eq!(failed.outcome, Outcome::CheckFailed { op: 0 });
+    assert_eq!(failed.outcome, ApplyOutcome::CheckFailed { op: 0 });
     failed.first_answer = Some(Bytes::new());
     failing.ops.clear();
     assert_eq!(raft.propose(failing, soon()).await.unwrap(), failed);
@@ -137,26 +137,26 @@ async fn a_failing_check_rejects_the_whole_command() {
     };
     for (checks, want) in [
         (
-            vec![check("a", Expect::Absent)],
-            Outcome::CheckFailed { op: 1 },
+            vec![check("a", KeyPrecondition::Absent)],
+            ApplyOutcome::CheckFailed { op: 1 },
         ),
         (
             vec![
-                check("b", Expect::Absent),
-                check("a", Expect::ModIndex(first.index + 1)),
+                check("b", KeyPrecondition::Absent),
+                check("a", KeyPrecondition::ModIndex(first.index + 1)),
             ],
-            Outcome::CheckFailed { op: 2 },
+            ApplyOutcome::CheckFailed { op: 2 },
         ),
         (
             vec![
-                check("b", Expect::Absent),
-                check("a", Expect::ModIndex(first.index)),
+                check("b", KeyPrecondition::Absent),
+                check("a", KeyPrecondition::ModIndex(first.index)),
             ],
-            Outcome::Applied,
+            ApplyOutcome::Applied,
         ),
         (
-            vec![check("b", Expect::Absent)],
-            Outcome::CheckFailed { op: 1 },
+            vec![check("b", KeyPrecondition::Absent)],
+            ApplyOutcome::CheckFailed { op: 1 },
         ),
     ] {
         let applied = raft.propose(command(checks, "x"), soon()).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_data_directory_is_one_nodes_and_one_processs() {
     raft.initialize().await.unwrap();
     until_ready(&raft).await;
     raft.propose(put("k", "v"), soon()).await.unwrap();
-    let own = Identity::load(dir.path()).unwrap().unwrap();
+    let own = RaftIdentity::load(dir.path()).unwrap().unwrap();
     let locked = Stores::open(dir.path(), &own);
     assert!(
         matches!(locked, Err(OpenError::Locked { .. })),
@@ -259,11 +259,11 @@ async fn a_data_directory_is_one_nodes_and_one_processs() {
     );
     raft.shutdown().await;
     for other in [
-        Identity {
+        RaftIdentity {
             raft_id: 2,
             ..own.clone()
         },
-        Identity {
+        RaftIdentity {
             cluster_id: [1; 16],
             ..own.clone()
         },
@@ -307,7 +307,7 @@ async fn a_stopped_nodes_stores_can_be_inspected() {
         "{missing:?}"
     );
     assert_eq!(
-        Identity::load(dir.path()).unwrap().unwrap().cluster_id,
+        RaftIdentity::load(dir.path()).unwrap().unwrap().cluster_id,
         CLUSTER
     );
 }

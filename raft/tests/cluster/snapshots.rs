@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use strongroom_raft::{Identity, SnapshotOptions};
+use strongroom_raft::{RaftIdentity, SnapshotOptions};
 use tokio::net::TcpListener;
 
 use crate::harness::{
@@ -183,7 +183,7 @@ async fn a_broken_transfer_goes_on_with_the_file_it_was_at() {
     let target = listener.local_addr().unwrap().to_string();
     let relay = Relay::breaking(target, 3_000_000).await;
     let added = cluster.nodes[0].raft.add_node(info("b", &relay)).await;
-    let identity = Identity {
+    let identity = RaftIdentity {
         cluster_id: CLUSTER,
         raft_id: added.unwrap(),
         name: "b".to_owned(),

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use strongroom_raft::{
-    Command, DialError, Expect, Next, Outcome, ProposeError, ReadError, TransferError,
+    ApplyOutcome, Command, DialError, KeyPrecondition, NextLeader, ProposeError, ReadError,
+    TransferError,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -59,11 +60,11 @@ async fn a_follower_has_the_leader_propose() {
     );
     let raft = cluster.nodes[one].raft.clone();
     let wrong = Command {
-        ops: vec![check("k", Expect::Absent)],
+        ops: vec![check("k", KeyPrecondition::Absent)],
         ..Command::default()
     };
     let refused = raft.propose_anywhere(wrong, soon()).await.unwrap();
-    assert_eq!(refused.outcome, Outcome::CheckFailed { op: 0 });
+    assert_eq!(refused.outcome, ApplyOutcome::CheckFailed { op: 0 });
     let huge = put("k", &"x".repeat(2 << 20));
     let refused = raft.propose_anywhere(huge, soon()).await;
     assert!(
@@ -228,7 +229,7 @@ async fn leadership_is_handed_over() {
     let follower = (leader + 1) % 3;
     let refused = cluster.nodes[follower]
         .raft
-        .transfer_leader(Next::Best, soon())
+        .transfer_leader(NextLeader::Best, soon())
         .await;
     assert!(
         matches!(refused, Err(TransferError::NotLeader)),
@@ -236,14 +237,14 @@ async fn leadership_is_handed_over() {
     );
     let nobody = cluster.nodes[leader]
         .raft
-        .transfer_leader(Next::Named("x".to_owned()), soon())
+        .transfer_leader(NextLeader::Named("x".to_owned()), soon())
         .await;
     assert!(
         matches!(nobody, Err(TransferError::Unknown(_))),
         "{nobody:?}"
     );
 
-    let to = Next::Named(cluster.nodes[follower].identity.name.clone());
+    let to = NextLeader::Named(cluster.nodes[follower].identity.name.clone());
     let raft = &cluster.nodes[leader].raft;
     raft.transfer_leader(to, soon()).await.unwrap();
     let leader = cluster.leader().await;
@@ -251,7 +252,7 @@ async fn leadership_is_handed_over() {
     cluster.write(put("k", "w")).await;
     cluster.nodes[leader]
         .raft
-        .transfer_leader(Next::Best, soon())
+        .transfer_leader(NextLeader::Best, soon())
         .await
         .unwrap();
     assert_ne!(cluster.leader().await, leader);

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_raft::{
-    Applied, Command, Expect, Op, ProposeError, Raft,
+    Applied, Command, KeyPrecondition, Op, ProposeError, Raft,
     simulated::{choose, delay, record, seeded},
 };
 use tokio::time::timeout;
@@ -44,8 +44,8 @@ impl Write {
         ops.extend(self.expected.map(|index| Op::Check {
             key: REGISTER,
             expect: match index {
-                0 => Expect::Absent,
-                _ => Expect::ModIndex(index),
+                0 => KeyPrecondition::Absent,
+                _ => KeyPrecondition::ModIndex(index),
             },
         }));
         Command {

@@ -10,7 +10,8 @@ use std::{
 };
 
 use strongroom_raft::{
-    Identity, Options, Pace, PeerInfo, Raft, SnapshotOptions, Stores, Transport,
+    AutopilotIntervals, PeerInfo, Raft, RaftIdentity, RaftOptions, RaftTransport, SnapshotOptions,
+    Stores,
     simulated::{Process, TcpListener, choose, delay, seeded},
 };
 use tokio::sync::watch;
@@ -31,7 +32,7 @@ pub(crate) fn in_ms(ms: u64) -> Instant {
 pub(crate) struct Node {
     pub(crate) raft: Raft,
     pub(crate) process: Process,
-    pub(crate) identity: Identity,
+    pub(crate) identity: RaftIdentity,
     dir: PathBuf,
 }
 
@@ -152,7 +153,7 @@ impl Cluster {
     }
 
     async fn start_empty(&self, raft_id: u64, name: &str, address: SocketAddr) -> Node {
-        let identity = Identity {
+        let identity = RaftIdentity {
             cluster_id: CLUSTER,
             raft_id,
             name: name.to_owned(),
@@ -170,7 +171,7 @@ impl Cluster {
         .await;
     }
 
-    async fn start(&self, identity: Identity, address: SocketAddr, dir: PathBuf) -> Node {
+    async fn start(&self, identity: RaftIdentity, address: SocketAddr, dir: PathBuf) -> Node {
         let raft_id = identity.raft_id;
         tracing::info!(raft_id, identity.name, "start");
         let process = Process {
@@ -179,20 +180,20 @@ impl Cluster {
             sync_ms: watch::Sender::new(HEALTHY),
         };
         let (server_tls, client_tls) = self.ca.tls(&CLUSTER, raft_id);
-        let transport = Transport {
+        let transport = RaftTransport {
             listeners: vec![TcpListener::bind(&process)],
             server_tls,
             client_tls,
             streams: HashMap::new(),
         };
-        let options = Options {
+        let options = RaftOptions {
             identity: identity.clone(),
             me: info(&identity.name, address),
             multiplier: 1,
             max_entry_size: 1 << 20,
             min_free_disk: Some(1),
             snapshots: self.snapshots,
-            pace: Pace::default(),
+            pace: AutopilotIntervals::default(),
         };
         let starting = Box::pin(async {
             let stores = Stores::open(&dir, &identity).unwrap();
@@ -208,7 +209,10 @@ impl Cluster {
         self.nodes.lock().unwrap().insert(raft_id, node.clone());
         let watched = node.clone();
         tokio::spawn(async move {
-            if let Some(why) = watched.unless_killed(watched.raft.fatal()).await {
+            if let Some(why) = watched
+                .unless_killed(watched.raft.wait_for_fatal_error())
+                .await
+            {
                 panic!("node {raft_id} has failed: {why}");
             }
         });

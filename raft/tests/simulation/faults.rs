@@ -1,7 +1,7 @@
 //! What goes wrong in a schedule. Faults add up until they are repaired, so a majority can be affected.
 
 use strongroom_raft::{
-    Next,
+    NextLeader,
     simulated::{self, choose, cut, delay},
 };
 
@@ -92,7 +92,7 @@ pub(crate) async fn inject(cluster: &Cluster) {
 
 async fn transfer(node: &Node) {
     let result = node
-        .unless_killed(node.raft.transfer_leader(Next::Best, in_ms(1000)))
+        .unless_killed(node.raft.transfer_leader(NextLeader::Best, in_ms(1000)))
         .await;
     tracing::info!(?result, "transfer");
 }

@@ -26,7 +26,7 @@ use std::{
 };
 
 use strongroom_raft::{
-    Next, TransferError,
+    NextLeader, TransferError,
     simulated::{self, Bug, choose, delay},
 };
 use tokio::time::timeout;
@@ -149,7 +149,7 @@ fn a_stopping_node_is_not_chosen_and_does_not_accept() {
         simulated::set_latency(10..11);
         delay(500..501).await;
         let [leader, other, stopping] = cluster.nodes().try_into().ok().unwrap();
-        let named = Next::Named(stopping.identity.name.clone());
+        let named = NextLeader::Named(stopping.identity.name.clone());
         // After it has answered the question about its health, before the offer reaches it.
         let signal = async {
             delay(25..26).await;
@@ -173,7 +173,9 @@ fn a_stopping_node_is_not_chosen_and_does_not_accept() {
             "{refused:?}"
         );
         // Too short for a second offer: the first must go to the right node.
-        now.transfer_leader(Next::Best, in_ms(400)).await.unwrap();
+        now.transfer_leader(NextLeader::Best, in_ms(400))
+            .await
+            .unwrap();
         delay(500..501).await;
         assert!(leader.raft.role().is_ready_leader || other.raft.role().is_ready_leader);
         cluster.shutdown().await;

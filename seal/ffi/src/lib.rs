@@ -29,12 +29,14 @@ pub fn initialize_with(
     parameters: &str,
 ) -> Result<(), Error> {
     /// A module may keep the pointer, so no text is ever freed. There is one for each that was configured.
-    static GIVEN: Mutex<BTreeSet<&[u8]>> = Mutex::new(BTreeSet::new());
+    static LEAKED_PARAMETERS: Mutex<BTreeSet<&[u8]>> = Mutex::new(BTreeSet::new());
     let text = CString::new(parameters)?.into_bytes_with_nul();
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let text = given.get(&*text).copied().unwrap_or_else(|| text.leak());
-    given.insert(text);
-    drop(given);
+    let mut leaked = LEAKED_PARAMETERS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    let text = leaked.get(&*text).copied().unwrap_or_else(|| text.leak());
+    leaked.insert(text);
+    drop(leaked);
     // SAFETY: the text ends with a NUL and lives as long as the process. That the module reads it as text is the operator's word.
     let args = unsafe { CInitializeArgs::new_with_reserved(flags, NonNull::from(text).cast()) };
     module.initialize(args)

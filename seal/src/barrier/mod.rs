@@ -16,13 +16,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use zeroize::Zeroizing;
 
-use names::NameKey;
-pub(crate) use names::{CORE, ENCRYPTED, LEAF, MAX_SEGMENT_LEN};
-pub use names::{Child, core_key};
+use names::NameCipher;
+pub(crate) use names::{CORE_KEY_TAG, ENCRYPTED_KEY_TAG, LEAF_FLAG, MAX_SEGMENT_LEN};
+pub use names::{DecodedChild, core_key};
 
 use crate::{
-    keyring::{Keyring, TERM_LIMIT, Term},
-    nonce::Nonces,
+    keyring::{KeyTerm, Keyring, TERM_LIMIT},
+    nonce::NonceGenerator,
     primitives::{Aes256Gcm, HmacSha256},
 };
 
@@ -56,7 +56,7 @@ pub enum BarrierError {
 
 /// Facts about the active barrier key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ActiveKey {
+pub struct ActiveBarrierKey {
     /// Its term.
     pub term: u32,
     /// When it was installed, milliseconds since the Unix epoch.
@@ -65,7 +65,7 @@ pub struct ActiveKey {
     pub puts_at_install: u64,
 }
 
-impl ActiveKey {
+impl ActiveBarrierKey {
     /// Values it has encrypted by the time that the cluster's count of writes is `puts`.
     #[must_use]
     pub fn encryptions(&self, puts: u64) -> u64 {
@@ -75,24 +75,24 @@ impl ActiveKey {
 
 /// See the module's description. Cheap to share behind an `Arc`; all methods take `&self`.
 pub struct Barrier {
-    inner: RwLock<Arc<Inner>>,
+    inner: RwLock<Arc<BarrierState>>,
 }
 
-struct Inner {
+struct BarrierState {
     /// Ascending by term; the last one is active.
-    keys: Vec<TermCipher>,
-    terms: Vec<Term>,
-    active: ActiveKey,
-    names: NameKey,
+    ciphers: Vec<TermCipher>,
+    terms: Vec<KeyTerm>,
+    active: ActiveBarrierKey,
+    names: NameCipher,
     hmac_key: Zeroizing<[u8; 32]>,
     /// Keyed states by purpose: there are a handful of purposes, and a token is looked up with every request.
-    hmacs: RwLock<Vec<(&'static str, HmacSha256)>>,
+    hmac_cache: RwLock<Vec<(&'static str, HmacSha256)>>,
 }
 
 struct TermCipher {
     term: u32,
     cipher: Aes256Gcm,
-    nonces: Nonces,
+    nonces: NonceGenerator,
 }
 
 impl Barrier {
@@ -100,14 +100,14 @@ impl Barrier {
     #[must_use]
     pub fn new(keyring: Keyring) -> Self {
         Self {
-            inner: RwLock::new(Arc::new(Inner::new(&keyring))),
+            inner: RwLock::new(Arc::new(BarrierState::new(&keyring))),
         }
     }
 
     /// Takes over another keyring, e.g. after a rotation. Values in flight finish under the old one.
     pub fn replace_keyring(&self, keyring: Keyring) {
-        let new = Arc::new(Inner::new(&keyring));
-        *self.inner.write().unwrap_or_else(PoisonError::into_inner) = new;
+        let state = Arc::new(BarrierState::new(&keyring));
+        *self.inner.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
     /// The stored key of `path`, e.g. `logical/<mount>/app/db`; see `names`.
@@ -130,7 +130,7 @@ impl Barrier {
     ///
     /// # Errors
     /// `Damaged` when the key does not lie below `folder` or its name does not authenticate.
-    pub fn child(&self, folder: &str, stored_key: &[u8]) -> Result<Child, BarrierError> {
+    pub fn child(&self, folder: &str, stored_key: &[u8]) -> Result<DecodedChild, BarrierError> {
         self.inner().names.child(folder, stored_key)
     }
 
@@ -139,7 +139,7 @@ impl Barrier {
     /// # Errors
     /// `Damaged` when a segment does not authenticate.
     pub fn path(&self, stored_key: &[u8]) -> Result<Option<String>, BarrierError> {
-        if stored_key.first() == Some(&CORE) {
+        if stored_key.first() == Some(&CORE_KEY_TAG) {
             return Ok(None);
         }
         let inner = self.inner();
@@ -168,13 +168,13 @@ impl Barrier {
         plaintext: &[u8],
         puts: u64,
     ) -> Result<Vec<u8>, BarrierError> {
-        names::check_path(path)?;
+        names::validate_path(path)?;
         let inner = self.inner();
-        let key = inner.keys.last().ok_or(BarrierError::EncryptionFailed)?;
+        let key = inner.ciphers.last().ok_or(BarrierError::EncryptionFailed)?;
         if inner.active.encryptions(puts) >= MAX_ENCRYPTIONS {
             return Err(BarrierError::Exhausted);
         }
-        let nonce = || key.nonces.next(&[path.as_bytes(), plaintext]);
+        let nonce = || key.nonces.generate(&[path.as_bytes(), plaintext]);
         let [a, b, c, d] = key.term.to_be_bytes();
         let header: [u8; HEADER_LEN] = [a, b, c, d, VERSION];
         let aad = associated_data(&header, path);
@@ -191,7 +191,7 @@ impl Barrier {
         let parts = parse(stored).ok_or(BarrierError::Damaged)?;
         let inner = self.inner();
         let key = inner
-            .key(parts.term)
+            .cipher_for_term(parts.term)
             .ok_or(BarrierError::UnknownTerm(parts.term))?;
         let aad = associated_data(parts.header, path);
         key.cipher
@@ -202,22 +202,22 @@ impl Barrier {
     /// HMAC-SHA256 of `data` under a key that the keyring keeps for `purpose` alone.
     #[must_use]
     pub fn hmac(&self, purpose: &'static str, data: &[u8]) -> [u8; 32] {
-        crate::hmac_parts(self.inner().hmac_for(purpose), &[data])
+        crate::hmac_length_prefixed(self.inner().hmac_for(purpose), &[data])
     }
 
     /// Every term that it reads, ascending; the last one is active.
     #[must_use]
-    pub fn terms(&self) -> Vec<Term> {
+    pub fn terms(&self) -> Vec<KeyTerm> {
         self.inner().terms.clone()
     }
 
     /// Facts about the active key.
     #[must_use]
-    pub fn active_key(&self) -> ActiveKey {
+    pub fn active_key(&self) -> ActiveBarrierKey {
         self.inner().active
     }
 
-    fn inner(&self) -> Arc<Inner> {
+    fn inner(&self) -> Arc<BarrierState> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&inner)
     }
@@ -231,52 +231,61 @@ impl std::fmt::Debug for Barrier {
     }
 }
 
-impl Inner {
+impl BarrierState {
     fn new(keyring: &Keyring) -> Self {
         let active = keyring.keys.last();
         Self {
-            keys: keyring
+            ciphers: keyring
                 .keys
                 .iter()
                 .map(|key| TermCipher {
                     term: key.term,
                     cipher: Aes256Gcm::new(&key.key),
-                    nonces: Nonces::of(key.key.as_slice()),
+                    nonces: NonceGenerator::for_key(key.key.as_slice()),
                 })
                 .collect(),
             terms: keyring.terms(),
-            active: ActiveKey {
+            active: ActiveBarrierKey {
                 term: keyring.active_term(),
                 install_time_ms: active.map_or(0, |key| key.install_time_ms),
                 puts_at_install: active.map_or(0, |key| key.puts_at_install),
             },
-            names: NameKey::new(&keyring.name_key),
+            names: NameCipher::new(&keyring.name_key),
             hmac_key: keyring.hmac_key.clone(),
-            hmacs: RwLock::default(),
+            hmac_cache: RwLock::default(),
         }
     }
 
     fn hmac_for(&self, purpose: &'static str) -> HmacSha256 {
-        let known = self.hmacs.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, keyed)) = known.iter().find(|(name, _)| *name == purpose) {
+        let cache = self
+            .hmac_cache
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, keyed)) = cache.iter().find(|(name, _)| *name == purpose) {
             return keyed.clone();
         }
-        drop(known);
+        drop(cache);
         let key = Zeroizing::new(crate::hmac_sha256(
             self.hmac_key.as_slice(),
             &[b"strongroom-hmac/1", purpose.as_bytes()],
         ));
         let keyed = HmacSha256::new(key.as_slice());
-        let mut known = self.hmacs.write().unwrap_or_else(PoisonError::into_inner);
-        if known.iter().all(|(name, _)| *name != purpose) {
-            known.push((purpose, keyed.clone()));
+        let mut cache = self
+            .hmac_cache
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if cache.iter().all(|(name, _)| *name != purpose) {
+            cache.push((purpose, keyed.clone()));
         }
         keyed
     }
 
-    fn key(&self, term: u32) -> Option<&TermCipher> {
-        let at = self.keys.binary_search_by_key(&term, |key| key.term).ok()?;
-        self.keys.get(at)
+    fn cipher_for_term(&self, term: u32) -> Option<&TermCipher> {
+        let index = self
+            .ciphers
+            .binary_search_by_key(&term, |key| key.term)
+            .ok()?;
+        self.ciphers.get(index)
     }
 }
 
@@ -287,7 +296,7 @@ pub fn term_of(stored: &[u8]) -> Option<u32> {
 }
 
 /// A stored value taken apart; nothing is verified yet.
-pub(crate) struct Parts<'a> {
+pub(crate) struct BarrierValueParts<'a> {
     pub(crate) term: u32,
     pub(crate) header: &'a [u8],
     pub(crate) nonce: &'a [u8; NONCE_LEN],
@@ -296,7 +305,7 @@ pub(crate) struct Parts<'a> {
 }
 
 /// Takes `stored` apart; `None` when it is no barrier value of a known version.
-pub(crate) fn parse(stored: &[u8]) -> Option<Parts<'_>> {
+pub(crate) fn parse(stored: &[u8]) -> Option<BarrierValueParts<'_>> {
     let (header, rest) = stored.split_at_checked(HEADER_LEN)?;
     let (term, version) = header.split_first_chunk::<4>()?;
     let term = u32::from_be_bytes(*term);
@@ -305,7 +314,7 @@ pub(crate) fn parse(stored: &[u8]) -> Option<Parts<'_>> {
     }
     let (nonce, rest) = rest.split_first_chunk::<NONCE_LEN>()?;
     let (ciphertext, tag) = rest.split_last_chunk::<TAG_LEN>()?;
-    Some(Parts {
+    Some(BarrierValueParts {
         term,
         header,
         nonce,
@@ -382,7 +391,7 @@ mod tests {
         barrier.replace_keyring(rotated);
         assert_eq!(
             barrier.active_key(),
-            ActiveKey {
+            ActiveBarrierKey {
                 term: 2,
                 install_time_ms: 77,
                 puts_at_install: 12

@@ -18,16 +18,16 @@ use zeroize::Zeroizing;
 use super::BarrierError;
 
 /// First byte of a plain core name.
-pub(crate) const CORE: u8 = 0x01;
+pub(crate) const CORE_KEY_TAG: u8 = 0x01;
 /// First byte of an encrypted name.
-pub(crate) const ENCRYPTED: u8 = 0x02;
+pub(crate) const ENCRYPTED_KEY_TAG: u8 = 0x02;
 /// Set in the length of a path's last segment.
-pub(crate) const LEAF: u16 = 0x8000;
+pub(crate) const LEAF_FLAG: u16 = 0x8000;
 
-/// Longest path, bytes. Keeps every segment's length below [`LEAF`] and stored keys small.
-const MAX_PATH: usize = 4096;
+/// Longest path, bytes. Keeps every segment's length below [`LEAF_FLAG`] and stored keys small.
+const MAX_PATH_BYTES: usize = 4096;
 /// Folders whose encrypted prefix is remembered; past that all are forgotten and found again one by one.
-const MAX_FOLDERS: usize = 4096;
+const MAX_CACHED_FOLDERS: usize = 4096;
 /// Longest encrypted segment.
 pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 
@@ -35,14 +35,14 @@ pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 #[must_use]
 pub fn core_key(name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + name.len());
-    key.push(CORE);
+    key.push(CORE_KEY_TAG);
     key.extend_from_slice(name.as_bytes());
     key
 }
 
 /// One child of a folder, decoded from a stored key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Child {
+pub struct DecodedChild {
     /// Plain name of the segment directly under the folder.
     pub name: String,
     /// Whether the stored key lies deeper, so that the child is a folder.
@@ -52,8 +52,8 @@ pub struct Child {
 }
 
 /// Refuses what cannot be stored: empty or too long, leading, trailing or double slashes, `..`, control characters.
-pub(super) fn check_path(path: &str) -> Result<(), BarrierError> {
-    if path.len() > MAX_PATH {
+pub(super) fn validate_path(path: &str) -> Result<(), BarrierError> {
+    if path.len() > MAX_PATH_BYTES {
         return Err(BarrierError::Path("longer than 4096 bytes"));
     }
     for segment in path.as_bytes().split(|byte| *byte == b'/') {
@@ -63,43 +63,47 @@ pub(super) fn check_path(path: &str) -> Result<(), BarrierError> {
             _ => {}
         }
     }
-    let is_plain = |all, byte| all & matches!(byte, b' '..=b'~');
-    if !path.bytes().fold(true, is_plain) && path.chars().any(char::is_control) {
+    let is_printable_ascii = |so_far, byte| so_far & matches!(byte, b' '..=b'~');
+    if !path.bytes().fold(true, is_printable_ascii) && path.chars().any(char::is_control) {
         return Err(BarrierError::Path("it contains control characters"));
     }
     Ok(())
 }
 
 /// Encrypts and decrypts names. The key is wiped on drop.
-pub(super) struct NameKey {
+pub(super) struct NameCipher {
     key: Zeroizing<[u8; 64]>,
     /// Encrypted prefixes by folder: a segment costs three passes of AES and two key schedules, and nearly every name
     /// lies in a folder that was asked for a moment ago.
-    folders: RwLock<HashMap<Box<str>, Arc<[u8]>>>,
+    prefix_cache: RwLock<HashMap<Box<str>, Arc<[u8]>>>,
 }
 
-impl NameKey {
+impl NameCipher {
     pub(super) fn new(key: &Zeroizing<[u8; 64]>) -> Self {
         Self {
             key: key.clone(),
-            folders: RwLock::default(),
+            prefix_cache: RwLock::default(),
         }
     }
 
     pub(super) fn key(&self, path: &str) -> Result<Vec<u8>, BarrierError> {
-        check_path(path)?;
-        self.encode(path, LEAF)
+        validate_path(path)?;
+        self.encode(path, LEAF_FLAG)
     }
 
     pub(super) fn prefix(&self, folder: &str) -> Result<Vec<u8>, BarrierError> {
         if folder.is_empty() {
-            return Ok(vec![ENCRYPTED]);
+            return Ok(vec![ENCRYPTED_KEY_TAG]);
         }
-        check_path(folder)?;
+        validate_path(folder)?;
         self.encode(folder, 0)
     }
 
-    pub(super) fn child(&self, folder: &str, stored_key: &[u8]) -> Result<Child, BarrierError> {
+    pub(super) fn child(
+        &self,
+        folder: &str,
+        stored_key: &[u8],
+    ) -> Result<DecodedChild, BarrierError> {
         let mut prefix = self.prefix(folder)?;
         let below = stored_key
             .strip_prefix(prefix.as_slice())
@@ -107,27 +111,27 @@ impl NameKey {
         let (len, rest) = below
             .split_first_chunk::<2>()
             .ok_or(BarrierError::Damaged)?;
-        let field = u16::from_be_bytes(*len);
-        let is_folder = field & LEAF == 0;
+        let length_field = u16::from_be_bytes(*len);
+        let is_folder = length_field & LEAF_FLAG == 0;
         let segment = rest
-            .get(..usize::from(field & !LEAF))
+            .get(..usize::from(length_field & !LEAF_FLAG))
             .ok_or(BarrierError::Damaged)?;
         if is_folder == (segment.len() == rest.len()) {
             // A last segment must end the key, and only a last one may.
             return Err(BarrierError::Damaged);
         }
-        let plain = self
+        let plaintext = self
             .siv()
             .decrypt([folder.as_bytes()], segment)
             .map_err(|_| BarrierError::Damaged)?;
-        let name = String::from_utf8(plain).map_err(|_| BarrierError::Damaged)?;
+        let name = String::from_utf8(plaintext).map_err(|_| BarrierError::Damaged)?;
         prefix.extend_from_slice(len);
         prefix.extend_from_slice(segment);
         if is_folder {
             // No length field starts with 0xFF, so this sorts after everything below the child.
             prefix.push(0xFF);
         }
-        Ok(Child {
+        Ok(DecodedChild {
             name,
             is_folder,
             skip_to: prefix,
@@ -135,56 +139,62 @@ impl NameKey {
     }
 
     /// `path` is checked; `last` goes into the length field of the last segment.
-    fn encode(&self, path: &str, last: u16) -> Result<Vec<u8>, BarrierError> {
+    fn encode(&self, path: &str, last_segment_flag: u16) -> Result<Vec<u8>, BarrierError> {
         let Some((parent, segment)) = path.rsplit_once('/') else {
-            return self.append(&[ENCRYPTED], "", path, last);
+            return self.append_segment(&[ENCRYPTED_KEY_TAG], "", path, last_segment_flag);
         };
-        let folder = self.folder(parent)?;
-        self.append(&folder, parent, segment, last)
+        let folder = self.folder_prefix(parent)?;
+        self.append_segment(&folder, parent, segment, last_segment_flag)
     }
 
     /// The encrypted prefix of a checked folder.
-    fn folder(&self, folder: &str) -> Result<Arc<[u8]>, BarrierError> {
-        let known = self.folders.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(prefix) = known.get(folder) {
+    fn folder_prefix(&self, folder: &str) -> Result<Arc<[u8]>, BarrierError> {
+        let cache = self
+            .prefix_cache
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(prefix) = cache.get(folder) {
             return Ok(Arc::clone(prefix));
         }
-        drop(known);
-        let mut prefix = vec![ENCRYPTED];
+        drop(cache);
+        let mut prefix = vec![ENCRYPTED_KEY_TAG];
         let mut parent = "";
         let mut start = 0;
         for segment in folder.split('/') {
-            prefix = self.append(&prefix, parent, segment, 0)?;
+            prefix = self.append_segment(&prefix, parent, segment, 0)?;
             let end = start + segment.len();
             parent = folder.get(..end).unwrap_or_default();
             start = end + 1;
         }
         let prefix: Arc<[u8]> = prefix.into();
-        let mut known = self.folders.write().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= MAX_FOLDERS {
-            known.clear();
+        let mut cache = self
+            .prefix_cache
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= MAX_CACHED_FOLDERS {
+            cache.clear();
         }
-        known.insert(folder.into(), Arc::clone(&prefix));
+        cache.insert(folder.into(), Arc::clone(&prefix));
         Ok(prefix)
     }
 
     /// `prefix` (that of folder `parent`) and the encrypted `segment` behind it.
-    fn append(
+    fn append_segment(
         &self,
         prefix: &[u8],
         parent: &str,
         segment: &str,
         flag: u16,
     ) -> Result<Vec<u8>, BarrierError> {
-        let sealed = self
+        let ciphertext = self
             .siv()
             .encrypt([parent.as_bytes()], segment.as_bytes())
             .map_err(|_| BarrierError::Damaged)?;
-        let len = u16::try_from(sealed.len()).map_err(|_| BarrierError::Path("too long"))?;
-        let mut out = Vec::with_capacity(prefix.len() + 2 + sealed.len());
+        let len = u16::try_from(ciphertext.len()).map_err(|_| BarrierError::Path("too long"))?;
+        let mut out = Vec::with_capacity(prefix.len() + 2 + ciphertext.len());
         out.extend_from_slice(prefix);
         out.extend_from_slice(&(len | flag).to_be_bytes());
-        out.extend_from_slice(&sealed);
+        out.extend_from_slice(&ciphertext);
         Ok(out)
     }
 
@@ -201,13 +211,13 @@ mod tests {
 
     use super::*;
 
-    fn names() -> NameKey {
-        NameKey::new(&Zeroizing::new([7; 64]))
+    fn names() -> NameCipher {
+        NameCipher::new(&Zeroizing::new([7; 64]))
     }
 
     #[test]
     fn paths_are_checked() {
-        let long = "a".repeat(MAX_PATH + 1);
+        let long = "a".repeat(MAX_PATH_BYTES + 1);
         for (path, ok) in [
             ("a", true),
             ("kv/app/db", true),
@@ -227,7 +237,7 @@ mod tests {
         ] {
             assert_eq!(names().key(path).is_ok(), ok, "{:.20}", path);
         }
-        assert_eq!(names().prefix("").unwrap(), [ENCRYPTED]);
+        assert_eq!(names().prefix("").unwrap(), [ENCRYPTED_KEY_TAG]);
         assert!(names().prefix("a/").is_err());
         assert_eq!(core_key("core/x"), b"\x01core/x");
     }
@@ -244,7 +254,7 @@ mod tests {
             b[b.len() - 17..],
             "same name, other folder"
         );
-        let other = NameKey::new(&Zeroizing::new([8; 64]));
+        let other = NameCipher::new(&Zeroizing::new([8; 64]));
         assert_ne!(key, other.key("kv/supersecret").unwrap());
         assert_eq!(other.child("kv", &key), Err(BarrierError::Damaged));
     }
@@ -269,9 +279,9 @@ mod tests {
     #[test]
     fn remembered_folders_are_bounded_and_give_the_same_keys() {
         let warm = names();
-        for n in 0..MAX_FOLDERS + 10 {
+        for n in 0..MAX_CACHED_FOLDERS + 10 {
             warm.key(&format!("kv/{n}/a")).unwrap();
-            assert!(warm.folders.read().unwrap().len() <= MAX_FOLDERS);
+            assert!(warm.prefix_cache.read().unwrap().len() <= MAX_CACHED_FOLDERS);
         }
         for path in ["kv/7/a", "kv/7/b", "kv/7", "kv", "kv/7/a/deep/er"] {
             assert_eq!(warm.key(path).unwrap(), names().key(path).unwrap());
@@ -301,7 +311,7 @@ mod tests {
         #[test]
         fn no_stored_key_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let names = names();
-            let mut key = vec![ENCRYPTED];
+            let mut key = vec![ENCRYPTED_KEY_TAG];
             key.extend_from_slice(&bytes);
             prop_assert!(names.child("", &key).is_err());
             prop_assert!(names.child("a", &bytes).is_err());

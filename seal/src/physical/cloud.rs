@@ -6,47 +6,51 @@
 //! | Google | `projects/P/locations/L/keyRings/R/cryptoKeys/K` | that, and `/cryptoKeyVersions/N` |
 //! | Azure | `https://VAULT/keys/K` | that, and `/VERSION` |
 
-use crate::config::{KeptBy, SealKey};
+use crate::config::{KeyProtectorKind, SealKey};
 
 /// The service that `part` was created with, also if it is an intent, or is kept by another seal key since.
-pub(super) fn of_record(part: &SealKey) -> Option<KeptBy> {
-    if let Some(by) = part.kept_by().filter(|by| *by != KeptBy::SealKey) {
-        return Some(by).filter(|by| by.is_cloud());
+pub(super) fn service_of_part(part: &SealKey) -> Option<KeyProtectorKind> {
+    if let Some(kind) = part
+        .protector_kind()
+        .filter(|kind| *kind != KeyProtectorKind::SealKey)
+    {
+        return Some(kind).filter(|kind| kind.is_cloud());
     }
     let label = part.label.as_str();
     let is_aws = label.starts_with("arn:") && label.contains(":kms:");
     let is_google = label.starts_with("projects/") && label.contains("/cryptoKeys/");
     let is_azure = label.starts_with("https://") && label.contains("/keys/");
-    let mut clouds = KeptBy::CLOUDS.into_iter();
+    let mut clouds = KeyProtectorKind::CLOUDS.into_iter();
     match part.seal.as_str() {
         "static" | "transit" => None,
-        _ if is_aws => Some(KeptBy::AwsKms),
-        _ if is_google => Some(KeptBy::GcpCkms),
-        _ if is_azure => Some(KeptBy::AzureKeyVault),
+        _ if is_aws => Some(KeyProtectorKind::AwsKms),
+        _ if is_google => Some(KeyProtectorKind::GcpCkms),
+        _ if is_azure => Some(KeyProtectorKind::AzureKeyVault),
         name => clouds.find(|cloud| cloud.seal_type() == name),
     }
 }
 
 /// For two names on record.
-pub(super) fn is_same_key(cloud: KeptBy, one: &str, other: &str) -> bool {
-    if cloud == KeptBy::GcpCkms {
-        let ((one_project, one), (other_project, other)) = (project(one), project(other));
+pub(super) fn is_same_key(cloud: KeyProtectorKind, left: &str, right: &str) -> bool {
+    if cloud == KeyProtectorKind::GcpCkms {
+        let ((left_project, left), (right_project, right)) =
+            (split_project(left), split_project(right));
         // A project has an ID and a number.
         let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        return one == other
-            && (one_project == other_project
-                || is_number(one_project) != is_number(other_project));
+        return left == right
+            && (left_project == right_project
+                || is_number(left_project) != is_number(right_project));
     }
     // Replicas of an AWS multi-Region key share its ID, and an Azure key that is restored into another vault keeps its versions.
-    last_segment(one) == last_segment(other)
+    last_segment(left) == last_segment(right)
 }
 
 /// Whether encrypting with the `configured` name may use the `recorded` key.
-pub(super) fn may_resolve_to(cloud: KeptBy, configured: &str, recorded: &str) -> bool {
-    if cloud == KeptBy::AwsKms {
+pub(super) fn may_resolve_to(cloud: KeyProtectorKind, configured: &str, recorded: &str) -> bool {
+    if cloud == KeyProtectorKind::AwsKms {
         return configured.contains("alias/") || is_same_key(cloud, configured, recorded);
     }
-    let separator = if cloud == KeptBy::GcpCkms {
+    let separator = if cloud == KeyProtectorKind::GcpCkms {
         "/cryptoKeyVersions/"
     } else {
         "/"
@@ -55,7 +59,7 @@ pub(super) fn may_resolve_to(cloud: KeptBy, configured: &str, recorded: &str) ->
     is_same_key(cloud, configured, key)
 }
 
-fn project(name: &str) -> (&str, &str) {
+fn split_project(name: &str) -> (&str, &str) {
     let rest = name.strip_prefix("projects/");
     let parts = rest.and_then(|rest| rest.split_once('/'));
     parts.unwrap_or(("", name))
@@ -78,9 +82,9 @@ mod tests {
 
     #[test]
     fn other_spellings_of_a_key_are_that_key() {
-        let aws = |other: &str| is_same_key(KeptBy::AwsKms, ARN, other);
+        let aws = |other: &str| is_same_key(KeyProtectorKind::AwsKms, ARN, other);
         assert!(aws(&ARN.replace("eu-west-1", "us-east-2")) && !aws(&ARN.replace("-12", "-13")));
-        let azure = |other: &str| is_same_key(KeptBy::AzureKeyVault, AZURE, other);
+        let azure = |other: &str| is_same_key(KeyProtectorKind::AzureKeyVault, AZURE, other);
         assert!(azure(&AZURE.replace("//a", "//b")) && !azure(&AZURE.replace("0f", "1f")));
         let first = google("bank", "k/cryptoKeyVersions/1");
         for (project, rest, expected) in [
@@ -90,24 +94,30 @@ mod tests {
             ("bank", "l/cryptoKeyVersions/1", false),
         ] {
             let other = google(project, rest);
-            assert_eq!(is_same_key(KeptBy::GcpCkms, &first, &other), expected);
+            assert_eq!(
+                is_same_key(KeyProtectorKind::GcpCkms, &first, &other),
+                expected
+            );
         }
     }
 
     #[test]
     fn a_stanza_may_mean_any_version_and_an_alias_any_key() {
         for (name, expected) in [("alias/a", true), ("mrk-12", true), ("mrk-13", false)] {
-            assert_eq!(may_resolve_to(KeptBy::AwsKms, name, ARN), expected);
+            assert_eq!(
+                may_resolve_to(KeyProtectorKind::AwsKms, name, ARN),
+                expected
+            );
         }
         let version = google("bank", "k/cryptoKeyVersions/7");
         for (key, expected) in [("k", true), ("l", false)] {
             let azure = format!("https://a.vault.azure.net/keys/{key}");
             assert_eq!(
-                may_resolve_to(KeptBy::AzureKeyVault, &azure, AZURE),
+                may_resolve_to(KeyProtectorKind::AzureKeyVault, &azure, AZURE),
                 expected
             );
             assert_eq!(
-                may_resolve_to(KeptBy::GcpCkms, &google("bank", key), &version),
+                may_resolve_to(KeyProtectorKind::GcpCkms, &google("bank", key), &version),
                 expected
             );
         }

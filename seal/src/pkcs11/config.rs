@@ -13,7 +13,7 @@ use crate::{
 
 /// How to start a helper: a program that calls [`serve`](super::helper::serve), of the same version as this one.
 #[derive(Clone, Debug)]
-pub struct Helper {
+pub struct HsmHelperConfig {
     /// Its path.
     pub program: PathBuf,
     /// Its arguments.
@@ -48,22 +48,22 @@ impl ClientPin {
     pub(crate) fn is_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
         self.seals
             .iter()
-            .any(|seal| !seal.has_pin && seal.is(slot, info))
+            .any(|seal| !seal.has_pin && seal.matches(slot, info))
     }
 
     /// The seal that has this token and this PIN, if the token is going to be asked.
-    pub(crate) fn seal_at(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
-        let found = self.seals.iter().find(|seal| seal.is(slot, info));
-        found.filter(|_| !self.is_wrong_for(slot, info))
+    pub(crate) fn seal_for_token(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
+        let matching = self.seals.iter().find(|seal| seal.matches(slot, info));
+        matching.filter(|_| !self.is_wrong_for(slot, info))
     }
 }
 
 impl SealToken {
     /// The module is not compared: a proxy shows the same token.
-    fn is(&self, slot: Slot, info: &TokenInfo) -> bool {
+    fn matches(&self, slot: Slot, info: &TokenInfo) -> bool {
         match (&self.serial, &self.label) {
-            (Some(serial), _) => serial == trimmed(info.serial_number()),
-            (None, Some(label)) => label == trimmed(info.label()),
+            (Some(serial), _) => serial == trim_padding(info.serial_number()),
+            (None, Some(label)) => label == trim_padding(info.label()),
             (None, None) => self.slot.is_none_or(|id| id == slot.id()),
         }
     }
@@ -120,11 +120,11 @@ pub struct HsmConfig {
     pub gives_entropy: bool,
     /// The process that loads the module; `None`: this one.
     #[serde(skip)]
-    pub helper: Option<Helper>,
+    pub helper: Option<HsmHelperConfig>,
 }
 
 impl HsmConfig {
-    pub(crate) fn threads(&self) -> usize {
+    pub(crate) fn worker_count(&self) -> usize {
         self.max_parallel.clamp(1, MAX_THREADS)
     }
 
@@ -133,7 +133,7 @@ impl HsmConfig {
         self.hmac_key_label.clone().unwrap_or_else(default)
     }
 
-    pub(crate) fn check(&self) -> Result<(), HsmError> {
+    pub(crate) fn validate(&self) -> Result<(), HsmError> {
         if self.pin.expose().is_empty() {
             // Some tokens count an empty PIN as a try.
             return Err(misconfigured("the PIN is empty"));
@@ -163,6 +163,6 @@ pub struct TokenFilter {
 }
 
 /// The wrapper trims spaces but not NULs.
-pub(crate) fn trimmed(text: &str) -> &str {
+pub(crate) fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(['\0', ' '])
 }

@@ -5,7 +5,7 @@
 //! Invariants
 //! - Every login has a [helper process](super::helper) of its own. PKCS#11 state is a process's, so the seal's context, login and queue
 //!   are never shared, even if module and token are.
-//! - A new PIN is tried in [`ManagedKeys::register`] only. After one wrong PIN no new one is tried at that library until an operator
+//! - A new PIN is tried in [`ManagedKeyPool::register`] only. After one wrong PIN no new one is tried at that library until an operator
 //!   says so ([`reset_guards`]); PINs that were accepted have guards of their own and go on working.
 //! - A seal's token never gets another PIN than the seal's: a wrong one on its count would keep nodes from unsealing. If the token's PIN was
 //!   changed, the seal's guard counts the one try with the old PIN as its own.
@@ -24,12 +24,12 @@ use sha2::{Digest as _, Sha256};
 
 pub use super::{
     config::ClientPin,
-    keys::managed::key::{KeyName, KeyType, PublicKey},
+    keys::managed::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey},
 };
 use super::{
-    config::{Helper, HsmConfig, SealToken, TokenFilter},
-    helper::client::Isolated,
-    keys::managed::{aes, operation::Operation},
+    config::{HsmConfig, HsmHelperConfig, SealToken, TokenFilter},
+    helper::client::IsolatedModule,
+    keys::managed::{aes, operation::ManagedKeyOperation},
     login::{guard, rejected},
 };
 use crate::{
@@ -48,7 +48,7 @@ const STALE_AFTER: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Each guard has a folder, because a login locks it.
 const GUARD_FILE: &str = "guard";
-const NEW_PINS: &str = "new";
+const NEW_PINS_GUARD_DIR: &str = "new";
 
 /// A PKCS#11 module that the operator offers for managed keys.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ pub struct Library {
 
 /// Which token is meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token {
+pub struct ManagedKeyToken {
     /// [`Library::name`].
     pub library: String,
     /// Slot number.
@@ -81,33 +81,33 @@ pub struct Token {
 }
 
 /// A node's connections for managed keys; their helper processes end when this is dropped.
-pub struct ManagedKeys {
+pub struct ManagedKeyPool {
     libraries: Vec<Library>,
     seals: Mutex<Vec<HsmConfig>>,
-    helper: Helper,
+    helper: HsmHelperConfig,
     /// The one that was used last is last.
-    connections: Mutex<Vec<Arc<Connection>>>,
+    connections: Mutex<Vec<Arc<ManagedKeyConnection>>>,
     /// One registration at a time, so that two do not both make the key.
-    registering: tokio::sync::Mutex<()>,
+    registration_lock: tokio::sync::Mutex<()>,
 }
 
-struct Connection {
-    token: Token,
+struct ManagedKeyConnection {
+    token: ManagedKeyToken,
     pin: SecretString,
-    since: Instant,
-    module: Isolated,
+    started: Instant,
+    module: IsolatedModule,
 }
 
-impl ManagedKeys {
+impl ManagedKeyPool {
     /// Connects to nothing yet. `seals`: all HSM seals of the configuration, which are to be protected.
     #[must_use]
-    pub fn new(libraries: Vec<Library>, seals: Vec<HsmConfig>, helper: Helper) -> Self {
+    pub fn new(libraries: Vec<Library>, seals: Vec<HsmConfig>, helper: HsmHelperConfig) -> Self {
         Self {
             libraries,
             seals: Mutex::new(seals),
             helper,
             connections: Mutex::default(),
-            registering: tokio::sync::Mutex::default(),
+            registration_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -125,32 +125,32 @@ impl ManagedKeys {
     /// is not supported; `Unavailable` or `Timeout` when the HSM is away.
     pub async fn register(
         &self,
-        token: &Token,
+        token: &ManagedKeyToken,
         pin: &str,
-        name: KeyName,
-        wanted: KeyType,
+        name: ManagedKeyLabel,
+        key_type: HsmKeyType,
         generate: bool,
-        cluster: &SealConfig,
-    ) -> Result<PublicKey, HsmError> {
-        self.check_label(&name.label, cluster)?;
-        let _alone = self.registering.lock().await;
+        seal_config: &SealConfig,
+    ) -> Result<ManagedPublicKey, HsmError> {
+        self.check_label(&name.label, seal_config)?;
+        let _guard = self.registration_lock.lock().await;
         // Also when a connection has this PIN: else it could be guessed without limit.
-        let module = self.start(token, pin, true)?;
-        let found = module
-            .managed(
-                Operation::Find {
+        let module = self.start_helper(token, pin, true)?;
+        let public_key_json = module
+            .run_managed(
+                ManagedKeyOperation::Find {
                     name,
-                    wanted,
+                    wanted: key_type,
                     generate,
                 },
                 &[],
             )
             .await;
         module.shutdown().await;
-        let found = found?;
+        let public_key_json = public_key_json?;
         // They may have a former PIN, or not see the key.
-        lock(&self.connections).retain(|open| open.token != *token);
-        serde_json::from_slice(&found)
+        lock(&self.connections).retain(|existing| existing.token != *token);
+        serde_json::from_slice(&public_key_json)
             .map_err(|_| unavailable("its helper process did not return a public key"))
     }
 
@@ -158,16 +158,16 @@ impl ManagedKeys {
     /// ECDSA: `r | s`, both of the curve's length.
     ///
     /// # Errors
-    /// As [`ManagedKeys::register`]; `Misconfigured` also when the key under that name is not `public`'s.
+    /// As [`ManagedKeyPool::register`]; `Misconfigured` also when the key under that name is not `public`'s.
     pub async fn sign(
         &self,
-        token: &Token,
+        token: &ManagedKeyToken,
         pin: &str,
-        (name, public): (KeyName, PublicKey),
+        (name, public): (ManagedKeyLabel, ManagedPublicKey),
         digest: &[u8],
         pss: bool,
     ) -> Result<Vec<u8>, HsmError> {
-        let operation = Operation::Sign {
+        let operation = ManagedKeyOperation::Sign {
             name,
             public,
             digest: digest.to_vec(),
@@ -179,58 +179,62 @@ impl ManagedKeys {
     /// Encrypts with a registered AES key; `data` is authenticated.
     ///
     /// # Errors
-    /// As [`ManagedKeys::sign`].
+    /// As [`ManagedKeyPool::sign`].
     pub async fn encrypt(
         &self,
-        token: &Token,
+        token: &ManagedKeyToken,
         pin: &str,
-        (name, public): (KeyName, PublicKey),
+        (name, public): (ManagedKeyLabel, ManagedPublicKey),
         plaintext: &[u8],
-        data: &[u8],
+        associated_data: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        let aad = aes::associated(data);
-        let operation = Operation::Encrypt { name, public, aad };
+        let aad = aes::associated_data(associated_data);
+        let operation = ManagedKeyOperation::Encrypt { name, public, aad };
         Ok(self.run(token, pin, operation, plaintext).await?.to_vec())
     }
 
-    /// What [`ManagedKeys::encrypt`] was given.
+    /// What [`ManagedKeyPool::encrypt`] was given.
     ///
     /// # Errors
     /// As there; `Rejected` if `sealed` or `data` is not authentic.
     pub async fn decrypt(
         &self,
-        token: &Token,
+        token: &ManagedKeyToken,
         pin: &str,
-        (name, public): (KeyName, PublicKey),
+        (name, public): (ManagedKeyLabel, ManagedPublicKey),
         sealed: &[u8],
-        data: &[u8],
+        associated_data: &[u8],
     ) -> Result<SecretBytes, HsmError> {
-        let aad = aes::associated(data);
-        let operation = Operation::Decrypt { name, public, aad };
+        let aad = aes::associated_data(associated_data);
+        let operation = ManagedKeyOperation::Decrypt { name, public, aad };
         self.run(token, pin, operation, sealed).await
     }
 
     async fn run(
         &self,
-        token: &Token,
+        token: &ManagedKeyToken,
         pin: &str,
-        operation: Operation,
+        operation: ManagedKeyOperation,
         input: &[u8],
     ) -> Result<SecretBytes, HsmError> {
         let connection = self.connection(token, pin)?;
-        match connection.module.managed(operation.clone(), input).await {
-            Err(HsmError::KeyMissing { .. }) if connection.since.elapsed() > STALE_AFTER => {
-                lock(&self.connections).retain(|open| !Arc::ptr_eq(open, &connection));
+        match connection
+            .module
+            .run_managed(operation.clone(), input)
+            .await
+        {
+            Err(HsmError::KeyMissing { .. }) if connection.started.elapsed() > STALE_AFTER => {
+                lock(&self.connections).retain(|existing| !Arc::ptr_eq(existing, &connection));
                 self.connection(token, pin)?
                     .module
-                    .managed(operation, input)
+                    .run_managed(operation, input)
                     .await
             }
-            done => done,
+            result => result,
         }
     }
 
-    fn check_label(&self, label: &str, cluster: &SealConfig) -> Result<(), HsmError> {
+    fn check_label(&self, label: &str, seal_config: &SealConfig) -> Result<(), HsmError> {
         // Some modules cut labels at a NUL, or pad them with spaces.
         if label.is_empty() || label.trim() != label || label.contains(char::is_control) {
             return Err(misconfigured(
@@ -241,10 +245,11 @@ impl ManagedKeys {
         let configured = seals
             .iter()
             .map(|seal| (&seal.key_label, &seal.hmac_key_label));
-        let recorded = cluster.keys().iter().flat_map(|key| key.parts());
-        let all = configured.chain(recorded.map(|key| (&key.label, &key.hmac_label)));
-        let mut all = all.flat_map(|(key, hmac)| std::iter::once(key).chain(hmac));
-        if all.any(|seals| is_derived(label, seals)) {
+        let recorded = seal_config.keys().iter().flat_map(|key| key.parts());
+        let reserved_labels = configured.chain(recorded.map(|key| (&key.label, &key.hmac_label)));
+        let mut reserved_labels =
+            reserved_labels.flat_map(|(key, hmac)| std::iter::once(key).chain(hmac));
+        if reserved_labels.any(|seals| is_reserved_label(label, seals)) {
             return Err(misconfigured(
                 "this key_label is reserved for the seal; choose another",
             ));
@@ -252,28 +257,37 @@ impl ManagedKeys {
         Ok(())
     }
 
-    fn connection(&self, token: &Token, pin: &str) -> Result<Arc<Connection>, HsmError> {
-        let mut all = lock(&self.connections);
-        let known = all
+    fn connection(
+        &self,
+        token: &ManagedKeyToken,
+        pin: &str,
+    ) -> Result<Arc<ManagedKeyConnection>, HsmError> {
+        let mut connections = lock(&self.connections);
+        let position = connections
             .iter()
-            .position(|open| open.token == *token && is_same(&open.pin, pin));
-        let connection = match known {
-            Some(at) => all.remove(at),
-            None => Arc::new(Connection {
+            .position(|existing| existing.token == *token && is_same_pin(&existing.pin, pin));
+        let connection = match position {
+            Some(index) => connections.remove(index),
+            None => Arc::new(ManagedKeyConnection {
                 token: token.clone(),
                 pin: pin.into(),
-                since: Instant::now(),
-                module: self.start(token, pin, false)?,
+                started: Instant::now(),
+                module: self.start_helper(token, pin, false)?,
             }),
         };
-        if all.len() >= MAX_CONNECTIONS {
-            all.remove(0);
+        if connections.len() >= MAX_CONNECTIONS {
+            connections.remove(0);
         }
-        all.push(Arc::clone(&connection));
+        connections.push(Arc::clone(&connection));
         Ok(connection)
     }
 
-    fn start(&self, token: &Token, pin: &str, is_new: bool) -> Result<Isolated, HsmError> {
+    fn start_helper(
+        &self,
+        token: &ManagedKeyToken,
+        pin: &str,
+        is_new: bool,
+    ) -> Result<IsolatedModule, HsmError> {
         let library = self
             .libraries
             .iter()
@@ -285,15 +299,15 @@ impl ManagedKeys {
             return Err(misconfigured("pin, and slot or token_label, must be set"));
         }
         let folder = library.guards.join(if is_new {
-            NEW_PINS.to_owned()
+            NEW_PINS_GUARD_DIR.to_owned()
         } else {
-            guard_name(token)
+            guard_dir_name(token)
         });
-        let made = fs::DirBuilder::new()
+        let created = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&folder);
-        made.map_err(|error| {
+        created.map_err(|error| {
             unavailable(format!(
                 "no PIN is tried, because {} cannot be created: {error}",
                 folder.display()
@@ -306,7 +320,7 @@ impl ManagedKeys {
                 slot: seal.slot,
                 label: seal.token_label.clone(),
                 serial: seal.token_filter.serial.clone(),
-                has_pin: is_same(&seal.pin, pin),
+                has_pin: is_same_pin(&seal.pin, pin),
                 guard: seal.pin_guard.clone(),
                 ignores_flags: seal.ignore_pin_flags,
             })
@@ -341,7 +355,7 @@ impl ManagedKeys {
             generate_key: false,
             gives_entropy: false,
         };
-        Isolated::start(Arc::new(config), pin.into(), self.helper.clone())
+        IsolatedModule::start(Arc::new(config), pin.into(), self.helper.clone())
     }
 }
 
@@ -361,15 +375,15 @@ pub fn reset_guards(library: &Library) -> io::Result<bool> {
 }
 
 /// A folder's name, whatever characters the label has. If it changes, refused PINs are forgotten.
-fn guard_name(token: &Token) -> String {
+fn guard_dir_name(token: &ManagedKeyToken) -> String {
     match (&token.label, token.slot) {
         (Some(label), _) => hex::encode(Sha256::digest(label)),
         (None, slot) => format!("slot-{}", slot.unwrap_or_default()),
     }
 }
 
-fn is_same(known: &SecretString, pin: &str) -> bool {
-    constant_time_eq(known.expose().as_bytes(), pin.as_bytes())
+fn is_same_pin(expected: &SecretString, pin: &str) -> bool {
+    constant_time_eq(expected.expose().as_bytes(), pin.as_bytes())
 }
 
 /// Whether `label` is `seals`, or one that the seal makes of it: `-2`, `-hmac`, `-2-hmac`.
@@ -377,10 +391,10 @@ fn is_same(known: &SecretString, pin: &str) -> bool {
     clippy::disallowed_methods,
     reason = "HSM labels are not names of Vault"
 )]
-fn is_derived(label: &str, seals: &str) -> bool {
+fn is_reserved_label(label: &str, seal_label: &str) -> bool {
     let label = label.to_lowercase();
     let is_suffix = |part: &str| part == "hmac" || part.bytes().all(|byte| byte.is_ascii_digit());
     label
-        .strip_prefix(&seals.to_lowercase())
+        .strip_prefix(&seal_label.to_lowercase())
         .is_some_and(|rest| rest.split('-').all(is_suffix))
 }

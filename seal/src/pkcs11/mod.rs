@@ -15,9 +15,9 @@
 //! - The HSM being away is no error of the node: calls fail at once, and work again when it is back.
 
 pub(crate) mod config;
+mod direct_limiter;
 pub mod helper;
 pub(crate) mod keys;
-mod lanes;
 pub(crate) mod login;
 pub mod managed;
 pub(crate) mod module;

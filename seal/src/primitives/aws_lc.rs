@@ -9,7 +9,7 @@ use aws_lc_rs::{
 use rand::{CryptoRng, TryCryptoRng, TryRng};
 use zeroize::Zeroizing;
 
-use super::{NONCE_LEN, TAG_LEN, begin};
+use super::{NONCE_LEN, TAG_LEN, new_output_buffer};
 use crate::secret::RandomError;
 
 pub(crate) struct Aes256Gcm(RandomizedNonceKey);
@@ -28,13 +28,13 @@ impl Aes256Gcm {
         aad: &[u8],
         plaintext: &[u8],
     ) -> Option<Vec<u8>> {
-        let mut out = Zeroizing::new(begin(header, &[0; NONCE_LEN], plaintext.len()));
+        let mut out = Zeroizing::new(new_output_buffer(header, &[0; NONCE_LEN], plaintext.len()));
         out.extend_from_slice(plaintext);
-        let (place, body) = out.get_mut(header.len()..)?.split_first_chunk_mut()?;
+        let (nonce_field, body) = out.get_mut(header.len()..)?.split_first_chunk_mut()?;
         let sealed = self.0.seal_in_place_separate_tag(Aad::from(aad), body);
         let (nonce, tag) = sealed.ok()?;
         let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
-        *place = *nonce;
+        *nonce_field = *nonce;
         out.extend_from_slice(tag.as_ref());
         Some(std::mem::take(&mut *out))
     }
@@ -48,7 +48,7 @@ impl Aes256Gcm {
         plaintext: &[u8],
     ) -> Option<Vec<u8>> {
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?);
-        let mut out = Zeroizing::new(begin(header, nonce, plaintext.len()));
+        let mut out = Zeroizing::new(new_output_buffer(header, nonce, plaintext.len()));
         let start = out.len();
         out.extend_from_slice(plaintext);
         let nonce = Nonce::assume_unique_for_key(*nonce);

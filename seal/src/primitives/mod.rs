@@ -23,7 +23,7 @@ pub(crate) const NONCE_LEN: usize = 12;
 pub(crate) const TAG_LEN: usize = 16;
 
 /// `header | nonce`, with capacity for the rest of an encrypted value.
-fn begin(header: &[u8], nonce: &[u8; NONCE_LEN], plaintext_len: usize) -> Vec<u8> {
+fn new_output_buffer(header: &[u8], nonce: &[u8; NONCE_LEN], plaintext_len: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(header.len() + NONCE_LEN + plaintext_len + TAG_LEN);
     out.extend_from_slice(header);
     out.extend_from_slice(nonce);

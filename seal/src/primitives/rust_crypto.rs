@@ -10,7 +10,7 @@ use rand::CryptoRng;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use super::{NONCE_LEN, TAG_LEN, begin};
+use super::{NONCE_LEN, TAG_LEN, new_output_buffer};
 use crate::secret::RandomError;
 
 /// An expanded key. Wiped on drop.
@@ -30,7 +30,7 @@ impl Aes256Gcm {
         plaintext: &[u8],
     ) -> Option<Vec<u8>> {
         let nonce = nonce();
-        let mut out = begin(header, &nonce, plaintext.len());
+        let mut out = new_output_buffer(header, &nonce, plaintext.len());
         let start = out.len();
         out.resize(start + plaintext.len(), 0);
         let buffers = InOutBuf::new(plaintext, out.get_mut(start..)?).ok()?;

@@ -4,7 +4,7 @@ use super::Hsm;
 use crate::{
     config::SealKey,
     error::{HsmError, unavailable},
-    report::Attributes,
+    report::KeyObjectAttributes,
 };
 
 impl Hsm {
@@ -15,7 +15,7 @@ impl Hsm {
     pub async fn attributes(
         &self,
         part: &SealKey,
-    ) -> Result<(Attributes, Option<Attributes>), HsmError> {
+    ) -> Result<(KeyObjectAttributes, Option<KeyObjectAttributes>), HsmError> {
         let backends = self.backends();
         let backend = backends.iter().find(|backend| backend.owns(part));
         let backend = backend.ok_or_else(|| unavailable("this node is not configured for it"))?;

@@ -10,12 +10,12 @@ use std::{
 };
 
 use crate::{
-    blob::{self, Which},
-    config::{KeptBy, KeyState, SealConfig, SealKey, kind_name},
-    error::{Health, HsmError},
-    pkcs11::{config::HsmConfig, module::Module},
+    blob::{self, SealKeyUse},
+    config::{KeyProtectorKind, SealConfig, SealKey, SealKeyState, seal_type_name},
+    error::{HsmError, SealHealth},
+    pkcs11::{config::HsmConfig, module::Pkcs11Module},
     software::{
-        keeper::{Keeper, RemoteKey, StaticKey},
+        protector::{KeyProtector, RemoteKey, StaticKey},
         soft::{self, SoftKeys},
     },
 };
@@ -54,56 +54,58 @@ impl From<Seal> for NamedSeal {
 
 /// See the module's description. Clones share the seal.
 #[derive(Clone)]
-pub(super) struct Backend {
+pub(super) struct SealBackend {
     pub(super) name: String,
     /// It opens what it has sealed, and has no part in new seal keys.
     pub(super) disabled: bool,
-    pub(super) place: Place,
+    pub(super) location: SealKeyLocation,
     /// Fingerprints of the records that the HSM is known to work by.
     pinned: Arc<Mutex<Vec<Option<String>>>>,
     /// Locked while the next one runs.
     shared_proof: Arc<tokio::sync::Mutex<Option<SharedProof>>>,
 }
 
-/// See [`Backend::prove_shared`].
+/// See [`SealBackend::prove_shared`].
 struct SharedProof {
     fingerprint: Option<String>,
-    began: Instant,
+    started: Instant,
     outcome: Result<(), HsmError>,
 }
 
 /// Where a seal's key is.
 #[derive(Clone)]
-pub(super) enum Place {
-    Module(Module),
-    Kept(Arc<Keeper>),
+pub(super) enum SealKeyLocation {
+    Hsm(Pkcs11Module),
+    Software(Arc<KeyProtector>),
 }
 
 /// How keys are looked for in an HSM.
 #[derive(Clone, Copy)]
-pub(super) struct Search {
+pub(super) struct KeySearchOptions {
     /// Also if they are open, because one may be there now that was not.
-    pub(super) again: bool,
+    pub(super) force_search: bool,
     /// Even the active one may be missing.
-    pub(super) lenient: bool,
+    pub(super) allow_missing_active: bool,
 }
 
-impl Backend {
+impl SealBackend {
     pub(super) fn start(seal: NamedSeal) -> Result<Self, HsmError> {
-        let place = match seal.seal {
-            Seal::Hsm(config) => Place::Module(Module::start(*config)?),
-            Seal::Static(keys) => Place::Kept(Keeper::Static(keys).into()),
-            Seal::Shares => Place::Kept(Keeper::Shares(RwLock::default()).into()),
-            Seal::Remote(key) => Place::Kept(Keeper::Remote(key).into()),
+        let location = match seal.seal {
+            Seal::Hsm(config) => SealKeyLocation::Hsm(Pkcs11Module::start(*config)?),
+            Seal::Static(keys) => SealKeyLocation::Software(KeyProtector::Static(keys).into()),
+            Seal::Shares => {
+                SealKeyLocation::Software(KeyProtector::Shamir(RwLock::default()).into())
+            }
+            Seal::Remote(key) => SealKeyLocation::Software(KeyProtector::Remote(key).into()),
         };
-        Ok(Self::new(seal.name, seal.disabled, place))
+        Ok(Self::new(seal.name, seal.disabled, location))
     }
 
-    pub(super) fn new(name: Option<String>, disabled: bool, place: Place) -> Self {
+    pub(super) fn new(name: Option<String>, disabled: bool, location: SealKeyLocation) -> Self {
         Self {
-            name: name.unwrap_or_else(|| kind_name(place.kept_by()).to_owned()),
+            name: name.unwrap_or_else(|| seal_type_name(location.protector_kind()).to_owned()),
             disabled,
-            place,
+            location,
             pinned: Arc::default(),
             shared_proof: Arc::default(),
         }
@@ -111,38 +113,43 @@ impl Backend {
 
     /// As [`SealKey::seals`] names it.
     pub(super) fn id(&self) -> String {
-        format!("{}/{}", kind_name(self.place.kept_by()), self.name)
+        format!(
+            "{}/{}",
+            seal_type_name(self.location.protector_kind()),
+            self.name
+        )
     }
 
-    pub(super) fn module(&self) -> Option<&Module> {
-        match &self.place {
-            Place::Module(module) => Some(module),
-            Place::Kept(_) => None,
+    pub(super) fn module(&self) -> Option<&Pkcs11Module> {
+        match &self.location {
+            SealKeyLocation::Hsm(module) => Some(module),
+            SealKeyLocation::Software(_) => None,
         }
     }
 
-    pub(super) fn keeper(&self) -> Option<&Keeper> {
-        match &self.place {
-            Place::Module(_) => None,
-            Place::Kept(keeper) => Some(keeper),
+    pub(super) fn protector(&self) -> Option<&KeyProtector> {
+        match &self.location {
+            SealKeyLocation::Hsm(_) => None,
+            SealKeyLocation::Software(protector) => Some(protector),
         }
     }
 
     /// Whether `part` is on record as this seal's.
     pub(super) fn owns(&self, part: &SealKey) -> bool {
-        self.name == part.seal_name() && self.place.kept_by() == part.kept_by()
+        self.name == part.seal_name() && self.location.protector_kind() == part.protector_kind()
     }
 
     /// Whether, beyond that, the configuration has what `part` is kept by.
     pub(super) fn may_open(&self, part: &SealKey) -> bool {
-        let kept = self.keeper().zip(part.kept.as_ref());
-        self.owns(part) && kept.is_none_or(|(keeper, kept)| keeper.may_open(kept))
+        let protected = self.protector().zip(part.kept.as_ref());
+        self.owns(part)
+            && protected.is_none_or(|(protector, protected)| protector.may_open(protected))
     }
 
     /// How the HSM is; other seals are asked only when they are needed.
-    pub(super) fn health(&self) -> Health {
+    pub(super) fn health(&self) -> SealHealth {
         let module = self.module();
-        module.map_or(Health::Ok, |module| module.subscribe().borrow().clone())
+        module.map_or(SealHealth::Ok, |module| module.subscribe().borrow().clone())
     }
 
     pub(super) fn has_pinned(&self, part: &SealKey) -> bool {
@@ -157,74 +164,83 @@ impl Backend {
     pub(super) async fn open(
         &self,
         config: &SealConfig,
-        soft: &SoftKeys,
-        search: Search,
+        soft_keys: &SoftKeys,
+        search: KeySearchOptions,
     ) -> Result<bool, HsmError> {
-        let own = config.only(|part| self.may_open(part));
-        match &self.place {
-            Place::Module(_) if own.keys().is_empty() => {}
-            Place::Module(module) => {
-                let pinned = self.pin(module, &own, search).await;
+        let seal_keys = config.filter_parts(|part| self.may_open(part));
+        match &self.location {
+            SealKeyLocation::Hsm(_) if seal_keys.keys().is_empty() => {}
+            SealKeyLocation::Hsm(module) => {
+                let pinned = self.pin_keys(module, &seal_keys, search).await;
                 // Another seal opens the active key, and this HSM must find the next one although its own part is destroyed.
                 if pinned.as_ref().is_err_and(HsmError::is_key_absent)
-                    && own.prepared().is_some()
+                    && seal_keys.prepared().is_some()
                     && config.active_parts().count() > 1
                 {
-                    let lenient = Search {
-                        lenient: true,
+                    let lenient_search = KeySearchOptions {
+                        allow_missing_active: true,
                         ..search
                     };
-                    self.pin(module, &own, lenient).await?;
+                    self.pin_keys(module, &seal_keys, lenient_search).await?;
                 }
                 pinned?;
             }
-            Place::Kept(keeper) => soft.open(keeper, &own).await?,
+            SealKeyLocation::Software(protector) => soft_keys.open(protector, &seal_keys).await?,
         }
-        Ok(own.active().is_some())
+        Ok(seal_keys.active().is_some())
     }
 
-    async fn pin(&self, module: &Module, own: &SealConfig, search: Search) -> Result<(), HsmError> {
-        let optional = own.active().filter(|_| search.lenient).map(|key| SealKey {
-            state: KeyState::DecryptOnly,
-            ..key.clone()
-        });
-        let own = own.with(optional.as_slice());
-        let after: Vec<_> = own
+    async fn pin_keys(
+        &self,
+        module: &Pkcs11Module,
+        seal_keys: &SealConfig,
+        search: KeySearchOptions,
+    ) -> Result<(), HsmError> {
+        let demoted_active = seal_keys
+            .active()
+            .filter(|_| search.allow_missing_active)
+            .map(|key| SealKey {
+                state: SealKeyState::DecryptOnly,
+                ..key.clone()
+            });
+        let seal_keys = seal_keys.with_updated_parts(demoted_active.as_slice());
+        let new_fingerprints: Vec<_> = seal_keys
             .keys()
             .iter()
             .map(|key| key.fingerprint.clone())
             .collect();
-        let before = self.pinned().clone();
+        let old_fingerprints = self.pinned().clone();
         // Until the answer is here, the HSM may work by either.
-        self.pinned().retain(|one| after.contains(one));
-        let outcome = module.open(&own, search.again).await;
+        self.pinned()
+            .retain(|fingerprint| new_fingerprints.contains(fingerprint));
+        let outcome = module.open(&seal_keys, search.force_search).await;
         match &outcome {
-            Ok(()) => *self.pinned() = after,
+            Ok(()) => *self.pinned() = new_fingerprints,
             Err(HsmError::Timeout) => {}
-            Err(_) => *self.pinned() = before,
+            Err(_) => *self.pinned() = old_fingerprints,
         }
         outcome
     }
 
     /// The HSM, if it can be asked to use `part`.
-    pub(super) fn module_for(&self, part: &SealKey) -> Result<&Module, HsmError> {
+    pub(super) fn module_for(&self, part: &SealKey) -> Result<&Pkcs11Module, HsmError> {
         let unknown = HsmError::KeyUnknown {
             version: part.version,
         };
         let module = self.module().filter(|_| self.has_pinned(part));
-        module.ok_or_else(|| self.health().refusal().unwrap_or(unknown))
+        module.ok_or_else(|| self.health().call_error().unwrap_or(unknown))
     }
 
     /// Has the seal itself open `part`, as at a start: a key in memory does not count.
     pub(super) async fn prove(&self, part: &SealKey) -> Result<(), HsmError> {
-        if let Some(keeper) = self.keeper() {
-            return soft::given(keeper, part).await.map(drop);
+        if let Some(protector) = self.protector() {
+            return soft::decrypt_and_prove(protector, part).await.map(drop);
         }
         let (module, record) = (self.module_for(part)?, part.clone());
-        let opens = module.with(Which::Version(part.version), move |key| {
-            blob::opens_canary(key, &record)
+        let decrypts = module.with_key(SealKeyUse::Decrypt(part.version), move |key| {
+            blob::decrypts_canary(key, &record)
         });
-        match opens.await {
+        match decrypts.await {
             Ok(true) => Ok(()),
             Ok(false) | Err(HsmError::Rejected) => Err(HsmError::KeyForeign {
                 label: part.label.clone(),
@@ -236,29 +252,29 @@ impl Backend {
     /// The outcome of a proof of `part` that begins after this call. One runs at a time, and all callers that wait share the next.
     pub(super) async fn prove_shared(&self, part: &SealKey) -> Result<(), HsmError> {
         let arrived = Instant::now();
-        let mut last = self.shared_proof.lock().await;
-        if let Some(proof) = &*last
-            && proof.began > arrived
+        let mut last_proof = self.shared_proof.lock().await;
+        if let Some(proof) = &*last_proof
+            && proof.started > arrived
             && proof.fingerprint == part.fingerprint
         {
             return proof.outcome.clone();
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let outcome = self.prove(part).await;
-        *last = Some(SharedProof {
+        *last_proof = Some(SharedProof {
             fingerprint: part.fingerprint.clone(),
-            began,
+            started,
             outcome: outcome.clone(),
         });
         outcome
     }
 }
 
-impl Place {
-    pub(super) fn kept_by(&self) -> Option<KeptBy> {
+impl SealKeyLocation {
+    pub(super) fn protector_kind(&self) -> Option<KeyProtectorKind> {
         match self {
-            Self::Module(_) => None,
-            Self::Kept(keeper) => Some(keeper.kind()),
+            Self::Hsm(_) => None,
+            Self::Software(protector) => Some(protector.kind()),
         }
     }
 }

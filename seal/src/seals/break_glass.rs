@@ -8,13 +8,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 
 use super::handle::Hsm;
 use crate::{
-    config::{BreakGlass, Recovery, SealConfig},
+    config::{BreakGlass, SealConfig, ShareConfig},
     error::HsmError,
     software::break_glass::BreakGlassKey,
 };
 
 /// What the wrapped recipient is bound to.
-pub(super) const PATH: &str = "core/break-glass";
+pub(super) const RECIPIENT_PATH: &str = "core/break-glass";
 
 impl Hsm {
     /// `config`, which is open, with `key` as its break-glass key. To be opened before anything is wrapped.
@@ -25,10 +25,12 @@ impl Hsm {
         &self,
         config: &SealConfig,
         key: &[u8],
-        sharing: Recovery,
+        sharing: ShareConfig,
     ) -> Result<SealConfig, HsmError> {
         let key = BreakGlassKey::derive(key)?;
-        let wrapped = self.wrap_core(PATH, &key.recipient.to_bytes()).await?;
+        let wrapped = self
+            .wrap_core(RECIPIENT_PATH, &key.recipient.to_bytes())
+            .await?;
         Ok(config.with_break_glass(BreakGlass {
             sharing,
             fingerprint: key.fingerprint,
@@ -39,12 +41,12 @@ impl Hsm {
 
     /// How the break-glass key of `config` is shared, if this node is to be unsealed by it and has not been given it yet.
     #[must_use]
-    pub fn awaits_break_glass(&self, config: &SealConfig) -> Option<Recovery> {
-        let awaits = self.0.breaks_glass && !self.has_break_glass_key(config);
+    pub fn awaits_break_glass(&self, config: &SealConfig) -> Option<ShareConfig> {
+        let awaits = self.0.is_break_glass_mode && !self.has_break_glass_key(config);
         config
             .break_glass()
             .filter(|_| awaits)
-            .map(|on_record| on_record.sharing)
+            .map(|record| record.sharing)
     }
 
     /// Whether operators have given this node the break-glass key of `config`.
@@ -54,20 +56,20 @@ impl Hsm {
     }
 
     pub(super) fn break_glass_key(&self, config: &SealConfig) -> Option<Arc<BreakGlassKey>> {
-        let given = self
+        let provided = self
             .0
-            .break_glass
+            .break_glass_key
             .read()
             .unwrap_or_else(PoisonError::into_inner);
-        given.clone().filter(|key| key.is_of(config))
+        provided.clone().filter(|key| key.belongs_to(config))
     }
 
     pub(super) fn set_break_glass_key(&self, key: Option<BreakGlassKey>) {
         *self
             .0
-            .break_glass
+            .break_glass_key
             .write()
             .unwrap_or_else(PoisonError::into_inner) = key.map(Arc::new);
-        self.0.given.send_replace(());
+        self.0.changed.send_replace(());
     }
 }

@@ -15,17 +15,17 @@ use std::{
 };
 
 use super::{
-    backend::{Backend, Place},
+    backend::{SealBackend, SealKeyLocation},
     handle::Hsm,
 };
 use crate::{
-    config::{SealConfig, SealKey, kind_name},
+    config::{SealConfig, SealKey, seal_type_name},
     error::{HsmError, misconfigured},
-    needs::{Needs, Wrapping, label_of},
-    pkcs11::{config::HsmConfig, module::Module},
+    needs::{SealKeyRequirements, Wrapping, physical_label},
+    pkcs11::{config::HsmConfig, module::Pkcs11Module},
     secret::SecretBytes,
     slots::wrapped_by,
-    software::keeper::{self, Keeper},
+    software::protector::{self, KeyProtector},
     sync::lock,
 };
 
@@ -35,7 +35,7 @@ const SNAPSHOT_KEY_TTL: Duration = Duration::from_secs(3600);
 /// A needed key that does not open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct KeyFailure {
+pub struct SealKeyFailure {
     /// Version of the seal key.
     pub version: u32,
     /// The part of one seal; `None`: the failure is not that of a particular seal.
@@ -44,7 +44,7 @@ pub struct KeyFailure {
     pub error: HsmError,
 }
 
-impl KeyFailure {
+impl SealKeyFailure {
     /// Names the key for operators.
     #[must_use]
     pub fn key_name(&self) -> String {
@@ -52,7 +52,11 @@ impl KeyFailure {
         let Some(part) = &self.part else {
             return format!("seal key version {version}");
         };
-        let (label, kind, name) = (label_of(part), kind_name(part.kept_by()), part.seal_name());
+        let (label, kind, name) = (
+            physical_label(part),
+            seal_type_name(part.protector_kind()),
+            part.seal_name(),
+        );
         if name == kind {
             format!("key `{label}` (version {version}, {kind} seal)")
         } else {
@@ -78,34 +82,45 @@ impl Hsm {
     pub async fn open_cold(
         &self,
         config: &SealConfig,
-        needs: &[Wrapping],
+        wrappings: &[Wrapping],
         reconnect: &(dyn Fn(&str) -> Option<HsmConfig> + Sync),
-    ) -> Result<Self, Vec<KeyFailure>> {
+    ) -> Result<Self, Vec<SealKeyFailure>> {
         let cold = self.detached(config, &[]);
-        let Err(failures) = cold.prove_needs(config, needs).await else {
+        let Err(failures) = cold.prove_required_keys(config, wrappings).await else {
             return Ok(cold);
         };
-        let mut fresh: Vec<(&str, Module)> = Vec::new();
-        for name in failures.iter().filter_map(KeyFailure::possibly_hidden_by) {
-            if fresh.iter().all(|(started, _)| *started != name) {
-                let hsm = reconnect(name).filter(|hsm| hsm.helper.is_some());
-                fresh.extend(hsm.and_then(|hsm| Some((name, Module::start(hsm).ok()?))));
+        let mut new_modules: Vec<(&str, Pkcs11Module)> = Vec::new();
+        for name in failures
+            .iter()
+            .filter_map(SealKeyFailure::possibly_hidden_by)
+        {
+            if new_modules.iter().all(|(started, _)| *started != name) {
+                let hsm_config = reconnect(name).filter(|hsm_config| hsm_config.helper.is_some());
+                new_modules
+                    .extend(hsm_config.and_then(|hsm_config| {
+                        Some((name, Pkcs11Module::start(hsm_config).ok()?))
+                    }));
             }
         }
-        if fresh.is_empty() {
+        if new_modules.is_empty() {
             return Err(failures);
         }
-        let cold = self.detached(config, &fresh);
-        match cold.prove_needs(config, needs).await {
+        let cold = self.detached(config, &new_modules);
+        match cold.prove_required_keys(config, wrappings).await {
             Ok(()) => {}
-            Err(left) if left.iter().all(|one| failures.contains(one)) => return Err(left),
+            Err(remaining) if remaining.iter().all(|failure| failures.contains(failure)) => {
+                return Err(remaining);
+            }
             // The first failures say more: a module may refuse a second process.
-            Err(mut left) => {
-                left.retain(|one| matches!(one.error, HsmError::PinRefused { .. }));
-                return Err([failures, left].concat());
+            Err(mut remaining) => {
+                remaining.retain(|failure| matches!(failure.error, HsmError::PinRefused { .. }));
+                return Err([failures, remaining].concat());
             }
         }
-        *lock(&self.0.stale) = fresh.iter().map(|(name, _)| (*name).to_owned()).collect();
+        *lock(&self.0.stale_seals) = new_modules
+            .iter()
+            .map(|(name, _)| (*name).to_owned())
+            .collect();
         Ok(cold)
     }
 
@@ -115,7 +130,9 @@ impl Hsm {
     /// As [`Hsm::open`].
     pub async fn open_warm(&self, config: &SealConfig) -> Result<Self, HsmError> {
         let warm = self.detached(config, &[]);
-        config.parts().for_each(|part| self.lend(part, &warm));
+        config
+            .parts()
+            .for_each(|part| self.copy_soft_key(part, &warm));
         warm.open(config).await?;
         Ok(warm)
     }
@@ -126,35 +143,37 @@ impl Hsm {
     /// As [`Hsm::open`].
     pub async fn open_restored(&self, config: &SealConfig) -> Result<(), HsmError> {
         if let Some((key, _)) = self.snapshot_key(config) {
-            self.take_shared_key(&key);
+            self.set_unseal_key(&key);
         }
-        let stale = lock(&self.0.stale).clone();
+        let stale = lock(&self.0.stale_seals).clone();
         for backend in self.backends().iter() {
             if let Some(module) = backend.module().filter(|_| stale.contains(&backend.name))
                 && module.mark_stale().await.is_ok()
             {
-                lock(&self.0.stale).retain(|name| *name != backend.name);
+                lock(&self.0.stale_seals).retain(|name| *name != backend.name);
             }
         }
-        self.look_again(config).await?;
-        *lock(&self.0.snapshot_key) = None;
+        self.reopen(config).await?;
+        *lock(&self.0.snapshot_unseal_key) = None;
         Ok(())
     }
 
     /// Keeps `key`, which operators' shares add up to, for the restore of a snapshot with `config`. `false`: it does not open that.
     #[must_use]
-    pub fn take_snapshot_key(&self, config: &SealConfig, key: SecretBytes) -> bool {
-        let opens = config.active().is_some_and(|own| keeper::opens(&key, own));
-        if opens {
-            *lock(&self.0.snapshot_key) = Some((Arc::new(key), Instant::now()));
+    pub fn set_snapshot_unseal_key(&self, config: &SealConfig, key: SecretBytes) -> bool {
+        let decrypts = config
+            .active()
+            .is_some_and(|key_record| protector::is_unseal_key_for(&key, key_record));
+        if decrypts {
+            *lock(&self.0.snapshot_unseal_key) = Some((Arc::new(key), Instant::now()));
         }
-        opens
+        decrypts
     }
 
     /// How many of the values in `needs` this handle, which works by `config`, has no key for.
     #[must_use]
-    pub fn count_unreadable(&self, config: &SealConfig, needs: &Needs) -> u64 {
-        needs.count(|wrapping| !self.opens(config, wrapping))
+    pub fn count_unreadable(&self, config: &SealConfig, requirements: &SealKeyRequirements) -> u64 {
+        requirements.count(|wrapping| !self.can_decrypt(config, wrapping))
     }
 
     /// Whether the keys by which `other` would open `blob` are on record in this handle's configuration.
@@ -165,108 +184,125 @@ impl Hsm {
         let key = key.and_then(|(opened, version)| opened.config.key(version));
         key.is_some_and(|key| {
             key.parts()
-                .all(|part| !other.has(part) || self.has_on_record(part))
+                .all(|part| !other.has_part(part) || self.has_on_record(part))
         })
     }
 
     /// Whether this handle's configuration lists the key of `part`, in any version.
     #[must_use]
     pub fn has_on_record(&self, part: &SealKey) -> bool {
-        let is_same = |own: &SealKey| {
+        let is_same = |key_record: &SealKey| {
             if part.kept.is_some() {
-                return own.fingerprint == part.fingerprint;
+                return key_record.fingerprint == part.fingerprint;
             }
-            own.kept.is_none()
-                && own.seal_name() == part.seal_name()
-                && (&own.label, &own.cka_id) == (&part.label, &part.cka_id)
-                && (own.mechanism, &own.hmac_label) == (part.mechanism, &part.hmac_label)
+            key_record.kept.is_none()
+                && key_record.seal_name() == part.seal_name()
+                && (&key_record.label, &key_record.cka_id) == (&part.label, &part.cka_id)
+                && (key_record.mechanism, &key_record.hmac_label)
+                    == (part.mechanism, &part.hmac_label)
         };
         self.opened()
             .is_some_and(|opened| opened.config.parts().any(is_same))
     }
 
     fn snapshot_key(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
-        let key = lock(&self.0.snapshot_key).clone();
-        key.filter(|(key, _)| config.active().is_some_and(|own| keeper::opens(key, own)))
+        let key = lock(&self.0.snapshot_unseal_key).clone();
+        key.filter(|(key, _)| {
+            config
+                .active()
+                .is_some_and(|key_record| protector::is_unseal_key_for(key, key_record))
+        })
     }
 
-    fn lend(&self, part: &SealKey, to: &Self) {
-        if let Some(key) = self.0.soft.known(part) {
-            to.0.soft.add(part, key);
+    fn copy_soft_key(&self, part: &SealKey, target: &Self) {
+        if let Some(key) = self.0.soft_keys.get(part) {
+            target.0.soft_keys.add(part, key);
         }
     }
 
     /// A handle with the same seals and no open key. `fresh`: connections that replace those of the named seals.
-    fn detached(&self, config: &SealConfig, fresh: &[(&str, Module)]) -> Self {
+    fn detached(&self, config: &SealConfig, replacement: &[(&str, Pkcs11Module)]) -> Self {
         let opened = self.opened();
-        let in_use = opened.as_ref().and_then(|opened| opened.config.active());
+        let active_key = opened.as_ref().and_then(|opened| opened.config.active());
         let backends = self.backends();
         let backends = backends.iter().map(|backend| {
-            let place = match &backend.place {
-                Place::Module(own) => {
-                    let fresh = fresh.iter().find(|(name, _)| *name == backend.name);
-                    Place::Module(fresh.map_or(own, |(_, module)| module).view())
+            let location = match &backend.location {
+                SealKeyLocation::Hsm(module_in_use) => {
+                    let replacement = replacement.iter().find(|(name, _)| *name == backend.name);
+                    SealKeyLocation::Hsm(
+                        replacement
+                            .map_or(module_in_use, |(_, module)| module)
+                            .view(),
+                    )
                 }
-                Place::Kept(keeper) => {
+                SealKeyLocation::Software(protector) => {
                     // After a migration the former unseal key is only in memory.
-                    let is_asked_for =
-                        !backend.disabled || in_use.is_none_or(SealKey::is_opened_by_hand);
-                    Place::Kept(self.detached_keeper(keeper, config, is_asked_for))
+                    let accepts_unseal_key =
+                        !backend.disabled || active_key.is_none_or(SealKey::needs_unseal_keys);
+                    SealKeyLocation::Software(self.detached_protector(
+                        protector,
+                        config,
+                        accepts_unseal_key,
+                    ))
                 }
             };
-            Backend::new(Some(backend.name.clone()), backend.disabled, place)
+            SealBackend::new(Some(backend.name.clone()), backend.disabled, location)
         });
-        let detached = Self::of(backends.collect(), self.0.breaks_glass);
-        let break_glass = detached.0.break_glass.write();
+        let detached = Self::from_backends(backends.collect(), self.0.is_break_glass_mode);
+        let break_glass = detached.0.break_glass_key.write();
         *break_glass.unwrap_or_else(PoisonError::into_inner) = self.break_glass_key(config);
         // After a rekey the node need not have the new unseal keys, which its next start requires with or without the restore.
-        let is_current = |key: &&SealKey| in_use.is_some_and(|own| own.kept == key.kept);
-        let by_hand = config.active().filter(|key| key.is_opened_by_hand());
-        if let Some(key) = by_hand.filter(is_current) {
-            self.lend(key, &detached);
+        let is_current =
+            |key: &&SealKey| active_key.is_some_and(|module_in_use| module_in_use.kept == key.kept);
+        let shamir_key = config.active().filter(|key| key.needs_unseal_keys());
+        if let Some(key) = shamir_key.filter(is_current) {
+            self.copy_soft_key(key, &detached);
         }
         detached
     }
 
-    fn detached_keeper(
+    fn detached_protector(
         &self,
-        keeper: &Arc<Keeper>,
+        protector: &Arc<KeyProtector>,
         config: &SealConfig,
-        counts_shares: bool,
-    ) -> Arc<Keeper> {
-        let Keeper::Shares(given) = &**keeper else {
-            return Arc::clone(keeper);
+        accepts_unseal_key: bool,
+    ) -> Arc<KeyProtector> {
+        let KeyProtector::Shamir(unseal_key) = &**protector else {
+            return Arc::clone(protector);
         };
-        let given = given.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let unseal_key = unseal_key
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let opened = self.opened();
-        let in_use = opened.as_ref().and_then(|opened| opened.config.active());
-        let opens = |own: &SealKey| {
-            let kept = own.kept.as_ref();
-            kept.is_some_and(|kept| !keeper.is_locked(own.version, kept))
+        let active_key = opened.as_ref().and_then(|opened| opened.config.active());
+        let is_unlocked = |key_record: &SealKey| {
+            let protected = key_record.kept.as_ref();
+            protected.is_some_and(|protected| !protector.is_locked(key_record.version, protected))
         };
-        let current = given.filter(|_| in_use.is_none_or(opens));
-        let copy = Keeper::Shares(RwLock::new(current.filter(|_| counts_shares)));
-        if let Some((key, given_at)) = self.snapshot_key(config).filter(|_| counts_shares)
-            && given_at.elapsed() < SNAPSHOT_KEY_TTL
+        let current = unseal_key.filter(|_| active_key.is_none_or(is_unlocked));
+        let copy = KeyProtector::Shamir(RwLock::new(current.filter(|_| accepts_unseal_key)));
+        if let Some((key, provided_at)) = self.snapshot_key(config).filter(|_| accepts_unseal_key)
+            && provided_at.elapsed() < SNAPSHOT_KEY_TTL
         {
-            copy.take(&key);
+            copy.set_unseal_key(&key);
         }
         Arc::new(copy)
     }
 
-    async fn prove_needs(
+    async fn prove_required_keys(
         &self,
         config: &SealConfig,
-        needs: &[Wrapping],
-    ) -> Result<(), Vec<KeyFailure>> {
+        wrappings: &[Wrapping],
+    ) -> Result<(), Vec<SealKeyFailure>> {
         let mut failures = Vec::new();
         if let Err(error) = self.open(config).await {
             if self.awaits_break_glass(config).is_none() {
-                self.explain(config, config.active_parts().collect(), &mut failures)
+                self.collect_failures(config, config.active_parts().collect(), &mut failures)
                     .await;
             }
             if failures.is_empty() {
-                failures.push(KeyFailure {
+                failures.push(SealKeyFailure {
                     version: config.active().map_or(0, |key| key.version),
                     part: None,
                     error,
@@ -275,13 +311,19 @@ impl Hsm {
             return Err(failures);
         }
         // A slow seal is not waited for once another has opened the active key.
-        if !needs.iter().all(|wrapping| self.opens(config, *wrapping)) {
-            self.mend().await;
+        if !wrappings
+            .iter()
+            .all(|wrapping| self.can_decrypt(config, *wrapping))
+        {
+            self.open_missing_parts().await;
         }
-        for wrapping in needs.iter().filter(|one| !self.opens(config, **one)) {
+        for wrapping in wrappings
+            .iter()
+            .filter(|candidate| !self.can_decrypt(config, **candidate))
+        {
             let keys = wrapping.keys(config);
-            if !self.explain(config, keys, &mut failures).await {
-                failures.push(unexplained(config, *wrapping));
+            if !self.collect_failures(config, keys, &mut failures).await {
+                failures.push(unexplained_failure(config, *wrapping));
             }
         }
         failures.dedup();
@@ -289,27 +331,30 @@ impl Hsm {
     }
 
     /// Whether a key that opens such values was found, and has opened its canary.
-    fn opens(&self, config: &SealConfig, wrapping: Wrapping) -> bool {
+    fn can_decrypt(&self, config: &SealConfig, wrapping: Wrapping) -> bool {
         if self.has_break_glass_key(config) {
             return wrapping.break_glass;
         }
-        wrapping.parts(config).any(|part| self.has(part))
+        wrapping.parts(config).any(|part| self.has_part(part))
     }
 
     /// Adds to `failures` why each of `parts` does not open. `false`: all do.
-    async fn explain(
+    async fn collect_failures(
         &self,
         config: &SealConfig,
         parts: Vec<&SealKey>,
-        failures: &mut Vec<KeyFailure>,
+        failures: &mut Vec<SealKeyFailure>,
     ) -> bool {
         let mut is_explained = false;
-        for part in parts.into_iter().filter(|part| !self.has(part)) {
-            if failures.iter().any(|one| one.part.as_ref() == Some(part)) {
+        for part in parts.into_iter().filter(|part| !self.has_part(part)) {
+            if failures
+                .iter()
+                .any(|failure| failure.part.as_ref() == Some(part))
+            {
                 is_explained = true;
             } else if let Err(error) = self.try_part(config, part).await {
                 is_explained = true;
-                failures.push(KeyFailure {
+                failures.push(SealKeyFailure {
                     version: part.version,
                     part: Some(part.clone()),
                     error,
@@ -320,17 +365,17 @@ impl Hsm {
     }
 
     async fn try_part(&self, config: &SealConfig, part: &SealKey) -> Result<(), HsmError> {
-        let backend = self.backend_of(part)?;
+        let backend = self.backend_for(part)?;
         if backend.module().is_some() && !backend.has_pinned(part) {
-            let search = self.search(config, false);
-            backend.open(config, &self.0.soft, search).await?;
+            let search = self.search_options(config, false);
+            backend.open(config, &self.0.soft_keys, search).await?;
         }
         backend.prove(part).await
     }
 }
 
 /// For values that do not open although no seal reports a failure.
-fn unexplained(config: &SealConfig, wrapping: Wrapping) -> KeyFailure {
+fn unexplained_failure(config: &SealConfig, wrapping: Wrapping) -> SealKeyFailure {
     let version = wrapping.version;
     let error = if config.key(version).is_none() {
         HsmError::KeyUnknown { version }
@@ -341,7 +386,7 @@ fn unexplained(config: &SealConfig, wrapping: Wrapping) -> KeyFailure {
             why: "the seal key could not be loaded; try again".to_owned(),
         }
     };
-    KeyFailure {
+    SealKeyFailure {
         version,
         part: None,
         error,

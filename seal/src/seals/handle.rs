@@ -7,15 +7,15 @@ use std::{
 
 use tokio::sync::{Mutex, watch};
 
-use super::backend::{Backend, NamedSeal, Place, Seal};
+use super::backend::{NamedSeal, Seal, SealBackend, SealKeyLocation};
 use crate::{
-    config::{KeptBy, SealConfig},
-    error::{Health, HsmError},
-    pkcs11::{config::HsmConfig, module::Module},
+    config::{KeyProtectorKind, SealConfig},
+    error::{HsmError, SealHealth},
+    pkcs11::{config::HsmConfig, module::Pkcs11Module},
     secret::SecretBytes,
     software::{
-        break_glass::{BreakGlassKey, Recipient},
-        keeper::{Keeper, StaticKey},
+        break_glass::{BreakGlassKey, BreakGlassRecipient},
+        protector::{KeyProtector, StaticKey},
         soft::SoftKeys,
     },
 };
@@ -23,39 +23,40 @@ use crate::{
 /// A handle to the seal keys; all clones share them. An HSM's supervisor ends when the last one is dropped.
 #[derive(Clone)]
 pub struct Hsm(
-    pub(super) Arc<Keys>,
+    pub(super) Arc<SealHandleState>,
     /// See [`Hsm::bound_to`].
     Option<Arc<SealConfig>>,
 );
 
 /// Where seal keys are.
-pub(super) struct Keys {
+pub(super) struct SealHandleState {
     /// By priority. Replaced only during a `turn`.
-    pub(super) backends: RwLock<Arc<[Backend]>>,
-    pub(super) soft: SoftKeys,
-    pub(super) opened: RwLock<Option<Arc<Opened>>>,
+    pub(super) backends: RwLock<Arc<[SealBackend]>>,
+    pub(super) soft_keys: SoftKeys,
+    pub(super) opened: RwLock<Option<Arc<OpenedSealKeys>>>,
     /// Held by who has an HSM pin keys.
-    pub(super) turn: Mutex<()>,
+    pub(super) pinning_lock: Mutex<()>,
     /// Whether the node is to be unsealed by the break-glass key, and that key once it was given.
-    pub(super) breaks_glass: bool,
-    pub(super) break_glass: RwLock<Option<Arc<BreakGlassKey>>>,
+    pub(super) is_break_glass_mode: bool,
+    pub(super) break_glass_key: RwLock<Option<Arc<BreakGlassKey>>>,
     /// Tells when operators have given a key, it was forgotten, or the seals were replaced.
-    pub(super) given: watch::Sender<()>,
-    /// See [`Hsm::allow_move`].
-    pub(super) may_move: AtomicBool,
+    pub(super) changed: watch::Sender<()>,
+    /// See [`Hsm::allow_migration`].
+    pub(super) is_migration_allowed: AtomicBool,
     /// Seals whose HSM has shown a snapshot's key only in a new context.
-    pub(super) stale: std::sync::Mutex<Vec<String>>,
+    pub(super) stale_seals: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_trial`].
     pub(super) failed_trial: std::sync::Mutex<Option<FailedTrial>>,
-    /// See [`Hsm::take_snapshot_key`].
-    pub(super) snapshot_key: std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
+    /// See [`Hsm::set_snapshot_unseal_key`].
+    pub(super) snapshot_unseal_key:
+        std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
 
 /// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
 pub(super) struct FailedTrial {
     /// Of the seal key that was active. Its successor is not affected.
     pub(super) fingerprint: Option<String>,
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
 impl fmt::Debug for Hsm {
@@ -82,11 +83,11 @@ impl Hsm {
     /// Never.
     #[must_use]
     pub fn with_static_keys(keys: Vec<Arc<StaticKey>>) -> Self {
-        Self::of(
-            vec![Backend::new(
+        Self::from_backends(
+            vec![SealBackend::new(
                 None,
                 false,
-                Place::Kept(Keeper::Static(keys).into()),
+                SealKeyLocation::Software(KeyProtector::Static(keys).into()),
             )],
             false,
         )
@@ -97,37 +98,37 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::start`].
-    pub fn with_seals(seals: Vec<NamedSeal>, breaks_glass: bool) -> Result<Self, HsmError> {
-        let backends: Result<_, _> = seals.into_iter().map(Backend::start).collect();
-        Ok(Self::of(backends?, breaks_glass))
+    pub fn with_seals(seals: Vec<NamedSeal>, is_break_glass_mode: bool) -> Result<Self, HsmError> {
+        let backends: Result<_, _> = seals.into_iter().map(SealBackend::start).collect();
+        Ok(Self::from_backends(backends?, is_break_glass_mode))
     }
 
-    pub(super) fn of(mut backends: Vec<Backend>, breaks_glass: bool) -> Self {
+    pub(super) fn from_backends(mut backends: Vec<SealBackend>, is_break_glass_mode: bool) -> Self {
         // A cluster that comes from unseal keys has no stanza to disable.
         if !backends
             .iter()
-            .any(|backend| backend.place.kept_by() == Some(KeptBy::Shares))
+            .any(|backend| backend.location.protector_kind() == Some(KeyProtectorKind::Shares))
         {
-            backends.push(Backend::new(
+            backends.push(SealBackend::new(
                 None,
                 true,
-                Place::Kept(Keeper::Shares(RwLock::default()).into()),
+                SealKeyLocation::Software(KeyProtector::Shamir(RwLock::default()).into()),
             ));
         }
-        let keys = Keys {
+        let state = SealHandleState {
             backends: RwLock::new(backends.into()),
-            soft: SoftKeys::default(),
+            soft_keys: SoftKeys::default(),
             opened: RwLock::default(),
-            turn: Mutex::default(),
-            breaks_glass,
-            break_glass: RwLock::default(),
-            given: watch::Sender::default(),
-            may_move: AtomicBool::new(false),
-            stale: std::sync::Mutex::default(),
+            pinning_lock: Mutex::default(),
+            is_break_glass_mode,
+            break_glass_key: RwLock::default(),
+            changed: watch::Sender::default(),
+            is_migration_allowed: AtomicBool::new(false),
+            stale_seals: std::sync::Mutex::default(),
             failed_trial: std::sync::Mutex::default(),
-            snapshot_key: std::sync::Mutex::default(),
+            snapshot_unseal_key: std::sync::Mutex::default(),
         };
-        Self(Arc::new(keys), None)
+        Self(Arc::new(state), None)
     }
 
     /// A handle for the data that has `config`. It follows rotations, and has no keys while a restore has opened others under the
@@ -139,17 +140,17 @@ impl Hsm {
 
     /// Whether this handle may use the keys of `opened`.
     pub(super) fn may_use(&self, opened: &SealConfig) -> bool {
-        let mut bound = self.1.iter().flat_map(|config| config.keys());
-        bound.all(|own| {
-            let same_version = opened.key(own.version);
-            same_version.is_none_or(|key| key.fingerprint == own.fingerprint)
+        let mut bound_keys = self.1.iter().flat_map(|config| config.keys());
+        bound_keys.all(|bound_key| {
+            let same_version = opened.key(bound_key.version);
+            same_version.is_none_or(|key| key.fingerprint == bound_key.fingerprint)
         })
     }
 
     /// Follows the connection to the first HSM, if there is one.
     #[must_use]
-    pub fn subscribe(&self) -> Option<watch::Receiver<Health>> {
-        self.modules().first().map(Module::subscribe)
+    pub fn subscribe(&self) -> Option<watch::Receiver<SealHealth>> {
+        self.modules().first().map(Pkcs11Module::subscribe)
     }
 
     /// Resolves when every HSM has been connected.
@@ -158,21 +159,21 @@ impl Hsm {
             // Fails only when the sender is gone, and this handle keeps it.
             let _ = module
                 .subscribe()
-                .wait_for(|health| *health == Health::Ok)
+                .wait_for(|health| *health == SealHealth::Ok)
                 .await;
         }
     }
 
     /// Closes sessions, ends the context and wipes the PIN. A call that hangs is left behind rather than waited for.
     pub async fn shutdown(&self) {
-        self.forget_shared_key();
-        self.0.soft.close();
+        self.clear_operator_keys();
+        self.0.soft_keys.clear();
         for module in self.modules() {
             module.shutdown().await;
         }
     }
 
-    pub(super) fn backends(&self) -> Arc<[Backend]> {
+    pub(super) fn backends(&self) -> Arc<[SealBackend]> {
         Arc::clone(
             &self
                 .0
@@ -182,7 +183,7 @@ impl Hsm {
         )
     }
 
-    pub(super) fn enabled(&self) -> Vec<Backend> {
+    pub(super) fn enabled_backends(&self) -> Vec<SealBackend> {
         self.backends()
             .iter()
             .filter(|backend| !backend.disabled)
@@ -190,17 +191,17 @@ impl Hsm {
             .collect()
     }
 
-    pub(super) fn modules(&self) -> Vec<Module> {
+    pub(super) fn modules(&self) -> Vec<Pkcs11Module> {
         self.backends()
             .iter()
-            .filter_map(Backend::module)
+            .filter_map(SealBackend::module)
             .cloned()
             .collect()
     }
 }
 
 /// What values are wrapped and opened by.
-pub(super) struct Opened {
+pub(super) struct OpenedSealKeys {
     pub(super) config: SealConfig,
-    pub(super) break_glass: Option<Recipient>,
+    pub(super) break_glass_recipient: Option<BreakGlassRecipient>,
 }

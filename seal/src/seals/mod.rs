@@ -26,6 +26,6 @@ mod wrapping;
 
 pub use self::{
     backend::{NamedSeal, Seal},
-    cold::KeyFailure,
+    cold::SealKeyFailure,
     handle::Hsm,
 };

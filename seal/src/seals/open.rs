@@ -3,7 +3,7 @@
 //! In: a seal configuration, the key that operators' shares add up to. Out: keys that can be used, health.
 //!
 //! Invariants
-//! - One part of the active key is enough to open; [`Hsm::mend`] fetches what was away.
+//! - One part of the active key is enough to open; [`Hsm::open_missing_parts`] fetches what was away.
 //! - A cluster that has a break-glass key is not open without its recipient: nothing is ever wrapped without that slot.
 
 use std::sync::{Arc, PoisonError};
@@ -15,19 +15,19 @@ use futures_util::{
 };
 
 use super::{
-    backend::{Backend, Search},
+    backend::{KeySearchOptions, SealBackend},
     break_glass,
-    handle::{Hsm, Opened},
+    handle::{Hsm, OpenedSealKeys},
     race,
 };
 use crate::{
-    config::{KeptBy, KeptKey, SealConfig, SealKey, kind_name},
-    error::{Health, HsmError, misconfigured},
-    pkcs11::module::Module,
+    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, seal_type_name},
+    error::{HsmError, SealHealth, misconfigured},
+    pkcs11::module::Pkcs11Module,
     software::{
-        break_glass::{BreakGlassKey, Recipient},
-        keeper::{self, KEPT_PATH},
+        break_glass::{BreakGlassKey, BreakGlassRecipient},
         key::SoftKey,
+        protector::{self, PROTECTED_KEY_PATH},
         soft,
     },
     sync::lock,
@@ -50,34 +50,38 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::open`].
-    pub async fn look_again(&self, config: &SealConfig) -> Result<(), HsmError> {
+    pub async fn reopen(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.open_all(config, true).boxed().await
     }
 
     /// Opens the keys of seals that were away. Costs nothing while none is missing.
-    pub async fn mend(&self) {
+    pub async fn open_missing_parts(&self) {
         for backend in self.backends().iter() {
             // An HSM works by one configuration at a time. Another server may take long, and needs no turn.
-            let _turn = match backend.module() {
-                Some(_) => Some(self.0.turn.lock().await),
+            let _guard = match backend.module() {
+                Some(_) => Some(self.0.pinning_lock.lock().await),
                 None => None,
             };
             let Some(opened) = self.opened() else { return };
             let config = &opened.config;
-            let lacks =
-                |part| backend.may_open(part) && !backend.has_pinned(part) && !self.has(part);
-            if backend.health() != Health::Ok || !config.parts().any(lacks) {
+            let is_missing =
+                |part| backend.may_open(part) && !backend.has_pinned(part) && !self.has_part(part);
+            if backend.health() != SealHealth::Ok || !config.parts().any(is_missing) {
                 continue;
             }
             if let Err(error) = backend
-                .open(config, &self.0.soft, self.search(config, false))
+                .open(
+                    config,
+                    &self.0.soft_keys,
+                    self.search_options(config, false),
+                )
                 .await
             {
                 tracing::debug!(seal = backend.name, %error, "a seal is still unavailable");
             }
         }
         if let Some(opened) = self.opened() {
-            self.open_older(&opened.config).await;
+            self.open_older_keys(&opened.config).await;
         }
     }
 
@@ -88,16 +92,17 @@ impl Hsm {
         let key = opened
             .as_ref()
             .and_then(|opened| opened.config.key(version));
-        key.is_some_and(|key| key.parts().all(|part| self.has(part)))
+        key.is_some_and(|key| key.parts().all(|part| self.has_part(part)))
     }
 
     /// Names of the seals of `config` that cannot wrap now, if it has several. Never touches the HSM.
     #[must_use]
-    pub fn seals_away<'a>(&self, config: &'a SealConfig) -> Vec<&'a str> {
-        let several = config.active().filter(|key| !key.others.is_empty());
-        let parts = several.into_iter().flat_map(SealKey::parts);
-        let away = parts.filter(|part| !self.has(part) || self.health_of(part) != Some(Health::Ok));
-        away.map(SealKey::seal_name).collect()
+    pub fn unavailable_seals<'a>(&self, config: &'a SealConfig) -> Vec<&'a str> {
+        let multi_seal_key = config.active().filter(|key| !key.others.is_empty());
+        let parts = multi_seal_key.into_iter().flat_map(SealKey::parts);
+        let unavailable = parts
+            .filter(|part| !self.has_part(part) || self.part_health(part) != Some(SealHealth::Ok));
+        unavailable.map(SealKey::seal_name).collect()
     }
 
     /// For each seal of `config`, which is open, by name: whether it gives its part of the active key now, as it must at a start.
@@ -115,55 +120,57 @@ impl Hsm {
     /// # Errors
     /// Why each does not.
     pub async fn try_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> {
-        race::first(self.proofs(config)).await
+        race::first_success(self.proofs(config)).await
     }
 
     /// How the seal is: the best one of those that open `config`, or the worst of a new cluster's. Never touches the HSM.
     #[must_use]
-    pub fn health_for(&self, config: Option<&SealConfig>) -> Health {
+    pub fn health_for(&self, config: Option<&SealConfig>) -> SealHealth {
         let Some(config) = config else {
             return self.health();
         };
         if self.awaits_break_glass(config).is_some() {
-            return Health::Locked;
+            return SealHealth::Locked;
         }
         if self.has_break_glass_key(config) {
-            return Health::Ok;
+            return SealHealth::Ok;
         }
-        let each = config
+        let healths = config
             .active_parts()
-            .filter_map(|part| self.health_of(part));
+            .filter_map(|part| self.part_health(part));
         // Without any, it is for `open` to say what is missing.
-        each.min_by_key(|health| (*health != Health::Ok, *health != Health::Connecting))
-            .unwrap_or(Health::Ok)
+        healths
+            .min_by_key(|health| (*health != SealHealth::Ok, *health != SealHealth::Connecting))
+            .unwrap_or(SealHealth::Ok)
     }
 
     /// How the seals of a new cluster are, which needs all of them. Never touches the HSM.
     #[must_use]
-    pub fn health(&self) -> Health {
-        let enabled = self.enabled();
+    pub fn health(&self) -> SealHealth {
+        let enabled = self.enabled_backends();
         if enabled
             .iter()
-            .any(|backend| backend.place.kept_by() == Some(KeptBy::Shares))
+            .any(|backend| backend.location.protector_kind() == Some(KeyProtectorKind::Shares))
         {
-            return Health::Locked;
+            return SealHealth::Locked;
         }
-        let mut each = enabled.iter().map(Backend::health);
-        each.find(|health| *health != Health::Ok)
-            .unwrap_or(Health::Ok)
+        let mut healths = enabled.iter().map(SealBackend::health);
+        healths
+            .find(|health| *health != SealHealth::Ok)
+            .unwrap_or(SealHealth::Ok)
     }
 
     /// Resolves when there is what `config` needs: a logged-in context, with the cluster's keys proven if they are
     /// known, or the operators' key. May be dropped.
     pub async fn ready_for(&self, config: &SealConfig) {
         loop {
-            let mut given = self.0.given.subscribe();
+            let mut state_changes = self.0.changed.subscribe();
             // They fail only when the sender is gone, and this handle keeps it.
-            let mut changes = vec![async move { given.changed().await.is_ok() }.boxed()];
-            for mut health in self.modules().iter().map(Module::subscribe) {
+            let mut changes = vec![async move { state_changes.changed().await.is_ok() }.boxed()];
+            for mut health in self.modules().iter().map(Pkcs11Module::subscribe) {
                 changes.push(async move { health.changed().await.is_ok() }.boxed());
             }
-            if self.health_for(Some(config)) == Health::Ok {
+            if self.health_for(Some(config)) == SealHealth::Ok {
                 return;
             }
             select_all(changes).await;
@@ -177,13 +184,13 @@ impl Hsm {
     /// `Rejected` when it is neither.
     pub fn unlock(&self, config: &SealConfig, key: &[u8]) -> Result<(), HsmError> {
         if self.awaits_break_glass(config).is_some() {
-            let key = Some(BreakGlassKey::derive(key)?).filter(|key| key.is_of(config));
+            let key = Some(BreakGlassKey::derive(key)?).filter(|key| key.belongs_to(config));
             self.set_break_glass_key(Some(key.ok_or(HsmError::Rejected)?));
         } else if config
             .active()
-            .is_some_and(|active| keeper::opens(key, active))
+            .is_some_and(|active| protector::is_unseal_key_for(key, active))
         {
-            self.take_shared_key(key);
+            self.set_unseal_key(key);
         } else {
             return Err(HsmError::Rejected);
         }
@@ -191,36 +198,36 @@ impl Hsm {
     }
 
     /// The key that the operators have, or will have, in shares: for a seal that is opened by it, from now on.
-    pub fn take_shared_key(&self, key: &[u8]) {
-        for keeper in self.backends().iter().filter_map(Backend::keeper) {
-            keeper.take(key);
+    pub fn set_unseal_key(&self, key: &[u8]) {
+        for protector in self.backends().iter().filter_map(SealBackend::protector) {
+            protector.set_unseal_key(key);
         }
-        self.0.given.send_replace(());
+        self.0.changed.send_replace(());
     }
 
     /// Forgets the keys that operators have given; seal keys that they have opened stay open.
-    pub fn forget_shared_key(&self) {
-        for keeper in self.backends().iter().filter_map(Backend::keeper) {
-            keeper.forget();
+    pub fn clear_operator_keys(&self) {
+        for protector in self.backends().iter().filter_map(SealBackend::protector) {
+            protector.clear_unseal_key();
         }
-        *lock(&self.0.snapshot_key) = None;
+        *lock(&self.0.snapshot_unseal_key) = None;
         self.set_break_glass_key(None);
     }
 
     /// Forgets the operators' key and all that it has opened, if the seal of `config` is opened by it. `false`: it is not, and this node
     /// could open it again by itself.
     pub fn lock(&self, config: &SealConfig) -> bool {
-        let by_hand = config.active().is_some_and(SealKey::is_opened_by_hand)
+        let needs_operator_key = config.active().is_some_and(SealKey::needs_unseal_keys)
             || self.has_break_glass_key(config);
-        self.forget_shared_key();
-        if by_hand {
+        self.clear_operator_keys();
+        if needs_operator_key {
             self.set_opened(None);
-            self.0.soft.close();
+            self.0.soft_keys.clear();
         }
-        by_hand
+        needs_operator_key
     }
 
-    pub(super) fn opened(&self) -> Option<Arc<Opened>> {
+    pub(super) fn opened(&self) -> Option<Arc<OpenedSealKeys>> {
         self.0
             .opened
             .read()
@@ -229,7 +236,7 @@ impl Hsm {
             .filter(|opened| self.may_use(&opened.config))
     }
 
-    fn set_opened(&self, opened: Option<Opened>) {
+    fn set_opened(&self, opened: Option<OpenedSealKeys>) {
         *self
             .0
             .opened
@@ -238,128 +245,151 @@ impl Hsm {
     }
 
     /// The seal of this node's configuration that opens `part`.
-    pub(super) fn backend_of(&self, part: &SealKey) -> Result<Backend, HsmError> {
+    pub(super) fn backend_for(&self, part: &SealKey) -> Result<SealBackend, HsmError> {
         let backends = self.backends();
-        let found = backends.iter().find(|backend| backend.may_open(part));
-        found.cloned().ok_or_else(|| not_configured(part))
+        let matching = backends.iter().find(|backend| backend.may_open(part));
+        matching.cloned().ok_or_else(|| not_configured(part))
     }
 
     /// Whether `part` is in memory, or was found in its HSM.
-    pub(super) fn has(&self, part: &SealKey) -> bool {
+    pub(super) fn has_part(&self, part: &SealKey) -> bool {
         if part.kept.is_some() {
-            return self.0.soft.known(part).is_some();
+            return self.0.soft_keys.get(part).is_some();
         }
         let versions = self
-            .backend_of(part)
-            .and_then(|backend| backend.module_for(part).map(Module::versions));
+            .backend_for(part)
+            .and_then(|backend| backend.module_for(part).map(Pkcs11Module::found_versions));
         versions.is_ok_and(|versions| versions.contains(&part.version))
     }
 
     /// `None`: this node has no such seal.
-    fn health_of(&self, part: &SealKey) -> Option<Health> {
-        if self.0.soft.known(part).is_some() {
-            return Some(Health::Ok);
+    fn part_health(&self, part: &SealKey) -> Option<SealHealth> {
+        if self.0.soft_keys.get(part).is_some() {
+            return Some(SealHealth::Ok);
         }
-        let backend = self.backend_of(part).ok()?;
-        let kept = backend.keeper().zip(part.kept.as_ref());
-        let is_locked = kept.is_some_and(|(keeper, kept)| keeper.is_locked(part.version, kept));
+        let backend = self.backend_for(part).ok()?;
+        let protected = backend.protector().zip(part.kept.as_ref());
+        let is_locked = protected
+            .is_some_and(|(protector, protected)| protector.is_locked(part.version, protected));
         Some(if is_locked {
-            Health::Locked
+            SealHealth::Locked
         } else {
             backend.health()
         })
     }
 
-    fn proofs<'a>(&'a self, config: &'a SealConfig) -> Vec<(&'a str, race::Attempt<'a, ()>)> {
+    fn proofs<'a>(&'a self, config: &'a SealConfig) -> Vec<(&'a str, race::SealAttempt<'a, ()>)> {
         let proof = |part: &'a SealKey| {
-            let attempt = async move { self.backend_of(part)?.prove(part).await };
+            let attempt = async move { self.backend_for(part)?.prove(part).await };
             (part.seal_name(), attempt.boxed())
         };
         config.active_parts().map(proof).collect()
     }
 
-    pub(super) fn search(&self, config: &SealConfig, again: bool) -> Search {
+    pub(super) fn search_options(
+        &self,
+        config: &SealConfig,
+        force_search: bool,
+    ) -> KeySearchOptions {
         // A new HSM stands in the place of the one that had the active key.
-        let lenient = self.has_break_glass_key(config);
-        Search { again, lenient }
+        let allow_missing_active = self.has_break_glass_key(config);
+        KeySearchOptions {
+            force_search,
+            allow_missing_active,
+        }
     }
 
-    async fn open_all(&self, config: &SealConfig, again: bool) -> Result<(), HsmError> {
-        config.check()?;
+    async fn open_all(&self, config: &SealConfig, force_search: bool) -> Result<(), HsmError> {
+        config.validate()?;
         if self.awaits_break_glass(config).is_some() {
             return Err(HsmError::Locked);
         }
-        let _turn = self.0.turn.lock().await;
-        self.open_backends(config, self.search(config, again))
+        let _guard = self.0.pinning_lock.lock().await;
+        self.open_backends(config, self.search_options(config, force_search))
             .await?;
-        let break_glass = self.open_recipient(config).await?;
-        self.open_older(config).await;
-        self.set_opened(Some(Opened {
+        let recipient = self.open_recipient(config).await?;
+        self.open_older_keys(config).await;
+        self.set_opened(Some(OpenedSealKeys {
             config: config.clone(),
-            break_glass,
+            break_glass_recipient: recipient,
         }));
-        self.0.soft.keep_only(config);
+        self.0.soft_keys.retain_configured(config);
         Ok(())
     }
 
-    async fn open_backends(&self, config: &SealConfig, search: Search) -> Result<(), HsmError> {
-        let (backends, soft) = (self.backends(), &self.0.soft);
-        let is_open =
-            search.lenient || config.active_parts().any(|part| soft.known(part).is_some());
+    async fn open_backends(
+        &self,
+        config: &SealConfig,
+        search: KeySearchOptions,
+    ) -> Result<(), HsmError> {
+        let (backends, soft_keys) = (self.backends(), &self.0.soft_keys);
+        let is_open = search.allow_missing_active
+            || config
+                .active_parts()
+                .any(|part| soft_keys.get(part).is_some());
         let attempts = backends
             .iter()
-            .map(|backend| backend.open(config, soft, search).boxed())
+            .map(|backend| backend.open(config, soft_keys, search).boxed())
             .collect();
-        let outcomes = race::all(attempts, !is_open, |has_active| *has_active).await;
+        let outcomes = race::collect_outcomes(attempts, !is_open, |has_active| *has_active).await;
         if is_open || outcomes.contains(&Ok(true)) {
             return Ok(());
         }
         let failures = config.active_parts().map(|part| {
-            let mut all = backends.iter().zip(&outcomes);
-            let own = all.find(|(backend, _)| backend.may_open(part));
-            let error = own.and_then(|(_, outcome)| outcome.clone().err());
+            let mut results = backends.iter().zip(&outcomes);
+            let result = results.find(|(backend, _)| backend.may_open(part));
+            let error = result.and_then(|(_, outcome)| outcome.clone().err());
             (
                 part.seal_name(),
                 error.unwrap_or_else(|| not_configured(part)),
             )
         });
-        Err(race::together(&failures.collect::<Vec<_>>()))
+        Err(race::combine_errors(&failures.collect::<Vec<_>>()))
     }
 
-    async fn open_recipient(&self, config: &SealConfig) -> Result<Option<Recipient>, HsmError> {
-        let Some(on_record) = config.break_glass() else {
+    async fn open_recipient(
+        &self,
+        config: &SealConfig,
+    ) -> Result<Option<BreakGlassRecipient>, HsmError> {
+        let Some(record) = config.break_glass() else {
             return Ok(None);
         };
         if let Some(key) = self.break_glass_key(config) {
             return Ok(Some(key.recipient.clone()));
         }
         let blob = BASE64
-            .decode(&on_record.recipient)
+            .decode(&record.recipient)
             .or(Err(HsmError::Rejected))?;
         // An older key may have been replaced because others have it.
         if crate::slots::wrapped_by(&blob) != config.active().map(|key| key.version) {
             return Err(HsmError::Rejected);
         }
         let bytes = self
-            .unwrap_core_of(config, break_glass::PATH, &blob)
+            .unwrap_core_with_config(config, break_glass::RECIPIENT_PATH, &blob)
             .await?;
-        Recipient::parse(&bytes).map(Some)
+        BreakGlassRecipient::parse(&bytes).map(Some)
     }
 
     /// Older keys that a newer one keeps, the newest first. They may be missing: only old values need them.
-    async fn open_older(&self, config: &SealConfig) {
-        let mut missing: Vec<_> = config.parts().filter(|part| !self.has(part)).collect();
+    async fn open_older_keys(&self, config: &SealConfig) {
+        let mut missing: Vec<_> = config.parts().filter(|part| !self.has_part(part)).collect();
         missing.sort_by_key(|part| std::cmp::Reverse(part.version));
         for part in missing {
-            let Some(blob) = part.kept.as_ref().and_then(KeptKey::by_seal_key) else {
+            let Some(blob) = part
+                .kept
+                .as_ref()
+                .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key)
+            else {
                 continue;
             };
-            let bytes = self.unwrap_core_of(config, KEPT_PATH, &blob).await;
-            match soft::proved(
+            let bytes = self
+                .unwrap_core_with_config(config, PROTECTED_KEY_PATH, &blob)
+                .await;
+            match soft::prove_by_canary(
                 part,
                 bytes.and_then(|bytes| SoftKey::from_bytes(part.version, &bytes)),
             ) {
-                Ok(key) => self.0.soft.add(part, key),
+                Ok(key) => self.0.soft_keys.add(part, key),
                 Err(error) => {
                     tracing::debug!(version = part.version, %error, "an older seal key cannot be decrypted")
                 }
@@ -369,15 +399,15 @@ impl Hsm {
 }
 
 pub(super) fn not_configured(part: &SealKey) -> HsmError {
-    let (kind, name) = (kind_name(part.kept_by()), part.seal_name());
+    let (kind, name) = (seal_type_name(part.protector_kind()), part.seal_name());
     misconfigured(match &part.kept {
         None => format!(
             "the cluster's seal key `{}` is in an HSM, and the configuration has no seal \"{kind}\" with the name `{name}`",
             part.label
         ),
-        Some(kept) => format!(
+        Some(protected) => format!(
             "the cluster's seal key is wrapped by the key `{}`, and the configuration has no key of that name in a seal \"{kind}\" with the name `{name}`",
-            kept.id
+            protected.id
         ),
     })
 }

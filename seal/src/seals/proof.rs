@@ -6,8 +6,8 @@
 use super::handle::{FailedTrial, Hsm};
 use crate::{
     config::SealConfig,
-    error::{Health, HsmError, unavailable},
-    pkcs11::module::Module,
+    error::{HsmError, SealHealth, unavailable},
+    pkcs11::module::Pkcs11Module,
     sync::lock,
 };
 
@@ -15,39 +15,49 @@ impl Hsm {
     /// Why no seal of `config` has the active key, although one responds. `None` during a mere outage. Never touches the HSM.
     #[must_use]
     pub fn failed_proof(&self, config: &SealConfig) -> Option<String> {
-        if let Some(why) = self.failed_trial(config) {
-            return Some(why);
+        if let Some(reason) = self.failed_trial(config) {
+            return Some(reason);
         }
         let health = self.health_for(Some(config));
         let has_failed = config.active_parts().any(|part| {
-            let backend = self.backend_of(part);
-            backend.is_ok_and(|backend| backend.module().is_some_and(|hsm| hsm.has_failed_proof()))
+            let backend = self.backend_for(part);
+            backend.is_ok_and(|backend| {
+                backend
+                    .module()
+                    .is_some_and(|module| module.has_failed_proof())
+            })
         });
-        (has_failed && health != Health::Ok).then(|| health.to_string())
+        (has_failed && health != SealHealth::Ok).then(|| health.to_string())
     }
 
     /// Records `why` the seals of `config` respond and do not decrypt the cluster's keys; `None`: they decrypt them.
     ///
     /// Until they do, no data key and no direct value is wrapped. Core parameters still are, so that the seal key can be rotated.
-    pub fn set_failed_trial(&self, config: &SealConfig, why: Option<String>) {
-        *lock(&self.0.failed_trial) = config.active().zip(why).map(|(key, why)| FailedTrial {
-            fingerprint: key.fingerprint.clone(),
-            why,
-        });
+    pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
+        *lock(&self.0.failed_trial) =
+            config
+                .active()
+                .zip(reason)
+                .map(|(key, reason)| FailedTrial {
+                    fingerprint: key.fingerprint.clone(),
+                    reason,
+                });
     }
 
     /// Reinitializes the module of every connected HSM and proves its keys again. Calls wait meanwhile.
     pub async fn reinitialize(&self) {
-        let _turn = self.0.turn.lock().await;
+        let _guard = self.0.pinning_lock.lock().await;
         let Some(opened) = self.opened() else { return };
-        let search = self.search(&opened.config, true);
+        let search = self.search_options(&opened.config, true);
         for backend in self.backends().iter() {
             let Some(module) = backend.module() else {
                 continue;
             };
             let restart = async {
                 module.mark_stale().await?;
-                backend.open(&opened.config, &self.0.soft, search).await
+                backend
+                    .open(&opened.config, &self.0.soft_keys, search)
+                    .await
             };
             if let Err(error) = restart.await {
                 tracing::debug!(seal = backend.name, %error, "reinitializing the module failed");
@@ -58,25 +68,25 @@ impl Hsm {
     /// Refuses to wrap a value while the last conclusive unseal trial has failed.
     pub(super) fn require_passed_trial(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.failed_trial(config)
-            .map_or(Ok(()), |why| Err(unavailable(why)))
+            .map_or(Ok(()), |reason| Err(unavailable(reason)))
     }
 
     /// What a reader is told for `error` of `module`. After a failed proof nothing is known about the value, and it may be readable later.
-    pub(super) fn read_error(&self, module: &Module, error: HsmError) -> HsmError {
-        if let HsmError::Misconfigured { why } = &error
+    pub(super) fn read_error(&self, module: &Pkcs11Module, error: HsmError) -> HsmError {
+        if let HsmError::Misconfigured { why: reason } = &error
             && module.has_failed_proof()
         {
-            return unavailable(why.clone());
+            return unavailable(reason.clone());
         }
         let opened = self.opened().filter(|_| error == HsmError::Rejected);
-        let why = opened.and_then(|opened| self.failed_trial(&opened.config));
-        why.map_or(error, unavailable)
+        let reason = opened.and_then(|opened| self.failed_trial(&opened.config));
+        reason.map_or(error, unavailable)
     }
 
     fn failed_trial(&self, config: &SealConfig) -> Option<String> {
         let active = config.active()?;
         let failed = lock(&self.0.failed_trial);
         let failed = failed.as_ref()?;
-        (failed.fingerprint == active.fingerprint).then(|| failed.why.clone())
+        (failed.fingerprint == active.fingerprint).then(|| failed.reason.clone())
     }
 }

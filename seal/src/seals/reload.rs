@@ -15,19 +15,19 @@ use std::{
 use futures_util::FutureExt as _;
 
 use super::{
-    backend::{Backend, NamedSeal, Seal},
+    backend::{NamedSeal, Seal, SealBackend},
     handle::Hsm,
     race,
 };
 use crate::{
-    config::{KeptBy, SealConfig},
-    error::{Health, HsmError, misconfigured},
+    config::{KeyProtectorKind, SealConfig},
+    error::{HsmError, SealHealth, misconfigured},
 };
 
 /// For a new HSM to log in.
-const CONNECT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// For calls in flight at an HSM that was replaced.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 impl Hsm {
     /// Uses `seals` from now on, which are by priority. Those named in `unchanged` keep their connection. One call at a time, and not to or
@@ -36,72 +36,84 @@ impl Hsm {
     /// # Errors
     /// Nothing has changed then: a new seal does not work, none opens the active key, or an HSM has no helper.
     pub async fn reload(&self, seals: Vec<NamedSeal>, unchanged: &[&str]) -> Result<(), HsmError> {
-        let before = self.backends();
-        let (mut after, mut started) = (Vec::new(), Vec::new());
+        let old_backends = self.backends();
+        let (mut new_backends, mut started) = (Vec::new(), Vec::new());
         for seal in seals {
-            let same = before.iter().find(|old| {
+            let existing = old_backends.iter().find(|old| {
                 seal.name.as_ref() == Some(&old.name) && unchanged.contains(&old.name.as_str())
             });
             let disabled = seal.disabled;
-            let mut backend = match (same, &seal.seal) {
+            let mut backend = match (existing, &seal.seal) {
                 (Some(old), _) => old.clone(),
                 (None, Seal::Hsm(config)) if config.helper.is_none() => {
                     return Err(misconfigured(
                         "an HSM seal that is added by a reload requires isolation = \"process\"",
                     ));
                 }
-                (None, _) => Backend::start(seal).inspect(|new| started.push(new.clone()))?,
+                (None, _) => SealBackend::start(seal).inspect(|new| started.push(new.clone()))?,
             };
             backend.disabled = disabled;
-            after.push(backend);
+            new_backends.push(backend);
         }
         // They have no stanza, and hold the key that operators have given.
-        after.retain(|backend| !is_shares(backend));
-        after.extend(before.iter().filter(|old| is_shares(old)).cloned());
-        self.switch(after, &started).await?;
-        let replaced = before
+        new_backends.retain(|backend| !is_shamir(backend));
+        new_backends.extend(old_backends.iter().filter(|old| is_shamir(old)).cloned());
+        self.switch_backends(new_backends, &started).await?;
+        let replaced = old_backends
             .iter()
             .filter(|old| !unchanged.contains(&old.name.as_str()));
         for module in replaced.filter_map(|old| old.module().cloned()) {
             tokio::spawn(async move {
-                tokio::time::sleep(DRAIN).await;
+                tokio::time::sleep(DRAIN_DELAY).await;
                 module.shutdown().await;
             });
         }
         Ok(())
     }
 
-    async fn switch(&self, after: Vec<Backend>, started: &[Backend]) -> Result<(), HsmError> {
+    async fn switch_backends(
+        &self,
+        new_backends: Vec<SealBackend>,
+        started: &[SealBackend],
+    ) -> Result<(), HsmError> {
         for backend in started {
-            connect(backend)
+            wait_until_connected(backend)
                 .await
-                .map_err(|error| unfit(backend, error))?;
+                .map_err(|error| backend_error(backend, error))?;
         }
-        let _turn = self.0.turn.lock().await;
+        let _guard = self.0.pinning_lock.lock().await;
         if let Some(opened) = self.opened() {
             for backend in started {
-                let proved = self.prove_new(backend, &opened.config).await;
-                proved.map_err(|error| unfit(backend, error))?;
+                let proved = self.prove_new_backend(backend, &opened.config).await;
+                proved.map_err(|error| backend_error(backend, error))?;
             }
-            could_unseal(&after, &opened.config).await?;
+            require_unsealable(&new_backends, &opened.config).await?;
         }
         // Operators have agreed to the seals that were configured then.
-        self.0.may_move.store(false, Ordering::Relaxed);
+        self.0.is_migration_allowed.store(false, Ordering::Relaxed);
         *self
             .0
             .backends
             .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::from(after);
-        self.0.given.send_replace(());
+            .unwrap_or_else(PoisonError::into_inner) = Arc::from(new_backends);
+        self.0.changed.send_replace(());
         Ok(())
     }
 
-    async fn prove_new(&self, backend: &Backend, config: &SealConfig) -> Result<(), HsmError> {
+    async fn prove_new_backend(
+        &self,
+        backend: &SealBackend,
+        config: &SealConfig,
+    ) -> Result<(), HsmError> {
         backend
-            .open(config, &self.0.soft, self.search(config, false))
+            .open(
+                config,
+                &self.0.soft_keys,
+                self.search_options(config, false),
+            )
             .await?;
-        let own = config.active_parts().find(|part| backend.owns(part));
-        match own {
+        let active_part = config.active_parts().find(|part| backend.owns(part));
+        match active_part {
             Some(part) if backend.may_open(part) => backend.prove(part).await,
             Some(part) => Err(super::open::not_configured(part)),
             None => Ok(()),
@@ -109,26 +121,26 @@ impl Hsm {
     }
 }
 
-fn is_shares(backend: &Backend) -> bool {
-    backend.place.kept_by() == Some(KeptBy::Shares)
+fn is_shamir(backend: &SealBackend) -> bool {
+    backend.location.protector_kind() == Some(KeyProtectorKind::Shares)
 }
 
-fn unfit(backend: &Backend, error: HsmError) -> HsmError {
-    misconfigured(race::named(&[(&backend.name, error)]))
+fn backend_error(backend: &SealBackend, error: HsmError) -> HsmError {
+    misconfigured(race::describe_failures(&[(&backend.name, error)]))
 }
 
-async fn connect(backend: &Backend) -> Result<(), HsmError> {
+async fn wait_until_connected(backend: &SealBackend) -> Result<(), HsmError> {
     if let Some(module) = backend.module() {
         let mut health = module.subscribe();
-        let settled =
-            health.wait_for(|health| !matches!(health, Health::Connecting | Health::Down { .. }));
+        let settled = health
+            .wait_for(|health| !matches!(health, SealHealth::Connecting | SealHealth::Down { .. }));
         // After a time-out, health says why.
-        let _ = tokio::time::timeout(CONNECT, settled).await;
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, settled).await;
     }
-    backend.health().refusal().map_or(Ok(()), Err)
+    backend.health().call_error().map_or(Ok(()), Err)
 }
 
-async fn could_unseal(backends: &[Backend], config: &SealConfig) -> Result<(), HsmError> {
+async fn require_unsealable(backends: &[SealBackend], config: &SealConfig) -> Result<(), HsmError> {
     let mut proofs = Vec::new();
     for part in config.active_parts() {
         if let Some(backend) = backends.iter().find(|backend| backend.may_open(part)) {
@@ -140,5 +152,5 @@ async fn could_unseal(backends: &[Backend], config: &SealConfig) -> Result<(), H
             "none of these seals has the cluster's key; keep the old stanza, with disabled = true to migrate from it",
         ));
     }
-    race::first(proofs).await
+    race::first_success(proofs).await
 }

@@ -7,21 +7,26 @@
 //!
 //! Invariant: a new unseal key is stored nowhere. Old unseal keys open the seal key, and would lead to the new one and to all that it keeps.
 
-use super::{backend::Backend, handle::Hsm};
+use super::{backend::SealBackend, handle::Hsm};
 use crate::{
     config::{SealConfig, SealKey},
     constant_time_eq,
     secret::SecretBytes,
-    software::keeper::{digest, of_shares},
+    software::protector::{derive_wrapping_key, wrapping_key_digest},
 };
 
-const DIGEST: u8 = 1;
+const DIGEST_TAG: u8 = 1;
 
 /// What to store of `key`, which replaces the shared key of the cluster that has `config`.
 #[must_use]
 pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
-    if config.active().is_some_and(SealKey::is_opened_by_hand) {
-        [&[DIGEST][..], &digest(&of_shares(key))].concat().into()
+    if config.active().is_some_and(SealKey::needs_unseal_keys) {
+        [
+            &[DIGEST_TAG][..],
+            &wrapping_key_digest(&derive_wrapping_key(key)),
+        ]
+        .concat()
+        .into()
     } else {
         key.to_vec().into()
     }
@@ -31,37 +36,39 @@ pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
 #[must_use]
 pub fn matches(record: &[u8], key: &[u8]) -> bool {
     match as_digest(record) {
-        Some(stored) => constant_time_eq(stored, &digest(&of_shares(key))),
+        Some(stored) => constant_time_eq(stored, &wrapping_key_digest(&derive_wrapping_key(key))),
         None => constant_time_eq(record, key),
     }
 }
 
 impl Hsm {
-    /// As [`Hsm::take_shared_key`] with the key of `record`. `false`: only operators have it, and they have not given it to this node.
+    /// As [`Hsm::set_unseal_key`] with the key of `record`. `false`: only operators have it, and they have not given it to this node.
     #[must_use]
-    pub fn recall_shared_key(&self, record: &[u8]) -> bool {
-        let Some(wanted) = as_digest(record) else {
-            self.take_shared_key(record);
+    pub fn restore_unseal_key(&self, record: &[u8]) -> bool {
+        let Some(expected_digest) = as_digest(record) else {
+            self.set_unseal_key(record);
             return true;
         };
         self.backends()
             .iter()
-            .filter_map(Backend::keeper)
-            .any(|keeper| keeper.has(wanted))
+            .filter_map(SealBackend::protector)
+            .any(|protector| protector.has_unseal_key(expected_digest))
     }
 
     /// Whether `config` has other unseal keys than this node was given.
     #[must_use]
-    pub fn lacks_shared_key(&self, config: &SealConfig) -> bool {
+    pub fn lacks_unseal_key(&self, config: &SealConfig) -> bool {
         config.active_parts().any(|part| {
-            self.backend_of(part).is_ok_and(|backend| {
-                let kept = backend.keeper().zip(part.kept.as_ref());
-                kept.is_some_and(|(keeper, kept)| keeper.is_locked(part.version, kept))
+            self.backend_for(part).is_ok_and(|backend| {
+                let protected = backend.protector().zip(part.kept.as_ref());
+                protected.is_some_and(|(protector, protected)| {
+                    protector.is_locked(part.version, protected)
+                })
             })
         })
     }
 }
 
 fn as_digest(record: &[u8]) -> Option<&[u8; 32]> {
-    record.strip_prefix(&[DIGEST])?.try_into().ok()
+    record.strip_prefix(&[DIGEST_TAG])?.try_into().ok()
 }

@@ -6,9 +6,9 @@ use zeroize::Zeroizing;
 
 use super::{Hsm, Seal, shared_key};
 use crate::{
-    config::{Recovery, SealConfig, SealKey},
-    error::{Health, HsmError},
-    software::keeper::StaticKey,
+    config::{SealConfig, SealKey, ShareConfig},
+    error::{HsmError, SealHealth},
+    software::protector::StaticKey,
     wrap::SealWrapper,
 };
 
@@ -27,7 +27,7 @@ async fn founded(keys: Vec<Arc<StaticKey>>) -> (Hsm, SealConfig) {
 
 /// As a node gets it from its disk or from a peer.
 fn config(active: SealKey) -> SealConfig {
-    let recovery = Recovery {
+    let recovery = ShareConfig {
         shares: 1,
         threshold: 1,
     };
@@ -91,11 +91,11 @@ fn shamir() -> Hsm {
 #[tokio::test]
 async fn operators_open_and_lock() {
     let hsm = shamir();
-    assert_eq!(hsm.health(), Health::Locked);
+    assert_eq!(hsm.health(), SealHealth::Locked);
     let intent = hsm.plan_key().await.unwrap();
     let early = hsm.establish_key(&intent).await.unwrap_err();
     assert_eq!(early, HsmError::Locked);
-    hsm.take_shared_key(b"the key");
+    hsm.set_unseal_key(b"the key");
     let config = config(hsm.establish_key(&intent).await.unwrap());
     hsm.open(&config).await.unwrap();
     let blob = hsm.wrap_core("core/x", b"value").await.unwrap();
@@ -104,12 +104,12 @@ async fn operators_open_and_lock() {
 
     // Another node, or the same one again.
     for hsm in [hsm, shamir()] {
-        assert_eq!(hsm.health_for(Some(&config)), Health::Locked);
+        assert_eq!(hsm.health_for(Some(&config)), SealHealth::Locked);
         assert_eq!(hsm.open(&config).await, Err(HsmError::Locked));
         for wrong in [&b"another key"[..], b"", b"the key "] {
             assert_eq!(hsm.unlock(&config, wrong), Err(HsmError::Rejected));
         }
-        assert_eq!(hsm.health_for(Some(&config)), Health::Locked);
+        assert_eq!(hsm.health_for(Some(&config)), SealHealth::Locked);
         let waits = hsm.clone();
         let wanted = config.clone();
         let ready = tokio::spawn(async move { waits.ready_for(&wanted).await });
@@ -128,14 +128,14 @@ async fn operators_open_and_lock() {
 #[tokio::test]
 async fn a_key_that_was_replaced_is_asked_for_again() {
     let (leader, joiner) = (shamir(), shamir());
-    leader.take_shared_key(b"old");
+    leader.set_unseal_key(b"old");
     let intent = leader.plan_key().await.unwrap();
     let before = config(leader.establish_key(&intent).await.unwrap());
     leader.open(&before).await.unwrap();
     joiner.unlock(&before, b"old").unwrap();
-    let after = leader.with_shared_key(&before, b"new").unwrap();
+    let after = leader.with_unseal_key(&before, b"new").unwrap();
     assert_eq!(joiner.open(&after).await, Err(HsmError::Locked));
-    assert_eq!(joiner.health_for(Some(&after)), Health::Locked);
+    assert_eq!(joiner.health_for(Some(&after)), SealHealth::Locked);
     joiner.unlock(&after, b"new").unwrap();
     joiner.open(&after).await.unwrap();
 }
@@ -143,7 +143,7 @@ async fn a_key_that_was_replaced_is_asked_for_again() {
 #[tokio::test]
 async fn old_unseal_keys_do_not_lead_to_new_ones() {
     let (hsm, new) = (shamir(), [1; 32]);
-    hsm.take_shared_key(b"old");
+    hsm.set_unseal_key(b"old");
     let config = config(
         hsm.establish_key(&hsm.plan_key().await.unwrap())
             .await
@@ -152,11 +152,11 @@ async fn old_unseal_keys_do_not_lead_to_new_ones() {
     let record = shared_key::record(&config, &new);
     assert!(shared_key::matches(&record, &new) && shared_key::matches(&new, &new));
     for stolen in [&record[..], &record[1..], b"old"] {
-        hsm.take_shared_key(stolen);
-        assert!(!shared_key::matches(&record, stolen) && !hsm.recall_shared_key(&record));
+        hsm.set_unseal_key(stolen);
+        assert!(!shared_key::matches(&record, stolen) && !hsm.restore_unseal_key(&record));
     }
-    hsm.take_shared_key(&new);
-    assert!(hsm.recall_shared_key(&record));
+    hsm.set_unseal_key(&new);
+    assert!(hsm.restore_unseal_key(&record));
 }
 
 /// Whoever has the key already needs nothing of what keeps it now, and who has not gets it from there.
@@ -166,8 +166,12 @@ async fn a_key_that_is_kept_in_another_way_is_the_same_key() {
     let blob = old.wrap_core("core/x", b"value").await.unwrap();
     let changing = Hsm::with_static_keys(vec![key("b", 2), key("a", 1)]);
     changing.open(&config_before).await.unwrap();
-    let after = changing.kept_anew(&config_before).await.unwrap().unwrap();
-    assert!(changing.kept_anew(&after).await.unwrap().is_none());
+    let after = changing
+        .rewrap_active_key(&config_before)
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(changing.rewrap_active_key(&after).await.unwrap().is_none());
     for (hsm, could_restart) in [
         (old, false),
         (Hsm::with_static_keys(vec![key("b", 2)]), true),

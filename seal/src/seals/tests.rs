@@ -10,14 +10,14 @@ use zeroize::Zeroizing;
 
 use super::{Hsm, NamedSeal, Seal, race};
 use crate::{
-    config::{BreakGlass, Recovery, SealConfig},
+    config::{BreakGlass, SealConfig, ShareConfig},
     error::HsmError,
     secret::SecretBytes,
-    software::keeper::{RemoteKey, StaticKey},
+    software::protector::{RemoteKey, StaticKey},
     wrap::{SealWrapper, is_partial},
 };
 
-const SHARING: Recovery = Recovery {
+const SHARING: ShareConfig = ShareConfig {
     shares: 3,
     threshold: 2,
 };
@@ -85,7 +85,7 @@ async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
     assert!(only_remote.try_any_seal(&config).await.is_err());
 
     let hsm = opened(vec![remote(&server), in_file(1)], &config).await;
-    assert_eq!(hsm.seals_away(&config), ["transit"]);
+    assert_eq!(hsm.unavailable_seals(&config), ["transit"]);
     hsm.try_any_seal(&config).await.unwrap();
     assert!(hsm.wrap_core("p", b"value").await.is_err());
     let partial = hsm.wrap_core_by_any("p", b"value").await.unwrap();
@@ -97,7 +97,7 @@ async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
     );
 
     server.0.store(false, Ordering::SeqCst);
-    hsm.mend().await;
+    hsm.open_missing_parts().await;
     let whole = hsm.wrap_core("p", b"value").await.unwrap();
     assert!(!is_partial(&whole));
     assert_eq!(
@@ -111,10 +111,10 @@ async fn a_seal_that_hangs_holds_nobody_up() {
     let hangs = || std::future::pending().boxed();
     let answers = || std::future::ready(Ok(1)).boxed();
     assert_eq!(
-        race::first(vec![("a", hangs()), ("b", answers())]).await,
+        race::first_success(vec![("a", hangs()), ("b", answers())]).await,
         Ok(1)
     );
-    let all = race::all(vec![hangs(), answers()], true, |_| true).await;
+    let all = race::collect_outcomes(vec![hangs(), answers()], true, |_| true).await;
     assert_eq!(all, [Err(HsmError::Timeout), Ok(1)]);
 }
 

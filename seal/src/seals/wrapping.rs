@@ -11,17 +11,17 @@ use std::{sync::Arc, time::Instant};
 use futures_util::FutureExt as _;
 
 use super::{
-    handle::{Hsm, Opened},
+    handle::{Hsm, OpenedSealKeys},
     measure, race,
 };
 use crate::{
-    blob::{self, Cipher, Which},
+    blob::{self, SealCipher, SealKeyUse},
     config::{SealConfig, SealKey},
     datakey::DataKey,
-    envelope::{self, Blob},
-    error::{Fault, HsmError, misconfigured, to_error, unavailable},
+    envelope::{self, SealBlob},
+    error::{HsmError, HsmFault, into_hsm_error, misconfigured, unavailable},
     secret::SecretBytes,
-    slots::{self, Slots},
+    slots::{self, SlottedBlob},
 };
 
 /// What a data key in a slot is bound to.
@@ -29,7 +29,7 @@ const DATA_KEY_PATH: &str = "core/data-key";
 
 /// Which seals must have wrapped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Needed {
+enum WrapRequirement {
     All,
     Any,
 }
@@ -38,9 +38,10 @@ impl Hsm {
     /// Encrypts a core parameter in the HSM, bound to `path`, under the active key, by all its seals. Output: a self-describing blob.
     ///
     /// # Errors
-    /// `Misconfigured` before [`Hsm::open`]; else as any call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
+    /// `Misconfigured` before [`Hsm::decrypt`]; else as any call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
     pub async fn wrap_core(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(None, Needed::All, path, plaintext).await
+        self.wrap_whole(None, WrapRequirement::All, path, plaintext)
+            .await
     }
 
     /// As [`Hsm::wrap_core`] by the seals that answer: for what is short-lived, or is wrapped anew when the others are back.
@@ -52,7 +53,8 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(None, Needed::Any, path, plaintext).await
+        self.wrap_whole(None, WrapRequirement::Any, path, plaintext)
+            .await
     }
 
     /// As [`Hsm::wrap_core_by_any`] with the key of `version`, which need not be the active one any more.
@@ -65,7 +67,7 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(Some(version), Needed::Any, path, plaintext)
+        self.wrap_whole(Some(version), WrapRequirement::Any, path, plaintext)
             .await
     }
 
@@ -79,7 +81,7 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(Some(version), Needed::All, path, plaintext)
+        self.wrap_whole(Some(version), WrapRequirement::All, path, plaintext)
             .await
     }
 
@@ -89,21 +91,25 @@ impl Hsm {
     /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the pinned
     /// configuration lacks its key version; else as any call.
     pub async fn unwrap_core(&self, path: &str, blob: &[u8]) -> Result<SecretBytes, HsmError> {
-        self.unwrap_core_of(&self.opened_for(blob)?.config, path, blob)
+        self.unwrap_core_with_config(&self.opened_for(blob)?.config, path, blob)
             .await
     }
 
     /// Wraps a data key: everything of an envelope before its nonce.
     pub(crate) async fn wrap_dek(&self, dek: Arc<DataKey>) -> Result<Vec<u8>, HsmError> {
-        let opened = self.opened().ok_or_else(not_open)?;
+        let opened = self.opened().ok_or_else(keys_not_loaded)?;
         self.require_passed_trial(&opened.config)?;
         let key = opened.key(None)?;
         if opened.needs_slots(key) {
-            let what = (slots::DATA_KEY, DATA_KEY_PATH, dek.bytes());
-            return self.wrap_slots(&opened, key, Needed::Any, what).await;
+            let payload = (slots::SUITE_DATA_KEY, DATA_KEY_PATH, dek.bytes());
+            return self
+                .wrap_slots(&opened, key, WrapRequirement::Any, payload)
+                .await;
         }
-        self.with(key, Which::Next, move |key| blob::wrap_dek(key, &dek))
-            .await
+        self.with_key(key, SealKeyUse::Encrypt, move |key| {
+            blob::wrap_dek(key, &dek)
+        })
+        .await
     }
 
     /// Opens the data key of an envelope.
@@ -117,18 +123,23 @@ impl Hsm {
         }
         let parsed =
             envelope::parse(envelope).filter(|_| !self.has_break_glass_key(&opened.config));
-        let Some(Blob::Enveloped(envelope)) = parsed else {
+        let Some(SealBlob::Enveloped(envelope)) = parsed else {
             return Err(HsmError::Rejected);
         };
-        let head = envelope.head;
-        let (bound, wrapped) = (envelope.bound.to_vec(), envelope.wrapped_dek.to_owned());
-        self.with(opened.key(Some(head.key))?, Which::Version, move |key| {
-            blob::unwrap_dek(key, head, &bound, wrapped.as_ref())
-        })
+        let header = envelope.header;
+        let (aad_prefix, wrapped) = (
+            envelope.aad_prefix.to_vec(),
+            envelope.wrapped_dek.to_owned(),
+        );
+        self.with_key(
+            opened.key(Some(header.key_version))?,
+            SealKeyUse::Decrypt,
+            move |key| blob::unwrap_dek(key, header, &aad_prefix, wrapped.as_ref()),
+        )
         .await
     }
 
-    pub(super) async fn unwrap_core_of(
+    pub(super) async fn unwrap_core_with_config(
         &self,
         config: &SealConfig,
         path: &str,
@@ -143,14 +154,17 @@ impl Hsm {
         if self.has_break_glass_key(config) {
             return Err(HsmError::Rejected);
         }
-        let version = envelope::parse(blob).ok_or(HsmError::Rejected)?.head().key;
+        let version = envelope::parse(blob)
+            .ok_or(HsmError::Rejected)?
+            .header()
+            .key_version;
         let key = config
             .key(version)
             .ok_or(HsmError::KeyUnknown { version })?;
-        self.unwrap_by(key, path, blob).await
+        self.unwrap_with_part(key, path, blob).await
     }
 
-    fn opened_for(&self, blob: &[u8]) -> Result<Arc<Opened>, HsmError> {
+    fn opened_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
         let version = crate::slots::wrapped_by(blob).ok_or(HsmError::Rejected)?;
         self.opened().ok_or(HsmError::KeyUnknown { version })
     }
@@ -158,48 +172,54 @@ impl Hsm {
     async fn wrap_whole(
         &self,
         version: Option<u32>,
-        needed: Needed,
+        required: WrapRequirement,
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        let opened = self.opened().ok_or_else(not_open)?;
+        let opened = self.opened().ok_or_else(keys_not_loaded)?;
         let key = opened.key(version)?;
         if opened.needs_slots(key) {
-            self.wrap_slots(&opened, key, needed, (slots::WHOLE, path, plaintext))
-                .await
+            self.wrap_slots(
+                &opened,
+                key,
+                required,
+                (slots::SUITE_WHOLE, path, plaintext),
+            )
+            .await
         } else {
-            self.wrap_by(key, path, plaintext).await
+            self.wrap_with_part(key, path, plaintext).await
         }
     }
 
     async fn wrap_slots(
         &self,
-        opened: &Opened,
+        opened: &OpenedSealKeys,
         key: &SealKey,
-        needed: Needed,
+        required: WrapRequirement,
         (suite, path, plaintext): (u8, &str, &[u8]),
     ) -> Result<Vec<u8>, HsmError> {
         let attempts = key
             .parts()
-            .map(|part| self.wrap_by(part, path, plaintext))
+            .map(|part| self.wrap_with_part(part, path, plaintext))
             .collect();
-        let outcomes = race::all(attempts, true, |_| needed == Needed::Any).await;
-        let each = key.parts().zip(&outcomes);
-        let failed = each.filter_map(|(part, outcome)| {
+        let outcomes =
+            race::collect_outcomes(attempts, true, |_| required == WrapRequirement::Any).await;
+        let results = key.parts().zip(&outcomes);
+        let failures = results.filter_map(|(part, outcome)| {
             Some((part.seal_name(), outcome.as_ref().err()?.clone()))
         });
-        let failed: Vec<_> = failed.collect();
-        if failed.len() == outcomes.len() && !self.has_break_glass_key(&opened.config) {
-            return Err(race::together(&failed));
+        let failures: Vec<_> = failures.collect();
+        if failures.len() == outcomes.len() && !self.has_break_glass_key(&opened.config) {
+            return Err(race::combine_errors(&failures));
         }
-        if needed == Needed::All && !failed.is_empty() {
-            let why = race::named(&failed);
+        if required == WrapRequirement::All && !failures.is_empty() {
+            let reason = race::describe_failures(&failures);
             return Err(unavailable(format!(
-                "keys can be replaced only while all seals are available: {why}"
+                "keys can be replaced only while all seals are available: {reason}"
             )));
         }
-        let break_glass = match &opened.break_glass {
-            Some(recipient) => recipient.seal(key.version, path, plaintext)?,
+        let break_glass = match &opened.break_glass_recipient {
+            Some(recipient) => recipient.encrypt(key.version, path, plaintext)?,
             None => Vec::new(),
         };
         let seals: Vec<_> = outcomes
@@ -214,16 +234,16 @@ impl Hsm {
         &self,
         config: &SealConfig,
         path: &str,
-        slots: &Slots<'_>,
+        slots: &SlottedBlob<'_>,
     ) -> Result<SecretBytes, HsmError> {
-        let version = slots.key;
+        let version = slots.key_version;
         if let Some(key) = self.break_glass_key(config) {
-            return key.open(version, path, slots.break_glass);
+            return key.decrypt(version, path, slots.break_glass);
         }
         let key = config
             .key(version)
             .ok_or(HsmError::KeyUnknown { version })?;
-        let filled = self.filled(key, slots);
+        let filled = self.filled_slots(key, slots);
         if filled.is_empty() {
             return Err(unavailable(
                 "this value can be decrypted only with the break-glass key",
@@ -231,19 +251,19 @@ impl Hsm {
         }
         let attempts = filled
             .into_iter()
-            .map(|(part, slot)| (part.seal_name(), self.unwrap_by(part, path, slot)))
+            .map(|(part, slot)| (part.seal_name(), self.unwrap_with_part(part, path, slot)))
             .collect();
-        race::first(attempts).await
+        race::first_success(attempts).await
     }
 
     /// The slots that are not empty, with their parts of `key`, by this node's priorities, which need not be those of the record.
-    pub(super) fn filled<'k, 's>(
+    pub(super) fn filled_slots<'k, 's>(
         &self,
         key: &'k SealKey,
-        slots: &Slots<'s>,
+        slots: &SlottedBlob<'s>,
     ) -> Vec<(&'k SealKey, &'s [u8])> {
-        let all = key.parts().zip(slots.seals.iter().copied());
-        let mut filled: Vec<_> = all.filter(|(_, slot)| !slot.is_empty()).collect();
+        let pairs = key.parts().zip(slots.seals.iter().copied());
+        let mut filled: Vec<_> = pairs.filter(|(_, slot)| !slot.is_empty()).collect();
         filled.sort_by_key(|(part, _)| {
             self.backends()
                 .iter()
@@ -252,68 +272,77 @@ impl Hsm {
         filled
     }
 
-    fn wrap_by<'a>(
+    fn wrap_with_part<'a>(
         &'a self,
         part: &'a SealKey,
         path: &str,
         plaintext: &[u8],
-    ) -> race::Attempt<'a, Vec<u8>> {
+    ) -> race::SealAttempt<'a, Vec<u8>> {
         let (path, plaintext) = (path.to_owned(), SecretBytes::from(plaintext.to_vec()));
-        self.with(part, Which::Next, move |key| {
-            blob::seal_core(key, &path, &plaintext)
+        self.with_key(part, SealKeyUse::Encrypt, move |key| {
+            blob::encrypt_core(key, &path, &plaintext)
         })
         .boxed()
     }
 
-    fn unwrap_by<'a>(
+    fn unwrap_with_part<'a>(
         &'a self,
         part: &'a SealKey,
         path: &str,
         blob: &[u8],
-    ) -> race::Attempt<'a, SecretBytes> {
+    ) -> race::SealAttempt<'a, SecretBytes> {
         let (path, blob) = (path.to_owned(), blob.to_vec());
-        self.with(part, Which::Version, move |key| {
+        self.with_key(part, SealKeyUse::Decrypt, move |key| {
             let parsed = envelope::parse(&blob).ok_or(HsmError::Rejected)?;
-            blob::open_core(key, &path, &parsed)
+            blob::decrypt_core(key, &path, &parsed)
         })
         .boxed()
     }
 
     /// Has `work` done with one seal's part of a key.
-    pub(super) async fn with<T, F>(
+    pub(super) async fn with_key<T, F>(
         &self,
         part: &SealKey,
-        which: fn(u32) -> Which,
+        key_use: fn(u32) -> SealKeyUse,
         mut work: F,
     ) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+        F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        let which = which(part.version);
-        let began = Instant::now();
+        let key_use = key_use(part.version);
+        let started = Instant::now();
         let outcome = if part.kept.is_some() {
-            let key = self.0.soft.known(part).ok_or_else(|| which.not_there());
-            key.and_then(|key| work(&key).map_err(to_error))
+            let key = self
+                .0
+                .soft_keys
+                .get(part)
+                .ok_or_else(|| key_use.unknown_key_error());
+            key.and_then(|key| work(&key).map_err(into_hsm_error))
         } else {
             let call = async {
-                let backend = self.backend_of(part)?;
-                let outcome = backend.module_for(part)?.with(which, work).await;
+                let backend = self.backend_for(part)?;
+                let outcome = backend.module_for(part)?.with_key(key_use, work).await;
                 // A worker finds the key by its version, which a restore may have given to another key while the call was queued.
                 let module = backend.module_for(part)?;
-                outcome.map_err(|error| match which {
-                    Which::Version(_) => self.read_error(module, error),
-                    Which::Next(_) | Which::Chunk(_) => error,
+                outcome.map_err(|error| match key_use {
+                    SealKeyUse::Decrypt(_) => self.read_error(module, error),
+                    SealKeyUse::Encrypt(_) | SealKeyUse::EncryptChunk(_) => error,
                 })
             };
             call.await
         };
-        measure::count(part.seal_name(), which, began.elapsed(), outcome.is_err());
+        measure::record_operation(
+            part.seal_name(),
+            key_use,
+            started.elapsed(),
+            outcome.is_err(),
+        );
         outcome
     }
 }
 
-impl Opened {
+impl OpenedSealKeys {
     /// The key of `version`, or the active one.
     fn key(&self, version: Option<u32>) -> Result<&SealKey, HsmError> {
         match version {
@@ -321,15 +350,15 @@ impl Opened {
                 .config
                 .key(version)
                 .ok_or(HsmError::KeyUnknown { version }),
-            None => self.config.active().ok_or_else(not_open),
+            None => self.config.active().ok_or_else(keys_not_loaded),
         }
     }
 
     fn needs_slots(&self, key: &SealKey) -> bool {
-        !key.others.is_empty() || self.break_glass.is_some()
+        !key.others.is_empty() || self.break_glass_recipient.is_some()
     }
 }
 
-pub(super) fn not_open() -> HsmError {
+pub(super) fn keys_not_loaded() -> HsmError {
     misconfigured("no seal key has been loaded yet")
 }

@@ -1,6 +1,6 @@
 //! The break-glass key: it opens everything that the seal keys do, and exists only in operators' shares.
 //!
-//! Nodes encrypt for it without being able to decrypt. They have its [`Recipient`]: an X25519 public key and a pre-shared key, both
+//! Nodes encrypt for it without being able to decrypt. They have its [`BreakGlassRecipient`]: an X25519 public key and a pre-shared key, both
 //! derived from it. A slot is `ephemeral public key 32 | core blob`, under HMAC-SHA256(pre-shared key; shared secret, both public keys).
 //!
 //! Invariants
@@ -17,22 +17,22 @@ use crate::{
     blob,
     config::SealConfig,
     envelope,
-    error::{HsmError, to_error},
+    error::{HsmError, into_hsm_error},
     hmac_sha256,
     secret::{SecretBytes, random_array},
 };
 
 /// What it takes to encrypt for the break-glass key.
 #[derive(Clone)]
-pub(crate) struct Recipient {
-    public: [u8; 32],
-    pre_shared: Zeroizing<[u8; 32]>,
+pub(crate) struct BreakGlassRecipient {
+    public_key: [u8; 32],
+    pre_shared_key: Zeroizing<[u8; 32]>,
 }
 
 /// What the shares add up to, ready for use. Wiped on drop.
 pub(crate) struct BreakGlassKey {
-    private: Zeroizing<[u8; 32]>,
-    pub(crate) recipient: Recipient,
+    private_key: Zeroizing<[u8; 32]>,
+    pub(crate) recipient: BreakGlassRecipient,
     /// See [`crate::config::BreakGlass::fingerprint`].
     pub(crate) fingerprint: String,
 }
@@ -40,26 +40,26 @@ pub(crate) struct BreakGlassKey {
 impl BreakGlassKey {
     pub(crate) fn derive(key: &[u8]) -> Result<Self, HsmError> {
         let derive =
-            |what: &[u8]| Zeroizing::new(hmac_sha256(key, &[b"strongroom-break-glass/1", what]));
+            |label: &[u8]| Zeroizing::new(hmac_sha256(key, &[b"strongroom-break-glass/1", label]));
         let private = derive(b"private");
         Ok(Self {
-            recipient: Recipient {
-                public: public_key(&private)?,
-                pre_shared: derive(b"pre-shared"),
+            recipient: BreakGlassRecipient {
+                public_key: public_key(&private)?,
+                pre_shared_key: derive(b"pre-shared"),
             },
             fingerprint: hex::encode(derive(b"fingerprint")),
-            private,
+            private_key: private,
         })
     }
 
-    pub(crate) fn is_of(&self, config: &SealConfig) -> bool {
+    pub(crate) fn belongs_to(&self, config: &SealConfig) -> bool {
         config
             .break_glass()
-            .is_some_and(|on_record| on_record.fingerprint == self.fingerprint)
+            .is_some_and(|record| record.fingerprint == self.fingerprint)
     }
 
-    /// Opens what [`Recipient::seal`] gave for the same `version` and `path`.
-    pub(crate) fn open(
+    /// Opens what [`BreakGlassRecipient::encrypt`] gave for the same `version` and `path`.
+    pub(crate) fn decrypt(
         &self,
         version: u32,
         path: &str,
@@ -67,31 +67,31 @@ impl BreakGlassKey {
     ) -> Result<SecretBytes, HsmError> {
         let (ephemeral, blob) = slot.split_first_chunk().ok_or(HsmError::Rejected)?;
         let parsed = envelope::parse(blob).ok_or(HsmError::Rejected)?;
-        let shared = shared_secret(&self.private, ephemeral)?;
+        let shared = shared_secret(&self.private_key, ephemeral)?;
         let key = self.recipient.slot_key(version, &shared, ephemeral);
-        blob::open_core(&key, path, &parsed).map_err(to_error)
+        blob::decrypt_core(&key, path, &parsed).map_err(into_hsm_error)
     }
 }
 
-impl Recipient {
+impl BreakGlassRecipient {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, HsmError> {
         match bytes.as_chunks() {
             ([public, pre_shared], []) => Ok(Self {
-                public: *public,
-                pre_shared: Zeroizing::new(*pre_shared),
+                public_key: *public,
+                pre_shared_key: Zeroizing::new(*pre_shared),
             }),
             _ => Err(HsmError::Rejected),
         }
     }
 
     pub(crate) fn to_bytes(&self) -> SecretBytes {
-        [self.public.as_slice(), self.pre_shared.as_slice()]
+        [self.public_key.as_slice(), self.pre_shared_key.as_slice()]
             .concat()
             .into()
     }
 
     /// The break-glass slot of a value that the seal key of `version` wraps.
-    pub(crate) fn seal(
+    pub(crate) fn encrypt(
         &self,
         version: u32,
         path: &str,
@@ -99,15 +99,19 @@ impl Recipient {
     ) -> Result<Vec<u8>, HsmError> {
         let private = random_array()?;
         let ephemeral = public_key(&private)?;
-        let key = self.slot_key(version, &shared_secret(&private, &self.public)?, &ephemeral);
-        let blob = blob::seal_core(&key, path, plaintext).map_err(to_error)?;
+        let key = self.slot_key(
+            version,
+            &shared_secret(&private, &self.public_key)?,
+            &ephemeral,
+        );
+        let blob = blob::encrypt_core(&key, path, plaintext).map_err(into_hsm_error)?;
         Ok([ephemeral.as_slice(), &blob].concat())
     }
 
     fn slot_key(&self, version: u32, shared: &[u8], ephemeral: &[u8; 32]) -> SoftKey {
         let key = hmac_sha256(
-            self.pre_shared.as_slice(),
-            &[shared, ephemeral, &self.public],
+            self.pre_shared_key.as_slice(),
+            &[shared, ephemeral, &self.public_key],
         );
         SoftKey::new(version, Arc::new(Zeroizing::new(key)))
     }

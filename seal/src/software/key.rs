@@ -5,10 +5,10 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use crate::{
-    blob::{self, Cipher},
-    envelope::{GCM_IV_LEN, Sealed, SealedRef, Suite},
-    error::{Fault, HsmError},
-    nonce::Nonces,
+    blob::{self, SealCipher},
+    envelope::{EnvelopeSuite, GCM_IV_LEN, SealCiphertext, SealCiphertextRef},
+    error::{HsmError, HsmFault},
+    nonce::NonceGenerator,
     primitives::Aes256Gcm,
     secret::SecretBytes,
 };
@@ -39,34 +39,34 @@ impl SoftKey {
     }
 }
 
-impl Cipher for SoftKey {
+impl SealCipher for SoftKey {
     fn version(&self) -> u32 {
         self.version
     }
 
-    fn dek_suite(&self) -> Suite {
-        Suite::DekGcm
+    fn dek_suite(&self) -> EnvelopeSuite {
+        EnvelopeSuite::DekGcm
     }
 
-    fn whole_suite(&self) -> Option<Suite> {
-        Some(Suite::WholeGcm)
+    fn whole_suite(&self) -> Option<EnvelopeSuite> {
+        Some(EnvelopeSuite::WholeGcm)
     }
 
-    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
-        let nonce = || Nonces::of(self.bytes()).next(&[aad, plaintext]);
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
+        let nonce = || NonceGenerator::for_key(self.bytes()).generate(&[aad, plaintext]);
         let sealed = self.cipher().encrypt(&[], nonce, aad, plaintext);
         let parts = sealed
             .as_ref()
-            .and_then(|all| all.split_at_checked(GCM_IV_LEN));
-        let (iv, ciphertext) = parts.ok_or_else(|| blob::strange("core parameter"))?;
-        Ok(Sealed {
+            .and_then(|bytes| bytes.split_at_checked(GCM_IV_LEN));
+        let (iv, ciphertext) = parts.ok_or_else(|| blob::unexpected_length("core parameter"))?;
+        Ok(SealCiphertext {
             iv: iv.to_vec(),
             ciphertext: ciphertext.to_vec(),
             mac: None,
         })
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
         let iv: [u8; GCM_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
         let parts = sealed.ciphertext.split_last_chunk();
         let (ciphertext, tag) = parts.ok_or(HsmError::Rejected)?;

@@ -2,6 +2,6 @@
 //! protect them (`keeper`).
 
 pub(crate) mod break_glass;
-pub(crate) mod keeper;
 pub(crate) mod key;
+pub(crate) mod protector;
 pub(crate) mod soft;

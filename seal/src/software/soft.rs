@@ -1,7 +1,7 @@
 //! Seal keys that no HSM holds: unsealed nodes have them in memory.
 //!
 //! Does by itself what a module does with an AES-GCM key, and makes the same blobs. What protects the key on disk is a
-//! [`Keeper`].
+//! [`KeyProtector`].
 //!
 //! Invariants
 //! - A key is known by its canary, never by its id alone.
@@ -10,15 +10,15 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use super::{
-    keeper::{self, Keeper},
     key::SoftKey,
+    protector::{self, KeyProtector},
 };
 use crate::{
     blob,
-    config::{KeyOrigin, KeyState, SealConfig, SealKey},
-    error::{HsmError, misconfigured, to_error},
+    config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
+    error::{HsmError, into_hsm_error, misconfigured},
     mechanism::Mechanism,
-    physical::UNSEAL_KEY,
+    physical::UNSEAL_KEY_LABEL,
     secret::random_array,
 };
 
@@ -28,15 +28,19 @@ pub(crate) struct SoftKeys(RwLock<Vec<(Option<String>, SoftKey)>>);
 
 impl SoftKeys {
     /// Has `keeper` open `own`, which are its keys. Only the active one must open.
-    pub(crate) async fn open(&self, keeper: &Keeper, own: &SealConfig) -> Result<(), HsmError> {
+    pub(crate) async fn open(
+        &self,
+        protector: &KeyProtector,
+        config: &SealConfig,
+    ) -> Result<(), HsmError> {
         let mut outcome = Ok(());
-        for record in own.keys() {
-            if self.known(record).is_some() {
+        for record in config.keys() {
+            if self.get(record).is_some() {
                 continue;
             }
-            match given(keeper, record).await {
+            match decrypt_and_prove(protector, record).await {
                 Ok(key) => self.add(record, key),
-                Err(error) if record.state == KeyState::Active => outcome = Err(error),
+                Err(error) if record.state == SealKeyState::Active => outcome = Err(error),
                 Err(error) => {
                     tracing::debug!(version = record.version, %error, "an inactive seal key cannot be decrypted")
                 }
@@ -46,12 +50,12 @@ impl SoftKeys {
     }
 
     /// The key of `record`, if it is in use already: it may be kept in another way since.
-    pub(crate) fn known(&self, record: &SealKey) -> Option<SoftKey> {
+    pub(crate) fn get(&self, record: &SealKey) -> Option<SoftKey> {
         let opened = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let found = opened.iter().find(|(fingerprint, key)| {
+        let entry = opened.iter().find(|(fingerprint, key)| {
             *fingerprint == record.fingerprint && key.version == record.version
         });
-        found.map(|(_, key)| key.clone())
+        entry.map(|(_, key)| key.clone())
     }
 
     /// `key` has opened the canary of `record`.
@@ -61,14 +65,14 @@ impl SoftKeys {
     }
 
     /// Forgets keys that are not of `config`.
-    pub(crate) fn keep_only(&self, config: &SealConfig) {
+    pub(crate) fn retain_configured(&self, config: &SealConfig) {
         let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
         opened
             .retain(|(fingerprint, _)| config.parts().any(|part| part.fingerprint == *fingerprint));
     }
 
     /// Forgets all keys; nothing is encrypted or opened any more.
-    pub(crate) fn close(&self) {
+    pub(crate) fn clear(&self) {
         self.0
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -76,50 +80,57 @@ impl SoftKeys {
     }
 
     /// The same key on record, kept by the newest key of `keeper`; `None`: it is, or it is not open.
-    pub(crate) async fn keep_anew(
+    pub(crate) async fn rewrap(
         &self,
-        keeper: &Keeper,
+        protector: &KeyProtector,
         record: &SealKey,
     ) -> Result<Option<SealKey>, HsmError> {
-        let id = keeper.id()?;
-        let is_so = record.kept.as_ref().is_some_and(|kept| kept.is_named(&id));
-        let Some(key) = self.known(record).filter(|_| !is_so) else {
+        let id = protector.current_key_id()?;
+        let is_current = record
+            .kept
+            .as_ref()
+            .is_some_and(|protected| protected.is_named(&id));
+        let Some(key) = self.get(record).filter(|_| !is_current) else {
             return Ok(None);
         };
-        let anew = SealKey {
-            kept: Some(keeper.keep(&key).await?),
+        let rewrapped = SealKey {
+            kept: Some(protector.encrypt_key(&key).await?),
             ..record.clone()
         };
         // It replaces the only copy, and a keeper may be allowed to encrypt and not to decrypt.
-        given(keeper, &anew).await?;
-        Ok(Some(anew))
+        decrypt_and_prove(protector, &rewrapped).await?;
+        Ok(Some(rewrapped))
     }
 
     /// The same key on record, opened by `key` if it was opened by another key that operators had in shares.
-    pub(crate) fn keep_by_shares(&self, record: &SealKey, key: &[u8]) -> Result<SealKey, HsmError> {
+    pub(crate) fn rewrap_with_unseal_key(
+        &self,
+        record: &SealKey,
+        key: &[u8],
+    ) -> Result<SealKey, HsmError> {
         // Older keys are kept by the active one, but for those that were given up before they had wrapped anything.
-        if !record.is_opened_by_hand() || record.state == KeyState::DecryptOnly {
+        if !record.needs_unseal_keys() || record.state == SealKeyState::DecryptOnly {
             return Ok(record.clone());
         }
-        let known = self.known(record).ok_or(HsmError::KeyUnknown {
+        let seal_key = self.get(record).ok_or(HsmError::KeyUnknown {
             version: record.version,
         })?;
         Ok(SealKey {
-            kept: Some(keeper::keep_by_shares(&known, key)?),
+            kept: Some(protector::encrypt_with_unseal_key(&seal_key, key)?),
             ..record.clone()
         })
     }
 }
 
 /// See [`crate::hsm::Hsm::plan_key`].
-pub(crate) fn plan(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
-    let label = match keeper.id()? {
-        id if id.is_empty() => UNSEAL_KEY.to_owned(),
+pub(crate) fn plan(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
+    let label = match protector.current_key_id()? {
+        id if id.is_empty() => UNSEAL_KEY_LABEL.to_owned(),
         id => id,
     };
     Ok(SealKey {
         version,
-        state: KeyState::Intent,
+        state: SealKeyState::Intent,
         origin: KeyOrigin::Generated,
         label,
         cka_id: String::new(),
@@ -137,31 +148,37 @@ pub(crate) fn plan(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
 }
 
 /// See [`crate::hsm::Hsm::establish_key`]. A key that an earlier try has made was never used.
-pub(crate) async fn establish(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
+pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
     let key = SoftKey::new(version, Arc::new(random_array()?));
-    let (kept, mut record) = (keeper.keep(&key).await?, plan(keeper, version)?);
+    let (protected, mut record) = (
+        protector.encrypt_key(&key).await?,
+        plan(protector, version)?,
+    );
     // The label outlives `kept`, so it must name the key itself and not an alias.
-    if !kept.id.is_empty() {
-        record.label.clone_from(&kept.id);
+    if !protected.id.is_empty() {
+        record.label.clone_from(&protected.id);
     }
-    record.kept = Some(kept);
-    blob::make_canary(&key, &record).map_err(to_error)
+    record.kept = Some(protected);
+    blob::activate_with_canary(&key, &record).map_err(into_hsm_error)
 }
 
 /// The key of `record`, as `keeper` gives it now.
-pub(crate) async fn given(keeper: &Keeper, record: &SealKey) -> Result<SoftKey, HsmError> {
-    let kept = record.kept.as_ref().ok_or(HsmError::Rejected)?;
-    proved(record, keeper.give(record, kept).await)
+pub(crate) async fn decrypt_and_prove(
+    protector: &KeyProtector,
+    record: &SealKey,
+) -> Result<SoftKey, HsmError> {
+    let protected = record.kept.as_ref().ok_or(HsmError::Rejected)?;
+    prove_by_canary(record, protector.decrypt_key(record, protected).await)
 }
 
 /// The key that was `given`, if it opens the canary of `record`.
-pub(crate) fn proved(
+pub(crate) fn prove_by_canary(
     record: &SealKey,
-    given: Result<SoftKey, HsmError>,
+    decrypted: Result<SoftKey, HsmError>,
 ) -> Result<SoftKey, HsmError> {
-    let proved = given.and_then(|key| {
-        let is_it = blob::opens_canary(&key, record).map_err(to_error)?;
-        if is_it {
+    let proved = decrypted.and_then(|key| {
+        let is_cluster_key = blob::decrypts_canary(&key, record).map_err(into_hsm_error)?;
+        if is_cluster_key {
             Ok(key)
         } else {
             Err(HsmError::Rejected)
@@ -170,7 +187,7 @@ pub(crate) fn proved(
     match proved {
         Err(HsmError::Rejected) => {
             let name = match &record.kept {
-                Some(kept) if !kept.id.is_empty() => &kept.id,
+                Some(protected) if !protected.id.is_empty() => &protected.id,
                 Some(_) | None => &record.label,
             };
             Err(misconfigured(format!(

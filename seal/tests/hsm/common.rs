@@ -14,8 +14,8 @@ use std::{
 };
 
 use strongroom_seal::{
-    config::{Recovery, SealConfig, SealKey},
-    hsm::{Health, Hsm, HsmConfig, HsmError, OaepHash, TokenFilter},
+    config::{SealConfig, SealKey, ShareConfig},
+    hsm::{Hsm, HsmConfig, HsmError, OaepHash, SealHealth, TokenFilter},
 };
 
 pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
@@ -239,7 +239,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 pub fn seal_config(key: SealKey) -> SealConfig {
-    let recovery = Recovery {
+    let recovery = ShareConfig {
         shares: 1,
         threshold: 1,
     };
@@ -268,7 +268,7 @@ pub async fn eventually<T, E: Display>(mut probe: impl AsyncFnMut() -> Result<T,
 }
 
 /// Waits until health is as wanted.
-pub async fn until(hsm: &Hsm, what: &str, wanted: impl Fn(&Health) -> bool) {
+pub async fn until(hsm: &Hsm, what: &str, wanted: impl Fn(&SealHealth) -> bool) {
     eventually(async || match hsm.health() {
         health if wanted(&health) => Ok(()),
         health => Err(format!("waiting for {what}: {health}")),

@@ -12,20 +12,20 @@ use std::{
 use crate::common::{PIN, TOKEN, Token, block_on, establish, eventually, isolated, until};
 use strongroom_seal::{
     config::SealConfig,
-    hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, guard},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, SealHealth, guard},
     wrap::SealWrapper,
 };
 
-fn is_ok(health: &Health) -> bool {
-    *health == Health::Ok
+fn is_ok(health: &SealHealth) -> bool {
+    *health == SealHealth::Ok
 }
 
-fn is_down(health: &Health) -> bool {
-    matches!(health, Health::Down { .. })
+fn is_down(health: &SealHealth) -> bool {
+    matches!(health, SealHealth::Down { .. })
 }
 
-async fn settled(hsm: &Hsm) -> Health {
-    until(hsm, "the first attempt", |h| *h != Health::Connecting).await;
+async fn settled(hsm: &Hsm) -> SealHealth {
+    until(hsm, "the first attempt", |h| *h != SealHealth::Connecting).await;
     hsm.health()
 }
 
@@ -61,7 +61,7 @@ fn a_wrong_pin_is_tried_once_across_restarts() {
             for round in 0..4 {
                 let hsm = Hsm::start(with_pin(&token, "00000000")).unwrap();
                 let health = settled(&hsm).await;
-                let Health::PinRefused { why } = &health else {
+                let SealHealth::PinRefused { why } = &health else {
                     panic!("{round}: {health}");
                 };
                 assert!(why.contains("seal-reset-pin-guard"), "{why}");
@@ -128,7 +128,10 @@ fn no_pin_is_tried_while_the_disk_is_full() {
             assert!(said.contains("No space left on device"), "{said}");
             assert!(!token.flags().contains("user PIN count low"));
             let hsm = Hsm::start(token.chaos_config()).unwrap();
-            assert!(matches!(settled(&hsm).await, Health::Misconfigured { .. }));
+            assert!(matches!(
+                settled(&hsm).await,
+                SealHealth::Misconfigured { .. }
+            ));
             fs::remove_file(temporary).unwrap();
             until(&hsm, "room on the disk", is_ok).await;
         });
@@ -254,7 +257,7 @@ fn somebody_elses_wrong_pin_holds_us_back() {
         block_on(async {
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             let health = settled(&hsm).await;
-            assert!(matches!(health, Health::PinRefused { .. }), "{health}");
+            assert!(matches!(health, SealHealth::PinRefused { .. }), "{health}");
             assert_eq!(token.calls("C_Login"), 0);
             // A login elsewhere clears the token's flag, and then ours goes on by itself.
             token.tool(&["--list-objects"]);
@@ -311,7 +314,7 @@ fn each_mistake_has_its_own_message() {
             for (config, want) in cases {
                 let hsm = Hsm::start(config).unwrap();
                 let health = settled(&hsm).await;
-                let Health::Misconfigured { why } = &health else {
+                let SealHealth::Misconfigured { why } = &health else {
                     panic!("{want}: {health}");
                 };
                 assert!(why.contains(want), "{why}");
@@ -407,7 +410,7 @@ fn a_foreign_token_is_not_taken_at_reconnect() {
             fs::rename(token.tokens(), &ours).unwrap();
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
             fs::rename(foreign.tokens(), token.tokens()).unwrap();
-            until(&hsm, "the foreign key", |h| matches!(h, Health::Misconfigured { why } if why.contains("not this cluster's"))).await;
+            until(&hsm, "the foreign key", |h| matches!(h, SealHealth::Misconfigured { why } if why.contains("not this cluster's"))).await;
             let error = hsm.wrap_core("core/x", b"v").await.unwrap_err();
             assert!(matches!(error, HsmError::Misconfigured { .. }), "{error}");
             fs::rename(token.tokens(), foreign.tokens()).unwrap();
@@ -486,7 +489,7 @@ fn every_flip_of_a_wrapped_value_is_rejected() {
                     "cut at {at}"
                 );
             }
-            assert_eq!(hsm.health(), Health::Ok);
+            assert_eq!(hsm.health(), SealHealth::Ok);
         });
     });
 }
@@ -540,13 +543,13 @@ fn a_stray_error_is_not_noticed() {
             ] {
                 token.order(order);
                 assert_opens(&hsm, &blob).await;
-                assert_eq!(hsm.health(), Health::Ok);
+                assert_eq!(hsm.health(), SealHealth::Ok);
                 token.order("");
             }
             // The session is gone: a new one is made within the same call.
             token.order("rv 0xb3 C_DecryptInit 1");
             assert_opens(&hsm, &blob).await;
-            assert_eq!(hsm.health(), Health::Ok);
+            assert_eq!(hsm.health(), SealHealth::Ok);
         });
     });
 }
@@ -713,7 +716,7 @@ fn logins_that_are_lost_too_often_wait() {
             let (hsm, _, blob) = opened(token.chaos_config()).await;
             let logins = token.calls("C_Login");
             for round in 0..4 {
-                assert_eq!(hsm.health(), Health::Ok);
+                assert_eq!(hsm.health(), SealHealth::Ok);
                 token.order(&format!("rv 0x101 C_DecryptInit 1 {round}"));
                 assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
                 if round < 3 {
@@ -776,7 +779,7 @@ fn a_stuck_module_is_said_so_and_recovers() {
             token.order("hang C_Decrypt");
             // One call that gets no answer is enough.
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
-            until(&hsm, "the hang to be seen", |h| *h == Health::Stuck).await;
+            until(&hsm, "the hang to be seen", |h| *h == SealHealth::Stuck).await;
             let error = at_once(hsm.unwrap_core("core/x", &blob)).unwrap_err();
             assert!(matches!(error, HsmError::Unavailable { .. }), "{error}");
             token.order("");
@@ -806,7 +809,7 @@ fn too_many_callers_are_told_so() {
             }
             assert_eq!(overloaded + late, 400);
             assert!(overloaded > 100 && late > 200, "{overloaded} {late}");
-            until(&hsm, "the hang to be seen", |h| *h == Health::Stuck).await;
+            until(&hsm, "the hang to be seen", |h| *h == SealHealth::Stuck).await;
             let before = token.calls("C_DecryptInit");
             token.order("");
             until(&hsm, "the end of the hang", is_ok).await;

@@ -5,8 +5,8 @@ use std::{fs, time::Duration};
 use crate::common::{Token, block_on, establish, isolated, until};
 use strongroom_seal::entropy;
 use strongroom_seal::hsm::{
-    Health, Hsm, HsmConfig, HsmError, Mechanism,
-    helper::{self, Helper},
+    Hsm, HsmConfig, HsmError, Mechanism, SealHealth,
+    helper::{self, HsmHelperConfig},
 };
 
 /// Among the arguments of this program when it is the helper; no test has this name.
@@ -22,7 +22,7 @@ fn helper_process() {
 
 fn config(token: &Token) -> HsmConfig {
     HsmConfig {
-        helper: Some(Helper {
+        helper: Some(HsmHelperConfig {
             program: std::env::current_exe().unwrap(),
             arguments: ["--exact", "isolation::helper_process", AS_HELPER]
                 .map(String::from)
@@ -107,7 +107,7 @@ fn a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced() {
                     let wrapped = hsm.wrap_core("core/x", b"v").await;
                     assert!(wrapped.is_err() || fault.starts_with("leak"), "{fault}");
                     until(&hsm, fault, |_| token.calls("C_Initialize") > before).await;
-                    until(&hsm, fault, |health| *health == Health::Ok).await;
+                    until(&hsm, fault, |health| *health == SealHealth::Ok).await;
                     assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
                 }
                 hsm.shutdown().await;
@@ -157,11 +157,11 @@ fn a_login_that_hangs_is_waited_for() {
             token.order("hang C_Login");
             let hsm = Hsm::start(config(&token)).unwrap();
             until(&hsm, "the hang", |health| {
-                *health == Health::Stuck && token.calls("C_Login") == 1
+                *health == SealHealth::Stuck && token.calls("C_Login") == 1
             })
             .await;
             token.order("");
-            until(&hsm, "the login", |health| *health == Health::Ok).await;
+            until(&hsm, "the login", |health| *health == SealHealth::Ok).await;
             // A helper that wants to be replaced says so when it reports the hang, which is before it answers this call.
             hsm.plan_key().await.unwrap();
             assert_eq!(token.calls("C_Login"), 1);

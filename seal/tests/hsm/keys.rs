@@ -2,8 +2,8 @@
 
 use crate::common::{Token, block_on, copy_dir, establish, isolated, seal_config};
 use strongroom_seal::{
-    config::{KeyOrigin, KeyState, SealConfig, SealKey},
-    hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, OaepHash},
+    config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, OaepHash, SealHealth},
     inspect::{ValueLayer, describe},
     wrap::SealWrapper,
 };
@@ -38,7 +38,7 @@ fn generates_and_works_again_after_a_restart() {
                     ..
                 }
             ));
-            assert_eq!(hsm.health(), Health::Ok);
+            assert_eq!(hsm.health(), SealHealth::Ok);
             hsm.shutdown().await;
             assert!(matches!(
                 hsm.wrap_core("p", b"").await,
@@ -83,7 +83,7 @@ fn establishing_is_idempotent() {
             let hsm = Hsm::start(token.config()).unwrap();
             hsm.connected().await;
             let intent = hsm.plan_key().await.unwrap();
-            assert_eq!(intent.state, KeyState::Intent);
+            assert_eq!(intent.state, SealKeyState::Intent);
             let json = serde_json::to_string(&intent).unwrap();
             let first = hsm.establish_key(&intent).await.unwrap();
             hsm.shutdown().await;
@@ -134,7 +134,7 @@ fn no_key_is_its_own_error() {
             let error = hsm.plan_key().await.unwrap_err();
             assert!(matches!(error, HsmError::KeyMissing { .. }), "{error}");
             assert!(error.to_string().contains("generate_key"), "{error}");
-            assert_eq!(hsm.health(), Health::Ok);
+            assert_eq!(hsm.health(), SealHealth::Ok);
         });
     });
 }
@@ -205,7 +205,7 @@ fn a_missing_and_a_foreign_key_are_told_apart() {
             assert!(matches!(error, HsmError::KeyMissing { .. }), "{error}");
             assert_eq!(
                 hsm.health(),
-                Health::Ok,
+                SealHealth::Ok,
                 "the HSM is well, and init may use it"
             );
             hsm.shutdown().await;

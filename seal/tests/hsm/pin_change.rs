@@ -5,9 +5,9 @@ use std::{process::Command, time::Duration};
 use crate::common::{MODULE, PIN, TOKEN, Token, block_on, eventually, isolated, until};
 use futures_util::future::join_all;
 use strongroom_seal::hsm::{
-    Health, Hsm, HsmConfig, HsmError, guard,
-    helper::{self, Helper},
-    managed::{self, KeyName, KeyType, Library, ManagedKeys, PublicKey},
+    Hsm, HsmConfig, HsmError, SealHealth, guard,
+    helper::{self, HsmHelperConfig},
+    managed::{self, HsmKeyType, Library, ManagedKeyLabel, ManagedKeyPool, ManagedPublicKey},
 };
 
 const NEW_PIN: &str = "the-new-pin";
@@ -23,8 +23,8 @@ fn helper_process() {
     }
 }
 
-fn helper() -> Helper {
-    Helper {
+fn helper() -> HsmHelperConfig {
+    HsmHelperConfig {
         program: std::env::current_exe().unwrap(),
         arguments: ["--exact", "pin_change::helper_process", AS_HELPER]
             .map(String::from)
@@ -55,9 +55,9 @@ fn library(token: &Token, name: &str) -> Library {
     }
 }
 
-fn managed_keys(token: &Token, seals: Vec<HsmConfig>) -> ManagedKeys {
+fn managed_keys(token: &Token, seals: Vec<HsmConfig>) -> ManagedKeyPool {
     let libraries = LIBRARIES.map(|name| library(token, name));
-    ManagedKeys::new(libraries.into(), seals, helper())
+    ManagedKeyPool::new(libraries.into(), seals, helper())
 }
 
 fn change_pin(old: &str, new: &str) {
@@ -70,20 +70,20 @@ fn change_pin(old: &str, new: &str) {
 }
 
 /// Whether a login with a registered key's `pin` succeeds. The key does not exist, which shows only after the login.
-async fn key_logs_in(keys: &ManagedKeys, library: &str, pin: &str) -> bool {
-    let token = managed::Token {
+async fn key_logs_in(keys: &ManagedKeyPool, library: &str, pin: &str) -> bool {
+    let token = managed::ManagedKeyToken {
         library: library.to_owned(),
         slot: None,
         label: Some(TOKEN.to_owned()),
         force_rw_session: false,
     };
     eventually(async || {
-        let name = KeyName {
+        let name = ManagedKeyLabel {
             label: "absent".to_owned(),
             id: Vec::new(),
         };
-        let public = PublicKey {
-            key_type: KeyType::Aes,
+        let public = ManagedPublicKey {
+            key_type: HsmKeyType::Aes,
             der: Vec::new(),
         };
         match keys.encrypt(&token, pin, (name, public), b"v", b"").await {
@@ -99,8 +99,8 @@ async fn seal_logs_in(config: HsmConfig) -> bool {
     let hsm = Hsm::start(config).unwrap();
     let logs_in = eventually(async || {
         let health = hsm.health();
-        let is_settled = matches!(health, Health::Ok | Health::PinRefused { .. });
-        is_settled.then_some(health == Health::Ok).ok_or(health)
+        let is_settled = matches!(health, SealHealth::Ok | SealHealth::PinRefused { .. });
+        is_settled.then_some(health == SealHealth::Ok).ok_or(health)
     })
     .await;
     hsm.shutdown().await;
@@ -142,7 +142,7 @@ fn simultaneous_logins_share_one_attempt() {
                 .await;
                 token.order("");
                 until(&hsm, "the rejection", |health| {
-                    matches!(health, Health::PinRefused { .. })
+                    matches!(health, SealHealth::PinRefused { .. })
                 })
                 .await;
             };
@@ -213,7 +213,7 @@ fn a_pin_that_stopped_working_stays_rejected() {
             hsm.plan_key().await.unwrap_err();
             token.order("");
             until(&hsm, "the rejection", |health| {
-                matches!(health, Health::PinRefused { .. })
+                matches!(health, SealHealth::PinRefused { .. })
             })
             .await;
             assert!(seal_logs_in(seal(&token, "one", NEW_PIN)).await);

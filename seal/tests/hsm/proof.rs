@@ -4,7 +4,7 @@ use crate::common::{Token, block_on, establish, eventually, isolated, until};
 use futures_util::future::join_all;
 use strongroom_seal::{
     config::SealConfig,
-    hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, SealHealth},
     wrap::SealWrapper,
 };
 
@@ -66,7 +66,7 @@ fn nothing_is_wrapped_by_another_key() {
                         _ => wrapper.wrap_direct("p", &[0; 20_000]).await,
                     };
                     assert!(wrapped.is_err(), "{form} with {mechanism:?}");
-                    assert_ne!(hsm.health(), Health::Ok, "{form} with {mechanism:?}");
+                    assert_ne!(hsm.health(), SealHealth::Ok, "{form} with {mechanism:?}");
                     recovers(&token, &hsm, &stored).await;
                 }
                 hsm.shutdown().await;
@@ -105,7 +105,7 @@ fn one_session_with_another_key_loses_no_direct_value() {
                 token.order(&format!("{swap} hsm-worker-1"));
                 let mut written = Vec::new();
                 for _ in 0..20 {
-                    until(&hsm, "a connection", |health| *health == Health::Ok).await;
+                    until(&hsm, "a connection", |health| *health == SealHealth::Ok).await;
                     written.extend(wrapper.wrap_direct("p", b"value").await);
                 }
                 recovers(&token, &hsm, &stored).await;
@@ -128,7 +128,7 @@ fn a_busy_hsm_is_proved_on_a_clock() {
             // These calls succeed, so none asks for the canary.
             eventually(async || {
                 join_all((0..16).map(|_| hsm.unwrap_core("p", &foreign))).await;
-                hsm.health().refusal().ok_or("the HSM counts as healthy")
+                hsm.health().call_error().ok_or("the HSM counts as healthy")
             })
             .await;
             recovers(&token, &hsm, &stored).await;
@@ -146,7 +146,7 @@ fn an_intact_value_is_never_called_damaged() {
                     token.order(order);
                     let error = hsm.unwrap_core("p", &stored).await.unwrap_err();
                     assert_ne!(error, HsmError::Rejected, "{order}");
-                    assert_ne!(hsm.health(), Health::Ok, "{order}");
+                    assert_ne!(hsm.health(), SealHealth::Ok, "{order}");
                     recovers(&token, &hsm, &stored).await;
                 }
                 token.order("rv 0x40 C_Decrypt 1");
@@ -205,7 +205,10 @@ fn an_old_key_is_proved_by_its_own_canary() {
             let (hsm, first, stored) = opened(&token, "own", Mechanism::AesGcm).await;
             let intent = hsm.plan_next(&first, true).await.unwrap().unwrap();
             let next = hsm.establish_key(&intent).await.unwrap();
-            let second = first.preparing(next).taken_over().unwrap();
+            let second = first
+                .with_prepared_key(next)
+                .with_prepared_key_activated()
+                .unwrap();
             hsm.open(&second).await.unwrap();
 
             token.order("swap own spare");
@@ -215,7 +218,7 @@ fn an_old_key_is_proved_by_its_own_canary() {
             eventually(async || hsm.wrap_core("p", b"value").await).await;
             let error = hsm.unwrap_core("p", &stored).await.unwrap_err();
             assert_eq!(error, HsmError::KeyUnknown { version: 1 });
-            assert_eq!(hsm.health(), Health::Ok);
+            assert_eq!(hsm.health(), SealHealth::Ok);
             recovers(&token, &hsm, &stored).await;
         });
     });

@@ -4,7 +4,7 @@
 use crate::common::{TOKEN, Token, block_on, establish, isolated, seal_config, until};
 use strongroom_seal::{
     config::SealKey,
-    hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, TokenFilter},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, SealHealth, TokenFilter},
     wrap::SealWrapper,
 };
 
@@ -178,7 +178,7 @@ fn a_serial_tells_tokens_apart() {
             hsm.shutdown().await;
             assert_eq!(token.calls("C_Login"), 0);
             let hsm = Hsm::start(with("SoftHSM v2")).unwrap();
-            until(&hsm, "the token", |h| *h == Health::Ok).await;
+            until(&hsm, "the token", |h| *h == SealHealth::Ok).await;
         });
     });
 }

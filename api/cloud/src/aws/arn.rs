@@ -2,14 +2,14 @@
 
 /// Whom an ARN names. A name is unique in its account, whatever its path.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Arn<'a> {
+pub struct IamArn<'a> {
     pub partition: &'a str,
     pub account: &'a str,
     pub is_role: bool,
     pub name: &'a str,
 }
 
-impl<'a> Arn<'a> {
+impl<'a> IamArn<'a> {
     /// `None` for all else, such as federated users, who choose their own names.
     pub fn parse(text: &'a str) -> Option<Self> {
         let parts: Vec<_> = text.splitn(6, ':').collect();

@@ -32,7 +32,7 @@ const fn partition(
 
 pub const COMMERCIAL: &Partition = &partition("aws", "", "amazonaws.com", "us-east-1", "iam");
 #[rustfmt::skip]
-const ALL: [&Partition; 8] = [
+const PARTITIONS: [&Partition; 8] = [
     &partition("aws-cn",     "cn-",      "amazonaws.com.cn", "cn-north-1",      "iam.cn-north-1"),
     &partition("aws-eusc",   "eusc-",    "amazonaws.eu",     "eusc-de-east-1",  "iam.eusc-de-east-1"),
     &partition("aws-iso",    "us-iso-",  "c2s.ic.gov",       "us-iso-east-1",   "iam.us-iso-east-1"),
@@ -44,15 +44,17 @@ const ALL: [&Partition; 8] = [
 ];
 
 impl Partition {
-    pub fn named(name: &str) -> Option<&'static Self> {
-        ALL.into_iter().find(|partition| partition.name == name)
+    pub fn from_name(name: &str) -> Option<&'static Self> {
+        PARTITIONS
+            .into_iter()
+            .find(|partition| partition.name == name)
     }
 
-    pub(super) fn of_region(region: &str) -> &'static Self {
-        let found = ALL
+    pub(super) fn from_region(region: &str) -> &'static Self {
+        let matching = PARTITIONS
             .into_iter()
             .find(|partition| region.starts_with(partition.region_prefix));
-        found.unwrap_or(COMMERCIAL)
+        matching.unwrap_or(COMMERCIAL)
     }
 
     pub fn iam_url(&self) -> String {
@@ -69,7 +71,7 @@ pub fn endpoint(service: &str, region: &str) -> Result<String, String> {
     if region.is_empty() || !region.bytes().all(is_valid) {
         return Err("the region is not a name such as eu-central-1".to_owned());
     }
-    let domain = Partition::of_region(region).domain;
+    let domain = Partition::from_region(region).domain;
     Ok(format!("https://{service}.{region}.{domain}"))
 }
 
@@ -86,7 +88,7 @@ pub fn is_sts(host: &str) -> bool {
     // Regions look like `us-gov-west-1` or `eusc-de-east-1`.
     let (words, number) = region.rsplit_once('-').unwrap_or_default();
     let words = words.strip_prefix("eusc-").unwrap_or(words);
-    domain == Partition::of_region(region).domain
+    domain == Partition::from_region(region).domain
         && domain.starts_with("amazonaws.")
         && words.find('-') == Some(2)
         && words
@@ -113,7 +115,7 @@ mod tests {
             assert_eq!(endpoint("ec2", region).unwrap(), url);
         }
         assert!(endpoint("ec2", "a.example/").is_err());
-        let iam = Partition::named("aws-eusc").unwrap().iam_url();
+        let iam = Partition::from_name("aws-eusc").unwrap().iam_url();
         assert_eq!(iam, "https://iam.eusc-de-east-1.amazonaws.eu");
     }
 

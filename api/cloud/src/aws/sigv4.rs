@@ -5,9 +5,9 @@
 use aws_lc_rs::hmac;
 use jiff::Timestamp;
 use strongroom_kit::{
-    Text,
+    ZeroizingVec,
     crypto::Sha256,
-    remote::{Call, Response, Retry, Trust},
+    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use url::Url;
 use zeroize::Zeroizing;
@@ -16,9 +16,9 @@ use super::xml;
 
 /// The content type of a request to a query API.
 pub const FORM: &str = "application/x-www-form-urlencoded";
-const JSON: &str = "application/x-amz-json-1.1";
+const JSON_CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 /// Of a JSON response, in bytes.
-const MAX_JSON: usize = 64 << 10;
+const MAX_JSON_RESPONSE_BYTES: usize = 64 << 10;
 
 pub const RETRY: Retry = Retry {
     is_transient,
@@ -26,7 +26,7 @@ pub const RETRY: Retry = Retry {
 };
 
 /// Whether a response reports an outage or throttling. AWS reports some of these with status 400.
-pub fn is_transient(response: &Response) -> bool {
+pub fn is_transient(response: &OutboundResponse) -> bool {
     const CODES: [&str; 6] = [
         "IDPCommunicationError",
         "RequestLimitExceeded",
@@ -40,7 +40,7 @@ pub fn is_transient(response: &Response) -> bool {
 }
 
 /// Who asks which service.
-pub struct Signer<'a> {
+pub struct SigV4Signer<'a> {
     /// Names the key.
     pub access_key: &'a str,
     /// The key.
@@ -53,7 +53,7 @@ pub struct Signer<'a> {
     pub service: &'a str,
 }
 
-impl Signer<'_> {
+impl SigV4Signer<'_> {
     /// Posts `form`, signed at `now` (Unix seconds), and takes an answer of up to `most` bytes. Outages and throttling are retried.
     ///
     /// # Errors
@@ -63,9 +63,10 @@ impl Signer<'_> {
         url: &str,
         form: String,
         now: u64,
-        most: usize,
-    ) -> Result<Response, String> {
-        self.post_retrying(url, form, now, most, RETRY).await
+        max_response_bytes: usize,
+    ) -> Result<OutboundResponse, String> {
+        self.post_retrying(url, form, now, max_response_bytes, RETRY)
+            .await
     }
 
     pub async fn post_retrying(
@@ -73,14 +74,15 @@ impl Signer<'_> {
         url: &str,
         form: String,
         now: u64,
-        most: usize,
+        max_response_bytes: usize,
         retry: Retry,
-    ) -> Result<Response, String> {
+    ) -> Result<OutboundResponse, String> {
         let body = form.into_bytes().into();
-        self.send(url, None, body, now, most, retry).await
+        self.send(url, None, body, now, max_response_bytes, retry)
+            .await
     }
 
-    /// As [`Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
+    /// As [`SigV4Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
     ///
     /// # Errors
     /// There is no response.
@@ -88,11 +90,11 @@ impl Signer<'_> {
         &self,
         url: &str,
         target: &str,
-        json: Text,
+        json: ZeroizingVec,
         now: u64,
         retry: Retry,
-    ) -> Result<Response, String> {
-        self.send(url, Some(target), json, now, MAX_JSON, retry)
+    ) -> Result<OutboundResponse, String> {
+        self.send(url, Some(target), json, now, MAX_JSON_RESPONSE_BYTES, retry)
             .await
     }
 
@@ -100,11 +102,11 @@ impl Signer<'_> {
         &self,
         url: &str,
         target: Option<&str>,
-        body: Text,
+        body: ZeroizingVec,
         now: u64,
-        most: usize,
+        max_response_bytes: usize,
         retry: Retry,
-    ) -> Result<Response, String> {
+    ) -> Result<OutboundResponse, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
@@ -114,18 +116,20 @@ impl Signer<'_> {
                 .map(|token| ("x-amz-security-token", token)),
         );
         headers.extend(target.map(|target| ("x-amz-target", target)));
-        let signed = self.authorization(url.path(), &headers, &time, &body);
-        let (content_type, accept) = target.map_or((FORM, "text/xml"), |_| (JSON, JSON));
-        let trust = Trust::default();
-        let mut call = Call::post(url.as_str(), &trust, content_type, body)
-            .with("accept", accept)
-            .with("authorization", &signed)
-            .at_most(most)
-            .retrying(retry);
+        let authorization = self.authorization(url.path(), &headers, &time, &body);
+        let (content_type, accept) = target.map_or((FORM, "text/xml"), |_| {
+            (JSON_CONTENT_TYPE, JSON_CONTENT_TYPE)
+        });
+        let trust = ServerTrust::default();
+        let mut request = OutboundRequest::post(url.as_str(), &trust, content_type, body)
+            .header("accept", accept)
+            .header("authorization", &authorization)
+            .max_response_bytes(max_response_bytes)
+            .with_retry(retry);
         for (name, value) in headers {
-            call = call.with(name, value);
+            request = request.header(name, value);
         }
-        call.send().await.map_err(|error| error.to_string())
+        request.send().await.map_err(|error| error.to_string())
     }
 
     /// The header `Authorization` of a POST; `headers` are sorted by name.
@@ -141,22 +145,28 @@ impl Signer<'_> {
             let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
             Zeroizing::new(tag.as_ref().to_vec())
         };
-        let names = Vec::from_iter(headers.iter().map(|(name, _)| *name)).join(";");
-        let lines: String = headers
+        let signed_headers = Vec::from_iter(headers.iter().map(|(name, _)| *name)).join(";");
+        let canonical_headers: String = headers
             .iter()
             .flat_map(|&(name, value)| [name, ":", value, "\n"])
             .collect();
-        let request = hash(format!("POST\n{path}\n\n{lines}\n{names}\n{}", hash(body)).as_bytes());
+        let canonical_request_hash = hash(
+            format!(
+                "POST\n{path}\n\n{canonical_headers}\n{signed_headers}\n{}",
+                hash(body)
+            )
+            .as_bytes(),
+        );
         let scope = format!("{time:.8}/{}/{}/aws4_request", self.region, self.service);
         let key = Zeroizing::new(["AWS4", self.secret_key].concat().into_bytes());
         let key = scope.split('/').fold(key, mac);
         let signature = mac(
             key,
-            &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{request}"),
+            &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical_request_hash}"),
         );
         let (id, signature) = (self.access_key, hex::encode(&*signature));
         format!(
-            "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}"
+            "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={signed_headers}, Signature={signature}"
         )
     }
 }

@@ -1,10 +1,10 @@
 //! Answers of AWS's query APIs. The whole answer must be the expected document: one that only contains it is refused (CVE-2020-16250).
 
 use roxmltree::{Document, Node};
-use strongroom_kit::{remote::Response, table::is_name};
+use strongroom_kit::{remote::OutboundResponse, table::is_generic_name};
 
 /// Largest answer, bytes.
-pub const MAX_ANSWER: usize = 64 << 10;
+pub const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// The parser descends by recursion. A document with more tags than this must be [shallow](is_shallow).
 const MAX_TAGS: usize = 500;
 const MAX_DEPTH: usize = 32;
@@ -31,20 +31,20 @@ pub fn is_shallow(xml: &str) -> bool {
         })
 }
 
-pub fn parse(answer: &[u8]) -> Option<Document<'_>> {
-    let answer = str::from_utf8(answer)
+pub fn parse(body: &[u8]) -> Option<Document<'_>> {
+    let body = str::from_utf8(body)
         .ok()
-        .filter(|answer| answer.matches('<').count() <= MAX_TAGS || is_shallow(answer))?;
-    Document::parse(answer).ok()
+        .filter(|body| body.matches('<').count() <= MAX_TAGS || is_shallow(body))?;
+    Document::parse(body).ok()
 }
 
 /// The only element at `path` below `node`.
 pub fn element<'a, 'i>(mut node: Node<'a, 'i>, path: &[&str]) -> Option<Node<'a, 'i>> {
     for name in path {
-        let mut found = node
+        let mut matching = node
             .children()
             .filter(|child| child.tag_name().name() == *name);
-        node = found.next().filter(|_| found.next().is_none())?;
+        node = matching.next().filter(|_| matching.next().is_none())?;
     }
     Some(node)
 }
@@ -55,20 +55,20 @@ pub fn text_at(node: Node<'_, '_>, path: &[&str]) -> Option<String> {
 }
 
 /// The text of the only element at `path`, which begins with the root's name.
-pub fn text(answer: &[u8], path: &[&str]) -> Option<String> {
-    text_at(parse(answer)?.root(), path)
+pub fn text(body: &[u8], path: &[&str]) -> Option<String> {
+    text_at(parse(body)?.root(), path)
 }
 
 /// The code of an error response, such as `Throttling`; empty if it has none.
-pub fn error_code(response: &Response) -> String {
+pub fn error_code(response: &OutboundResponse) -> String {
     let code = text(&response.body, &["ErrorResponse", "Error", "Code"])
         .or_else(|| text(&response.body, &["Response", "Errors", "Error", "Code"]));
-    code.filter(|code| code.len() <= 64 && is_name(code))
+    code.filter(|code| code.len() <= 64 && is_generic_name(code))
         .unwrap_or_default()
 }
 
 /// Status and code of an error response. Its message is left out: that may repeat the request.
-pub fn describe_error(response: &Response) -> String {
+pub fn describe_error(response: &OutboundResponse) -> String {
     let text = format!("status {} {}", response.status, error_code(response));
     text.trim_end().to_owned()
 }

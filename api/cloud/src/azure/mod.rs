@@ -14,7 +14,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use strongroom_kit::{Secret, encoding, table::is_name};
+use strongroom_kit::{Secret, encoding, table::is_generic_name};
 use url::Url;
 
 use self::CredentialsError::Misconfigured;
@@ -24,11 +24,11 @@ pub use crate::{
     source::{CredentialsError, Environment},
 };
 
-const IMDS: &str = "http://169.254.169.254";
+const IMDS_URL: &str = "http://169.254.169.254";
 
 /// The endpoints of one of Azure's clouds, without a slash at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cloud {
+pub struct AzureCloud {
     /// Entra ID.
     pub authority: &'static str,
     /// Microsoft Graph.
@@ -37,7 +37,7 @@ pub struct Cloud {
     pub resource_manager: &'static str,
 }
 
-impl Cloud {
+impl AzureCloud {
     /// `AzurePublicCloud`.
     pub const PUBLIC: Self = Self {
         authority: "https://login.microsoftonline.com",
@@ -59,7 +59,7 @@ impl Cloud {
 
     /// By Vault's name for it, in any case. Empty means the public cloud.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         match name.to_ascii_lowercase().as_str() {
             "" | "azurepubliccloud" => Some(Self::PUBLIC),
             "azurechinacloud" => Some(Self::CHINA),
@@ -71,8 +71,8 @@ impl Cloud {
 
 /// An application or managed identity in Entra ID.
 #[derive(Clone, Copy, Debug)]
-pub struct Client<'a> {
-    /// The URL of Entra ID, usually [`Cloud::authority`].
+pub struct EntraClient<'a> {
+    /// The URL of Entra ID, usually [`AzureCloud::authority`].
     pub authority: &'a str,
     /// ID or domain name of the tenant. A managed identity needs none.
     pub tenant_id: &'a str,
@@ -80,9 +80,9 @@ pub struct Client<'a> {
     pub client_id: &'a str,
 }
 
-impl Client<'_> {
+impl EntraClient<'_> {
     fn token_url(&self) -> Result<String, CredentialsError> {
-        if !is_name(self.tenant_id) || self.client_id.is_empty() {
+        if !is_generic_name(self.tenant_id) || self.client_id.is_empty() {
             return Err(Misconfigured(
                 "a client secret or a federated token requires a tenant ID and a client ID"
                     .to_owned(),
@@ -100,14 +100,14 @@ impl Client<'_> {
 }
 
 /// An Azure identity. Its tokens are cached for the whole process, so it can be created for each use.
-pub struct Credentials {
+pub struct AzureCredentials {
     /// Issues the tokens.
     url: String,
     client_id: String,
-    proof: Proof,
+    source: AzureCredentialSource,
 }
 
-enum Proof {
+enum AzureCredentialSource {
     ClientSecret(Secret),
     /// The path of a PEM file with a certificate and its key.
     Certificate(String),
@@ -119,16 +119,16 @@ enum Proof {
     Imds,
 }
 
-impl Credentials {
+impl AzureCredentials {
     /// An application with a client secret. The environment has no effect.
     ///
     /// # Errors
     /// The tenant ID or the client ID is missing.
-    pub fn with_secret(client: Client<'_>, secret: Secret) -> Result<Self, CredentialsError> {
+    pub fn with_secret(client: EntraClient<'_>, secret: Secret) -> Result<Self, CredentialsError> {
         Ok(Self {
             url: client.token_url()?,
             client_id: client.client_id.to_owned(),
-            proof: Proof::ClientSecret(secret),
+            source: AzureCredentialSource::ClientSecret(secret),
         })
     }
 
@@ -137,8 +137,8 @@ impl Credentials {
     ///
     /// # Errors
     /// That source is incomplete or not supported.
-    pub fn of_host(
-        defaults: Client<'_>,
+    pub fn from_host(
+        defaults: EntraClient<'_>,
         environment: Environment<'_>,
     ) -> Result<Self, CredentialsError> {
         let variable = |name: &str| {
@@ -148,38 +148,47 @@ impl Credentials {
         };
         let [authority, tenant_id, client_id] =
             ["AZURE_AUTHORITY_HOST", "AZURE_TENANT_ID", "AZURE_CLIENT_ID"].map(variable);
-        let client = Client {
+        let client = EntraClient {
             authority: authority.as_deref().unwrap_or(defaults.authority),
             tenant_id: tenant_id.as_deref().unwrap_or(defaults.tenant_id),
             client_id: client_id.as_deref().unwrap_or(defaults.client_id),
         };
-        let (url, proof) = if let Some(secret) = variable("AZURE_CLIENT_SECRET") {
-            (client.token_url()?, Proof::ClientSecret(secret.into()))
+        let (url, source) = if let Some(secret) = variable("AZURE_CLIENT_SECRET") {
+            (
+                client.token_url()?,
+                AzureCredentialSource::ClientSecret(secret.into()),
+            )
         } else if let Some(path) = variable("AZURE_CLIENT_CERTIFICATE_PATH") {
-            (client.token_url()?, Proof::Certificate(path))
+            (
+                client.token_url()?,
+                AzureCredentialSource::Certificate(path),
+            )
         } else if let Some(path) = variable("AZURE_FEDERATED_TOKEN_FILE") {
-            (client.token_url()?, Proof::FederatedToken(path))
+            (
+                client.token_url()?,
+                AzureCredentialSource::FederatedToken(path),
+            )
         } else if let Some(url) = variable("IDENTITY_ENDPOINT") {
-            let why = "IDENTITY_ENDPOINT requires IDENTITY_HEADER; Azure Arc is not supported";
+            let reason = "IDENTITY_ENDPOINT requires IDENTITY_HEADER; Azure Arc is not supported";
             let header =
-                variable("IDENTITY_HEADER").ok_or_else(|| Misconfigured(why.to_owned()))?;
-            (url, Proof::IdentityHeader(header.into()))
+                variable("IDENTITY_HEADER").ok_or_else(|| Misconfigured(reason.to_owned()))?;
+            (url, AzureCredentialSource::IdentityHeader(header.into()))
         } else {
             let base = variable("AZURE_POD_IDENTITY_AUTHORITY_HOST");
-            let base = base.as_deref().unwrap_or(IMDS).trim_end_matches('/');
+            let base = base.as_deref().unwrap_or(IMDS_URL).trim_end_matches('/');
             (
                 format!("{base}/metadata/identity/oauth2/token"),
-                Proof::Imds,
+                AzureCredentialSource::Imds,
             )
         };
         Ok(Self {
             url,
             client_id: client.client_id.to_owned(),
-            proof,
+            source,
         })
     }
 
-    /// A token for `resource`, such as [`Cloud::resource_manager`]. `now` is Unix time in seconds.
+    /// A token for `resource`, such as [`AzureCloud::resource_manager`]. `now` is Unix time in seconds.
     ///
     /// # Errors
     /// The source rejects the credentials, or has an outage.
@@ -188,54 +197,62 @@ impl Credentials {
         resource: &str,
         now: u64,
     ) -> Result<Arc<AccessToken>, CredentialsError> {
-        let (kind, proof) = match &self.proof {
-            Proof::ClientSecret(secret) => ("Azure client secret", secret.reveal()),
-            Proof::Certificate(path) => ("Azure client certificate", path.as_str()),
-            Proof::FederatedToken(path) => ("Azure workload identity", path.as_str()),
-            Proof::IdentityHeader(header) => ("Azure identity endpoint", header.reveal()),
-            Proof::Imds => ("Azure IMDS", ""),
+        let (kind, credential) = match &self.source {
+            AzureCredentialSource::ClientSecret(secret) => ("Azure client secret", secret.reveal()),
+            AzureCredentialSource::Certificate(path) => ("Azure client certificate", path.as_str()),
+            AzureCredentialSource::FederatedToken(path) => {
+                ("Azure workload identity", path.as_str())
+            }
+            AzureCredentialSource::IdentityHeader(header) => {
+                ("Azure identity endpoint", header.reveal())
+            }
+            AzureCredentialSource::Imds => ("Azure IMDS", ""),
         };
-        let key = [kind, proof, &self.url, &self.client_id, resource];
-        access_token::cached(&key, Box::pin(self.fetch(resource, now))).await
+        let cache_key = [kind, credential, &self.url, &self.client_id, resource];
+        access_token::get_or_fetch(&cache_key, Box::pin(self.fetch(resource, now))).await
     }
 
     async fn fetch(&self, resource: &str, now: u64) -> Result<AccessToken, CredentialsError> {
-        match &self.proof {
-            Proof::ClientSecret(secret) => {
-                self.grant(resource, &[("client_secret", secret.reveal())], now)
+        match &self.source {
+            AzureCredentialSource::ClientSecret(secret) => {
+                self.fetch_with_grant(resource, &[("client_secret", secret.reveal())], now)
                     .await
             }
-            Proof::Certificate(path) | Proof::FederatedToken(path) => {
+            AzureCredentialSource::Certificate(path)
+            | AzureCredentialSource::FederatedToken(path) => {
                 let mut token = read_file(path).await?;
-                if matches!(self.proof, Proof::Certificate(_)) {
-                    token = certificate::assertion(token, &self.client_id, &self.url, now).await?;
+                if matches!(self.source, AzureCredentialSource::Certificate(_)) {
+                    token = certificate::client_assertion(token, &self.client_id, &self.url, now)
+                        .await?;
                 }
-                let proof = [
+                let auth_fields = [
                     (
                         "client_assertion_type",
                         "urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
                     ),
                     ("client_assertion", token.reveal()),
                 ];
-                self.grant(resource, &proof, now).await
+                self.fetch_with_grant(resource, &auth_fields, now).await
             }
-            Proof::IdentityHeader(header) => {
+            AzureCredentialSource::IdentityHeader(header) => {
                 let url = self.managed_identity_url("2019-08-01", resource)?;
                 let header = ("x-identity-header", header.reveal());
-                access_token::from_metadata("IDENTITY_ENDPOINT", url.as_str(), header, now).await
+                access_token::fetch_from_metadata("IDENTITY_ENDPOINT", url.as_str(), header, now)
+                    .await
             }
-            Proof::Imds => {
+            AzureCredentialSource::Imds => {
                 let url = self.managed_identity_url("2018-02-01", resource)?;
                 let source = "no Azure credentials in the environment; IMDS";
-                access_token::from_metadata(source, url.as_str(), ("metadata", "true"), now).await
+                access_token::fetch_from_metadata(source, url.as_str(), ("metadata", "true"), now)
+                    .await
             }
         }
     }
 
-    async fn grant(
+    async fn fetch_with_grant(
         &self,
         resource: &str,
-        proof: &[(&str, &str)],
+        auth_fields: &[(&str, &str)],
         now: u64,
     ) -> Result<AccessToken, CredentialsError> {
         let scope = format!("{}/.default", resource.trim_end_matches('/'));
@@ -244,7 +261,8 @@ impl Credentials {
             ("client_id", self.client_id.as_str()),
             ("scope", scope.as_str()),
         ];
-        access_token::from_grant("Entra ID", &self.url, &[&fields, proof].concat(), now).await
+        access_token::fetch_with_grant("Entra ID", &self.url, &[&fields, auth_fields].concat(), now)
+            .await
     }
 
     fn managed_identity_url(&self, version: &str, resource: &str) -> Result<Url, CredentialsError> {

@@ -3,21 +3,21 @@
 use std::fs;
 
 use serde_json::json;
-use strongroom_kit::testing::{Said, StandIn};
+use strongroom_kit::testing::{MockHttpServer, MockResponse};
 
 use super::*;
 use crate::testing::{NOW, parameter, variables, verified_claims};
 
 /// A token says how it was obtained.
-async fn azure() -> StandIn {
-    let server = StandIn::start(|request| {
+async fn azure() -> MockHttpServer {
+    let server = MockHttpServer::start(|request| {
         let field = |name| parameter(request, name);
         let (path, _) = request.line.split_once('?').unwrap_or((&request.line, ""));
         let proof = match path {
             "POST /t/oauth2/v2.0/token" => field("client_secret") + &field("client_assertion"),
             "GET /identity" => request.header("x-identity-header").to_owned(),
             "GET /metadata/identity/oauth2/token" => format!("imds-{}", request.header("metadata")),
-            _ => return Said::new(404, ""),
+            _ => return MockResponse::new(404, ""),
         };
         let token = format!(
             "{proof} {} {}{}",
@@ -26,12 +26,12 @@ async fn azure() -> StandIn {
             field("resource")
         );
         match proof.as_str() {
-            "expired" => Said::new(
+            "expired" => MockResponse::new(
                 401,
                 json!({"error": "invalid_client", "error_codes": [7_000_222], "error_description": proof}),
             ),
-            "busy" => Said::new(503, ""),
-            _ => Said::new(
+            "busy" => MockResponse::new(503, ""),
+            _ => MockResponse::new(
                 200,
                 json!({"access_token": token, "expires_on": (NOW + 3600).to_string()}),
             ),
@@ -54,13 +54,13 @@ async fn the_first_configured_source_is_used() {
         ("AZURE_AUTHORITY_HOST", &server.url),
         ("AZURE_CLIENT_ID", "env"),
     ];
-    let defaults = Client {
+    let defaults = EntraClient {
         authority: "",
         tenant_id: "t",
         client_id: "given",
     };
     let token = async |first: usize| {
-        let credentials = Credentials::of_host(defaults, &variables(&all[first..])).unwrap();
+        let credentials = AzureCredentials::from_host(defaults, &variables(&all[first..])).unwrap();
         credentials.access_token("api", NOW).await.unwrap()
     };
     let expected = [
@@ -72,13 +72,13 @@ async fn the_first_configured_source_is_used() {
     for (first, expected) in expected.into_iter().enumerate() {
         assert_eq!(token(first).await.reveal(), expected);
         assert_eq!(token(first).await.reveal(), expected);
-        assert_eq!(server.asked().len(), first + 1);
+        assert_eq!(server.requests().len(), first + 1);
     }
     fs::write(&file, "replaced").unwrap();
     token(1).await.invalidate();
     assert_eq!(token(1).await.reveal(), "replaced env api/.default");
     for incomplete in [all[2], ("AZURE_CLIENT_CERTIFICATE_PATH", "a")] {
-        assert!(Credentials::of_host(defaults, &variables(&[incomplete])).is_err());
+        assert!(AzureCredentials::from_host(defaults, &variables(&[incomplete])).is_err());
     }
 }
 
@@ -89,7 +89,7 @@ async fn a_certificate_signs_an_assertion() {
     let certificate = rcgen::CertificateParams::default()
         .self_signed(&key)
         .unwrap();
-    let client = Client {
+    let client = EntraClient {
         authority: &server.url,
         tenant_id: "t",
         client_id: "c",
@@ -98,7 +98,7 @@ async fn a_certificate_signs_an_assertion() {
         "AZURE_CLIENT_CERTIFICATE_PATH",
         file.path().to_str().unwrap(),
     )];
-    let credentials = Credentials::of_host(client, &variables(&path)).unwrap();
+    let credentials = AzureCredentials::from_host(client, &variables(&path)).unwrap();
     fs::write(&file, key.serialize_pem() + &certificate.pem()).unwrap();
     let token = credentials.access_token("api", NOW).await.unwrap();
     let claims = verified_claims(token.reveal().split(' ').next().unwrap(), &key);
@@ -112,13 +112,13 @@ async fn a_certificate_signs_an_assertion() {
 #[tokio::test]
 async fn a_rejection_differs_from_an_outage() {
     let server = azure().await;
-    let client = Client {
+    let client = EntraClient {
         authority: &server.url,
         tenant_id: "t",
         client_id: "c",
     };
     let error = async |secret: &str| {
-        let credentials = Credentials::with_secret(client, secret.to_owned().into()).unwrap();
+        let credentials = AzureCredentials::with_secret(client, secret.to_owned().into()).unwrap();
         credentials.access_token("api", NOW).await.unwrap_err()
     };
     assert_eq!(

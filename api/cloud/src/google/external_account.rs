@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use strongroom_kit::{Fields, Secret};
+use strongroom_kit::{RequestFields, Secret};
 
 use super::{
     AccessToken, CLOUD_PLATFORM,
@@ -19,25 +19,25 @@ pub(super) struct ExternalAccount {
     subject_token_type: String,
     token_url: Option<String>,
     service_account_impersonation_url: Option<String>,
-    credential_source: TokenFile,
+    credential_source: SubjectTokenFile,
 }
 
 #[derive(Deserialize)]
-struct TokenFile {
+struct SubjectTokenFile {
     file: String,
     #[serde(default)]
-    format: FileFormat,
+    format: SubjectTokenFormat,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct FileFormat {
+struct SubjectTokenFormat {
     /// `text` or `json`.
     r#type: String,
     subject_token_field_name: String,
 }
 
-impl TokenFile {
+impl SubjectTokenFile {
     async fn read(&self) -> Result<Secret, CredentialsError> {
         let text = read_file(&self.file).await?;
         if self.format.r#type != "json" {
@@ -45,7 +45,7 @@ impl TokenFile {
         }
         let name = &self.format.subject_token_field_name;
         let fields = serde_json::from_str::<Map<_, _>>(text.reveal())
-            .map(Fields::from)
+            .map(RequestFields::from)
             .ok();
         let token = fields
             .as_ref()
@@ -82,7 +82,7 @@ impl ExternalAccount {
             ("subject_token_type", self.subject_token_type.as_str()),
         ];
         let url = self.token_url.as_deref().unwrap_or(STS_URL);
-        let token = access_token::from_grant("Google's STS", url, &fields, now).await?;
+        let token = access_token::fetch_with_grant("Google's STS", url, &fields, now).await?;
         match impersonation_url {
             Some(url) => impersonation::generate_token(url, &token, scopes, now).await,
             None => Ok(token),

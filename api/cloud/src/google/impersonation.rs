@@ -6,18 +6,18 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use strongroom_kit::{
     Secret,
-    remote::{Call, Retry, Trust},
-    table::is_name,
+    remote::{OutboundRequest, Retry, ServerTrust},
+    table::is_generic_name,
 };
 
 use super::{
-    AccessToken, CLOUD_PLATFORM, Credentials,
+    AccessToken, CLOUD_PLATFORM,
     CredentialsError::{self, Misconfigured, Unavailable},
-    TOKEN_URL, service_account,
+    GoogleCredentials, TOKEN_URL, service_account,
 };
 use crate::access_token;
 
-const API: &str = "Google's IAM Credentials API";
+const API_NAME: &str = "Google's IAM Credentials API";
 const API_URL: &str = "https://iamcredentials.googleapis.com";
 
 /// A service account on which other credentials have the role Service Account Token Creator.
@@ -32,14 +32,14 @@ pub struct Impersonation<'a> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Generated {
+struct GenerateAccessTokenResponse {
     access_token: Secret,
     expire_time: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Signed {
+struct SignJwtResponse {
     signed_jwt: Secret,
 }
 
@@ -49,7 +49,7 @@ impl Impersonation<'_> {
     /// # Errors
     /// It is neither an email address nor an ID.
     pub fn validate(&self) -> Result<(), CredentialsError> {
-        if self.principal.splitn(2, '@').all(is_name) {
+        if self.principal.splitn(2, '@').all(is_generic_name) {
             return Ok(());
         }
         Err(Misconfigured(
@@ -63,7 +63,7 @@ impl Impersonation<'_> {
     /// `credentials` fail or may not impersonate it, or Google has an outage.
     pub async fn access_token(
         &self,
-        credentials: &Credentials,
+        credentials: &GoogleCredentials,
         scopes: &str,
         now: u64,
     ) -> Result<Arc<AccessToken>, CredentialsError> {
@@ -71,14 +71,14 @@ impl Impersonation<'_> {
         let base = self.base_url.unwrap_or(API_URL);
         let url = format!("{base}/v1/projects/-/serviceAccounts/{}", self.principal);
         let fetch = Box::pin(async {
-            let own = credentials.access_token(CLOUD_PLATFORM, now).await?;
-            let token = self.fetch(&url, &own, scopes, now).await;
+            let caller_token = credentials.access_token(CLOUD_PLATFORM, now).await?;
+            let token = self.fetch(&url, &caller_token, scopes, now).await;
             if matches!(token, Err(Misconfigured(_))) {
-                own.invalidate();
+                caller_token.invalidate();
             }
             token
         });
-        access_token::cached(
+        access_token::get_or_fetch(
             &[&credentials.fingerprint, scopes, self.subject, &url],
             fetch,
         )
@@ -88,52 +88,68 @@ impl Impersonation<'_> {
     async fn fetch(
         &self,
         url: &str,
-        own: &AccessToken,
+        caller_token: &AccessToken,
         scopes: &str,
         now: u64,
     ) -> Result<AccessToken, CredentialsError> {
         if self.subject.is_empty() {
-            return generate_token(&format!("{url}:generateAccessToken"), own, scopes, now).await;
+            return generate_token(
+                &format!("{url}:generateAccessToken"),
+                caller_token,
+                scopes,
+                now,
+            )
+            .await;
         }
         let token_url = self
             .base_url
             .map_or_else(|| TOKEN_URL.to_owned(), |base| format!("{base}/token"));
         let claims = service_account::claims(self.principal, scopes, self.subject, &token_url, now);
-        let signed: Signed =
-            post(&format!("{url}:signJwt"), own, &json!({"payload": claims})).await?;
-        service_account::exchange(&token_url, &signed.signed_jwt, now).await
+        let response: SignJwtResponse = post(
+            &format!("{url}:signJwt"),
+            caller_token,
+            &json!({"payload": claims}),
+        )
+        .await?;
+        service_account::exchange_assertion(&token_url, &response.signed_jwt, now).await
     }
 }
 
 /// Calls `generateAccessToken` at `url`.
 pub(super) async fn generate_token(
     url: &str,
-    own: &AccessToken,
+    caller_token: &AccessToken,
     scopes: &str,
     now: u64,
 ) -> Result<AccessToken, CredentialsError> {
     let body = json!({"scope": Vec::from_iter(scopes.split(' ')), "lifetime": "3600s"});
-    let generated: Generated = post(url, own, &body).await?;
-    let expiry = generated.expire_time.parse::<jiff::Timestamp>().ok();
+    let response: GenerateAccessTokenResponse = post(url, caller_token, &body).await?;
+    let expiry = response.expire_time.parse::<jiff::Timestamp>().ok();
     let expiry = expiry.and_then(|time| u64::try_from(time.as_second()).ok());
-    let expiry = expiry.ok_or_else(|| Unavailable(format!("{API}: malformed expireTime")))?;
+    let expiry = expiry.ok_or_else(|| Unavailable(format!("{API_NAME}: malformed expireTime")))?;
     Ok(AccessToken::new(
-        generated.access_token,
+        response.access_token,
         expiry.saturating_sub(now),
     ))
 }
 
 async fn post<T: DeserializeOwned>(
     url: &str,
-    own: &AccessToken,
+    caller_token: &AccessToken,
     body: &Value,
 ) -> Result<T, CredentialsError> {
-    let trust = Trust::default();
-    let call = Call::post(
+    let trust = ServerTrust::default();
+    let request = OutboundRequest::post(
         url,
         &trust,
         "application/json",
         body.to_string().into_bytes().into(),
     );
-    access_token::send(API, call.bearer(own.reveal()).retrying(Retry::DEFAULT)).await
+    access_token::fetch_json(
+        API_NAME,
+        request
+            .bearer(caller_token.reveal())
+            .with_retry(Retry::DEFAULT),
+    )
+    .await
 }

@@ -3,7 +3,7 @@
 //! The machine's sources, in order: `GOOGLE_CREDENTIALS`, `GOOGLE_APPLICATION_CREDENTIALS`, gcloud's file, the metadata server.
 //!
 //! Invariants
-//! - JSON that is given to [`Credentials::from_json`] never makes the server read a file or run a program.
+//! - JSON that is given to [`GoogleCredentials::from_json`] never makes the server read a file or run a program.
 //! - A source that is configured and fails is an error: the next one would be another identity.
 //! - No error holds a key or a token.
 
@@ -35,22 +35,22 @@ pub const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform
 /// Of all of Google's APIs.
 pub const DOMAIN: &str = "googleapis.com";
 const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
-const TOKEN_ENDPOINT: &str = "Google's token endpoint";
+const TOKEN_ENDPOINT_NAME: &str = "Google's token endpoint";
 const METADATA_HOST: &str = "169.254.169.254";
 
 /// A Google identity. Its tokens are cached for the whole process, so it can be created for each use, which picks up replaced files.
-pub struct Credentials {
-    source: Source,
+pub struct GoogleCredentials {
+    source: GoogleCredentialSource,
     /// Of everything in `source`.
     fingerprint: String,
 }
 
-enum Source {
+enum GoogleCredentialSource {
     ServiceAccount(ServiceAccount),
     AuthorizedUser(AuthorizedUser),
     ExternalAccount(ExternalAccount),
     /// The host of the metadata server.
-    Metadata(String),
+    MetadataServer(String),
 }
 
 /// What `gcloud auth application-default login` writes.
@@ -63,23 +63,26 @@ struct AuthorizedUser {
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct CredentialFileHeader {
     r#type: Option<String>,
 }
 
 /// The parser's own message is not used, because it quotes values.
-fn parse<T: DeserializeOwned>(json: &str, expected: &str) -> Result<T, CredentialsError> {
+fn parse_json<T: DeserializeOwned>(json: &str, expected: &str) -> Result<T, CredentialsError> {
     serde_json::from_str(json).map_err(|_| Misconfigured(format!("not {expected}")))
 }
 
-impl Credentials {
+impl GoogleCredentials {
     /// From JSON that may have come through the API: a service account key, or an `authorized_user`.
     ///
     /// # Errors
     /// It is neither. An `external_account` is refused, because it names a local file and the server that receives it.
     pub fn from_json(json: &str) -> Result<Self, CredentialsError> {
         let credentials = Self::from_trusted_json(json)?;
-        if matches!(credentials.source, Source::ExternalAccount(_)) {
+        if matches!(
+            credentials.source,
+            GoogleCredentialSource::ExternalAccount(_)
+        ) {
             return Err(Misconfigured(
                 "credentials of type external_account are accepted only from a file or the server's environment".to_owned(),
             ));
@@ -101,13 +104,13 @@ impl Credentials {
     ///
     /// # Errors
     /// That source is unreadable or malformed.
-    pub async fn of_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
-        if let Some(given) = environment("GOOGLE_CREDENTIALS").map(Secret::from) {
-            let given = encoding::trimmed(given.reveal());
-            let credentials = if given.starts_with('{') {
-                Self::from_trusted_json(given)
+    pub async fn from_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
+        if let Some(json_or_path) = environment("GOOGLE_CREDENTIALS").map(Secret::from) {
+            let json_or_path = encoding::trimmed(json_or_path.reveal());
+            let credentials = if json_or_path.starts_with('{') {
+                Self::from_trusted_json(json_or_path)
             } else {
-                Self::from_file(given).await
+                Self::from_file(json_or_path).await
             };
             return credentials
                 .map_err(|error| Misconfigured(format!("GOOGLE_CREDENTIALS: {error}")));
@@ -115,10 +118,10 @@ impl Credentials {
         if let Some(path) = environment("GOOGLE_APPLICATION_CREDENTIALS") {
             return Self::from_file(&path).await;
         }
-        let gcloud = environment("CLOUDSDK_CONFIG")
+        let gcloud_dir = environment("CLOUDSDK_CONFIG")
             .or_else(|| Some(format!("{}/.config/gcloud", environment("HOME")?)));
         if let Some(path) =
-            gcloud.map(|folder| format!("{folder}/application_default_credentials.json"))
+            gcloud_dir.map(|folder| format!("{folder}/application_default_credentials.json"))
             && tokio::fs::metadata(&path).await.is_ok()
         {
             return Self::from_file(&path).await;
@@ -126,19 +129,22 @@ impl Credentials {
         let host = environment("GCE_METADATA_HOST").unwrap_or_else(|| METADATA_HOST.to_owned());
         Ok(Self {
             fingerprint: access_token::fingerprint(&["Google metadata", &host]),
-            source: Source::Metadata(host),
+            source: GoogleCredentialSource::MetadataServer(host),
         })
     }
 
     fn from_trusted_json(json: &str) -> Result<Self, CredentialsError> {
         let json = encoding::trimmed(json);
-        let header: Header = parse(json, "a JSON credential file")?;
+        let header: CredentialFileHeader = parse_json(json, "a JSON credential file")?;
         let source = match header.r#type.as_deref() {
-            None | Some("service_account") => Source::ServiceAccount(ServiceAccount::parse(json)?),
-            Some("authorized_user") => {
-                Source::AuthorizedUser(parse(json, "a complete authorized_user")?)
+            None | Some("service_account") => {
+                GoogleCredentialSource::ServiceAccount(ServiceAccount::parse(json)?)
             }
-            Some("external_account") => Source::ExternalAccount(parse(
+            Some("authorized_user") => GoogleCredentialSource::AuthorizedUser(parse_json(
+                json,
+                "a complete authorized_user",
+            )?),
+            Some("external_account") => GoogleCredentialSource::ExternalAccount(parse_json(
                 json,
                 "a complete external_account with credential_source.file; other credential sources are not supported",
             )?),
@@ -157,7 +163,7 @@ impl Credentials {
     /// Whether this is the key of a service account.
     #[must_use]
     pub fn is_service_account_key(&self) -> bool {
-        matches!(self.source, Source::ServiceAccount(_))
+        matches!(self.source, GoogleCredentialSource::ServiceAccount(_))
     }
 
     /// A token for `scopes`, which are separated by spaces. `now` is Unix time in seconds.
@@ -172,7 +178,7 @@ impl Credentials {
         self.delegated_token(scopes, "", now).await
     }
 
-    /// As [`Credentials::access_token`], on behalf of the Workspace user `subject` unless that is empty.
+    /// As [`GoogleCredentials::access_token`], on behalf of the Workspace user `subject` unless that is empty.
     ///
     /// # Errors
     /// Also if there is a `subject` and this is not the key of a service account.
@@ -183,7 +189,7 @@ impl Credentials {
         now: u64,
     ) -> Result<Arc<AccessToken>, CredentialsError> {
         let fetch = Box::pin(self.fetch(scopes, subject, now));
-        access_token::cached(&[&self.fingerprint, scopes, subject], fetch).await
+        access_token::get_or_fetch(&[&self.fingerprint, scopes, subject], fetch).await
     }
 
     async fn fetch(
@@ -193,11 +199,13 @@ impl Credentials {
         now: u64,
     ) -> Result<AccessToken, CredentialsError> {
         match &self.source {
-            Source::ServiceAccount(account) => account.fetch(scopes, subject, now).await,
+            GoogleCredentialSource::ServiceAccount(account) => {
+                account.fetch(scopes, subject, now).await
+            }
             _ if !subject.is_empty() => Err(Misconfigured(
                 "domain-wide delegation requires a service account key or impersonation".to_owned(),
             )),
-            Source::AuthorizedUser(user) => {
+            GoogleCredentialSource::AuthorizedUser(user) => {
                 let fields = [
                     ("grant_type", "refresh_token"),
                     ("client_id", user.client_id.as_str()),
@@ -205,10 +213,10 @@ impl Credentials {
                     ("refresh_token", user.refresh_token.reveal()),
                 ];
                 let url = user.token_uri.as_deref().unwrap_or(TOKEN_URL);
-                access_token::from_grant(TOKEN_ENDPOINT, url, &fields, now).await
+                access_token::fetch_with_grant(TOKEN_ENDPOINT_NAME, url, &fields, now).await
             }
-            Source::ExternalAccount(account) => account.fetch(scopes, now).await,
-            Source::Metadata(host) => {
+            GoogleCredentialSource::ExternalAccount(account) => account.fetch(scopes, now).await,
+            GoogleCredentialSource::MetadataServer(host) => {
                 let query = Serializer::new(String::new())
                     .append_pair("scopes", &scopes.replace(' ', ","))
                     .finish();
@@ -217,7 +225,8 @@ impl Credentials {
                 );
                 let source =
                     "no Google credentials in the environment or gcloud's file; metadata server";
-                access_token::from_metadata(source, &url, ("metadata-flavor", "Google"), now).await
+                access_token::fetch_from_metadata(source, &url, ("metadata-flavor", "Google"), now)
+                    .await
             }
         }
     }

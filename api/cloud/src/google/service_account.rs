@@ -7,17 +7,17 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Secret, aside::aside, pem};
+use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, pem};
 
 use super::{
     AccessToken,
     CredentialsError::{self, Misconfigured, Unavailable},
-    TOKEN_ENDPOINT, TOKEN_URL, parse,
+    TOKEN_ENDPOINT_NAME, TOKEN_URL, parse_json,
 };
 use crate::access_token;
 
 /// Seconds.
-const ASSERTION_TTL: u64 = 600;
+const ASSERTION_TTL_SECS: u64 = 600;
 
 #[derive(Clone, Deserialize)]
 pub(super) struct ServiceAccount {
@@ -29,7 +29,7 @@ pub(super) struct ServiceAccount {
 
 impl ServiceAccount {
     pub(super) fn parse(json: &str) -> Result<Self, CredentialsError> {
-        let account: Self = parse(json, "the JSON key of a service account")?;
+        let account: Self = parse_json(json, "the JSON key of a service account")?;
         account.key_pair()?;
         Ok(account)
     }
@@ -54,33 +54,34 @@ impl ServiceAccount {
             self.clone(),
             claims(&self.client_email, scopes, subject, url, now),
         );
-        let assertion = aside(move || account.sign(&claims)).await;
+        let assertion = run_on_cpu_pool(move || account.sign(&claims)).await;
         let assertion = assertion.map_err(|error| Unavailable(error.to_string()))??;
-        exchange(url, &assertion, now).await
+        exchange_assertion(url, &assertion, now).await
     }
 
     fn sign(&self, claims: &str) -> Result<Secret, CredentialsError> {
-        let header =
-            without_empty(json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}));
-        let signed = [header.as_str(), claims]
+        let header = to_json_without_empty_fields(
+            json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}),
+        );
+        let signing_input = [header.as_str(), claims]
             .map(|part| BASE64_URL.encode(part))
             .join(".");
         let pair = self.key_pair()?;
         let mut signature = vec![0; pair.public_modulus_len()];
-        let done = pair.sign(
+        let result = pair.sign(
             &RSA_PKCS1_SHA256,
             &SystemRandom::new(),
-            signed.as_bytes(),
+            signing_input.as_bytes(),
             &mut signature,
         );
-        done.map_err(|_| {
+        result.map_err(|_| {
             Misconfigured("failed to sign with the service account's key".to_owned())
         })?;
-        Ok(format!("{signed}.{}", BASE64_URL.encode(signature)).into())
+        Ok(format!("{signing_input}.{}", BASE64_URL.encode(signature)).into())
     }
 }
 
-fn without_empty(mut object: Value) -> String {
+fn to_json_without_empty_fields(mut object: Value) -> String {
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|_, value| !value.is_null() && value != "");
     }
@@ -89,12 +90,12 @@ fn without_empty(mut object: Value) -> String {
 
 /// The claims with which `account` requests a token at `url`, as JSON.
 pub(super) fn claims(account: &str, scopes: &str, subject: &str, url: &str, now: u64) -> String {
-    without_empty(
-        json!({"iss": account, "sub": subject, "scope": scopes, "aud": url, "iat": now, "exp": now + ASSERTION_TTL}),
+    to_json_without_empty_fields(
+        json!({"iss": account, "sub": subject, "scope": scopes, "aud": url, "iat": now, "exp": now + ASSERTION_TTL_SECS}),
     )
 }
 
-pub(super) async fn exchange(
+pub(super) async fn exchange_assertion(
     url: &str,
     assertion: &Secret,
     now: u64,
@@ -103,5 +104,5 @@ pub(super) async fn exchange(
         ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
         ("assertion", assertion.reveal()),
     ];
-    access_token::from_grant(TOKEN_ENDPOINT, url, &fields, now).await
+    access_token::fetch_with_grant(TOKEN_ENDPOINT_NAME, url, &fields, now).await
 }

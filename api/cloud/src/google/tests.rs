@@ -3,23 +3,24 @@
 use std::fs;
 
 use serde_json::json;
-use strongroom_kit::testing::{Said, StandIn};
+use strongroom_kit::testing::{MockHttpServer, MockResponse};
 
 use super::{CredentialsError::Unavailable, *};
 use crate::testing::{NOW, key_file, parameter, token_services, variables};
 
-async fn google() -> StandIn {
-    let server =
-        StandIn::start(|request| token_services(request).unwrap_or_else(|| Said::new(403, "")));
+async fn google() -> MockHttpServer {
+    let server = MockHttpServer::start(|request| {
+        token_services(request).unwrap_or_else(|| MockResponse::new(403, ""))
+    });
     server.await.unwrap()
 }
 
-fn user(server: &StandIn, refresh_token: &str) -> String {
+fn user(server: &MockHttpServer, refresh_token: &str) -> String {
     json!({"type": "authorized_user", "client_id": "c", "client_secret": "s", "refresh_token": refresh_token, "token_uri": format!("{}/token", server.url)}).to_string()
 }
 
 async fn token_of_host(pairs: &[(&str, &str)]) -> Result<String, CredentialsError> {
-    let credentials = Credentials::of_host(&variables(pairs)).await?;
+    let credentials = GoogleCredentials::from_host(&variables(pairs)).await?;
     Ok(credentials
         .access_token("a b", NOW)
         .await?
@@ -59,9 +60,9 @@ async fn the_first_configured_source_is_used() {
     {
         assert_eq!(token_of_host(&all[first..]).await.unwrap(), expected);
         assert_eq!(token_of_host(&all[first..]).await.unwrap(), expected);
-        assert_eq!(server.asked().len(), first + 1);
+        assert_eq!(server.requests().len(), first + 1);
     }
-    assert_eq!(parameter(&server.asked()[3], "scopes"), "a,b");
+    assert_eq!(parameter(&server.requests()[3], "scopes"), "a,b");
     let missing = path("missing");
     let broken = [("GOOGLE_APPLICATION_CREDENTIALS", missing.as_str()), all[3]];
     assert!(
@@ -80,7 +81,7 @@ async fn an_external_account_is_accepted_only_from_the_machine() {
     });
     let external = external.to_string();
     assert!(
-        matches!(Credentials::from_json(&external), Err(Misconfigured(why)) if why.contains("only from a file"))
+        matches!(GoogleCredentials::from_json(&external), Err(Misconfigured(why)) if why.contains("only from a file"))
     );
     let token = token_of_host(&[("GOOGLE_CREDENTIALS", &external)]).await;
     assert_eq!(token.unwrap(), "other-by-federated:pod");

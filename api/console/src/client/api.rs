@@ -9,11 +9,11 @@ use zeroize::Zeroizing;
 
 /// The API, for the one request of a browser that it came with.
 #[async_trait]
-pub trait Api: Send + Sync + 'static {
+pub trait ConsoleApi: Send + Sync + 'static {
     /// Carries `asked` out as any client's request: token, policies, limits, audit.
-    async fn ask(&self, asked: Asked<'_>) -> Said;
-    /// As [`Api::ask`], for an answer that is a file.
-    async fn download(&self, asked: Asked<'_>) -> Result<Response, Said>;
+    async fn ask(&self, request: ApiCall<'_>) -> ApiResponse;
+    /// As [`ConsoleApi::ask`], for an answer that is a file.
+    async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse>;
     /// A key that all nodes of the cluster make of `salt`, for cookies and the state of forms only; `None` while this node is sealed.
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
     /// The cluster's clock, milliseconds since the Unix epoch.
@@ -29,12 +29,12 @@ pub trait Api: Send + Sync + 'static {
 }
 
 /// Among the extensions of every request.
-pub type SharedApi = Arc<dyn Api>;
+pub type SharedApi = Arc<dyn ConsoleApi>;
 
 /// What is to be done at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Method {
+pub enum ApiMethod {
     Get,
     List,
     Post,
@@ -44,9 +44,9 @@ pub enum Method {
 
 /// A request to the API.
 #[derive(Debug)]
-pub struct Asked<'a> {
+pub struct ApiCall<'a> {
     /// What is to be done.
-    pub method: Method,
+    pub method: ApiMethod,
     /// Where the path begins; empty: in the root namespace.
     pub namespace: &'a str,
     /// Below `/v1/`, decoded.
@@ -65,20 +65,20 @@ pub struct Asked<'a> {
 
 /// What the API answered.
 #[derive(Clone, Default)]
-pub struct Said {
+pub struct ApiResponse {
     /// HTTP's status.
     pub status: u16,
     /// The whole body; null if there is none.
     pub body: Value,
 }
 
-impl Said {
+impl ApiResponse {
     /// A request that was not sent.
     #[must_use]
-    pub fn refused(status: u16, why: &str) -> Self {
+    pub fn error(status: u16, message: &str) -> Self {
         Self {
             status,
-            body: json!({ "errors": [why] }),
+            body: json!({ "errors": [message] }),
         }
     }
 
@@ -89,7 +89,7 @@ impl Said {
     }
 
     /// Whether it says nothing about the request: the cluster is away, or busy.
-    pub(crate) fn is_trouble(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         self.status == 429 || self.status >= 500
     }
 
@@ -100,12 +100,12 @@ impl Said {
 
     /// A field of `data`; null if there is none.
     pub(crate) fn field(&self, name: &str) -> &Value {
-        at(at(&self.body, "data"), name)
+        json_field(json_field(&self.body, "data"), name)
     }
 
     /// `data`, if it has any.
     pub(crate) fn data(&self) -> Option<&Map<String, Value>> {
-        at(&self.body, "data").as_object()
+        json_field(&self.body, "data").as_object()
     }
 
     /// The names that a listing gave.
@@ -117,8 +117,8 @@ impl Said {
     }
 
     /// Why it was not done, as the API says it.
-    pub(crate) fn why(&self) -> String {
-        let errors = at(&self.body, "errors").as_array();
+    pub(crate) fn error_message(&self) -> String {
+        let errors = json_field(&self.body, "errors").as_array();
         let errors = errors.into_iter().flatten().filter_map(Value::as_str);
         // Some are lists, as Go's clients write them: "1 error occurred:\n\t* …\n\n".
         let lines = errors.flat_map(str::lines).map(str::trim);
@@ -138,17 +138,17 @@ impl Said {
 }
 
 /// A field of an object; null if there is none.
-pub(crate) fn at<'v>(value: &'v Value, name: &str) -> &'v Value {
+pub(crate) fn json_field<'v>(value: &'v Value, name: &str) -> &'v Value {
     value.get(name).unwrap_or(&Value::Null)
 }
 
 /// A field that is a text; empty if there is none.
-pub(crate) fn text_at<'v>(value: &'v Value, name: &str) -> &'v str {
-    at(value, name).as_str().unwrap_or_default()
+pub(crate) fn json_str<'v>(value: &'v Value, name: &str) -> &'v str {
+    json_field(value, name).as_str().unwrap_or_default()
 }
 
 /// The texts of an array.
-pub(crate) fn texts(value: &Value) -> Vec<&str> {
+pub(crate) fn json_strings(value: &Value) -> Vec<&str> {
     let values = value.as_array().into_iter().flatten();
     values.filter_map(Value::as_str).collect()
 }
@@ -179,11 +179,11 @@ mod tests {
             (404, json!([]), "Nothing was found at this path."),
             (502, Value::Null, "The server responded with status 502."),
         ] {
-            let said = Said {
+            let said = ApiResponse {
                 status,
                 body: json!({ "errors": errors }),
             };
-            assert_eq!(said.why(), want);
+            assert_eq!(said.error_message(), want);
         }
     }
 }

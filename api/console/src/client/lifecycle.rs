@@ -10,73 +10,104 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
-    api::{Api, Asked, Method, Said},
-    ask,
-    session::{Kind, Session},
+    api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi},
+    calls,
+    session::{ConsoleSession, SessionKind},
 };
 
-const CREATE: &str = "sys/internal/ui/session/create";
-const LOOKUP: &str = "sys/internal/ui/session/lookup";
-const REVOKE: &str = "sys/internal/ui/session/revoke";
+const CREATE_SESSION_PATH: &str = "sys/internal/ui/session/create";
+const LOOKUP_SESSION_PATH: &str = "sys/internal/ui/session/lookup";
+const REVOKE_SESSION_PATH: &str = "sys/internal/ui/session/revoke";
 /// How long a page that works without a leader waits for one to confirm the session.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Stores a new session on the server, if the feature level allows it; else returns it unchanged.
-pub(crate) async fn store(api: &dyn Api, mut session: Session) -> Result<Session, String> {
+pub(crate) async fn store(
+    api: &dyn ConsoleApi,
+    mut session: ConsoleSession,
+) -> Result<ConsoleSession, String> {
     if !api.stores_sessions() {
         return Ok(session);
     }
-    let said = ask::ask(api, Some(&session.token), Method::Post, CREATE).await;
-    let id = said.field("id").as_str();
+    let response = calls::send_without_body(
+        api,
+        Some(&session.token),
+        ApiMethod::Post,
+        CREATE_SESSION_PATH,
+    )
+    .await;
+    let id = response.field("id").as_str();
     let id: Option<[u8; 16]> = id.and_then(|id| BASE64.decode(id).ok()?.try_into().ok());
-    session.salt = id.ok_or_else(|| said.why())?;
+    session.salt = id.ok_or_else(|| response.error_message())?;
     session.kind = match session.kind {
-        Kind::Own | Kind::StoredOwn => Kind::StoredOwn,
-        Kind::Lent | Kind::Unmarked | Kind::StoredLent => Kind::StoredLent,
+        SessionKind::OwnToken | SessionKind::StoredOwnToken => SessionKind::StoredOwnToken,
+        SessionKind::BorrowedToken
+        | SessionKind::BorrowedTokenWithoutMarker
+        | SessionKind::StoredBorrowedToken => SessionKind::StoredBorrowedToken,
     };
     Ok(session)
 }
 
 /// Whether nobody has logged out of the session. `stale`: if no leader responds, what this node knows is enough.
-pub(crate) async fn is_open(api: &dyn Api, session: &Session, stale: bool) -> Result<bool, Said> {
-    if stale && let Ok(Ok(is_open)) = timeout(LEADER_TIMEOUT, check(api, session, false)).await {
+pub(crate) async fn is_open(
+    api: &dyn ConsoleApi,
+    session: &ConsoleSession,
+    allow_stale: bool,
+) -> Result<bool, ApiResponse> {
+    if allow_stale
+        && let Ok(Ok(is_open)) = timeout(LEADER_TIMEOUT, check_open(api, session, false)).await
+    {
         return Ok(is_open);
     }
-    check(api, session, stale).await
+    check_open(api, session, allow_stale).await
 }
 
-async fn check(api: &dyn Api, session: &Session, stale: bool) -> Result<bool, Said> {
-    let (token, mark) = (Some(session.token.as_str()), session.mark());
-    let id = json!({ "id": session.id() });
-    let asked = match session.kind {
-        Kind::Own => return Ok(true),
+async fn check_open(
+    api: &dyn ConsoleApi,
+    session: &ConsoleSession,
+    allow_stale: bool,
+) -> Result<bool, ApiResponse> {
+    let (token, marker_path) = (Some(session.token.as_str()), session.marker_path());
+    let body = json!({ "id": session.id() });
+    let request = match session.kind {
+        SessionKind::OwnToken => return Ok(true),
         // Its user can now log in to a session that logout closes.
-        Kind::Unmarked => return Ok(!api.stores_sessions()),
-        Kind::Lent => ask::plainly(token, Method::Get, &mark, None),
-        Kind::StoredOwn | Kind::StoredLent => ask::plainly(token, Method::Post, LOOKUP, Some(&id)),
+        SessionKind::BorrowedTokenWithoutMarker => return Ok(!api.stores_sessions()),
+        SessionKind::BorrowedToken => calls::new_request(token, ApiMethod::Get, &marker_path, None),
+        SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {
+            calls::new_request(token, ApiMethod::Post, LOOKUP_SESSION_PATH, Some(&body))
+        }
     };
-    let said = api.ask(Asked { stale, ..asked }).await;
-    match said.status {
+    let response = api
+        .ask(ApiCall {
+            stale: allow_stale,
+            ..request
+        })
+        .await;
+    match response.status {
         200 | 204 => Ok(true),
         403 | 404 => Ok(false),
-        _ => Err(said),
+        _ => Err(response),
     }
 }
 
 /// Closes the session without revoking its token. `false`: that has failed, or this kind of session cannot be closed so.
-pub(crate) async fn close(api: &dyn Api, session: &Session) -> bool {
+pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     match session.kind {
-        Kind::Own => false,
-        Kind::Unmarked => api.stores_sessions(),
-        Kind::Lent => {
+        SessionKind::OwnToken => false,
+        SessionKind::BorrowedTokenWithoutMarker => api.stores_sessions(),
+        SessionKind::BorrowedToken => {
             let token = Some(session.token.as_str());
-            let deleted = ask::ask(api, token, Method::Delete, &session.mark()).await;
+            let deleted =
+                calls::send_without_body(api, token, ApiMethod::Delete, &session.marker_path())
+                    .await;
             // A refusal may mean that it was closed before, or that a policy is in the way.
-            deleted.is_ok() || matches!(check(api, session, false).await, Ok(false))
+            deleted.is_ok() || matches!(check_open(api, session, false).await, Ok(false))
         }
-        Kind::StoredOwn | Kind::StoredLent => {
-            let id = json!({ "id": session.id() });
-            let revoked = ask::send(api, None, Method::Post, REVOKE, Some(&id)).await;
+        SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {
+            let body = json!({ "id": session.id() });
+            let revoked =
+                calls::send(api, None, ApiMethod::Post, REVOKE_SESSION_PATH, Some(&body)).await;
             revoked.is_ok()
         }
     }
@@ -85,29 +116,38 @@ pub(crate) async fn close(api: &dyn Api, session: &Session) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Canned;
+    use crate::testing::MockConsoleApi;
 
     #[tokio::test]
     async fn a_stored_session_is_open_only_if_the_server_says_so() {
-        let session = Session::new("t", Kind::StoredLent, 1_000).unwrap();
-        for stale in [false, true] {
+        let session = ConsoleSession::new("t", SessionKind::StoredBorrowedToken, 1_000).unwrap();
+        for allow_stale in [false, true] {
             for (status, want) in [
                 (204, Some(true)),
                 (404, Some(false)),
                 (429, None),
                 (503, None),
             ] {
-                let api = Canned::default().fails(Method::Post, LOOKUP, status);
-                assert_eq!(is_open(&api, &session, stale).await.ok(), want, "{status}");
+                let api = MockConsoleApi::default().with_error(
+                    ApiMethod::Post,
+                    LOOKUP_SESSION_PATH,
+                    status,
+                );
+                assert_eq!(
+                    is_open(&api, &session, allow_stale).await.ok(),
+                    want,
+                    "{status}"
+                );
             }
         }
     }
 
     #[tokio::test]
     async fn a_refused_revocation_does_not_count_as_logout() {
-        let session = Session::new("t", Kind::StoredLent, 1_000).unwrap();
+        let session = ConsoleSession::new("t", SessionKind::StoredBorrowedToken, 1_000).unwrap();
         for (status, want) in [(204, true), (403, false), (404, false), (503, false)] {
-            let api = Canned::default().fails(Method::Post, REVOKE, status);
+            let api =
+                MockConsoleApi::default().with_error(ApiMethod::Post, REVOKE_SESSION_PATH, status);
             assert_eq!(close(&api, &session).await, want, "{status}");
         }
     }

@@ -1,7 +1,7 @@
 //! The console as a client of the API: the trait, calls, and the session cookie. Nothing here renders HTML.
 
 pub(crate) mod api;
-pub(crate) mod ask;
+pub(crate) mod calls;
 pub(crate) mod lifecycle;
 pub(crate) mod replication;
 pub(crate) mod session;

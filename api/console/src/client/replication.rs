@@ -1,26 +1,26 @@
 //! The status of DR replication, which needs no token.
 
 use super::{
-    api::{Api, Method, Said},
-    ask,
+    api::{ApiMethod, ApiResponse, ConsoleApi},
+    calls,
 };
 
 /// The status. `api` must be in the root namespace.
-pub(crate) async fn status(api: &dyn Api) -> Said {
-    ask::ask(api, None, Method::Get, "sys/replication/dr/status").await
+pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
+    calls::send_without_body(api, None, ApiMethod::Get, "sys/replication/dr/status").await
 }
 
 /// Whether `status` is that of a DR secondary, where nobody can log in.
-pub(crate) fn is_secondary(status: &Said) -> bool {
+pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
     status.field("mode") == "secondary"
 }
 
 /// Whether the listener has `disable_replication_status_endpoints`.
-pub(crate) fn is_withheld(status: &Said) -> bool {
+pub(crate) fn is_withheld(status: &ApiResponse) -> bool {
     status.status == 404
 }
 
 /// Whether a request was refused because the cluster is a DR secondary.
-pub(crate) fn is_disabled_on_secondary(said: &Said) -> bool {
-    said.status == 400 && said.why() == "path disabled in replication DR secondary mode"
+pub(crate) fn is_disabled_on_secondary(said: &ApiResponse) -> bool {
+    said.status == 400 && said.error_message() == "path disabled in replication DR secondary mode"
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - A session ends with its token, at its own time, and at logout, whoever has a copy of the cookie then ([`lifecycle`](super::lifecycle)).
-//!   At feature level 1 there is one exception, [`Kind::Unmarked`].
+//!   At feature level 1 there is one exception, [`SessionKind::BorrowedTokenWithoutMarker`].
 //! - No script reads the cookie, and no other site's form brings it along.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
@@ -13,53 +13,53 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use http::{HeaderMap, HeaderValue, header};
 use zeroize::Zeroizing;
 
-use super::api::Api;
+use super::api::ConsoleApi;
 
 /// Over HTTPS. The prefix has browsers refuse it from anybody but this very host.
-pub(crate) const SECURE: &str = "__Host-strongroom";
+pub(crate) const HTTPS_COOKIE_NAME: &str = "__Host-strongroom";
 /// Over plain HTTP, as of a development server.
-pub(crate) const PLAIN: &str = "strongroom";
+pub(crate) const HTTP_COOKIE_NAME: &str = "strongroom";
 /// Binds the ciphertext to what it is for.
-const PURPOSE: &[u8] = b"strongroom-console-session/1";
+const SESSION_COOKIE_AAD: &[u8] = b"strongroom-console-session/1";
 /// Browsers keep no longer cookies.
-const LONGEST: usize = 3_800;
+const MAX_COOKIE_LEN: usize = 3_800;
 /// Sessions that are read from one request; a browser sends one cookie for HTTPS and one for HTTP.
 const MAX_SESSIONS: usize = 4;
 
 /// How a session came to be, which says how it ends. The first three are created only at feature level 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum SessionKind {
     /// Its token was made for it.
-    Own,
+    OwnToken,
     /// Its token is used elsewhere too. It is open while there is a mark in the token's cubbyhole.
-    Lent,
+    BorrowedToken,
     /// Its token has no cubbyhole to use, and is not the console's to revoke: copies of the cookie end by time only.
-    Unmarked,
+    BorrowedTokenWithoutMarker,
     /// It is open while the server stores it. Its token was made for it.
-    StoredOwn,
+    StoredOwnToken,
     /// It is open while the server stores it. Its token is not the console's to revoke.
-    StoredLent,
+    StoredBorrowedToken,
 }
 
 /// What the cookie holds.
 #[derive(Clone)]
-pub(crate) struct Session {
+pub(crate) struct ConsoleSession {
     pub(crate) token: Zeroizing<String>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: SessionKind,
     /// Milliseconds since the Unix epoch.
-    pub(crate) until: u64,
+    pub(crate) expires_at_ms: u64,
     /// Names it; the server generates that of a stored session.
     pub(crate) salt: [u8; 16],
 }
 
-impl Session {
+impl ConsoleSession {
     /// A new one.
-    pub(crate) fn new(token: &str, kind: Kind, until: u64) -> Option<Self> {
+    pub(crate) fn new(token: &str, kind: SessionKind, expires_at_ms: u64) -> Option<Self> {
         Some(Self {
             token: Zeroizing::new(token.to_owned()),
             kind,
-            until,
-            salt: salt()?,
+            expires_at_ms,
+            salt: generate_salt()?,
         })
     }
 
@@ -68,70 +68,76 @@ impl Session {
         BASE64.encode(self.salt)
     }
 
-    /// Where the mark of a [`Kind::Lent`] session is.
-    pub(crate) fn mark(&self) -> String {
+    /// Where the mark of a [`SessionKind::BorrowedToken`] session is.
+    pub(crate) fn marker_path(&self) -> String {
         format!("cubbyhole/console/{}", self.id())
     }
 
     /// The cookie's value.
-    fn seal(&self, api: &dyn Api) -> Option<String> {
+    fn encrypt(&self, api: &dyn ConsoleApi) -> Option<String> {
         let kind = match self.kind {
-            Kind::Own => 0,
-            Kind::Lent => 1,
-            Kind::Unmarked => 2,
-            Kind::StoredOwn => 3,
-            Kind::StoredLent => 4,
+            SessionKind::OwnToken => 0,
+            SessionKind::BorrowedToken => 1,
+            SessionKind::BorrowedTokenWithoutMarker => 2,
+            SessionKind::StoredOwnToken => 3,
+            SessionKind::StoredBorrowedToken => 4,
         };
-        let until = self.until.to_be_bytes();
-        let text = Zeroizing::new([&until, [kind].as_slice(), self.token.as_bytes()].concat());
-        let value = seal(api, PURPOSE, &self.salt, text)?;
-        Some(value).filter(|value| value.len() <= LONGEST)
+        let expires_at_ms = self.expires_at_ms.to_be_bytes();
+        let plaintext =
+            Zeroizing::new([&expires_at_ms, [kind].as_slice(), self.token.as_bytes()].concat());
+        let value = encrypt_value(api, SESSION_COOKIE_AAD, &self.salt, plaintext)?;
+        Some(value).filter(|value| value.len() <= MAX_COOKIE_LEN)
     }
 
-    fn open(api: &dyn Api, value: &str) -> Option<Self> {
-        let (salt, text) = open(api, PURPOSE, value)?;
-        let (until, text) = text.split_first_chunk::<8>()?;
-        let (kind, token) = text.split_first()?;
+    fn decrypt(api: &dyn ConsoleApi, value: &str) -> Option<Self> {
+        let (salt, plaintext) = decrypt_value(api, SESSION_COOKIE_AAD, value)?;
+        let (expires_at_ms, plaintext) = plaintext.split_first_chunk::<8>()?;
+        let (kind, token) = plaintext.split_first()?;
         let session = Self {
             token: Zeroizing::new(std::str::from_utf8(token).ok()?.to_owned()),
             kind: match kind {
-                0 => Kind::Own,
-                1 => Kind::Lent,
-                2 => Kind::Unmarked,
-                3 => Kind::StoredOwn,
-                4 => Kind::StoredLent,
+                0 => SessionKind::OwnToken,
+                1 => SessionKind::BorrowedToken,
+                2 => SessionKind::BorrowedTokenWithoutMarker,
+                3 => SessionKind::StoredOwnToken,
+                4 => SessionKind::StoredBorrowedToken,
                 _ => return None,
             },
-            until: u64::from_be_bytes(*until),
+            expires_at_ms: u64::from_be_bytes(*expires_at_ms),
             salt,
         };
-        (session.until > api.now_ms()).then_some(session)
+        (session.expires_at_ms > api.now_ms()).then_some(session)
     }
 
     /// The session that a request's cookies say. It may have been closed.
-    pub(crate) fn of(api: &dyn Api, headers: &HeaderMap) -> Option<Self> {
-        ours(headers, "").find_map(|value| Self::open(api, value))
+    pub(crate) fn from_headers(api: &dyn ConsoleApi, headers: &HeaderMap) -> Option<Self> {
+        console_cookie_values(headers, "").find_map(|value| Self::decrypt(api, value))
     }
 
     /// All sessions that a request's cookies say.
-    pub(crate) fn all_of(api: &dyn Api, headers: &HeaderMap) -> Vec<Self> {
-        let sessions = ours(headers, "").filter_map(|value| Self::open(api, value));
+    pub(crate) fn all_from_headers(api: &dyn ConsoleApi, headers: &HeaderMap) -> Vec<Self> {
+        let sessions =
+            console_cookie_values(headers, "").filter_map(|value| Self::decrypt(api, value));
         sessions.take(MAX_SESSIONS).collect()
     }
 
     /// The header that gives the browser the cookie; `None`: the token is too long for one, or this node is sealed.
     ///
     /// `headers` are those of the request, whose `Origin` says how the browser reaches this server, whatever stands between.
-    pub(crate) fn cookie(&self, api: &dyn Api, headers: &HeaderMap) -> Option<HeaderValue> {
-        let value = self.seal(api)?;
-        let (name, secure) = name(headers);
-        let text = format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}");
-        HeaderValue::from_str(&text).ok()
+    pub(crate) fn set_cookie_header(
+        &self,
+        api: &dyn ConsoleApi,
+        headers: &HeaderMap,
+    ) -> Option<HeaderValue> {
+        let value = self.encrypt(api)?;
+        let (name, secure_attribute) = cookie_name_and_secure_attribute(headers);
+        let cookie = format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure_attribute}");
+        HeaderValue::from_str(&cookie).ok()
     }
 }
 
 /// The values of the cookies of this name.
-pub(crate) fn cookies(headers: &HeaderMap, name: String) -> impl Iterator<Item = &str> {
+pub(crate) fn cookie_values(headers: &HeaderMap, name: String) -> impl Iterator<Item = &str> {
     let lines = headers.get_all(header::COOKIE).iter();
     let pairs = lines
         .filter_map(|line| line.to_str().ok())
@@ -141,20 +147,25 @@ pub(crate) fn cookies(headers: &HeaderMap, name: String) -> impl Iterator<Item =
 
 /// The values of our cookie whose name ends with `suffix`. Any host of the same domain can set the plain one, and so slip its own session
 /// under somebody: it comes last, and does not count for what comes from a page of ours that was loaded by HTTPS.
-pub(crate) fn ours<'h>(headers: &'h HeaderMap, suffix: &str) -> impl Iterator<Item = &'h str> {
-    let begins = |name: &str, with: &[u8]| {
+pub(crate) fn console_cookie_values<'h>(
+    headers: &'h HeaderMap,
+    suffix: &str,
+) -> impl Iterator<Item = &'h str> {
+    let header_starts_with = |name: &str, prefix: &[u8]| {
         headers
             .get(name)
-            .is_some_and(|value| value.as_bytes().starts_with(with))
+            .is_some_and(|value| value.as_bytes().starts_with(prefix))
     };
-    let is_https = begins("origin", b"https:")
-        || (begins("sec-fetch-site", b"same-origin") && begins("referer", b"https:"));
-    let plain = cookies(headers, format!("{PLAIN}{suffix}")).filter(move |_| !is_https);
-    cookies(headers, format!("{SECURE}{suffix}")).chain(plain)
+    let is_https = header_starts_with("origin", b"https:")
+        || (header_starts_with("sec-fetch-site", b"same-origin")
+            && header_starts_with("referer", b"https:"));
+    let http_values =
+        cookie_values(headers, format!("{HTTP_COOKIE_NAME}{suffix}")).filter(move |_| !is_https);
+    cookie_values(headers, format!("{HTTPS_COOKIE_NAME}{suffix}")).chain(http_values)
 }
 
 /// Random bytes that name something sealed, and make its key.
-pub(crate) fn salt() -> Option<[u8; 16]> {
+pub(crate) fn generate_salt() -> Option<[u8; 16]> {
     let mut salt = [0; 16];
     if aws_lc_rs::try_fips_mode().is_ok() {
         aws_lc_rs::rand::fill(&mut salt).ok()?;
@@ -165,68 +176,74 @@ pub(crate) fn salt() -> Option<[u8; 16]> {
 }
 
 /// Encrypts `text` so that only nodes of this cluster can read it, for `purpose` and nothing else. `None`: this node is sealed.
-pub(crate) fn seal(
-    api: &dyn Api,
-    purpose: &[u8],
+pub(crate) fn encrypt_value(
+    api: &dyn ConsoleApi,
+    aad: &[u8],
     salt: &[u8; 16],
-    mut text: Zeroizing<Vec<u8>>,
+    mut plaintext: Zeroizing<Vec<u8>>,
 ) -> Option<String> {
     let key = api.cookie_key(salt)?;
     let key = RandomizedNonceKey::new(&AES_256_GCM, key.as_slice()).ok()?;
     let nonce = key
-        .seal_in_place_append_tag(Aad::from(purpose), &mut *text)
+        .seal_in_place_append_tag(Aad::from(aad), &mut *plaintext)
         .ok()?;
-    let sealed = [salt.as_slice(), nonce.as_ref(), text.as_slice()].concat();
-    Some(BASE64.encode(sealed))
+    let ciphertext = [salt.as_slice(), nonce.as_ref(), plaintext.as_slice()].concat();
+    Some(BASE64.encode(ciphertext))
 }
 
 /// The salt and the text of what [`seal`] gave.
-pub(crate) fn open(
-    api: &dyn Api,
-    purpose: &[u8],
+pub(crate) fn decrypt_value(
+    api: &dyn ConsoleApi,
+    aad: &[u8],
     value: &str,
 ) -> Option<([u8; 16], Zeroizing<Vec<u8>>)> {
-    let sealed = BASE64.decode(value).ok()?;
-    let (salt, sealed) = sealed.split_first_chunk::<16>()?;
-    let (nonce, sealed) = sealed.split_first_chunk::<12>()?;
+    let ciphertext = BASE64.decode(value).ok()?;
+    let (salt, ciphertext) = ciphertext.split_first_chunk::<16>()?;
+    let (nonce, ciphertext) = ciphertext.split_first_chunk::<12>()?;
     let key = api.cookie_key(salt)?;
     let key = RandomizedNonceKey::new(&AES_256_GCM, key.as_slice()).ok()?;
-    let mut text = Zeroizing::new(sealed.to_vec());
+    let mut plaintext = Zeroizing::new(ciphertext.to_vec());
     let nonce = Nonce::assume_unique_for_key(*nonce);
     let len = key
-        .open_in_place(nonce, Aad::from(purpose), &mut text)
+        .open_in_place(nonce, Aad::from(aad), &mut plaintext)
         .ok()?
         .len();
-    text.truncate(len);
-    Some((*salt, text))
+    plaintext.truncate(len);
+    Some((*salt, plaintext))
 }
 
 /// The header that takes the cookie away.
-pub(crate) fn no_cookie(headers: &HeaderMap) -> Option<HeaderValue> {
-    let (name, secure) = name(headers);
-    let text = format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax{secure}");
-    HeaderValue::from_str(&text).ok()
+pub(crate) fn clear_cookie_header(headers: &HeaderMap) -> Option<HeaderValue> {
+    let (name, secure_attribute) = cookie_name_and_secure_attribute(headers);
+    let cookie = format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax{secure_attribute}");
+    HeaderValue::from_str(&cookie).ok()
 }
 
 /// What the cookie is called, and its attribute `Secure` if it has one.
-pub(crate) fn name(headers: &HeaderMap) -> (&'static str, &'static str) {
+pub(crate) fn cookie_name_and_secure_attribute(
+    headers: &HeaderMap,
+) -> (&'static str, &'static str) {
     let origin = headers
         .get(header::ORIGIN)
         .and_then(|origin| origin.to_str().ok());
     match origin.is_some_and(|origin| origin.starts_with("http://")) {
-        true => (PLAIN, ""),
-        false => (SECURE, "; Secure"),
+        true => (HTTP_COOKIE_NAME, ""),
+        false => (HTTPS_COOKIE_NAME, "; Secure"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Canned;
+    use crate::testing::MockConsoleApi;
 
-    fn given(session: &Session, api: &dyn Api, origin: &'static str) -> (String, HeaderMap) {
+    fn given(
+        session: &ConsoleSession,
+        api: &dyn ConsoleApi,
+        origin: &'static str,
+    ) -> (String, HeaderMap) {
         let origin = HeaderMap::from_iter([(header::ORIGIN, HeaderValue::from_static(origin))]);
-        let cookie = session.cookie(api, &origin).unwrap();
+        let cookie = session.set_cookie_header(api, &origin).unwrap();
         let cookie = cookie.to_str().unwrap().to_owned();
         let pair = cookie.split(';').next().unwrap();
         let value = format!("other=1; {pair}").parse().unwrap();
@@ -235,27 +252,27 @@ mod tests {
 
     #[test]
     fn a_cookie_gives_the_session_back() {
-        let api = Canned::default();
+        let api = MockConsoleApi::default();
         for kind in [
-            Kind::Own,
-            Kind::Lent,
-            Kind::Unmarked,
-            Kind::StoredOwn,
-            Kind::StoredLent,
+            SessionKind::OwnToken,
+            SessionKind::BorrowedToken,
+            SessionKind::BorrowedTokenWithoutMarker,
+            SessionKind::StoredOwnToken,
+            SessionKind::StoredBorrowedToken,
         ] {
-            let session = Session::new("hvs.secret", kind, 1_000).unwrap();
+            let session = ConsoleSession::new("hvs.secret", kind, 1_000).unwrap();
             let (cookie, headers) = given(&session, &api, "https://a");
             assert!(cookie.starts_with("__Host-strongroom="));
             assert!(cookie.ends_with("; Path=/; HttpOnly; SameSite=Lax; Secure"));
             assert!(!cookie.contains("secret"));
-            let back = Session::of(&api, &headers).unwrap();
+            let back = ConsoleSession::from_headers(&api, &headers).unwrap();
             assert_eq!(*back.token, "hvs.secret");
             assert_eq!(
-                (back.kind, back.until, back.salt),
+                (back.kind, back.expires_at_ms, back.salt),
                 (kind, 1_000, session.salt)
             );
         }
-        let session = Session::new("t", Kind::Own, 1_000).unwrap();
+        let session = ConsoleSession::new("t", SessionKind::OwnToken, 1_000).unwrap();
         assert!(
             given(&session, &api, "http://a")
                 .0
@@ -265,23 +282,23 @@ mod tests {
 
     #[test]
     fn a_cookie_that_was_changed_or_is_over_is_none() {
-        let api = Canned::default();
-        let session = Session::new("hvs.secret", Kind::Own, 1_000).unwrap();
-        let sealed = session.seal(&api).unwrap();
-        assert!(Session::open(&api, &sealed).is_some());
-        let bytes = BASE64.decode(&sealed).unwrap();
+        let api = MockConsoleApi::default();
+        let session = ConsoleSession::new("hvs.secret", SessionKind::OwnToken, 1_000).unwrap();
+        let ciphertext = session.encrypt(&api).unwrap();
+        assert!(ConsoleSession::decrypt(&api, &ciphertext).is_some());
+        let bytes = BASE64.decode(&ciphertext).unwrap();
         for index in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[index] ^= 1;
             assert!(
-                Session::open(&api, &BASE64.encode(changed)).is_none(),
+                ConsoleSession::decrypt(&api, &BASE64.encode(changed)).is_none(),
                 "{index}"
             );
-            assert!(Session::open(&api, &BASE64.encode(&bytes[..index])).is_none());
+            assert!(ConsoleSession::decrypt(&api, &BASE64.encode(&bytes[..index])).is_none());
         }
-        let over = Session::new("hvs.secret", Kind::Own, 0).unwrap();
-        assert!(Session::open(&api, &over.seal(&api).unwrap()).is_none());
-        let long = Session::new(&"x".repeat(4_000), Kind::Own, 1_000).unwrap();
-        assert!(long.seal(&api).is_none());
+        let over = ConsoleSession::new("hvs.secret", SessionKind::OwnToken, 0).unwrap();
+        assert!(ConsoleSession::decrypt(&api, &over.encrypt(&api).unwrap()).is_none());
+        let long = ConsoleSession::new(&"x".repeat(4_000), SessionKind::OwnToken, 1_000).unwrap();
+        assert!(long.encrypt(&api).is_none());
     }
 }

@@ -5,18 +5,18 @@
 
 pub(crate) struct Asset {
     pub(crate) name: &'static str,
-    pub(crate) kind: &'static str,
-    pub(crate) text: &'static str,
+    pub(crate) content_type: &'static str,
+    pub(crate) content: &'static str,
     pub(crate) hash: u64,
 }
 
 impl Asset {
-    const fn new(name: &'static str, kind: &'static str, text: &'static str) -> Self {
+    const fn new(name: &'static str, content_type: &'static str, content: &'static str) -> Self {
         Self {
             name,
-            kind,
-            text,
-            hash: hash(text.as_bytes()),
+            content_type,
+            content,
+            hash: fnv1a_hash(content.as_bytes()),
         }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) static ASSETS: [Asset; 3] = [
 ];
 
 /// FNV-1a: it tells versions apart, and guards nothing.
-const fn hash(bytes: &[u8]) -> u64 {
+const fn fnv1a_hash(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325;
     let mut rest = bytes;
     while let [byte, after @ ..] = rest {
@@ -51,7 +51,7 @@ const fn hash(bytes: &[u8]) -> u64 {
 }
 
 /// Where the file is.
-pub(crate) fn address(name: &str) -> String {
+pub(crate) fn asset_url(name: &str) -> String {
     let hash = ASSETS
         .iter()
         .find(|asset| asset.name == name)

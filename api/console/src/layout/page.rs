@@ -5,34 +5,34 @@ use http::{StatusCode, Uri, header};
 use maud::{DOCTYPE, Markup, html};
 
 use super::assets;
-use crate::client::api::{Said, at, texts};
+use crate::client::api::{ApiResponse, json_field, json_strings};
 
 /// Where in the console a page is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Area {
+pub(crate) enum NavigationArea {
     Secrets,
     Access,
     Cluster,
 }
 
 /// A page for anybody.
-pub(crate) fn open(title: &str, standing: &str, content: &Markup) -> Markup {
-    let bar = html! {
-        a.brand href="/ui/" { (mark()) "Strongroom" }
-        span.standing { (standing) }
+pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Markup) -> Markup {
+    let top_bar = html! {
+        a.brand href="/ui/" { (logo()) "Strongroom" }
+        span.standing { (status_text) }
     };
-    whole(title, &bar, content)
+    html_document(title, &top_bar, content)
 }
 
 /// A page that only says something.
-pub(crate) fn plain(title: &str, text: &str) -> Markup {
+pub(crate) fn message_page(title: &str, text: &str) -> Markup {
     let content = html! {
         div.narrow { div.head { div { h1 { (title) } p { (text) } } } a.button href="/ui/" { "Go to the home page" } }
     };
-    open(title, "", &content)
+    unauthenticated_page(title, "", &content)
 }
 
-pub(crate) fn whole(title: &str, bar: &Markup, content: &Markup) -> Markup {
+pub(crate) fn html_document(title: &str, top_bar: &Markup, content: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -41,39 +41,39 @@ pub(crate) fn whole(title: &str, bar: &Markup, content: &Markup) -> Markup {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " – Strongroom" }
-                link rel="icon" href=(assets::address("icon.svg")) type="image/svg+xml";
-                link rel="stylesheet" href=(assets::address("style.css"));
-                script src=(assets::address("console.js")) defer {}
+                link rel="icon" href=(assets::asset_url("icon.svg")) type="image/svg+xml";
+                link rel="stylesheet" href=(assets::asset_url("style.css"));
+                script src=(assets::asset_url("console.js")) defer {}
             }
             body {
                 a.skip href="#main" { "Skip to content" }
-                header.bar-top { (bar) }
+                header.bar-top { (top_bar) }
                 main #main { (content) }
             }
         }
     }
 }
 
-pub(crate) fn mark() -> Markup {
+pub(crate) fn logo() -> Markup {
     html! { svg viewBox="0 0 24 24" aria-hidden="true" { path d="M2 2h20v20H2zM7 7h10v10H7z" {} } }
 }
 
 /// The page for an address that leads nowhere.
-pub(crate) async fn missing() -> (StatusCode, Markup) {
+pub(crate) async fn not_found() -> (StatusCode, Markup) {
     let text = "There is no such page. Check the URL.";
-    (StatusCode::NOT_FOUND, plain("Page not found", text))
+    (StatusCode::NOT_FOUND, message_page("Page not found", text))
 }
 
 /// For a request that matches no route. A page's URL also works with a slash at its end.
 pub(crate) async fn fallback(uri: Uri) -> Response {
     match uri.path().strip_suffix('/') {
         Some(path) if path.starts_with("/ui/") => Redirect::to(path).into_response(),
-        Some(_) | None => missing().await.into_response(),
+        Some(_) | None => not_found().await.into_response(),
     }
 }
 
 /// What there is instead of the console where the configuration does not turn it on.
-pub async fn turned_off() -> impl IntoResponse {
+pub async fn disabled_page() -> impl IntoResponse {
     let headers = [(
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; frame-ancestors 'none'",
@@ -92,17 +92,17 @@ pub async fn turned_off() -> impl IntoResponse {
 }
 
 /// The same for whoever it is, while the node cannot say more.
-pub(crate) fn trouble(said: &Said) -> Response {
-    let text = format!("{} Reload the page in a moment.", said.why());
+pub(crate) fn unavailable_page(response: &ApiResponse) -> Response {
+    let text = format!("{} Reload the page in a moment.", response.error_message());
     (
-        shown_status(said),
-        plain("The cluster is unavailable", &text),
+        error_status(response),
+        message_page("The cluster is unavailable", &text),
     )
         .into_response()
 }
 
-pub(crate) fn shown_status(said: &Said) -> StatusCode {
-    let status = StatusCode::from_u16(said.status).ok();
+pub(crate) fn error_status(response: &ApiResponse) -> StatusCode {
+    let status = StatusCode::from_u16(response.status).ok();
     status
         .filter(|status| status.is_client_error() || status.is_server_error())
         .unwrap_or(StatusCode::BAD_GATEWAY)
@@ -110,35 +110,35 @@ pub(crate) fn shown_status(said: &Said) -> StatusCode {
 
 /// What a message is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum Severity {
     /// It went well.
-    Sound,
+    Success,
     /// Look at this.
-    Look,
+    Warning,
     /// Something is wrong, or was not done.
-    Act,
+    Error,
 }
 
-impl Mood {
+impl Severity {
     /// The class that colours it.
-    pub(crate) fn class(self) -> &'static str {
+    pub(crate) fn css_class(self) -> &'static str {
         match self {
-            Self::Sound => "sound",
-            Self::Look => "look",
-            Self::Act => "act",
+            Self::Success => "sound",
+            Self::Warning => "look",
+            Self::Error => "act",
         }
     }
 }
 
 /// A message above what it is about.
-pub(crate) fn alert(mood: Mood, text: &Markup) -> Markup {
-    let (icon, role) = match mood {
-        Mood::Sound => ("M3 10.5l4.5 4.5L17 5", "status"),
-        Mood::Look => ("M10 2 1.5 17.5h17zM10 8v4.5M10 14.2v1.5", "status"),
-        Mood::Act => ("M4 4l12 12M16 4 4 16", "alert"),
+pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
+    let (icon, role) = match severity {
+        Severity::Success => ("M3 10.5l4.5 4.5L17 5", "status"),
+        Severity::Warning => ("M10 2 1.5 17.5h17zM10 8v4.5M10 14.2v1.5", "status"),
+        Severity::Error => ("M4 4l12 12M16 4 4 16", "alert"),
     };
     html! {
-        div class={ "alert after " (mood.class()) } role=(role) {
+        div class={ "alert after " (severity.css_class()) } role=(role) {
             svg.icon viewBox="0 0 20 20" aria-hidden="true" { path d=(icon) {} }
             div { p { (text) } }
         }
@@ -147,11 +147,11 @@ pub(crate) fn alert(mood: Mood, text: &Markup) -> Markup {
 
 /// The warnings of an answer.
 pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
-    html! { @for warning in texts(at(body, "warnings")) { (alert(Mood::Look, &words(warning))) } }
+    html! { @for warning in json_strings(json_field(body, "warnings")) { (alert(Severity::Warning, &inline_code(warning))) } }
 }
 
 /// A secret value that is hidden until the user shows it. The script's button copies it without showing it.
-pub(crate) fn masked(name: &str, value: &str) -> Markup {
+pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
             details.cover {
@@ -163,12 +163,12 @@ pub(crate) fn masked(name: &str, value: &str) -> Markup {
 }
 
 /// The folders above something, each a link.
-pub(crate) fn breadcrumb(above: &[(String, String)], name: &str) -> Markup {
+pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
     html! {
         div.where {
-            @if !above.is_empty() {
+            @if !ancestors.is_empty() {
                 nav aria-label="Breadcrumb" {
-                    ol { @for (name, address) in above { li { a href=(address) { (name) } } } }
+                    ol { @for (name, url) in ancestors { li { a href=(url) { (name) } } } }
                 }
             }
             h1 { (name) }
@@ -180,24 +180,24 @@ pub(crate) fn breadcrumb(above: &[(String, String)], name: &str) -> Markup {
 pub(crate) fn tabs(label: &str, tabs: &[(&str, &str, bool)]) -> Markup {
     html! {
         nav.tabs aria-label=(label) {
-            @for (name, address, open) in tabs {
-                a href=(address) aria-current=[open.then_some("page")] { (name) }
+            @for (name, url, is_current) in tabs {
+                a href=(url) aria-current=[is_current.then_some("page")] { (name) }
             }
         }
     }
 }
 
 /// A description, in which names stand in backticks.
-pub(crate) fn words(text: &str) -> Markup {
+pub(crate) fn inline_code(text: &str) -> Markup {
     html! {
-        @for (at, part) in text.split('`').enumerate() {
-            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }
 
 /// A part of a page that the script keeps up to date.
-pub(crate) fn live_part(name: &str, content: &Markup) -> Markup {
+pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
         p.alert.look hidden data-lost role="status" { "Connection lost. The data shown may be out of date. Reconnecting automatically." }
         div data-live={ "/ui/cluster/live?of=" (name) } { (content) }

@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 /// What stands for itself in an address; RFC 3986 §2.3, and the slash.
-const KEPT: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -14,42 +14,42 @@ const KEPT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/');
 
 /// `path` as it can stand in an address.
-pub(crate) fn encoded(path: &str) -> String {
-    utf8_percent_encode(path, KEPT).to_string()
+pub(crate) fn percent_encode_path(path: &str) -> String {
+    utf8_percent_encode(path, PATH_ENCODE_SET).to_string()
 }
 
 /// An address with parameters.
-pub(crate) fn with_query(address: &str, query: &[(&str, &str)]) -> String {
+pub(crate) fn with_query(url: &str, query: &[(&str, &str)]) -> String {
     let mut pairs = form_urlencoded::Serializer::new(String::new());
     pairs.extend_pairs(query);
-    format!("{address}?{}", pairs.finish())
+    format!("{url}?{}", pairs.finish())
 }
 
 /// A moment that the API has written as RFC 3339. The script writes it in the reader's own time.
-pub(crate) fn time(text: &str) -> Markup {
-    let Ok(moment) = text.parse::<Timestamp>() else {
+pub(crate) fn render_time(text: &str) -> Markup {
+    let Ok(timestamp) = text.parse::<Timestamp>() else {
         return html! { (text) };
     };
-    html! { time datetime=(text) { (moment.strftime("%-d %b %Y, %H:%M")) " UTC" } }
+    html! { time datetime=(text) { (timestamp.strftime("%-d %b %Y, %H:%M")) " UTC" } }
 }
 
 /// A moment in milliseconds since the Unix epoch.
-pub(crate) fn moment(ms: u64) -> Markup {
-    let moment = i64::try_from(ms).map(Timestamp::from_millisecond);
-    match moment {
-        Ok(Ok(moment)) => time(&moment.to_string()),
+pub(crate) fn render_unix_ms(unix_ms: u64) -> Markup {
+    let timestamp = i64::try_from(unix_ms).map(Timestamp::from_millisecond);
+    match timestamp {
+        Ok(Ok(timestamp)) => render_time(&timestamp.to_string()),
         Ok(Err(_)) | Err(_) => html! {},
     }
 }
 
 /// Milliseconds since the Unix epoch of an RFC 3339 time.
-pub(crate) fn millis(text: &str) -> Option<u64> {
-    let moment = text.parse::<Timestamp>().ok()?;
-    u64::try_from(moment.as_millisecond()).ok()
+pub(crate) fn parse_unix_ms(text: &str) -> Option<u64> {
+    let timestamp = text.parse::<Timestamp>().ok()?;
+    u64::try_from(timestamp.as_millisecond()).ok()
 }
 
 /// A value of a secret: text as it is, anything else as JSON.
-pub(crate) fn value(value: &Value) -> String {
+pub(crate) fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
@@ -59,7 +59,7 @@ pub(crate) fn value(value: &Value) -> String {
 }
 
 /// A list item on one line. With its line breaks, a form would submit it as several items.
-pub(crate) fn one_line(item: &str) -> String {
+pub(crate) fn to_single_line(item: &str) -> String {
     item.replace(['\r', '\n'], "\u{fffd}")
 }
 
@@ -71,23 +71,27 @@ pub(crate) fn has_password(url: &str) -> bool {
 }
 
 /// `1 secret`, `2 secrets`.
-pub(crate) fn count(number: usize, one: &str, many: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { many })
+pub(crate) fn pluralize(number: usize, singular: &str, plural: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural })
 }
 
 /// Seconds as people say them: `90 s`, `15 minutes`, `2 days`.
-pub(crate) fn seconds(seconds: u64) -> String {
-    let (number, one, many) = match seconds {
+pub(crate) fn format_rounded_duration(seconds: u64) -> String {
+    let (number, singular, plural) = match seconds {
         0..120 => return format!("{seconds} s"),
         120..7_200 => (seconds / 60, "minute", "minutes"),
         7_200..172_800 => (seconds / 3_600, "hour", "hours"),
         _ => (seconds / 86_400, "day", "days"),
     };
-    count(usize::try_from(number).unwrap_or(usize::MAX), one, many)
+    pluralize(
+        usize::try_from(number).unwrap_or(usize::MAX),
+        singular,
+        plural,
+    )
 }
 
 /// Seconds as the API accepts them, without rounding: `1h30m`, `720h`, `0`.
-pub(crate) fn duration(seconds: u64) -> String {
+pub(crate) fn format_exact_duration(seconds: u64) -> String {
     if seconds == 0 {
         return "0".to_owned();
     }
@@ -103,7 +107,7 @@ pub(crate) fn duration(seconds: u64) -> String {
 }
 
 /// `1,234,567`.
-pub(crate) fn number(number: u64) -> String {
+pub(crate) fn format_number(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -126,7 +130,7 @@ mod tests {
             ("a b?c#d%e\"<", "a%20b%3Fc%23d%25e%22%3C"),
             ("é", "%C3%A9"),
         ] {
-            assert_eq!(encoded(name), want);
+            assert_eq!(percent_encode_path(name), want);
         }
         assert_eq!(with_query("/x", &[("a b", "c&d")]), "/x?a+b=c%26d");
     }
@@ -139,7 +143,7 @@ mod tests {
             (1_000, "1,000"),
             (1_234_567, "1,234,567"),
         ] {
-            assert_eq!(number(value), want);
+            assert_eq!(format_number(value), want);
         }
         for (value, want) in [
             (90, "90 s"),
@@ -147,11 +151,11 @@ mod tests {
             (3_600, "60 minutes"),
             (172_800, "2 days"),
         ] {
-            assert_eq!(seconds(value), want);
+            assert_eq!(format_rounded_duration(value), want);
         }
-        let text = time("2026-12-17T18:40:05.123456789Z").into_string();
+        let text = render_time("2026-12-17T18:40:05.123456789Z").into_string();
         assert!(text.contains(">17 Dec 2026, 18:40 UTC<"), "{text}");
-        assert_eq!(time("<never>").into_string(), "&lt;never&gt;");
-        assert_eq!(millis("1970-01-01T00:00:01Z"), Some(1_000));
+        assert_eq!(render_time("<never>").into_string(), "&lt;never&gt;");
+        assert_eq!(parse_unix_ms("1970-01-01T00:00:01Z"), Some(1_000));
     }
 }

@@ -2,45 +2,47 @@
 
 use maud::Markup;
 
-use crate::{layout::page, request::user::User};
+use crate::{layout::page, request::user::ConsoleUser};
 
 /// The pages of this area that there are for the user: name and address.
-pub(super) fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let all = [
+pub(super) fn visible_tabs(
+    user: &ConsoleUser,
+) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let tabs = [
         (
             "Policies",
             "/ui/access/policies",
-            user.rights.may("list", "sys/policies/acl/"),
+            user.capabilities.allows("list", "sys/policies/acl/"),
         ),
         (
             "Auth methods",
             "/ui/access/methods",
-            user.rights.may("read", "sys/auth"),
+            user.capabilities.allows("read", "sys/auth"),
         ),
         (
             "Entities and groups",
             "/ui/access/people",
-            user.rights.may("list", "identity/entity/id/"),
+            user.capabilities.allows("list", "identity/entity/id/"),
         ),
         (
             "Namespaces",
             "/ui/at/sys/namespaces/",
-            user.rights.may("list", "sys/namespaces/"),
+            user.capabilities.allows("list", "sys/namespaces/"),
         ),
         (
             "Capabilities",
             "/ui/access/ask",
-            user.rights.may_write("sys/capabilities/explain"),
+            user.capabilities.allows_write("sys/capabilities/explain"),
         ),
     ];
-    all.into_iter()
-        .filter_map(|(name, address, seen)| seen.then_some((name, address)))
+    tabs.into_iter()
+        .filter_map(|(name, url, is_visible)| is_visible.then_some((name, url)))
 }
 
 /// Its tabs, with the one that is open.
-pub(super) fn tabs(user: &User, open: &str) -> Markup {
-    let tabs: Vec<_> = pages(user)
-        .map(|(name, address)| (name, address, name == open))
+pub(super) fn render_access_tabs(user: &ConsoleUser, current: &str) -> Markup {
+    let tabs: Vec<_> = visible_tabs(user)
+        .map(|(name, url)| (name, url, name == current))
         .collect();
     page::tabs("Access", &tabs)
 }

@@ -6,22 +6,25 @@ use axum::{
 };
 use http::{StatusCode, header};
 
-use crate::{layout::assets::ASSETS, request::pairs::Query};
+use crate::{layout::assets::ASSETS, request::params::QueryParams};
 
 /// Gives out a file.
-pub(crate) async fn file(Path(name): Path<String>, Query(query): Query) -> Response {
+pub(crate) async fn serve_asset(
+    Path(name): Path<String>,
+    QueryParams(query): QueryParams,
+) -> Response {
     let Some(asset) = ASSETS.iter().find(|asset| asset.name == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let is_this = query.get("v") == format!("{:x}", asset.hash);
-    let keep = if is_this {
+    let hash_matches = query.get("v") == format!("{:x}", asset.hash);
+    let cache_control = if hash_matches {
         "public, max-age=31536000, immutable"
     } else {
         "no-store"
     };
     let headers = [
-        (header::CONTENT_TYPE, asset.kind),
-        (header::CACHE_CONTROL, keep),
+        (header::CONTENT_TYPE, asset.content_type),
+        (header::CACHE_CONTROL, cache_control),
     ];
-    (headers, asset.text).into_response()
+    (headers, asset.content).into_response()
 }

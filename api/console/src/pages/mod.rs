@@ -7,7 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod endpoints;
 pub(crate) mod login;
 pub(crate) mod namespace;
-pub(crate) mod once;
 mod rotation;
 pub(crate) mod secrets;
 pub(crate) mod tasks;
+pub(crate) mod wrapping;

@@ -5,50 +5,60 @@ use http::{header, request::Parts};
 
 use crate::{
     client::{
-        api::Method,
-        ask, lifecycle,
-        session::{self, Session},
+        api::ApiMethod,
+        calls, lifecycle,
+        session::{self, ConsoleSession},
     },
     layout::text::with_query,
     request::{
-        form::Form,
-        namespace::{BELOW, SUFFIX, api_of, closed, is_plain, shown},
-        outcome::Outcome,
-        pairs::Query,
+        form::FormBody,
+        namespace::{
+            CHILD_NAMESPACES_PATH, NAMESPACE_COOKIE_SUFFIX, is_valid_path, namespace_error_page,
+            namespaced_api, render_selector,
+        },
+        outcome::PageResult,
+        params::QueryParams,
     },
 };
 
 /// The page for choosing.
-pub(crate) async fn form(Query(query): Query, parts: Parts) -> Outcome {
-    let api = api_of(&parts)?;
-    let below = match Session::of(&*api, &parts.headers) {
+pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
+    let api = namespaced_api(&parts)?;
+    let children = match ConsoleSession::from_headers(&*api, &parts.headers) {
         Some(session) if matches!(lifecycle::is_open(&*api, &session, false).await, Ok(true)) => {
-            ask::ask(&*api, Some(&session.token), Method::Get, BELOW)
-                .await
-                .keys()
+            calls::send_without_body(
+                &*api,
+                Some(&session.token),
+                ApiMethod::Get,
+                CHILD_NAMESPACES_PATH,
+            )
+            .await
+            .keys()
         }
         Some(_) | None => Vec::new(),
     };
-    Ok(shown(&*api, &below, query.get("to"), None).into_response())
+    Ok(render_selector(&*api, &children, query.get("to"), None).into_response())
 }
 
 /// Keeps the choice. Whether there is such a namespace, the next page finds out.
-pub(crate) async fn choose(parts: Parts, Form(given): Form) -> Outcome {
-    let path = match given.get("namespace").trim().trim_matches('/') {
+pub(crate) async fn select_namespace(parts: Parts, FormBody(params): FormBody) -> PageResult {
+    let path = match params.get("namespace").trim().trim_matches('/') {
         "root" => "",
         path => path,
     };
-    if !is_plain(path) {
-        return Err(closed(
-            &*api_of(&parts)?,
+    if !is_valid_path(path) {
+        return Err(namespace_error_page(
+            &*namespaced_api(&parts)?,
             "This is not a valid namespace path.",
         ));
     }
-    let (name, secure) = session::name(&parts.headers);
-    let cookie = format!("{name}{SUFFIX}={path}; Path=/; HttpOnly; SameSite=Lax{secure}");
-    let next = match given.given("to") {
-        Some(to) => with_query("/ui/login", &[("to", to)]),
+    let (name, secure_attribute) = session::cookie_name_and_secure_attribute(&parts.headers);
+    let cookie = format!(
+        "{name}{NAMESPACE_COOKIE_SUFFIX}={path}; Path=/; HttpOnly; SameSite=Lax{secure_attribute}"
+    );
+    let redirect_url = match params.get_non_empty("to") {
+        Some(return_url) => with_query("/ui/login", &[("to", return_url)]),
         None => "/ui/".to_owned(),
     };
-    Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&next)).into_response())
+    Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&redirect_url)).into_response())
 }

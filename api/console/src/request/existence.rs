@@ -4,8 +4,8 @@
 
 use strongroom_kit::case::Case as _;
 
-use super::user::User;
-use crate::client::api::Said;
+use super::user::ConsoleUser;
+use crate::client::api::ApiResponse;
 
 /// The result of the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,27 +18,27 @@ pub(crate) enum Existence {
 }
 
 /// Checks an API path. An error is the response that prevented the check.
-pub(crate) async fn of(user: &User, path: &str) -> Result<Existence, Said> {
-    let said = user.get(path).await;
-    match said.status {
+pub(crate) async fn check_path(user: &ConsoleUser, path: &str) -> Result<Existence, ApiResponse> {
+    let response = user.get(path).await;
+    match response.status {
         200..300 => return Ok(Existence::Present),
         // Some endpoints report a missing entry with 400.
         400 | 404 => return Ok(Existence::Absent),
         403 => {}
-        _ => return Err(said),
+        _ => return Err(response),
     }
     // Without `update`, the API rejects a write to an existing entry.
-    if !user.rights_at(&[path]).await.may("update", path) {
+    if !user.capabilities_at(&[path]).await.allows("update", path) {
         return Ok(Existence::Absent);
     }
     let (folder, name) = path.rsplit_once('/').unwrap_or_default();
-    let listed = user.list(&format!("{folder}/")).await;
+    let listing = user.list(&format!("{folder}/")).await;
     // Many endpoints store names in lowercase.
-    let is_same = |key: &String| key.eq_ignore_case(name);
-    match listed.status {
-        200 if listed.keys().iter().any(is_same) => Ok(Existence::Present),
+    let is_same_name = |key: &String| key.eq_ignore_case(name);
+    match listing.status {
+        200 if listing.keys().iter().any(is_same_name) => Ok(Existence::Present),
         200 | 404 => Ok(Existence::Absent),
-        _ if listed.is_trouble() => Err(listed),
+        _ if listing.is_unavailable() => Err(listing),
         _ => Ok(Existence::Unknown),
     }
 }
@@ -49,18 +49,18 @@ mod tests {
     use serde_json::json;
 
     use crate::{
-        client::api::Method,
-        testing::{Canned, visit},
+        client::api::ApiMethod,
+        testing::{MockConsoleApi, visit},
     };
 
     #[tokio::test]
     async fn nothing_is_created_if_the_check_fails() {
         let mounts = json!({ "data": { "secret": { "old/": { "type": "kv" } } } });
         for (status, is_written) in [(404, true), (403, false), (429, false), (503, false)] {
-            let api = Canned::default()
-                .says(Method::Get, "sys/internal/ui/mounts", mounts.clone())
-                .fails(Method::Get, "old/a", status)
-                .says(Method::Post, "old/a", json!({}));
+            let api = MockConsoleApi::default()
+                .with_response(ApiMethod::Get, "sys/internal/ui/mounts", mounts.clone())
+                .with_error(ApiMethod::Get, "old/a", status)
+                .with_response(ApiMethod::Post, "old/a", json!({}));
             let form = "do=create&secret=a&name=b&text=c";
             let (response, ..) = visit(api, "POST", "/ui/secrets/old/", form).await;
             let is_redirect = response.status() == StatusCode::SEE_OTHER;

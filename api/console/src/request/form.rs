@@ -6,34 +6,36 @@ use axum::{
     response::IntoResponse,
 };
 
-use super::{namespace, outcome::Stop, pairs::Pairs};
+use super::{namespace, outcome::EarlyResponse, params::FormParams};
 use crate::layout::page;
 
 /// What a form sends.
-pub(crate) struct Form(pub(crate) Pairs);
+pub(crate) struct FormBody(pub(crate) FormParams);
 
-impl<S: Send + Sync> FromRequest<S> for Form {
-    type Rejection = Stop;
+impl<S: Send + Sync> FromRequest<S> for FormBody {
+    type Rejection = EarlyResponse;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Stop> {
-        let chosen = namespace::chosen(request.headers()).to_owned();
-        let is_users = !matches!(
+    async fn from_request(request: Request, state: &S) -> Result<Self, EarlyResponse> {
+        let selected_namespace = namespace::selected_namespace(request.headers()).to_owned();
+        let is_namespaced = !matches!(
             request.uri().path(),
             "/ui/namespace" | "/ui/once" | "/ui/replication" | "/ui/setup" | "/ui/unseal"
         );
         let body = Bytes::from_request(request, state).await;
-        let body = body.map_err(|refused| {
-            let text = page::plain(
+        let body = body.map_err(|rejection| {
+            let error_page = page::message_page(
                 "Invalid request",
                 "The form is too large or could not be read.",
             );
-            Stop::with((refused.into_response().status(), text))
+            EarlyResponse::new((rejection.into_response().status(), error_page))
         })?;
-        let mut pairs = Pairs::parse(&body);
-        if is_users && pairs.get(namespace::FIELD) != chosen {
-            return Err(namespace::changed());
+        let mut pairs = FormParams::parse(&body);
+        if is_namespaced && pairs.get(namespace::NAMESPACE_INPUT) != selected_namespace {
+            return Err(namespace::namespace_changed_page());
         }
-        pairs.0.retain(|(name, _)| name != namespace::FIELD);
+        pairs
+            .0
+            .retain(|(name, _)| name != namespace::NAMESPACE_INPUT);
         Ok(Self(pairs))
     }
 }

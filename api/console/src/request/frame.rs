@@ -5,51 +5,57 @@ use maud::{Markup, html};
 
 use super::{
     namespace,
-    outcome::{Outcome, Stop},
-    user::{Mount, User},
+    outcome::{EarlyResponse, PageResult},
+    user::{ConsoleUser, VisibleMount},
 };
 use crate::{
-    client::api::Said,
+    client::api::ApiResponse,
     layout::{
-        page::{Area, mark, shown_status, whole},
-        text::moment,
+        page::{NavigationArea, error_status, html_document, logo},
+        text::render_unix_ms,
     },
 };
 
-const AREAS: [(Area, &str, &str); 3] = [
-    (Area::Secrets, "Secrets", "/ui/secrets/"),
-    (Area::Access, "Access", "/ui/access/"),
-    (Area::Cluster, "Cluster", "/ui/cluster"),
+const AREAS: [(NavigationArea, &str, &str); 3] = [
+    (NavigationArea::Secrets, "Secrets", "/ui/secrets/"),
+    (NavigationArea::Access, "Access", "/ui/access/"),
+    (NavigationArea::Cluster, "Cluster", "/ui/cluster"),
 ];
 
 /// A page for somebody who is logged in.
-pub(crate) fn of(user: &User, title: &str, area: Area, content: &Markup) -> Response {
-    let bar = html! {
-        a.brand href="/ui/" { (mark()) "Strongroom" }
+pub(crate) fn render(
+    user: &ConsoleUser,
+    title: &str,
+    area: NavigationArea,
+    content: &Markup,
+) -> Response {
+    let top_bar = html! {
+        a.brand href="/ui/" { (logo()) "Strongroom" }
         nav.areas aria-label="Main" {
-            @for (known, name, address) in AREAS {
-                @if user.sees(known) {
-                    a href=(address) aria-current=[(known == area).then_some("true")] { (name) }
+            @for (nav_area, name, url) in AREAS {
+                @if user.can_see_area(nav_area) {
+                    a href=(url) aria-current=[(nav_area == area).then_some("true")] { (name) }
                 }
             }
             @if user.has_namespaces { a href="/ui/namespace" { (namespace::label(&*user.api)) } }
         }
-        (me(user))
+        (render_user_menu(user))
     };
-    namespace::mark_forms(&*user.api, whole(title, &bar, content)).into_response()
+    namespace::add_namespace_to_forms(&*user.api, html_document(title, &top_bar, content))
+        .into_response()
 }
 
-fn me(user: &User) -> Markup {
-    let name = if user.name.is_empty() {
+fn render_user_menu(user: &ConsoleUser) -> Markup {
+    let name = if user.display_name.is_empty() {
         "Logged in"
     } else {
-        &user.name
+        &user.display_name
     };
     html! {
         details.me {
             summary { (name) }
             form method="post" action="/ui/logout" {
-                p { "Session expires " (moment(user.until)) "." }
+                p { "Session expires " (render_unix_ms(user.expires_at_ms)) "." }
                 @if !user.policies.is_empty() {
                     p.soft { "Policies: " (user.policies.join(", ")) }
                 }
@@ -60,8 +66,8 @@ fn me(user: &User) -> Markup {
 }
 
 /// Why something was not done, for somebody who is logged in.
-pub(crate) fn refused(user: &User, said: &Said) -> Response {
-    let title = match said.status {
+pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) -> Response {
+    let title = match api_response.status {
         403 => "Permission denied",
         404 => "Not found",
         503 => "The cluster is unavailable",
@@ -69,7 +75,7 @@ pub(crate) fn refused(user: &User, said: &Said) -> Response {
     };
     let content = html! {
         div.narrow {
-            div.head { div { h1 { (title) } p { (said.why()) } } }
+            div.head { div { h1 { (title) } p { (api_response.error_message()) } } }
             div.actions {
                 a.button href=(user.uri.path()) { "Try again" }
                 a.button href="/ui/" { "Go to the home page" }
@@ -77,26 +83,26 @@ pub(crate) fn refused(user: &User, said: &Said) -> Response {
         }
     };
     let area = match user.uri.path() {
-        path if path.starts_with("/ui/cluster") => Area::Cluster,
-        path if path.starts_with("/ui/access") => Area::Access,
-        _ => Area::Secrets,
+        path if path.starts_with("/ui/cluster") => NavigationArea::Cluster,
+        path if path.starts_with("/ui/access") => NavigationArea::Access,
+        _ => NavigationArea::Secrets,
     };
-    let mut response = of(user, title, area, &content);
-    *response.status_mut() = shown_status(said);
+    let mut response = render(user, title, area, &content);
+    *response.status_mut() = error_status(api_response);
     response
 }
 
 /// How a store protects what is in it.
-pub(crate) fn protection(user: &User, store: &Mount) -> Markup {
+pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Markup {
     html! {
-            @if store.converting { span.badge.look { "Rewrapping" } } @else { (layers(user, store.wrapped)) }
+            @if mount.is_rewrapping { span.badge.look { "Rewrapping" } } @else { (render_encryption_badge(user, mount.is_seal_wrapped)) }
     }
 }
 
 /// One layer of encryption, or two.
-pub(crate) fn layers(user: &User, wrapped: bool) -> Markup {
+pub(crate) fn render_encryption_badge(user: &ConsoleUser, is_seal_wrapped: bool) -> Markup {
     html! {
-        @match (wrapped, user.has_hsm) {
+        @match (is_seal_wrapped, user.has_hsm) {
             (true, true) => span.badge.two-layers { "Barrier and HSM" },
             (true, false) => span.badge.sound { "Barrier and seal key" },
             (false, _) => span.badge.sound { "Barrier" },
@@ -104,23 +110,31 @@ pub(crate) fn layers(user: &User, wrapped: bool) -> Markup {
     }
 }
 
-impl User {
+impl ConsoleUser {
     /// `said`, or a page that says why it is no success.
-    pub(crate) fn expect(&self, said: Said) -> Result<Said, Stop> {
-        if said.is_ok() {
-            Ok(said)
+    pub(crate) fn require_success(
+        &self,
+        response: ApiResponse,
+    ) -> Result<ApiResponse, EarlyResponse> {
+        if response.is_ok() {
+            Ok(response)
         } else {
-            Err(self.refused(&said))
+            Err(self.error_page(&response))
         }
     }
 
     /// A page that says why something was not done.
-    pub(crate) fn refused(&self, said: &Said) -> Stop {
-        Stop::with(refused(self, said))
+    pub(crate) fn error_page(&self, api_response: &ApiResponse) -> EarlyResponse {
+        EarlyResponse::new(render_error_page(self, api_response))
     }
 
     /// A page of these contents.
-    pub(crate) fn page(&self, title: &str, area: Area, content: &maud::Markup) -> Outcome {
-        Ok(of(self, title, area, content))
+    pub(crate) fn render_page(
+        &self,
+        title: &str,
+        area: NavigationArea,
+        content: &maud::Markup,
+    ) -> PageResult {
+        Ok(render(self, title, area, content))
     }
 }

@@ -12,63 +12,76 @@ use http::{HeaderMap, StatusCode, request::Parts};
 use maud::{Markup, PreEscaped, html};
 use zeroize::Zeroizing;
 
-use super::{oidc, outcome::Stop};
+use super::{oidc, outcome::EarlyResponse};
 use crate::{
     client::{
-        api::{Api, Asked, Said, SharedApi},
+        api::{ApiCall, ApiResponse, ConsoleApi, SharedApi},
         session,
     },
-    layout::page::{self, Mood},
+    layout::page::{self, Severity},
 };
 
 /// In which a form says its page's namespace.
-pub(crate) const FIELD: &str = "shown-in-namespace";
+pub(crate) const NAMESPACE_INPUT: &str = "shown-in-namespace";
 /// Lists the namespaces that somebody can go to.
-pub(crate) const BELOW: &str = "sys/internal/ui/namespaces";
+pub(crate) const CHILD_NAMESPACES_PATH: &str = "sys/internal/ui/namespaces";
 /// Makes this cookie's name of the session's.
-pub(crate) const SUFFIX: &str = "-namespace";
+pub(crate) const NAMESPACE_COOKIE_SUFFIX: &str = "-namespace";
 /// As the API has it, bytes.
-const LONGEST: usize = 256;
+const MAX_NAMESPACE_PATH_LEN: usize = 256;
 
 /// Whether it can stand in a cookie and in a header.
-pub(crate) fn is_plain(path: &str) -> bool {
-    path.len() < LONGEST
+pub(crate) fn is_valid_path(path: &str) -> bool {
+    path.len() < MAX_NAMESPACE_PATH_LEN
         && path
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte))
 }
 
 /// What a request's cookies say, without a slash at its end; empty: the root.
-pub(crate) fn chosen(headers: &HeaderMap) -> &str {
-    session::ours(headers, SUFFIX)
-        .find(|path| is_plain(path))
+pub(crate) fn selected_namespace(headers: &HeaderMap) -> &str {
+    session::console_cookie_values(headers, NAMESPACE_COOKIE_SUFFIX)
+        .find(|path| is_valid_path(path))
         .unwrap_or_default()
 }
 
 /// `api` in the chosen namespace; at the address of an OpenID Connect provider, in that provider's.
-pub(crate) fn within(api: SharedApi, parts: &Parts) -> SharedApi {
-    let provider = oidc::provider(parts.uri.path());
+pub(crate) fn scope_to_namespace(api: SharedApi, parts: &Parts) -> SharedApi {
+    let provider = oidc::parse_authorize_url(parts.uri.path());
     let namespace = provider
-        .map_or_else(|| chosen(&parts.headers), |(namespace, _)| namespace)
+        .map_or_else(
+            || selected_namespace(&parts.headers),
+            |(namespace, _)| namespace,
+        )
         .to_owned();
-    Arc::new(Within { api, namespace })
+    Arc::new(NamespacedConsoleApi { api, namespace })
 }
 
-struct Within {
+struct NamespacedConsoleApi {
     api: SharedApi,
     namespace: String,
 }
 
 #[async_trait]
-impl Api for Within {
-    async fn ask(&self, asked: Asked<'_>) -> Said {
+impl ConsoleApi for NamespacedConsoleApi {
+    async fn ask(&self, request: ApiCall<'_>) -> ApiResponse {
         let namespace = &self.namespace;
-        self.api.ask(Asked { namespace, ..asked }).await
+        self.api
+            .ask(ApiCall {
+                namespace,
+                ..request
+            })
+            .await
     }
 
-    async fn download(&self, asked: Asked<'_>) -> Result<Response, Said> {
+    async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse> {
         let namespace = &self.namespace;
-        self.api.download(Asked { namespace, ..asked }).await
+        self.api
+            .download(ApiCall {
+                namespace,
+                ..request
+            })
+            .await
     }
 
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>> {
@@ -89,71 +102,80 @@ impl Api for Within {
 }
 
 /// Says where somebody is.
-pub(crate) fn label(api: &dyn Api) -> String {
+pub(crate) fn label(api: &dyn ConsoleApi) -> String {
     match api.namespace() {
         "" => "Namespace: root".to_owned(),
         path => format!("Namespace: {path}"),
     }
 }
 
-/// Gives all forms of a page [`FIELD`], so that none can forget it. Text is escaped: only the end of a form looks like one.
-pub(crate) fn mark_forms(api: &dyn Api, page: Markup) -> Markup {
+/// Gives all forms of a page [`NAMESPACE_INPUT`], so that none can forget it. Text is escaped: only the end of a form looks like one.
+pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Markup) -> Markup {
     if api.namespace().is_empty() {
         return page;
     }
-    let field = html! { input type="hidden" name=(FIELD) value=(api.namespace()); };
+    let field = html! { input type="hidden" name=(NAMESPACE_INPUT) value=(api.namespace()); };
     PreEscaped(page.0.replace("</form>", &format!("{}</form>", field.0)))
 }
 
 /// The answer to a form of another namespace than the chosen one.
-pub(crate) fn changed() -> Stop {
+pub(crate) fn namespace_changed_page() -> EarlyResponse {
     let text = "Another namespace was selected after this form was loaded. Nothing was changed.";
-    Stop::with((
+    EarlyResponse::new((
         StatusCode::CONFLICT,
-        page::plain("The namespace has changed", text),
+        page::message_page("The namespace has changed", text),
     ))
 }
 
 /// Lets somebody choose again, because a namespace cannot be entered.
-pub(crate) fn closed(api: &dyn Api, why: &str) -> Stop {
-    Stop::with((StatusCode::BAD_REQUEST, shown(api, &[], "", Some(why))))
+pub(crate) fn namespace_error_page(api: &dyn ConsoleApi, reason: &str) -> EarlyResponse {
+    EarlyResponse::new((
+        StatusCode::BAD_REQUEST,
+        render_selector(api, &[], "", Some(reason)),
+    ))
 }
 
-pub(crate) fn shown(api: &dyn Api, below: &[String], to: &str, refused: Option<&str>) -> Markup {
-    let here = api.namespace();
+pub(crate) fn render_selector(
+    api: &dyn ConsoleApi,
+    children: &[String],
+    return_url: &str,
+    error: Option<&str>,
+) -> Markup {
+    let current_namespace = api.namespace();
     let content = html! {
         div.narrow {
             div.head { div { h1 { "Select a namespace" } p { "Each namespace has its own secrets engines, policies and auth methods." } } }
-            @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Cannot open the namespace. " } (why) })) }
+            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Cannot open the namespace. " } (reason) })) }
             form.after method="post" action="/ui/namespace" {
-                input type="hidden" name="to" value=(to);
+                input type="hidden" name="to" value=(return_url);
                 div.field {
                     label for="namespace" { "Namespace path" }
-                    input.path #namespace name="namespace" value=(here) autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
+                    input.path #namespace name="namespace" value=(current_namespace) autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
                     p.hint #namespace-hint { "For example, retail/shop. Leave empty for the root namespace." }
                 }
                 div.actions { button.button.main { "Switch namespace" } }
             }
-            @if !below.is_empty() {
+            @if !children.is_empty() {
                 h2.after { "Child namespaces" }
                 form.actions method="post" action="/ui/namespace" {
-                    @for name in below { button.button name="namespace" value={ (here) "/" (name) } { (name) } }
+                    @for name in children { button.button name="namespace" value={ (current_namespace) "/" (name) } { (name) } }
                 }
             }
         }
     };
-    page::open("Select a namespace", &label(api), &content)
+    page::unauthenticated_page("Select a namespace", &label(api), &content)
 }
 
 /// The API that came with the request, in the namespace that it is for.
-pub(crate) fn api_of(parts: &Parts) -> Result<SharedApi, Stop> {
-    Ok(within(root_api_of(parts)?, parts))
+pub(crate) fn namespaced_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
+    Ok(scope_to_namespace(root_namespace_api(parts)?, parts))
 }
 
 /// The same in the root namespace, from where any token finds its own.
-pub(crate) fn root_api_of(parts: &Parts) -> Result<SharedApi, Stop> {
+pub(crate) fn root_namespace_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
     parts.extensions.get::<SharedApi>().cloned().ok_or_else(|| {
-        let text = page::plain("Internal error", "The console is not connected to the API.");
-        Stop::with((StatusCode::INTERNAL_SERVER_ERROR, text))
+        let error_page =
+            page::message_page("Internal error", "The console is not connected to the API.");
+        EarlyResponse::new((StatusCode::INTERNAL_SERVER_ERROR, error_page))
     })
 }

@@ -3,24 +3,25 @@
 use http::Uri;
 
 /// Whether other sites send browsers here with parameters: identity providers back, and programs whose users are to log in.
-pub(crate) fn comes_from_elsewhere(path: &str) -> bool {
-    path.starts_with("/ui/vault/auth/") && path.ends_with("/oidc/callback") || is_ours(path)
+pub(crate) fn accepts_cross_site_query(path: &str) -> bool {
+    path.starts_with("/ui/vault/auth/") && path.ends_with("/oidc/callback")
+        || is_authorize_url(path)
 }
 
-fn is_ours(path: &str) -> bool {
-    provider(path).is_some()
+fn is_authorize_url(path: &str) -> bool {
+    parse_authorize_url(path).is_some()
 }
 
 /// Namespace and name of the provider whose address for logging in this is.
-pub(crate) fn provider(path: &str) -> Option<(&str, &str)> {
-    let inside = path.strip_prefix("/ui/vault")?.strip_suffix("/authorize")?;
-    let (namespace, name) = inside.split_once("/identity/oidc/provider/")?;
+pub(crate) fn parse_authorize_url(path: &str) -> Option<(&str, &str)> {
+    let provider_path = path.strip_prefix("/ui/vault")?.strip_suffix("/authorize")?;
+    let (namespace, name) = provider_path.split_once("/identity/oidc/provider/")?;
     (!name.contains('/')).then_some((namespace.trim_start_matches('/'), name))
 }
 
 /// Where somebody who has to log in first goes on afterwards.
-pub(crate) fn afterwards(uri: &Uri) -> String {
-    match uri.query().filter(|_| is_ours(uri.path())) {
+pub(crate) fn return_url_after_login(uri: &Uri) -> String {
+    match uri.query().filter(|_| is_authorize_url(uri.path())) {
         Some(query) => format!("{}?{query}", uri.path()),
         None => uri.path().to_owned(),
     }

@@ -5,31 +5,31 @@ use axum::response::{IntoResponse, Redirect, Response};
 use crate::layout::text::with_query;
 
 /// What a page ends with.
-pub(crate) type Outcome = Result<Response, Stop>;
+pub(crate) type PageResult = Result<Response, EarlyResponse>;
 
 /// Why a request does not end as its page had in mind.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum EarlyResponse {
     /// Log in first, then come back to this address.
-    LogIn(String),
+    RedirectToLogin(String),
     /// Something else is shown.
-    Shown(Box<Response>),
+    Page(Box<Response>),
 }
 
-impl Stop {
+impl EarlyResponse {
     /// Shows `response` instead.
-    pub(crate) fn with(response: impl IntoResponse) -> Self {
-        Self::Shown(Box::new(response.into_response()))
+    pub(crate) fn new(response: impl IntoResponse) -> Self {
+        Self::Page(Box::new(response.into_response()))
     }
 }
 
-impl IntoResponse for Stop {
+impl IntoResponse for EarlyResponse {
     fn into_response(self) -> Response {
         match self {
-            Self::LogIn(back) => {
-                Redirect::to(&with_query("/ui/login", &[("to", &back)])).into_response()
+            Self::RedirectToLogin(return_url) => {
+                Redirect::to(&with_query("/ui/login", &[("to", &return_url)])).into_response()
             }
-            Self::Shown(response) => *response,
+            Self::Page(response) => *response,
         }
     }
 }

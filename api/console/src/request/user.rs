@@ -11,31 +11,31 @@ use serde_json::{Value, json};
 use tokio::join;
 
 use super::{
-    namespace::{self, api_of},
-    oidc::afterwards,
-    outcome::Stop,
+    namespace::{self, namespaced_api},
+    oidc::return_url_after_login,
+    outcome::EarlyResponse,
 };
 use crate::{
     client::{
-        api::{Asked, Method, Said, SharedApi, at},
-        ask, lifecycle, replication,
-        session::Session,
+        api::{ApiCall, ApiMethod, ApiResponse, SharedApi, json_field},
+        calls, lifecycle, replication,
+        session::ConsoleSession,
     },
     layout::{
-        page::{self, Area},
-        text::millis,
+        page::{self, NavigationArea},
+        text::parse_unix_ms,
     },
 };
 
 /// What decides which areas are shown: who may do one of these sees it.
-const ACCESS: [&str; 5] = [
+const ACCESS_AREA_PATHS: [&str; 5] = [
     "sys/policies/acl/",
     "sys/auth",
     "identity/entity/id/",
     "sys/namespaces/",
     "sys/capabilities/explain",
 ];
-const CLUSTER: [&str; 10] = [
+const CLUSTER_AREA_PATHS: [&str; 10] = [
     "sys/nodes",
     "sys/storage/raft/autopilot/state",
     "sys/sealwrap/rewrap",
@@ -59,49 +59,50 @@ pub(crate) const DISASTER_RECOVERY: [&str; 8] = [
     "sys/storage/raft/backup/status",
 ];
 /// What decides about single buttons.
-const BUTTONS: [&str; 4] = [
+const BUTTON_PATHS: [&str; 4] = [
     "sys/mounts/",
     "sys/auth/",
     "sys/audit/",
     "sys/wrapping/wrap",
 ];
 /// Engines that have seal wrap whatever their mount says.
-const KEEP_KEYS: [&str; 6] = ["database", "identity", "pki", "ssh", "totp", "transit"];
+const ALWAYS_SEAL_WRAPPED_TYPES: [&str; 6] =
+    ["database", "identity", "pki", "ssh", "totp", "transit"];
 
 /// Where something can be found.
 #[derive(Clone, Debug)]
-pub(crate) struct Mount {
+pub(crate) struct VisibleMount {
     /// With a slash at the end; an auth method's without `auth/`.
     pub(crate) path: String,
     /// `kv`, `transit`, `userpass` and so on.
-    pub(crate) kind: String,
+    pub(crate) mount_type: String,
     pub(crate) description: String,
     /// Version 2 of the key-value engine.
-    pub(crate) has_versions: bool,
+    pub(crate) is_versioned: bool,
     /// Whether the HSM wraps what it stores for users.
-    pub(crate) wrapped: bool,
+    pub(crate) is_seal_wrapped: bool,
     /// That was changed, and not all values have followed yet.
-    pub(crate) converting: bool,
+    pub(crate) is_rewrapping: bool,
 }
 
 /// Who is logged in.
-pub(crate) struct User {
+pub(crate) struct ConsoleUser {
     pub(crate) api: SharedApi,
     /// The page is about the cluster, which may have no leader: reads take what this node knows.
-    stale: bool,
-    pub(crate) session: Session,
+    allow_stale: bool,
+    pub(crate) session: ConsoleSession,
     /// What was asked for.
     pub(crate) uri: Uri,
     /// As the login said; empty if the token may not look at itself.
-    pub(crate) name: String,
+    pub(crate) display_name: String,
     pub(crate) policies: Vec<String>,
     /// Milliseconds since the Unix epoch.
-    pub(crate) until: u64,
+    pub(crate) expires_at_ms: u64,
     /// Secrets engines that they may see.
-    pub(crate) stores: Vec<Mount>,
+    pub(crate) secrets_engines: Vec<VisibleMount>,
     /// Auth methods that they may see.
-    pub(crate) methods: Vec<Mount>,
-    pub(crate) rights: Rights,
+    pub(crate) auth_methods: Vec<VisibleMount>,
+    pub(crate) capabilities: PathCapabilities,
     /// Whether the keys are protected by an HSM, and not by one in a configuration.
     pub(crate) has_hsm: bool,
     /// Whether they are in a namespace, or can go to one.
@@ -110,230 +111,279 @@ pub(crate) struct User {
 
 /// What a token may do, by path.
 #[derive(Default)]
-pub(crate) struct Rights(BTreeMap<String, Vec<String>>);
+pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
 /// Stands for anything in a folder. For the folder itself the API reports the rule that decides about listing it.
-fn child_of(path: &str) -> Option<String> {
+fn wildcard_child(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
 
-impl Rights {
+impl PathCapabilities {
     /// The body of a request to `sys/capabilities-self`.
-    fn question(paths: &[&str]) -> Value {
-        let children = paths.iter().filter_map(|path| child_of(path));
-        let all = paths.iter().map(ToString::to_string).chain(children);
-        json!({ "paths": all.collect::<Vec<_>>() })
+    fn request_body(paths: &[&str]) -> Value {
+        let children = paths.iter().filter_map(|path| wildcard_child(path));
+        let all_paths = paths.iter().map(ToString::to_string).chain(children);
+        json!({ "paths": all_paths.collect::<Vec<_>>() })
     }
 
-    fn of(said: &Said) -> Self {
-        let paths = said.data().into_iter().flatten();
-        let paths = paths.map(|(path, rights)| {
-            let rights = rights.as_array().into_iter().flatten();
-            let rights = rights.filter_map(|right| Some(right.as_str()?.to_owned()));
-            (path.clone(), rights.collect())
+    fn from_response(response: &ApiResponse) -> Self {
+        let paths = response.data().into_iter().flatten();
+        let paths = paths.map(|(path, capabilities)| {
+            let capabilities = capabilities.as_array().into_iter().flatten();
+            let capabilities =
+                capabilities.filter_map(|capability| Some(capability.as_str()?.to_owned()));
+            (path.clone(), capabilities.collect())
         });
         Self(paths.collect())
     }
 
     /// Whether `right` is given at `path`, which must have been asked for.
-    pub(crate) fn may(&self, right: &str, path: &str) -> bool {
-        let inside = child_of(path).filter(|_| right != "list");
-        let inside = inside.and_then(|child| self.0.get(&child));
-        let rights = inside.or_else(|| self.0.get(path)).into_iter().flatten();
-        rights
+    pub(crate) fn allows(&self, capability: &str, path: &str) -> bool {
+        let child_rule = wildcard_child(path).filter(|_| capability != "list");
+        let child_rule = child_rule.and_then(|child| self.0.get(&child));
+        let capabilities = child_rule
+            .or_else(|| self.0.get(path))
             .into_iter()
-            .any(|given| given == right || given == "root")
+            .flatten();
+        capabilities
+            .into_iter()
+            .any(|granted| granted == capability || granted == "root")
     }
 
     /// Whether something can be written at `path`.
-    pub(crate) fn may_write(&self, path: &str) -> bool {
-        self.may("update", path) || self.may("create", path)
+    pub(crate) fn allows_write(&self, path: &str) -> bool {
+        self.allows("update", path) || self.allows("create", path)
     }
 
     /// Whether anything can be done at one of `paths`.
-    pub(crate) fn any(&self, paths: &[&str]) -> bool {
+    pub(crate) fn allows_any(&self, paths: &[&str]) -> bool {
         // A folder counts by `list` alone: everybody may write to `sys/leases/lookup`.
-        let given = |path: &&str| match path.ends_with('/') {
-            true => self.may("list", path),
-            false => self.may("read", path) || self.may_write(path),
+        let is_allowed = |path: &&str| match path.ends_with('/') {
+            true => self.allows("list", path),
+            false => self.allows("read", path) || self.allows_write(path),
         };
-        paths.iter().any(given)
+        paths.iter().any(is_allowed)
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for User {
-    type Rejection = Stop;
+impl<S: Sync> FromRequestParts<S> for ConsoleUser {
+    type Rejection = EarlyResponse;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Stop> {
-        let api = api_of(parts)?;
-        let back = || afterwards(&parts.uri);
-        let session = Session::of(&*api, &parts.headers).ok_or_else(|| Stop::LogIn(back()))?;
-        let stale = matches!(parts.uri.path(), "/ui/cluster" | "/ui/cluster/live");
-        match Self::of(api.clone(), session.clone(), &parts.uri, stale).await {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, EarlyResponse> {
+        let api = namespaced_api(parts)?;
+        let return_url = || return_url_after_login(&parts.uri);
+        let session = ConsoleSession::from_headers(&*api, &parts.headers)
+            .ok_or_else(|| EarlyResponse::RedirectToLogin(return_url()))?;
+        let allow_stale = matches!(parts.uri.path(), "/ui/cluster" | "/ui/cluster/live");
+        match Self::load(api.clone(), session.clone(), &parts.uri, allow_stale).await {
             // This node may not have heard of the login yet.
-            Err(Stop::LogIn(_)) if stale => Self::of(api, session, &parts.uri, false).await,
+            Err(EarlyResponse::RedirectToLogin(_)) if allow_stale => {
+                Self::load(api, session, &parts.uri, false).await
+            }
             user => user,
         }
     }
 }
 
-impl User {
+impl ConsoleUser {
     /// The same user as of now; `None`: the session is over, or nobody can say.
-    pub(crate) async fn again(self) -> Option<Self> {
-        if self.session.until <= self.api.now_ms() {
+    pub(crate) async fn refresh(self) -> Option<Self> {
+        if self.session.expires_at_ms <= self.api.now_ms() {
             return None;
         }
-        Self::of(self.api, self.session, &self.uri, true).await.ok()
+        Self::load(self.api, self.session, &self.uri, true)
+            .await
+            .ok()
     }
 
-    async fn of(api: SharedApi, session: Session, uri: &Uri, stale: bool) -> Result<Self, Stop> {
-        let asks = |method, path, body| {
+    async fn load(
+        api: SharedApi,
+        session: ConsoleSession,
+        uri: &Uri,
+        allow_stale: bool,
+    ) -> Result<Self, EarlyResponse> {
+        let send = |method, path, body| {
             let token = Some(session.token.as_str());
-            api.ask(Asked {
-                stale,
-                ..ask::plainly(token, method, path, body)
+            api.ask(ApiCall {
+                stale: allow_stale,
+                ..calls::new_request(token, method, path, body)
             })
         };
-        let areas =
-            Rights::question(&[&ACCESS[..], &CLUSTER, &DISASTER_RECOVERY, &BUTTONS].concat());
-        let (mounts, known, rights, seal, below, is_open) = join!(
-            asks(Method::Get, "sys/internal/ui/mounts", None),
-            asks(Method::Get, "auth/token/lookup-self", None),
-            asks(Method::Post, "sys/capabilities-self", Some(&areas)),
-            asks(Method::Get, "sys/seal-status", None),
-            asks(Method::Get, namespace::BELOW, None),
-            lifecycle::is_open(&*api, &session, stale),
+        let capabilities_body = PathCapabilities::request_body(
+            &[
+                &ACCESS_AREA_PATHS[..],
+                &CLUSTER_AREA_PATHS,
+                &DISASTER_RECOVERY,
+                &BUTTON_PATHS,
+            ]
+            .concat(),
+        );
+        let (mounts, token_lookup, capabilities, seal_status, child_namespaces, is_open) = join!(
+            send(ApiMethod::Get, "sys/internal/ui/mounts", None),
+            send(ApiMethod::Get, "auth/token/lookup-self", None),
+            send(
+                ApiMethod::Post,
+                "sys/capabilities-self",
+                Some(&capabilities_body)
+            ),
+            send(ApiMethod::Get, "sys/seal-status", None),
+            send(ApiMethod::Get, namespace::CHILD_NAMESPACES_PATH, None),
+            lifecycle::is_open(&*api, &session, allow_stale),
         );
         // On a DR secondary, the login page leads to the replication status.
         if replication::is_disabled_on_secondary(&mounts) {
-            return Err(Stop::LogIn(afterwards(uri)));
+            return Err(EarlyResponse::RedirectToLogin(return_url_after_login(uri)));
         }
         if !api.namespace().is_empty() && matches!(mounts.status, 404 | 503) {
-            return Err(namespace::closed(&*api, &mounts.why()));
+            return Err(namespace::namespace_error_page(
+                &*api,
+                &mounts.error_message(),
+            ));
         }
-        if mounts.status == 403 || !is_open.map_err(|said| Stop::with(page::trouble(&said)))? {
-            return Err(Stop::LogIn(afterwards(uri)));
+        if mounts.status == 403
+            || !is_open.map_err(|response| EarlyResponse::new(page::unavailable_page(&response)))?
+        {
+            return Err(EarlyResponse::RedirectToLogin(return_url_after_login(uri)));
         }
         if !mounts.is_ok() {
-            return Err(Stop::with(page::trouble(&mounts)));
+            return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
-        let text = |name| known.field(name).as_str().unwrap_or_default();
-        let policies = ["policies", "identity_policies"].map(|name| known.field(name).as_array());
+        let token_field = |name| token_lookup.field(name).as_str().unwrap_or_default();
+        let policies =
+            ["policies", "identity_policies"].map(|name| token_lookup.field(name).as_array());
         let policies = policies.into_iter().flatten().flatten();
         let policies = policies.filter_map(|name| Some(name.as_str()?.to_owned()));
         Ok(Self {
-            name: text("display_name").to_owned(),
+            display_name: token_field("display_name").to_owned(),
             policies: policies.collect(),
-            until: millis(text("expire_time")).map_or(session.until, |end| end.min(session.until)),
-            stores: seen(mounts.field("secret")),
-            methods: seen(mounts.field("auth")),
-            rights: Rights::of(&rights),
-            has_hsm: at(&seal.body, "type") == "pkcs11"
-                && at(&seal.body, "opens_without_hsm") != true,
-            has_namespaces: below.is_ok() || !api.namespace().is_empty(),
+            expires_at_ms: parse_unix_ms(token_field("expire_time"))
+                .map_or(session.expires_at_ms, |token_expires_at_ms| {
+                    token_expires_at_ms.min(session.expires_at_ms)
+                }),
+            secrets_engines: parse_mounts(mounts.field("secret")),
+            auth_methods: parse_mounts(mounts.field("auth")),
+            capabilities: PathCapabilities::from_response(&capabilities),
+            has_hsm: json_field(&seal_status.body, "type") == "pkcs11"
+                && json_field(&seal_status.body, "opens_without_hsm") != true,
+            has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             uri: uri.clone(),
-            stale,
+            allow_stale,
             api,
             session,
         })
     }
 }
 
-fn seen(mounts: &Value) -> Vec<Mount> {
+fn parse_mounts(mounts: &Value) -> Vec<VisibleMount> {
     let mounts = mounts.as_object().into_iter().flatten();
     let mounts = mounts.map(|(path, mount)| {
-        let text = |name| at(mount, name).as_str().unwrap_or_default().to_owned();
-        Mount {
+        let mount_field = |name| {
+            json_field(mount, name)
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        VisibleMount {
             path: path.clone(),
-            kind: text("type"),
-            description: text("description"),
-            has_versions: at(at(mount, "options"), "version") == "2",
-            wrapped: (at(mount, "seal_wrap") == true || KEEP_KEYS.contains(&text("type").as_str()))
-                && text("seal_wrap_state") != "disabled",
-            converting: text("seal_wrap_state") == "converting",
+            mount_type: mount_field("type"),
+            description: mount_field("description"),
+            is_versioned: json_field(json_field(mount, "options"), "version") == "2",
+            is_seal_wrapped: (json_field(mount, "seal_wrap") == true
+                || ALWAYS_SEAL_WRAPPED_TYPES.contains(&mount_field("type").as_str()))
+                && mount_field("seal_wrap_state") != "disabled",
+            is_rewrapping: mount_field("seal_wrap_state") == "converting",
         }
     });
     mounts.collect()
 }
 
-impl User {
+impl ConsoleUser {
     fn token(&self) -> Option<&str> {
         Some(self.session.token.as_str())
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Said {
-        self.get_with(path, &[]).await
+    pub(crate) async fn get(&self, path: &str) -> ApiResponse {
+        self.get_with_query(path, &[]).await
     }
 
-    /// As [`User::get`], never stale: for what only the leader knows.
-    pub(crate) async fn get_fresh(&self, path: &str) -> Said {
-        ask::ask(&*self.api, self.token(), Method::Get, path).await
+    /// As [`ConsoleUser::get`], never stale: for what only the leader knows.
+    pub(crate) async fn get_fresh(&self, path: &str) -> ApiResponse {
+        calls::send_without_body(&*self.api, self.token(), ApiMethod::Get, path).await
     }
 
-    /// As [`User::get`], with parameters.
-    pub(crate) async fn get_with(&self, path: &str, query: &[(&str, &str)]) -> Said {
-        let asked = Asked {
+    /// As [`ConsoleUser::get`], with parameters.
+    pub(crate) async fn get_with_query(&self, path: &str, query: &[(&str, &str)]) -> ApiResponse {
+        let request = ApiCall {
             query,
-            stale: self.stale,
-            ..ask::plainly(self.token(), Method::Get, path, None)
+            stale: self.allow_stale,
+            ..calls::new_request(self.token(), ApiMethod::Get, path, None)
         };
-        self.api.ask(asked).await
+        self.api.ask(request).await
     }
 
-    /// As [`User::get`]; the answer is wrapped for so many seconds.
-    pub(crate) async fn get_wrapped(&self, path: &str, query: &[(&str, &str)], ttl: u64) -> Said {
-        let asked = Asked {
+    /// As [`ConsoleUser::get`]; the answer is wrapped for so many seconds.
+    pub(crate) async fn get_wrapped(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+        ttl: u64,
+    ) -> ApiResponse {
+        let request = ApiCall {
             query,
             wrap_ttl: Some(ttl),
-            ..ask::plainly(self.token(), Method::Get, path, None)
+            ..calls::new_request(self.token(), ApiMethod::Get, path, None)
         };
-        self.api.ask(asked).await
+        self.api.ask(request).await
     }
 
-    pub(crate) async fn list(&self, path: &str) -> Said {
-        ask::ask(&*self.api, self.token(), Method::List, path).await
+    pub(crate) async fn list(&self, path: &str) -> ApiResponse {
+        calls::send_without_body(&*self.api, self.token(), ApiMethod::List, path).await
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Said {
-        ask::ask(&*self.api, self.token(), Method::Delete, path).await
+    pub(crate) async fn delete(&self, path: &str) -> ApiResponse {
+        calls::send_without_body(&*self.api, self.token(), ApiMethod::Delete, path).await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &Value) -> Said {
-        ask::send(&*self.api, self.token(), Method::Post, path, Some(body)).await
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> ApiResponse {
+        calls::send(&*self.api, self.token(), ApiMethod::Post, path, Some(body)).await
     }
 
-    pub(crate) async fn patch(&self, path: &str, body: &Value) -> Said {
-        ask::send(&*self.api, self.token(), Method::Patch, path, Some(body)).await
+    pub(crate) async fn patch(&self, path: &str, body: &Value) -> ApiResponse {
+        calls::send(&*self.api, self.token(), ApiMethod::Patch, path, Some(body)).await
     }
 
     /// What the user may do at `paths`. If they may not ask, everything is offered: the API decides.
-    pub(crate) async fn rights_at(&self, paths: &[&str]) -> Rights {
-        let said = self
-            .post("sys/capabilities-self", &Rights::question(paths))
+    pub(crate) async fn capabilities_at(&self, paths: &[&str]) -> PathCapabilities {
+        let response = self
+            .post(
+                "sys/capabilities-self",
+                &PathCapabilities::request_body(paths),
+            )
             .await;
-        if said.is_ok() {
-            return Rights::of(&said);
+        if response.is_ok() {
+            return PathCapabilities::from_response(&response);
         }
-        let all = |path: &&str| ((*path).to_owned(), vec!["root".to_owned()]);
-        Rights(paths.iter().map(all).collect())
+        let grant_all = |path: &&str| ((*path).to_owned(), vec!["root".to_owned()]);
+        PathCapabilities(paths.iter().map(grant_all).collect())
     }
 
     /// Whether there is something for them in an area.
-    pub(crate) fn sees(&self, area: Area) -> bool {
+    pub(crate) fn can_see_area(&self, area: NavigationArea) -> bool {
         match area {
-            Area::Secrets => true,
-            Area::Access => self.rights.any(&ACCESS),
-            Area::Cluster => {
+            NavigationArea::Secrets => true,
+            NavigationArea::Access => self.capabilities.allows_any(&ACCESS_AREA_PATHS),
+            NavigationArea::Cluster => {
                 self.api.namespace().is_empty()
-                    && (self.rights.any(&CLUSTER) || self.rights.any(&DISASTER_RECOVERY))
+                    && (self.capabilities.allows_any(&CLUSTER_AREA_PATHS)
+                        || self.capabilities.allows_any(&DISASTER_RECOVERY))
             }
         }
     }
 }
 
 /// Whether what is in a store are secrets by name.
-pub(crate) fn holds_secrets(store: &Mount) -> bool {
-    matches!(store.kind.as_str(), "kv" | "generic" | "cubbyhole")
+pub(crate) fn is_kv_mount(mount: &VisibleMount) -> bool {
+    matches!(mount.mount_type.as_str(), "kv" | "generic" | "cubbyhole")
 }
 
 #[cfg(test)]
@@ -341,14 +391,19 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{client::session::Kind, testing::Canned};
+    use crate::{client::session::SessionKind, testing::MockConsoleApi};
 
     #[tokio::test]
     async fn a_session_whose_mark_cannot_be_read_is_not_open() {
-        let session = Session::new("t", Kind::Lent, 1_000).unwrap();
+        let session = ConsoleSession::new("t", SessionKind::BorrowedToken, 1_000).unwrap();
         for (status, is_in) in [(200, true), (404, false), (429, false), (503, false)] {
-            let api = Canned::with_store().fails(Method::Get, &session.mark(), status);
-            let user = User::of(Arc::new(api), session.clone(), &Uri::default(), false).await;
+            let api = MockConsoleApi::with_kv_mount().with_error(
+                ApiMethod::Get,
+                &session.marker_path(),
+                status,
+            );
+            let user =
+                ConsoleUser::load(Arc::new(api), session.clone(), &Uri::default(), false).await;
             assert_eq!(user.is_ok(), is_in, "{status}");
         }
     }

@@ -5,13 +5,13 @@ use std::{io, ops::Deref};
 use zeroize::Zeroize as _;
 
 /// With so many bytes a batch is full; a buffer keeps twice as many when it is empty.
-pub(super) const BATCH: usize = 256 << 10;
+pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds data, so only used bytes are wiped.
 #[derive(Default)]
-pub(super) struct Buffer(Vec<u8>);
+pub(super) struct AuditBuffer(Vec<u8>);
 
-impl Buffer {
+impl AuditBuffer {
     pub(super) fn with_capacity(capacity: usize) -> Self {
         Self(Vec::with_capacity(capacity))
     }
@@ -29,15 +29,15 @@ impl Buffer {
     }
 
     #[inline(always)]
-    pub(super) fn reserve(&mut self, more: usize) {
-        if more > self.0.capacity() - self.0.len() {
-            self.grow(more);
+    pub(super) fn reserve(&mut self, additional: usize) {
+        if additional > self.0.capacity() - self.0.len() {
+            self.grow(additional);
         }
     }
 
     #[cold]
-    fn grow(&mut self, more: usize) {
-        let capacity = (2 * self.0.capacity()).max(self.0.len() + more);
+    fn grow(&mut self, additional: usize) {
+        let capacity = (2 * self.0.capacity()).max(self.0.len() + additional);
         let mut larger = Self::with_capacity(capacity);
         larger.0.extend_from_slice(&self.0);
         *self = larger;
@@ -57,13 +57,13 @@ impl Buffer {
     }
 }
 
-impl Drop for Buffer {
+impl Drop for AuditBuffer {
     fn drop(&mut self) {
         self.truncate(0);
     }
 }
 
-impl Deref for Buffer {
+impl Deref for AuditBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -71,7 +71,7 @@ impl Deref for Buffer {
     }
 }
 
-impl io::Write for Buffer {
+impl io::Write for AuditBuffer {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.extend_from_slice(bytes);

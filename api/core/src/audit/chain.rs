@@ -9,25 +9,25 @@ use std::io::Write as _;
 
 use strongroom_kit::crypto::Sha256;
 
-use super::hash::{Digits, digits};
+use super::hash::{HexDigest, to_hex};
 
 /// No line is longer: a record that would be is truncated.
-pub(super) const MAX_LINE: usize = 4 << 20;
+pub(super) const MAX_LINE_BYTES: usize = 4 << 20;
 
 /// Bytes that a line has more than its record, at most.
-pub(super) const ADDED: usize = 200;
+pub(super) const LINE_OVERHEAD_BYTES: usize = 200;
 
 /// A line, for the next one to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Link {
+pub(super) struct ChainLink {
     /// The first has 1.
     pub(super) number: u64,
-    pub(super) hash: Digits,
+    pub(super) hash: HexDigest,
 }
 
-impl Link {
+impl ChainLink {
     /// What a device's very first line follows.
-    pub(super) const NOTHING: Self = Self {
+    pub(super) const GENESIS: Self = Self {
         number: 0,
         hash: [b'0'; 64],
     };
@@ -41,7 +41,7 @@ impl Link {
         let _ = write!(lines, r#","chain":{{"number":{number},"previous":""#);
         lines.extend_from_slice(&self.hash);
         lines.push(b'"');
-        let hash = digest(lines.get(start..).unwrap_or_default());
+        let hash = sha256_hex(lines.get(start..).unwrap_or_default());
         lines.extend_from_slice(br#","hash":""#);
         lines.extend_from_slice(&hash);
         lines.extend_from_slice(b"\"}}\n");
@@ -49,26 +49,26 @@ impl Link {
     }
 }
 
-fn digest(text: &[u8]) -> Digits {
-    digits(&Sha256::digest(text))
+fn sha256_hex(text: &[u8]) -> HexDigest {
+    to_hex(&Sha256::digest(text))
 }
 
 /// What a line says of itself.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct ChainedLine {
     pub(super) number: u64,
-    pub(super) previous: Digits,
-    pub(super) hash: Digits,
+    pub(super) previous: HexDigest,
+    pub(super) hash: HexDigest,
     /// Whether it is as it was written.
-    pub(super) is_whole: bool,
+    pub(super) is_intact: bool,
 }
 
-impl Line {
+impl ChainedLine {
     /// `None`: it is no line of a chain. `text` has no line break.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
-        let (before, hash) = last_digits(text.strip_suffix(b"\"}}")?)?;
+        let (before, hash) = split_trailing_digest(text.strip_suffix(b"\"}}")?)?;
         let hashed = before.strip_suffix(b",\"hash\":\"")?;
-        let (before, previous) = last_digits(hashed.strip_suffix(b"\"")?)?;
+        let (before, previous) = split_trailing_digest(hashed.strip_suffix(b"\"")?)?;
         let before = before.strip_suffix(b",\"previous\":\"")?;
         let colon = memchr::memrchr(b':', before)?;
         let (before, number) = before.split_at_checked(colon + 1)?;
@@ -77,26 +77,28 @@ impl Line {
             number: std::str::from_utf8(number).ok()?.parse().ok()?,
             previous,
             hash,
-            is_whole: digest(hashed) == hash,
+            is_intact: sha256_hex(hashed) == hash,
         })
     }
 
-    pub(super) fn link(&self) -> Link {
-        Link {
+    pub(super) fn link(&self) -> ChainLink {
+        ChainLink {
             number: self.number,
             hash: self.hash,
         }
     }
 }
 
-fn last_digits(text: &[u8]) -> Option<(&[u8], Digits)> {
+fn split_trailing_digest(text: &[u8]) -> Option<(&[u8], HexDigest)> {
     let (before, digits) = text.split_last_chunk()?;
     Some((before, *digits))
 }
 
 /// The last line in `text` that is whole.
-pub(super) fn last_in(text: &[u8]) -> Option<Link> {
-    let lines = text.rsplit(|byte| *byte == b'\n').filter_map(Line::parse);
-    let mut whole = lines.filter(|line| line.is_whole);
-    whole.next().map(|line| line.link())
+pub(super) fn last_intact_link(text: &[u8]) -> Option<ChainLink> {
+    let lines = text
+        .rsplit(|byte| *byte == b'\n')
+        .filter_map(ChainedLine::parse);
+    let mut intact_lines = lines.filter(|line| line.is_intact);
+    intact_lines.next().map(|line| line.link())
 }

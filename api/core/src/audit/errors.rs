@@ -6,12 +6,12 @@
 use std::borrow::Cow;
 
 /// Ends the note `(N …)` that the pipeline appends to a message when it has left requests unrecorded.
-const SUPPRESSED: &str = " earlier requests without a valid token were not recorded)";
-/// Stands for a message that has none of the [`PHRASES`].
-const OTHER: &str = "request failed";
+const SUPPRESSED_NOTE_SUFFIX: &str = " earlier requests without a valid token were not recorded)";
+/// Stands for a message that has none of the [`SAFE_PHRASES`].
+const FALLBACK_MESSAGE: &str = "request failed";
 
 /// In the order in which they are looked for.
-const PHRASES: &[&str] = &[
+const SAFE_PHRASES: &[&str] = &[
     "permission denied",
     "invalid token",
     "rate limit quota exceeded",
@@ -30,27 +30,27 @@ const PHRASES: &[&str] = &[
 ];
 
 pub(super) fn without_secrets(message: &str) -> Cow<'_, str> {
-    let noted = message.strip_suffix(SUPPRESSED);
-    match noted.and_then(|noted| noted.rsplit_once(" (")) {
+    let without_suffix = message.strip_suffix(SUPPRESSED_NOTE_SUFFIX);
+    match without_suffix.and_then(|without_suffix| without_suffix.rsplit_once(" (")) {
         Some((message, count)) if count.parse::<u64>().is_ok() => {
-            format!("{} ({count}{SUPPRESSED}", fixed_part(message)).into()
+            format!("{} ({count}{SUPPRESSED_NOTE_SUFFIX}", safe_phrase(message)).into()
         }
-        Some(_) | None => fixed_part(message).into(),
+        Some(_) | None => safe_phrase(message).into(),
     }
 }
 
-fn fixed_part(message: &str) -> &str {
-    if message.lines().all(is_fixed) {
+fn safe_phrase(message: &str) -> &str {
+    if message.lines().all(is_safe_line) {
         return message;
     }
-    let mut phrases = PHRASES.iter().copied();
+    let mut phrases = SAFE_PHRASES.iter().copied();
     phrases
         .find(|phrase| message.contains(phrase))
-        .unwrap_or(OTHER)
+        .unwrap_or(FALLBACK_MESSAGE)
 }
 
 /// Whether a line is a phrase, or part of Vault's list of errors around phrases.
-fn is_fixed(line: &str) -> bool {
+fn is_safe_line(line: &str) -> bool {
     let line = line.strip_prefix("\t* ").unwrap_or(line);
-    PHRASES.contains(&line) || matches!(line, "" | "1 error occurred:" | "2 errors occurred:")
+    SAFE_PHRASES.contains(&line) || matches!(line, "" | "1 error occurred:" | "2 errors occurred:")
 }

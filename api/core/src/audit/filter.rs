@@ -10,7 +10,7 @@ const MAX_DEPTH: usize = 32;
 
 /// What can be asked about a record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Subject<'a> {
+pub(super) struct FilterInput<'a> {
     pub(super) mount_point: &'a str,
     pub(super) mount_type: &'a str,
     pub(super) namespace: &'a str,
@@ -19,7 +19,7 @@ pub(super) struct Subject<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Field {
+pub(super) enum FilterField {
     MountPoint,
     MountType,
     Namespace,
@@ -29,44 +29,44 @@ pub(super) enum Field {
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Filter {
+pub(super) enum AuditFilter {
     Or(Vec<Self>),
     And(Vec<Self>),
     Not(Box<Self>),
-    Is(Field, String),
-    Contains(Field, String),
+    Equals(FilterField, String),
+    Contains(FilterField, String),
 }
 
-impl Filter {
+impl AuditFilter {
     /// The error is a sentence about what is wrong.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > MAX_LENGTH {
             return Err(format!("a filter must not exceed {MAX_LENGTH} characters"));
         }
-        let mut words = Words {
-            words: split(text)?,
+        let mut parser = FilterParser {
+            tokens: tokenize(text)?,
             depth: 0,
         };
-        let filter = words.or()?;
-        match words.words.pop() {
+        let filter = parser.parse_or()?;
+        match parser.tokens.pop() {
             None => Ok(filter),
-            Some(word) => Err(format!("unexpected {}", word.shown())),
+            Some(token) => Err(format!("unexpected {}", token.quoted())),
         }
     }
 
-    /// As [`Filter::takes`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer
+    /// As [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer
     /// operation also gets what it got then.
-    pub(super) fn wants(&self, subject: &Subject<'_>) -> bool {
-        let operation = match subject.operation {
+    pub(super) fn matches_with_legacy_operations(&self, input: &FilterInput<'_>) -> bool {
+        let operation = match input.operation {
             "create" => "update",
             "help" => "read",
-            _ => return self.takes(subject),
+            _ => return self.matches(input),
         };
-        self.takes(subject)
-            || (!self.names_operation(subject.operation)
-                && self.takes(&Subject {
+        self.matches(input)
+            || (!self.names_operation(input.operation)
+                && self.matches(&FilterInput {
                     operation,
-                    ..*subject
+                    ..*input
                 }))
     }
 
@@ -76,35 +76,35 @@ impl Filter {
                 parts.iter().any(|part| part.names_operation(operation))
             }
             Self::Not(part) => part.names_operation(operation),
-            Self::Is(field, value) | Self::Contains(field, value) => {
-                *field == Field::Operation && value == operation
+            Self::Equals(field, value) | Self::Contains(field, value) => {
+                *field == FilterField::Operation && value == operation
             }
         }
     }
 
-    pub(super) fn takes(&self, subject: &Subject<'_>) -> bool {
+    pub(super) fn matches(&self, input: &FilterInput<'_>) -> bool {
         match self {
-            Self::Or(parts) => parts.iter().any(|part| part.takes(subject)),
-            Self::And(parts) => parts.iter().all(|part| part.takes(subject)),
-            Self::Not(part) => !part.takes(subject),
-            Self::Is(field, value) => field.of(subject) == value,
-            Self::Contains(field, value) => field.of(subject).contains(value),
+            Self::Or(parts) => parts.iter().any(|part| part.matches(input)),
+            Self::And(parts) => parts.iter().all(|part| part.matches(input)),
+            Self::Not(part) => !part.matches(input),
+            Self::Equals(field, value) => field.value_in(input) == value,
+            Self::Contains(field, value) => field.value_in(input).contains(value),
         }
     }
 }
 
-impl Field {
-    fn of<'a>(self, subject: &Subject<'a>) -> &'a str {
+impl FilterField {
+    fn value_in<'a>(self, input: &FilterInput<'a>) -> &'a str {
         match self {
-            Self::MountPoint => subject.mount_point,
-            Self::MountType => subject.mount_type,
-            Self::Namespace => subject.namespace,
-            Self::Operation => subject.operation,
-            Self::Path => subject.path,
+            Self::MountPoint => input.mount_point,
+            Self::MountType => input.mount_type,
+            Self::Namespace => input.namespace,
+            Self::Operation => input.operation,
+            Self::Path => input.path,
         }
     }
 
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "mount_point" => Self::MountPoint,
             "mount_type" => Self::MountType,
@@ -117,136 +117,146 @@ impl Field {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Word {
+enum FilterToken {
     /// A name, a value, `and`; or one of `(`, `)`, `==`, `!=`.
     Bare(String),
     Quoted(String),
 }
 
-impl Word {
-    fn shown(&self) -> String {
+impl FilterToken {
+    fn quoted(&self) -> String {
         match self {
             Self::Bare(text) | Self::Quoted(text) => format!("{text:?}"),
         }
     }
 
-    fn is(&self, what: &str) -> bool {
-        *self == Self::Bare(what.to_owned())
+    fn is_bare(&self, expected: &str) -> bool {
+        *self == Self::Bare(expected.to_owned())
     }
 }
 
 /// Words in reverse, so that the next one is the last.
-fn split(text: &str) -> Result<Vec<Word>, String> {
-    let mut words = Vec::new();
+fn tokenize(text: &str) -> Result<Vec<FilterToken>, String> {
+    let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        let ends = |c: char| c.is_whitespace() || "()=!\"`".contains(c);
-        let (word, behind) = match first {
+        let is_delimiter = |c: char| c.is_whitespace() || "()=!\"`".contains(c);
+        let (token, remainder) = match first {
             '"' | '`' => {
-                let inside = rest.split_at(1).1;
-                let Some((inside, behind)) = inside.split_once(first) else {
+                let quoted = rest.split_at(1).1;
+                let Some((quoted, remainder)) = quoted.split_once(first) else {
                     return Err("unterminated quoted string".to_owned());
                 };
-                (Word::Quoted(inside.to_owned()), behind)
+                (FilterToken::Quoted(quoted.to_owned()), remainder)
             }
             _ => {
                 let length = match first {
                     '(' | ')' => 1,
                     '=' | '!' if rest.starts_with("==") || rest.starts_with("!=") => 2,
                     '=' | '!' => return Err("expected == or !=".to_owned()),
-                    _ => rest.find(ends).unwrap_or(rest.len()),
+                    _ => rest.find(is_delimiter).unwrap_or(rest.len()),
                 };
-                let (word, behind) = rest.split_at(length);
-                (Word::Bare(word.to_owned()), behind)
+                let (token, remainder) = rest.split_at(length);
+                (FilterToken::Bare(token.to_owned()), remainder)
             }
         };
-        words.push(word);
-        rest = behind.trim_start();
+        tokens.push(token);
+        rest = remainder.trim_start();
     }
-    words.reverse();
-    Ok(words)
+    tokens.reverse();
+    Ok(tokens)
 }
 
-struct Words {
-    words: Vec<Word>,
+struct FilterParser {
+    tokens: Vec<FilterToken>,
     depth: usize,
 }
 
-impl Words {
+impl FilterParser {
     /// Takes the next word if it is this one.
-    fn next_is(&mut self, what: &str) -> bool {
-        self.words.pop_if(|word| word.is(what)).is_some()
+    fn consume(&mut self, expected: &str) -> bool {
+        self.tokens
+            .pop_if(|token| token.is_bare(expected))
+            .is_some()
     }
 
-    fn or(&mut self) -> Result<Filter, String> {
-        let mut parts = vec![self.and()?];
-        while self.next_is("or") {
-            parts.push(self.and()?);
+    fn parse_or(&mut self) -> Result<AuditFilter, String> {
+        let mut parts = vec![self.parse_and()?];
+        while self.consume("or") {
+            parts.push(self.parse_and()?);
         }
-        Ok(one(parts).unwrap_or_else(Filter::Or))
+        Ok(into_single(parts).unwrap_or_else(AuditFilter::Or))
     }
 
-    fn and(&mut self) -> Result<Filter, String> {
-        let mut parts = vec![self.not()?];
-        while self.next_is("and") {
-            parts.push(self.not()?);
+    fn parse_and(&mut self) -> Result<AuditFilter, String> {
+        let mut parts = vec![self.parse_unary()?];
+        while self.consume("and") {
+            parts.push(self.parse_unary()?);
         }
-        Ok(one(parts).unwrap_or_else(Filter::And))
+        Ok(into_single(parts).unwrap_or_else(AuditFilter::And))
     }
 
-    fn not(&mut self) -> Result<Filter, String> {
+    fn parse_unary(&mut self) -> Result<AuditFilter, String> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err("the expression is nested too deeply".to_owned());
         }
-        let part = if self.next_is("not") {
-            Filter::Not(Box::new(self.not()?))
-        } else if self.next_is("(") {
-            let part = self.or()?;
-            if !self.next_is(")") {
+        let part = if self.consume("not") {
+            AuditFilter::Not(Box::new(self.parse_unary()?))
+        } else if self.consume("(") {
+            let part = self.parse_or()?;
+            if !self.consume(")") {
                 return Err("missing closing parenthesis".to_owned());
             }
             part
         } else {
-            self.test()?
+            self.parse_comparison()?
         };
         self.depth -= 1;
         Ok(part)
     }
 
-    fn test(&mut self) -> Result<Filter, String> {
-        const FIELDS: &str =
+    fn parse_comparison(&mut self) -> Result<AuditFilter, String> {
+        const UNKNOWN_FIELD_MESSAGE: &str =
             "expected mount_point, mount_type, namespace, operation or path instead of";
-        let name = self.words.pop().ok_or("unexpected end of the expression")?;
+        let name = self
+            .tokens
+            .pop()
+            .ok_or("unexpected end of the expression")?;
         let field = match &name {
-            Word::Bare(text) | Word::Quoted(text) => Field::named(text),
+            FilterToken::Bare(text) | FilterToken::Quoted(text) => FilterField::from_name(text),
         };
-        let field = field.ok_or_else(|| format!("{FIELDS} {}", name.shown()))?;
-        if self.next_is("==") {
-            Ok(Filter::Is(field, self.value()?))
-        } else if self.next_is("!=") {
-            Ok(Filter::Not(Box::new(Filter::Is(field, self.value()?))))
-        } else if self.next_is("contains") {
-            Ok(Filter::Contains(field, self.value()?))
-        } else if self.next_is("not") && self.next_is("contains") {
-            Ok(Filter::Not(Box::new(Filter::Contains(
+        let field = field.ok_or_else(|| format!("{UNKNOWN_FIELD_MESSAGE} {}", name.quoted()))?;
+        if self.consume("==") {
+            Ok(AuditFilter::Equals(field, self.parse_value()?))
+        } else if self.consume("!=") {
+            Ok(AuditFilter::Not(Box::new(AuditFilter::Equals(
                 field,
-                self.value()?,
+                self.parse_value()?,
+            ))))
+        } else if self.consume("contains") {
+            Ok(AuditFilter::Contains(field, self.parse_value()?))
+        } else if self.consume("not") && self.consume("contains") {
+            Ok(AuditFilter::Not(Box::new(AuditFilter::Contains(
+                field,
+                self.parse_value()?,
             ))))
         } else {
             Err(format!(
                 "expected ==, !=, contains or not contains after {}",
-                name.shown()
+                name.quoted()
             ))
         }
     }
 
-    fn value(&mut self) -> Result<String, String> {
-        match self.words.pop() {
-            Some(Word::Quoted(text)) => Ok(text),
-            Some(Word::Bare(text)) if !["(", ")", "==", "!="].contains(&text.as_str()) => Ok(text),
-            Some(word @ Word::Bare(_)) => {
-                Err(format!("expected a value instead of {}", word.shown()))
+    fn parse_value(&mut self) -> Result<String, String> {
+        match self.tokens.pop() {
+            Some(FilterToken::Quoted(text)) => Ok(text),
+            Some(FilterToken::Bare(text)) if !["(", ")", "==", "!="].contains(&text.as_str()) => {
+                Ok(text)
+            }
+            Some(token @ FilterToken::Bare(_)) => {
+                Err(format!("expected a value instead of {}", token.quoted()))
             }
             None => Err("expected a value at the end of the expression".to_owned()),
         }
@@ -254,7 +264,7 @@ impl Words {
 }
 
 /// The only one of `parts`; else all of them.
-fn one(mut parts: Vec<Filter>) -> Result<Filter, Vec<Filter>> {
+fn into_single(mut parts: Vec<AuditFilter>) -> Result<AuditFilter, Vec<AuditFilter>> {
     match parts.pop() {
         Some(part) if parts.is_empty() => Ok(part),
         Some(part) => {
@@ -273,9 +283,9 @@ mod tests {
 
     #[test]
     fn a_filter_for_updates_keeps_getting_creates() {
-        let create = Subject {
+        let create = FilterInput {
             operation: "create",
-            ..Subject::default()
+            ..FilterInput::default()
         };
         for (text, want) in [
             ("operation == update", true),
@@ -283,13 +293,19 @@ mod tests {
             ("operation != create", false),
             ("operation == update and not operation == create", false),
         ] {
-            assert_eq!(Filter::parse(text).unwrap().wants(&create), want, "{text}");
+            assert_eq!(
+                AuditFilter::parse(text)
+                    .unwrap()
+                    .matches_with_legacy_operations(&create),
+                want,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn filters_take_what_they_say() {
-        let subject = Subject {
+        let input = FilterInput {
             mount_point: "kv/",
             mount_type: "kv",
             operation: "read",
@@ -337,11 +353,12 @@ mod tests {
                 ),
             ),
         ] {
-            let taken = Filter::parse(filter).map(|parsed| parsed.takes(&subject));
+            let taken = AuditFilter::parse(filter).map(|parsed| parsed.matches(&input));
             assert_eq!(taken, want.map_err(str::to_owned), "{filter}");
         }
         assert!(
-            Filter::parse(&"(".repeat(2000)).is_err() && Filter::parse(&"a".repeat(3000)).is_err()
+            AuditFilter::parse(&"(".repeat(2000)).is_err()
+                && AuditFilter::parse(&"a".repeat(3000)).is_err()
         );
     }
 
@@ -368,13 +385,13 @@ mod tests {
     proptest! {
         #[test]
         fn filters_mean_what_logic_says((text, want) in filter()) {
-            let subject = Subject { mount_point: "kv/", mount_type: "kv", ..Subject::default() };
-            prop_assert_eq!(Filter::parse(&text).map(|filter| filter.takes(&subject)), Ok(want));
+            let input = FilterInput { mount_point: "kv/", mount_type: "kv", ..FilterInput::default() };
+            prop_assert_eq!(AuditFilter::parse(&text).map(|filter| filter.matches(&input)), Ok(want));
         }
 
         #[test]
         fn no_text_does_harm(text in r#"([()"`=!é ]|not|or|path){0,12}"#) {
-            let _ = Filter::parse(&text);
+            let _ = AuditFilter::parse(&text);
         }
     }
 }

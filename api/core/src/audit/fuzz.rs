@@ -1,6 +1,6 @@
 //! Fuzz target for filters.
 
-use super::filter::{Filter, Subject};
+use super::filter::{AuditFilter, FilterInput};
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let filters = [
@@ -15,10 +15,10 @@ pub(crate) fn check(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;
     };
-    let Ok(filter) = Filter::parse(text) else {
+    let Ok(filter) = AuditFilter::parse(text) else {
         return false;
     };
-    let record = Subject {
+    let record = FilterInput {
         mount_point: "kv/",
         mount_type: "kv",
         namespace: "",
@@ -26,9 +26,9 @@ pub(crate) fn check(input: &[u8]) -> bool {
         path: "kv/app/ä",
     };
     // The negation may be too long or too deep.
-    if let Ok(negation) = Filter::parse(&format!("not ({text})")) {
-        for subject in [record, Subject::default()] {
-            assert_ne!(filter.takes(&subject), negation.takes(&subject));
+    if let Ok(negation) = AuditFilter::parse(&format!("not ({text})")) {
+        for subject in [record, FilterInput::default()] {
+            assert_ne!(filter.matches(&subject), negation.matches(&subject));
         }
     }
     true

@@ -4,47 +4,54 @@ use std::{collections::BTreeMap, ops::Range};
 
 use serde::Serialize;
 
-use super::buffer::Buffer;
+use super::buffer::AuditBuffer;
 
 /// A JSON object that is being written.
-pub(super) struct Object<'o> {
-    out: &'o mut Buffer,
+pub(super) struct JsonObjectWriter<'o> {
+    out: &'o mut AuditBuffer,
     /// The most bytes of a value: a longer string is cut, and a list or map keeps the items that fit.
-    limit: Option<usize>,
+    max_value_bytes: Option<usize>,
 }
 
-pub(super) fn object(out: &mut Buffer, limit: Option<usize>, fill: impl FnOnce(&mut Object<'_>)) {
-    fill(&mut Object::open(out, limit));
+pub(super) fn write_object(
+    out: &mut AuditBuffer,
+    limit: Option<usize>,
+    fill: impl FnOnce(&mut JsonObjectWriter<'_>),
+) {
+    fill(&mut JsonObjectWriter::open(out, limit));
     out.push(b'}');
 }
 
 /// The longest start of `text` that has at most `limit` bytes.
-fn cut(text: &str, limit: usize) -> &str {
+fn truncate_str(text: &str, limit: usize) -> &str {
     let mut ends = (0..=limit.min(text.len())).rev();
     ends.find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 /// Those of `items` that together take at most `room` bytes.
-fn fitting<T: Serialize>(
+fn items_that_fit<T: Serialize>(
     items: impl IntoIterator<Item = T>,
-    mut room: usize,
+    mut budget: usize,
 ) -> impl Iterator<Item = T> {
-    let mut text = Buffer::default();
+    let mut text = AuditBuffer::default();
     items.into_iter().filter(move |item| {
         text.truncate(0);
-        // Writing to a `Buffer` cannot fail.
+        // Writing to a `AuditBuffer` cannot fail.
         let _ = serde_json::to_writer(&mut text, item);
-        let left = room.checked_sub(text.len() + 1);
-        room = left.unwrap_or(room);
-        left.is_some()
+        let remaining = budget.checked_sub(text.len() + 1);
+        budget = remaining.unwrap_or(budget);
+        remaining.is_some()
     })
 }
 
-impl<'o> Object<'o> {
+impl<'o> JsonObjectWriter<'o> {
     /// Begins an object, which the caller has to close.
-    pub(super) fn open(out: &'o mut Buffer, limit: Option<usize>) -> Self {
+    pub(super) fn open(out: &'o mut AuditBuffer, limit: Option<usize>) -> Self {
         out.push(b'{');
-        Self { out, limit }
+        Self {
+            out,
+            max_value_bytes: limit,
+        }
     }
 
     /// Adds what is JSON already.
@@ -57,13 +64,16 @@ impl<'o> Object<'o> {
     pub(super) fn try_field(
         &mut self,
         name: &str,
-        most: usize,
-        write: impl FnOnce(&mut Buffer, usize) -> Option<()>,
+        max_bytes: usize,
+        write: impl FnOnce(&mut AuditBuffer, usize) -> Option<()>,
     ) -> bool {
         let start = self.out.len();
         self.name(name);
-        let room = self.out.len() + self.limit.map_or(most, |limit| limit.min(most));
-        let is_written = write(self.out, room).is_some();
+        let max_len = self.out.len()
+            + self
+                .max_value_bytes
+                .map_or(max_bytes, |limit| limit.min(max_bytes));
+        let is_written = write(self.out, max_len).is_some();
         if !is_written {
             self.out.truncate(start);
         }
@@ -91,13 +101,16 @@ impl<'o> Object<'o> {
     pub(super) fn text(&mut self, name: &str, text: &str) {
         if !text.is_empty() {
             self.name(name);
-            self.quoted(self.limit.map_or(text, |limit| cut(text, limit)));
+            self.quoted(
+                self.max_value_bytes
+                    .map_or(text, |limit| truncate_str(text, limit)),
+            );
         }
     }
 
     /// `word` needs no escapes.
     #[inline(always)]
-    pub(super) fn word(&mut self, name: &str, word: &'static str) {
+    pub(super) fn static_text(&mut self, name: &str, word: &'static str) {
         self.name(name);
         self.out.push(b'"');
         self.out.extend_from_slice(word.as_bytes());
@@ -108,7 +121,7 @@ impl<'o> Object<'o> {
         // Without an early end, so that many bytes are looked at at once.
         let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
         if !text.bytes().fold(true, is_plain) {
-            // Writing to a `Buffer` cannot fail.
+            // Writing to a `AuditBuffer` cannot fail.
             let _ = serde_json::to_writer(&mut *self.out, text);
             return;
         }
@@ -118,17 +131,17 @@ impl<'o> Object<'o> {
     }
 
     pub(super) fn list(&mut self, name: &str, items: &[impl Serialize]) {
-        match self.limit {
+        match self.max_value_bytes {
             _ if items.is_empty() => {}
             None => self.value(name, &items),
-            Some(limit) => self.value(name, &Vec::from_iter(fitting(items, limit))),
+            Some(limit) => self.value(name, &Vec::from_iter(items_that_fit(items, limit))),
         }
     }
 
     pub(super) fn map(&mut self, name: &str, map: &BTreeMap<impl Serialize + Ord, impl Serialize>) {
-        match self.limit {
+        match self.max_value_bytes {
             None => self.value(name, map),
-            Some(limit) => self.value(name, &BTreeMap::from_iter(fitting(map, limit))),
+            Some(limit) => self.value(name, &BTreeMap::from_iter(items_that_fit(map, limit))),
         }
     }
 
@@ -145,14 +158,14 @@ impl<'o> Object<'o> {
     }
 
     /// Where that is which `fill` adds.
-    pub(super) fn part(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
+    pub(super) fn capture_range(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
         let start = self.out.len();
         fill(self);
         start..self.out.len()
     }
 
-    pub(super) fn object(&mut self, name: &str, fill: impl FnOnce(&mut Object<'_>)) {
+    pub(super) fn object(&mut self, name: &str, fill: impl FnOnce(&mut JsonObjectWriter<'_>)) {
         self.name(name);
-        object(self.out, self.limit, fill);
+        write_object(self.out, self.max_value_bytes, fill);
     }
 }

@@ -7,29 +7,29 @@ use metrics::{Counter, counter, describe_counter};
 use crate::ports::Timer;
 
 /// The metrics of one kind of record.
-pub(super) struct Kind {
-    time: Timer,
+pub(super) struct AuditRecordMetrics {
+    duration: Timer,
     failures: Counter,
 }
 
 /// Registered together, so that the first failure shows as an increase.
-pub(super) struct Metrics {
-    pub(super) request: Kind,
-    pub(super) response: Kind,
+pub(super) struct AuditMetrics {
+    pub(super) request: AuditRecordMetrics,
+    pub(super) response: AuditRecordMetrics,
     /// Records that a device has written.
-    pub(super) written: Counter,
+    pub(super) sink_successes: Counter,
     /// Records that a device has not written.
-    pub(super) missed: Counter,
+    pub(super) sink_failures: Counter,
 }
 
-pub(super) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
+pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
     let described = |name: &'static str, help: &'static str| {
         describe_counter!(name, help);
         counter!(name)
     };
-    Metrics {
-        request: Kind {
-            time: Timer::new(
+    AuditMetrics {
+        request: AuditRecordMetrics {
+            duration: Timer::new(
                 "vault.audit.log_request",
                 "Time until an audit device has written a request record, in milliseconds",
             ),
@@ -38,8 +38,8 @@ pub(super) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
                 "Request records that no audit device wrote",
             ),
         },
-        response: Kind {
-            time: Timer::new(
+        response: AuditRecordMetrics {
+            duration: Timer::new(
                 "vault.audit.log_response",
                 "Time until an audit device has written a response record, in milliseconds",
             ),
@@ -48,21 +48,21 @@ pub(super) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
                 "Response records that no audit device wrote",
             ),
         },
-        written: described(
+        sink_successes: described(
             "vault.audit.sink.success",
             "Successful writes of a record to an audit device",
         ),
-        missed: described(
+        sink_failures: described(
             "strongroom.audit_missed_total",
             "Failed writes of a record to an audit device",
         ),
     }
 });
 
-impl Kind {
+impl AuditRecordMetrics {
     /// Counts a record that was begun at `began`.
-    pub(super) fn count(&self, began: Instant, is_written: bool) {
-        self.time.record(began.elapsed(), 1);
+    pub(super) fn record(&self, started_at: Instant, is_written: bool) {
+        self.duration.record(started_at.elapsed(), 1);
         if !is_written {
             self.failures.increment(1);
         }

@@ -37,31 +37,33 @@ use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream::Fut
 use metrics::counter;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Failure, Fields, Kept, Secret,
-    aside::{in_place, in_turn},
+    Failure, RequestFields, Secret, StoredRecord,
+    cpu_pool::{run_in_place, run_in_place_limited},
 };
 use tokio::{sync::oneshot, time::timeout};
 
 use self::{
     measure::METRICS,
-    record::{Callers, Text, Writing},
-    settings::{Settings, Target},
-    sink::Sink,
-    writer::{Ticket, Writer},
+    record::{AuditCallerCache, AuditFormatter, FormattedRecord},
+    settings::{AuditDeviceSettings, AuditTarget},
+    sink::AuditSink,
+    writer::{AuditWriteTicket, AuditWriter},
 };
 pub use self::{
-    record::{Answered, Auth, AuthKey, Mount, Record, Wrapped, operation},
-    verify::{Finding, Report, What, verify},
+    record::{
+        AuditAuth, AuditMount, AuditRecord, AuditResponse, AuditWrapInfo, AuthKey, operation,
+    },
+    verify::{AuditFinding, AuditFindingKind, AuditVerifyReport, verify},
 };
 
 /// How long a request waits for a device to take its record.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long [`Audit::retest`] waits for a device.
-const RETEST_WAIT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long [`AuditBroker::retest`] waits for a device.
+const RETEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer record, bytes, is not kept in memory while its request is carried out.
-const MAX_KEPT: usize = 16 << 10;
+const MAX_CACHED_RECORD_BYTES: usize = 16 << 10;
 /// Bytes of response data whose hashing would hold up other requests.
-const LARGE_RESPONSE: usize = 32 << 10;
+const LARGE_RESPONSE_BYTES: usize = 32 << 10;
 
 /// Each has a thread, and writes every record.
 pub(crate) const MAX_DEVICES: usize = 16;
@@ -70,28 +72,28 @@ pub(crate) const MAX_HEADERS: usize = 64;
 
 /// All that is stored about auditing: one value, so that its log index tells whether what a node works with is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Table {
+pub struct AuditTable {
     /// By path, without a slash at the end.
-    pub devices: BTreeMap<String, Device>,
+    pub devices: BTreeMap<String, AuditDeviceRecord>,
     /// Request headers that are written, by name in lower case.
     #[serde(default)]
-    pub headers: BTreeMap<String, Header>,
+    pub headers: BTreeMap<String, AuditedHeader>,
 }
 
-impl Kept for Table {
+impl StoredRecord for AuditTable {
     const FOLDER: &str = "audit";
 }
 
-impl Table {
+impl AuditTable {
     /// Checks that a device can be added at `path`, which has no slash at either end. The error is for the operator.
-    pub(crate) fn check_room(&self, path: &str) -> Result<(), String> {
+    pub(crate) fn check_can_enable(&self, path: &str) -> Result<(), String> {
         if path.is_empty() {
             return Err("missing path".to_owned());
         }
-        let lies_in =
+        let is_within =
             |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
-        let is_near = |known: &String| lies_in(known, path) || lies_in(path, known);
-        if self.devices.keys().any(is_near) {
+        let overlaps = |existing: &String| is_within(existing, path) || is_within(path, existing);
+        if self.devices.keys().any(overlaps) {
             return Err("path already in use".to_owned());
         }
         if self.devices.len() >= MAX_DEVICES {
@@ -105,7 +107,7 @@ impl Table {
 
 /// A device as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Device {
+pub struct AuditDeviceRecord {
     /// `file`, `syslog` or `socket`.
     #[serde(rename = "type")]
     pub kind: String,
@@ -119,10 +121,10 @@ pub struct Device {
     pub salt: Secret,
 }
 
-impl Device {
+impl AuditDeviceRecord {
     /// Checks its type and options, without opening its target.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        // Not in `Settings::parse`: a stored device that has the option must keep working.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        // Not in `AuditDeviceSettings::parse`: a stored device that has the option must keep working.
         if self
             .options
             .get("exclude")
@@ -133,64 +135,69 @@ impl Device {
                     .to_owned(),
             );
         }
-        Settings::parse(&self.kind, &self.options).map(drop)
+        AuditDeviceSettings::parse(&self.kind, &self.options).map(drop)
     }
 
     /// Checks that it can work beside the devices of `table`, on this node at least. The error is for the operator who enables it.
-    pub(crate) async fn try_out(&self, table: &Table) -> Result<(), String> {
-        self.check()?;
-        let target = Settings::parse(&self.kind, &self.options)?.target;
-        let (done, outcome) = oneshot::channel();
-        let failed = match &target {
-            Target::File { path, .. } => {
+    pub(crate) async fn probe(&self, table: &AuditTable) -> Result<(), String> {
+        self.validate()?;
+        let target = AuditDeviceSettings::parse(&self.kind, &self.options)?.target;
+        let (result_tx, result_rx) = oneshot::channel();
+        let error_prefix = match &target {
+            AuditTarget::File { path, .. } => {
                 format!(
                     "sanity check failed; unable to open {:?} for writing",
                     path.display().to_string()
                 )
             }
-            Target::Stdout | Target::Discard | Target::Syslog { .. } | Target::Socket { .. } => {
-                "audit backend failed test message".to_owned()
-            }
+            AuditTarget::Stdout
+            | AuditTarget::Discard
+            | AuditTarget::Syslog { .. }
+            | AuditTarget::Socket { .. } => "audit backend failed test message".to_owned(),
         };
         // Opening can block for ever, a pipe that nobody reads for one: not on a thread that the runtime waits for at its end.
-        let work = std::thread::Builder::new().name("audit-try".to_owned());
+        let thread_builder = std::thread::Builder::new().name("audit-try".to_owned());
         let files = table.devices.iter();
-        let files = files.filter_map(|(name, device)| Some((name.clone(), device.file()?)));
-        let (files, own): (Vec<_>, _) = (files.collect(), self.file());
+        let files = files.filter_map(|(name, device)| Some((name.clone(), device.file_path()?)));
+        let (files, own_file): (Vec<_>, _) = (files.collect(), self.file_path());
         let check = {
-            let failed = failed.clone();
+            let error_prefix = error_prefix.clone();
             move || {
-                Sink::try_out(&target).map_err(|error| format!("{failed}: {error}"))?;
-                own.map_or(Ok(()), |own| check_unused(&own, &files))
+                AuditSink::probe(&target).map_err(|error| format!("{error_prefix}: {error}"))?;
+                own_file.map_or(Ok(()), |own_file| check_file_unused(&own_file, &files))
             }
         };
-        let started = work.spawn(move || done.send(check()));
-        started.map_err(|error| format!("{failed}: {error}"))?;
-        match timeout(PATIENCE, outcome).await {
+        let spawned = thread_builder.spawn(move || result_tx.send(check()));
+        spawned.map_err(|error| format!("{error_prefix}: {error}"))?;
+        match timeout(WRITE_TIMEOUT, result_rx).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(format!("{failed}: timed out")),
+            Ok(Err(_)) | Err(_) => Err(format!("{error_prefix}: timed out")),
         }
     }
 
     /// The file that it writes, if it does.
-    fn file(&self) -> Option<PathBuf> {
-        match Settings::parse(&self.kind, &self.options).ok()?.target {
-            Target::File { path, .. } => Some(path),
-            Target::Stdout | Target::Discard | Target::Syslog { .. } | Target::Socket { .. } => {
-                None
-            }
+    fn file_path(&self) -> Option<PathBuf> {
+        match AuditDeviceSettings::parse(&self.kind, &self.options)
+            .ok()?
+            .target
+        {
+            AuditTarget::File { path, .. } => Some(path),
+            AuditTarget::Stdout
+            | AuditTarget::Discard
+            | AuditTarget::Syslog { .. }
+            | AuditTarget::Socket { .. } => None,
         }
     }
 
     /// What stands in the device's records for `text`.
     #[must_use]
     pub(crate) fn hash(&self, text: &str) -> String {
-        hash::Hasher::new(self.salt.reveal()).hash(text.as_bytes())
+        hash::AuditHasher::new(self.salt.reveal()).hash(text.as_bytes())
     }
 }
 
 /// Refuses a file that one of `others`, device paths and their files, writes under any name: two writers would break each other's hash chain.
-fn check_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
+fn check_file_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
     let mut others = others.iter();
     match others.find(|(_, other)| other == file || sink::is_same_file(other, file)) {
         Some((device, _)) => Err(format!(
@@ -204,7 +211,7 @@ fn check_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String>
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
 )]
-pub struct Header {
+pub struct AuditedHeader {
     /// Whether audit records contain the HMAC of the header's value instead of the value.
     #[serde(default)]
     pub hmac: bool,
@@ -222,50 +229,50 @@ impl From<AuditError> for Failure {
 }
 
 /// A node's devices.
-pub struct Audit {
-    devices: ArcSwap<Devices>,
-    /// See [`Audit::take_over`]. Held while the devices are changed.
-    former: Mutex<Vec<Weak<Running>>>,
-    patience: Duration,
+pub struct AuditBroker {
+    devices: ArcSwap<ActiveAuditDevices>,
+    /// See [`AuditBroker::inherit_devices`]. Held while the devices are changed.
+    previous_devices: Mutex<Vec<Weak<ActiveAuditDevice>>>,
+    write_timeout: Duration,
 }
 
 #[derive(Default)]
-struct Devices {
+struct ActiveAuditDevices {
     /// Log index of the table that they are of.
     version: u64,
-    all: Vec<Arc<Running>>,
-    headers: BTreeMap<String, Header>,
+    all: Vec<Arc<ActiveAuditDevice>>,
+    headers: BTreeMap<String, AuditedHeader>,
 }
 
 /// A device at work.
-struct Running {
+struct ActiveAuditDevice {
     path: String,
-    stored: Device,
+    stored: AuditDeviceRecord,
     /// `None`: what is stored makes no sense to this version, or there is no thread for it. It takes no records then.
-    work: Option<(Settings, Writer)>,
-    hasher: hash::Hasher,
-    callers: Callers,
+    output: Option<(AuditDeviceSettings, AuditWriter)>,
+    hasher: hash::AuditHasher,
+    caller_cache: AuditCallerCache,
 }
 
-impl Default for Audit {
+impl Default for AuditBroker {
     fn default() -> Self {
-        Self::with_patience(PATIENCE)
+        Self::with_write_timeout(WRITE_TIMEOUT)
     }
 }
 
-impl Audit {
-    fn with_patience(patience: Duration) -> Self {
+impl AuditBroker {
+    fn with_write_timeout(write_timeout: Duration) -> Self {
         LazyLock::force(&METRICS);
         Self {
             devices: ArcSwap::default(),
-            former: Mutex::default(),
-            patience,
+            previous_devices: Mutex::default(),
+            write_timeout,
         }
     }
 
     /// Whether any device is enabled.
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.devices.load().all.is_empty()
     }
 
@@ -275,40 +282,45 @@ impl Audit {
         let devices = self.devices.load();
         let all = &devices.all;
         let has_unfiltered = all.iter().any(|device| !device.is_filtered());
-        let counts = |device: &&Arc<Running>| !has_unfiltered || !device.is_filtered();
-        !all.is_empty() && all.iter().filter(counts).all(|device| device.is_failing())
+        let is_relevant =
+            |device: &&Arc<ActiveAuditDevice>| !has_unfiltered || !device.is_filtered();
+        !all.is_empty()
+            && all
+                .iter()
+                .filter(is_relevant)
+                .all(|device| device.is_failing())
     }
 
     /// Writes `record` to the failing devices, whatever their filters, and waits briefly for the outcome.
-    pub(crate) async fn retest(&self, record: &Record<'_>) {
+    pub(crate) async fn retest(&self, record: &AuditRecord<'_>) {
         let devices = self.devices.load_full();
         let mut tickets = Vec::new();
         for device in &devices.all {
             // The records of a device that blocks are test enough.
-            if let Some((_, writer)) = &device.work
+            if let Some((_, writer)) = &device.output
                 && writer.is_failing()
                 && writer.is_idle()
-                && let Some(writing) = device.writing(&devices.headers)
+                && let Some(formatter) = device.formatter(&devices.headers)
             {
-                let text = writing.record(record, None, None);
-                tickets.extend(writer.write(&text.bytes).await);
+                let formatted = formatter.format_record(record, None, None);
+                tickets.extend(writer.enqueue(&formatted.bytes).await);
             }
         }
         // The writers keep the outcome, also a late one.
-        let _ = timeout(RETEST_WAIT, one_of(&tickets)).await;
+        let _ = timeout(RETEST_TIMEOUT, any_written(&tickets)).await;
     }
 
     /// Whether devices are enabled, and all of them write over the network.
     pub(crate) fn is_only_remote(&self) -> bool {
         let devices = self.devices.load();
-        let is_remote = |device: &Arc<Running>| {
-            let work = device.work.as_ref();
-            work.is_some_and(|(settings, _)| settings.target.is_remote())
+        let is_remote = |device: &Arc<ActiveAuditDevice>| {
+            let output = device.output.as_ref();
+            output.is_some_and(|(settings, _)| settings.target.is_remote())
         };
         !devices.all.is_empty() && devices.all.iter().all(is_remote)
     }
 
-    /// Log index of the [`Table`] that the devices are of; 0: none was stored.
+    /// Log index of the [`AuditTable`] that the devices are of; 0: none was stored.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.devices.load().version
@@ -316,37 +328,48 @@ impl Audit {
 
     /// Goes on with those of `former`'s devices that are unchanged. After a restore, requests in flight still write through `former`,
     /// and two writers on one file would fork its hash chain.
-    pub fn take_over(&self, former: &Self) {
-        let devices = former
+    pub fn inherit_devices(&self, previous: &Self) {
+        let devices = previous
             .devices
             .load()
             .all
             .iter()
             .map(Arc::downgrade)
             .collect();
-        *self.former.lock().unwrap_or_else(PoisonError::into_inner) = devices;
+        *self
+            .previous_devices
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = devices;
     }
 
     /// Makes the devices those of `table`, whose log index is `version`. What has not changed goes on. Older versions are passed over.
-    pub fn follow(&self, version: u64, table: &Table) {
+    pub fn apply_table(&self, version: u64, table: &AuditTable) {
         // Every request comes here.
         if version <= self.version() {
             return;
         }
-        let mut former = self.former.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = self.devices.load();
-        if version <= now.version {
+        let mut previous = self
+            .previous_devices
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let current = self.devices.load();
+        if version <= current.version {
             return;
         }
-        let former: Vec<_> = former.drain(..).filter_map(|it| it.upgrade()).collect();
+        let previous: Vec<_> = previous
+            .drain(..)
+            .filter_map(|device| device.upgrade())
+            .collect();
         let is_failing = self.is_failing();
         let running = table.devices.iter().map(|(path, stored)| {
-            let same = |running: &&Arc<Running>| running.path == *path && running.stored == *stored;
-            match now.all.iter().chain(&former).find(same) {
+            let is_unchanged = |running: &&Arc<ActiveAuditDevice>| {
+                running.path == *path && running.stored == *stored
+            };
+            match current.all.iter().chain(&previous).find(is_unchanged) {
                 Some(running) => Arc::clone(running),
                 None => {
-                    let running = Running::start(path, stored, self.patience);
-                    if is_failing && let Some((_, writer)) = &running.work {
+                    let running = ActiveAuditDevice::start(path, stored, self.write_timeout);
+                    if is_failing && let Some((_, writer)) = &running.output {
                         // It may have the same fault.
                         writer.mark_failing();
                     }
@@ -354,7 +377,7 @@ impl Audit {
                 }
             }
         });
-        let devices = Devices {
+        let devices = ActiveAuditDevices {
             version,
             all: running.collect(),
             headers: table.headers.clone(),
@@ -363,59 +386,81 @@ impl Audit {
     }
 
     /// Writes that a request begins; what is `Err` must not be carried out.
-    pub async fn request(&self, record: &Record<'_>) -> Result<(), AuditError> {
-        let (queued, _) = self.begin(record).await;
-        self.written(queued).await
+    pub async fn log_request(&self, record: &AuditRecord<'_>) -> Result<(), AuditError> {
+        let (queued, _) = self.queue_request(record).await;
+        self.wait_until_written(queued).await
     }
 
-    /// Only queues that a request begins, for [`Audit::written`]; and what [`Audit::response`] can use again.
-    pub(crate) async fn begin(&self, record: &Record<'_>) -> (Queued, Begun) {
+    /// Only queues that a request begins, for [`AuditBroker::wait_until_written`]; and what [`AuditBroker::response`] can use again.
+    pub(crate) async fn queue_request(
+        &self,
+        record: &AuditRecord<'_>,
+    ) -> (QueuedAuditRecord, CachedRequestRecords) {
         let devices = self.devices.load_full();
-        let mut texts = Vec::new();
-        let mut queued = Queued::new(&METRICS.request);
-        for (at, device) in devices.wanted(record) {
-            let writing = device.writing(&devices.headers);
-            let write = || writing.map(|writing| writing.record(record, None, None));
-            let text = in_turn(record.fields.is_some_and(Fields::is_large), write).await;
-            queued.add(device, text.as_ref()).await;
-            let kept = text.filter(|text| text.bytes.len() <= MAX_KEPT && !text.is_truncated);
-            texts.extend(kept.map(|text| (at, text)));
+        let mut cached_records = Vec::new();
+        let mut queued = QueuedAuditRecord::new(&METRICS.request);
+        for (device_index, device) in devices.matching(record) {
+            let formatter = device.formatter(&devices.headers);
+            let format = || formatter.map(|formatter| formatter.format_record(record, None, None));
+            let formatted =
+                run_in_place_limited(record.fields.is_some_and(RequestFields::is_large), format)
+                    .await;
+            queued.add(device, formatted.as_ref()).await;
+            let cacheable = formatted.filter(|formatted| {
+                formatted.bytes.len() <= MAX_CACHED_RECORD_BYTES && !formatted.is_truncated
+            });
+            cached_records.extend(cacheable.map(|formatted| (device_index, formatted)));
         }
         let version = devices.version;
-        (queued, Begun { version, texts })
+        (
+            queued,
+            CachedRequestRecords {
+                devices_version: version,
+                records: cached_records,
+            },
+        )
     }
 
     /// Writes what became of a request; what is `Err` must not be answered. `begun`: of the same request.
-    pub(crate) async fn response(
+    pub(crate) async fn log_response(
         &self,
-        record: &Record<'_>,
-        answer: &Answered<'_>,
-        begun: Option<&Begun>,
+        record: &AuditRecord<'_>,
+        response: &AuditResponse<'_>,
+        cached: Option<&CachedRequestRecords>,
     ) -> Result<(), AuditError> {
         let devices = self.devices.load_full();
-        let begun = begun.filter(|begun| begun.version == devices.version);
-        let mut queued = Queued::new(&METRICS.response);
-        for (at, device) in devices.wanted(record) {
-            let first = begun.and_then(|begun| begun.text_of(at));
-            let writing = device.writing(&devices.headers);
-            let is_large = answer.data.is_some_and(|data| data.len() > LARGE_RESPONSE)
-                || record.fields.is_some_and(Fields::is_large);
+        let cached = cached.filter(|cached| cached.devices_version == devices.version);
+        let mut queued = QueuedAuditRecord::new(&METRICS.response);
+        for (device_index, device) in devices.matching(record) {
+            let request_record = cached.and_then(|cached| cached.for_device(device_index));
+            let formatter = device.formatter(&devices.headers);
+            let is_large = response
+                .data
+                .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
+                || record.fields.is_some_and(RequestFields::is_large);
             // It waits for no turn: the request may have committed, and its record must not be lost to the deadline.
-            let write = || writing.map(|writing| writing.record(record, Some(answer), first));
-            let text = in_place(is_large, write);
-            queued.add(device, text.as_ref()).await;
+            let format = || {
+                formatter.map(|formatter| {
+                    formatter.format_record(record, Some(response), request_record)
+                })
+            };
+            let formatted = run_in_place(is_large, format);
+            queued.add(device, formatted.as_ref()).await;
         }
-        self.written(queued).await
+        self.wait_until_written(queued).await
     }
 
     /// Returns when a device has the record, or none wants it.
-    pub(crate) async fn written(&self, queued: Queued) -> Result<(), AuditError> {
+    pub(crate) async fn wait_until_written(
+        &self,
+        queued: QueuedAuditRecord,
+    ) -> Result<(), AuditError> {
         let is_written = match queued.tickets.as_slice() {
-            [] => !queued.is_wanted,
+            [] => !queued.has_matching_device,
             [only] => only.is_written().await,
-            several => Box::pin(one_of(several)).await,
+            several => Box::pin(any_written(several)).await,
         };
-        queued.kind.count(queued.began, is_written);
+        queued.metrics.record(queued.started_at, is_written);
         if is_written {
             return Ok(());
         }
@@ -426,50 +471,55 @@ impl Audit {
     /// Opens files and connections anew: for SIGHUP, after files were renamed.
     pub async fn reopen(&self) {
         let devices = self.devices.load_full();
-        let writers = devices.all.iter().filter_map(|device| device.work.as_ref());
+        let writers = devices
+            .all
+            .iter()
+            .filter_map(|device| device.output.as_ref());
         join_all(writers.map(|(_, writer)| writer.reopen())).await;
     }
 }
 
 /// A record in the queues of the devices that have room for it. It is written whether somebody waits for that or not.
 #[must_use]
-pub(crate) struct Queued {
-    tickets: Vec<Ticket>,
+pub(crate) struct QueuedAuditRecord {
+    tickets: Vec<AuditWriteTicket>,
     /// By any device.
-    is_wanted: bool,
-    kind: &'static measure::Kind,
-    began: Instant,
+    has_matching_device: bool,
+    metrics: &'static measure::AuditRecordMetrics,
+    started_at: Instant,
 }
 
-impl Queued {
-    fn new(kind: &'static measure::Kind) -> Self {
+impl QueuedAuditRecord {
+    fn new(metrics: &'static measure::AuditRecordMetrics) -> Self {
         Self {
             tickets: Vec::new(),
-            is_wanted: false,
-            kind,
-            began: Instant::now(),
+            has_matching_device: false,
+            metrics,
+            started_at: Instant::now(),
         }
     }
 
     /// Nobody will wait for it. Unless it is written already, it counts as failed.
     pub(crate) fn abandon(self) {
-        let is_written = |ticket: &Ticket| ticket.is_written().now_or_never() == Some(true);
-        let is_written = !self.is_wanted || self.tickets.iter().any(is_written);
-        self.kind.count(self.began, is_written);
+        let is_written =
+            |ticket: &AuditWriteTicket| ticket.is_written().now_or_never() == Some(true);
+        let is_written = !self.has_matching_device || self.tickets.iter().any(is_written);
+        self.metrics.record(self.started_at, is_written);
     }
 
-    async fn add(&mut self, device: &Running, text: Option<&Text>) {
-        self.is_wanted = true;
-        if let (Some((_, writer)), Some(text)) = (&device.work, text) {
-            self.tickets.extend(writer.write(&text.bytes).await);
+    async fn add(&mut self, device: &ActiveAuditDevice, formatted: Option<&FormattedRecord>) {
+        self.has_matching_device = true;
+        if let (Some((_, writer)), Some(formatted)) = (&device.output, formatted) {
+            self.tickets.extend(writer.enqueue(&formatted.bytes).await);
         }
     }
 }
 
 /// Whether one is written: known as soon as one is, or all have failed.
-async fn one_of(tickets: &[Ticket]) -> bool {
-    let mut all: FuturesUnordered<_> = tickets.iter().map(Ticket::is_written).collect();
-    while let Some(is_written) = all.next().await {
+async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
+    let mut pending: FuturesUnordered<_> =
+        tickets.iter().map(AuditWriteTicket::is_written).collect();
+    while let Some(is_written) = pending.next().await {
         if is_written {
             return true;
         }
@@ -478,78 +528,89 @@ async fn one_of(tickets: &[Ticket]) -> bool {
 }
 
 /// The records of a request's beginning, for each device that wanted it: that of its answer repeats most of them.
-pub(crate) struct Begun {
+pub(crate) struct CachedRequestRecords {
     /// Of the devices. They are not held: one that is disabled lets go of its file at once.
-    version: u64,
+    devices_version: u64,
     /// With the device's place among all: filters may choose other devices for the response.
-    texts: Vec<(usize, Text)>,
+    records: Vec<(usize, FormattedRecord)>,
 }
 
-impl Begun {
-    fn text_of(&self, device: usize) -> Option<&Text> {
-        let found = self.texts.iter().find(|(at, _)| *at == device);
-        found.map(|(_, text)| text)
+impl CachedRequestRecords {
+    fn for_device(&self, device: usize) -> Option<&FormattedRecord> {
+        let entry = self
+            .records
+            .iter()
+            .find(|(device_index, _)| *device_index == device);
+        entry.map(|(_, formatted)| formatted)
     }
 }
 
-impl Devices {
+impl ActiveAuditDevices {
     /// Devices that get the record, with their places among all.
-    fn wanted(&self, record: &Record<'_>) -> impl Iterator<Item = (usize, &Running)> {
-        let subject = record.subject();
-        let is_wanted = move |device: &&Running| match &device.work {
+    fn matching(
+        &self,
+        record: &AuditRecord<'_>,
+    ) -> impl Iterator<Item = (usize, &ActiveAuditDevice)> {
+        let subject = record.filter_input();
+        let is_match = move |device: &&ActiveAuditDevice| match &device.output {
             Some((settings, _)) => {
                 let filter = settings.filter.as_ref();
-                !settings.is_fallback && filter.is_none_or(|filter| filter.wants(&subject))
+                !settings.is_fallback
+                    && filter.is_none_or(|filter| filter.matches_with_legacy_operations(&subject))
             }
             None => true,
         };
         let all = || self.all.iter().map(|device| &**device);
-        let nobody = !all().any(|device| is_wanted(&device));
-        let is_fallback = |device: &Running| {
-            let settings = device.work.as_ref().map(|(settings, _)| settings);
+        let none_match = !all().any(|device| is_match(&device));
+        let is_fallback = |device: &ActiveAuditDevice| {
+            let settings = device.output.as_ref().map(|(settings, _)| settings);
             settings.is_some_and(|settings| settings.is_fallback)
         };
         all()
             .enumerate()
-            .filter(move |(_, device)| is_wanted(device) || nobody && is_fallback(device))
+            .filter(move |(_, device)| is_match(device) || none_match && is_fallback(device))
     }
 }
 
-impl Running {
-    fn start(path: &str, stored: &Device, patience: Duration) -> Self {
-        let work = Settings::parse(&stored.kind, &stored.options).and_then(|settings| {
-            let writer = Writer::start(path, settings.target.clone(), patience);
-            Ok((settings, writer.map_err(|error| error.to_string())?))
-        });
-        if let Err(error) = &work {
+impl ActiveAuditDevice {
+    fn start(path: &str, stored: &AuditDeviceRecord, write_timeout: Duration) -> Self {
+        let output =
+            AuditDeviceSettings::parse(&stored.kind, &stored.options).and_then(|settings| {
+                let writer = AuditWriter::start(path, settings.target.clone(), write_timeout);
+                Ok((settings, writer.map_err(|error| error.to_string())?))
+            });
+        if let Err(error) = &output {
             tracing::error!(device = path, error, "failed to start an audit device");
         }
         Self {
             path: path.to_owned(),
             stored: stored.clone(),
-            work: work.ok(),
-            hasher: hash::Hasher::new(stored.salt.reveal()),
-            callers: Callers::default(),
+            output: output.ok(),
+            hasher: hash::AuditHasher::new(stored.salt.reveal()),
+            caller_cache: AuditCallerCache::default(),
         }
     }
 
     fn is_filtered(&self) -> bool {
-        let work = self.work.as_ref();
-        work.is_some_and(|(settings, _)| settings.filter.is_some())
+        let output = self.output.as_ref();
+        output.is_some_and(|(settings, _)| settings.filter.is_some())
     }
 
     fn is_failing(&self) -> bool {
-        let work = self.work.as_ref();
-        work.is_none_or(|(_, writer)| writer.is_failing())
+        let output = self.output.as_ref();
+        output.is_none_or(|(_, writer)| writer.is_failing())
     }
 
-    fn writing<'d>(&'d self, headers: &'d BTreeMap<String, Header>) -> Option<Writing<'d>> {
-        let (settings, _) = self.work.as_ref()?;
-        Some(Writing {
+    fn formatter<'d>(
+        &'d self,
+        headers: &'d BTreeMap<String, AuditedHeader>,
+    ) -> Option<AuditFormatter<'d>> {
+        let (settings, _) = self.output.as_ref()?;
+        Some(AuditFormatter {
             hasher: &self.hasher,
-            callers: &self.callers,
+            caller_cache: &self.caller_cache,
             format: &settings.format,
-            headers,
+            audited_headers: headers,
         })
     }
 }

@@ -9,25 +9,25 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use serde::Serialize;
-use strongroom_kit::{Fields, Operation, answer::object_text, crypto::Sha256};
+use strongroom_kit::{Operation, RequestFields, crypto::Sha256, response::object_to_json_bytes};
 use zeroize::Zeroizing;
 
 use super::{
-    Header,
-    buffer::Buffer,
+    AuditedHeader,
+    buffer::AuditBuffer,
     errors,
-    filter::Subject,
-    hash::{Hasher, Numbers, Rules, rewrite},
-    json::{Object, object},
-    settings::Format,
+    filter::FilterInput,
+    hash::{AuditHasher, HashingRules, NumberHashing, hash_json_values},
+    json::{JsonObjectWriter, write_object},
+    settings::AuditFormat,
 };
 
 /// The data of a request, or of an answer, take at most so much of a record. What would take more is there as one hash.
-const MAX_DATA: usize = 1 << 20;
+const MAX_DATA_BYTES: usize = 1 << 20;
 /// No value of a truncated record is cut to less, bytes: a hash fits.
-const MIN_VALUE: usize = 128;
+const MIN_VALUE_BYTES: usize = 128;
 /// Request headers that carry credentials. They are hashed whatever the operator has configured.
-const CREDENTIALS: [&str; 5] = [
+const CREDENTIAL_HEADERS: [&str; 5] = [
     "authorization",
     "cookie",
     "proxy-authorization",
@@ -35,12 +35,12 @@ const CREDENTIALS: [&str; 5] = [
     "x-vault-token",
 ];
 /// Callers whose part of a record a device keeps, and the longest such part, bytes.
-const CALLERS: usize = 1024;
-const MAX_CALLER: usize = 2048;
+const CALLER_CACHE_CAPACITY: usize = 1024;
+const MAX_CACHED_CALLER_BYTES: usize = 2048;
 
 /// A request.
 #[derive(Clone, Copy, Default)]
-pub struct Record<'a> {
+pub struct AuditRecord<'a> {
     /// Now: milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The request's id, which its answer has too.
@@ -50,7 +50,7 @@ pub struct Record<'a> {
     /// The path inside the namespace, without `/v1/`.
     pub path: &'a str,
     /// What body or query say.
-    pub fields: Option<&'a Fields>,
+    pub fields: Option<&'a RequestFields>,
     /// All the request's headers. Of them are written which the operator named.
     pub headers: Option<&'a HeaderMap>,
     /// Who sent it.
@@ -60,7 +60,7 @@ pub struct Record<'a> {
     /// The token that was shown, valid or not.
     pub client_token: &'a str,
     /// Whose request it is. `None`: nobody's, or the token is not valid.
-    pub auth: Option<Auth<'a>>,
+    pub auth: Option<AuditAuth<'a>>,
     /// Given where `auth` is that of `client_token`: the same key stands for the same `auth`.
     pub auth_key: Option<&'a AuthKey>,
     /// Whether policies allow it; `None`: that was not asked.
@@ -68,7 +68,7 @@ pub struct Record<'a> {
     /// The policies that allow it.
     pub granted_by: &'a [String],
     /// The mount it is for, if there is one.
-    pub mount: Option<Mount<'a>>,
+    pub mount: Option<AuditMount<'a>>,
     /// The namespace's path; empty is the root.
     pub namespace: &'a str,
     /// Its id, unless it is the root.
@@ -82,7 +82,7 @@ pub type AuthKey = (Arc<str>, u64, u64);
 
 /// A token: whose request it is, or what a login gives.
 #[derive(Clone, Copy, Default)]
-pub struct Auth<'a> {
+pub struct AuditAuth<'a> {
     /// The token.
     pub client_token: &'a str,
     /// Its accessor.
@@ -117,7 +117,7 @@ pub struct Auth<'a> {
 
 /// A mount.
 #[derive(Clone, Copy, Default)]
-pub struct Mount<'a> {
+pub struct AuditMount<'a> {
     /// With a slash at the end, as `auth/approle/`.
     pub path: &'a str,
     /// Its type.
@@ -136,15 +136,15 @@ pub struct Mount<'a> {
 
 /// An answer.
 #[derive(Clone, Copy, Default)]
-pub struct Answered<'a> {
+pub struct AuditResponse<'a> {
     /// What stands under `data`: a JSON text. Of a wrapped answer too: it is not written then.
     pub data: Option<&'a [u8]>,
     /// The token that it gives.
-    pub auth: Option<Auth<'a>>,
+    pub auth: Option<AuditAuth<'a>>,
     /// The lease that it gives.
     pub lease_id: &'a str,
     /// What is answered instead of all that.
-    pub wrapped: Option<Wrapped<'a>>,
+    pub wrapped: Option<AuditWrapInfo<'a>>,
     /// For people.
     pub warnings: &'a [String],
     /// Why there is none.
@@ -153,7 +153,7 @@ pub struct Answered<'a> {
 
 /// What is answered in the place of an answer that is wrapped.
 #[derive(Clone, Copy, Default)]
-pub struct Wrapped<'a> {
+pub struct AuditWrapInfo<'a> {
     /// The wrapping token.
     pub token: &'a str,
     /// Its accessor.
@@ -182,7 +182,7 @@ pub fn operation(operation: Operation, creates: bool) -> &'static str {
 }
 
 /// What Vault counts clients by: the entity, or for a token without one its policies.
-fn client_id(auth: &Auth<'_>) -> String {
+fn client_id(auth: &AuditAuth<'_>) -> String {
     if !auth.entity_id.is_empty() {
         return auth.entity_id.into();
     }
@@ -192,10 +192,10 @@ fn client_id(auth: &Auth<'_>) -> String {
     BASE64_STANDARD.encode(Sha256::digest(text))
 }
 
-impl<'a> Record<'a> {
-    pub(super) fn subject(&self) -> Subject<'a> {
+impl<'a> AuditRecord<'a> {
+    pub(super) fn filter_input(&self) -> FilterInput<'a> {
         let mount = self.mount.unwrap_or_default();
-        Subject {
+        FilterInput {
             mount_point: mount.path,
             mount_type: mount.kind,
             namespace: self.namespace,
@@ -205,11 +205,11 @@ impl<'a> Record<'a> {
     }
 
     /// Numbers in a response are hashed where a client has stored them. Those that the server adds, such as versions, are no secrets.
-    fn response_numbers(&self) -> Numbers {
+    fn response_number_hashing(&self) -> NumberHashing {
         let mount = self.mount.unwrap_or_default();
-        let point = mount.path.strip_prefix(self.namespace).unwrap_or_default();
-        let inside = self.path.strip_prefix(point).unwrap_or_default();
-        let except: &[&str] = match (mount.kind, self.operation, inside.split_once('/')) {
+        let mount_point = mount.path.strip_prefix(self.namespace).unwrap_or_default();
+        let relative_path = self.path.strip_prefix(mount_point).unwrap_or_default();
+        let except: &[&str] = match (mount.kind, self.operation, relative_path.split_once('/')) {
             ("kv", "read", Some(("data" | "subkeys", _))) if mount.is_versioned => &["metadata"],
             ("kv", "read", Some(("metadata", _))) if mount.is_versioned => &[
                 "current_metadata_version",
@@ -219,41 +219,41 @@ impl<'a> Record<'a> {
             ],
             ("kv" | "generic" | "cubbyhole", "read", _) => &[],
             _ if self.path == "sys/wrapping/unwrap" => &[],
-            _ => return Numbers::Plain,
+            _ => return NumberHashing::Plain,
         };
-        Numbers::Hashed { except }
+        NumberHashing::Hashed { except }
     }
 }
 
 /// Writes records as one device wants them.
-pub(super) struct Writing<'d> {
-    pub(super) hasher: &'d Hasher,
-    pub(super) callers: &'d Callers,
-    pub(super) format: &'d Format,
+pub(super) struct AuditFormatter<'d> {
+    pub(super) hasher: &'d AuditHasher,
+    pub(super) caller_cache: &'d AuditCallerCache,
+    pub(super) format: &'d AuditFormat,
     /// Names in lower case.
-    pub(super) headers: &'d BTreeMap<String, Header>,
+    pub(super) audited_headers: &'d BTreeMap<String, AuditedHeader>,
 }
 
 /// What one device writes of the callers that it has seen lately. No token is in there: a device that does not hash keeps nothing.
-pub(super) struct Callers(Cache<AuthKey, Arc<Caller>>);
+pub(super) struct AuditCallerCache(Cache<AuthKey, Arc<FormattedCaller>>);
 
-impl Default for Callers {
+impl Default for AuditCallerCache {
     fn default() -> Self {
-        Self(Cache::new(CALLERS))
+        Self(Cache::new(CALLER_CACHE_CAPACITY))
     }
 }
 
 /// What is the same in all records of a token's requests.
-struct Caller {
+struct FormattedCaller {
     /// Of `auth`, behind its `{`.
-    fields: Buffer,
+    fields: AuditBuffer,
     client_id: String,
-    known: Known,
+    token_ids: HashedTokenIds,
 }
 
 /// A record as one device gets it.
-pub(super) struct Text {
-    pub(super) bytes: Buffer,
+pub(super) struct FormattedRecord {
+    pub(super) bytes: AuditBuffer,
     /// Whether values were cut so that the device can take it.
     pub(super) is_truncated: bool,
     /// Where the value of `time` is.
@@ -264,72 +264,77 @@ pub(super) struct Text {
     request: Range<usize>,
 }
 
-impl Text {
+impl FormattedRecord {
     fn caller_and_request(&self) -> Option<(&[u8], &[u8])> {
         let part = |range: &Range<usize>| self.bytes.get(range.clone());
         part(&self.caller).zip(part(&self.request))
     }
 }
 
-impl Writing<'_> {
+impl AuditFormatter<'_> {
     /// A request; or, with `answer`, what became of it. What `first`, an earlier record of it for this device, has is not hashed again.
-    pub(super) fn record(
+    pub(super) fn format_record(
         &self,
-        record: &Record<'_>,
-        answer: Option<&Answered<'_>>,
-        first: Option<&Text>,
-    ) -> Text {
-        let mut text = self.limited(record, answer, first, None);
-        let mut limit = self.format.max_record / 2;
-        while text.bytes.len() > self.format.max_record && limit >= MIN_VALUE {
+        record: &AuditRecord<'_>,
+        response: Option<&AuditResponse<'_>>,
+        request_record: Option<&FormattedRecord>,
+    ) -> FormattedRecord {
+        let mut formatted = self.format_with_limit(record, response, request_record, None);
+        let mut limit = self.format.max_record_bytes / 2;
+        while formatted.bytes.len() > self.format.max_record_bytes && limit >= MIN_VALUE_BYTES {
             // Without the cache of callers, which must neither give nor get a part of another length.
-            let record = Record {
+            let record = AuditRecord {
                 auth_key: None,
                 ..*record
             };
-            text = self.limited(&record, answer, None, Some(limit));
+            formatted = self.format_with_limit(&record, response, None, Some(limit));
             limit /= 4;
         }
-        text
+        formatted
     }
 
     /// `limit`: the most bytes of any one value.
-    fn limited(
+    fn format_with_limit(
         &self,
-        record: &Record<'_>,
-        answer: Option<&Answered<'_>>,
-        first: Option<&Text>,
+        record: &AuditRecord<'_>,
+        response: Option<&AuditResponse<'_>>,
+        request_record: Option<&FormattedRecord>,
         limit: Option<usize>,
-    ) -> Text {
-        let mut bytes = Buffer::with_capacity(2048);
+    ) -> FormattedRecord {
+        let mut bytes = AuditBuffer::with_capacity(2048);
         bytes.extend_from_slice(self.format.prefix.as_bytes());
-        let (mut time_at, mut caller, mut request) = (0..0, 0..0, 0..0);
-        object(&mut bytes, limit, |out| {
+        let (mut time_range, mut caller, mut request) = (0..0, 0..0, 0..0);
+        write_object(&mut bytes, limit, |out| {
             out.name("time");
             // Both records have the time at which the request came.
-            time_at = match first.and_then(|first| first.bytes.get(first.time.clone())) {
-                Some(time) => out.part(|out| out.raw(time)),
-                None => out.part(|out| out.quoted(&time(record.time_ms))),
+            time_range = match request_record
+                .and_then(|request_record| request_record.bytes.get(request_record.time.clone()))
+            {
+                Some(time) => out.capture_range(|out| out.raw(time)),
+                None => out.capture_range(|out| out.quoted(&format_time(record.time_ms))),
             };
-            let kind = if answer.is_some() {
+            let kind = if response.is_some() {
                 "response"
             } else {
                 "request"
             };
-            out.word("type", kind);
-            let first = first.and_then(Text::caller_and_request);
-            let known = record.auth.as_ref().filter(|_| first.is_none());
-            let known = known.map(|auth| self.caller(auth, record.auth_key, limit));
+            out.static_text("type", kind);
+            let request_record = request_record.and_then(FormattedRecord::caller_and_request);
+            let formatted_caller = record.auth.as_ref().filter(|_| request_record.is_none());
+            let formatted_caller =
+                formatted_caller.map(|auth| self.formatted_caller(auth, record.auth_key, limit));
             out.object("auth", |out| {
-                caller = out.part(|out| match (&known, first) {
-                    (Some(known), _) => out.raw(known.fields.get(1..).unwrap_or_default()),
+                caller = out.capture_range(|out| match (&formatted_caller, request_record) {
+                    (Some(formatted_caller), _) => {
+                        out.raw(formatted_caller.fields.get(1..).unwrap_or_default())
+                    }
                     (None, Some((caller, _))) if record.auth.is_some() => {
                         out.raw(caller);
                     }
                     // Of a login, whose it turned out to be.
-                    (None, _) => match answer.and_then(|answer| answer.auth.as_ref()) {
+                    (None, _) => match response.and_then(|response| response.auth.as_ref()) {
                         Some(auth) => {
-                            self.auth(out, auth, &self.known(auth));
+                            self.write_auth(out, auth, &self.hash_token_ids(auth));
                             out.flag("entity_created", auth.entity_created);
                         }
                         None => out.text("token_type", "default"),
@@ -337,70 +342,82 @@ impl Writing<'_> {
                 });
                 if let Some(allowed) = record.allowed {
                     out.object("policy_results", |out| {
-                        allowed_by(out, allowed, record.granted_by)
+                        write_policy_results(out, allowed, record.granted_by)
                     });
                 }
             });
             out.object("request", |out| {
-                request = out.part(|out| match first {
+                request = out.capture_range(|out| match request_record {
                     Some((_, request)) => out.raw(request),
-                    None => self.request(out, record, known.as_deref()),
+                    None => self.write_request(out, record, formatted_caller.as_deref()),
                 });
             });
-            if let Some(answer) = answer {
-                out.object("response", |out| self.response(out, record, answer));
+            if let Some(response) = response {
+                out.object("response", |out| self.write_response(out, record, response));
             }
-            match answer.map_or(record.error, |answer| answer.error) {
-                error if self.format.raw => out.text("error", error),
+            match response.map_or(record.error, |response| response.error) {
+                error if self.format.log_raw => out.text("error", error),
                 error => out.text("error", &errors::without_secrets(error)),
             }
             out.flag("truncated", limit.is_some());
         });
-        Text {
+        FormattedRecord {
             bytes,
             is_truncated: limit.is_some(),
-            time: time_at,
+            time: time_range,
             caller,
             request,
         }
     }
 
-    fn caller(&self, auth: &Auth<'_>, key: Option<&AuthKey>, limit: Option<usize>) -> Arc<Caller> {
-        let key = key.filter(|_| !self.format.raw);
-        if let Some(caller) = key.and_then(|key| self.callers.0.get(key)) {
+    fn formatted_caller(
+        &self,
+        auth: &AuditAuth<'_>,
+        key: Option<&AuthKey>,
+        limit: Option<usize>,
+    ) -> Arc<FormattedCaller> {
+        let key = key.filter(|_| !self.format.log_raw);
+        if let Some(caller) = key.and_then(|key| self.caller_cache.0.get(key)) {
             return caller;
         }
-        let known = self.known(auth);
-        let mut fields = Buffer::with_capacity(512);
-        let out = &mut Object::open(&mut fields, limit);
-        self.auth(out, auth, &known);
+        let token_ids = self.hash_token_ids(auth);
+        let mut fields = AuditBuffer::with_capacity(512);
+        let out = &mut JsonObjectWriter::open(&mut fields, limit);
+        self.write_auth(out, auth, &token_ids);
         out.number("remaining_uses", auth.uses);
         out.flag("entity_created", auth.entity_created);
-        let caller = Arc::new(Caller {
+        let caller = Arc::new(FormattedCaller {
             fields,
             client_id: client_id(auth),
-            known,
+            token_ids,
         });
-        if let Some(key) = key.filter(|_| caller.fields.len() <= MAX_CALLER) {
-            self.callers.0.insert(key.clone(), Arc::clone(&caller));
+        if let Some(key) = key.filter(|_| caller.fields.len() <= MAX_CACHED_CALLER_BYTES) {
+            self.caller_cache.0.insert(key.clone(), Arc::clone(&caller));
         }
         caller
     }
 
-    fn request(&self, out: &mut Object<'_>, record: &Record<'_>, caller: Option<&Caller>) {
+    fn write_request(
+        &self,
+        out: &mut JsonObjectWriter<'_>,
+        record: &AuditRecord<'_>,
+        caller: Option<&FormattedCaller>,
+    ) {
         out.text("id", record.id);
         if let Some(caller) = caller {
             out.text("client_id", &caller.client_id);
         }
         out.text("operation", record.operation);
         let mount = record.mount.unwrap_or_default();
-        mounted(out, &mount, record.namespace, "mount_running_version");
-        let is_shown = |auth: Auth<'_>| auth.client_token == record.client_token;
-        if let Some(Caller { known, .. }) = caller.filter(|_| record.auth.is_some_and(is_shown)) {
-            out.text("client_token", &known.token);
-            out.text("client_token_accessor", &known.accessor);
+        write_mount_fields(out, &mount, record.namespace, "mount_running_version");
+        let is_request_token = |auth: AuditAuth<'_>| auth.client_token == record.client_token;
+        if let Some(FormattedCaller { token_ids, .. }) =
+            caller.filter(|_| record.auth.is_some_and(is_request_token))
+        {
+            out.text("client_token", &token_ids.token);
+            out.text("client_token_accessor", &token_ids.accessor);
         } else {
-            out.text("client_token", &self.secret(record.client_token));
+            out.text("client_token", &self.hash_secret(record.client_token));
         }
         out.object("namespace", |out| {
             out.text(
@@ -416,13 +433,13 @@ impl Writing<'_> {
         out.text("path", record.path);
         if let Some(fields) = record.fields.filter(|fields| !fields.is_empty()) {
             // A map of JSON values is always one.
-            let json = object_text(fields).unwrap_or_default();
-            let rules = Rules {
-                plain: mount.plain_request_keys,
-                numbers: Numbers::Hashed { except: &[] },
-                ..Rules::default()
+            let json = object_to_json_bytes(fields).unwrap_or_default();
+            let rules = HashingRules {
+                non_hmac_keys: mount.plain_request_keys,
+                numbers: NumberHashing::Hashed { except: &[] },
+                ..HashingRules::default()
             };
-            self.data(out, &json, rules);
+            self.write_data(out, &json, rules);
         }
         if let Some(client) = record.client {
             out.text("remote_address", &client.ip().to_canonical().to_string());
@@ -430,59 +447,72 @@ impl Writing<'_> {
         }
         out.number("wrap_ttl", record.wrap_ttl);
         if let Some(headers) = record.headers {
-            self.headers(out, headers);
+            self.audited_headers(out, headers);
         }
     }
 
-    fn response(&self, out: &mut Object<'_>, record: &Record<'_>, answer: &Answered<'_>) {
-        if let (Some(auth), None) = (&answer.auth, &answer.wrapped) {
+    fn write_response(
+        &self,
+        out: &mut JsonObjectWriter<'_>,
+        record: &AuditRecord<'_>,
+        response: &AuditResponse<'_>,
+    ) {
+        if let (Some(auth), None) = (&response.auth, &response.wrapped) {
             out.object("auth", |out| {
-                self.auth(out, auth, &self.known(auth));
+                self.write_auth(out, auth, &self.hash_token_ids(auth));
                 out.number("num_uses", auth.uses);
             });
         }
         let mount = record.mount.unwrap_or_default();
-        mounted(
+        write_mount_fields(
             out,
             &mount,
             record.namespace,
             "mount_running_plugin_version",
         );
-        if let Some(wrapped) = &answer.wrapped {
+        if let Some(wrapped) = &response.wrapped {
             out.object("wrap_info", |out| {
                 out.number("ttl", wrapped.ttl);
-                out.text("token", &self.secret(wrapped.token));
-                out.text("accessor", &self.accessor(wrapped.accessor));
-                out.text("creation_time", &time(wrapped.creation_time_ms));
+                out.text("token", &self.hash_secret(wrapped.token));
+                out.text("accessor", &self.hash_accessor(wrapped.accessor));
+                out.text("creation_time", &format_time(wrapped.creation_time_ms));
                 out.text("creation_path", wrapped.creation_path);
-                out.text("wrapped_accessor", &self.accessor(wrapped.wrapped_accessor));
+                out.text(
+                    "wrapped_accessor",
+                    &self.hash_accessor(wrapped.wrapped_accessor),
+                );
             });
             return;
         }
-        if !answer.lease_id.is_empty() {
-            out.object("secret", |out| out.text("lease_id", answer.lease_id));
+        if !response.lease_id.is_empty() {
+            out.object("secret", |out| out.text("lease_id", response.lease_id));
         }
-        match answer.data {
+        match response.data {
             Some(data) => {
-                let rules = Rules {
-                    plain: mount.plain_response_keys,
-                    numbers: record.response_numbers(),
+                let rules = HashingRules {
+                    non_hmac_keys: mount.plain_response_keys,
+                    numbers: record.response_number_hashing(),
                     elide_lists: self.format.elide_lists && record.operation == "list",
-                    ..Rules::default()
+                    ..HashingRules::default()
                 };
-                self.data(out, data, rules);
+                self.write_data(out, data, rules);
             }
-            None if !answer.error.is_empty() => out.object("data", |out| {
-                out.text("error", &self.secret(answer.error));
+            None if !response.error.is_empty() => out.object("data", |out| {
+                out.text("error", &self.hash_secret(response.error));
             }),
             None => {}
         }
-        out.list("warnings", answer.warnings);
+        out.list("warnings", response.warnings);
     }
 
-    fn auth(&self, out: &mut Object<'_>, auth: &Auth<'_>, known: &Known) {
-        out.text("client_token", &known.token);
-        out.text("accessor", &known.accessor);
+    fn write_auth(
+        &self,
+        out: &mut JsonObjectWriter<'_>,
+        auth: &AuditAuth<'_>,
+        token_ids: &HashedTokenIds,
+    ) {
+        out.text("client_token", &token_ids.token);
+        out.text("accessor", &token_ids.accessor);
         out.text("display_name", auth.display_name);
         out.list("policies", auth.policies);
         out.list("token_policies", auth.token_policies);
@@ -498,7 +528,7 @@ impl Writing<'_> {
                     .iter_mut()
                     .filter(|(name, _)| is_secret(name))
                 {
-                    *value = self.secret(value).into_owned();
+                    *value = self.hash_secret(value).into_owned();
                 }
             }
             out.map("metadata", &metadata);
@@ -508,16 +538,20 @@ impl Writing<'_> {
         out.text("token_type", auth.token_type);
         out.number("token_ttl", auth.token_ttl);
         if auth.issue_time_ms > 0 {
-            out.text("token_issue_time", &time(auth.issue_time_ms / 1000 * 1000));
+            out.text(
+                "token_issue_time",
+                &format_time(auth.issue_time_ms / 1000 * 1000),
+            );
         }
     }
 
-    fn headers(&self, out: &mut Object<'_>, sent: &HeaderMap) {
+    fn audited_headers(&self, out: &mut JsonObjectWriter<'_>, request_headers: &HeaderMap) {
         let mut headers = BTreeMap::new();
-        for (name, Header { hmac }) in self.headers {
+        for (name, AuditedHeader { hmac }) in self.audited_headers {
             // `hmac` holds for a device with `log_raw` too, as in Vault.
-            let is_hashed = *hmac || !self.format.raw && CREDENTIALS.contains(&name.as_str());
-            let values = sent.get_all(name).iter().map(|value| {
+            let is_hashed =
+                *hmac || !self.format.log_raw && CREDENTIAL_HEADERS.contains(&name.as_str());
+            let values = request_headers.get_all(name).iter().map(|value| {
                 if is_hashed {
                     return self.hasher.hash(value.as_bytes());
                 }
@@ -534,37 +568,37 @@ impl Writing<'_> {
     }
 
     /// Data that are too long, or not a JSON object, are written as one hash.
-    fn data(&self, out: &mut Object<'_>, json: &[u8], rules: Rules<'_>) {
+    fn write_data(&self, out: &mut JsonObjectWriter<'_>, json: &[u8], rules: HashingRules<'_>) {
         if json == b"{}" {
             return;
         }
-        let hasher = (!self.format.raw).then_some(self.hasher);
+        let hasher = (!self.format.log_raw).then_some(self.hasher);
         let is_written = json.starts_with(b"{")
-            && out.try_field("data", MAX_DATA, |out, room| {
-                rewrite(json, Rules { hasher, ..rules }, out, room)
+            && out.try_field("data", MAX_DATA_BYTES, |out, room| {
+                hash_json_values(json, HashingRules { hasher, ..rules }, out, room)
             });
         if !is_written {
             out.object("data", |out| out.text("too_long", &self.hasher.hash(json)));
         }
     }
 
-    fn known(&self, auth: &Auth<'_>) -> Known {
-        Known {
-            token: Zeroizing::new(self.secret(auth.client_token).into_owned()),
-            accessor: self.accessor(auth.accessor).into_owned(),
+    fn hash_token_ids(&self, auth: &AuditAuth<'_>) -> HashedTokenIds {
+        HashedTokenIds {
+            token: Zeroizing::new(self.hash_secret(auth.client_token).into_owned()),
+            accessor: self.hash_accessor(auth.accessor).into_owned(),
         }
     }
 
-    fn secret<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        if text.is_empty() || self.format.raw {
+    fn hash_secret<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if text.is_empty() || self.format.log_raw {
             return text.into();
         }
         self.hasher.hash(text.as_bytes()).into()
     }
 
-    fn accessor<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    fn hash_accessor<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.format.hash_accessors {
-            self.secret(text)
+            self.hash_secret(text)
         } else {
             text.into()
         }
@@ -572,33 +606,38 @@ impl Writing<'_> {
 }
 
 /// A token and its accessor, hashed once for all the places where they stand.
-struct Known {
+struct HashedTokenIds {
     token: Zeroizing<String>,
     accessor: String,
 }
 
-fn mounted(out: &mut Object<'_>, mount: &Mount<'_>, namespace: &str, version: &str) {
+fn write_mount_fields(
+    out: &mut JsonObjectWriter<'_>,
+    mount: &AuditMount<'_>,
+    namespace: &str,
+    version_field: &str,
+) {
     if mount.path.is_empty() {
         return;
     }
     out.text("mount_point", mount.path);
     out.text("mount_type", mount.kind);
     out.text("mount_accessor", mount.accessor);
-    out.text(version, mount.version);
-    let local = mount.path.strip_prefix(namespace);
-    let is_auth = local.is_some_and(|path| path.starts_with("auth/"));
-    out.word("mount_class", if is_auth { "auth" } else { "secret" });
+    out.text(version_field, mount.version);
+    let local_path = mount.path.strip_prefix(namespace);
+    let is_auth = local_path.is_some_and(|path| path.starts_with("auth/"));
+    out.static_text("mount_class", if is_auth { "auth" } else { "secret" });
 }
 
-fn allowed_by(out: &mut Object<'_>, allowed: bool, policies: &[String]) {
+fn write_policy_results(out: &mut JsonObjectWriter<'_>, allowed: bool, policies: &[String]) {
     #[derive(Serialize)]
-    struct Policy<'a> {
+    struct GrantingPolicy<'a> {
         name: &'a str,
         namespace_id: &'a str,
         r#type: &'a str,
     }
     out.value("allowed", &allowed);
-    let policies = policies.iter().map(|name| Policy {
+    let policies = policies.iter().map(|name| GrantingPolicy {
         name,
         namespace_id: "root",
         r#type: "acl",
@@ -608,7 +647,7 @@ fn allowed_by(out: &mut Object<'_>, allowed: bool, policies: &[String]) {
 }
 
 /// RFC 3339, UTC.
-fn time(ms: u64) -> String {
+fn format_time(ms: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
     time.map_or_else(|_| String::new(), |time| time.to_string())
 }

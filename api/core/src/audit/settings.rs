@@ -5,45 +5,45 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use strongroom_kit::{duration, fields};
 
 use super::{
-    chain::{ADDED, MAX_LINE},
-    filter::Filter,
+    chain::{LINE_OVERHEAD_BYTES, MAX_LINE_BYTES},
+    filter::AuditFilter,
 };
 
 /// Longer ones could smuggle something else than records into a file.
-pub(super) const MAX_PREFIX: usize = 32;
+pub(super) const MAX_PREFIX_LEN: usize = 32;
 /// The largest payload of a UDP datagram over IPv4, bytes.
-const MAX_UDP: usize = 65_507;
+const MAX_UDP_BYTES: usize = 65_507;
 /// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux, 212,992.
-const MAX_SYSLOG: usize = 200_000;
+const MAX_SYSLOG_BYTES: usize = 200_000;
 
 /// A device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Settings {
-    pub(super) target: Target,
-    pub(super) format: Format,
+pub(super) struct AuditDeviceSettings {
+    pub(super) target: AuditTarget,
+    pub(super) format: AuditFormat,
     /// Whose records it gets; `None`: everybody's.
-    pub(super) filter: Option<Filter>,
+    pub(super) filter: Option<AuditFilter>,
     /// Whether it gets what no other device wants.
     pub(super) is_fallback: bool,
 }
 
 /// How a device's records look.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Format {
+pub(super) struct AuditFormat {
     /// Secrets are written as they are.
-    pub(super) raw: bool,
+    pub(super) log_raw: bool,
     pub(super) hash_accessors: bool,
     /// Of lists, only how long they are.
     pub(super) elide_lists: bool,
     /// Stands in front of every record.
     pub(super) prefix: String,
     /// A record of more bytes is truncated: the target, or `verify`, could not take it.
-    pub(super) max_record: usize,
+    pub(super) max_record_bytes: usize,
 }
 
 /// Where records go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum AuditTarget {
     File {
         path: PathBuf,
         /// `None`: as it is, or for its owner alone if it is new.
@@ -63,7 +63,7 @@ pub(super) enum Target {
     },
 }
 
-impl Target {
+impl AuditTarget {
     /// Its name in the server log.
     pub(super) fn destination(&self) -> String {
         match self {
@@ -88,15 +88,15 @@ pub(super) enum SocketKind {
     Unix,
 }
 
-struct Options<'o>(&'o BTreeMap<String, String>);
+struct AuditDeviceOptions<'o>(&'o BTreeMap<String, String>);
 
-impl Settings {
+impl AuditDeviceSettings {
     pub(super) fn parse(kind: &str, options: &BTreeMap<String, String>) -> Result<Self, String> {
-        let options = Options(options);
+        let options = AuditDeviceOptions(options);
         let target = match kind {
-            "file" => options.file()?,
-            "syslog" => options.syslog()?,
-            "socket" => options.socket()?,
+            "file" => options.file_target()?,
+            "syslog" => options.syslog_target()?,
+            "socket" => options.socket_target()?,
             _ => return Err(format!("unknown backend type: {kind:?}")),
         };
         match options.get("format") {
@@ -107,24 +107,24 @@ impl Settings {
             Some(format) => return Err(format!("unknown format type {format:?}")),
         }
         let prefix = options.get("prefix").unwrap_or_default();
-        let is_plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
-        if prefix.len() > MAX_PREFIX || !prefix.bytes().all(is_plain) {
+        let is_printable = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
+        if prefix.len() > MAX_PREFIX_LEN || !prefix.bytes().all(is_printable) {
             return Err(format!(
-                "prefix must be at most {MAX_PREFIX} printable ASCII characters"
+                "prefix must be at most {MAX_PREFIX_LEN} printable ASCII characters"
             ));
         }
-        let filter = options.get("filter").map(Filter::parse).transpose();
-        let max_record = target.max_line() - ADDED;
+        let filter = options.get("filter").map(AuditFilter::parse).transpose();
+        let max_record = target.max_line_bytes() - LINE_OVERHEAD_BYTES;
         let settings = Self {
             target,
-            format: Format {
-                raw: options.flag("log_raw", false)?,
+            format: AuditFormat {
+                log_raw: options.flag("log_raw", false)?,
                 hash_accessors: options.flag("hmac_accessor", true)?,
                 elide_lists: options.flag("elide_list_responses", false)?,
                 prefix: prefix.to_owned(),
-                max_record,
+                max_record_bytes: max_record,
             },
-            filter: filter.map_err(|why| format!("invalid filter: {why}"))?,
+            filter: filter.map_err(|reason| format!("invalid filter: {reason}"))?,
             is_fallback: options.flag("fallback", false)?,
         };
         if settings.is_fallback && settings.filter.is_some() {
@@ -134,20 +134,22 @@ impl Settings {
     }
 }
 
-impl Target {
-    fn max_line(&self) -> usize {
+impl AuditTarget {
+    fn max_line_bytes(&self) -> usize {
         match self {
             Self::Socket {
                 kind: SocketKind::Udp,
                 ..
-            } => MAX_UDP,
-            Self::Syslog { .. } => MAX_SYSLOG,
-            Self::File { .. } | Self::Stdout | Self::Discard | Self::Socket { .. } => MAX_LINE,
+            } => MAX_UDP_BYTES,
+            Self::Syslog { .. } => MAX_SYSLOG_BYTES,
+            Self::File { .. } | Self::Stdout | Self::Discard | Self::Socket { .. } => {
+                MAX_LINE_BYTES
+            }
         }
     }
 }
 
-impl<'o> Options<'o> {
+impl<'o> AuditDeviceOptions<'o> {
     fn get(&self, name: &str) -> Option<&'o str> {
         self.0.get(name).map(String::as_str)
     }
@@ -156,11 +158,11 @@ impl<'o> Options<'o> {
         let Some(text) = self.get(name) else {
             return Ok(default);
         };
-        let flag = fields::boolean(text).filter(|_| !text.is_empty());
+        let flag = fields::parse_bool(text).filter(|_| !text.is_empty());
         flag.ok_or_else(|| format!("strconv.ParseBool: parsing {text:?}: invalid syntax"))
     }
 
-    fn file(&self) -> Result<Target, String> {
+    fn file_target(&self) -> Result<AuditTarget, String> {
         // `path` is what the option was once called.
         let path = self.get("file_path").or_else(|| self.get("path"));
         let path = path.filter(|path| !path.is_empty());
@@ -174,16 +176,16 @@ impl<'o> Options<'o> {
         // Nobody executes a log. 0 leaves the file's mode alone.
         let mode = mode.transpose()?.map(|mode| mode & 0o666);
         Ok(match path {
-            _ if path.eq_ignore_ascii_case("stdout") => Target::Stdout,
-            _ if path.eq_ignore_ascii_case("discard") => Target::Discard,
-            _ => Target::File {
+            _ if path.eq_ignore_ascii_case("stdout") => AuditTarget::Stdout,
+            _ if path.eq_ignore_ascii_case("discard") => AuditTarget::Discard,
+            _ => AuditTarget::File {
                 path: path.into(),
                 mode: mode.filter(|mode| *mode != 0),
             },
         })
     }
 
-    fn syslog(&self) -> Result<Target, String> {
+    fn syslog_target(&self) -> Result<AuditTarget, String> {
         // RFC 5424, table 1, in order; the names are those of syslog.h.
         const FACILITIES: [&str; 24] = [
             "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON",
@@ -194,21 +196,21 @@ impl<'o> Options<'o> {
         let name = self.get("facility").unwrap_or("AUTH").to_ascii_uppercase();
         let facility = (0_u8..)
             .zip(FACILITIES)
-            .find(|(_, known)| *known == name && !name.is_empty());
+            .find(|(_, candidate)| *candidate == name && !name.is_empty());
         let (facility, _) = facility.ok_or_else(|| format!("invalid syslog facility: {name}"))?;
         let tag = self.get("tag").unwrap_or("vault");
-        if tag.len() > MAX_PREFIX || !tag.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if tag.len() > MAX_PREFIX_LEN || !tag.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!(
-                "tag must be at most {MAX_PREFIX} printable ASCII characters, without spaces"
+                "tag must be at most {MAX_PREFIX_LEN} printable ASCII characters, without spaces"
             ));
         }
-        Ok(Target::Syslog {
+        Ok(AuditTarget::Syslog {
             priority: facility * 8 + INFORMATIONAL,
             tag: tag.to_owned(),
         })
     }
 
-    fn socket(&self) -> Result<Target, String> {
+    fn socket_target(&self) -> Result<AuditTarget, String> {
         let address = self.get("address").filter(|address| !address.is_empty());
         let address = address.ok_or("address is required")?.to_owned();
         let kind = match self.get("socket_type").unwrap_or("tcp") {
@@ -220,7 +222,7 @@ impl<'o> Options<'o> {
         let timeout = self.get("write_timeout").unwrap_or("2s");
         let seconds = duration::parse(timeout)
             .ok_or_else(|| format!("time: invalid duration {timeout:?}"))?;
-        Ok(Target::Socket {
+        Ok(AuditTarget::Socket {
             kind,
             address,
             timeout: Duration::from_secs(seconds.clamp(1, 60)),
@@ -232,8 +234,8 @@ impl<'o> Options<'o> {
 mod tests {
     use super::*;
 
-    fn parse(kind: &str, options: &str) -> Result<Settings, String> {
-        Settings::parse(kind, &serde_json::from_str(options).unwrap())
+    fn parse(kind: &str, options: &str) -> Result<AuditDeviceSettings, String> {
+        AuditDeviceSettings::parse(kind, &serde_json::from_str(options).unwrap())
     }
 
     #[test]
@@ -304,7 +306,7 @@ mod tests {
 
     #[test]
     fn options_mean_what_they_do_in_vault() {
-        let file = |path: &str, mode| Target::File {
+        let file = |path: &str, mode| AuditTarget::File {
             path: path.into(),
             mode,
         };
@@ -320,12 +322,12 @@ mod tests {
                 r#"{"file_path":"/a","mode":"0755"}"#,
                 file("/a", Some(0o644)),
             ),
-            ("file", r#"{"file_path":"STDOUT"}"#, Target::Stdout),
-            ("file", r#"{"file_path":"discard"}"#, Target::Discard),
+            ("file", r#"{"file_path":"STDOUT"}"#, AuditTarget::Stdout),
+            ("file", r#"{"file_path":"discard"}"#, AuditTarget::Discard),
             (
                 "syslog",
                 "{}",
-                Target::Syslog {
+                AuditTarget::Syslog {
                     priority: 38,
                     tag: "vault".to_owned(),
                 },
@@ -333,7 +335,7 @@ mod tests {
             (
                 "syslog",
                 r#"{"facility":"local7","tag":"t"}"#,
-                Target::Syslog {
+                AuditTarget::Syslog {
                     priority: 190,
                     tag: "t".to_owned(),
                 },
@@ -341,7 +343,7 @@ mod tests {
             (
                 "socket",
                 r#"{"address":"/s","socket_type":"unix","write_timeout":"5s"}"#,
-                Target::Socket {
+                AuditTarget::Socket {
                     kind: SocketKind::Unix,
                     address: "/s".to_owned(),
                     timeout: Duration::from_secs(5),
@@ -360,6 +362,6 @@ mod tests {
         )
         .unwrap()
         .format;
-        assert!(!format.raw && !format.hash_accessors && format.prefix == "@cee: ");
+        assert!(!format.log_raw && !format.hash_accessors && format.prefix == "@cee: ");
     }
 }

@@ -30,169 +30,173 @@ use rustix::fs::{Advice, fadvise};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{
-    buffer::BATCH,
-    chain::{self, Link, MAX_LINE},
-    settings::{MAX_PREFIX, SocketKind, Target},
+    buffer::BATCH_BYTES,
+    chain::{self, ChainLink, MAX_LINE_BYTES},
+    settings::{AuditTarget, MAX_PREFIX_LEN, SocketKind},
 };
 
-const SYSLOG: &str = "/dev/log";
+const SYSLOG_SOCKET_PATH: &str = "/dev/log";
 /// What every record begins with, behind the prefix.
-const START: &str = r#"{"time":"#;
+const RECORD_START: &str = r#"{"time":"#;
 /// Bytes at the start of a file that are searched for a record.
-const HEAD: u64 = 64 << 10;
+const HEAD_SCAN_BYTES: u64 = 64 << 10;
 /// Files beside an empty one that are looked at for the one before it.
 const MAX_SIBLINGS: usize = 10_000;
 /// Whenever so many bytes have been written to a file, the kernel is told that they need not stay in memory.
-const RELEASE_EVERY: u64 = 2 << 20;
+const PAGE_CACHE_RELEASE_BYTES: u64 = 2 << 20;
 
 /// A device's far end.
-pub(super) struct Sink {
-    target: Target,
-    open: Option<Open>,
+pub(super) struct AuditSink {
+    target: AuditTarget,
+    output: Option<SinkOutput>,
     /// The last line; `None`: it was not looked for yet.
-    last: Option<Link>,
+    last_link: Option<ChainLink>,
     /// Where lines are put together; empty between writes.
-    text: Vec<u8>,
+    line_buffer: Vec<u8>,
 }
 
 /// Sends one line.
 type SendLine = Box<dyn Fn(&[u8]) -> io::Result<usize> + Send>;
 
-enum Open {
+enum SinkOutput {
     File {
         file: File,
         /// The last line has no end: whoever wrote it was killed, or the disk was full.
         is_torn: bool,
-        /// Bytes written since [`release`].
-        cached: u64,
+        /// Bytes written since [`release_page_cache`].
+        unreleased_bytes: u64,
     },
     Tcp(TcpStream),
     Stream(Box<dyn Write + Send>),
     Datagrams(SendLine),
-    Nowhere,
+    Discard,
 }
 
-impl Sink {
-    pub(super) fn new(target: Target) -> Self {
+impl AuditSink {
+    pub(super) fn new(target: AuditTarget) -> Self {
         Self {
             target,
-            open: None,
-            last: None,
-            text: Vec::new(),
+            output: None,
+            last_link: None,
+            line_buffer: Vec::new(),
         }
     }
 
     /// Whether something can be written there, without writing anything.
-    pub(super) fn try_out(target: &Target) -> io::Result<()> {
-        Open::new(target).map(drop)
+    pub(super) fn probe(target: &AuditTarget) -> io::Result<()> {
+        SinkOutput::new(target).map(drop)
     }
 
     /// Writes a line for each record. Gives how many are written; and why not all, if so.
     pub(super) fn write(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
-        let mut done = 0;
+        let mut written = 0;
         let mut result = Ok(());
         // A second time because a connection may have been closed, or a file moved to where nothing can be written.
         for _ in 0..2 {
-            let (more, outcome) = self.write_once(records.get(done..).unwrap_or_default());
-            done += more;
+            let (count, outcome) = self.write_once(records.get(written..).unwrap_or_default());
+            written += count;
             result = outcome;
             if result.is_ok() {
                 break;
             }
-            self.open = None;
+            self.output = None;
         }
-        (done, result)
+        (written, result)
     }
 
     fn write_once(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
-        let mut text = mem::take(&mut self.text);
-        let outcome = self.write_through(&mut text, records);
+        let mut text = mem::take(&mut self.line_buffer);
+        let outcome = self.chain_and_send(&mut text, records);
         // It has not grown while it held lines: there is no other copy.
         text.as_mut_slice().zeroize();
         text.clear();
-        text.shrink_to(2 * BATCH);
-        self.text = text;
+        text.shrink_to(2 * BATCH_BYTES);
+        self.line_buffer = text;
         outcome
     }
 
-    fn write_through(&mut self, text: &mut Vec<u8>, records: &[&[u8]]) -> (usize, io::Result<()>) {
-        let (open, last) = match self.opened() {
+    fn chain_and_send(&mut self, text: &mut Vec<u8>, records: &[&[u8]]) -> (usize, io::Result<()>) {
+        let (output, last_link) = match self.ensure_open() {
             Ok(opened) => opened,
             Err(error) => return (0, Err(error)),
         };
-        let room = records.iter().map(|record| record.len() + chain::ADDED);
-        text.reserve(room.sum());
-        let mut lines: Vec<(usize, Link)> = Vec::with_capacity(records.len());
+        let line_sizes = records
+            .iter()
+            .map(|record| record.len() + chain::LINE_OVERHEAD_BYTES);
+        text.reserve(line_sizes.sum());
+        let mut lines: Vec<(usize, ChainLink)> = Vec::with_capacity(records.len());
         for record in records {
-            let before = lines.last().map_or(&*last, |(_, link)| link);
-            let link = before.append(record, text);
+            let previous = lines.last().map_or(&*last_link, |(_, link)| link);
+            let link = previous.append(record, text);
             lines.push((text.len(), link));
         }
-        let (sent, result) = open.send(text, &lines);
-        let whole = lines.iter().take_while(|(end, _)| *end <= sent).count();
-        if let Some((_, link)) = lines.into_iter().take(whole).next_back() {
-            *last = link;
+        let (sent, result) = output.send(text, &lines);
+        let complete_lines = lines.iter().take_while(|(end, _)| *end <= sent).count();
+        if let Some((_, link)) = lines.into_iter().take(complete_lines).next_back() {
+            *last_link = link;
         }
-        (whole, result)
+        (complete_lines, result)
     }
 
-    fn opened(&mut self) -> io::Result<(&mut Open, &mut Link)> {
+    fn ensure_open(&mut self) -> io::Result<(&mut SinkOutput, &mut ChainLink)> {
         // A deleted file, and a connection that the receiver has closed, take a write and keep nothing.
-        let is_gone = match &self.open {
-            Some(Open::File { file, .. }) => file.metadata()?.nlink() == 0,
-            Some(Open::Tcp(stream)) => is_closed(stream)?,
-            Some(Open::Stream(_) | Open::Datagrams(_) | Open::Nowhere) | None => false,
-        };
-        if is_gone {
-            self.open = None;
-        }
-        let open = match &mut self.open {
-            Some(open) => open,
-            closed @ None => {
-                let mut open = Open::new(&self.target)?;
-                if let Open::File { file, is_torn, .. } = &mut open {
-                    take(file);
-                    *is_torn = ends_torn(&self.target)?;
-                }
-                closed.insert(open)
+        let is_gone = match &self.output {
+            Some(SinkOutput::File { file, .. }) => file.metadata()?.nlink() == 0,
+            Some(SinkOutput::Tcp(stream)) => is_closed(stream)?,
+            Some(SinkOutput::Stream(_) | SinkOutput::Datagrams(_) | SinkOutput::Discard) | None => {
+                false
             }
         };
-        let last = match &mut self.last {
-            Some(last) => last,
-            unknown @ None => unknown.insert(last_line(&self.target)?),
+        if is_gone {
+            self.output = None;
+        }
+        let output = match &mut self.output {
+            Some(output) => output,
+            closed @ None => {
+                let mut output = SinkOutput::new(&self.target)?;
+                if let SinkOutput::File { file, is_torn, .. } = &mut output {
+                    lock_file(file);
+                    *is_torn = has_torn_last_line(&self.target)?;
+                }
+                closed.insert(output)
+            }
         };
-        Ok((open, last))
+        let last_link = match &mut self.last_link {
+            Some(last_link) => last_link,
+            unknown @ None => unknown.insert(find_last_link(&self.target)?),
+        };
+        Ok((output, last_link))
     }
 
     /// Opens a file or connection anew.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
-        self.open = None;
-        self.opened().map(drop)
+        self.output = None;
+        self.ensure_open().map(drop)
     }
 }
 
-impl Open {
-    fn new(target: &Target) -> io::Result<Self> {
+impl SinkOutput {
+    fn new(target: &AuditTarget) -> io::Result<Self> {
         Ok(match target {
-            Target::Discard => Self::Nowhere,
-            Target::Stdout => Self::Stream(Box::new(io::stdout())),
-            Target::File { path, mode } => Self::File {
+            AuditTarget::Discard => Self::Discard,
+            AuditTarget::Stdout => Self::Stream(Box::new(io::stdout())),
+            AuditTarget::File { path, mode } => Self::File {
                 file: open_file(path, *mode)?,
                 is_torn: false,
-                cached: 0,
+                unreleased_bytes: 0,
             },
-            Target::Syslog { priority, tag } => {
+            AuditTarget::Syslog { priority, tag } => {
                 let socket = UnixDatagram::unbound()?;
-                socket.connect(SYSLOG)?;
-                let mut start = String::new();
+                socket.connect(SYSLOG_SOCKET_PATH)?;
+                let mut header = String::new();
                 // Writing to a `String` cannot fail. Whoever receives it adds the time.
-                let _ = write!(start, "<{priority}>{tag}[{}]: ", std::process::id());
+                let _ = write!(header, "<{priority}>{tag}[{}]: ", std::process::id());
                 Self::Datagrams(Box::new(move |line| {
                     let line = line.strip_suffix(b"\n").unwrap_or(line);
-                    socket.send(&Zeroizing::new([start.as_bytes(), line].concat()))
+                    socket.send(&Zeroizing::new([header.as_bytes(), line].concat()))
                 }))
             }
-            Target::Socket {
+            AuditTarget::Socket {
                 kind,
                 address,
                 timeout,
@@ -201,27 +205,27 @@ impl Open {
     }
 
     /// Gives how many bytes of `text` are written. `lines`: where each ends.
-    fn send(&mut self, text: &[u8], lines: &[(usize, Link)]) -> (usize, io::Result<()>) {
+    fn send(&mut self, text: &[u8], lines: &[(usize, ChainLink)]) -> (usize, io::Result<()>) {
         match self {
-            Self::Nowhere => (text.len(), Ok(())),
-            Self::Tcp(stream) => pour(stream, text),
-            Self::Stream(stream) => pour(stream, text),
+            Self::Discard => (text.len(), Ok(())),
+            Self::Tcp(stream) => write_all_counting(stream, text),
+            Self::Stream(stream) => write_all_counting(stream, text),
             Self::File {
                 file,
                 is_torn,
-                cached,
+                unreleased_bytes: cached,
             } => {
-                if *cached >= RELEASE_EVERY {
-                    release(file, mem::take(cached));
+                if *cached >= PAGE_CACHE_RELEASE_BYTES {
+                    release_page_cache(file, mem::take(cached));
                 }
                 *cached += text.len() as u64;
                 if *is_torn {
-                    if let (_, Err(error)) = pour(file, b"\n") {
+                    if let (_, Err(error)) = write_all_counting(file, b"\n") {
                         return (0, Err(error));
                     }
                     *is_torn = false;
                 }
-                pour(file, text)
+                write_all_counting(file, text)
             }
             Self::Datagrams(send) => {
                 let mut sent = 0;
@@ -240,31 +244,31 @@ impl Open {
 
 /// Has the kernel begin to write the last `fresh` bytes of a file out, and drop from memory those before them, which are on the disk by now.
 /// A log would otherwise push what the node reads out of the page cache, and pages that were just freed cost half as much to fill.
-fn release(mut file: &File, fresh: u64) {
+fn release_page_cache(mut file: &File, new_bytes: u64) {
     // Pipes and devices have no pages, and advice that is not taken does no harm.
     let Ok(end) = file.stream_position() else {
         return;
     };
     // Not the last pages, which are written to next. Each of the others is named several times: one that is not on the disk yet stays.
-    let end = end - end % RELEASE_EVERY;
-    let start = end.saturating_sub(fresh + 3 * RELEASE_EVERY);
+    let end = end - end % PAGE_CACHE_RELEASE_BYTES;
+    let start = end.saturating_sub(new_bytes + 3 * PAGE_CACHE_RELEASE_BYTES);
     if let Some(length) = NonZero::new(end - start) {
         let _ = fadvise(file, start, Some(length), Advice::DontNeed);
     }
 }
 
 /// As `write_all`, but says how far it got.
-fn pour(to: &mut impl Write, text: &[u8]) -> (usize, io::Result<()>) {
+fn write_all_counting(writer: &mut impl Write, text: &[u8]) -> (usize, io::Result<()>) {
     let mut sent = 0;
     while let Some(rest @ [_, ..]) = text.get(sent..) {
-        match to.write(rest) {
+        match writer.write(rest) {
             Ok(0) => return (sent, Err(io::ErrorKind::WriteZero.into())),
-            Ok(more) => sent += more,
+            Ok(count) => sent += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return (sent, Err(error)),
         }
     }
-    (sent, to.flush())
+    (sent, writer.flush())
 }
 
 /// Whether the receiver has closed the connection. What it has sent is dropped.
@@ -281,7 +285,7 @@ fn is_closed(mut stream: &TcpStream) -> io::Result<bool> {
     Ok(end.unwrap_or(false))
 }
 
-fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Open> {
+fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<SinkOutput> {
     Ok(match kind {
         SocketKind::Tcp => {
             let mut error = io::Error::other("the address does not resolve to an IP address");
@@ -289,9 +293,9 @@ fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Ope
                 match TcpStream::connect_timeout(&address, timeout) {
                     Ok(stream) => {
                         stream.set_write_timeout(Some(timeout))?;
-                        return Ok(Open::Tcp(stream));
+                        return Ok(SinkOutput::Tcp(stream));
                     }
-                    Err(new) => error = new,
+                    Err(connect_error) => error = connect_error,
                 }
             }
             return Err(error);
@@ -299,7 +303,7 @@ fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Ope
         SocketKind::Unix => {
             let stream = UnixStream::connect(address)?;
             stream.set_write_timeout(Some(timeout))?;
-            Open::Stream(Box::new(stream))
+            SinkOutput::Stream(Box::new(stream))
         }
         SocketKind::Udp => {
             let addresses: Vec<_> = address.to_socket_addrs()?.collect();
@@ -307,7 +311,7 @@ fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Ope
             let socket = UdpSocket::bind(if is_v6 { "[::]:0" } else { "0.0.0.0:0" })?;
             socket.connect(addresses.as_slice())?;
             socket.set_write_timeout(Some(timeout))?;
-            Open::Datagrams(Box::new(move |line| socket.send(line)))
+            SinkOutput::Datagrams(Box::new(move |line| socket.send(line)))
         }
     })
 }
@@ -328,19 +332,19 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
         .create(true)
         .mode(mode.unwrap_or(0o600));
     let file = options.open(path)?;
-    let opened = file.metadata()?;
-    if !opened.is_file() {
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
         return Ok(file);
     }
     // Checked on every node, at every opening: neither an operator nor whoever can place a link in the log directory may damage
     // another file that the server can write.
     let reader = File::open(path)?;
-    if !is_same(&opened, &reader.metadata()?) {
+    if !is_same_inode(&metadata, &reader.metadata()?) {
         return Err(io::Error::other(
             "the file was replaced while it was being opened",
         ));
     }
-    if !is_log(&reader)? && !is_output(&opened) {
+    if !is_audit_log(&reader)? && !is_stdout_or_stderr(&metadata) {
         return Err(io::Error::other(
             "the file contains data other than audit records",
         ));
@@ -351,25 +355,28 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
     Ok(file)
 }
 
-fn is_same(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+fn is_same_inode(first: &Metadata, other: &Metadata) -> bool {
+    (first.dev(), first.ino()) == (other.dev(), other.ino())
 }
 
 /// Whether two paths lead to one regular file.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
-    let both = fs::metadata(one).ok().zip(fs::metadata(other).ok());
-    both.is_some_and(|(one, other)| one.is_file() && is_same(&one, &other))
+pub(super) fn is_same_file(first: &Path, other: &Path) -> bool {
+    let both = fs::metadata(first).ok().zip(fs::metadata(other).ok());
+    both.is_some_and(|(first, other)| first.is_file() && is_same_inode(&first, &other))
 }
 
 /// Whether the server's own output goes to this file, which then holds log lines too.
-fn is_output(file: &Metadata) -> bool {
+fn is_stdout_or_stderr(file: &Metadata) -> bool {
     let outputs = ["/dev/stdout", "/dev/stderr"].map(fs::metadata);
-    outputs.iter().flatten().any(|output| is_same(output, file))
+    outputs
+        .iter()
+        .flatten()
+        .any(|output| is_same_inode(output, file))
 }
 
 /// Waits a moment until whoever had the file before (this server before it was sealed, or the process before it) has finished its last lines, so
 /// that there is one chain. Files that cannot be locked are used without.
-fn take(file: &File) {
+fn lock_file(file: &File) {
     for _ in 0..50 {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => thread::sleep(Duration::from_millis(20)),
@@ -380,13 +387,13 @@ fn take(file: &File) {
 }
 
 /// The end of a file, as much as holds a line; nothing if it is no regular one.
-fn end_of(path: &Path, most: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+fn read_tail(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => metadata,
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => return Ok(Zeroizing::default()),
     };
-    let start = metadata.len().saturating_sub(most as u64);
+    let start = metadata.len().saturating_sub(max_bytes as u64);
     read_range(&File::open(path)?, start..metadata.len())
 }
 
@@ -400,48 +407,51 @@ fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Zeroizing<Vec<u8
     Ok(text)
 }
 
-fn ends_torn(target: &Target) -> io::Result<bool> {
-    let Target::File { path, .. } = target else {
+fn has_torn_last_line(target: &AuditTarget) -> io::Result<bool> {
+    let AuditTarget::File { path, .. } = target else {
         return Ok(false);
     };
-    Ok(!matches!(end_of(path, 1)?.last(), None | Some(b'\n')))
+    Ok(!matches!(read_tail(path, 1)?.last(), None | Some(b'\n')))
 }
 
 /// Whether a regular file is empty or holds records, ours or Vault's; or what a crash has left of the first ones.
-fn is_log(file: &File) -> io::Result<bool> {
-    let has = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
-    let has_record =
-        |text: &[u8]| has(text, r#""type":"request""#) || has(text, r#""type":"response""#);
+fn is_audit_log(file: &File) -> io::Result<bool> {
+    let contains = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
+    let has_record = |text: &[u8]| {
+        contains(text, r#""type":"request""#) || contains(text, r#""type":"response""#)
+    };
     let length = file.metadata()?.len();
-    let head = read_range(file, 0..length.min(HEAD))?;
-    let start = head.get(..MAX_PREFIX + START.len()).unwrap_or(&head);
-    let is_torn = has(start, START) && !head.trim_ascii_end().contains(&b'\n');
+    let head = read_range(file, 0..length.min(HEAD_SCAN_BYTES))?;
+    let start = head
+        .get(..MAX_PREFIX_LEN + RECORD_START.len())
+        .unwrap_or(&head);
+    let is_torn = contains(start, RECORD_START) && !head.trim_ascii_end().contains(&b'\n');
     if has_record(&head) || is_torn {
         return Ok(true);
     }
-    let end = read_range(file, length.saturating_sub(MAX_LINE as u64)..length)?;
+    let tail = read_range(file, length.saturating_sub(MAX_LINE_BYTES as u64)..length)?;
     // After a power loss, a file system may have kept a file's length and not its data.
-    let is_blank = head.iter().chain(end.iter()).all(|byte| *byte == 0);
-    Ok(is_blank || has_record(&end))
+    let is_blank = head.iter().chain(tail.iter()).all(|byte| *byte == 0);
+    Ok(is_blank || has_record(&tail))
 }
 
 /// What the next line follows.
-fn last_line(target: &Target) -> io::Result<Link> {
-    let Target::File { path, .. } = target else {
-        return Ok(Link::NOTHING);
+fn find_last_link(target: &AuditTarget) -> io::Result<ChainLink> {
+    let AuditTarget::File { path, .. } = target else {
+        return Ok(ChainLink::GENESIS);
     };
-    let end = end_of(path, MAX_LINE)?;
-    let last = if end.is_empty() {
-        rotated(path)
+    let tail = read_tail(path, MAX_LINE_BYTES)?;
+    let last = if tail.is_empty() {
+        last_link_of_rotated_file(path)
     } else {
-        chain::last_in(&end)
+        chain::last_intact_link(&tail)
     };
-    Ok(last.unwrap_or(Link::NOTHING))
+    Ok(last.unwrap_or(ChainLink::GENESIS))
 }
 
 /// The last line of the newest file beside `path` that has its name with something behind: `audit.log.1`, `audit.log-20270101`. That is what
 /// becomes of a file that is rotated while the server is sealed or stopped.
-fn rotated(path: &Path) -> Option<Link> {
+fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
     let name = path.file_name()?.to_str()?;
     let folder = path
         .parent()
@@ -451,12 +461,12 @@ fn rotated(path: &Path) -> Option<Link> {
     let newest = siblings
         .filter(|sibling| {
             let sibling = sibling.file_name();
-            let behind = sibling
+            let suffix = sibling
                 .to_str()
                 .and_then(|sibling| sibling.strip_prefix(name));
-            behind.is_some_and(|behind| behind.starts_with(['.', '-']))
+            suffix.is_some_and(|suffix| suffix.starts_with(['.', '-']))
         })
         .filter_map(|sibling| Some((sibling.metadata().ok()?.modified().ok()?, sibling.path())))
         .max()?;
-    chain::last_in(&end_of(&newest.1, MAX_LINE).ok()?)
+    chain::last_intact_link(&read_tail(&newest.1, MAX_LINE_BYTES).ok()?)
 }

@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use super::*;
 
-fn device(kind: &str, options: &[(&str, &str)]) -> Device {
+fn device(kind: &str, options: &[(&str, &str)]) -> AuditDeviceRecord {
     let options = options
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Device {
+    AuditDeviceRecord {
         kind: kind.to_owned(),
         description: String::new(),
         local: false,
@@ -25,7 +25,7 @@ fn device(kind: &str, options: &[(&str, &str)]) -> Device {
     }
 }
 
-fn file(path: &Path) -> Device {
+fn file(path: &Path) -> AuditDeviceRecord {
     device("file", &[("file_path", path.to_str().unwrap())])
 }
 
@@ -37,33 +37,36 @@ fn pipe(path: PathBuf) -> PathBuf {
 }
 
 /// With more patience than the busiest machine needs.
-fn audit(devices: impl IntoIterator<Item = Device>) -> Audit {
+fn audit(devices: impl IntoIterator<Item = AuditDeviceRecord>) -> AuditBroker {
     with_patience(Duration::from_secs(60), devices)
 }
 
-fn with_patience(patience: Duration, devices: impl IntoIterator<Item = Device>) -> Audit {
-    let audit = Audit::with_patience(patience);
+fn with_patience(
+    patience: Duration,
+    devices: impl IntoIterator<Item = AuditDeviceRecord>,
+) -> AuditBroker {
+    let audit = AuditBroker::with_write_timeout(patience);
     let devices = devices.into_iter().enumerate();
-    let table = Table {
+    let table = AuditTable {
         devices: devices
             .map(|(at, device)| (at.to_string(), device))
             .collect(),
-        ..Table::default()
+        ..AuditTable::default()
     };
-    audit.follow(1, &table);
+    audit.apply_table(1, &table);
     audit
 }
 
-async fn write(audit: &Audit, path: &str) -> Result<(), AuditError> {
-    let record = Record {
+async fn write(audit: &AuditBroker, path: &str) -> Result<(), AuditError> {
+    let record = AuditRecord {
         path,
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    audit.request(&record).await
+    audit.log_request(&record).await
 }
 
 /// Writes many at the same time.
-async fn write_many(audit: &Audit, count: usize) {
+async fn write_many(audit: &AuditBroker, count: usize) {
     let all = futures_util::future::join_all((0..count).map(|_| write(audit, "a"))).await;
     assert!(all.iter().all(Result::is_ok));
 }
@@ -85,7 +88,7 @@ fn devices_are_idle() -> bool {
         .all(|stat| !stat.contains("(audit) ") || stat.contains("(audit) S"))
 }
 
-fn check(files: &[PathBuf]) -> Report {
+fn check(files: &[PathBuf]) -> AuditVerifyReport {
     let open = |path: &PathBuf| {
         (
             path.display().to_string(),
@@ -137,22 +140,28 @@ async fn the_chain_goes_on_across_rotation_and_restarts() {
         .iter()
         .map(|finding| finding.what.clone())
         .collect();
-    assert_eq!(findings, [What::Foreign { to: 1 }, What::Restarted]);
+    assert_eq!(
+        findings,
+        [
+            AuditFindingKind::Foreign { to: 1 },
+            AuditFindingKind::Restarted
+        ]
+    );
 }
 
 #[tokio::test]
 async fn a_request_from_before_a_restore_continues_the_same_chain() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("audit.log");
-    let (before, after) = (audit([file(&path)]), Audit::default());
+    let (before, after) = (audit([file(&path)]), AuditBroker::default());
     write(&before, "a").await.unwrap();
-    after.take_over(&before);
+    after.inherit_devices(&before);
     let devices = [("0".to_owned(), file(&path))].into();
-    after.follow(
+    after.apply_table(
         2,
-        &Table {
+        &AuditTable {
             devices,
-            ..Table::default()
+            ..AuditTable::default()
         },
     );
     for audit in [&after, &before, &after] {
@@ -179,9 +188,9 @@ async fn a_device_that_blocks_or_fails_does_not_hold_up_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let (pipe, log) = (pipe(folder.path().join("pipe")), folder.path().join("log"));
     let all = audit([file(&pipe), file(Path::new("/dev/null/log")), file(&log)]);
-    let before_patience_ends = timeout(all.patience / 2, write_many(&all, 20));
+    let before_patience_ends = timeout(all.write_timeout / 2, write_many(&all, 20));
     before_patience_ends.await.unwrap();
-    assert!(check(&[log]).is_whole());
+    assert!(check(&[log]).is_intact());
     // It gets what is in the queue as soon as somebody reads.
     drop(all);
     assert_eq!(paths(&pipe).len(), 20);
@@ -264,41 +273,41 @@ async fn filters_decide_who_gets_what() {
 #[tokio::test]
 async fn what_is_stored_is_followed() {
     let audit = audit([]);
-    assert!(!audit.is_on() && write(&audit, "a").await.is_ok());
-    let table = |kind| Table {
+    assert!(!audit.is_enabled() && write(&audit, "a").await.is_ok());
+    let table = |kind| AuditTable {
         devices: BTreeMap::from([("a".to_owned(), device(kind, &[("file_path", "discard")]))]),
-        ..Table::default()
+        ..AuditTable::default()
     };
-    audit.follow(3, &table("file"));
-    assert!(audit.is_on() && write(&audit, "a").await.is_ok());
+    audit.apply_table(3, &table("file"));
+    assert!(audit.is_enabled() && write(&audit, "a").await.is_ok());
     // Somebody who has read it earlier comes late.
-    audit.follow(2, &Table::default());
-    assert!(audit.is_on() && audit.version() == 3);
+    audit.apply_table(2, &AuditTable::default());
+    assert!(audit.is_enabled() && audit.version() == 3);
     // From a version that knows more: not silently nothing.
-    audit.follow(4, &table("future"));
+    audit.apply_table(4, &table("future"));
     assert_eq!(write(&audit, "a").await, Err(AuditError));
-    audit.follow(5, &Table::default());
-    assert!(!audit.is_on());
+    audit.apply_table(5, &AuditTable::default());
+    assert!(!audit.is_enabled());
 }
 
 #[tokio::test]
 async fn only_logs_are_written_to() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("authorized_keys");
-    assert_eq!(file(&path).try_out(&Table::default()).await, Ok(()));
+    assert_eq!(file(&path).probe(&AuditTable::default()).await, Ok(()));
     assert_eq!(
-        file(&path).try_out(&Table::default()).await,
+        file(&path).probe(&AuditTable::default()).await,
         Ok(()),
         "it is empty"
     );
     fs::write(&path, "ssh-ed25519 AAAA\n").unwrap();
-    let refused = file(&path).try_out(&Table::default()).await.unwrap_err();
+    let refused = file(&path).probe(&AuditTable::default()).await.unwrap_err();
     assert!(
         refused.ends_with("for writing: the file contains data other than audit records"),
         "{refused}"
     );
     let refused = file(folder.path())
-        .try_out(&Table::default())
+        .probe(&AuditTable::default())
         .await
         .unwrap_err();
     assert!(
@@ -311,28 +320,28 @@ async fn only_logs_are_written_to() {
 async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
     let folder = tempfile::tempdir().unwrap();
     let pipe = pipe(folder.path().join("pipe"));
-    let target = Target::File {
+    let target = AuditTarget::File {
         path: pipe.clone(),
         mode: None,
     };
-    let writer = Writer::start("pipe", target, Duration::from_secs(10)).unwrap();
+    let writer = AuditWriter::start("pipe", target, Duration::from_secs(10)).unwrap();
     let record = format!(r#"{{"path":"{}"}}"#, "a".repeat(1 << 20));
     let mut tickets = Vec::new();
     for _ in 0..40 {
-        tickets.extend(writer.write(record.as_bytes()).await);
+        tickets.extend(writer.enqueue(record.as_bytes()).await);
     }
     assert_eq!(tickets.len(), 32);
     let reader = std::thread::spawn(|| check(&[pipe]));
     assert!(
-        !join_all(tickets.iter().map(Ticket::is_written))
+        !join_all(tickets.iter().map(AuditWriteTicket::is_written))
             .await
             .contains(&false)
     );
-    let again = writer.write(br#"{"path":"b"}"#).await.unwrap();
+    let again = writer.enqueue(br#"{"path":"b"}"#).await.unwrap();
     assert!(again.is_written().await);
     drop(writer);
     let report = reader.join().unwrap();
-    assert!(report.is_whole() && report.records == 33, "{report}");
+    assert!(report.is_intact() && report.records == 33, "{report}");
 }
 
 #[tokio::test]
@@ -356,23 +365,23 @@ async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
     let folder = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
     let audit = audit([file(&old)]);
-    let record = Record {
+    let record = AuditRecord {
         client_token: "token",
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    let (queued, begun) = audit.begin(&record).await;
-    audit.written(queued).await.unwrap();
-    let device = Device {
+    let (queued, begun) = audit.queue_request(&record).await;
+    audit.wait_until_written(queued).await.unwrap();
+    let device = AuditDeviceRecord {
         salt: Secret::from("pepper".to_owned()),
         ..file(&new)
     };
-    let table = Table {
+    let table = AuditTable {
         devices: BTreeMap::from([("0".to_owned(), device.clone())]),
-        ..Table::default()
+        ..AuditTable::default()
     };
-    audit.follow(2, &table);
-    let answered = Answered::default();
-    let written = audit.response(&record, &answered, Some(&begun));
+    audit.apply_table(2, &table);
+    let answered = AuditResponse::default();
+    let written = audit.log_response(&record, &answered, Some(&begun));
     written.await.unwrap();
     let line = fs::read_to_string(&new).unwrap();
     assert!(line.contains(&device.hash("token")), "{line}");
@@ -382,12 +391,12 @@ async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
 async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let pipe = pipe(folder.path().join("pipe"));
-    let target = Target::File {
+    let target = AuditTarget::File {
         path: pipe.clone(),
         mode: None,
     };
-    let writer = Writer::start("pipe", target, Duration::from_secs(2)).unwrap();
-    let queue = async || writer.write(br#"{"path":"a"}"#).await.unwrap();
+    let writer = AuditWriter::start("pipe", target, Duration::from_secs(2)).unwrap();
+    let queue = async || writer.enqueue(br#"{"path":"a"}"#).await.unwrap();
     // The thread hangs in the first, and the second stays in the queue.
     let first = queue().await;
     assert!(!first.is_written().await);
@@ -398,5 +407,5 @@ async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
     assert!(third.is_written().await);
     drop(writer);
     let report = reader.join().unwrap();
-    assert!(report.is_whole() && report.records == 3, "{report}");
+    assert!(report.is_intact() && report.records == 3, "{report}");
 }

@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    chain::{Line, Link, MAX_LINE},
-    hash::shown,
+    chain::{ChainLink, ChainedLine, MAX_LINE_BYTES},
+    hash::hex_as_str,
 };
 
 /// So many findings are told one by one.
@@ -20,7 +20,7 @@ const MAX_FINDINGS: usize = 100;
 
 /// What became of a file's lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum AuditFindingKind {
     /// Records with these numbers are missing before the line.
     Missing {
         /// The first.
@@ -50,50 +50,58 @@ pub enum What {
 
 /// Something that is not as it was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct AuditFinding {
     /// Name of the file.
     pub file: String,
     /// From 1.
     pub line: u64,
     /// What.
-    pub what: What,
+    pub what: AuditFindingKind,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for AuditFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, line, what } = self;
+        let Self {
+            file,
+            line,
+            what: kind,
+        } = self;
         write!(f, "{file}:{line}: ")?;
-        match what {
-            What::Missing { from, to } if from == to => {
+        match kind {
+            AuditFindingKind::Missing { from, to } if from == to => {
                 write!(f, "record {from} is missing before this line")
             }
-            What::Missing { from, to } => {
+            AuditFindingKind::Missing { from, to } => {
                 write!(f, "records {from} to {to} are missing before this line")
             }
-            What::Changed => write!(f, "this line was modified"),
-            What::Replaced => write!(
+            AuditFindingKind::Changed => write!(f, "this line was modified"),
+            AuditFindingKind::Replaced => write!(
                 f,
                 "this line does not chain to the preceding record, which was replaced"
             ),
-            What::Misplaced { number, after } => {
+            AuditFindingKind::Misplaced { number, after } => {
                 write!(
                     f,
                     "record {number} is out of order: it follows record {after}"
                 )
             }
-            What::Restarted => write!(
+            AuditFindingKind::Restarted => write!(
                 f,
                 "a new chain starts here, and is not linked to the preceding records"
             ),
-            What::Foreign { to } if line == to => write!(f, "this line is not a complete record"),
-            What::Foreign { to } => write!(f, "lines {line} to {to} are not hash-chained records"),
+            AuditFindingKind::Foreign { to } if line == to => {
+                write!(f, "this line is not a complete record")
+            }
+            AuditFindingKind::Foreign { to } => {
+                write!(f, "lines {line} to {to} are not hash-chained records")
+            }
         }
     }
 }
 
 /// What the files hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct AuditVerifyReport {
     /// Records, whole or not.
     pub records: u64,
     /// The first record's number. If it is not 1, older files were not given.
@@ -103,36 +111,40 @@ pub struct Report {
     /// The last record's hash, which vouches for all before it; empty if there is none.
     pub hash: String,
     /// What is not as it was written, in order; the first hundred.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<AuditFinding>,
     /// How many more there are.
     pub more: u64,
 }
 
-impl Report {
+impl AuditVerifyReport {
     /// Whether everything is as it was written.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.findings.is_empty()
     }
 
-    fn add(&mut self, file: &str, line: u64, what: What) {
+    fn add(&mut self, file: &str, line: u64, kind: AuditFindingKind) {
         // Foreign lines in a row are one finding.
-        if let (What::Foreign { .. }, Some(last)) = (&what, self.findings.last_mut())
-            && let What::Foreign { to } = &mut last.what
+        if let (AuditFindingKind::Foreign { .. }, Some(last)) = (&kind, self.findings.last_mut())
+            && let AuditFindingKind::Foreign { to } = &mut last.what
             && last.file == file
             && to.saturating_add(1) == line
         {
             *to = line;
         } else if self.findings.len() < MAX_FINDINGS {
             let file = file.to_owned();
-            self.findings.push(Finding { file, line, what });
+            self.findings.push(AuditFinding {
+                file,
+                line,
+                what: kind,
+            });
         } else {
             self.more += 1;
         }
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for AuditVerifyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for finding in &self.findings {
             writeln!(f, "{finding}")?;
@@ -150,7 +162,7 @@ impl fmt::Display for Report {
         if *records == 0 {
             return write!(f, "There are no records.");
         }
-        let state = if self.is_whole() {
+        let state = if self.is_intact() {
             "all intact"
         } else {
             "verification failed"
@@ -163,61 +175,67 @@ impl fmt::Display for Report {
 }
 
 /// Reads files of one device of one node, the oldest first, each with its name.
-pub fn verify<R: BufRead>(files: impl IntoIterator<Item = (String, R)>) -> io::Result<Report> {
-    let mut report = Report::default();
-    let mut last: Option<Link> = None;
+pub fn verify<R: BufRead>(
+    files: impl IntoIterator<Item = (String, R)>,
+) -> io::Result<AuditVerifyReport> {
+    let mut report = AuditVerifyReport::default();
+    let mut last: Option<ChainLink> = None;
     let mut text = Vec::new();
     for (name, mut file) in files {
-        for at in 1.. {
+        for line_number in 1.. {
             text.clear();
-            let most = u64::try_from(MAX_LINE).unwrap_or(u64::MAX);
-            if (&mut file).take(most).read_until(b'\n', &mut text)? == 0 {
+            let max_bytes = u64::try_from(MAX_LINE_BYTES).unwrap_or(u64::MAX);
+            if (&mut file).take(max_bytes).read_until(b'\n', &mut text)? == 0 {
                 break;
             }
             let text = text.strip_suffix(b"\n").unwrap_or(&text);
-            let Some(line) = Line::parse(text) else {
-                report.add(&name, at, What::Foreign { to: at });
+            let Some(line) = ChainedLine::parse(text) else {
+                report.add(
+                    &name,
+                    line_number,
+                    AuditFindingKind::Foreign { to: line_number },
+                );
                 continue;
             };
             if let Some(last) = &last {
-                if let Some(what) = gap(last, &line) {
-                    report.add(&name, at, what);
+                if let Some(kind) = check_link(last, &line) {
+                    report.add(&name, line_number, kind);
                 }
             } else {
                 report.first = line.number;
             }
-            if !line.is_whole {
-                report.add(&name, at, What::Changed);
+            if !line.is_intact {
+                report.add(&name, line_number, AuditFindingKind::Changed);
             }
             report.records += 1;
             last = Some(line.link());
         }
     }
-    if let Some(Link { number, hash }) = last {
-        (report.last, report.hash) = (number, shown(&hash).to_owned());
+    if let Some(ChainLink { number, hash }) = last {
+        (report.last, report.hash) = (number, hex_as_str(&hash).to_owned());
     }
     Ok(report)
 }
 
 /// What is wrong between a line and the one before it.
-fn gap(last: &Link, line: &Line) -> Option<What> {
+fn check_link(last: &ChainLink, line: &ChainedLine) -> Option<AuditFindingKind> {
     let next = last.number.saturating_add(1);
-    if line.number == 1 && line.previous == Link::NOTHING.hash {
-        return Some(What::Restarted);
+    if line.number == 1 && line.previous == ChainLink::GENESIS.hash {
+        return Some(AuditFindingKind::Restarted);
     }
     if line.number > next {
-        return Some(What::Missing {
+        return Some(AuditFindingKind::Missing {
             from: next,
             to: line.number - 1,
         });
     }
     if line.number < next {
-        return Some(What::Misplaced {
+        return Some(AuditFindingKind::Misplaced {
             number: line.number,
             after: last.number,
         });
     }
-    (line.previous != last.hash).then_some(What::Replaced)
+    (line.previous != last.hash).then_some(AuditFindingKind::Replaced)
 }
 
 #[cfg(test)]
@@ -227,7 +245,7 @@ mod tests {
     use super::*;
 
     fn lines(count: usize) -> Vec<Vec<u8>> {
-        let mut link = Link::NOTHING;
+        let mut link = ChainLink::GENESIS;
         let line = |at| {
             let mut line = Vec::new();
             link = link.append(format!(r#"{{"path":"{at}"}}"#).as_bytes(), &mut line);
@@ -236,7 +254,7 @@ mod tests {
         (0..count).map(line).collect()
     }
 
-    fn check(lines: &[Vec<u8>]) -> Report {
+    fn check(lines: &[Vec<u8>]) -> AuditVerifyReport {
         verify([("a".to_owned(), lines.concat().as_slice())]).unwrap()
     }
 
@@ -247,7 +265,7 @@ mod tests {
         let other: Vec<u8> = {
             let mut line = Vec::new();
             let link = check(&whole[..2]);
-            let link = Link {
+            let link = ChainLink {
                 number: link.last,
                 hash: link.hash.as_bytes().try_into().unwrap(),
             };
@@ -312,10 +330,10 @@ mod tests {
                 }
             }
             let (before, after) = (check(&whole), check(&broken));
-            prop_assert!(before.is_whole() && before.records == count as u64);
+            prop_assert!(before.is_intact() && before.records == count as u64);
             prop_assert_eq!(broken == whole, before == after);
             let at_an_end = how == 0 && (at == 0 || at + 1 == count);
-            prop_assert!(!after.is_whole() || broken == whole || at_an_end);
+            prop_assert!(!after.is_intact() || broken == whole || at_an_end);
         }
     }
 }

@@ -24,99 +24,103 @@ use tokio::{
 };
 
 use super::{
-    buffer::{BATCH, Buffer},
+    buffer::{AuditBuffer, BATCH_BYTES},
     measure::METRICS,
-    settings::Target,
-    sink::Sink,
+    settings::AuditTarget,
+    sink::AuditSink,
 };
 
 /// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
-const ROOM: usize = 32 << 20;
+const MAX_QUEUE_BYTES: usize = 32 << 20;
 /// What a record takes besides its text, bytes, generously.
-const OVERHEAD: usize = 256;
+const RECORD_OVERHEAD_BYTES: usize = 256;
 /// For this part of the patience a batch takes more records, and room is waited for.
-const SHORT: u32 = 10;
+const SHORT_WAIT_DIVISOR: u32 = 10;
 
 /// The near end of a device. The thread ends, after its last line, when this is dropped.
-pub(super) struct Writer {
-    shared: Arc<Shared>,
+pub(super) struct AuditWriter {
+    shared: Arc<AuditWriterShared>,
     thread: Thread,
     /// For a batch, from its first record on.
-    patience: Duration,
+    write_timeout: Duration,
 }
 
 #[derive(Default)]
-struct Shared {
-    queue: Mutex<Queue>,
+struct AuditWriterShared {
+    queue: Mutex<AuditQueue>,
     /// Told when a batch has left the queue.
-    room: Notify,
-    /// See [`Writer::is_failing`].
+    space_available: Notify,
+    /// See [`AuditWriter::is_failing`].
     is_failing: AtomicBool,
 }
 
 #[derive(Default)]
-struct Queue {
-    waiting: VecDeque<Batch>,
+struct AuditQueue {
+    batches: VecDeque<AuditBatch>,
     /// Bytes of the batches that wait or are being written.
-    held: usize,
+    queued_bytes: usize,
     /// An empty buffer for the next batch.
-    spare: Buffer,
+    spare_buffer: AuditBuffer,
     /// Somebody has waited for room in vain, and nothing was written since.
     is_stuck: bool,
     is_closed: bool,
 }
 
-struct Batch {
-    began: Instant,
+struct AuditBatch {
+    started_at: Instant,
     /// Its records, one behind the other.
-    text: Buffer,
+    records: AuditBuffer,
     lengths: Vec<usize>,
     /// It has none, and the file or connection is opened anew: that may block, and records that are written must not wait for it.
-    reopens: bool,
+    is_reopen: bool,
     /// Tells its task how many of them are written.
-    done: oneshot::Sender<usize>,
+    written_tx: oneshot::Sender<usize>,
     /// The same as the task tells it; 0 if it took too long.
     written: Arc<SetOnce<usize>>,
 }
 
-impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl AuditWriterShared {
+    fn queue(&self) -> MutexGuard<'_, AuditQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A record in a queue. It is written whether somebody waits for that or not.
-pub(super) struct Ticket {
+pub(super) struct AuditWriteTicket {
     written: Arc<SetOnce<usize>>,
     /// Records before it in its batch.
-    behind: usize,
+    position: usize,
 }
 
-impl Ticket {
+impl AuditWriteTicket {
     /// Whether the device has taken the record within its patience.
     pub(super) async fn is_written(&self) -> bool {
-        *self.written.wait().await > self.behind
+        *self.written.wait().await > self.position
     }
 }
 
-impl Writer {
+impl AuditWriter {
     /// `name` is for the log.
-    pub(super) fn start(name: &str, target: Target, patience: Duration) -> io::Result<Self> {
-        let shared = Arc::<Shared>::default();
-        let work = Work {
+    pub(super) fn start(
+        name: &str,
+        target: AuditTarget,
+        write_timeout: Duration,
+    ) -> io::Result<Self> {
+        let shared = Arc::<AuditWriterShared>::default();
+        let worker = AuditWriterThread {
             name: name.to_owned(),
             destination: target.destination(),
-            sink: Sink::new(target),
+            sink: AuditSink::new(target),
             shared: Arc::clone(&shared),
             is_failing: false,
         };
         let thread = thread::Builder::new()
             .name("audit".to_owned())
-            .spawn(move || work.run())?;
+            .spawn(move || worker.run())?;
         Ok(Self {
             shared,
             thread: thread.thread().clone(),
-            patience,
+            write_timeout,
         })
     }
 
@@ -132,104 +136,108 @@ impl Writer {
 
     /// Whether no record is queued or being written.
     pub(super) fn is_idle(&self) -> bool {
-        self.shared.queue().held == 0
+        self.shared.queue().queued_bytes == 0
     }
 
     /// Puts a record into the queue; `None`: there is no room.
-    pub(super) async fn write(&self, record: &[u8]) -> Option<Ticket> {
-        let ticket = match self.try_write(record) {
+    pub(super) async fn enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
+        let ticket = match self.try_enqueue(record) {
             Some(ticket) => Some(ticket),
-            None => Box::pin(self.write_in_turn(record)).await,
+            None => Box::pin(self.enqueue_when_space(record)).await,
         };
         if ticket.is_none() {
-            missed(1);
+            count_failed_writes(1);
         }
         ticket
     }
 
     /// Opens the file or connection anew, behind what is in the queue.
     pub(super) async fn reopen(&self) {
-        let done = {
+        let reopened = {
             let mut queue = self.shared.queue();
             // Not one more for every signal: the queue is bounded.
-            if let Some(last) = queue.waiting.back().filter(|last| last.reopens) {
+            if let Some(last) = queue.batches.back().filter(|last| last.is_reopen) {
                 Arc::clone(&last.written)
             } else {
-                let batch = self.batch(Buffer::default(), true);
-                let done = Arc::clone(&batch.written);
-                queue.waiting.push_back(batch);
-                done
+                let batch = self.start_batch(AuditBuffer::default(), true);
+                let reopened = Arc::clone(&batch.written);
+                queue.batches.push_back(batch);
+                reopened
             }
         };
         // Whether it worked is in the log, and the next record tries again.
-        let _ = timeout(self.patience / SHORT, done.wait()).await;
+        let _ = timeout(self.write_timeout / SHORT_WAIT_DIVISOR, reopened.wait()).await;
     }
 
-    async fn write_in_turn(&self, record: &[u8]) -> Option<Ticket> {
+    async fn enqueue_when_space(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         if self.shared.queue().is_stuck {
             return None;
         }
-        let in_turn = async {
+        let enqueued = async {
             loop {
-                let room = self.shared.room.notified();
-                if let Some(ticket) = self.try_write(record) {
+                let space_available = self.shared.space_available.notified();
+                if let Some(ticket) = self.try_enqueue(record) {
                     return ticket;
                 }
-                room.await;
+                space_available.await;
             }
         };
-        let ticket = timeout(self.patience / SHORT, in_turn).await.ok();
+        let ticket = timeout(self.write_timeout / SHORT_WAIT_DIVISOR, enqueued)
+            .await
+            .ok();
         if ticket.is_none() {
             self.shared.queue().is_stuck = true;
         }
         ticket
     }
 
-    fn try_write(&self, record: &[u8]) -> Option<Ticket> {
+    fn try_enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         let mut queue = self.shared.queue();
         // The last one may be of any size, or small records would keep a large one out.
-        if queue.held >= ROOM {
+        if queue.queued_bytes >= MAX_QUEUE_BYTES {
             return None;
         }
-        queue.held += record.len() + OVERHEAD;
-        let takes_more = |last: &Batch| {
-            !last.reopens && last.text.len() < BATCH && last.began.elapsed() < self.patience / SHORT
+        queue.queued_bytes += record.len() + RECORD_OVERHEAD_BYTES;
+        let accepts_more = |last: &AuditBatch| {
+            !last.is_reopen
+                && last.records.len() < BATCH_BYTES
+                && last.started_at.elapsed() < self.write_timeout / SHORT_WAIT_DIVISOR
         };
-        if !queue.waiting.back().is_some_and(takes_more) {
-            let batch = self.batch(mem::take(&mut queue.spare), false);
-            queue.waiting.push_back(batch);
+        if !queue.batches.back().is_some_and(accepts_more) {
+            let batch = self.start_batch(mem::take(&mut queue.spare_buffer), false);
+            queue.batches.push_back(batch);
         }
-        let batch = queue.waiting.back_mut()?;
-        let behind = batch.lengths.len();
-        batch.text.extend_from_slice(record);
+        let batch = queue.batches.back_mut()?;
+        let position = batch.lengths.len();
+        batch.records.extend_from_slice(record);
         batch.lengths.push(record.len());
         let written = Arc::clone(&batch.written);
-        Some(Ticket { written, behind })
+        Some(AuditWriteTicket { written, position })
     }
 
     /// An empty batch, with its task. To be queued under the lock that is held now: the thread is woken once.
-    fn batch(&self, text: Buffer, reopens: bool) -> Batch {
-        let (done, outcome) = oneshot::channel();
-        let batch = Batch {
-            began: Instant::now(),
-            text,
+    fn start_batch(&self, buffer: AuditBuffer, is_reopen: bool) -> AuditBatch {
+        let (written_tx, written_rx) = oneshot::channel();
+        let batch = AuditBatch {
+            started_at: Instant::now(),
+            records: buffer,
             lengths: Vec::with_capacity(64),
-            reopens,
-            done,
+            is_reopen,
+            written_tx,
             written: Arc::default(),
         };
         let (thread, written) = (self.thread.clone(), Arc::clone(&batch.written));
         let shared = Arc::clone(&self.shared);
-        let until = batch.began + self.patience;
+        let deadline = batch.started_at + self.write_timeout;
         tokio::spawn(async move {
             // Other requests that are ready add their records first.
             tokio::task::yield_now().await;
             thread.unpark();
-            let count = match timeout_at(until.into(), outcome).await {
+            let count = match timeout_at(deadline.into(), written_rx).await {
                 Ok(Ok(count)) => count,
                 Ok(Err(_)) | Err(_) => 0,
             };
-            if !reopens {
+            if !is_reopen {
                 shared.is_failing.store(count == 0, Ordering::Relaxed);
             }
             // Nobody else sets it.
@@ -239,7 +247,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for AuditWriter {
     fn drop(&mut self) {
         self.shared.queue().is_closed = true;
         self.thread.unpark();
@@ -247,46 +255,46 @@ impl Drop for Writer {
 }
 
 /// Counts records that a device did not take.
-fn missed(records: usize) {
+fn count_failed_writes(records: usize) {
     if records > 0 {
-        METRICS.missed.increment(records as u64);
+        METRICS.sink_failures.increment(records as u64);
     }
 }
 
-struct Work {
+struct AuditWriterThread {
     name: String,
     destination: String,
-    sink: Sink,
-    shared: Arc<Shared>,
+    sink: AuditSink,
+    shared: Arc<AuditWriterShared>,
     is_failing: bool,
 }
 
-impl Work {
+impl AuditWriterThread {
     fn run(mut self) {
-        while let Some(batch) = self.take() {
-            let written = if batch.reopens {
+        while let Some(batch) = self.next_batch() {
+            let written = if batch.is_reopen {
                 let result = self.sink.reopen();
                 // That a file opens does not show that it takes records.
                 if result.is_err() {
                     self.shared.is_failing.store(true, Ordering::Relaxed);
-                    self.tell(result);
+                    self.log_health_change(result);
                 }
                 0
             } else {
                 self.write(&batch)
             };
-            self.release(batch.text, batch.lengths.len());
+            self.release(batch.records, batch.lengths.len());
             // Its task may have given up.
-            let _ = batch.done.send(written);
+            let _ = batch.written_tx.send(written);
         }
     }
 
     /// Waits for a batch; `None`: the writer is gone, and nothing is left.
-    fn take(&self) -> Option<Batch> {
+    fn next_batch(&self) -> Option<AuditBatch> {
         loop {
             let mut queue = self.shared.queue();
-            if !queue.waiting.is_empty() || queue.is_closed {
-                return queue.waiting.pop_front();
+            if !queue.batches.is_empty() || queue.is_closed {
+                return queue.batches.pop_front();
             }
             drop(queue);
             thread::park();
@@ -294,31 +302,31 @@ impl Work {
     }
 
     /// Gives how many of its records are written.
-    fn write(&mut self, batch: &Batch) -> usize {
-        let mut text = &*batch.text;
+    fn write(&mut self, batch: &AuditBatch) -> usize {
+        let mut text = &*batch.records;
         let lengths = batch.lengths.iter();
         let records = lengths.filter_map(|length| text.split_off(..*length));
         let records: Vec<_> = records.collect();
         let (written, result) = self.sink.write(&records);
-        self.tell(result);
-        missed(records.len() - written);
-        METRICS.written.increment(written as u64);
+        self.log_health_change(result);
+        count_failed_writes(records.len() - written);
+        METRICS.sink_successes.increment(written as u64);
         written
     }
 
-    fn release(&self, mut text: Buffer, records: usize) {
-        let bytes = text.len() + records * OVERHEAD;
-        text.reset(2 * BATCH);
+    fn release(&self, mut buffer: AuditBuffer, records: usize) {
+        let bytes = buffer.len() + records * RECORD_OVERHEAD_BYTES;
+        buffer.reset(2 * BATCH_BYTES);
         let mut queue = self.shared.queue();
-        queue.held = queue.held.saturating_sub(bytes);
+        queue.queued_bytes = queue.queued_bytes.saturating_sub(bytes);
         queue.is_stuck = false;
-        queue.spare = text;
+        queue.spare_buffer = buffer;
         drop(queue);
-        self.shared.room.notify_waiters();
+        self.shared.space_available.notify_waiters();
     }
 
     /// One line when it begins to fail, one when that ends.
-    fn tell(&mut self, result: io::Result<()>) {
+    fn log_health_change(&mut self, result: io::Result<()>) {
         let (device, destination) = (&self.name, &self.destination);
         match result {
             Err(error) if !self.is_failing => {

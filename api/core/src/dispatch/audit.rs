@@ -3,35 +3,39 @@
 use std::time::Duration;
 
 use super::{
-    Mode,
-    authorize::{Authorized, Refused, Work},
+    DispatchMode,
+    authorize::{AuthorizedRequest, RefusedRequest, ResponseSource},
     command, measure,
-    outcome::{Done, Outcome},
-    route::Routed,
+    outcome::{FinalResponse, RequestOutcome},
+    route::RoutedRequest,
     secondary,
     token_use::{self, TokenUse},
-    trail::{Subject, Trail},
+    trail::{AuditSubject, AuditTrail},
 };
 use crate::{
-    audit::{AuditError, Queued},
+    audit::{AuditError, QueuedAuditRecord},
     message::error::ApiError,
-    state::token::Caller,
-    sys::{Table, diagnostics::metrics},
+    state::token::AuthenticatedCaller,
+    sys::{MountEndpoints, diagnostics::metrics},
 };
 
 /// How long `sys/metrics` waits for each of its records.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An authorized request whose request record is written, or queued.
-pub(super) struct Audited<'a> {
-    pub(super) authorized: &'a Authorized<'a>,
-    trail: Option<Box<Trail<'a>>>,
+pub(super) struct AuditedRequest<'a> {
+    pub(super) authorized: &'a AuthorizedRequest<'a>,
+    trail: Option<Box<AuditTrail<'a>>>,
     /// The request record, if nobody has waited for it yet.
-    queued: Option<Queued>,
+    queued: Option<QueuedAuditRecord>,
 }
 
-fn subject<'a>(routed: &Routed<'a>, caller: Option<&'a Caller>, creates: bool) -> Subject<'a> {
-    Subject {
+fn audit_subject<'a>(
+    routed: &RoutedRequest<'a>,
+    caller: Option<&'a AuthenticatedCaller>,
+    creates: bool,
+) -> AuditSubject<'a> {
+    AuditSubject {
         api: routed.api,
         namespace: routed.namespace,
         mount: routed.target.map(|target| target.mount),
@@ -42,29 +46,33 @@ fn subject<'a>(routed: &Routed<'a>, caller: Option<&'a Caller>, creates: bool) -
 }
 
 /// Writes the request record.
-pub(super) async fn request<'a>(authorized: &'a Authorized<'a>) -> Result<Audited<'a>, ApiError> {
+pub(super) async fn log_request<'a>(
+    authorized: &'a AuthorizedRequest<'a>,
+) -> Result<AuditedRequest<'a>, ApiError> {
     let routed = authorized.routed;
-    let subject = subject(routed, authorized.caller, authorized.creates);
+    let subject = audit_subject(routed, authorized.caller, authorized.creates);
     let is_system = routed
         .target
-        .is_some_and(|target| matches!(target.table, Table::System(_)));
+        .is_some_and(|target| matches!(target.table, MountEndpoints::System(_)));
     let trail = match authorized.caller {
         None if routed.api.wants_help || (is_system && !routed.api.operation.is_write()) => {
-            Trail::unauthenticated(routed.core, subject)
+            AuditTrail::unauthenticated(routed.core, subject)
         }
-        None if is_system => Trail::of(routed.core.audit(), subject).map(Trail::short),
-        None | Some(_) => Trail::of(routed.core.audit(), subject),
+        None if is_system => {
+            AuditTrail::new(routed.core.audit(), subject).map(AuditTrail::abbreviated)
+        }
+        None | Some(_) => AuditTrail::new(routed.core.audit(), subject),
     };
     let trail = trail.map(Box::new);
     let mut queued = None;
     match &trail {
         None => {}
-        Some(trail) if is_look_up(authorized) => {
+        Some(trail) if is_plain_lookup(authorized) => {
             queued = Some(Box::pin(trail.queue_request(None)).await);
         }
-        Some(trail) => Box::pin(written(routed, trail.request(None))).await?,
+        Some(trail) => Box::pin(wait_for_record(routed, trail.log_request(None))).await?,
     }
-    Ok(Audited {
+    Ok(AuditedRequest {
         authorized,
         trail,
         queued,
@@ -72,19 +80,19 @@ pub(super) async fn request<'a>(authorized: &'a Authorized<'a>) -> Result<Audite
 }
 
 /// Whether the handler leaves no trace. Seal wrap uses the HSM; a use of the token is written, and so is a wrapped response.
-fn is_look_up(authorized: &Authorized<'_>) -> bool {
-    let Work::Handle(target) = authorized.work else {
+fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
+    let ResponseSource::Handler(target) = authorized.source else {
         return false;
     };
     target.row.is_some_and(|row| row.looks_up)
         && target.mount.was_never_wrapped()
-        && !token_use::counts(authorized.routed, authorized.caller)
+        && !token_use::consumes_use(authorized.routed, authorized.caller)
         && authorized.routed.api.wrap_ttl.is_none()
 }
 
 /// Waits for a record. Metrics do not depend on it: they are how operators learn that no audit device works.
-async fn written(
-    routed: &Routed<'_>,
+async fn wait_for_record(
+    routed: &RoutedRequest<'_>,
     record: impl Future<Output = Result<(), ApiError>>,
 ) -> Result<(), ApiError> {
     if routed.api.path == metrics::PATH {
@@ -97,73 +105,81 @@ async fn written(
 }
 
 /// Records a refused request, and takes a use of its token.
-pub(super) async fn refusal(refused: Refused<'_>) -> Result<Done, ApiError> {
-    let Refused {
+pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResponse, ApiError> {
+    let RefusedRequest {
         routed,
         caller,
         creates,
         error,
     } = refused;
-    let subject = subject(routed, caller, creates);
+    let subject = audit_subject(routed, caller, creates);
     let trail = match caller {
-        Some(_) => Trail::of(routed.core.audit(), subject),
-        None => Trail::unauthenticated(routed.core, subject),
+        Some(_) => AuditTrail::new(routed.core.audit(), subject),
+        None => AuditTrail::unauthenticated(routed.core, subject),
     };
     if let Some(trail) = &trail {
-        written(routed, trail.request(Some(&error))).await?;
+        wait_for_record(routed, trail.log_request(Some(&error))).await?;
     }
     let token_use = TokenUse::in_command(routed, caller);
     let outcome = command::refuse(routed, &token_use, error).await;
-    respond(routed, trail.as_ref(), outcome).await
+    log_response(routed, trail.as_ref(), outcome).await
 }
 
-impl Audited<'_> {
+impl AuditedRequest<'_> {
     /// Writes the response record, and releases the response.
-    pub(super) async fn finish(self, outcome: Result<Outcome, ApiError>) -> Result<Done, ApiError> {
+    pub(super) async fn finish(
+        self,
+        outcome: Result<RequestOutcome, ApiError>,
+    ) -> Result<FinalResponse, ApiError> {
         let routed = self.authorized.routed;
-        measure::outcome(routed, &outcome);
-        let done = respond(routed, self.trail.as_deref(), outcome).await;
+        measure::record_outcome(routed, &outcome);
+        let response = log_response(routed, self.trail.as_deref(), outcome).await;
         // A request that is refused for want of a device does not wait for one a second time.
-        let is_refused = done
+        let is_refused = response
             .as_ref()
             .is_err_and(|error| *error == AuditError.into());
         match self.queued {
             Some(queued) if is_refused => queued.abandon(),
-            Some(queued) => Box::pin(routed.core.audit().written(queued)).await?,
+            Some(queued) => Box::pin(routed.core.audit().wait_until_written(queued)).await?,
             None => {}
         }
-        done
+        response
     }
 }
 
-async fn respond(
-    routed: &Routed<'_>,
-    trail: Option<&Trail<'_>>,
-    outcome: Result<Outcome, ApiError>,
-) -> Result<Done, ApiError> {
+async fn log_response(
+    routed: &RoutedRequest<'_>,
+    trail: Option<&AuditTrail<'_>>,
+    outcome: Result<RequestOutcome, ApiError>,
+) -> Result<FinalResponse, ApiError> {
     match outcome {
-        Ok(Outcome::Handled(mut response, done)) => {
+        Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(written(routed, trail.response(&response))).await?;
+                Box::pin(wait_for_record(routed, trail.log_response(&response))).await?;
             }
-            let done = done.map_or_else(|| response.take_done(&routed.api.request_id), Ok);
+            let final_response =
+                final_response.map_or_else(|| response.take_final(&routed.api.request_id), Ok);
             // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
-            if let Some(data) = &mut response.answer.data {
+            if let Some(data) = &mut response.handler_response.data {
                 data.clear();
             }
-            done
+            final_response
         }
-        Ok(Outcome::Replayed(done)) => {
+        Ok(RequestOutcome::Replayed(final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(written(routed, trail.replayed(&done.answer.body))).await?;
+                Box::pin(wait_for_record(
+                    routed,
+                    trail.log_replayed(&final_response.response.body),
+                ))
+                .await?;
             }
-            Ok(done)
+            Ok(final_response)
         }
         // The request goes on, here or on the leader.
         Err(error @ (ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken)) => Err(error),
         Err(error) => {
-            if let Some(trail) = trail.filter(|_| !matches!(routed.mode, Mode::Prepare)) {
-                Box::pin(written(routed, trail.error(&error))).await?;
+            if let Some(trail) = trail.filter(|_| !matches!(routed.mode, DispatchMode::Prepare)) {
+                Box::pin(wait_for_record(routed, trail.log_error(&error))).await?;
             }
             Err(error)
         }

@@ -1,23 +1,23 @@
 //! Stage 2, authenticate: who holds the request's token.
 
-use strongroom_kit::Who;
+use strongroom_kit::AuthRequirement;
 
-use super::{Mode, route::Routed, secondary, token_use};
+use super::{DispatchMode, route::RoutedRequest, secondary, token_use};
 use crate::{
     message::error::{ApiError, invalid_token},
-    state::token::{self, Caller, TokenEntry},
+    state::token::{self, AuthenticatedCaller, TokenEntry},
 };
 
 /// A request whose token has been checked against this node's state.
-pub(super) struct Authenticated<'a> {
-    pub(super) routed: &'a Routed<'a>,
+pub(super) struct AuthenticatedRequest<'a> {
+    pub(super) routed: &'a RoutedRequest<'a>,
     /// `Ok(None)`: the endpoint needs no token. `Err`: it needs one, and there is no valid one.
-    caller: Result<Option<Caller>, ApiError>,
+    caller: Result<Option<AuthenticatedCaller>, ApiError>,
 }
 
-impl Authenticated<'_> {
+impl AuthenticatedRequest<'_> {
     /// The caller, or why the request must be refused.
-    pub(super) fn caller(&self) -> Result<Option<&Caller>, &ApiError> {
+    pub(super) fn caller(&self) -> Result<Option<&AuthenticatedCaller>, &ApiError> {
         self.caller.as_ref().map(Option::as_ref)
     }
 }
@@ -25,58 +25,76 @@ impl Authenticated<'_> {
 /// # Errors
 /// Only if storage cannot tell. An invalid token goes on to be audited.
 pub(super) async fn authenticate<'a>(
-    routed: &'a Routed<'a>,
-) -> Result<Authenticated<'a>, ApiError> {
+    routed: &'a RoutedRequest<'a>,
+) -> Result<AuthenticatedRequest<'a>, ApiError> {
     if let Some(refusal) = secondary::refusal(routed) {
         let caller = Err(refusal);
-        return Ok(Authenticated { routed, caller });
+        return Ok(AuthenticatedRequest { routed, caller });
     }
-    let caller = match (routed.mode, routed.who()) {
-        (Mode::Reject(error), _) => Err(error.clone()),
-        (_, Who::Anybody) => Ok(None),
-        (_, Who::Visitor) if routed.api.token.is_none() => Ok(None),
-        (_, Who::Either) => Ok(holder(routed).await?.ok()),
-        (_, Who::Visitor | Who::Holder | Who::Capable | Who::Sudo) => {
-            holder(routed).await?.map(Some)
-        }
+    let caller = match (routed.mode, routed.auth_requirement()) {
+        (DispatchMode::Reject(error), _) => Err(error.clone()),
+        (_, AuthRequirement::None) => Ok(None),
+        (_, AuthRequirement::ValidIfPresent) if routed.api.token.is_none() => Ok(None),
+        (_, AuthRequirement::Optional) => Ok(authenticate_token(routed).await?.ok()),
+        (
+            _,
+            AuthRequirement::ValidIfPresent
+            | AuthRequirement::AnyToken
+            | AuthRequirement::Capability
+            | AuthRequirement::Sudo,
+        ) => authenticate_token(routed).await?.map(Some),
     };
-    Ok(Authenticated { routed, caller })
+    Ok(AuthenticatedRequest { routed, caller })
 }
 
 /// The holder of the request's token, or the refusal if the endpoint needs one.
-async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiError> {
-    let Routed { core, api, .. } = routed;
+async fn authenticate_token(
+    routed: &RoutedRequest<'_>,
+) -> Result<Result<AuthenticatedCaller, ApiError>, ApiError> {
+    let RoutedRequest { core, api, .. } = routed;
     let Some(token) = &api.token else {
         return Ok(Err(ApiError::Denied));
     };
     if routed.on_secondary {
-        let operator = secondary::operator(&**routed.node, core, token, api.client.ip());
+        let operator =
+            secondary::authenticate_operator(&**routed.node, core, token, api.client.ip());
         let operator = Box::pin(operator).await?;
-        return Ok(operator.ok_or_else(secondary::not_an_operator));
+        return Ok(operator.ok_or_else(secondary::not_an_operator_error));
     }
     let tokens = core.tokens();
     let timing = super::measure::TOKEN_LOOKUP.start();
-    let known = tokens.look_again(core.storage(), token, api.caller.as_ref());
-    let known = known.await?;
+    let cached_token = tokens.revalidate(core.storage(), token, api.cached_token.as_ref());
+    let cached_token = cached_token.await?;
     drop(timing);
-    let Some(mut known) = known else {
+    let Some(mut cached_token) = cached_token else {
         return Ok(Err(invalid_token()));
     };
-    if known.entry.is_for(api.client.ip()) {
+    if cached_token.entry.allows_address(api.client.ip()) {
         // The request that took the last use may still finish, also under another leader.
-        if known.entry.is_used_up() && Box::pin(token_use::was_taken(routed)).await? {
-            known = known.before_use();
+        if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
+            cached_token = cached_token.before_use();
         }
-        if let Some(standing) = core.standing(&known, routed.now_ms).await? {
-            return Ok(Ok(Caller { known, standing }));
+        if let Some(effective_policies) = core
+            .effective_policies(&cached_token, routed.now_ms)
+            .await?
+        {
+            return Ok(Ok(AuthenticatedCaller {
+                cached_token,
+                effective_policies,
+            }));
         }
     }
-    Box::pin(refusal(routed, &known.entry)).await.map(Err)
+    Box::pin(unusable_token_error(routed, &cached_token.entry))
+        .await
+        .map(Err)
 }
 
 /// Why a stored token cannot be used. As in Vault, one that is only used from the wrong address, or whose entity is disabled, is not
 /// called invalid: logging in again would not help.
-async fn refusal(routed: &Routed<'_>, entry: &TokenEntry) -> Result<ApiError, ApiError> {
+async fn unusable_token_error(
+    routed: &RoutedRequest<'_>,
+    entry: &TokenEntry,
+) -> Result<ApiError, ApiError> {
     let is_valid = routed.mounts.is_alive(&entry.namespace)
         && !entry.is_invalidated_by(&routed.mounts.import.1)
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;

@@ -1,55 +1,55 @@
 //! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
 
-use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
+use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transaction};
 
 use super::{
-    Mode, Replay,
-    authenticate::Authenticated,
+    DispatchMode, Replay,
+    authenticate::AuthenticatedRequest,
     boundary, context, import, replay,
-    route::{Routed, Target},
+    route::{RouteTarget, RoutedRequest},
     secondary, token_use,
 };
 use crate::{
     message::error::ApiError,
-    state::{mount_rows::MountRows, token::Caller},
-    sys::{Table, access::capabilities::has_strict_policies},
+    state::{mount_rows::MountRows, token::AuthenticatedCaller},
+    sys::{MountEndpoints, access::capabilities::has_strict_policies},
 };
 
 /// What was decided about a request.
-pub(super) enum Decision<'a> {
-    Allowed(Authorized<'a>),
-    Refused(Refused<'a>),
+pub(super) enum AuthorizationDecision<'a> {
+    Allowed(AuthorizedRequest<'a>),
+    Refused(RefusedRequest<'a>),
 }
 
 /// A request that may be executed.
-pub(super) struct Authorized<'a> {
-    pub(super) routed: &'a Routed<'a>,
-    pub(super) caller: Option<&'a Caller>,
-    pub(super) work: Work<'a>,
+pub(super) struct AuthorizedRequest<'a> {
+    pub(super) routed: &'a RoutedRequest<'a>,
+    pub(super) caller: Option<&'a AuthenticatedCaller>,
+    pub(super) source: ResponseSource<'a>,
     /// The request writes something that does not exist yet. Only known where rights or audit depend on it.
     pub(super) creates: bool,
-    rights: Option<Rights>,
+    capabilities: Option<Capabilities>,
 }
 
-impl Authorized<'_> {
+impl AuthorizedRequest<'_> {
     /// The caller's capabilities on the path; `None` without a token.
-    pub(super) fn rights(&self) -> Option<Rights> {
-        self.rights
+    pub(super) fn capabilities(&self) -> Option<Capabilities> {
+        self.capabilities
     }
 }
 
 /// Where the response comes from.
 #[derive(Clone, Copy)]
-pub(super) enum Work<'a> {
-    Handle(Target<'a>),
+pub(super) enum ResponseSource<'a> {
+    Handler(RouteTarget<'a>),
     Replay(&'a Replay),
 }
 
 /// A request that must not be executed.
-pub(super) struct Refused<'a> {
-    pub(super) routed: &'a Routed<'a>,
+pub(super) struct RefusedRequest<'a> {
+    pub(super) routed: &'a RoutedRequest<'a>,
     /// `None`: there is no valid token.
-    pub(super) caller: Option<&'a Caller>,
+    pub(super) caller: Option<&'a AuthenticatedCaller>,
     pub(super) creates: bool,
     pub(super) error: ApiError,
 }
@@ -57,53 +57,59 @@ pub(super) struct Refused<'a> {
 /// # Errors
 /// `NotLeader` if a follower has to leave the decision to the leader.
 pub(super) async fn authorize<'a>(
-    authenticated: &'a Authenticated<'a>,
-) -> Result<Decision<'a>, ApiError> {
+    authenticated: &'a AuthenticatedRequest<'a>,
+) -> Result<AuthorizationDecision<'a>, ApiError> {
     let (routed, api) = (authenticated.routed, authenticated.routed.api);
     let caller = authenticated.caller().unwrap_or_default();
-    let allowed = caller.and_then(|caller| granted(routed, caller));
-    let allowed = allowed.map(|granted| secondary::rights(routed, granted));
-    let rights = allowed.unwrap_or_default();
+    let allowed = caller.and_then(|caller| granted_capabilities(routed, caller));
+    let allowed = allowed.map(|granted| secondary::effective_capabilities(routed, granted));
+    let capabilities = allowed.unwrap_or_default();
     let exists = match (routed.target, caller) {
-        (Some(target), Some(caller)) if needs_existence_check(routed, target, rights) => {
-            Box::pin(exists(routed, target, caller)).await
+        (Some(target), Some(caller)) if needs_existence_check(routed, target, capabilities) => {
+            Box::pin(run_existence_check(routed, target, caller)).await
         }
         _ => None,
     };
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
         Ok(_) => boundary::refusal(routed.mounts, routed.namespace, api, caller)
-            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::not_allowed))
-            .or_else(|| import::while_paused(routed)),
+            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::permission_denied))
+            .or_else(|| import::refusal_while_paused(routed)),
     };
-    let refusal = import::while_loading(authenticated).or(refusal);
-    let work = match (routed.mode, refusal) {
+    let refusal = import::refusal_while_loading(authenticated).or(refusal);
+    let source = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
-        (Mode::Replay(replay), _) if api.has_sent(replay.index) && !routed.on_secondary => {
-            Ok(Work::Replay(replay))
+        (DispatchMode::Replay(replay), _)
+            if api.is_own_command(replay.index) && !routed.on_secondary =>
+        {
+            Ok(ResponseSource::Replay(replay))
         }
         (_, Some(refusal)) => Err(refusal),
-        (Mode::Replay(replay), None) => match Box::pin(replay.refusal(routed)).await? {
+        (DispatchMode::Replay(replay), None) => match Box::pin(replay.refusal(routed)).await? {
             Some(refusal) => Err(refusal),
-            None => Ok(Work::Replay(replay)),
+            None => Ok(ResponseSource::Replay(replay)),
         },
-        (Mode::Execute | Mode::Prepare | Mode::Reject(_), None) => target(routed).map(Work::Handle),
+        (DispatchMode::Execute | DispatchMode::Prepare | DispatchMode::Reject(_), None) => {
+            require_target(routed).map(ResponseSource::Handler)
+        }
     };
     // A follower cannot tell its own command from an earlier one with the same ID, after which a limited token may be gone.
-    let is_leaders = || work.is_err() || (api.has_own_id && token_use::counts(routed, caller));
-    if matches!(routed.mode, Mode::Prepare) && is_leaders() {
+    let needs_leader = || {
+        source.is_err() || (api.has_client_request_id && token_use::consumes_use(routed, caller))
+    };
+    if matches!(routed.mode, DispatchMode::Prepare) && needs_leader() {
         return Err(ApiError::NotLeader);
     }
     let creates = exists == Some(false);
-    Ok(match work {
-        Ok(work) => Decision::Allowed(Authorized {
+    Ok(match source {
+        Ok(source) => AuthorizationDecision::Allowed(AuthorizedRequest {
             routed,
             caller,
-            work,
+            source,
             creates,
-            rights: caller.map(|_| rights),
+            capabilities: caller.map(|_| capabilities),
         }),
-        Err(error) => Decision::Refused(Refused {
+        Err(error) => AuthorizationDecision::Refused(RefusedRequest {
             routed,
             caller,
             creates,
@@ -113,77 +119,110 @@ pub(super) async fn authorize<'a>(
 }
 
 /// The caller's capabilities on the path, if its policies allow the operation with these parameters.
-fn granted(routed: &Routed<'_>, caller: &Caller) -> Option<Rights> {
-    let (api, acl) = (routed.api, &caller.standing.acl);
-    let path = caller.standing.path(routed.namespace, &api.path)?;
-    let rights = acl.allows(&path, api.operation, &api.fields, api.wrap_ttl)?;
+fn granted_capabilities(
+    routed: &RoutedRequest<'_>,
+    caller: &AuthenticatedCaller,
+) -> Option<Capabilities> {
+    let (api, acl) = (routed.api, &caller.effective_policies.acl);
+    let path = caller
+        .effective_policies
+        .request_path(routed.namespace, &api.path)?;
+    let capabilities = acl.allows(&path, api.operation, &api.fields, api.wrap_ttl)?;
     let Some(target) = routed.target.filter(|_| !acl.is_root()) else {
-        return Some(rights);
+        return Some(capabilities);
     };
     let is_strict = || has_strict_policies(&**routed.node, routed.core, routed.mounts);
-    let added = target
-        .table
-        .added(api.operation, target.inside, Some(&api.fields));
-    if let Some(added) = added
+    let equivalents =
+        target
+            .table
+            .vault_equivalents(api.operation, target.relative_path, Some(&api.fields));
+    if let Some(equivalents) = equivalents
         && is_strict()
-        && !acl.allows_equivalents(&path, api.operation, &added, (&api.fields, api.wrap_ttl))
+        && !acl.allows_equivalents(
+            &path,
+            api.operation,
+            &equivalents,
+            (&api.fields, api.wrap_ttl),
+        )
     {
         return None;
     }
     // Its row requires `sudo`.
-    let merges = target.inside == "entity/merge" && target.table.name() == "identity";
-    if merges && !is_strict() {
-        return Some(rights.and(Rights::SUDO));
+    let is_entity_merge =
+        target.relative_path == "entity/merge" && target.table.name() == "identity";
+    if is_entity_merge && !is_strict() {
+        return Some(capabilities.union(Capabilities::SUDO));
     }
-    Some(rights)
+    Some(capabilities)
 }
 
-fn target<'a>(routed: &Routed<'a>) -> Result<Target<'a>, ApiError> {
-    let target = routed.target.ok_or_else(|| routed.no_target())?;
+fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, ApiError> {
+    let target = routed.target.ok_or_else(|| routed.no_target_error())?;
     if routed.api.operation.has_body() && routed.api.path.ends_with('/') {
-        return Err(ApiError::bad("cannot write to a path ending in '/'"));
+        return Err(ApiError::bad_request(
+            "cannot write to a path ending in '/'",
+        ));
     }
     Ok(target)
 }
 
 /// `allowed`: the capabilities on the path, if a policy allows the operation with these parameters. `exists`: what an existence check found.
-fn is_permitted(routed: &Routed<'_>, allowed: Option<Rights>, exists: Option<bool>) -> bool {
-    let sudo = match routed.who() {
+fn is_permitted(
+    routed: &RoutedRequest<'_>,
+    allowed: Option<Capabilities>,
+    exists: Option<bool>,
+) -> bool {
+    let sudo = match routed.auth_requirement() {
         _ if routed.api.wants_help => return true,
         // A wrapping token may unwrap itself. Unwrapping another one needs a policy.
-        Who::Holder if replay::is_unwrap(routed) && names_token(routed) => Rights::default(),
+        AuthRequirement::AnyToken if replay::is_unwrap(routed) && has_token_field(routed) => {
+            Capabilities::default()
+        }
         // These handlers look at the rights themselves.
-        Who::Anybody | Who::Visitor | Who::Either | Who::Holder => return true,
-        Who::Capable => Rights::default(),
-        Who::Sudo => Rights::SUDO,
+        AuthRequirement::None
+        | AuthRequirement::ValidIfPresent
+        | AuthRequirement::Optional
+        | AuthRequirement::AnyToken => return true,
+        AuthRequirement::Capability => Capabilities::default(),
+        AuthRequirement::Sudo => Capabilities::SUDO,
     };
     let row = routed.target.and_then(|target| target.row);
-    let needed = match exists {
-        Some(false) => Rights::CREATE,
+    let required = match exists {
+        Some(false) => Capabilities::CREATE,
         // A replay, or a check that failed and that the table repeats: either capability will do here.
-        None if row.is_none_or(|row| row.checks_existence) => Rights::default(),
-        Some(true) | None => Rights::for_operation(routed.api.operation),
+        None if row.is_none_or(|row| row.checks_existence) => Capabilities::default(),
+        Some(true) | None => Capabilities::for_operation(routed.api.operation),
     };
-    allowed.is_some_and(|rights| rights.has(sudo.and(needed)))
+    allowed.is_some_and(|capabilities| capabilities.contains(sudo.union(required)))
 }
 
-fn names_token(routed: &Routed<'_>) -> bool {
+fn has_token_field(routed: &RoutedRequest<'_>) -> bool {
     let token = routed.api.fields.get("token");
     token.is_some_and(|token| !token.is_null() && token != "")
 }
 
-fn needs_existence_check(routed: &Routed<'_>, target: Target<'_>, rights: Rights) -> bool {
+fn needs_existence_check(
+    routed: &RoutedRequest<'_>,
+    target: RouteTarget<'_>,
+    capabilities: Capabilities,
+) -> bool {
     routed.api.operation == Operation::Write
         && target.row.is_some_and(|row| row.checks_existence)
         && !routed.api.wants_help
-        && !matches!(routed.mode, Mode::Replay(_))
-        && (rights.has(Rights::CREATE) != rights.has(Rights::UPDATE) || routed.core.audit().is_on())
+        && !matches!(routed.mode, DispatchMode::Replay(_))
+        && (capabilities.contains(Capabilities::CREATE)
+            != capabilities.contains(Capabilities::UPDATE)
+            || routed.core.audit().is_enabled())
 }
 
 /// Runs the endpoint's existence check; `None` if that fails. Where rights depend on it, the table repeats it in the request's
 /// transaction, which makes it a condition of the command.
-async fn exists(routed: &Routed<'_>, target: Target<'_>, caller: &Caller) -> Option<bool> {
-    let Routed {
+async fn run_existence_check(
+    routed: &RoutedRequest<'_>,
+    target: RouteTarget<'_>,
+    caller: &AuthenticatedCaller,
+) -> Option<bool> {
+    let RoutedRequest {
         node,
         core,
         api,
@@ -192,18 +231,18 @@ async fn exists(routed: &Routed<'_>, target: Target<'_>, caller: &Caller) -> Opt
     } = *routed;
     let rows = MountRows::new(core.storage(), target.mount);
     let store = Transaction::new(&rows);
-    let own_mounts = routed.mounts.of(namespace);
+    let own_mounts = routed.mounts.in_namespace(namespace);
     let owner = context::cubbyhole_owner(core.storage(), target.mount, Some(caller));
     let request = Request {
-        path: target.inside,
+        path: target.relative_path,
         caller: Some(context::caller_facts(caller, &owner, namespace)),
-        mount: target.mount.facts(),
-        ..context::request(node, api, &own_mounts)
+        mount: target.mount.to_engine_view(),
+        ..context::base_request(node, api, &own_mounts)
     };
     match target.table {
-        Table::Engine(table) => table.exists(&(), &store, &request)?.await.ok(),
-        Table::System(table) => {
-            let sys = context::system(node, Some(core.clone()), api, namespace, Some(caller));
+        MountEndpoints::Engine(table) => table.exists(&(), &store, &request)?.await.ok(),
+        MountEndpoints::System(table) => {
+            let sys = context::new_sys(node, Some(core.clone()), api, namespace, Some(caller));
             table.exists(&sys, &store, &request)?.await.ok()
         }
     }

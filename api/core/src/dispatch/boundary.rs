@@ -15,45 +15,51 @@ use crate::{
         core::Core,
         mounts::{Mount, MountTable},
         namespaces::{self, Namespace},
-        token::Caller,
+        token::AuthenticatedCaller,
     },
     sys,
 };
 
 /// The status is the real server's, 503. Not logged, like overload: clients keep coming.
-const LOCKED: ApiError = ApiError::Overloaded(
+const NAMESPACE_LOCKED: ApiError = ApiError::Overloaded(
     "an administrator has locked this namespace; its API is unavailable until it is unlocked",
 );
 
 /// What decides where a request belongs, if its path does not.
-enum Subject<'a> {
+enum NamespaceAnchor<'a> {
     Token(&'a str),
     Lease(&'a str),
 }
 
 /// Of a request to `inside` of `mount`.
-fn subject<'a>(api: &'a ApiRequest, mount: &Mount, inside: &'a str) -> Option<Subject<'a>> {
+fn namespace_anchor<'a>(
+    api: &'a ApiRequest,
+    mount: &Mount,
+    relative_path: &'a str,
+) -> Option<NamespaceAnchor<'a>> {
     let field = |name| {
         api.fields
             .get(name)
             .and_then(Value::as_str)
             .filter(|text| !text.is_empty())
     };
-    let own = api.token.as_ref().map(|token| token.as_str());
-    match (mount.kind.as_str(), inside) {
+    let own_token = api.token.as_ref().map(|token| token.as_str());
+    match (mount.kind.as_str(), relative_path) {
         ("cubbyhole", _) | ("token", "lookup-self" | "renew-self" | "revoke-self") => {
-            own.map(Subject::Token)
+            own_token.map(NamespaceAnchor::Token)
         }
         ("token", "lookup" | "renew" | "revoke" | "revoke-orphan")
         | ("system", "wrapping/lookup" | "wrapping/rewrap" | "wrapping/unwrap") => field("token")
             .map(encoding::trimmed)
-            .or(own)
-            .map(Subject::Token),
+            .or(own_token)
+            .map(NamespaceAnchor::Token),
         ("system", _) => {
-            let action = inside.strip_prefix("leases/").unwrap_or(inside);
+            let action = relative_path
+                .strip_prefix("leases/")
+                .unwrap_or(relative_path);
             match (action, action.split_once('/')) {
-                ("lookup" | "renew" | "revoke", _) => field("lease_id").map(Subject::Lease),
-                (_, Some(("renew" | "revoke", id))) => Some(Subject::Lease(id)),
+                ("lookup" | "renew" | "revoke", _) => field("lease_id").map(NamespaceAnchor::Lease),
+                (_, Some(("renew" | "revoke", id))) => Some(NamespaceAnchor::Lease(id)),
                 _ => None,
             }
         }
@@ -61,52 +67,55 @@ fn subject<'a>(api: &'a ApiRequest, mount: &Mount, inside: &'a str) -> Option<Su
     }
 }
 
-/// Whether [`moved`] has to be asked about a request to this mount.
-pub(super) fn may_move(mounts: &MountTable, mount: &Mount) -> bool {
+/// Whether [`move_to_owning_namespace`] has to be asked about a request to this mount.
+pub(super) fn may_change_namespace(mounts: &MountTable, mount: &Mount) -> bool {
     !mounts.namespaces.is_empty() && matches!(mount.kind.as_str(), "cubbyhole" | "system" | "token")
 }
 
 /// The same request in the namespace of the token or lease that it is about; `None`: it stays where it is.
-pub(super) async fn moved(
+pub(super) async fn move_to_owning_namespace(
     core: &Core,
     mounts: &MountTable,
     api: &ApiRequest,
-    (mount, inside): (&Mount, &str),
+    (mount, relative_path): (&Mount, &str),
 ) -> Result<Option<Box<ApiRequest>>, ApiError> {
     let namespace_of = async |token: &str| {
-        let found = core.tokens().lookup(core.storage(), token).await?;
-        Ok::<_, ApiError>(found.map(|found| found.entry.namespace.clone()))
+        let cached_token = core.tokens().lookup(core.storage(), token).await?;
+        Ok::<_, ApiError>(cached_token.map(|cached_token| cached_token.entry.namespace.clone()))
     };
-    let home = match subject(api, mount, inside) {
+    let owning_namespace = match namespace_anchor(api, mount, relative_path) {
         None => None,
-        Some(Subject::Token(token)) => namespace_of(token).await?,
-        Some(Subject::Lease(id)) => id
+        Some(NamespaceAnchor::Token(token)) => namespace_of(token).await?,
+        Some(NamespaceAnchor::Lease(id)) => id
             .rsplit_once('.')
             .and_then(|(_, id)| mounts.namespace_with_id(id).cloned()),
     };
-    let asked = &mount.namespace;
-    let Some(home) = home.filter(|home| home != asked && mounts.namespace_of(home.path()) == home)
-    else {
+    let requested_namespace = &mount.namespace;
+    let Some(owning_namespace) = owning_namespace.filter(|owning_namespace| {
+        owning_namespace != requested_namespace
+            && mounts.namespace_of(owning_namespace.path()) == owning_namespace
+    }) else {
         return Ok(None);
     };
     // Clients ask above without a header, and below with the one that they work in. Beside, a token has no business.
     if let Some(token) = &api.token
-        && let Some(own) = namespace_of(token).await?
-        && !(own.contains(asked) || asked.contains(&own))
+        && let Some(token_namespace) = namespace_of(token).await?
+        && !(token_namespace.contains(requested_namespace)
+            || requested_namespace.contains(&token_namespace))
     {
         return Ok(None);
     }
     Ok(Some(Box::new(ApiRequest {
-        path: home.full(asked.local(&api.path)),
-        header_len: 0,
-        moved_from: Some(asked.clone()),
+        path: owning_namespace.full_path(requested_namespace.local_path(&api.path)),
+        namespace_header_len: 0,
+        moved_from: Some(requested_namespace.clone()),
         ..api.clone()
     })))
 }
 
 /// Whether a request finds or ends tokens, leases or namespaces: what has to be done while a namespace is locked after a breach.
-fn cleans_up(operation: Operation, local: &str) -> bool {
-    const STARTS: [&str; 7] = [
+fn is_cleanup_request(operation: Operation, local_path: &str) -> bool {
+    const CLEANUP_PREFIXES: [&str; 7] = [
         "auth/token/accessors",
         "auth/token/lookup",
         "auth/token/revoke",
@@ -115,8 +124,10 @@ fn cleans_up(operation: Operation, local: &str) -> bool {
         "sys/namespaces/api-lock/",
         "sys/revoke",
     ];
-    STARTS.iter().any(|start| local.starts_with(start))
-        || (local.starts_with("sys/namespaces/")
+    CLEANUP_PREFIXES
+        .iter()
+        .any(|prefix| local_path.starts_with(prefix))
+        || (local_path.starts_with("sys/namespaces/")
             && matches!(
                 operation,
                 Operation::Read | Operation::List | Operation::Delete
@@ -128,17 +139,17 @@ pub(super) fn refusal(
     mounts: &MountTable,
     namespace: &Namespace,
     api: &ApiRequest,
-    caller: Option<&Caller>,
+    caller: Option<&AuthenticatedCaller>,
 ) -> Option<ApiError> {
-    let local = namespace.local(&api.path);
-    if let Some(own) = caller.map(|caller| &caller.known.entry.namespace)
-        && !own.contains(namespace)
+    let local_path = namespace.local_path(&api.path);
+    if let Some(token_namespace) = caller.map(|caller| &caller.cached_token.entry.namespace)
+        && !token_namespace.contains(namespace)
         // Command lines ask above which mount `team/kv/app` lies in, and are told of those that the token may see.
-        && !(namespace.contains(own) && local.starts_with("sys/internal/ui/mounts/"))
+        && !(namespace.contains(token_namespace) && local_path.starts_with("sys/internal/ui/mounts/"))
     {
-        return Some(ApiError::not_allowed());
+        return Some(ApiError::permission_denied());
     }
-    if api.header_len > namespace.path().len() {
+    if api.namespace_header_len > namespace.path().len() {
         return Some(namespaces::not_found());
     }
     if namespace.is_root() {
@@ -146,18 +157,20 @@ pub(super) fn refusal(
     }
     if !mounts.is_alive(namespace) {
         // Operators above it have to see what keeps it from going, and may give that up.
-        return (!local.starts_with("sys/leases")).then(namespaces::not_found);
+        return (!local_path.starts_with("sys/leases")).then(namespaces::not_found);
     }
-    let is_from_above =
-        || caller.is_some_and(|caller| !mounts.is_locked(&caller.known.entry.namespace));
+    let is_caller_unlocked =
+        || caller.is_some_and(|caller| !mounts.is_locked(&caller.cached_token.entry.namespace));
     if mounts.is_locked(namespace)
-        && !local.starts_with("sys/namespaces/api-lock/unlock")
-        && !(cleans_up(api.operation, local) && is_from_above())
+        && !local_path.starts_with("sys/namespaces/api-lock/unlock")
+        && !(is_cleanup_request(api.operation, local_path) && is_caller_unlocked())
     {
-        return Some(LOCKED);
+        return Some(NAMESPACE_LOCKED);
     }
-    let inside = local.strip_prefix("sys/")?;
-    let is_of_cluster = sys::NAMESPACE_TABLE.row(api.operation, inside).is_err()
-        && sys::TABLE.row(api.operation, inside).is_ok();
-    is_of_cluster.then(|| ApiError::bad("operation only available in root namespace"))
+    let relative_path = local_path.strip_prefix("sys/")?;
+    let is_root_only = sys::NAMESPACE_TABLE
+        .row(api.operation, relative_path)
+        .is_err()
+        && sys::TABLE.row(api.operation, relative_path).is_ok();
+    is_root_only.then(|| ApiError::bad_request("operation only available in root namespace"))
 }

@@ -1,81 +1,88 @@
 //! Sends a request's command with its response, and finds out whether another copy of the request came first.
 
 use super::{
-    Mode,
-    outcome::{Outcome, Replay},
+    DispatchMode,
+    outcome::{Replay, RequestOutcome},
     replay,
-    route::Routed,
+    route::RoutedRequest,
     token_use::{self, TokenUse},
 };
 use crate::{
-    message::error::{ApiError, OverHttp as _},
+    message::error::{ApiError, HttpErrorMapping as _},
     storage::{Batch, Layer, Storage},
 };
 
-pub(super) enum Sent {
+pub(super) enum RequestCommitOutcome {
     /// At this log index.
     Applied(u64),
     /// An earlier request with the same ID was applied at this log index, and had the same, empty response.
-    Repeated(u64),
+    DuplicateEmpty(u64),
     /// Another copy of the request was applied first, and its response is what has happened.
-    Before(Replay),
+    Duplicate(Replay),
 }
 
-pub(super) async fn send(
-    routed: &Routed<'_>,
+pub(super) async fn commit_command(
+    routed: &RoutedRequest<'_>,
     storage: &Storage,
     batch: Batch,
-    remembered: &[u8],
+    replay_record: &[u8],
     layer: Layer,
-) -> Result<Sent, ApiError> {
+) -> Result<RequestCommitOutcome, ApiError> {
     let api = routed.api;
     let committed =
-        storage.commit_response(batch, &api.request_id, remembered, layer, api.deadline);
+        storage.commit_response(batch, &api.request_id, replay_record, layer, api.deadline);
     let committed = committed.await?;
     // The conditions of a repeated command are not checked, so this follower's token may be long revoked.
-    if committed.first.is_some() && api.has_own_id && matches!(routed.mode, Mode::Prepare) {
+    if committed.first.is_some()
+        && api.has_client_request_id
+        && matches!(routed.mode, DispatchMode::Prepare)
+    {
         return Err(ApiError::NotLeader);
     }
-    let first = storage.first_response(&api.request_id, committed.first);
-    match (committed.index, first.await?) {
-        (index, None) => Ok(Sent::Applied(index)),
-        (index, Some(first)) if first.is_empty() && api.has_sent(index) => Ok(Sent::Applied(index)),
-        (index, Some(first)) if first.is_empty() => Ok(Sent::Repeated(index)),
-        (index, Some(first)) => {
-            let replay = Replay::new(index, first);
-            if !api.has_sent(index)
+    let first_response = storage.decrypt_original_response(&api.request_id, committed.first);
+    match (committed.index, first_response.await?) {
+        (index, None) => Ok(RequestCommitOutcome::Applied(index)),
+        (index, Some(first_response)) if first_response.is_empty() && api.is_own_command(index) => {
+            Ok(RequestCommitOutcome::Applied(index))
+        }
+        (index, Some(first_response)) if first_response.is_empty() => {
+            Ok(RequestCommitOutcome::DuplicateEmpty(index))
+        }
+        (index, Some(first_response)) => {
+            let replay = Replay::new(index, first_response);
+            if !api.is_own_command(index)
                 && let Some(refusal) = Box::pin(replay.refusal(routed)).await?
             {
                 return Err(refusal);
             }
-            Ok(Sent::Before(replay))
+            Ok(RequestCommitOutcome::Duplicate(replay))
         }
     }
 }
 
 /// Refuses a request. If that is the client's fault it costs a use of the token, and a retry is refused in the same way.
 pub(super) async fn refuse(
-    routed: &Routed<'_>,
+    routed: &RoutedRequest<'_>,
     token_use: &TokenUse<'_>,
     error: ApiError,
-) -> Result<Outcome, ApiError> {
-    let is_decided = error.status().is_client_error()
+) -> Result<RequestOutcome, ApiError> {
+    let is_final = error.status().is_client_error()
         && !matches!(error, ApiError::RateLimited(_))
         // What is wrong on a follower may be right on the leader.
-        && !matches!(routed.mode, Mode::Prepare);
-    if !(is_decided && token_use.is_pending()) {
+        && !matches!(routed.mode, DispatchMode::Prepare);
+    if !(is_final && token_use.is_pending()) {
         return Err(error);
     }
     // A snapshot, metrics and the like are never sent on to the leader.
     let row = routed.target.and_then(|target| target.row);
     let is_local = row.is_some_and(|row| row.has_effects && row.only_reads);
-    let anywhere = is_local.then(|| token_use::anywhere(routed));
-    let storage = anywhere.as_ref().unwrap_or(routed.core.storage());
+    let forwarding_storage = is_local.then(|| token_use::storage_from_any_node(routed));
+    let storage = forwarding_storage.as_ref().unwrap_or(routed.core.storage());
     let mut batch = Batch::default();
     token_use.add_to(storage, None, &mut batch).await?;
-    let remembered = replay::to_remember(&mut error.clone().into_answer(false), routed);
-    match send(routed, storage, batch, &remembered, Layer::Barrier).await? {
-        Sent::Applied(_) | Sent::Repeated(_) => Err(error),
-        Sent::Before(replay) => replay.outcome(),
+    let replay_record = replay::to_replay_record(&mut error.clone().into_response(false), routed);
+    match commit_command(routed, storage, batch, &replay_record, Layer::Barrier).await? {
+        RequestCommitOutcome::Applied(_) | RequestCommitOutcome::DuplicateEmpty(_) => Err(error),
+        RequestCommitOutcome::Duplicate(replay) => replay.outcome(),
     }
 }

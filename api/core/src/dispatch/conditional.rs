@@ -4,15 +4,19 @@
 
 use http::HeaderMap;
 use jiff::fmt::rfc2822::DateTimeParser;
-use strongroom_kit::Answer;
+use strongroom_kit::Response;
 
-use crate::message::fields::first;
+use crate::message::fields::first_header;
 
 const IF_MODIFIED_SINCE: &str = "if-modified-since";
 
 /// Turns `answer` into a 304 if the client has it already.
-pub(super) fn evaluate(answer: &mut Answer, headers: &HeaderMap, passthrough: &[String]) {
-    let Some((_, modified)) = answer
+pub(super) fn apply_if_modified_since(
+    response: &mut Response,
+    headers: &HeaderMap,
+    passthrough: &[String],
+) {
+    let Some((_, modified)) = response
         .headers
         .iter()
         .find(|(name, _)| *name == "last-modified")
@@ -23,13 +27,13 @@ pub(super) fn evaluate(answer: &mut Answer, headers: &HeaderMap, passthrough: &[
         .iter()
         .any(|name| name.eq_ignore_ascii_case(IF_MODIFIED_SINCE));
     let parse = |date: &[u8]| DateTimeParser::new().parse_timestamp(date).ok();
-    let since = first(headers, IF_MODIFIED_SINCE).and_then(|date| parse(date.as_bytes()));
+    let since = first_header(headers, IF_MODIFIED_SINCE).and_then(|date| parse(date.as_bytes()));
     let times = parse(modified.as_bytes()).zip(since);
     if is_enabled && times.is_some_and(|(modified, since)| modified <= since) {
-        *answer = Answer {
+        *response = Response {
             status: Some(304),
-            headers: std::mem::take(&mut answer.headers),
-            ..Answer::default()
+            headers: std::mem::take(&mut response.headers),
+            ..Response::default()
         };
     }
 }
@@ -47,13 +51,15 @@ mod tests {
             ("If-Modified-Since", "yesterday", None),
             ("Accept", modified, None),
         ] {
-            let mut answer = Answer::of(&"crl").unwrap();
-            answer.headers.push(("last-modified", modified.to_owned()));
+            let mut response = Response::from_data(&"crl").unwrap();
+            response
+                .headers
+                .push(("last-modified", modified.to_owned()));
             let mut headers = HeaderMap::new();
             headers.insert(IF_MODIFIED_SINCE, since.parse().unwrap());
-            evaluate(&mut answer, &headers, &[passthrough.to_owned()]);
+            apply_if_modified_since(&mut response, &headers, &[passthrough.to_owned()]);
             assert_eq!(
-                (answer.status, answer.data.is_some()),
+                (response.status, response.data.is_some()),
                 (status, status.is_none())
             );
         }

@@ -4,18 +4,20 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use strongroom_identity as identity;
-use strongroom_kit::{Renewal, Request, Rights, Rows, Stored, Text, Transaction};
+use strongroom_kit::{
+    Capabilities, RenewalParams, Request, StorageView, StoredValue, Transaction, ZeroizingVec,
+};
 
 use super::ApiRequest;
 use crate::{
-    message::{error::ApiError, fields::first, response},
+    message::{error::ApiError, fields::first_header, response},
     state::{
         core::Core,
         mount_rows::{MountRows, NoMounts},
         mounts::{Mount, MountTable},
         namespaces::{self, Namespace},
-        policy::Subject,
-        token::{self, Caller},
+        policy::PolicySubject,
+        token::{self, AuthenticatedCaller},
     },
     storage::Storage,
     sys::{self, LocalNode, Sys},
@@ -23,21 +25,26 @@ use crate::{
 
 /// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. There is no token to check, no audit
 /// device and no stored data.
-pub(crate) async fn for_itself(
+pub(crate) async fn serve_node_local(
     node: &Arc<dyn LocalNode>,
     api: &ApiRequest,
-) -> Result<response::Answer, ApiError> {
-    let inside = api.path.strip_prefix("sys/").unwrap_or_default();
-    let sys = system(node, node.core(), api, &namespaces::ROOT, None);
-    let transaction = Transaction::new(&Nothing);
+) -> Result<response::HttpResponse, ApiError> {
+    let relative_path = api.path.strip_prefix("sys/").unwrap_or_default();
+    let sys = new_sys(node, node.core(), api, &namespaces::ROOT, None);
+    let transaction = Transaction::new(&SealedRows);
     let request = Request {
-        path: inside,
+        path: relative_path,
         // Everybody may ask a node about itself.
-        rights: Some(Rights::ROOT),
-        ..request(node, api, &NoMounts)
+        rights: Some(Capabilities::ROOT),
+        ..base_request(node, api, &NoMounts)
     };
-    match sys::TABLE.answer(&sys, &transaction, &request).await {
-        Ok(answer) => response::Answer::of(&answer, &api.request_id.to_string()),
+    match sys::TABLE
+        .handle_request(&sys, &transaction, &request)
+        .await
+    {
+        Ok(handler_response) => {
+            response::HttpResponse::from_response(&handler_response, &api.request_id.to_string())
+        }
         // On these paths the real server's answers come from elsewhere.
         Err(ApiError::UnsupportedOperation) => Err(ApiError::MethodNotAllowed),
         Err(error) => Err(error),
@@ -45,21 +52,25 @@ pub(crate) async fn for_itself(
 }
 
 /// The name of the caller's folder in `mount`, if that is a cubbyhole.
-pub(super) fn cubbyhole_owner(storage: &Storage, mount: &Mount, caller: Option<&Caller>) -> String {
-    match caller.map(|caller| &caller.known.entry) {
+pub(super) fn cubbyhole_owner(
+    storage: &Storage,
+    mount: &Mount,
+    caller: Option<&AuthenticatedCaller>,
+) -> String {
+    match caller.map(|caller| &caller.cached_token.entry) {
         Some(entry) if !entry.is_batch && mount.kind == "cubbyhole" => {
-            token::owner(storage.barrier(), &entry.accessor)
+            token::salted_accessor(storage.barrier(), &entry.accessor)
         }
         Some(_) | None => String::new(),
     }
 }
 
 pub(super) fn caller_facts<'a>(
-    caller: &'a Caller,
+    caller: &'a AuthenticatedCaller,
     owner: &'a str,
     namespace: &Namespace,
 ) -> strongroom_kit::Caller<'a> {
-    let entry = &caller.known.entry;
+    let entry = &caller.cached_token.entry;
     strongroom_kit::Caller {
         owner,
         accessor: &entry.accessor,
@@ -74,34 +85,34 @@ pub(super) fn caller_facts<'a>(
     }
 }
 
-pub(super) fn system(
+pub(super) fn new_sys(
     node: &Arc<dyn LocalNode>,
     core: Option<Arc<Core>>,
     api: &ApiRequest,
     namespace: &Namespace,
-    caller: Option<&Caller>,
+    caller: Option<&AuthenticatedCaller>,
 ) -> Sys {
     Sys {
         node: Arc::clone(node),
         unsealed: core,
-        sent_to: api.moved_from.as_ref().unwrap_or(namespace).clone(),
+        original_namespace: api.moved_from.as_ref().unwrap_or(namespace).clone(),
         namespace: namespace.clone(),
-        request_id: api.request_id.step("own"),
+        request_id: api.request_id.derive_step("own"),
         deadline: api.deadline,
-        asks: caller.cloned(),
+        caller: caller.cloned(),
         token: api.token.clone(),
         shares_suffice: api.shares_suffice,
         wrap_ttl: api.wrap_ttl,
-        accept: first(&api.headers, "accept").cloned(),
+        accept: first_header(&api.headers, "accept").cloned(),
         upload: api.upload.clone(),
-        made: Mutex::default(),
+        effects: Mutex::default(),
     }
 }
 
-pub(super) fn request<'a>(
+pub(super) fn base_request<'a>(
     node: &Arc<dyn LocalNode>,
     api: &'a ApiRequest,
-    mounts: &'a dyn strongroom_kit::Mounts,
+    mounts: &'a dyn strongroom_kit::MountLookup,
 ) -> Request<'a> {
     Request {
         operation: api.operation,
@@ -115,7 +126,7 @@ pub(super) fn request<'a>(
         client: api.client.ip(),
         certificates: &api.certificates,
         now_ms: node.now_ms(),
-        renewal: Renewal::default(),
+        renewal: RenewalParams::default(),
         mount: NO_MOUNT,
         mounts,
         identities: &NoMounts,
@@ -123,7 +134,7 @@ pub(super) fn request<'a>(
     }
 }
 
-const NO_MOUNT: strongroom_kit::Mount<'static> = strongroom_kit::Mount {
+const NO_MOUNT: strongroom_kit::RequestMount<'static> = strongroom_kit::RequestMount {
     path: "sys/",
     accessor: "",
     options: None,
@@ -134,24 +145,25 @@ const NO_MOUNT: strongroom_kit::Mount<'static> = strongroom_kit::Mount {
 };
 
 /// The entities of the identity store.
-pub(super) struct Entities<'a> {
+pub(super) struct NamespaceIdentities<'a> {
     pub(super) storage: &'a Storage,
     pub(super) mounts: &'a MountTable,
     pub(super) namespace: &'a Namespace,
 }
 
 #[async_trait]
-impl strongroom_kit::Identities for Entities<'_> {
+impl strongroom_kit::IdentityLookup for NamespaceIdentities<'_> {
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, ApiError> {
-        let Some(identities) = self.mounts.of(self.namespace).get("identity/") else {
+        let Some(identities) = self.mounts.in_namespace(self.namespace).get("identity/") else {
             return Ok(None);
         };
         let rows = MountRows::new(self.storage, identities);
-        let standing = identity::standing(&Transaction::new(&rows), entity_id).await?;
-        Ok(standing.and_then(|standing| Subject::from(standing).fill(template)))
+        let entity_state =
+            identity::effective_policies(&Transaction::new(&rows), entity_id).await?;
+        Ok(entity_state.and_then(|entity_state| PolicySubject::from(entity_state).fill(template)))
     }
 
-    async fn inherited(&self, path: &str) -> Result<Option<Text>, ApiError> {
+    async fn inherited(&self, path: &str) -> Result<Option<ZeroizingVec>, ApiError> {
         for identities in self.mounts.identity_stores_above(self.namespace) {
             let rows = MountRows::new(self.storage, identities);
             if let Some(stored) = rows.get(path, false).await? {
@@ -163,11 +175,11 @@ impl strongroom_kit::Identities for Entities<'_> {
 }
 
 /// What a sealed node can read.
-struct Nothing;
+struct SealedRows;
 
 #[async_trait]
-impl Rows for Nothing {
-    async fn get(&self, _path: &str, _wrapped: bool) -> Result<Option<Stored>, ApiError> {
+impl StorageView for SealedRows {
+    async fn get(&self, _path: &str, _wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
         Err(ApiError::Sealed)
     }
 

@@ -12,16 +12,17 @@ use strongroom_kit::{Operation, Row};
 
 use super::{
     ApiRequest,
-    authorize::{Authorized, Work},
+    authorize::{AuthorizedRequest, ResponseSource},
 };
 use crate::{
     message::{error::ApiError, headers::CONSISTENCY, hsm_outage},
-    ports::{Role, SealFailover},
+    ports::{NodeRole, SealFailover},
     sys::{self, LocalNode},
 };
 
 /// Prefixes of the reads below `sys/` that describe the node that receives them.
-const LOCAL_READS: [&str; 4] = ["config/state/", "host-info", "in-flight-req", "loggers"];
+const NODE_LOCAL_READ_PREFIXES: [&str; 4] =
+    ["config/state/", "host-info", "in-flight-req", "loggers"];
 
 /// Whether no other node can stand in: the request is about this node, or is streamed.
 pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMap) -> bool {
@@ -30,30 +31,30 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
     };
     let row = sys::TABLE.row(operation, path);
     row.is_ok_and(|row| row.has_effects && row.only_reads)
-        || LOCAL_READS.iter().any(|prefix| path.starts_with(prefix))
+        || NODE_LOCAL_READ_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || (path.starts_with("storage/raft/snapshot") && !path.contains("/snapshot-auto"))
         // That is how one member asks another for its own report.
         || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
 }
 
 /// Gives the request up before its audit record is written, if it is likely to fail.
-pub(super) async fn before(authorized: &Authorized<'_>) -> Result<(), ApiError> {
-    let Work::Handle(target) = authorized.work else {
+pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
+    let ResponseSource::Handler(target) = authorized.source else {
         return Ok(());
     };
     let Some(row) = target.row else {
         return Ok(());
     };
     let (node, api) = (&**authorized.routed.node, authorized.routed.api);
-    let is_wrapped = !target.mount.was_never_wrapped();
-    let needs_hsm = is_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
+    let is_seal_wrapped = !target.mount.was_never_wrapped();
+    let needs_hsm = is_seal_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
     // A failure after the other system was changed is final, so an outage that nobody has noticed yet is looked for.
     let is_at_risk = (needs_hsm && changes_other_system(row))
         || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
     if !is_at_risk || is_node_local(api.operation, &api.path, &api.headers) {
         return Ok(());
     }
-    if Box::pin(step_aside(node, api)).await == SealFailover::OtherLeader {
+    if Box::pin(defer_to_node_with_hsm(node, api)).await == SealFailover::OtherLeader {
         hsm_outage::mark_rerouted();
         return Err(ApiError::NotLeader);
     }
@@ -61,19 +62,23 @@ pub(super) async fn before(authorized: &Authorized<'_>) -> Result<(), ApiError> 
 }
 
 /// Records what a handler that has returned may have done. `has_progressed`: it has succeeded, or has committed its intent.
-pub(super) fn note_effects(row: &Row, has_progressed: bool) {
+pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
     if !row.may_be_repeated || (changes_other_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
     }
 }
 
 /// `NotLeader` in place of `error`, if the HSM has caused it and another attempt can succeed.
-pub(crate) async fn after(node: &dyn LocalNode, api: &ApiRequest, error: ApiError) -> ApiError {
+pub(crate) async fn reroute_on_hsm_error(
+    node: &dyn LocalNode,
+    api: &ApiRequest,
+    error: ApiError,
+) -> ApiError {
     if !hsm_outage::take_retryable(&error) || is_node_local(api.operation, &api.path, &api.headers)
     {
         return error;
     }
-    match Box::pin(step_aside(node, api)).await {
+    match Box::pin(defer_to_node_with_hsm(node, api)).await {
         SealFailover::Impossible => error,
         // The outage may have just ended. A second failure has another cause, such as a missing key.
         SealFailover::SealWorks if hsm_outage::was_rerouted() => error,
@@ -89,9 +94,9 @@ fn changes_other_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }
 
-async fn step_aside(node: &dyn LocalNode, api: &ApiRequest) -> SealFailover {
+async fn defer_to_node_with_hsm(node: &dyn LocalNode, api: &ApiRequest) -> SealFailover {
     match node.role() {
-        Role::Leader => node.fail_over_seal(api.deadline).await,
-        Role::Follower { .. } | Role::NoLeader => SealFailover::OtherLeader,
+        NodeRole::Leader => node.fail_over_seal(api.deadline).await,
+        NodeRole::Follower { .. } | NodeRole::NoLeader => SealFailover::OtherLeader,
     }
 }

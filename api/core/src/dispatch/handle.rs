@@ -2,82 +2,85 @@
 
 use std::sync::Arc;
 
-use strongroom_kit::{Answer, Request, Rights, Transaction};
+use strongroom_kit::{Capabilities, Request, Response, Transaction};
 
 use super::{
-    Mode,
-    audit::Audited,
+    DispatchMode,
+    audit::AuditedRequest,
     conditional,
-    context::{self, Entities},
-    route::{Routed, Target},
+    context::{self, NamespaceIdentities},
+    route::{RouteTarget, RoutedRequest},
     token_use::TokenUse,
 };
 use crate::{
     message::error::ApiError,
     state::{
-        leases::{Early, Owner},
-        managed_keys::OfMount,
-        mount_rows::{MountRows, gather},
+        leases::{EarlyCommit, LeaseOwner},
+        managed_keys::MountManagedKeys,
+        mount_rows::{MountRows, to_batch},
         mounts,
-        token::Caller,
+        token::AuthenticatedCaller,
     },
-    storage::{Batch, Guard, Storage},
-    sys::{Made, Table},
+    storage::{Batch, ReadSetGuard, Storage},
+    sys::{HandlerEffects, MountEndpoints},
 };
 
 /// One execution of an audited request.
 pub(super) struct Execution<'a> {
-    pub(super) routed: &'a Routed<'a>,
-    pub(super) target: Target<'a>,
+    pub(super) routed: &'a RoutedRequest<'a>,
+    pub(super) target: RouteTarget<'a>,
     pub(super) storage: &'a Storage,
     pub(super) token_use: &'a TokenUse<'a>,
-    pub(super) early: Early<'a>,
-    pub(super) caller: Option<&'a Caller>,
-    rights: Option<Rights>,
+    pub(super) early_commit: EarlyCommit<'a>,
+    pub(super) caller: Option<&'a AuthenticatedCaller>,
+    capabilities: Option<Capabilities>,
 }
 
 /// What a handler wants returned and written.
-pub(super) struct Handled {
-    pub(super) answer: Answer,
+pub(super) struct HandlerOutput {
+    pub(super) response: Response,
     pub(super) batch: Batch,
-    pub(super) made: Made,
+    pub(super) effects: HandlerEffects,
     /// An engine has read nothing, so an empty response need not be remembered: a retry gets the same one.
-    pub(super) is_blind: bool,
+    pub(super) is_blind_write: bool,
 }
 
 /// On a follower: storage whose command is conditional on what let the caller in, and on what is read through it.
-pub(super) fn guarded_storage(audited: &Audited<'_>) -> Result<Option<Storage>, ApiError> {
-    let Routed {
+pub(super) fn guarded_storage(audited: &AuditedRequest<'_>) -> Result<Option<Storage>, ApiError> {
+    let RoutedRequest {
         core, mounts, mode, ..
     } = audited.authorized.routed;
-    if !matches!(mode, Mode::Prepare) {
+    if !matches!(mode, DispatchMode::Prepare) {
         return Ok(None);
     }
     let version = core.mounts().version_key(core.storage())?.to_vec();
-    let mut looked_at = vec![(version, mounts.version)];
+    let mut read_set = vec![(version, mounts.version)];
     if let Some(caller) = audited.authorized.caller {
-        let key = caller.known.stored_key.as_ref();
-        looked_at.extend(key.map(|key| (key.to_vec(), caller.known.mod_index)));
-        if let Some(version) = caller.version() {
-            looked_at.push((core.rights_key()?.to_vec(), version));
+        let key = caller.cached_token.stored_key.as_ref();
+        read_set.extend(key.map(|key| (key.to_vec(), caller.cached_token.mod_index)));
+        if let Some(version) = caller.policy_version() {
+            read_set.push((core.policy_version_key()?.to_vec(), version));
         }
     }
     Ok(Some(
-        core.storage().guarded(Arc::new(Guard::new(looked_at))),
+        core.storage()
+            .guarded(Arc::new(ReadSetGuard::new(read_set))),
     ))
 }
 
 impl<'a> Execution<'a> {
     pub(super) fn new(
-        audited: &'a Audited<'a>,
-        target: Target<'a>,
+        audited: &'a AuditedRequest<'a>,
+        target: RouteTarget<'a>,
         token_use: &'a TokenUse<'a>,
-        guarded: Option<&'a Storage>,
+        guarded_storage: Option<&'a Storage>,
     ) -> Self {
         let routed = audited.authorized.routed;
-        let storage = guarded.unwrap_or(routed.core.storage());
-        let caller = token_use.taken().or(audited.authorized.caller);
-        let owner = Owner {
+        let storage = guarded_storage.unwrap_or(routed.core.storage());
+        let caller = token_use
+            .caller_after_commit()
+            .or(audited.authorized.caller);
+        let owner = LeaseOwner {
             caller,
             mounts: routed.mounts,
             mount: target.mount,
@@ -85,21 +88,21 @@ impl<'a> Execution<'a> {
             now_ms: routed.now_ms,
         };
         // Whichever came first, if a request goes through here twice: they are the same.
-        let _ = routed.api.label.mount.set(target.table.name());
+        let _ = routed.api.label.mount_type.set(target.table.name());
         Self {
             routed,
             target,
             storage,
             token_use,
-            early: Early::new(storage, routed.api.deadline, Some(owner))
-                .changing_rights(target.row.is_some_and(|row| row.changes_rights)),
+            early_commit: EarlyCommit::new(storage, routed.api.deadline, Some(owner))
+                .with_policy_changes(target.row.is_some_and(|row| row.changes_rights)),
             caller,
-            rights: audited.authorized.rights(),
+            capabilities: audited.authorized.capabilities(),
         }
     }
 
-    pub(super) async fn handle(&self) -> Result<Handled, ApiError> {
-        let Routed {
+    pub(super) async fn handle(&self) -> Result<HandlerOutput, ApiError> {
+        let RoutedRequest {
             node,
             core,
             api,
@@ -108,58 +111,59 @@ impl<'a> Execution<'a> {
             ..
         } = *self.routed;
         let (storage, mount, caller) = (self.storage, self.target.mount, self.caller);
-        let is_follower = matches!(self.routed.mode, Mode::Prepare);
-        let mut rows = MountRows::new(storage, mount).rehearsing(mounts.import.1.is_paused());
+        let is_follower = matches!(self.routed.mode, DispatchMode::Prepare);
+        let mut rows = MountRows::new(storage, mount).with_rehearsal(mounts.import.1.is_paused());
         if !is_follower {
-            rows = rows.committing(&self.early);
+            rows = rows.with_early_commit(&self.early_commit);
         }
         if self.target.row.is_some_and(|row| !row.only_reads) {
-            rows = rows.writing();
+            rows = rows.for_write();
         }
         let transaction = Transaction::new(&rows);
-        let own_mounts = mounts.of(namespace);
+        let own_mounts = mounts.in_namespace(namespace);
         let owner = context::cubbyhole_owner(storage, mount, caller);
         let request = Request {
-            path: self.target.inside,
-            rights: self.rights,
+            path: self.target.relative_path,
+            rights: self.capabilities,
             caller: caller.map(|caller| context::caller_facts(caller, &owner, namespace)),
-            mount: mount.facts(),
-            identities: &Entities {
+            mount: mount.to_engine_view(),
+            identities: &NamespaceIdentities {
                 storage,
                 mounts,
                 namespace,
             },
-            managed_keys: &OfMount {
+            managed_keys: &MountManagedKeys {
                 core,
                 storage,
                 mounts,
                 mount,
             },
-            ..context::request(node, api, &own_mounts)
+            ..context::base_request(node, api, &own_mounts)
         };
-        let (answer, made) = match self.target.table {
-            Table::Engine(table) => {
-                let mut answer = table.answer(&(), &transaction, &request).await?;
+        let (response, effects) = match self.target.table {
+            MountEndpoints::Engine(table) => {
+                let mut response = table.handle_request(&(), &transaction, &request).await?;
                 let passthrough = &mount.config.passthrough_request_headers;
-                conditional::evaluate(&mut answer, &api.headers, passthrough);
-                (answer, Made::default())
+                conditional::apply_if_modified_since(&mut response, &api.headers, passthrough);
+                (response, HandlerEffects::default())
             }
-            Table::System(table) => {
+            MountEndpoints::System(table) => {
                 let core = Some(Arc::clone(core));
-                let sys = Box::new(context::system(node, core, api, namespace, caller));
-                let answer = table.answer(&sys, &transaction, &request).await?;
-                (answer, sys.made.into_inner().unwrap_or_default())
+                let sys = Box::new(context::new_sys(node, core, api, namespace, caller));
+                let response = table.handle_request(&sys, &transaction, &request).await?;
+                (response, sys.effects.into_inner().unwrap_or_default())
             }
         };
-        let gathered = transaction.finish();
-        let is_blind = matches!(self.target.table, Table::Engine(_)) && gathered.reads.is_empty();
-        let mut batch = gather(&rows, gathered);
-        mounts::follow_settings(mounts, &mut batch)?;
-        Ok(Handled {
-            answer,
+        let changes = transaction.finish();
+        let is_blind_write =
+            matches!(self.target.table, MountEndpoints::Engine(_)) && changes.reads.is_empty();
+        let mut batch = to_batch(&rows, changes);
+        mounts::bump_version_if_settings_change(mounts, &mut batch)?;
+        Ok(HandlerOutput {
+            response,
             batch,
-            made,
-            is_blind,
+            effects,
+            is_blind_write,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! What an import that is not activated keeps from being executed.
 
-use super::{authenticate::Authenticated, route::Routed};
+use super::{authenticate::AuthenticatedRequest, route::RoutedRequest};
 use crate::message::error::ApiError;
 
 /// The first segments below `sys/` of what operators need while the data is incomplete. Health and seal status never come here.
@@ -24,26 +24,27 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
 
 /// Refuses a request while the data is incomplete. It comes before all other refusals: a client whose token is not loaded yet must not be
 /// told that it is invalid.
-pub(super) fn while_loading(authenticated: &Authenticated<'_>) -> Option<ApiError> {
-    let Routed { mounts, api, .. } = authenticated.routed;
+pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) -> Option<ApiError> {
+    let RoutedRequest { mounts, api, .. } = authenticated.routed;
     if authenticated.routed.on_secondary {
         // The import is the primary's, and a secondary serves only its operators.
         return None;
     }
     let refusal = mounts.import.1.require_complete().err()?;
-    let inside = api.path.strip_prefix("sys/");
-    let first = inside.and_then(|inside| inside.split('/').next());
-    let is_for_operators = first.is_some_and(|first| OPERATOR_ENDPOINTS.contains(&first))
+    let relative_path = api.path.strip_prefix("sys/");
+    let first_segment = relative_path.and_then(|relative_path| relative_path.split('/').next());
+    let is_for_operators = first_segment
+        .is_some_and(|first_segment| OPERATOR_ENDPOINTS.contains(&first_segment))
         || api.path == "auth/token/lookup-self";
     // Without a caller, the endpoint needs no token.
     let is_operator = authenticated
         .caller()
-        .is_ok_and(|caller| caller.is_none_or(|caller| caller.known.entry.is_root()));
+        .is_ok_and(|caller| caller.is_none_or(|caller| caller.cached_token.entry.is_root()));
     (!(is_for_operators && is_operator)).then_some(refusal)
 }
 
 /// Refuses a request that would change another system or rotate a key during a rehearsal.
-pub(super) fn while_paused(routed: &Routed<'_>) -> Option<ApiError> {
+pub(super) fn refusal_while_paused(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
     if !row.changes_other_system || routed.api.wants_help {
         return None;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use strongroom_kit::{Cx, Request, Transaction, Where, Who};
+use strongroom_kit::{AuthRequirement, Cx, Placement, Request, Transaction};
 
 use super::{
-    ApiRequest, Facts, boundary,
-    context::request,
-    trail::{Subject, Trail},
+    ApiRequest, EndpointFacts, boundary,
+    context::base_request,
+    trail::{AuditSubject, AuditTrail},
 };
 use crate::{
     message::{error::ApiError, hsm_outage},
@@ -20,74 +20,80 @@ use crate::{
 };
 
 /// Refuses the request if it is too much for a quota. What the quota says goes into its label.
-pub(crate) async fn limit(
+pub(crate) async fn enforce_rate_limit(
     node: &Arc<dyn LocalNode>,
     core: &Core,
     api: &ApiRequest,
-    facts: Facts,
+    facts: EndpointFacts,
 ) -> Result<(), ApiError> {
-    let mounts = match facts.runs {
+    let mounts = match facts.placement {
         // It may be refused before anything else reads the table.
-        _ if api.caller.is_none() => current_mounts(core).await?,
+        _ if api.cached_token.is_none() => current_mounts(core).await?,
         // On its way to another node: nobody else here looks whether something has changed.
-        Where::Leader => current_mounts(core).await?,
+        Placement::Leader => current_mounts(core).await?,
         // That is done when it is carried out.
-        Where::Here | Where::Anywhere => core.mounts().known(),
+        Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
     };
     let quotas = &mounts.quotas.1;
     // An imported quota must not throttle its own import.
     if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
         return Ok(());
     }
-    let found = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
-    let role = match found {
-        Some((mount, inside))
-            if facts.who == Who::Anybody && quotas.ask_for_role(&mount.accessor) =>
+    let route = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
+    let role = match route {
+        Some((mount, relative_path))
+            if facts.auth == AuthRequirement::None && quotas.needs_login_role(&mount.accessor) =>
         {
-            Box::pin(role(node, core, api, (&mounts, mount, inside))).await?
+            Box::pin(login_role(node, core, api, (&mounts, mount, relative_path))).await?
         }
         _ => String::new(),
     };
-    let moved = match found {
-        Some((mount, inside)) if boundary::may_move(&mounts, mount) => {
-            Box::pin(boundary::moved(core, &mounts, api, (mount, inside))).await?
+    let moved = match route {
+        Some((mount, relative_path)) if boundary::may_change_namespace(&mounts, mount) => {
+            Box::pin(boundary::move_to_owning_namespace(
+                core,
+                &mounts,
+                api,
+                (mount, relative_path),
+            ))
+            .await?
         }
         Some(_) | None => None,
     };
-    let count = |path: &str| {
-        let found = mounts.route(path).filter(|(mount, _)| !mount.tainted);
-        let (accessor, inside) = found.map_or(("", path), |(mount, inside)| {
-            (mount.accessor.as_str(), inside)
+    let count_request = |path: &str| {
+        let route = mounts.route(path).filter(|(mount, _)| !mount.tainted);
+        let (accessor, relative_path) = route.map_or(("", path), |(mount, relative_path)| {
+            (mount.accessor.as_str(), relative_path)
         });
-        let asked = (path, accessor, inside, role.as_str());
-        quotas.count_request(&mounts, api.client.ip(), asked, node.now_ms())
+        let quota_key = (path, accessor, relative_path, role.as_str());
+        quotas.count_request(&mounts, api.client.ip(), quota_key, node.now_ms())
     };
     // Where it is carried out, or else where it was sent: being moved frees nobody from quotas.
-    let verdict = moved.and_then(|moved| count(&moved.path));
-    let Some(verdict) = verdict.or_else(|| count(&api.path)) else {
+    let verdict = moved.and_then(|moved| count_request(&moved.path));
+    let Some(verdict) = verdict.or_else(|| count_request(&api.path)) else {
         return Ok(());
     };
     // A request comes here once.
-    let _ = api.label.verdict.set(verdict);
-    let Some(refusal) = verdict.refusal(&api.path) else {
+    let _ = api.label.rate_limit.set(verdict);
+    let Some(refusal) = verdict.to_error(&api.path) else {
         return Ok(());
     };
     if quotas.config.enable_rate_limit_audit_logging {
-        let subject = Subject {
+        let subject = AuditSubject {
             api,
             namespace: mounts.namespace_of(&api.path),
-            mount: found.map(|(mount, _)| &**mount),
+            mount: route.map(|(mount, _)| &**mount),
             caller: None,
             creates: false,
             now_ms: node.now_ms(),
         };
-        let trail = if api.caller.is_some() {
-            Trail::of(core.audit(), subject)
+        let trail = if api.cached_token.is_some() {
+            AuditTrail::new(core.audit(), subject)
         } else {
-            Trail::unauthenticated(core, subject)
+            AuditTrail::unauthenticated(core, subject)
         };
         if let Some(trail) = trail {
-            Box::pin(trail.request(Some(&refusal))).await?;
+            Box::pin(trail.log_request(Some(&refusal))).await?;
         }
     }
     Err(refusal)
@@ -97,32 +103,32 @@ pub(crate) async fn limit(
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mounts().current(core.storage()).await;
     match current.map_err(ApiError::from) {
-        Err(error) if hsm_outage::take_retryable(&error) => Ok(core.mounts().known()),
+        Err(error) if hsm_outage::take_retryable(&error) => Ok(core.mounts().cached()),
         current => current,
     }
 }
 
 /// The role that a login is for.
-async fn role(
+async fn login_role(
     node: &Arc<dyn LocalNode>,
     core: &Core,
     api: &ApiRequest,
-    (mounts, mount, inside): (&MountTable, &Mount, &str),
+    (mounts, mount, relative_path): (&MountTable, &Mount, &str),
 ) -> Result<String, ApiError> {
     let Some(table) = mount.engine() else {
         return Ok(String::new());
     };
     let rows = MountRows::new(core.storage(), mount);
-    let own_mounts = mounts.of(&mount.namespace);
+    let own_mounts = mounts.in_namespace(&mount.namespace);
     let request = Request {
-        path: inside,
-        mount: mount.facts(),
-        ..request(node, api, &own_mounts)
+        path: relative_path,
+        mount: mount.to_engine_view(),
+        ..base_request(node, api, &own_mounts)
     };
     let cx = Cx {
         engine: &(),
         store: &Transaction::new(&rows),
         request: &request,
     };
-    table.role(cx).await
+    table.resolve_role(cx).await
 }

@@ -1,28 +1,28 @@
 //! Turns the grant of an auth method into a token.
 
-use strongroom_identity::{self as identity, Verdict, Waiting};
-use strongroom_kit::{Grant, Text, Transaction};
+use strongroom_identity::{self as identity, MfaOutcome, PendingMfaLogin};
+use strongroom_kit::{LoginGrant, Transaction, ZeroizingVec};
 
 use super::handle::Execution;
 use crate::{
     message::error::ApiError,
     state::{
         mount_rows::MountRows,
-        token::{self, Issued, Login},
+        token::{self, GrantedLogin, IssuedToken},
     },
     storage::Batch,
-    sys::access::second_factor,
+    sys::access::mfa,
 };
 
 /// What becomes of a login that an auth method has granted.
-pub(super) enum Entry {
-    Let {
-        issued: Box<Issued>,
+pub(super) enum LoginOutcome {
+    Issued {
+        issued: Box<IssuedToken>,
         /// Policies that the token has because of whose it is.
         policies: Vec<String>,
     },
     /// For a second factor; what the answer shows in the place of a token.
-    Waits(Text),
+    MfaRequired(ZeroizingVec),
     Refused(String),
 }
 
@@ -30,82 +30,102 @@ impl Execution<'_> {
     /// Makes the token of a login, unless that needs a second factor. Returns whether rights have changed, too.
     pub(super) async fn log_in(
         &self,
-        grant: &Grant,
+        grant: &LoginGrant,
         batch: &mut Batch,
-    ) -> Result<(Entry, bool), ApiError> {
-        let (mut entity_id, mut changed, mut policies) = (String::new(), false, Vec::new());
+    ) -> Result<(LoginOutcome, bool), ApiError> {
+        let (mut entity_id, mut changed_policies, mut policies) =
+            (String::new(), false, Vec::new());
         if let Some(alias) = &grant.alias {
-            let found = self
+            let resolved = self
                 .routed
                 .mounts
-                .of(&self.target.mount.namespace)
+                .in_namespace(&self.target.mount.namespace)
                 .get("identity/");
-            let identities = found.ok_or(ApiError::Internal(
+            let identities = resolved.ok_or(ApiError::Internal(
                 "the identity mount is missing".to_owned(),
             ))?;
-            let rows = MountRows::new(self.storage, identities).writing();
+            let rows = MountRows::new(self.storage, identities).for_write();
             let store = Transaction::new(&rows);
             let (core, accessor) = (self.routed.core, &self.target.mount.accessor);
-            let found =
-                identity::of_grant(&store, self.routed.now_ms, accessor, alias, grant).await?;
-            if let Some(standing) = identity::standing(&store, &found.entity_id).await? {
-                if standing.entity.disabled {
-                    return Err(ApiError::not_allowed());
+            let resolved =
+                identity::resolve_grant_entity(&store, self.routed.now_ms, accessor, alias, grant)
+                    .await?;
+            if let Some(entity_state) =
+                identity::effective_policies(&store, &resolved.entity_id).await?
+            {
+                if entity_state.entity.disabled {
+                    return Err(ApiError::permission_denied());
                 }
-                if let Some(stopped) = self.second_factor(&store, grant, &standing, batch).await? {
-                    batch.append(core.gather_login(&rows, store.finish()).await?);
-                    return Ok((stopped, found.changed_rights));
+                if let Some(mfa_outcome) = self
+                    .enforce_mfa(&store, grant, &entity_state, batch)
+                    .await?
+                {
+                    batch.append(core.login_batch(&rows, store.finish()).await?);
+                    return Ok((mfa_outcome, resolved.changed_rights));
                 }
-                policies = standing.policies;
+                policies = entity_state.policies;
                 policies.retain(|name| name != token::ROOT_POLICY);
             }
-            (entity_id, changed) = (found.entity_id, found.changed_rights);
-            batch.append(core.gather_login(&rows, store.finish()).await?);
+            (entity_id, changed_policies) = (resolved.entity_id, resolved.changed_rights);
+            batch.append(core.login_batch(&rows, store.finish()).await?);
         }
         // Whoever disables the method ends the tokens that it has given out, and would miss this one.
-        self.routed.mounts.stays(batch);
-        let login = Login {
+        self.routed.mounts.require_unchanged(batch);
+        let login = GrantedLogin {
             grant,
             mount: self.target.mount,
             path: &self.routed.api.path,
             entity_id,
             now_ms: self.routed.now_ms,
         };
-        let issued = Box::new(token::log_in(self.storage, login, batch)?);
-        Ok((Entry::Let { issued, policies }, changed))
+        let issued = Box::new(token::issue_for_login(self.storage, login, batch)?);
+        Ok((LoginOutcome::Issued { issued, policies }, changed_policies))
     }
 
     /// What stops a login that needs a second factor: that there is none yet, or a wrong one.
-    async fn second_factor(
+    async fn enforce_mfa(
         &self,
         store: &Transaction<'_>,
-        grant: &Grant,
-        who: &identity::Standing,
+        grant: &LoginGrant,
+        entity_state: &identity::ResolvedIdentity,
         batch: &mut Batch,
-    ) -> Result<Option<Entry>, ApiError> {
+    ) -> Result<Option<LoginOutcome>, ApiError> {
         let (mount, now) = (self.target.mount, self.routed.now_ms / 1000);
-        let demands =
-            second_factor::demands((self.storage, self.routed.mounts), mount, store, who, batch)
-                .await?;
-        if demands.is_empty() {
+        let requirements = mfa::collect_mfa_constraints(
+            (self.storage, self.routed.mounts),
+            mount,
+            store,
+            entity_state,
+            batch,
+        )
+        .await?;
+        if requirements.is_empty() {
             return Ok(None);
         }
-        let shown = &self.routed.api.second_factor;
-        if !shown.is_empty() {
-            let verdict = identity::check(store, &demands, &who.entity.id, shown, now).await?;
+        let credentials = &self.routed.api.mfa_credentials;
+        if !credentials.is_empty() {
+            let verdict = identity::validate_mfa(
+                store,
+                &requirements,
+                &entity_state.entity.id,
+                credentials,
+                now,
+            )
+            .await?;
             return Ok(match verdict {
-                Verdict::Right => None,
-                Verdict::Wrong(why) => Some(Entry::Refused(why)),
+                MfaOutcome::Right => None,
+                MfaOutcome::Wrong(reason) => Some(LoginOutcome::Refused(reason)),
             });
         }
-        let login = Waiting {
+        let login = PendingMfaLogin {
             grant: grant.clone(),
             accessor: mount.accessor.clone(),
             path: self.routed.api.path.clone(),
-            entity_id: who.entity.id.clone(),
+            entity_id: entity_state.entity.id.clone(),
             until: 0,
         };
-        let id = identity::wait(store, login, now).await?;
-        second_factor::required(&id, &demands).map(|auth| Some(Entry::Waits(auth)))
+        let mfa_request_id = identity::store_pending_login(store, login, now).await?;
+        mfa::mfa_required_auth(&mfa_request_id, &requirements)
+            .map(|auth| Some(LoginOutcome::MfaRequired(auth)))
     }
 }

@@ -5,12 +5,12 @@
 use std::{sync::Once, time::Instant};
 
 use metrics::{counter, describe_counter};
-use strongroom_kit::{Operation, Who};
+use strongroom_kit::{AuthRequirement, Operation};
 
 use super::{
-    Mode,
-    outcome::{Outcome, Response},
-    route::{Routed, Target},
+    DispatchMode,
+    outcome::{PipelineResponse, RequestOutcome},
+    route::{RouteTarget, RoutedRequest},
 };
 use crate::{message::error::ApiError, ports::Timer, state::usage::ttl_label};
 
@@ -50,72 +50,83 @@ static DELETE_POLICY: Timer = Timer::new(
     "vault.policy.delete_policy",
     "Time to delete an ACL policy, in milliseconds",
 );
-const TOKENS: &str = "vault.token.creation";
-const ROOT_TOKENS: &str = "vault.token.create_root";
-const LEASES: &str = "vault.secret.lease.creation";
+const TOKEN_CREATION_METRIC: &str = "vault.token.creation";
+const ROOT_TOKEN_CREATION_METRIC: &str = "vault.token.create_root";
+const LEASE_CREATION_METRIC: &str = "vault.secret.lease.creation";
 
 /// The request has reached the pipeline on this node.
-pub(super) fn routed(routed: &Routed<'_>) {
-    if !matches!(routed.mode, Mode::Prepare) {
+pub(super) fn record_routed(routed: &RoutedRequest<'_>) {
+    if !matches!(routed.mode, DispatchMode::Prepare) {
         mark_handled(routed);
     }
 }
 
 /// Counts what the request has issued.
-pub(super) fn outcome(routed: &Routed<'_>, outcome: &Result<Outcome, ApiError>) {
-    let Ok(Outcome::Handled(response, committed)) = outcome else {
+pub(super) fn record_outcome(
+    routed: &RoutedRequest<'_>,
+    outcome: &Result<RequestOutcome, ApiError>,
+) {
+    let Ok(RequestOutcome::Handled(response, committed)) = outcome else {
         return;
     };
-    if matches!(routed.mode, Mode::Prepare) {
+    if matches!(routed.mode, DispatchMode::Prepare) {
         if committed.is_none() {
             return;
         }
         mark_handled(routed);
     }
-    if response.issued.is_some() || response.answer.lease.is_some() {
-        issued(routed, response);
+    if response.issued.is_some() || response.handler_response.lease.is_some() {
+        count_issued(routed, response);
     }
 }
 
 /// Times the handle and commit stages, which started at `began`. A token is created from `issuing` on.
-pub(super) fn executed(
-    routed: &Routed<'_>,
-    target: Target<'_>,
+pub(super) fn record_execution(
+    routed: &RoutedRequest<'_>,
+    target: RouteTarget<'_>,
     creates: bool,
-    outcome: &Result<Outcome, ApiError>,
-    began: Instant,
-    issuing: Instant,
+    outcome: &Result<RequestOutcome, ApiError>,
+    started_at: Instant,
+    issue_started_at: Instant,
 ) {
-    let Routed { api, mode, .. } = routed;
+    let RoutedRequest { api, mode, .. } = routed;
     let is_final = match outcome {
-        Ok(Outcome::Handled(_, Some(_))) => true,
+        Ok(RequestOutcome::Handled(_, Some(_))) => true,
         Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken) => false,
-        Ok(_) | Err(_) => !matches!(mode, Mode::Prepare),
+        Ok(_) | Err(_) => !matches!(mode, DispatchMode::Prepare),
     };
     if !is_final || api.wants_help {
         return;
     }
-    let time = began.elapsed();
-    target.mount.record_request(api.operation, creates, time);
-    let Ok(Outcome::Handled(response, _)) = outcome else {
+    let elapsed = started_at.elapsed();
+    target.mount.record_request(api.operation, creates, elapsed);
+    let Ok(RequestOutcome::Handled(response, _)) = outcome else {
         return;
     };
     if response.issued.is_some() {
-        TOKEN_CREATE.record(issuing.elapsed(), 1);
+        TOKEN_CREATE.record(issue_started_at.elapsed(), 1);
     }
     if let Some(timer) = endpoint_timer(target, api.operation) {
-        timer.record(time, 1);
+        timer.record(elapsed, 1);
     }
 }
 
 /// Vault's timer of the step that is all that an endpoint does.
-fn endpoint_timer(target: Target<'_>, operation: Operation) -> Option<&'static Timer> {
-    let is_under = |folders: [&str; 2]| folders.iter().any(|it| target.inside.starts_with(it));
+fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'static Timer> {
+    let is_under = |prefixes: [&str; 2]| {
+        prefixes
+            .iter()
+            .any(|prefix| target.relative_path.starts_with(prefix))
+    };
     let is_policy = || is_under(["policies/acl/", "policy/"]);
     Some(match (operation, target.mount.kind.as_str()) {
-        (Operation::Write, "token") if target.inside.starts_with("renew") => &TOKEN_RENEW,
-        (Operation::Write, "token") if target.inside.starts_with("revoke-orphan") => &TOKEN_REVOKE,
-        (Operation::Write, "token") if target.inside.starts_with("revoke") => &TOKEN_REVOKE_TREE,
+        (Operation::Write, "token") if target.relative_path.starts_with("renew") => &TOKEN_RENEW,
+        (Operation::Write, "token") if target.relative_path.starts_with("revoke-orphan") => {
+            &TOKEN_REVOKE
+        }
+        (Operation::Write, "token") if target.relative_path.starts_with("revoke") => {
+            &TOKEN_REVOKE_TREE
+        }
         (Operation::Write, "system") if is_under(["leases/renew", "renew"]) => &LEASE_RENEW,
         (Operation::Write, "system") if is_policy() => &SET_POLICY,
         (Operation::Delete, "system") if is_policy() => &DELETE_POLICY,
@@ -123,25 +134,28 @@ fn endpoint_timer(target: Target<'_>, operation: Operation) -> Option<&'static T
     })
 }
 
-fn mark_handled(routed: &Routed<'_>) {
+fn mark_handled(routed: &RoutedRequest<'_>) {
     let is_auth = routed.target.is_some_and(|target| target.mount.is_auth());
-    let is_login = is_auth && routed.who() == Who::Anybody;
+    let is_login = is_auth && routed.auth_requirement() == AuthRequirement::None;
     // Every attempt of a request sets the same.
     let _ = routed.api.label.is_login.set(is_login);
 }
 
-fn issued(routed: &Routed<'_>, response: &Response) {
+fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
     static DESCRIBED: Once = Once::new();
     DESCRIBED.call_once(|| {
-        describe_counter!(TOKENS, "Tokens created");
-        describe_counter!(ROOT_TOKENS, "Root tokens created through auth/token");
-        describe_counter!(LEASES, "Leases issued by secrets engines");
+        describe_counter!(TOKEN_CREATION_METRIC, "Tokens created");
+        describe_counter!(
+            ROOT_TOKEN_CREATION_METRIC,
+            "Root tokens created through auth/token"
+        );
+        describe_counter!(LEASE_CREATION_METRIC, "Leases issued by secrets engines");
     });
     // By the token's path, not the request's: a login with MFA ends at `sys/mfa/validate`.
     if let Some(entry) = response.issued.as_ref().map(|issued| &issued.entry)
         && let Some((mount, _)) = routed.mounts.route(&entry.path)
     {
-        counter!(TOKENS,
+        counter!(TOKEN_CREATION_METRIC,
             "auth_method" => mount.kind.clone(),
             "creation_ttl" => ttl_label(entry.creation_ttl),
             "mount_point" => mount.local_path().to_owned(),
@@ -149,11 +163,14 @@ fn issued(routed: &Routed<'_>, response: &Response) {
             "token_type" => if entry.is_batch { "batch" } else { "service" },
         )
         .increment(1);
-        counter!(ROOT_TOKENS).increment(entry.is_root().into());
+        counter!(ROOT_TOKEN_CREATION_METRIC).increment(entry.is_root().into());
     }
-    if let Some(target) = routed.target.filter(|_| response.answer.lease.is_some()) {
-        counter!(LEASES,
-            "creation_ttl" => ttl_label(response.answer.lease_duration),
+    if let Some(target) = routed
+        .target
+        .filter(|_| response.handler_response.lease.is_some())
+    {
+        counter!(LEASE_CREATION_METRIC,
+            "creation_ttl" => ttl_label(response.handler_response.lease_duration),
             "mount_point" => target.mount.local_path().to_owned(),
             "namespace" => target.mount.namespace.metric_label(),
             "secret_engine" => target.mount.kind.clone(),

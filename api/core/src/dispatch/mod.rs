@@ -1,7 +1,7 @@
 //! The request pipeline: route → authenticate → authorize → audit → handle → commit.
 //!
 //! Each stage takes the type that the one before it returns, and only that stage can construct it. So a handler, a snapshot stream or a
-//! replayed response cannot be reached around a stage, and no response leaves without passing [`Audited::finish`].
+//! replayed response cannot be reached around a stage, and no response leaves without passing [`AuditedRequest::finish`].
 //!
 //! Invariants
 //! - A request is one command: what its handler wrote, an issued token, a wrapped response. It is applied only if nothing that was read has
@@ -42,20 +42,20 @@ mod wrap;
 use std::{sync::Arc, time::Instant};
 
 use self::{
-    audit::Audited,
+    audit::AuditedRequest,
     authenticate::authenticate,
-    authorize::{Decision, Work, authorize},
+    authorize::{AuthorizationDecision, ResponseSource, authorize},
     handle::Execution,
-    outcome::Outcome,
-    route::Target,
+    outcome::RequestOutcome,
+    route::RouteTarget,
     token_use::TokenUse,
 };
 pub(crate) use self::{
-    context::for_itself,
-    limit::limit,
-    outcome::{Done, Replay},
-    request::{ApiRequest, Mode},
-    route::{Facts, facts},
+    context::serve_node_local,
+    limit::enforce_rate_limit,
+    outcome::{FinalResponse, Replay},
+    request::{ApiRequest, DispatchMode},
+    route::{EndpointFacts, endpoint_facts},
 };
 use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 
@@ -67,65 +67,82 @@ pub(crate) async fn execute(
     node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,
     api: &ApiRequest,
-    mode: Mode<'_>,
-) -> Result<Done, ApiError> {
-    let on_secondary = secondary::applies(core, api).await?;
+    mode: DispatchMode<'_>,
+) -> Result<FinalResponse, ApiError> {
+    let on_secondary = secondary::is_dr_secondary(core, api).await?;
     let resolved = route::resolve(core, api, on_secondary).await?;
     let routed = resolved.route(node, core, api, mode)?;
-    measure::routed(&routed);
+    measure::record_routed(&routed);
     let timing = measure::CHECK_TOKEN.start();
     let authenticated = authenticate(&routed).await?;
     let decision = authorize(&authenticated).await?;
     drop(timing);
     let authorized = match decision {
-        Decision::Allowed(authorized) => authorized,
-        Decision::Refused(refused) => return Box::pin(audit::refusal(refused)).await,
+        AuthorizationDecision::Allowed(authorized) => authorized,
+        AuthorizationDecision::Refused(refused) => {
+            return Box::pin(audit::log_refusal(refused)).await;
+        }
     };
-    failover::before(&authorized).await?;
-    let audited = audit::request(&authorized).await?;
-    let outcome = match authorized.work {
-        Work::Handle(target) => run(&audited, target).await,
-        Work::Replay(replay) => replay.outcome(),
+    failover::reroute_if_at_risk(&authorized).await?;
+    let audited = audit::log_request(&authorized).await?;
+    let outcome = match authorized.source {
+        ResponseSource::Handler(target) => handle_and_commit(&audited, target).await,
+        ResponseSource::Replay(replay) => replay.outcome(),
     };
     // Before the response record, which is left to the node that executes the request.
     let outcome = match outcome {
-        Err(error) => Err(failover::after(&**node, api, error).await),
+        Err(error) => Err(failover::reroute_on_hsm_error(&**node, api, error).await),
         Ok(outcome) => Ok(outcome),
     };
     audited.finish(outcome).await
 }
 
 /// The handle and commit stages.
-async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiError> {
-    let began = Instant::now();
+async fn handle_and_commit(
+    audited: &AuditedRequest<'_>,
+    target: RouteTarget<'_>,
+) -> Result<RequestOutcome, ApiError> {
+    let started_at = Instant::now();
     let authorized = audited.authorized;
     let token_use = TokenUse::begin(authorized.routed, authorized.caller, target).await?;
     let guarded = handle::guarded_storage(audited)?;
     let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
-    let mut issuing = began;
+    let mut issue_started_at = started_at;
     let handled = execution.handle().await;
     if let Some(row) = target.row {
-        failover::note_effects(row, handled.is_ok() || execution.early.has_committed());
+        failover::record_side_effects(
+            row,
+            handled.is_ok() || execution.early_commit.has_committed(),
+        );
     }
     let outcome = match handled {
         Ok(handled) => {
             // Checking credentials is no part of creating a token.
             if target.mount.is_auth() {
-                issuing = Instant::now();
+                issue_started_at = Instant::now();
             }
             execution.commit(handled).await
         }
         Err(error) => Box::pin(execution.refuse(error)).await,
     };
     let (routed, creates) = (authorized.routed, authorized.creates);
-    measure::executed(routed, target, creates, &outcome, began, issuing);
-    if !outcome.as_ref().is_ok_and(Outcome::has_lease) && execution.early.abandon().await {
-        routed.core.sweep_soon();
+    measure::record_execution(
+        routed,
+        target,
+        creates,
+        &outcome,
+        started_at,
+        issue_started_at,
+    );
+    if !outcome.as_ref().is_ok_and(RequestOutcome::has_lease)
+        && execution.early_commit.revoke_provisional_lease().await
+    {
+        routed.core.request_sweep();
     }
     if token_use.is_last()
-        && let Some(remembered) = commit::last_response(routed, &outcome)
+        && let Some(replay_record) = commit::last_use_replay_record(routed, &outcome)
     {
-        Box::pin(token_use.remove_token(routed, &remembered)).await;
+        Box::pin(token_use.remove_token(routed, &replay_record)).await;
     }
     outcome
 }

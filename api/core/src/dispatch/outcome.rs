@@ -1,67 +1,72 @@
 //! What a request leads to: a handler's response or a remembered one, and the HTTP response that it becomes.
 
-use strongroom_kit::Answer;
+use strongroom_kit::Response;
 use zeroize::Zeroizing;
 
 use crate::{
     message::{
-        error::{ApiError, OverHttp as _},
-        response::{self, Wrapped},
+        error::{ApiError, HttpErrorMapping as _},
+        response::{self, WrapInfo},
     },
     ports::RequestId,
-    state::token::Issued,
+    state::token::IssuedToken,
 };
 
 /// What a request has led to, before that is recorded.
-pub(super) enum Outcome {
+pub(super) enum RequestOutcome {
     /// With the HTTP response, if that is fixed already: it was committed, or is streamed.
-    Handled(Response, Option<Done>),
+    Handled(PipelineResponse, Option<FinalResponse>),
     /// The response that an earlier copy of the request committed.
-    Replayed(Done),
+    Replayed(FinalResponse),
 }
 
 /// A handler's response, with what the pipeline has added.
-pub(super) struct Response {
-    pub(super) answer: Answer,
-    pub(super) issued: Option<Box<Issued>>,
+pub(super) struct PipelineResponse {
+    pub(super) handler_response: Response,
+    pub(super) issued: Option<Box<IssuedToken>>,
     /// The wrapping token that is returned in its place.
-    pub(super) wrapped: Option<Box<Wrapped>>,
+    pub(super) wrap_info: Option<Box<WrapInfo>>,
 }
 
-impl Outcome {
+impl RequestOutcome {
     /// Whether this execution returns a secret with a lease.
     pub(super) fn has_lease(&self) -> bool {
-        matches!(self, Self::Handled(response, _) if response.answer.lease.is_some())
+        matches!(self, Self::Handled(response, _) if response.handler_response.lease.is_some())
     }
 }
 
 /// A response that may be sent.
-pub(crate) struct Done {
-    pub(crate) answer: response::Answer,
+pub(crate) struct FinalResponse {
+    pub(crate) response: response::HttpResponse,
     /// Log index of its command; 0: it had none.
     pub(crate) index: u64,
 }
 
-impl Response {
+impl PipelineResponse {
     /// The HTTP response, as a copy.
-    pub(super) fn render(&self, request_id: &str) -> Result<response::Answer, ApiError> {
-        match (&self.answer.refusal, &self.wrapped) {
+    pub(super) fn render(&self, request_id: &str) -> Result<response::HttpResponse, ApiError> {
+        match (&self.handler_response.refusal, &self.wrap_info) {
             // What it has written, wrong passwords for one, is kept all the same.
-            (Some(failure), _) => Ok(ApiError::clone(failure).into_answer(false)),
-            (None, Some(wrapped)) => response::Answer::wrapped(wrapped),
-            (None, None) => response::Answer::of(&self.answer, request_id),
+            (Some(failure), _) => Ok(ApiError::clone(failure).into_response(false)),
+            (None, Some(wrap_info)) => response::HttpResponse::from_wrap_info(wrap_info),
+            (None, None) => {
+                response::HttpResponse::from_response(&self.handler_response, request_id)
+            }
         }
     }
 
     /// The same for a response that was not committed: long data are moved into it.
-    pub(super) fn take_done(&mut self, request_id: &RequestId) -> Result<Done, ApiError> {
+    pub(super) fn take_final(&mut self, request_id: &RequestId) -> Result<FinalResponse, ApiError> {
         let id = request_id.to_string();
-        let answer = if self.answer.refusal.is_some() || self.wrapped.is_some() {
+        let rendered = if self.handler_response.refusal.is_some() || self.wrap_info.is_some() {
             self.render(&id)?
         } else {
-            response::Answer::taking(&mut self.answer, &id)?
+            response::HttpResponse::from_response_zero_copy(&mut self.handler_response, &id)?
         };
-        Ok(Done { answer, index: 0 })
+        Ok(FinalResponse {
+            response: rendered,
+            index: 0,
+        })
     }
 }
 
@@ -69,11 +74,11 @@ impl Response {
 pub(crate) struct Replay {
     /// Log index of its command.
     pub(super) index: u64,
-    pub(super) remembered: Zeroizing<Vec<u8>>,
+    pub(super) record: Zeroizing<Vec<u8>>,
 }
 
 impl Replay {
-    pub(crate) fn new(index: u64, remembered: Zeroizing<Vec<u8>>) -> Self {
-        Self { index, remembered }
+    pub(crate) fn new(index: u64, record: Zeroizing<Vec<u8>>) -> Self {
+        Self { index, record }
     }
 }

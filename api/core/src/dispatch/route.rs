@@ -3,32 +3,34 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Feature, Fields, Operation, Row, Where, Who, encoding};
+use strongroom_kit::{
+    AuthRequirement, Feature, Operation, Placement, RequestFields, Row, encoding,
+};
 use zeroize::Zeroizing;
 
-use super::{ApiRequest, Mode, boundary};
+use super::{ApiRequest, DispatchMode, boundary};
 use crate::{
     message::error::ApiError,
     state::{
         core::Core,
-        mounts::{AUTH, Mount, MountTable},
+        mounts::{AUTH_PREFIX, Mount, MountTable},
         namespaces::Namespace,
     },
-    sys::{self, LocalNode, Table},
+    sys::{self, LocalNode, MountEndpoints},
 };
 
 /// The request field that can carry the token instead of a header, on a DR secondary.
-const TOKEN_FIELD: &str = "dr_operation_token";
+const DR_TOKEN_FIELD: &str = "dr_operation_token";
 
 /// What is known of an endpoint before the request is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Facts {
-    pub(crate) who: Who,
-    pub(crate) runs: Where,
-    pub(crate) only_reads: bool,
-    pub(crate) may_be_repeated: bool,
-    pub(crate) takes_bytes: bool,
-    pub(crate) answers_head: bool,
+pub(crate) struct EndpointFacts {
+    pub(crate) auth: AuthRequirement,
+    pub(crate) placement: Placement,
+    pub(crate) read_only: bool,
+    pub(crate) is_retryable: bool,
+    pub(crate) takes_raw_body: bool,
+    pub(crate) supports_head: bool,
     pub(crate) changes_mounts: bool,
     /// It belongs to a secrets engine or an auth method that this node knows.
     pub(crate) is_engine: bool,
@@ -36,28 +38,33 @@ pub(crate) struct Facts {
     pub(crate) reads_credentials: bool,
 }
 
-impl Facts {
-    fn of(row: Option<&Row>, operation: Operation) -> Self {
+impl EndpointFacts {
+    fn from_row(row: Option<&Row>, operation: Operation) -> Self {
         match row {
             Some(row) => Self {
-                who: row.who,
-                runs: row.runs,
-                only_reads: row.only_reads,
-                may_be_repeated: row.may_be_repeated,
-                takes_bytes: row.takes_bytes,
-                answers_head: row.answers_head,
+                auth: row.auth,
+                placement: row.placement,
+                read_only: row.only_reads,
+                is_retryable: row.may_be_repeated,
+                takes_raw_body: row.takes_bytes,
+                supports_head: row.answers_head,
                 changes_mounts: row.changes_mounts,
                 is_engine: false,
-                reads_credentials: matches!(row.who, Who::Anybody | Who::Visitor | Who::Either),
+                reads_credentials: matches!(
+                    row.auth,
+                    AuthRequirement::None
+                        | AuthRequirement::ValidIfPresent
+                        | AuthRequirement::Optional
+                ),
             },
             // Whoever knows the mount says what is wrong.
             None => Self {
-                who: Who::Capable,
-                runs: Where::Anywhere,
-                only_reads: !operation.is_write(),
-                may_be_repeated: true,
-                takes_bytes: false,
-                answers_head: false,
+                auth: AuthRequirement::Capability,
+                placement: Placement::AnyNode,
+                read_only: !operation.is_write(),
+                is_retryable: true,
+                takes_raw_body: false,
+                supports_head: false,
                 changes_mounts: false,
                 is_engine: false,
                 reads_credentials: false,
@@ -67,37 +74,43 @@ impl Facts {
 }
 
 /// What there is to know about the endpoint at `path`, as far as this node knows the mounts: with a sealed node's, only `sys`.
-pub(crate) fn facts(core: Option<&Core>, operation: Operation, path: &str) -> Facts {
-    if let Some(inside) = path.strip_prefix("sys/") {
-        let row = sys::TABLE.row(operation, inside).ok();
+pub(crate) fn endpoint_facts(
+    core: Option<&Core>,
+    operation: Operation,
+    path: &str,
+) -> EndpointFacts {
+    if let Some(relative_path) = path.strip_prefix("sys/") {
+        let row = sys::TABLE.row(operation, relative_path).ok();
         // Where a node answers for itself, it also says what it does not do.
-        let others = || {
+        let other_operations = || {
             Operation::ALL
                 .into_iter()
-                .filter_map(|other| sys::TABLE.row(other, inside).ok())
+                .filter_map(|other| sys::TABLE.row(other, relative_path).ok())
         };
-        let row = row.or_else(|| others().find(|row| row.runs == Where::Here));
-        return Facts::of(row, operation);
+        let row =
+            row.or_else(|| other_operations().find(|row| row.placement == Placement::ThisNode));
+        return EndpointFacts::from_row(row, operation);
     }
-    let known = core.map(|core| core.mounts().known());
-    let Some((mount, inside)) = known.as_ref().and_then(|table| table.route(path)) else {
-        return Facts {
+    let mounts = core.map(|core| core.mounts().cached());
+    let Some((mount, relative_path)) = mounts.as_ref().and_then(|table| table.route(path)) else {
+        return EndpointFacts {
             // It may be a login to an auth method that this node has not heard of yet.
-            reads_credentials: path.contains(AUTH) && path.contains("/login"),
-            ..Facts::of(None, operation)
+            reads_credentials: path.contains(AUTH_PREFIX) && path.contains("/login"),
+            ..EndpointFacts::from_row(None, operation)
         };
     };
-    let inside = trimmed(mount, operation, inside).unwrap_or(inside);
-    let table = Table::of(mount);
-    let row = table.and_then(|table| table.row(operation, inside).ok());
-    Facts {
-        is_engine: matches!(table, Some(Table::Engine(_))),
-        ..Facts::of(row, operation)
+    let relative_path =
+        trim_trailing_slash(mount, operation, relative_path).unwrap_or(relative_path);
+    let table = MountEndpoints::for_mount(mount);
+    let row = table.and_then(|table| table.row(operation, relative_path).ok());
+    EndpointFacts {
+        is_engine: matches!(table, Some(MountEndpoints::Engine(_))),
+        ..EndpointFacts::from_row(row, operation)
     }
 }
 
 /// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes` applies.
-fn trimmed<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
+fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
     let applies = mount.config.trim_request_trailing_slashes && operation.has_body();
     path.strip_suffix('/').filter(|_| applies)
 }
@@ -107,61 +120,68 @@ fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiReque
     if !api.path.ends_with('/') {
         return None;
     }
-    let (mount, inside) = mounts.route(&api.path)?;
-    let path = [&mount.path, trimmed(mount, api.operation, inside)?].concat();
+    let (mount, relative_path) = mounts.route(&api.path)?;
+    let path = [
+        &mount.path,
+        trim_trailing_slash(mount, api.operation, relative_path)?,
+    ]
+    .concat();
     Some(Box::new(ApiRequest {
         path,
         ..api.clone()
     }))
 }
 
-/// The request with [`TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
+/// The request with [`DR_TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
 fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
-    let field = api.fields.get(TOKEN_FIELD)?;
+    let field = api.fields.get(DR_TOKEN_FIELD)?;
     let token = field.as_str().map(encoding::trimmed);
     let token = token.filter(|token| !token.is_empty() && api.operation.has_body());
     let token = token.map(|token| Zeroizing::new(token.to_owned()));
-    let others = api.fields.iter().filter(|(name, _)| *name != TOKEN_FIELD);
-    let others: Map<String, Value> = others
+    let other_fields = api
+        .fields
+        .iter()
+        .filter(|(name, _)| *name != DR_TOKEN_FIELD);
+    let other_fields: Map<String, Value> = other_fields
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     Some(Box::new(ApiRequest {
         token: token.or_else(|| api.token.clone()),
-        caller: None,
-        fields: Fields::from(others),
+        cached_token: None,
+        fields: RequestFields::from(other_fields),
         ..api.clone()
     }))
 }
 
 /// The mount table that a request is decided on.
-pub(super) struct Resolved {
+pub(super) struct ResolvedRequest {
     mounts: Arc<MountTable>,
     /// The request, if its path was trimmed, its token is in a field, or it belongs to the namespace of a token or lease.
-    moved: Option<Box<ApiRequest>>,
+    rewritten: Option<Box<ApiRequest>>,
     on_secondary: bool,
 }
 
 /// The table that serves a request.
 #[derive(Clone, Copy)]
-pub(super) struct Target<'a> {
+pub(super) struct RouteTarget<'a> {
     pub(super) mount: &'a Mount,
-    pub(super) table: Table,
+    pub(super) table: MountEndpoints,
     /// The path inside the mount.
-    pub(super) inside: &'a str,
+    pub(super) relative_path: &'a str,
     /// `None`: the table has no such endpoint, and says so itself.
     pub(super) row: Option<&'static Row>,
 }
 
 /// A request whose namespace and endpoint are known.
-pub(super) struct Routed<'a> {
+pub(super) struct RoutedRequest<'a> {
     pub(super) node: &'a Arc<dyn LocalNode>,
     pub(super) core: &'a Arc<Core>,
     pub(super) api: &'a ApiRequest,
-    pub(super) mode: Mode<'a>,
+    pub(super) mode: DispatchMode<'a>,
     pub(super) now_ms: u64,
     pub(super) mounts: &'a MountTable,
     pub(super) namespace: &'a Namespace,
-    pub(super) target: Option<Target<'a>>,
+    pub(super) target: Option<RouteTarget<'a>>,
     /// The cluster is a DR secondary.
     pub(super) on_secondary: bool,
     /// Also one that this version cannot serve.
@@ -173,35 +193,41 @@ pub(super) async fn resolve(
     core: &Core,
     api: &ApiRequest,
     on_secondary: bool,
-) -> Result<Resolved, ApiError> {
+) -> Result<ResolvedRequest, ApiError> {
     let mounts = core.mounts().current(core.storage()).await?;
-    core.audit().follow(mounts.audit.0, &mounts.audit.1);
+    core.audit().apply_table(mounts.audit.0, &mounts.audit.1);
     if on_secondary {
-        let moved = with_token_from_field(api);
-        return Ok(Resolved {
+        let rewritten = with_token_from_field(api);
+        return Ok(ResolvedRequest {
             mounts,
-            moved,
+            rewritten,
             on_secondary,
         });
     }
     let trimmed = trimmed_request(&mounts, api);
     let api = trimmed.as_deref().unwrap_or(api);
-    let mut moved = None;
+    let mut rewritten = None;
     if !mounts.namespaces.is_empty()
-        && let Some((mount, inside)) = mounts.route(&api.path)
-        && boundary::may_move(&mounts, mount)
+        && let Some((mount, relative_path)) = mounts.route(&api.path)
+        && boundary::may_change_namespace(&mounts, mount)
     {
-        moved = Box::pin(boundary::moved(core, &mounts, api, (mount, inside))).await?;
+        rewritten = Box::pin(boundary::move_to_owning_namespace(
+            core,
+            &mounts,
+            api,
+            (mount, relative_path),
+        ))
+        .await?;
     }
-    let moved = moved.or(trimmed);
-    Ok(Resolved {
+    let rewritten = rewritten.or(trimmed);
+    Ok(ResolvedRequest {
         mounts,
-        moved,
+        rewritten,
         on_secondary,
     })
 }
 
-impl Resolved {
+impl ResolvedRequest {
     /// Finds the endpoint.
     ///
     /// # Errors
@@ -211,29 +237,31 @@ impl Resolved {
         node: &'a Arc<dyn LocalNode>,
         core: &'a Arc<Core>,
         api: &'a ApiRequest,
-        mode: Mode<'a>,
-    ) -> Result<Routed<'a>, ApiError> {
-        let (mounts, api) = (&*self.mounts, self.moved.as_deref().unwrap_or(api));
-        let found = mounts.route(&api.path);
-        let namespace = found.map_or_else(
+        mode: DispatchMode<'a>,
+    ) -> Result<RoutedRequest<'a>, ApiError> {
+        let (mounts, api) = (&*self.mounts, self.rewritten.as_deref().unwrap_or(api));
+        let route = mounts.route(&api.path);
+        let namespace = route.map_or_else(
             || mounts.namespace_of(&api.path),
             |(mount, _)| &mount.namespace,
         );
-        let found = found.filter(|(mount, _)| !mount.tainted);
-        let target = found.and_then(|(mount, inside)| {
-            let table = Table::of(mount)?;
-            Some(Target {
+        let route = route.filter(|(mount, _)| !mount.tainted);
+        let target = route.and_then(|(mount, relative_path)| {
+            let table = MountEndpoints::for_mount(mount)?;
+            Some(RouteTarget {
                 mount,
                 table,
-                inside,
-                row: table.row(api.operation, inside).ok(),
+                relative_path,
+                row: table.row(api.operation, relative_path).ok(),
             })
         });
         let level = core.storage().feature_level();
-        if matches!(mode, Mode::Prepare) && !target.is_some_and(|it| it.runs_on_follower(level)) {
+        if matches!(mode, DispatchMode::Prepare)
+            && !target.is_some_and(|candidate| candidate.runs_on_follower(level))
+        {
             return Err(ApiError::NotLeader);
         }
-        Ok(Routed {
+        Ok(RoutedRequest {
             node,
             core,
             api,
@@ -243,40 +271,43 @@ impl Resolved {
             namespace,
             target,
             on_secondary: self.on_secondary,
-            mount: found.map(|(mount, _)| &**mount),
+            mount: route.map(|(mount, _)| &**mount),
         })
     }
 }
 
-impl Target<'_> {
+impl RouteTarget<'_> {
     /// Whether everything that its handler reads can be made a condition of the command.
     fn runs_on_follower(self, feature_level: u32) -> bool {
-        let Some(row) = self.row.filter(|row| row.runs == Where::Anywhere) else {
+        let Some(row) = self.row.filter(|row| row.placement == Placement::AnyNode) else {
             return false;
         };
         match self.table {
             // These handlers read storage outside their transaction. A read has waited for the leader's index before it comes here.
-            Table::System(_) => row.only_reads,
+            MountEndpoints::System(_) => row.only_reads,
             // Every login lists the MFA enforcements.
-            Table::Engine(_) if self.mount.is_auth() && row.who == Who::Anybody => {
+            MountEndpoints::Engine(_)
+                if self.mount.is_auth() && row.auth == AuthRequirement::None =>
+            {
                 feature_level >= Feature::FolderVersions.level()
             }
-            Table::Engine(_) => true,
+            MountEndpoints::Engine(_) => true,
         }
     }
 }
 
-impl Routed<'_> {
+impl RoutedRequest<'_> {
     /// Who may call the endpoint. A missing one needs the same rights as any other, so that nobody learns which exist.
-    pub(super) fn who(&self) -> Who {
+    pub(super) fn auth_requirement(&self) -> AuthRequirement {
         let row = self.target.and_then(|target| target.row);
-        row.map_or(Who::Capable, |row| row.who)
+        row.map_or(AuthRequirement::Capability, |row| row.auth)
     }
 
     /// Why there is no target.
-    pub(super) fn no_target(&self) -> ApiError {
+    pub(super) fn no_target_error(&self) -> ApiError {
         // Not 404, which clients take for a secret that does not exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
-        unsupported.unwrap_or_else(|| sys::no_handler(self.namespace.local(&self.api.path)))
+        unsupported
+            .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.api.path)))
     }
 }

@@ -7,22 +7,22 @@
 
 use std::net::IpAddr;
 
-use strongroom_kit::{Operation, Rights, Where};
+use strongroom_kit::{Capabilities, Operation, Placement};
 
-use super::{ApiRequest, route::Routed};
+use super::{ApiRequest, route::RoutedRequest};
 use crate::{
     audit::AuditError,
     message::error::ApiError,
     ports::replication::{DISABLED_ON_SECONDARY, DrMode},
     state::{
         core::Core,
-        token::{self, Caller},
+        token::{self, AuthenticatedCaller},
     },
     sys::{self, LocalNode},
 };
 
 /// Patterns below `sys/` that need no token, besides those that a node serves while it is sealed.
-const OPEN: &[&str] = &[
+const UNAUTHENTICATED_PATTERNS: &[&str] = &[
     "replication/dr/secondary/generate-operation-token/attempt",
     "replication/dr/secondary/generate-operation-token/update",
     "storage/raft/bootstrap/answer",
@@ -30,7 +30,7 @@ const OPEN: &[&str] = &[
 ];
 
 /// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a secret from it.
-const FOR_OPERATORS: &[&str] = &[
+const OPERATOR_PATTERNS: &[&str] = &[
     "config/state/sanitized",
     "ha-status",
     "host-info",
@@ -82,42 +82,45 @@ const FOR_OPERATORS: &[&str] = &[
 
 /// To whom a secondary serves an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
-    Anybody,
+pub(crate) enum SecondaryAccess {
+    Unauthenticated,
     Operator,
-    Nobody,
+    Disabled,
 }
 
 /// `path` is the full path, so nothing in a child namespace is served.
-pub(crate) fn access(operation: Operation, path: &str) -> Access {
-    let inside = path.strip_prefix("sys/");
-    let Some(row) = inside.and_then(|inside| sys::TABLE.row(operation, inside).ok()) else {
-        return Access::Nobody;
+pub(crate) fn access(operation: Operation, path: &str) -> SecondaryAccess {
+    let relative_path = path.strip_prefix("sys/");
+    let Some(row) =
+        relative_path.and_then(|relative_path| sys::TABLE.row(operation, relative_path).ok())
+    else {
+        return SecondaryAccess::Disabled;
     };
     let saves_snapshot = operation == Operation::Read && row.pattern == "storage/raft/snapshot";
-    if row.runs == Where::Here || OPEN.contains(&row.pattern) {
-        Access::Anybody
-    } else if saves_snapshot || FOR_OPERATORS.contains(&row.pattern) {
-        Access::Operator
+    if row.placement == Placement::ThisNode || UNAUTHENTICATED_PATTERNS.contains(&row.pattern) {
+        SecondaryAccess::Unauthenticated
+    } else if saves_snapshot || OPERATOR_PATTERNS.contains(&row.pattern) {
+        SecondaryAccess::Operator
     } else {
-        Access::Nobody
+        SecondaryAccess::Disabled
     }
 }
 
 /// The error for what a secondary does not serve.
-pub(crate) fn disabled() -> ApiError {
-    ApiError::bad(DISABLED_ON_SECONDARY)
+pub(crate) fn disabled_error() -> ApiError {
+    ApiError::bad_request(DISABLED_ON_SECONDARY)
 }
 
 /// Whether the cluster is a secondary according to this node's applied state.
-pub(super) async fn applies(core: &Core, api: &ApiRequest) -> Result<bool, ApiError> {
+pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<bool, ApiError> {
     let barrier = core.storage().barrier();
     if barrier.dr_role().mode == DrMode::Disabled {
         return Ok(false);
     }
     // A primary's node that cannot open a new keyring must still report metrics, step down and seal.
     if let Err(error) = barrier.catch_up().await
-        && (barrier.dr_role().is_secondary() || access(api.operation, &api.path) == Access::Nobody)
+        && (barrier.dr_role().is_secondary()
+            || access(api.operation, &api.path) == SecondaryAccess::Disabled)
     {
         return Err(error.into());
     }
@@ -125,12 +128,12 @@ pub(super) async fn applies(core: &Core, api: &ApiRequest) -> Result<bool, ApiEr
 }
 
 /// Why the request is refused before its token is looked up.
-pub(super) fn refusal(routed: &Routed<'_>) -> Option<ApiError> {
+pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let api = routed.api;
     if !routed.on_secondary {
         None
-    } else if access(api.operation, &api.path) == Access::Nobody {
-        Some(disabled())
+    } else if access(api.operation, &api.path) == SecondaryAccess::Disabled {
+        Some(disabled_error())
     } else if api.wrap_ttl.is_some() {
         Some(ApiError::BadRequest(format!(
             "{DISABLED_ON_SECONDARY}: responses cannot be wrapped"
@@ -146,30 +149,35 @@ pub(crate) fn is_operation_token(node: &dyn LocalNode, token: &str) -> bool {
 }
 
 /// The holder of `token`, if a secondary accepts it from `client`.
-pub(crate) async fn operator(
+pub(crate) async fn authenticate_operator(
     node: &dyn LocalNode,
     core: &Core,
     token: &str,
     client: IpAddr,
-) -> Result<Option<Caller>, ApiError> {
+) -> Result<Option<AuthenticatedCaller>, ApiError> {
     if is_operation_token(node, token) {
-        return Ok(Some(Caller::dr_operator(core.storage().barrier(), token)));
+        return Ok(Some(AuthenticatedCaller::dr_operator(
+            core.storage().barrier(),
+            token,
+        )));
     }
     if !token::is_batch(token) {
         return Ok(None);
     }
-    let caller = core.holder(token, node.now_ms()).await?;
-    Ok(caller.filter(|caller| caller.known.entry.is_batch && caller.known.entry.is_for(client)))
+    let caller = core.authenticate_token(token, node.now_ms()).await?;
+    Ok(caller.filter(|caller| {
+        caller.cached_token.entry.is_batch && caller.cached_token.entry.allows_address(client)
+    }))
 }
 
 /// The error for any other token.
-pub(super) fn not_an_operator() -> ApiError {
-    let why = "permission denied: a DR secondary accepts only a DR operation token or a valid batch token of its primary";
-    ApiError::DeniedBecause(why.to_owned())
+pub(super) fn not_an_operator_error() -> ApiError {
+    let reason = "permission denied: a DR secondary accepts only a DR operation token or a valid batch token of its primary";
+    ApiError::DeniedBecause(reason.to_owned())
 }
 
 /// Names the cause if `error` is that no audit device works. A secondary's operator can neither list the devices nor change them.
-pub(super) fn explain_audit_failure(routed: &Routed<'_>, error: ApiError) -> ApiError {
+pub(super) fn explain_audit_failure(routed: &RoutedRequest<'_>, error: ApiError) -> ApiError {
     if !routed.on_secondary || error != ApiError::from(AuditError) {
         return error;
     }
@@ -180,9 +188,12 @@ pub(super) fn explain_audit_failure(routed: &Routed<'_>, error: ApiError) -> Api
 }
 
 /// The capabilities that a policy gives, with `sudo` where a secondary does not require it.
-pub(super) fn rights(routed: &Routed<'_>, granted: Rights) -> Rights {
+pub(super) fn effective_capabilities(
+    routed: &RoutedRequest<'_>,
+    granted: Capabilities,
+) -> Capabilities {
     if routed.on_secondary && routed.api.path.starts_with("sys/replication/dr/secondary/") {
-        granted.and(Rights::SUDO)
+        granted.union(Capabilities::SUDO)
     } else {
         granted
     }
@@ -190,17 +201,22 @@ pub(super) fn rights(routed: &Routed<'_>, granted: Rights) -> Rights {
 
 #[cfg(test)]
 mod tests {
-    use strongroom_kit::Who;
+    use strongroom_kit::AuthRequirement;
 
     use super::*;
 
     #[test]
     fn every_listed_pattern_is_an_endpoint_that_needs_a_token_or_not_as_listed() {
-        for (patterns, is_open) in [(OPEN, true), (FOR_OPERATORS, false)] {
+        for (patterns, is_open) in [(UNAUTHENTICATED_PATTERNS, true), (OPERATOR_PATTERNS, false)] {
             for pattern in patterns {
                 let rows = sys::TABLE.rows().filter(|row| row.pattern == *pattern);
                 let open: Vec<_> = rows
-                    .map(|row| !matches!(row.who, Who::Capable | Who::Sudo))
+                    .map(|row| {
+                        !matches!(
+                            row.auth,
+                            AuthRequirement::Capability | AuthRequirement::Sudo
+                        )
+                    })
                     .collect();
                 assert!(open.contains(&is_open), "{pattern}");
                 assert!(!open.contains(&!is_open), "{pattern}");

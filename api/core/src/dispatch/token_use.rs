@@ -9,21 +9,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_kit::Who;
+use strongroom_kit::AuthRequirement;
 
 use super::{
-    Mode,
-    route::{Routed, Target},
+    DispatchMode,
+    route::{RouteTarget, RoutedRequest},
 };
 use crate::{
     message::error::{ApiError, invalid_token},
-    ports::{Remembered, RequestId, StoreError},
-    state::token::{self, Caller, TokenEntry},
+    ports::{IdempotencyRecord, RequestId, StoreError},
+    state::token::{self, AuthenticatedCaller, TokenEntry},
     storage::{Batch, Layer, Storage, StorageError},
 };
 
 /// IDs under which a use is tried while other requests change the token.
-const ATTEMPTS: usize = 32;
+const MAX_USE_ATTEMPTS: usize = 32;
 /// For committing a use: the deadline of a snapshot is a day away.
 const USE_TIMEOUT: Duration = Duration::from_secs(15);
 /// For removing a token that is used up. If that fails, the expiry sweep removes it.
@@ -33,42 +33,53 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum TokenUse<'a> {
     Free,
     /// One use, in the request's command.
-    Pending(&'a Caller),
+    Pending(&'a AuthenticatedCaller),
     /// One use, which is committed. The caller's entry is as it was before, with the log index of the use.
-    Taken(Box<Caller>),
+    Committed(Box<AuthenticatedCaller>),
 }
 
 /// Whether the request costs a use. Requests that clients send by themselves to find their way are free, and so is a replay.
-pub(super) fn counts(routed: &Routed<'_>, caller: Option<&Caller>) -> bool {
-    caller.is_some_and(|caller| caller.known.entry.num_uses > 0)
-        && !matches!(routed.mode, Mode::Replay(_))
-        && match routed.who() {
-            Who::Capable | Who::Sudo => true,
-            Who::Holder | Who::Either => routed.api.operation.is_write(),
-            Who::Anybody | Who::Visitor => false,
+pub(super) fn consumes_use(
+    routed: &RoutedRequest<'_>,
+    caller: Option<&AuthenticatedCaller>,
+) -> bool {
+    caller.is_some_and(|caller| caller.cached_token.entry.num_uses > 0)
+        && !matches!(routed.mode, DispatchMode::Replay(_))
+        && match routed.auth_requirement() {
+            AuthRequirement::Capability | AuthRequirement::Sudo => true,
+            AuthRequirement::AnyToken | AuthRequirement::Optional => {
+                routed.api.operation.is_write()
+            }
+            AuthRequirement::None | AuthRequirement::ValidIfPresent => false,
         }
 }
 
 impl<'a> TokenUse<'a> {
     /// For a request that has no other effect than its command.
-    pub(super) fn in_command(routed: &Routed<'_>, caller: Option<&'a Caller>) -> Self {
-        let counted = caller.filter(|_| counts(routed, caller));
+    pub(super) fn in_command(
+        routed: &RoutedRequest<'_>,
+        caller: Option<&'a AuthenticatedCaller>,
+    ) -> Self {
+        let counted = caller.filter(|_| consumes_use(routed, caller));
         counted.map_or(Self::Free, Self::Pending)
     }
 
     /// Commits the use now if the handler has effects outside its transaction. Only after the request is audited.
     pub(super) async fn begin(
-        routed: &Routed<'_>,
-        caller: Option<&'a Caller>,
-        target: Target<'_>,
+        routed: &RoutedRequest<'_>,
+        caller: Option<&'a AuthenticatedCaller>,
+        target: RouteTarget<'_>,
     ) -> Result<Self, ApiError> {
         match Self::in_command(routed, caller) {
             Self::Pending(caller) if target.row.is_some_and(|row| row.has_effects) => {
-                let known = Box::pin(take(routed)).await?;
-                let standing = Arc::clone(&caller.standing);
-                Ok(Self::Taken(Box::new(Caller { known, standing })))
+                let cached_token = Box::pin(commit_use(routed)).await?;
+                let effective_policies = Arc::clone(&caller.effective_policies);
+                Ok(Self::Committed(Box::new(AuthenticatedCaller {
+                    cached_token,
+                    effective_policies,
+                })))
             }
-            other @ (Self::Free | Self::Pending(_) | Self::Taken(_)) => Ok(other),
+            other @ (Self::Free | Self::Pending(_) | Self::Committed(_)) => Ok(other),
         }
     }
 
@@ -77,9 +88,9 @@ impl<'a> TokenUse<'a> {
     }
 
     /// The caller as the handler must see it after [`TokenUse::begin`] has changed its token.
-    pub(super) fn taken(&self) -> Option<&Caller> {
+    pub(super) fn caller_after_commit(&self) -> Option<&AuthenticatedCaller> {
         match self {
-            Self::Taken(caller) => Some(caller),
+            Self::Committed(caller) => Some(caller),
             Self::Free | Self::Pending(_) => None,
         }
     }
@@ -91,28 +102,31 @@ impl<'a> TokenUse<'a> {
         renewed: Option<(String, Box<TokenEntry>)>,
         batch: &mut Batch,
     ) -> Result<(), ApiError> {
-        let Self::Pending(Caller { known, .. }) = self else {
+        let Self::Pending(AuthenticatedCaller { cached_token, .. }) = self else {
             return Ok(());
         };
-        let own = renewed.filter(|(id, _)| *id == *known.id);
-        let entry = own.as_ref().map_or(&*known.entry, |(_, entry)| entry);
-        token::uses::spend(storage, known, entry, batch).await
+        let renewed_self = renewed.filter(|(id, _)| *id == *cached_token.id);
+        let entry = renewed_self
+            .as_ref()
+            .map_or(&*cached_token.entry, |(_, entry)| entry);
+        token::uses::spend(storage, cached_token, entry, batch).await
     }
 
     /// Whether the last use was taken, so that the token is still to be removed.
     pub(super) fn is_last(&self) -> bool {
-        self.taken().is_some_and(|it| it.known.entry.num_uses == 1)
+        self.caller_after_commit()
+            .is_some_and(|caller| caller.cached_token.entry.num_uses == 1)
     }
 
     /// Removes the token after its last use. `remembered`: the response, if no other command has it.
-    pub(super) async fn remove_token(&self, routed: &Routed<'_>, remembered: &[u8]) {
-        let Some(Caller { known, .. }) = self.taken() else {
+    pub(super) async fn remove_token(&self, routed: &RoutedRequest<'_>, replay_record: &[u8]) {
+        let Some(AuthenticatedCaller { cached_token, .. }) = self.caller_after_commit() else {
             return;
         };
-        let removed = async {
-            let (storage, mut batch) = (anywhere(routed), Batch::default());
-            token::end(&storage, &known.id, &known.entry, &mut batch).await?;
-            let id = match remembered {
+        let removal = async {
+            let (storage, mut batch) = (storage_from_any_node(routed), Batch::default());
+            token::revoke(&storage, &cached_token.id, &cached_token.entry, &mut batch).await?;
+            let id = match replay_record {
                 [] => RequestId::random(),
                 _ => routed.api.request_id.clone(),
             };
@@ -121,40 +135,41 @@ impl<'a> TokenUse<'a> {
                 .target
                 .map_or(Layer::Barrier, |target| target.mount.data_layer());
             storage
-                .commit_response(batch, &id, remembered, layer, deadline)
+                .commit_response(batch, &id, replay_record, layer, deadline)
                 .await?;
             Ok::<_, ApiError>(())
         };
-        if let Err(error) = removed.await {
+        if let Err(error) = removal.await {
             tracing::debug!(%error, "failed to delete a used-up token; the expiry sweep will delete it");
         }
     }
 }
 
 /// Storage that commits from any node: a snapshot or `sys/seal` is executed where it arrives.
-pub(super) fn anywhere(routed: &Routed<'_>) -> Storage {
+pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }
 
 /// The IDs of the request's use. They do not change when the request is decided again, and a use does not count as its change.
-fn ids(routed: &Routed<'_>) -> impl Iterator<Item = RequestId> + use<> {
+fn use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
     let api = routed.api;
-    let first = api.label.id.get();
-    let first = first.map(|id| RequestId::new(*id, api.request_id.seen_at()).step("use"));
-    iter::successors(first, |id| Some(id.again())).take(ATTEMPTS)
+    let first_id = api.label.id.get();
+    let first_id = first_id
+        .map(|id| RequestId::new(*id, api.request_id.first_seen_index()).derive_step("use"));
+    iter::successors(first_id, |id| Some(id.derive_retry())).take(MAX_USE_ATTEMPTS)
 }
 
 /// Whether an earlier attempt at this request has committed its use.
-pub(super) async fn was_taken(routed: &Routed<'_>) -> Result<bool, ApiError> {
+pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool, ApiError> {
     if routed.api.label.has_used_token.load(Ordering::Relaxed) {
         return Ok(true);
     }
-    for id in ids(routed) {
-        match routed.core.storage().outcome(&id).await? {
-            Some(Remembered::Applied { index, .. }) if routed.api.has_sent(index) => {
+    for id in use_request_ids(routed) {
+        match routed.core.storage().idempotency_record(&id).await? {
+            Some(IdempotencyRecord::Applied { index, .. }) if routed.api.is_own_command(index) => {
                 return Ok(true);
             }
-            Some(Remembered::Applied { .. } | Remembered::CheckFailed) => {}
+            Some(IdempotencyRecord::Applied { .. } | IdempotencyRecord::CheckFailed) => {}
             None => break,
         }
     }
@@ -162,36 +177,41 @@ pub(super) async fn was_taken(routed: &Routed<'_>) -> Result<bool, ApiError> {
 }
 
 /// Commits one use, and returns the token as it was before.
-async fn take(routed: &Routed<'_>) -> Result<token::Remembered, ApiError> {
-    let Routed { core, api, .. } = *routed;
-    let storage = anywhere(routed);
-    let current = async || {
+async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, ApiError> {
+    let RoutedRequest { core, api, .. } = *routed;
+    let storage = storage_from_any_node(routed);
+    let current_token = async || {
         let token = api.token.as_ref().ok_or(ApiError::Denied)?;
-        let found = core.tokens().lookup(core.storage(), token).await?;
-        found.ok_or_else(invalid_token)
+        let looked_up = core.tokens().lookup(core.storage(), token).await?;
+        looked_up.ok_or_else(invalid_token)
     };
     let has_used_token = &api.label.has_used_token;
-    if was_taken(routed).await? {
+    if is_use_committed(routed).await? {
         has_used_token.store(true, Ordering::Relaxed);
-        return Ok(current().await?.before_use());
+        return Ok(current_token().await?.before_use());
     }
     let deadline = api.deadline.min(Instant::now() + USE_TIMEOUT);
-    let turn = tokio::time::timeout_at(deadline.into(), core.use_turn()).await;
-    let _turn = turn.map_err(|_| StoreError::Busy)?;
-    for id in ids(routed) {
-        if storage.outcome(&id).await?.is_some() {
+    let permit = tokio::time::timeout_at(deadline.into(), core.token_use_lock()).await;
+    let _permit = permit.map_err(|_| StoreError::Busy)?;
+    for id in use_request_ids(routed) {
+        if storage.idempotency_record(&id).await?.is_some() {
             continue;
         }
-        let known = current().await?;
-        if known.entry.is_expired(routed.now_ms) {
+        let cached_token = current_token().await?;
+        if cached_token.entry.is_expired(routed.now_ms) {
             return Err(invalid_token());
         }
         let mut batch = Batch::default();
-        token::uses::reserve(storage.barrier(), &known, routed.now_ms, &mut batch)?;
+        token::uses::reserve(storage.barrier(), &cached_token, routed.now_ms, &mut batch)?;
         match storage.commit_with(batch, &id, &[], deadline).await {
-            Ok((mod_index, first)) if first.is_none() || api.has_sent(mod_index) => {
+            Ok((mod_index, first_response))
+                if first_response.is_none() || api.is_own_command(mod_index) =>
+            {
                 has_used_token.store(true, Ordering::Relaxed);
-                return Ok(token::Remembered { mod_index, ..known });
+                return Ok(token::CachedToken {
+                    mod_index,
+                    ..cached_token
+                });
             }
             Ok(_) | Err(StorageError::Store(StoreError::CheckFailed)) => {
                 storage.linearize(deadline).await?;

@@ -7,112 +7,123 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Envelope, Fields, Secret, Text,
-    answer::{object_text, text, value_text},
+    Envelope, RequestFields, Response, Secret, ZeroizingVec,
+    response::{object_to_json_bytes, to_json_bytes, value_to_json_bytes},
 };
 
-use super::{ApiRequest, outcome::Response, replay};
+use super::{ApiRequest, outcome::PipelineResponse, replay};
 use crate::{
-    audit::{Answered, Audit, Auth, AuthKey, Begun, Mount, Queued, Record, Wrapped, operation},
-    message::error::{ApiError, OverHttp as _},
-    state::{core::Core, mounts, namespaces::Namespace, token::Caller},
+    audit::{
+        AuditAuth, AuditBroker, AuditMount, AuditRecord, AuditResponse, AuditWrapInfo, AuthKey,
+        CachedRequestRecords, QueuedAuditRecord, operation,
+    },
+    message::error::{ApiError, HttpErrorMapping as _},
+    state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
 };
 
 /// Bytes of the path, and of all headers together, beyond which they are not recorded for a request without a valid token.
-const MAX_UNAUTHENTICATED: usize = 1024;
+const MAX_UNAUTHENTICATED_BYTES: usize = 1024;
 /// Marks the record of a replayed response.
-const REPLAYED: &str =
+const REPLAYED_WARNING: &str =
     "replayed: this response was first returned to an earlier request with the same ID";
 
 /// What the records are about.
 #[derive(Clone, Copy)]
-pub(super) struct Subject<'a> {
+pub(super) struct AuditSubject<'a> {
     pub(super) api: &'a ApiRequest,
     pub(super) namespace: &'a Namespace,
     pub(super) mount: Option<&'a mounts::Mount>,
-    pub(super) caller: Option<&'a Caller>,
+    pub(super) caller: Option<&'a AuthenticatedCaller>,
     /// The request writes something that does not exist yet.
     pub(super) creates: bool,
     pub(super) now_ms: u64,
 }
 
 /// See the module's description.
-pub(super) struct Trail<'a> {
-    audit: &'a Audit,
-    subject: Subject<'a>,
+pub(super) struct AuditTrail<'a> {
+    audit: &'a AuditBroker,
+    subject: AuditSubject<'a>,
     id: String,
     /// All that the caller's token has.
     policies: Cow<'a, [String]>,
     auth_key: Option<AuthKey>,
     /// What the request record left for the response record: its text, and what policies decided.
-    begun: OnceLock<(Begun, Option<bool>)>,
+    request_record: OnceLock<(CachedRequestRecords, Option<bool>)>,
     /// Set for a request without a valid token: how many such requests before it were not recorded.
     suppressed: Option<u64>,
-    /// See [`Trail::short`].
-    is_short: bool,
+    /// See [`AuditTrail::abbreviated`].
+    is_abbreviated: bool,
 }
 
 /// Those of the token and of its entity, sorted.
-fn policies(caller: &Caller) -> Cow<'_, [String]> {
-    let own = caller.known.entry.policies.as_slice();
-    let more = caller.standing.identity_policies.as_slice();
-    if more.is_empty() && own.is_sorted_by(|one, next| one < next) {
-        return own.into();
+fn all_policies(caller: &AuthenticatedCaller) -> Cow<'_, [String]> {
+    let token_policies = caller.cached_token.entry.policies.as_slice();
+    let identity_policies = caller.effective_policies.identity_policies.as_slice();
+    if identity_policies.is_empty() && token_policies.is_sorted_by(|previous, next| previous < next)
+    {
+        return token_policies.into();
     }
-    let mut all = [own, more].concat();
+    let mut all = [token_policies, identity_policies].concat();
     all.sort_unstable();
     all.dedup();
     all.into()
 }
 
-impl<'a> Trail<'a> {
+impl<'a> AuditTrail<'a> {
     /// `None` without audit devices.
-    pub(super) fn of(audit: &'a Audit, subject: Subject<'a>) -> Option<Self> {
-        audit.is_on().then(|| Self {
+    pub(super) fn new(audit: &'a AuditBroker, subject: AuditSubject<'a>) -> Option<Self> {
+        audit.is_enabled().then(|| Self {
             audit,
             subject,
             id: subject.api.request_id.to_string(),
-            policies: subject.caller.map(policies).unwrap_or_default(),
+            policies: subject.caller.map(all_policies).unwrap_or_default(),
             auth_key: subject.caller.map(|caller| {
-                let (known, rights) = (&caller.known, caller.version().unwrap_or_default());
-                (known.id.clone(), known.mod_index, rights)
+                let (cached_token, policy_version) = (
+                    &caller.cached_token,
+                    caller.policy_version().unwrap_or_default(),
+                );
+                (
+                    cached_token.id.clone(),
+                    cached_token.mod_index,
+                    policy_version,
+                )
             }),
-            begun: OnceLock::new(),
+            request_record: OnceLock::new(),
             suppressed: None,
-            is_short: false,
+            is_abbreviated: false,
         })
     }
 
     /// For a request without a valid token that changes nothing. Anybody can send those, so their records are short, and `None` once there are too many.
-    pub(super) fn unauthenticated(core: &'a Core, subject: Subject<'a>) -> Option<Self> {
-        let trail = Self::of(core.audit(), subject)?;
+    pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
+        let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();
         Some(Self {
-            suppressed: Some(budget.take(subject.api.client.ip(), subject.now_ms)?),
-            ..trail.short()
+            suppressed: Some(budget.try_acquire(subject.api.client.ip(), subject.now_ms)?),
+            ..trail.abbreviated()
         })
     }
 
     /// Leaves out a long path, headers and data: for a request that anybody can send.
-    pub(super) fn short(self) -> Self {
+    pub(super) fn abbreviated(self) -> Self {
         Self {
-            is_short: true,
+            is_abbreviated: true,
             ..self
         }
     }
 
-    fn record(&self) -> Record<'_> {
+    fn base_record(&self) -> AuditRecord<'_> {
         let (subject, api) = (&self.subject, self.subject.api);
         let token = api.token.as_ref().map_or("", |token| token.as_str());
         let auth = subject.caller.map(|caller| {
-            let entry = &caller.known.entry;
-            Auth {
+            let entry = &caller.cached_token.entry;
+            AuditAuth {
                 client_token: token,
                 accessor: &entry.accessor,
                 display_name: &entry.display_name,
                 policies: &self.policies,
                 token_policies: &entry.policies,
-                identity_policies: &caller.standing.identity_policies,
+                identity_policies: &caller.effective_policies.identity_policies,
                 metadata: Some(&entry.metadata),
                 entity_id: &entry.entity_id,
                 namespace: entry.namespace.path(),
@@ -120,10 +131,10 @@ impl<'a> Trail<'a> {
                 token_ttl: entry.creation_ttl,
                 issue_time_ms: entry.issued_ms,
                 uses: entry.num_uses,
-                ..Auth::default()
+                ..AuditAuth::default()
             }
         });
-        let mount = subject.mount.map(|mount| Mount {
+        let mount = subject.mount.map(|mount| AuditMount {
             path: &mount.path,
             kind: &mount.kind,
             is_versioned: mount.is_versioned(),
@@ -132,7 +143,7 @@ impl<'a> Trail<'a> {
             plain_request_keys: &mount.config.audit_non_hmac_request_keys,
             plain_response_keys: &mount.config.audit_non_hmac_response_keys,
         });
-        let mut record = Record {
+        let mut record = AuditRecord {
             time_ms: subject.now_ms,
             id: &self.id,
             operation: if api.wants_help {
@@ -140,7 +151,7 @@ impl<'a> Trail<'a> {
             } else {
                 operation(api.operation, subject.creates)
             },
-            path: subject.namespace.local(&api.path),
+            path: subject.namespace.local_path(&api.path),
             namespace: subject.namespace.path(),
             namespace_id: subject.namespace.id(),
             fields: Some(&api.fields),
@@ -151,16 +162,17 @@ impl<'a> Trail<'a> {
             auth,
             auth_key: self.auth_key.as_ref(),
             mount,
-            ..Record::default()
+            ..AuditRecord::default()
         };
-        if self.is_short {
+        if self.is_abbreviated {
             let header_bytes: usize = api.headers.values().map(|value| value.len()).sum();
             record.headers = record
                 .headers
-                .filter(|_| header_bytes <= MAX_UNAUTHENTICATED);
-            record.path = shortened(record.path);
-            record.client_token = shortened(token);
-            let is_small = |fields: &&Fields| recorded_len(fields) <= MAX_UNAUTHENTICATED;
+                .filter(|_| header_bytes <= MAX_UNAUTHENTICATED_BYTES);
+            record.path = truncate_unauthenticated(record.path);
+            record.client_token = truncate_unauthenticated(token);
+            let is_small =
+                |fields: &&RequestFields| recorded_len(fields) <= MAX_UNAUTHENTICATED_BYTES;
             record.fields = record
                 .fields
                 .filter(is_small)
@@ -170,52 +182,52 @@ impl<'a> Trail<'a> {
     }
 
     /// Writes the request record, and waits until a device has it.
-    pub(super) async fn request(&self, refused: Option<&ApiError>) -> Result<(), ApiError> {
-        let queued = self.queue_request(refused).await;
-        Ok(self.audit.written(queued).await?)
+    pub(super) async fn log_request(&self, refusal: Option<&ApiError>) -> Result<(), ApiError> {
+        let queued = self.queue_request(refusal).await;
+        Ok(self.audit.wait_until_written(queued).await?)
     }
 
     /// Only queues the request record. The caller waits for it before it responds.
-    pub(super) async fn queue_request(&self, refused: Option<&ApiError>) -> Queued {
-        let mut error = refused.map_or_else(String::new, |error| self.error_text(error));
+    pub(super) async fn queue_request(&self, refusal: Option<&ApiError>) -> QueuedAuditRecord {
+        let mut error = refusal.map_or_else(String::new, |error| self.error_text(error));
         if let Some(count @ 1..) = self.suppressed {
             error +=
                 &format!(" ({count} earlier requests without a valid token were not recorded)");
         }
-        let is_denied = refused.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
-        let record = Record {
+        let is_denied = refusal.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
+        let record = AuditRecord {
             // Without a token no policy was asked.
-            allowed: (refused.is_none() || self.subject.caller.is_some()).then_some(!is_denied),
+            allowed: (refusal.is_none() || self.subject.caller.is_some()).then_some(!is_denied),
             error: &error,
-            ..self.record()
+            ..self.base_record()
         };
-        let (queued, begun) = self.audit.begin(&record).await;
+        let (queued, cached) = self.audit.queue_request(&record).await;
         // A request begins once.
-        let _ = self.begun.set((begun, record.allowed));
+        let _ = self.request_record.set((cached, record.allowed));
         queued
     }
 
     fn error_text(&self, error: &ApiError) -> String {
         let text = error.to_string();
-        if self.is_short {
-            shortened(&text).to_owned()
+        if self.is_abbreviated {
+            truncate_unauthenticated(&text).to_owned()
         } else {
             text
         }
     }
 
     /// Writes the response record of a request that has failed.
-    pub(super) async fn error(&self, error: &ApiError) -> Result<(), ApiError> {
-        self.write_response(&Answered {
+    pub(super) async fn log_error(&self, error: &ApiError) -> Result<(), ApiError> {
+        self.write_response(&AuditResponse {
             error: &self.error_text(error),
-            ..Answered::default()
+            ..AuditResponse::default()
         })
         .await
     }
 
     /// Writes the record of a handler's response.
-    pub(super) async fn response(&self, response: &Response) -> Result<(), ApiError> {
-        let auth = response.issued.as_deref().map(|issued| Auth {
+    pub(super) async fn log_response(&self, response: &PipelineResponse) -> Result<(), ApiError> {
+        let auth = response.issued.as_deref().map(|issued| AuditAuth {
             client_token: &issued.token,
             accessor: &issued.entry.accessor,
             display_name: &issued.entry.display_name,
@@ -232,120 +244,132 @@ impl<'a> Trail<'a> {
             token_ttl: issued.entry.creation_ttl,
             issue_time_ms: issued.entry.issued_ms,
             uses: issued.entry.num_uses,
-            ..Auth::default()
+            ..AuditAuth::default()
         });
-        let wrapped = response.wrapped.as_deref().map(|wrapped| Wrapped {
-            token: wrapped.token.reveal(),
-            accessor: &wrapped.accessor,
-            ttl: wrapped.ttl,
-            creation_time_ms: self.subject.now_ms,
-            creation_path: &wrapped.creation_path,
-            wrapped_accessor: &wrapped.wrapped_accessor,
-        });
-        let answer = &response.answer;
-        let raw = raw_body(answer)?;
-        let data = raw.as_ref().or(answer.data.as_ref());
-        let error = answer.refusal.as_ref().map(ToString::to_string);
-        self.write_response(&Answered {
-            lease_id: &answer.lease_id,
+        let wrap_info = response
+            .wrap_info
+            .as_deref()
+            .map(|wrap_info| AuditWrapInfo {
+                token: wrap_info.token.reveal(),
+                accessor: &wrap_info.accessor,
+                ttl: wrap_info.ttl,
+                creation_time_ms: self.subject.now_ms,
+                creation_path: &wrap_info.creation_path,
+                wrapped_accessor: &wrap_info.wrapped_accessor,
+            });
+        let handler_response = &response.handler_response;
+        let raw = raw_body_as_json(handler_response)?;
+        let data = raw.as_ref().or(handler_response.data.as_ref());
+        let error = handler_response.refusal.as_ref().map(ToString::to_string);
+        self.write_response(&AuditResponse {
+            lease_id: &handler_response.lease_id,
             data: data.map(|data| data.as_slice()),
             auth,
-            wrapped,
+            wrapped: wrap_info,
             // A warning repeats the names of unknown fields.
-            warnings: if self.is_short { &[] } else { &answer.warnings },
+            warnings: if self.is_abbreviated {
+                &[]
+            } else {
+                &handler_response.warnings
+            },
             error: error.as_deref().unwrap_or_default(),
         })
         .await
     }
 
     /// Writes the record of a response that is returned again.
-    pub(super) async fn replayed(&self, body: &[u8]) -> Result<(), ApiError> {
-        let body = replay::parse(body);
+    pub(super) async fn log_replayed(&self, body: &[u8]) -> Result<(), ApiError> {
+        let body = replay::parse_body_fields(body);
         let data = match body.get("data") {
             Some(Value::Null) => None,
-            Some(data) => Some(value_text(data)?),
+            Some(data) => Some(value_to_json_bytes(data)?),
             None if body.is_empty() || body.contains_key("errors") => None,
-            None => Some(object_text(&body)?),
+            None => Some(object_to_json_bytes(&body)?),
         };
-        let field = |outer: &str, name: &str| body.get(outer)?.get(name)?.as_str();
-        let error = body.get("errors").and_then(|all| all.get(0)?.as_str());
+        let field = |section: &str, name: &str| body.get(section)?.get(name)?.as_str();
+        let error = body
+            .get("errors")
+            .and_then(|errors| errors.get(0)?.as_str());
         let lease_id = body.get("lease_id").and_then(Value::as_str);
-        self.write_response(&Answered {
+        self.write_response(&AuditResponse {
             lease_id: lease_id.unwrap_or_default(),
             data: data.as_ref().map(|data| data.as_slice()),
-            auth: field("auth", "client_token").map(|client_token| Auth {
+            auth: field("auth", "client_token").map(|client_token| AuditAuth {
                 client_token,
                 accessor: field("auth", "accessor").unwrap_or_default(),
                 entity_id: field("auth", "entity_id").unwrap_or_default(),
                 token_type: field("auth", "token_type").unwrap_or_default(),
-                ..Auth::default()
+                ..AuditAuth::default()
             }),
-            wrapped: field("wrap_info", "token").map(|token| Wrapped {
+            wrapped: field("wrap_info", "token").map(|token| AuditWrapInfo {
                 token,
                 accessor: field("wrap_info", "accessor").unwrap_or_default(),
                 creation_path: field("wrap_info", "creation_path").unwrap_or_default(),
-                ..Wrapped::default()
+                ..AuditWrapInfo::default()
             }),
-            warnings: &[REPLAYED.to_owned()],
+            warnings: &[REPLAYED_WARNING.to_owned()],
             error: error.unwrap_or_default(),
         })
         .await
     }
 
-    async fn write_response(&self, answered: &Answered<'_>) -> Result<(), ApiError> {
-        let begun = self.begun.get();
-        let record = Record {
-            allowed: begun.and_then(|(_, allowed)| *allowed),
-            error: answered.error,
-            ..self.record()
+    async fn write_response(&self, response: &AuditResponse<'_>) -> Result<(), ApiError> {
+        let request_record = self.request_record.get();
+        let record = AuditRecord {
+            allowed: request_record.and_then(|(_, allowed)| *allowed),
+            error: response.error,
+            ..self.base_record()
         };
-        let written = self
-            .audit
-            .response(&record, answered, begun.map(|(begun, _)| begun));
+        let written = self.audit.log_response(
+            &record,
+            response,
+            request_record.map(|(request_record, _)| request_record),
+        );
         Ok(written.await?)
     }
 }
 
-/// The first [`MAX_UNAUTHENTICATED`] bytes, at most.
-fn shortened(text: &str) -> &str {
-    let mut ends = (0..=MAX_UNAUTHENTICATED.min(text.len())).rev();
+/// The first [`MAX_UNAUTHENTICATED_BYTES`] bytes, at most.
+fn truncate_unauthenticated(text: &str) -> &str {
+    let mut ends = (0..=MAX_UNAUTHENTICATED_BYTES.min(text.len())).rev();
     ends.find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 /// Roughly the bytes that `fields` take in a record: names as they are, values as hashes.
-fn recorded_len(fields: &Fields) -> usize {
-    const HASH: usize = 80;
-    fn of_object(fields: &Map<String, Value>) -> usize {
+fn recorded_len(fields: &RequestFields) -> usize {
+    const HASHED_VALUE_BYTES: usize = 80;
+    fn object_len(fields: &Map<String, Value>) -> usize {
         fields
             .iter()
-            .map(|(name, value)| name.len() + of(value))
+            .map(|(name, value)| name.len() + value_len(value))
             .sum()
     }
-    fn of(value: &Value) -> usize {
-        HASH + match value {
-            Value::Object(fields) => of_object(fields),
-            Value::Array(items) => items.iter().map(of).sum(),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
-        }
+    fn value_len(value: &Value) -> usize {
+        HASHED_VALUE_BYTES
+            + match value {
+                Value::Object(fields) => object_len(fields),
+                Value::Array(items) => items.iter().map(value_len).sum(),
+                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+            }
     }
-    of_object(fields)
+    object_len(fields)
 }
 
 /// A response that is no JSON, as the object that Vault records for it.
-fn raw_body(answer: &Answer) -> Result<Option<Text>, ApiError> {
+fn raw_body_as_json(response: &Response) -> Result<Option<ZeroizingVec>, ApiError> {
     #[derive(Serialize)]
-    struct RawBody {
+    struct AuditRawBody {
         http_content_type: &'static str,
         http_raw_body: Secret,
         http_status_code: u16,
     }
-    let (Envelope::Raw(http_content_type), Some(data)) = (answer.envelope, &answer.data) else {
+    let (Envelope::Raw(http_content_type), Some(data)) = (response.envelope, &response.data) else {
         return Ok(None);
     };
-    text(&RawBody {
+    to_json_bytes(&AuditRawBody {
         http_content_type,
         http_raw_body: BASE64.encode(data).into(),
-        http_status_code: answer.status.unwrap_or(200),
+        http_status_code: response.status.unwrap_or(200),
     })
     .map(Some)
 }

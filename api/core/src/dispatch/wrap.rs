@@ -1,57 +1,67 @@
 //! Response wrapping.
 
 use serde::Deserialize;
-use strongroom_kit::{Answer, Envelope};
+use strongroom_kit::{Envelope, Response};
 
 use super::handle::Execution;
 use crate::{
     message::{
         error::ApiError,
-        response::{self, Wrapped},
+        response::{self, WrapInfo},
     },
     state::{
         token,
-        wrapped::{self, Origin},
+        wrapped::{self, ResponseOrigin},
     },
     storage::Batch,
-    sys::{self, Made},
+    sys::{self, HandlerEffects},
 };
 
 impl Execution<'_> {
     /// Wraps the answer, if that is wanted and there is something in it.
-    pub(super) fn wrap_answer(
+    pub(super) fn wrap_response(
         &self,
-        answer: &Answer,
-        origin: &Origin,
-        made: &mut Made,
+        api_response: &Response,
+        origin: &ResponseOrigin,
+        effects: &mut HandlerEffects,
         batch: &mut Batch,
-    ) -> Result<Option<Wrapped>, ApiError> {
-        if let Some(wrap_info) = made.wrap_info.take() {
+    ) -> Result<Option<WrapInfo>, ApiError> {
+        if let Some(wrap_info) = effects.wrap_info.take() {
             return Ok(Some(*wrap_info));
         }
-        if let Some(again) = made.rewrapped.take() {
-            let wrapped = self.wrap(&again.answer, origin, &again.path, again.ttl, "", batch)?;
+        if let Some(rewrapped) = effects.rewrapped.take() {
+            let wrapped = self.store_in_cubbyhole(
+                &rewrapped.response,
+                origin,
+                &rewrapped.path,
+                rewrapped.ttl,
+                "",
+                batch,
+            )?;
             return Ok(Some(wrapped));
         }
         let Some(ttl) = self
             .routed
             .api
             .wrap_ttl
-            .filter(|_| answer.data.is_some() || answer.auth.is_some())
+            .filter(|_| api_response.data.is_some() || api_response.auth.is_some())
         else {
             return Ok(None);
         };
-        if matches!(answer.envelope, Envelope::Raw(_)) {
-            return Err(ApiError::bad("this response cannot be wrapped"));
+        if matches!(api_response.envelope, Envelope::Raw(_)) {
+            return Err(ApiError::bad_request("this response cannot be wrapped"));
         }
-        let inside = response::Answer::of(answer, &self.routed.api.request_id.to_string())?;
-        let accessor = match (&made.issued, &answer.data) {
+        let rendered = response::HttpResponse::from_response(
+            api_response,
+            &self.routed.api.request_id.to_string(),
+        )?;
+        let accessor = match (&effects.issued, &api_response.data) {
             (Some(issued), _) => issued.entry.accessor.clone(),
             (None, Some(data)) if self.target.mount.kind == "approle" => secret_id_accessor(data),
             (None, _) => String::new(),
         };
-        self.wrap(
-            &inside.body,
+        self.store_in_cubbyhole(
+            &rendered.body,
             origin,
             &self.routed.api.path,
             ttl,
@@ -62,50 +72,52 @@ impl Execution<'_> {
     }
 
     /// Puts an answer into the cubbyhole of a new token.
-    fn wrap(
+    fn store_in_cubbyhole(
         &self,
-        answer: &[u8],
-        origin: &Origin,
+        response_body: &[u8],
+        origin: &ResponseOrigin,
         path: &str,
         ttl: u64,
         accessor: &str,
         batch: &mut Batch,
-    ) -> Result<Wrapped, ApiError> {
-        let issued = token::wrapping(
+    ) -> Result<WrapInfo, ApiError> {
+        let issued = token::issue_wrapping_token(
             self.storage,
             &self.target.mount.namespace,
             path,
-            &origin.mount,
+            &origin.mount_uuid,
             ttl,
             self.routed.now_ms,
             batch,
         )?;
-        let found = self
+        let cubbyhole_mount = self
             .routed
             .mounts
-            .of(&self.target.mount.namespace)
+            .in_namespace(&self.target.mount.namespace)
             .get("cubbyhole/");
-        let cubbyhole = found.ok_or(ApiError::Internal(
+        let cubbyhole = cubbyhole_mount.ok_or(ApiError::Internal(
             "the cubbyhole mount is missing".to_owned(),
         ))?;
-        let at = wrapped::path(self.storage, cubbyhole, &issued.entry);
-        let mut value = sys::access::wrapping::wrapped(answer)?;
-        let layer = wrapped::layer(self.storage, origin.layer);
-        batch.put(at, std::mem::take(&mut *value), layer);
+        let storage_path = wrapped::response_path(self.storage, cubbyhole, &issued.entry);
+        let mut value = sys::access::wrapping::encode_wrapped_response(response_body)?;
+        let layer = wrapped::response_layer(self.storage, origin.layer);
+        batch.put(storage_path, std::mem::take(&mut *value), layer);
         // A conversion after a change of the mount's layer would miss it. A follower's guard has this condition already.
-        if let Some(mount) = self.routed.mounts.with_uuid(&origin.mount)
+        if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
             && mount.may_change_seal_wrap()
             && !self.storage.is_guarded()
         {
             batch.check_layer(mount.layer_source());
         }
-        let sent_to = self.routed.api.moved_from.as_ref();
-        Ok(Wrapped {
+        let original_namespace = self.routed.api.moved_from.as_ref();
+        Ok(WrapInfo {
             token: issued.token.into(),
             accessor: issued.entry.accessor,
             ttl,
-            creation_time: token::time(self.routed.now_ms).unwrap_or_default(),
-            creation_path: sent_to.unwrap_or(&self.target.mount.namespace).shown(path),
+            creation_time: token::format_timestamp(self.routed.now_ms).unwrap_or_default(),
+            creation_path: original_namespace
+                .unwrap_or(&self.target.mount.namespace)
+                .display_path(path),
             wrapped_accessor: accessor.to_owned(),
         })
     }
@@ -114,11 +126,11 @@ impl Execution<'_> {
 /// The accessor in an AppRole response about a secret ID; empty for other responses.
 fn secret_id_accessor(data: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct SecretId {
+    struct SecretIdAccessorField {
         secret_id_accessor: String,
     }
-    let found = serde_json::from_slice::<SecretId>(data);
-    found
-        .map(|found| found.secret_id_accessor)
+    let parsed = serde_json::from_slice::<SecretIdAccessorField>(data);
+    parsed
+        .map(|parsed| parsed.secret_id_accessor)
         .unwrap_or_default()
 }

@@ -22,12 +22,13 @@ use crate::{
     ports::{Barrier, BarrierError, RequestId, SealWrap, StoredBatch},
     state::{
         autopilot::AutopilotConfig,
+        effective_policies,
         mounts::{self, Mount},
-        namespaces, rights,
+        namespaces,
         token::{self, ROOT_POLICY, TokenEntry},
     },
     storage::{self, Batch, Layer},
-    sys::cluster::snapshot_auto::{Outcome, Schedule},
+    sys::cluster::snapshot_auto::{SnapshotSchedule, SnapshotScheduleStatus},
 };
 
 /// The mount types of format 0.
@@ -35,7 +36,7 @@ const MOUNT_TYPES: [&str; 5] = ["kv", "generic", "cubbyhole", "system", "identit
 
 /// Why records cannot be converted. A record is named by its path, cut off before any secret's name.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum Format0RecordError {
     /// The record, or its name, does not decrypt.
     #[error("the record {0} cannot be decrypted")]
     Decrypt(String, #[source] BarrierError),
@@ -70,7 +71,7 @@ pub fn later_key_prefixes(barrier: &dyn Barrier) -> Result<[Vec<u8>; 2], Barrier
 
 /// The result of a conversion.
 #[derive(Debug)]
-pub struct Converted {
+pub struct Format0Conversion {
     /// The rows to write and to delete.
     pub changes: StoredBatch,
     /// Number of key/value mounts.
@@ -82,7 +83,7 @@ pub struct Converted {
 /// A token entry of format 0.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RootToken {
+struct Format0RootToken {
     version: u32,
     accessor: String,
     policies: Vec<String>,
@@ -96,22 +97,22 @@ struct RootToken {
 
 /// The values stored under one mount's UUID.
 #[derive(Default)]
-struct Contents {
+struct MountContents {
     secrets: u64,
     has_unwrapped: bool,
 }
 
 /// Takes the rows one by one, in any order.
-pub struct Converter<'a> {
+pub struct Format0Converter<'a> {
     barrier: &'a dyn Barrier,
     wrap: &'a dyn SealWrap,
     batch: Batch,
     root_tokens: usize,
     mounts: Vec<Mount>,
-    contents: BTreeMap<String, Contents>,
+    contents: BTreeMap<String, MountContents>,
 }
 
-impl<'a> Converter<'a> {
+impl<'a> Format0Converter<'a> {
     /// A converter that uses the keys of the data to convert.
     #[must_use]
     pub fn new(barrier: &'a dyn Barrier, wrap: &'a dyn SealWrap) -> Self {
@@ -129,20 +130,25 @@ impl<'a> Converter<'a> {
     ///
     /// # Errors
     /// `Decrypt`, `Unknown` or `Malformed`.
-    pub async fn add(&mut self, key: &[u8], stored: &[u8]) -> Result<(), Error> {
+    pub async fn add(&mut self, key: &[u8], stored: &[u8]) -> Result<(), Format0RecordError> {
         let path = self.barrier.path(key).map_err(|source| {
-            Error::Decrypt(format!("with the stored key {}", hex::encode(key)), source)
+            Format0RecordError::Decrypt(format!("with the stored key {}", hex::encode(key)), source)
         })?;
-        let path = path.ok_or_else(|| Error::Unknown(format!("`{}`", key.escape_ascii())))?;
-        let failed = |source| Error::Decrypt(describe(&path), source);
+        let path =
+            path.ok_or_else(|| Format0RecordError::Unknown(format!("`{}`", key.escape_ascii())))?;
+        let decrypt_error = |source| Format0RecordError::Decrypt(redacted_path(&path), source);
         let is_wrapped = self.wrap.wrapped_by(stored).is_some();
         let value = if is_wrapped {
-            let ciphertext = self.wrap.unwrap(&path, stored).await.map_err(failed)?;
+            let ciphertext = self
+                .wrap
+                .unwrap(&path, stored)
+                .await
+                .map_err(decrypt_error)?;
             self.barrier.decrypt(&path, &ciphertext)
         } else {
             self.barrier.decrypt(&path, stored)
         };
-        let value = value.map_err(failed)?;
+        let value = value.map_err(decrypt_error)?;
         let segments: Vec<&str> = path.split('/').collect();
         match (segments.as_slice(), is_wrapped) {
             (["logical", uuid, _, ..], _) => {
@@ -154,26 +160,31 @@ impl<'a> Converter<'a> {
             (["core", "mounts", _], false) => self.add_mount(&path, &value)?,
             (["core", "raft", "autopilot"], false) => _ = parse::<AutopilotConfig>(&path, &value)?,
             (["core", "snapshot-auto", "config", ..], false) => {
-                parse::<Schedule>(&path, &value)?;
+                parse::<SnapshotSchedule>(&path, &value)?;
             }
             (["core", "snapshot-auto", "status", ..], false) => {
-                parse::<Outcome>(&path, &value)?;
+                parse::<SnapshotScheduleStatus>(&path, &value)?;
             }
             // Only its log index counts.
             (["core", "mounts-version"], false) => {
                 self.batch.put(&path, Vec::new(), Layer::Barrier);
             }
             (["sys", "token", "accessor", _], false) => {}
-            _ => return Err(Error::Unknown(describe(&path))),
+            _ => return Err(Format0RecordError::Unknown(redacted_path(&path))),
         }
         Ok(())
     }
 
-    fn add_root_token(&mut self, path: &str, id: &str, value: &[u8]) -> Result<(), Error> {
-        let old: RootToken = parse(path, value)?;
+    fn add_root_token(
+        &mut self,
+        path: &str,
+        id: &str,
+        value: &[u8],
+    ) -> Result<(), Format0RecordError> {
+        let old: Format0RootToken = parse(path, value)?;
         let is_unlimited = old.creation_ttl == 0 && old.num_uses == 0 && old.orphan;
         if old.version != 1 || old.policies != [ROOT_POLICY] || !is_unlimited {
-            return Err(Error::Malformed(describe(path)));
+            return Err(Format0RecordError::Malformed(redacted_path(path)));
         }
         let entry = serde_json::from_value::<TokenEntry>(json!({
             "version": 1,
@@ -183,19 +194,19 @@ impl<'a> Converter<'a> {
             "display_name": old.display_name,
             "issued_ms": old.creation_time.saturating_mul(1000),
         }));
-        let entry = entry.map_err(|_| Error::Malformed(describe(path)))?;
+        let entry = entry.map_err(|_| Format0RecordError::Malformed(redacted_path(path)))?;
         token::put(self.barrier, id, &entry, &mut self.batch)
-            .map_err(|_| Error::Malformed(describe(path)))?;
+            .map_err(|_| Format0RecordError::Malformed(redacted_path(path)))?;
         self.batch.delete(path);
         self.root_tokens += 1;
         Ok(())
     }
 
-    fn add_mount(&mut self, path: &str, value: &[u8]) -> Result<(), Error> {
+    fn add_mount(&mut self, path: &str, value: &[u8]) -> Result<(), Format0RecordError> {
         let mut mount: Mount = parse(path, value)?;
         if !MOUNT_TYPES.contains(&mount.kind.as_str()) || mount.is_versioned() {
             let name = format!("`{path}`, a mount of type `{}`,", mount.kind);
-            return Err(Error::Unknown(name));
+            return Err(Format0RecordError::Unknown(name));
         }
         let options = mount.options.as_mut();
         if let Some(version) = options.and_then(|options| options.get_mut("version"))
@@ -212,42 +223,43 @@ impl<'a> Converter<'a> {
     ///
     /// # Errors
     /// `RootTokens`, `NotWrapped` or `Encrypt`.
-    pub async fn finish(mut self) -> Result<Converted, Error> {
+    pub async fn finish(mut self) -> Result<Format0Conversion, Format0RecordError> {
         if self.root_tokens != 1 {
-            return Err(Error::RootTokens(self.root_tokens));
+            return Err(Format0RecordError::RootTokens(self.root_tokens));
         }
-        let (mut stores, mut secrets) = (0, 0);
+        let (mut kv_mounts, mut secrets) = (0, 0);
         for mount in self.mounts.iter().filter(|mount| !mount.tainted) {
             let contents = self.contents.remove(&mount.uuid).unwrap_or_default();
             if mount.seal_wrap && contents.has_unwrapped {
-                return Err(Error::NotWrapped(mount.path.clone()));
+                return Err(Format0RecordError::NotWrapped(mount.path.clone()));
             }
-            stores += usize::from(matches!(mount.kind.as_str(), "kv" | "generic"));
+            kv_mounts += usize::from(matches!(mount.kind.as_str(), "kv" | "generic"));
             secrets += contents.secrets;
         }
-        let [.., mut tokens] = mounts::built_in(&namespaces::ROOT);
-        tokens.identify(&self.barrier.hmac("mount", b"auth/token/"));
-        mounts::put(&mut self.batch, &tokens);
-        rights::changed(&mut self.batch);
+        let [.., mut token_mount] = mounts::built_in_mounts(&namespaces::ROOT);
+        token_mount.assign_identifiers(&self.barrier.hmac("mount", b"auth/token/"));
+        mounts::put(&mut self.batch, &token_mount);
+        effective_policies::bump_version(&mut self.batch);
         let id = RequestId::random();
         let encrypted = storage::encrypt(self.barrier, self.wrap, self.batch, &id).await;
-        Ok(Converted {
-            changes: encrypted.map_err(Error::Encrypt)?.batch,
-            mounts: stores,
+        Ok(Format0Conversion {
+            changes: encrypted.map_err(Format0RecordError::Encrypt)?.batch,
+            mounts: kv_mounts,
             secrets,
         })
     }
 }
 
 /// The parser's message is dropped: it may quote the plaintext.
-fn parse<T: DeserializeOwned>(path: &str, value: &[u8]) -> Result<T, Error> {
-    strongroom_kit::record::decode(value).map_err(|_| Error::Malformed(describe(path)))
+fn parse<T: DeserializeOwned>(path: &str, value: &[u8]) -> Result<T, Format0RecordError> {
+    strongroom_kit::record::decode(value)
+        .map_err(|_| Format0RecordError::Malformed(redacted_path(path)))
 }
 
 /// The first two segments of `path`: they say what kind of record it is, or which mount's.
-fn describe(path: &str) -> String {
+fn redacted_path(path: &str) -> String {
     match path.match_indices('/').nth(1) {
-        Some((at, _)) => format!("`{}/…`", path.get(..at).unwrap_or_default()),
+        Some((offset, _)) => format!("`{}/…`", path.get(..offset).unwrap_or_default()),
         None => format!("`{path}`"),
     }
 }

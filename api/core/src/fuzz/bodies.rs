@@ -6,31 +6,31 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Ask, Change, Seconds, Secret, TokenSettings,
-    fields::{self, Sent, Texts},
+    Params, PartialUpdate, Seconds, Secret, TokenSettings,
+    fields::{self, RawField, StringMap},
 };
 
-use super::{Parser, seeds};
+use super::{FuzzTarget, seeds};
 use crate::http::{
     JsonLimits,
-    request::{self, Bounds},
+    request::{self, BodyBounds},
 };
 
 /// Low, so that short inputs reach it.
 const MAX_VALUES: usize = 200;
 
-pub(super) const PARSERS: &[Parser] = &[
-    (json_seeds, |input| body("application/json", input)),
+pub(super) const PARSERS: &[FuzzTarget] = &[
+    (json_seeds, |input| check_body("application/json", input)),
     (form_seeds, |input| {
-        body("application/x-www-form-urlencoded", input)
+        check_body("application/x-www-form-urlencoded", input)
     }),
-    (target_seeds, target),
+    (target_seeds, check_target),
 ];
 
 /// One field of every type that handlers use.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Role {
+struct FuzzRole {
     count: u32,
     offset: i64,
     on: bool,
@@ -39,15 +39,15 @@ struct Role {
     list: Vec<String>,
     ports: Vec<u16>,
     password: Secret,
-    meta: Texts,
-    kind: Kind,
+    meta: StringMap,
+    kind: FuzzTokenType,
     token: TokenSettings,
     data: Map<String, Value>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum FuzzTokenType {
     #[default]
     Service,
     Batch,
@@ -61,7 +61,7 @@ fn json_seeds() -> Vec<Vec<u8>> {
         r#"{"a":{"b":1,"$serde_json::private::Numbers":"1"}}"#,
         "\u{feff} null\n",
     ]);
-    seeds.push(serde_json::to_vec(&Role::default()).unwrap());
+    seeds.push(serde_json::to_vec(&FuzzRole::default()).unwrap());
     seeds
 }
 
@@ -81,43 +81,43 @@ fn target_seeds() -> Vec<Vec<u8>> {
 }
 
 /// An accepted body is within its bound, and reads back the same once it is stored as JSON.
-fn body(content_type: &'static str, input: &[u8]) -> bool {
+fn check_body(content_type: &'static str, input: &[u8]) -> bool {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
-    let bounds = Bounds {
+    let bounds = BodyBounds {
         limits: &JsonLimits {
             max_json_token: MAX_VALUES,
             ..JsonLimits::DEFAULT
         },
         has_token: true,
-        take_memory: |_| Ok(()),
+        reserve_memory: |_| Ok(()),
     };
-    let Ok(fields) = request::fields(&headers, &Bytes::copy_from_slice(input), bounds) else {
+    let Ok(fields) = request::parse_body(&headers, &Bytes::copy_from_slice(input), bounds) else {
         return false;
     };
-    decode(&fields);
+    check_round_trip(&fields);
     let fields = Value::Object(fields);
     // Forms have a bound of their own.
-    assert!(content_type != "application/json" || values(&fields) <= MAX_VALUES);
+    assert!(content_type != "application/json" || count_values(&fields) <= MAX_VALUES);
     let stored = serde_json::to_vec(&fields).unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&stored).unwrap(), fields);
     true
 }
 
-fn values(value: &Value) -> usize {
+fn count_values(value: &Value) -> usize {
     1 + match value {
-        Value::Array(items) => items.iter().map(values).sum(),
-        Value::Object(fields) => fields.values().map(values).sum(),
+        Value::Array(items) => items.iter().map(count_values).sum(),
+        Value::Object(fields) => fields.values().map(count_values).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }
 }
 
 /// An accepted path has no relative or empty segment, and no control character.
-fn target(input: &[u8]) -> bool {
+fn check_target(input: &[u8]) -> bool {
     let Ok(uri) = Uri::try_from(input) else {
         return false;
     };
-    decode(&request::query_fields(&request::query(&uri)));
-    let Ok(path) = request::path(&uri) else {
+    check_round_trip(&request::query_fields(&request::parse_query(&uri)));
+    let Ok(path) = request::parse_path(&uri) else {
         return false;
     };
     let mut segments = path.split_terminator('/');
@@ -127,20 +127,25 @@ fn target(input: &[u8]) -> bool {
 }
 
 /// A client can write back what it reads, and a change to nothing equals a creation.
-fn decode(fields: &Map<String, Value>) {
-    let Some(role) = take::<Role>(fields) else {
+fn check_round_trip(fields: &Map<String, Value>) {
+    let Some(role) = parse_params::<FuzzRole>(fields) else {
         return;
     };
     let _ = role.token.check();
-    let change = take::<Change<Role>>(fields).unwrap();
+    let change = parse_params::<PartialUpdate<FuzzRole>>(fields).unwrap();
     // `null` means more in a change.
     if !fields.values().any(Value::is_null) {
-        assert_eq!(change.onto(None).unwrap(), role);
+        assert_eq!(change.apply_to(None).unwrap(), role);
     }
-    assert_eq!(take::<Role>(&fields::json(&role).unwrap()), Some(role));
+    assert_eq!(
+        parse_params::<FuzzRole>(&fields::to_object(&role).unwrap()),
+        Some(role)
+    );
 }
 
-fn take<A: Ask>(fields: &Map<String, Value>) -> Option<A> {
-    let sent = fields.iter().map(|(name, value)| Sent::json(name, value));
-    A::take(&sent.collect::<Vec<_>>(), &mut Vec::new()).ok()
+fn parse_params<A: Params>(fields: &Map<String, Value>) -> Option<A> {
+    let raw_fields = fields
+        .iter()
+        .map(|(name, value)| RawField::from_json(name, value));
+    A::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new()).ok()
 }

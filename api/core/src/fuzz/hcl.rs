@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use strongroom_kit::{
-    Fields, Operation,
-    hcl::{self, Node},
+    Operation, RequestFields,
+    hcl::{self, HclNode},
     password,
 };
 
-use super::{Parser, seeds, templates::subject};
-use crate::state::policy::{Acl, Policy, StoredPolicy};
+use super::{FuzzTarget, seeds, templates::subject_named};
+use crate::state::policy::{Acl, AclPolicy, StoredPolicy};
 
-pub(super) const PARSERS: &[Parser] = &[
-    (policy_seeds, policy),
-    (|| seeds(&[password::USUAL]), password_policy),
+pub(super) const PARSERS: &[FuzzTarget] = &[
+    (policy_seeds, check_policy),
+    (|| seeds(&[password::DEFAULT_POLICY]), check_password_policy),
 ];
 
 fn policy_seeds() -> Vec<Vec<u8>> {
@@ -27,7 +27,7 @@ fn policy_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The tree reads the same as JSON. A policy compiles, and an allowed request gets the rights that are reported for its path.
-fn policy(input: &[u8]) -> bool {
+fn check_policy(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;
     };
@@ -38,31 +38,35 @@ fn policy(input: &[u8]) -> bool {
             return false;
         }
     };
-    let labels = hcl::labelled(&items, "path").unwrap_or_default();
+    let labels = hcl::labelled_blocks(&items, "path").unwrap_or_default();
     let paths = labels.iter().take(3).map(|(label, _)| label.name.clone());
     let paths: Vec<_> = paths.chain(["kv/a".to_owned()]).collect();
-    let json = Node::Block(items).json();
-    let again = hcl::parse(&json.to_string()).unwrap();
-    assert_eq!(Node::Block(again).json(), json);
+    let json = HclNode::Block(items).to_json();
+    let reparsed = hcl::parse(&json.to_string()).unwrap();
+    assert_eq!(HclNode::Block(reparsed).to_json(), json);
 
-    let Ok(policy) = Policy::parse("fuzz", text) else {
+    let Ok(policy) = AclPolicy::parse("fuzz", text) else {
         return false;
     };
-    let acl = Acl::new(&[Arc::new(policy)], &subject("bob"));
+    let acl = Acl::new(&[Arc::new(policy)], &subject_named("bob"));
     assert!(!acl.is_root());
     let _ = acl.resultant();
-    let fields = Fields::from(serde_json::Map::from_iter([("a".to_owned(), "xy".into())]));
+    let fields = RequestFields::from(serde_json::Map::from_iter([("a".to_owned(), "xy".into())]));
     for path in paths.iter().map(String::as_str) {
-        let _ = acl.sees_mount(path);
+        let _ = acl.can_see_mount(path);
         for operation in [Operation::List, Operation::Write] {
             let _ = acl.explain(path, operation);
             let allowed = acl.allows(path, operation, &fields, Some(60));
-            assert!(allowed.is_none_or(|rights| rights == acl.rights(path, operation)));
+            assert!(
+                allowed.is_none_or(
+                    |capabilities| capabilities == acl.capabilities_for(path, operation)
+                )
+            );
         }
     }
     true
 }
 
-fn password_policy(input: &[u8]) -> bool {
+fn check_password_policy(input: &[u8]) -> bool {
     str::from_utf8(input).is_ok_and(|text| password::check(text).is_ok())
 }

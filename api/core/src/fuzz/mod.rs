@@ -6,16 +6,16 @@ mod hcl;
 mod templates;
 
 /// Returns valid inputs; checks one input, and returns whether the parser accepted it.
-pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+pub type FuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// Request bodies, query strings and the fields in them.
-pub const BODIES: &[Parser] = bodies::PARSERS;
+pub const BODIES: &[FuzzTarget] = bodies::PARSERS;
 /// HCL and the policies written in it.
-pub const HCL: &[Parser] = hcl::PARSERS;
+pub const HCL: &[FuzzTarget] = hcl::PARSERS;
 /// Username templates and identity templates.
-pub const TEMPLATES: &[Parser] = templates::PARSERS;
+pub const TEMPLATES: &[FuzzTarget] = templates::PARSERS;
 /// Audit filters.
-pub const FILTERS: &[Parser] = &[(crate::audit::fuzz::seeds, crate::audit::fuzz::check)];
+pub const FILTERS: &[FuzzTarget] = &[(crate::audit::fuzz::seeds, crate::audit::fuzz::check)];
 
 fn seeds(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use strongroom_kit::{Operation, Rights, template::Template};
+use strongroom_kit::{Capabilities, Operation, template::UsernameTemplate};
 
-use super::{Parser, seeds};
-use crate::state::policy::{Acl, Policy, Subject};
+use super::{FuzzTarget, seeds};
+use crate::state::policy::{Acl, AclPolicy, PolicySubject};
 
 /// Bytes.
-const MAX_OUTPUT: usize = 64 << 10;
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
-pub(super) const PARSERS: &[Parser] = &[(username_seeds, username), (identity_seeds, identity)];
+pub(super) const PARSERS: &[FuzzTarget] = &[
+    (username_seeds, check_username_template),
+    (identity_seeds, check_identity_template),
+];
 
 fn username_seeds() -> Vec<Vec<u8>> {
     seeds(&[
@@ -22,17 +25,17 @@ fn username_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The output is bounded.
-fn username(input: &[u8]) -> bool {
+fn check_username_template(input: &[u8]) -> bool {
     let fields = [("DisplayName", "tökän-İß-name"), ("RoleName", "web-app")];
     let Ok(text) = str::from_utf8(input) else {
         return false;
     };
-    let Ok(template) = Template::parse(text, &fields.map(|(name, _)| name)) else {
+    let Ok(template) = UsernameTemplate::parse(text, &fields.map(|(name, _)| name)) else {
         return false;
     };
-    let output = template.make(&fields, 1_800_000_000_123);
+    let output = template.render(&fields, 1_800_000_000_123);
     output.is_ok_and(|output| {
-        assert!(output.len() <= MAX_OUTPUT);
+        assert!(output.len() <= MAX_OUTPUT_BYTES);
         true
     })
 }
@@ -47,7 +50,7 @@ fn identity_seeds() -> Vec<Vec<u8>> {
 }
 
 /// An entity whose name, alias and metadata are all `value`.
-pub(super) fn subject(value: &str) -> Subject {
+pub(super) fn subject_named(value: &str) -> PolicySubject {
     let metadata = json!({ "k": value });
     let alias =
         json!({ "id": "i", "name": value, "metadata": metadata, "custom_metadata": metadata });
@@ -59,27 +62,28 @@ pub(super) fn subject(value: &str) -> Subject {
 }
 
 /// An entity that is named like a wildcard does not reach the path of another one.
-fn identity(input: &[u8]) -> bool {
+fn check_identity_template(input: &[u8]) -> bool {
     let Ok(template) = str::from_utf8(input) else {
         return false;
     };
-    let victim = subject("\u{10ffff}");
+    let victim = subject_named("\u{10ffff}");
     let path = victim.fill(template);
     let text = json!({ "path": { template: { "capabilities": ["read"] } } }).to_string();
-    let (Some(path), Ok(policy)) = (path, Policy::parse("fuzz", &text)) else {
+    let (Some(path), Ok(policy)) = (path, AclPolicy::parse("fuzz", &text)) else {
         return false;
     };
     let policies = [Arc::new(policy)];
-    let reads = |subject: &Subject| {
+    let can_read = |subject: &PolicySubject| {
         let acl = Acl::new(&policies, subject);
-        acl.rights(path.as_str(), Operation::Read).has(Rights::READ)
+        acl.capabilities_for(path.as_str(), Operation::Read)
+            .contains(Capabilities::READ)
     };
     // The template's own wildcards and text may reach it.
     let is_exact = !template.contains(['+', '*', '\u{10ffff}']);
     if is_exact && path.contains('\u{10ffff}') {
         for name in ["*", "+", "+/*", "{{identity.entity.name}}"] {
-            assert!(!reads(&subject(name)), "{name}");
+            assert!(!can_read(&subject_named(name)), "{name}");
         }
     }
-    reads(&victim)
+    can_read(&victim)
 }

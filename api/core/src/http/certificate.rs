@@ -10,29 +10,30 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use strongroom_kit::{encoding, pem};
 
-use super::client::{Connection, ForwardedFor, is_among};
+use super::client::{ApiConnection, ForwardedFor, is_in_networks};
 use crate::message::{client::Certificates, error::ApiError};
 
 /// The chain, on a request from another node.
-static CHAIN: HeaderName = HeaderName::from_static("x-strongroom-client-certificates");
+static CLIENT_CHAIN_HEADER: HeaderName =
+    HeaderName::from_static("x-strongroom-client-certificates");
 /// Largest chain that is taken, bytes of its header.
-const MAX_CHAIN: usize = 48 << 10;
+const MAX_CHAIN_BYTES: usize = 48 << 10;
 
 /// Whose certificate a request comes with. The header of the nodes is taken from `headers` in any case.
-pub(super) fn of_request(
+pub(super) fn client_certificates(
     from_follower: bool,
-    connection: &Connection,
-    forwarded: &ForwardedFor,
+    connection: &ApiConnection,
+    forwarded_for: &ForwardedFor,
     headers: &mut HeaderMap,
 ) -> Result<Certificates, ApiError> {
-    let told = headers.remove(&CHAIN);
+    let forwarded_chain = headers.remove(&CLIENT_CHAIN_HEADER);
     if from_follower {
-        return told.map_or_else(|| Ok(Certificates::default()), |chain| decode(&chain));
+        return forwarded_chain.map_or_else(|| Ok(Certificates::default()), |chain| decode(&chain));
     }
-    let Some(name) = &forwarded.client_cert_header else {
+    let Some(name) = &forwarded_for.client_cert_header else {
         return Ok(connection.certificates());
     };
-    if !is_among(&forwarded.authorized_addrs, connection.ip()) {
+    if !is_in_networks(&forwarded_for.authorized_addrs, connection.ip()) {
         return Ok(connection.certificates());
     }
     match headers.get(name) {
@@ -42,42 +43,51 @@ pub(super) fn of_request(
 }
 
 /// Tells another node.
-pub(super) fn pass_on(chain: &Certificates, headers: &mut HeaderMap) -> Result<(), ApiError> {
+pub(super) fn add_forwarding_header(
+    chain: &Certificates,
+    headers: &mut HeaderMap,
+) -> Result<(), ApiError> {
     if chain.is_empty() {
         return Ok(());
     }
-    let texts: Vec<_> = chain.iter().map(|one| BASE64.encode(one)).collect();
-    let value = HeaderValue::from_str(&texts.join(","));
+    let encoded: Vec<_> = chain
+        .iter()
+        .map(|certificate| BASE64.encode(certificate))
+        .collect();
+    let value = HeaderValue::from_str(&encoded.join(","));
     let value = value.map_err(|error| ApiError::Internal(error.to_string()))?;
-    if value.len() > MAX_CHAIN {
-        return Err(malformed());
+    if value.len() > MAX_CHAIN_BYTES {
+        return Err(malformed_error());
     }
-    headers.insert(&CHAIN, value);
+    headers.insert(&CLIENT_CHAIN_HEADER, value);
     Ok(())
 }
 
-fn malformed() -> ApiError {
+fn malformed_error() -> ApiError {
     ApiError::BadRequest("failed to parse the client certificate".to_owned())
 }
 
 /// Load balancers write certificates in several ways: PEM, DER in base64, between colons (RFC 9440), several between commas, and all of it
 /// escaped as in URLs.
 fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
-    let text = value.to_str().map_err(|_| malformed())?;
-    if text.len() > MAX_CHAIN {
-        return Err(malformed());
+    let text = value.to_str().map_err(|_| malformed_error())?;
+    if text.len() > MAX_CHAIN_BYTES {
+        return Err(malformed_error());
     }
     // A plus is one: it belongs to base64.
     let text = percent_encoding::percent_decode_str(text);
-    let text = text.decode_utf8().map_err(|_| malformed())?;
+    let text = text.decode_utf8().map_err(|_| malformed_error())?;
     if text.contains("-----BEGIN") {
         // Line breaks may have become spaces, which the reader ignores.
-        let chain = pem::certificates(&text.replace(',', "\n")).map_err(|_| malformed())?;
-        return Ok(chain.iter().map(|one| one.to_vec()).collect());
+        let chain = pem::certificates(&text.replace(',', "\n")).map_err(|_| malformed_error())?;
+        return Ok(chain
+            .iter()
+            .map(|certificate| certificate.to_vec())
+            .collect());
     }
-    let decode = |one: &str| {
-        let one: String = one.split_whitespace().collect();
-        let der = encoding::base64(one.trim_matches(':')).map_err(|_| malformed())?;
+    let decode = |certificate: &str| {
+        let certificate: String = certificate.split_whitespace().collect();
+        let der = encoding::base64(certificate.trim_matches(':')).map_err(|_| malformed_error())?;
         Ok(der.to_vec())
     };
     text.split(',').map(decode).collect()
@@ -122,7 +132,8 @@ mod tests {
     #[test]
     fn only_authorised_load_balancers_hand_certificates_on() {
         let own: Certificates = vec![b"own".to_vec()].into();
-        let connection = Connection::new([10, 0, 0, 9].into(), None).showing(Arc::clone(&own));
+        let connection =
+            ApiConnection::new([10, 0, 0, 9].into(), None).with_certificates(Arc::clone(&own));
         let header = HeaderName::from_static("x-client-cert");
         for (authorized, name, value, want) in [
             ("10.0.0.0/8", None, "AAEC/+8=", "own"),
@@ -138,15 +149,15 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(&header, value.parse().unwrap());
             // A client's own word for the nodes' header.
-            headers.insert(&CHAIN, "eHh4".parse().unwrap());
-            let chain = of_request(false, &connection, &forwarded, &mut headers).unwrap();
+            headers.insert(&CLIENT_CHAIN_HEADER, "eHh4".parse().unwrap());
+            let chain = client_certificates(false, &connection, &forwarded, &mut headers).unwrap();
             let got = match chain.first() {
                 None => "none",
-                Some(one) if *one == DER => "handed on",
+                Some(certificate) if *certificate == DER => "handed on",
                 Some(_) => std::str::from_utf8(&chain[0]).unwrap(),
             };
             assert_eq!(got, want, "{authorized} {value}");
-            assert!(!headers.contains_key(&CHAIN));
+            assert!(!headers.contains_key(&CLIENT_CHAIN_HEADER));
         }
     }
 
@@ -154,9 +165,9 @@ mod tests {
     fn another_node_is_believed() {
         let chain: Certificates = vec![DER.to_vec(), b"ca".to_vec()].into();
         let mut headers = HeaderMap::new();
-        pass_on(&chain, &mut headers).unwrap();
-        let connection = Connection::new([127, 0, 0, 1].into(), None);
-        let got = of_request(true, &connection, &ForwardedFor::default(), &mut headers);
+        add_forwarding_header(&chain, &mut headers).unwrap();
+        let connection = ApiConnection::new([127, 0, 0, 1].into(), None);
+        let got = client_certificates(true, &connection, &ForwardedFor::default(), &mut headers);
         assert_eq!(got.unwrap(), chain);
     }
 }

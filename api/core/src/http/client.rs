@@ -10,11 +10,11 @@ use http::{HeaderMap, HeaderName};
 use ipnet::IpNet;
 
 use super::{
-    alarm::Alarms,
-    places::{Lost, Place},
+    slots::{EvictedError, FairSlot},
+    timer_pool::TimerPool,
 };
 use crate::message::{
-    client::{CLIENT, Certificates, ClientAddr},
+    client::{CLIENT_ADDR_HEADER, Certificates, ClientAddr},
     error::ApiError,
 };
 
@@ -22,29 +22,29 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// The connection that a request comes over. Clones are the same connection.
 #[derive(Clone)]
-pub struct Connection {
+pub struct ApiConnection {
     address: ClientAddr,
-    place: Option<Arc<Place>>,
+    slot: Option<Arc<FairSlot>>,
     certificates: Certificates,
     /// For the deadlines of its requests, if they come one after the other.
-    pub(super) deadlines: Alarms,
+    pub(super) timers: TimerPool,
 }
 
-impl Connection {
+impl ApiConnection {
     /// From `address`. `place` is kept as soon as a request shows a valid token.
     #[must_use]
-    pub fn new(address: IpAddr, place: Option<Place>) -> Self {
+    pub fn new(address: IpAddr, slot: Option<FairSlot>) -> Self {
         Self {
             address: address.into(),
-            place: place.map(Arc::new),
+            slot: slot.map(Arc::new),
             certificates: Certificates::default(),
-            deadlines: Alarms::default(),
+            timers: TimerPool::default(),
         }
     }
 
     /// With the certificates that the client has shown in the handshake.
     #[must_use]
-    pub fn showing(mut self, certificates: Certificates) -> Self {
+    pub fn with_certificates(mut self, certificates: Certificates) -> Self {
         self.certificates = certificates;
         self
     }
@@ -60,26 +60,26 @@ impl Connection {
     /// What `work`, which is all that is done for the connection, gives.
     ///
     /// # Errors
-    /// [`Lost`]: its place was needed for others before it had shown a valid token.
-    pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, Lost> {
-        match &self.place {
-            Some(place) => place.hold(work).await,
-            None => Ok(work.await),
+    /// [`EvictedError`]: its place was needed for others before it had shown a valid token.
+    pub async fn run_until_evicted<F: Future>(&self, future: F) -> Result<F::Output, EvictedError> {
+        match &self.slot {
+            Some(slot) => slot.run_until_evicted(future).await,
+            None => Ok(future.await),
         }
     }
 
     /// A valid token was shown.
-    pub(super) fn is_trusted(&self) {
-        if let Some(place) = &self.place {
+    pub(super) fn mark_authenticated(&self) {
+        if let Some(slot) = &self.slot {
             // Taken away this very moment: the client connects again.
-            let _ = place.keep();
+            let _ = slot.protect();
         }
     }
 }
 
 /// Whether `address` lies in one of `networks`.
 #[must_use]
-pub fn is_among(networks: &[IpNet], address: IpAddr) -> bool {
+pub fn is_in_networks(networks: &[IpNet], address: IpAddr) -> bool {
     let address = address.to_canonical();
     networks.iter().any(|network| network.contains(&address))
 }
@@ -101,34 +101,38 @@ pub struct ForwardedFor {
 
 impl ForwardedFor {
     /// Who sent a request with `headers` over a connection from `connected`.
-    fn client(&self, connected: ClientAddr, headers: &HeaderMap) -> Result<ClientAddr, ApiError> {
-        let refused = |why: &str| Err(ApiError::BadRequest(why.to_owned()));
+    fn client_address(
+        &self,
+        peer: ClientAddr,
+        headers: &HeaderMap,
+    ) -> Result<ClientAddr, ApiError> {
+        let refused = |reason: &str| Err(ApiError::BadRequest(reason.to_owned()));
         if self.authorized_addrs.is_empty() {
-            return Ok(connected);
+            return Ok(peer);
         }
-        if super::request::first(headers, FORWARDED_FOR).is_none() {
+        if super::request::first_header(headers, FORWARDED_FOR).is_none() {
             if self.reject_not_present {
                 return refused("this listener requires an X-Forwarded-For header");
             }
-            return Ok(connected);
+            return Ok(peer);
         }
-        if !is_among(&self.authorized_addrs, connected.ip()) {
+        if !is_in_networks(&self.authorized_addrs, peer.ip()) {
             if self.reject_not_authorized {
                 return refused(
                     "this listener does not accept X-Forwarded-For from the client's address",
                 );
             }
-            return Ok(connected);
+            return Ok(peer);
         }
         // Several headers are as good as one with commas. The last address is the one that the load balancer saw itself.
         let values = headers.get_all(FORWARDED_FOR).iter().rev();
-        let mut named = values.flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
-        let Some(named) = named.nth(self.hop_skips) else {
+        let mut hops = values.flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
+        let Some(hops) = hops.nth(self.hop_skips) else {
             return refused(
                 "malformed x-forwarded-for configuration or request: fewer addresses than hops to skip",
             );
         };
-        match address(named.trim()) {
+        match parse_address(hops.trim()) {
             Some(address) => Ok(address.into()),
             None => refused("malformed x-forwarded-for request: the value is not an IP address"),
         }
@@ -136,7 +140,7 @@ impl ForwardedFor {
 }
 
 /// Some load balancers add the port.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     let with_port = || {
         text.parse()
@@ -147,18 +151,19 @@ fn address(text: &str) -> Option<IpAddr> {
 }
 
 /// Who sent the request, and what the header of the nodes is worth: it is taken from `headers` in any case.
-pub(super) fn of_request(
+pub(super) fn client_address(
     from_follower: bool,
-    connection: &Connection,
-    forwarded: &ForwardedFor,
+    connection: &ApiConnection,
+    forwarded_for: &ForwardedFor,
     headers: &mut HeaderMap,
 ) -> Result<ClientAddr, ApiError> {
-    let told = headers.remove(&CLIENT);
+    let forwarded_client = headers.remove(&CLIENT_ADDR_HEADER);
     if !from_follower {
-        return forwarded.client(connection.address, headers);
+        return forwarded_for.client_address(connection.address, headers);
     }
-    let told = told.and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
-    Ok(told.map_or(connection.address, ClientAddr::from))
+    let forwarded_client =
+        forwarded_client.and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
+    Ok(forwarded_client.map_or(connection.address, ClientAddr::from))
 }
 
 #[cfg(test)]
@@ -227,10 +232,10 @@ mod tests {
                 given.append(FORWARDED_FOR, value.parse().unwrap());
             }
             // As a socket that takes both versions shows it.
-            let connection = Connection::new("::ffff:10.0.0.9".parse().unwrap(), None);
+            let connection = ApiConnection::new("::ffff:10.0.0.9".parse().unwrap(), None);
             // A client's own word for the nodes' header.
-            given.insert(&CLIENT, "6.6.6.6".parse().unwrap());
-            let got = of_request(false, &connection, &settings, &mut given);
+            given.insert(&CLIENT_ADDR_HEADER, "6.6.6.6".parse().unwrap());
+            let got = client_address(false, &connection, &settings, &mut given);
             match (got, want) {
                 (Ok(got), Ok(want)) => assert_eq!(got.ip().to_string(), want, "{headers:?}"),
                 (Err(got), Err(want)) => assert!(got.to_string().contains(want), "{got}"),
@@ -241,9 +246,11 @@ mod tests {
 
     #[test]
     fn another_node_is_believed() {
-        let connection = Connection::new([127, 0, 0, 1].into(), None);
-        let mut headers = HeaderMap::from_iter([(CLIENT.clone(), "1.2.3.4".parse().unwrap())]);
-        let got = of_request(true, &connection, &ForwardedFor::default(), &mut headers).unwrap();
+        let connection = ApiConnection::new([127, 0, 0, 1].into(), None);
+        let mut headers =
+            HeaderMap::from_iter([(CLIENT_ADDR_HEADER.clone(), "1.2.3.4".parse().unwrap())]);
+        let got =
+            client_address(true, &connection, &ForwardedFor::default(), &mut headers).unwrap();
         assert_eq!(got.ip(), IpAddr::from([1, 2, 3, 4]));
     }
 }

@@ -4,77 +4,78 @@
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use super::{Connection, Payload, RequestBody, Service};
+use super::{ApiConnection, HttpResponseBody, RequestBody, Service};
 use crate::{
     message::{
-        error::{ApiError, OverHttp as _},
-        response::Answer,
+        error::{ApiError, HttpErrorMapping as _},
+        response::HttpResponse,
     },
-    state::web::Cors,
+    state::web::CorsConfig,
 };
 
-const METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST";
+const ALLOWED_METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST";
 /// For so many seconds a browser need not ask again.
-const MAX_AGE: HeaderValue = HeaderValue::from_static("300");
+const PREFLIGHT_MAX_AGE_SECS: HeaderValue = HeaderValue::from_static("300");
 
 /// Answers a request that says which page it comes from.
-pub(super) async fn answer<B: RequestBody>(
+pub(super) async fn handle_cors_request<B: RequestBody>(
     service: &Service,
     request: Request<B>,
-    connection: &Connection,
-) -> Response<Payload> {
+    connection: &ApiConnection,
+) -> Response<HttpResponseBody> {
     let web = match service.0.node.core() {
         // An unauthenticated request; where it cannot be answered, it is as before.
         Some(core) => match core.mounts().current(core.storage()).await {
             Ok(table) => table.web.1.clone(),
-            Err(_) => core.mounts().known().web.1.clone(),
+            Err(_) => core.mounts().cached().web.1.clone(),
         },
-        None => return service.answer_any(request, connection).await,
+        None => return service.handle_without_cors(request, connection).await,
     };
     let origin = request.headers().get(header::ORIGIN).cloned();
     let Some(origin) = origin.filter(|_| web.cors.enabled) else {
-        return service.answer_any(request, connection).await;
+        return service.handle_without_cors(request, connection).await;
     };
     if !web.cors.allows(&origin) {
-        let refused = ApiError::DeniedBecause("origin not allowed".to_owned());
-        return refused.into_answer(false).into_http();
+        let refusal = ApiError::DeniedBecause("origin not allowed".to_owned());
+        return refusal.into_response(false).into_http();
     }
-    let mut answer = if request.method() == Method::OPTIONS {
+    let mut response = if request.method() == Method::OPTIONS {
         web.cors.preflight(request.headers()).into_http()
     } else {
-        service.answer_any(request, connection).await
+        service.handle_without_cors(request, connection).await
     };
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(header::VARY, HeaderValue::from_static("Origin"));
     if web.cors.allow_credentials == Some(true) {
-        let yes = HeaderValue::from_static("true");
-        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, yes);
+        let enabled = HeaderValue::from_static("true");
+        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, enabled);
     }
-    answer
+    response
 }
 
-impl Cors {
+impl CorsConfig {
     fn allows(&self, origin: &HeaderValue) -> bool {
         let mut allowed = self.allowed_origins.iter();
         allowed.any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
     }
 
     /// What a browser asks before it sends the request itself.
-    fn preflight(&self, asked: &HeaderMap) -> Answer {
-        let method = asked.get(header::ACCESS_CONTROL_REQUEST_METHOD);
+    fn preflight(&self, request_headers: &HeaderMap) -> HttpResponse {
+        let method = request_headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
         let method = method.and_then(|method| method.to_str().ok());
-        if !method.is_some_and(|method| METHODS.split(',').any(|known| known == method)) {
-            return Answer::empty(StatusCode::METHOD_NOT_ALLOWED);
+        if !method.is_some_and(|method| ALLOWED_METHODS.split(',').any(|allowed| allowed == method))
+        {
+            return HttpResponse::empty(StatusCode::METHOD_NOT_ALLOWED);
         }
-        let mut answer = Answer::empty(StatusCode::OK);
-        let methods = HeaderValue::from_static(METHODS);
-        answer.header(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-        answer.header(header::ACCESS_CONTROL_MAX_AGE, MAX_AGE);
+        let mut response = HttpResponse::empty(StatusCode::OK);
+        let methods = HeaderValue::from_static(ALLOWED_METHODS);
+        response.set_header(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        response.set_header(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE_SECS);
         // They were names of headers when they were written.
         if let Ok(headers) = HeaderValue::from_str(&self.allowed_headers.join(",")) {
-            answer.header(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
+            response.set_header(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
         }
-        answer
+        response
     }
 }

@@ -11,9 +11,14 @@ use serde_json::{Map, Value};
 use crate::message::error::ApiError;
 
 /// The parameters of a query string. One that is not valid UTF-8 is left out.
-pub(super) fn query(text: &str) -> Vec<(String, String)> {
+pub(super) fn parse_query(text: &str) -> Vec<(String, String)> {
     pairs(text)
-        .filter_map(|(name, value)| Some((decode(name)?, decode(value.unwrap_or_default())?)))
+        .filter_map(|(name, value)| {
+            Some((
+                percent_decode(name)?,
+                percent_decode(value.unwrap_or_default())?,
+            ))
+        })
         .collect()
 }
 
@@ -26,7 +31,7 @@ pub(super) fn is_json(body: &[u8]) -> bool {
 }
 
 /// The fields of a form body. The values of a repeated field are joined with commas, as in Vault.
-pub(super) fn fields(text: &str) -> Result<Map<String, Value>, ApiError> {
+pub(super) fn parse_fields(text: &str) -> Result<Map<String, Value>, ApiError> {
     let mut fields = Map::new();
     for (position, (name, value)) in (1..).zip(pairs(text.trim_ascii_start())) {
         let invalid = |cause: &str| {
@@ -39,7 +44,10 @@ pub(super) fn fields(text: &str) -> Result<Map<String, Value>, ApiError> {
         if name.is_empty() && value.is_none() {
             continue;
         }
-        let (Some(decoded), Some(text)) = (decode(name), decode(value.unwrap_or_default())) else {
+        let (Some(decoded), Some(text)) = (
+            percent_decode(name),
+            percent_decode(value.unwrap_or_default()),
+        ) else {
             return Err(invalid("is not valid UTF-8"));
         };
         // Text of another kind shows at its beginning.
@@ -76,7 +84,7 @@ fn pairs(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
         })
 }
 
-fn decode(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     percent_encoding::percent_decode_str(&text.replace('+', " "))
         .decode_utf8()
         .ok()
@@ -94,10 +102,10 @@ fn is_flag(name: &str) -> bool {
 
 /// A form encoder escapes all of these characters, so only other kinds of text have them.
 fn is_field_name(encoded: &str) -> bool {
-    let is_foreign = |c: char| c.is_control() || matches!(c, '"' | '“' | '”');
+    let is_forbidden = |c: char| c.is_control() || matches!(c, '"' | '“' | '”');
     encoded.trim() == encoded
         && !encoded.starts_with('\'')
-        && !encoded.contains(is_foreign)
+        && !encoded.contains(is_forbidden)
         && !encoded.contains(": ")
 }
 

@@ -5,19 +5,21 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
 
-use super::{Server, certificate, request, timeouts::hold, write::is_temporary};
+use super::{
+    HttpServer, certificate, request, timeouts::leader_wait_deadline, write::is_retryable_status,
+};
 use crate::{
     dispatch::ApiRequest,
     message::{
-        client::CLIENT,
+        client::CLIENT_ADDR_HEADER,
         error::ApiError,
-        headers::{NOT_LEADER, NOTHING_DONE, OWN_ID},
-        response::Answer,
+        headers::{CLIENT_CHOSEN_ID, NOT_LEADER, NOTHING_DONE},
+        response::HttpResponse,
     },
-    ports::{ForwardError, RequestId, Role},
+    ports::{ForwardError, NodeRole, RequestId},
 };
 
-impl Server {
+impl HttpServer {
     /// The leader's answer to a read that this node would have to wait for.
     ///
     /// # Errors
@@ -26,18 +28,20 @@ impl Server {
         &self,
         api: &ApiRequest,
         body: &Bytes,
-    ) -> Result<Answer, ApiError> {
-        if api.no_forwarding || !matches!(self.node.role(), Role::Follower { .. }) {
+    ) -> Result<HttpResponse, ApiError> {
+        if api.no_forwarding || !matches!(self.node.role(), NodeRole::Follower { .. }) {
             return Err(ApiError::NotLeader);
         }
         // Should it write something there and come back unanswered: it is the same request then.
-        let id = RequestId::passed_on;
-        let answer = self.forward(api, body, id, hold(api.deadline)).await?;
+        let encode_id = RequestId::to_forwarded;
+        let response = self
+            .forward(api, body, encode_id, leader_wait_deadline(api.deadline))
+            .await?;
         // A leader that cannot answer now is no better than this node.
-        if is_temporary(answer.status) {
+        if is_retryable_status(response.status) {
             return Err(ApiError::NotLeader);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends the request to the leader, with its id as `id` writes it. `NotLeader`, `NoLeader`: nothing was written.
@@ -45,30 +49,33 @@ impl Server {
         &self,
         api: &ApiRequest,
         body: &Bytes,
-        id: fn(&RequestId) -> String,
-        until: Instant,
-    ) -> Result<Answer, ApiError> {
+        encode_id: fn(&RequestId) -> String,
+        deadline: Instant,
+    ) -> Result<HttpResponse, ApiError> {
         let mut headers = api.headers.clone();
-        headers.insert(request::REQUEST_ID, header_value(&id(&api.request_id))?);
-        headers.remove(&OWN_ID);
-        if api.has_own_id {
+        headers.insert(
+            request::REQUEST_ID,
+            header_value(&encode_id(&api.request_id))?,
+        );
+        headers.remove(&CLIENT_CHOSEN_ID);
+        if api.has_client_request_id {
             let attempt = if api.is_retry { "retry" } else { "first" };
-            headers.insert(&OWN_ID, HeaderValue::from_static(attempt));
+            headers.insert(&CLIENT_CHOSEN_ID, HeaderValue::from_static(attempt));
         }
-        headers.insert(&CLIENT, api.client.header()?);
-        certificate::pass_on(&api.certificates, &mut headers)?;
+        headers.insert(&CLIENT_ADDR_HEADER, api.client.to_header_value()?);
+        certificate::add_forwarding_header(&api.certificates, &mut headers)?;
         let mut request = Request::new(body.clone());
         *request.method_mut() = api.label.method.clone();
         *request.uri_mut() = api.label.uri.clone();
         *request.headers_mut() = headers;
-        forwarded(self.node.forward(request, until).await)
+        from_leader_response(self.node.forward(request, deadline).await)
     }
 }
 
 /// What a leader's answer means here. `NotLeader`, `NoLeader`: nothing was written.
-pub(super) fn forwarded(
+pub(super) fn from_leader_response(
     outcome: Result<Response<Bytes>, ForwardError>,
-) -> Result<Answer, ApiError> {
+) -> Result<HttpResponse, ApiError> {
     match outcome {
         Ok(response) => {
             let (head, body) = response.into_parts();
@@ -80,7 +87,7 @@ pub(super) fn forwarded(
             let mut headers = head.headers;
             headers.remove(header::CONTENT_LENGTH);
             headers.remove(header::DATE);
-            Ok(Answer {
+            Ok(HttpResponse {
                 status: head.status,
                 headers,
                 body,

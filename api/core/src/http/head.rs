@@ -4,17 +4,17 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
-use strongroom_kit::{Fields, Operation, Where};
+use strongroom_kit::{Operation, Placement, RequestFields};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Connection, Server, admit::Asks, certificate, client, request};
+use super::{ApiConnection, HttpServer, admit::AdmissionRequest, certificate, client, request};
 use crate::{
-    dispatch::{self, ApiRequest, Facts},
+    dispatch::{self, ApiRequest, EndpointFacts},
     message::{
         client::{Certificates, ClientAddr},
         error::ApiError,
-        label::Label,
+        label::RequestLabel,
     },
     ports::RequestId,
     state::core::Core,
@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// See the module's description, and [`ApiRequest`] for the fields.
-pub(super) struct Head {
+pub(super) struct RequestHead {
     pub(super) operation: Operation,
     pub(super) path: String,
-    pub(super) header_len: usize,
+    pub(super) namespace_header_len: usize,
     pub(super) query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
     pub(super) wants_help: bool,
@@ -33,50 +33,61 @@ pub(super) struct Head {
     pub(super) client: ClientAddr,
     pub(super) certificates: Certificates,
     pub(super) deadline: Instant,
-    pub(super) label: Arc<Label>,
+    pub(super) label: Arc<RequestLabel>,
     shares_suffice: bool,
 }
 
-impl Server {
-    pub(super) fn read_head(
+impl HttpServer {
+    pub(super) fn decode_head(
         &self,
         parts: Parts,
-        connection: &Connection,
+        connection: &ApiConnection,
         deadline: Instant,
-        label: Arc<Label>,
-    ) -> Result<Head, ApiError> {
+        label: Arc<RequestLabel>,
+    ) -> Result<RequestHead, ApiError> {
         let (from_follower, mut headers) = (self.from_follower, parts.headers);
         let forwarded_for = &self.settings.forwarded_for;
-        let client = client::of_request(from_follower, connection, forwarded_for, &mut headers)?;
-        let certificates =
-            certificate::of_request(from_follower, connection, forwarded_for, &mut headers)?;
+        let client =
+            client::client_address(from_follower, connection, forwarded_for, &mut headers)?;
+        let certificates = certificate::client_certificates(
+            from_follower,
+            connection,
+            forwarded_for,
+            &mut headers,
+        )?;
         // Set once, here.
         let _ = label.client.set(client.ip());
-        let mut path = request::path(&parts.uri)?;
-        let query = request::query(&parts.uri);
-        let operation = request::operation(&parts.method, &headers, &query)?;
+        let mut path = request::parse_path(&parts.uri)?;
+        let query = request::parse_query(&parts.uri);
+        let operation = request::parse_operation(&parts.method, &headers, &query)?;
         refuse_loaded_snapshot(&query, &headers)?;
         let mut namespace = request::namespace(&headers)?;
         // A node answers for itself, sealed or not, whatever namespace its client works in.
-        if !namespace.is_empty() && dispatch::facts(None, operation, &path).runs == Where::Here {
+        if !namespace.is_empty()
+            && dispatch::endpoint_facts(None, operation, &path).placement == Placement::ThisNode
+        {
             namespace.clear();
         }
         if !namespace.is_empty() {
             path.insert_str(0, &namespace);
         }
-        let listener = (!from_follower).then_some(self.settings.shares_suffice);
-        let shares_suffice = sys::seal::shares::mark(&path, &mut headers, listener);
+        let listener_setting = (!from_follower).then_some(self.settings.shares_suffice);
+        let shares_suffice = sys::seal::shares::resolve_unauthenticated_access(
+            &path,
+            &mut headers,
+            listener_setting,
+        );
         if operation == Operation::List && !path.ends_with('/') {
             // What is listed is a folder: so policies have it, too.
             path.push('/');
         }
-        Ok(Head {
+        Ok(RequestHead {
             operation,
             path,
-            header_len: namespace.len(),
+            namespace_header_len: namespace.len(),
             wants_help: request::wants_help(&query),
             query,
-            token: request::token(&headers),
+            token: request::client_token(&headers),
             headers,
             client,
             certificates,
@@ -88,10 +99,14 @@ impl Server {
 
     /// The request with its query as its fields, under a new ID: its body is not read, or is streamed. Its response is never wrapped, so a
     /// policy that requires wrapping refuses it.
-    pub(super) fn without_body(&self, head: Head, core: Option<&Core>) -> ApiRequest {
+    pub(super) fn request_without_body(
+        &self,
+        head: RequestHead,
+        core: Option<&Core>,
+    ) -> ApiRequest {
         let seen_at = core.map_or(0, |core| core.storage().committed());
         let fields = request::query_fields(&head.query).into();
-        head.into_request(RequestId::fresh_at(self.node.now_ms(), seen_at), fields)
+        head.into_request(RequestId::generate(self.node.now_ms(), seen_at), fields)
     }
 }
 
@@ -101,31 +116,35 @@ fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Re
     let in_query = query.iter().any(|(name, value)| {
         matches!(name.as_str(), "read_snapshot_id" | "recover_snapshot_id") && !value.is_empty()
     });
-    let header = request::first(headers, "x-vault-recover-snapshot-id");
+    let header = request::first_header(headers, "x-vault-recover-snapshot-id");
     if in_query || header.is_some_and(|value| !value.is_empty()) {
-        return Err(ApiError::bad(
+        return Err(ApiError::bad_request(
             "unable to lock snapshot: loaded snapshots not supported",
         ));
     }
     Ok(())
 }
 
-impl Head {
+impl RequestHead {
     /// What this node knows of the endpoint.
-    pub(super) fn facts(&self, core: Option<&Core>) -> Facts {
-        let facts = dispatch::facts(core, self.operation, &self.path);
-        if self.wants_help && facts.runs == Where::Here && core.is_some() {
+    pub(super) fn endpoint_facts(&self, core: Option<&Core>) -> EndpointFacts {
+        let facts = dispatch::endpoint_facts(core, self.operation, &self.path);
+        if self.wants_help && facts.placement == Placement::ThisNode && core.is_some() {
             // Help is audited wherever there are audit devices.
-            return Facts {
-                runs: Where::Anywhere,
+            return EndpointFacts {
+                placement: Placement::AnyNode,
                 ..facts
             };
         }
         facts
     }
 
-    pub(super) fn asks<'a>(&'a self, facts: Facts, connection: &'a Connection) -> Asks<'a> {
-        Asks {
+    pub(super) fn admission_request<'a>(
+        &'a self,
+        facts: EndpointFacts,
+        connection: &'a ApiConnection,
+    ) -> AdmissionRequest<'a> {
+        AdmissionRequest {
             operation: self.operation,
             path: &self.path,
             facts,
@@ -136,14 +155,14 @@ impl Head {
         }
     }
 
-    pub(super) fn into_request(self, request_id: RequestId, fields: Fields) -> ApiRequest {
+    pub(super) fn into_request(self, request_id: RequestId, fields: RequestFields) -> ApiRequest {
         // Set once, here.
         let _ = self.label.id.set(Uuid::from_bytes(request_id.bytes()));
-        let no_forwarding = request::first(&self.headers, "x-vault-no-request-forwarding");
+        let no_forwarding = request::first_header(&self.headers, "x-vault-no-request-forwarding");
         ApiRequest {
             operation: self.operation,
             path: self.path,
-            header_len: self.header_len,
+            namespace_header_len: self.namespace_header_len,
             moved_from: None,
             fields,
             body: Bytes::new(),
@@ -152,13 +171,13 @@ impl Head {
             wrap_ttl: None,
             token: self.token,
             authorization: request::authorization(&self.headers),
-            second_factor: request::second_factor(&self.headers),
-            caller: None,
+            mfa_credentials: request::mfa_credentials(&self.headers),
+            cached_token: None,
             client: self.client,
             certificates: self.certificates,
             no_forwarding: no_forwarding.is_some_and(|value| value == "true"),
             shares_suffice: self.shares_suffice,
-            has_own_id: false,
+            has_client_request_id: false,
             is_retry: false,
             request_id,
             deadline: self.deadline,

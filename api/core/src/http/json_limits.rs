@@ -14,7 +14,7 @@ const STRING_BYTES: usize = 128;
 /// What an object adds: it has room for at least eleven entries.
 const OBJECT_BYTES: usize = 768;
 /// Values, and strings, in a request without a valid token.
-const UNAUTHENTICATED: usize = 1_000;
+const MAX_UNAUTHENTICATED_VALUES: usize = 1_000;
 
 /// The limits of a listener, named as its settings. `usize::MAX`: no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Default for JsonLimits {
 
 /// What has been seen of a body.
 #[derive(Default)]
-struct Counts {
+struct JsonCounts {
     tokens: usize,
     strings: usize,
     objects: usize,
@@ -52,7 +52,7 @@ struct Counts {
 }
 
 /// An object or array whose end has not been seen yet.
-struct Open {
+struct OpenContainer {
     is_object: bool,
     items: usize,
 }
@@ -76,31 +76,31 @@ impl JsonLimits {
     pub fn widest(self, other: Self) -> Self {
         let higher = |limit: fn(&Self) -> usize| limit(&self).max(limit(&other));
         Self {
-            max_json_depth: higher(|it| it.max_json_depth),
-            max_json_string_value_length: higher(|it| it.max_json_string_value_length),
-            max_json_object_entry_count: higher(|it| it.max_json_object_entry_count),
-            max_json_array_element_count: higher(|it| it.max_json_array_element_count),
-            max_json_token: higher(|it| it.max_json_token),
-            max_request_json_strings: higher(|it| it.max_request_json_strings),
-            max_request_json_memory: higher(|it| it.max_request_json_memory),
+            max_json_depth: higher(|limits| limits.max_json_depth),
+            max_json_string_value_length: higher(|limits| limits.max_json_string_value_length),
+            max_json_object_entry_count: higher(|limits| limits.max_json_object_entry_count),
+            max_json_array_element_count: higher(|limits| limits.max_json_array_element_count),
+            max_json_token: higher(|limits| limits.max_json_token),
+            max_request_json_strings: higher(|limits| limits.max_request_json_strings),
+            max_request_json_memory: higher(|limits| limits.max_request_json_memory),
         }
     }
 
     /// Checks a JSON text, which need not be valid. Returns the KiB that it takes besides its text when it is parsed.
     pub(super) fn check_json(&self, body: &[u8], has_token: bool) -> Result<usize, ApiError> {
-        let mut counts = Counts {
+        let mut counts = JsonCounts {
             values: 1,
-            ..Counts::default()
+            ..JsonCounts::default()
         };
-        let (mut open, mut rest) = (Vec::new(), body);
+        let (mut containers, mut rest) = (Vec::new(), body);
         while let [byte, after @ ..] = rest {
             rest = after;
             match byte {
                 b'"' => {
-                    rest = after_string(after);
+                    rest = skip_string(after);
                     counts.strings += 1;
                     let len = (after.len() - rest.len()).saturating_sub(1);
-                    within(
+                    check_limit(
                         len,
                         self.max_json_string_value_length,
                         "bytes in a string",
@@ -111,23 +111,23 @@ impl JsonLimits {
                     let is_object = *byte == b'{';
                     counts.objects += usize::from(is_object);
                     counts.values += 1;
-                    open.push(Open {
+                    containers.push(OpenContainer {
                         is_object,
                         items: 1,
                     });
-                    within(
-                        open.len(),
+                    check_limit(
+                        containers.len(),
                         self.max_json_depth.min(Self::MAX_DEPTH),
                         "levels of nesting",
                         "max_json_depth",
                     )?;
                 }
-                b'}' | b']' => drop(open.pop()),
+                b'}' | b']' => drop(containers.pop()),
                 b',' => {
                     counts.values += 1;
-                    if let Some(open) = open.last_mut() {
-                        open.items += 1;
-                        self.check_items(open)?;
+                    if let Some(containers) = containers.last_mut() {
+                        containers.items += 1;
+                        self.check_items(containers)?;
                     }
                     continue;
                 }
@@ -138,7 +138,7 @@ impl JsonLimits {
                 }
             }
             counts.tokens += 1;
-            within(
+            check_limit(
                 counts.tokens,
                 self.max_json_token,
                 "JSON tokens",
@@ -151,11 +151,11 @@ impl JsonLimits {
     /// As [`JsonLimits::check_json`], for a form.
     pub(super) fn check_form(&self, body: &[u8], has_token: bool) -> Result<usize, ApiError> {
         let items = memchr::memchr_iter(b'&', body).count() + 1;
-        self.check_items(&Open {
+        self.check_items(&OpenContainer {
             is_object: true,
             items,
         })?;
-        let counts = Counts {
+        let counts = JsonCounts {
             tokens: 2 * items,
             strings: 2 * items,
             objects: 1,
@@ -164,17 +164,17 @@ impl JsonLimits {
         self.check_totals(&counts, body.len(), has_token)
     }
 
-    fn check_items(&self, open: &Open) -> Result<(), ApiError> {
-        if open.is_object {
-            within(
-                open.items,
+    fn check_items(&self, container: &OpenContainer) -> Result<(), ApiError> {
+        if container.is_object {
+            check_limit(
+                container.items,
                 self.max_json_object_entry_count,
                 "entries in an object",
                 "max_json_object_entry_count",
             )
         } else {
-            within(
-                open.items,
+            check_limit(
+                container.items,
                 self.max_json_array_element_count,
                 "elements in an array",
                 "max_json_array_element_count",
@@ -184,16 +184,16 @@ impl JsonLimits {
 
     fn check_totals(
         &self,
-        counts: &Counts,
+        counts: &JsonCounts,
         len: usize,
         has_token: bool,
     ) -> Result<usize, ApiError> {
-        if !has_token && counts.values.max(counts.strings) > UNAUTHENTICATED {
-            return Err(too_complex(&format!(
-                "more than {UNAUTHENTICATED} values or strings in a request without a valid token"
+        if !has_token && counts.values.max(counts.strings) > MAX_UNAUTHENTICATED_VALUES {
+            return Err(too_complex_error(&format!(
+                "more than {MAX_UNAUTHENTICATED_VALUES} values or strings in a request without a valid token"
             )));
         }
-        within(
+        check_limit(
             counts.strings,
             self.max_request_json_strings,
             "strings",
@@ -202,7 +202,7 @@ impl JsonLimits {
         let bytes = counts.values * VALUE_BYTES
             + counts.strings * STRING_BYTES
             + counts.objects * OBJECT_BYTES;
-        within(
+        check_limit(
             bytes + len,
             self.max_request_json_memory,
             "bytes of memory",
@@ -212,24 +212,26 @@ impl JsonLimits {
     }
 }
 
-fn within(count: usize, limit: usize, what: &str, setting: &str) -> Result<(), ApiError> {
+fn check_limit(count: usize, limit: usize, unit: &str, setting: &str) -> Result<(), ApiError> {
     if count <= limit {
         return Ok(());
     }
-    Err(too_complex(&format!(
-        "more than {limit} {what} (the listener's {setting})"
+    Err(too_complex_error(&format!(
+        "more than {limit} {unit} (the listener's {setting})"
     )))
 }
 
 #[cold]
-fn too_complex(why: &str) -> ApiError {
-    ApiError::BadRequest(format!("refused JSON input due to high complexity: {why}"))
+fn too_complex_error(reason: &str) -> ApiError {
+    ApiError::BadRequest(format!(
+        "refused JSON input due to high complexity: {reason}"
+    ))
 }
 
 /// What follows the closing quote of the string that `rest` is inside of.
-pub(super) fn after_string(mut rest: &[u8]) -> &[u8] {
+pub(super) fn skip_string(mut rest: &[u8]) -> &[u8] {
     loop {
-        match memchr::memchr2(b'"', b'\\', rest).and_then(|at| rest.get(at..)) {
+        match memchr::memchr2(b'"', b'\\', rest).and_then(|offset| rest.get(offset..)) {
             Some([b'"', after @ ..]) => return after,
             Some([_, _escaped, after @ ..]) => rest = after,
             Some(_) | None => return &[],

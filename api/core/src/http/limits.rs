@@ -21,66 +21,66 @@ use metrics::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::places::{Place, Places};
+use super::slots::{FairSlot, FairSlotPool};
 use crate::{
-    message::{error::ApiError, label::Label},
+    message::{error::ApiError, label::RequestLabel},
     ports::Timer,
 };
 
 /// Requests in flight, of each kind: as many as one listener takes connections.
 const MAX_REQUESTS: usize = 8192;
 /// Bodies in memory, bytes, of clients and as much again of other nodes. A body costs a few times its size while it is decoded.
-const MAX_BODIES: usize = 256 << 20;
+const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
 /// Of so many places for unauthenticated requests, one is for a request with a body: it takes memory, and few are needed at a time.
 const REQUESTS_PER_BODY: usize = 32;
 
 /// Shared by every listener of a node. Clones share it.
 #[derive(Clone)]
-pub struct Limits(Arc<Shared>);
+pub struct RequestLimits(Arc<RequestPools>);
 
-struct Shared {
-    clients: Pool,
-    nodes: Pool,
-    unauthenticated: Places,
-    unauthenticated_bodies: Places,
+struct RequestPools {
+    clients: RequestPool,
+    nodes: RequestPool,
+    unauthenticated: FairSlotPool,
+    unauthenticated_bodies: FairSlotPool,
 }
 
 /// Requests whose senders are known, and their bodies.
-pub(super) struct Pool {
+pub(super) struct RequestPool {
     in_flight: AtomicUsize,
     max_requests: usize,
     /// KiB that may still be taken into memory.
-    memory: Semaphore,
+    memory_kib: Semaphore,
 }
 
-impl std::fmt::Debug for Limits {
+impl std::fmt::Debug for RequestLimits {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Limits").finish_non_exhaustive()
     }
 }
 
-impl Default for Limits {
+impl Default for RequestLimits {
     fn default() -> Self {
-        Self::new(MAX_REQUESTS, MAX_BODIES)
+        Self::new(MAX_REQUESTS, MAX_BODY_MEMORY_BYTES)
     }
 }
 
-impl Limits {
+impl RequestLimits {
     /// Room for `max_requests` and for `memory` bytes of bodies, for clients that have shown a valid token; the same for other
     /// nodes; and for `max_requests` unauthenticated requests, few of which may have a body.
     #[must_use]
     pub fn new(max_requests: usize, memory: usize) -> Self {
-        let pool = || Pool {
+        let pool = || RequestPool {
             in_flight: AtomicUsize::new(0),
             max_requests,
-            memory: Semaphore::new(memory.div_ceil(1024).min(Semaphore::MAX_PERMITS)),
+            memory_kib: Semaphore::new(memory.div_ceil(1024).min(Semaphore::MAX_PERMITS)),
         };
         let bodies = max_requests.div_ceil(REQUESTS_PER_BODY);
-        Self(Arc::new(Shared {
+        Self(Arc::new(RequestPools {
             clients: pool(),
             nodes: pool(),
-            unauthenticated: Places::new(max_requests, "strangers"),
-            unauthenticated_bodies: Places::new(bodies, "strangers_bodies"),
+            unauthenticated: FairSlotPool::new(max_requests, "strangers"),
+            unauthenticated_bodies: FairSlotPool::new(bodies, "strangers_bodies"),
         }))
     }
 
@@ -88,11 +88,14 @@ impl Limits {
     /// room in any case.
     #[must_use]
     pub fn for_bodies(largest_body: usize) -> Self {
-        Self::new(MAX_REQUESTS, MAX_BODIES.max(largest_body.saturating_mul(2)))
+        Self::new(
+            MAX_REQUESTS,
+            MAX_BODY_MEMORY_BYTES.max(largest_body.saturating_mul(2)),
+        )
     }
 
     /// For requests that have shown a valid token: those of clients, or those that another node sends.
-    pub(super) fn pool(&self, from_node: bool) -> &Pool {
+    pub(super) fn pool(&self, from_node: bool) -> &RequestPool {
         if from_node {
             &self.0.nodes
         } else {
@@ -101,17 +104,17 @@ impl Limits {
     }
 
     /// A place for a request that has not shown a valid token: until it is done, or only while its token is looked up.
-    pub(super) fn unauthenticated(
+    pub(super) fn acquire_unauthenticated(
         &self,
         address: IpAddr,
         until_done: bool,
-    ) -> Result<Place, ApiError> {
-        let places = if until_done {
+    ) -> Result<FairSlot, ApiError> {
+        let slots = if until_done {
             &self.0.unauthenticated_bodies
         } else {
             &self.0.unauthenticated
         };
-        places.enter(address).ok_or(TOO_MANY_UNAUTHENTICATED)
+        slots.acquire(address).ok_or(TOO_MANY_UNAUTHENTICATED)
     }
 }
 
@@ -119,13 +122,13 @@ impl Limits {
 pub(super) const TOO_MANY_UNAUTHENTICATED: ApiError =
     ApiError::Overloaded("too many requests without a valid token are in flight; try again");
 
-impl Pool {
+impl RequestPool {
     /// A place for one more request until it is dropped.
-    pub(super) fn enter(&self) -> Result<Seat<'_>, ApiError> {
-        let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
-        if others < self.max_requests {
+    pub(super) fn try_acquire(&self) -> Result<RequestPermit<'_>, ApiError> {
+        let in_flight = self.in_flight.fetch_add(1, Ordering::Relaxed);
+        if in_flight < self.max_requests {
             request_metrics().in_flight.increment(1.0);
-            return Ok(Seat {
+            return Ok(RequestPermit {
                 pool: self,
                 memory: None,
             });
@@ -138,21 +141,21 @@ impl Pool {
     }
 }
 
-/// A request's place, and the memory that its body takes; see [`Pool::enter`].
-pub(super) struct Seat<'p> {
-    pool: &'p Pool,
+/// A request's place, and the memory that its body takes; see [`RequestPool::enter`].
+pub(super) struct RequestPermit<'p> {
+    pool: &'p RequestPool,
     memory: Option<SemaphorePermit<'p>>,
 }
 
-impl Seat<'_> {
+impl RequestPermit<'_> {
     /// Counts `kib` more.
-    pub(super) fn take_memory(&mut self, kib: usize) -> Result<(), ApiError> {
+    pub(super) fn reserve_memory(&mut self, kib: usize) -> Result<(), ApiError> {
         // Permits must not cost more than what they stand for.
         if kib == 0 {
             return Ok(());
         }
         let kib = u32::try_from(kib).unwrap_or(u32::MAX);
-        let permit = self.pool.memory.try_acquire_many(kib).map_err(|_| {
+        let permit = self.pool.memory_kib.try_acquire_many(kib).map_err(|_| {
             request_metrics().refused_bodies.increment(1);
             ApiError::Overloaded("too many large requests at once; try again")
         })?;
@@ -164,7 +167,7 @@ impl Seat<'_> {
     }
 }
 
-impl Drop for Seat<'_> {
+impl Drop for RequestPermit<'_> {
     fn drop(&mut self) {
         self.pool.in_flight.fetch_sub(1, Ordering::Relaxed);
         request_metrics().in_flight.decrement(1.0);
@@ -179,7 +182,7 @@ static HANDLE_LOGIN: Timer = Timer::new(
     "vault.core.handle_login_request",
     "Time of a login request that this node executed, in milliseconds",
 );
-const STATUS_CODES: &str = "vault.core.response_status_code";
+const STATUS_CODE_METRIC: &str = "vault.core.response_status_code";
 
 /// What is counted of requests. The set of series is fixed: no label comes from a client.
 pub(super) struct RequestMetrics {
@@ -188,8 +191,8 @@ pub(super) struct RequestMetrics {
     from_nodes: [Counter; 5],
     /// Responses to clients by status code; each is registered at its first use.
     codes: Vec<OnceLock<Counter>>,
-    client_time: Histogram,
-    node_time: Histogram,
+    client_duration: Histogram,
+    node_duration: Histogram,
     in_flight: Gauge,
     refused_requests: Counter,
     refused_bodies: Counter,
@@ -215,7 +218,10 @@ impl RequestMetrics {
             "vault.core.in_flight_requests",
             "Authenticated requests in flight"
         );
-        describe_counter!(STATUS_CODES, "Responses to clients, by HTTP status code");
+        describe_counter!(
+            STATUS_CODE_METRIC,
+            "Responses to clients, by HTTP status code"
+        );
         HANDLE_REQUEST.register();
         HANDLE_LOGIN.register();
         let classes = |from: &'static str| {
@@ -225,13 +231,13 @@ impl RequestMetrics {
         };
         let time =
             |from: &'static str| histogram!("strongroom.http_request_seconds", "from" => from);
-        let refused = |why: &'static str| counter!("strongroom.refused_total", "why" => why);
+        let refused = |reason: &'static str| counter!("strongroom.refused_total", "why" => reason);
         Self {
             from_clients: classes("client"),
             from_nodes: classes("node"),
             codes: vec![OnceLock::new(); 600],
-            client_time: time("client"),
-            node_time: time("node"),
+            client_duration: time("client"),
+            node_duration: time("node"),
             in_flight: gauge!("vault.core.in_flight_requests"),
             refused_requests: refused("requests"),
             refused_bodies: refused("bodies"),
@@ -239,28 +245,33 @@ impl RequestMetrics {
     }
 
     /// Counts one answer.
-    pub(super) fn answered(&self, from_node: bool, status: http::StatusCode, label: &Label) {
-        let took = label.began.elapsed();
+    pub(super) fn record_response(
+        &self,
+        from_node: bool,
+        status: http::StatusCode,
+        label: &RequestLabel,
+    ) {
+        let elapsed = label.started_at.elapsed();
         match label.is_login.get() {
-            Some(true) => HANDLE_LOGIN.record(took, 1),
-            Some(false) => HANDLE_REQUEST.record(took, 1),
+            Some(true) => HANDLE_LOGIN.record(elapsed, 1),
+            Some(false) => HANDLE_REQUEST.record(elapsed, 1),
             None => {}
         }
         let code = status.as_u16();
-        if let Some(known) = self.codes.get(usize::from(code)).filter(|_| !from_node) {
-            let register = || counter!(STATUS_CODES, "code" => code.to_string(), "type" => format!("{}xx", code / 100));
-            known.get_or_init(register).increment(1);
+        if let Some(code_counter) = self.codes.get(usize::from(code)).filter(|_| !from_node) {
+            let register = || counter!(STATUS_CODE_METRIC, "code" => code.to_string(), "type" => format!("{}xx", code / 100));
+            code_counter.get_or_init(register).increment(1);
         }
-        let (classes, time) = if from_node {
-            (&self.from_nodes, &self.node_time)
+        let (classes, duration) = if from_node {
+            (&self.from_nodes, &self.node_duration)
         } else {
-            (&self.from_clients, &self.client_time)
+            (&self.from_clients, &self.client_duration)
         };
         let class = usize::from(code / 100).wrapping_sub(1);
         if let Some(counter) = classes.get(class) {
             counter.increment(1);
         }
-        time.record(took.as_secs_f64());
+        duration.record(elapsed.as_secs_f64());
     }
 }
 
@@ -270,23 +281,26 @@ mod tests {
 
     #[test]
     fn places_are_bounded_and_given_back() {
-        let limits = Limits::new(2, 0);
+        let limits = RequestLimits::new(2, 0);
         let pool = limits.pool(false);
-        let (first, second) = (pool.enter(), pool.enter());
+        let (first, second) = (pool.try_acquire(), pool.try_acquire());
         assert!(first.is_ok() && second.is_ok());
-        assert!(pool.enter().is_err());
-        assert!(limits.pool(true).enter().is_ok(), "nodes have their own");
+        assert!(pool.try_acquire().is_err());
+        assert!(
+            limits.pool(true).try_acquire().is_ok(),
+            "nodes have their own"
+        );
         // The refused one left nothing behind.
         drop(first);
-        assert!(pool.enter().is_ok());
+        assert!(pool.try_acquire().is_ok());
     }
 
     #[test]
     fn the_largest_body_always_finds_room() {
         for (largest, want) in [(0, 256 << 10), (32 << 20, 256 << 10), (1 << 30, 2 << 20)] {
-            let limits = Limits::for_bodies(largest);
+            let limits = RequestLimits::for_bodies(largest);
             for from_node in [false, true] {
-                let memory = &limits.pool(from_node).memory;
+                let memory = &limits.pool(from_node).memory_kib;
                 assert_eq!(memory.available_permits(), want, "{largest}");
             }
         }

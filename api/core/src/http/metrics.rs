@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use http::header;
 use strongroom_kit::Operation;
 
-use super::{Server, head::Head, limits::TOO_MANY_UNAUTHENTICATED};
+use super::{HttpServer, head::RequestHead, limits::TOO_MANY_UNAUTHENTICATED};
 use crate::{
-    dispatch::{self, Mode},
-    message::{error::ApiError, response::Answer},
+    dispatch::{self, DispatchMode},
+    message::{error::ApiError, response::HttpResponse},
     sys::{self, diagnostics::metrics},
 };
 
@@ -29,32 +29,34 @@ pub enum MetricsAccess {
     Nobody,
 }
 
-impl Server {
+impl HttpServer {
     /// Takes no place among the requests with a token, so that a node that has none left can still say so.
-    pub(super) async fn metrics(&self, head: Head) -> Result<Answer, ApiError> {
+    pub(super) async fn serve_metrics(&self, head: RequestHead) -> Result<HttpResponse, ApiError> {
         let limits = &self.settings.limits;
-        let place = limits.unauthenticated(head.client.ip(), false)?;
-        let answer = place.hold(self.admitted_metrics(head)).await;
-        answer.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
+        let slot = limits.acquire_unauthenticated(head.client.ip(), false)?;
+        let response = slot
+            .run_until_evicted(self.serve_admitted_metrics(head))
+            .await;
+        response.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
     }
 
-    async fn admitted_metrics(&self, head: Head) -> Result<Answer, ApiError> {
+    async fn serve_admitted_metrics(&self, head: RequestHead) -> Result<HttpResponse, ApiError> {
         let core = self.node.core();
-        let facts = dispatch::facts(None, head.operation, &head.path);
-        let api = self.without_body(head, core.as_deref());
+        let facts = dispatch::endpoint_facts(None, head.operation, &head.path);
+        let api = self.request_without_body(head, core.as_deref());
         match self.settings.metrics {
-            MetricsAccess::Nobody => Err(sys::unsupported()),
+            MetricsAccess::Nobody => Err(sys::unsupported_path_error()),
             MetricsAccess::Everybody if api.operation == Operation::Read => {
                 let accept = api.headers.get(header::ACCEPT);
-                Answer::of(
-                    &metrics::response(self.node.diagnostics(), &api.fields, accept),
+                HttpResponse::from_response(
+                    &metrics::metrics_response(self.node.diagnostics(), &api.fields, accept),
                     "",
                 )
             }
             MetricsAccess::Everybody => Err(ApiError::UnsupportedOperation),
             MetricsAccess::Token => {
                 let core = core.ok_or(ApiError::Sealed)?;
-                dispatch::limit(&self.node, &core, &api, facts).await?;
+                dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
                 if api.token.is_some() {
                     drop(
                         core.storage()
@@ -62,7 +64,7 @@ impl Server {
                             .await,
                     );
                 }
-                self.execute(&core, &api, Mode::Execute).await
+                self.execute(&core, &api, DispatchMode::Execute).await
             }
         }
     }

@@ -10,20 +10,18 @@
 //! - Neither path nor content of a request is logged: names of secrets are secrets.
 
 mod admit;
-pub mod alarm;
 mod certificate;
 mod client;
 mod cross_origin;
+mod follower_write;
 mod form;
 mod forward;
 mod head;
-mod here;
 mod json_limits;
 mod limits;
 mod metrics;
 mod monitor;
 pub mod pages;
-pub mod places;
 mod read;
 mod redirect;
 pub mod request;
@@ -31,8 +29,10 @@ mod request_id;
 mod secondary;
 mod serve;
 mod settings;
+pub mod slots;
 mod snapshot;
 mod timeouts;
+pub mod timer_pool;
 mod write;
 
 use std::{
@@ -49,32 +49,32 @@ use http::{Request, Response, Version, header};
 
 pub use self::{
     admit::drain,
-    client::{Connection, ForwardedFor, is_among},
+    client::{ApiConnection, ForwardedFor, is_in_networks},
     json_limits::JsonLimits,
-    limits::Limits,
+    limits::RequestLimits,
     metrics::MetricsAccess,
     settings::HttpSettings,
 };
 use self::{
-    alarm::{Alarms, Elapsed},
     limits::request_metrics,
     redirect::{clean_path, redirect},
-    timeouts::before,
+    timeouts::deadline_with_margin,
+    timer_pool::{Elapsed, TimerPool},
 };
 pub use crate::message::{
     client::{Certificates, ClientAddr},
     error,
     headers::NOT_LEADER,
-    response::{self, Payload},
+    response::{self, HttpResponseBody},
 };
 use crate::{
     message::{
-        error::{ApiError, OverHttp as _},
+        error::{ApiError, HttpErrorMapping as _},
         hsm_outage, in_flight,
-        label::Label,
-        response::Answer,
+        label::RequestLabel,
+        response::HttpResponse,
     },
-    ports::{BoxError, Stream},
+    ports::{BodyStream, BoxError},
     sys::{self, LocalNode},
 };
 
@@ -89,20 +89,20 @@ impl<B> RequestBody for B where
 {
 }
 
-struct Server {
+struct HttpServer {
     node: Arc<dyn LocalNode>,
     settings: HttpSettings,
     /// Requests come from a follower: they end here.
     from_follower: bool,
     /// For HTTP/2, where every request is a task of its own.
-    deadlines: Alarms,
+    timers: TimerPool,
     /// What stands beside the API.
-    pages: axum::Router,
+    console_router: axum::Router,
 }
 
 /// Answers requests, of whatever version of HTTP. Clones share it.
 #[derive(Clone)]
-pub struct Service(Arc<Server>);
+pub struct Service(Arc<HttpServer>);
 
 impl Service {
     /// The API for clients.
@@ -119,79 +119,79 @@ impl Service {
 
     fn new(node: Arc<dyn LocalNode>, settings: HttpSettings, from_follower: bool) -> Self {
         let pages = pages::router(settings.has_console);
-        Self(Arc::new(Server {
-            pages,
+        Self(Arc::new(HttpServer {
+            console_router: pages,
             node,
             settings,
             from_follower,
-            deadlines: Alarms::default(),
+            timers: TimerPool::default(),
         }))
     }
 
     /// Answers every request that comes over `connection`, whatever happens while it is carried out.
-    pub async fn answer<B: RequestBody>(
+    pub async fn handle<B: RequestBody>(
         &self,
         request: Request<B>,
-        connection: &Connection,
-    ) -> Response<Payload> {
+        connection: &ApiConnection,
+    ) -> Response<HttpResponseBody> {
         // Pages look for themselves at whose forms they take.
-        let is_page = pages::are_at(request.uri().path());
-        if self.0.from_follower || is_page || !request.headers().contains_key(header::ORIGIN) {
-            return self.answer_any(request, connection).await;
+        let is_console = pages::is_console_path(request.uri().path());
+        if self.0.from_follower || is_console || !request.headers().contains_key(header::ORIGIN) {
+            return self.handle_without_cors(request, connection).await;
         }
-        Box::pin(cross_origin::answer(self, request, connection)).await
+        Box::pin(cross_origin::handle_cors_request(self, request, connection)).await
     }
 
     /// The same, whatever page a browser sends it for.
-    async fn answer_any<B: RequestBody>(
+    async fn handle_without_cors<B: RequestBody>(
         &self,
         request: Request<B>,
-        connection: &Connection,
-    ) -> Response<Payload> {
+        connection: &ApiConnection,
+    ) -> Response<HttpResponseBody> {
         let server = &*self.0;
         let may_write = !matches!(request.method().as_str(), "GET" | "HEAD" | "LIST");
-        let began = Instant::now();
+        let started_at = Instant::now();
         let is_streamed = snapshot::may_be_streamed(request.uri().path())
             && request::namespace(request.headers()).is_ok_and(|path| path.is_empty());
-        let (longest, deadlines) = if is_streamed {
+        let (max_duration, timers) = if is_streamed {
             // Much later than the others: not to be kept among them.
-            (snapshot::LONGEST, &Alarms::default())
+            (snapshot::MAX_TRANSFER_DURATION, &TimerPool::default())
         } else if request.version() < Version::HTTP_2 {
-            (server.settings.max_request_duration, &connection.deadlines)
+            (server.settings.max_request_duration, &connection.timers)
         } else {
-            (server.settings.max_request_duration, &server.deadlines)
+            (server.settings.max_request_duration, &server.timers)
         };
-        let deadline = began + longest;
-        let label = Arc::new(Label {
+        let deadline = started_at + max_duration;
+        let label = Arc::new(RequestLabel {
             method: request.method().clone(),
             uri: request.uri().clone(),
-            began,
+            started_at,
             client: OnceLock::new(),
             id: OnceLock::new(),
-            verdict: OnceLock::new(),
-            mount: OnceLock::new(),
+            rate_limit: OnceLock::new(),
+            mount_type: OnceLock::new(),
             is_login: OnceLock::new(),
             has_used_token: false.into(),
         });
-        let shows_wrapping_token = sys::access::wrapping::is_shown(&request);
+        let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
         // Large: polled where it is made, not moved from one adapter into the next.
-        let work = pin!(self.work(request, connection, deadline, Arc::clone(&label)));
-        let mut work = pin!(hsm_outage::scope(work));
-        let mut listed = None;
+        let future = pin!(self.route_request(request, connection, deadline, Arc::clone(&label)));
+        let mut future = pin!(hsm_outage::scope(future));
+        let mut in_flight_guard = None;
         let caught = poll_fn(|context| {
-            let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)));
+            let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
             match polled {
                 Ok(Poll::Pending) => {
-                    listed.get_or_insert_with(|| in_flight::list(&label));
+                    in_flight_guard.get_or_insert_with(|| in_flight::register(&label));
                     Poll::Pending
                 }
                 Ok(poll) => poll.map(Ok),
                 Err(panic) => Poll::Ready(Err(panic)),
             }
         });
-        let outcome = match deadlines.within(deadline, caught).await {
-            Ok(Ok(Err(error))) if shows_wrapping_token && error::is_unauthenticated(&error) => {
-                Err(sys::access::wrapping::invalid())
+        let outcome = match timers.timeout_at(deadline, caught).await {
+            Ok(Ok(Err(error))) if presents_wrapping_token && error::is_unauthenticated(&error) => {
+                Err(sys::access::wrapping::invalid_wrapping_token())
             }
             Ok(Ok(outcome)) => outcome,
             // The panic's own text went to standard error.
@@ -199,55 +199,64 @@ impl Service {
             Err(Elapsed) if may_write => Err(ApiError::OutcomeUnknown),
             Err(Elapsed) => Err(ApiError::Unavailable("the request timed out".to_owned())),
         };
-        let mut answer = outcome.unwrap_or_else(|error| {
+        let mut response = outcome.unwrap_or_else(|error| {
             label
                 .span()
-                .in_scope(|| error.into_answer(server.from_follower))
+                .in_scope(|| error.into_response(server.from_follower))
         });
         if !server.from_follower {
-            answer.headers.remove(&NOT_LEADER);
+            response.headers.remove(&NOT_LEADER);
         }
-        if let Some(verdict) = label.verdict.get() {
-            verdict.mark(&mut answer);
+        if let Some(verdict) = label.rate_limit.get() {
+            verdict.set_headers(&mut response);
         }
-        request_metrics().answered(server.from_follower, answer.status, &label);
-        answer.into_http()
+        request_metrics().record_response(server.from_follower, response.status, &label);
+        response.into_http()
     }
 
-    async fn work<B: RequestBody>(
+    async fn route_request<B: RequestBody>(
         &self,
         request: Request<B>,
-        connection: &Connection,
+        connection: &ApiConnection,
         deadline: Instant,
-        label: Arc<Label>,
-    ) -> Result<Answer, ApiError> {
-        let clean = clean_path(request.uri().path());
-        if clean.is_none() && !self.0.from_follower && pages::are_at(request.uri().path()) {
-            return Box::pin(pages::answer(self, request, connection)).await;
+        label: Arc<RequestLabel>,
+    ) -> Result<HttpResponse, ApiError> {
+        let cleaned_path = clean_path(request.uri().path());
+        if cleaned_path.is_none()
+            && !self.0.from_follower
+            && pages::is_console_path(request.uri().path())
+        {
+            return Box::pin(pages::serve_page(self, request, connection)).await;
         }
         let (head, body) = request.into_parts();
-        let must_be_heard_out = admit::must_be_heard_out(&head) && !body.is_end_stream();
-        let mut unread = Some(body);
-        let outcome = match clean {
-            Some(clean) => Ok(redirect(&clean, head.uri.query())),
+        let must_drain = admit::must_drain_body(&head) && !body.is_end_stream();
+        let mut unread_body = Some(body);
+        let outcome = match cleaned_path {
+            Some(cleaned_path) => Ok(redirect(&cleaned_path, head.uri.query())),
             None => match self
                 .0
-                .read_head(head, connection, deadline, Arc::clone(&label))
+                .decode_head(head, connection, deadline, Arc::clone(&label))
             {
                 Ok(head) if head.is_streamed() => {
-                    let body = unread.take().map_or_else(Stream::empty, Stream::new);
-                    return Box::pin(self.0.snapshot(head, body, must_be_heard_out, connection))
+                    let body = unread_body
+                        .take()
+                        .map_or_else(BodyStream::empty, BodyStream::new);
+                    return Box::pin(self.0.serve_snapshot(head, body, must_drain, connection))
                         .await;
                 }
-                Ok(head) => self.0.serve(head, &mut unread, connection).await,
+                Ok(head) => self.0.serve(head, &mut unread_body, connection).await,
                 Err(error) => Err(error),
             },
         };
-        if must_be_heard_out && let Some(body) = unread {
+        if must_drain && let Some(body) = unread_body {
             let client = label.client.get().copied().unwrap_or(connection.ip());
-            let heard = self.0.hear_out(client.into(), body);
+            let draining = self.0.drain_body(client.into(), body);
             // The answer matters more than the connection.
-            let _ = Box::pin(tokio::time::timeout_at(before(deadline).into(), heard)).await;
+            let _ = Box::pin(tokio::time::timeout_at(
+                deadline_with_margin(deadline).into(),
+                draining,
+            ))
+            .await;
         }
         outcome
     }

@@ -2,34 +2,45 @@
 //!
 //! Invariant: it is never forwarded. Forwarded responses are buffered, and the client wants this node's log.
 
-use super::{Connection, Server, head::Head, read::read, request, timeouts::hold};
+use super::{
+    ApiConnection, HttpServer, head::RequestHead, read::wait_for_consistency, request,
+    timeouts::leader_wait_deadline,
+};
 use crate::{
-    dispatch::{self, Mode},
-    message::{error::ApiError, response::Answer},
+    dispatch::{self, DispatchMode},
+    message::{error::ApiError, response::HttpResponse},
 };
 
-impl Server {
-    pub(super) async fn monitor(
+impl HttpServer {
+    pub(super) async fn serve_monitor(
         &self,
-        head: Head,
-        connection: &Connection,
-    ) -> Result<Answer, ApiError> {
-        let (facts, until) = (head.facts(None), hold(head.deadline));
-        let admitted = match self.admit(head.asks(facts, connection), until).await {
+        head: RequestHead,
+        connection: &ApiConnection,
+    ) -> Result<HttpResponse, ApiError> {
+        let (facts, deadline) = (
+            head.endpoint_facts(None),
+            leader_wait_deadline(head.deadline),
+        );
+        let admitted = match self
+            .admit(head.admission_request(facts, connection), deadline)
+            .await
+        {
             Ok(admitted) => admitted,
             Err(error) => return self.reject(head, facts, error).await,
         };
         if self.from_follower {
             // Version 0.1.0 forwards a read when it falls behind.
-            return Err(ApiError::bad(
+            return Err(ApiError::bad_request(
                 "sys/monitor cannot be forwarded; send the request to an upgraded node",
             ));
         }
         let core = admitted.core.ok_or(ApiError::Sealed)?;
-        let mut api = self.without_body(head, Some(&core));
-        api.caller = admitted.caller;
-        dispatch::limit(&self.node, &core, &api, facts).await?;
-        let fresh = read(&core, &request::wanted(&api.headers)?, until).await?;
-        Ok(fresh.mark(self.execute(&core, &api, Mode::Execute).await?))
+        let mut api = self.request_without_body(head, Some(&core));
+        api.cached_token = admitted.cached_token;
+        dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
+        let freshness =
+            wait_for_consistency(&core, &request::read_consistency(&api.headers)?, deadline)
+                .await?;
+        Ok(freshness.add_headers(self.execute(&core, &api, DispatchMode::Execute).await?))
     }
 }

@@ -1,7 +1,7 @@
 //! Routes outside `/v1`: the console, which calls the API in this process with the user's token.
 //!
 //! Invariants
-//! - [`Browser::send`] is the same pipeline that clients come through, with the user's token, address and connection.
+//! - [`ConsoleApiClient::send`] is the same pipeline that clients come through, with the user's token, address and connection.
 //! - What a form sends is bounded as an unauthenticated request's body is: whether there is a valid session is not known before.
 
 use axum::{Router, body::Body};
@@ -13,126 +13,138 @@ use tower_service::Service as _;
 use zeroize::Zeroizing;
 
 pub use super::request::NAMESPACE;
-use super::{Connection, RequestBody, Service, admit::Room, client, request::REQUEST_ID};
+use super::{
+    ApiConnection, RequestBody, Service, admit::AdmissionPermit, client, request::REQUEST_ID,
+};
 pub use crate::message::headers::CONSISTENCY;
 use crate::{
-    message::{error::ApiError, response::Answer},
-    ports::Stream,
+    message::{error::ApiError, response::HttpResponse},
+    ports::BodyStream,
 };
 
 /// Headers of the browser's request that say something of the user to audit devices and load balancers' rules; and the id by which
 /// a form that a load balancer sends twice is applied once. The pipeline binds that id to path and body, so a page's requests can share it.
-const PASSED_ON: [HeaderName; 3] = [
+const PASSTHROUGH_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static(REQUEST_ID),
     HeaderName::from_static("x-forwarded-for"),
     header::USER_AGENT,
 ];
 
 /// The console, which `strongroom-api` registers with `inventory::submit!`.
-pub struct Console {
+pub struct ConsoleHooks {
     /// Its routes.
     pub router: fn() -> Router,
     /// The routes of a node without `ui = true`.
     pub disabled_router: fn() -> Router,
     /// Makes the API available to the handler of a request.
-    pub attach: fn(Browser, &mut Extensions),
+    pub attach: fn(ConsoleApiClient, &mut Extensions),
 }
 
-inventory::collect!(Console);
+inventory::collect!(ConsoleHooks);
 
-fn console() -> Option<&'static Console> {
-    inventory::iter::<Console>().next()
+fn console() -> Option<&'static ConsoleHooks> {
+    inventory::iter::<ConsoleHooks>().next()
 }
 
 /// Everything that is not the API.
-pub(super) fn router(is_on: bool) -> Router {
+pub(super) fn router(is_enabled: bool) -> Router {
     match console() {
-        Some(console) if is_on => (console.router)(),
+        Some(console) if is_enabled => (console.router)(),
         Some(console) => (console.disabled_router)(),
         None => Router::new(),
     }
 }
 
 /// Whether `path` is one of them.
-pub(super) fn are_at(path: &str) -> bool {
+pub(super) fn is_console_path(path: &str) -> bool {
     path == "/" || path == "/ui" || path.starts_with("/ui/")
 }
 
 /// Answers with a page, which has the headers that `sys/config/ui/headers` says.
-pub(super) async fn answer<B: RequestBody>(
+pub(super) async fn serve_page<B: RequestBody>(
     service: &Service,
     request: Request<B>,
-    connection: &Connection,
-) -> Result<Answer, ApiError> {
+    connection: &ApiConnection,
+) -> Result<HttpResponse, ApiError> {
     let server = &*service.0;
     let (mut head, body) = request.into_parts();
     let body = if head.method == Method::POST {
         let forwarded_for = &server.settings.forwarded_for;
         let mut headers = head.headers.clone();
-        let client = client::of_request(false, connection, forwarded_for, &mut headers)?;
-        let place = server.settings.limits.unauthenticated(client.ip(), true)?;
-        Room::Unauthenticated(place).body(server, body).await?
+        let client = client::client_address(false, connection, forwarded_for, &mut headers)?;
+        let slot = server
+            .settings
+            .limits
+            .acquire_unauthenticated(client.ip(), true)?;
+        AdmissionPermit::Unauthenticated(slot)
+            .read_body(server, body)
+            .await?
     } else {
         Bytes::new()
     };
     if let Some(console) = console() {
-        let browser = Browser::new(service, connection, &head.headers);
+        let browser = ConsoleApiClient::new(service, connection, &head.headers);
         (console.attach)(browser, &mut head.extensions);
     }
     let request = Request::from_parts(head, Body::from(body));
-    let response = match server.pages.clone().call(request).await {
+    let response = match server.console_router.clone().call(request).await {
         Ok(response) => response,
         Err(never) => match never {},
     };
     let (head, body) = response.into_parts();
-    let mut answer = Answer::empty(head.status);
-    answer.headers.remove(header::CONTENT_TYPE);
+    let mut page = HttpResponse::empty(head.status);
+    page.headers.remove(header::CONTENT_TYPE);
     for name in head.headers.keys() {
-        answer.headers.remove(name);
+        page.headers.remove(name);
     }
-    answer.headers.extend(head.headers);
-    let known = server.node.core().map(|core| core.mounts().known());
-    for (name, values) in known.iter().flat_map(|table| &table.web.1.headers) {
+    page.headers.extend(head.headers);
+    let mounts = server.node.core().map(|core| core.mounts().cached());
+    for (name, values) in mounts.iter().flat_map(|table| &table.web.1.headers) {
         // They were headers when they were written.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else {
             continue;
         };
-        answer.headers.remove(&name);
+        page.headers.remove(&name);
         for value in values.iter().filter_map(|value| value.parse().ok()) {
-            answer.headers.append(&name, value);
+            page.headers.append(&name, value);
         }
     }
-    answer.stream = Some(Stream::new(body));
-    Ok(answer)
+    page.stream = Some(BodyStream::new(body));
+    Ok(page)
 }
 
 /// The API as the user of one browser reaches it.
-pub struct Browser {
+pub struct ConsoleApiClient {
     service: Service,
-    connection: Connection,
-    passed_on: HeaderMap,
+    connection: ApiConnection,
+    passthrough_headers: HeaderMap,
 }
 
-impl Browser {
-    fn new(service: &Service, connection: &Connection, headers: &HeaderMap) -> Self {
-        let mut passed_on = HeaderMap::new();
-        let certificate = &service.0.settings.forwarded_for.client_cert_header;
-        for name in PASSED_ON.iter().chain(certificate) {
+impl ConsoleApiClient {
+    fn new(service: &Service, connection: &ApiConnection, headers: &HeaderMap) -> Self {
+        let mut passthrough_headers = HeaderMap::new();
+        let certificate_header = &service.0.settings.forwarded_for.client_cert_header;
+        for name in PASSTHROUGH_HEADERS.iter().chain(certificate_header) {
             for value in headers.get_all(name) {
-                passed_on.append(name, value.clone());
+                passthrough_headers.append(name, value.clone());
             }
         }
         Self {
             service: service.clone(),
             connection: connection.clone(),
-            passed_on,
+            passthrough_headers,
         }
     }
 
     /// Executes `request` as the user.
     pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Response<Body> {
-        request.headers_mut().extend(self.passed_on.clone());
-        let response = self.service.answer_any(request, &self.connection).await;
+        request
+            .headers_mut()
+            .extend(self.passthrough_headers.clone());
+        let response = self
+            .service
+            .handle_without_cors(request, &self.connection)
+            .await;
         response.map(Body::new)
     }
 

@@ -5,80 +5,86 @@ use std::{cell::RefCell, time::Instant};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::HeaderValue;
 
-use super::request::{Behind, Wanted};
+use super::request::{LagBehavior, ReadConsistency};
 use crate::{
     message::{
         error::ApiError,
         headers::{APPLIED_INDEX, CONSISTENCY},
-        response::Answer,
+        response::HttpResponse,
     },
     state::core::Core,
 };
 
 /// How far a node can get within `HOLD`, log entries; waiting for more is in vain.
-pub(super) const REACHABLE: u64 = 5_000_000;
+pub(super) const MAX_AWAITED_INDEX_LAG: u64 = 5_000_000;
 
 /// How a read may be answered.
-pub(super) enum Fresh {
+pub(super) enum ReadFreshness {
     /// With everything that was acknowledged before it came.
     Linearizable,
     /// With what this node has, up to this log index at least.
     Stale { applied: u64 },
 }
 
-impl Fresh {
+impl ReadFreshness {
     /// Says in the answer that it may be old.
-    pub(super) fn mark(&self, mut answer: Answer) -> Answer {
+    pub(super) fn add_headers(&self, mut response: HttpResponse) -> HttpResponse {
         if let Self::Stale { applied } = self {
-            answer.header(CONSISTENCY.clone(), HeaderValue::from_static("stale"));
-            answer.header(APPLIED_INDEX.clone(), HeaderValue::from(*applied));
+            response.set_header(CONSISTENCY.clone(), HeaderValue::from_static("stale"));
+            response.set_header(APPLIED_INDEX.clone(), HeaderValue::from(*applied));
         }
-        answer
+        response
     }
 }
 
 /// Waits until this node's state is as the client wants it.
-pub(super) async fn read(
+pub(super) async fn wait_for_consistency(
     core: &Core,
-    wanted: &Wanted,
+    consistency: &ReadConsistency,
     deadline: Instant,
-) -> Result<Fresh, ApiError> {
+) -> Result<ReadFreshness, ApiError> {
     let storage = core.storage();
-    let seen = wanted.index.as_ref();
+    let seen_index = consistency.seen_index.as_ref();
     // What was seen in another cluster says nothing here.
-    let seen = seen
+    let seen_index = seen_index
         .filter(|(cluster, _)| *cluster == core.cluster().id)
         .map_or(0, |(_, index)| *index);
     let applied = storage.applied();
     // Whatever says so, it was not this cluster.
-    if seen > applied.saturating_add(REACHABLE) && wanted.stale && wanted.behind == Behind::Wait {
+    if seen_index > applied.saturating_add(MAX_AWAITED_INDEX_LAG)
+        && consistency.stale
+        && consistency.when_behind == LagBehavior::Wait
+    {
         return Err(ApiError::BehindIndex);
     }
-    if !wanted.stale || (applied < seen && wanted.behind == Behind::Linearize) {
+    if !consistency.stale
+        || (applied < seen_index && consistency.when_behind == LagBehavior::Linearize)
+    {
         storage.linearize(deadline).await?;
-        return Ok(Fresh::Linearizable);
+        return Ok(ReadFreshness::Linearizable);
     }
-    if applied < seen {
-        let reached = wanted.behind == Behind::Wait && storage.wait_applied(seen, deadline).await;
+    if applied < seen_index {
+        let reached = consistency.when_behind == LagBehavior::Wait
+            && storage.wait_applied(seen_index, deadline).await;
         if !reached {
             return Err(ApiError::BehindIndex);
         }
     }
-    Ok(Fresh::Stale {
-        applied: applied.max(seen),
+    Ok(ReadFreshness::Stale {
+        applied: applied.max(seen_index),
     })
 }
 
 /// Log index `applied` as Vault's clients carry it around.
-pub(super) fn vault_index(core: &Core, applied: u64) -> Option<HeaderValue> {
+pub(super) fn vault_index_header(core: &Core, applied: u64) -> Option<HeaderValue> {
     thread_local! {
         /// The last one, with its cluster and index: it stays the same until something is written.
-        static LAST: RefCell<Option<(String, u64, HeaderValue)>> = const { RefCell::new(None) };
+        static CACHED_HEADER: RefCell<Option<(String, u64, HeaderValue)>> = const { RefCell::new(None) };
     }
     let cluster = &core.cluster().id;
-    LAST.with_borrow_mut(|last| {
-        if let Some((of, index, value)) = last
-            && (&*of, *index) == (cluster, applied)
+    CACHED_HEADER.with_borrow_mut(|last| {
+        if let Some((cached_cluster, index, value)) = last
+            && (&*cached_cluster, *index) == (cluster, applied)
         {
             return Some(value.clone());
         }

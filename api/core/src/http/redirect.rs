@@ -3,18 +3,18 @@
 use http::{HeaderValue, StatusCode, header};
 
 use super::request;
-use crate::message::response::Answer;
+use crate::message::response::HttpResponse;
 
-pub(super) fn redirect(target: &str, query: Option<&str>) -> Answer {
-    let mut answer = Answer::empty(StatusCode::TEMPORARY_REDIRECT);
+pub(super) fn redirect(target: &str, query: Option<&str>) -> HttpResponse {
+    let mut response = HttpResponse::empty(StatusCode::TEMPORARY_REDIRECT);
     let target = match query {
         Some(query) => format!("{target}?{query}"),
         None => target.to_owned(),
     };
     if let Ok(value) = HeaderValue::from_str(&target) {
-        answer.header(header::LOCATION, value);
+        response.set_header(header::LOCATION, value);
     }
-    answer
+    response
 }
 
 /// The path without `//`, `/./` and `/../` written out, `None` if it has none; encoded ones are refused later.
@@ -25,22 +25,22 @@ pub(super) fn clean_path(path: &str) -> Option<String> {
     if path == "/" || request::segments(body).all(is_clean) {
         return None;
     }
-    let mut kept: Vec<&str> = Vec::new();
+    let mut segments: Vec<&str> = Vec::new();
     for segment in inner.split('/') {
         match segment {
             "" | "." => {}
             ".." => {
-                kept.pop();
+                segments.pop();
             }
-            segment => kept.push(segment),
+            segment => segments.push(segment),
         }
     }
-    let slash = if inner.ends_with('/') && !kept.is_empty() {
+    let slash = if inner.ends_with('/') && !segments.is_empty() {
         "/"
     } else {
         ""
     };
-    Some(format!("/{}{slash}", kept.join("/")))
+    Some(format!("/{}{slash}", segments.join("/")))
 }
 
 #[cfg(test)]

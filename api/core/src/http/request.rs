@@ -10,15 +10,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri, header};
 use serde_json::{Map, Value, error::Category};
-use strongroom_identity::Shown;
+use strongroom_identity::MfaPasscodes;
 use strongroom_kit::{Operation, duration};
 use zeroize::Zeroizing;
 
 use super::{
     form,
-    json_limits::{JsonLimits, after_string},
+    json_limits::{JsonLimits, skip_string},
 };
-pub(super) use crate::message::fields::{boolean, first, token};
+pub(super) use crate::message::fields::{client_token, first_header, parse_bool};
 use crate::{
     message::{error::ApiError, headers::CONSISTENCY_NAME, path::is_unprintable},
     ports::RequestId,
@@ -26,12 +26,12 @@ use crate::{
 };
 
 /// What is not worth counting, KiB: nearly every request takes less.
-const SMALL_CHANGE: usize = 16;
+const MAX_UNCOUNTED_KIB: usize = 16;
 /// `serde_json` takes an object whose first field has this name for a number. A secret with such a field would be changed, or could not
 /// be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
 /// Longest path, bytes.
-const MAX_PATH: usize = 8 << 10;
+const MAX_PATH_BYTES: usize = 8 << 10;
 /// Names the request through forwarding and retries; a client may set it for its own retries.
 pub(crate) const REQUEST_ID: &str = "x-strongroom-request-id";
 /// Names the namespace that the path begins in.
@@ -40,7 +40,7 @@ pub const NAMESPACE: &str = "x-vault-namespace";
 /// Whether the query asks what the endpoint does.
 pub(crate) fn wants_help(query: &[(String, String)]) -> bool {
     let help = query.iter().find(|(name, _)| name == "help");
-    help.is_some_and(|(_, value)| boolean(value) == Some(true))
+    help.is_some_and(|(_, value)| parse_bool(value) == Some(true))
 }
 
 /// What a query says to the endpoint; a parameter that comes more than once is a list.
@@ -48,7 +48,7 @@ pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, value) in query {
         // `list=false` stays a parameter of the read, which a policy may forbid.
-        if name == "help" || (name == "list" && boolean(value) == Some(true)) {
+        if name == "help" || (name == "list" && parse_bool(value) == Some(true)) {
             continue;
         }
         match fields.get_mut(name) {
@@ -64,7 +64,7 @@ pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
 
 /// Seconds for which the answer shall be wrapped.
 pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
-    let Some(value) = first(headers, "x-vault-wrap-ttl") else {
+    let Some(value) = first_header(headers, "x-vault-wrap-ttl") else {
         return Ok(None);
     };
     let text = value.to_str().unwrap_or("?").trim();
@@ -81,7 +81,7 @@ pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
 }
 
 /// What a method means for a path.
-pub(crate) fn operation(
+pub(crate) fn parse_operation(
     method: &Method,
     headers: &HeaderMap,
     query: &[(String, String)],
@@ -89,12 +89,12 @@ pub(crate) fn operation(
     match method.as_str() {
         // Whether it is answered, the endpoint says.
         "HEAD" => Ok(Operation::Read),
-        "GET" if asks_for_list(query)? => Ok(Operation::List),
+        "GET" if has_list_parameter(query)? => Ok(Operation::List),
         "GET" => Ok(Operation::Read),
         "LIST" => Ok(Operation::List),
         "PUT" | "POST" => Ok(Operation::Write),
         "DELETE" => Ok(Operation::Delete),
-        "PATCH" => merge_patch(headers),
+        "PATCH" => require_merge_patch(headers),
         "OPTIONS" => Err(ApiError::BadRequest(
             "cannot handle internal-only request operation".to_owned(),
         )),
@@ -102,14 +102,14 @@ pub(crate) fn operation(
     }
 }
 
-fn asks_for_list(query: &[(String, String)]) -> Result<bool, ApiError> {
+fn has_list_parameter(query: &[(String, String)]) -> Result<bool, ApiError> {
     match query.iter().find(|(key, _)| key == "list") {
         None => Ok(false),
-        Some((_, value)) => boolean(value).ok_or(ApiError::BadParameter),
+        Some((_, value)) => parse_bool(value).ok_or(ApiError::BadParameter),
     }
 }
 
-fn merge_patch(headers: &HeaderMap) -> Result<Operation, ApiError> {
+fn require_merge_patch(headers: &HeaderMap) -> Result<Operation, ApiError> {
     match media_type(headers) {
         None => Err(ApiError::BadRequest("mime: no media type".to_owned())),
         Some("application/merge-patch+json") => Ok(Operation::Patch),
@@ -123,9 +123,9 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// The decoded path after `/v1/`, checked.
-pub(crate) fn path(uri: &Uri) -> Result<String, ApiError> {
+pub(crate) fn parse_path(uri: &Uri) -> Result<String, ApiError> {
     let encoded = uri.path().strip_prefix("/v1/").ok_or(ApiError::NotFound)?;
-    if !escapes_are_whole(encoded) {
+    if !has_valid_escapes(encoded) {
         return Err(ApiError::BadRequest("invalid URL escape".to_owned()));
     }
     let decoded = percent_encoding::percent_decode_str(encoded)
@@ -134,7 +134,7 @@ pub(crate) fn path(uri: &Uri) -> Result<String, ApiError> {
     if decoded.chars().any(is_unprintable) {
         return Err(ApiError::BadPath);
     }
-    if decoded.len() > MAX_PATH {
+    if decoded.len() > MAX_PATH_BYTES {
         return Err(ApiError::BadRequest("the path is too long".to_owned()));
     }
     if segments(&decoded).any(|segment| matches!(segment, b"." | b"..")) {
@@ -157,7 +157,7 @@ pub(super) fn segments(path: &str) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Whether every `%` is followed by two hexadecimal digits.
-fn escapes_are_whole(encoded: &str) -> bool {
+fn has_valid_escapes(encoded: &str) -> bool {
     let mut bytes = encoded.bytes();
     while let Some(byte) = bytes.next() {
         if byte == b'%' {
@@ -172,24 +172,24 @@ fn escapes_are_whole(encoded: &str) -> bool {
 }
 
 /// The query's parameters, decoded; what does not decode is left out, as Vault does.
-pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
-    uri.query().map(form::query).unwrap_or_default()
+pub(crate) fn parse_query(uri: &Uri) -> Vec<(String, String)> {
+    uri.query().map(form::parse_query).unwrap_or_default()
 }
 
 /// How much a body may hold.
-pub(crate) struct Bounds<'l, F> {
+pub(crate) struct BodyBounds<'l, F> {
     pub(crate) limits: &'l JsonLimits,
     /// Whether the request has a valid token.
     pub(crate) has_token: bool,
     /// Told how many KiB the parsed body may take besides its text, before it is parsed.
-    pub(crate) take_memory: F,
+    pub(crate) reserve_memory: F,
 }
 
 /// The fields of a request's body: a JSON object, or a form (`curl -d key=value`); an empty body has none.
-pub(crate) fn fields(
+pub(crate) fn parse_body(
     headers: &HeaderMap,
     body: &Bytes,
-    mut bounds: Bounds<'_, impl FnMut(usize) -> Result<(), ApiError>>,
+    mut bounds: BodyBounds<'_, impl FnMut(usize) -> Result<(), ApiError>>,
 ) -> Result<Map<String, Value>, ApiError> {
     // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser ignore.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
@@ -200,8 +200,8 @@ pub(crate) fn fields(
     } else {
         bounds.limits.check_json(body, bounds.has_token)?
     };
-    if kib > SMALL_CHANGE {
-        (bounds.take_memory)(kib)?;
+    if kib > MAX_UNCOUNTED_KIB {
+        (bounds.reserve_memory)(kib)?;
     }
     if is_form {
         form_fields(body)
@@ -213,9 +213,9 @@ pub(crate) fn fields(
 fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     let text = std::str::from_utf8(body)
         .map_err(|_| ApiError::BadRequest("the request body is not valid UTF-8".to_owned()))?;
-    let fields = form::fields(text)?;
+    let fields = form::parse_fields(text)?;
     if fields.contains_key(RESERVED_NAME) {
-        return Err(reserved_name());
+        return Err(reserved_name_error());
     }
     Ok(fields)
 }
@@ -225,23 +225,23 @@ fn json_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
         return Ok(Map::new());
     }
     if has_reserved_name(body) {
-        return Err(reserved_name());
+        return Err(reserved_name_error());
     }
     match serde_json::from_slice::<Value>(body) {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(Value::Null) => Ok(Map::new()),
         Ok(_) => Err(bad_json("the body must be an object")),
-        Err(error) => Err(bad_json(&where_json_breaks(&error))),
+        Err(error) => Err(bad_json(&describe_json_error(&error))),
     }
 }
 
 /// Whether a JSON text has a field named [`RESERVED_NAME`], at any depth and however it is escaped.
 fn has_reserved_name(mut rest: &[u8]) -> bool {
-    while let Some(quoted @ [_, inside @ ..]) =
-        memchr::memchr(b'"', rest).and_then(|at| rest.get(at..))
+    while let Some(quoted @ [_, content @ ..]) =
+        memchr::memchr(b'"', rest).and_then(|offset| rest.get(offset..))
     {
-        rest = after_string(inside);
-        if matches!(inside, [b'$' | b'\\', ..]) && rest.trim_ascii_start().starts_with(b":") {
+        rest = skip_string(content);
+        if matches!(content, [b'$' | b'\\', ..]) && rest.trim_ascii_start().starts_with(b":") {
             let name = quoted.get(..quoted.len() - rest.len()).unwrap_or_default();
             if serde_json::from_slice::<String>(name).is_ok_and(|name| name == RESERVED_NAME) {
                 return true;
@@ -251,17 +251,17 @@ fn has_reserved_name(mut rest: &[u8]) -> bool {
     false
 }
 
-fn reserved_name() -> ApiError {
+fn reserved_name_error() -> ApiError {
     ApiError::BadRequest(format!("the field name {RESERVED_NAME:?} is reserved"))
 }
 
 /// The answer to a body that does not decode.
-pub(crate) fn bad_json(why: &str) -> ApiError {
-    ApiError::BadRequest(format!("failed to decode JSON input: {why}"))
+pub(crate) fn bad_json(reason: &str) -> ApiError {
+    ApiError::BadRequest(format!("failed to decode JSON input: {reason}"))
 }
 
 /// What is wrong and where; never the content that is wrong.
-fn where_json_breaks(error: &serde_json::Error) -> String {
+fn describe_json_error(error: &serde_json::Error) -> String {
     let mut text = match error.classify() {
         Category::Eof => "unexpected end".to_owned(),
         Category::Syntax => "invalid syntax".to_owned(),
@@ -279,8 +279,8 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
 }
 
 /// Codes by a method's id or name: `X-Vault-MFA: my_totp:123456`, once or several times.
-pub(crate) fn second_factor(headers: &HeaderMap) -> Shown {
-    let mut shown = Shown::new();
+pub(crate) fn mfa_credentials(headers: &HeaderMap) -> MfaPasscodes {
+    let mut credentials = MfaPasscodes::new();
     for (_, value) in headers
         .iter()
         .filter(|(name, _)| name.as_str() == "x-vault-mfa")
@@ -288,20 +288,22 @@ pub(crate) fn second_factor(headers: &HeaderMap) -> Shown {
         let Some((method, code)) = value.to_str().ok().and_then(|text| text.split_once(':')) else {
             continue;
         };
-        let codes = shown.entry(method.trim().to_owned()).or_default();
+        let codes = credentials.entry(method.trim().to_owned()).or_default();
         codes.push(code.trim().to_owned().into());
     }
-    shown
+    credentials
 }
 
 /// The path that `X-Vault-Namespace` names, with a trailing slash; empty for the root. What no namespace can be called is refused here.
 pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
-    let Some(value) = first(headers, NAMESPACE) else {
+    let Some(value) = first_header(headers, NAMESPACE) else {
         return Ok(String::new());
     };
     match value.to_str().unwrap_or("?").trim().trim_matches('/') {
         "" | "root" => Ok(String::new()),
-        path if path.len() < namespaces::MAX_PATH && path.split('/').all(namespaces::is_name) => {
+        path if path.len() < namespaces::MAX_PATH_BYTES
+            && path.split('/').all(namespaces::is_valid_name) =>
+        {
             Ok([path, "/"].concat())
         }
         _ => Err(namespaces::not_found()),
@@ -310,18 +312,18 @@ pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
 
 /// How up to date the state must be that a read is answered from.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadConsistency {
     /// This node's state as it is, without asking a leader: `X-Strongroom-Consistency: stale`.
     pub(crate) stale: bool,
     /// The index a client has seen, and the cluster it saw it in: `X-Vault-Index`.
-    pub(crate) index: Option<(String, u64)>,
+    pub(crate) seen_index: Option<(String, u64)>,
     /// What to do about a state that is behind it: `X-Vault-Inconsistent`.
-    pub(crate) behind: Behind,
+    pub(crate) when_behind: LagBehavior,
 }
 
 /// What a read does whose node is behind the index that the client has seen. Only a stale read can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Behind {
+pub(crate) enum LagBehavior {
     /// Waits for it; `await-state`.
     #[default]
     Wait,
@@ -331,37 +333,37 @@ pub(crate) enum Behind {
     Linearize,
 }
 
-/// See [`Wanted`]; none of these headers is the usual case, and costs next to nothing.
-pub(crate) fn wanted(headers: &HeaderMap) -> Result<Wanted, ApiError> {
-    let text = |name: &str| match first(headers, name) {
+/// See [`ReadConsistency`]; none of these headers is the usual case, and costs next to nothing.
+pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, ApiError> {
+    let header_text = |name: &str| match first_header(headers, name) {
         None => "",
         Some(value) => value.to_str().unwrap_or("?").trim(),
     };
-    let bad = |name: &str| ApiError::BadRequest(format!("failed to decode \"{name}\""));
-    let index = match text("x-vault-index") {
+    let decode_error = |name: &str| ApiError::BadRequest(format!("failed to decode \"{name}\""));
+    let index = match header_text("x-vault-index") {
         "" => None,
-        index => Some(seen_index(index).ok_or_else(|| bad("X-Vault-Index"))?),
+        index => Some(parse_vault_index(index).ok_or_else(|| decode_error("X-Vault-Index"))?),
     };
-    let behind = match text("x-vault-inconsistent") {
-        "" | "await-state" => Behind::Wait,
-        "fail" => Behind::Fail,
-        "forward-active-node" => Behind::Linearize,
-        _ => return Err(bad("X-Vault-Inconsistent")),
+    let when_behind = match header_text("x-vault-inconsistent") {
+        "" | "await-state" => LagBehavior::Wait,
+        "fail" => LagBehavior::Fail,
+        "forward-active-node" => LagBehavior::Linearize,
+        _ => return Err(decode_error("X-Vault-Inconsistent")),
     };
-    let stale = match text(CONSISTENCY_NAME) {
+    let stale = match header_text(CONSISTENCY_NAME) {
         "" | "linearizable" => false,
         "stale" => true,
-        _ => return Err(bad("X-Strongroom-Consistency")),
+        _ => return Err(decode_error("X-Strongroom-Consistency")),
     };
-    Ok(Wanted {
+    Ok(ReadConsistency {
         stale,
-        index,
-        behind,
+        seen_index: index,
+        when_behind,
     })
 }
 
 /// Cluster and index as [`super`] gives them out.
-fn seen_index(text: &str) -> Option<(String, u64)> {
+fn parse_vault_index(text: &str) -> Option<(String, u64)> {
     let json = BASE64.decode(text).ok()?;
     let fields = serde_json::from_slice::<Map<String, Value>>(&json).ok()?;
     let cluster = fields.get("cluster")?.as_str()?.to_owned();
@@ -374,14 +376,14 @@ fn seen_index(text: &str) -> Option<(String, u64)> {
 }
 
 /// The id that a follower has given the request.
-pub(crate) fn passed_on_id(headers: &HeaderMap, now: u64) -> Option<RequestId> {
-    let value = first(headers, REQUEST_ID)?.to_str().ok()?;
-    RequestId::taken_over(value, now)
+pub(crate) fn forwarded_request_id(headers: &HeaderMap, committed_index: u64) -> Option<RequestId> {
+    let value = first_header(headers, REQUEST_ID)?.to_str().ok()?;
+    RequestId::parse_forwarded(value, committed_index)
 }
 
 /// The id in the headers, if there is one.
-pub(crate) fn given_id(headers: &HeaderMap) -> Result<Option<uuid::Uuid>, ApiError> {
-    match first(headers, REQUEST_ID) {
+pub(crate) fn client_request_id(headers: &HeaderMap) -> Result<Option<uuid::Uuid>, ApiError> {
+    match first_header(headers, REQUEST_ID) {
         None => Ok(None),
         Some(value) => value
             .to_str()
@@ -399,7 +401,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::error::OverHttp as _;
+    use crate::message::error::HttpErrorMapping as _;
 
     fn typed(content_type: &'static str) -> HeaderMap {
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))])
@@ -437,7 +439,7 @@ mod tests {
             ("/v1", Err("not found")),
             ("/v1x/a", Err("not found")),
         ] {
-            let got = path(&uri.parse().unwrap()).map_err(|e| e.to_string());
+            let got = parse_path(&uri.parse().unwrap()).map_err(|e| e.to_string());
             assert_eq!(got.as_deref().map_err(String::as_str), want, "{uri}");
         }
     }
@@ -467,7 +469,7 @@ mod tests {
             ("FOO", &none, "kv/a", "", Err(405)),
         ] {
             let method = Method::from_bytes(method.as_bytes()).unwrap();
-            let got = operation(&method, headers, &form::query(query))
+            let got = parse_operation(&method, headers, &form::parse_query(query))
                 .map_err(|error| error.status().as_u16());
             assert_eq!(got, want, "{method} {path}?{query}");
         }
@@ -478,20 +480,20 @@ mod tests {
         body: &Bytes,
         take_memory: impl FnMut(usize) -> Result<(), ApiError>,
     ) -> Result<Map<String, Value>, ApiError> {
-        let bounds = Bounds {
+        let bounds = BodyBounds {
             limits: &JsonLimits::DEFAULT,
             has_token: true,
-            take_memory,
+            reserve_memory: take_memory,
         };
-        super::fields(headers, body, bounds)
+        super::parse_body(headers, body, bounds)
     }
 
-    fn fields(headers: &HeaderMap, body: &Bytes) -> Result<Map<String, Value>, ApiError> {
+    fn parse_body(headers: &HeaderMap, body: &Bytes) -> Result<Map<String, Value>, ApiError> {
         fields_within(headers, body, |_| Ok(()))
     }
 
     fn json_fields(body: &Bytes) -> Result<Map<String, Value>, ApiError> {
-        fields(&HeaderMap::new(), body)
+        parse_body(&HeaderMap::new(), body)
     }
 
     /// Bytes that a parsed value takes, as far as can be told from outside: what vectors and strings have room for.
@@ -562,8 +564,8 @@ mod tests {
             ("b=1&%24serde_json::private::Number=x", true),
             (r#"{"$ref":"$serde_json::private::Number","\"":1}"#, false),
         ] {
-            let error = fields(&form, &Bytes::from_static(body.as_bytes())).err();
-            let want = is_rejected.then(|| reserved_name().to_string());
+            let error = parse_body(&form, &Bytes::from_static(body.as_bytes())).err();
+            let want = is_rejected.then(|| reserved_name_error().to_string());
             assert_eq!(error.map(|error| error.to_string()), want, "{body}");
         }
     }
@@ -582,7 +584,7 @@ mod tests {
             (r#"{"a":1}x"#, false),
             (r#"{"a":"\ud800"}"#, false),
         ] {
-            let got = fields(&HeaderMap::new(), &Bytes::from_static(body.as_bytes()));
+            let got = parse_body(&HeaderMap::new(), &Bytes::from_static(body.as_bytes()));
             assert_eq!(got.is_ok(), ok, "{body}");
         }
         let deep = "[".repeat(100_000);
@@ -607,11 +609,11 @@ mod tests {
         let headers = typed("application/x-www-form-urlencoded");
         for prefix in ["", " ", "\n", "\r\n\t ", "\u{feff}", "\u{feff}\r\n"] {
             let body = Bytes::from(format!("{prefix}{{\"a\":\"b=c&d\"}}\n"));
-            let got = Value::Object(fields(&headers, &body).unwrap());
+            let got = Value::Object(parse_body(&headers, &body).unwrap());
             assert_eq!(got.to_string(), r#"{"a":"b=c&d"}"#, "{prefix:?}");
         }
         for body in [" \n", "null", " null\n"] {
-            assert!(fields(&headers, &Bytes::from(body)).unwrap().is_empty());
+            assert!(parse_body(&headers, &Bytes::from(body)).unwrap().is_empty());
         }
     }
 
@@ -651,7 +653,7 @@ mod tests {
             "a=hunter2%E9&b=1",
         ];
         for body in texts.map(Bytes::from).into_iter().chain([utf16.collect()]) {
-            let Err(error) = fields(&headers, &body) else {
+            let Err(error) = parse_body(&headers, &body) else {
                 panic!("{body:?} was accepted");
             };
             assert_eq!(error.status().as_u16(), 400, "{body:?}");
@@ -663,7 +665,7 @@ mod tests {
     fn forms_are_read_as_fields() {
         let headers = typed("application/x-www-form-urlencoded");
         let read = |body: &'static str| {
-            fields(&headers, &Bytes::from_static(body.as_bytes())).map(Value::Object)
+            parse_body(&headers, &Bytes::from_static(body.as_bytes())).map(Value::Object)
         };
         for (body, want) in [
             ("a=b&c=d&c=e", r#"{"a":"b","c":"d,e"}"#),
@@ -712,49 +714,53 @@ mod tests {
     fn how_fresh_a_read_must_be() {
         let seen = |value: &str| BASE64.encode(format!(r#"{{"cluster":"c","value":{value}}}"#));
         let (text, number, word) = (seen("\"3\""), seen("3"), seen("\"x\""));
-        let at = |index| Wanted {
-            index: Some(("c".to_owned(), index)),
-            ..Wanted::default()
+        let at = |index| ReadConsistency {
+            seen_index: Some(("c".to_owned(), index)),
+            ..ReadConsistency::default()
         };
-        let behind = |behind| Wanted {
-            behind,
-            ..Wanted::default()
+        let behind = |behind| ReadConsistency {
+            when_behind: behind,
+            ..ReadConsistency::default()
         };
-        let stale = Wanted {
+        let stale = ReadConsistency {
             stale: true,
-            ..Wanted::default()
+            ..ReadConsistency::default()
         };
         for (name, value, want) in [
-            ("x-vault-request", "true", Some(Wanted::default())),
-            ("x-vault-index", "", Some(Wanted::default())),
+            ("x-vault-request", "true", Some(ReadConsistency::default())),
+            ("x-vault-index", "", Some(ReadConsistency::default())),
             ("x-vault-index", "zz", None),
             ("x-vault-index", "e30=", None),
             ("x-vault-index", word.as_str(), None),
             ("x-vault-index", text.as_str(), Some(at(3))),
             ("x-vault-index", number.as_str(), Some(at(3))),
-            ("x-vault-inconsistent", "fail", Some(behind(Behind::Fail))),
+            (
+                "x-vault-inconsistent",
+                "fail",
+                Some(behind(LagBehavior::Fail)),
+            ),
             (
                 "x-vault-inconsistent",
                 "await-state",
-                Some(behind(Behind::Wait)),
+                Some(behind(LagBehavior::Wait)),
             ),
             (
                 "x-vault-inconsistent",
                 "forward-active-node",
-                Some(behind(Behind::Linearize)),
+                Some(behind(LagBehavior::Linearize)),
             ),
             ("x-vault-inconsistent", "x", None),
             ("x-strongroom-consistency", "stale", Some(stale)),
             (
                 "x-strongroom-consistency",
                 "linearizable",
-                Some(Wanted::default()),
+                Some(ReadConsistency::default()),
             ),
             ("x-strongroom-consistency", "Stale", None),
         ] {
             let name: http::HeaderName = name.parse().unwrap();
             let headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
-            assert_eq!(wanted(&headers).ok(), want, "{name}: {value}");
+            assert_eq!(read_consistency(&headers).ok(), want, "{name}: {value}");
         }
     }
 
@@ -770,7 +776,11 @@ mod tests {
     #[test]
     fn list_is_a_parameter_unless_it_selects_the_operation() {
         for (query, want) in [("list=true", 0), ("list=false", 1), ("list=", 1)] {
-            assert_eq!(query_fields(&form::query(query)).len(), want, "{query}");
+            assert_eq!(
+                query_fields(&form::parse_query(query)).len(),
+                want,
+                "{query}"
+            );
         }
     }
 
@@ -787,7 +797,7 @@ mod tests {
             let name: http::HeaderName = name.parse().unwrap();
             let headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
             assert_eq!(
-                token(&headers).as_deref().map(String::as_str),
+                client_token(&headers).as_deref().map(String::as_str),
                 want,
                 "{value:?}"
             );
@@ -799,7 +809,7 @@ mod tests {
         fn no_body_panics(body in prop::collection::vec(any::<u8>(), 0..512), form: bool) {
             let headers = if form { typed("application/x-www-form-urlencoded") } else { HeaderMap::new() };
             // Either outcome is fine; only a panic is not.
-            let _ = fields(&headers, &Bytes::from(body));
+            let _ = parse_body(&headers, &Bytes::from(body));
         }
 
         #[test]
@@ -813,7 +823,7 @@ mod tests {
         #[test]
         fn a_path_that_passes_has_no_way_up(text in "/v1/[a-z%./0-9A-F]{0,40}") {
             if let Ok(uri) = text.parse::<Uri>()
-                && let Ok(path) = path(&uri)
+                && let Ok(path) = parse_path(&uri)
             {
                 prop_assert!(path.split('/').all(|s| s != ".." && s != "."));
                 prop_assert!(!path.contains("//") && !path.starts_with('/'));
@@ -825,7 +835,7 @@ mod tests {
         fn no_path_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let encoded: String = bytes.iter().map(|byte| format!("%{byte:02x}")).collect();
             let uri: Uri = format!("/v1/{encoded}").parse().unwrap();
-            match (path(&uri), String::from_utf8(bytes)) {
+            match (parse_path(&uri), String::from_utf8(bytes)) {
                 (Ok(path), Ok(text)) => prop_assert_eq!(path, text),
                 (Ok(_), Err(_)) => prop_assert!(false, "invalid UTF-8 passed"),
                 (Err(_), _) => {}

@@ -4,15 +4,15 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Server, head::Head, request};
+use super::{HttpServer, head::RequestHead, request};
 use crate::{
-    dispatch::Facts,
-    message::{error::ApiError, headers::OWN_ID},
+    dispatch::EndpointFacts,
+    message::{error::ApiError, headers::CLIENT_CHOSEN_ID},
     ports::RequestId,
     state::core::Core,
 };
 
-impl Server {
+impl HttpServer {
     /// The request's ID, and whether its client has chosen it.
     ///
     /// A follower has derived it already. A client's ID is bound to the request and its credentials, so that using it with anything else is
@@ -20,27 +20,27 @@ impl Server {
     pub(super) fn request_id(
         &self,
         core: Option<&Core>,
-        head: &Head,
+        head: &RequestHead,
         body: &Bytes,
-        facts: Facts,
+        facts: EndpointFacts,
     ) -> Result<(RequestId, bool), ApiError> {
         let seen_at = core.map_or(0, |core| core.storage().committed());
         if self.from_follower
-            && let Some(id) = request::passed_on_id(&head.headers, seen_at)
+            && let Some(id) = request::forwarded_request_id(&head.headers, seen_at)
         {
-            return Ok((id, head.headers.contains_key(&OWN_ID)));
+            return Ok((id, head.headers.contains_key(&CLIENT_CHOSEN_ID)));
         }
-        let given = request::given_id(&head.headers)?;
-        let Some(given) = given.filter(|_| head.operation.is_write()) else {
-            return Ok((RequestId::fresh_at(self.node.now_ms(), seen_at), false));
+        let client_id = request::client_request_id(&head.headers)?;
+        let Some(client_id) = client_id.filter(|_| head.operation.is_write()) else {
+            return Ok((RequestId::generate(self.node.now_ms(), seen_at), false));
         };
         let Some(core) = core else {
-            return Ok((RequestId::new(given, seen_at), true));
+            return Ok((RequestId::new(client_id, seen_at), true));
         };
         let digest = core
             .storage()
             .barrier()
-            .hmac("request", &bound(given, head, body, facts));
+            .hmac("request", &id_binding_input(client_id, head, body, facts));
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
         Ok((RequestId::new(Uuid::from_bytes(id), seen_at), true))
@@ -51,14 +51,19 @@ impl Server {
 ///
 /// Where the token is the only credential these are the bytes of version 0.1.0, so a retry is recognized in a mixed cluster, and from another
 /// address. The token's own address binding is checked again for each replay.
-fn bound(given: Uuid, head: &Head, body: &[u8], facts: Facts) -> Zeroizing<Vec<u8>> {
+fn id_binding_input(
+    client_id: Uuid,
+    head: &RequestHead,
+    body: &[u8],
+    facts: EndpointFacts,
+) -> Zeroizing<Vec<u8>> {
     let target = head.label.uri.path_and_query();
     let mut parts = vec![
-        given.as_bytes().as_slice(),
+        client_id.as_bytes().as_slice(),
         head.label.method.as_str().as_bytes(),
         head.path
             .as_bytes()
-            .get(..head.header_len)
+            .get(..head.namespace_header_len)
             .unwrap_or_default(),
         target.map_or("", |target| target.as_str()).as_bytes(),
         head.token.as_ref().map_or(&[], |token| token.as_bytes()),
@@ -78,10 +83,10 @@ fn bound(given: Uuid, head: &Head, body: &[u8], facts: Facts) -> Zeroizing<Vec<u
         }
     }
     let len = parts.iter().map(|part| part.len() + 8).sum();
-    let mut bound = Zeroizing::new(Vec::with_capacity(len));
+    let mut input = Zeroizing::new(Vec::with_capacity(len));
     for part in parts {
-        bound.extend_from_slice(&(part.len() as u64).to_be_bytes());
-        bound.extend_from_slice(part);
+        input.extend_from_slice(&(part.len() as u64).to_be_bytes());
+        input.extend_from_slice(part);
     }
-    bound
+    input
 }

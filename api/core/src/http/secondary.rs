@@ -8,14 +8,14 @@ use std::{
 };
 
 use super::{
-    Server,
-    admit::{Admitted, Asks, Room},
+    HttpServer,
+    admit::{AdmissionPermit, AdmissionRequest, AdmittedRequest},
     limits::TOO_MANY_UNAUTHENTICATED,
 };
 use crate::{
-    dispatch::secondary::{self, Access},
+    dispatch::secondary::{self, SecondaryAccess},
     message::error::ApiError,
-    ports::Role,
+    ports::NodeRole,
     state::core::Core,
 };
 
@@ -23,81 +23,95 @@ use crate::{
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the newest state says about a request.
-enum Finding {
+enum SecondaryAdmission {
     Promoted,
     Operator,
     Unauthenticated,
 }
 
-impl Server {
+impl HttpServer {
     /// `None`: the request is admitted as on any other cluster.
     pub(super) async fn admit_to_secondary(
         &self,
         core: &Arc<Core>,
-        asks: &Asks<'_>,
-        until: Instant,
-    ) -> Result<Option<Admitted<'_>>, ApiError> {
-        let token = match secondary::access(asks.operation, asks.path) {
-            Access::Anybody => return Ok(None),
-            Access::Operator => asks.token.map(|token| token.as_str()),
-            Access::Nobody => {
-                return match self.find(core, asks, None, until).await? {
-                    Finding::Promoted => Ok(None),
-                    Finding::Operator | Finding::Unauthenticated => Err(secondary::disabled()),
+        admission: &AdmissionRequest<'_>,
+        deadline: Instant,
+    ) -> Result<Option<AdmittedRequest<'_>>, ApiError> {
+        let token = match secondary::access(admission.operation, admission.path) {
+            SecondaryAccess::Unauthenticated => return Ok(None),
+            SecondaryAccess::Operator => admission.token.map(|token| token.as_str()),
+            SecondaryAccess::Disabled => {
+                return match self
+                    .classify_on_secondary(core, admission, None, deadline)
+                    .await?
+                {
+                    SecondaryAdmission::Promoted => Ok(None),
+                    SecondaryAdmission::Operator | SecondaryAdmission::Unauthenticated => {
+                        Err(secondary::disabled_error())
+                    }
                 };
             }
         };
         // Refused clients must not crowd out the operator who promotes the cluster.
-        let is_known = token.is_some_and(|token| secondary::is_operation_token(&*self.node, token));
-        let finding = if is_known {
-            Finding::Operator
+        let is_operation_token =
+            token.is_some_and(|token| secondary::is_operation_token(&*self.node, token));
+        let verdict = if is_operation_token {
+            SecondaryAdmission::Operator
         } else {
-            self.find(core, asks, token, until).await?
+            self.classify_on_secondary(core, admission, token, deadline)
+                .await?
         };
         let limits = &self.settings.limits;
-        let room = match finding {
-            Finding::Promoted => return Ok(None),
-            Finding::Operator => {
-                asks.connection.is_trusted();
-                Room::Known(limits.pool(self.from_follower).enter()?)
+        let permit = match verdict {
+            SecondaryAdmission::Promoted => return Ok(None),
+            SecondaryAdmission::Operator => {
+                admission.connection.mark_authenticated();
+                AdmissionPermit::Authenticated(limits.pool(self.from_follower).try_acquire()?)
             }
             // Its token may be in the body.
-            Finding::Unauthenticated => {
-                Room::Unauthenticated(limits.unauthenticated(asks.client.ip(), true)?)
-            }
+            SecondaryAdmission::Unauthenticated => AdmissionPermit::Unauthenticated(
+                limits.acquire_unauthenticated(admission.client.ip(), true)?,
+            ),
         };
-        Ok(Some(Admitted {
+        Ok(Some(AdmittedRequest {
             core: Some(Arc::clone(core)),
-            caller: None,
-            room,
-            held: true,
+            cached_token: None,
+            permit,
+            has_waited: true,
         }))
     }
 
-    async fn find(
+    async fn classify_on_secondary(
         &self,
         core: &Core,
-        asks: &Asks<'_>,
+        admission: &AdmissionRequest<'_>,
         token: Option<&str>,
         until: Instant,
-    ) -> Result<Finding, ApiError> {
-        let (storage, client) = (core.storage(), asks.client.ip());
-        let place = self.settings.limits.unauthenticated(client, false)?;
-        let finding = place.hold(async {
-            if self.node.role() != Role::NoLeader {
+    ) -> Result<SecondaryAdmission, ApiError> {
+        let (storage, client) = (core.storage(), admission.client.ip());
+        let slot = self
+            .settings
+            .limits
+            .acquire_unauthenticated(client, false)?;
+        let verdict = slot.run_until_evicted(async {
+            if self.node.role() != NodeRole::NoLeader {
                 let deadline = until.min(Instant::now() + LEADER_TIMEOUT);
                 drop(storage.linearize(deadline).await);
             }
             storage.barrier().catch_up().await?;
             if !storage.barrier().dr_role().is_secondary() {
-                return Ok(Finding::Promoted);
+                return Ok(SecondaryAdmission::Promoted);
             }
             let operator = match token {
-                Some(token) => secondary::operator(&*self.node, core, token, client).await?,
+                Some(token) => {
+                    secondary::authenticate_operator(&*self.node, core, token, client).await?
+                }
                 None => None,
             };
-            Ok::<_, ApiError>(operator.map_or(Finding::Unauthenticated, |_| Finding::Operator))
+            Ok::<_, ApiError>(operator.map_or(SecondaryAdmission::Unauthenticated, |_| {
+                SecondaryAdmission::Operator
+            }))
         });
-        finding.await.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
+        verdict.await.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{ForwardedFor, JsonLimits, Limits, MetricsAccess};
-use crate::sys::seal::shares::SharesSuffice;
+use super::{ForwardedFor, JsonLimits, MetricsAccess, RequestLimits};
+use crate::sys::seal::shares::UnauthenticatedShareAccess;
 
 /// Limits of one listener.
 #[derive(Clone, Debug)]
@@ -19,13 +19,13 @@ pub struct HttpSettings {
     /// Whether the replication status is withheld: `disable_replication_status_endpoints`.
     pub hides_replication_status: bool,
     /// What recovery shares can do here without a token.
-    pub shares_suffice: SharesSuffice,
+    pub shares_suffice: UnauthenticatedShareAccess,
     /// Whose word is taken for a client's address.
     pub forwarded_for: ForwardedFor,
     /// Whether browsers get the console: `ui`.
     pub has_console: bool,
     /// Shared by all listeners of a node.
-    pub limits: Limits,
+    pub limits: RequestLimits,
 }
 
 impl Default for HttpSettings {
@@ -36,10 +36,10 @@ impl Default for HttpSettings {
             max_request_duration: Duration::from_secs(90),
             metrics: MetricsAccess::default(),
             hides_replication_status: false,
-            shares_suffice: SharesSuffice::default(),
+            shares_suffice: UnauthenticatedShareAccess::default(),
             forwarded_for: ForwardedFor::default(),
             has_console: false,
-            limits: Limits::default(),
+            limits: RequestLimits::default(),
         }
     }
 }

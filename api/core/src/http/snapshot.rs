@@ -15,143 +15,158 @@ use http::{Method, Request};
 use strongroom_kit::Operation;
 
 use super::{
-    Connection, Server,
-    forward::forwarded,
-    head::Head,
-    read::read,
+    ApiConnection, HttpServer,
+    forward::from_leader_response,
+    head::RequestHead,
+    read::wait_for_consistency,
     request,
-    timeouts::{PAUSE, hold},
+    timeouts::{LEADER_POLL_INTERVAL, leader_wait_deadline},
 };
 use crate::{
-    dispatch::{self, ApiRequest, Mode},
-    message::{client::CLIENT, error::ApiError, response::Answer, upload::Upload},
-    ports::{Role, Stream},
+    dispatch::{self, ApiRequest, DispatchMode},
+    message::{
+        client::CLIENT_ADDR_HEADER, error::ApiError, response::HttpResponse, upload::UploadBody,
+    },
+    ports::{BodyStream, NodeRole},
     state::core::Core,
     sys::cluster::snapshot,
 };
 
 /// Longest time a transfer may take; one that stands still is cut off long before.
-pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
+pub(super) const MAX_TRANSFER_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// How long a request for a stale snapshot waits for a leader.
-const STALE_AFTER: Duration = Duration::from_secs(2);
+const STALE_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a request to this (still encoded) path gets the time for a transfer.
 pub(super) fn may_be_streamed(path: &str) -> bool {
-    let inside = path.strip_prefix("/v1/sys/");
-    inside.is_some_and(|inside| snapshot::is_streamed(Operation::Write, inside))
+    let relative_path = path.strip_prefix("/v1/sys/");
+    relative_path
+        .is_some_and(|relative_path| snapshot::is_streamed(Operation::Write, relative_path))
 }
 
-impl Head {
+impl RequestHead {
     /// Whether the request saves or restores a snapshot.
     pub(super) fn is_streamed(&self) -> bool {
-        let inside = self.path.strip_prefix("sys/");
-        inside.is_some_and(|inside| snapshot::is_streamed(self.operation, inside))
-            && self.header_len == 0
+        let relative_path = self.path.strip_prefix("sys/");
+        relative_path
+            .is_some_and(|relative_path| snapshot::is_streamed(self.operation, relative_path))
+            && self.namespace_header_len == 0
             && !self.wants_help
             && self.label.method != Method::HEAD
     }
 }
 
-impl Server {
+impl HttpServer {
     /// `hear_out`: the body of a refused request has to be read.
-    pub(super) async fn snapshot(
+    pub(super) async fn serve_snapshot(
         &self,
-        head: Head,
-        body: Stream,
-        hear_out: bool,
-        connection: &Connection,
-    ) -> Result<Answer, ApiError> {
-        let (upload, client) = (Upload::new(body), head.client);
-        let outcome = self.transfer(head, &upload, connection).await;
-        if outcome.is_err() && hear_out {
-            self.hear_out(client, upload.take()).await;
+        head: RequestHead,
+        body: BodyStream,
+        must_drain: bool,
+        connection: &ApiConnection,
+    ) -> Result<HttpResponse, ApiError> {
+        let (upload, client) = (UploadBody::new(body), head.client);
+        let outcome = self.transfer_snapshot(head, &upload, connection).await;
+        if outcome.is_err() && must_drain {
+            self.drain_body(client, upload.take()).await;
         }
         outcome
     }
 
-    async fn transfer(
+    async fn transfer_snapshot(
         &self,
-        head: Head,
-        upload: &Upload,
-        connection: &Connection,
-    ) -> Result<Answer, ApiError> {
+        head: RequestHead,
+        upload: &UploadBody,
+        connection: &ApiConnection,
+    ) -> Result<HttpResponse, ApiError> {
         let is_restore = head.operation == Operation::Write;
         if is_restore && self.node.snapshots().is_empty() {
-            let api = self.without_body(head, None);
+            let api = self.request_without_body(head, None);
             let path = api.path.trim_start_matches("sys/");
-            let answer =
+            let response =
                 snapshot::create_cluster(self.node.snapshots(), path, &api.fields, upload).await?;
-            return Answer::of(&answer, &api.request_id.to_string());
+            return HttpResponse::from_response(&response, &api.request_id.to_string());
         }
-        let until = hold(Instant::now() + self.settings.max_request_duration);
-        let facts = head.facts(None);
-        let admitted = match self.admit(head.asks(facts, connection), until).await {
+        let leader_deadline =
+            leader_wait_deadline(Instant::now() + self.settings.max_request_duration);
+        let facts = head.endpoint_facts(None);
+        let admitted = match self
+            .admit(head.admission_request(facts, connection), leader_deadline)
+            .await
+        {
             Ok(admitted) => admitted,
             Err(error) => return self.reject(head, facts, error).await,
         };
         let core = admitted.core.ok_or(ApiError::Sealed)?;
-        let mut api = self.without_body(head, Some(&core));
-        api.caller = admitted.caller;
+        let mut api = self.request_without_body(head, Some(&core));
+        api.cached_token = admitted.cached_token;
         api.upload = Some(upload.clone());
         if !self.from_follower {
-            dispatch::limit(&self.node, &core, &api, facts).await?;
+            dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
         }
         if is_restore {
-            self.restore(&core, &api, upload, until).await
+            self.restore_snapshot(&core, &api, upload, leader_deadline)
+                .await
         } else {
-            self.save(&core, &api, until).await
+            self.save_snapshot(&core, &api, leader_deadline).await
         }
     }
 
-    async fn save(
+    async fn save_snapshot(
         &self,
         core: &Arc<Core>,
         api: &ApiRequest,
-        until: Instant,
-    ) -> Result<Answer, ApiError> {
-        let wanted = request::wanted(&api.headers)?;
-        if wanted.stale {
+        leader_deadline: Instant,
+    ) -> Result<HttpResponse, ApiError> {
+        let consistency = request::read_consistency(&api.headers)?;
+        if consistency.stale {
             // A client may send that header with every request. Its backups are stale only without a quorum.
-            let deadline = until.min(Instant::now() + STALE_AFTER);
+            let deadline = leader_deadline.min(Instant::now() + STALE_LEADER_TIMEOUT);
             if let Err(error) = core.storage().linearize(deadline).await {
                 tracing::warn!(%error, "serving a stale snapshot, which may lack recent writes");
             }
         }
-        let fresh = read(core, &wanted, until).await?;
-        Ok(fresh.mark(self.execute(core, api, Mode::Execute).await?))
+        let freshness = wait_for_consistency(core, &consistency, leader_deadline).await?;
+        Ok(freshness.add_headers(self.execute(core, api, DispatchMode::Execute).await?))
     }
 
-    async fn restore(
+    async fn restore_snapshot(
         &self,
         core: &Arc<Core>,
         api: &ApiRequest,
-        upload: &Upload,
-        until: Instant,
-    ) -> Result<Answer, ApiError> {
+        upload: &UploadBody,
+        leader_deadline: Instant,
+    ) -> Result<HttpResponse, ApiError> {
         loop {
             match self.node.role() {
-                Role::Leader => {
+                NodeRole::Leader => {
                     // It may lead no more without knowing: then it knows neither the newest tokens nor who was revoked.
-                    core.storage().linearize(until).await?;
-                    return self.execute(core, api, Mode::Execute).await;
+                    core.storage().linearize(leader_deadline).await?;
+                    return self.execute(core, api, DispatchMode::Execute).await;
                 }
-                Role::Follower { .. } | Role::NoLeader if self.from_follower => {
+                NodeRole::Follower { .. } | NodeRole::NoLeader if self.from_follower => {
                     return Err(ApiError::NotLeader);
                 }
-                Role::Follower { .. } => {
+                NodeRole::Follower { .. } => {
                     let mut request = Request::new(upload.take());
                     *request.method_mut() = api.label.method.clone();
                     *request.uri_mut() = api.label.uri.clone();
                     *request.headers_mut() = api.headers.clone();
-                    request.headers_mut().insert(&CLIENT, api.client.header()?);
-                    return match forwarded(self.node.forward_stream(request, until).await) {
+                    request
+                        .headers_mut()
+                        .insert(&CLIENT_ADDR_HEADER, api.client.to_header_value()?);
+                    return match from_leader_response(
+                        self.node.forward_stream(request, leader_deadline).await,
+                    ) {
                         // The body is gone: the client must send it again.
                         Err(ApiError::NotLeader) => Err(ApiError::NoLeader),
                         other => other,
                     };
                 }
-                Role::NoLeader if Instant::now() >= until => return Err(ApiError::NoLeader),
-                Role::NoLeader => tokio::time::sleep(PAUSE).await,
+                NodeRole::NoLeader if Instant::now() >= leader_deadline => {
+                    return Err(ApiError::NoLeader);
+                }
+                NodeRole::NoLeader => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
             }
         }
     }

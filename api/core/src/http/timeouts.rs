@@ -3,24 +3,24 @@
 use std::time::{Duration, Instant};
 
 /// Longest time a request is held while nobody leads; more than any failover takes.
-pub(super) const HOLD: Duration = Duration::from_secs(15);
+pub(super) const MAX_LEADER_WAIT: Duration = Duration::from_secs(15);
 /// Pause before asking again who leads.
-pub(super) const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Until when a request waits for a leader.
-pub(super) fn hold(deadline: Instant) -> Instant {
+pub(super) fn leader_wait_deadline(deadline: Instant) -> Instant {
     let now = Instant::now();
-    now + usable(now, deadline).min(HOLD)
+    now + usable_time(now, deadline).min(MAX_LEADER_WAIT)
 }
 
 /// Early enough before `deadline` to answer with what is known by then.
-pub(super) fn before(deadline: Instant) -> Instant {
+pub(super) fn deadline_with_margin(deadline: Instant) -> Instant {
     let now = Instant::now();
-    now + usable(now, deadline)
+    now + usable_time(now, deadline)
 }
 
 /// The time until `deadline`, less what answering may take.
-pub(super) fn usable(now: Instant, deadline: Instant) -> Duration {
-    let left = deadline.saturating_duration_since(now);
-    left - left / 8
+pub(super) fn usable_time(now: Instant, deadline: Instant) -> Duration {
+    let remaining = deadline.saturating_duration_since(now);
+    remaining - remaining / 8
 }

@@ -7,99 +7,109 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use strongroom_kit::Where;
+use strongroom_kit::Placement;
 
 use super::{
-    Server,
-    here::{self, Here},
+    HttpServer,
+    follower_write::{self, FollowerWriteOutcome},
     redirect::redirect,
-    timeouts::{PAUSE, before, hold},
+    timeouts::{LEADER_POLL_INTERVAL, deadline_with_margin, leader_wait_deadline},
 };
 use crate::{
-    dispatch::{ApiRequest, Facts, Mode, Replay, failover},
+    dispatch::{ApiRequest, DispatchMode, EndpointFacts, Replay, failover},
     message::{
-        error::{ApiError, OverHttp as _},
+        error::{ApiError, HttpErrorMapping as _},
         hsm_outage,
-        response::Answer,
+        response::HttpResponse,
     },
-    ports::{Remembered, RequestId, Role},
+    ports::{IdempotencyRecord, NodeRole, RequestId},
     state::core::Core,
 };
 
 /// Times a request is decided anew because others keep changing what it depends on.
-const ATTEMPTS: usize = 16;
+const MAX_CONFLICT_ATTEMPTS: usize = 16;
 /// Longest wait for others to which the same happens.
-const TURN: Duration = Duration::from_millis(250);
+const CONFLICT_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
-impl Server {
+impl HttpServer {
     /// Has a write carried out by whoever leads, waiting for a leader if there is none.
     ///
     /// It is sent again after a loss of leadership, or of the connection to the leader: its id makes sure that it is
     /// applied once. `perhaps_applied`: a copy that was sent before may be.
-    pub(super) async fn write(
+    pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,
         mut api: ApiRequest,
         body: Bytes,
-        facts: Facts,
-        mut perhaps_applied: bool,
-    ) -> Result<Answer, ApiError> {
-        let until = hold(api.deadline);
+        facts: EndpointFacts,
+        mut maybe_applied: bool,
+    ) -> Result<HttpResponse, ApiError> {
+        let leader_deadline = leader_wait_deadline(api.deadline);
         // What this node knows may be so old that the log has forgotten since when the request is known.
-        let mut first = !api.has_own_id;
+        let mut is_first_copy = !api.has_client_request_id;
         if !self.from_follower
             && !api.no_forwarding
-            && facts.runs == Where::Anywhere
-            && matches!(self.node.role(), Role::Follower { .. })
+            && facts.placement == Placement::AnyNode
+            && matches!(self.node.role(), NodeRole::Follower { .. })
             && !self.node.falls_behind()
             && !hsm_outage::was_rerouted()
         {
-            match here::attempt(&self.node, core, &api).await {
-                Here::Answered(answer) => return Ok(answer),
-                Here::Leader => {}
-                Here::LeaderUnderAnotherId => api.request_id = api.request_id.again(),
-                Here::Unknown => perhaps_applied = true,
+            match follower_write::try_on_follower(&self.node, core, &api).await {
+                FollowerWriteOutcome::Committed(response) => return Ok(response),
+                FollowerWriteOutcome::Forward => {}
+                FollowerWriteOutcome::ForwardWithNewId => {
+                    api.request_id = api.request_id.derive_retry()
+                }
+                FollowerWriteOutcome::OutcomeUnknown => maybe_applied = true,
             }
         }
         loop {
             // The next leader must recognize what an attempt here has committed.
-            first &= !perhaps_applied && !api.label.has_used_token.load(Ordering::Relaxed);
+            is_first_copy &= !maybe_applied && !api.label.has_used_token.load(Ordering::Relaxed);
             // The first copy is known since it arrives at the leader, however far this node was behind; from then on, since it came here.
-            let id = if first {
-                RequestId::passed_on_first
+            let encode_id = if is_first_copy {
+                RequestId::to_first_forwarded
             } else {
-                RequestId::passed_on
+                RequestId::to_forwarded
             };
             let role = self.node.role();
-            api.is_retry |= perhaps_applied;
-            first &= matches!(role, Role::Leader);
+            api.is_retry |= maybe_applied;
+            is_first_copy &= matches!(role, NodeRole::Leader);
             let outcome = match role {
-                Role::Leader => match self.lead(core, &mut api, facts, perhaps_applied).await {
-                    Ok(answer) => Ok(answer),
+                NodeRole::Leader => match self
+                    .execute_as_leader(core, &mut api, facts, maybe_applied)
+                    .await
+                {
+                    Ok(response) => Ok(response),
                     // Reading an earlier copy's response may need the HSM.
-                    Err(error) => Err(failover::after(&*self.node, &api, error).await),
+                    Err(error) => {
+                        Err(failover::reroute_on_hsm_error(&*self.node, &api, error).await)
+                    }
                 },
-                Role::Follower { .. } | Role::NoLeader if self.from_follower => {
+                NodeRole::Follower { .. } | NodeRole::NoLeader if self.from_follower => {
                     Err(ApiError::NotLeader)
                 }
                 // The client would send it again under another id.
-                Role::Follower { .. } if api.no_forwarding && perhaps_applied => {
+                NodeRole::Follower { .. } if api.no_forwarding && maybe_applied => {
                     return Err(ApiError::OutcomeUnknown);
                 }
-                Role::Follower { leader_api_addr } if api.no_forwarding => {
+                NodeRole::Follower { leader_api_addr } if api.no_forwarding => {
                     let target = api.label.uri.path_and_query().map_or("/", |p| p.as_str());
                     let leader = leader_api_addr.trim_end_matches('/');
                     return Ok(redirect(&format!("{leader}{target}"), None));
                 }
                 // Who leads is known: what takes long there, a removal of much data for one, is waited for.
-                Role::Follower { .. } => self.forward(&api, &body, id, before(api.deadline)).await,
-                Role::NoLeader => self.forward(&api, &body, id, until).await,
+                NodeRole::Follower { .. } => {
+                    self.forward(&api, &body, encode_id, deadline_with_margin(api.deadline))
+                        .await
+                }
+                NodeRole::NoLeader => self.forward(&api, &body, encode_id, leader_deadline).await,
             };
-            let again = match &outcome {
+            let should_retry = match &outcome {
                 Err(ApiError::NotLeader | ApiError::NoLeader) => true,
                 Err(ApiError::OutcomeUnknown) => {
-                    perhaps_applied = true;
-                    facts.may_be_repeated
+                    maybe_applied = true;
+                    facts.is_retryable
                 }
                 // The first copy may have been applied: "nothing was written" is true of this copy only.
                 Err(
@@ -107,28 +117,28 @@ impl Server {
                     | ApiError::Overtaken
                     | ApiError::Overloaded(_)
                     | ApiError::NoRoom(_),
-                ) => perhaps_applied,
-                Ok(answer) => perhaps_applied && is_temporary(answer.status),
+                ) => maybe_applied,
+                Ok(response) => maybe_applied && is_retryable_status(response.status),
                 Err(_) => false,
             };
             if self.from_follower {
                 return match outcome {
                     // Of a copy that was sent before, the follower must not take it for the truth.
-                    Err(ApiError::NotLeader) if perhaps_applied => Err(ApiError::OutcomeUnknown),
+                    Err(ApiError::NotLeader) if maybe_applied => Err(ApiError::OutcomeUnknown),
                     outcome => outcome,
                 };
             }
-            if !again {
-                return settled(outcome, perhaps_applied);
+            if !should_retry {
+                return final_outcome(outcome, maybe_applied);
             }
-            if Instant::now() >= until {
-                return Err(if perhaps_applied {
+            if Instant::now() >= leader_deadline {
+                return Err(if maybe_applied {
                     ApiError::OutcomeUnknown
                 } else {
                     ApiError::NoLeader
                 });
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
@@ -137,88 +147,101 @@ impl Server {
     /// A change that the cluster has agreed to proves that it leads, so a write that succeeds costs nothing more. Any other answer
     /// (nothing to do, no such mount, permission denied) was decided on this node's own state, which is old if another node has been
     /// elected without its knowledge: it is given only if no other has.
-    async fn lead(
+    async fn execute_as_leader(
         &self,
         core: &Arc<Core>,
         api: &mut ApiRequest,
-        facts: Facts,
-        perhaps_applied: bool,
-    ) -> Result<Answer, ApiError> {
+        facts: EndpointFacts,
+        maybe_applied: bool,
+    ) -> Result<HttpResponse, ApiError> {
         let storage = core.storage();
         let term = storage.leading_term().ok_or(ApiError::NotLeader)?;
-        let (mut turn, mut mounts_turn) = (None, None);
+        let (mut conflict_guard, mut mounts_guard) = (None, None);
         if facts.changes_mounts {
-            mounts_turn = Some(core.mounts().turn().await);
+            mounts_guard = Some(core.mounts().acquire_change_permit().await);
         }
         // What an earlier attempt changed, maybe as a follower, says nothing about this one.
         api.request_id.take_changed();
-        for attempt in 0..ATTEMPTS {
+        for attempt in 0..MAX_CONFLICT_ATTEMPTS {
             let mut replay = None;
-            if perhaps_applied || self.from_follower || api.has_own_id {
+            if maybe_applied || self.from_follower || api.has_client_request_id {
                 // An earlier copy may have done it, and what it was answered is what has happened.
-                match storage.outcome(&api.request_id).await? {
+                match storage.idempotency_record(&api.request_id).await? {
                     None => {}
                     // A step of several, or one that says nothing: it goes on from there.
-                    Some(Remembered::Applied { answer, .. }) if answer.is_empty() => {}
-                    Some(Remembered::Applied { index, answer }) => {
-                        replay = Some(Replay::new(index, answer));
+                    Some(IdempotencyRecord::Applied {
+                        answer: response, ..
+                    }) if response.is_empty() => {}
+                    Some(IdempotencyRecord::Applied {
+                        index,
+                        answer: response,
+                    }) => {
+                        replay = Some(Replay::new(index, response));
                     }
-                    Some(Remembered::CheckFailed) => {
-                        api.request_id = api.request_id.again();
+                    Some(IdempotencyRecord::CheckFailed) => {
+                        api.request_id = api.request_id.derive_retry();
                         continue;
                     }
                 }
             }
-            let mounts_version = core.mounts().known().version;
-            let mode = replay.as_ref().map_or(Mode::Execute, Mode::Replay);
+            let mounts_version = core.mounts().cached().version;
+            let mode = replay
+                .as_ref()
+                .map_or(DispatchMode::Execute, DispatchMode::Replay);
             let was_rerouted = hsm_outage::was_rerouted();
             let outcome = self.execute(core, api, mode).await;
             let is_rerouted = !was_rerouted && hsm_outage::was_rerouted();
-            let changed = api.request_id.take_changed();
+            let has_written = api.request_id.take_changed();
             let status = match &outcome {
-                Ok(answer) => answer.status,
+                Ok(response) => response.status,
                 Err(error) => error.status(),
             };
             match &outcome {
                 // What it was decided on has changed.
-                Err(ApiError::Overtaken) if !changed => {
-                    api.request_id = api.request_id.again();
+                Err(ApiError::Overtaken) if !has_written => {
+                    api.request_id = api.request_id.derive_retry();
                     // Those that overtake one another go on one after the other, unless one of them takes long.
-                    if turn.is_none() {
-                        let waited = tokio::time::timeout(TURN, core.turn()).await;
-                        turn = waited.ok();
+                    if conflict_guard.is_none() {
+                        let waited =
+                            tokio::time::timeout(CONFLICT_LOCK_TIMEOUT, core.conflict_lock()).await;
+                        conflict_guard = waited.ok();
                     }
                     // A login or a lease is conditional on the mount table, and would lose to every change in a long queue.
-                    let has_changed =
+                    let mounts_changed =
                         core.mounts().current(storage).await?.version != mounts_version;
-                    if facts.is_engine && attempt > 0 && has_changed && mounts_turn.is_none() {
-                        mounts_turn = Some(core.mounts().turn().await);
+                    if facts.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none() {
+                        mounts_guard = Some(core.mounts().acquire_change_permit().await);
                     }
                     continue;
                 }
                 // The HSM is back. A follower would not know that the one retry for this case has been used.
                 Err(ApiError::NotLeader)
                     if is_rerouted
-                        && !changed
-                        && self.node.role() == Role::Leader
+                        && !has_written
+                        && self.node.role() == NodeRole::Leader
                         && storage.leading_term() == Some(term) =>
                 {
                     continue;
                 }
                 // The next leader must know that this copy is a retry, or it takes another use.
                 Err(ApiError::NotLeader | ApiError::NoLeader)
-                    if api.has_own_id && api.label.has_used_token.load(Ordering::Relaxed) =>
+                    if api.has_client_request_id
+                        && api.label.has_used_token.load(Ordering::Relaxed) =>
                 {
                     return Err(ApiError::OutcomeUnknown);
                 }
                 // "Nothing was written" is true of the last step only.
-                Err(_) if changed && is_temporary(status) => return Err(ApiError::OutcomeUnknown),
+                Err(_) if has_written && is_retryable_status(status) => {
+                    return Err(ApiError::OutcomeUnknown);
+                }
                 Ok(_) | Err(_) => {}
             }
-            drop(mounts_turn);
+            drop(mounts_guard);
             // What went wrong in this node is no decision.
-            if !changed && !status.is_server_error() && !is_temporary(status) {
-                storage.confirm_leader(term, hold(api.deadline)).await?;
+            if !has_written && !status.is_server_error() && !is_retryable_status(status) {
+                storage
+                    .confirm_leader(term, leader_wait_deadline(api.deadline))
+                    .await?;
             }
             return outcome;
         }
@@ -228,19 +251,22 @@ impl Server {
 
 /// The last outcome of a request as its client may take it. A refusal is about the copy that was sent last; if a former one
 /// may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
-fn settled(outcome: Result<Answer, ApiError>, perhaps_applied: bool) -> Result<Answer, ApiError> {
-    let refused = match &outcome {
-        Ok(answer) => answer.status.is_client_error(),
+fn final_outcome(
+    outcome: Result<HttpResponse, ApiError>,
+    maybe_applied: bool,
+) -> Result<HttpResponse, ApiError> {
+    let is_refused = match &outcome {
+        Ok(response) => response.status.is_client_error(),
         Err(error) => error.status().is_client_error(),
     };
-    if perhaps_applied && refused {
+    if maybe_applied && is_refused {
         return Err(ApiError::OutcomeUnknown);
     }
     outcome
 }
 
 /// Whether an answer says that nothing was done and that it is worth another try.
-pub(super) fn is_temporary(status: StatusCode) -> bool {
+pub(super) fn is_retryable_status(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS

@@ -1,7 +1,7 @@
 //! Namespaces and mounts that keep the identifiers they had on another server.
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Failure, fields::Texts};
+use strongroom_kit::{Failure, fields::StringMap};
 
 use crate::{
     state::{
@@ -9,7 +9,7 @@ use crate::{
         namespaces::Namespace,
     },
     sys::{
-        access::namespaces::{checked_child, lock_digest},
+        access::namespaces::{new_child_namespace, unlock_key_digest},
         mounts::mount_fields,
     },
 };
@@ -17,36 +17,39 @@ use crate::{
 /// The child of `parent` with this name and ID, if Strongroom can have it.
 pub fn namespace(parent: &Namespace, name: &str, id: &str) -> Result<Namespace, Failure> {
     if matches!(id, "" | "root") || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err(Failure::bad("its ID is not valid"));
+        return Err(Failure::bad_request("its ID is not valid"));
     }
-    checked_child(parent, name, id.to_owned())
+    new_child_namespace(parent, name, id.to_owned())
 }
 
 /// The mounts that every namespace has, `sys/` first, with new identifiers.
 #[must_use]
 pub fn built_in(namespace: &Namespace) -> [Mount; 4] {
-    mounts::built_in(namespace)
+    mounts::built_in_mounts(namespace)
 }
 
 /// Sets the state of the namespace whose `sys/` mount is `system`. It is locked unless `unlock_key` is empty.
-pub fn set_state(system: &mut Mount, custom_metadata: Texts, unlock_key: &str) {
+pub fn set_state(system: &mut Mount, custom_metadata: StringMap, unlock_key: &str) {
     system.state.custom_metadata = custom_metadata;
-    system.state.lock = (!unlock_key.is_empty()).then(|| lock_digest(unlock_key));
+    system.state.lock = (!unlock_key.is_empty()).then(|| unlock_key_digest(unlock_key));
 }
 
 /// A secrets engine with default settings and new identifiers, if its type and path can be enabled.
 pub fn secrets_engine(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
-    let path = mount_fields::checked_path(path)?;
-    Ok(mount_fields::requested(&path, &of_type(kind))?.within(namespace))
+    let path = mount_fields::validate_mount_path(path)?;
+    Ok(
+        mount_fields::parse_secrets_engine(&path, &fields_with_type(kind))?
+            .into_namespace(namespace),
+    )
 }
 
 /// A new auth method. `path` is without `auth/`.
 pub fn auth_method(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
-    let path = mount_fields::checked_auth_path(path)?;
-    Ok(mount_fields::requested_auth(&path, &of_type(kind))?.within(namespace))
+    let path = mount_fields::validate_auth_path(path)?;
+    Ok(mount_fields::parse_auth_method(&path, &fields_with_type(kind))?.into_namespace(namespace))
 }
 
-fn of_type(kind: &str) -> Map<String, Value> {
+fn fields_with_type(kind: &str) -> Map<String, Value> {
     Map::from_iter([("type".to_owned(), kind.into())])
 }
 

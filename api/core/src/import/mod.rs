@@ -1,4 +1,4 @@
-//! What `strongroom operator import` builds its [`Item`]s with. Nothing here needs a cluster, and no request uses it.
+//! What `strongroom operator import` builds its [`ImportItem`]s with. Nothing here needs a cluster, and no request uses it.
 
 pub mod layout;
 pub mod settings;
@@ -7,7 +7,7 @@ use strongroom_kit::Endpoints;
 
 pub use crate::state::import::{
     credentials::*,
-    item::{AuditDevice, Item, Row},
+    item::{AuditDevice, ImportItem, ImportedRow},
 };
 use crate::state::mounts::Mount;
 
@@ -23,8 +23,8 @@ pub fn engine(mount: &Mount) -> Option<&'static Endpoints> {
 
 /// `mount` as its engine sees it.
 #[must_use]
-pub fn facts(mount: &Mount) -> strongroom_kit::Mount<'_> {
-    mount.facts()
+pub fn facts(mount: &Mount) -> strongroom_kit::RequestMount<'_> {
+    mount.to_engine_view()
 }
 
 mod token_roles;

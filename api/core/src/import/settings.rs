@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Endpoints, Failure, Fields, Secret, Transaction};
+use strongroom_kit::{Endpoints, Failure, RequestFields, Secret, Transaction};
 
 use super::AuditDevice;
 pub use crate::sys::access::web::ALWAYS_ALLOWED as STANDARD_CORS_HEADERS;
 use crate::{
-    audit::{self, Device},
+    audit::{self, AuditDeviceRecord},
     state::{
         mounts::{Mount, MountTable},
         quotas::Quotas,
@@ -39,35 +39,35 @@ impl QuotaSet {
     pub fn new<'m>(mounts: impl Iterator<Item = &'m Mount>) -> Self {
         Self {
             quotas: Quotas::default(),
-            mounts: MountTable::detached(mounts.cloned()),
+            mounts: MountTable::from_mounts(mounts.cloned()),
         }
     }
 
     /// Sets the global configuration.
-    pub fn configure(&mut self, fields: &Fields) -> Result<(), Failure> {
+    pub fn configure(&mut self, fields: &RequestFields) -> Result<(), Failure> {
         self.quotas.config = decode(fields)?;
         Ok(())
     }
 
     /// Adds a rate limit quota.
-    pub fn add_rate_limit(&mut self, fields: &Fields) -> Result<(), Failure> {
-        quotas::add_rate(&mut self.quotas, &self.mounts, decode(fields)?)
+    pub fn add_rate_limit(&mut self, fields: &RequestFields) -> Result<(), Failure> {
+        quotas::add_rate_limit(&mut self.quotas, &self.mounts, decode(fields)?)
     }
 
     /// Adds a lease count quota.
-    pub fn add_lease_count(&mut self, fields: &Fields) -> Result<(), Failure> {
-        quotas::add_count(&mut self.quotas, &self.mounts, decode(fields)?)
+    pub fn add_lease_count(&mut self, fields: &RequestFields) -> Result<(), Failure> {
+        quotas::add_lease_count(&mut self.quotas, &self.mounts, decode(fields)?)
     }
 
     /// Writes them to `store`, which belongs to the root namespace's `sys/`.
-    pub fn save(&self, store: &Transaction<'_>) -> Result<(), Failure> {
-        store.put("", &self.quotas)
+    pub fn save(&self, transaction: &Transaction<'_>) -> Result<(), Failure> {
+        transaction.put("", &self.quotas)
     }
 }
 
 fn decode<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, Failure> {
     serde_json::from_value(Value::Object(fields.clone()))
-        .map_err(|_| Failure::bad("a field has an unexpected type"))
+        .map_err(|_| Failure::bad_request("a field has an unexpected type"))
 }
 
 /// The item for an audit device, and why the server will not enable it if its type or an option is not supported. Its target is not opened.
@@ -79,14 +79,14 @@ pub fn audit_device(
     options: BTreeMap<String, String>,
     salt: Secret,
 ) -> (AuditDevice, Option<String>) {
-    let device = Device {
+    let device = AuditDeviceRecord {
         kind,
         description,
         local,
         options,
         salt,
     };
-    let refusal = device.check().err();
+    let refusal = device.validate().err();
     let request = json!({
         "type": device.kind,
         "description": device.description,

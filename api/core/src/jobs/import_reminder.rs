@@ -4,30 +4,36 @@ use std::time::{Duration, Instant};
 
 use metrics::{describe_gauge, gauge};
 
-use crate::state::import_state::Import;
+use crate::state::import_state::ImportState;
 
-const PAUSED: &str = "strongroom.import_paused";
-const WARN_EVERY: Duration = Duration::from_secs(600);
+const IMPORT_PAUSED_METRIC: &str = "strongroom.import_paused";
+const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The leader's gauge and warning.
 #[derive(Default)]
-pub(super) struct Reminder {
+pub(super) struct ImportReminder {
     /// The gauge's value, once it is set.
     is_paused: Option<bool>,
-    warned: Option<Instant>,
+    last_warned_at: Option<Instant>,
 }
 
-impl Reminder {
-    pub(super) fn follow(&mut self, import: &Import) {
+impl ImportReminder {
+    pub(super) fn update(&mut self, import: &ImportState) {
         let is_paused = import.is_paused();
         if self.is_paused.replace(is_paused) != Some(is_paused) {
-            describe_gauge!(PAUSED, "1 on the leader while an import is not activated");
-            gauge!(PAUSED).set(u8::from(is_paused));
+            describe_gauge!(
+                IMPORT_PAUSED_METRIC,
+                "1 on the leader while an import is not activated"
+            );
+            gauge!(IMPORT_PAUSED_METRIC).set(u8::from(is_paused));
         }
         if !is_paused || import.is_incomplete() {
-            self.warned = None;
-        } else if self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            self.warned = Some(Instant::now());
+            self.last_warned_at = None;
+        } else if self
+            .last_warned_at
+            .is_none_or(|warned_at| warned_at.elapsed() >= WARN_INTERVAL)
+        {
+            self.last_warned_at = Some(Instant::now());
             tracing::warn!(
                 "the import is not activated: leases are not revoked, credentials are not rotated and CRLs are not rebuilt on schedule until \
                  `strongroom operator import -activate` is run"
@@ -37,10 +43,10 @@ impl Reminder {
 }
 
 /// Another node reports from now on.
-impl Drop for Reminder {
+impl Drop for ImportReminder {
     fn drop(&mut self) {
         if self.is_paused == Some(true) {
-            gauge!(PAUSED).set(0);
+            gauge!(IMPORT_PAUSED_METRIC).set(0);
         }
     }
 }

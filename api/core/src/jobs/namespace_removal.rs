@@ -12,7 +12,7 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        leases::{self, Clock},
+        leases::{self, RevocationClock},
         namespaces::Namespace,
     },
     storage::Batch,
@@ -20,47 +20,50 @@ use crate::{
 };
 
 /// Mounts that one command removes.
-const TOGETHER: usize = 100;
+const MOUNTS_PER_COMMAND: usize = 100;
 
 /// Goes as far as it can; to be called again as long as the namespace is in the table.
-pub(crate) async fn remove(
+pub(crate) async fn remove_namespace(
     core: &Core,
     namespace: &Namespace,
-    clock: Clock,
+    clock: RevocationClock,
 ) -> Result<(), ApiError> {
     let (storage, id) = (core.storage(), RequestId::random());
     let table = core.mounts().current(storage).await?;
     let system = table
-        .system_of(namespace)
+        .system_mount(namespace)
         .filter(|system| system.state.tainted);
-    let Some((system, folder)) = system.zip(namespace.folder()) else {
+    let Some((system, folder)) = system.zip(namespace.storage_folder()) else {
         return Ok(());
     };
     // Only root tokens have no lease, and there are none in here.
-    leases::end_all_under(storage, namespace.path(), &id, clock).await?;
-    for mount in table.of(namespace).all() {
-        if leases::owes(storage, &mount.uuid).await? {
+    leases::revoke_prefix(storage, namespace.path(), &id, clock).await?;
+    for mount in table.in_namespace(namespace).iter() {
+        if leases::has_pending_revocations(storage, &mount.uuid).await? {
             return Ok(());
         }
     }
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
         // Otherwise all but one of the namespaces that are deleted together would lose the race for the table, and wait for another round.
-        let _turn = core.mounts().turn().await;
+        let _guard = core.mounts().acquire_change_permit().await;
         let table = core.mounts().current(storage).await?;
-        let others = table
-            .of(namespace)
-            .all()
+        let other_mounts = table
+            .in_namespace(namespace)
+            .iter()
             .filter(|mount| mount.uuid != system.uuid);
-        let mut gone: Vec<_> = others.take(TOGETHER).map(Arc::as_ref).collect();
-        let is_last = gone.is_empty();
+        let mut removed_mounts: Vec<_> = other_mounts
+            .take(MOUNTS_PER_COMMAND)
+            .map(Arc::as_ref)
+            .collect();
+        let is_last = removed_mounts.is_empty();
         if is_last {
-            gone.push(system);
+            removed_mounts.push(system);
         }
         let mut batch = Batch::default();
-        table.rewrite(&[], &gone, &mut batch)?;
+        table.rewrite(&[], &removed_mounts, &mut batch)?;
         storage
-            .commit_maintenance(batch, &id.fresh(), clock.deadline())
+            .commit_maintenance(batch, &id.derive_unique(), clock.deadline())
             .await?;
         if is_last {
             tracing::info!(id = namespace.id(), "a namespace was deleted");

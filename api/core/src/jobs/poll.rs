@@ -6,26 +6,28 @@
 use std::time::{Duration, Instant};
 
 /// A read that takes up to this long causes no pause.
-const USUAL: Duration = Duration::from_millis(10);
-/// The pause after a scan, as a multiple of the time by which its reads exceeded [`USUAL`].
+const NORMAL_READ_DURATION: Duration = Duration::from_millis(10);
+/// The pause after a scan, as a multiple of the time by which its reads exceeded [`NORMAL_READ_DURATION`].
 const PAUSE_FACTOR: u32 = 50;
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// The pace of one queue's scans.
 #[derive(Default)]
-pub(super) struct Poll {
+pub(super) struct ScanPacer {
     /// The applied log index when the last scan began.
     applied: u64,
     /// The last scan left nothing to do.
     is_idle: bool,
-    excess: Duration,
+    excess_read_time: Duration,
     not_before: Option<Instant>,
 }
 
-impl Poll {
+impl ScanPacer {
     /// Begins a scan, unless it is too early, or nothing was written since one that left nothing to do.
-    pub(super) fn begin(&mut self, applied: u64) -> bool {
-        let is_early = self.not_before.is_some_and(|at| Instant::now() < at);
+    pub(super) fn try_begin(&mut self, applied: u64) -> bool {
+        let is_early = self
+            .not_before
+            .is_some_and(|not_before| Instant::now() < not_before);
         if is_early || (self.is_idle && self.applied == applied) {
             return false;
         }
@@ -37,16 +39,19 @@ impl Poll {
     }
 
     /// Runs one read of the scan.
-    pub(super) async fn read<T>(&mut self, read: impl Future<Output = T>) -> T {
-        let began = Instant::now();
-        let found = read.await;
-        self.excess += began.elapsed().saturating_sub(USUAL);
-        found
+    pub(super) async fn timed_read<T>(&mut self, read: impl Future<Output = T>) -> T {
+        let started_at = Instant::now();
+        let output = read.await;
+        self.excess_read_time += started_at.elapsed().saturating_sub(NORMAL_READ_DURATION);
+        output
     }
 
     /// Ends the scan. `is_idle`: it leaves nothing to do.
     pub(super) fn end(&mut self, is_idle: bool) {
-        let pause = self.excess.saturating_mul(PAUSE_FACTOR).min(LONGEST_PAUSE);
+        let pause = self
+            .excess_read_time
+            .saturating_mul(PAUSE_FACTOR)
+            .min(MAX_PAUSE);
         self.is_idle = is_idle;
         self.not_before = Some(Instant::now() + pause);
     }
@@ -58,14 +63,14 @@ mod tests {
 
     #[test]
     fn only_a_complete_scan_without_results_waits_for_a_write() {
-        let mut poll = Poll::default();
-        assert!(poll.begin(7));
+        let mut poll = ScanPacer::default();
+        assert!(poll.try_begin(7));
         // It failed.
-        assert!(poll.begin(7));
+        assert!(poll.try_begin(7));
         poll.end(false);
-        assert!(poll.begin(7));
+        assert!(poll.try_begin(7));
         poll.end(true);
-        assert!(!poll.begin(7));
-        assert!(poll.begin(8));
+        assert!(!poll.try_begin(7));
+        assert!(poll.try_begin(8));
     }
 }

@@ -13,39 +13,39 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::wrapped_responses::{self, Pass};
+use super::wrapped_responses::{self, WrappedResponsePass};
 use crate::{
-    ports::{Expect, RequestId, StoreError},
+    ports::{Precondition, RequestId, StoreError},
     state::{
         core::Core,
         mounts::{
-            Change, Mount, MountError, MountTable,
-            seal_wrap::{Changed, SealWrapConfig},
+            Mount, MountChange, MountError, MountTable,
+            seal_wrap::{SealWrapChange, SealWrapConfig},
         },
-        rewrap::unreadable::Unreadable,
+        rewrap::unreadable::RewrapFailure,
     },
     storage::{Batch, Layer, StorageError},
 };
 
 /// Values that a step looks at.
-const TOGETHER: usize = 64;
+const VALUES_PER_STEP: usize = 64;
 /// What encryption and an envelope add to a value, bytes, about.
-const OVERHEAD: usize = 512;
+const VALUE_OVERHEAD_BYTES: usize = 512;
 
 /// How far the leader is.
 #[derive(Default)]
-pub struct Converter {
+pub struct SealWrapConverter {
     /// The mount's UUID, its change, and the count of restores that `after` is about.
-    of: (String, u64, u64),
+    cursor_scope: (String, u64, u64),
     /// The last stored key that was looked at.
-    after: Option<Bytes>,
+    last_key: Option<Bytes>,
     /// Others have written what the last step wanted to.
-    thwarted: bool,
+    had_conflict: bool,
     /// Follows the conversion of the mounts.
-    responses: Pass,
+    wrapped_responses: WrappedResponsePass,
 }
 
-impl Converter {
+impl SealWrapConverter {
     /// Takes one bounded step; `false`: there is nothing to do. Only the leader can. `disabled`: its `disable_sealwrap`.
     ///
     /// # Errors
@@ -58,10 +58,10 @@ impl Converter {
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
         if table.import.1.is_incomplete() || core.storage().barrier().dr_role().is_secondary() {
-            self.responses = Pass::default();
+            self.wrapped_responses = WrappedResponsePass::default();
             return Ok(false);
         }
-        let default = SealWrapConfig::load(core.storage()).await?.default_mode;
+        let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
         let mounts = || {
             let all = table.mounts.values();
             all.filter(|mount| {
@@ -73,33 +73,38 @@ impl Converter {
             let must_switch = if disabled {
                 mount.data_layer() != Layer::Barrier
             } else {
-                mount.seal_wrap_changed.is_some_and(|it| it.suspended)
+                mount
+                    .seal_wrap_changed
+                    .is_some_and(|change| change.suspended)
             };
             if must_switch {
-                rewrite(core, mount, deadline, |mount| mount.note_change(disabled)).await?;
+                update_mount_if_unchanged(core, mount, deadline, |mount| {
+                    mount.record_seal_wrap_change(disabled)
+                })
+                .await?;
                 return Ok(true);
             }
-            if !mount.follows(default) {
+            if !mount.has_inherited_mode(default_mode) {
                 let follow = |changed: &mut Mount| {
-                    changed.follow(default);
-                    changed.note_changes_since(mount);
+                    changed.inherit_mode(default_mode);
+                    changed.record_seal_wrap_changes_since(mount);
                 };
-                rewrite(core, mount, deadline, follow).await?;
+                update_mount_if_unchanged(core, mount, deadline, follow).await?;
                 return Ok(true);
             }
         }
         for mount in mounts() {
-            let Some(changed) = mount.seal_wrap_changed.filter(|it| it.converting) else {
+            let Some(changed) = mount.seal_wrap_changed.filter(|change| change.converting) else {
                 continue;
             };
-            if !self.convert(core, &table, mount, deadline).await? {
-                let done = Changed {
+            if !self.convert_batch(core, &table, mount, deadline).await? {
+                let finished = SealWrapChange {
                     count: changed.count,
                     always_wrapped: changed.always_wrapped,
-                    ..Changed::default()
+                    ..SealWrapChange::default()
                 };
-                rewrite(core, mount, deadline, |mount| {
-                    mount.seal_wrap_changed = Some(done)
+                update_mount_if_unchanged(core, mount, deadline, |mount| {
+                    mount.seal_wrap_changed = Some(finished)
                 })
                 .await?;
                 tracing::info!(
@@ -109,11 +114,13 @@ impl Converter {
             }
             return Ok(true);
         }
-        self.responses.step(core.storage(), &table, deadline).await
+        self.wrapped_responses
+            .step(core.storage(), &table, deadline)
+            .await
     }
 
     /// `false`: all values have been looked at.
-    async fn convert(
+    async fn convert_batch(
         &mut self,
         core: &Core,
         table: &MountTable,
@@ -121,36 +128,40 @@ impl Converter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let storage = core.storage();
-        let Changed {
+        let SealWrapChange {
             count, only_mode, ..
         } = mount.seal_wrap_changed.unwrap_or_default();
-        let of = (
+        let cursor_scope = (
             mount.uuid.clone(),
             count,
             storage.barrier().keys_in_use().restores,
         );
-        if self.of != of {
+        if self.cursor_scope != cursor_scope {
             *self = Self {
-                of,
+                cursor_scope,
                 ..Self::default()
             };
         }
-        let limit = if self.thwarted { 1 } else { TOGETHER };
-        let (mut batch, mut bytes, mut last) = (Batch::default(), 0, None);
+        let limit = if self.had_conflict {
+            1
+        } else {
+            VALUES_PER_STEP
+        };
+        let (mut batch, mut bytes, mut last_key) = (Batch::default(), 0, None);
         // Each direct value takes an HSM call: a slow HSM must leave time to commit what was read.
-        let began = Instant::now();
-        let budget = deadline.saturating_duration_since(began) / 4;
+        let started_at = Instant::now();
+        let budget = deadline.saturating_duration_since(started_at) / 4;
         for key in storage
-            .keys_after(&mount.folder(), self.after.as_deref(), limit)
+            .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
             .await?
         {
-            let found = match storage
-                .in_other_layer(&key, mount.data_layer(), only_mode)
+            let stale_value = match storage
+                .read_if_in_other_layer(&key, mount.data_layer(), only_mode)
                 .await
             {
-                Ok(found) => found,
+                Ok(stale_value) => stale_value,
                 Err(error) => {
-                    if let Some(value) = Unreadable::diagnose(storage, &key, error).await? {
+                    if let Some(value) = RewrapFailure::diagnose(storage, &key, error).await? {
                         tracing::warn!(
                             error = value.error,
                             "skipping an unreadable value while converting a mount's seal wrap"
@@ -159,36 +170,36 @@ impl Converter {
                     None
                 }
             };
-            if let Some((path, mut entry)) = found {
-                bytes += entry.value.len() + 2 * key.len() + OVERHEAD;
-                if bytes > storage.batch_bytes() && batch.changes() {
+            if let Some((path, mut entry)) = stale_value {
+                bytes += entry.value.len() + 2 * key.len() + VALUE_OVERHEAD_BYTES;
+                if bytes > storage.max_batch_bytes() && batch.has_changes() {
                     break;
                 }
-                batch.check_stored(key.to_vec(), Expect::ModIndex(entry.mod_index));
+                batch.check_stored(key.to_vec(), Precondition::ModIndex(entry.mod_index));
                 batch.put(path, std::mem::take(&mut *entry.value), mount.data_layer());
             }
-            last = Some(key);
-            if began.elapsed() >= budget {
+            last_key = Some(key);
+            if started_at.elapsed() >= budget {
                 break;
             }
         }
-        self.thwarted = false;
-        if batch.changes() {
-            table.stays(&mut batch);
+        self.had_conflict = false;
+        if batch.has_changes() {
+            table.require_unchanged(&mut batch);
             match storage
                 .commit_maintenance(batch, &RequestId::random(), deadline)
                 .await
             {
                 Ok(_) => {}
                 Err(StorageError::Store(StoreError::CheckFailed)) => {
-                    self.thwarted = true;
+                    self.had_conflict = true;
                     return Ok(true);
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.after = last;
-        Ok(self.after.is_some())
+        self.last_key = last_key;
+        Ok(self.last_key.is_some())
     }
 }
 
@@ -196,19 +207,21 @@ impl Converter {
 ///
 /// # Errors
 /// The mount table or the settings cannot be read.
-pub async fn direct_user(core: &Core) -> Result<Option<String>, StorageError> {
+pub async fn direct_wrap_blocker(core: &Core) -> Result<Option<String>, StorageError> {
     let config = SealWrapConfig::load(core.storage()).await?;
     if !config.default_mode.is_envelope() {
-        let why = "default_mode of sys/sealwrap/config is envelope";
-        return Ok(Some(why.to_owned()));
+        let reason = "default_mode of sys/sealwrap/config is envelope";
+        return Ok(Some(reason.to_owned()));
     }
     let table = core.mounts().current(core.storage()).await?;
-    let user = table.mounts.values().find(|mount| mount.uses_direct_wrap());
-    if user.is_none() && wrapped_responses::any_is_direct(core.storage(), &table).await? {
-        let why = "the wrapped responses with direct seal wrap are converted, unwrapped, revoked or expired";
-        return Ok(Some(why.to_owned()));
+    let direct_mount = table.mounts.values().find(|mount| mount.uses_direct_wrap());
+    if direct_mount.is_none()
+        && wrapped_responses::any_has_direct_wrap(core.storage(), &table).await?
+    {
+        let reason = "the wrapped responses with direct seal wrap are converted, unwrapped, revoked or expired";
+        return Ok(Some(reason.to_owned()));
     }
-    Ok(user.map(|mount| {
+    Ok(direct_mount.map(|mount| {
         format!(
             "the mount with the accessor {} has seal_wrap_mode=envelope and has finished converting",
             mount.accessor
@@ -217,20 +230,20 @@ pub async fn direct_user(core: &Core) -> Result<Option<String>, StorageError> {
 }
 
 /// Has `change` change `known`, unless somebody else has meanwhile.
-async fn rewrite(
+async fn update_mount_if_unchanged(
     core: &Core,
-    known: &Mount,
+    expected: &Mount,
     deadline: Instant,
     change: impl Fn(&mut Mount),
 ) -> Result<(), StorageError> {
-    let mut changed = known.clone();
-    change(&mut changed);
+    let mut updated = expected.clone();
+    change(&mut updated);
     let decide = |table: &MountTable| {
-        let same = table
+        let unchanged = table
             .mounts
-            .get(&known.path)
-            .filter(|mount| ***mount == *known);
-        Ok(same.map(|_| (changed.clone(), Change::Write)))
+            .get(&expected.path)
+            .filter(|mount| ***mount == *expected);
+        Ok(unchanged.map(|_| (updated.clone(), MountChange::Write)))
     };
     let outcome = core
         .mounts()
@@ -238,6 +251,6 @@ async fn rewrite(
         .await;
     outcome.map_err(|error| match error {
         MountError::Storage(error) => error,
-        MountError::Refused(why) => StoreError::Fatal(why).into(),
+        MountError::Refused(reason) => StoreError::Fatal(reason).into(),
     })
 }

@@ -10,25 +10,28 @@ use crate::{
 };
 
 /// For a step.
-const STEP: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// What one command ends or removes.
-pub(super) const TOGETHER: usize = 100;
+pub(super) const BATCH_SIZE: usize = 100;
 /// Steps after which something else has its turn.
-pub(super) const STEPS: usize = 100;
+pub(super) const MAX_STEPS_PER_ROUND: usize = 100;
 
-pub(super) fn deadline() -> Instant {
-    Instant::now() + STEP
+pub(super) fn step_deadline() -> Instant {
+    Instant::now() + STEP_TIMEOUT
 }
 
-pub(super) async fn commit(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
+pub(super) async fn commit_step(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
     storage
-        .commit_maintenance(batch, &RequestId::random(), deadline())
+        .commit_maintenance(batch, &RequestId::random(), step_deadline())
         .await?;
     Ok(())
 }
 
 /// A token's entry; `None` too if nobody will ever be able to read it.
-pub(super) async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, StorageError> {
+pub(super) async fn read_token_if_intact(
+    storage: &Storage,
+    id: &str,
+) -> Result<Option<token::StoredToken>, StorageError> {
     match token::read(storage, id).await {
         Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
             tracing::warn!(

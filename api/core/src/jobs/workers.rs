@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Each mount has its own task for its work, and each other system one for what is to be revoked there: one that hangs or fails holds up
-//!   no other. There are at most [`MOST`] at a time, and [`MOST_OF_TENANT`] of each kind for a top-level namespace.
+//!   no other. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a top-level namespace.
 //! - What is to be done stands in storage. The tasks end with the leadership, and the next leader begins them anew.
 
 use std::{
@@ -14,85 +14,85 @@ use std::{
 use metrics::gauge;
 use tokio::task::{Id, JoinSet};
 
-use super::{namespace_removal, poll::Poll};
+use super::{namespace_removal, poll::ScanPacer};
 use crate::{
     message::error::ApiError,
     ports::RequestId,
     state::{
         core::Core,
-        errand::{Errand, run},
-        leases::{Clock, DEBTS, due_queues},
+        engine_call::{EngineCall, run},
+        leases::{PENDING_REVOCATIONS_FOLDER, RevocationClock, due_queues},
         namespaces::Namespace,
-        revocation::{Settled, settle_due},
+        revocation::{RevocationOutcome, revoke_due},
     },
     storage::MAX_LISTED,
 };
 
 /// The metric of what has ended and is still to be revoked.
-const LEFT: &str = "strongroom.leases_to_take_back";
-const COUNT_EVERY: Duration = Duration::from_secs(10);
+const PENDING_REVOCATIONS_METRIC: &str = "strongroom.leases_to_take_back";
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// Tasks at a time.
-const MOST: usize = 64;
+const MAX_TASKS: usize = 64;
 /// Tasks of one kind for a top-level namespace and all below it.
-const MOST_OF_TENANT: usize = 8;
-/// Pause after a system has answered nobody; then twice as long each time, up to [`LONGEST`].
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(60);
+const MAX_TASKS_PER_TENANT: usize = 8;
+/// Pause after a system has answered nobody; then twice as long each time, up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// For one round of a mount's regular work.
-const REGULAR: Duration = Duration::from_secs(600);
+const PERIODIC_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between two rounds of deleting a namespace.
-const REMOVAL: Duration = Duration::from_secs(2);
+const NAMESPACE_REMOVAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Times that it is decided anew because something of the mount has changed.
-const ATTEMPTS: usize = 8;
+const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Work {
-    TakeBack,
-    Regular,
+enum LeaderTaskKind {
+    Revocation,
+    Periodic,
     /// Of a namespace that is being deleted.
-    Removal,
+    NamespaceRemoval,
 }
 
 /// How a mount's work stands.
 #[derive(Default)]
-struct State {
+struct LeaderTaskState {
     task: Option<Id>,
     /// Not before.
-    next: Option<Instant>,
-    pause: Duration,
+    not_before: Option<Instant>,
+    backoff: Duration,
 }
 
 /// See the module's description. Dropping it ends all tasks.
 #[derive(Default)]
-pub(crate) struct Workers {
-    tasks: JoinSet<Result<Settled, ApiError>>,
+pub(crate) struct LeaderTasks {
+    tasks: JoinSet<Result<RevocationOutcome, ApiError>>,
     /// By the mount's UUID, the queue, or the namespace's id.
-    states: HashMap<(Work, String), State>,
+    states: HashMap<(LeaderTaskKind, String), LeaderTaskState>,
     /// Kind and tenant of the tasks that are not the root's.
-    of_tenants: HashMap<Id, (Work, String)>,
+    tenant_by_task: HashMap<Id, (LeaderTaskKind, String)>,
     /// When it was last counted what is left.
-    counted: Option<Instant>,
+    last_counted_at: Option<Instant>,
     /// Of the queues in which a revocation is due.
-    due_poll: Poll,
+    due_scan_pacer: ScanPacer,
 }
 
 /// Another node counts from now on.
-impl Drop for Workers {
+impl Drop for LeaderTasks {
     fn drop(&mut self) {
-        if self.counted.is_some() {
-            gauge!(LEFT).set(0);
+        if self.last_counted_at.is_some() {
+            gauge!(PENDING_REVOCATIONS_METRIC).set(0);
         }
     }
 }
 
-impl Workers {
+impl LeaderTasks {
     /// Begins what is to be done now, and takes note of what has ended.
-    pub(crate) async fn attend(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
-        while let Some(ended) = self.tasks.try_join_next_with_id() {
-            self.note(ended);
+    pub(crate) async fn schedule(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+        while let Some(joined) = self.tasks.try_join_next_with_id() {
+            self.record_completion(joined);
         }
         let now = Instant::now();
-        let clock = Clock::new(now_ms, None);
+        let clock = RevocationClock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
         let is_paused = table.import.1.is_paused();
         // Both in another order each time, so that it is not always the same who find no place.
@@ -102,39 +102,47 @@ impl Workers {
             .map(|mount| (mount.uuid.as_str(), mount))
             .collect();
         let (storage, mut queues) = (core.storage(), HashSet::new());
-        let is_scanned = !is_paused && self.due_poll.begin(storage.applied());
+        let is_scanned = !is_paused && self.due_scan_pacer.try_begin(storage.applied());
         if is_scanned {
-            queues.extend(self.due_poll.read(due_queues(storage)).await?);
-            self.due_poll.end(queues.is_empty());
+            queues.extend(self.due_scan_pacer.timed_read(due_queues(storage)).await?);
+            self.due_scan_pacer.end(queues.is_empty());
         }
         for queue in queues {
             let uuid = queue.split_once('/').map(|(uuid, _)| uuid);
-            let mount = uuid.and_then(|uuid| table.with_uuid(uuid));
+            let mount = uuid.and_then(|uuid| table.find_by_uuid(uuid));
             let tenant = mount.and_then(|mount| mount.namespace.tenant());
-            self.begin((Work::TakeBack, queue.clone()), tenant, now, |state| {
-                let (core, tries) = (Arc::clone(core), !state.pause.is_zero());
-                async move { settle_due(&core, &queue, clock, tries).await }
-            });
+            self.spawn_if_ready(
+                (LeaderTaskKind::Revocation, queue.clone()),
+                tenant,
+                now,
+                |state| {
+                    let (core, is_retry) = (Arc::clone(core), !state.backoff.is_zero());
+                    async move { revoke_due(&core, &queue, clock, is_retry).await }
+                },
+            );
         }
         if self
-            .counted
-            .is_none_or(|counted| counted.elapsed() > COUNT_EVERY)
+            .last_counted_at
+            .is_none_or(|counted_at| counted_at.elapsed() > COUNT_INTERVAL)
         {
-            self.counted = Some(now);
-            let left = storage.count(DEBTS, MAX_LISTED).await?;
-            gauge!(LEFT).set(u32::try_from(left).unwrap_or(u32::MAX));
+            self.last_counted_at = Some(now);
+            let pending_revocations = storage
+                .count(PENDING_REVOCATIONS_FOLDER, MAX_LISTED)
+                .await?;
+            gauge!(PENDING_REVOCATIONS_METRIC)
+                .set(u32::try_from(pending_revocations).unwrap_or(u32::MAX));
         }
         for mount in mounts.values().filter(|mount| !mount.tainted) {
             let Some(engine) = mount.engine() else {
                 continue;
             };
-            let Some(every) = engine.every() else {
+            let Some(interval) = engine.periodic_interval() else {
                 continue;
             };
-            let key = (Work::Regular, mount.uuid.clone());
-            self.begin(key, mount.namespace.tenant(), now, |state| {
-                state.next = Some(now + every);
-                regular(Arc::clone(core), mount.uuid.clone(), clock)
+            let key = (LeaderTaskKind::Periodic, mount.uuid.clone());
+            self.spawn_if_ready(key, mount.namespace.tenant(), now, |state| {
+                state.not_before = Some(now + interval);
+                run_periodic_task(Arc::clone(core), mount.uuid.clone(), clock)
             });
         }
         for system in table
@@ -142,109 +150,123 @@ impl Workers {
             .values()
             .filter(|system| system.state.tainted)
         {
-            let key = (Work::Removal, system.namespace.id().to_owned());
+            let key = (
+                LeaderTaskKind::NamespaceRemoval,
+                system.namespace.id().to_owned(),
+            );
             let tenant = system.namespace.tenant();
-            let is_last = self.places(Work::Removal, tenant) == 1;
-            self.begin(key, tenant, now, |state| {
+            let took_last_slot = self.free_slots(LeaderTaskKind::NamespaceRemoval, tenant) == 1;
+            self.spawn_if_ready(key, tenant, now, |state| {
                 // It may wait for days for a database, and leaves its place to others meanwhile.
-                state.next = Some(now + REMOVAL);
-                removal(Arc::clone(core), system.namespace.clone(), clock, is_last)
+                state.not_before = Some(now + NAMESPACE_REMOVAL_INTERVAL);
+                run_namespace_removal(
+                    Arc::clone(core),
+                    system.namespace.clone(),
+                    clock,
+                    took_last_slot,
+                )
             });
         }
         // Mounts that are gone, and systems that are well.
-        self.states.retain(|(work, _), state| {
-            !state.is_ready(now) || (*work == Work::TakeBack && !is_scanned)
+        self.states.retain(|(kind, _), state| {
+            !state.is_ready(now) || (*kind == LeaderTaskKind::Revocation && !is_scanned)
         });
         Ok(())
     }
 
     /// How many more tasks of this kind and tenant may run.
-    fn places(&self, work: Work, tenant: Option<&str>) -> usize {
-        let own = self
-            .of_tenants
-            .values()
-            .filter(|(kind, whose)| *kind == work && Some(whose.as_str()) == tenant);
-        let of_tenant = MOST_OF_TENANT.saturating_sub(own.count());
-        let of_all = MOST.saturating_sub(self.tasks.len());
-        tenant.map_or(of_all, |_| of_all.min(of_tenant))
+    fn free_slots(&self, task_kind: LeaderTaskKind, tenant: Option<&str>) -> usize {
+        let tenant_tasks = self.tenant_by_task.values().filter(|(kind, task_tenant)| {
+            *kind == task_kind && Some(task_tenant.as_str()) == tenant
+        });
+        let free_for_tenant = MAX_TASKS_PER_TENANT.saturating_sub(tenant_tasks.count());
+        let free_in_total = MAX_TASKS.saturating_sub(self.tasks.len());
+        tenant.map_or(free_in_total, |_| free_in_total.min(free_for_tenant))
     }
 
     /// Begins a task, if it is time for it and there is a place.
-    fn begin<F>(
+    fn spawn_if_ready<F>(
         &mut self,
-        key: (Work, String),
+        key: (LeaderTaskKind, String),
         tenant: Option<&str>,
         now: Instant,
-        task: impl FnOnce(&mut State) -> F,
+        task: impl FnOnce(&mut LeaderTaskState) -> F,
     ) where
-        F: Future<Output = Result<Settled, ApiError>> + Send + 'static,
+        F: Future<Output = Result<RevocationOutcome, ApiError>> + Send + 'static,
     {
-        let work = key.0;
-        let has_place = self.places(work, tenant) > 0;
+        let kind = key.0;
+        let has_slot = self.free_slots(kind, tenant) > 0;
         let state = self.states.entry(key).or_default();
-        if state.is_ready(now) && has_place {
+        if state.is_ready(now) && has_slot {
             let id = self.tasks.spawn(task(state)).id();
             state.task = Some(id);
-            self.of_tenants
-                .extend(tenant.map(|tenant| (id, (work, tenant.to_owned()))));
+            self.tenant_by_task
+                .extend(tenant.map(|tenant| (id, (kind, tenant.to_owned()))));
         }
     }
 
-    fn note(&mut self, ended: Result<(Id, Result<Settled, ApiError>), tokio::task::JoinError>) {
-        let (id, outcome) = match ended {
+    fn record_completion(
+        &mut self,
+        joined: Result<(Id, Result<RevocationOutcome, ApiError>), tokio::task::JoinError>,
+    ) {
+        let (id, outcome) = match joined {
             Ok((id, outcome)) => (id, Some(outcome)),
             // It has panicked; the text went to standard error.
             Err(error) => (error.id(), None),
         };
-        self.of_tenants.remove(&id);
+        self.tenant_by_task.remove(&id);
         let mut states = self.states.iter_mut();
-        let Some(((work, _), state)) = states.find(|(_, state)| state.task == Some(id)) else {
+        let Some(((kind, _), state)) = states.find(|(_, state)| state.task == Some(id)) else {
             return;
         };
         state.task = None;
-        if *work != Work::TakeBack {
+        if *kind != LeaderTaskKind::Revocation {
             return;
         }
-        if let Some(Ok(Settled::Yes | Settled::Refused(_))) = outcome {
-            (state.next, state.pause) = (None, Duration::ZERO);
+        if let Some(Ok(RevocationOutcome::Revoked | RevocationOutcome::Rejected(_))) = outcome {
+            (state.not_before, state.backoff) = (None, Duration::ZERO);
         } else {
-            state.pause = (state.pause * 2).clamp(FIRST, LONGEST);
-            state.next = Some(Instant::now() + state.pause);
+            state.backoff = (state.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            state.not_before = Some(Instant::now() + state.backoff);
         }
     }
 
     /// Waits for what was begun.
-    pub(crate) async fn finish(&mut self) {
-        while let Some(ended) = self.tasks.join_next_with_id().await {
-            self.note(ended);
+    pub(crate) async fn join_all(&mut self) {
+        while let Some(joined) = self.tasks.join_next_with_id().await {
+            self.record_completion(joined);
         }
     }
 }
 
-impl State {
+impl LeaderTaskState {
     fn is_ready(&self, now: Instant) -> bool {
-        self.task.is_none() && self.next.is_none_or(|next| next <= now)
+        self.task.is_none() && self.not_before.is_none_or(|next| next <= now)
     }
 }
 
 /// One round of a mount's regular work.
-async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled, ApiError> {
-    let work = async {
-        for _ in 0..ATTEMPTS {
+async fn run_periodic_task(
+    core: Arc<Core>,
+    uuid: String,
+    clock: RevocationClock,
+) -> Result<RevocationOutcome, ApiError> {
+    let task = async {
+        for _ in 0..MAX_CONFLICT_ATTEMPTS {
             let mounts = core.mounts().current(core.storage()).await?;
-            let Some(mount) = mounts.with_uuid(&uuid).filter(|mount| !mount.tainted) else {
+            let Some(mount) = mounts.find_by_uuid(&uuid).filter(|mount| !mount.tainted) else {
                 break;
             };
-            let deadline = Instant::now() + REGULAR;
-            let done = run(
+            let deadline = Instant::now() + PERIODIC_TASK_TIMEOUT;
+            let execution = run(
                 &core,
                 (&*mounts, &**mount),
-                Errand::Regular,
+                EngineCall::Periodic,
                 clock.now_ms(),
                 deadline,
             );
-            let written = match done.await {
-                Ok((_, batch)) if batch.changes() => {
+            let result = match execution.await {
+                Ok((_, batch)) if batch.has_changes() => {
                     let id = RequestId::random();
                     let committed = core
                         .storage()
@@ -255,7 +277,7 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
                 Ok(_) => Ok(()),
                 Err(error) => Err(error),
             };
-            match written {
+            match result {
                 Err(ApiError::Overtaken) => {}
                 Err(error) => {
                     // Its text may hold names.
@@ -265,9 +287,9 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
                 Ok(()) => break,
             }
         }
-        Ok(Settled::Yes)
+        Ok(RevocationOutcome::Revoked)
     };
-    match tokio::time::timeout(REGULAR, work).await {
+    match tokio::time::timeout(PERIODIC_TASK_TIMEOUT, task).await {
         Ok(outcome) => outcome,
         Err(_) => Err(ApiError::Unavailable(
             "the periodic task timed out".to_owned(),
@@ -276,21 +298,21 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
 }
 
 /// One round of deleting a namespace. `is_last`: it took the last place, so others may be waiting for the next sweep.
-async fn removal(
+async fn run_namespace_removal(
     core: Arc<Core>,
     namespace: Namespace,
-    clock: Clock,
-    is_last: bool,
-) -> Result<Settled, ApiError> {
-    let outcome = namespace_removal::remove(&core, &namespace, clock).await;
-    if is_last && outcome.is_ok() {
-        core.sweep_soon();
+    clock: RevocationClock,
+    took_last_slot: bool,
+) -> Result<RevocationOutcome, ApiError> {
+    let outcome = namespace_removal::remove_namespace(&core, &namespace, clock).await;
+    if took_last_slot && outcome.is_ok() {
+        core.request_sweep();
     }
     // Others pass by themselves: another leader, another change that came first.
     if let Err(ApiError::Internal(details)) = &outcome {
         tracing::warn!(id = namespace.id(), %details, "failed to delete a namespace; it will be retried");
     }
-    outcome.map(|()| Settled::Yes)
+    outcome.map(|()| RevocationOutcome::Revoked)
 }
 
 #[cfg(test)]
@@ -299,24 +321,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_tenant_whose_tasks_hang_leaves_places_for_others_and_its_removal() {
-        let mut workers = Workers::default();
+        let mut workers = LeaderTasks::default();
         for (work, tenant) in [
-            (Work::TakeBack, "a"),
-            (Work::Regular, "a"),
-            (Work::Removal, "a"),
-            (Work::TakeBack, "b"),
+            (LeaderTaskKind::Revocation, "a"),
+            (LeaderTaskKind::Periodic, "a"),
+            (LeaderTaskKind::NamespaceRemoval, "a"),
+            (LeaderTaskKind::Revocation, "b"),
         ] {
             let before = workers.tasks.len();
-            for number in 0..MOST {
+            for number in 0..MAX_TASKS {
                 let key = (work, format!("{tenant}{number}"));
-                workers.begin(key, Some(tenant), Instant::now(), |_| {
+                workers.spawn_if_ready(key, Some(tenant), Instant::now(), |_| {
                     std::future::pending()
                 });
             }
-            assert_eq!(workers.tasks.len() - before, MOST_OF_TENANT);
+            assert_eq!(workers.tasks.len() - before, MAX_TASKS_PER_TENANT);
         }
         workers.tasks.abort_all();
-        workers.finish().await;
-        assert!(workers.of_tenants.is_empty());
+        workers.join_all().await;
+        assert!(workers.tenant_by_task.is_empty());
     }
 }

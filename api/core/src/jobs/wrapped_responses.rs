@@ -6,32 +6,32 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::{
-    ports::{Expect, RequestId, StoreError},
+    ports::{Precondition, RequestId, StoreError},
     state::{
         mounts::{Mount, MountTable},
-        rewrap::unreadable::Unreadable,
+        rewrap::unreadable::RewrapFailure,
         wrapped,
     },
     storage::{Batch, Storage, StorageError},
 };
 
 /// Stored keys that are listed at once.
-const TOGETHER: usize = 256;
+const KEYS_PER_PAGE: usize = 256;
 
 /// What calls for another pass when it changes: the count of restores, the state of an import, and each mount's count of changes.
-type Cause = (u64, u64, Vec<(String, u64)>);
+type ConversionTrigger = (u64, u64, Vec<(String, u64)>);
 
 /// One pass over all cubbyholes.
 #[derive(Default)]
-pub(super) struct Pass {
-    cause: Option<Cause>,
+pub(super) struct WrappedResponsePass {
+    trigger: Option<ConversionTrigger>,
     /// The UUIDs of the cubbyholes that are left. The last one is being checked.
-    left: Vec<String>,
+    remaining_cubbyholes: Vec<String>,
     /// The last stored key that was checked in it.
-    after: Option<Bytes>,
+    last_key: Option<Bytes>,
 }
 
-impl Pass {
+impl WrappedResponsePass {
     /// Takes one bounded step; `false`: the pass is complete.
     pub(super) async fn step(
         &mut self,
@@ -43,38 +43,39 @@ impl Pass {
             return Ok(false);
         }
         let changes = table.mounts.values();
-        let changes = changes.filter_map(|it| Some((it.seal_wrap_changed?.count, it)));
+        let changes =
+            changes.filter_map(|candidate| Some((candidate.seal_wrap_changed?.count, candidate)));
         let changes = changes.map(|(count, mount)| (mount.uuid.clone(), count));
         let restores = storage.barrier().keys_in_use().restores;
-        let cause = Some((restores, table.import.0, changes.collect()));
-        if self.cause != cause {
-            let left = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
-            (self.cause, self.left, self.after) = (cause, left, None);
+        let trigger = Some((restores, table.import.0, changes.collect()));
+        if self.trigger != trigger {
+            let remaining = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
+            (self.trigger, self.remaining_cubbyholes, self.last_key) = (trigger, remaining, None);
         }
-        let began = Instant::now();
-        let budget = deadline.saturating_duration_since(began) / 4;
-        while let Some(uuid) = self.left.last() {
+        let started_at = Instant::now();
+        let budget = deadline.saturating_duration_since(started_at) / 4;
+        while let Some(uuid) = self.remaining_cubbyholes.last() {
             let mut keys = Vec::new();
-            if let Some(cubbyhole) = table.with_uuid(uuid) {
-                let (folder, after) = (cubbyhole.folder(), self.after.as_deref());
-                keys = storage.keys_after(&folder, after, TOGETHER).await?;
+            if let Some(cubbyhole) = table.find_by_uuid(uuid) {
+                let (folder, after) = (cubbyhole.folder(), self.last_key.as_deref());
+                keys = storage.keys_after(&folder, after, KEYS_PER_PAGE).await?;
                 for key in &keys {
-                    match convert(storage, table, cubbyhole, key, deadline).await {
+                    match convert_response(storage, table, cubbyhole, key, deadline).await {
                         Err(StorageError::Store(StoreError::CheckFailed)) => return Ok(true),
-                        Err(error) => drop(Unreadable::diagnose(storage, key, error).await?),
+                        Err(error) => drop(RewrapFailure::diagnose(storage, key, error).await?),
                         Ok(()) => {}
                     }
-                    self.after = Some(key.clone());
-                    if began.elapsed() >= budget {
+                    self.last_key = Some(key.clone());
+                    if started_at.elapsed() >= budget {
                         return Ok(true);
                     }
                 }
             }
-            if keys.len() == TOGETHER {
+            if keys.len() == KEYS_PER_PAGE {
                 return Ok(true);
             }
-            self.left.pop();
-            self.after = None;
+            self.remaining_cubbyholes.pop();
+            self.last_key = None;
         }
         Ok(false)
     }
@@ -85,7 +86,7 @@ fn cubbyholes(table: &MountTable) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| mount.kind == "cubbyhole")
 }
 
-async fn convert(
+async fn convert_response(
     storage: &Storage,
     table: &MountTable,
     cubbyhole: &Mount,
@@ -93,35 +94,39 @@ async fn convert(
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let path = storage.barrier().path(key)?.unwrap_or_default();
-    let token = wrapped::token_of(storage, cubbyhole, &path).await?;
-    let Some(mount) = token.and_then(|token| wrapped::producer(table, &token)) else {
+    let token = wrapped::wrapping_token_at(storage, cubbyhole, &path).await?;
+    let Some(mount) = token.and_then(|token| wrapped::origin_mount(table, &token)) else {
         return Ok(());
     };
     // As for the mount's own values, a suspension unwraps nothing.
-    if !mount.is_supported() || mount.seal_wrap_changed.is_some_and(|it| it.suspended) {
+    if !mount.is_supported()
+        || mount
+            .seal_wrap_changed
+            .is_some_and(|change| change.suspended)
+    {
         return Ok(());
     }
-    let layer = wrapped::layer(storage, mount.data_layer());
-    let Some((path, mut entry)) = storage.in_other_layer(key, layer, false).await? else {
+    let layer = wrapped::response_layer(storage, mount.data_layer());
+    let Some((path, mut entry)) = storage.read_if_in_other_layer(key, layer, false).await? else {
         return Ok(());
     };
     let mut batch = Batch::default();
-    batch.check_stored(key.to_vec(), Expect::ModIndex(entry.mod_index));
+    batch.check_stored(key.to_vec(), Precondition::ModIndex(entry.mod_index));
     batch.put(path, std::mem::take(&mut *entry.value), layer);
-    table.stays(&mut batch);
+    table.require_unchanged(&mut batch);
     let id = RequestId::random();
     storage.commit_maintenance(batch, &id, deadline).await?;
     Ok(())
 }
 
 /// Whether a wrapped response has direct seal wrap. One whose mount was disabled keeps it until its token is gone.
-pub(super) async fn any_is_direct(
+pub(super) async fn any_has_direct_wrap(
     storage: &Storage,
     table: &MountTable,
 ) -> Result<bool, StorageError> {
     let folders: Vec<_> = cubbyholes(table).map(Mount::folder).collect();
     for folder in folders {
-        let mut keys = storage.keys_after(&folder, None, TOGETHER).await?;
+        let mut keys = storage.keys_after(&folder, None, KEYS_PER_PAGE).await?;
         while let Some(last) = keys.last().cloned() {
             for key in &keys {
                 let stored = storage.stored_value(key).await?;
@@ -129,7 +134,9 @@ pub(super) async fn any_is_direct(
                     return Ok(true);
                 }
             }
-            keys = storage.keys_after(&folder, Some(&*last), TOGETHER).await?;
+            keys = storage
+                .keys_after(&folder, Some(&*last), KEYS_PER_PAGE)
+                .await?;
         }
     }
     Ok(false)

@@ -10,7 +10,7 @@ use http::{HeaderName, HeaderValue};
 use super::error::ApiError;
 
 /// The client's address, on a request from another node.
-pub(crate) static CLIENT: HeaderName = HeaderName::from_static("x-strongroom-client");
+pub(crate) static CLIENT_ADDR_HEADER: HeaderName = HeaderName::from_static("x-strongroom-client");
 
 /// Address of a client, an IPv4 one always as such.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +18,7 @@ pub struct ClientAddr(IpAddr);
 
 impl ClientAddr {
     /// As a node tells it another.
-    pub(crate) fn header(self) -> Result<HeaderValue, ApiError> {
+    pub(crate) fn to_header_value(self) -> Result<HeaderValue, ApiError> {
         let text = self.0.to_string();
         HeaderValue::from_str(&text).map_err(|error| ApiError::Internal(error.to_string()))
     }
@@ -40,7 +40,7 @@ impl From<IpAddr> for ClientAddr {
 pub type Certificates = Arc<[Vec<u8>]>;
 
 /// What counts as one client.
-pub(crate) fn source(address: IpAddr) -> IpAddr {
+pub(crate) fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
         IpAddr::V6(address) => {

@@ -2,15 +2,15 @@
 //!
 //! Invariants
 //! - No text holds a secret, a key, a token or a stored value; details of internal failures go to the log only.
-//! - Every variant says what it means in [`meaning`]; there is no default.
+//! - Every variant says what it means in [`http_mapping`]; there is no default.
 
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
 
 use super::{
-    headers::{NOT_LEADER, NOTHING_DONE, UNKNOWN},
+    headers::{NOT_LEADER, NOTHING_DONE, OUTCOME_UNKNOWN},
     hsm_outage,
-    response::Answer,
+    response::HttpResponse,
 };
 use crate::{
     ports::{
@@ -35,46 +35,48 @@ pub(crate) fn is_unauthenticated(error: &ApiError) -> bool {
 }
 
 /// What HTTP makes of an [`ApiError`].
-pub(crate) trait OverHttp {
+pub(crate) trait HttpErrorMapping {
     /// The status.
     fn status(&self) -> StatusCode;
 
     /// The answer a client gets, or a follower. What is our fault is logged here, once; the caller's mistakes are not, nor what a
     /// follower settles by sending the request again.
-    fn into_answer(self, to_follower: bool) -> Answer;
+    fn into_response(self, to_follower: bool) -> HttpResponse;
 }
 
-impl OverHttp for ApiError {
+impl HttpErrorMapping for ApiError {
     fn status(&self) -> StatusCode {
-        meaning(self).0
+        http_mapping(self).0
     }
 
-    fn into_answer(self, to_follower: bool) -> Answer {
-        let (status, log, body, for_follower) = meaning(&self);
-        match log {
-            Log::Error(details) => tracing::error!(%details, "a request failed"),
-            Log::Warn if !(to_follower && for_follower.is_some()) => {
+    fn into_response(self, to_follower: bool) -> HttpResponse {
+        let (status, log_level, body, follower_outcome) = http_mapping(&self);
+        match log_level {
+            ErrorLogLevel::Error(details) => tracing::error!(%details, "a request failed"),
+            ErrorLogLevel::Warn if !(to_follower && follower_outcome.is_some()) => {
                 tracing::warn!(status = status.as_u16(), why = %self, "a request could not be completed");
             }
-            Log::Warn | Log::No => {}
+            ErrorLogLevel::Warn | ErrorLogLevel::None => {}
         }
-        let mut answer = match body {
-            Body::Text => Answer::json(status, &json!({ "errors": [self.to_string()] })),
-            Body::NoText => Answer::json(status, &json!({ "errors": [] })),
-            Body::Empty => Answer::empty(status),
+        let mut response = match body {
+            ErrorBody::Message => {
+                HttpResponse::json(status, &json!({ "errors": [self.to_string()] }))
+            }
+            ErrorBody::EmptyErrorList => HttpResponse::json(status, &json!({ "errors": [] })),
+            ErrorBody::Empty => HttpResponse::empty(status),
         };
-        if passes(status) {
-            answer.header(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        if is_retryable(status) {
+            response.set_header(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        if let Some(outcome) = for_follower {
-            answer.header(NOT_LEADER.clone(), HeaderValue::from_static(outcome));
+        if let Some(outcome) = follower_outcome {
+            response.set_header(NOT_LEADER.clone(), HeaderValue::from_static(outcome));
         }
-        answer
+        response
     }
 }
 
 /// Whether another try may succeed without anybody doing anything: a sealed node unseals itself.
-fn passes(status: StatusCode) -> bool {
+fn is_retryable(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
@@ -82,44 +84,44 @@ fn passes(status: StatusCode) -> bool {
 }
 
 /// Whether an error is logged.
-enum Log<'a> {
-    No,
+enum ErrorLogLevel<'a> {
+    None,
     Warn,
     Error(&'a str),
 }
 
 /// What the client reads: `errors` with the error's text, `errors` empty, or nothing.
-enum Body {
-    Text,
-    NoText,
+enum ErrorBody {
+    Message,
+    EmptyErrorList,
     Empty,
 }
 
 /// Status, log level, body, and what a follower that sent the request is told of its outcome.
 #[rustfmt::skip]
-fn meaning(error: &ApiError) -> (StatusCode, Log<'_>, Body, Option<&'static str>) {
+fn http_mapping(error: &ApiError) -> (StatusCode, ErrorLogLevel<'_>, ErrorBody, Option<&'static str>) {
     use {ApiError as E, StatusCode as S};
     match error {
-        E::BadRequest(_)                      => (S::BAD_REQUEST,            Log::No,   Body::Text,   None),
-        E::BadParameter                       => (S::BAD_REQUEST,            Log::No,   Body::NoText, None),
-        E::BadPath                            => (S::BAD_REQUEST,            Log::No,   Body::Empty,  None),
-        E::Denied | E::DeniedBecause(_)       => (S::FORBIDDEN,              Log::No,   Body::Text,   None),
-        E::NotFound                           => (S::NOT_FOUND,              Log::No,   Body::NoText, None),
-        E::NoRoute(_)                         => (S::NOT_FOUND,              Log::No,   Body::Text,   None),
-        E::MethodNotAllowed                   => (S::METHOD_NOT_ALLOWED,     Log::No,   Body::NoText, None),
-        E::UnsupportedOperation               => (S::METHOD_NOT_ALLOWED,     Log::No,   Body::Text,   None),
-        E::UnsupportedMediaType               => (S::UNSUPPORTED_MEDIA_TYPE, Log::No,   Body::Text,   None),
-        E::BodyTooLarge | E::EntryTooLarge(_) => (S::PAYLOAD_TOO_LARGE,      Log::No,   Body::Text,   None),
-        E::RateLimited(_)                     => (S::TOO_MANY_REQUESTS,      Log::No,   Body::Text,   None),
-        E::BehindIndex                        => (S::PRECONDITION_FAILED,    Log::No,   Body::Text,   None),
-        E::Sealed | E::Removed                => (S::SERVICE_UNAVAILABLE,    Log::No,   Body::Text,   None),
-        E::Overloaded(_) | E::NoRoom(_)       => (S::SERVICE_UNAVAILABLE,    Log::No,   Body::Text,   None),
-        E::Unavailable(_) | E::Overtaken      => (S::SERVICE_UNAVAILABLE,    Log::Warn, Body::Text,   None),
-        E::NotLeader                          => (S::SERVICE_UNAVAILABLE,    Log::No,   Body::Text,   Some(NOTHING_DONE)),
-        E::NoLeader                           => (S::SERVICE_UNAVAILABLE,    Log::Warn, Body::Text,   Some(NOTHING_DONE)),
-        E::OutcomeUnknown                     => (S::INTERNAL_SERVER_ERROR,  Log::Warn, Body::Text,   Some(UNKNOWN)),
-        E::Refused(_) | E::Away(_)            => (S::INTERNAL_SERVER_ERROR,  Log::No,   Body::Text,   None),
-        E::Internal(details)                  => (S::INTERNAL_SERVER_ERROR,  Log::Error(details), Body::Text,   None),
+        E::BadRequest(_)                      => (S::BAD_REQUEST,            ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::BadParameter                       => (S::BAD_REQUEST,            ErrorLogLevel::None,   ErrorBody::EmptyErrorList, None),
+        E::BadPath                            => (S::BAD_REQUEST,            ErrorLogLevel::None,   ErrorBody::Empty,  None),
+        E::Denied | E::DeniedBecause(_)       => (S::FORBIDDEN,              ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::NotFound                           => (S::NOT_FOUND,              ErrorLogLevel::None,   ErrorBody::EmptyErrorList, None),
+        E::NoRoute(_)                         => (S::NOT_FOUND,              ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::MethodNotAllowed                   => (S::METHOD_NOT_ALLOWED,     ErrorLogLevel::None,   ErrorBody::EmptyErrorList, None),
+        E::UnsupportedOperation               => (S::METHOD_NOT_ALLOWED,     ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::UnsupportedMediaType               => (S::UNSUPPORTED_MEDIA_TYPE, ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::BodyTooLarge | E::EntryTooLarge(_) => (S::PAYLOAD_TOO_LARGE,      ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::RateLimited(_)                     => (S::TOO_MANY_REQUESTS,      ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::BehindIndex                        => (S::PRECONDITION_FAILED,    ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::Sealed | E::Removed                => (S::SERVICE_UNAVAILABLE,    ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::Overloaded(_) | E::NoRoom(_)       => (S::SERVICE_UNAVAILABLE,    ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::Unavailable(_) | E::Overtaken      => (S::SERVICE_UNAVAILABLE,    ErrorLogLevel::Warn, ErrorBody::Message,   None),
+        E::NotLeader                          => (S::SERVICE_UNAVAILABLE,    ErrorLogLevel::None,   ErrorBody::Message,   Some(NOTHING_DONE)),
+        E::NoLeader                           => (S::SERVICE_UNAVAILABLE,    ErrorLogLevel::Warn, ErrorBody::Message,   Some(NOTHING_DONE)),
+        E::OutcomeUnknown                     => (S::INTERNAL_SERVER_ERROR,  ErrorLogLevel::Warn, ErrorBody::Message,   Some(OUTCOME_UNKNOWN)),
+        E::Refused(_) | E::Away(_)            => (S::INTERNAL_SERVER_ERROR,  ErrorLogLevel::None,   ErrorBody::Message,   None),
+        E::Internal(details)                  => (S::INTERNAL_SERVER_ERROR,  ErrorLogLevel::Error(details), ErrorBody::Message,   None),
     }
 }
 
@@ -143,8 +145,8 @@ impl From<StoreError> for ApiError {
 impl From<BarrierError> for ApiError {
     fn from(error: BarrierError) -> Self {
         match error {
-            BarrierError::Path(why) => Self::BadRequest(why.to_owned()),
-            BarrierError::HsmUnavailable(_) => hsm_outage::error(error.to_string()),
+            BarrierError::Path(reason) => Self::BadRequest(reason.to_owned()),
+            BarrierError::HsmUnavailable(_) => hsm_outage::record_failure(error.to_string()),
             BarrierError::Exhausted => Self::Unavailable(error.to_string()),
             BarrierError::Damaged
             | BarrierError::UnknownTerm(_)
@@ -175,9 +177,9 @@ impl From<InitError> for ApiError {
             | InitError::Undecided(_)
             | InitError::Hsm(_) => Self::Unavailable(error.to_string()),
             // Init has no secrets to give away yet, and its caller is the operator who must act.
-            InitError::Failed(why) => {
-                tracing::error!(%why, "initialization failed");
-                Self::Unavailable(format!("initialization failed: {why}"))
+            InitError::Failed(reason) => {
+                tracing::error!(why = %reason, "initialization failed");
+                Self::Unavailable(format!("initialization failed: {reason}"))
             }
         }
     }
@@ -187,9 +189,9 @@ impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
         match error {
             ClusterError::NotLeader => Self::NotLeader,
-            ClusterError::Refused(why) => Self::BadRequest(why),
-            ClusterError::Unavailable(why) => Self::Unavailable(why),
-            ClusterError::Failed(why) => Self::Internal(why),
+            ClusterError::Refused(reason) => Self::BadRequest(reason),
+            ClusterError::Unavailable(reason) => Self::Unavailable(reason),
+            ClusterError::Failed(reason) => Self::Internal(reason),
         }
     }
 }
@@ -197,11 +199,11 @@ impl From<ClusterError> for ApiError {
 impl From<SnapshotError> for ApiError {
     fn from(error: SnapshotError) -> Self {
         match error {
-            SnapshotError::BadSnapshot(why) => Self::BadRequest(why),
+            SnapshotError::BadSnapshot(reason) => Self::BadRequest(reason),
             SnapshotError::OtherSeal => Self::BadRequest(error.to_string()),
             SnapshotError::NotLeader => Self::NotLeader,
-            SnapshotError::Unavailable(why) => Self::Unavailable(why),
-            SnapshotError::NoRoom(why) => Self::NoRoom(why),
+            SnapshotError::Unavailable(reason) => Self::Unavailable(reason),
+            SnapshotError::NoRoom(reason) => Self::NoRoom(reason),
             SnapshotError::Unknown => Self::OutcomeUnknown,
         }
     }
@@ -210,8 +212,8 @@ impl From<SnapshotError> for ApiError {
 impl From<UnsealError> for ApiError {
     fn from(error: UnsealError) -> Self {
         match error {
-            UnsealError::Refused(why) => Self::BadRequest(why),
-            UnsealError::Unavailable(why) => Self::Unavailable(why),
+            UnsealError::Refused(reason) => Self::BadRequest(reason),
+            UnsealError::Unavailable(reason) => Self::Unavailable(reason),
         }
     }
 }
@@ -219,9 +221,9 @@ impl From<UnsealError> for ApiError {
 impl From<JoinError> for ApiError {
     fn from(error: JoinError) -> Self {
         match error {
-            JoinError::BadRequest(why) => Self::BadRequest(why),
-            JoinError::Refused(why) => Self::DeniedBecause(why),
-            JoinError::Unavailable(why) | JoinError::Failed(why) => Self::Unavailable(why),
+            JoinError::BadRequest(reason) => Self::BadRequest(reason),
+            JoinError::Refused(reason) => Self::DeniedBecause(reason),
+            JoinError::Unavailable(reason) | JoinError::Failed(reason) => Self::Unavailable(reason),
         }
     }
 }

@@ -6,12 +6,16 @@ use zeroize::Zeroizing;
 /// The first value of the header with this lower-case name.
 ///
 /// A request has few headers, and most that are asked for are absent: a scan is quicker than parsing and hashing the name.
-pub(crate) fn first<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
-    headers.get(headers.keys().find(|sent| sent.as_str() == name)?)
+pub(crate) fn first_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
+    headers.get(
+        headers
+            .keys()
+            .find(|header_name| header_name.as_str() == name)?,
+    )
 }
 
 /// The spellings of a boolean that Vault's clients use.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -20,8 +24,8 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 }
 
 /// The token, from Vault's header or a bearer authorisation.
-pub(crate) fn token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
-    let own = first(headers, "x-vault-token")
+pub(crate) fn client_token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
+    let vault_token = first_header(headers, "x-vault-token")
         .and_then(|value| value.to_str().ok())
         .filter(|value| !value.is_empty());
     let bearer = || {
@@ -32,6 +36,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
             .then(|| token.trim())
             .filter(|token| !token.is_empty())
     };
-    own.or_else(bearer)
+    vault_token
+        .or_else(bearer)
         .map(|token| Zeroizing::new(token.to_owned()))
 }

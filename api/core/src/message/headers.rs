@@ -15,6 +15,6 @@ pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-ind
 /// The node does not lead; nothing was written.
 pub(crate) const NOTHING_DONE: &str = "nothing-done";
 /// The node led, and cannot tell whether the write will be applied.
-pub(crate) const UNKNOWN: &str = "unknown";
+pub(crate) const OUTCOME_UNKNOWN: &str = "unknown";
 /// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier copy may have been applied.
-pub(crate) static OWN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");
+pub(crate) static CLIENT_CHOSEN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");

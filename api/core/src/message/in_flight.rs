@@ -8,36 +8,39 @@ use std::{
     },
 };
 
-use super::label::Label;
+use super::label::RequestLabel;
 
 /// By number, in the order in which they came here.
-static ALL: Mutex<BTreeMap<u64, Arc<Label>>> = Mutex::new(BTreeMap::new());
-static NEXT: AtomicU64 = AtomicU64::new(1);
+static IN_FLIGHT_REQUESTS: Mutex<BTreeMap<u64, Arc<RequestLabel>>> = Mutex::new(BTreeMap::new());
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// A request that is put down until this is dropped.
-pub(crate) struct Listed(u64);
+pub(crate) struct InFlightRequestGuard(u64);
 
-fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<Label>>> {
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<RequestLabel>>> {
+    IN_FLIGHT_REQUESTS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Puts a request down.
-pub(crate) fn list(request: &Arc<Label>) -> Listed {
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+pub(crate) fn register(request: &Arc<RequestLabel>) -> InFlightRequestGuard {
+    let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
     lock().insert(number, Arc::clone(request));
-    Listed(number)
+    InFlightRequestGuard(number)
 }
 
-impl Drop for Listed {
+impl Drop for InFlightRequestGuard {
     fn drop(&mut self) {
         lock().remove(&self.0);
     }
 }
 
 /// All of them, with their numbers.
-pub(crate) fn all() -> Vec<(u64, Arc<Label>)> {
-    let all = lock();
-    let all = all.iter();
-    all.map(|(number, request)| (*number, Arc::clone(request)))
+pub(crate) fn list_requests() -> Vec<(u64, Arc<RequestLabel>)> {
+    let requests = lock();
+    let requests = requests.iter();
+    requests
+        .map(|(number, request)| (*number, Arc::clone(request)))
         .collect()
 }

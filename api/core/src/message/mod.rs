@@ -9,9 +9,9 @@ pub(crate) mod in_flight;
 pub(crate) mod label;
 pub(crate) mod path;
 pub(crate) mod pgp;
+pub(crate) mod rate_limit_decision;
 pub mod response;
 pub(crate) mod upload;
-pub(crate) mod verdict;
 
 /// The version that clients see: that of the Vault API that this one is like, which they switch features by, and ours behind it.
 pub const VERSION: &str = concat!("1.20.0+strongroom.", env!("CARGO_PKG_VERSION"));

@@ -10,7 +10,7 @@ pub(crate) fn is_unprintable(character: char) -> bool {
 
 /// Why no request can have a path.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unreachable {
+pub(crate) enum InvalidPathError {
     #[error("must not contain a `.` or `..` segment")]
     Relative,
     #[error("must not contain unprintable characters")]
@@ -18,12 +18,12 @@ pub(crate) enum Unreachable {
 }
 
 /// Applies the rules for URLs to a path that arrives in a request's body.
-pub(crate) fn check_reachable(path: &str) -> Result<(), Unreachable> {
+pub(crate) fn validate_path(path: &str) -> Result<(), InvalidPathError> {
     if path.split('/').any(|segment| matches!(segment, "." | "..")) {
-        return Err(Unreachable::Relative);
+        return Err(InvalidPathError::Relative);
     }
     if path.chars().any(is_unprintable) {
-        return Err(Unreachable::Unprintable);
+        return Err(InvalidPathError::Unprintable);
     }
     Ok(())
 }

@@ -14,64 +14,69 @@ use pgp::{
     types::{KeyDetails as _, Timestamp},
 };
 use rand_core::OsRng;
-use strongroom_kit::{Failure, aside, encoding};
+use strongroom_kit::{Failure, cpu_pool, encoding};
 use zeroize::Zeroizing;
 
 /// Longest text of one key, bytes: room for portraits and many signatures.
-const MAX_TEXT: usize = 100 << 10;
+const MAX_KEY_TEXT_BYTES: usize = 100 << 10;
 
 /// Somebody's public key.
 #[derive(Clone)]
 pub(crate) struct PgpKey {
     key: SignedPublicKey,
     /// Which part of it to encrypt to.
-    part: Part,
+    encryption_key: PgpEncryptionKey,
 }
 
 #[derive(Clone, Copy)]
-enum Part {
+enum PgpEncryptionKey {
     Primary,
     Subkey(usize),
 }
 
 impl PgpKey {
     /// Reads a public key, binary in base64 or armored, and verifies its signatures in the CPU pool.
-    pub(crate) async fn read(text: &str, now_ms: u64) -> Result<Self, Failure> {
+    pub(crate) async fn from_text(text: &str, now_ms: u64) -> Result<Self, Failure> {
         let text = text.to_owned();
-        aside::aside(move || Self::parse(&text, now_ms)).await?
+        cpu_pool::run_on_cpu_pool(move || Self::parse(&text, now_ms)).await?
     }
 
     fn parse(text: &str, now_ms: u64) -> Result<Self, Failure> {
-        let bad = |why: &str| Failure::BadRequest(format!("error decoding given PGP key: {why}"));
+        let bad_request =
+            |reason: &str| Failure::BadRequest(format!("error decoding given PGP key: {reason}"));
         let text = encoding::trimmed(text);
         if text.starts_with("keybase:") {
-            return Err(bad(
+            return Err(bad_request(
                 "Keybase names are not supported; provide the base64-encoded public key (gpg --export NAME | base64 -w0)",
             ));
         }
-        if text.len() > MAX_TEXT {
-            return Err(bad(
+        if text.len() > MAX_KEY_TEXT_BYTES {
+            return Err(bad_request(
                 "the key is too long; export it without photos and third-party signatures",
             ));
         }
         let key = if text.starts_with("-----BEGIN") {
             SignedPublicKey::from_string(text).map(|(key, _headers)| key)
         } else {
-            let binary = encoding::base64(text).map_err(|_| bad("the key is not valid base64"))?;
+            let binary =
+                encoding::base64(text).map_err(|_| bad_request("the key is not valid base64"))?;
             SignedPublicKey::from_bytes(binary.as_slice())
         };
-        let key = key.map_err(|_| bad("the data is not a PGP public key"))?;
+        let key = key.map_err(|_| bad_request("the data is not a PGP public key"))?;
         let now = Timestamp::from_secs(u32::try_from(now_ms / 1000).unwrap_or(u32::MAX));
-        let part = part(&key, now).map_err(bad)?;
-        let key = Self { key, part };
+        let encryption_key = select_encryption_key(&key, now).map_err(bad_request)?;
+        let key = Self {
+            key,
+            encryption_key,
+        };
         key.encrypt(b"")
-            .map_err(|_| bad("the key cannot be used for encryption"))?;
+            .map_err(|_| bad_request("the key cannot be used for encryption"))?;
         Ok(key)
     }
 
     /// All of `texts`.
-    pub(crate) async fn read_all(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
-        aside::each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
+    pub(crate) async fn from_texts(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
+        cpu_pool::run_each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
     }
 
     /// What the key is known by, in hexadecimal.
@@ -85,9 +90,9 @@ impl PgpKey {
         // The older of the two formats: GnuPG reads no other.
         let mut message =
             MessageBuilder::from_bytes("", secret).seipd_v1(OsRng, SymmetricKeyAlgorithm::AES256);
-        let subkey = match self.part {
-            Part::Primary => None,
-            Part::Subkey(at) => self.key.public_subkeys.get(at),
+        let subkey = match self.encryption_key {
+            PgpEncryptionKey::Primary => None,
+            PgpEncryptionKey::Subkey(index) => self.key.public_subkeys.get(index),
         };
         let encrypted = match subkey {
             Some(subkey) => message.encrypt_to_key(OsRng, &subkey.key).map(drop),
@@ -102,13 +107,20 @@ impl PgpKey {
 }
 
 /// The part of `key` that its owner wants to be written to at `now`.
-fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
+fn select_encryption_key(
+    key: &SignedPublicKey,
+    now: Timestamp,
+) -> Result<PgpEncryptionKey, &'static str> {
     let (primary, details) = (&key.primary_key, &key.details);
-    let is_own = |signature: &&Signature| signature.verify_key(primary).is_ok();
-    if details.revocation_signatures.iter().any(|s| is_own(&s)) {
+    let is_self_signature = |signature: &&Signature| signature.verify_key(primary).is_ok();
+    if details
+        .revocation_signatures
+        .iter()
+        .any(|s| is_self_signature(&s))
+    {
         return Err("the key is revoked");
     }
-    let about_users = details.users.iter().flat_map(|user| {
+    let user_certifications = details.users.iter().flat_map(|user| {
         let signatures = user.signatures.iter();
         signatures.filter(|signature| {
             let tag = pgp::types::Tag::UserId;
@@ -116,33 +128,40 @@ fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
             signature.is_certification() && verified.is_ok()
         })
     });
-    let own = details.direct_signatures.iter().filter(is_own);
-    let Some(newest) = own.chain(about_users).max_by_key(|s| s.created()) else {
+    let direct_signatures = details.direct_signatures.iter().filter(is_self_signature);
+    let Some(newest) = direct_signatures
+        .chain(user_certifications)
+        .max_by_key(|s| s.created())
+    else {
         return Err("the key has no valid self-signature");
     };
-    if is_over(newest, primary.created_at(), now) {
+    if is_expired(newest, primary.created_at(), now) {
         return Err("the key has expired");
     }
     let subkeys = key.public_subkeys.iter().enumerate();
     let usable = subkeys.filter(|(_, subkey)| is_for_encryption(key, subkey, now));
     let newest_subkey = usable.max_by_key(|(_, subkey)| subkey.key.created_at());
     match newest_subkey {
-        Some((at, _)) => Ok(Part::Subkey(at)),
-        None if may_encrypt(newest) => Ok(Part::Primary),
+        Some((index, _)) => Ok(PgpEncryptionKey::Subkey(index)),
+        None if may_encrypt(newest) => Ok(PgpEncryptionKey::Primary),
         None => Err("the key has no valid encryption key or subkey"),
     }
 }
 
 fn is_for_encryption(key: &SignedPublicKey, subkey: &SignedPublicSubKey, now: Timestamp) -> bool {
-    let (signatures, part) = (subkey.signatures.iter(), &subkey.key);
-    let own: Vec<_> = signatures
-        .filter(|s| s.verify_subkey_binding(&key.primary_key, part).is_ok())
+    let (signatures, public_key) = (subkey.signatures.iter(), &subkey.key);
+    let bindings: Vec<_> = signatures
+        .filter(|s| {
+            s.verify_subkey_binding(&key.primary_key, public_key)
+                .is_ok()
+        })
         .collect();
-    let is_revoked = own
+    let is_revoked = bindings
         .iter()
         .any(|s| s.typ() == Some(SignatureType::SubkeyRevocation));
-    let newest = own.into_iter().max_by_key(|s| s.created());
-    newest.is_some_and(|s| may_encrypt(s) && !is_over(s, part.created_at(), now)) && !is_revoked
+    let newest = bindings.into_iter().max_by_key(|s| s.created());
+    newest.is_some_and(|s| may_encrypt(s) && !is_expired(s, public_key.created_at(), now))
+        && !is_revoked
 }
 
 fn may_encrypt(signature: &Signature) -> bool {
@@ -150,9 +169,9 @@ fn may_encrypt(signature: &Signature) -> bool {
     flags.encrypt_comms() || flags.encrypt_storage()
 }
 
-fn is_over(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
-    let lasts = signature.key_expiration_time().map_or(0, |d| d.as_secs());
-    lasts != 0 && created.as_secs().saturating_add(lasts) <= now.as_secs()
+fn is_expired(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
+    let validity_secs = signature.key_expiration_time().map_or(0, |d| d.as_secs());
+    validity_secs != 0 && created.as_secs().saturating_add(validity_secs) <= now.as_secs()
 }
 
 #[cfg(test)]
@@ -264,12 +283,12 @@ mod tests {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
         /// Parsers of PGP have panicked before.
         #[test]
-        fn no_bytes_panic(at in 0_usize..400, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
+        fn no_bytes_panic(index in 0_usize..400, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
             let text = include_str!("../../../tests/vectors/pgp/curve25519.txt");
             let mut binary = BASE64.decode(text.trim()).unwrap();
-            let at = at % binary.len();
-            binary[at] = byte;
-            binary.truncate(if cut { at } else { binary.len() });
+            let index = index % binary.len();
+            binary[index] = byte;
+            binary.truncate(if cut { index } else { binary.len() });
             let _ = PgpKey::parse(&BASE64.encode(binary), NOW_MS);
         }
     }

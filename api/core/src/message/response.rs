@@ -15,31 +15,33 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use serde::Serialize;
 use serde_json::{Map, Value};
-use strongroom_kit::{self as kit, Envelope, Failure as ApiError, Secret, Text, answer::text};
+use strongroom_kit::{
+    self as kit, Envelope, Failure as ApiError, Secret, ZeroizingVec, response::to_json_bytes,
+};
 use zeroize::Zeroizing;
 
-use crate::ports::{BoxError, Stream};
+use crate::ports::{BodyStream, BoxError};
 
 /// Longest body that is remembered with a command, bytes; a longer one leaves only that there was one.
-const MAX_REMEMBERED: usize = 24_000;
+const MAX_RECORDED_RESPONSE_BYTES: usize = 24_000;
 /// Stands for a longer one.
-const TOO_LONG: u8 = 0xff;
+const TOO_LONG_MARKER: u8 = 0xff;
 /// Set in the first byte of what is remembered, which is a status, if headers follow.
 const HAS_HEADERS: u8 = 0x80;
-/// Set there too if the body is [`PLAIN`]: only what stands between those parts is kept.
-const IS_PLAIN: u8 = 0x40;
+/// Set there too if the body is [`DATA_ONLY_ENVELOPE`]: only what stands between those parts is kept.
+const IS_DATA_ONLY: u8 = 0x40;
 /// The envelope of an answer that has nothing but data: before its request id, between that and the data, behind them.
-const PLAIN: [&[u8]; 3] = [
+const DATA_ONLY_ENVELOPE: [&[u8]; 3] = [
     br#"{"request_id":""#,
     br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
     b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n",
 ];
 /// From so many bytes on, copying data costs more than sending a body in parts.
-const LONG: usize = 8 << 10;
-const ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
+const ZERO_COPY_MIN_BYTES: usize = 8 << 10;
+const REQUEST_ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
 
 /// A serialisable struct as the object it is in JSON.
-pub(crate) fn object(value: &impl Serialize) -> Result<Map<String, Value>, ApiError> {
+pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value>, ApiError> {
     match serde_json::to_value(value) {
         Ok(Value::Object(map)) => Ok(map),
         Ok(_) | Err(_) => Err(ApiError::Internal(
@@ -49,7 +51,7 @@ pub(crate) fn object(value: &impl Serialize) -> Result<Map<String, Value>, ApiEr
 }
 
 /// Names that the envelope itself uses: what `data` repeats beside it may not stand in their place.
-const OWN_FIELDS: [&str; 8] = [
+const ENVELOPE_FIELDS: [&str; 8] = [
     "request_id",
     "lease_id",
     "renewable",
@@ -62,7 +64,7 @@ const OWN_FIELDS: [&str; 8] = [
 
 /// `wrap_info`: the token that an answer is wrapped in.
 #[derive(Serialize)]
-pub(crate) struct Wrapped {
+pub(crate) struct WrapInfo {
     pub(crate) token: Secret,
     pub(crate) accessor: String,
     /// Seconds.
@@ -76,15 +78,15 @@ pub(crate) struct Wrapped {
 
 /// A finished answer: status, headers, whole body.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     /// Goes out instead of `body`, as it comes.
-    pub(crate) stream: Option<Stream>,
+    pub(crate) stream: Option<BodyStream>,
 }
 
-impl Answer {
+impl HttpResponse {
     /// No body.
     pub(crate) fn empty(status: StatusCode) -> Self {
         let mut headers = HeaderMap::new();
@@ -107,90 +109,104 @@ impl Answer {
     }
 
     /// A snapshot.
-    pub(crate) fn archive(stream: Stream) -> Self {
-        let mut answer = Self::empty(StatusCode::OK);
-        answer.header(
+    pub(crate) fn snapshot_archive(stream: BodyStream) -> Self {
+        let mut response = Self::empty(StatusCode::OK);
+        response.set_header(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/gzip"),
         );
-        answer.header(
+        response.set_header(
             header::CONTENT_DISPOSITION,
             HeaderValue::from_static("attachment"),
         );
-        answer.stream = Some(stream);
-        answer
+        response.stream = Some(stream);
+        response
     }
 
     /// Lines of text that are sent as they come.
-    pub(crate) fn text_stream(stream: Stream) -> Self {
-        let mut answer = Self::empty(StatusCode::OK);
-        answer.header(
+    pub(crate) fn text_stream(stream: BodyStream) -> Self {
+        let mut response = Self::empty(StatusCode::OK);
+        response.set_header(
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/plain; charset=utf-8"),
         );
-        answer.stream = Some(stream);
-        answer
+        response.stream = Some(stream);
+        response
     }
 
     /// `value` and a newline.
     pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Self {
-        let mut answer = Self::empty(status);
+        let mut response = Self::empty(status);
         match serde_json::to_vec(value) {
             Ok(mut body) => {
                 body.push(b'\n');
-                answer.body = body.into();
+                response.body = body.into();
             }
             Err(error) => {
                 tracing::error!(%error, "failed to encode a response");
-                answer.status = StatusCode::INTERNAL_SERVER_ERROR;
+                response.status = StatusCode::INTERNAL_SERVER_ERROR;
             }
         }
-        answer
+        response
     }
 
     /// What a client gets.
-    pub(crate) fn of(answer: &kit::Answer, request_id: &str) -> Result<Self, ApiError> {
-        let says_nothing = answer.data.is_none()
-            && answer.auth.is_none()
-            && answer.warnings.is_empty()
-            && answer.lease_id.is_empty();
-        if says_nothing {
-            return Self::head(answer, StatusCode::NO_CONTENT);
+    pub(crate) fn from_response(
+        response: &kit::Response,
+        request_id: &str,
+    ) -> Result<Self, ApiError> {
+        let is_empty = response.data.is_none()
+            && response.auth.is_none()
+            && response.warnings.is_empty()
+            && response.lease_id.is_empty();
+        if is_empty {
+            return Self::from_status_and_headers(response, StatusCode::NO_CONTENT);
         }
-        let mut finished = Self::head(answer, StatusCode::OK)?;
-        finished.body = match (answer.envelope, &answer.data) {
-            (Envelope::None, Some(data)) => wiped([data.as_slice(), b"\n"].concat()),
-            (Envelope::Raw(kind), Some(data)) => {
-                finished.header(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-                wiped(data.to_vec())
+        let mut http_response = Self::from_status_and_headers(response, StatusCode::OK)?;
+        http_response.body = match (response.envelope, &response.data) {
+            (Envelope::None, Some(data)) => zeroizing_bytes([data.as_slice(), b"\n"].concat()),
+            (Envelope::Raw(content_type), Some(data)) => {
+                http_response
+                    .set_header(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+                zeroizing_bytes(data.to_vec())
             }
-            _ => wiped(enveloped(answer, request_id, None)?.0),
+            _ => zeroizing_bytes(encode_envelope(response, request_id, None)?.0),
         };
-        Ok(finished)
+        Ok(http_response)
     }
 
     /// As [`Answer::of`], for an answer that is only sent, not remembered or wrapped: long data are taken out of it instead of copied.
-    pub(crate) fn taking(answer: &mut kit::Answer, request_id: &str) -> Result<Self, ApiError> {
-        let is_long = |data: &&mut Text| data.len() >= LONG && answer.envelope == Envelope::Usual;
-        let Some(data) = answer.data.as_mut().filter(is_long).map(mem::take) else {
-            return Self::of(answer, request_id);
+    pub(crate) fn from_response_zero_copy(
+        response: &mut kit::Response,
+        request_id: &str,
+    ) -> Result<Self, ApiError> {
+        let is_long = |data: &&mut ZeroizingVec| {
+            data.len() >= ZERO_COPY_MIN_BYTES && response.envelope == Envelope::Usual
         };
-        let mut finished = Self::head(answer, StatusCode::OK)?;
-        let (envelope, hole) = enveloped(answer, request_id, None)?;
+        let Some(data) = response.data.as_mut().filter(is_long).map(mem::take) else {
+            return Self::from_response(response, request_id);
+        };
+        let mut http_response = Self::from_status_and_headers(response, StatusCode::OK)?;
+        let (envelope, data_offset) = encode_envelope(response, request_id, None)?;
         let mut before = Bytes::from(envelope);
-        let behind = before.split_off(hole);
-        let parts = [before, Bytes::from_owner(Sent(data)), behind];
-        finished.stream = Some(Stream::new(Parts(parts.into_iter())));
-        Ok(finished)
+        let after = before.split_off(data_offset);
+        let parts = [before, Bytes::from_owner(ZeroizingBody(data)), after];
+        http_response.stream = Some(BodyStream::new(ThreePartBody(parts.into_iter())));
+        Ok(http_response)
     }
 
     /// Status and headers; `usual` if the answer names no status.
-    fn head(answer: &kit::Answer, usual: StatusCode) -> Result<Self, ApiError> {
-        let status = answer.status.map_or(Ok(usual), StatusCode::from_u16);
+    fn from_status_and_headers(
+        response: &kit::Response,
+        default_status: StatusCode,
+    ) -> Result<Self, ApiError> {
+        let status = response
+            .status
+            .map_or(Ok(default_status), StatusCode::from_u16);
         let status =
             status.map_err(|_| ApiError::Internal("invalid response status code".to_owned()))?;
         let mut head = Self::empty(status);
-        for (name, value) in &answer.headers {
+        for (name, value) in &response.headers {
             let value = HeaderValue::from_str(value);
             let value = value
                 .map_err(|_| ApiError::Internal("invalid response header value".to_owned()))?;
@@ -200,53 +216,56 @@ impl Answer {
     }
 
     /// What a client gets whose answer is wrapped.
-    pub(crate) fn wrapped(wrapped: &Wrapped) -> Result<Self, ApiError> {
-        let mut finished = Self::empty(StatusCode::OK);
-        finished.body = wiped(enveloped(&kit::Answer::default(), "", Some(wrapped))?.0);
-        Ok(finished)
+    pub(crate) fn from_wrap_info(wrap_info: &WrapInfo) -> Result<Self, ApiError> {
+        let mut http_response = Self::empty(StatusCode::OK);
+        http_response.body =
+            zeroizing_bytes(encode_envelope(&kit::Response::default(), "", Some(wrap_info))?.0);
+        Ok(http_response)
     }
 
     /// What is kept of the answer, for a repetition of the request: status, headers that not every answer has, body.
-    pub(crate) fn to_remember(&self) -> Zeroizing<Vec<u8>> {
-        static USUAL: LazyLock<HeaderMap> = LazyLock::new(|| Answer::empty(StatusCode::OK).headers);
-        let own = self.headers.iter();
-        let own = own.filter(|(name, value)| USUAL.get(*name) != Some(*value));
-        let mut kept = Zeroizing::new(Vec::with_capacity(self.body.len() + 2));
-        kept.extend_from_slice(&self.status.as_u16().to_be_bytes());
-        for (name, value) in own {
+    pub(crate) fn to_idempotency_record(&self) -> Zeroizing<Vec<u8>> {
+        static DEFAULT_HEADERS: LazyLock<HeaderMap> =
+            LazyLock::new(|| HttpResponse::empty(StatusCode::OK).headers);
+        let extra_headers = self.headers.iter();
+        let extra_headers =
+            extra_headers.filter(|(name, value)| DEFAULT_HEADERS.get(*name) != Some(*value));
+        let mut record = Zeroizing::new(Vec::with_capacity(self.body.len() + 2));
+        record.extend_from_slice(&self.status.as_u16().to_be_bytes());
+        for (name, value) in extra_headers {
             for part in [name.as_str().as_bytes(), b":", value.as_bytes(), b"\n"] {
-                kept.extend_from_slice(part);
+                record.extend_from_slice(part);
             }
         }
-        if kept.len() > 2 {
+        if record.len() > 2 {
             // An empty line ends them, and this bit says that there are some.
-            kept.push(b'\n');
-            if let Some(first) = kept.first_mut() {
+            record.push(b'\n');
+            if let Some(first) = record.first_mut() {
                 *first |= HAS_HEADERS;
             }
         }
-        if kept.len() + self.body.len() > MAX_REMEMBERED {
-            return Zeroizing::new(vec![TOO_LONG]);
+        if record.len() + self.body.len() > MAX_RECORDED_RESPONSE_BYTES {
+            return Zeroizing::new(vec![TOO_LONG_MARKER]);
         }
-        match (plain(&self.body), kept.first_mut()) {
+        match (split_data_only_envelope(&self.body), record.first_mut()) {
             (Some(parts), Some(first)) => {
-                *first |= IS_PLAIN;
-                parts.iter().for_each(|part| kept.extend_from_slice(part));
+                *first |= IS_DATA_ONLY;
+                parts.iter().for_each(|part| record.extend_from_slice(part));
             }
-            _ => kept.extend_from_slice(&self.body),
+            _ => record.extend_from_slice(&self.body),
         }
-        kept
+        record
     }
 
-    /// The answer that [`Answer::to_remember`] was made of.
-    pub(crate) fn remembered(kept: &[u8]) -> Result<Self, ApiError> {
+    /// The answer that [`Answer::to_idempotency_record`] was made of.
+    pub(crate) fn from_idempotency_record(record: &[u8]) -> Result<Self, ApiError> {
         // Carried out, and nobody knows any more what was answered.
-        let ([high, low], mut body) = kept
+        let ([high, low], mut body) = record
             .split_first_chunk::<2>()
             .ok_or(ApiError::OutcomeUnknown)?;
-        let status = [high & !(HAS_HEADERS | IS_PLAIN), *low];
+        let status = [high & !(HAS_HEADERS | IS_DATA_ONLY), *low];
         let status = StatusCode::from_u16(u16::from_be_bytes(status));
-        let mut answer = Self::empty(status.map_err(|_| ApiError::OutcomeUnknown)?);
+        let mut response = Self::empty(status.map_err(|_| ApiError::OutcomeUnknown)?);
         let mut has_more = high & HAS_HEADERS != 0;
         while has_more {
             let end = body.iter().position(|byte| *byte == b'\n');
@@ -265,30 +284,30 @@ impl Answer {
                 return Err(ApiError::OutcomeUnknown);
             };
             if name == header::CONTENT_TYPE {
-                answer.headers.insert(name, value);
+                response.headers.insert(name, value);
             } else {
-                answer.headers.append(name, value);
+                response.headers.append(name, value);
             }
         }
-        answer.body = if high & IS_PLAIN == 0 {
+        response.body = if high & IS_DATA_ONLY == 0 {
             Bytes::copy_from_slice(body)
         } else {
-            let parts = body.split_at_checked(ID_LEN);
+            let parts = body.split_at_checked(REQUEST_ID_LEN);
             let (id, data) = parts.ok_or(ApiError::OutcomeUnknown)?;
-            let [before, between, behind] = PLAIN;
-            [before, id, between, data, behind].concat().into()
+            let [before, between, after] = DATA_ONLY_ENVELOPE;
+            [before, id, between, data, after].concat().into()
         };
-        Ok(answer)
+        Ok(response)
     }
 
-    pub(crate) fn header(&mut self, name: HeaderName, value: HeaderValue) {
+    pub(crate) fn set_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.insert(name, value);
     }
 
-    pub(crate) fn into_http(self) -> http::Response<Payload> {
+    pub(crate) fn into_http(self) -> http::Response<HttpResponseBody> {
         let body = match self.stream {
-            None => Payload::Whole(Full::new(self.body)),
-            Some(stream) => Payload::Stream(stream),
+            None => HttpResponseBody::Whole(Full::new(self.body)),
+            Some(stream) => HttpResponseBody::Stream(stream),
         };
         let mut response = http::Response::new(body);
         *response.status_mut() = self.status;
@@ -297,55 +316,59 @@ impl Answer {
     }
 }
 
-/// Request id and data of a body that is [`PLAIN`].
-fn plain(body: &[u8]) -> Option<[&[u8]; 2]> {
-    let [before, between, behind] = PLAIN;
-    let (id, rest) = body.strip_prefix(before)?.split_at_checked(ID_LEN)?;
-    Some([id, rest.strip_prefix(between)?.strip_suffix(behind)?])
+/// Request id and data of a body that is [`DATA_ONLY_ENVELOPE`].
+fn split_data_only_envelope(body: &[u8]) -> Option<[&[u8]; 2]> {
+    let [before, between, after] = DATA_ONLY_ENVELOPE;
+    let (id, rest) = body
+        .strip_prefix(before)?
+        .split_at_checked(REQUEST_ID_LEN)?;
+    Some([id, rest.strip_prefix(between)?.strip_suffix(after)?])
 }
 
 /// Vault's envelope around an answer, written by hand: reading a secret neither parses nor writes it. And where in it the data end.
-fn enveloped(
-    answer: &kit::Answer,
+fn encode_envelope(
+    response: &kit::Response,
     request_id: &str,
-    wrapped: Option<&Wrapped>,
+    wrap_info: Option<&WrapInfo>,
 ) -> Result<(Vec<u8>, usize), ApiError> {
     let null: &[u8] = b"null";
-    let data = answer.data.as_ref().map_or(null, |data| data.as_slice());
-    let auth = answer.auth.as_ref().map_or(null, |auth| auth.as_slice());
-    let wrapped = wrapped.map(text).transpose()?;
-    let wrapped = wrapped.as_ref().map_or(null, |wrapped| wrapped.as_slice());
-    let warnings = Some(&answer.warnings).filter(|warnings| !warnings.is_empty());
-    let warnings = warnings.map(text).transpose()?;
+    let data = response.data.as_ref().map_or(null, |data| data.as_slice());
+    let auth = response.auth.as_ref().map_or(null, |auth| auth.as_slice());
+    let wrap_info = wrap_info.map(to_json_bytes).transpose()?;
+    let wrap_info = wrap_info
+        .as_ref()
+        .map_or(null, |wrap_info| wrap_info.as_slice());
+    let warnings = Some(&response.warnings).filter(|warnings| !warnings.is_empty());
+    let warnings = warnings.map(to_json_bytes).transpose()?;
     let warnings = warnings
         .as_ref()
         .map_or(null, |warnings| warnings.as_slice());
     let mut body = Vec::with_capacity(
-        data.len() + auth.len() + warnings.len() + wrapped.len() + answer.lease_id.len() + 192,
+        data.len() + auth.len() + warnings.len() + wrap_info.len() + response.lease_id.len() + 192,
     );
     body.push(b'{');
-    if answer.envelope == Envelope::AlsoAtTop {
+    if response.envelope == Envelope::AlsoAtTop {
         let fields: Map<String, Value> = serde_json::from_slice(data)
             .map_err(|_| ApiError::Internal("the response is not a JSON object".to_owned()))?;
         for (name, value) in fields
             .iter()
-            .filter(|(name, _)| !OWN_FIELDS.contains(&name.as_str()))
+            .filter(|(name, _)| !ENVELOPE_FIELDS.contains(&name.as_str()))
         {
-            body.extend_from_slice(&text(name)?);
+            body.extend_from_slice(&to_json_bytes(name)?);
             body.push(b':');
-            body.extend_from_slice(&text(value)?);
+            body.extend_from_slice(&to_json_bytes(value)?);
             body.push(b',');
         }
     }
-    let lease = answer.lease_duration.to_string();
+    let lease_duration = response.lease_duration.to_string();
     let quoted;
-    let lease_id: &[u8] = if answer.lease_id.is_empty() {
+    let lease_id: &[u8] = if response.lease_id.is_empty() {
         b"\"\""
     } else {
-        quoted = text(&answer.lease_id)?;
+        quoted = to_json_bytes(&response.lease_id)?;
         &quoted
     };
-    let renewable = if answer.renewable { "true" } else { "false" };
+    let renewable = if response.renewable { "true" } else { "false" };
     for part in [
         br#""request_id":""#.as_slice(),
         request_id.as_bytes(),
@@ -354,16 +377,16 @@ fn enveloped(
         br#","renewable":"#,
         renewable.as_bytes(),
         br#","lease_duration":"#,
-        lease.as_bytes(),
+        lease_duration.as_bytes(),
         br#","data":"#,
         data,
     ] {
         body.extend_from_slice(part);
     }
-    let end = body.len();
+    let data_end = body.len();
     for part in [
         br#","wrap_info":"#.as_slice(),
-        wrapped,
+        wrap_info,
         br#","warnings":"#,
         warnings,
         br#","auth":"#,
@@ -372,24 +395,24 @@ fn enveloped(
     ] {
         body.extend_from_slice(part);
     }
-    Ok((body, end))
+    Ok((body, data_end))
 }
 
 /// A body that is wiped when it has been sent.
-fn wiped(body: Vec<u8>) -> Bytes {
-    Bytes::from_owner(Sent(Zeroizing::new(body)))
+fn zeroizing_bytes(body: Vec<u8>) -> Bytes {
+    Bytes::from_owner(ZeroizingBody(Zeroizing::new(body)))
 }
 
 /// Data on their way to a client; wiped when they are sent.
-struct Sent(Text);
+struct ZeroizingBody(ZeroizingVec);
 
-impl AsRef<[u8]> for Sent {
+impl AsRef<[u8]> for ZeroizingBody {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Sent {
+impl Drop for ZeroizingBody {
     fn drop(&mut self) {
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         self.0.clear();
@@ -397,9 +420,9 @@ impl Drop for Sent {
 }
 
 /// A body in three parts, whose length is known.
-struct Parts(array::IntoIter<Bytes, 3>);
+struct ThreePartBody(array::IntoIter<Bytes, 3>);
 
-impl Body for Parts {
+impl Body for ThreePartBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -421,14 +444,14 @@ impl Body for Parts {
 
 /// An answer's body.
 #[derive(Debug)]
-pub enum Payload {
+pub enum HttpResponseBody {
     /// What most answers are.
     Whole(Full<Bytes>),
     /// As long as it gets.
-    Stream(Stream),
+    Stream(BodyStream),
 }
 
-impl Body for Payload {
+impl Body for HttpResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -437,7 +460,7 @@ impl Body for Payload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match self.get_mut() {
-            Self::Whole(whole) => Pin::new(whole)
+            Self::Whole(body) => Pin::new(body)
                 .poll_frame(context)
                 .map_err(|never| match never {}),
             Self::Stream(stream) => Pin::new(stream).poll_frame(context),
@@ -446,14 +469,14 @@ impl Body for Payload {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(whole) => whole.is_end_stream(),
+            Self::Whole(body) => body.is_end_stream(),
             Self::Stream(stream) => stream.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(whole) => whole.size_hint(),
+            Self::Whole(body) => body.size_hint(),
             Self::Stream(stream) => stream.size_hint(),
         }
     }
@@ -466,41 +489,41 @@ mod tests {
 
     use super::*;
 
-    fn body(answer: kit::Answer) -> String {
-        let answer = Answer::of(&answer, "id").unwrap();
-        String::from_utf8(answer.body.to_vec()).unwrap()
+    fn body(response: kit::Response) -> String {
+        let response = HttpResponse::from_response(&response, "id").unwrap();
+        String::from_utf8(response.body.to_vec()).unwrap()
     }
 
     #[tokio::test]
     async fn long_data_go_out_the_same_without_a_copy() {
         for (length, envelope, is_taken) in [
             (10, Envelope::Usual, false),
-            (LONG, Envelope::Usual, true),
-            (LONG, Envelope::AlsoAtTop, false),
-            (LONG, Envelope::None, false),
+            (ZERO_COPY_MIN_BYTES, Envelope::Usual, true),
+            (ZERO_COPY_MIN_BYTES, Envelope::AlsoAtTop, false),
+            (ZERO_COPY_MIN_BYTES, Envelope::None, false),
         ] {
-            let mut answer = kit::Answer {
+            let mut response = kit::Response {
                 envelope,
                 status: Some(202),
                 headers: vec![("link", "x".to_owned())],
-                ..of(&json!({ "a": "x".repeat(length) }).to_string()).warn("w")
+                ..of(&json!({ "a": "x".repeat(length) }).to_string()).with_warning("w")
             };
-            let want = Answer::of(&answer, "id").unwrap();
-            let (head, body) = Answer::taking(&mut answer, "id")
+            let want = HttpResponse::from_response(&response, "id").unwrap();
+            let (head, body) = HttpResponse::from_response_zero_copy(&mut response, "id")
                 .unwrap()
                 .into_http()
                 .into_parts();
-            assert_eq!(answer.data.unwrap().is_empty(), is_taken);
+            assert_eq!(response.data.unwrap().is_empty(), is_taken);
             assert_eq!((head.status, head.headers), (want.status, want.headers));
             assert_eq!(body.size_hint().exact(), Some(want.body.len() as u64));
             assert_eq!(body.collect().await.unwrap().to_bytes(), want.body);
         }
     }
 
-    fn of(data: &str) -> kit::Answer {
-        kit::Answer {
+    fn of(data: &str) -> kit::Response {
+        kit::Response {
             data: Some(Zeroizing::new(data.as_bytes().to_vec())),
-            ..kit::Answer::default()
+            ..kit::Response::default()
         }
     }
 
@@ -518,12 +541,12 @@ mod tests {
 
     #[test]
     fn data_beside_the_envelope_does_not_replace_its_fields() {
-        let answer = kit::Answer {
+        let response = kit::Response {
             envelope: Envelope::AlsoAtTop,
             ..of(&json!({ "auth": 1, "kv/": 2 }).to_string())
         };
         assert_eq!(
-            body(answer),
+            body(response),
             concat!(
                 r#"{"kv/":2,"request_id":"id","lease_id":"","renewable":false,"lease_duration":0,"#,
                 r#""data":{"auth":1,"kv/":2},"wrap_info":null,"warnings":null,"auth":null}"#,
@@ -534,45 +557,47 @@ mod tests {
 
     #[test]
     fn warnings_are_a_list_or_null() {
-        let answer = kit::Answer::default().warn("w");
-        assert!(body(answer).contains(r#""data":null,"wrap_info":null,"warnings":["w"]"#));
+        let response = kit::Response::default().with_warning("w");
+        assert!(body(response).contains(r#""data":null,"wrap_info":null,"warnings":["w"]"#));
     }
 
     #[test]
     fn an_answer_is_remembered_as_it_was() {
-        let nothing = Answer::of(&kit::Answer::default(), "").unwrap();
-        let short = Answer::of(&of(r#"{"a":1}"#), "id").unwrap();
-        let raw = kit::Answer {
+        let nothing = HttpResponse::from_response(&kit::Response::default(), "").unwrap();
+        let short = HttpResponse::from_response(&of(r#"{"a":1}"#), "id").unwrap();
+        let raw = kit::Response {
             status: Some(201),
             headers: vec![
                 ("link", "<a>".to_owned()),
                 ("link", "<b>: c".to_owned()),
                 ("replay-nonce", String::new()),
             ],
-            ..kit::Reply::answer(kit::Raw("text/plain", b"\n:\n".to_vec())).unwrap()
+            ..kit::IntoResponse::answer(kit::RawResponse("text/plain", b"\n:\n".to_vec())).unwrap()
         };
-        let raw = Answer::of(&raw, "id").unwrap();
+        let raw = HttpResponse::from_response(&raw, "id").unwrap();
         assert_eq!(raw.headers.get_all("link").iter().count(), 2);
         assert_eq!(raw.headers[header::CONTENT_TYPE], "text/plain");
-        let id = "1".repeat(ID_LEN);
-        let plain = Answer::of(&of("{}"), &id).unwrap();
-        assert_eq!(plain.to_remember().len(), 2 + ID_LEN + 2);
-        let warned = Answer::of(&of("{}").warn("w"), &id).unwrap();
-        let with_headers = kit::Answer {
+        let id = "1".repeat(REQUEST_ID_LEN);
+        let plain = HttpResponse::from_response(&of("{}"), &id).unwrap();
+        assert_eq!(plain.to_idempotency_record().len(), 2 + REQUEST_ID_LEN + 2);
+        let warned = HttpResponse::from_response(&of("{}").with_warning("w"), &id).unwrap();
+        let with_headers = kit::Response {
             headers: vec![("link", "<a>".to_owned())],
             ..of("1")
         };
-        let with_headers = Answer::of(&with_headers, &id).unwrap();
-        for answer in [nothing, short, raw, plain, warned, with_headers] {
-            let again = Answer::remembered(&answer.to_remember()).unwrap();
+        let with_headers = HttpResponse::from_response(&with_headers, &id).unwrap();
+        for response in [nothing, short, raw, plain, warned, with_headers] {
+            let again =
+                HttpResponse::from_idempotency_record(&response.to_idempotency_record()).unwrap();
             assert_eq!(
                 (again.status, again.body, again.headers),
-                (answer.status, answer.body, answer.headers)
+                (response.status, response.body, response.headers)
             );
         }
-        let long = Answer::of(&of(&"1".repeat(MAX_REMEMBERED)), "").unwrap();
+        let long =
+            HttpResponse::from_response(&of(&"1".repeat(MAX_RECORDED_RESPONSE_BYTES)), "").unwrap();
         assert!(matches!(
-            Answer::remembered(&long.to_remember()),
+            HttpResponse::from_idempotency_record(&long.to_idempotency_record()),
             Err(ApiError::OutcomeUnknown)
         ));
     }

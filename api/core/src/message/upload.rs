@@ -2,20 +2,20 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::ports::Stream;
+use crate::ports::BodyStream;
 
 /// The body, until a handler takes it. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Upload(Arc<Mutex<Option<Stream>>>);
+pub(crate) struct UploadBody(Arc<Mutex<Option<BodyStream>>>);
 
-impl Upload {
-    pub(crate) fn new(body: Stream) -> Self {
+impl UploadBody {
+    pub(crate) fn new(body: BodyStream) -> Self {
         Self(Arc::new(Mutex::new(Some(body))))
     }
 
     /// Empty after the first call.
-    pub(crate) fn take(&self) -> Stream {
+    pub(crate) fn take(&self) -> BodyStream {
         let mut body = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        body.take().unwrap_or_else(Stream::empty)
+        body.take().unwrap_or_else(BodyStream::empty)
     }
 }

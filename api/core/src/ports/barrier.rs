@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use zeroize::Zeroizing;
 
-use super::{Expect, replication::DrRole};
+use super::{Precondition, replication::DrRole};
 
 /// Why the barrier did not give a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum BarrierError {
 
 /// One child of a folder, decoded from a stored key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Child {
+pub struct FolderChild {
     /// Plain name of the segment directly under the folder.
     pub name: String,
     /// Whether the stored key lies deeper, so that the child is a folder.
@@ -41,7 +41,7 @@ pub struct Child {
 
 /// Facts about the active barrier key (`sys/key-status`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyStatus {
+pub struct BarrierKeyStatus {
     /// Term of the active key.
     pub term: u32,
     /// When it was installed, milliseconds since the Unix epoch.
@@ -79,7 +79,7 @@ pub trait Barrier: Send + Sync + 'static {
     /// The prefix shared by the stored keys of everything below `folder`.
     fn prefix(&self, folder: &str) -> Result<Vec<u8>, BarrierError>;
     /// Decodes the child of `folder` that `stored_key` is, or lies under.
-    fn child(&self, folder: &str, stored_key: &[u8]) -> Result<Child, BarrierError>;
+    fn child(&self, folder: &str, stored_key: &[u8]) -> Result<FolderChild, BarrierError>;
     /// Encrypts `plaintext` for `path`.
     fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, BarrierError>;
     /// Decrypts what [`Barrier::encrypt`] gave for the same `path`.
@@ -87,7 +87,7 @@ pub trait Barrier: Send + Sync + 'static {
     /// HMAC-SHA256 under a key of the keyring kept for `purpose`; for salting identifiers.
     fn hmac(&self, purpose: &'static str, data: &[u8]) -> [u8; 32];
     /// Facts about the active key.
-    fn status(&self) -> KeyStatus;
+    fn status(&self) -> BarrierKeyStatus;
     /// The path of a stored key, as [`Barrier::key`] gave it; `None`: it has none, being readable without keys.
     fn path(&self, stored_key: &[u8]) -> Result<Option<String>, BarrierError>;
     /// Term of the key that `ciphertext` says it was encrypted by; `None`: it is no ciphertext of the barrier's.
@@ -96,7 +96,7 @@ pub trait Barrier: Send + Sync + 'static {
     fn keys_in_use(&self) -> KeysInUse;
     /// What a command must find that writes values encrypted from now on: the keys that they are encrypted by. If others have
     /// replaced them, it writes nothing and is decided again. So nothing is ever stored under an old key.
-    fn condition(&self) -> Option<(Vec<u8>, Expect)> {
+    fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
         None
     }
     /// The cluster's role in DR replication. It is part of the keyring, so a change of it fails every command with an earlier

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// What part this node plays in the cluster now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum NodeRole {
     /// Takes writes; it has applied the first entry of its own term.
     Leader,
     /// Another node is the leader.
@@ -56,7 +56,7 @@ pub struct LeaderStatus {
 
 /// One node in `sys/ha-status` and `sys/storage/raft/configuration`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct ClusterMember {
     /// The operator's `node_id`.
     pub name: String,
     /// Host name the node reported.

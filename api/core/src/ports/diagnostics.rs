@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The health report of a node. Counts and latencies cover the last minute.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
-pub struct Vitals {
+pub struct NodeVitals {
     /// The `node_id` of the node.
     pub name: String,
     /// The Strongroom version of the node.

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The result of a scrub and a digest comparison on every member.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct Verification {
+pub struct ClusterIntegrityReport {
     /// Whether every node is `healthy`.
     pub healthy: bool,
     /// The log index at which the digests were computed. `null` without a quorum, in which case the nodes only verify their checksums.

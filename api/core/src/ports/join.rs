@@ -35,7 +35,7 @@ pub struct ChallengeRequest {
 
 /// A challenge for a joining node.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
-pub struct Challenge {
+pub struct JoinChallenge {
     /// The base64-encoded challenge, which only the cluster's seal can decrypt.
     pub challenge: String,
     /// An opaque value that the joining node returns with its answer.
@@ -46,7 +46,7 @@ pub struct Challenge {
 
 /// A joining node's answer to a challenge.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
-pub struct AnswerRequest {
+pub struct JoinAnswerRequest {
     /// The `node_id` of the joining node.
     pub server_id: String,
     /// The base64-encoded proof that the node has decrypted the challenge.

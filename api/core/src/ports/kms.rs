@@ -50,15 +50,15 @@ pub trait Kms: Send + Sync {
     async fn register(
         &self,
         key: &KmsKey,
-        wanted: KmsKeyType,
+        key_type: KmsKeyType,
         generate: bool,
     ) -> Result<KmsPublicKey, KmsError>;
 
-    /// See [`strongroom_kit::managed::Signer::sign`]; only for what [`Kms::register`] has accepted. `public` verifies the signature.
+    /// See [`strongroom_kit::managed::ManagedKeySigner::sign`]; only for what [`Kms::register`] has accepted. `public` verifies the signature.
     async fn sign(
         &self,
         key: &KmsKey,
-        public: &KmsPublicKey,
+        public_key: &KmsPublicKey,
         digest: &[u8],
         pss: bool,
     ) -> Result<Vec<u8>, KmsError>;
@@ -67,17 +67,17 @@ pub trait Kms: Send + Sync {
     async fn encrypt(
         &self,
         key: &KmsKey,
-        public: &KmsPublicKey,
+        public_key: &KmsPublicKey,
         plaintext: &[u8],
-        data: &[u8],
+        associated_data: &[u8],
     ) -> Result<Vec<u8>, KmsError>;
 
     /// What [`Kms::encrypt`] was given; `None`: it is not authentic.
     async fn decrypt(
         &self,
         key: &KmsKey,
-        public: &KmsPublicKey,
-        sealed: &[u8],
-        data: &[u8],
+        public_key: &KmsPublicKey,
+        ciphertext: &[u8],
+        associated_data: &[u8],
     ) -> Result<Option<Zeroizing<Vec<u8>>>, KmsError>;
 }

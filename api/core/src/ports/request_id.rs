@@ -23,18 +23,18 @@ use uuid::Uuid;
 #[derive(Clone, Debug)]
 pub struct RequestId {
     id: Uuid,
-    seen_at: u64,
-    changed: Arc<AtomicBool>,
+    first_seen_index: u64,
+    has_changed_state: Arc<AtomicBool>,
 }
 
 impl RequestId {
     /// `seen_at`: what was committed when the request was first seen, before any copy of it was sent on.
     #[must_use]
-    pub fn new(id: Uuid, seen_at: u64) -> Self {
+    pub fn new(id: Uuid, first_seen_index: u64) -> Self {
         Self {
             id,
-            seen_at,
-            changed: Arc::default(),
+            first_seen_index,
+            has_changed_state: Arc::default(),
         }
     }
 
@@ -42,19 +42,22 @@ impl RequestId {
     ///
     /// A hash of a secret seed and a count, which saves a system call. The clocks are in it for a virtual machine that is started twice
     /// from one memory snapshot: a write with the id of another would be taken for its repetition.
-    pub(crate) fn fresh_at(now_ms: u64, seen_at: u64) -> Self {
+    pub(crate) fn generate(now_ms: u64, first_seen_index: u64) -> Self {
         static SEED: LazyLock<(Uuid, Instant)> = LazyLock::new(|| (Uuid::new_v4(), Instant::now()));
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let (seed, since) = &*SEED;
+        let (seed, seeded_at) = &*SEED;
         let digest = Sha256::new()
             .chain_update(seed)
             .chain_update(COUNT.fetch_add(1, Ordering::Relaxed).to_le_bytes())
             .chain_update(now_ms.to_le_bytes())
-            .chain_update(since.elapsed().as_nanos().to_le_bytes())
+            .chain_update(seeded_at.elapsed().as_nanos().to_le_bytes())
             .finalize();
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
-        Self::new(uuid::Builder::from_random_bytes(id).into_uuid(), seen_at)
+        Self::new(
+            uuid::Builder::from_random_bytes(id).into_uuid(),
+            first_seen_index,
+        )
     }
 
     /// For a change that no request asks for.
@@ -66,7 +69,7 @@ impl RequestId {
 
     /// The id of one of several commands. `name` says which, and what it is about where a repetition may find something else.
     #[must_use]
-    pub fn step(&self, name: &str) -> Self {
+    pub fn derive_step(&self, name: &str) -> Self {
         let digest = Sha256::new()
             .chain_update(self.id)
             .chain_update(name)
@@ -75,22 +78,22 @@ impl RequestId {
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
         Self {
             id: Uuid::from_bytes(id),
-            seen_at: self.seen_at,
-            changed: Arc::clone(&self.changed),
+            first_seen_index: self.first_seen_index,
+            has_changed_state: Arc::clone(&self.has_changed_state),
         }
     }
 
     /// The id to decide under again when a condition of the command has failed: that outcome stays with this one.
     #[must_use]
-    pub fn again(&self) -> Self {
-        self.step("again")
+    pub fn derive_retry(&self) -> Self {
+        self.derive_step("again")
     }
 
     /// An id that no repetition names: for what may be done twice, or must be.
     #[must_use]
-    pub fn fresh(&self) -> Self {
+    pub fn derive_unique(&self) -> Self {
         Self {
-            changed: Arc::clone(&self.changed),
+            has_changed_state: Arc::clone(&self.has_changed_state),
             ..Self::random()
         }
     }
@@ -103,39 +106,39 @@ impl RequestId {
 
     /// See [`RequestId::new`].
     #[must_use]
-    pub fn seen_at(&self) -> u64 {
-        self.seen_at
+    pub fn first_seen_index(&self) -> u64 {
+        self.first_seen_index
     }
 
     /// As one node tells another: `UUID@INDEX`.
-    pub(crate) fn passed_on(&self) -> String {
-        format!("{}@{}", self.id, self.seen_at)
+    pub(crate) fn to_forwarded(&self) -> String {
+        format!("{}@{}", self.id, self.first_seen_index)
     }
 
     /// The same for the first copy of a request: `UUID@`. It is first seen where it arrives.
-    pub(crate) fn passed_on_first(&self) -> String {
+    pub(crate) fn to_first_forwarded(&self) -> String {
         format!("{}@", self.id)
     }
 
     /// Reads what these gave. `now`: what is committed at this moment.
-    pub(crate) fn taken_over(text: &str, now: u64) -> Option<Self> {
-        let (id, seen_at) = text.split_once('@')?;
-        let seen_at = if seen_at.is_empty() {
-            now
+    pub(crate) fn parse_forwarded(text: &str, commit_index: u64) -> Option<Self> {
+        let (id, first_seen_index) = text.split_once('@')?;
+        let first_seen_index = if first_seen_index.is_empty() {
+            commit_index
         } else {
-            seen_at.parse().ok()?
+            first_seen_index.parse().ok()?
         };
-        Some(Self::new(Uuid::parse_str(id).ok()?, seen_at))
+        Some(Self::new(Uuid::parse_str(id).ok()?, first_seen_index))
     }
 
     /// To be called when the cluster has agreed to a change that the request asked for.
     pub(crate) fn mark_changed(&self) {
-        self.changed.store(true, Ordering::Relaxed);
+        self.has_changed_state.store(true, Ordering::Relaxed);
     }
 
     /// Whether anything was changed for the request since this was last asked.
     pub(crate) fn take_changed(&self) -> bool {
-        self.changed.swap(false, Ordering::Relaxed)
+        self.has_changed_state.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -155,17 +158,17 @@ mod tests {
             let request = RequestId::new(request, 7);
             [
                 request.clone(),
-                request.step("a"),
-                request.step("b"),
-                request.again(),
-                request.again().again(),
-                request.step("a").again(),
+                request.derive_step("a"),
+                request.derive_step("b"),
+                request.derive_retry(),
+                request.derive_retry().derive_retry(),
+                request.derive_step("a").derive_retry(),
             ]
             .map(|id| {
-                let taken_over = RequestId::taken_over(&id.passed_on(), 9).unwrap();
-                assert_eq!((taken_over.id, taken_over.seen_at), (id.id, 7));
-                let first = RequestId::taken_over(&id.passed_on_first(), 9).unwrap();
-                assert_eq!((first.id, first.seen_at), (id.id, 9));
+                let taken_over = RequestId::parse_forwarded(&id.to_forwarded(), 9).unwrap();
+                assert_eq!((taken_over.id, taken_over.first_seen_index), (id.id, 7));
+                let first = RequestId::parse_forwarded(&id.to_first_forwarded(), 9).unwrap();
+                assert_eq!((first.id, first.first_seen_index), (id.id, 9));
                 id.bytes()
             })
         };
@@ -179,7 +182,7 @@ mod tests {
 
     #[test]
     fn requests_of_one_moment_have_different_ids() {
-        let ids: Vec<_> = (0..1000).map(|_| RequestId::fresh_at(1, 7).id).collect();
+        let ids: Vec<_> = (0..1000).map(|_| RequestId::generate(1, 7).id).collect();
         assert!(ids.iter().all(|id| id.get_version_num() == 4));
         assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 1000);
     }
@@ -188,7 +191,10 @@ mod tests {
     fn what_one_command_changes_the_request_has_changed() {
         let request = RequestId::random();
         assert!(!request.take_changed());
-        for part in [request.step("a").again(), request.fresh()] {
+        for part in [
+            request.derive_step("a").derive_retry(),
+            request.derive_unique(),
+        ] {
             part.mark_changed();
             assert!(request.take_changed());
             assert!(!request.take_changed());

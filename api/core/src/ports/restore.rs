@@ -29,7 +29,7 @@ pub struct SnapshotReport {
     pub nodes: Vec<NodeProof>,
     /// The point that a continuous backup is restored to. Absent for an ordinary snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub point_in_time: Option<PointInTime>,
+    pub point_in_time: Option<RestoredPointInTime>,
     /// What an operator should know before restoring.
     #[serde(skip)]
     pub warnings: Vec<String>,
@@ -37,7 +37,7 @@ pub struct SnapshotReport {
 
 /// The point that the restore of a continuous backup reaches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct PointInTime {
+pub struct RestoredPointInTime {
     /// The log index of the restored state.
     pub index: u64,
     /// The time of the last applied change, or of the base snapshot, in RFC 3339 format.

@@ -38,7 +38,7 @@ pub struct ClusterKeys {
 
 /// What came of having the HSM open the cluster's keys again on a node that is unsealed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnsealTrial {
+pub struct UnsealCheck {
     /// Why they did not open; `None`: the node could unseal itself again.
     pub why: Option<String>,
     /// Since when it has been so, milliseconds since the Unix epoch.
@@ -46,12 +46,12 @@ pub struct UnsealTrial {
     /// When it was tried last, the same.
     pub tried_ms: u64,
     /// Each seal, if there are several.
-    pub seals: Vec<SealTrial>,
+    pub seals: Vec<SealCheck>,
 }
 
 /// What came of having one of several seals open its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SealTrial {
+pub struct SealCheck {
     /// As in the configuration.
     pub name: String,
     /// Why it did not; `None`: it did.
@@ -178,7 +178,7 @@ pub const RECOVERY_KEY_LEN: usize = 32;
 
 /// How the operators' key is shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sharing {
+pub struct ShamirConfig {
     /// Shares given out.
     pub shares: u8,
     /// How many of them are needed.

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The outermost encryption of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outer {
+pub enum OuterEncryption {
     /// No known header.
     Unrecognized,
     /// The barrier alone.
@@ -23,9 +23,9 @@ pub enum Outer {
 /// What the header of a stored value says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueHeader {
-    /// See [`Outer`].
-    pub outer: Outer,
-    /// The version of the seal key; for [`Outer::Barrier`], the key term.
+    /// See [`OuterEncryption`].
+    pub outer: OuterEncryption,
+    /// The version of the seal key; for [`OuterEncryption::Barrier`], the key term.
     pub version: u32,
     /// Bit `n` is set if the `n`th encryption key of that version in [`SealInventory::keys`] has wrapped the value.
     pub parts: u8,

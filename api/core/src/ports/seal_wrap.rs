@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::BarrierError;
 
-const NO_DIRECT: &str = "the seal does not support it";
+const DIRECT_WRAP_UNSUPPORTED: &str = "the seal does not support it";
 
 /// The HSM-backed layer on top of barrier ciphertext.
 #[async_trait]
@@ -30,7 +30,9 @@ pub trait SealWrap: Send + Sync + 'static {
         _path: &str,
         _barrier_ciphertext: &[u8],
     ) -> Result<Vec<u8>, BarrierError> {
-        Err(BarrierError::HsmUnavailable(NO_DIRECT.to_owned()))
+        Err(BarrierError::HsmUnavailable(
+            DIRECT_WRAP_UNSUPPORTED.to_owned(),
+        ))
     }
     /// Has the HSM decrypt what [`SealWrap::wrap_direct`] returned for the same `path`; anything else is `Damaged`.
     async fn unwrap_direct(&self, _path: &str, _stored: &[u8]) -> Result<Bytes, BarrierError> {
@@ -42,7 +44,7 @@ pub trait SealWrap: Send + Sync + 'static {
     }
     /// Why the cluster's seals cannot be used for direct seal wrap; `None`: they can. Does not call the HSM.
     fn direct_refusal(&self) -> Option<String> {
-        Some(NO_DIRECT.to_owned())
+        Some(DIRECT_WRAP_UNSUPPORTED.to_owned())
     }
     /// Version of the HSM key that `stored` says it was wrapped by; `None`: it is not wrapped. Does not ask the HSM.
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32>;

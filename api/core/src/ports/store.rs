@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// The pair (stored key, `mod_index`) names one immutable value, so anything derived from it may be cached under that
 /// pair without ever being invalidated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versioned {
+pub struct VersionedValue {
     /// Raft log index of the write.
     pub mod_index: u64,
     /// Barrier ciphertext, or a seal-wrap envelope around it.
@@ -19,7 +19,7 @@ pub struct Versioned {
 
 /// What a stored key must look like for a batch to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub enum Precondition {
     /// No value is stored under the key.
     Absent,
     /// The value was last written at this log index.
@@ -35,7 +35,7 @@ pub struct StoredBatch {
     /// be forgotten.
     pub seen_at: u64,
     /// Conditions; any that fails rejects the whole batch.
-    pub checks: Vec<(Vec<u8>, Expect)>,
+    pub checks: Vec<(Vec<u8>, Precondition)>,
     /// Keys and their new values.
     pub puts: Vec<(Vec<u8>, Bytes)>,
     /// Keys to remove; removing an absent key is not an error.
@@ -55,7 +55,7 @@ pub struct Committed {
 
 /// What came of a request that was seen before. `Answer` is ciphertext in the store and plaintext above it.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Remembered<Answer = Bytes> {
+pub enum IdempotencyRecord<Answer = Bytes> {
     /// Its batch was applied.
     Applied {
         /// Log index at which it was.
@@ -67,7 +67,7 @@ pub enum Remembered<Answer = Bytes> {
     CheckFailed,
 }
 
-impl<Answer> fmt::Debug for Remembered<Answer> {
+impl<Answer> fmt::Debug for IdempotencyRecord<Answer> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied { index, .. } => write!(f, "Applied({index})"),
@@ -119,22 +119,22 @@ pub enum StoreError {
 }
 
 /// Looks at a stored key and says what comes next: the following one, the first that sorts after the given bytes, or nothing more.
-pub type Visit = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
+pub type KeyVisitor = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
 
 /// A key that was written or deleted, and whether it exists afterwards.
 pub type KeyChange = (Vec<u8>, bool);
 
 /// Records changes to stored keys until it is dropped; see [`Store::watch`].
-pub trait Watch: Send + Sync {
+pub trait KeyWatch: Send + Sync {
     /// The keys that this node has written or deleted since the last call. `None`: changes were lost,
     /// because there were too many or the node's state was replaced.
     fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError>;
 }
 
 /// The watch of a store that does not record changes.
-struct LostWatch;
+struct NoopKeyWatch;
 
-impl Watch for LostWatch {
+impl KeyWatch for NoopKeyWatch {
     fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError> {
         Ok(None)
     }
@@ -155,7 +155,7 @@ pub trait Store: Send + Sync + 'static {
     async fn wait_applied(&self, index: u64, deadline: Instant) -> bool;
 
     /// The value stored under `key` on this node.
-    async fn get(&self, key: &[u8]) -> Result<Option<Versioned>, StoreError>;
+    async fn get(&self, key: &[u8]) -> Result<Option<VersionedValue>, StoreError>;
 
     /// Up to `limit` keys that start with `prefix` and sort strictly after `after`, in byte order.
     async fn keys(
@@ -167,7 +167,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Shows `visit` the keys that start with `prefix`, in byte order and all as of one moment, on a thread that may wait for the disk.
     /// It goes on until `visit` ends it, also when nobody waits for it any more.
-    async fn walk(&self, prefix: &[u8], visit: Visit) -> Result<(), StoreError>;
+    async fn walk(&self, prefix: &[u8], visitor: KeyVisitor) -> Result<(), StoreError>;
 
     /// Replicates and applies `batch`, unless its request id shows that this was done before. Only the leader can.
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError>;
@@ -188,7 +188,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// What came of the batch with this request id, as far as this node has applied; `None`: it knows of none. On a leader that means
     /// that there is none, or that it is in flight on this very node.
-    async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError>;
+    async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError>;
 
     /// The log indexes and answers of up to `limit` remembered batches after `index`, in order. An answer may be empty.
     async fn responses_after(
@@ -217,9 +217,9 @@ pub trait Store: Send + Sync + 'static {
 
     /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees all earlier changes.
     /// The default watch always reports lost changes, so each page of a list walks its folder.
-    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError> {
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn KeyWatch>, StoreError> {
         let _ = prefix;
-        Ok(Box::new(LostWatch))
+        Ok(Box::new(NoopKeyWatch))
     }
 
     /// Log index this node has applied. Asked for with every request: cheap.

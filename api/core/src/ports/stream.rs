@@ -15,9 +15,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Bytes of any length on their way, such as a snapshot: a body of HTTP, whatever gives it.
 #[derive(Debug)]
-pub struct Stream(UnsyncBoxBody<Bytes, BoxError>);
+pub struct BodyStream(UnsyncBoxBody<Bytes, BoxError>);
 
-impl Stream {
+impl BodyStream {
     /// What `body` gives.
     pub fn new<B>(body: B) -> Self
     where
@@ -40,7 +40,7 @@ impl Stream {
     }
 }
 
-impl Body for Stream {
+impl Body for BodyStream {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -16,9 +16,9 @@ pub struct Timer {
 
 /// Records its own lifetime in a [`Timer`].
 #[must_use]
-pub struct Timing {
+pub struct TimerGuard {
     timer: &'static Timer,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Timer {
@@ -45,23 +45,23 @@ impl Timer {
     }
 
     /// Measures until the result is dropped.
-    pub fn start(&'static self) -> Timing {
-        Timing {
+    pub fn start(&'static self) -> TimerGuard {
+        TimerGuard {
             timer: self,
-            began: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
     /// Records `count` operations that each took `time`.
-    pub fn record(&self, time: Duration, count: usize) {
+    pub fn record(&self, duration: Duration, count: usize) {
         if count > 0 {
-            self.histogram().record_many(time.as_secs_f64(), count);
+            self.histogram().record_many(duration.as_secs_f64(), count);
         }
     }
 }
 
-impl Drop for Timing {
+impl Drop for TimerGuard {
     fn drop(&mut self) {
-        self.timer.record(self.began.elapsed(), 1);
+        self.timer.record(self.started_at.elapsed(), 1);
     }
 }

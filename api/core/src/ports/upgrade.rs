@@ -34,8 +34,9 @@ pub struct ReportedLevels {
 impl FeatureLevels {
     /// The highest level that every member is known to support.
     #[must_use]
-    pub fn possible(&self) -> u32 {
-        let highest = |member: &MemberLevels| member.levels.map_or(self.active, |it| it.max);
+    pub fn highest_supported(&self) -> u32 {
+        let highest =
+            |member: &MemberLevels| member.levels.map_or(self.active, |levels| levels.max);
         let lowest = self.members.iter().map(highest).min();
         lowest.unwrap_or(self.active).max(self.active)
     }
@@ -68,7 +69,11 @@ impl FeatureLevels {
     pub fn unconfirmed(&self) -> Vec<&str> {
         let members = self.members.iter();
         members
-            .filter(|member| member.levels.is_none_or(|it| it.recorded < self.active))
+            .filter(|member| {
+                member
+                    .levels
+                    .is_none_or(|levels| levels.recorded < self.active)
+            })
             .map(|member| member.node_id.as_str())
             .collect()
     }
@@ -98,12 +103,12 @@ mod tests {
     fn an_old_or_silent_member_holds_the_level() {
         let upgraded = cluster(1, &[Some((3, 1)), Some((2, 1))]);
         assert_eq!(
-            (upgraded.possible(), upgraded.check_support(2)),
+            (upgraded.highest_supported(), upgraded.check_support(2)),
             (2, Ok(()))
         );
         assert!(upgraded.check_support(3).is_err());
         let mixed = cluster(1, &[Some((2, 1)), Some((1, 1)), None]);
-        assert_eq!(mixed.possible(), 1);
+        assert_eq!(mixed.highest_supported(), 1);
         let error = mixed.check_support(2).unwrap_err();
         assert!(error.contains("n2 supports levels 1 to 1"), "{error}");
         assert!(error.contains("n3 does not respond") && !error.contains("n1"));

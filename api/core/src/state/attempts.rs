@@ -7,17 +7,17 @@ use tokio::sync::Mutex;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::{message::pgp::PgpKey, ports::Sharing};
+use crate::{message::pgp::PgpKey, ports::ShamirConfig};
 
 /// Shares that have come so far for one purpose.
-pub(crate) struct Collection {
+pub(crate) struct ShareCollection {
     /// Tells this collection from the next, so that nobody's share ends up in another one than it was meant for. Not secret.
     pub(crate) nonce: String,
     /// Different ones, fewer than are needed.
     pub(crate) shares: Vec<Zeroizing<Vec<u8>>>,
 }
 
-impl Collection {
+impl ShareCollection {
     pub(crate) fn new() -> Self {
         Self {
             nonce: Uuid::new_v4().to_string(),
@@ -30,20 +30,20 @@ impl Collection {
     }
 
     /// Takes a share; one that is there already counts once. `Some`: these are enough, and none is left here.
-    pub(crate) fn take(
+    pub(crate) fn add_share(
         &mut self,
         share: Zeroizing<Vec<u8>>,
-        needed: usize,
+        threshold: usize,
     ) -> Option<Vec<Zeroizing<Vec<u8>>>> {
-        let is_known = |known: &Zeroizing<Vec<u8>>| bool::from(known.ct_eq(&share));
-        if !self.shares.iter().any(is_known) {
+        let is_duplicate = |existing: &Zeroizing<Vec<u8>>| bool::from(existing.ct_eq(&share));
+        if !self.shares.iter().any(is_duplicate) {
             self.shares.push(share);
         }
-        (self.shares.len() >= needed).then(|| std::mem::take(&mut self.shares))
+        (self.shares.len() >= threshold).then(|| std::mem::take(&mut self.shares))
     }
 
     /// Nothing was wrong with `shares`: the last one again is enough.
-    pub(crate) fn give_back(&mut self, mut shares: Vec<Zeroizing<Vec<u8>>>) {
+    pub(crate) fn restore_all_but_last(&mut self, mut shares: Vec<Zeroizing<Vec<u8>>>) {
         shares.pop();
         self.shares = shares;
     }
@@ -51,87 +51,87 @@ impl Collection {
 
 /// Everything that operators are at, as far as this node knows.
 #[derive(Default)]
-pub struct AllAttempts {
-    pub(crate) root_token: Attempts<RootToken>,
+pub struct OperatorAttempts {
+    pub(crate) root_token: AttemptSlot<GenerateTokenParams>,
     /// To generate a DR operation token.
-    pub(crate) operation_token: Attempts<RootToken>,
+    pub(crate) operation_token: AttemptSlot<GenerateTokenParams>,
     /// To replace the operators' key.
-    pub(crate) shares: Attempts<Rekey>,
+    pub(crate) rekey: AttemptSlot<RekeyParams>,
     /// To replace the root key.
-    pub(crate) root_key: Attempts<Rekey>,
+    pub(crate) root_key_rotation: AttemptSlot<RekeyParams>,
 }
 
-impl AllAttempts {
+impl OperatorAttempts {
     /// Ends them and wipes the shares: another node leads.
-    pub async fn forget(&self) {
-        self.root_token.forget().await;
-        self.operation_token.forget().await;
-        self.shares.forget().await;
-        self.root_key.forget().await;
+    pub async fn cancel_all(&self) {
+        self.root_token.cancel().await;
+        self.operation_token.cancel().await;
+        self.rekey.cancel().await;
+        self.root_key_rotation.cancel().await;
     }
 }
 
 /// The attempt of one kind that this node knows of, if any.
-pub(crate) struct Attempts<Wanted>(pub(crate) Mutex<State<Wanted>>);
+pub(crate) struct AttemptSlot<Wanted>(pub(crate) Mutex<AttemptSlotState<Wanted>>);
 
-impl<Wanted> Default for Attempts<Wanted> {
+impl<Wanted> Default for AttemptSlot<Wanted> {
     fn default() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(AttemptSlotState {
             attempt: None,
-            refused: None,
+            last_rejected_at: None,
         }))
     }
 }
 
-impl<Wanted> Attempts<Wanted> {
-    pub(crate) async fn forget(&self) {
+impl<Wanted> AttemptSlot<Wanted> {
+    pub(crate) async fn cancel(&self) {
         self.0.lock().await.attempt = None;
     }
 }
 
-pub(crate) struct State<Wanted> {
-    pub(crate) attempt: Option<Attempt<Wanted>>,
+pub(crate) struct AttemptSlotState<Wanted> {
+    pub(crate) attempt: Option<OperatorAttempt<Wanted>>,
     /// When shares were last found to be wrong.
-    pub(crate) refused: Option<Instant>,
+    pub(crate) last_rejected_at: Option<Instant>,
 }
 
-pub(crate) struct Attempt<Wanted> {
-    pub(crate) collected: Collection,
-    pub(crate) with_token: bool,
+pub(crate) struct OperatorAttempt<Wanted> {
+    pub(crate) collected_shares: ShareCollection,
+    pub(crate) is_authenticated: bool,
     /// When it was begun, or got its last share.
-    pub(crate) touched: Instant,
-    pub(crate) wanted: Wanted,
+    pub(crate) last_activity_at: Instant,
+    pub(crate) params: Wanted,
 }
 
 /// What an attempt is to give.
-pub(crate) struct RootToken {
-    pub(crate) cover: Cover,
+pub(crate) struct GenerateTokenParams {
+    pub(crate) encoding: TokenEncoding,
     /// Whether all others shall end.
     pub(crate) revoke_others: bool,
     /// Of the cluster's DR role when the attempt began.
-    pub(crate) generation: u64,
+    pub(crate) dr_generation: u64,
 }
 
 /// What the token is given out under.
-pub(crate) enum Cover {
+pub(crate) enum TokenEncoding {
     /// As long as a token.
-    Password(Zeroizing<String>),
-    Key(Box<PgpKey>),
+    Otp(Zeroizing<String>),
+    Pgp(Box<PgpKey>),
 }
 
 /// What an attempt is to give.
-pub(crate) struct Rekey {
+pub(crate) struct RekeyParams {
     /// Of the new key.
-    pub(crate) sharing: Sharing,
+    pub(crate) shamir_config: ShamirConfig,
     /// One for each share, or none.
     pub(crate) pgp_keys: Vec<PgpKey>,
     pub(crate) backup: bool,
-    pub(crate) must_be_verified: bool,
-    pub(crate) unverified: Option<Unverified>,
+    pub(crate) require_verification: bool,
+    pub(crate) unverified_key: Option<UnverifiedKey>,
 }
 
 /// A new key whose shares were given out and do not count yet.
-pub(crate) struct Unverified {
+pub(crate) struct UnverifiedKey {
     pub(crate) key: Zeroizing<Vec<u8>>,
-    pub(crate) collected: Collection,
+    pub(crate) collected_shares: ShareCollection,
 }

@@ -10,55 +10,55 @@ use std::{
 
 use metrics::{counter, describe_counter};
 
-use crate::message::client::source;
+use crate::message::client::client_network;
 
-const SUPPRESSED: &str = "strongroom.audit_suppressed_total";
+const SUPPRESSED_METRIC: &str = "strongroom.audit_suppressed_total";
 
 /// A burst of requests, and the time after which one more is allowed.
-struct Rate {
+struct AuditRateLimit {
     burst: u64,
     interval_ms: u64,
 }
 
-const PER_ADDRESS: Rate = Rate {
+const PER_ADDRESS: AuditRateLimit = AuditRateLimit {
     burst: 300,
     interval_ms: 5_000,
 };
-const PER_NODE: Rate = Rate {
+const PER_NODE: AuditRateLimit = AuditRateLimit {
     burst: 1_200,
     interval_ms: 1_000,
 };
 
-impl Rate {
+impl AuditRateLimit {
     /// A budget is the time at which it is full again. Returns that time after one more request; `None` if the budget is exhausted.
     fn spend(&self, full_at_ms: u64, now_ms: u64) -> Option<u64> {
-        let empty = now_ms.saturating_add(self.burst * self.interval_ms);
+        let max_full_at_ms = now_ms.saturating_add(self.burst * self.interval_ms);
         // Later than that only if the clock was set back.
-        let is_valid = full_at_ms <= empty.saturating_add(self.interval_ms);
-        let from = if is_valid {
+        let is_valid = full_at_ms <= max_full_at_ms.saturating_add(self.interval_ms);
+        let start_ms = if is_valid {
             full_at_ms.max(now_ms)
         } else {
             now_ms
         };
-        Some(from.saturating_add(self.interval_ms)).filter(|full_at| *full_at <= empty)
+        Some(start_ms.saturating_add(self.interval_ms)).filter(|full_at| *full_at <= max_full_at_ms)
     }
 }
 
 /// See the module's description.
-pub(crate) struct AuditBudget(Mutex<Spent>);
+pub(crate) struct AuditBudget(Mutex<AuditBudgetState>);
 
 #[derive(Default)]
-struct Spent {
-    node: u64,
+struct AuditBudgetState {
+    node_full_at_ms: u64,
     /// Only budgets that are not full, which the node's rate keeps to a few thousand.
-    addresses: HashMap<IpAddr, u64>,
+    full_at_ms_by_address: HashMap<IpAddr, u64>,
     suppressed: u64,
 }
 
 impl Default for AuditBudget {
     fn default() -> Self {
         describe_counter!(
-            SUPPRESSED,
+            SUPPRESSED_METRIC,
             "Unauthenticated requests that were not audited because of the rate limit on their records"
         );
         Self(Mutex::default())
@@ -67,22 +67,30 @@ impl Default for AuditBudget {
 
 impl AuditBudget {
     /// `None` if a request from `address` is not to be audited; otherwise how many were not since the last one that was.
-    pub(crate) fn take(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
-        let address = source(address);
-        let mut spent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = spent.addresses.get(&address).copied().unwrap_or_default();
-        let both = PER_ADDRESS
-            .spend(own, now_ms)
-            .zip(PER_NODE.spend(spent.node, now_ms));
-        let Some((own, node)) = both else {
-            spent.suppressed += 1;
-            counter!(SUPPRESSED).increment(1);
+    pub(crate) fn try_acquire(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
+        let address = client_network(address);
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let address_full_at_ms = state
+            .full_at_ms_by_address
+            .get(&address)
+            .copied()
+            .unwrap_or_default();
+        let updated = PER_ADDRESS
+            .spend(address_full_at_ms, now_ms)
+            .zip(PER_NODE.spend(state.node_full_at_ms, now_ms));
+        let Some((address_full_at_ms, node_full_at_ms)) = updated else {
+            state.suppressed += 1;
+            counter!(SUPPRESSED_METRIC).increment(1);
             return None;
         };
-        spent.addresses.retain(|_, full_at| *full_at > now_ms);
-        spent.addresses.insert(address, own);
-        spent.node = node;
-        Some(std::mem::take(&mut spent.suppressed))
+        state
+            .full_at_ms_by_address
+            .retain(|_, full_at| *full_at > now_ms);
+        state
+            .full_at_ms_by_address
+            .insert(address, address_full_at_ms);
+        state.node_full_at_ms = node_full_at_ms;
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -93,7 +101,7 @@ mod tests {
     const NOW_MS: u64 = 1 << 40;
 
     fn audited(budget: &AuditBudget, host: u8, now_ms: u64) -> u64 {
-        let takes = (0..2000).filter_map(|_| budget.take([10, 0, 0, host].into(), now_ms));
+        let takes = (0..2000).filter_map(|_| budget.try_acquire([10, 0, 0, host].into(), now_ms));
         takes.count() as u64
     }
 
@@ -103,7 +111,7 @@ mod tests {
         let counts = [1, 2, 3, 4, 5].map(|host| audited(&budget, host, NOW_MS));
         assert_eq!(counts, [300, 300, 300, 300, 0]);
         assert_eq!(
-            budget.take([10, 0, 0, 6].into(), NOW_MS + 1000),
+            budget.try_acquire([10, 0, 0, 6].into(), NOW_MS + 1000),
             Some(1700 + 2000)
         );
         assert_eq!(audited(&budget, 1, NOW_MS + 60_000), 12);

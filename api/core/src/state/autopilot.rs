@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     storage::{Batch, Layer, Storage, StorageError},
 };
 
@@ -54,15 +54,15 @@ impl AutopilotConfig {
     ///
     /// # Errors
     /// `Malformed` for an entry that does not parse or is of another version.
-    pub async fn load(storage: &Storage) -> Result<(Self, Expect), StorageError> {
+    pub async fn load(storage: &Storage) -> Result<(Self, Precondition), StorageError> {
         let Some(entry) = storage.get(PATH, Layer::Barrier).await? else {
-            return Ok((Self::default(), Expect::Absent));
+            return Ok((Self::default(), Precondition::Absent));
         };
         let config = strongroom_kit::record::decode::<Self>(&entry.value)
             .ok()
             .filter(|config| config.version == ENTRY_VERSION)
             .ok_or(StorageError::Malformed("autopilot configuration"))?;
-        Ok((config, Expect::ModIndex(entry.mod_index)))
+        Ok((config, Precondition::ModIndex(entry.mod_index)))
     }
 
     /// The change that stores it in place of what `expect` stands for.
@@ -70,10 +70,12 @@ impl AutopilotConfig {
         clippy::expect_used,
         reason = "numbers and booleans always encode; an empty entry would be unreadable for ever"
     )]
-    pub(crate) fn put(&self, expect: Expect) -> Batch {
+    pub(crate) fn to_batch(&self, precondition: Precondition) -> Batch {
         let json = serde_json::to_vec(self).expect("the configuration encodes as JSON");
         let mut batch = Batch::default();
-        batch.check(PATH, expect).put(PATH, json, Layer::Barrier);
+        batch
+            .check(PATH, precondition)
+            .put(PATH, json, Layer::Barrier);
         batch
     }
 }

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use strongroom_kit::{Endpoints, Write};
+use strongroom_kit::{Endpoints, StorageWrite};
 
 /// The options of a mount.
 pub type MountOptions = BTreeMap<String, String>;
 
 /// What can be mounted. A program has one.
-pub trait Catalog: Sync {
+pub trait EngineCatalog: Sync {
     /// The secrets engine for a mount of type `kind`.
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints>;
 
@@ -34,21 +34,21 @@ pub trait Catalog: Sync {
     fn kv_metadata_folder(&self) -> &'static str;
 
     /// The write that marks a KV mount as upgraded to version 2.
-    fn kv_upgrade(&self, now_ms: u64) -> Write;
+    fn kv_upgrade(&self, now_ms: u64) -> StorageWrite;
 }
 
 /// The value for `inventory::submit!`.
-pub struct Registration(pub &'static dyn Catalog);
+pub struct CatalogRegistration(pub &'static dyn EngineCatalog);
 
-inventory::collect!(Registration);
+inventory::collect!(CatalogRegistration);
 
 /// This program's catalog.
 #[expect(
     clippy::expect_used,
     reason = "decided by the linker: such a program cannot serve any request"
 )]
-pub(crate) fn catalog() -> &'static dyn Catalog {
-    let registered = inventory::iter::<Registration>().next();
+pub(crate) fn catalog() -> &'static dyn EngineCatalog {
+    let registered = inventory::iter::<CatalogRegistration>().next();
     registered.expect("the program must link strongroom-api").0
 }
 
@@ -62,8 +62,9 @@ mod tests {
     use super::*;
 
     static KV: LazyLock<Endpoints> = LazyLock::new(|| Endpoints::new("kv", "", []));
-    static PKI: LazyLock<Endpoints> =
-        LazyLock::new(|| Endpoints::new("pki", "", []).regularly(Duration::from_secs(60), idle));
+    static PKI: LazyLock<Endpoints> = LazyLock::new(|| {
+        Endpoints::new("pki", "", []).with_periodic_task(Duration::from_secs(60), idle)
+    });
 
     async fn idle(_: Cx<'_>, (): ()) -> Result<(), Failure> {
         Ok(())
@@ -71,9 +72,9 @@ mod tests {
 
     struct Minimal;
 
-    inventory::submit!(Registration(&Minimal));
+    inventory::submit!(CatalogRegistration(&Minimal));
 
-    impl Catalog for Minimal {
+    impl EngineCatalog for Minimal {
         fn engine(&self, kind: &str, _: Option<&MountOptions>) -> Option<&'static Endpoints> {
             match kind {
                 "kv" | "generic" => Some(&KV),
@@ -106,7 +107,7 @@ mod tests {
             panic!("only api/tests count secrets")
         }
 
-        fn kv_upgrade(&self, _: u64) -> Write {
+        fn kv_upgrade(&self, _: u64) -> StorageWrite {
             panic!("only api/tests upgrade a mount")
         }
     }

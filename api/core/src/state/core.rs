@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Instant};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use super::{
-    attempts::AllAttempts,
+    attempts::OperatorAttempts,
     audit_budget::AuditBudget,
-    mounts::{LeaseLimits, Mounts},
-    rights::KnownPolicies,
-    token::Tokens,
+    effective_policies::PolicyCache,
+    mounts::{LeaseLimits, MountTableCache},
+    token::TokenCache,
 };
 use crate::{
-    audit::{Audit, Record},
+    audit::{AuditBroker, AuditRecord},
     message::error::ApiError,
     ports::{Barrier, Kms, KmsError, RequestId, SealWrap, Store},
     storage::Storage,
@@ -30,18 +30,18 @@ pub struct ClusterIdentity {
 /// Storage, mount table, tokens and identity of an unsealed node.
 pub struct Core {
     storage: Storage,
-    mounts: Mounts,
-    tokens: Tokens,
-    policies: KnownPolicies,
-    audit: Audit,
+    mounts: MountTableCache,
+    tokens: TokenCache,
+    policies: PolicyCache,
+    audit: AuditBroker,
     /// There is something to clear away.
-    sweep: Notify,
+    sweep_requested: Notify,
     /// Held by a request that others have overtaken.
-    turn: Mutex<()>,
+    conflict_lock: Mutex<()>,
     /// Held while a use of a token is committed by itself.
-    use_turn: Mutex<()>,
+    token_use_lock: Mutex<()>,
     audit_budget: AuditBudget,
-    attempts: AllAttempts,
+    attempts: OperatorAttempts,
     kms: Option<Arc<dyn Kms>>,
     cluster: ClusterIdentity,
 }
@@ -51,20 +51,20 @@ impl Core {
     pub fn new(
         store: Arc<dyn Store>,
         barrier: Arc<dyn Barrier>,
-        wrap: Arc<dyn SealWrap>,
+        seal_wrap: Arc<dyn SealWrap>,
         cluster: ClusterIdentity,
     ) -> Self {
         Self {
-            storage: Storage::new(store, barrier, wrap),
-            mounts: Mounts::default(),
-            tokens: Tokens::default(),
-            policies: KnownPolicies::default(),
-            audit: Audit::default(),
-            sweep: Notify::new(),
-            turn: Mutex::default(),
-            use_turn: Mutex::default(),
+            storage: Storage::new(store, barrier, seal_wrap),
+            mounts: MountTableCache::default(),
+            tokens: TokenCache::default(),
+            policies: PolicyCache::default(),
+            audit: AuditBroker::default(),
+            sweep_requested: Notify::new(),
+            conflict_lock: Mutex::default(),
+            token_use_lock: Mutex::default(),
             audit_budget: AuditBudget::default(),
-            attempts: AllAttempts::default(),
+            attempts: OperatorAttempts::default(),
             kms: None,
             cluster,
         }
@@ -73,7 +73,7 @@ impl Core {
     /// With the operator's limits for what mounts give out.
     #[must_use]
     pub fn with_lease_limits(mut self, limits: LeaseLimits) -> Self {
-        self.mounts = Mounts::new(limits);
+        self.mounts = MountTableCache::new(limits);
         self
     }
 
@@ -87,7 +87,9 @@ impl Core {
     /// Where managed keys are.
     pub(crate) fn kms(&self) -> Result<&Arc<dyn Kms>, KmsError> {
         self.kms.as_ref().ok_or_else(|| {
-            KmsError::bad("managed keys require a kms_library stanza in this node's configuration")
+            KmsError::bad_request(
+                "managed keys require a kms_library stanza in this node's configuration",
+            )
         })
     }
 
@@ -99,36 +101,36 @@ impl Core {
 
     /// The mount table.
     #[must_use]
-    pub fn mounts(&self) -> &Mounts {
+    pub fn mounts(&self) -> &MountTableCache {
         &self.mounts
     }
 
     /// The tokens.
     #[must_use]
-    pub fn tokens(&self) -> &Tokens {
+    pub fn tokens(&self) -> &TokenCache {
         &self.tokens
     }
 
     /// The audit devices of this node.
     #[must_use]
-    pub fn audit(&self) -> &Audit {
+    pub fn audit(&self) -> &AuditBroker {
         &self.audit
     }
 
     /// Finds out whether this node can audit again, without a client's request: applies changes to the list of devices, and writes a test
-    /// record to those that fail. [`Audit::is_failing`] has the result.
+    /// record to those that fail. [`AuditBroker::is_failing`] has the result.
     pub async fn retest_audit(&self, time_ms: u64) {
         match self.mounts.current(&self.storage).await {
-            Ok(mounts) => self.audit.follow(mounts.audit.0, &mounts.audit.1),
+            Ok(mounts) => self.audit.apply_table(mounts.audit.0, &mounts.audit.1),
             Err(error) => tracing::debug!(%error, "reading the list of audit devices failed"),
         }
         let id = RequestId::random().to_string();
-        let record = Record {
+        let record = AuditRecord {
             time_ms,
             id: &id,
             operation: "update",
             path: "sys/audit/test",
-            ..Record::default()
+            ..AuditRecord::default()
         };
         self.audit.retest(&record).await;
     }
@@ -145,31 +147,31 @@ impl Core {
     ) -> Result<(), ApiError> {
         self.storage.linearize(deadline).await?;
         let mounts = self.mounts.current(&self.storage).await?;
-        self.audit.follow(mounts.audit.0, &mounts.audit.1);
+        self.audit.apply_table(mounts.audit.0, &mounts.audit.1);
         let id = RequestId::random().to_string();
-        let record = Record {
+        let record = AuditRecord {
             time_ms,
             id: &id,
             operation: "update",
             path,
-            ..Record::default()
+            ..AuditRecord::default()
         };
-        Ok(self.audit.request(&record).await?)
+        Ok(self.audit.log_request(&record).await?)
     }
 
     /// The policies.
-    pub(crate) fn policies(&self) -> &KnownPolicies {
+    pub(crate) fn policies(&self) -> &PolicyCache {
         &self.policies
     }
 
     /// For requests that keep overtaking one another: one after the other.
-    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().await
+    pub(crate) async fn conflict_lock(&self) -> MutexGuard<'_, ()> {
+        self.conflict_lock.lock().await
     }
 
     /// Uses of tokens are committed one after the other, so that concurrent ones do not waste log entries.
-    pub(crate) async fn use_turn(&self) -> MutexGuard<'_, ()> {
-        self.use_turn.lock().await
+    pub(crate) async fn token_use_lock(&self) -> MutexGuard<'_, ()> {
+        self.token_use_lock.lock().await
     }
 
     /// Bounds the audit records of requests without a valid token.
@@ -178,18 +180,18 @@ impl Core {
     }
 
     /// What ended tokens have left is cleared away now, not in a moment.
-    pub(crate) fn sweep_soon(&self) {
-        self.sweep.notify_one();
+    pub(crate) fn request_sweep(&self) {
+        self.sweep_requested.notify_one();
     }
 
     /// Returns when somebody wants to have things cleared away now.
-    pub async fn sweep_wanted(&self) {
-        self.sweep.notified().await;
+    pub async fn wait_for_sweep_request(&self) {
+        self.sweep_requested.notified().await;
     }
 
     /// What operators are at, each with a share.
     #[must_use]
-    pub fn attempts(&self) -> &AllAttempts {
+    pub fn attempts(&self) -> &OperatorAttempts {
         &self.attempts
     }
 

@@ -7,21 +7,21 @@ use strongroom_kit::Endpoints;
 use super::catalog::catalog;
 
 /// An engine by its type.
-type Engines = fn(&str) -> Option<&'static Endpoints>;
+type EngineLookup = fn(&str) -> Option<&'static Endpoints>;
 
-static MORE: OnceLock<Engines> = OnceLock::new();
+static TEST_ENGINES: OnceLock<EngineLookup> = OnceLock::new();
 
 /// Adds engines for tests, once in a process. No server calls it.
-pub fn add_for_tests(engines: Engines) {
-    let _ = MORE.set(engines);
+pub fn add_for_tests(engines: EngineLookup) {
+    let _ = TEST_ENGINES.set(engines);
 }
 
 /// The table for a mount of type `kind` with these options; `None` if there is no such engine.
-pub(crate) fn table(
+pub(crate) fn endpoints_for(
     kind: &str,
     options: Option<&BTreeMap<String, String>>,
 ) -> Option<&'static Endpoints> {
     catalog()
         .engine(kind, options)
-        .or_else(|| MORE.get()?(kind))
+        .or_else(|| TEST_ENGINES.get()?(kind))
 }

@@ -1,18 +1,18 @@
 //! The state of an import from Vault or OpenBao, and what the cluster may do in each phase.
 //!
 //! Invariants
-//! - [`Import`] is stored with the mount table, so every request sees the phase as of the same moment as the mounts.
-//! - [`Phase::Active`] is final.
+//! - [`ImportState`] is stored with the mount table, so every request sees the phase as of the same moment as the mounts.
+//! - [`ImportPhase::Active`] is final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Secret};
+use strongroom_kit::{Failure, Secret, StoredRecord};
 
 /// How far an import is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Phase {
+pub(crate) enum ImportPhase {
     #[default]
     None,
     /// The data is incomplete, and nothing is served.
@@ -26,8 +26,8 @@ pub(crate) enum Phase {
 
 /// The cluster's import. Without one, nothing is stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Import {
-    pub(crate) phase: Phase,
+pub(crate) struct ImportState {
+    pub(crate) phase: ImportPhase,
     pub(crate) id: String,
     /// The source's product and version, and the SHA-256 of its snapshot.
     pub(crate) product: String,
@@ -51,22 +51,22 @@ pub(crate) struct Import {
     pub(crate) added_headers: BTreeSet<String>,
 }
 
-impl Kept for Import {
+impl StoredRecord for ImportState {
     const FOLDER: &str = "import";
 }
 
-impl Import {
+impl ImportState {
     /// Whether the data is incomplete, so that no client and no background job may use it.
     pub(crate) fn is_incomplete(&self) -> bool {
-        matches!(self.phase, Phase::Loading | Phase::Discarding)
+        matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)
     }
 
     /// Whether other systems must be left alone: the source may still be in charge of them.
     pub(crate) fn is_paused(&self) -> bool {
-        !matches!(self.phase, Phase::None | Phase::Active)
+        !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
 
-    /// Fails while the data [is incomplete](Import::is_incomplete).
+    /// Fails while the data [is incomplete](ImportState::is_incomplete).
     pub(crate) fn require_complete(&self) -> Result<(), Failure> {
         if !self.is_incomplete() {
             return Ok(());
@@ -78,21 +78,21 @@ impl Import {
         ))
     }
 
-    /// Fails while the cluster [is paused](Import::is_paused). Not with a 503: a retry would not help.
+    /// Fails while the cluster [is paused](ImportState::is_paused). Not with a 503: a retry would not help.
     pub(crate) fn require_unpaused(&self) -> Result<(), Failure> {
         if !self.is_paused() {
             return Ok(());
         }
-        Err(Failure::bad(
+        Err(Failure::bad_request(
             "the import is not activated, so credentials are not created, renewed or revoked, and nothing is rotated; run \
              `strongroom operator import -activate` after stopping the source",
         ))
     }
 
     /// Fails after activation.
-    pub(crate) fn require_open(&self) -> Result<(), Failure> {
-        if self.phase == Phase::Active {
-            return Err(Failure::bad(
+    pub(crate) fn require_not_activated(&self) -> Result<(), Failure> {
+        if self.phase == ImportPhase::Active {
+            return Err(Failure::bad_request(
                 "an import was activated on this cluster, which permanently disables importing and discarding",
             ));
         }

@@ -8,9 +8,11 @@ use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Failure, Kept, Secret, Transaction,
-    managed::{Cipher, KeyType, ManagedKey, ManagedKeys, Reference, Signer},
-    table::is_name,
+    Failure, Secret, StoredRecord, Transaction,
+    managed::{
+        ManagedKey, ManagedKeyCipher, ManagedKeyRef, ManagedKeySigner, ManagedKeyType, ManagedKeys,
+    },
+    table::is_generic_name,
 };
 use zeroize::Zeroizing;
 
@@ -26,16 +28,16 @@ use crate::{
 };
 
 /// Bytes of a label, an id or a PIN.
-const MAX_TEXT: usize = 255;
+const MAX_FIELD_BYTES: usize = 255;
 /// Bytes. HSMs have limits of their own, and what exceeds them may look like a broken device.
-pub(crate) const MAX_PLAINTEXT: usize = 8 << 10;
+pub(crate) const MAX_PLAINTEXT_BYTES: usize = 8 << 10;
 /// With room for IV and tag.
-const MAX_CIPHERTEXT: usize = MAX_PLAINTEXT + 64;
+const MAX_CIPHERTEXT_BYTES: usize = MAX_PLAINTEXT_BYTES + 64;
 
 /// The configuration of a managed key.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Settings {
+pub(crate) struct ManagedKeySettings {
     /// The name of a `kms_library` stanza in the server configuration.
     pub(crate) library: String,
     /// The slot number of the PKCS#11 token. An alternative to `token_label`.
@@ -66,22 +68,24 @@ pub(crate) struct Settings {
     pub(crate) any_mount: bool,
 }
 
-impl Settings {
-    pub(crate) fn key(&self) -> Result<KmsKey, Failure> {
-        let texts = [
+impl ManagedKeySettings {
+    pub(crate) fn to_kms_key(&self) -> Result<KmsKey, Failure> {
+        let fields = [
             self.pin.reveal(),
             &self.token_label,
             &self.key_label,
             &self.key_id,
         ];
-        if texts.iter().any(|text| text.len() > MAX_TEXT) {
+        if fields.iter().any(|text| text.len() > MAX_FIELD_BYTES) {
             return Err(Failure::BadRequest(format!(
-                "pin, token_label, key_label and key_id must not exceed {MAX_TEXT} bytes each"
+                "pin, token_label, key_label and key_id must not exceed {MAX_FIELD_BYTES} bytes each"
             )));
         }
         let slot = match self.slot.as_str() {
             "" => None,
-            slot => Some(number(slot).ok_or_else(|| Failure::bad("slot must be a number"))?),
+            slot => Some(
+                parse_number(slot).ok_or_else(|| Failure::bad_request("slot must be a number"))?,
+            ),
         };
         let key_id = hex::decode(self.key_id.trim_start_matches("0x"));
         Ok(KmsKey {
@@ -90,20 +94,20 @@ impl Settings {
             token_label: Some(self.token_label.clone()).filter(|label| !label.is_empty()),
             pin: self.pin.clone(),
             key_label: self.key_label.clone(),
-            key_id: key_id.map_err(|_| Failure::bad("key_id must be hexadecimal"))?,
+            key_id: key_id.map_err(|_| Failure::bad_request("key_id must be hexadecimal"))?,
             force_rw_session: self.force_rw_session,
         })
     }
 
     /// With 0 bits if none are said.
     pub(crate) fn key_type(&self) -> Result<KmsKeyType, Failure> {
-        match (self.mechanism.as_str(), number(&self.mechanism)) {
+        match (self.mechanism.as_str(), parse_number(&self.mechanism)) {
             ("CKM_RSA_PKCS" | "CKM_RSA_PKCS_PSS", _) | (_, Some(0x0001 | 0x000D)) => {
                 Ok(KmsKeyType::Rsa(self.key_bits))
             }
             ("CKM_AES_GCM", _) | (_, Some(0x1087)) => match self.key_bits {
                 0 | 256 => Ok(KmsKeyType::Aes),
-                _ => Err(Failure::bad("key_bits of an AES key must be 256")),
+                _ => Err(Failure::bad_request("key_bits of an AES key must be 256")),
             },
             ("CKM_ECDSA", _) | (_, Some(0x1041)) => {
                 match self.curve.to_uppercase().replace('-', "").as_str() {
@@ -111,49 +115,55 @@ impl Settings {
                     "P256" => Ok(KmsKeyType::Ec(256)),
                     "P384" => Ok(KmsKeyType::Ec(384)),
                     "P521" => Ok(KmsKeyType::Ec(521)),
-                    _ => Err(Failure::bad("curve must be P256, P384 or P521")),
+                    _ => Err(Failure::bad_request("curve must be P256, P384 or P521")),
                 }
             }
-            _ => Err(Failure::bad(
+            _ => Err(Failure::bad_request(
                 "mechanism must be 0x0001 (CKM_RSA_PKCS), 0x000D (CKM_RSA_PKCS_PSS), 0x1041 (CKM_ECDSA) or 0x1087 (CKM_AES_GCM)",
             )),
         }
     }
 
     /// Has the HSM show the key; only one that `is_new` may be made.
-    pub(crate) async fn prove(&self, kms: &dyn Kms, is_new: bool) -> Result<KmsPublicKey, Failure> {
-        let wanted = self.key_type()?;
-        let needed: &[&str] = if wanted == KmsKeyType::Aes {
+    pub(crate) async fn register_and_verify(
+        &self,
+        kms: &dyn Kms,
+        is_new: bool,
+    ) -> Result<KmsPublicKey, Failure> {
+        let configured_type = self.key_type()?;
+        let required_usages: &[&str] = if configured_type == KmsKeyType::Aes {
             &["encrypt", "decrypt"]
         } else {
             &["sign"]
         };
-        let is_named = |needed: &&str| {
+        let has_usage = |required_usages: &&str| {
             self.usages
                 .iter()
-                .any(|usage| usage.eq_ignore_ascii_case(needed))
+                .any(|usage| usage.eq_ignore_ascii_case(required_usages))
         };
-        if !self.usages.is_empty() && !needed.iter().all(is_named) {
+        if !self.usages.is_empty() && !required_usages.iter().all(has_usage) {
             return Err(Failure::BadRequest(format!(
                 "usages must include {} for this key type",
-                needed.join(" and ")
+                required_usages.join(" and ")
             )));
         }
         let generate = self.allow_generate_key && is_new;
-        let public = kms.register(&self.key()?, wanted, generate).await?;
-        match (wanted, public.key_type) {
+        let public_key = kms
+            .register(&self.to_kms_key()?, configured_type, generate)
+            .await?;
+        match (configured_type, public_key.key_type) {
             (KmsKeyType::Rsa(0), KmsKeyType::Rsa(_)) | (KmsKeyType::Ec(0), KmsKeyType::Ec(_)) => {
-                Ok(public)
+                Ok(public_key)
             }
-            (wanted, found) if wanted == found => Ok(public),
-            (_, found) => Err(Failure::BadRequest(format!(
-                "the key in the HSM is {found:?}, which does not match mechanism, key_bits and curve"
+            (configured_type, actual_type) if configured_type == actual_type => Ok(public_key),
+            (_, actual_type) => Err(Failure::BadRequest(format!(
+                "the key in the HSM is {actual_type:?}, which does not match mechanism, key_bits and curve"
             ))),
         }
     }
 }
 
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16).ok(),
         None => text.parse().ok(),
@@ -162,9 +172,9 @@ fn number(text: &str) -> Option<u64> {
 
 /// By name.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct ManagedKeyRecord {
     pub(crate) id: String,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ManagedKeySettings,
     pub(crate) public: KmsPublicKey,
     /// Whether `force_rw_session` was written, also if as `false`: Terraform tells that from a setting that was left out. `None`: written
     /// at feature level 1.
@@ -172,26 +182,26 @@ pub(crate) struct Record {
     pub(crate) has_force_rw_session: Option<bool>,
 }
 
-impl Kept for Record {
+impl StoredRecord for ManagedKeyRecord {
     const FOLDER: &str = "managed-key";
     const WRAPPED: bool = true;
 }
 
 /// A key's name, by its id.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct NameOf(pub(crate) String);
+pub(crate) struct ManagedKeyNameRecord(pub(crate) String);
 
-impl Kept for NameOf {
+impl StoredRecord for ManagedKeyNameRecord {
     const FOLDER: &str = "managed-key-id";
 }
 
-pub(crate) fn lists(mount: &Mount, name: &str, id: &str) -> bool {
+pub(crate) fn is_allowed_by_mount(mount: &Mount, name: &str, id: &str) -> bool {
     let mut allowed = mount.config.allowed_managed_keys.iter();
     allowed.any(|allowed| allowed == name || allowed == id)
 }
 
 /// The managed keys of one mount.
-pub(crate) struct OfMount<'a> {
+pub(crate) struct MountManagedKeys<'a> {
     pub(crate) core: &'a Core,
     pub(crate) storage: &'a Storage,
     pub(crate) mounts: &'a MountTable,
@@ -199,130 +209,160 @@ pub(crate) struct OfMount<'a> {
 }
 
 #[async_trait]
-impl ManagedKeys for OfMount<'_> {
-    async fn find(&self, reference: Reference<'_>) -> Result<ManagedKey, Failure> {
-        let key = self.allowed(reference).await?;
+impl ManagedKeys for MountManagedKeys<'_> {
+    async fn find(&self, reference: ManagedKeyRef<'_>) -> Result<ManagedKey, Failure> {
+        let key = self.load_allowed_key(reference).await?;
         Ok(ManagedKey {
             id: key.id.clone(),
-            key_type: match key.public.key_type {
-                KmsKeyType::Rsa(bits) => KeyType::Rsa(bits),
-                KmsKeyType::Ec(bits) => KeyType::Ec(bits),
-                KmsKeyType::Aes => return Err(Failure::bad("an AES key does not sign")),
+            key_type: match key.public_key.key_type {
+                KmsKeyType::Rsa(bits) => ManagedKeyType::Rsa(bits),
+                KmsKeyType::Ec(bits) => ManagedKeyType::Ec(bits),
+                KmsKeyType::Aes => return Err(Failure::bad_request("an AES key does not sign")),
             },
-            public: key.public.der.clone(),
+            public: key.public_key.der.clone(),
             signer: Box::new(key),
         })
     }
 
     async fn find_cipher(
         &self,
-        reference: Reference<'_>,
-    ) -> Result<Option<Box<dyn Cipher>>, Failure> {
-        let key = self.allowed(reference).await?;
-        if key.public.key_type != KmsKeyType::Aes {
+        reference: ManagedKeyRef<'_>,
+    ) -> Result<Option<Box<dyn ManagedKeyCipher>>, Failure> {
+        let key = self.load_allowed_key(reference).await?;
+        if key.public_key.key_type != KmsKeyType::Aes {
             return Ok(None);
         }
         Ok(Some(Box::new(key)))
     }
 
     async fn name_of(&self, id: &str) -> Option<String> {
-        Some(self.allowed(Reference::Id(id)).await.ok()?.name)
+        Some(
+            self.load_allowed_key(ManagedKeyRef::Id(id))
+                .await
+                .ok()?
+                .name,
+        )
     }
 }
 
-impl OfMount<'_> {
-    async fn allowed(&self, reference: Reference<'_>) -> Result<InHsm, Failure> {
+impl MountManagedKeys<'_> {
+    async fn load_allowed_key(
+        &self,
+        reference: ManagedKeyRef<'_>,
+    ) -> Result<ManagedKeyHandle, Failure> {
         if !self.mount.namespace.is_root() {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "managed keys can be used in the root namespace only",
             ));
         }
-        let refused = || {
-            Failure::bad(
+        let not_allowed = || {
+            Failure::bad_request(
                 "there is no such managed key, or it is not in this mount's allowed_managed_keys",
             )
         };
-        let system = self
+        let system_mount = self
             .mounts
-            .of(&self.mount.namespace)
+            .in_namespace(&self.mount.namespace)
             .get("sys/")
-            .ok_or_else(refused)?;
-        let rows = MountRows::new(self.storage, system);
+            .ok_or_else(not_allowed)?;
+        let rows = MountRows::new(self.storage, system_mount);
         let store = Transaction::new(&rows);
         let name = match reference {
-            Reference::Name(text) | Reference::Id(text) if !is_name(text) => return Err(refused()),
-            Reference::Name(name) => name.to_owned(),
-            Reference::Id(id) => store.get::<NameOf>(id).await?.ok_or_else(refused)?.0,
+            ManagedKeyRef::Name(text) | ManagedKeyRef::Id(text) if !is_generic_name(text) => {
+                return Err(not_allowed());
+            }
+            ManagedKeyRef::Name(name) => name.to_owned(),
+            ManagedKeyRef::Id(id) => {
+                store
+                    .get::<ManagedKeyNameRecord>(id)
+                    .await?
+                    .ok_or_else(not_allowed)?
+                    .0
+            }
         };
-        let Record {
+        let ManagedKeyRecord {
             id,
             settings,
-            public,
+            public: public_key,
             ..
-        } = store.get(&name).await?.ok_or_else(refused)?;
+        } = store.get(&name).await?.ok_or_else(not_allowed)?;
         // The name may have been given to another key between the two reads.
-        let is_another = matches!(reference, Reference::Id(wanted) if wanted != id);
-        if is_another || !(settings.any_mount || lists(self.mount, &name, &id)) {
-            return Err(refused());
+        let is_other_key =
+            matches!(reference, ManagedKeyRef::Id(requested_id) if requested_id != id);
+        if is_other_key || !(settings.any_mount || is_allowed_by_mount(self.mount, &name, &id)) {
+            return Err(not_allowed());
         }
-        Ok(InHsm {
+        Ok(ManagedKeyHandle {
             id,
             name,
             kms: Arc::clone(self.core.kms()?),
-            key: settings.key()?,
-            public,
+            key: settings.to_kms_key()?,
+            public_key,
         })
     }
 }
 
-struct InHsm {
+struct ManagedKeyHandle {
     id: String,
     name: String,
     kms: Arc<dyn Kms>,
     key: KmsKey,
-    public: KmsPublicKey,
+    public_key: KmsPublicKey,
 }
 
 #[async_trait]
-impl Signer for InHsm {
+impl ManagedKeySigner for ManagedKeyHandle {
     async fn sign(&self, digest: &[u8], pss: bool) -> Result<Vec<u8>, Failure> {
-        let signed = self.kms.sign(&self.key, &self.public, digest, pss).await;
-        signed.map_err(|error| unavailable(&error, "sign"))
+        let signature = self
+            .kms
+            .sign(&self.key, &self.public_key, digest, pss)
+            .await;
+        signature.map_err(|error| unavailable_error(&error, "sign"))
     }
 }
 
 #[async_trait]
-impl Cipher for InHsm {
+impl ManagedKeyCipher for ManagedKeyHandle {
     fn id(&self) -> &str {
         &self.id
     }
 
-    async fn encrypt(&self, plaintext: &[u8], data: &[u8]) -> Result<Vec<u8>, Failure> {
-        if plaintext.len() > MAX_PLAINTEXT {
+    async fn encrypt(&self, plaintext: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, Failure> {
+        if plaintext.len() > MAX_PLAINTEXT_BYTES {
             return Err(Failure::BadRequest(format!(
-                "a managed key can encrypt at most {MAX_PLAINTEXT} bytes; use a data key for larger input"
+                "a managed key can encrypt at most {MAX_PLAINTEXT_BYTES} bytes; use a data key for larger input"
             )));
         }
-        let sealed = self.kms.encrypt(&self.key, &self.public, plaintext, data);
-        sealed.await.map_err(|error| unavailable(&error, "encrypt"))
+        let ciphertext = self
+            .kms
+            .encrypt(&self.key, &self.public_key, plaintext, associated_data);
+        ciphertext
+            .await
+            .map_err(|error| unavailable_error(&error, "encrypt"))
     }
 
-    async fn decrypt(&self, sealed: &[u8], data: &[u8]) -> Result<Zeroizing<Vec<u8>>, Failure> {
-        if sealed.len() > MAX_CIPHERTEXT {
-            return Err(Failure::bad("invalid ciphertext length"));
+    async fn decrypt(
+        &self,
+        ciphertext: &[u8],
+        associated_data: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        if ciphertext.len() > MAX_CIPHERTEXT_BYTES {
+            return Err(Failure::bad_request("invalid ciphertext length"));
         }
-        let opened = self.kms.decrypt(&self.key, &self.public, sealed, data);
-        let opened = opened
+        let plaintext = self
+            .kms
+            .decrypt(&self.key, &self.public_key, ciphertext, associated_data);
+        let plaintext = plaintext
             .await
-            .map_err(|error| unavailable(&error, "encrypt"))?;
-        opened.ok_or_else(|| Failure::bad("cipher: message authentication failed"))
+            .map_err(|error| unavailable_error(&error, "encrypt"))?;
+        plaintext.ok_or_else(|| Failure::bad_request("cipher: message authentication failed"))
     }
 }
 
 /// The cause names tokens and files, and anybody may ask for a CRL.
-fn unavailable(error: &Failure, test: &str) -> Failure {
+fn unavailable_error(error: &Failure, operation: &str) -> Failure {
     tracing::debug!(%error, "a managed key operation failed");
-    hsm_outage::error(format!(
-        "the managed key is unavailable; write to sys/managed-keys/pkcs11/NAME/test/{test} to see the cause"
+    hsm_outage::record_failure(format!(
+        "the managed key is unavailable; write to sys/managed-keys/pkcs11/NAME/test/{operation} to see the cause"
     ))
 }

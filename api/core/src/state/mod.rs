@@ -6,15 +6,16 @@
 //! 3. `core`, which owns the caches.
 //! 4. Operations that take the core: `callers`, `managed_keys`, `errand`, `revocation`, `import`, `usage`.
 
+mod acl_cache;
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
 pub mod autopilot;
 mod callers;
 pub mod catalog;
-mod compiled;
 pub mod core;
+pub(crate) mod effective_policies;
+pub(crate) mod engine_call;
 pub mod engines;
-pub(crate) mod errand;
 pub(crate) mod import;
 pub(crate) mod import_state;
 pub(crate) mod leases;
@@ -29,7 +30,6 @@ mod quota_checks;
 pub(crate) mod quotas;
 pub(crate) mod revocation;
 pub(crate) mod rewrap;
-pub(crate) mod rights;
 pub mod rotation;
 pub mod seal_keys;
 pub(crate) mod seal_report;

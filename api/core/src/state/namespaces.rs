@@ -2,7 +2,7 @@
 //!
 //! Inside the server a path is a *full path*, from the root namespace on (`team/app/kv/db`); clients say and see *local paths* (`kv/db`).
 //! All mounts are in one table under their full paths, so that a request is routed by one lookup wherever it goes. A namespace exists as long
-//! as its `sys/` mount does, which also keeps its [`State`].
+//! as its `sys/` mount does, which also keeps its [`NamespaceState`].
 //!
 //! Invariants
 //! - A namespace is told by its id, never by its path: one that is made again under the same name inherits nothing.
@@ -12,12 +12,13 @@
 //! - Nothing that a request gives out in a namespace is committed once its deletion has been.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, fields::Texts, table};
+use strongroom_kit::{Failure, fields::StringMap, table};
 
 /// Longest full path of a namespace, bytes; so there is a limit to nesting too.
-pub(crate) const MAX_PATH: usize = 256;
+pub(crate) const MAX_PATH_BYTES: usize = 256;
 /// Names that would hide a part of the parent, or the root.
-pub(crate) const RESERVED: [&str; 6] = ["root", "sys", "auth", "cubbyhole", "identity", "audit"];
+pub(crate) const RESERVED_NAMES: [&str; 6] =
+    ["root", "sys", "auth", "cubbyhole", "identity", "audit"];
 /// The namespace that is always there.
 pub(crate) static ROOT: Namespace = Namespace {
     id: String::new(),
@@ -36,8 +37,8 @@ pub struct Namespace {
 /// What can change about a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct State {
-    pub(crate) custom_metadata: Texts,
+pub(crate) struct NamespaceState {
+    pub(crate) custom_metadata: StringMap,
     /// It is being deleted.
     pub(crate) tainted: bool,
     /// While it is locked: the SHA-256 of the key that unlocks it, in hex.
@@ -45,8 +46,8 @@ pub(crate) struct State {
 }
 
 /// Whether a namespace can be called so. No such name is a wildcard in a policy, or has to be escaped in a URL or a header.
-pub(crate) fn is_name(name: &str) -> bool {
-    table::is_name(name) && !RESERVED.contains(&name)
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    table::is_generic_name(name) && !RESERVED_NAMES.contains(&name)
 }
 
 /// The answer for a namespace that is not there.
@@ -86,53 +87,53 @@ impl Namespace {
     }
 
     /// The full path of a local one.
-    pub(crate) fn full(&self, local: &str) -> String {
-        [&self.path, local].concat()
+    pub(crate) fn full_path(&self, local_path: &str) -> String {
+        [&self.path, local_path].concat()
     }
 
     /// The local path of a full one that lies in this namespace or below.
-    pub(crate) fn local<'p>(&self, full: &'p str) -> &'p str {
-        self.inside(full).unwrap_or(full)
+    pub(crate) fn local_path<'p>(&self, full_path: &'p str) -> &'p str {
+        self.try_local_path(full_path).unwrap_or(full_path)
     }
 
     /// The same for any full path; `None`: it lies elsewhere.
-    pub(crate) fn inside<'p>(&self, full: &'p str) -> Option<&'p str> {
+    pub(crate) fn try_local_path<'p>(&self, full_path: &'p str) -> Option<&'p str> {
         // Not compared with the root's empty path: that showed in profiles, in glibc's AVX-512 code.
         if self.is_root() {
-            return Some(full);
+            return Some(full_path);
         }
-        full.strip_prefix(&self.path)
+        full_path.strip_prefix(&self.path)
     }
 
     /// Any full path as seen from here. One that lies elsewhere begins with a slash, so that it is never taken for a local one.
-    pub(crate) fn shown(&self, full: &str) -> String {
-        let local = full.strip_prefix(&self.path);
-        local.map_or_else(|| format!("/{full}"), str::to_owned)
+    pub(crate) fn display_path(&self, full_path: &str) -> String {
+        let local_path = full_path.strip_prefix(&self.path);
+        local_path.map_or_else(|| format!("/{full_path}"), str::to_owned)
     }
 
     /// Whether `other` is this one or lies below it, if both exist.
     pub(crate) fn contains(&self, other: &Self) -> bool {
-        self.inside(&other.path).is_some()
+        self.try_local_path(&other.path).is_some()
     }
 
     /// Where it stores what the root namespace stores at `path`.
-    pub(crate) fn stored(&self, path: String) -> String {
-        match self.folder() {
+    pub(crate) fn storage_path(&self, path: String) -> String {
+        match self.storage_folder() {
             Some(folder) => format!("{folder}/{path}"),
             None => path,
         }
     }
 
     /// Of all that it stores; the root has none of its own.
-    pub(crate) fn folder(&self) -> Option<String> {
+    pub(crate) fn storage_folder(&self) -> Option<String> {
         (!self.is_root()).then(|| format!("namespaces/{}", self.id))
     }
 
     /// The id that clients know a lease by: local, and with this namespace's id at its end, by which it is found from any other.
-    pub(crate) fn lease_id(&self, full: &str) -> String {
+    pub(crate) fn lease_id(&self, full_path: &str) -> String {
         if self.is_root() {
-            return full.to_owned();
+            return full_path.to_owned();
         }
-        format!("{}.{}", self.local(full), self.id)
+        format!("{}.{}", self.local_path(full_path), self.id)
     }
 }

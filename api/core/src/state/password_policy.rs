@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, table::is_name};
+use strongroom_kit::{Failure, StoredRecord, table::is_generic_name};
 
 use super::namespaces::Namespace;
 use crate::storage::{Layer, Storage, StorageError};
@@ -17,20 +17,20 @@ pub(crate) struct PasswordPolicy {
     pub(crate) entropy_source: String,
 }
 
-impl Kept for PasswordPolicy {
+impl StoredRecord for PasswordPolicy {
     const FOLDER: &str = "policy-password";
 }
 
 /// The password policy of this name, for engines.
-pub(crate) async fn password_policy(
+pub(crate) async fn read_password_policy(
     storage: &Storage,
     namespace: &Namespace,
     name: &str,
 ) -> Result<Option<String>, Failure> {
-    if !is_name(name) {
+    if !is_generic_name(name) {
         return Ok(None);
     }
-    let path = namespace.stored(format!("sys/{}/{name}", PasswordPolicy::FOLDER));
+    let path = namespace.storage_path(format!("sys/{}/{name}", PasswordPolicy::FOLDER));
     let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
         return Ok(None);
     };

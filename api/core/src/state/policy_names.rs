@@ -13,46 +13,49 @@ use crate::storage::{Storage, StorageError};
 const MAX_FOLDERS: usize = 1024;
 
 /// The stored names of a namespace that differ from their loose form, by that form.
-struct Listing {
-    rights_version: u64,
+struct LegacyPolicyListing {
+    policy_version: u64,
     names: HashMap<String, String>,
 }
 
-/// The latest [`Listing`] of each namespace's folder of policies.
+/// The latest [`LegacyPolicyListing`] of each namespace's folder of policies.
 #[derive(Default)]
-pub(super) struct LegacyNames(Mutex<HashMap<String, Listing>>);
+pub(super) struct LegacyPolicyNames(Mutex<HashMap<String, LegacyPolicyListing>>);
 
-impl LegacyNames {
+impl LegacyPolicyNames {
     /// The name in `folder` that has the form `loose` and is not equal to it. `rights_version` must have been read before the call.
     pub(super) async fn find(
         &self,
         storage: &Storage,
         folder: &str,
         loose: &str,
-        rights_version: u64,
+        policy_version: u64,
     ) -> Result<Option<String>, StorageError> {
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(listing) = known().get(folder)
-            && listing.rights_version == rights_version
+        let listings = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(listing) = listings().get(folder)
+            && listing.policy_version == policy_version
         {
             return Ok(listing.names.get(loose).cloned());
         }
-        let names = list(storage, folder).await?;
-        let found = names.get(loose).cloned();
-        let listing = Listing {
-            rights_version,
+        let names = list_legacy_names(storage, folder).await?;
+        let stored_name = names.get(loose).cloned();
+        let listing = LegacyPolicyListing {
+            policy_version,
             names,
         };
-        let mut known = known();
-        if known.len() >= MAX_FOLDERS {
-            known.clear();
+        let mut listings = listings();
+        if listings.len() >= MAX_FOLDERS {
+            listings.clear();
         }
-        known.insert(folder.to_owned(), listing);
-        Ok(found)
+        listings.insert(folder.to_owned(), listing);
+        Ok(stored_name)
     }
 }
 
-async fn list(storage: &Storage, folder: &str) -> Result<HashMap<String, String>, StorageError> {
+async fn list_legacy_names(
+    storage: &Storage,
+    folder: &str,
+) -> Result<HashMap<String, String>, StorageError> {
     let (mut names, mut prefixes) = (HashMap::new(), vec![String::new()]);
     while let Some(prefix) = prefixes.pop() {
         let path = format!("{folder}/{prefix}");

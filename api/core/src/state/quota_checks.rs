@@ -17,44 +17,46 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use super::{
     mounts::{Mount, MountTable},
     namespaces::Namespace,
-    quotas::{Index, Leases, Quotas, Scope, is_at},
-    token::LEASES,
+    quotas::{CachedLeaseCount, QuotaIndex, QuotaScope, Quotas, matches_path},
+    token::LEASES_FOLDER,
 };
 use crate::{
-    message::{client::source, error::ApiError, verdict::Verdict},
+    message::{client::client_network, error::ApiError, rate_limit_decision::RateLimitDecision},
     storage::Storage,
 };
 
 /// Clients that are counted at a time; whoever has not come for the longest time is forgotten.
 const MAX_CLIENTS: u64 = 100_000;
 /// Leases are counted at most so often, and for this part of the time.
-const COUNT_EVERY: Duration = Duration::from_secs(1);
-const COUNT_SHARE: u32 = 20;
+const MIN_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
+const RECOUNT_PAUSE_FACTOR: u32 = 20;
 /// Where quotas are changed.
-const OWN: &str = "sys/quotas/";
+const QUOTAS_API_PREFIX: &str = "sys/quotas/";
 
 impl Quotas {
     /// The name and the quota that counts in `namespace`, of `all`. `scope` also says whether one is inheritable.
-    fn nearest<'q, T>(
-        (all, index): (&'q BTreeMap<String, T>, &Index),
-        scope: impl Fn(&'q T) -> (&'q Scope, bool),
+    fn most_specific<'q, T>(
+        (quotas, index): (&'q BTreeMap<String, T>, &QuotaIndex),
+        scope: impl Fn(&'q T) -> (&'q QuotaScope, bool),
         (mounts, namespace): (&MountTable, &Namespace),
         (mount, path, role): (&str, &str, &str),
     ) -> Option<(&'q String, &'q T)> {
-        let holding = |name: &str| {
-            let (name, quota) = all.get_key_value(name)?;
+        let rank = |name: &str| {
+            let (name, quota) = quotas.get_key_value(name)?;
             let (scope, inheritable) = scope(quota);
-            let order = scope.holds(mount, path, role)?;
-            let own = &scope.namespace;
-            let reaches = own == namespace
-                || (inheritable && own.contains(namespace) && mounts.is_alive(own));
-            reaches.then_some((order, name))
+            let specificity = scope.specificity_for(mount, path, role)?;
+            let quota_namespace = &scope.namespace;
+            let applies = quota_namespace == namespace
+                || (inheritable
+                    && quota_namespace.contains(namespace)
+                    && mounts.is_alive(quota_namespace));
+            applies.then_some((specificity, name))
         };
-        let mut nearest = None;
-        index.candidates(namespace, (mount, path, role), |name| {
-            nearest = holding(name).max(nearest);
+        let mut best = None;
+        index.visit_candidates(namespace, (mount, path, role), |name| {
+            best = rank(name).max(best);
         });
-        all.get_key_value(nearest?.1)
+        quotas.get_key_value(best?.1)
     }
 
     /// Counts a request by the client at `address` to `path`, which lies at `inside` of `mount`.
@@ -62,21 +64,22 @@ impl Quotas {
         &self,
         mounts: &MountTable,
         address: IpAddr,
-        (path, mount, inside, role): (&str, &str, &str, &str),
+        (path, mount, relative_path, role): (&str, &str, &str, &str),
         now_ms: u64,
-    ) -> Option<Verdict> {
+    ) -> Option<RateLimitDecision> {
         let absolute = &self.config.absolute_rate_limit_exempt_paths;
         let mut exempt = self.config.rate_limit_exempt_paths.iter().chain(absolute);
-        if path.starts_with(OWN)
-            || exempt.any(|exempt| !exempt.is_empty() && is_at(exempt.trim_matches('/'), path))
+        if path.starts_with(QUOTAS_API_PREFIX)
+            || exempt
+                .any(|exempt| !exempt.is_empty() && matches_path(exempt.trim_matches('/'), path))
         {
             return None;
         }
-        let (name, rate) = Self::nearest(
+        let (name, rate) = Self::most_specific(
             (&self.rates, self.rate_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
-            (mount, inside, role),
+            (mount, relative_path, role),
         )?;
         let clients = self.counted.clients.get_or_init(|| {
             Cache::builder()
@@ -84,17 +87,17 @@ impl Quotas {
                 .eviction_policy(EvictionPolicy::lru())
                 .build()
         });
-        let client = (name.clone(), source(address));
+        let client = (name.clone(), client_network(address));
         let window = clients.get_with(client, Arc::default);
         let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
-        let verdict = window.count(rate, now_ms);
+        let decision = window.count_request(rate, now_ms);
         drop(window);
-        if verdict.is_refused {
+        if decision.is_rejected {
             count_violation(RATE_VIOLATIONS, name);
         }
-        Some(Verdict {
-            is_shown: self.config.enable_rate_limit_response_headers,
-            ..verdict
+        Some(RateLimitDecision {
+            sends_headers: self.config.enable_rate_limit_response_headers,
+            ..decision
         })
     }
 
@@ -107,51 +110,51 @@ impl Quotas {
         mount: &Mount,
         path: &str,
     ) -> Result<(), ApiError> {
-        let asked = (mount.accessor.as_str(), "", "");
-        let found = Self::nearest(
+        let target = (mount.accessor.as_str(), "", "");
+        let matched = Self::most_specific(
             (&self.counts, self.count_index()),
             |count| (&count.scope, count.inheritable),
             (mounts, &mount.namespace),
-            asked,
+            target,
         );
-        let Some((name, quota)) = found else {
+        let Some((name, quota)) = matched else {
             return Ok(());
         };
-        let all = self.counted.leases.get_or_init(|| {
+        let lease_counts = self.counted.leases.get_or_init(|| {
             let names = self.counts.keys().cloned();
             names.map(|name| (name, None.into())).collect()
         });
-        let Some(leases) = all.get(name) else {
+        let Some(leases) = lease_counts.get(name) else {
             return Ok(());
         };
         let mut leases = leases.lock().await;
         let now = Instant::now();
-        let known = match leases.filter(|known| now < known.until) {
-            Some(known) => known,
+        let cached = match leases.filter(|cached| now < cached.valid_until) {
+            Some(cached) => cached,
             None => {
-                let under = quota.scope.path(mounts).unwrap_or_default();
-                let folder = match under.trim_end_matches('/') {
-                    "" => LEASES.to_owned(),
-                    under => format!("{LEASES}/{under}"),
+                let scope_path = quota.scope.path(mounts).unwrap_or_default();
+                let folder = match scope_path.trim_end_matches('/') {
+                    "" => LEASES_FOLDER.to_owned(),
+                    scope_path => format!("{LEASES_FOLDER}/{scope_path}"),
                 };
                 let count = storage.count(&folder, quota.max_leases).await?;
-                let pause = (now.elapsed() * COUNT_SHARE).max(COUNT_EVERY);
-                Leases {
+                let pause = (now.elapsed() * RECOUNT_PAUSE_FACTOR).max(MIN_RECOUNT_INTERVAL);
+                CachedLeaseCount {
                     count,
-                    until: Instant::now() + pause,
+                    valid_until: Instant::now() + pause,
                 }
             }
         };
-        if known.count >= quota.max_leases {
-            *leases = Some(known);
+        if cached.count >= quota.max_leases {
+            *leases = Some(cached);
             counter!("strongroom.refused_total", "why" => "leases").increment(1);
             count_violation(LEASE_VIOLATIONS, name);
             return Err(ApiError::RateLimited(format!(
                 "request path {path:?}: lease count quota exceeded"
             )));
         }
-        let count = known.count + 1;
-        *leases = Some(Leases { count, ..known });
+        let count = cached.count + 1;
+        *leases = Some(CachedLeaseCount { count, ..cached });
         Ok(())
     }
 }
@@ -168,7 +171,7 @@ fn count_violation(metric: &'static str, quota: &str) {
     counter!(metric, "name" => quota.to_owned()).increment(1);
 }
 
-impl Scope {
+impl QuotaScope {
     /// The path as operators write it; `None`: its mount or namespace is gone.
     pub(crate) fn path(&self, mounts: &MountTable) -> Option<String> {
         if self.mount.is_empty() {
@@ -177,7 +180,7 @@ impl Scope {
                 .then(|| self.namespace.path().to_owned());
         }
         let mount = mounts
-            .with_accessor(&self.mount)
+            .find_by_accessor(&self.mount)
             .filter(|mount| !mount.tainted)?;
         Some(format!("{}{}", mount.path, self.inside))
     }
@@ -188,11 +191,11 @@ mod tests {
     use strongroom_kit::Seconds;
 
     use super::*;
-    use crate::state::quotas::Rate;
+    use crate::state::quotas::RateLimitQuota;
 
-    fn rate(mount: &str, inside: &str, role: &str, rate: f64) -> Rate {
-        Rate {
-            scope: Scope {
+    fn rate(mount: &str, inside: &str, role: &str, rate: f64) -> RateLimitQuota {
+        RateLimitQuota {
+            scope: QuotaScope {
                 namespace: Namespace::default(),
                 mount: mount.to_owned(),
                 inside: inside.to_owned(),
@@ -275,7 +278,7 @@ mod tests {
         };
         let namespace = Namespace::default().child("n101", "101".to_owned());
         let (index, mut compared) = (quotas.rate_index(), Vec::new());
-        index.candidates(&namespace, ("m100", "102/x", "103"), |name| {
+        index.visit_candidates(&namespace, ("m100", "102/x", "103"), |name| {
             compared.push(name.to_owned());
         });
         let want = ["namespace 101", "all", "mount 100", "path 102", "role 103"];
@@ -314,7 +317,7 @@ mod tests {
                 1_000_000 + at * 1000,
             );
             let verdict = verdict.unwrap();
-            let got = (verdict.is_refused, verdict.remaining, verdict.reset);
+            let got = (verdict.is_rejected, verdict.remaining, verdict.reset_secs);
             assert_eq!(got, want, "{client} at {at} s");
         }
     }

@@ -15,30 +15,30 @@ use std::{
 use moka::sync::Cache;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Kept, Seconds};
+use strongroom_kit::{Seconds, StoredRecord};
 
 use super::namespaces::Namespace;
-use crate::message::verdict::Verdict;
+use crate::message::rate_limit_decision::RateLimitDecision;
 
 /// All quotas, as they are stored, and what was counted for them on this node since they were read.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Quotas {
-    pub(crate) config: Config,
-    pub(crate) rates: BTreeMap<String, Rate>,
-    pub(crate) counts: BTreeMap<String, Count>,
+    pub(crate) config: QuotaConfig,
+    pub(crate) rates: BTreeMap<String, RateLimitQuota>,
+    pub(crate) counts: BTreeMap<String, LeaseCountQuota>,
     #[serde(skip)]
-    pub(super) counted: Counted,
+    pub(super) counted: QuotaCounters,
 }
 
-impl Kept for Quotas {
+impl StoredRecord for Quotas {
     const FOLDER: &str = "quotas";
 }
 
 /// The global quota configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Config {
+pub(crate) struct QuotaConfig {
     /// Whether requests that a rate limit quota rejects are audited.
     pub(crate) enable_rate_limit_audit_logging: bool,
     /// Whether responses include headers with the rate limit and the number of remaining requests.
@@ -51,7 +51,7 @@ pub(crate) struct Config {
 }
 
 /// Vault's. A node never limits who asks how it is.
-impl Default for Config {
+impl Default for QuotaConfig {
     fn default() -> Self {
         let exempt = [
             "sys/generate-recovery-token/attempt",
@@ -73,7 +73,7 @@ impl Default for Config {
 
 /// Where a quota counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Scope {
+pub(crate) struct QuotaScope {
     #[serde(default, skip_serializing_if = "Namespace::is_root")]
     pub(crate) namespace: Namespace,
     /// Accessor of the mount, so that it keeps its quotas when it moves and takes them along when it goes; empty: all of the namespace.
@@ -86,8 +86,8 @@ pub(crate) struct Scope {
 
 /// How many requests a client may send.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Rate {
-    pub(crate) scope: Scope,
+pub(crate) struct RateLimitQuota {
+    pub(crate) scope: QuotaScope,
     /// In each interval.
     pub(crate) rate: f64,
     pub(crate) interval: Seconds,
@@ -99,76 +99,76 @@ pub(crate) struct Rate {
 
 /// How many leases there may be.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Count {
-    pub(crate) scope: Scope,
+pub(crate) struct LeaseCountQuota {
+    pub(crate) scope: QuotaScope,
     pub(crate) max_leases: usize,
     /// Whether a quota for a whole namespace counts in those below it too.
     pub(crate) inheritable: bool,
 }
 
 /// By quota and address.
-type Clients = Cache<(String, IpAddr), Arc<Mutex<Window>>>;
+type ClientWindows = Cache<(String, IpAddr), Arc<Mutex<RateLimitWindow>>>;
 
 #[derive(Default)]
-pub(super) struct Counted {
-    pub(super) clients: OnceLock<Clients>,
+pub(super) struct QuotaCounters {
+    pub(super) clients: OnceLock<ClientWindows>,
     /// By quota. Locked while they are counted, so that concurrent requests do it once.
-    pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<Leases>>>>,
-    rate_index: OnceLock<Index>,
-    count_index: OnceLock<Index>,
+    pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
+    rate_index: OnceLock<QuotaIndex>,
+    count_index: OnceLock<QuotaIndex>,
 }
 
 /// The quotas of one type, by the accessor of their mount or, if they have none, the path of their namespace.
 #[derive(Default)]
-pub(super) struct Index(HashMap<String, Place>);
+pub(super) struct QuotaIndex(HashMap<String, QuotaIndexEntry>);
 
 /// The quotas of one mount or namespace.
 #[derive(Default)]
-struct Place {
+struct QuotaIndexEntry {
     /// Their names by role, and then by the path inside the mount, without a final `*`.
     names: HashMap<String, HashMap<String, Vec<String>>>,
     /// The lengths of these paths.
-    lengths: BTreeSet<usize>,
+    path_lengths: BTreeSet<usize>,
 }
 
-impl Index {
-    fn new<'q>(scopes: impl Iterator<Item = (&'q String, &'q Scope)>) -> Self {
+impl QuotaIndex {
+    fn new<'q>(scopes: impl Iterator<Item = (&'q String, &'q QuotaScope)>) -> Self {
         let mut index = Self::default();
         for (name, scope) in scopes {
             let key = match scope.mount.as_str() {
                 "" => scope.namespace.path(),
                 accessor => accessor,
             };
-            let place = index.0.entry(key.to_owned()).or_default();
-            let start = scope.inside.strip_suffix('*').unwrap_or(&scope.inside);
-            place.lengths.insert(start.len());
-            let of_role = place.names.entry(scope.role.clone()).or_default();
-            let names = of_role.entry(start.to_owned()).or_default();
+            let entry = index.0.entry(key.to_owned()).or_default();
+            let prefix = scope.inside.strip_suffix('*').unwrap_or(&scope.inside);
+            entry.path_lengths.insert(prefix.len());
+            let names_by_path = entry.names.entry(scope.role.clone()).or_default();
+            let names = names_by_path.entry(prefix.to_owned()).or_default();
             names.push(name.clone());
         }
         index
     }
 
     /// Calls `visit` with the name of every quota that may apply to a request.
-    pub(super) fn candidates(
+    pub(super) fn visit_candidates(
         &self,
         namespace: &Namespace,
         (mount, path, role): (&str, &str, &str),
         mut visit: impl FnMut(&str),
     ) {
-        let full = namespace.path();
-        let around = full
+        let namespace_path = namespace.path();
+        let ancestor_paths = namespace_path
             .match_indices('/')
-            .filter_map(|(at, _)| full.get(..=at));
-        let keys = around
+            .filter_map(|(index, _)| namespace_path.get(..=index));
+        let keys = ancestor_paths
             .chain([""])
             .chain((!mount.is_empty()).then_some(mount));
-        for place in keys.filter_map(|key| self.0.get(key)) {
+        for entry in keys.filter_map(|key| self.0.get(key)) {
             let roles = [Some(""), (!role.is_empty()).then_some(role)];
-            for of_role in roles.into_iter().filter_map(|role| place.names.get(role?)) {
-                let lengths = place.lengths.range(..=path.len());
-                let found = lengths.filter_map(|len| of_role.get(path.get(..*len)?));
-                for name in found.flatten() {
+            for names_by_path in roles.into_iter().filter_map(|role| entry.names.get(role?)) {
+                let lengths = entry.path_lengths.range(..=path.len());
+                let matched = lengths.filter_map(|len| names_by_path.get(path.get(..*len)?));
+                for name in matched.flatten() {
                     visit(name);
                 }
             }
@@ -176,7 +176,7 @@ impl Index {
     }
 }
 
-impl std::fmt::Debug for Counted {
+impl std::fmt::Debug for QuotaCounters {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Counted")
     }
@@ -184,79 +184,89 @@ impl std::fmt::Debug for Counted {
 
 /// What a client has sent in an interval.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Window {
-    began_ms: u64,
-    sent: u64,
+pub(super) struct RateLimitWindow {
+    started_ms: u64,
+    request_count: u64,
     blocked_until_ms: u64,
 }
 
 /// Leases of a quota.
 #[derive(Clone, Copy)]
-pub(super) struct Leases {
+pub(super) struct CachedLeaseCount {
     pub(super) count: usize,
     /// Then they are counted again.
-    pub(super) until: Instant,
+    pub(super) valid_until: Instant,
 }
 
-impl Scope {
+impl QuotaScope {
     /// How specific it is, if it counts for a request to `path` inside the mount with this accessor.
-    pub(super) fn holds(
+    pub(super) fn specificity_for(
         &self,
         mount: &str,
         path: &str,
         role: &str,
     ) -> Option<(usize, bool, bool, bool, usize)> {
         let is_exact = !self.inside.is_empty() && !self.inside.ends_with('*');
-        let holds = (self.mount.is_empty() || self.mount == mount)
+        let applies = (self.mount.is_empty() || self.mount == mount)
             && (self.role.is_empty() || self.role == role)
-            && is_at(&self.inside, path);
-        let order = (
+            && matches_path(&self.inside, path);
+        let specificity = (
             self.namespace.path().len(),
             !self.role.is_empty(),
             !self.mount.is_empty(),
             is_exact,
             self.inside.len(),
         );
-        holds.then_some(order)
+        applies.then_some(specificity)
     }
 }
 
 /// Whether `path` is what `pattern` says: the same; with a `*` at the end, beginning so; anything for nothing.
-pub(super) fn is_at(pattern: &str, path: &str) -> bool {
+pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(start) => path.starts_with(start),
+        Some(prefix) => path.starts_with(prefix),
         None => pattern.is_empty() || pattern == path.trim_end_matches('/'),
     }
 }
 
 impl Quotas {
-    pub(super) fn rate_index(&self) -> &Index {
+    pub(super) fn rate_index(&self) -> &QuotaIndex {
         let scopes = self.rates.iter().map(|(name, rate)| (name, &rate.scope));
-        self.counted.rate_index.get_or_init(|| Index::new(scopes))
+        self.counted
+            .rate_index
+            .get_or_init(|| QuotaIndex::new(scopes))
     }
 
-    pub(super) fn count_index(&self) -> &Index {
+    pub(super) fn count_index(&self) -> &QuotaIndex {
         let scopes = self.counts.iter().map(|(name, count)| (name, &count.scope));
-        self.counted.count_index.get_or_init(|| Index::new(scopes))
+        self.counted
+            .count_index
+            .get_or_init(|| QuotaIndex::new(scopes))
     }
 
     /// Whether it must be known which role a login to the mount with this accessor is for.
-    pub(crate) fn ask_for_role(&self, accessor: &str) -> bool {
-        let place = self.rate_index().0.get(accessor);
-        place.is_some_and(|place| place.names.keys().any(|role| !role.is_empty()))
+    pub(crate) fn needs_login_role(&self, accessor: &str) -> bool {
+        let entry = self.rate_index().0.get(accessor);
+        entry.is_some_and(|entry| entry.names.keys().any(|role| !role.is_empty()))
     }
 }
 
-impl Window {
-    pub(super) fn count(&mut self, rate: &Rate, now_ms: u64) -> Verdict {
-        let interval = rate.interval.0.saturating_mul(1000).max(1000);
+impl RateLimitWindow {
+    pub(super) fn count_request(
+        &mut self,
+        rate: &RateLimitQuota,
+        now_ms: u64,
+    ) -> RateLimitDecision {
+        let interval_ms = rate.interval.0.saturating_mul(1000).max(1000);
         // The clock was set back: nobody is to wait until it has caught up. Less than an interval is requests that overtake each other.
-        if now_ms.saturating_add(interval) < self.began_ms {
-            self.blocked_until_ms = self.blocked_until_ms.saturating_sub(self.began_ms - now_ms);
-            self.began_ms = now_ms;
+        if now_ms.saturating_add(interval_ms) < self.started_ms {
+            self.blocked_until_ms = self
+                .blocked_until_ms
+                .saturating_sub(self.started_ms - now_ms);
+            self.started_ms = now_ms;
         }
-        if now_ms >= self.began_ms.saturating_add(interval) {
-            (self.began_ms, self.sent) = (now_ms, 0);
+        if now_ms >= self.started_ms.saturating_add(interval_ms) {
+            (self.started_ms, self.request_count) = (now_ms, 0);
         }
         #[expect(
             clippy::cast_possible_truncation,
@@ -264,25 +274,29 @@ impl Window {
             reason = "a rate is positive, and a cast of a large one gives the largest number"
         )]
         let limit = (rate.rate.round() as u64).max(1);
-        let until = |end_ms: u64| end_ms.saturating_sub(now_ms).div_ceil(1000);
+        let secs_until = |end_ms: u64| end_ms.saturating_sub(now_ms).div_ceil(1000);
         let is_blocked = now_ms < self.blocked_until_ms;
-        let is_refused = is_blocked || self.sent >= limit;
-        if !is_refused {
-            self.sent += 1;
+        let is_rejected = is_blocked || self.request_count >= limit;
+        if !is_rejected {
+            self.request_count += 1;
         } else if !is_blocked {
             self.blocked_until_ms =
                 now_ms.saturating_add(rate.block_interval.0.saturating_mul(1000));
         }
-        let more_at = self.began_ms.saturating_add(interval);
-        Verdict {
-            is_refused,
-            is_shown: false,
+        let window_end_ms = self.started_ms.saturating_add(interval_ms);
+        RateLimitDecision {
+            is_rejected,
+            sends_headers: false,
             limit,
-            remaining: if is_refused { 0 } else { limit - self.sent },
-            reset: until(if self.sent < limit && is_refused {
+            remaining: if is_rejected {
+                0
+            } else {
+                limit - self.request_count
+            },
+            reset_secs: secs_until(if self.request_count < limit && is_rejected {
                 self.blocked_until_ms
             } else {
-                more_at.max(self.blocked_until_ms)
+                window_end_ms.max(self.blocked_until_ms)
             }),
         }
     }

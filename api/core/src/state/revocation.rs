@@ -12,76 +12,80 @@ use strongroom_kit::Failure;
 
 use super::{
     core::Core,
-    errand::{self, Errand},
+    engine_call::{self, EngineCall},
     leases::{
-        AGAIN, Clock, DEBTS, DUE, Debt, Pending, UNREADABLE_RETRY_MS, json, name,
-        pending::{STEP, read},
+        DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation,
+        PendingRevocationScan, REVOCATION_RETRY_TAG, RevocationClock, UNREADABLE_RETRY_MS,
+        lease_name,
+        pending::{PAGE_SIZE, read},
+        to_json,
     },
-    token::{self, EXPIRY},
+    token::{self, EXPIRY_FOLDER},
 };
 use crate::{
     message::error::ApiError,
-    ports::{Expect, RequestId, Timer},
-    storage::{Batch, Cursor, Layer, Storage, StorageError},
+    ports::{Precondition, RequestId, Timer},
+    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
 /// Debts of one mount that are settled at a time.
-const TOGETHER: usize = 8;
+const CONCURRENT_REVOCATIONS: usize = 8;
 /// Times that a settlement is decided anew because something of the mount has changed.
-const ATTEMPTS: usize = 8;
-/// Seconds until the second attempt; then twice as many each time, up to [`LONGEST`].
-const FIRST: u64 = 10;
-const LONGEST: u64 = 600;
+const MAX_ATTEMPTS: usize = 8;
+/// Seconds until the second attempt; then twice as many each time, up to [`MAX_BACKOFF_SECS`].
+const INITIAL_BACKOFF_SECS: u64 = 10;
+const MAX_BACKOFF_SECS: u64 = 600;
 /// Longest error text that is kept, characters.
-const MAX_ERROR: usize = 240;
-const ERRORS: &str = "vault.expire.lease_expiration.error";
+const MAX_ERROR_CHARS: usize = 240;
+const ERRORS_METRIC: &str = "vault.expire.lease_expiration.error";
 
-static REVOKE: Timer = Timer::new(
+static REVOKE_TIMER: Timer = Timer::new(
     "vault.expire.revoke",
     "Time that a secrets engine takes to revoke the secret of a lease, in milliseconds",
 );
 
 /// How it went with a debt.
 #[derive(Debug)]
-pub(crate) enum Settled {
+pub(crate) enum RevocationOutcome {
     /// Nothing is left.
-    Yes,
+    Revoked,
     /// The other system refuses this one.
-    Refused(Failure),
+    Rejected(Failure),
     /// It answers nobody.
-    Away(Failure),
+    Unreachable(Failure),
 }
 
 /// Tries to settle the debt at this place, and writes down how that went.
-pub(crate) async fn settle(
+pub(crate) async fn attempt_revocation(
     core: &Core,
-    place: &str,
+    queue_path: &str,
     now_ms: u64,
     deadline: Instant,
-) -> Result<Settled, ApiError> {
+) -> Result<RevocationOutcome, ApiError> {
     let storage = core.storage();
     // Not a failed attempt, and no reason to forget the debt by force.
     let mounts = core.mounts().current(storage).await?;
     mounts.import.1.require_unpaused()?;
-    for _ in 0..ATTEMPTS {
-        let found = match read(storage, place).await {
+    for _ in 0..MAX_ATTEMPTS {
+        let stored = match read(storage, queue_path).await {
             Err(error @ StorageError::Malformed(_)) => {
                 tracing::warn!(%error, "failed to read a pending revocation; it will be retried");
                 let mut batch = Batch::default();
-                retry_at(place, now_ms + UNREADABLE_RETRY_MS, &mut batch);
+                schedule_retry(queue_path, now_ms + UNREADABLE_RETRY_MS, &mut batch);
                 commit(storage, batch, deadline).await?;
-                return Ok(Settled::Refused(error.into()));
+                return Ok(RevocationOutcome::Rejected(error.into()));
             }
-            found => found?,
+            stored => stored?,
         };
-        let Some((debt, mod_index)) = found else {
+        let Some((revocation, mod_index)) = stored else {
             let mut batch = Batch::default();
-            batch.delete(format!("{DUE}/{place}"));
+            batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
             commit(storage, batch, deadline).await?;
-            return Ok(Settled::Yes);
+            return Ok(RevocationOutcome::Revoked);
         };
-        let (mut batch, settled) = match revoke(core, &debt, now_ms, deadline).await {
-            Ok(batch) => (batch, Settled::Yes),
+        let (mut batch, result) = match revoke_in_engine(core, &revocation, now_ms, deadline).await
+        {
+            Ok(batch) => (batch, RevocationOutcome::Revoked),
             // Not the other system's doing: here and now nothing can be settled.
             Err(
                 error @ (Failure::NotLeader
@@ -90,15 +94,24 @@ pub(crate) async fn settle(
                 | Failure::OutcomeUnknown),
             ) => return Err(error),
             Err(Failure::Overtaken) => continue,
-            Err(error @ Failure::Away(_)) => (Batch::default(), Settled::Away(error)),
-            Err(error) => (Batch::default(), Settled::Refused(error)),
+            Err(error @ Failure::Away(_)) => {
+                (Batch::default(), RevocationOutcome::Unreachable(error))
+            }
+            Err(error) => (Batch::default(), RevocationOutcome::Rejected(error)),
         };
-        batch.check(format!("{DEBTS}/{place}"), Expect::ModIndex(mod_index));
-        let namespace = core.mounts().known().namespace_of(&debt.id).metric_label();
-        match &settled {
-            Settled::Yes => forget(place, &mut batch),
-            Settled::Refused(_) | Settled::Away(_) => {
-                postpone(place, debt, &settled, now_ms, &mut batch)?;
+        batch.check(
+            format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),
+            Precondition::ModIndex(mod_index),
+        );
+        let namespace = core
+            .mounts()
+            .cached()
+            .namespace_of(&revocation.id)
+            .metric_label();
+        match &result {
+            RevocationOutcome::Revoked => delete_pending(queue_path, &mut batch),
+            RevocationOutcome::Rejected(_) | RevocationOutcome::Unreachable(_) => {
+                record_failure(queue_path, revocation, &result, now_ms, &mut batch)?;
             }
         }
         match commit(storage, batch, deadline).await {
@@ -106,80 +119,92 @@ pub(crate) async fn settle(
             Err(ApiError::Overtaken) => continue,
             committed => committed?,
         }
-        let outcome = match &settled {
-            Settled::Yes => "done",
-            Settled::Refused(_) => "refused",
-            Settled::Away(_) => "away",
+        let outcome_label = match &result {
+            RevocationOutcome::Revoked => "done",
+            RevocationOutcome::Rejected(_) => "refused",
+            RevocationOutcome::Unreachable(_) => "away",
         };
-        counter!("strongroom.leases_taken_back_total", "outcome" => outcome).increment(1);
-        let has_failed = !matches!(settled, Settled::Yes);
-        describe_counter!(ERRORS, "Failed attempts to revoke the secret of a lease");
-        counter!(ERRORS, "namespace" => namespace).increment(has_failed.into());
-        return Ok(settled);
+        counter!("strongroom.leases_taken_back_total", "outcome" => outcome_label).increment(1);
+        let has_failed = !matches!(result, RevocationOutcome::Revoked);
+        describe_counter!(
+            ERRORS_METRIC,
+            "Failed attempts to revoke the secret of a lease"
+        );
+        counter!(ERRORS_METRIC, "namespace" => namespace).increment(has_failed.into());
+        return Ok(result);
     }
     Err(ApiError::Overtaken)
 }
 
-async fn revoke(
+async fn revoke_in_engine(
     core: &Core,
-    debt: &Debt,
+    revocation: &PendingRevocation,
     now_ms: u64,
     deadline: Instant,
 ) -> Result<Batch, Failure> {
     let mounts = core.mounts().current(core.storage()).await?;
     // One that is being removed can still do it, and has to.
-    let Some(mount) = mounts.with_uuid(&debt.mount) else {
+    let Some(mount) = mounts.find_by_uuid(&revocation.mount) else {
         tracing::warn!("cannot revoke the secret of a lease, because its mount has been removed");
         return Ok(Batch::default());
     };
-    let _timing = REVOKE.start();
-    let internal = debt.internal.clone().into();
-    let errand = Errand::TakeBack(&internal);
-    let (_, batch) = errand::run(core, (&*mounts, &**mount), errand, now_ms, deadline).await?;
+    let _timing = REVOKE_TIMER.start();
+    let internal = revocation.internal.clone().into();
+    let call = EngineCall::Revoke(&internal);
+    let (_, batch) = engine_call::run(core, (&*mounts, &**mount), call, now_ms, deadline).await?;
     Ok(batch)
 }
 
-fn forget(place: &str, batch: &mut Batch) {
-    batch.delete(format!("{DEBTS}/{place}"));
-    batch.delete(format!("{DUE}/{place}"));
+fn delete_pending(queue_path: &str, batch: &mut Batch) {
+    batch.delete(format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"));
+    batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
 /// Takes a debt out of its queue until `due_ms`.
-fn retry_at(place: &str, due_ms: u64, batch: &mut Batch) {
-    let again = format!("{EXPIRY}/{}/{AGAIN}{}", token::bucket(due_ms), name(place));
-    batch.put(again, place.as_bytes().to_vec(), Layer::Barrier);
-    batch.delete(format!("{DUE}/{place}"));
+fn schedule_retry(queue_path: &str, due_ms: u64, batch: &mut Batch) {
+    let retry_path = format!(
+        "{EXPIRY_FOLDER}/{}/{REVOCATION_RETRY_TAG}{}",
+        token::expiry_bucket(due_ms),
+        lease_name(queue_path)
+    );
+    batch.put(retry_path, queue_path.as_bytes().to_vec(), Layer::Barrier);
+    batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
 /// Writes down what was said. Refused, it is tried again later; if the system is away, as soon as that answers.
-fn postpone(
-    place: &str,
-    mut debt: Debt,
-    settled: &Settled,
+fn record_failure(
+    queue_path: &str,
+    mut revocation: PendingRevocation,
+    outcome: &RevocationOutcome,
     now_ms: u64,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let (Settled::Refused(error) | Settled::Away(error)) = settled else {
+    let (RevocationOutcome::Rejected(error) | RevocationOutcome::Unreachable(error)) = outcome
+    else {
         return Ok(());
     };
-    if let Settled::Refused(_) = settled {
-        let pause = FIRST
-            .saturating_mul(1 << debt.attempts.min(16))
-            .min(LONGEST);
-        retry_at(place, now_ms + pause * 1000, batch);
+    if let RevocationOutcome::Rejected(_) = outcome {
+        let backoff_secs = INITIAL_BACKOFF_SECS
+            .saturating_mul(1 << revocation.attempts.min(16))
+            .min(MAX_BACKOFF_SECS);
+        schedule_retry(queue_path, now_ms + backoff_secs * 1000, batch);
     }
-    debt.attempts = debt.attempts.saturating_add(1);
-    debt.error = error.to_string().chars().take(MAX_ERROR).collect();
+    revocation.attempts = revocation.attempts.saturating_add(1);
+    revocation.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
     tracing::warn!(
-        attempts = debt.attempts,
+        attempts = revocation.attempts,
         "failed to revoke the secret of a lease; it will be retried"
     );
-    batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
+    batch.put(
+        format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),
+        to_json(&revocation)?,
+        Layer::Barrier,
+    );
     Ok(())
 }
 
 async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<(), ApiError> {
-    if batch.changes() {
+    if batch.has_changes() {
         storage
             .commit_maintenance(batch, &RequestId::random(), deadline)
             .await?;
@@ -189,80 +214,94 @@ async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<()
 
 /// Settles what is due in a queue, `<mount's UUID>/<other system>`, several at a time. Stops when that system answers nobody: the rest is
 /// due as before. `tries`: one of them, whichever, to see whether it answers again.
-pub(crate) async fn settle_due(
+pub(crate) async fn revoke_due(
     core: &Core,
     queue: &str,
-    clock: Clock,
-    tries: bool,
-) -> Result<Settled, ApiError> {
-    let (due, mut cursor) = (format!("{DUE}/{queue}"), Cursor::default());
+    clock: RevocationClock,
+    is_probe: bool,
+) -> Result<RevocationOutcome, ApiError> {
+    let (due_folder, mut cursor) = (
+        format!("{DUE_REVOCATIONS_FOLDER}/{queue}"),
+        FolderCursor::default(),
+    );
     loop {
-        let mut names = cursor.remaining_names(core.storage(), &due, STEP).await?;
-        if tries && !names.is_empty() {
+        let mut names = cursor
+            .remaining_names(core.storage(), &due_folder, PAGE_SIZE)
+            .await?;
+        if is_probe && !names.is_empty() {
             // Not always the same, should it be the only one that does not work.
-            let moment = usize::try_from(clock.now_ms()).unwrap_or_default();
-            names = vec![names.swap_remove(moment % names.len())];
+            let now_ms = usize::try_from(clock.now_ms()).unwrap_or_default();
+            names = vec![names.swap_remove(now_ms % names.len())];
         }
         if names.is_empty() {
-            return Ok(Settled::Yes);
+            return Ok(RevocationOutcome::Revoked);
         }
-        let places = names.into_iter().map(|name| format!("{queue}/{name}"));
-        let outcomes = settle_these(core, places.collect(), clock).await?;
+        let queue_paths = names.into_iter().map(|name| format!("{queue}/{name}"));
+        let outcomes = revoke_concurrently(core, queue_paths.collect(), clock).await?;
         for (_, outcome) in outcomes {
-            if let away @ Settled::Away(_) = outcome {
-                return Ok(away);
+            if let unreachable @ RevocationOutcome::Unreachable(_) = outcome {
+                return Ok(unreachable);
             }
         }
-        if tries {
-            return Ok(Settled::Yes);
+        if is_probe {
+            return Ok(RevocationOutcome::Revoked);
         }
     }
 }
 
 /// How each of them went; the first to find that the system answers nobody is the last that is begun.
-async fn settle_these(
+async fn revoke_concurrently(
     core: &Core,
-    places: Vec<String>,
-    clock: Clock,
-) -> Result<Vec<(String, Settled)>, ApiError> {
-    let one = |place: String| async move {
-        let settled = settle(core, &place, clock.now_ms(), clock.deadline()).await;
-        (place, settled)
+    queue_paths: Vec<String>,
+    clock: RevocationClock,
+) -> Result<Vec<(String, RevocationOutcome)>, ApiError> {
+    let attempt = |queue_path: String| async move {
+        let results = attempt_revocation(core, &queue_path, clock.now_ms(), clock.deadline()).await;
+        (queue_path, results)
     };
-    let work = stream::iter(places.into_iter().map(one));
-    let mut work = pin!(work.buffer_unordered(TOGETHER).fuse());
-    let (mut settled, mut overtaken) = (Vec::new(), Vec::new());
+    let attempts = stream::iter(queue_paths.into_iter().map(attempt));
+    let mut attempts = pin!(attempts.buffer_unordered(CONCURRENT_REVOCATIONS).fuse());
+    let (mut results, mut conflicted) = (Vec::new(), Vec::new());
     loop {
-        let (place, outcome) = match work.next().await {
+        let (queue_path, outcome) = match attempts.next().await {
             // Those that write to the same place, as certificates to their list, go one by one at the end.
-            Some((place, Err(ApiError::Overtaken))) => {
-                overtaken.push(place);
+            Some((queue_path, Err(ApiError::Overtaken))) => {
+                conflicted.push(queue_path);
                 continue;
             }
-            Some(done) => done,
-            None => match overtaken.pop() {
-                Some(place) => one(place).await,
+            Some(finished) => finished,
+            None => match conflicted.pop() {
+                Some(queue_path) => attempt(queue_path).await,
                 None => break,
             },
         };
         let outcome = outcome?;
-        let is_away = matches!(outcome, Settled::Away(_));
-        settled.push((place, outcome));
-        if is_away {
+        let is_unreachable = matches!(outcome, RevocationOutcome::Unreachable(_));
+        results.push((queue_path, outcome));
+        if is_unreachable {
             break;
         }
     }
-    Ok(settled)
+    Ok(results)
 }
 
 /// Settles one debt now.
 ///
 /// # Errors
-/// As [`settle_now`].
-pub(crate) async fn settle_one(core: &Core, debt: &Debt, clock: Clock) -> Result<(), Failure> {
-    match settle_these(core, vec![debt.place()], clock).await?.pop() {
-        Some((_, Settled::Refused(error) | Settled::Away(error))) => Err(error),
-        Some((_, Settled::Yes)) | None => Ok(()),
+/// As [`revoke_matching`].
+pub(crate) async fn revoke_one(
+    core: &Core,
+    revocation: &PendingRevocation,
+    clock: RevocationClock,
+) -> Result<(), Failure> {
+    match revoke_concurrently(core, vec![revocation.queue_path()], clock)
+        .await?
+        .pop()
+    {
+        Some((_, RevocationOutcome::Rejected(error) | RevocationOutcome::Unreachable(error))) => {
+            Err(error)
+        }
+        Some((_, RevocationOutcome::Revoked)) | None => Ok(()),
     }
 }
 
@@ -270,43 +309,46 @@ pub(crate) async fn settle_one(core: &Core, debt: &Debt, clock: Clock) -> Result
 ///
 /// # Errors
 /// What the engine said, if something is left. It is tried again without anybody asking.
-pub(crate) async fn settle_now(
+pub(crate) async fn revoke_matching(
     core: &Core,
-    mut pending: Pending,
-    is_wanted: impl Fn(&str) -> bool + Send + Sync,
-    by_force: bool,
-    clock: Clock,
+    mut scan: PendingRevocationScan,
+    filter: impl Fn(&str) -> bool + Send + Sync,
+    force: bool,
+    clock: RevocationClock,
 ) -> Result<(), Failure> {
-    let (mut failure, mut away_queue) = (None, None);
-    while let Some(mut page) = pending.page(core.storage()).await? {
-        page.retain(|debt| is_wanted(&debt.id));
-        let mut left: Vec<_> = page.iter().map(Debt::place).collect();
+    let (mut failure, mut unreachable_queue) = (None, None);
+    while let Some(mut page) = scan.next_page(core.storage()).await? {
+        page.retain(|revocation| filter(&revocation.id));
+        let mut remaining: Vec<_> = page.iter().map(PendingRevocation::queue_path).collect();
         // By force no system is waited for again and again, but each is tried.
-        let queue = page.first().map(|it| format!("{}/{}", it.mount, it.system));
-        let mut is_away = queue.is_some() && queue == away_queue;
-        if !is_away {
-            for (place, settled) in settle_these(core, left.clone(), clock).await? {
-                is_away |= matches!(settled, Settled::Away(_));
-                match settled {
-                    Settled::Yes => left.retain(|other| *other != place),
-                    Settled::Refused(error) | Settled::Away(error) => {
+        let queue = page
+            .first()
+            .map(|first| format!("{}/{}", first.mount, first.system));
+        let mut is_unreachable = queue.is_some() && queue == unreachable_queue;
+        if !is_unreachable {
+            for (queue_path, outcome) in revoke_concurrently(core, remaining.clone(), clock).await?
+            {
+                is_unreachable |= matches!(outcome, RevocationOutcome::Unreachable(_));
+                match outcome {
+                    RevocationOutcome::Revoked => remaining.retain(|other| *other != queue_path),
+                    RevocationOutcome::Rejected(error) | RevocationOutcome::Unreachable(error) => {
                         failure.get_or_insert(error);
                     }
                 }
             }
         }
-        if is_away {
-            away_queue = queue;
+        if is_unreachable {
+            unreachable_queue = queue;
         }
-        if by_force {
+        if force {
             let mut batch = Batch::default();
-            for place in &left {
-                forget(place, &mut batch);
+            for queue_path in &remaining {
+                delete_pending(queue_path, &mut batch);
             }
             commit(core.storage(), batch, clock.deadline()).await?;
-        } else if is_away {
+        } else if is_unreachable {
             break;
         }
     }
-    failure.filter(|_| !by_force).map_or(Ok(()), Err)
+    failure.filter(|_| !force).map_or(Ok(()), Err)
 }

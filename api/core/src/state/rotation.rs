@@ -6,10 +6,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Seconds};
+use strongroom_kit::{Failure, Seconds, StoredRecord};
 
 use crate::{
-    ports::KeyStatus,
+    ports::BarrierKeyStatus,
     storage::{Layer, Storage, StorageError},
 };
 
@@ -18,9 +18,9 @@ const MAX_OPERATIONS: u64 = 3_865_470_566;
 /// Fewer would mean rotating all the time.
 const MIN_OPERATIONS: u64 = 1_000_000;
 /// Seconds.
-const MIN_INTERVAL: u64 = 24 * 3600;
+const MIN_INTERVAL_SECS: u64 = 24 * 3600;
 /// As long as a token lives at most by default: batch tokens are encrypted by the barrier and kept by clients.
-const RETIRE_AFTER: u64 = 768 * 3600;
+const DEFAULT_RETIRE_AFTER_SECS: u64 = 768 * 3600;
 
 /// The automatic rotation settings of the barrier key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,12 +43,12 @@ impl Default for RotationConfig {
             enabled: true,
             interval: Seconds(0),
             max_operations: MAX_OPERATIONS,
-            retire_after: Seconds(RETIRE_AFTER),
+            retire_after: Seconds(DEFAULT_RETIRE_AFTER_SECS),
         }
     }
 }
 
-impl Kept for RotationConfig {
+impl StoredRecord for RotationConfig {
     const FOLDER: &str = "rotation";
 }
 
@@ -67,14 +67,16 @@ impl RotationConfig {
     }
 
     /// Finds what cannot be, in Vault's words.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn validate(&self) -> Result<(), Failure> {
         if !(MIN_OPERATIONS..=MAX_OPERATIONS).contains(&self.max_operations) {
             return Err(Failure::BadRequest(format!(
                 "max_operations must be in the range [{MIN_OPERATIONS},{MAX_OPERATIONS}]"
             )));
         }
-        if self.interval.0 != 0 && self.interval.0 < MIN_INTERVAL {
-            return Err(Failure::bad("interval must be greater or equal to 24h0m0s"));
+        if self.interval.0 != 0 && self.interval.0 < MIN_INTERVAL_SECS {
+            return Err(Failure::bad_request(
+                "interval must be greater or equal to 24h0m0s",
+            ));
         }
         Ok(())
     }
@@ -83,22 +85,22 @@ impl RotationConfig {
     #[must_use]
     pub fn retired(&self, terms: &[(u32, u64)], now_ms: u64) -> Vec<u32> {
         let pairs = terms.iter().zip(terms.iter().skip(1));
-        let over = pairs.filter(|(_, (_, replaced_ms))| {
+        let retirable = pairs.filter(|(_, (_, replaced_ms))| {
             now_ms >= replaced_ms.saturating_add(self.retire_after.0.saturating_mul(1000))
         });
-        over.map(|((term, _), _)| *term).collect()
+        retirable.map(|((term, _), _)| *term).collect()
     }
 
     /// Why the active key is to be replaced now, for the log; `None`: it is not.
     #[must_use]
-    pub fn is_due(&self, key: &KeyStatus, now_ms: u64) -> Option<&'static str> {
+    pub fn rotation_reason(&self, key: &BarrierKeyStatus, now_ms: u64) -> Option<&'static str> {
         if !self.enabled {
             return None;
         }
-        let age = now_ms.saturating_sub(key.install_time_ms) / 1000;
+        let age_secs = now_ms.saturating_sub(key.install_time_ms) / 1000;
         if key.encryptions >= self.max_operations {
             Some("its number of encryptions")
-        } else if self.interval.0 > 0 && age >= self.interval.0 {
+        } else if self.interval.0 > 0 && age_secs >= self.interval.0 {
             Some("its age")
         } else {
             None
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_key_is_replaced_by_count_and_by_age_unless_that_is_turned_off() {
-        let key = |encryptions, install_time_ms| KeyStatus {
+        let key = |encryptions, install_time_ms| BarrierKeyStatus {
             term: 1,
             install_time_ms,
             encryptions,
@@ -138,14 +140,14 @@ mod tests {
             warning: None,
         };
         let daily = RotationConfig {
-            interval: Seconds(MIN_INTERVAL),
+            interval: Seconds(MIN_INTERVAL_SECS),
             ..RotationConfig::default()
         };
         let off = RotationConfig {
             enabled: false,
             ..daily.clone()
         };
-        let day = MIN_INTERVAL * 1000;
+        let day = MIN_INTERVAL_SECS * 1000;
         for (config, key, now_ms, due) in [
             (RotationConfig::default(), key(0, 5), 1000 * day, false),
             (
@@ -162,7 +164,7 @@ mod tests {
             (off, key(MAX_OPERATIONS, 5), 1000 * day, false),
         ] {
             assert_eq!(
-                config.is_due(&key, now_ms).is_some(),
+                config.rotation_reason(&key, now_ms).is_some(),
                 due,
                 "{config:?} {key:?}"
             );

@@ -1,6 +1,6 @@
 //! The answer to "may this seal key be destroyed?", for each physical key.
 //!
-//! Invariant: a key may be destroyed only if there is no [`Reason`] against it, and whatever is unknown is a reason.
+//! Invariant: a key may be destroyed only if there is no [`KeyRetentionReason`] against it, and whatever is unknown is a reason.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,7 +23,7 @@ pub struct PhysicalKey {
     /// The purpose of the key.
     pub purpose: KeyPurpose,
     /// The lifecycle state of the key.
-    pub state: KeyState,
+    pub state: PhysicalKeyState,
     /// The latest version of the seal key that uses this physical key. `null` if none is recorded.
     pub version: Option<u32>,
     /// The number of stored values that needed the key at the end of the last rewrap. `null` if they have not been counted.
@@ -31,7 +31,7 @@ pub struct PhysicalKey {
     /// Whether the key can be destroyed without affecting the cluster or its scheduled snapshots.
     pub may_destroy: bool,
     /// The reasons why the key must be kept. Empty if `may_destroy` is true.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<KeyRetentionReason>,
 }
 
 /// The purpose of the key.
@@ -49,7 +49,7 @@ pub enum KeyPurpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-pub enum KeyState {
+pub enum PhysicalKeyState {
     /// The key is in a node's configuration, but the cluster has not used it.
     Configured,
     /// The key was replaced, or its activation was canceled.
@@ -62,7 +62,7 @@ pub enum KeyState {
 
 /// Why a key must be kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Reason {
+pub struct KeyRetentionReason {
     /// A machine-readable code for the reason.
     pub code: ReasonCode,
     /// A human-readable description of the reason.
@@ -107,25 +107,25 @@ pub enum ReasonCode {
 }
 
 /// For a node that only lists its keys, and cannot ask other members.
-pub(crate) fn unchecked(keys: ClusterKeys, counts: &ValueCounts) -> Vec<PhysicalKey> {
-    let each = keys.seal.into_iter().map(|key| PhysicalKey {
+pub(crate) fn list_unchecked_keys(keys: ClusterKeys, counts: &ValueCounts) -> Vec<PhysicalKey> {
+    let physical_keys = keys.seal.into_iter().map(|key| PhysicalKey {
         seal_type: key.seal.clone(),
         seal: key.seal,
         label: key.label,
         id: key.id,
         purpose: KeyPurpose::Encryption,
         state: match key.state {
-            "active" => KeyState::Active,
-            "decrypt-only" => KeyState::DecryptOnly,
-            _ => KeyState::Prepared,
+            "active" => PhysicalKeyState::Active,
+            "decrypt-only" => PhysicalKeyState::DecryptOnly,
+            _ => PhysicalKeyState::Prepared,
         },
         version: Some(key.version),
         values: counts.of_version(key.version),
         may_destroy: false,
-        reasons: vec![Reason {
+        reasons: vec![KeyRetentionReason {
             code: ReasonCode::NodeUnsupported,
             message: "this node cannot check what needs the key".to_owned(),
         }],
     });
-    each.collect()
+    physical_keys.collect()
 }

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::Kept;
+use strongroom_kit::StoredRecord;
 
 /// What is stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Web {
-    pub(crate) cors: Cors,
+pub(crate) struct WebSettings {
+    pub(crate) cors: CorsConfig,
     /// By name, in small letters.
     pub(crate) headers: BTreeMap<String, Vec<String>>,
 }
 
-impl Kept for Web {
+impl StoredRecord for WebSettings {
     const FOLDER: &str = "web";
 }
 
 /// The CORS configuration.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Cors {
+pub(crate) struct CorsConfig {
     /// Whether CORS is enabled.
     pub(crate) enabled: bool,
     /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.

@@ -15,43 +15,45 @@ use super::{
 use crate::storage::{Layer, Storage, StorageError};
 
 /// The name of the response in the token's cubbyhole.
-const RESPONSE: &str = "response";
+const RESPONSE_NAME: &str = "response";
 const UNCACHED: Layer = Layer::Direct { cached: false };
 
 /// The mount that produced a response.
-pub(crate) struct Origin {
+pub(crate) struct ResponseOrigin {
     /// Its UUID. The mount may have been disabled since.
-    pub(crate) mount: String,
+    pub(crate) mount_uuid: String,
     /// The layer that copies of the response should have.
     pub(crate) layer: Layer,
 }
 
-impl Origin {
-    pub(crate) fn of(mount: &Mount) -> Self {
+impl ResponseOrigin {
+    pub(crate) fn from_mount(mount: &Mount) -> Self {
         Self {
-            mount: mount.uuid.clone(),
+            mount_uuid: mount.uuid.clone(),
             layer: mount.data_layer(),
         }
     }
 
     /// Of the response at `path`, which belongs to the wrapping token `entry`. If its mount is gone, it keeps the layer that it has.
-    pub(crate) async fn of_wrapped(
+    pub(crate) async fn for_wrapped_response(
         storage: &Storage,
         table: &MountTable,
         entry: &TokenEntry,
         path: &str,
     ) -> Result<Self, StorageError> {
-        if let Some(mount) = producer(table, entry) {
-            return Ok(Self::of(mount));
+        if let Some(mount) = origin_mount(table, entry) {
+            return Ok(Self::from_mount(mount));
         }
         let stored = storage.stored_value(&storage.stored_key(path)?).await?;
         let layer = match stored.map_or(Layer::Barrier, |stored| storage.layer_of(&stored)) {
-            Layer::Direct { .. } if storage.direct_refusal().is_some() => Layer::SealWrapped,
+            Layer::Direct { .. } if storage.direct_unsupported_reason().is_some() => {
+                Layer::SealWrapped
+            }
             Layer::Direct { .. } => UNCACHED,
             layer @ (Layer::Barrier | Layer::SealWrapped | Layer::HsmSealed) => layer,
         };
         Ok(Self {
-            mount: String::new(),
+            mount_uuid: String::new(),
             layer,
         })
     }
@@ -63,7 +65,7 @@ pub(crate) fn may_have_seal_wrap(storage: &Storage) -> bool {
 }
 
 /// The layer in which to write a wrapped response that should have `required`.
-pub(crate) fn layer(storage: &Storage, required: Layer) -> Layer {
+pub(crate) fn response_layer(storage: &Storage, required: Layer) -> Layer {
     if !may_have_seal_wrap(storage) {
         Layer::Barrier
     } else if required.is_direct() {
@@ -78,43 +80,50 @@ pub(crate) fn is_wrapping_token(entry: &TokenEntry) -> bool {
 }
 
 /// The mount that produced the response of the wrapping token `entry`, if it still exists.
-pub(crate) fn producer<'t>(table: &'t MountTable, entry: &TokenEntry) -> Option<&'t Mount> {
-    let mount = match entry.internal.get(token::ORIGIN) {
-        Some(uuid) => table.with_uuid(uuid),
+pub(crate) fn origin_mount<'t>(table: &'t MountTable, entry: &TokenEntry) -> Option<&'t Mount> {
+    let mount = match entry.internal.get(token::ORIGIN_MOUNT_KEY) {
+        Some(uuid) => table.find_by_uuid(uuid),
         None => table.route(&entry.path).map(|(mount, _)| mount),
     };
     mount.map(|mount| &**mount)
 }
 
 /// The path of the response of the wrapping token `entry`.
-pub(crate) fn path(storage: &Storage, cubbyhole: &Mount, entry: &TokenEntry) -> String {
-    let owner = token::owner(storage.barrier(), &entry.accessor);
-    format!("{}/{owner}/{RESPONSE}", cubbyhole.folder())
+pub(crate) fn response_path(storage: &Storage, cubbyhole: &Mount, entry: &TokenEntry) -> String {
+    let owner = token::salted_accessor(storage.barrier(), &entry.accessor);
+    format!("{}/{owner}/{RESPONSE_NAME}", cubbyhole.folder())
 }
 
 /// The wrapping token whose response is at `path`, if there is one and it can be read.
-pub(crate) async fn token_of(
+pub(crate) async fn wrapping_token_at(
     storage: &Storage,
     cubbyhole: &Mount,
     path: &str,
 ) -> Result<Option<TokenEntry>, StorageError> {
-    let inside = path.strip_prefix(&cubbyhole.folder());
-    let Some((owner, RESPONSE)) = inside.and_then(|it| it.strip_prefix('/')?.split_once('/'))
+    let relative_path = path.strip_prefix(&cubbyhole.folder());
+    let Some((owner, RESPONSE_NAME)) =
+        relative_path.and_then(|rest| rest.strip_prefix('/')?.split_once('/'))
     else {
         return Ok(None);
     };
-    let accessor = format!("{}/{owner}", token::ACCESSORS);
-    let Some(id) = readable(storage, &cubbyhole.namespace.stored(accessor)).await? else {
+    let accessor_path = format!("{}/{owner}", token::ACCESSORS_FOLDER);
+    let Some(id) =
+        read_if_undamaged(storage, &cubbyhole.namespace.storage_path(accessor_path)).await?
+    else {
         return Ok(None);
     };
-    let at = format!("{}/{}", token::ORDINARY, String::from_utf8_lossy(&id));
-    let stored = readable(storage, &at).await?;
+    let entry_path = format!(
+        "{}/{}",
+        token::NON_ROOT_TOKENS_FOLDER,
+        String::from_utf8_lossy(&id)
+    );
+    let stored = read_if_undamaged(storage, &entry_path).await?;
     let entry = stored.and_then(|stored| record::decode(&stored).ok());
     Ok(entry.filter(is_wrapping_token))
 }
 
 /// A damaged token must not stop the report or a conversion.
-async fn readable(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
+async fn read_if_undamaged(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
     match storage.get(path, Layer::Barrier).await {
         Ok(entry) => Ok(entry.map(|entry| entry.value.to_vec())),
         Err(StorageError::Barrier(_)) => Ok(None),

@@ -4,47 +4,51 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 use zeroize::Zeroizing;
 
-use super::{Layer, LayerSource, Renewed, local::is_local};
-use crate::ports::{Barrier, BarrierError, Expect, RequestId, SealWrap, StoredBatch};
+use super::{Layer, LayerSource, ReencryptedValue, local::is_cluster_local};
+use crate::ports::{Barrier, BarrierError, Precondition, RequestId, SealWrap, StoredBatch};
 
 /// Written by every command that holds a value which one of several seals has not wrapped. Only its log index counts.
 pub const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
 
 /// Values of one command that the HSM is given at a time for direct seal wrap.
-const DIRECT_AT_ONCE: usize = 16;
+const CONCURRENT_DIRECT_WRAPS: usize = 16;
 
 /// Changes on logical paths, applied as a whole.
 #[derive(Default)]
 pub struct Batch {
-    checks: Vec<(String, Expect)>,
-    stored_checks: Vec<(Vec<u8>, Expect)>,
+    checks: Vec<(String, Precondition)>,
+    stored_checks: Vec<(Vec<u8>, Precondition)>,
     puts: Vec<(String, Zeroizing<Vec<u8>>, Layer)>,
     stored_puts: Vec<(Vec<u8>, Bytes)>,
     deletes: Vec<String>,
     stored_deletes: Vec<Vec<u8>>,
-    known: KnownKeys,
+    stored_keys: StoredKeyMemo,
     pub(super) layer_sources: Vec<LayerSource>,
 }
 
 /// The stored keys of the first few paths that a request has read. Its command names these again, to check and to write them.
 #[derive(Default)]
-pub(crate) struct KnownKeys(Vec<(String, Vec<u8>)>);
+pub(crate) struct StoredKeyMemo(Vec<(String, Vec<u8>)>);
 
-impl KnownKeys {
-    const MOST: usize = 4;
+impl StoredKeyMemo {
+    const MAX_ENTRIES: usize = 4;
 
     /// `key`: what [`Storage::stored_key`](super::Storage::stored_key) gave for `path`.
     pub(crate) fn add(&mut self, path: String, key: Vec<u8>) {
-        if self.0.len() < Self::MOST {
+        if self.0.len() < Self::MAX_ENTRIES {
             self.0.push((path, key));
         }
     }
 
-    fn key(&self, barrier: &dyn Barrier, path: &str) -> Result<Vec<u8>, BarrierError> {
-        match self.0.iter().find(|(known, _)| known == path) {
+    fn stored_key(&self, barrier: &dyn Barrier, path: &str) -> Result<Vec<u8>, BarrierError> {
+        match self
+            .0
+            .iter()
+            .find(|(memoized_path, _)| memoized_path == path)
+        {
             Some((_, key)) => Ok(key.clone()),
             None => barrier.key(path),
         }
@@ -53,22 +57,22 @@ impl KnownKeys {
 
 impl Batch {
     /// An empty one, for the storage that `known` are of.
-    pub(crate) fn knowing(known: KnownKeys) -> Self {
+    pub(crate) fn with_stored_keys(stored_keys: StoredKeyMemo) -> Self {
         Self {
-            known,
+            stored_keys,
             ..Self::default()
         }
     }
 
     /// Requires `expect` of the value at `path`.
-    pub fn check(&mut self, path: impl Into<String>, expect: Expect) -> &mut Self {
-        self.checks.push((path.into(), expect));
+    pub fn check(&mut self, path: impl Into<String>, precondition: Precondition) -> &mut Self {
+        self.checks.push((path.into(), precondition));
         self
     }
 
     /// Requires `expect` of the value at a key from [`Storage::stored_key`](super::Storage::stored_key).
-    pub fn check_stored(&mut self, key: Vec<u8>, expect: Expect) -> &mut Self {
-        self.stored_checks.push((key, expect));
+    pub fn check_stored(&mut self, key: Vec<u8>, precondition: Precondition) -> &mut Self {
+        self.stored_checks.push((key, precondition));
         self
     }
 
@@ -78,25 +82,25 @@ impl Batch {
     }
 
     /// Adds all of `more`.
-    pub fn append(&mut self, mut more: Self) {
-        self.checks.append(&mut more.checks);
-        self.layer_sources.append(&mut more.layer_sources);
-        self.stored_checks.append(&mut more.stored_checks);
-        self.puts.append(&mut more.puts);
-        self.stored_puts.append(&mut more.stored_puts);
-        self.deletes.append(&mut more.deletes);
-        self.stored_deletes.append(&mut more.stored_deletes);
+    pub fn append(&mut self, mut other: Self) {
+        self.checks.append(&mut other.checks);
+        self.layer_sources.append(&mut other.layer_sources);
+        self.stored_checks.append(&mut other.stored_checks);
+        self.puts.append(&mut other.puts);
+        self.stored_puts.append(&mut other.stored_puts);
+        self.deletes.append(&mut other.deletes);
+        self.stored_deletes.append(&mut other.stored_deletes);
     }
 
     /// Adds conditions and changes that need no encryption any more, such as those of wrapped keys.
-    pub fn append_stored(&mut self, more: StoredBatch) {
-        self.stored_checks.extend(more.checks);
-        self.stored_puts.extend(more.puts);
-        self.stored_deletes.extend(more.deletes);
+    pub fn append_stored(&mut self, other: StoredBatch) {
+        self.stored_checks.extend(other.checks);
+        self.stored_puts.extend(other.puts);
+        self.stored_deletes.extend(other.deletes);
     }
 
     /// Its writes and then its deletions (`None`), by logical path. Conditions and changes by stored key are dropped.
-    pub(crate) fn into_changes(self) -> Vec<(String, Option<(Text, Layer)>)> {
+    pub(crate) fn into_changes(self) -> Vec<(String, Option<(ZeroizingVec, Layer)>)> {
         let puts = self.puts.into_iter();
         let puts = puts.map(|(path, value, layer)| (path, Some((value, layer))));
         let deletes = self.deletes.into_iter().map(|path| (path, None));
@@ -105,7 +109,7 @@ impl Batch {
 
     /// Whether it would change something.
     #[must_use]
-    pub fn changes(&self) -> bool {
+    pub fn has_changes(&self) -> bool {
         !(self.puts.is_empty()
             && self.deletes.is_empty()
             && self.stored_puts.is_empty()
@@ -115,12 +119,17 @@ impl Batch {
     /// Whether it would change what a DR secondary gets from its primary. A renewed value keeps its content.
     pub(super) fn changes_replicated(&self, barrier: &dyn Barrier) -> Result<bool, BarrierError> {
         for key in &self.stored_deletes {
-            if barrier.path(key)?.is_some_and(|path| !is_local(&path)) {
+            if barrier
+                .path(key)?
+                .is_some_and(|path| !is_cluster_local(&path))
+            {
                 return Ok(true);
             }
         }
         let written = self.puts.iter().map(|(path, _, _)| path);
-        Ok(written.chain(&self.deletes).any(|path| !is_local(path)))
+        Ok(written
+            .chain(&self.deletes)
+            .any(|path| !is_cluster_local(path)))
     }
 
     /// Whether it would write at `path`.
@@ -136,13 +145,16 @@ impl Batch {
     }
 
     /// Writes what [`Storage::renew`](super::Storage::renew) gave, unless something else was written meanwhile, or the keys were replaced again.
-    pub(crate) fn put_renewed(&mut self, renewed: Renewed) -> &mut Self {
-        self.check_stored(renewed.key.clone(), Expect::ModIndex(renewed.mod_index));
-        let keyring = renewed
-            .keyring
+    pub(crate) fn put_reencrypted(&mut self, reencrypted: ReencryptedValue) -> &mut Self {
+        self.check_stored(
+            reencrypted.key.clone(),
+            Precondition::ModIndex(reencrypted.mod_index),
+        );
+        let keyring_precondition = reencrypted
+            .keyring_precondition
             .filter(|check| !self.stored_checks.contains(check));
-        self.stored_checks.extend(keyring);
-        self.stored_puts.push((renewed.key, renewed.value));
+        self.stored_checks.extend(keyring_precondition);
+        self.stored_puts.push((reencrypted.key, reencrypted.value));
         self
     }
 
@@ -166,7 +178,7 @@ impl Batch {
 }
 
 /// A batch ready for the store, and the barrier ciphertext of its wrapped values by stored key; `None` if that is not to be cached.
-pub(crate) struct Encrypted {
+pub(crate) struct EncryptedBatch {
     pub(crate) batch: StoredBatch,
     pub(super) unwrapped: HashMap<Vec<u8>, Option<Bytes>>,
 }
@@ -174,23 +186,25 @@ pub(crate) struct Encrypted {
 /// Encrypts names and values of `batch`.
 pub(crate) async fn encrypt(
     barrier: &dyn Barrier,
-    wrap: &dyn SealWrap,
+    seal_wrap: &dyn SealWrap,
     batch: Batch,
     request_id: &RequestId,
-) -> Result<Encrypted, BarrierError> {
-    let (mut unwrapped, known) = (HashMap::new(), batch.known);
+) -> Result<EncryptedBatch, BarrierError> {
+    let (mut unwrapped, stored_keys) = (HashMap::new(), batch.stored_keys);
     let mut stored = StoredBatch {
         request_id: request_id.bytes(),
-        seen_at: request_id.seen_at(),
+        seen_at: request_id.first_seen_index(),
         ..StoredBatch::default()
     };
-    for (path, expect) in batch.checks {
-        stored.checks.push((known.key(barrier, &path)?, expect));
+    for (path, precondition) in batch.checks {
+        stored
+            .checks
+            .push((stored_keys.stored_key(barrier, &path)?, precondition));
     }
     stored.checks.extend(batch.stored_checks);
-    let mut direct = Vec::new();
+    let mut direct_wraps = Vec::new();
     for (path, mut value, layer) in batch.puts {
-        let key = known.key(barrier, &path)?;
+        let key = stored_keys.stored_key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         value.clear();
@@ -198,9 +212,9 @@ pub(crate) async fn encrypt(
             Layer::Barrier => ciphertext,
             Layer::SealWrapped | Layer::HsmSealed => {
                 let envelope = if layer == Layer::HsmSealed {
-                    wrap.hsm_seal(&path, &ciphertext).await?
+                    seal_wrap.hsm_seal(&path, &ciphertext).await?
                 } else {
-                    wrap.wrap(&path, &ciphertext).await?
+                    seal_wrap.wrap(&path, &ciphertext).await?
                 };
                 unwrapped.insert(key.clone(), Some(ciphertext.into()));
                 envelope
@@ -208,38 +222,42 @@ pub(crate) async fn encrypt(
             Layer::Direct { cached } => {
                 let ciphertext = Bytes::from(ciphertext);
                 unwrapped.insert(key.clone(), cached.then(|| ciphertext.clone()));
-                let at = stored.puts.len();
-                direct.push(async move {
-                    let wrapped = wrap.wrap_direct(&path, &ciphertext).await;
-                    wrapped.map(|wrapped| (at, wrapped))
+                let index = stored.puts.len();
+                direct_wraps.push(async move {
+                    let wrapped = seal_wrap.wrap_direct(&path, &ciphertext).await;
+                    wrapped.map(|wrapped| (index, wrapped))
                 });
                 Vec::new()
             }
         };
         stored.puts.push((key, value.into()));
     }
-    if !direct.is_empty() {
-        let wrapped = stream::iter(direct).buffer_unordered(DIRECT_AT_ONCE);
-        for (at, wrapped) in Box::pin(wrapped.try_collect::<Vec<_>>()).await? {
+    if !direct_wraps.is_empty() {
+        let wrapped = stream::iter(direct_wraps).buffer_unordered(CONCURRENT_DIRECT_WRAPS);
+        for (index, wrapped) in Box::pin(wrapped.try_collect::<Vec<_>>()).await? {
             let (_, value) = stored
                 .puts
-                .get_mut(at)
+                .get_mut(index)
                 .ok_or(BarrierError::EncryptionFailed)?;
             *value = wrapped.into();
         }
     }
-    if stored.puts.iter().any(|(_, value)| wrap.is_partial(value)) {
-        let note = barrier.encrypt(PARTLY_WRAPPED, &[])?;
+    if stored
+        .puts
+        .iter()
+        .any(|(_, value)| seal_wrap.is_partial(value))
+    {
+        let marker = barrier.encrypt(PARTLY_WRAPPED, &[])?;
         stored
             .puts
-            .push((barrier.key(PARTLY_WRAPPED)?, note.into()));
+            .push((barrier.key(PARTLY_WRAPPED)?, marker.into()));
     }
     for path in batch.deletes {
-        stored.deletes.push(known.key(barrier, &path)?);
+        stored.deletes.push(stored_keys.stored_key(barrier, &path)?);
     }
     stored.puts.extend(batch.stored_puts);
     stored.deletes.extend(batch.stored_deletes);
-    Ok(Encrypted {
+    Ok(EncryptedBatch {
         batch: stored,
         unwrapped,
     })

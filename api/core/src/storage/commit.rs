@@ -10,59 +10,61 @@ use std::{
 
 use zeroize::Zeroizing;
 
-use super::{Batch, Encrypted, Layer, Storage, StorageError, encrypt};
-use crate::ports::{Committed, Expect, Remembered, RequestId, StoreError, StoredBatch, Timer};
+use super::{Batch, EncryptedBatch, Layer, Storage, StorageError, encrypt};
+use crate::ports::{
+    Committed, IdempotencyRecord, Precondition, RequestId, StoreError, StoredBatch, Timer,
+};
 
-static PUT: Timer = Timer::new(
+static PUT_TIMER: Timer = Timer::new(
     "vault.barrier.put",
     "Time to encrypt and commit a transaction, once for each value written, in milliseconds",
 );
-static DELETE: Timer = Timer::new(
+static DELETE_TIMER: Timer = Timer::new(
     "vault.barrier.delete",
     "Time to encrypt and commit a transaction, once for each value deleted, in milliseconds",
 );
 
 /// Bytes of values after which a background job ends its command, unless `max_entry_size` is low.
-const BATCH_BYTES: usize = 256 << 10;
+const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
 
 /// What a request that is carried out without leading was decided on, and how its write went.
 #[derive(Debug, Default)]
-pub struct Guard {
+pub struct ReadSetGuard {
     /// Stored keys and the log index of their last write when they were looked at.
-    looked_at: Vec<(Vec<u8>, u64)>,
+    read_set: Vec<(Vec<u8>, u64)>,
     /// What was read later, outside the request's transaction.
-    side_reads: Mutex<Vec<(Vec<u8>, Expect)>>,
+    side_reads: Mutex<Vec<(Vec<u8>, Precondition)>>,
     /// One of them had changed, so that nothing was written.
-    overtaken: AtomicBool,
+    has_conflict: AtomicBool,
     /// Log index of the write.
-    committed: AtomicU64,
+    commit_index: AtomicU64,
 }
 
-impl Guard {
+impl ReadSetGuard {
     /// A guard of what was looked at: stored keys and the log index of their last write.
     #[must_use]
-    pub fn new(looked_at: Vec<(Vec<u8>, u64)>) -> Self {
+    pub fn new(read_set: Vec<(Vec<u8>, u64)>) -> Self {
         Self {
-            looked_at,
+            read_set,
             ..Self::default()
         }
     }
 
-    fn side_reads(&self) -> MutexGuard<'_, Vec<(Vec<u8>, Expect)>> {
+    fn side_reads(&self) -> MutexGuard<'_, Vec<(Vec<u8>, Precondition)>> {
         let side_reads = self.side_reads.lock();
         side_reads.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a write was refused because something that was looked at had changed.
     #[must_use]
-    pub fn was_overtaken(&self) -> bool {
-        self.overtaken.load(Ordering::Relaxed)
+    pub fn had_conflict(&self) -> bool {
+        self.has_conflict.load(Ordering::Relaxed)
     }
 
     /// Log index of the write; 0 before it.
     #[must_use]
-    pub fn committed(&self) -> u64 {
-        self.committed.load(Ordering::Relaxed)
+    pub fn commit_index(&self) -> u64 {
+        self.commit_index.load(Ordering::Relaxed)
     }
 }
 
@@ -73,10 +75,10 @@ impl Storage {
     }
 
     /// If it does, makes the command conditional on what was just found under `key`.
-    pub(crate) fn note_read(&self, key: &[u8], mod_index: Option<u64>) {
+    pub(crate) fn record_read(&self, key: &[u8], mod_index: Option<u64>) {
         if let Some(guard) = &self.guard {
-            let expect = mod_index.map_or(Expect::Absent, Expect::ModIndex);
-            guard.side_reads().push((key.to_vec(), expect));
+            let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
+            guard.side_reads().push((key.to_vec(), precondition));
         }
     }
 
@@ -114,8 +116,8 @@ impl Storage {
     }
 
     /// Bytes after which a background job ends its command. Half as much again still fits `max_entry_size`.
-    pub(crate) fn batch_bytes(&self) -> usize {
-        BATCH_BYTES.min(self.store.max_entry_size() / 2)
+    pub(crate) fn max_batch_bytes(&self) -> usize {
+        MAINTENANCE_BATCH_BYTES.min(self.store.max_entry_size() / 2)
     }
 
     /// As [`Storage::commit`], for a request that makes something up: `answer`, at most 32 KiB less what encryption adds, is remembered
@@ -128,13 +130,15 @@ impl Storage {
         &self,
         batch: Batch,
         request_id: &RequestId,
-        answer: &[u8],
+        response: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Option<Zeroizing<Vec<u8>>>), StorageError> {
-        let committed = self.commit_response(batch, request_id, answer, Layer::Barrier, deadline);
+        let committed = self.commit_response(batch, request_id, response, Layer::Barrier, deadline);
         let committed = committed.await?;
-        let first = self.first_response(request_id, committed.first).await?;
-        Ok((committed.index, first))
+        let original_response = self
+            .decrypt_original_response(request_id, committed.first)
+            .await?;
+        Ok((committed.index, original_response))
     }
 
     /// What came of the command that is named `request_id`, as far as this node has applied; see [`crate::ports::Store::outcome`].
@@ -142,87 +146,90 @@ impl Storage {
     /// # Errors
     /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`]. `HsmUnavailable`: it was
     /// applied, and its answer is seal-wrapped.
-    pub async fn outcome(
+    pub async fn idempotency_record(
         &self,
         request_id: &RequestId,
-    ) -> Result<Option<Remembered<Zeroizing<Vec<u8>>>>, StorageError> {
+    ) -> Result<Option<IdempotencyRecord<Zeroizing<Vec<u8>>>>, StorageError> {
         Ok(match self.store.outcome(request_id.bytes()).await? {
-            Some(Remembered::Applied { index, answer }) => Some(Remembered::Applied {
+            Some(IdempotencyRecord::Applied {
                 index,
-                answer: self.decrypt_response(request_id, &answer).await?,
+                answer: response,
+            }) => Some(IdempotencyRecord::Applied {
+                index,
+                answer: self.decrypt_response(request_id, &response).await?,
             }),
-            Some(Remembered::CheckFailed) => Some(Remembered::CheckFailed),
+            Some(IdempotencyRecord::CheckFailed) => Some(IdempotencyRecord::CheckFailed),
             None => None,
         })
     }
 
-    /// As [`Storage::commit_with`], for an `answer` that gets `layer`. The first answer is returned for [`Storage::first_response`].
+    /// As [`Storage::commit_with`], for an `answer` that gets `layer`. The first answer is returned for [`Storage::decrypt_original_response`].
     pub(crate) async fn commit_response(
         &self,
         mut batch: Batch,
         request_id: &RequestId,
-        answer: &[u8],
+        response: &[u8],
         layer: Layer,
         deadline: Instant,
     ) -> Result<Committed, StorageError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         for source in std::mem::take(&mut batch.layer_sources) {
-            let (key, expect) = self.same_layer(&source).await?;
-            batch.check_stored(key, expect);
+            let (key, precondition) = self.same_layer_precondition(&source).await?;
+            batch.check_stored(key, precondition);
         }
         // Before anything is encrypted: the keys may be replaced meanwhile.
-        let seal_key = self.barrier.keys_in_use().seal_key;
-        let condition = self.barrier.condition();
+        let seal_key_version = self.barrier.keys_in_use().seal_key;
+        let keyring_precondition = self.barrier.condition();
         // After the condition: a node that has not heard of a demotion yet has an old one.
         if self.barrier.dr_role().is_secondary() && batch.changes_replicated(&*self.barrier)? {
             return Err(StoreError::Secondary.into());
         }
-        let encrypted = encrypt(&*self.barrier, &*self.wrap, batch, request_id).await?;
-        let Encrypted {
+        let encrypted = encrypt(&*self.barrier, &*self.seal_wrap, batch, request_id).await?;
+        let EncryptedBatch {
             mut batch,
             unwrapped,
         } = encrypted;
-        if !answer.is_empty() {
-            let sealed = self.encrypt_response(request_id, answer, layer).await?;
-            batch.answer = sealed.into();
+        if !response.is_empty() {
+            let encrypted_response = self.encrypt_response(request_id, response, layer).await?;
+            batch.answer = encrypted_response.into();
         }
         if !(batch.puts.is_empty() && batch.deletes.is_empty() && batch.answer.is_empty()) {
-            batch.checks.extend(condition);
+            batch.checks.extend(keyring_precondition);
         }
-        let mut envelopes = 0;
+        let mut wrapped_count = 0;
         for (key, value) in &batch.puts {
             if unwrapped.contains_key(key) {
-                self.refuse_older(value, seal_key)?;
-                envelopes += 1;
+                self.reject_older_seal_key(value, seal_key_version)?;
+                wrapped_count += 1;
             }
         }
         let (puts, deletes) = (batch.puts.len(), batch.deletes.len());
-        let sent = self.send(batch, deadline).await;
-        let took = began.elapsed();
-        PUT.record(took, puts);
-        DELETE.record(took, deletes);
-        let committed = match sent {
+        let result = self.send_to_store(batch, deadline).await;
+        let elapsed = started_at.elapsed();
+        PUT_TIMER.record(elapsed, puts);
+        DELETE_TIMER.record(elapsed, deletes);
+        let committed = match result {
             // It may have been the keys, and whoever decides again needs the new ones.
             Err(StoreError::CheckFailed) if self.guard.is_none() => {
                 self.barrier.catch_up().await?;
                 return Err(StoreError::CheckFailed.into());
             }
-            sent => sent?,
+            result => result?,
         };
         request_id.mark_changed();
         // Just written is often read next: saves the HSM a decryption. Only what is surely there: a repeated request was applied with
         // the first copy's envelopes, and of two values for one key only one counts. Who reads next seldom comes to the same follower.
-        if committed.first.is_none() && envelopes == unwrapped.len() && self.guard.is_none() {
+        if committed.first.is_none() && wrapped_count == unwrapped.len() && self.guard.is_none() {
             for (key, ciphertext) in unwrapped {
                 if let Some(ciphertext) = ciphertext {
-                    self.keep_unwrapped(key, committed.index, &ciphertext);
+                    self.cache_unwrapped(key, committed.index, &ciphertext);
                 }
             }
         }
         Ok(committed)
     }
 
-    async fn send(
+    async fn send_to_store(
         &self,
         mut batch: StoredBatch,
         deadline: Instant,
@@ -233,14 +240,14 @@ impl Storage {
             }
             return self.store.commit(batch, deadline).await;
         };
-        let looked_at = guard.looked_at.iter();
-        let checks = looked_at.map(|(key, index)| (key.clone(), Expect::ModIndex(*index)));
+        let read_set = guard.read_set.iter();
+        let checks = read_set.map(|(key, index)| (key.clone(), Precondition::ModIndex(*index)));
         batch.checks.extend(checks);
         batch.checks.append(&mut guard.side_reads());
         let committed = self.store.commit_anywhere(batch, deadline).await;
         match &committed {
-            Ok(committed) => guard.committed.store(committed.index, Ordering::Relaxed),
-            Err(StoreError::CheckFailed) => guard.overtaken.store(true, Ordering::Relaxed),
+            Ok(committed) => guard.commit_index.store(committed.index, Ordering::Relaxed),
+            Err(StoreError::CheckFailed) => guard.has_conflict.store(true, Ordering::Relaxed),
             Err(_) => {}
         }
         committed

@@ -9,18 +9,18 @@ use super::{Storage, StorageError};
 
 /// A position in one folder. Pages are no snapshot: a key that is written behind the position is not returned.
 #[derive(Default)]
-pub(crate) struct Cursor {
+pub(crate) struct FolderCursor {
     after: Option<Bytes>,
 }
 
-impl Cursor {
+impl FolderCursor {
     /// Whether it has not passed any key.
     pub(crate) fn is_at_start(&self) -> bool {
         self.after.is_none()
     }
 
     /// The next stored keys under `folder`, at any depth; empty at the end.
-    pub(crate) async fn keys(
+    pub(crate) async fn next_keys(
         &mut self,
         storage: &Storage,
         folder: &str,
@@ -35,31 +35,31 @@ impl Cursor {
     }
 
     /// The next names in a folder that has no subfolders; empty at the end.
-    pub(crate) async fn names(
+    pub(crate) async fn next_names(
         &mut self,
         storage: &Storage,
         folder: &str,
         limit: usize,
     ) -> Result<Vec<String>, StorageError> {
-        let keys = self.keys(storage, folder, limit).await?;
-        names(storage, folder, &keys)
+        let keys = self.next_keys(storage, folder, limit).await?;
+        decrypt_names(storage, folder, &keys)
     }
 
-    /// As [`Cursor::keys`], for a caller that deletes what it gets. It starts over at the end, and is empty only if the folder is.
+    /// As [`FolderCursor::next_keys`], for a caller that deletes what it gets. It starts over at the end, and is empty only if the folder is.
     pub(crate) async fn remaining_keys(
         &mut self,
         storage: &Storage,
         folder: &str,
         limit: usize,
     ) -> Result<Vec<Bytes>, StorageError> {
-        let keys = self.keys(storage, folder, limit).await?;
+        let keys = self.next_keys(storage, folder, limit).await?;
         if keys.is_empty() && self.after.take().is_some() {
-            return self.keys(storage, folder, limit).await;
+            return self.next_keys(storage, folder, limit).await;
         }
         Ok(keys)
     }
 
-    /// As [`Cursor::remaining_keys`], for the names in a folder that has no subfolders.
+    /// As [`FolderCursor::remaining_keys`], for the names in a folder that has no subfolders.
     pub(crate) async fn remaining_names(
         &mut self,
         storage: &Storage,
@@ -67,11 +67,15 @@ impl Cursor {
         limit: usize,
     ) -> Result<Vec<String>, StorageError> {
         let keys = self.remaining_keys(storage, folder, limit).await?;
-        names(storage, folder, &keys)
+        decrypt_names(storage, folder, &keys)
     }
 }
 
-fn names(storage: &Storage, folder: &str, keys: &[Bytes]) -> Result<Vec<String>, StorageError> {
+fn decrypt_names(
+    storage: &Storage,
+    folder: &str,
+    keys: &[Bytes],
+) -> Result<Vec<String>, StorageError> {
     let name = |key: &Bytes| {
         let child = storage.barrier().child(folder, key)?;
         if child.is_folder {

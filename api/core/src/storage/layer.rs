@@ -1,7 +1,7 @@
 //! How a value is protected at rest, and the condition that this has not changed.
 
-use super::{Entry, Storage, StorageError};
-use crate::ports::Expect;
+use super::{Storage, StorageEntry, StorageError};
+use crate::ports::Precondition;
 
 /// How a value is protected at rest. Whoever writes a path and whoever reads it name the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Layer {
     }
 
     /// Whether values of both layers are stored in the same form.
-    pub(crate) fn has_form_of(self, other: Self) -> bool {
+    pub(crate) fn has_same_form_as(self, other: Self) -> bool {
         self == other || (self.is_direct() && other.is_direct())
     }
 }
@@ -44,7 +44,7 @@ impl Layer {
 pub(crate) struct LayerSource {
     pub(crate) path: String,
     /// Log index of the write that was read.
-    pub(crate) written_at: u64,
+    pub(crate) mod_index: u64,
     pub(crate) layer: Layer,
     /// The layer that a stored record prescribes.
     pub(crate) layer_of: fn(&[u8]) -> Option<Layer>,
@@ -52,36 +52,41 @@ pub(crate) struct LayerSource {
 
 impl Storage {
     /// Whether the record prescribes another layer now.
-    pub(crate) async fn has_changed(&self, source: &LayerSource) -> Result<bool, StorageError> {
+    pub(crate) async fn has_layer_changed(
+        &self,
+        source: &LayerSource,
+    ) -> Result<bool, StorageError> {
         let entry = self.get(&source.path, Layer::Barrier).await?;
         let layer = entry.and_then(|entry| (source.layer_of)(&entry.value));
         Ok(layer.is_some_and(|layer| layer != source.layer))
     }
 
     /// The condition that the record still prescribes the same layer.
-    pub(super) async fn same_layer(
+    pub(super) async fn same_layer_precondition(
         &self,
         source: &LayerSource,
-    ) -> Result<(Vec<u8>, Expect), StorageError> {
-        let is_same = |entry: &Entry| Ok((source.layer_of)(&entry.value) == Some(source.layer));
-        self.still(&source.path, source.written_at, is_same).await
+    ) -> Result<(Vec<u8>, Precondition), StorageError> {
+        let is_same =
+            |entry: &StorageEntry| Ok((source.layer_of)(&entry.value) == Some(source.layer));
+        self.unchanged_precondition(&source.path, source.mod_index, is_same)
+            .await
     }
 
     /// The condition that the record at `path` is the one written at `written_at`, or a later one that `is_same`: a rewrap or a tune
     /// writes it again.
-    pub(crate) async fn still(
+    pub(crate) async fn unchanged_precondition(
         &self,
         path: &str,
-        mut written_at: u64,
-        is_same: impl FnOnce(&Entry) -> Result<bool, StorageError> + Send,
-    ) -> Result<(Vec<u8>, Expect), StorageError> {
-        let key = self.frequent_key(path)?;
-        if self.mod_index(&key).await? != Some(written_at)
+        mut mod_index: u64,
+        is_same: impl FnOnce(&StorageEntry) -> Result<bool, StorageError> + Send,
+    ) -> Result<(Vec<u8>, Precondition), StorageError> {
+        let key = self.cached_stored_key(path)?;
+        if self.mod_index(&key).await? != Some(mod_index)
             && let Some(entry) = Box::pin(self.get(path, Layer::Barrier)).await?
             && is_same(&entry)?
         {
-            written_at = entry.mod_index;
+            mod_index = entry.mod_index;
         }
-        Ok((key, Expect::ModIndex(written_at)))
+        Ok((key, Precondition::ModIndex(mod_index)))
     }
 }

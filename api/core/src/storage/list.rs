@@ -13,14 +13,14 @@ use bytes::Bytes;
 use super::{MAX_LISTED, Storage, StorageError};
 use crate::ports::Timer;
 
-static LIST: Timer = Timer::new(
+static LIST_TIMER: Timer = Timer::new(
     "vault.barrier.list",
     "Time to list and decrypt the names in a folder, in milliseconds",
 );
 
 /// What a listing has found so far.
 #[derive(Default)]
-struct Found<T> {
+struct ListingState<T> {
     names: T,
     error: Option<StorageError>,
 }
@@ -31,8 +31,8 @@ impl Storage {
     /// # Errors
     /// `TooManyNames` past [`MAX_LISTED`].
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
-        let _timing = LIST.start();
-        let names = self.some_of(folder, MAX_LISTED + 1).await?;
+        let _timing = LIST_TIMER.start();
+        let names = self.list_up_to(folder, MAX_LISTED + 1).await?;
         if names.len() > MAX_LISTED {
             return Err(StorageError::TooManyNames);
         }
@@ -40,9 +40,13 @@ impl Storage {
     }
 
     /// Up to `most` of them, whichever: for who comes again until there are none.
-    pub async fn some_of(&self, folder: &str, most: usize) -> Result<Vec<String>, StorageError> {
+    pub async fn list_up_to(
+        &self,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, StorageError> {
         let add = move |names: &mut Vec<String>, name| {
-            let has_room = names.len() < most;
+            let has_room = names.len() < limit;
             names.extend(has_room.then_some(name));
             has_room
         };
@@ -59,48 +63,50 @@ impl Storage {
         add: impl Fn(&mut T, String) -> bool + Send + 'static,
     ) -> Result<T, StorageError> {
         let prefix = self.barrier.prefix(folder)?;
-        let found = Arc::new(Mutex::new(Found::<T>::default()));
-        let (wanted, barrier) = (Arc::clone(&found), Arc::clone(&self.barrier));
+        let state = Arc::new(Mutex::new(ListingState::<T>::default()));
+        let (shared_state, barrier) = (Arc::clone(&state), Arc::clone(&self.barrier));
         let folder = folder.to_owned();
-        let visit = move |key: &[u8]| {
+        let visitor = move |key: &[u8]| {
             // Whoever asked has gone.
-            if Arc::strong_count(&wanted) == 1 {
+            if Arc::strong_count(&shared_state) == 1 {
                 return ControlFlow::Break(());
             }
-            let mut found = lock(&wanted);
+            let mut state = lock(&shared_state);
             let (name, skip_to) = match barrier.child(&folder, key) {
                 Ok(child) if child.is_folder => (child.name + "/", Some(child.skip_to)),
                 Ok(child) => (child.name, None),
                 Err(error) => {
-                    found.error = Some(error.into());
+                    state.error = Some(error.into());
                     return ControlFlow::Break(());
                 }
             };
-            if add(&mut found.names, name) {
+            if add(&mut state.names, name) {
                 ControlFlow::Continue(skip_to)
             } else {
                 ControlFlow::Break(())
             }
         };
-        self.store.walk(&prefix, Box::new(visit)).await?;
-        let Found { names, error } = std::mem::take(&mut *lock(&found));
+        self.store.walk(&prefix, Box::new(visitor)).await?;
+        let ListingState { names, error } = std::mem::take(&mut *lock(&state));
         error.map_or(Ok(names), Err)
     }
 
     /// How many values there are under `folder`, counted up to `most`.
-    pub async fn count(&self, folder: &str, most: usize) -> Result<usize, StorageError> {
+    pub async fn count(&self, folder: &str, limit: usize) -> Result<usize, StorageError> {
         let prefix = self.barrier.prefix(folder)?;
-        let counted = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&counted);
-        let visit = move |_: &[u8]| {
+        let total = Arc::new(AtomicUsize::new(0));
+        let shared_total = Arc::clone(&total);
+        let visitor = move |_: &[u8]| {
             // Whoever asked has gone, or knows enough.
-            if Arc::strong_count(&count) == 1 || count.fetch_add(1, Ordering::Relaxed) + 1 >= most {
+            if Arc::strong_count(&shared_total) == 1
+                || shared_total.fetch_add(1, Ordering::Relaxed) + 1 >= limit
+            {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(None)
         };
-        self.store.walk(&prefix, Box::new(visit)).await?;
-        Ok(counted.load(Ordering::Relaxed))
+        self.store.walk(&prefix, Box::new(visitor)).await?;
+        Ok(total.load(Ordering::Relaxed))
     }
 
     /// Up to `limit` stored keys of everything under `folder`, for removing it.
@@ -130,6 +136,6 @@ impl Storage {
     }
 }
 
-fn lock<T>(found: &Mutex<T>) -> MutexGuard<'_, T> {
-    found.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

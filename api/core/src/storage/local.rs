@@ -16,8 +16,10 @@ pub const LOCAL_PATHS: [&str; 11] = [
 ];
 
 /// Whether `path` is one of [`LOCAL_PATHS`], or lies below one.
-pub(crate) fn is_local(path: &str) -> bool {
-    let mut rests = LOCAL_PATHS.iter().filter_map(|it| path.strip_prefix(it));
+pub(crate) fn is_cluster_local(path: &str) -> bool {
+    let mut rests = LOCAL_PATHS
+        .iter()
+        .filter_map(|local_path| path.strip_prefix(local_path));
     rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -35,7 +37,7 @@ mod tests {
             ("core/mounts/1", false),
             ("logical/1/core/raft", false),
         ] {
-            assert_eq!(is_local(path), local, "{path}");
+            assert_eq!(is_cluster_local(path), local, "{path}");
         }
     }
 }

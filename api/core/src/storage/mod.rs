@@ -35,29 +35,31 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
-use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
+use self::cache::{
+    PARSED_CACHE_BYTES, STORED_KEY_CACHE_ENTRIES, StorageCaches, UNWRAPPED_CACHE_BYTES, new_cache,
+};
 pub use self::{
     batch::{Batch, PARTLY_WRAPPED},
-    commit::Guard,
+    commit::ReadSetGuard,
     error::{MAX_LISTED, StorageError},
     layer::Layer,
     local::LOCAL_PATHS,
 };
 pub(crate) use self::{
-    batch::{Encrypted, KnownKeys, encrypt},
-    cursor::Cursor,
+    batch::{EncryptedBatch, StoredKeyMemo, encrypt},
+    cursor::FolderCursor,
     layer::LayerSource,
-    reencrypt::{Looked, Renewed},
+    reencrypt::{ReencryptOutcome, ReencryptedValue},
 };
 use crate::ports::{Barrier, BarrierError, SealWrap, Store, Timer};
 
-static GET: Timer = Timer::new(
+static GET_TIMER: Timer = Timer::new(
     "vault.barrier.get",
     "Time to read and decrypt a value, in milliseconds",
 );
 
 /// A decrypted value and the log index it was written at.
-pub struct Entry {
+pub struct StorageEntry {
     /// Plaintext; wiped on drop.
     pub value: Zeroizing<Vec<u8>>,
     /// Log index of the write.
@@ -69,10 +71,10 @@ pub struct Entry {
 pub struct Storage {
     store: Arc<dyn Store>,
     barrier: Arc<dyn Barrier>,
-    wrap: Arc<dyn SealWrap>,
-    caches: Arc<Caches>,
+    seal_wrap: Arc<dyn SealWrap>,
+    caches: Arc<StorageCaches>,
     /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
-    guard: Option<Arc<Guard>>,
+    guard: Option<Arc<ReadSetGuard>>,
     feature_level: Arc<AtomicU32>,
     /// Set on a copy for [`Storage::commit_maintenance`].
     is_maintenance: bool,
@@ -80,17 +82,21 @@ pub struct Storage {
 
 impl Storage {
     /// Storage on the node's replicated state.
-    pub fn new(store: Arc<dyn Store>, barrier: Arc<dyn Barrier>, wrap: Arc<dyn SealWrap>) -> Self {
-        let caches = Arc::new(Caches {
-            unwrapped: cache(CACHE_BYTES),
-            parsed: cache(PARSED_BYTES),
-            keys: Cache::new(FREQUENT_KEYS),
+    pub fn new(
+        store: Arc<dyn Store>,
+        barrier: Arc<dyn Barrier>,
+        seal_wrap: Arc<dyn SealWrap>,
+    ) -> Self {
+        let caches = Arc::new(StorageCaches {
+            unwrapped: new_cache(UNWRAPPED_CACHE_BYTES),
+            parsed: new_cache(PARSED_CACHE_BYTES),
+            stored_keys: Cache::new(STORED_KEY_CACHE_ENTRIES),
             pages: Arc::default(),
         });
         Self {
             store,
             barrier,
-            wrap,
+            seal_wrap,
             caches,
             guard: None,
             is_maintenance: false,
@@ -113,7 +119,7 @@ impl Storage {
     /// `guard` is still as it was looked at, which is checked where the command is applied, so that it is as good as a
     /// look on the leader at that moment.
     #[must_use]
-    pub fn guarded(&self, guard: Arc<Guard>) -> Self {
+    pub fn guarded(&self, guard: Arc<ReadSetGuard>) -> Self {
         Self {
             guard: Some(guard),
             ..self.clone()
@@ -164,11 +170,15 @@ impl Storage {
     /// # Errors
     /// `HsmUnavailable` for a wrapped value that is not cached while the HSM is away; `Damaged` when it does not
     /// authenticate, or has another layer.
-    pub async fn get(&self, path: &str, layer: Layer) -> Result<Option<Entry>, StorageError> {
+    pub async fn get(
+        &self,
+        path: &str,
+        layer: Layer,
+    ) -> Result<Option<StorageEntry>, StorageError> {
         let key = self.stored_key(path)?;
-        let found = self.read(path, &key, Some(layer)).await?;
-        self.note_read(&key, found.as_ref().map(|entry| entry.mod_index));
-        Ok(found)
+        let stored = self.read(path, &key, Some(layer)).await?;
+        self.record_read(&key, stored.as_ref().map(|entry| entry.mod_index));
+        Ok(stored)
     }
 
     /// [`Storage::get`]; without a `layer`, for a reader to whom the barrier is enough. `key`: the stored key of `path`.
@@ -177,7 +187,7 @@ impl Storage {
         path: &str,
         key: &[u8],
         layer: Option<Layer>,
-    ) -> Result<Option<Entry>, StorageError> {
+    ) -> Result<Option<StorageEntry>, StorageError> {
         let is_cached = layer.is_none_or(Layer::is_cached);
         self.read_with(path, key, layer, is_cached).await
     }
@@ -189,8 +199,8 @@ impl Storage {
         key: &[u8],
         layer: Option<Layer>,
         is_cached: bool,
-    ) -> Result<Option<Entry>, StorageError> {
-        let _timing = GET.start();
+    ) -> Result<Option<StorageEntry>, StorageError> {
+        let _timing = GET_TIMER.start();
         let is_wrapped = is_cached && layer.is_some_and(|layer| layer != Layer::Barrier);
         // Without the stored value, which the store may not have in memory any more.
         if is_wrapped
@@ -198,7 +208,7 @@ impl Storage {
             && self.store.mod_index(key).await? == Some(mod_index)
         {
             let value = self.decrypt(path, &ciphertext).await?;
-            return Ok(Some(Entry { value, mod_index }));
+            return Ok(Some(StorageEntry { value, mod_index }));
         }
         let Some(stored) = self.store.get(key).await? else {
             return Ok(None);
@@ -214,9 +224,9 @@ impl Storage {
                     Some((_, ciphertext)) => ciphertext,
                     None => {
                         let ciphertext = self.unwrap(path, &stored.value, layer).await?;
-                        self.keep_unwrapped(key.to_vec(), mod_index, &ciphertext);
+                        self.cache_unwrapped(key.to_vec(), mod_index, &ciphertext);
                         if is_wrapped {
-                            self.release(key, ciphertext.len());
+                            self.release_store_copy(key, ciphertext.len());
                         }
                         ciphertext
                     }
@@ -224,7 +234,7 @@ impl Storage {
             }
         };
         let value = self.decrypt(path, &ciphertext).await?;
-        Ok(Some(Entry { value, mod_index }))
+        Ok(Some(StorageEntry { value, mod_index }))
     }
 
     /// Decrypts what the barrier of any node has encrypted for `path`.
@@ -242,7 +252,7 @@ impl Storage {
                 self.barrier.catch_up().await?;
                 self.barrier.decrypt(path, ciphertext)
             }
-            opened => opened,
+            result => result,
         }
     }
 
@@ -260,11 +270,19 @@ impl Storage {
 
 impl Storage {
     /// While a restore checks a snapshot, the HSM wraps by that snapshot's key. No walk would come back for such a value.
-    fn refuse_older(&self, fresh: &[u8], seal_key: u32) -> Result<(), BarrierError> {
-        if self.wrap.wrapped_by(fresh).is_some_and(|by| by < seal_key) {
-            let why =
+    fn reject_older_seal_key(
+        &self,
+        wrapped: &[u8],
+        seal_key_version: u32,
+    ) -> Result<(), BarrierError> {
+        if self
+            .seal_wrap
+            .wrapped_by(wrapped)
+            .is_some_and(|version| version < seal_key_version)
+        {
+            let reason =
                 "the HSM is temporarily using an older seal key to check a snapshot; try again";
-            return Err(BarrierError::HsmUnavailable(why.to_owned()));
+            return Err(BarrierError::HsmUnavailable(reason.to_owned()));
         }
         Ok(())
     }
@@ -278,22 +296,22 @@ impl Storage {
     ) -> Result<Bytes, BarrierError> {
         match layer {
             Layer::Barrier => Ok(stored.clone()),
-            Layer::SealWrapped => self.wrap.unwrap(path, stored).await,
-            Layer::HsmSealed => self.wrap.hsm_open(path, stored).await,
-            Layer::Direct { .. } => self.wrap.unwrap_direct(path, stored).await,
+            Layer::SealWrapped => self.seal_wrap.unwrap(path, stored).await,
+            Layer::HsmSealed => self.seal_wrap.hsm_open(path, stored).await,
+            Layer::Direct { .. } => self.seal_wrap.unwrap_direct(path, stored).await,
         }
     }
 
     /// See [`SealWrap::direct_refusal`].
-    pub(crate) fn direct_refusal(&self) -> Option<String> {
-        self.wrap.direct_refusal()
+    pub(crate) fn direct_unsupported_reason(&self) -> Option<String> {
+        self.seal_wrap.direct_refusal()
     }
 
     /// The form of a mount's value.
     pub(crate) fn layer_of(&self, stored: &[u8]) -> Layer {
-        match self.wrap.wrapped_by(stored) {
+        match self.seal_wrap.wrapped_by(stored) {
             None => Layer::Barrier,
-            Some(_) if self.wrap.is_direct(stored) => Layer::Direct { cached: true },
+            Some(_) if self.seal_wrap.is_direct(stored) => Layer::Direct { cached: true },
             Some(_) => Layer::SealWrapped,
         }
     }

@@ -3,51 +3,51 @@
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 
-use super::{Entry, Layer, Storage, StorageError, local::is_local};
-use crate::ports::{BarrierError, Expect, KeysInUse, StoreError, Versioned};
+use super::{Layer, Storage, StorageEntry, StorageError, local::is_cluster_local};
+use crate::ports::{BarrierError, KeysInUse, Precondition, StoreError, VersionedValue};
 
 /// Values that are read together.
 const READ_AHEAD: usize = 16;
 
 /// The result of reading a stored key.
-pub(crate) type Read = Result<Option<Versioned>, StoreError>;
+pub(crate) type StoredReadResult = Result<Option<VersionedValue>, StoreError>;
 
 /// A stored value that was encrypted anew, by the keys in use.
-pub(crate) struct Renewed {
+pub(crate) struct ReencryptedValue {
     pub(super) key: Vec<u8>,
     /// Log index of the write whose value it holds.
     pub(super) mod_index: u64,
     /// [`crate::ports::Barrier::condition`] from before it was encrypted. The one that a commit adds is younger than the ciphertext.
-    pub(super) keyring: Option<(Vec<u8>, Expect)>,
+    pub(super) keyring_precondition: Option<(Vec<u8>, Precondition)>,
     pub(crate) value: Bytes,
 }
 
 /// What there is under a stored key.
-pub(crate) struct Looked {
+pub(crate) struct ReencryptOutcome {
     /// Version of the HSM key that wraps it, once it is renewed; `None`: the barrier's key alone protects it.
-    pub(crate) wrapped_by: Option<u32>,
+    pub(crate) seal_key_version: Option<u32>,
     /// `None`: it is encrypted by the keys in use.
-    pub(crate) renewed: Option<Renewed>,
+    pub(crate) reencrypted: Option<ReencryptedValue>,
     /// By this walk, a moment ago.
     pub(crate) is_written: bool,
 }
 
-impl Looked {
+impl ReencryptOutcome {
     /// Bytes that it adds to a command: the value, and its key in a check and in a put.
-    pub(crate) fn size(&self) -> usize {
-        const FRAMING: usize = 32;
-        let renewed = self.renewed.as_ref();
-        renewed.map_or(0, |renewed| {
-            renewed.value.len() + 2 * renewed.key.len() + FRAMING
+    pub(crate) fn command_bytes(&self) -> usize {
+        const FRAMING_BYTES: usize = 32;
+        let reencrypted = self.reencrypted.as_ref();
+        reencrypted.map_or(0, |reencrypted| {
+            reencrypted.value.len() + 2 * reencrypted.key.len() + FRAMING_BYTES
         })
     }
 }
 
 /// What is known of a stored value without decrypting it.
-pub(crate) struct Header {
+pub(crate) struct StoredValueInfo {
     pub(crate) mod_index: u64,
     /// Version of the seal key that wraps it.
-    pub(crate) wrapped_by: Option<u32>,
+    pub(crate) seal_key_version: Option<u32>,
     /// See [`crate::ports::SealWrap::lacks_key_for`].
     pub(crate) lacks_key: bool,
 }
@@ -58,16 +58,20 @@ impl Storage {
     ///
     /// # Errors
     /// `Damaged`, `UnknownTerm`: nobody will ever read it.
-    pub(crate) async fn renew(
+    pub(crate) async fn reencrypt(
         &self,
         key: &[u8],
         keys: &KeysInUse,
-    ) -> Result<Option<Looked>, StorageError> {
-        self.renew_read(key, self.store.get(key).await, keys).await
+    ) -> Result<Option<ReencryptOutcome>, StorageError> {
+        self.reencrypt_prefetched(key, self.store.get(key).await, keys)
+            .await
     }
 
     /// The stored keys in order, each with what is stored under it, read a few at a time: reads from disk then share a thread's wakeup.
-    pub(crate) fn read_ahead(&self, keys: Vec<Bytes>) -> impl Stream<Item = (Bytes, Read)> + Send {
+    pub(crate) fn read_ahead(
+        &self,
+        keys: Vec<Bytes>,
+    ) -> impl Stream<Item = (Bytes, StoredReadResult)> + Send {
         let read = move |key: Bytes| async move {
             let read = self.store.get(&key).await;
             (key, read)
@@ -77,47 +81,50 @@ impl Storage {
         groups.flat_map(stream::iter)
     }
 
-    /// As [`Storage::renew`], for a value that was read already.
-    pub(crate) async fn renew_read(
+    /// As [`Storage::reencrypt`], for a value that was read already.
+    pub(crate) async fn reencrypt_prefetched(
         &self,
         key: &[u8],
-        read: Read,
+        read: StoredReadResult,
         keys: &KeysInUse,
-    ) -> Result<Option<Looked>, StorageError> {
+    ) -> Result<Option<ReencryptOutcome>, StorageError> {
         let Some(stored) = read? else {
             return Ok(None);
         };
-        let wrapped_by = self.wrap.wrapped_by(&stored.value);
-        let current = Looked {
-            wrapped_by,
-            renewed: None,
+        let seal_key_version = self.seal_wrap.wrapped_by(&stored.value);
+        let up_to_date = ReencryptOutcome {
+            seal_key_version,
+            reencrypted: None,
             is_written: false,
         };
-        let is_partial = self.wrap.is_partial(&stored.value);
+        let is_partial = self.seal_wrap.is_partial(&stored.value);
         let Some(path) = self.barrier.path(key)? else {
             return Ok(None);
         };
-        let (layer, ciphertext) = match wrapped_by {
+        let (layer, ciphertext) = match seal_key_version {
             None => (Layer::Barrier, stored.value),
-            Some(_) if self.wrap.is_direct(&stored.value) => {
-                let opened = self.wrap.unwrap_direct(&path, &stored.value).await?;
-                (Layer::Direct { cached: false }, opened)
+            Some(_) if self.seal_wrap.is_direct(&stored.value) => {
+                let unwrapped = self.seal_wrap.unwrap_direct(&path, &stored.value).await?;
+                (Layer::Direct { cached: false }, unwrapped)
             }
-            Some(_) => match self.wrap.unwrap(&path, &stored.value).await {
+            Some(_) => match self.seal_wrap.unwrap(&path, &stored.value).await {
                 Err(BarrierError::Damaged) => {
-                    let opened = self.wrap.hsm_open(&path, &stored.value).await?;
-                    (Layer::HsmSealed, opened)
+                    let unwrapped = self.seal_wrap.hsm_open(&path, &stored.value).await?;
+                    (Layer::HsmSealed, unwrapped)
                 }
-                opened => (Layer::SealWrapped, opened?),
+                unwrapped => (Layer::SealWrapped, unwrapped?),
             },
         };
         // Before the role is read: a change of it then fails the command.
-        let keyring = self.barrier.condition();
+        let keyring_precondition = self.barrier.condition();
         // The primary re-encrypts these, and counts the uses of the key that both share.
-        let is_replicated = self.barrier.dr_role().is_secondary() && !is_local(&path);
+        let is_replicated = self.barrier.dr_role().is_secondary() && !is_cluster_local(&path);
         let has_old_term = !is_replicated && self.barrier.term(&ciphertext) != Some(keys.term);
-        if !has_old_term && !is_partial && wrapped_by.is_none_or(|by| by == keys.seal_key) {
-            return Ok(Some(current));
+        if !has_old_term
+            && !is_partial
+            && seal_key_version.is_none_or(|version| version == keys.seal_key)
+        {
+            return Ok(Some(up_to_date));
         }
         let ciphertext = if is_replicated {
             ciphertext
@@ -128,21 +135,21 @@ impl Storage {
         };
         let value = match layer {
             Layer::Barrier => ciphertext,
-            Layer::SealWrapped => self.wrap.wrap(&path, &ciphertext).await?.into(),
-            Layer::HsmSealed => self.wrap.hsm_seal(&path, &ciphertext).await?.into(),
-            Layer::Direct { .. } => self.wrap.wrap_direct(&path, &ciphertext).await?.into(),
+            Layer::SealWrapped => self.seal_wrap.wrap(&path, &ciphertext).await?.into(),
+            Layer::HsmSealed => self.seal_wrap.hsm_seal(&path, &ciphertext).await?.into(),
+            Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await?.into(),
         };
-        self.refuse_older(&value, keys.seal_key)?;
-        if self.wrap.is_partial(&value) {
-            let why = "one of the seals is unavailable; re-encryption resumes when it recovers or is removed";
-            return Err(BarrierError::HsmUnavailable(why.to_owned()).into());
+        self.reject_older_seal_key(&value, keys.seal_key)?;
+        if self.seal_wrap.is_partial(&value) {
+            let reason = "one of the seals is unavailable; re-encryption resumes when it recovers or is removed";
+            return Err(BarrierError::HsmUnavailable(reason.to_owned()).into());
         }
-        Ok(Some(Looked {
-            wrapped_by: self.wrap.wrapped_by(&value),
-            renewed: Some(Renewed {
+        Ok(Some(ReencryptOutcome {
+            seal_key_version: self.seal_wrap.wrapped_by(&value),
+            reencrypted: Some(ReencryptedValue {
                 key: key.to_vec(),
                 mod_index: stored.mod_index,
-                keyring,
+                keyring_precondition,
                 value,
             }),
             is_written: false,
@@ -150,26 +157,30 @@ impl Storage {
     }
 
     /// The header of the value under a stored key.
-    pub(crate) async fn header(&self, key: &[u8]) -> Result<Option<Header>, StorageError> {
-        Ok(self.store.get(key).await?.map(|stored| Header {
+    pub(crate) async fn value_info(
+        &self,
+        key: &[u8],
+    ) -> Result<Option<StoredValueInfo>, StorageError> {
+        Ok(self.store.get(key).await?.map(|stored| StoredValueInfo {
             mod_index: stored.mod_index,
-            wrapped_by: self.wrap.wrapped_by(&stored.value),
-            lacks_key: self.wrap.lacks_key_for(&stored.value),
+            seal_key_version: self.seal_wrap.wrapped_by(&stored.value),
+            lacks_key: self.seal_wrap.lacks_key_for(&stored.value),
         }))
     }
 
     /// Path and value under a stored key, if it is not in the form of `layer`, and is seal-wrapped if `only_wrapped`.
-    pub(crate) async fn in_other_layer(
+    pub(crate) async fn read_if_in_other_layer(
         &self,
         key: &[u8],
         layer: Layer,
         only_wrapped: bool,
-    ) -> Result<Option<(String, Entry)>, StorageError> {
+    ) -> Result<Option<(String, StorageEntry)>, StorageError> {
         let stored = self.store.get(key).await?;
-        let form = stored.map(|stored| self.layer_of(&stored.value));
-        let other = form.filter(|form| !form.has_form_of(layer));
-        let other = other.filter(|form| !only_wrapped || *form != Layer::Barrier);
-        let Some(path) = other.and(self.barrier.path(key)?) else {
+        let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
+        let other_layer = stored_layer.filter(|stored_layer| !stored_layer.has_same_form_as(layer));
+        let other_layer =
+            other_layer.filter(|stored_layer| !only_wrapped || *stored_layer != Layer::Barrier);
+        let Some(path) = other_layer.and(self.barrier.path(key)?) else {
             return Ok(None);
         };
         let entry = self.read_with(&path, key, None, layer.is_cached()).await?;

@@ -11,9 +11,9 @@ use super::{Layer, Storage, StorageError};
 use crate::ports::{BarrierError, RequestId, StoreError};
 
 /// The longest response that a command can carry, in bytes.
-const MAX_STORED: usize = 32 << 10;
+const MAX_STORED_RESPONSE_BYTES: usize = 32 << 10;
 /// Replaces a response that could not get its layer. It is too short to be decoded as one.
-const OMITTED: [u8; 1] = [0xff];
+const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
     /// Encrypts `response` in `layer`, or omits it if that fails: a request does not fail for the sake of its retry. The exception is
@@ -24,17 +24,17 @@ impl Storage {
         response: &[u8],
         layer: Layer,
     ) -> Result<Vec<u8>, BarrierError> {
-        let path = answer_path(request_id);
+        let path = response_path(request_id);
         let ciphertext = self.barrier.encrypt(&path, response)?;
         let wrapped = match layer {
             Layer::Barrier => return Ok(ciphertext),
-            Layer::SealWrapped | Layer::HsmSealed => self.wrap.wrap(&path, &ciphertext).await,
-            Layer::Direct { .. } => self.wrap.wrap_direct(&path, &ciphertext).await,
+            Layer::SealWrapped | Layer::HsmSealed => self.seal_wrap.wrap(&path, &ciphertext).await,
+            Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await,
         };
         match wrapped {
-            Ok(wrapped) if wrapped.len() <= MAX_STORED => Ok(wrapped),
+            Ok(wrapped) if wrapped.len() <= MAX_STORED_RESPONSE_BYTES => Ok(wrapped),
             Err(error) if !layer.is_cached() => Err(error),
-            Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED),
+            Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED_MARKER),
         }
     }
 
@@ -50,21 +50,23 @@ impl Storage {
         if stored.is_empty() {
             return Ok(Zeroizing::default());
         }
-        let path = answer_path(request_id);
+        let path = response_path(request_id);
         let ciphertext = match Box::pin(self.unwrap(&path, stored, self.layer_of(stored))).await {
             Ok(ciphertext) => ciphertext,
-            Err(error @ BarrierError::HsmUnavailable(_)) if !self.wrap.lacks_key_for(stored) => {
+            Err(error @ BarrierError::HsmUnavailable(_))
+                if !self.seal_wrap.lacks_key_for(stored) =>
+            {
                 return Err(error.into());
             }
             Err(_) => return Err(StoreError::Unknown.into()),
         };
-        let opened = self.decrypt(&path, &ciphertext).await;
-        opened.map_err(|_unreadable| StoreError::Unknown.into())
+        let plaintext = self.decrypt(&path, &ciphertext).await;
+        plaintext.map_err(|_unreadable| StoreError::Unknown.into())
     }
 
     /// Decrypts [`Committed::first`](crate::ports::Committed::first). Every error is `Unknown`: any other would claim that the command
     /// was not applied.
-    pub(crate) async fn first_response(
+    pub(crate) async fn decrypt_original_response(
         &self,
         request_id: &RequestId,
         stored: Option<Bytes>,
@@ -72,8 +74,8 @@ impl Storage {
         let Some(stored) = stored else {
             return Ok(None);
         };
-        let opened = self.decrypt_response(request_id, &stored).await;
-        Ok(Some(opened.map_err(|_| StoreError::Unknown)?))
+        let plaintext = self.decrypt_response(request_id, &stored).await;
+        Ok(Some(plaintext.map_err(|_| StoreError::Unknown)?))
     }
 
     /// See [`Store::responses_after`](crate::ports::Store::responses_after).
@@ -87,6 +89,6 @@ impl Storage {
 }
 
 /// What the answer of a command is bound to; nothing is stored there.
-fn answer_path(request_id: &RequestId) -> String {
+fn response_path(request_id: &RequestId) -> String {
     format!("answers/{request_id}")
 }

@@ -13,15 +13,15 @@ use tracing::Instrument as _;
 
 use crate::state::core::Core;
 
-type Lock = tokio::sync::Mutex<()>;
+type BulkTargetLock = tokio::sync::Mutex<()>;
 
 /// The locks of work that runs or waits, by the address of its core and its target.
-static LOCKS: Mutex<BTreeMap<(usize, String), Weak<Lock>>> = Mutex::new(BTreeMap::new());
+static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
 
 /// Tasks at a time. Further work runs in its request, and ends with it.
-static TASKS: Semaphore = Semaphore::const_new(64);
+static TASK_PERMITS: Semaphore = Semaphore::const_new(64);
 
-fn lock_of(core: &Core, target: String) -> Arc<Lock> {
+fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
     let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     locks.retain(|_, lock| lock.strong_count() > 0);
     let key = (std::ptr::from_ref(core).addr(), target);
@@ -34,14 +34,14 @@ fn lock_of(core: &Core, target: String) -> Arc<Lock> {
 /// Runs `work` to its end, even if this future is dropped. Each of its steps must have a deadline.
 ///
 /// It first waits for earlier work on the same `target`, without a task: if this future is dropped meanwhile, `work` never starts.
-pub(super) async fn complete(
+pub(super) async fn run_to_completion(
     core: &Core,
     target: String,
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<(), Failure> {
     let work = Box::pin(work);
-    let guard = lock_of(core, target).lock_owned().await;
-    let Ok(permit) = TASKS.try_acquire() else {
+    let guard = lock_for_target(core, target).lock_owned().await;
+    let Ok(permit) = TASK_PERMITS.try_acquire() else {
         return work.await;
     };
     let (sender, outcome) = oneshot::channel();
@@ -59,6 +59,6 @@ pub(super) async fn complete(
         }
     };
     tokio::spawn(task.in_current_span());
-    let stopped = |_| Failure::Internal("a revocation or deletion was interrupted".to_owned());
-    outcome.await.map_err(stopped)?
+    let interrupted = |_| Failure::Internal("a revocation or deletion was interrupted".to_owned());
+    outcome.await.map_err(interrupted)?
 }

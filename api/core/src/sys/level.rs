@@ -2,17 +2,17 @@
 //!
 //! Until then a request with one must still succeed. None of them restricts anything, so they are dropped with a warning.
 
-use strongroom_kit::{Answer, Cx, Feature};
+use strongroom_kit::{Cx, Feature, Response};
 
 /// Whether such settings can be stored.
-pub(super) fn stores_vault_settings<E>(cx: Cx<'_, E>) -> bool {
+pub(super) fn can_store_vault_settings<E>(cx: Cx<'_, E>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
 /// Adds a warning for each of the `dropped` settings.
-pub(super) fn warn_of_dropped(answer: Answer, dropped: &[&str]) -> Answer {
-    dropped.iter().fold(answer, |answer, name| {
-        answer.warn(format!(
+pub(super) fn warn_of_dropped(response: Response, dropped: &[&str]) -> Response {
+    dropped.iter().fold(response, |response, name| {
+        response.with_warning(format!(
             "{name} is ignored until the upgrade is finalized (operator upgrade finalize)"
         ))
     })

@@ -21,14 +21,14 @@ use strongroom_kit::{Endpoint, Endpoints};
 
 pub(crate) use self::{
     node::LocalNode,
-    system::{At, Made, Sys},
-    table::Table,
+    system::{HandlerEffects, Sys, SysContext},
+    table::MountEndpoints,
     token::TokenRole,
 };
 use crate::message::error::ApiError;
 
 /// What every namespace has. An endpoint belongs here only if all that it reads and changes is of [`Sys::namespace`].
-fn of_every_namespace() -> Vec<Endpoint<Sys>> {
+fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
     let parts = [
         mounts::endpoints::endpoints(),
         mounts::remount::endpoints(),
@@ -40,29 +40,29 @@ fn of_every_namespace() -> Vec<Endpoint<Sys>> {
         access::locked_users::endpoints(),
         mounts::catalog::endpoints(),
         mounts::plugins::endpoints(),
-        access::second_factor::endpoints(),
-        changing_mounts(access::namespaces::endpoints()),
+        access::mfa::endpoints(),
+        mark_changing_mounts(access::namespaces::endpoints()),
         // The exception: stored for the whole cluster, but reached only by an unguessable ID.
         access::console_sessions::endpoints(),
-        diagnostics::usage::counters(),
+        diagnostics::usage::counter_endpoints(),
     ];
     parts.into_iter().flatten().collect()
 }
 
 /// For endpoints whose records are stored with the mount table.
-fn changing_mounts(endpoints: Vec<Endpoint<Sys>>) -> Vec<Endpoint<Sys>> {
+fn mark_changing_mounts(endpoints: Vec<Endpoint<Sys>>) -> Vec<Endpoint<Sys>> {
     let endpoints = endpoints.into_iter();
     endpoints.map(Endpoint::changes_mounts).collect()
 }
 
 /// The table of `sys` in a namespace other than the root: what is about the cluster is not in it.
 pub(crate) static NAMESPACE_TABLE: LazyLock<Endpoints<Sys>> =
-    LazyLock::new(|| Endpoints::new(TABLE.name, TABLE.about, of_every_namespace()));
+    LazyLock::new(|| Endpoints::new(TABLE.name, TABLE.about, namespace_endpoints()));
 
 /// The table of `sys` in the root namespace.
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     let parts = [
-        of_every_namespace(),
+        namespace_endpoints(),
         seal::status::endpoints(),
         cluster::members::endpoints(),
         cluster::feature_level::endpoints(),
@@ -72,7 +72,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         replication::endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
-        changing_mounts(access::audits::endpoints()),
+        mark_changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
         cluster::snapshot_location_endpoints::endpoints(),
         cluster::backup::endpoints(),
@@ -80,17 +80,17 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         diagnostics::host::endpoints(),
         diagnostics::loggers::endpoints(),
         diagnostics::monitor::endpoints(),
-        diagnostics::absent::endpoints(),
+        diagnostics::stubs::endpoints(),
         cluster::versions::endpoints(),
         seal::seal_node::endpoints(),
         seal::report::endpoints(),
         seal::rotate::endpoints(),
         seal::seal_keys::endpoints(),
         seal::wrap_config::endpoints(),
-        changing_mounts(access::web::endpoints()),
+        mark_changing_mounts(access::web::endpoints()),
         diagnostics::metrics::endpoints(),
         cluster::snapshot::endpoints(),
-        changing_mounts(access::quotas::endpoints()),
+        mark_changing_mounts(access::quotas::endpoints()),
         mounts::managed_keys::endpoints(),
     ];
     let about =
@@ -99,12 +99,12 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
 });
 
 /// Vault's answer for a path that its router knows but does not serve.
-pub(crate) fn unsupported() -> ApiError {
+pub(crate) fn unsupported_path_error() -> ApiError {
     ApiError::unsupported_path()
 }
 
 /// Vault's answer for a path that lies in no mount.
-pub(crate) fn no_handler(path: &str) -> ApiError {
+pub(crate) fn no_handler_error(path: &str) -> ApiError {
     ApiError::NoRoute(format!(
         "no handler for route \"{path}\". route entry not found."
     ))

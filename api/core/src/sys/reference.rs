@@ -1,12 +1,12 @@
 //! All tables of endpoints together: what documentation is made of, and what tests go through.
 
-use strongroom_kit::{Endpoints, Row, equivalent::Equivalents};
+use strongroom_kit::{Endpoints, Row, equivalent::VaultEquivalents};
 
 use crate::state::catalog::catalog;
 use crate::sys;
 
 /// What answers below a path.
-pub struct Part {
+pub struct ApiSection {
     /// Where it is; of what can be enabled anywhere, the type, as `kv-v2/` and `auth/approle/`.
     pub path: String,
     /// What it has to be enabled as; `None`: it is always there.
@@ -17,8 +17,8 @@ pub struct Part {
     pub rows: Vec<&'static Row>,
 }
 
-impl Part {
-    fn of<E: Sync + 'static>(
+impl ApiSection {
+    fn new<E: Sync + 'static>(
         path: String,
         kind: Option<&'static str>,
         table: &'static Endpoints<E>,
@@ -34,28 +34,29 @@ impl Part {
 
 /// Everything there is.
 #[must_use]
-pub fn parts() -> Vec<Part> {
+pub fn parts() -> Vec<ApiSection> {
     let mut parts = vec![
-        Part::of("sys/".to_owned(), None, &*sys::TABLE),
-        Part::of("auth/token/".to_owned(), None, &*sys::token::TABLE),
+        ApiSection::new("sys/".to_owned(), None, &*sys::TABLE),
+        ApiSection::new("auth/token/".to_owned(), None, &*sys::token::TABLE),
     ];
     for kind in catalog().auth_methods() {
         let table = catalog().auth_method(kind);
-        parts.extend(table.map(|table| Part::of(format!("auth/{kind}/"), Some(kind), table)));
+        parts
+            .extend(table.map(|table| ApiSection::new(format!("auth/{kind}/"), Some(kind), table)));
     }
     let identity = catalog().engine("identity", None);
-    parts.extend(identity.map(|table| Part::of("identity/".to_owned(), None, table)));
+    parts.extend(identity.map(|table| ApiSection::new("identity/".to_owned(), None, table)));
     for (kind, table) in catalog().engines() {
         // It is always there.
         let enabled = Some(kind).filter(|kind| *kind != "cubbyhole");
-        parts.push(Part::of(format!("{kind}/"), enabled, table));
+        parts.push(ApiSection::new(format!("{kind}/"), enabled, table));
     }
     parts
 }
 
 /// The equivalents in Vault that a row of [`parts`] declares.
 #[must_use]
-pub fn equivalents(row: &Row) -> Option<&'static Equivalents> {
+pub fn equivalents(row: &Row) -> Option<&'static VaultEquivalents> {
     let methods = catalog().auth_methods().into_iter();
     let others = methods
         .filter_map(|kind| catalog().auth_method(kind))
@@ -65,5 +66,5 @@ pub fn equivalents(row: &Row) -> Option<&'static Equivalents> {
         .equivalents()
         .chain(sys::token::TABLE.equivalents())
         .chain(others.flat_map(Endpoints::equivalents))
-        .find_map(|(own, equivalents)| std::ptr::eq(own, row).then_some(equivalents))
+        .find_map(|(candidate, equivalents)| std::ptr::eq(candidate, row).then_some(equivalents))
 }

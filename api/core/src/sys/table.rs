@@ -1,22 +1,22 @@
 //! Maps a mount to the table of endpoints that serves it.
 
-use strongroom_kit::{Endpoints, Fields, Operation, Row, equivalent::Added};
+use strongroom_kit::{Endpoints, Operation, RequestFields, Row, equivalent::AddedEndpointRequest};
 
 use super::Sys;
 use crate::{message::error::ApiError, state::mounts::Mount};
 
 /// What answers for a mount.
 #[derive(Clone, Copy)]
-pub(crate) enum Table {
+pub(crate) enum MountEndpoints {
     /// It works on the server itself.
     System(&'static Endpoints<Sys>),
     /// It works on its own data.
     Engine(&'static Endpoints),
 }
 
-impl Table {
+impl MountEndpoints {
     /// The table of `mount`; `None` if this version does not support it.
-    pub(crate) fn of(mount: &Mount) -> Option<Self> {
+    pub(crate) fn for_mount(mount: &Mount) -> Option<Self> {
         let system = match mount.kind.as_str() {
             "system" if mount.namespace.is_root() => &super::TABLE,
             "system" => &super::NAMESPACE_TABLE,
@@ -35,15 +35,15 @@ impl Table {
     }
 
     /// See [`Endpoints::added`].
-    pub(crate) fn added(
+    pub(crate) fn vault_equivalents(
         self,
         operation: Operation,
         path: &str,
-        fields: Option<&Fields>,
-    ) -> Option<Added> {
+        fields: Option<&RequestFields>,
+    ) -> Option<AddedEndpointRequest> {
         match self {
-            Self::System(table) => table.added(operation, path, fields),
-            Self::Engine(table) => table.added(operation, path, fields),
+            Self::System(table) => table.resolve_equivalents(operation, path, fields),
+            Self::Engine(table) => table.resolve_equivalents(operation, path, fields),
         }
     }
 

@@ -16,65 +16,68 @@ use std::{
 
 use strongroom_kit::{Cx, Failure};
 
-use self::{mysql::MySql, postgresql::Postgresql, redis::Redis};
+use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
 use crate::{
-    records::{connection::Connection, kind::Kind},
-    server::Server,
+    records::{connection::DatabaseConnection, kind::DatabaseKind},
+    server::DatabaseDriver,
 };
 
 /// Databases that are kept open, of all mounts; past that all are closed and opened again one by one.
-const MOST: usize = 4096;
+const MAX_CACHED_DRIVERS: usize = 4096;
 
 /// A database of this kind. Nothing is connected yet.
-pub(crate) fn open(
+pub(crate) fn new_driver(
     cx: Cx<'_>,
-    kind: Kind,
-    connection: &Connection,
-) -> Result<Arc<dyn Server>, Failure> {
+    kind: DatabaseKind,
+    connection: &DatabaseConnection,
+) -> Result<Arc<dyn DatabaseDriver>, Failure> {
     let may_use_host = cx.request.mounts.may_use_host();
     Ok(match kind {
-        Kind::Postgresql => Arc::new(Postgresql::new(connection, may_use_host)?),
-        Kind::MySql | Kind::OldMySql => Arc::new(MySql::new(connection, may_use_host)?),
-        Kind::Redis => Arc::new(Redis::new(connection)?),
+        DatabaseKind::Postgresql => Arc::new(PostgresqlDriver::new(connection, may_use_host)?),
+        DatabaseKind::MySql | DatabaseKind::LegacyMySql => {
+            Arc::new(MySqlDriver::new(connection, may_use_host)?)
+        }
+        DatabaseKind::Redis => Arc::new(RedisDriver::new(connection)?),
     })
 }
 
 /// The form of the configuration that it was opened by, and the database.
-type Open = (String, Arc<dyn Server>);
+type CachedDriver = (String, Arc<dyn DatabaseDriver>);
 
 /// By the mount's accessor and the database's name.
-static OPEN: LazyLock<Mutex<HashMap<(String, String), Open>>> = LazyLock::new(Mutex::default);
+static DRIVER_CACHE: LazyLock<Mutex<HashMap<(String, String), CachedDriver>>> =
+    LazyLock::new(Mutex::default);
 
-fn all_open() -> MutexGuard<'static, HashMap<(String, String), Open>> {
-    OPEN.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_cache() -> MutexGuard<'static, HashMap<(String, String), CachedDriver>> {
+    DRIVER_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn key(cx: Cx<'_>, name: &str) -> (String, String) {
+fn cache_key(cx: Cx<'_>, name: &str) -> (String, String) {
     (cx.request.mount.accessor.to_owned(), name.to_owned())
 }
 
 /// The database that `connection` says how to reach.
-pub(crate) fn of(
+pub(crate) fn cached_driver(
     cx: Cx<'_>,
     name: &str,
-    connection: &Connection,
-) -> Result<Arc<dyn Server>, Failure> {
-    let key = key(cx, name);
-    if let Some((form, server)) = all_open().get(&key)
-        && *form == connection.form
+    connection: &DatabaseConnection,
+) -> Result<Arc<dyn DatabaseDriver>, Failure> {
+    let key = cache_key(cx, name);
+    if let Some((revision, driver)) = lock_cache().get(&key)
+        && *revision == connection.form
     {
-        return Ok(Arc::clone(server));
+        return Ok(Arc::clone(driver));
     }
-    let server = open(cx, connection.kind()?, connection)?;
-    let mut open = all_open();
-    if open.len() >= MOST {
-        open.clear();
+    let driver = new_driver(cx, connection.kind()?, connection)?;
+    let mut cache = lock_cache();
+    if cache.len() >= MAX_CACHED_DRIVERS {
+        cache.clear();
     }
-    open.insert(key, (connection.form.clone(), Arc::clone(&server)));
-    Ok(server)
+    cache.insert(key, (connection.form.clone(), Arc::clone(&driver)));
+    Ok(driver)
 }
 
 /// Closes what is open to a database, as soon as nothing is in flight there.
-pub(crate) fn close(cx: Cx<'_>, name: &str) {
-    all_open().remove(&key(cx, name));
+pub(crate) fn evict(cx: Cx<'_>, name: &str) {
+    lock_cache().remove(&cache_key(cx, name));
 }

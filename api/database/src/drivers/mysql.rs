@@ -12,115 +12,124 @@ use async_trait::async_trait;
 use mysql_async::{Conn, Error, Row, prelude::Queryable as _};
 use strongroom_kit::{Failure, Secret};
 
-use self::connector::{Connector, code, text};
-use super::pool::{Limits, Pool, Used};
+use self::connector::{MySqlConnector, error_code, error_message};
+use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
-    records::connection::Connection,
+    records::connection::DatabaseConnection,
     server::{
-        CreateError, GENERATED, Revocation, Server, User, away, clean, refused, unless_refused,
+        CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
+        NewDatabaseUser, none_if_rejected, redact_password, rejected, unavailable,
     },
-    statements::{Dialect, Values, fill, split},
+    statements::{PlaceholderValues, SqlDialect, fill_placeholders, split_statements},
 };
 
-const SET_PASSWORD: &str = "ALTER USER '{{username}}'@'%' IDENTIFIED BY '{{password}}'";
-const DROP: &str = "DROP USER '{{name}}'@'{{host}}'";
-const DROP_IF_EXISTS: &str = "DROP USER IF EXISTS '{{name}}'@'{{host}}'";
+const SET_PASSWORD_SQL: &str = "ALTER USER '{{username}}'@'%' IDENTIFIED BY '{{password}}'";
+const DROP_USER_SQL: &str = "DROP USER '{{name}}'@'{{host}}'";
+const DROP_USER_IF_EXISTS_SQL: &str = "DROP USER IF EXISTS '{{name}}'@'{{host}}'";
 /// What `DROP USER` returns for an account that does not exist.
-const CANNOT_USER: u16 = 1396;
+const ER_CANNOT_USER: u16 = 1396;
 /// Too many connections, shutting down, read only for now.
-const BUSY: [u16; 4] = [1040, 1053, 1203, 1290];
+const TRANSIENT_ERROR_CODES: [u16; 4] = [1040, 1053, 1203, 1290];
 
 /// A database.
-pub(crate) struct MySql {
-    connector: Connector,
-    pool: Arc<Pool<Conn>>,
+pub(crate) struct MySqlDriver {
+    connector: MySqlConnector,
+    pool: Arc<DatabasePool<Conn>>,
 }
 
-impl MySql {
-    pub(crate) fn new(connection: &Connection, may_use_host: bool) -> Result<Self, Failure> {
+impl MySqlDriver {
+    pub(crate) fn new(
+        connection: &DatabaseConnection,
+        may_use_host: bool,
+    ) -> Result<Self, Failure> {
         Ok(Self {
-            connector: Connector::new(connection, may_use_host)?,
-            pool: Pool::new(Limits::of(connection)),
+            connector: MySqlConnector::new(connection, may_use_host)?,
+            pool: DatabasePool::new(ConnectionPoolLimits::from_connection(connection)),
         })
     }
 
-    async fn link(&self) -> Result<Used<Conn>, Failure> {
+    async fn acquire(&self) -> Result<PooledConnection<Conn>, Failure> {
         loop {
-            let mut used = self
+            let mut pooled = self
                 .pool
-                .get(|_| true, self.connector.connect(false))
+                .acquire(|_| true, self.connector.connect(false))
                 .await?;
             // The driver does not notice by itself that the other side has closed it.
-            if used.is_new() || used.link.ping().await.is_ok() {
-                return Ok(used);
+            if pooled.is_new() || pooled.conn.ping().await.is_ok() {
+                return Ok(pooled);
             }
         }
     }
 
-    async fn run(&self, statements: &[String], values: &Values<'_>) -> Result<(), Failure> {
-        let mut used = self.link().await?;
+    async fn execute(
+        &self,
+        statements: &[String],
+        values: &PlaceholderValues<'_>,
+    ) -> Result<(), Failure> {
+        let mut pooled = self.acquire().await?;
         for statement in statements {
-            let statement = fill(statement, values, Dialect::Backslashes);
-            used.link
+            let statement = fill_placeholders(statement, values, SqlDialect::BackslashEscapes);
+            pooled
+                .conn
                 .query_drop(statement.as_str())
                 .await
-                .map_err(|error| failure(&error))?;
+                .map_err(|error| to_failure(&error))?;
         }
-        self.pool.put_back(used);
+        self.pool.release(pooled);
         Ok(())
     }
 
     /// The first column of the rows that `query` returns for a username.
-    async fn column(&self, query: &str, name: &str) -> Result<Vec<String>, Failure> {
-        let query = fill(query, &[("name", name)], Dialect::Backslashes);
-        let mut used = self.link().await?;
-        let rows = used.link.query::<Row, _>(query.as_str()).await;
-        let rows = rows.map_err(|error| failure(&error));
+    async fn query_column(&self, query: &str, name: &str) -> Result<Vec<String>, Failure> {
+        let query = fill_placeholders(query, &[("name", name)], SqlDialect::BackslashEscapes);
+        let mut pooled = self.acquire().await?;
+        let rows = pooled.conn.query::<Row, _>(query.as_str()).await;
+        let rows = rows.map_err(|error| to_failure(&error));
         if !matches!(rows, Err(Failure::Away(_))) {
-            self.pool.put_back(used);
+            self.pool.release(pooled);
         }
         let value = |row: &Row| row.get_opt(0).and_then(Result::ok);
         let values: Option<_> = rows?.iter().map(value).collect();
-        values.ok_or_else(|| refused("the database returned a value that is not text"))
+        values.ok_or_else(|| rejected("the database returned a value that is not text"))
     }
 
     /// The hosts of a user's accounts. `None`: the connection's user may not read them.
-    async fn hosts(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
+    async fn account_hosts(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
         let query = "SELECT Host FROM mysql.user WHERE User = '{{name}}'";
-        unless_refused(self.column(query, name).await)
+        none_if_rejected(self.query_column(query, name).await)
     }
 
     /// Drops every account of a user, and fails if it cannot tell that none is left.
-    async fn drop_accounts(&self, revocation: Revocation<'_>) -> Result<(), Failure> {
+    async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
-        if let Some(hosts) = self.hosts(name).await? {
+        if let Some(hosts) = self.account_hosts(name).await? {
             for host in &hosts {
-                self.run(
-                    &[DROP_IF_EXISTS.to_owned()],
+                self.execute(
+                    &[DROP_USER_IF_EXISTS_SQL.to_owned()],
                     &[("name", name), ("host", host)],
                 )
                 .await?;
             }
             return Ok(());
         }
-        let mut hosts = accounts::hosts(revocation.creation_statements);
+        let mut hosts = accounts::account_hosts(revocation.creation_statements);
         hosts.insert("%".to_owned());
-        let (mut used, mut is_dropped) = (self.link().await?, false);
+        let (mut pooled, mut is_dropped) = (self.acquire().await?, false);
         for host in &hosts {
-            let statement = fill(
-                DROP,
+            let statement = fill_placeholders(
+                DROP_USER_SQL,
                 &[("name", name), ("host", host)],
-                Dialect::Backslashes,
+                SqlDialect::BackslashEscapes,
             );
-            match used.link.query_drop(statement.as_str()).await {
+            match pooled.conn.query_drop(statement.as_str()).await {
                 Ok(()) => is_dropped = true,
-                Err(error) if code(&error) == Some(CANNOT_USER) => {}
-                Err(error) => return Err(failure(&error)),
+                Err(error) if error_code(&error) == Some(ER_CANNOT_USER) => {}
+                Err(error) => return Err(to_failure(&error)),
             }
         }
-        self.pool.put_back(used);
+        self.pool.release(pooled);
         if !is_dropped {
-            return Err(refused(
+            return Err(rejected(
                 "the user's host is unknown: set the role's revocation_statements, or grant SELECT on mysql.user to the connection's user",
             ));
         }
@@ -128,81 +137,93 @@ impl MySql {
     }
 
     /// Ends the connections of a user that is gone: they would go on. Needs a right that not everybody has who may remove users.
-    async fn cut_off(&self, name: &str) -> Result<(), Failure> {
+    async fn kill_sessions(&self, name: &str) -> Result<(), Failure> {
         let query = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{{name}}'";
-        let ids = self.column(query, name).await?;
-        let mut used = self.link().await?;
+        let ids = self.query_column(query, name).await?;
+        let mut pooled = self.acquire().await?;
         for id in ids.iter().filter_map(|id| id.parse::<u64>().ok()) {
-            let _ = used.link.query_drop(format!("KILL {id}")).await;
+            let _ = pooled.conn.query_drop(format!("KILL {id}")).await;
         }
-        self.pool.put_back(used);
+        self.pool.release(pooled);
         Ok(())
     }
 }
 
-fn failure(error: &Error) -> Failure {
-    let is_refused = matches!(error, Error::Server(said) if !BUSY.contains(&said.code));
+fn to_failure(error: &Error) -> Failure {
+    let is_refused = matches!(error, Error::Server(server_error) if !TRANSIENT_ERROR_CODES.contains(&server_error.code));
     if is_refused {
-        refused(text(error))
+        rejected(error_message(error))
     } else {
-        away(text(error))
+        unavailable(error_message(error))
     }
 }
 
 /// A block with statements of its own.
-fn is_whole(_: &str) -> bool {
+fn is_single_statement(_: &str) -> bool {
     false
 }
 
 #[async_trait]
-impl Server for MySql {
-    async fn check(&self) -> Result<(), Failure> {
-        let used = self.link().await?;
-        self.pool.put_back(used);
+impl DatabaseDriver for MySqlDriver {
+    async fn ping(&self) -> Result<(), Failure> {
+        let pooled = self.acquire().await?;
+        self.pool.release(pooled);
         Ok(())
     }
 
-    async fn verify(&self) -> Result<(), Failure> {
-        let link = self.connector.connect(true).await?;
-        link.disconnect().await.map_err(|error| failure(&error))
+    async fn verify_connection(&self) -> Result<(), Failure> {
+        let conn = self.connector.connect(true).await?;
+        conn.disconnect().await.map_err(|error| to_failure(&error))
     }
 
-    fn review(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
-        self.connector.review(feature_level)
+    fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+        self.connector.validate_config(feature_level)
     }
 
-    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure> {
-        Ok(self.hosts(name).await?.map(|hosts| !hosts.is_empty()))
+    async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
+        Ok(self
+            .account_hosts(name)
+            .await?
+            .map(|hosts| !hosts.is_empty()))
     }
 
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
+    async fn create_user(
+        &self,
+        statements: &[String],
+        user: NewDatabaseUser<'_>,
+    ) -> Result<(), CreateUserError> {
         let values = [
             ("name", user.name),
             ("username", user.name),
             ("expiration", user.expiration),
             ("password", user.password.reveal()),
         ];
-        let mut used = self.link().await.map_err(CreateError::not_started)?;
+        let mut pooled = self.acquire().await.map_err(CreateUserError::not_started)?;
         let mut may_have_created = false;
-        for statement in split(statements, is_whole) {
-            let statement = fill(&statement, &values, Dialect::Backslashes);
-            if let Err(error) = used.link.query_drop(statement.as_str()).await {
-                let mut error = CreateError::atomic(clean(failure(&error), user.password));
+        for statement in split_statements(statements, is_single_statement) {
+            let statement = fill_placeholders(&statement, &values, SqlDialect::BackslashEscapes);
+            if let Err(error) = pooled.conn.query_drop(statement.as_str()).await {
+                let mut error =
+                    CreateUserError::atomic(redact_password(to_failure(&error), user.password));
                 error.may_have_created |= may_have_created;
                 return Err(error);
             }
             may_have_created |= statement.contains(user.name);
         }
-        self.pool.put_back(used);
+        self.pool.release(pooled);
         Ok(())
     }
 
-    fn exact_revocation(&self, creation_statements: &[String]) -> Vec<String> {
+    fn exact_revocation_statements(&self, creation_statements: &[String]) -> Vec<String> {
         let statement = |host: String| {
-            let statement = fill(DROP_IF_EXISTS, &[("host", &host)], Dialect::Backslashes);
-            [GENERATED, statement.as_str()].concat()
+            let statement = fill_placeholders(
+                DROP_USER_IF_EXISTS_SQL,
+                &[("host", &host)],
+                SqlDialect::BackslashEscapes,
+            );
+            [GENERATED_SQL_MARKER, statement.as_str()].concat()
         };
-        accounts::hosts(creation_statements)
+        accounts::account_hosts(creation_statements)
             .into_iter()
             .map(statement)
             .collect()
@@ -219,22 +240,22 @@ impl Server for MySql {
             ("username", name),
             ("password", password.reveal()),
         ];
-        let statements = match split(statements, is_whole) {
-            none if none.is_empty() => vec![SET_PASSWORD.to_owned()],
-            all => all,
+        let statements = match split_statements(statements, is_single_statement) {
+            parsed if parsed.is_empty() => vec![SET_PASSWORD_SQL.to_owned()],
+            custom => custom,
         };
-        let set = self.run(&statements, &values).await;
-        set.map_err(|error| clean(error, password))
+        let result = self.execute(&statements, &values).await;
+        result.map_err(|error| redact_password(error, password))
     }
 
     /// Users do not end by themselves there, but by what the operator says.
-    async fn set_end(
+    async fn set_expiration(
         &self,
         statements: &[String],
         name: &str,
         expiration: &str,
     ) -> Result<(), Failure> {
-        let statements = split(statements, is_whole);
+        let statements = split_statements(statements, is_single_statement);
         if statements.is_empty() {
             return Ok(());
         }
@@ -243,22 +264,25 @@ impl Server for MySql {
             ("username", name),
             ("expiration", expiration),
         ];
-        self.run(&statements, &values).await
+        self.execute(&statements, &values).await
     }
 
-    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure> {
-        let (name, statements) = (revocation.name, split(revocation.statements, is_whole));
+    async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
+        let (name, statements) = (
+            revocation.name,
+            split_statements(revocation.statements, is_single_statement),
+        );
         let values = [("name", name), ("username", name)];
         if statements.is_empty() {
             self.drop_accounts(revocation).await?;
         } else {
-            match self.run(&statements, &values).await {
+            match self.execute(&statements, &values).await {
                 // They are for a user that is there; this one may never have been.
-                Err(Failure::Refused(_)) if self.exists(name).await == Ok(Some(false)) => {}
-                removed => removed?,
+                Err(Failure::Refused(_)) if self.user_exists(name).await == Ok(Some(false)) => {}
+                result => result?,
             }
         }
-        match self.cut_off(name).await {
+        match self.kill_sessions(name).await {
             // It may not know who is logged in.
             Ok(()) | Err(Failure::Refused(_)) => Ok(()),
             Err(error) => Err(error),

@@ -11,32 +11,34 @@ use std::{
 use strongroom_kit::Failure;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::records::connection::Connection;
+use crate::records::connection::DatabaseConnection;
 
 /// For so long a connection that nobody uses stays open.
-const IDLE: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Connections at a time if nobody says otherwise: Vault's number.
-const USUAL: usize = 4;
+const DEFAULT_MAX_OPEN: usize = 4;
 /// Whatever anybody says.
-const MOST: usize = 256;
+const MAX_OPEN_LIMIT: usize = 256;
 
 /// Vault's settings.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct ConnectionPoolLimits {
     /// Connections at a time.
-    pub(crate) open: usize,
+    pub(crate) max_open: usize,
     /// Of these, such that stay open though nobody uses them.
-    pub(crate) idle: usize,
+    pub(crate) max_idle: usize,
     /// After that a connection is not used again.
-    pub(crate) lifetime: Option<Duration>,
+    pub(crate) max_lifetime: Option<Duration>,
 }
 
-impl Limits {
-    pub(crate) fn of(connection: &Connection) -> Self {
+impl ConnectionPoolLimits {
+    pub(crate) fn from_connection(connection: &DatabaseConnection) -> Self {
         let open = match connection.max_open_connections {
-            None | Some(0) => USUAL,
+            None | Some(0) => DEFAULT_MAX_OPEN,
             // Vault's word for any number; here there is always one.
-            Some(open) => usize::try_from(open).unwrap_or(MOST).min(MOST),
+            Some(open) => usize::try_from(open)
+                .unwrap_or(MAX_OPEN_LIMIT)
+                .min(MAX_OPEN_LIMIT),
         };
         let idle = match connection.max_idle_connections {
             None | Some(0) => open,
@@ -45,121 +47,121 @@ impl Limits {
         let lifetime = connection.max_connection_lifetime;
         let lifetime = lifetime.filter(|lifetime| lifetime.0 > 0);
         Self {
-            open,
-            idle,
-            lifetime: lifetime.map(|lifetime| Duration::from_secs(lifetime.0)),
+            max_open: open,
+            max_idle: idle,
+            max_lifetime: lifetime.map(|lifetime| Duration::from_secs(lifetime.0)),
         }
     }
 }
 
 /// See the module's description.
-pub(crate) struct Pool<L> {
-    limits: Limits,
-    room: Arc<Semaphore>,
-    idle: Mutex<Vec<Idle<L>>>,
+pub(crate) struct DatabasePool<L> {
+    limits: ConnectionPoolLimits,
+    permits: Arc<Semaphore>,
+    idle: Mutex<Vec<IdleConnection<L>>>,
     /// Somebody closes what nobody uses.
-    is_watched: AtomicBool,
+    is_reaper_running: AtomicBool,
 }
 
-struct Idle<L> {
-    link: L,
-    opened: Instant,
-    used: Instant,
+struct IdleConnection<L> {
+    conn: L,
+    opened_at: Instant,
+    last_used_at: Instant,
 }
 
 /// A connection that somebody uses. It is closed unless it is given back.
-pub(crate) struct Used<L> {
-    pub(crate) link: L,
-    opened: Instant,
+pub(crate) struct PooledConnection<L> {
+    pub(crate) conn: L,
+    opened_at: Instant,
     is_new: bool,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl<L> Used<L> {
+impl<L> PooledConnection<L> {
     /// Whether it has just been opened.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 }
 
-impl<L: Send + 'static> Pool<L> {
-    pub(crate) fn new(limits: Limits) -> Arc<Self> {
+impl<L: Send + 'static> DatabasePool<L> {
+    pub(crate) fn new(limits: ConnectionPoolLimits) -> Arc<Self> {
         Arc::new(Self {
-            room: Arc::new(Semaphore::new(limits.open.max(1))),
+            permits: Arc::new(Semaphore::new(limits.max_open.max(1))),
             limits,
             idle: Mutex::default(),
-            is_watched: AtomicBool::new(false),
+            is_reaper_running: AtomicBool::new(false),
         })
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Idle<L>>> {
+    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<IdleConnection<L>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// One that is open, if `is_good`, or a new one; waits while all are in use.
-    pub(crate) async fn get(
+    pub(crate) async fn acquire(
         &self,
-        is_good: impl Fn(&L) -> bool,
-        open: impl Future<Output = Result<L, Failure>>,
-    ) -> Result<Used<L>, Failure> {
-        let room = Arc::clone(&self.room).acquire_owned().await;
-        let room = room.map_err(|_| Failure::Away("the connection was closed".to_owned()))?;
+        is_usable: impl Fn(&L) -> bool,
+        connect: impl Future<Output = Result<L, Failure>>,
+    ) -> Result<PooledConnection<L>, Failure> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.map_err(|_| Failure::Away("the connection was closed".to_owned()))?;
         loop {
             let Some(idle) = self.idle().pop() else {
                 break;
             };
-            if is_good(&idle.link) && !self.is_old(idle.opened) {
-                return Ok(Used {
-                    link: idle.link,
-                    opened: idle.opened,
+            if is_usable(&idle.conn) && !self.exceeds_lifetime(idle.opened_at) {
+                return Ok(PooledConnection {
+                    conn: idle.conn,
+                    opened_at: idle.opened_at,
                     is_new: false,
-                    _room: room,
+                    _permit: permit,
                 });
             }
         }
-        Ok(Used {
-            link: open.await?,
-            opened: Instant::now(),
+        Ok(PooledConnection {
+            conn: connect.await?,
+            opened_at: Instant::now(),
             is_new: true,
-            _room: room,
+            _permit: permit,
         })
     }
 
-    fn is_old(&self, opened: Instant) -> bool {
-        let lifetime = self.limits.lifetime;
-        lifetime.is_some_and(|lifetime| opened.elapsed() > lifetime)
+    fn exceeds_lifetime(&self, opened_at: Instant) -> bool {
+        let lifetime = self.limits.max_lifetime;
+        lifetime.is_some_and(|lifetime| opened_at.elapsed() > lifetime)
     }
 
     /// Keeps a connection on which nothing is in flight, for reuse.
-    pub(crate) fn put_back(self: &Arc<Self>, used: Used<L>) {
-        if self.is_old(used.opened) {
+    pub(crate) fn release(self: &Arc<Self>, pooled: PooledConnection<L>) {
+        if self.exceeds_lifetime(pooled.opened_at) {
             return;
         }
         let mut idle = self.idle();
-        if idle.len() >= self.limits.idle {
+        if idle.len() >= self.limits.max_idle {
             return;
         }
-        idle.push(Idle {
-            link: used.link,
-            opened: used.opened,
-            used: Instant::now(),
+        idle.push(IdleConnection {
+            conn: pooled.conn,
+            opened_at: pooled.opened_at,
+            last_used_at: Instant::now(),
         });
-        if !self.is_watched.swap(true, Ordering::Relaxed) {
-            tokio::spawn(close_unused(Arc::downgrade(self)));
+        if !self.is_reaper_running.swap(true, Ordering::Relaxed) {
+            tokio::spawn(reap_idle_connections(Arc::downgrade(self)));
         }
     }
 }
 
-async fn close_unused<L: Send + 'static>(pool: Weak<Pool<L>>) {
+async fn reap_idle_connections<L: Send + 'static>(pool: Weak<DatabasePool<L>>) {
     loop {
-        tokio::time::sleep(IDLE).await;
+        tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(pool) = pool.upgrade() else {
             return;
         };
         let mut idle = pool.idle();
-        idle.retain(|idle| idle.used.elapsed() < IDLE);
+        idle.retain(|idle| idle.last_used_at.elapsed() < IDLE_TIMEOUT);
         if idle.is_empty() {
-            pool.is_watched.store(false, Ordering::Relaxed);
+            pool.is_reaper_running.store(false, Ordering::Relaxed);
             return;
         }
     }
@@ -173,24 +175,27 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_used_again_and_bounded() {
-        let pool = Pool::new(Limits {
-            open: 2,
-            idle: 1,
-            lifetime: None,
+        let pool = DatabasePool::new(ConnectionPoolLimits {
+            max_open: 2,
+            max_idle: 1,
+            max_lifetime: None,
         });
         let opened = AtomicU32::new(0);
         let open = async || Ok(opened.fetch_add(1, Ordering::Relaxed));
-        let one = pool.get(|_| true, open()).await.unwrap();
-        let two = pool.get(|_| true, open()).await.unwrap();
-        let third = futures_util::FutureExt::now_or_never(pool.get(|_| true, open()));
+        let one = pool.acquire(|_| true, open()).await.unwrap();
+        let two = pool.acquire(|_| true, open()).await.unwrap();
+        let third = futures_util::FutureExt::now_or_never(pool.acquire(|_| true, open()));
         assert!(third.is_none());
-        pool.put_back(one);
-        pool.put_back(two);
-        assert_eq!(pool.get(|_| true, open()).await.unwrap().link, 0);
+        pool.release(one);
+        pool.release(two);
+        assert_eq!(pool.acquire(|_| true, open()).await.unwrap().conn, 0);
         // The second was not kept, the first was not given back.
-        let bad = pool.get(|_| true, open()).await.unwrap();
-        assert_eq!(bad.link, 2);
-        pool.put_back(bad);
-        assert_eq!(pool.get(|link| *link != 2, open()).await.unwrap().link, 3);
+        let bad = pool.acquire(|_| true, open()).await.unwrap();
+        assert_eq!(bad.conn, 2);
+        pool.release(bad);
+        assert_eq!(
+            pool.acquire(|link| *link != 2, open()).await.unwrap().conn,
+            3
+        );
     }
 }

@@ -9,38 +9,47 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use postgres_protocol::{escape::escape_literal, password::scram_sha_256};
-use strongroom_kit::{Failure, Secret, aside::aside};
+use strongroom_kit::{Failure, Secret, cpu_pool::run_on_cpu_pool};
 use tokio_postgres::Client;
 
 use self::{
-    client::{column, failure},
-    connector::Connector,
+    client::{query_column, to_failure},
+    connector::PostgresqlConnector,
 };
-use super::pool::{Limits, Pool, Used};
+use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
-    records::connection::Connection,
-    server::{CreateError, Revocation, Server, User, clean, unless_refused},
-    statements::{Dialect, Values, fill, name as quoted, split},
+    records::connection::DatabaseConnection,
+    server::{
+        CreateUserError, DatabaseDriver, DatabaseUserRevocation, NewDatabaseUser, none_if_rejected,
+        redact_password,
+    },
+    statements::{
+        PlaceholderValues, SqlDialect, fill_placeholders, quote_identifier as quoted,
+        split_statements,
+    },
 };
 
-const SET_PASSWORD: &str = r#"ALTER ROLE "{{username}}" WITH PASSWORD '{{password}}'"#;
-const SET_END: &str = r#"ALTER ROLE "{{name}}" VALID UNTIL '{{expiration}}'"#;
+const SET_PASSWORD_SQL: &str = r#"ALTER ROLE "{{username}}" WITH PASSWORD '{{password}}'"#;
+const SET_EXPIRATION_SQL: &str = r#"ALTER ROLE "{{name}}" VALID UNTIL '{{expiration}}'"#;
 
 /// A database.
-pub(crate) struct Postgresql {
-    connector: Connector,
-    pool: Arc<Pool<Client>>,
-    hashes: bool,
+pub(crate) struct PostgresqlDriver {
+    connector: PostgresqlConnector,
+    pool: Arc<DatabasePool<Client>>,
+    hashes_passwords: bool,
 }
 
 /// A username as an SQL value. The cast truncates it to the server's longest identifier, as `CREATE ROLE` has.
-fn name_value(name: &str) -> String {
+fn name_literal(name: &str) -> String {
     format!("{}::name", escape_literal(name))
 }
 
-impl Postgresql {
-    pub(crate) fn new(connection: &Connection, may_use_host: bool) -> Result<Self, Failure> {
-        let hashes = match connection.password_authentication.as_deref() {
+impl PostgresqlDriver {
+    pub(crate) fn new(
+        connection: &DatabaseConnection,
+        may_use_host: bool,
+    ) -> Result<Self, Failure> {
+        let hashes_passwords = match connection.password_authentication.as_deref() {
             None | Some("" | "password") => false,
             Some("scram-sha-256") => true,
             Some(other) => {
@@ -50,132 +59,155 @@ impl Postgresql {
             }
         };
         Ok(Self {
-            connector: Connector::new(connection, may_use_host)?,
-            pool: Pool::new(Limits::of(connection)),
-            hashes,
+            connector: PostgresqlConnector::new(connection, may_use_host)?,
+            pool: DatabasePool::new(ConnectionPoolLimits::from_connection(connection)),
+            hashes_passwords,
         })
     }
 
-    async fn link(&self) -> Result<Used<Client>, Failure> {
-        let is_good = |client: &Client| !client.is_closed();
+    async fn acquire(&self) -> Result<PooledConnection<Client>, Failure> {
+        let is_usable = |client: &Client| !client.is_closed();
         self.pool
-            .get(is_good, Box::pin(self.connector.connect()))
+            .acquire(is_usable, Box::pin(self.connector.connect()))
             .await
     }
 
     /// Carries out all of them or none.
-    async fn run(&self, statements: &[String], values: &Values<'_>) -> Result<(), Failure> {
-        let mut used = self.link().await?;
-        let transaction = used.link.transaction().await.map_err(failure)?;
+    async fn execute_in_transaction(
+        &self,
+        statements: &[String],
+        values: &PlaceholderValues<'_>,
+    ) -> Result<(), Failure> {
+        let mut pooled = self.acquire().await?;
+        let transaction = pooled.conn.transaction().await.map_err(to_failure)?;
         for statement in statements {
-            let statement = fill(statement, values, Dialect::Standard);
+            let statement = fill_placeholders(statement, values, SqlDialect::Standard);
             transaction
                 .batch_execute(&statement)
                 .await
-                .map_err(failure)?;
+                .map_err(to_failure)?;
         }
-        transaction.commit().await.map_err(failure)?;
-        self.pool.put_back(used);
+        transaction.commit().await.map_err(to_failure)?;
+        self.pool.release(pooled);
         Ok(())
     }
 
     async fn has_role(&self, name: &str) -> Result<bool, Failure> {
-        let used = self.link().await?;
+        let pooled = self.acquire().await?;
         let query = format!(
             "SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {}",
-            name_value(name)
+            name_literal(name)
         );
-        let rows = column(&used.link, &query).await.map_err(failure)?;
-        self.pool.put_back(used);
+        let rows = query_column(&pooled.conn, &query)
+            .await
+            .map_err(to_failure)?;
+        self.pool.release(pooled);
         Ok(!rows.is_empty())
     }
 
     /// Removes a user that may do something in the schemas of this database, and cuts off who is logged in as it.
-    async fn drop_usual(&self, name: &str) -> Result<(), Failure> {
-        let used = self.link().await?;
+    async fn revoke_and_drop_role(&self, name: &str) -> Result<(), Failure> {
+        let pooled = self.acquire().await?;
         let role = quoted(name, '"');
         // Whatever comes after it may fail because the user owns something: at least nobody uses it any more.
-        let nobody = format!("ALTER ROLE {role} NOLOGIN");
-        used.link.batch_execute(&nobody).await.map_err(failure)?;
+        let disable_login = format!("ALTER ROLE {role} NOLOGIN");
+        pooled
+            .conn
+            .batch_execute(&disable_login)
+            .await
+            .map_err(to_failure)?;
         // Needs a right that not everybody has who may remove users.
-        let name = name_value(name);
-        let cut_off = format!(
+        let name = name_literal(name);
+        let terminate_sessions = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity WHERE usename = {name}"
         );
-        let _ = used.link.batch_execute(&cut_off).await;
-        let schemas = format!(
+        let _ = pooled.conn.batch_execute(&terminate_sessions).await;
+        let schemas_query = format!(
             "SELECT DISTINCT table_schema::text FROM information_schema.role_column_grants WHERE grantee = {name}
             UNION SELECT n.nspname::text FROM pg_catalog.pg_namespace n, aclexplode(n.nspacl) a, pg_catalog.pg_roles r
             WHERE a.grantee = r.oid AND r.rolname = {name}
             UNION SELECT 'public'"
         );
-        for schema in column(&used.link, &schemas).await.map_err(failure)? {
+        for schema in query_column(&pooled.conn, &schemas_query)
+            .await
+            .map_err(to_failure)?
+        {
             let schema = quoted(&schema, '"');
-            for what in [
+            for objects in [
                 "ALL TABLES IN SCHEMA",
                 "ALL SEQUENCES IN SCHEMA",
                 "ALL FUNCTIONS IN SCHEMA",
                 "SCHEMA",
             ] {
-                let revoke = format!("REVOKE ALL PRIVILEGES ON {what} {schema} FROM {role}");
+                let revoke = format!("REVOKE ALL PRIVILEGES ON {objects} {schema} FROM {role}");
                 // A schema that is gone, or somebody else's: what matters is whether the user can be dropped.
-                let _ = used.link.batch_execute(&revoke).await;
+                let _ = pooled.conn.batch_execute(&revoke).await;
             }
         }
-        let databases = column(&used.link, "SELECT current_database()").await;
-        for database in databases.map_err(failure)? {
+        let databases = query_column(&pooled.conn, "SELECT current_database()").await;
+        for database in databases.map_err(to_failure)? {
             let database = quoted(&database, '"');
             let revoke = format!("REVOKE ALL PRIVILEGES ON DATABASE {database} FROM {role}");
-            let _ = used.link.batch_execute(&revoke).await;
+            let _ = pooled.conn.batch_execute(&revoke).await;
         }
         let drop = format!("DROP ROLE IF EXISTS {role}");
-        used.link.batch_execute(&drop).await.map_err(failure)?;
-        self.pool.put_back(used);
+        pooled.conn.batch_execute(&drop).await.map_err(to_failure)?;
+        self.pool.release(pooled);
         Ok(())
     }
 }
 
 /// Whether a text is one statement, whatever semicolons are in it: a block of PL/pgSQL.
-fn is_whole(text: &str) -> bool {
-    let words = text.split(|one: char| !(one.is_alphanumeric() || one == '_'));
+fn is_single_statement(text: &str) -> bool {
+    let words = text.split(|character: char| !(character.is_alphanumeric() || character == '_'));
     text.contains("$$") || words.into_iter().any(|word| word == "END")
 }
 
-fn or_usual(statements: &[String], usual: &str) -> Vec<String> {
-    match split(statements, is_whole) {
-        none if none.is_empty() => vec![usual.to_owned()],
-        all => all,
+fn statements_or_default(statements: &[String], default: &str) -> Vec<String> {
+    match split_statements(statements, is_single_statement) {
+        parsed if parsed.is_empty() => vec![default.to_owned()],
+        custom => custom,
     }
 }
 
 #[async_trait]
-impl Server for Postgresql {
-    async fn check(&self) -> Result<(), Failure> {
-        let used = self.link().await?;
-        used.link.batch_execute("SELECT 1").await.map_err(failure)?;
-        self.pool.put_back(used);
+impl DatabaseDriver for PostgresqlDriver {
+    async fn ping(&self) -> Result<(), Failure> {
+        let pooled = self.acquire().await?;
+        pooled
+            .conn
+            .batch_execute("SELECT 1")
+            .await
+            .map_err(to_failure)?;
+        self.pool.release(pooled);
         Ok(())
     }
 
-    fn review(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
-        self.connector.review(feature_level)
+    fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+        self.connector.validate_config(feature_level)
     }
 
-    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure> {
-        unless_refused(self.has_role(name).await)
+    async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
+        none_if_rejected(self.has_role(name).await)
     }
 
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
-        let password = self.stored_form(user.password).await;
-        let password = password.map_err(CreateError::not_started)?;
+    async fn create_user(
+        &self,
+        statements: &[String],
+        user: NewDatabaseUser<'_>,
+    ) -> Result<(), CreateUserError> {
+        let password = self.encode_password(user.password).await;
+        let password = password.map_err(CreateUserError::not_started)?;
         let values = [
             ("name", user.name),
             ("username", user.name),
             ("expiration", user.expiration),
             ("password", password.reveal()),
         ];
-        let made = self.run(&split(statements, is_whole), &values).await;
-        made.map_err(|error| CreateError::atomic(clean(error, &password)))
+        let result = self
+            .execute_in_transaction(&split_statements(statements, is_single_statement), &values)
+            .await;
+        result.map_err(|error| CreateUserError::atomic(redact_password(error, &password)))
     }
 
     async fn set_password(
@@ -184,17 +216,22 @@ impl Server for Postgresql {
         name: &str,
         password: &Secret,
     ) -> Result<(), Failure> {
-        let password = self.stored_form(password).await?;
+        let password = self.encode_password(password).await?;
         let values = [
             ("name", name),
             ("username", name),
             ("password", password.reveal()),
         ];
-        let set = self.run(&or_usual(statements, SET_PASSWORD), &values).await;
-        set.map_err(|error| clean(error, &password))
+        let result = self
+            .execute_in_transaction(
+                &statements_or_default(statements, SET_PASSWORD_SQL),
+                &values,
+            )
+            .await;
+        result.map_err(|error| redact_password(error, &password))
     }
 
-    async fn set_end(
+    async fn set_expiration(
         &self,
         statements: &[String],
         name: &str,
@@ -205,34 +242,41 @@ impl Server for Postgresql {
             ("username", name),
             ("expiration", expiration),
         ];
-        self.run(&or_usual(statements, SET_END), &values).await
+        self.execute_in_transaction(
+            &statements_or_default(statements, SET_EXPIRATION_SQL),
+            &values,
+        )
+        .await
     }
 
-    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure> {
-        let (name, statements) = (revocation.name, split(revocation.statements, is_whole));
+    async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
+        let (name, statements) = (
+            revocation.name,
+            split_statements(revocation.statements, is_single_statement),
+        );
         if statements.is_empty() {
             return match self.has_role(name).await? {
-                true => self.drop_usual(name).await,
+                true => self.revoke_and_drop_role(name).await,
                 false => Ok(()),
             };
         }
-        let removed = self
-            .run(&statements, &[("name", name), ("username", name)])
+        let result = self
+            .execute_in_transaction(&statements, &[("name", name), ("username", name)])
             .await;
-        match removed {
+        match result {
             // They are for a user that is there; this one may never have been.
             Err(Failure::Refused(_)) if !self.has_role(name).await? => Ok(()),
-            removed => removed,
+            result => result,
         }
     }
 }
 
-impl Postgresql {
+impl PostgresqlDriver {
     /// The password as the database gets it.
-    async fn stored_form(&self, password: &Secret) -> Result<Secret, Failure> {
+    async fn encode_password(&self, password: &Secret) -> Result<Secret, Failure> {
         let password = password.clone();
-        if self.hashes {
-            aside(move || scram_sha_256(password.reveal().as_bytes()).into()).await
+        if self.hashes_passwords {
+            run_on_cpu_pool(move || scram_sha_256(password.reveal().as_bytes()).into()).await
         } else {
             Ok(password)
         }

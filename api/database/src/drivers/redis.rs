@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use rustls_pki_types::ServerName;
-use strongroom_kit::{Failure, Secret, tls::Verification};
+use strongroom_kit::{Failure, Secret, tls::ServerVerificationMode};
 use tokio::{
     io::{
         AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
@@ -18,55 +18,58 @@ use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
 use super::{
-    pool::{Limits, Pool, Used},
-    tls::{self, Pem},
+    pool::{ConnectionPoolLimits, DatabasePool, PooledConnection},
+    tls::{self, PemSetting},
 };
 use crate::{
-    records::connection::Connection,
-    server::{CreateError, Revocation, Server, User, away, clean, refused, unless_refused},
+    records::connection::DatabaseConnection,
+    server::{
+        CreateUserError, DatabaseDriver, DatabaseUserRevocation, NewDatabaseUser, none_if_rejected,
+        redact_password, rejected, unavailable,
+    },
 };
 
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rules of users if the role has none: Vault's.
-const USUAL: &str = r#"["~*", "+@read"]"#;
+const DEFAULT_ACL_RULES: &str = r#"["~*", "+@read"]"#;
 /// Longest answer that is read, bytes.
-const MAX_ANSWER: u64 = 1 << 20;
+const MAX_REPLY_BYTES: u64 = 1 << 20;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait RedisStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> RedisStream for S {}
 
-type Link = BufStream<Box<dyn Stream>>;
+type RedisConnection = BufStream<Box<dyn RedisStream>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reply {
+enum RedisReplyKind {
     Nil,
     Array,
     Other,
 }
 
 /// A server.
-pub(crate) struct Redis {
+pub(crate) struct RedisDriver {
     host: String,
     port: u16,
     tls: Option<TlsConnector>,
     username: String,
     /// Those that it may have.
     passwords: Vec<Secret>,
-    pool: Arc<Pool<Link>>,
+    pool: Arc<DatabasePool<RedisConnection>>,
 }
 
-impl Redis {
-    pub(crate) fn new(connection: &Connection) -> Result<Self, Failure> {
-        let missing = |what: &str| Failure::BadRequest(format!("{what} cannot be empty"));
+impl RedisDriver {
+    pub(crate) fn new(connection: &DatabaseConnection) -> Result<Self, Failure> {
+        let missing = |field: &str| Failure::BadRequest(format!("{field} cannot be empty"));
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let tls = if connection.tls == Some(true) {
             let verification = match connection.insecure_tls {
-                Some(true) => Verification::None,
-                _ => Verification::Full,
+                Some(true) => ServerVerificationMode::None,
+                _ => ServerVerificationMode::Full,
             };
-            let ca = Pem::field("ca_cert", connection.ca_cert.as_deref());
-            let config = tls::client(verification, ca, None)?;
+            let ca = PemSetting::from_field("ca_cert", connection.ca_cert.as_deref());
+            let config = tls::client_config(verification, ca, None)?;
             Some(TlsConnector::from(Arc::new(config)))
         } else {
             None
@@ -79,138 +82,152 @@ impl Redis {
                 .ok_or_else(|| missing("port"))?,
             tls,
             username: text(&connection.username).ok_or_else(|| missing("username"))?,
-            passwords: connection.passwords(),
-            pool: Pool::new(Limits::of(connection)),
+            passwords: connection.candidate_passwords(),
+            pool: DatabasePool::new(ConnectionPoolLimits::from_connection(connection)),
         })
     }
 
-    async fn connect(&self) -> Result<Link, Failure> {
-        let connected = tokio::time::timeout(CONNECT, self.log_in()).await;
-        let connected = connected.map_err(|_| away("the connection to Redis timed out"))?;
+    async fn connect(&self) -> Result<RedisConnection, Failure> {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.log_in()).await;
+        let connected = connected.map_err(|_| unavailable("the connection to Redis timed out"))?;
         connected.map_err(|error| {
             // Whatever is asked, it is not heard.
-            if let Failure::Refused(why) = error {
-                Failure::Away(why)
+            if let Failure::Refused(reason) = error {
+                Failure::Away(reason)
             } else {
                 error
             }
         })
     }
 
-    async fn log_in(&self) -> Result<Link, Failure> {
-        let mut last = None;
+    async fn log_in(&self) -> Result<RedisConnection, Failure> {
+        let mut last_error = None;
         for password in &self.passwords {
-            let plain = TcpStream::connect((self.host.as_str(), self.port));
-            let plain = plain.await.map_err(away)?;
-            let stream: Box<dyn Stream> = match &self.tls {
-                None => Box::new(plain),
+            let tcp = TcpStream::connect((self.host.as_str(), self.port));
+            let tcp = tcp.await.map_err(unavailable)?;
+            let stream: Box<dyn RedisStream> = match &self.tls {
+                None => Box::new(tcp),
                 Some(tls) => {
                     let name = ServerName::try_from(self.host.clone());
-                    let name =
-                        name.map_err(|_| Failure::bad("host is not a valid TLS server name"))?;
-                    Box::new(tls.connect(name, plain).await.map_err(away)?)
+                    let name = name
+                        .map_err(|_| Failure::bad_request("host is not a valid TLS server name"))?;
+                    Box::new(tls.connect(name, tcp).await.map_err(unavailable)?)
                 }
             };
-            let mut link = BufStream::new(stream);
-            match ask(&mut link, &["AUTH", &self.username, password.reveal()]).await {
-                Ok(_) => return Ok(link),
-                Err(error) => last = Some(error),
+            let mut conn = BufStream::new(stream);
+            match send_command(&mut conn, &["AUTH", &self.username, password.reveal()]).await {
+                Ok(_) => return Ok(conn),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| away("no password")))
+        Err(last_error.unwrap_or_else(|| unavailable("no password")))
     }
 
-    async fn run(&self, words: &[&str]) -> Result<Reply, Failure> {
-        let mut used: Used<Link> = self.pool.get(|_| true, self.connect()).await?;
-        let mut answer = ask(&mut used.link, words).await;
-        if matches!(answer, Err(Failure::Away(_))) && !used.is_new() {
+    async fn execute(&self, arguments: &[&str]) -> Result<RedisReplyKind, Failure> {
+        let mut pooled: PooledConnection<RedisConnection> =
+            self.pool.acquire(|_| true, self.connect()).await?;
+        let mut reply = send_command(&mut pooled.conn, arguments).await;
+        if matches!(reply, Err(Failure::Away(_))) && !pooled.is_new() {
             // The other side has closed it since it was used last. All that is asked here may be asked twice.
-            used.link = self.connect().await?;
-            answer = ask(&mut used.link, words).await;
+            pooled.conn = self.connect().await?;
+            reply = send_command(&mut pooled.conn, arguments).await;
         }
-        if !matches!(answer, Err(Failure::Away(_))) {
-            self.pool.put_back(used);
+        if !matches!(reply, Err(Failure::Away(_))) {
+            self.pool.release(pooled);
         }
-        answer
+        reply
     }
 }
 
 /// One question and its answer.
-async fn ask(link: &mut Link, words: &[&str]) -> Result<Reply, Failure> {
-    let mut question = Zeroizing::new(format!("*{}\r\n", words.len()));
-    for word in words {
-        for part in ["$", &word.len().to_string(), "\r\n", word, "\r\n"] {
-            question.push_str(part);
+async fn send_command(
+    conn: &mut RedisConnection,
+    arguments: &[&str],
+) -> Result<RedisReplyKind, Failure> {
+    let mut command = Zeroizing::new(format!("*{}\r\n", arguments.len()));
+    for argument in arguments {
+        for part in ["$", &argument.len().to_string(), "\r\n", argument, "\r\n"] {
+            command.push_str(part);
         }
     }
-    link.write_all(question.as_bytes()).await.map_err(away)?;
-    link.flush().await.map_err(away)?;
-    let mut input = (&mut *link).take(MAX_ANSWER);
+    conn.write_all(command.as_bytes())
+        .await
+        .map_err(unavailable)?;
+    conn.flush().await.map_err(unavailable)?;
+    let mut input = (&mut *conn).take(MAX_REPLY_BYTES);
     let (mut reply, mut values_left) = (None, 1_u64);
     while values_left > 0 {
         let mut line = String::new();
-        input.read_line(&mut line).await.map_err(away)?;
+        input.read_line(&mut line).await.map_err(unavailable)?;
         let Some(line) = line.strip_suffix("\r\n") else {
-            return Err(away("the connection was closed, or the reply is too long"));
+            return Err(unavailable(
+                "the connection was closed, or the reply is too long",
+            ));
         };
-        let malformed = || away("the reply is not in the Redis protocol");
+        let malformed = || unavailable("the reply is not in the Redis protocol");
         let length = |text: &str| text.parse::<u32>().map(u64::from).map_err(|_| malformed());
         let kind = match line.split_at_checked(1) {
-            Some(("+" | ":", _)) => Reply::Other,
-            Some(("$" | "*", "-1")) => Reply::Nil,
+            Some(("+" | ":", _)) => RedisReplyKind::Other,
+            Some(("$" | "*", "-1")) => RedisReplyKind::Nil,
             Some(("$", bytes)) => {
                 let bytes = length(bytes)? + 2;
                 let skipped =
                     tokio::io::copy(&mut (&mut input).take(bytes), &mut tokio::io::sink()).await;
-                if skipped.map_err(away)? != bytes {
+                if skipped.map_err(unavailable)? != bytes {
                     return Err(malformed());
                 }
-                Reply::Other
+                RedisReplyKind::Other
             }
             Some(("*", items)) => {
                 values_left += length(items)?;
-                Reply::Array
+                RedisReplyKind::Array
             }
-            Some(("-", why)) if reply.is_none() => return Err(refused(why)),
+            Some(("-", reason)) if reply.is_none() => return Err(rejected(reason)),
             _ => return Err(malformed()),
         };
         reply.get_or_insert(kind);
         values_left -= 1;
     }
-    Ok(reply.unwrap_or(Reply::Other))
+    Ok(reply.unwrap_or(RedisReplyKind::Other))
 }
 
 /// The rules of a role.
-fn rules(statements: &[String]) -> Result<Vec<String>, Failure> {
+fn parse_acl_rules(statements: &[String]) -> Result<Vec<String>, Failure> {
     let mut texts = statements.iter().map(|text| text.trim());
-    let text = texts.find(|text| !text.is_empty()).unwrap_or(USUAL);
+    let text = texts
+        .find(|text| !text.is_empty())
+        .unwrap_or(DEFAULT_ACL_RULES);
     let rules = serde_json::from_str(text);
-    rules.map_err(|_| refused("error unmarshalling REDIS rules in the creation statement JSON"))
+    rules.map_err(|_| rejected("error unmarshalling REDIS rules in the creation statement JSON"))
 }
 
 #[async_trait]
-impl Server for Redis {
-    async fn check(&self) -> Result<(), Failure> {
-        self.run(&["PING"]).await.map(drop)
+impl DatabaseDriver for RedisDriver {
+    async fn ping(&self) -> Result<(), Failure> {
+        self.execute(&["PING"]).await.map(drop)
     }
 
-    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure> {
+    async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
         Ok(
-            match unless_refused(self.run(&["ACL", "GETUSER", name]).await)? {
-                Some(Reply::Array) => Some(true),
-                Some(Reply::Nil) => Some(false),
-                Some(Reply::Other) | None => None,
+            match none_if_rejected(self.execute(&["ACL", "GETUSER", name]).await)? {
+                Some(RedisReplyKind::Array) => Some(true),
+                Some(RedisReplyKind::Nil) => Some(false),
+                Some(RedisReplyKind::Other) | None => None,
             },
         )
     }
 
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
-        let rules = rules(statements).map_err(CreateError::not_started)?;
+    async fn create_user(
+        &self,
+        statements: &[String],
+        user: NewDatabaseUser<'_>,
+    ) -> Result<(), CreateUserError> {
+        let rules = parse_acl_rules(statements).map_err(CreateUserError::not_started)?;
         let password = Zeroizing::new(format!(">{}", user.password.reveal()));
-        let mut words = vec!["ACL", "SETUSER", user.name, "ON", &password];
-        words.extend(rules.iter().map(String::as_str));
-        let made = self.run(&words).await.map(drop);
-        made.map_err(|error| CreateError::atomic(clean(error, user.password)))
+        let mut arguments = vec!["ACL", "SETUSER", user.name, "ON", &password];
+        arguments.extend(rules.iter().map(String::as_str));
+        let result = self.execute(&arguments).await.map(drop);
+        result.map_err(|error| CreateUserError::atomic(redact_password(error, user.password)))
     }
 
     async fn set_password(
@@ -220,29 +237,29 @@ impl Server for Redis {
         password: &Secret,
     ) -> Result<(), Failure> {
         // It would make one that is not there.
-        let is_missing = match self.exists(name).await? {
+        let is_missing = match self.user_exists(name).await? {
             Some(exists) => !exists,
             None => {
-                let trial = self.run(&["ACL", "DRYRUN", name, "PING"]).await;
-                matches!(trial, Err(Failure::Refused(why)) if why.contains("not found"))
+                let dry_run = self.execute(&["ACL", "DRYRUN", name, "PING"]).await;
+                matches!(dry_run, Err(Failure::Refused(reason)) if reason.contains("not found"))
             }
         };
         if is_missing {
-            return Err(refused(format!("user {name:?} not found")));
+            return Err(rejected(format!("user {name:?} not found")));
         }
         let password = Zeroizing::new(format!(">{}", password.reveal()));
-        let words = ["ACL", "SETUSER", name, "RESETPASS", &password];
-        self.run(&words).await.map(drop)
+        let arguments = ["ACL", "SETUSER", name, "RESETPASS", &password];
+        self.execute(&arguments).await.map(drop)
     }
 
     /// Users do not end by themselves there.
-    async fn set_end(&self, _: &[String], _: &str, _: &str) -> Result<(), Failure> {
+    async fn set_expiration(&self, _: &[String], _: &str, _: &str) -> Result<(), Failure> {
         Ok(())
     }
 
-    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure> {
+    async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         // It cuts off who is logged in, and counts how many there were: none is as good.
-        self.run(&["ACL", "DELUSER", revocation.name])
+        self.execute(&["ACL", "DELUSER", revocation.name])
             .await
             .map(drop)
     }

@@ -6,30 +6,30 @@ use rustls::{ClientConfig, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use strongroom_kit::{
     Failure, pem,
-    tls::{self, ServerVerifier, Verification},
+    tls::{self, ServerVerificationMode, ServerVerifier},
 };
 
 /// PEM text, and the name of the setting that it came from.
 #[derive(Clone, Copy)]
-pub(super) struct Pem<'p> {
+pub(super) struct PemSetting<'p> {
     setting: &'static str,
     text: &'p str,
 }
 
-impl<'p> Pem<'p> {
+impl<'p> PemSetting<'p> {
     /// `None` for an empty field, which clients send for one that they do not use.
-    pub(super) fn field(setting: &'static str, text: Option<&'p str>) -> Option<Self> {
+    pub(super) fn from_field(setting: &'static str, text: Option<&'p str>) -> Option<Self> {
         let text = text.filter(|text| !text.is_empty())?;
         Some(Self { setting, text })
     }
 
     /// An empty file is an error later: it must not stand for the system's CAs.
-    pub(super) fn file(setting: &'static str, text: &'p str) -> Self {
+    pub(super) fn from_file(setting: &'static str, text: &'p str) -> Self {
         Self { setting, text }
     }
 
-    fn invalid(self, why: impl std::fmt::Display) -> Failure {
-        Failure::BadRequest(format!("{}: {why}", self.setting))
+    fn invalid(self, reason: impl std::fmt::Display) -> Failure {
+        Failure::BadRequest(format!("{}: {reason}", self.setting))
     }
 
     pub(super) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, Failure> {
@@ -42,18 +42,21 @@ impl<'p> Pem<'p> {
 }
 
 /// A client certificate with its key.
-pub(super) fn identity(chain: Pem<'_>, key: Pem<'_>) -> Result<CertifiedKey, Failure> {
+pub(super) fn certified_key(
+    chain: PemSetting<'_>,
+    key: PemSetting<'_>,
+) -> Result<CertifiedKey, Failure> {
     tls::identity(chain.certificates()?, key.private_key()?).map_err(|error| key.invalid(error))
 }
 
 /// Without `ca`, the system's CAs are trusted.
-pub(super) fn client(
-    verification: Verification,
-    ca: Option<Pem<'_>>,
+pub(super) fn client_config(
+    verification: ServerVerificationMode,
+    ca: Option<PemSetting<'_>>,
     identity: Option<CertifiedKey>,
 ) -> Result<ClientConfig, Failure> {
     let trusted = match ca {
-        _ if verification == Verification::None => Vec::new(),
+        _ if verification == ServerVerificationMode::None => Vec::new(),
         Some(ca) => ca.certificates()?,
         None => tls::system_roots(),
     };

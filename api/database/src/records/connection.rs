@@ -3,18 +3,19 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Failure, Kept, Seconds, Secret, fields::Texts, glob, made, template::Template,
+    Failure, Seconds, Secret, StoredRecord, fields::StringMap, glob, random,
+    template::UsernameTemplate,
 };
 
-use super::kind::Kind;
+use super::kind::DatabaseKind;
 
 /// What user names can be made of.
-pub(crate) const NAME_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
+pub(crate) const USERNAME_TEMPLATE_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
 
 /// Configuration of a database connection.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Connection {
+pub(crate) struct DatabaseConnection {
     /// Name of the database plugin. The `aurora`, `legacy` and `rds` variants of MySQL generate usernames of at most 16 characters by
     /// default.
     #[schemars(extend(
@@ -81,9 +82,9 @@ pub(crate) struct Connection {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) disable_automated_rotation: bool,
     /// The JSON of each connection detail that the client wrote in another form than it would be returned in, such as `"1h"`.
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
+    #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     #[schemars(skip)]
-    pub(crate) spellings: Texts,
+    pub(crate) spellings: StringMap,
     /// Names what is stored here: another one for each change.
     #[schemars(skip)]
     pub(crate) form: String,
@@ -92,14 +93,14 @@ pub(crate) struct Connection {
     pub(crate) next_password: Option<Secret>,
 }
 
-impl Kept for Connection {
+impl StoredRecord for DatabaseConnection {
     const FOLDER: &str = "config";
     const WRAPPED: bool = true;
 }
 
-impl Connection {
-    pub(crate) fn kind(&self) -> Result<Kind, Failure> {
-        Kind::named(&self.plugin_name).ok_or_else(|| {
+impl DatabaseConnection {
+    pub(crate) fn kind(&self) -> Result<DatabaseKind, Failure> {
+        DatabaseKind::from_plugin_name(&self.plugin_name).ok_or_else(|| {
             Failure::BadRequest(format!(
                 "error creating database object: plugin not found in the catalog: {}",
                 self.plugin_name
@@ -108,30 +109,32 @@ impl Connection {
     }
 
     /// Whether users of this role may be made.
-    pub(crate) fn allows(&self, role: &str) -> bool {
+    pub(crate) fn allows_role(&self, role: &str) -> bool {
         glob::any_matches(&self.allowed_roles, role)
     }
 
-    pub(crate) fn template(&self) -> Result<Template, Failure> {
-        let usual = self.kind()?.username_template();
-        let wanted = self.username_template.as_deref();
-        let text = wanted.filter(|text| !text.is_empty()).unwrap_or(usual);
-        Template::parse(text, &NAME_FIELDS)
+    pub(crate) fn parse_username_template(&self) -> Result<UsernameTemplate, Failure> {
+        let default = self.kind()?.default_username_template();
+        let configured = self.username_template.as_deref();
+        let text = configured
+            .filter(|text| !text.is_empty())
+            .unwrap_or(default);
+        UsernameTemplate::parse(text, &USERNAME_TEMPLATE_FIELDS)
     }
 
     /// Passwords that it may have there: the one that was set last first.
-    pub(crate) fn passwords(&self) -> Vec<Secret> {
-        let both = [&self.next_password, &self.password];
-        let known: Vec<_> = both.into_iter().flatten().cloned().collect();
-        if known.is_empty() {
+    pub(crate) fn candidate_passwords(&self) -> Vec<Secret> {
+        let slots = [&self.next_password, &self.password];
+        let candidates: Vec<_> = slots.into_iter().flatten().cloned().collect();
+        if candidates.is_empty() {
             vec![Secret::default()]
         } else {
-            known
+            candidates
         }
     }
 
-    pub(crate) fn renamed(&mut self) -> Result<(), Failure> {
-        self.form = made::uuid()?;
+    pub(crate) fn bump_revision(&mut self) -> Result<(), Failure> {
+        self.form = random::uuid()?;
         Ok(())
     }
 }

@@ -2,38 +2,40 @@
 
 /// A kind of database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum DatabaseKind {
     Postgresql,
     MySql,
     /// One whose users have names of 16 characters at most.
-    OldMySql,
+    LegacyMySql,
     Redis,
 }
 
-impl Kind {
+impl DatabaseKind {
     /// By Vault's names.
-    pub(crate) const ALL: [(&'static str, Self); 7] = [
-        ("mysql-aurora-database-plugin", Self::OldMySql),
+    pub(crate) const BY_PLUGIN_NAME: [(&'static str, Self); 7] = [
+        ("mysql-aurora-database-plugin", Self::LegacyMySql),
         ("mysql-database-plugin", Self::MySql),
-        ("mysql-legacy-database-plugin", Self::OldMySql),
-        ("mysql-rds-database-plugin", Self::OldMySql),
+        ("mysql-legacy-database-plugin", Self::LegacyMySql),
+        ("mysql-rds-database-plugin", Self::LegacyMySql),
         ("postgresql-database-plugin", Self::Postgresql),
         ("redis-database-plugin", Self::Redis),
         ("valkey-database-plugin", Self::Redis),
     ];
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        let mut all = Self::ALL.iter();
-        all.find(|(known, _)| *known == name).map(|(_, kind)| *kind)
+    pub(crate) fn from_plugin_name(name: &str) -> Option<Self> {
+        let mut plugins = Self::BY_PLUGIN_NAME.iter();
+        plugins
+            .find(|(plugin_name, _)| *plugin_name == name)
+            .map(|(_, kind)| *kind)
     }
 
     /// Whether users can be made without a word of the role.
-    pub(crate) fn makes_by_itself(self) -> bool {
+    pub(crate) fn has_default_creation_statements(self) -> bool {
         self == Self::Redis
     }
 
     /// What users are called if nobody says otherwise.
-    pub(crate) fn username_template(self) -> &'static str {
+    pub(crate) fn default_username_template(self) -> &'static str {
         match self {
             Self::Postgresql => {
                 r#"{{ printf "v-%s-%s-%s-%s" (.DisplayName | truncate 8) (.RoleName | truncate 8) (random 20) (unix_time) | truncate 63 }}"#
@@ -41,7 +43,7 @@ impl Kind {
             Self::MySql => {
                 r#"{{ printf "v-%s-%s-%s-%s" (.DisplayName | truncate 10) (.RoleName | truncate 10) (random 20) (unix_time) | truncate 32 }}"#
             }
-            Self::OldMySql => {
+            Self::LegacyMySql => {
                 r#"{{ printf "v-%s-%s" (.RoleName | truncate 4) (random 20) | truncate 16 }}"#
             }
             Self::Redis => {

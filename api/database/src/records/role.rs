@@ -2,12 +2,12 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Kept, Seconds, fields::Texts};
+use strongroom_kit::{Seconds, StoredRecord, fields::StringMap};
 
 /// A role for dynamic database credentials.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Role {
+pub(crate) struct DatabaseRole {
     /// Name of the database connection.
     pub(crate) db_name: String,
     /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
@@ -32,10 +32,10 @@ pub(crate) struct Role {
     #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
-    #[serde(skip_serializing_if = "Texts::is_empty")]
-    pub(crate) credential_config: Texts,
+    #[serde(skip_serializing_if = "StringMap::is_empty")]
+    pub(crate) credential_config: StringMap,
 }
 
-impl Kept for Role {
+impl StoredRecord for DatabaseRole {
     const FOLDER: &str = "role";
 }

@@ -2,9 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Seconds, Secret, fields::Texts};
+use strongroom_kit::{Failure, Seconds, Secret, StoredRecord, fields::StringMap};
 
-use crate::schedule::Schedule;
+use crate::schedule::CronSchedule;
 
 /// A static role: an existing database user whose password is rotated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -30,15 +30,15 @@ pub(crate) struct StaticRole {
     #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
-    pub(crate) credential_config: Texts,
+    pub(crate) credential_config: StringMap,
     /// When it was changed last, and what to.
     #[schemars(skip)]
-    pub(crate) account: Account,
+    pub(crate) account: StaticAccountState,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Account {
+pub(crate) struct StaticAccountState {
     pub(crate) password: Secret,
     pub(crate) changed_ms: u64,
     /// On its way to the database.
@@ -47,7 +47,7 @@ pub(crate) struct Account {
     pub(crate) due: u64,
 }
 
-impl Kept for StaticRole {
+impl StoredRecord for StaticRole {
     const FOLDER: &str = "static-role";
     const WRAPPED: bool = true;
 }
@@ -61,7 +61,7 @@ impl StaticRole {
     pub(crate) fn next_rotation(&self, time: u64) -> Result<u64, Failure> {
         match self.rotation_schedule.as_str() {
             "" => Ok(time.saturating_add(self.rotation_period.0)),
-            schedule => Schedule::parse(schedule)?.next(time),
+            schedule => CronSchedule::parse(schedule)?.next_after(time),
         }
     }
 

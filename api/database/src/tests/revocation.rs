@@ -7,14 +7,14 @@ async fn set_role(mount: &Mount, fields: Value) {
     mount.run(Write, "roles/app", role).await.unwrap();
 }
 
-async fn issue(mount: &Mount) -> Answer {
+async fn issue(mount: &Mount) -> Response {
     let issued = mount.run(Read, "creds/app", "{}").await.unwrap();
     // The response has taken it over.
-    let _ = mount.data.take_announced();
+    let _ = mount.data.take_pending_leases();
     issued
 }
 
-fn logs_in(database: &Database, issued: &Answer) -> bool {
+fn logs_in(database: &Database, issued: &Response) -> bool {
     let user = json_of(issued);
     database
         .sql_as(text(&user["username"]), text(&user["password"]), "SELECT 1")
@@ -23,9 +23,9 @@ fn logs_in(database: &Database, issued: &Answer) -> bool {
 
 /// Revokes what failed requests have left announced, as the server does, and returns how much that was.
 async fn clean_up(mount: &Mount) -> usize {
-    let leases = mount.data.take_announced();
+    let leases = mount.data.take_pending_leases();
     for lease in &leases {
-        revoke(mount, &kept(&Answer::default().leased(lease.clone())))
+        revoke(mount, &kept(&Response::default().with_lease(lease.clone())))
             .await
             .unwrap();
     }
@@ -57,7 +57,10 @@ async fn a_failed_request_drops_only_its_own_user(
     let all =
         futures_util::future::join_all((0..3).map(|_| mount.run(Read, "creds/app", "{}"))).await;
     let issued: Vec<_> = all.into_iter().flatten().collect();
-    assert_eq!((issued.len(), mount.data.take_announced().len()), (1, 1));
+    assert_eq!(
+        (issued.len(), mount.data.take_pending_leases().len()),
+        (1, 1)
+    );
     assert!(mount.run(Read, "creds/app", "{}").await.is_err());
     assert_eq!(clean_up(mount).await, 0);
     assert!(logs_in(database, &issued[0]));

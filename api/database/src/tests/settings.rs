@@ -52,7 +52,10 @@ async fn level_1_stores_nothing_new_and_returns_the_types_of_terraform() {
             "plugin_name": format!("{plugin}-database-plugin"), "connection_url": url, "max_connection_lifetime": 90,
             "max_open_connections": "3", "disable_automated_rotation": true,
         }));
-        let (answer, gathered) = mount.decide(Write, "config/db", config).await.unwrap();
+        let (answer, gathered) = mount
+            .run_uncommitted(Write, "config/db", config)
+            .await
+            .unwrap();
         assert_eq!(answer.warnings.len(), 1);
         let stored: Value =
             serde_json::from_slice(gathered.writes[0].value.as_ref().unwrap()).unwrap();
@@ -118,9 +121,16 @@ async fn reload_resets_the_connections_of_one_plugin() {
     }
     let open = async || {
         let open = async |cx: strongroom_kit::Cx<'_>| {
-            crate::drivers::of(cx, "a", &crate::connections::named(cx, "a").await?)
+            crate::drivers::cached_driver(
+                cx,
+                "a",
+                &crate::connections::load_connection(cx, "a").await?,
+            )
         };
-        mount.within(&Fields::default(), open).await.unwrap()
+        mount
+            .with_transaction(&RequestFields::default(), open)
+            .await
+            .unwrap()
     };
     let before = open().await;
     for (plugin, want, is_reset) in [

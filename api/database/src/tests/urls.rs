@@ -8,7 +8,7 @@ use std::{
 
 use super::*;
 
-async fn connect(mount: &Mount, base: &Value, url: &str) -> Result<Answer, Failure> {
+async fn connect(mount: &Mount, base: &Value, url: &str) -> Result<Response, Failure> {
     mount
         .run(
             Write,

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Operation};
+use strongroom_kit::{Cx, Failure, Operation, StoredRecord};
 
-use super::{Config, Key};
+use super::{KvConfig, KvKeyMetadata};
 
 /// Versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
-const MAX_ATTRIBUTED: usize = 500;
+const MAX_ATTRIBUTED_VERSIONS: usize = 500;
 /// Characters of a display name that are kept.
-pub(super) const MAX_ACTOR: usize = 128;
+pub(super) const MAX_ACTOR_CHARS: usize = 128;
 
 /// The caller that made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-pub(super) struct Attribution {
+pub(super) struct KvAttribution {
     /// Display name of the token that made the change.
     pub(super) actor: String,
     /// Entity ID of the token that made the change. Omitted if it has no entity.
@@ -35,30 +35,30 @@ pub(super) struct Attribution {
 /// The attributions of one secret; the maps are by version.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Attributions {
-    pub(super) last_updated_by: Option<Attribution>,
-    pub(super) created_by: BTreeMap<u64, Attribution>,
-    pub(super) deleted_by: BTreeMap<u64, Attribution>,
+pub(super) struct KvAttributions {
+    pub(super) last_updated_by: Option<KvAttribution>,
+    pub(super) created_by: BTreeMap<u64, KvAttribution>,
+    pub(super) deleted_by: BTreeMap<u64, KvAttribution>,
 }
 
-impl Kept for Attributions {
+impl StoredRecord for KvAttributions {
     const FOLDER: &str = "./attribution";
 }
 
 /// What a request has done to a secret.
 #[derive(Clone, Copy)]
-pub(super) enum Event<'a> {
+pub(super) enum KvVersionEvent<'a> {
     /// It has added the current version.
     Created,
     Deleted(&'a [u64]),
     Undeleted(&'a [u64]),
 }
 
-impl Attributions {
+impl KvAttributions {
     /// `None`: the mount does not record them.
-    pub(super) async fn of(
+    pub(super) async fn load(
         cx: Cx<'_>,
-        config: &Config,
+        config: &KvConfig,
         path: &str,
     ) -> Result<Option<Self>, Failure> {
         if !config.record_attribution {
@@ -68,10 +68,15 @@ impl Attributions {
     }
 
     /// Stores those of the newest versions of `key`.
-    pub(super) fn save(mut self, cx: Cx<'_>, path: &str, key: &Key) -> Result<(), Failure> {
+    pub(super) fn save(
+        mut self,
+        cx: Cx<'_>,
+        path: &str,
+        key: &KvKeyMetadata,
+    ) -> Result<(), Failure> {
         for by_version in [&mut self.created_by, &mut self.deleted_by] {
             by_version.retain(|number, _| *number >= key.oldest_version);
-            while by_version.len() > MAX_ATTRIBUTED {
+            while by_version.len() > MAX_ATTRIBUTED_VERSIONS {
                 by_version.pop_first();
             }
         }
@@ -80,41 +85,49 @@ impl Attributions {
 }
 
 /// Attributes `event` to the caller. The request has saved the key already.
-pub(super) async fn record(cx: Cx<'_>, path: &str, event: Event<'_>) -> Result<(), Failure> {
-    let key: Key = cx.store.need(path).await?;
-    let mut all: Attributions = cx.store.get(path).await?.unwrap_or_default();
+pub(super) async fn record_event(
+    cx: Cx<'_>,
+    path: &str,
+    event: KvVersionEvent<'_>,
+) -> Result<(), Failure> {
+    let key: KvKeyMetadata = cx.store.get_or_not_found(path).await?;
+    let mut attributions: KvAttributions = cx.store.get(path).await?.unwrap_or_default();
     let is_new = key.current_version == 1 && key.settings_version == 0;
     let operation = match (event, cx.request.operation) {
-        (Event::Undeleted(_), _) => "undelete",
+        (KvVersionEvent::Undeleted(_), _) => "undelete",
         (_, Operation::Patch) => "patch",
         (_, Operation::Delete) => "delete",
-        (Event::Created, _) if is_new => "create",
+        (KvVersionEvent::Created, _) if is_new => "create",
         _ => "update",
     };
     let caller = cx.request.caller;
     let entity_id = caller.map_or("", |caller| caller.entity_id);
     let actor = caller.map_or("", |caller| caller.display_name);
-    let attribution = Attribution {
-        actor: actor.chars().take(MAX_ACTOR).collect(),
+    let attribution = KvAttribution {
+        actor: actor.chars().take(MAX_ACTOR_CHARS).collect(),
         client_id: entity_id.to_owned(),
         entity_id: entity_id.to_owned(),
         operation: operation.to_owned(),
     };
     match event {
-        Event::Created => {
-            all.created_by
+        KvVersionEvent::Created => {
+            attributions
+                .created_by
                 .insert(key.current_version, attribution.clone());
         }
-        Event::Deleted(numbers) => {
-            all.deleted_by
-                .extend(numbers.iter().map(|number| (*number, attribution.clone())));
+        KvVersionEvent::Deleted(version_numbers) => {
+            attributions.deleted_by.extend(
+                version_numbers
+                    .iter()
+                    .map(|number| (*number, attribution.clone())),
+            );
         }
-        Event::Undeleted(numbers) => {
-            for number in numbers {
-                all.deleted_by.remove(number);
+        KvVersionEvent::Undeleted(version_numbers) => {
+            for number in version_numbers {
+                attributions.deleted_by.remove(number);
             }
         }
     }
-    all.last_updated_by = Some(attribution);
-    all.save(cx, path, &key)
+    attributions.last_updated_by = Some(attribution);
+    attributions.save(cx, path, &key)
 }

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Feature, Kept, Seconds, duration};
+use strongroom_kit::{Cx, Data, Failure, Feature, Seconds, StoredRecord, duration};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Config {
+pub(super) struct KvConfig {
     /// 0: as many as a secret says.
     pub(super) max_versions: u32,
     pub(super) cas_required: bool,
@@ -22,27 +22,27 @@ pub(super) struct Config {
     pub(super) record_attribution: bool,
 }
 
-impl Kept for Config {
+impl StoredRecord for KvConfig {
     const FOLDER: &str = "./config";
 }
 
-impl Config {
-    pub(super) async fn of(cx: Cx<'_>) -> Result<Arc<Self>, Failure> {
-        Ok(cx.store.shared("").await?.unwrap_or_default())
+impl KvConfig {
+    pub(super) async fn load(cx: Cx<'_>) -> Result<Arc<Self>, Failure> {
+        Ok(cx.store.get_cached("").await?.unwrap_or_default())
     }
 
     /// When a version is deleted that comes to life now, in milliseconds; `of_secret` is what the secret says.
-    pub(super) fn deletion(&self, now_ms: u64, of_secret: Seconds) -> Option<u64> {
-        let limits = [self.delete_version_after, of_secret];
+    pub(super) fn deletion_time_ms(&self, now_ms: u64, secret_limit: Seconds) -> Option<u64> {
+        let limits = [self.delete_version_after, secret_limit];
         let limits = limits.into_iter().filter(|limit| limit.0 > 0);
-        let soonest = limits.min().filter(|_| !self.never_delete)?;
-        Some(now_ms.saturating_add(soonest.0.saturating_mul(1000)))
+        let shortest = limits.min().filter(|_| !self.never_delete)?;
+        Some(now_ms.saturating_add(shortest.0.saturating_mul(1000)))
     }
 }
 
 /// Configuration of the mount.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Shown {
+pub(super) struct KvConfigResponse {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: bool,
     /// How long after its creation a version is soft-deleted. `0s` sets no limit for the mount, and `-1s` also disables the limits of
@@ -58,15 +58,15 @@ pub(super) struct Shown {
     record_attribution: bool,
 }
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
-    let config = Config::of(cx).await?;
-    let after = duration::go(Duration::from_secs(config.delete_version_after.0));
-    Ok(Data(Shown {
+pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Data<KvConfigResponse>, Failure> {
+    let config = KvConfig::load(cx).await?;
+    let delete_after = duration::format_go(Duration::from_secs(config.delete_version_after.0));
+    Ok(Data(KvConfigResponse {
         cas_required: config.cas_required,
         delete_version_after: if config.never_delete {
             "-1s".to_owned()
         } else {
-            after
+            delete_after
         },
         max_versions: config.max_versions,
         metadata_cas_required: config.metadata_cas_required,
@@ -76,7 +76,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
 
 /// Configuration of the mount. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Changes {
+pub(super) struct UpdateKvConfigRequest {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: Option<bool>,
     /// How long after its creation a version is soft-deleted. 0 sets no limit for the mount, and a negative value also disables the limits
@@ -92,43 +92,48 @@ pub(super) struct Changes {
     record_attribution: Option<bool>,
 }
 
-pub(super) async fn change(cx: Cx<'_>, new: Changes) -> Result<(), Failure> {
-    let mut config = Arc::unwrap_or_clone(Config::of(cx).await?);
-    if let Some(after) = new.delete_version_after {
-        let (is_negative, after) = signed(&after).ok_or_else(|| {
-            Failure::bad(
+pub(super) async fn update_config(
+    cx: Cx<'_>,
+    params: UpdateKvConfigRequest,
+) -> Result<(), Failure> {
+    let mut config = Arc::unwrap_or_clone(KvConfig::load(cx).await?);
+    if let Some(delete_after) = params.delete_version_after {
+        let (is_negative, delete_after) = parse_signed_duration(&delete_after).ok_or_else(|| {
+            Failure::bad_request(
                 "Field validation failed: error converting input for field \"delete_version_after\": expected seconds, or a duration such \
                  as 1h30m",
             )
         })?;
         config.never_delete = is_negative;
-        config.delete_version_after = Seconds(if is_negative { 0 } else { after });
+        config.delete_version_after = Seconds(if is_negative { 0 } else { delete_after });
     }
-    config.cas_required = new.cas_required.unwrap_or(config.cas_required);
-    config.max_versions = new.max_versions.unwrap_or(config.max_versions);
-    let required = new.metadata_cas_required;
+    config.cas_required = params.cas_required.unwrap_or(config.cas_required);
+    config.max_versions = params.max_versions.unwrap_or(config.max_versions);
+    let required = params.metadata_cas_required;
     config.metadata_cas_required = required.unwrap_or(config.metadata_cas_required);
-    if let Some(records) = new.record_attribution {
-        if config.record_attribution && !records {
-            return Err(Failure::bad("record_attribution cannot be disabled"));
+    if let Some(record_attribution) = params.record_attribution {
+        if config.record_attribution && !record_attribution {
+            return Err(Failure::bad_request(
+                "record_attribution cannot be disabled",
+            ));
         }
         Feature::VaultSettings.require_for(
             "record_attribution",
-            records,
+            record_attribution,
             cx.store.feature_level(),
         )?;
-        config.record_attribution = records;
+        config.record_attribution = record_attribution;
     }
     cx.store.put("", &config)
 }
 
 /// Whether a time span is below zero, and how long it is.
-fn signed(text: &str) -> Option<(bool, u64)> {
+fn parse_signed_duration(text: &str) -> Option<(bool, u64)> {
     let text = text.trim();
-    let positive = text.strip_prefix('-').unwrap_or(text);
-    let seconds = match positive {
+    let magnitude = text.strip_prefix('-').unwrap_or(text);
+    let seconds = match magnitude {
         "" if text.is_empty() => 0,
-        positive => duration::parse(positive)?,
+        magnitude => duration::parse(magnitude)?,
     };
-    Some((positive.len() < text.len() && seconds > 0, seconds))
+    Some((magnitude.len() < text.len() && seconds > 0, seconds))
 }

@@ -3,13 +3,13 @@
 //! The data of each version are a write of their own, so that a long history is never in memory as a whole.
 
 use serde::de::IgnoredAny;
-use strongroom_kit::{Cx, Failure, Seconds, Text, Write, fields::Texts};
+use strongroom_kit::{Cx, Failure, Seconds, StorageWrite, ZeroizingVec, fields::StringMap};
 
 use super::{
-    Key, WRAPPED,
-    attribution::{Attribution, Attributions, MAX_ACTOR},
-    key::{Settings, place},
-    versions::Version,
+    KvKeyMetadata, SEAL_WRAPPED,
+    attribution::{KvAttribution, KvAttributions, MAX_ACTOR_CHARS},
+    key::{KvSecretSettings, version_data_path},
+    versions::KvVersionRecord,
 };
 
 /// The caller that made a change.
@@ -66,13 +66,13 @@ pub struct KvHistory {
     /// Seconds; 0 uses the mount's setting.
     pub delete_version_after: u64,
     /// What its users say of it.
-    pub custom_metadata: Texts,
+    pub custom_metadata: StringMap,
 }
 
-impl From<KvActor> for Attribution {
+impl From<KvActor> for KvAttribution {
     fn from(actor: KvActor) -> Self {
         Self {
-            actor: actor.display_name.chars().take(MAX_ACTOR).collect(),
+            actor: actor.display_name.chars().take(MAX_ACTOR_CHARS).collect(),
             client_id: actor.client_id,
             entity_id: actor.entity_id,
             operation: actor.operation,
@@ -81,65 +81,70 @@ impl From<KvActor> for Attribution {
 }
 
 /// Reads put the stored text into the response without parsing it.
-fn checked(path: String, data: Text) -> Result<Write, Failure> {
+fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     let text = str::from_utf8(&data).unwrap_or_default();
     let is_object = text == "null" || text.trim_start().starts_with('{');
     if !is_object || serde_json::from_str::<IgnoredAny>(text).is_err() {
-        return Err(Failure::bad("its data are not a JSON object"));
+        return Err(Failure::bad_request("its data are not a JSON object"));
     }
-    Ok(Write {
+    Ok(StorageWrite {
         path,
         value: Some(data),
-        wrapped: WRAPPED,
+        wrapped: SEAL_WRAPPED,
     })
 }
 
 /// The write that stores a secret of KV version 1. `path` is one that a request can name.
-pub fn kv_v1_secret(path: &str, data: Text) -> Result<Write, Failure> {
-    checked(path.to_owned(), data)
+pub fn kv_v1_secret(path: &str, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
+    validated_write(path.to_owned(), data)
 }
 
 /// The write that stores the data of a version. They cannot be read before [`kv_history`] names the version.
-pub fn kv_version_data(path: &str, number: u64, data: Text) -> Result<Write, Failure> {
-    checked(place(path, number), data)
+pub fn kv_version_data(
+    path: &str,
+    number: u64,
+    data: ZeroizingVec,
+) -> Result<StorageWrite, Failure> {
+    validated_write(version_data_path(path, number), data)
 }
 
 /// Stores `history`. Returns whether it has an attribution: the mount then needs `record_attribution`.
 pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Failure> {
     let current = history.current_version;
-    let before = current.checked_sub(history.versions.len() as u64);
-    let before = before.filter(|_| i64::try_from(current).is_ok());
-    let before = before.ok_or_else(|| Failure::bad("its version numbers are invalid"))?;
-    let mut key = Key::default();
+    let pruned_count = current.checked_sub(history.versions.len() as u64);
+    let pruned_count = pruned_count.filter(|_| i64::try_from(current).is_ok());
+    let pruned_count =
+        pruned_count.ok_or_else(|| Failure::bad_request("its version numbers are invalid"))?;
+    let mut key = KvKeyMetadata::default();
     key.current_version = current;
     key.oldest_version = history.oldest_version.min(current);
     key.settings_version = history.metadata_version;
     (key.created, key.updated) = (history.created, history.updated);
-    key.settings = Settings {
+    key.settings = KvSecretSettings {
         max_versions: history.max_versions,
         cas_required: history.cas_required,
         metadata_cas_required: history.metadata_cas_required,
         delete_version_after: Seconds(history.delete_version_after),
         custom_metadata: history.custom_metadata,
     };
-    let mut attributions = Attributions {
-        last_updated_by: history.updated_by.map(Attribution::from),
-        ..Attributions::default()
+    let mut attributions = KvAttributions {
+        last_updated_by: history.updated_by.map(KvAttribution::from),
+        ..KvAttributions::default()
     };
-    for (number, given) in (before + 1..).zip(history.versions) {
-        let mut version = Version::new(given.created, None, None);
-        match given.deletion {
-            Some(at) if at <= cx.request.now_ms => {
-                version.delete(at);
+    for (number, imported) in (pruned_count + 1..).zip(history.versions) {
+        let mut version = KvVersionRecord::new(imported.created, None, None);
+        match imported.deletion {
+            Some(deletion_ms) if deletion_ms <= cx.request.now_ms => {
+                version.delete(deletion_ms);
             }
-            later => version.deletion = later,
+            scheduled => version.deletion = scheduled,
         }
-        version.destroyed = given.destroyed;
+        version.destroyed = imported.destroyed;
         key.versions.push_back(version);
-        let numbered = |actor: KvActor| (number, Attribution::from(actor));
-        let (created, deleted) = (given.created_by, given.deleted_by);
-        attributions.created_by.extend(created.map(numbered));
-        attributions.deleted_by.extend(deleted.map(numbered));
+        let numbered = |actor: KvActor| (number, KvAttribution::from(actor));
+        let (created_by, deleted_by) = (imported.created_by, imported.deleted_by);
+        attributions.created_by.extend(created_by.map(numbered));
+        attributions.deleted_by.extend(deleted_by.map(numbered));
     }
     key.save(cx, path)?;
     let is_attributed = attributions.last_updated_by.is_some()

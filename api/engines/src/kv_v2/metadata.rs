@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Keys, Operation, Page, Seconds, duration, fields::Texts,
+    Cx, Data, Failure, KeyList, Operation, Page, Response, Seconds, duration, fields::StringMap,
 };
 
 use super::{
-    Config, Key, Place,
-    attribution::{Attribution, Attributions},
-    is_secret,
-    key::Settings,
+    KvConfig, KvKeyMetadata, KvSecretPath,
+    attribution::{KvAttribution, KvAttributions},
+    is_secret_path,
+    key::KvSecretSettings,
 };
 
 /// Secrets that a detailed listing shows at once: each takes a read.
-const MAX_DETAILED: usize = 10_000;
+const MAX_DETAILED_KEYS: usize = 10_000;
 
 /// Metadata of a secret.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Metadata {
+pub(super) struct KvMetadataResponse {
     /// Whether writes to this secret require the check-and-set parameter `options.cas`.
     cas_required: bool,
     /// Creation time of the secret, in RFC 3339 format.
@@ -32,13 +32,13 @@ pub(super) struct Metadata {
     /// Latest version of the secret. 0 if it only has metadata.
     current_version: u64,
     /// User-defined metadata of the secret. `null` if there is none.
-    custom_metadata: Option<Texts>,
+    custom_metadata: Option<StringMap>,
     /// How long after its creation a version is soft-deleted. `0s` uses the mount's setting.
     delete_version_after: String,
     /// Caller that last wrote, deleted or undeleted a version, or `null` if unknown. Returned only if the mount has `record_attribution`
     /// set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    last_updated_by: Option<Option<Attribution>>,
+    last_updated_by: Option<Option<KvAttribution>>,
     /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If both are 0, 10 versions are kept.
     max_versions: u32,
     /// Whether metadata updates of this secret require the check-and-set parameter `metadata_cas`.
@@ -48,56 +48,56 @@ pub(super) struct Metadata {
     /// Time of the last write or metadata update, in RFC 3339 format.
     updated_time: String,
     /// Metadata of each version, by version number.
-    versions: BTreeMap<u64, Times>,
+    versions: BTreeMap<u64, KvVersionMetadata>,
 }
 
 /// Metadata of a version.
 #[derive(Serialize, JsonSchema)]
-struct Times {
+struct KvVersionMetadata {
     /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    created_by: Option<Option<Attribution>>,
+    created_by: Option<Option<KvAttribution>>,
     /// Creation time of the version, in RFC 3339 format.
     created_time: String,
     /// Caller that deleted the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    deleted_by: Option<Option<Attribution>>,
+    deleted_by: Option<Option<KvAttribution>>,
     /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no deletion is scheduled.
     deletion_time: String,
     /// Whether the data of the version was permanently destroyed.
     destroyed: bool,
 }
 
-impl Metadata {
-    async fn find(cx: Cx<'_>, config: &Config, path: &str) -> Result<Option<Self>, Failure> {
-        let Some(key) = Key::find(cx, path).await? else {
+impl KvMetadataResponse {
+    async fn load(cx: Cx<'_>, config: &KvConfig, path: &str) -> Result<Option<Self>, Failure> {
+        let Some(key) = KvKeyMetadata::find(cx, path).await? else {
             return Ok(None);
         };
-        let attributions = Attributions::of(cx, config, path).await?;
+        let attributions = KvAttributions::load(cx, config, path).await?;
         Ok(Some(Self::new(&key, attributions.as_ref())))
     }
 
-    pub(super) fn new(key: &Key, attributions: Option<&Attributions>) -> Self {
+    pub(super) fn new(key: &KvKeyMetadata, attributions: Option<&KvAttributions>) -> Self {
         let versions = key.versions().map(|(number, version)| {
-            let times = Times {
-                created_by: attributions.map(|all| all.created_by.get(&number).cloned()),
+            let version_metadata = KvVersionMetadata {
+                created_by: attributions.map(|recorded| recorded.created_by.get(&number).cloned()),
                 created_time: time(version.created),
-                deleted_by: attributions.map(|all| all.deleted_by.get(&number).cloned()),
+                deleted_by: attributions.map(|recorded| recorded.deleted_by.get(&number).cloned()),
                 deletion_time: version.deletion.map(time).unwrap_or_default(),
                 destroyed: version.destroyed,
             };
-            (number, times)
+            (number, version_metadata)
         });
         let settings = &key.settings;
-        let after = Duration::from_secs(settings.delete_version_after.0);
+        let delete_after = Duration::from_secs(settings.delete_version_after.0);
         Self {
             cas_required: settings.cas_required,
             created_time: time(key.created),
             current_metadata_version: key.settings_version,
             current_version: key.current_version,
             custom_metadata: settings.custom_metadata(),
-            delete_version_after: duration::go(after),
-            last_updated_by: attributions.map(|all| all.last_updated_by.clone()),
+            delete_version_after: duration::format_go(delete_after),
+            last_updated_by: attributions.map(|recorded| recorded.last_updated_by.clone()),
             max_versions: settings.max_versions,
             metadata_cas_required: settings.metadata_cas_required,
             oldest_version: key.oldest_version,
@@ -107,28 +107,34 @@ impl Metadata {
     }
 }
 
-pub(super) async fn show(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Metadata>, Failure> {
-    let config = Config::of(cx).await?;
-    let metadata = Metadata::find(cx, &config, &path).await?;
+pub(super) async fn read_metadata(
+    cx: Cx<'_>,
+    KvSecretPath { path }: KvSecretPath,
+) -> Result<Data<KvMetadataResponse>, Failure> {
+    let config = KvConfig::load(cx).await?;
+    let metadata = KvMetadataResponse::load(cx, &config, &path).await?;
     metadata.map(Data).ok_or(Failure::NotFound)
 }
 
-pub(super) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Failure> {
-    if let Some(key) = Key::find(cx, &path).await? {
+pub(super) async fn delete_metadata(
+    cx: Cx<'_>,
+    KvSecretPath { path }: KvSecretPath,
+) -> Result<(), Failure> {
+    if let Some(key) = KvKeyMetadata::find(cx, &path).await? {
         key.remove(cx, &path);
-        if Config::of(cx).await?.record_attribution {
-            cx.store.remove::<Attributions>(&path);
+        if KvConfig::load(cx).await?.record_attribution {
+            cx.store.remove::<KvAttributions>(&path);
         }
     }
     Ok(())
 }
 
 /// With `exclude_deleted`, at least so many names are listed at a time.
-const MIN_CANDIDATES: usize = 100;
+const MIN_SCAN_PAGE_SIZE: usize = 100;
 
 /// Selects the keys to list.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Folder {
+pub(super) struct ListKvMetadataRequest {
     /// Path of the folder to list.
     #[serde(default)]
     path: String,
@@ -137,22 +143,24 @@ pub(super) struct Folder {
     exclude_deleted: bool,
 }
 
-impl Folder {
-    async fn names(&self, cx: Cx<'_>) -> Result<Vec<String>, Failure> {
+impl ListKvMetadataRequest {
+    async fn list_names(&self, cx: Cx<'_>) -> Result<Vec<String>, Failure> {
         let page = cx.page()?;
         if !self.exclude_deleted {
-            return self.stored(cx, &page).await;
+            return self.list_stored_names(cx, &page).await;
         }
-        let mut part = Page {
+        let mut scan_page = Page {
             after: page.after.clone(),
-            limit: page.limit.map(|limit| limit.max(MIN_CANDIDATES)),
+            limit: page.limit.map(|limit| limit.max(MIN_SCAN_PAGE_SIZE)),
         };
         let mut live = Vec::new();
         loop {
-            let mut names = self.stored(cx, &part).await?;
+            let mut names = self.list_stored_names(cx, &scan_page).await?;
             for name in &names {
-                let key = Key::find(cx, &self.path_of(name)).await?;
-                let current = key.as_ref().and_then(|key| key.get(key.current_version));
+                let key = KvKeyMetadata::find(cx, &self.child_path(name)).await?;
+                let current = key
+                    .as_ref()
+                    .and_then(|key| key.find_version(key.current_version));
                 if !current.is_some_and(|version| version.is_deleted(cx.request.now_ms)) {
                     live.push(name.clone());
                 }
@@ -160,27 +168,30 @@ impl Folder {
                     return Ok(live);
                 }
             }
-            if !part.is_full(names.len()) {
+            if !scan_page.is_full(names.len()) {
                 return Ok(live);
             }
-            part.after = names.pop().unwrap_or_default();
+            scan_page.after = names.pop().unwrap_or_default();
         }
     }
 
     /// A page of the names, with those of deleted secrets.
-    async fn stored(&self, cx: Cx<'_>, page: &Page) -> Result<Vec<String>, Failure> {
-        let mut names = cx.store.names_page::<Key>(&self.path, page).await?;
+    async fn list_stored_names(&self, cx: Cx<'_>, page: &Page) -> Result<Vec<String>, Failure> {
+        let mut names = cx
+            .store
+            .names_page::<KvKeyMetadata>(&self.path, page)
+            .await?;
         // What version 1 has left, and at the top the folder with everything else.
         let with_internal = Page {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.saturating_add(1)),
         };
-        let left = cx.store.list_page(&self.path, &with_internal).await?;
-        names.extend(left.into_iter().filter(|name| name != "./"));
-        Ok(page.of_unsorted(names))
+        let v1_names = cx.store.list_page(&self.path, &with_internal).await?;
+        names.extend(v1_names.into_iter().filter(|name| name != "./"));
+        Ok(page.select_unsorted(names))
     }
 
-    fn path_of(&self, name: &str) -> String {
+    fn child_path(&self, name: &str) -> String {
         match self.path.as_str() {
             "" => name.to_owned(),
             folder => [folder, "/", name].concat(),
@@ -188,15 +199,18 @@ impl Folder {
     }
 }
 
-pub(super) async fn names(cx: Cx<'_>, folder: Folder) -> Result<Data<Keys>, Failure> {
-    Keys::of(folder.names(cx).await?)
+pub(super) async fn list_secrets(
+    cx: Cx<'_>,
+    params: ListKvMetadataRequest,
+) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(params.list_names(cx).await?)
 }
 
 /// Secrets and folders, with their metadata.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Detailed {
+pub(super) struct KvDetailedListResponse {
     /// Metadata of each secret, by name. A folder has an empty object.
-    key_info: BTreeMap<String, Entry>,
+    key_info: BTreeMap<String, KvDetailedListEntry>,
     /// Names of the secrets and folders. Folder names end with a slash.
     keys: Vec<String>,
 }
@@ -204,35 +218,38 @@ pub(super) struct Detailed {
 /// The metadata of a secret, or an empty object for a folder.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum Entry {
+enum KvDetailedListEntry {
     /// A folder.
     Folder {},
     /// Metadata of a secret.
-    Secret(Box<Metadata>),
+    Secret(Box<KvMetadataResponse>),
 }
 
-pub(super) async fn detailed(cx: Cx<'_>, folder: Folder) -> Result<Data<Detailed>, Failure> {
-    let Data(Keys { keys }) = Keys::of(folder.names(cx).await?)?;
-    if keys.len() > MAX_DETAILED {
+pub(super) async fn list_detailed_metadata(
+    cx: Cx<'_>,
+    params: ListKvMetadataRequest,
+) -> Result<Data<KvDetailedListResponse>, Failure> {
+    let Data(KeyList { keys }) = KeyList::or_not_found(params.list_names(cx).await?)?;
+    if keys.len() > MAX_DETAILED_KEYS {
         return Err(Failure::BadRequest(format!(
-            "there are more than {MAX_DETAILED} keys: page through them with `limit` and `after`"
+            "there are more than {MAX_DETAILED_KEYS} keys: page through them with `limit` and `after`"
         )));
     }
     let mut key_info = BTreeMap::new();
-    let config = Config::of(cx).await?;
+    let config = KvConfig::load(cx).await?;
     for name in &keys {
-        let metadata = Metadata::find(cx, &config, &folder.path_of(name)).await?;
-        let entry = metadata.map_or(Entry::Folder {}, |metadata| {
-            Entry::Secret(Box::new(metadata))
+        let metadata = KvMetadataResponse::load(cx, &config, &params.child_path(name)).await?;
+        let entry = metadata.map_or(KvDetailedListEntry::Folder {}, |metadata| {
+            KvDetailedListEntry::Secret(Box::new(metadata))
         });
         key_info.insert(name.clone(), entry);
     }
-    Ok(Data(Detailed { key_info, keys }))
+    Ok(Data(KvDetailedListResponse { key_info, keys }))
 }
 
 /// Metadata of a secret. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Changes {
+pub(super) struct UpdateKvMetadataRequest {
     /// Path of the secret.
     #[serde(default)]
     path: String,
@@ -253,79 +270,90 @@ pub(super) struct Changes {
 }
 
 /// For writes, and for patches: these need a secret, and leave custom metadata alone that they do not name.
-pub(super) async fn change(cx: Cx<'_>, mut new: Changes) -> Result<Answer, Failure> {
-    if !is_secret(&new.path) {
-        return Err(Failure::bad("missing path"));
+pub(super) async fn update_metadata(
+    cx: Cx<'_>,
+    mut params: UpdateKvMetadataRequest,
+) -> Result<Response, Failure> {
+    if !is_secret_path(&params.path) {
+        return Err(Failure::bad_request("missing path"));
     }
     // In a patch `null` empties them, and an empty map does not.
     let custom_metadata = cx.request.fields.get("custom_metadata");
-    let empties = custom_metadata.is_some_and(Value::is_null);
-    let is_nothing = new.cas_required.is_none()
-        && new.custom_metadata.is_none()
-        && new.delete_version_after.is_none()
-        && new.max_versions.is_none()
-        && new.metadata_cas_required.is_none();
-    if is_nothing && !empties {
-        return Ok(Answer::default());
+    let clears_custom_metadata = custom_metadata.is_some_and(Value::is_null);
+    let sets_no_field = params.cas_required.is_none()
+        && params.custom_metadata.is_none()
+        && params.delete_version_after.is_none()
+        && params.max_versions.is_none()
+        && params.metadata_cas_required.is_none();
+    if sets_no_field && !clears_custom_metadata {
+        return Ok(Response::default());
     }
-    let patches = cx.request.operation == Operation::Patch;
-    let config = Config::of(cx).await?;
-    let mut key = match Key::find(cx, &new.path).await? {
-        None if patches => return Err(Failure::NotFound),
+    let is_patch = cx.request.operation == Operation::Patch;
+    let config = KvConfig::load(cx).await?;
+    let mut key = match KvKeyMetadata::find(cx, &params.path).await? {
+        None if is_patch => return Err(Failure::NotFound),
         key => key.unwrap_or_default(),
     };
-    check(&config, &key, new.metadata_cas)?;
-    let Settings {
+    check_metadata_cas(&config, &key, params.metadata_cas)?;
+    let KvSecretSettings {
         max_versions,
         cas_required,
         metadata_cas_required,
         delete_version_after,
         custom_metadata,
     } = &mut key.settings;
-    if empties || (!patches && new.custom_metadata.is_some()) {
+    if clears_custom_metadata || (!is_patch && params.custom_metadata.is_some()) {
         custom_metadata.clear();
     }
-    if let Some(texts) = new.custom_metadata.take() {
-        *custom_metadata = with(mem::take(custom_metadata), texts, patches)?;
+    if let Some(updates) = params.custom_metadata.take() {
+        *custom_metadata = merge_custom_metadata(mem::take(custom_metadata), updates, is_patch)?;
     }
-    *max_versions = new.max_versions.unwrap_or(*max_versions);
-    *cas_required = new.cas_required.unwrap_or(*cas_required);
-    *delete_version_after = new.delete_version_after.unwrap_or(*delete_version_after);
-    let required = new.metadata_cas_required;
+    *max_versions = params.max_versions.unwrap_or(*max_versions);
+    *cas_required = params.cas_required.unwrap_or(*cas_required);
+    *delete_version_after = params.delete_version_after.unwrap_or(*delete_version_after);
+    let required = params.metadata_cas_required;
     *metadata_cas_required = required.unwrap_or(*metadata_cas_required);
     key.settings_version += 1;
     key.updated = cx.request.now_ms;
     if key.created == 0 {
         key.created = key.updated;
     }
-    key.save(cx, &new.path)?;
-    if config.cas_required && new.cas_required == Some(false) {
-        return Ok(Answer::default().warn(
+    key.save(cx, &params.path)?;
+    if config.cas_required && params.cas_required == Some(false) {
+        return Ok(Response::default().with_warning(
             "cas_required=false has no effect, because the mount's configuration requires check-and-set.",
         ));
     }
-    Ok(Answer::default())
+    Ok(Response::default())
 }
 
 /// Checks that the request knows which settings it follows, if it says so or must.
-fn check(config: &Config, key: &Key, cas: Option<i64>) -> Result<(), Failure> {
+fn check_metadata_cas(
+    config: &KvConfig,
+    key: &KvKeyMetadata,
+    cas: Option<i64>,
+) -> Result<(), Failure> {
     match cas {
-        Some(cas) if u64::try_from(cas) != Ok(key.settings_version) => Err(Failure::bad(
+        Some(cas) if u64::try_from(cas) != Ok(key.settings_version) => Err(Failure::bad_request(
             "metadata check-and-set failed: metadata_cas is not the current metadata version",
         )),
         None if config.metadata_cas_required || key.settings.metadata_cas_required => Err(
-            Failure::bad("metadata check-and-set parameter required for this call"),
+            Failure::bad_request("metadata check-and-set parameter required for this call"),
         ),
         Some(_) | None => Ok(()),
     }
 }
 
 /// `old` with `new`, of which a patch removes what is `null`.
-fn with(mut old: Texts, new: Map<String, Value>, patches: bool) -> Result<Texts, Failure> {
-    for (name, value) in new {
+fn merge_custom_metadata(
+    mut metadata: StringMap,
+    updates: Map<String, Value>,
+    is_patch: bool,
+) -> Result<StringMap, Failure> {
+    for (name, value) in updates {
         let text = match value {
-            Value::Null if patches => {
-                old.remove(&name);
+            Value::Null if is_patch => {
+                metadata.remove(&name);
                 continue;
             }
             Value::Null => String::new(),
@@ -333,60 +361,63 @@ fn with(mut old: Texts, new: Map<String, Value>, patches: bool) -> Result<Texts,
             Value::Number(number) => number.to_string(),
             Value::String(text) => text,
             Value::Array(_) | Value::Object(_) => {
-                return Err(Failure::bad(
+                return Err(Failure::bad_request(
                     "custom_metadata validation failed: values must be strings",
                 ));
             }
         };
-        old.insert(name, text);
+        metadata.insert(name, text);
     }
-    check_texts(&old)?;
-    Ok(old)
+    validate_custom_metadata(&metadata)?;
+    Ok(metadata)
 }
 
 /// Vault's limits, in its words. They name the key: custom metadata are no secrets.
-fn check_texts(texts: &Texts) -> Result<(), Failure> {
-    let mut wrong = Vec::new();
-    let count = texts.len();
+fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
+    let mut violations = Vec::new();
+    let count = metadata.len();
     if count > 64 {
-        wrong.push(format!(
+        violations.push(format!(
             "payload must contain at most 64 keys, provided {count}"
         ));
     }
-    for (key, value) in texts.iter().filter(|_| count <= 64) {
-        let (key_len, len) = (key.len(), value.len());
+    for (key, value) in metadata.iter().filter(|_| count <= 64) {
+        let (key_len, value_len) = (key.len(), value.len());
         if !(1..=128).contains(&key_len) {
-            wrong.push(format!(
+            violations.push(format!(
                 "key {key:?} has {key_len} bytes; 1 to 128 are allowed"
             ));
         }
-        if !(1..=512).contains(&len) {
-            wrong.push(format!(
-                "the value of key {key:?} has {len} bytes; 1 to 512 are allowed"
+        if !(1..=512).contains(&value_len) {
+            violations.push(format!(
+                "the value of key {key:?} has {value_len} bytes; 1 to 512 are allowed"
             ));
         }
         if !is_printable(key) {
-            wrong.push(format!(
+            violations.push(format!(
                 "key {key:?} ({key}) contains unprintable characters"
             ));
         }
         if !is_printable(value) {
-            wrong.push(format!(
+            violations.push(format!(
                 "value for key {key:?} contains unprintable characters"
             ));
         }
     }
-    let errors = match wrong.len() {
+    let errors = match violations.len() {
         0 => return Ok(()),
         1 => "1 error".to_owned(),
         count => format!("{count} errors"),
     };
-    let mut text = format!("{errors} occurred:\n");
-    for why in wrong {
+    let mut message = format!("{errors} occurred:\n");
+    for violation in violations {
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "\t* custom_metadata validation failed: {why}");
+        let _ = writeln!(
+            message,
+            "\t* custom_metadata validation failed: {violation}"
+        );
     }
-    Err(Failure::BadRequest(text + "\n"))
+    Err(Failure::BadRequest(message + "\n"))
 }
 
 /// Whether people see what is there: no control characters, no blanks but the usual one, nothing invisible.

@@ -15,11 +15,11 @@ use crate::tables::{KV_V1, KV_V2};
 fn upgraded(secrets: &[&str]) -> TestMount<'static> {
     let mut mount = TestMount::new(&KV_V1);
     for secret in secrets {
-        mount.ask(Write, secret, r#"{"old":1}"#).unwrap();
+        mount.run_blocking(Write, secret, r#"{"old":1}"#).unwrap();
     }
     mount.table = &KV_V2;
     let writes = vec![kv_upgrade(mount.now_ms)];
-    assert!(mount.data.commit(strongroom_kit::Gathered {
+    assert!(mount.data.commit(strongroom_kit::ReadWriteSet {
         writes,
         ..Default::default()
     }));
@@ -40,14 +40,16 @@ fn secrets_of_version_1_are_versions_at_once() {
     let before = read("metadata/data/x");
 
     // Changes move them one by one.
-    mount.ask(Write, "data/a", r#"{"data":{"new":1}}"#).unwrap();
     mount
-        .ask(Write, "delete/data/x", r#"{"versions":5}"#)
+        .run_blocking(Write, "data/a", r#"{"data":{"new":1}}"#)
         .unwrap();
     mount
-        .ask(Write, "destroy/config", r#"{"versions":1}"#)
+        .run_blocking(Write, "delete/data/x", r#"{"versions":5}"#)
         .unwrap();
-    mount.ask(Delete, "metadata/a/b", "{}").unwrap();
+    mount
+        .run_blocking(Write, "destroy/config", r#"{"versions":1}"#)
+        .unwrap();
+    mount.run_blocking(Delete, "metadata/a/b", "{}").unwrap();
     assert_eq!(names("metadata"), json!(["a", "config", "data/"]));
     assert_eq!(read("metadata/data/x"), before);
     let first = mount.data(Read, "data/a", r#"{"version":"1"}"#).unwrap();
@@ -62,19 +64,19 @@ fn secrets_of_version_1_are_versions_at_once() {
         ("./versions/data/x.1", true),
     ];
     assert_eq!(
-        mount.data.all(),
+        mount.data.paths(),
         wanted.map(|(path, wrapped)| (path.to_owned(), wrapped))
     );
 }
 
 /// Puts bytes in the place of what is stored of secret `a`.
 fn store(mount: &TestMount, path: &str, text: &str) {
-    let writes = vec![strongroom_kit::Write {
+    let writes = vec![strongroom_kit::StorageWrite {
         path: path.to_owned(),
         value: Some(text.as_bytes().to_vec().into()),
         wrapped: path.starts_with("./versions"),
     }];
-    assert!(mount.data.commit(strongroom_kit::Gathered {
+    assert!(mount.data.commit(strongroom_kit::ReadWriteSet {
         writes,
         ..Default::default()
     }));
@@ -82,7 +84,7 @@ fn store(mount: &TestMount, path: &str, text: &str) {
 
 fn put(mount: &TestMount, n: u64) {
     let secret = json!({ "data": { "n": n } });
-    mount.ask(Write, "data/a", secret).unwrap();
+    mount.run_blocking(Write, "data/a", secret).unwrap();
 }
 
 fn version(mount: &TestMount, number: u64) -> Result<Value, Failure> {
@@ -93,9 +95,11 @@ fn version(mount: &TestMount, number: u64) -> Result<Value, Failure> {
 #[test]
 fn a_slot_that_was_taken_over_is_not_read_as_the_version_before() {
     let mount = TestMount::new(&KV_V2);
-    mount.ask(Write, "config", r#"{"max_versions":2}"#).unwrap();
+    mount
+        .run_blocking(Write, "config", r#"{"max_versions":2}"#)
+        .unwrap();
     (1..=5).for_each(|n| put(&mount, n));
-    let all = mount.data.all().into_iter();
+    let all = mount.data.paths().into_iter();
     let slots = all.filter_map(|(path, wrapped)| wrapped.then_some(path));
     let slots: Vec<_> = slots.collect();
     assert_eq!(slots, ["./versions/a.1", "./versions/a.2"]);
@@ -130,9 +134,9 @@ fn keys_of_earlier_builds_are_read_and_written_on() {
     assert_eq!([9, 11, 12].map(|number| version(&mount, number)), wanted);
 }
 
-/// What [`Key`] makes of `stored`, as clients see it.
+/// What [`KvKeyMetadata`] makes of `stored`, as clients see it.
 fn shown(stored: &[u8]) -> Option<Value> {
-    let metadata = metadata::Metadata::new(&Key::decode(stored)?, None);
+    let metadata = metadata::KvMetadataResponse::new(&KvKeyMetadata::decode(stored)?, None);
     Some(serde_json::to_value(metadata).unwrap())
 }
 
@@ -143,7 +147,10 @@ fn a_key_is_stored_in_these_bytes() {
         "versions":[[5,0],[3,1,9,true,true]]}"#;
     let stored = "080b100a1a120a020a03120200011a080801100918012001280130013803";
     let stored = hex::decode(stored).unwrap();
-    assert_eq!(*Key::decode(json).unwrap().encode().unwrap(), stored);
+    assert_eq!(
+        *KvKeyMetadata::decode(json).unwrap().encode().unwrap(),
+        stored
+    );
     assert_eq!(shown(&stored).unwrap(), shown(json).unwrap());
 }
 
@@ -175,10 +182,10 @@ proptest! {
         let custom: BTreeMap<_, _> = note.map(|note| ("note", note)).into_iter().collect();
         let settings = json!({ "max_versions": max_versions, "custom_metadata": custom });
         let json = json!({ "current_version": 20, "versions": versions, "settings": settings }).to_string();
-        let key = Key::decode(json.as_bytes()).unwrap();
+        let key = KvKeyMetadata::decode(json.as_bytes()).unwrap();
         let stored = key.encode().unwrap();
         prop_assert_eq!(shown(&stored), shown(json.as_bytes()));
-        prop_assert!(Key::decode(&stored).unwrap().versions().eq(key.versions()));
+        prop_assert!(KvKeyMetadata::decode(&stored).unwrap().versions().eq(key.versions()));
     }
 
     #[test]
@@ -191,20 +198,24 @@ proptest! {
 fn versions_are_deleted_when_their_time_has_come() {
     let mut mount = TestMount::new(&KV_V2);
     mount
-        .ask(Write, "config", r#"{"delete_version_after":"10s"}"#)
+        .run_blocking(Write, "config", r#"{"delete_version_after":"10s"}"#)
         .unwrap();
-    mount.ask(Write, "data/a", r#"{"data":{"a":1}}"#).unwrap();
-    let status = |mount: &TestMount| mount.ask(Read, "data/a", "{}").unwrap().status;
+    mount
+        .run_blocking(Write, "data/a", r#"{"data":{"a":1}}"#)
+        .unwrap();
+    let status = |mount: &TestMount| mount.run_blocking(Read, "data/a", "{}").unwrap().status;
     mount.now_ms += 9_999;
     assert_eq!(status(&mount), None);
     mount.now_ms += 1;
     assert_eq!(status(&mount), Some(404));
     // From now on it has its time again.
-    mount.ask(Write, "undelete/a", r#"{"versions":1}"#).unwrap();
+    mount
+        .run_blocking(Write, "undelete/a", r#"{"versions":1}"#)
+        .unwrap();
     mount.now_ms += 9_999;
     assert_eq!(status(&mount), None);
     // Who deletes it deletes it everywhere, even where the clock is late.
-    mount.ask(Delete, "data/a", "{}").unwrap();
+    mount.run_blocking(Delete, "data/a", "{}").unwrap();
     mount.now_ms -= 5_000;
     assert_eq!(status(&mount), Some(404));
 }
@@ -213,9 +224,9 @@ fn versions_are_deleted_when_their_time_has_come() {
 fn a_patch_can_reset_what_a_key_says() {
     let mount = TestMount::new(&KV_V2);
     let settings = r#"{"delete_version_after":"1h","max_versions":3,"custom_metadata":{"a":"b"}}"#;
-    mount.ask(Write, "metadata/a", settings).unwrap();
+    mount.run_blocking(Write, "metadata/a", settings).unwrap();
     let reset = r#"{"delete_version_after":"0s","max_versions":0,"custom_metadata":null}"#;
-    mount.ask(Patch, "metadata/a", reset).unwrap();
+    mount.run_blocking(Patch, "metadata/a", reset).unwrap();
     let metadata = mount.data(Read, "metadata/a", "{}").unwrap();
     assert_eq!(metadata["delete_version_after"], "0s");
     assert_eq!(metadata["max_versions"], 0);
@@ -227,7 +238,7 @@ fn custom_metadata_have_limits() {
     let mount = TestMount::new(&KV_V2);
     let put = |operation, texts: Value| {
         let asked = json!({ "custom_metadata": texts });
-        let answer = mount.ask(operation, "metadata/a", asked);
+        let answer = mount.run_blocking(operation, "metadata/a", asked);
         answer.map_or_else(|failure| failure.to_string(), |_| String::new())
     };
     let many = |from: usize, to| (from..to).map(|n| (n.to_string(), json!("x"))).collect();
@@ -249,11 +260,15 @@ fn custom_metadata_have_limits() {
 fn numbers_keep_their_digits() {
     let mount = TestMount::new(&KV_V2);
     mount
-        .ask(Write, "data/a", r#"{"data":{"n":1.10}}"#)
+        .run_blocking(Write, "data/a", r#"{"data":{"n":1.10}}"#)
         .unwrap();
     let patch = r#"{"data":{"big":12345678901234567890123}}"#;
-    mount.ask(Patch, "data/a", patch).unwrap();
-    let data = mount.ask(Read, "data/a", "{}").unwrap().data.unwrap();
+    mount.run_blocking(Patch, "data/a", patch).unwrap();
+    let data = mount
+        .run_blocking(Read, "data/a", "{}")
+        .unwrap()
+        .data
+        .unwrap();
     let want = r#"{"data":{"big":12345678901234567890123,"n":1.10},"#;
     assert!(data.starts_with(want.as_bytes()));
 }
@@ -367,7 +382,7 @@ impl Model {
                 (Delete, "metadata/", json!({}))
             }
         };
-        let answer = mount.ask(operation, &[path, name].concat(), body);
+        let answer = mount.run_blocking(operation, &[path, name].concat(), body);
         assert!(
             matches!(answer, Ok(_) | Err(Failure::NotFound)),
             "{answer:?}"
@@ -377,7 +392,7 @@ impl Model {
     fn check(&self, mount: &TestMount, name: &str) {
         let path = ["data/", name].concat();
         for (at, version) in self.versions.iter().enumerate() {
-            let answer = mount.ask(Read, &path, json!({ "version": at + 1 }));
+            let answer = mount.run_blocking(Read, &path, json!({ "version": at + 1 }));
             let read = answer.map(|answer| {
                 let shown: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
                 (answer.status, shown["data"].clone())
@@ -390,7 +405,10 @@ impl Model {
             assert_eq!(read, want, "{name} version {}", at + 1);
         }
         let next = json!({ "version": self.versions.len() + 1 });
-        assert_eq!(mount.ask(Read, &path, next).unwrap_err(), Failure::NotFound);
+        assert_eq!(
+            mount.run_blocking(Read, &path, next).unwrap_err(),
+            Failure::NotFound
+        );
     }
 
     fn with_data(&self) -> usize {
@@ -418,7 +436,7 @@ proptest! {
                 model.check(&mount, name);
             }
             // Nothing is left behind: only versions are wrapped.
-            let stored = mount.data.all().iter().filter(|(_, wrapped)| *wrapped).count();
+            let stored = mount.data.paths().iter().filter(|(_, wrapped)| *wrapped).count();
             let want: usize = models.iter().map(|(_, model)| model.with_data()).sum();
             prop_assert_eq!(stored, want);
         }
@@ -442,18 +460,18 @@ fn a_list_of_objects_is_an_object() {
     let mount = TestMount::new(&KV_V2);
     let read = |path| mount.data(Read, path, "{}").unwrap();
     mount
-        .ask(Write, "data/a", r#"{"data":[],"options":[]}"#)
+        .run_blocking(Write, "data/a", r#"{"data":[],"options":[]}"#)
         .unwrap();
     assert_eq!(read("data/a")["data"], json!({}));
     mount
-        .ask(
+        .run_blocking(
             Write,
             "data/a",
             r#"{"data":[{"a":1},{"b":2}],"options":[{"cas":1}]}"#,
         )
         .unwrap();
     mount
-        .ask(Patch, "data/a", r#"{"data":[{"a":null}],"options":[]}"#)
+        .run_blocking(Patch, "data/a", r#"{"data":[{"a":null}],"options":[]}"#)
         .unwrap();
     for refused in [
         r#"{"data":{},"options":[{"cas":1}]}"#,
@@ -462,7 +480,7 @@ fn a_list_of_objects_is_an_object() {
     ] {
         assert!(
             matches!(
-                mount.ask(Write, "data/a", refused),
+                mount.run_blocking(Write, "data/a", refused),
                 Err(Failure::BadRequest(_))
             ),
             "{refused}"
@@ -470,7 +488,7 @@ fn a_list_of_objects_is_an_object() {
     }
     assert_eq!(read("data/a")["data"], json!({"b": 2}));
     mount
-        .ask(Write, "metadata/a", r#"{"custom_metadata":[{"a":"b"}]}"#)
+        .run_blocking(Write, "metadata/a", r#"{"custom_metadata":[{"a":"b"}]}"#)
         .unwrap();
     assert_eq!(read("metadata/a")["custom_metadata"], json!({"a": "b"}));
 }
@@ -479,7 +497,7 @@ fn a_list_of_objects_is_an_object() {
 fn a_version_in_a_write_gives_a_warning() {
     let mount = TestMount::new(&KV_V2);
     for (version, warnings) in [(0, 0), (3, 1)] {
-        let answer = mount.ask(Write, "data/a", json!({"data": {}, "version": version}));
+        let answer = mount.run_blocking(Write, "data/a", json!({"data": {}, "version": version}));
         assert_eq!(answer.unwrap().warnings.len(), warnings);
     }
 }
@@ -488,7 +506,7 @@ fn a_version_in_a_write_gives_a_warning() {
 fn a_listing_can_exclude_deleted_secrets() {
     let mut mount = TestMount::new(&KV_V2);
     mount
-        .ask(
+        .run_blocking(
             Write,
             "metadata/x/expiring",
             r#"{"delete_version_after":"1h"}"#,
@@ -496,14 +514,14 @@ fn a_listing_can_exclude_deleted_secrets() {
         .unwrap();
     for name in ["deleted", "destroyed", "expiring", "folder/deleted", "live"] {
         mount
-            .ask(Write, &format!("data/x/{name}"), r#"{"data":{}}"#)
+            .run_blocking(Write, &format!("data/x/{name}"), r#"{"data":{}}"#)
             .unwrap();
     }
     for path in ["data/x/deleted", "data/x/folder/deleted"] {
-        mount.ask(Delete, path, "{}").unwrap();
+        mount.run_blocking(Delete, path, "{}").unwrap();
     }
     mount
-        .ask(Write, "destroy/x/destroyed", r#"{"versions":1}"#)
+        .run_blocking(Write, "destroy/x/destroyed", r#"{"versions":1}"#)
         .unwrap();
     let names = |mount: &TestMount<'_>, limit: u8| {
         let query = json!({"exclude_deleted": "true", "limit": limit});
@@ -522,14 +540,16 @@ fn a_mount_can_record_who_changes_a_secret() {
     let mut mount = TestMount::new(&KV_V2);
     let enable = r#"{"record_attribution":true,"max_versions":3}"#;
     mount.data.set_feature_level(1);
-    assert!(mount.ask(Write, "config", enable).is_err());
+    assert!(mount.run_blocking(Write, "config", enable).is_err());
     mount.data.set_feature_level(2);
-    mount.ask(Write, "data/old", r#"{"data":{}}"#).unwrap();
-    assert_eq!(mount.data.all().len(), 2);
-    mount.ask(Write, "config", enable).unwrap();
+    mount
+        .run_blocking(Write, "data/old", r#"{"data":{}}"#)
+        .unwrap();
+    assert_eq!(mount.data.paths().len(), 2);
+    mount.run_blocking(Write, "config", enable).unwrap();
     assert!(
         mount
-            .ask(Write, "config", r#"{"record_attribution":false}"#)
+            .run_blocking(Write, "config", r#"{"record_attribution":false}"#)
             .is_err()
     );
     let old = mount.data(Read, "metadata/old", "{}").unwrap();
@@ -612,16 +632,16 @@ fn a_mount_can_record_who_changes_a_secret() {
         ),
     ] {
         mount.entity_id = entity;
-        mount.ask(operation, path, body).unwrap();
+        mount.run_blocking(operation, path, body).unwrap();
         let metadata = mount.data(Read, "metadata/s", "{}").unwrap();
         assert_eq!(metadata["versions"].pointer(field), Some(&want), "{entity}");
         assert_eq!(metadata["last_updated_by"], last, "{entity}");
     }
-    mount.ask(Delete, "metadata/s", "{}").unwrap();
+    mount.run_blocking(Delete, "metadata/s", "{}").unwrap();
     assert!(
         mount
             .data
-            .all()
+            .paths()
             .iter()
             .all(|(path, _)| !path.starts_with("./attribution"))
     );
@@ -631,9 +651,11 @@ fn a_mount_can_record_who_changes_a_secret() {
 fn only_the_newest_versions_keep_their_attribution() {
     let mount = TestMount::new(&KV_V2);
     let config = json!({"record_attribution": true, "max_versions": 10_000});
-    mount.ask(Write, "config", config).unwrap();
+    mount.run_blocking(Write, "config", config).unwrap();
     for _ in 0..501 {
-        mount.ask(Write, "data/a", r#"{"data":{}}"#).unwrap();
+        mount
+            .run_blocking(Write, "data/a", r#"{"data":{}}"#)
+            .unwrap();
     }
     let versions = &mount.data(Read, "metadata/a", "{}").unwrap()["versions"];
     assert_eq!(versions["1"].get("created_by"), Some(&Value::Null));

@@ -15,12 +15,12 @@ use serde::{
     Deserialize, Deserializer,
     de::{IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 
 /// Times are milliseconds since the Unix epoch. Earlier builds have stored it as a list of its fields, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub(super) struct Version {
+pub(super) struct KvVersionRecord {
     pub(super) created: u64,
     /// The slot that it has taken over; 0: it is the first in its own.
     slot: u64,
@@ -34,7 +34,7 @@ pub(super) struct Version {
 
 /// Versions as they are stored.
 #[derive(Message)]
-pub(super) struct VersionsProto {
+pub(super) struct KvVersionsProto {
     /// For each one, how much later it was created than the one before it, the first than the Unix epoch. Leaders' clocks differ.
     #[prost(sint64, repeated, tag = "1")]
     later: Vec<i64>,
@@ -43,11 +43,11 @@ pub(super) struct VersionsProto {
     slots: Vec<u64>,
     /// For those that were or will be deleted, or are destroyed.
     #[prost(message, repeated, tag = "3")]
-    ends: Vec<EndProto>,
+    ends: Vec<KvVersionDeletionProto>,
 }
 
 #[derive(Message)]
-struct EndProto {
+struct KvVersionDeletionProto {
     /// Of the version in the list, from 0.
     #[prost(uint64, tag = "1")]
     position: u64,
@@ -59,7 +59,7 @@ struct EndProto {
     destroyed: bool,
 }
 
-impl VersionsProto {
+impl KvVersionsProto {
     pub(super) fn with_capacity(versions: usize) -> Self {
         Self {
             later: Vec::with_capacity(versions),
@@ -68,15 +68,15 @@ impl VersionsProto {
         }
     }
 
-    pub(super) fn of(versions: &VecDeque<Version>) -> Self {
-        let (mut proto, mut before) = (Self::with_capacity(versions.len()), 0);
+    pub(super) fn from_versions(versions: &VecDeque<KvVersionRecord>) -> Self {
+        let (mut proto, mut previous_created_ms) = (Self::with_capacity(versions.len()), 0);
         for (position, version) in (0..).zip(versions) {
-            let later = version.created.wrapping_sub(before);
-            before = version.created;
-            proto.later.push(later.cast_signed());
+            let delta_ms = version.created.wrapping_sub(previous_created_ms);
+            previous_created_ms = version.created;
+            proto.later.push(delta_ms.cast_signed());
             proto.slots.push(version.slot);
             if version.deletion.is_some() || version.deleted || version.destroyed {
-                proto.ends.push(EndProto {
+                proto.ends.push(KvVersionDeletionProto {
                     position,
                     deletion: version.deletion,
                     deleted: version.deleted,
@@ -88,38 +88,38 @@ impl VersionsProto {
     }
 
     /// With room for one more. `None`: the lists do not fit together.
-    pub(super) fn versions(self) -> Option<VecDeque<Version>> {
+    pub(super) fn into_versions(self) -> Option<VecDeque<KvVersionRecord>> {
         if self.later.len() != self.slots.len() {
             return None;
         }
         let (mut versions, mut created) = (VecDeque::with_capacity(self.later.len() + 1), 0_u64);
-        for (later, slot) in self.later.into_iter().zip(self.slots) {
-            created = created.wrapping_add_signed(later);
-            versions.push_back(Version::new(created, None, Some(slot)));
+        for (delta_ms, slot) in self.later.into_iter().zip(self.slots) {
+            created = created.wrapping_add_signed(delta_ms);
+            versions.push_back(KvVersionRecord::new(created, None, Some(slot)));
         }
-        for end in self.ends {
-            let version = versions.get_mut(usize::try_from(end.position).ok()?)?;
-            version.deletion = end.deletion;
-            version.deleted = end.deleted;
-            version.destroyed = end.destroyed;
+        for deletion_state in self.ends {
+            let version = versions.get_mut(usize::try_from(deletion_state.position).ok()?)?;
+            version.deletion = deletion_state.deletion;
+            version.deleted = deletion_state.deleted;
+            version.destroyed = deletion_state.destroyed;
         }
         Some(versions)
     }
 }
 
-impl Version {
+impl KvVersionRecord {
     /// `taken_over`: a slot that has become free.
-    pub(super) fn new(created: u64, deletion: Option<u64>, taken_over: Option<u64>) -> Self {
+    pub(super) fn new(created: u64, deletion: Option<u64>, reused_slot: Option<u64>) -> Self {
         Self {
             created,
-            slot: taken_over.unwrap_or_default(),
+            slot: reused_slot.unwrap_or_default(),
             deletion,
             ..Self::default()
         }
     }
 
     /// Whether it is not to be read.
-    pub(super) fn is_gone(&self, now_ms: u64) -> bool {
+    pub(super) fn is_deleted_or_destroyed(&self, now_ms: u64) -> bool {
         self.destroyed || self.is_deleted(now_ms)
     }
 
@@ -130,7 +130,7 @@ impl Version {
 
     /// Returns whether that has changed it.
     pub(super) fn delete(&mut self, now_ms: u64) -> bool {
-        let is_live = !self.is_gone(now_ms);
+        let is_live = !self.is_deleted_or_destroyed(now_ms);
         if is_live {
             self.deletion = Some(now_ms);
             self.deleted = true;
@@ -150,7 +150,7 @@ impl Version {
     }
 
     /// What its slot holds for `data`, a JSON object or `null`.
-    pub(super) fn stored(&self, number: u64, mut data: Text) -> Text {
+    pub(super) fn encode_slot(&self, number: u64, mut data: ZeroizingVec) -> ZeroizingVec {
         if self.slot == 0 {
             return data;
         }
@@ -160,36 +160,42 @@ impl Version {
             data.extend_from_slice(number.as_bytes());
             return data;
         }
-        let stored = Text::new([&data, number.as_bytes()].concat());
+        let stored = ZeroizingVec::new([&data, number.as_bytes()].concat());
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         data.clear();
         stored
     }
 
     /// The data in what its slot holds; `None`: these are another version's.
-    pub(super) fn data(&self, number: u64, mut stored: Text) -> Option<Text> {
-        let end = stored.iter().rposition(|byte| !byte.is_ascii_digit())? + 1;
-        let whose = match stored.get(end..)? {
+    pub(super) fn decode_slot(
+        &self,
+        number: u64,
+        mut stored: ZeroizingVec,
+    ) -> Option<ZeroizingVec> {
+        let data_len = stored.iter().rposition(|byte| !byte.is_ascii_digit())? + 1;
+        let stored_number = match stored.get(data_len..)? {
             [] => None,
             digits => Some(str::from_utf8(digits).ok()?.parse().ok()?),
         };
-        stored.truncate(end);
-        (whose == (self.slot != 0).then_some(number)).then_some(stored)
+        stored.truncate(data_len);
+        (stored_number == (self.slot != 0).then_some(number)).then_some(stored)
     }
 }
 
 /// Reads the JSON of earlier builds: a list of versions, or an object of them by number, in ascending order.
-pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<VecDeque<Version>, D::Error> {
-    from.deserialize_any(Versions(VecDeque::with_capacity(16)))
+pub(super) fn read<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<VecDeque<KvVersionRecord>, D::Error> {
+    deserializer.deserialize_any(KvVersionsVisitor(VecDeque::with_capacity(16)))
 }
 
-struct Versions(VecDeque<Version>);
+struct KvVersionsVisitor(VecDeque<KvVersionRecord>);
 
-impl<'de> Visitor<'de> for Versions {
-    type Value = VecDeque<Version>;
+impl<'de> Visitor<'de> for KvVersionsVisitor {
+    type Value = VecDeque<KvVersionRecord>;
 
-    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("versions")
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("versions")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self::Value, A::Error> {

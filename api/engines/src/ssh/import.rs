@@ -3,8 +3,8 @@
 use strongroom_kit::{Cx, Failure, Secret};
 
 use super::{
-    issuers::{Issuer, line},
-    keys::Private,
+    issuers::{SshIssuer, authorized_keys_line},
+    keys::SshPrivateKey,
 };
 
 /// Stores an issuer. An empty `public_key` is derived. With an empty `private_key`, the issuer publishes its key and cannot sign.
@@ -18,21 +18,21 @@ pub fn ssh_issuer(
     let mut public_key = public_key.to_owned();
     if !private_key.reveal().is_empty() {
         let unsupported = || {
-            Failure::bad(
+            Failure::bad_request(
                 "the CA key is not an Ed25519, ECDSA or RSA key of 2048 to 8192 bits; configure a new CA",
             )
         };
-        let key = Private::parse(private_key.reveal()).ok_or_else(unsupported)?;
-        let derived = key.public().map_err(|_| unsupported())?;
+        let key = SshPrivateKey::parse(private_key.reveal()).ok_or_else(unsupported)?;
+        let derived = key.public_key().map_err(|_| unsupported())?;
         if public_key.is_empty() {
-            public_key = line(&derived)?;
+            public_key = authorized_keys_line(&derived)?;
         }
         cx.store.put(id, &key)?;
     }
     if id.is_empty() || public_key.is_empty() {
-        return Err(Failure::bad("the issuer has no ID or no key"));
+        return Err(Failure::bad_request("the issuer has no ID or no key"));
     }
-    let issuer = Issuer {
+    let issuer = SshIssuer {
         id: id.to_owned(),
         name: name.to_owned(),
         public_key,

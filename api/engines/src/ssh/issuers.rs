@@ -6,21 +6,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use ssh_key::PublicKey;
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Kept, Raw, Secret, Transaction, aside::aside, made,
-    managed::Reference as Managed, table::is_name,
+    Cx, Data, Failure, RawResponse, Response, Secret, StoredRecord, Transaction,
+    cpu_pool::run_on_cpu_pool, managed::ManagedKeyRef as Managed, random, table::is_generic_name,
 };
 
 use super::{
-    keys::{Private, Wanted, parse_public},
+    keys::{SshKeySpec, SshPrivateKey, parse_public_key},
     managed,
-    roles::Role,
+    roles::SshRole,
 };
 
-const DEFAULT: &str = "default";
+const DEFAULT_ISSUER_REF: &str = "default";
 
 /// An SSH issuer, without its private key.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-pub(super) struct Issuer {
+pub(super) struct SshIssuer {
     /// ID of the issuer.
     #[serde(rename = "issuer_id")]
     pub(super) id: String,
@@ -34,80 +34,97 @@ pub(super) struct Issuer {
     pub(super) managed_key_id: Option<String>,
 }
 
-impl Kept for Issuer {
+impl StoredRecord for SshIssuer {
     const FOLDER: &str = "issuer";
 }
 
 /// The default issuer.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Settings {
+pub(super) struct SshIssuersConfig {
     /// ID or name of the default issuer. Responses contain the ID.
     default: String,
 }
 
-impl Kept for Settings {
+impl StoredRecord for SshIssuersConfig {
     const FOLDER: &str = "config/issuers";
 }
 
-async fn all(store: &Transaction<'_>) -> Result<Vec<Issuer>, Failure> {
+async fn load_all(store: &Transaction<'_>) -> Result<Vec<SshIssuer>, Failure> {
     let mut issuers = Vec::new();
-    for id in store.names::<Issuer>("").await? {
-        issuers.extend(store.get::<Issuer>(&id).await?);
+    for id in store.names::<SshIssuer>("").await? {
+        issuers.extend(store.get::<SshIssuer>(&id).await?);
     }
     Ok(issuers)
 }
 
-async fn default_id(store: &Transaction<'_>) -> Result<Option<String>, Failure> {
-    let settings = store.get::<Settings>("").await?;
-    Ok(settings.map(|settings| settings.default))
+async fn default_issuer_id(store: &Transaction<'_>) -> Result<Option<String>, Failure> {
+    let config = store.get::<SshIssuersConfig>("").await?;
+    Ok(config.map(|config| config.default))
 }
 
 /// The one that `wanted` names: an id, a name, or (as nothing does) `default`.
-pub(super) async fn find(store: &Transaction<'_>, wanted: &str) -> Result<Issuer, Failure> {
-    if matches!(wanted, "" | DEFAULT) {
-        let id = default_id(store).await?;
-        let id = id.ok_or_else(|| Failure::bad("no default issuer currently configured"))?;
-        return store.need(&id).await;
+pub(super) async fn resolve_issuer(
+    store: &Transaction<'_>,
+    issuer_ref: &str,
+) -> Result<SshIssuer, Failure> {
+    if matches!(issuer_ref, "" | DEFAULT_ISSUER_REF) {
+        let id = default_issuer_id(store).await?;
+        let id =
+            id.ok_or_else(|| Failure::bad_request("no default issuer currently configured"))?;
+        return store.get_or_not_found(&id).await;
     }
-    if let Some(issuer) = store.get::<Issuer>(wanted).await? {
+    if let Some(issuer) = store.get::<SshIssuer>(issuer_ref).await? {
         return Ok(issuer);
     }
-    let mut issuers = all(store).await?.into_iter();
-    issuers.find(|issuer| issuer.name == wanted).ok_or_else(|| {
-        Failure::BadRequest(format!("unable to find issuer for reference: {wanted}"))
-    })
+    let mut issuers = load_all(store).await?.into_iter();
+    issuers
+        .find(|issuer| issuer.name == issuer_ref)
+        .ok_or_else(|| {
+            Failure::BadRequest(format!("unable to find issuer for reference: {issuer_ref}"))
+        })
 }
 
-impl Issuer {
+impl SshIssuer {
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
     /// What it signs with.
-    pub(super) async fn private(&self, store: &Transaction<'_>) -> Result<Private, Failure> {
-        let key = store.get::<Private>(&self.id).await?;
+    pub(super) async fn load_private_key(
+        &self,
+        store: &Transaction<'_>,
+    ) -> Result<SshPrivateKey, Failure> {
+        let key = store.get::<SshPrivateKey>(&self.id).await?;
         key.ok_or_else(|| Failure::Internal("an issuer's private key is missing".to_owned()))
     }
 }
 
 /// A name that another issuer could have.
-async fn check_name(store: &Transaction<'_>, name: &str, own_id: &str) -> Result<(), Failure> {
+async fn check_issuer_name(
+    store: &Transaction<'_>,
+    name: &str,
+    own_id: &str,
+) -> Result<(), Failure> {
     if name.is_empty() {
         return Ok(());
     }
-    if name == DEFAULT {
-        return Err(Failure::bad("the issuer name 'default' is reserved"));
+    if name == DEFAULT_ISSUER_REF {
+        return Err(Failure::bad_request(
+            "the issuer name 'default' is reserved",
+        ));
     }
-    if !is_name(name) {
-        return Err(Failure::bad("issuer name contained invalid characters"));
+    if !is_generic_name(name) {
+        return Err(Failure::bad_request(
+            "issuer name contained invalid characters",
+        ));
     }
-    let issuers = all(store).await?;
+    let issuers = load_all(store).await?;
     if issuers
         .iter()
         .any(|issuer| issuer.name == name && issuer.id != own_id)
     {
-        return Err(Failure::bad("issuer name already in use"));
+        return Err(Failure::bad_request("issuer name already in use"));
     }
     Ok(())
 }
@@ -115,7 +132,7 @@ async fn check_name(store: &Transaction<'_>, name: &str, own_id: &str) -> Result
 /// A CA key to generate or import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct NewIssuer {
+pub(super) struct CreateSshIssuerRequest {
     /// Name for the issuer. Must be unique in the mount, and cannot be `default`.
     issuer_name: String,
     /// Generates the CA key instead of importing it. Defaults to true unless `private_key` or `public_key` is set.
@@ -141,67 +158,76 @@ pub(super) struct NewIssuer {
     set_default: bool,
 }
 
-impl NewIssuer {
+impl CreateSshIssuerRequest {
     /// Whether this imports the key that `issuer` has, and so changes nothing.
-    async fn names_key_of(&self, cx: Cx<'_>, issuer: &Issuer) -> Result<bool, Failure> {
-        if let Some(reference) = Managed::given(&self.managed_key_name, &self.managed_key_id)? {
+    async fn has_same_key_as(&self, cx: Cx<'_>, issuer: &SshIssuer) -> Result<bool, Failure> {
+        if let Some(reference) = Managed::from_fields(&self.managed_key_name, &self.managed_key_id)?
+        {
             let key = cx.request.managed_keys.find(reference).await?;
-            let is_same = line(&managed::public(&key)?)? == issuer.public_key;
+            let is_same = authorized_keys_line(&managed::public_key(&key)?)? == issuer.public_key;
             return Ok(is_same && issuer.managed_key_id == Some(key.id));
         }
-        let given = self.public_key.as_deref().and_then(parse_public);
-        let keys = given.zip(parse_public(&issuer.public_key));
-        let is_same = keys.is_some_and(|(given, stored)| given.key_data() == stored.key_data());
+        let requested = self.public_key.as_deref().and_then(parse_public_key);
+        let keys = requested.zip(parse_public_key(&issuer.public_key));
+        let is_same =
+            keys.is_some_and(|(requested, stored)| requested.key_data() == stored.key_data());
         Ok(is_same && issuer.managed_key_id.is_none())
     }
 }
 
-async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
-    let private = ask
+async fn generate_or_import_key(
+    params: &CreateSshIssuerRequest,
+) -> Result<(SshPrivateKey, String), Failure> {
+    let private = params
         .private_key
         .as_ref()
         .filter(|key| !key.reveal().is_empty());
-    let public = ask.public_key.as_ref().filter(|key| !key.is_empty());
-    let generates = ask
+    let public = params.public_key.as_ref().filter(|key| !key.is_empty());
+    let should_generate = params
         .generate_signing_key
         .unwrap_or(private.is_none() && public.is_none());
-    if generates {
+    if should_generate {
         if private.is_some() || public.is_some() {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "generate_signing_key=true cannot be combined with public_key or private_key",
             ));
         }
-        let key = Wanted::of(&ask.key_type, ask.key_bits)?.make().await?;
-        let public = line(&key.public()?)?;
+        let key = SshKeySpec::parse(&params.key_type, params.key_bits)?
+            .generate()
+            .await?;
+        let public = authorized_keys_line(&key.public_key()?)?;
         return Ok((key, public));
     }
     let (private, public) = match (private, public) {
         (Some(private), Some(public)) => (private, public),
-        (None, None) => return Err(Failure::bad("missing public_key")),
+        (None, None) => return Err(Failure::bad_request("missing public_key")),
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "importing a key needs both public_key and private_key; omit both to generate one",
             ));
         }
     };
-    let parsed = parse_public(public);
-    let parsed = parsed.ok_or_else(|| Failure::bad("could not parse public_key provided value"))?;
+    let parsed = parse_public_key(public);
+    let parsed =
+        parsed.ok_or_else(|| Failure::bad_request("could not parse public_key provided value"))?;
     let private = private.clone();
-    let key = aside(move || Private::parse(private.reveal()))
+    let key = run_on_cpu_pool(move || SshPrivateKey::parse(private.reveal()))
         .await?
-        .ok_or_else(|| Failure::bad("could not parse private_key provided value"))?;
-    if key.public()?.key_data() != parsed.key_data() {
-        return Err(Failure::bad("public_key does not match private_key"));
+        .ok_or_else(|| Failure::bad_request("could not parse private_key provided value"))?;
+    if key.public_key()?.key_data() != parsed.key_data() {
+        return Err(Failure::bad_request(
+            "public_key does not match private_key",
+        ));
     }
     // It reads back as it was written, unless sshd could not read that.
     if PublicKey::from_openssh(public.trim()).is_ok() {
         return Ok((key, public.clone()));
     }
-    Ok((key, line(&parsed)?))
+    Ok((key, authorized_keys_line(&parsed)?))
 }
 
 /// A public key as a line for `authorized_keys`.
-pub(super) fn line(key: &PublicKey) -> Result<String, Failure> {
+pub(super) fn authorized_keys_line(key: &PublicKey) -> Result<String, Failure> {
     let text = key.to_openssh();
     let text =
         text.map_err(|_| Failure::Internal("failed to encode an SSH public key".to_owned()))?;
@@ -209,111 +235,120 @@ pub(super) fn line(key: &PublicKey) -> Result<String, Failure> {
 }
 
 /// Makes or takes in one.
-pub(super) async fn make(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> {
+pub(super) async fn create_issuer(
+    cx: Cx<'_>,
+    params: CreateSshIssuerRequest,
+) -> Result<Response, Failure> {
     let (key, managed_key_id, public_key) =
-        match Managed::given(&ask.managed_key_name, &ask.managed_key_id)? {
+        match Managed::from_fields(&params.managed_key_name, &params.managed_key_id)? {
             Some(_)
-                if ask
+                if params
                     .private_key
                     .as_ref()
                     .is_some_and(|key| !key.reveal().is_empty()) =>
             {
-                return Err(Failure::bad(
+                return Err(Failure::bad_request(
                     "private_key cannot be combined with a managed key",
                 ));
             }
             Some(reference) => {
                 let key = cx.request.managed_keys.find(reference).await?;
-                let public = line(&managed::public(&key)?)?;
+                let public = authorized_keys_line(&managed::public_key(&key)?)?;
                 (None, Some(key.id), public)
             }
             None => {
-                let (key, public) = taken(&ask).await?;
+                let (key, public) = generate_or_import_key(&params).await?;
                 (Some(key), None, public)
             }
         };
-    check_name(cx.store, &ask.issuer_name, "").await?;
-    let issuers = all(cx.store).await?;
-    let known = issuers
+    check_issuer_name(cx.store, &params.issuer_name, "").await?;
+    let issuers = load_all(cx.store).await?;
+    let existing = issuers
         .iter()
         .find(|issuer| issuer.public_key == public_key && issuer.managed_key_id == managed_key_id);
     let is_first = issuers.is_empty();
-    let issuer = match known {
+    let issuer = match existing {
         Some(issuer) => issuer.clone(),
-        None => Issuer {
-            id: made::uuid()?,
-            name: ask.issuer_name,
+        None => SshIssuer {
+            id: random::uuid()?,
+            name: params.issuer_name,
             public_key,
             managed_key_id,
         },
     };
-    if known.is_none() {
+    if existing.is_none() {
         cx.store.put(&issuer.id, &issuer)?;
         if let Some(key) = &key {
             cx.store.put(&issuer.id, key)?;
         }
     }
-    if ask.set_default || is_first {
+    if params.set_default || is_first {
         let default = issuer.id.clone();
-        cx.store.put("", &Settings { default })?;
+        cx.store.put("", &SshIssuersConfig { default })?;
     }
-    let answer = Answer::of(&issuer)?;
-    Ok(if known.is_some() {
-        answer.warn("This key was imported before; the response shows its issuer.")
+    let response = Response::from_data(&issuer)?;
+    Ok(if existing.is_some() {
+        response.with_warning("This key was imported before; the response shows its issuer.")
     } else {
-        answer
+        response
     })
 }
 
 /// Creates or imports the default issuer. An existing one is never replaced, because hosts trust only its key.
-pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answer, Failure> {
-    if let Some(id) = default_id(cx.store).await? {
-        let current = cx.store.need::<Issuer>(&id).await?;
-        if !ask.names_key_of(cx, &current).await? {
+pub(super) async fn create_default_issuer(
+    cx: Cx<'_>,
+    mut params: CreateSshIssuerRequest,
+) -> Result<Response, Failure> {
+    if let Some(id) = default_issuer_id(cx.store).await? {
+        let current = cx.store.get_or_not_found::<SshIssuer>(&id).await?;
+        if !params.has_same_key_as(cx, &current).await? {
             // bank-vaults ignores an error with the text "delete them before reconfiguring".
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "this mount already has CA keys: rotate them with issuers/import, or delete them before reconfiguring",
             ));
         }
     }
     let mut warning = None;
-    match check_name(cx.store, &ask.issuer_name, "").await {
-        Err(Failure::BadRequest(why)) => {
-            ask.issuer_name.clear();
-            warning = Some(format!("issuer_name is ignored: {why}"));
+    match check_issuer_name(cx.store, &params.issuer_name, "").await {
+        Err(Failure::BadRequest(reason)) => {
+            params.issuer_name.clear();
+            warning = Some(format!("issuer_name is ignored: {reason}"));
         }
         other => other?,
     }
-    ask.set_default = true;
-    let answer = make(cx, ask).await?;
-    Ok(warning.into_iter().fold(answer, Answer::warn))
+    params.set_default = true;
+    let response = create_issuer(cx, params).await?;
+    Ok(warning.into_iter().fold(response, Response::with_warning))
 }
 
 /// Selects an issuer.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Reference {
+pub(super) struct SshIssuerPath {
     /// ID or name of the issuer, or `default`.
     issuer_ref: String,
 }
 
 /// Shows one.
-pub(super) async fn show(cx: Cx<'_>, ask: Reference) -> Result<Data<Issuer>, Failure> {
-    find(cx.store, &ask.issuer_ref).await.map(Data)
+pub(super) async fn read_issuer(
+    cx: Cx<'_>,
+    params: SshIssuerPath,
+) -> Result<Data<SshIssuer>, Failure> {
+    resolve_issuer(cx.store, &params.issuer_ref).await.map(Data)
 }
 
 /// Shows the default.
-pub(super) async fn show_default(cx: Cx<'_>, (): ()) -> Result<Data<Issuer>, Failure> {
+pub(super) async fn read_default_issuer(cx: Cx<'_>, (): ()) -> Result<Data<SshIssuer>, Failure> {
     // Terraform recognizes a deleted CA by this text.
-    let missing = || Failure::bad("keys haven't been configured yet");
-    let id = default_id(cx.store).await?.ok_or_else(missing)?;
-    cx.store.need(&id).await.map(Data)
+    let missing = || Failure::bad_request("keys haven't been configured yet");
+    let id = default_issuer_id(cx.store).await?.ok_or_else(missing)?;
+    cx.store.get_or_not_found(&id).await.map(Data)
 }
 
 /// A new name for an issuer.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct NewName {
+pub(super) struct RenameSshIssuerRequest {
     /// ID or name of the issuer, or `default`.
     issuer_ref: String,
     /// New name of the issuer. Empty removes the name.
@@ -321,72 +356,76 @@ pub(super) struct NewName {
 }
 
 /// Changes its name.
-pub(super) async fn rename(cx: Cx<'_>, ask: NewName) -> Result<Answer, Failure> {
-    let mut issuer = find(cx.store, &ask.issuer_ref).await?;
-    check_name(cx.store, &ask.issuer_name, &issuer.id).await?;
-    let old = std::mem::replace(&mut issuer.name, ask.issuer_name);
+pub(super) async fn rename_issuer(
+    cx: Cx<'_>,
+    params: RenameSshIssuerRequest,
+) -> Result<Response, Failure> {
+    let mut issuer = resolve_issuer(cx.store, &params.issuer_ref).await?;
+    check_issuer_name(cx.store, &params.issuer_name, &issuer.id).await?;
+    let old_name = std::mem::replace(&mut issuer.name, params.issuer_name);
     cx.store.put(&issuer.id, &issuer)?;
-    let answer = Answer::of(&issuer)?;
-    if old == issuer.name {
-        return Ok(answer);
+    let response = Response::from_data(&issuer)?;
+    if old_name == issuer.name {
+        return Ok(response);
     }
-    warn_of_roles(cx.store, answer, &old).await
+    warn_of_referencing_roles(cx.store, response, &old_name).await
 }
 
-async fn warn_of_roles(
+async fn warn_of_referencing_roles(
     store: &Transaction<'_>,
-    answer: Answer,
-    name: &str,
-) -> Result<Answer, Failure> {
-    let mut users = 0;
-    for role in store.names::<Role>("").await? {
-        let role = store.get::<Role>(&role).await?;
-        users += usize::from(
-            role.is_some_and(|role| role.is_ca() && !name.is_empty() && role.issuer_ref == name),
-        );
+    response: Response,
+    issuer_ref: &str,
+) -> Result<Response, Failure> {
+    let mut role_count = 0;
+    for role in store.names::<SshRole>("").await? {
+        let role = store.get::<SshRole>(&role).await?;
+        role_count += usize::from(role.is_some_and(|role| {
+            role.is_ca() && !issuer_ref.is_empty() && role.issuer_ref == issuer_ref
+        }));
     }
-    Ok(match users {
-        0 => answer,
-        users => answer.warn(format!("{users} roles reference '{name}'")),
+    Ok(match role_count {
+        0 => response,
+        role_count => response.with_warning(format!("{role_count} roles reference '{issuer_ref}'")),
     })
 }
 
-fn forget(store: &Transaction<'_>, id: &str) {
-    store.remove::<Issuer>(id);
-    store.remove::<Private>(id);
+fn remove_issuer_records(store: &Transaction<'_>, id: &str) {
+    store.remove::<SshIssuer>(id);
+    store.remove::<SshPrivateKey>(id);
 }
 
 /// Removes one, if it is there.
-pub(super) async fn remove(cx: Cx<'_>, ask: Reference) -> Result<Answer, Failure> {
-    let issuer = match find(cx.store, &ask.issuer_ref).await {
+pub(super) async fn delete_issuer(cx: Cx<'_>, params: SshIssuerPath) -> Result<Response, Failure> {
+    let issuer = match resolve_issuer(cx.store, &params.issuer_ref).await {
         Ok(issuer) => issuer,
-        Err(Failure::BadRequest(_)) => return Ok(Answer::default()),
+        Err(Failure::BadRequest(_)) => return Ok(Response::default()),
         Err(other) => return Err(other),
     };
-    forget(cx.store, &issuer.id);
-    let mut answer = warn_of_roles(cx.store, Answer::default(), &issuer.name).await?;
-    answer = warn_of_roles(cx.store, answer, &issuer.id).await?;
-    if default_id(cx.store).await?.as_deref() != Some(issuer.id.as_str()) {
-        return Ok(answer);
+    remove_issuer_records(cx.store, &issuer.id);
+    let mut response =
+        warn_of_referencing_roles(cx.store, Response::default(), &issuer.name).await?;
+    response = warn_of_referencing_roles(cx.store, response, &issuer.id).await?;
+    if default_issuer_id(cx.store).await?.as_deref() != Some(issuer.id.as_str()) {
+        return Ok(response);
     }
-    cx.store.remove::<Settings>("");
-    let answer = answer.warn(format!(
+    cx.store.remove::<SshIssuersConfig>("");
+    let response = response.with_warning(format!(
         "Deleted issuer {} (reference {}), which was the default. Roles that name no issuer cannot sign until you set a default at config/issuers.",
-        issuer.id, ask.issuer_ref
+        issuer.id, params.issuer_ref
     ));
-    warn_of_roles(cx.store, answer, DEFAULT).await
+    warn_of_referencing_roles(cx.store, response, DEFAULT_ISSUER_REF).await
 }
 
 /// Removes all.
-pub(super) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let ids = cx.store.names::<Issuer>("").await?;
+pub(super) async fn delete_all_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let ids = cx.store.names::<SshIssuer>("").await?;
     for id in &ids {
-        forget(cx.store, id);
+        remove_issuer_records(cx.store, id);
     }
-    cx.store.remove::<Settings>("");
+    cx.store.remove::<SshIssuersConfig>("");
     Ok(match ids.len() {
-        0 => Answer::default(),
-        count => Answer::default().warn(format!(
+        0 => Response::default(),
+        count => Response::default().with_warning(format!(
             "Deleted {count} issuers, including default issuer if configured."
         )),
     })
@@ -394,15 +433,15 @@ pub(super) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
 
 /// Issuers, with details of each.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Listing {
+pub(super) struct SshIssuerListResponse {
     /// IDs of the issuers.
     keys: Vec<String>,
     /// Details of each issuer, by ID.
-    key_info: BTreeMap<String, Listed>,
+    key_info: BTreeMap<String, SshIssuerListEntry>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed {
+struct SshIssuerListEntry {
     /// Whether this is the default issuer.
     is_default: bool,
     /// Name of the issuer. Empty if it has none.
@@ -412,67 +451,81 @@ struct Listed {
 }
 
 /// Lists.
-pub(super) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listing>, Failure> {
-    let default = default_id(cx.store).await?;
-    let issuers = cx.store.records_page::<Issuer>(&cx.page()?).await?;
+pub(super) async fn list_issuers(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<SshIssuerListResponse>, Failure> {
+    let default = default_issuer_id(cx.store).await?;
+    let issuers = cx.store.records_page::<SshIssuer>(&cx.page()?).await?;
     if issuers.is_empty() {
         return Err(Failure::NotFound);
     }
     let keys = issuers.iter().map(|(id, _)| id.clone()).collect();
-    let listed = issuers.into_iter().map(|(_, issuer)| {
-        let listed = Listed {
+    let info = issuers.into_iter().map(|(_, issuer)| {
+        let info = SshIssuerListEntry {
             is_default: default.as_deref() == Some(issuer.id.as_str()),
             issuer_name: issuer.name,
             public_key: issuer.public_key,
         };
-        (issuer.id, listed)
+        (issuer.id, info)
     });
-    Ok(Data(Listing {
+    Ok(Data(SshIssuerListResponse {
         keys,
-        key_info: listed.collect(),
+        key_info: info.collect(),
     }))
 }
 
 /// Shows which is the default.
-pub(super) async fn settings(cx: Cx<'_>, (): ()) -> Result<Data<Settings>, Failure> {
-    let settings = cx.store.get::<Settings>("").await?;
-    settings
+pub(super) async fn read_issuers_config(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<SshIssuersConfig>, Failure> {
+    let config = cx.store.get::<SshIssuersConfig>("").await?;
+    config
         .map(Data)
-        .ok_or_else(|| Failure::bad("no default issuer currently configured"))
+        .ok_or_else(|| Failure::bad_request("no default issuer currently configured"))
 }
 
 /// Changes that.
-pub(super) async fn set_default(cx: Cx<'_>, ask: Settings) -> Result<Answer, Failure> {
-    if matches!(ask.default.as_str(), "" | DEFAULT) {
-        return Err(Failure::bad("default must be the name or ID of an issuer"));
+pub(super) async fn set_default_issuer(
+    cx: Cx<'_>,
+    params: SshIssuersConfig,
+) -> Result<Response, Failure> {
+    if matches!(params.default.as_str(), "" | DEFAULT_ISSUER_REF) {
+        return Err(Failure::bad_request(
+            "default must be the name or ID of an issuer",
+        ));
     }
-    let issuer = find(cx.store, &ask.default).await;
+    let issuer = resolve_issuer(cx.store, &params.default).await;
     let issuer = match issuer {
-        Err(Failure::BadRequest(why)) => {
+        Err(Failure::BadRequest(reason)) => {
             return Err(Failure::BadRequest(format!(
-                "error resolving issuer reference: {why}"
+                "error resolving issuer reference: {reason}"
             )));
         }
         other => other?,
     };
-    let old = default_id(cx.store).await?;
-    if old.as_deref() == Some(issuer.id.as_str()) {
+    let previous_id = default_issuer_id(cx.store).await?;
+    if previous_id.as_deref() == Some(issuer.id.as_str()) {
         return strongroom_kit::store::warning("That issuer is the default already.");
     }
-    let settings = Settings { default: issuer.id };
-    cx.store.put("", &settings)?;
-    let answer = Answer::of(&settings)?;
-    Ok(match old {
-        None => answer,
-        Some(old) => answer.warn(format!(
-            "The default issuer has changed from {old} to '{}'.",
-            ask.default
+    let config = SshIssuersConfig { default: issuer.id };
+    cx.store.put("", &config)?;
+    let response = Response::from_data(&config)?;
+    Ok(match previous_id {
+        None => response,
+        Some(previous_id) => response.with_warning(format!(
+            "The default issuer has changed from {previous_id} to '{}'.",
+            params.default
         )),
     })
 }
 
 /// Shows its public key alone.
-pub(super) async fn public_key(cx: Cx<'_>, ask: Reference) -> Result<Raw, Failure> {
-    let issuer = find(cx.store, &ask.issuer_ref).await?;
-    Ok(Raw("text/plain", issuer.public_key.into_bytes()))
+pub(super) async fn read_public_key(
+    cx: Cx<'_>,
+    params: SshIssuerPath,
+) -> Result<RawResponse, Failure> {
+    let issuer = resolve_issuer(cx.store, &params.issuer_ref).await?;
+    Ok(RawResponse("text/plain", issuer.public_key.into_bytes()))
 }

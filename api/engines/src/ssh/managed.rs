@@ -12,58 +12,59 @@ use ssh_key::{
 };
 use strongroom_kit::{
     Failure,
-    managed::{KeyType, ManagedKey},
+    managed::{ManagedKey, ManagedKeyType},
 };
 use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::SubjectPublicKeyInfo};
 
-use super::keys::{failed, number, with_length};
+use super::keys::{crypto_failure, length_prefixed, mpint_bytes};
 
 /// Its public half.
-pub(super) fn public(key: &ManagedKey) -> Result<PublicKey, Failure> {
-    let (_, info) = SubjectPublicKeyInfo::from_der(&key.public).map_err(failed)?;
-    let bytes = &info.subject_public_key.data;
+pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
+    let (_, spki) = SubjectPublicKeyInfo::from_der(&key.public).map_err(crypto_failure)?;
+    let bytes = &spki.subject_public_key.data;
     let data: KeyData = match key.key_type {
-        KeyType::Rsa(_) => {
-            let (_, rsa) = RSAPublicKey::from_der(bytes).map_err(failed)?;
-            let mpint = |bytes: &[u8]| Mpint::from_bytes(&number(bytes)).map_err(failed);
+        ManagedKeyType::Rsa(_) => {
+            let (_, rsa) = RSAPublicKey::from_der(bytes).map_err(crypto_failure)?;
+            let mpint =
+                |bytes: &[u8]| Mpint::from_bytes(&mpint_bytes(bytes)).map_err(crypto_failure);
             RsaPublicKey::new(mpint(rsa.exponent)?, mpint(rsa.modulus)?)
-                .map_err(failed)?
+                .map_err(crypto_failure)?
                 .into()
         }
-        KeyType::Ec(_) => EcdsaPublicKey::from_sec1_bytes(bytes)
-            .map_err(failed)?
+        ManagedKeyType::Ec(_) => EcdsaPublicKey::from_sec1_bytes(bytes)
+            .map_err(crypto_failure)?
             .into(),
     };
     Ok(PublicKey::new(data, ""))
 }
 
 /// Signs one certificate, and no other.
-pub(super) struct Presigned {
+pub(super) struct SshManagedKeySigner {
     public: KeyData,
     message: OnceLock<Vec<u8>>,
     signature: Option<Signature>,
 }
 
-impl Presigned {
+impl SshManagedKeySigner {
     /// Has the HSM sign `draft`. `algorithm`: how RSA signs, by SSH's name.
     pub(super) async fn new(
         key: &ManagedKey,
         algorithm: &str,
-        draft: Builder,
+        builder: Builder,
     ) -> Result<Self, Failure> {
-        let public = public(key)?.key_data().clone();
+        let public = public_key(key)?.key_data().clone();
         let rsa = |hash| Algorithm::Rsa { hash: Some(hash) };
         let (algorithm, hash) = match (key.key_type, algorithm) {
-            (KeyType::Rsa(_), "ssh-rsa") => {
-                return Err(Failure::bad(
+            (ManagedKeyType::Rsa(_), "ssh-rsa") => {
+                return Err(Failure::bad_request(
                     "a managed key cannot sign with SHA-1; change the role's algorithm_signer",
                 ));
             }
-            (KeyType::Rsa(_), "rsa-sha2-512") => (rsa(HashAlg::Sha512), &digest::SHA512),
-            (KeyType::Rsa(_), _) => (rsa(HashAlg::Sha256), &digest::SHA256),
-            (KeyType::Ec(256), _) => (public.algorithm(), &digest::SHA256),
-            (KeyType::Ec(384), _) => (public.algorithm(), &digest::SHA384),
-            (KeyType::Ec(_), _) => (public.algorithm(), &digest::SHA512),
+            (ManagedKeyType::Rsa(_), "rsa-sha2-512") => (rsa(HashAlg::Sha512), &digest::SHA512),
+            (ManagedKeyType::Rsa(_), _) => (rsa(HashAlg::Sha256), &digest::SHA256),
+            (ManagedKeyType::Ec(256), _) => (public.algorithm(), &digest::SHA256),
+            (ManagedKeyType::Ec(384), _) => (public.algorithm(), &digest::SHA384),
+            (ManagedKeyType::Ec(_), _) => (public.algorithm(), &digest::SHA512),
         };
         let mut signer = Self {
             public,
@@ -71,25 +72,32 @@ impl Presigned {
             signature: None,
         };
         // Fails for want of the signature, and leaves the message.
-        drop(draft.sign(&signer));
-        let hashed = digest(hash, signer.message.get().ok_or(()).map_err(failed)?);
+        drop(builder.sign(&signer));
+        let hashed = digest(
+            hash,
+            signer.message.get().ok_or(()).map_err(crypto_failure)?,
+        );
         let mut signature = key.signer.sign(hashed.as_ref(), false).await?;
-        if matches!(key.key_type, KeyType::Ec(_)) {
+        if matches!(key.key_type, ManagedKeyType::Ec(_)) {
             let (r, s) = signature.split_at(signature.len() / 2);
-            signature = [with_length(&number(r))?, with_length(&number(s))?].concat();
+            signature = [
+                length_prefixed(&mpint_bytes(r))?,
+                length_prefixed(&mpint_bytes(s))?,
+            ]
+            .concat();
         }
-        signer.signature = Some(Signature::new(algorithm, signature).map_err(failed)?);
+        signer.signature = Some(Signature::new(algorithm, signature).map_err(crypto_failure)?);
         Ok(signer)
     }
 }
 
-impl From<&Presigned> for KeyData {
-    fn from(signer: &Presigned) -> Self {
+impl From<&SshManagedKeySigner> for KeyData {
+    fn from(signer: &SshManagedKeySigner) -> Self {
         signer.public.clone()
     }
 }
 
-impl signature::Signer<Signature> for Presigned {
+impl signature::Signer<Signature> for SshManagedKeySigner {
     fn try_sign(&self, message: &[u8]) -> Result<Signature, signature::Error> {
         let is_same = self.message.get_or_init(|| message.to_vec()) == message;
         self.signature

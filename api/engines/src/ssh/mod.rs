@@ -26,73 +26,75 @@ mod zero_address;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Cx, Data, Endpoint, Endpoints, Failure, delete, list, read, remove, write};
+use strongroom_kit::{
+    Cx, Data, Endpoint, Endpoints, Failure, delete, delete_record, list, read, write,
+};
 
-use crate::snapshots::{READ_SNAPSHOT, RECOVER_SNAPSHOT};
+use crate::snapshots::{READ_SNAPSHOT_FIELDS, RECOVER_SNAPSHOT_FIELDS};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
-    let about = "Signs SSH certificates and issues one-time passwords (OTPs) for SSH";
+    let description = "Signs SSH certificates and issues one-time passwords (OTPs) for SSH";
     let rows = issuer_rows().into_iter().chain(role_rows());
-    Endpoints::new("ssh", about, rows)
+    Endpoints::new("ssh", description, rows)
 }
 
 #[rustfmt::skip]
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
     use strongroom_kit::Operation::{Delete, Read, Write};
     [
-        read  ("config/ca",                    issuers::show_default,    "Reads the default issuer and its public key").unsupported(READ_SNAPSHOT),
-        write ("config/ca",                    issuers::make_default,    "Generates or imports the CA key of a mount that has no default issuer").unsupported(RECOVER_SNAPSHOT),
-        delete("config/ca",                    issuers::remove_all,      "Permanently deletes all issuers and their keys"),
-        read  ("config/issuers",               issuers::settings,        "Reads the ID of the default issuer")
-            .guarded_like("config/", &[(Read, "config/ca")]),
-        write ("config/issuers",               issuers::set_default,     "Sets the default issuer")
-            .guarded_like("config/", &[(Delete, "config/ca"), (Write, "config/ca")]),
-        list  ("issuers",                      issuers::names,           "Lists issuers")
-            .guarded_like("issue", &[(Read, "config/ca")]),
-        write ("issuers/import",               issuers::make,            "Creates an issuer by generating or importing a CA key")
-            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
-        write ("issuers/import/{issuer_name}", issuers::make,            "Creates a named issuer by generating or importing a CA key")
-            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
-        read  ("issuer/{issuer_ref}",          issuers::show,            "Reads an issuer and its public key")
-            .guarded_like("issue", &[(Read, "config/ca")]),
-        write ("issuer/{issuer_ref}",          issuers::rename,          "Renames an issuer")
-            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
-        delete("issuer/{issuer_ref}",          issuers::remove,          "Permanently deletes an issuer and its key")
-            .guarded_like("issue", &[(Delete, "config/ca")]),
-        read  ("issuer/{issuer_ref}/public_key", issuers::public_key,    "Returns an issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
-        read  ("public_key",                   issuers::public_key,      "Returns the default issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
+        read  ("config/ca",                      issuers::read_default_issuer,   "Reads the default issuer and its public key").unsupported(READ_SNAPSHOT_FIELDS),
+        write ("config/ca",                      issuers::create_default_issuer, "Generates or imports the CA key of a mount that has no default issuer").unsupported(RECOVER_SNAPSHOT_FIELDS),
+        delete("config/ca",                      issuers::delete_all_issuers,    "Permanently deletes all issuers and their keys"),
+        read  ("config/issuers",                 issuers::read_issuers_config,   "Reads the ID of the default issuer")
+            .vault_equivalents("config/", &[(Read, "config/ca")]),
+        write ("config/issuers",                 issuers::set_default_issuer,    "Sets the default issuer")
+            .vault_equivalents("config/", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        list  ("issuers",                        issuers::list_issuers,          "Lists issuers")
+            .vault_equivalents("issue", &[(Read, "config/ca")]),
+        write ("issuers/import",                 issuers::create_issuer,         "Creates an issuer by generating or importing a CA key")
+            .vault_equivalents("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        write ("issuers/import/{issuer_name}",   issuers::create_issuer,         "Creates a named issuer by generating or importing a CA key")
+            .vault_equivalents("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        read  ("issuer/{issuer_ref}",            issuers::read_issuer,           "Reads an issuer and its public key")
+            .vault_equivalents("issue", &[(Read, "config/ca")]),
+        write ("issuer/{issuer_ref}",            issuers::rename_issuer,         "Renames an issuer")
+            .vault_equivalents("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        delete("issuer/{issuer_ref}",            issuers::delete_issuer,         "Permanently deletes an issuer and its key")
+            .vault_equivalents("issue", &[(Delete, "config/ca")]),
+        read  ("issuer/{issuer_ref}/public_key", issuers::read_public_key,       "Returns an issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").unauthenticated(),
+        read  ("public_key",                     issuers::read_public_key,       "Returns the default issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").unauthenticated(),
     ]
 }
 
 #[rustfmt::skip]
 fn role_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("roles",              roles::names,        "Lists roles"),
-        read  ("roles/{+role}",      roles::show,         "Reads a role"),
-        write ("roles/{+role}",      roles::set,          "Creates or replaces a role; omitted fields are reset to their defaults"),
-        delete("roles/{+role}",      roles::remove,       "Deletes a role"),
-        write ("sign/{+role}",       sign::sign,          "Signs an SSH public key and returns the certificate").only_reads(),
-        write ("issue/{+role}",      sign::issue,         "Generates an SSH key pair and a certificate for it").only_reads(),
-        write ("creds/{+role}",      otp::make,           "Generates a one-time password (OTP) for one login to one host"),
-        write ("verify",             otp::verify,         "Verifies and consumes an OTP; called by the helper on the target host").for_anybody(),
-        write ("lookup",             otp::lookup,         "Lists the OTP roles that cover an IP address").only_reads(),
-        read  ("config/zeroaddress", otp::zero_address,   "Reads the roles that issue OTPs for any IP address").sudo(),
-        write ("config/zeroaddress", otp::set_zero_address, "Sets the roles that issue OTPs for any IP address").sudo(),
-        delete("config/zeroaddress", remove::<zero_address::ZeroAddress>, "Clears the list of roles that issue OTPs for any IP address").sudo(),
-        delete("tidy/dynamic-keys",  tidy_dynamic_keys,   "Has no effect, because dynamic key roles are not supported; exists for compatibility with Vault"),
+        list  ("roles",              roles::list_roles,                                   "Lists roles"),
+        read  ("roles/{+role}",      roles::read_role,                                    "Reads a role"),
+        write ("roles/{+role}",      roles::write_role,                                   "Creates or replaces a role; omitted fields are reset to their defaults"),
+        delete("roles/{+role}",      roles::delete_role,                                  "Deletes a role"),
+        write ("sign/{+role}",       sign::sign_key,                                      "Signs an SSH public key and returns the certificate").read_only(),
+        write ("issue/{+role}",      sign::issue_certificate,                             "Generates an SSH key pair and a certificate for it").read_only(),
+        write ("creds/{+role}",      otp::generate_otp,                                   "Generates a one-time password (OTP) for one login to one host"),
+        write ("verify",             otp::verify_otp,                                     "Verifies and consumes an OTP; called by the helper on the target host").unauthenticated(),
+        write ("lookup",             otp::lookup_roles,                                   "Lists the OTP roles that cover an IP address").read_only(),
+        read  ("config/zeroaddress", otp::read_zero_address,                              "Reads the roles that issue OTPs for any IP address").sudo(),
+        write ("config/zeroaddress", otp::write_zero_address,                             "Sets the roles that issue OTPs for any IP address").sudo(),
+        delete("config/zeroaddress", delete_record::<zero_address::SshZeroAddressConfig>, "Clears the list of roles that issue OTPs for any IP address").sudo(),
+        delete("tidy/dynamic-keys",  tidy_dynamic_keys,                                   "Has no effect, because dynamic key roles are not supported; exists for compatibility with Vault"),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
-struct TidyResponse {
+struct TidyDynamicKeysResponse {
     /// Result of the operation. Always reports that no keys were removed.
     message: &'static str,
 }
 
 /// Vault cleans up after a role type that it has removed. Strongroom never had that type, so there is nothing to remove.
-async fn tidy_dynamic_keys(_: Cx<'_>, (): ()) -> Result<Data<TidyResponse>, Failure> {
-    Ok(Data(TidyResponse {
+async fn tidy_dynamic_keys(_: Cx<'_>, (): ()) -> Result<Data<TidyDynamicKeysResponse>, Failure> {
+    Ok(Data(TidyDynamicKeysResponse {
         message: "Removed 0 of 0 host keys.",
     }))
 }

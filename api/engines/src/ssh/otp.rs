@@ -6,17 +6,17 @@ use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, crypto::Sha256, made};
+use strongroom_kit::{Cx, Data, Failure, Response, Secret, StoredRecord, crypto::Sha256, random};
 
 use super::{
-    roles::{Role, split},
-    zero_address::ZeroAddress,
+    roles::{SshRole, split_commas},
+    zero_address::SshZeroAddressConfig,
 };
 use crate::names::check_name_with_at as check_name;
 
 /// What a password is for.
 #[derive(Serialize, Deserialize)]
-struct Otp {
+struct SshOtpRecord {
     ip: String,
     role_name: String,
     username: String,
@@ -24,25 +24,31 @@ struct Otp {
     until: u64,
 }
 
-impl Kept for Otp {
+impl StoredRecord for SshOtpRecord {
     const FOLDER: &str = "otp";
 }
 
 /// The longest that a password is good, seconds.
-const LONGEST: u64 = 2_764_800;
+const MAX_OTP_TTL_SECS: u64 = 2_764_800;
 
 /// Where a password is whose end lies in this period.
-fn place(period: u64, otp: &str) -> String {
+fn otp_path(period: u64, otp: &str) -> String {
     format!("{period}/{}", hex::encode(Sha256::digest(otp)))
 }
 
 /// Removes passwords that nobody has used in time, some of them.
-async fn tidy(cx: Cx<'_>) -> Result<(), Failure> {
-    for folder in cx.store.names::<Otp>("").await? {
+async fn remove_expired_otps(cx: Cx<'_>) -> Result<(), Failure> {
+    for folder in cx.store.names::<SshOtpRecord>("").await? {
         let period = folder.trim_end_matches('/').parse::<u64>();
-        if period.is_ok_and(|period| period < cx.now() / LONGEST) {
-            for hash in cx.store.names::<Otp>(&folder).await?.iter().take(1000) {
-                cx.store.remove::<Otp>(&format!("{folder}{hash}"));
+        if period.is_ok_and(|period| period < cx.now() / MAX_OTP_TTL_SECS) {
+            for hash in cx
+                .store
+                .names::<SshOtpRecord>(&folder)
+                .await?
+                .iter()
+                .take(1000)
+            {
+                cx.store.remove::<SshOtpRecord>(&format!("{folder}{hash}"));
             }
         }
     }
@@ -52,7 +58,7 @@ async fn tidy(cx: Cx<'_>) -> Result<(), Failure> {
 /// The host and user of a one-time password.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct GenerateSshOtpRequest {
     /// Name of the role.
     role: String,
     /// IP address of the target host.
@@ -62,7 +68,7 @@ pub(super) struct Wanted {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Made {
+struct SshOtpResponse {
     /// IP address of the target host.
     ip: String,
     /// The one-time password.
@@ -75,87 +81,97 @@ struct Made {
     username: String,
 }
 
-fn address(text: &str) -> Result<IpAddr, Failure> {
+fn parse_ip(text: &str) -> Result<IpAddr, Failure> {
     if text.is_empty() {
-        return Err(Failure::bad("Missing ip"));
+        return Err(Failure::bad_request("Missing ip"));
     }
     let address = text.parse();
     address.map_err(|_| Failure::BadRequest(format!("Invalid IP {text:?}")))
 }
 
 /// Makes one.
-pub(super) async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
-    check_name(&ask.role)?;
-    let host = address(&ask.ip)?;
-    let role = cx.store.get::<Role>(&ask.role).await?;
-    let role = role.ok_or_else(|| Failure::BadRequest(format!("Role {:?} not found", ask.role)))?;
-    let username = match (ask.username.as_str(), role.default_user.as_str()) {
+pub(super) async fn generate_otp(
+    cx: Cx<'_>,
+    params: GenerateSshOtpRequest,
+) -> Result<Response, Failure> {
+    check_name(&params.role)?;
+    let host = parse_ip(&params.ip)?;
+    let role = cx.store.get::<SshRole>(&params.role).await?;
+    let role =
+        role.ok_or_else(|| Failure::BadRequest(format!("Role {:?} not found", params.role)))?;
+    let username = match (params.username.as_str(), role.default_user.as_str()) {
         ("", "") => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "No default username registered. Use 'username' option",
             ));
         }
-        ("", usual) => usual.to_owned(),
-        (wanted, _) => wanted.to_owned(),
+        ("", default_user) => default_user.to_owned(),
+        (requested_user, _) => requested_user.to_owned(),
     };
-    let allowed = split(&role.allowed_users);
+    let allowed = split_commas(&role.allowed_users);
     let is_allowed = role.allowed_users == "*" || allowed.contains(&username);
     if username != role.default_user && !is_allowed {
-        return Err(Failure::bad(if allowed.is_empty() {
+        return Err(Failure::bad_request(if allowed.is_empty() {
             "username is neither the role's default_user nor in its allowed_users"
         } else {
             "Username is not present is allowed users list"
         }));
     }
-    let everywhere = cx.store.get::<ZeroAddress>("").await?.unwrap_or_default();
-    if role.is_ca() || !(everywhere.roles.contains(&ask.role) || role.has(host)) {
-        return Err(Failure::bad(
+    let zero_address_config = cx
+        .store
+        .get::<SshZeroAddressConfig>("")
+        .await?
+        .unwrap_or_default();
+    if role.is_ca() || !(zero_address_config.roles.contains(&params.role) || role.covers_host(host))
+    {
+        return Err(Failure::bad_request(
             "Error validating IP: IP does not belong to role",
         ));
     }
-    tidy(cx).await?;
-    let otp = made::uuid()?;
-    let ttl = cx.request.mount.default_lease_ttl.min(LONGEST);
-    let until = cx.now().saturating_add(ttl);
-    let stored = Otp {
+    remove_expired_otps(cx).await?;
+    let otp = random::uuid()?;
+    let ttl = cx.request.mount.default_lease_ttl.min(MAX_OTP_TTL_SECS);
+    let expires_at = cx.now().saturating_add(ttl);
+    let stored = SshOtpRecord {
         ip: host.to_string(),
-        role_name: ask.role,
+        role_name: params.role,
         username,
-        until,
+        until: expires_at,
     };
-    cx.store.put(&place(until / LONGEST, &otp), &stored)?;
-    let answer = Answer::of(&Made {
+    cx.store
+        .put(&otp_path(expires_at / MAX_OTP_TTL_SECS, &otp), &stored)?;
+    let response = Response::from_data(&SshOtpResponse {
         ip: stored.ip,
         key: otp.into(),
         key_type: "otp",
         port: role.port,
         username: stored.username,
     })?;
-    Ok(Answer {
+    Ok(Response {
         lease_duration: ttl,
-        ..answer
+        ..response
     })
 }
 
 /// A one-time password to verify.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Used {
+pub(super) struct VerifySshOtpRequest {
     /// One-time password to verify.
     otp: Secret,
 }
 
 /// What hosts ask to see whether they reach the server.
-const ECHO: (&str, &str) = ("verify-echo-request", "verify-echo-response");
+const ECHO_REQUEST_AND_RESPONSE: (&str, &str) = ("verify-echo-request", "verify-echo-response");
 
 #[derive(Serialize, JsonSchema)]
-struct Echo {
+struct SshEchoResponse {
     /// `verify-echo-response`, the reply to the connectivity check `verify-echo-request`.
     message: &'static str,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Verified {
+struct VerifySshOtpResponse {
     /// IP address of the target host.
     ip: String,
     /// Name of the role that issued the OTP.
@@ -165,74 +181,92 @@ struct Verified {
 }
 
 /// Says whose it is, once.
-pub(super) async fn verify(cx: Cx<'_>, ask: Used) -> Result<Answer, Failure> {
-    let otp = ask.otp.reveal();
-    if otp == ECHO.0 {
-        return Answer::of(&Echo { message: ECHO.1 });
-    }
-    let period = cx.now() / LONGEST;
-    for place in [place(period, otp), place(period + 1, otp)] {
-        let Some(found) = cx.store.get::<Otp>(&place).await? else {
-            continue;
-        };
-        if found.until <= cx.now() {
-            break;
-        }
-        cx.store.remove::<Otp>(&place);
-        return Answer::of(&Verified {
-            ip: found.ip,
-            role_name: found.role_name,
-            username: found.username,
+pub(super) async fn verify_otp(
+    cx: Cx<'_>,
+    params: VerifySshOtpRequest,
+) -> Result<Response, Failure> {
+    let otp = params.otp.reveal();
+    if otp == ECHO_REQUEST_AND_RESPONSE.0 {
+        return Response::from_data(&SshEchoResponse {
+            message: ECHO_REQUEST_AND_RESPONSE.1,
         });
     }
-    Err(Failure::bad("OTP not found"))
+    let period = cx.now() / MAX_OTP_TTL_SECS;
+    for path in [otp_path(period, otp), otp_path(period + 1, otp)] {
+        let Some(record) = cx.store.get::<SshOtpRecord>(&path).await? else {
+            continue;
+        };
+        if record.until <= cx.now() {
+            break;
+        }
+        cx.store.remove::<SshOtpRecord>(&path);
+        return Response::from_data(&VerifySshOtpResponse {
+            ip: record.ip,
+            role_name: record.role_name,
+            username: record.username,
+        });
+    }
+    Err(Failure::bad_request("OTP not found"))
 }
 
 /// Selects a host.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Host {
+pub(super) struct LookupSshRolesRequest {
     /// IP address of the target host.
     ip: String,
 }
 
 /// Names of roles.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Roles {
+pub(super) struct LookupSshRolesResponse {
     /// Names of the roles that issue OTPs for the address. `null` if there are none.
     roles: Option<Vec<String>>,
 }
 
 /// Lists roles that give passwords for a host.
-pub(super) async fn lookup(cx: Cx<'_>, ask: Host) -> Result<Data<Roles>, Failure> {
-    let host = address(&ask.ip)?;
-    let everywhere = cx.store.get::<ZeroAddress>("").await?.unwrap_or_default();
+pub(super) async fn lookup_roles(
+    cx: Cx<'_>,
+    params: LookupSshRolesRequest,
+) -> Result<Data<LookupSshRolesResponse>, Failure> {
+    let host = parse_ip(&params.ip)?;
+    let zero_address_config = cx
+        .store
+        .get::<SshZeroAddressConfig>("")
+        .await?
+        .unwrap_or_default();
     let mut roles = Vec::new();
-    for name in cx.store.names::<Role>("").await? {
-        let role = cx.store.get::<Role>(&name).await?;
-        let gives = |role: &Role| !role.is_ca() && role.has(host);
-        if everywhere.roles.contains(&name) || role.as_ref().is_some_and(gives) {
+    for name in cx.store.names::<SshRole>("").await? {
+        let role = cx.store.get::<SshRole>(&name).await?;
+        let covers_host = |role: &SshRole| !role.is_ca() && role.covers_host(host);
+        if zero_address_config.roles.contains(&name) || role.as_ref().is_some_and(covers_host) {
             roles.push(name);
         }
     }
     let roles = (!roles.is_empty()).then_some(roles);
-    Ok(Data(Roles { roles }))
+    Ok(Data(LookupSshRolesResponse { roles }))
 }
 
 /// Shows them.
-pub(super) async fn zero_address(cx: Cx<'_>, (): ()) -> Result<Data<ZeroAddress>, Failure> {
-    cx.store.need("").await.map(Data)
+pub(super) async fn read_zero_address(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<SshZeroAddressConfig>, Failure> {
+    cx.store.get_or_not_found("").await.map(Data)
 }
 
 /// Changes which there are.
-pub(super) async fn set_zero_address(cx: Cx<'_>, ask: ZeroAddress) -> Result<(), Failure> {
-    if ask.roles.is_empty() {
-        return Err(Failure::bad("Missing roles"));
+pub(super) async fn write_zero_address(
+    cx: Cx<'_>,
+    params: SshZeroAddressConfig,
+) -> Result<(), Failure> {
+    if params.roles.is_empty() {
+        return Err(Failure::bad_request("Missing roles"));
     }
-    for name in &ask.roles {
-        if cx.store.get::<Role>(name).await?.is_none() {
+    for name in &params.roles {
+        if cx.store.get::<SshRole>(name).await?.is_none() {
             return Err(Failure::BadRequest(format!("Role {name:?} does not exist")));
         }
     }
-    cx.store.put("", &ask)
+    cx.store.put("", &params)
 }

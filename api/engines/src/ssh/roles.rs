@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Change, Cx, Data, Failure, Feature, Kept, Seconds, addresses,
-    fields::{self, Sent, Texts, comma_pairs},
+    Cx, Data, Failure, Feature, PartialUpdate, Seconds, StoredRecord, addresses,
+    fields::{self, RawField, StringMap, comma_pairs},
 };
 
 use crate::names::check_name_with_at as check_name;
@@ -15,7 +15,7 @@ use crate::names::check_name_with_at as check_name;
 /// An SSH role, for certificates or for one-time passwords.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Role {
+pub(super) struct SshRole {
     /// Type of the role: `ca` signs certificates, and `otp` issues one-time passwords. Required.
     #[schemars(extend("enum" = ["ca", "otp"]))]
     pub(super) key_type: String,
@@ -56,9 +56,9 @@ pub(super) struct Role {
     /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `allowed_users`.
     pub(super) allowed_users_template: bool,
     /// CA roles: critical options of a certificate whose request has none.
-    pub(super) default_critical_options: Texts,
+    pub(super) default_critical_options: StringMap,
     /// CA roles: extensions of a certificate whose request has none, such as `{"permit-pty": ""}`.
-    pub(super) default_extensions: Texts,
+    pub(super) default_extensions: StringMap,
     /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in the values of `default_extensions`.
     pub(super) default_extensions_template: bool,
     /// User for requests that name none. Required for OTP roles.
@@ -88,7 +88,7 @@ pub(super) struct Role {
     splits_metadata: bool,
 }
 
-impl Default for Role {
+impl Default for SshRole {
     fn default() -> Self {
         Self {
             key_type: String::new(),
@@ -108,8 +108,8 @@ impl Default for Role {
             allowed_user_key_lengths: BTreeMap::new(),
             allowed_users: String::new(),
             allowed_users_template: false,
-            default_critical_options: Texts::new(),
-            default_extensions: Texts::new(),
+            default_critical_options: StringMap::new(),
+            default_extensions: StringMap::new(),
             default_extensions_template: false,
             default_user: String::new(),
             default_user_template: false,
@@ -127,9 +127,9 @@ impl Default for Role {
 }
 
 const DEFAULT: &str = "default";
-const ALLOW_COMMAS: &str = "allow_commas_in_identity_templates";
+const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
 /// What is shown of a role that gives out passwords.
-const OF_OTP: [&str; 6] = [
+const OTP_ROLE_FIELDS: [&str; 6] = [
     "allowed_users",
     "cidr_list",
     "default_user",
@@ -138,13 +138,13 @@ const OF_OTP: [&str; 6] = [
     "port",
 ];
 /// What is not shown of one that signs.
-const NOT_OF_CA: [&str; 3] = ["cidr_list", "exclude_cidr_list", "port"];
+const OTP_ONLY_FIELDS: [&str; 3] = ["cidr_list", "exclude_cidr_list", "port"];
 
-impl Kept for Role {
+impl StoredRecord for SshRole {
     const FOLDER: &str = "roles";
 }
 
-impl Role {
+impl SshRole {
     pub(super) fn is_ca(&self) -> bool {
         self.key_type == "ca"
     }
@@ -156,44 +156,51 @@ impl Role {
     }
 
     fn has_metadata_template(&self) -> bool {
-        let has = |list| split(list).iter().any(|item| is_metadata_template(item));
-        self.allowed_users_template && has(&self.allowed_users)
-            || self.allowed_domains_template && has(&self.allowed_domains)
+        let contains_template = |list| {
+            split_commas(list)
+                .iter()
+                .any(|item| is_metadata_template(item))
+        };
+        self.allowed_users_template && contains_template(&self.allowed_users)
+            || self.allowed_domains_template && contains_template(&self.allowed_domains)
     }
 
     /// Whether there are passwords for the host at this address.
-    pub(super) fn has(&self, host: IpAddr) -> bool {
-        let (of, but) = (split(&self.cidr_list), split(&self.exclude_cidr_list));
-        let is_out = !but.is_empty() && addresses::admit(&but, host);
-        !of.is_empty() && addresses::admit(&of, host) && !is_out
+    pub(super) fn covers_host(&self, host: IpAddr) -> bool {
+        let (included, excluded) = (
+            split_commas(&self.cidr_list),
+            split_commas(&self.exclude_cidr_list),
+        );
+        let is_excluded = !excluded.is_empty() && addresses::allows(&excluded, host);
+        !included.is_empty() && addresses::allows(&included, host) && !is_excluded
     }
 
     /// Says what was left open, and finds what cannot be.
-    fn settle(&mut self) -> Result<(), Failure> {
+    fn normalize_and_validate(&mut self) -> Result<(), Failure> {
         self.key_type.make_ascii_lowercase();
         match self.key_type.as_str() {
-            "ca" => self.settle_ca(),
-            "otp" => self.settle_otp(),
-            "" => Err(Failure::bad("missing key type")),
-            "dynamic" => Err(Failure::bad(
+            "ca" => self.normalize_and_validate_ca(),
+            "otp" => self.normalize_and_validate_otp(),
+            "" => Err(Failure::bad_request("missing key type")),
+            "dynamic" => Err(Failure::bad_request(
                 "dynamic key type roles are no longer supported",
             )),
-            _ => Err(Failure::bad("invalid key type")),
+            _ => Err(Failure::bad_request("invalid key type")),
         }
     }
 
-    fn settle_otp(&mut self) -> Result<(), Failure> {
+    fn normalize_and_validate_otp(&mut self) -> Result<(), Failure> {
         if self.default_user.is_empty() {
-            return Err(Failure::bad("missing default user"));
+            return Err(Failure::bad_request("missing default user"));
         }
         if self.port == 0 {
             self.port = 22;
         }
-        addresses::check("cidr_list", &split(&self.cidr_list))?;
-        addresses::check("exclude_cidr_list", &split(&self.exclude_cidr_list))
+        addresses::check("cidr_list", &split_commas(&self.cidr_list))?;
+        addresses::check("exclude_cidr_list", &split_commas(&self.exclude_cidr_list))
     }
 
-    fn settle_ca(&mut self) -> Result<(), Failure> {
+    fn normalize_and_validate_ca(&mut self) -> Result<(), Failure> {
         for text in [&mut self.algorithm_signer, &mut self.issuer_ref] {
             if text.is_empty() {
                 DEFAULT.clone_into(text);
@@ -209,12 +216,12 @@ impl Role {
             )));
         }
         if !self.allow_user_certificates && !self.allow_host_certificates {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "a CA role needs allow_user_certificates=true or allow_host_certificates=true",
             ));
         }
         if self.ttl.0 != 0 && self.max_ttl.0 != 0 && self.ttl > self.max_ttl {
-            return Err(Failure::bad("ttl must not exceed max_ttl"));
+            return Err(Failure::bad_request("ttl must not exceed max_ttl"));
         }
         Ok(())
     }
@@ -223,10 +230,10 @@ impl Role {
 /// Whether `item` is nothing but one metadata value that operators write. Whoever writes it can name any principal already, so a list gives them
 /// nothing more. That is not so for a name or an alias's metadata, which users may choose at their identity provider, or beside a prefix.
 fn is_metadata_template(item: &str) -> bool {
-    let inside = item
+    let placeholder = item
         .strip_prefix("{{")
         .and_then(|rest| rest.strip_suffix("}}"));
-    let Some(path) = inside.filter(|path| !path.contains(['{', '}'])) else {
+    let Some(path) = placeholder.filter(|path| !path.contains(['{', '}'])) else {
         return false;
     };
     matches!(
@@ -238,7 +245,7 @@ fn is_metadata_template(item: &str) -> bool {
 }
 
 /// The items of a list with commas.
-pub(super) fn split(list: &str) -> Vec<String> {
+pub(super) fn split_commas(list: &str) -> Vec<String> {
     let items = list.split(',').map(str::trim);
     let items = items.filter(|item| !item.is_empty());
     items.map(str::to_owned).collect()
@@ -247,15 +254,15 @@ pub(super) fn split(list: &str) -> Vec<String> {
 /// Selects a role.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Named {
+pub(super) struct SshRolePath {
     /// Name of the role.
     pub(super) role: String,
 }
 
 /// Makes one, or puts another in its place: what is not said is as usual, not as it was.
-pub(super) async fn set(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure> {
+pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Result<(), Failure> {
     check_name(&change.name)?;
-    let mut role = change.onto(None)?;
+    let mut role = change.apply_to(None)?;
     for (name, pairs) in [
         (
             "default_critical_options",
@@ -269,59 +276,62 @@ pub(super) async fn set(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure>
             .get(name)
             .filter(|value| value.is_string())
         {
-            let split = comma_pairs(Sent::json(name, text));
-            *pairs = split.map_err(|error| Failure::BadRequest(error.to_string()))?;
+            let parsed = comma_pairs(RawField::from_json(name, text));
+            *pairs = parsed.map_err(|error| Failure::BadRequest(error.to_string()))?;
         }
     }
-    role.settle()?;
-    role.splits_metadata = !change.names(ALLOW_COMMAS)
+    role.normalize_and_validate()?;
+    role.splits_metadata = !change.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
         && cx.store.feature_level() >= Feature::VaultSettings.level();
     cx.store.put(&change.name, &role)
 }
 
 /// Shows one.
-pub(super) async fn show(
+pub(super) async fn read_role(
     cx: Cx<'_>,
-    Named { role }: Named,
+    SshRolePath { role }: SshRolePath,
 ) -> Result<Data<Map<String, Value>>, Failure> {
     check_name(&role)?;
-    let role: Role = cx.store.need(&role).await?;
-    let mut shown = fields::json(&role)?;
+    let role: SshRole = cx.store.get_or_not_found(&role).await?;
+    let mut response = fields::to_object(&role)?;
     // Neither true nor false describes such a role, and writing either back would change it.
-    if shown.remove("splits_metadata").is_some() {
-        shown.remove(ALLOW_COMMAS);
+    if response.remove("splits_metadata").is_some() {
+        response.remove(ALLOW_COMMAS_FIELD);
     }
-    shown.retain(|name, _| {
+    response.retain(|name, _| {
         let name = name.as_str();
         if role.is_ca() {
-            !NOT_OF_CA.contains(&name)
+            !OTP_ONLY_FIELDS.contains(&name)
         } else {
-            OF_OTP.contains(&name)
+            OTP_ROLE_FIELDS.contains(&name)
         }
     });
-    Ok(Data(shown))
+    Ok(Data(response))
 }
 
 /// Removes one.
-pub(super) async fn remove(cx: Cx<'_>, Named { role }: Named) -> Result<(), Failure> {
+pub(super) async fn delete_role(
+    cx: Cx<'_>,
+    SshRolePath { role }: SshRolePath,
+) -> Result<(), Failure> {
     check_name(&role)?;
-    super::zero_address::forget_zero_address(cx.store, &role).await?;
-    cx.store.remove::<Role>(&role);
+    super::zero_address::remove_zero_address_role(cx.store, &role).await?;
+    cx.store.remove::<SshRole>(&role);
     Ok(())
 }
 
 /// Roles, with details of each.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Listing {
+pub(super) struct SshRoleListResponse {
     /// Names of the roles.
     keys: Vec<String>,
     /// Details of each role, by name.
-    key_info: BTreeMap<String, Listed>,
+    key_info: BTreeMap<String, SshRoleListEntry>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed {
+struct SshRoleListEntry {
     /// Type of the role: `ca` or `otp`.
     key_type: String,
     /// ID or name of the signing issuer. Returned only for CA roles.
@@ -330,20 +340,20 @@ struct Listed {
 }
 
 /// Lists.
-pub(super) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listing>, Failure> {
-    let keys = cx.store.names_page::<Role>("", &cx.page()?).await?;
+pub(super) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<SshRoleListResponse>, Failure> {
+    let keys = cx.store.names_page::<SshRole>("", &cx.page()?).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
     let mut key_info = BTreeMap::new();
     for name in &keys {
-        if let Some(role) = cx.store.get::<Role>(name).await? {
-            let listed = Listed {
+        if let Some(role) = cx.store.get::<SshRole>(name).await? {
+            let info = SshRoleListEntry {
                 issuer_ref: role.is_ca().then_some(role.issuer_ref),
                 key_type: role.key_type,
             };
-            key_info.insert(name.clone(), listed);
+            key_info.insert(name.clone(), info);
         }
     }
-    Ok(Data(Listing { keys, key_info }))
+    Ok(Data(SshRoleListResponse { keys, key_info }))
 }

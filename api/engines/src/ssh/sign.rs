@@ -8,21 +8,22 @@ use ssh_key::{
     public::KeyData,
 };
 use strongroom_kit::{
-    Answer, Cx, Failure, Seconds, Secret, crypto::Sha256, fields::Texts, made, managed::Reference,
+    Cx, Failure, Response, Seconds, Secret, crypto::Sha256, fields::StringMap,
+    managed::ManagedKeyRef, random,
 };
 
 use super::{
     issuers,
-    keys::{Wanted, parse_public},
-    managed::Presigned,
-    roles::{self, Role},
+    keys::{SshKeySpec, parse_public_key},
+    managed::SshManagedKeySigner,
+    roles::{self, SshRole},
 };
 use crate::names::check_name_with_at as check_name;
 
 /// A public key to sign, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Sign {
+pub(super) struct SignSshKeyRequest {
     /// Name of the role.
     role: String,
     /// Public key to sign, in OpenSSH format.
@@ -39,16 +40,16 @@ pub(super) struct Sign {
     key_id: String,
     /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
-    critical_options: Texts,
+    critical_options: StringMap,
     /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
-    extensions: Texts,
+    extensions: StringMap,
 }
 
 /// A key pair to generate, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Issue {
+pub(super) struct IssueSshCertificateRequest {
     /// Name of the role.
     role: String,
     /// Type of the key to generate.
@@ -68,14 +69,14 @@ pub(super) struct Issue {
     key_id: String,
     /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
-    critical_options: Texts,
+    critical_options: StringMap,
     /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
-    extensions: Texts,
+    extensions: StringMap,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Signed {
+struct SshCertificateResponse {
     /// ID of the issuer that signed the certificate.
     issuer_id: String,
     /// Serial number of the certificate, in hexadecimal.
@@ -90,89 +91,99 @@ struct Signed {
     private_key_type: Option<String>,
 }
 
-async fn role(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
+async fn load_ca_role(cx: Cx<'_>, name: &str) -> Result<SshRole, Failure> {
     check_name(name)?;
-    let role = cx.store.get::<Role>(name).await?;
-    let role = role.filter(Role::is_ca);
+    let role = cx.store.get::<SshRole>(name).await?;
+    let role = role.filter(SshRole::is_ca);
     role.ok_or_else(|| Failure::BadRequest(format!("Unknown role: {name}")))
 }
 
 /// Signs a key.
-pub(super) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
-    let role = role(cx, &ask.role).await?;
-    if ask.public_key.is_empty() {
-        return Err(Failure::bad("missing public_key"));
+pub(super) async fn sign_key(cx: Cx<'_>, params: SignSshKeyRequest) -> Result<Response, Failure> {
+    let role = load_ca_role(cx, &params.role).await?;
+    if params.public_key.is_empty() {
+        return Err(Failure::bad_request("missing public_key"));
     }
-    let key = parse_public(&ask.public_key).ok_or_else(|| {
-        Failure::bad(
+    let key = parse_public_key(&params.public_key).ok_or_else(|| {
+        Failure::bad_request(
             "failed to parse public_key as SSH key: expected a public key in OpenSSH format",
         )
     })?;
-    let (called, bits) = measure(key.key_data());
-    check_length(&role, called, bits).map_err(|why| {
-        let why = match why {
-            Unfit::Type => format!(
+    let (type_names, bits) = key_type_names_and_bits(key.key_data());
+    check_key_length(&role, type_names, bits).map_err(|reason| {
+        let reason = match reason {
+            SshKeyLengthError::TypeNotAllowed => format!(
                 "key of type {} is not allowed",
-                called.first().copied().unwrap_or_default()
+                type_names.first().copied().unwrap_or_default()
             ),
-            Unfit::Bits => format!("key is of an invalid size: {bits}"),
+            SshKeyLengthError::BitsNotAllowed => format!("key is of an invalid size: {bits}"),
         };
         Failure::BadRequest(format!(
-            "public_key failed to meet the key requirements: {why}"
+            "public_key failed to meet the key requirements: {reason}"
         ))
     })?;
-    let (signed, warning) = certify(cx, &role, &ask, &key).await?;
-    finish(&signed, warning)
+    let (signed, warning) = sign_certificate(cx, &role, &params, &key).await?;
+    response_with_warning(&signed, warning)
 }
 
 /// Makes a key, and signs it.
-pub(super) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
-    let role = role(cx, &ask.role).await?;
-    let wanted = Wanted::of(&ask.key_type, ask.key_bits)?;
-    let key = wanted.make().await?;
-    let (public, private) = key.with(|key| Ok((key.public()?, key.text()?))).await?;
-    let (called, bits) = measure(public.key_data());
-    check_length(&role, called, bits).map_err(|why| match why {
-        Unfit::Type => Failure::bad("provided key_type value not in allowed_user_key_types"),
-        Unfit::Bits => {
-            Failure::bad("provided key_bits value not in list of role's allowed_user_key_types")
+pub(super) async fn issue_certificate(
+    cx: Cx<'_>,
+    params: IssueSshCertificateRequest,
+) -> Result<Response, Failure> {
+    let role = load_ca_role(cx, &params.role).await?;
+    let key_spec = SshKeySpec::parse(&params.key_type, params.key_bits)?;
+    let key = key_spec.generate().await?;
+    let (public, private) = key
+        .run_scheduled(|key| Ok((key.public_key()?, key.to_pem()?)))
+        .await?;
+    let (type_names, bits) = key_type_names_and_bits(public.key_data());
+    check_key_length(&role, type_names, bits).map_err(|violation| match violation {
+        SshKeyLengthError::TypeNotAllowed => {
+            Failure::bad_request("provided key_type value not in allowed_user_key_types")
         }
+        SshKeyLengthError::BitsNotAllowed => Failure::bad_request(
+            "provided key_bits value not in list of role's allowed_user_key_types",
+        ),
     })?;
     // As in Vault, it is spelled as in the request.
-    let private_key_type = if ask.key_type.is_empty() {
+    let private_key_type = if params.key_type.is_empty() {
         "rsa".to_owned()
     } else {
-        ask.key_type
+        params.key_type
     };
-    let ask = Sign {
-        role: ask.role,
+    let params = SignSshKeyRequest {
+        role: params.role,
         public_key: String::new(),
-        cert_type: ask.cert_type,
-        valid_principals: ask.valid_principals,
-        ttl: ask.ttl,
-        key_id: ask.key_id,
-        critical_options: ask.critical_options,
-        extensions: ask.extensions,
+        cert_type: params.cert_type,
+        valid_principals: params.valid_principals,
+        ttl: params.ttl,
+        key_id: params.key_id,
+        critical_options: params.critical_options,
+        extensions: params.extensions,
     };
-    let (signed, warning) = certify(cx, &role, &ask, &public).await?;
-    let signed = Signed {
+    let (signed, warning) = sign_certificate(cx, &role, &params, &public).await?;
+    let signed = SshCertificateResponse {
         private_key: Some(private),
         private_key_type: Some(private_key_type),
         ..signed
     };
-    finish(&signed, warning)
+    response_with_warning(&signed, warning)
 }
 
-fn finish(signed: &Signed, warning: Option<&str>) -> Result<Answer, Failure> {
-    let answer = Answer::of(signed)?;
+fn response_with_warning(
+    signed: &SshCertificateResponse,
+    warning: Option<&str>,
+) -> Result<Response, Failure> {
+    let response = Response::from_data(signed)?;
     Ok(match warning {
-        Some(warning) => answer.warn(warning),
-        None => answer,
+        Some(warning) => response.with_warning(warning),
+        None => response,
     })
 }
 
 /// Names by which `allowed_user_key_lengths` can know a key, and its bits; 0: they say nothing.
-fn measure(key: &KeyData) -> (&'static [&'static str], u32) {
+fn key_type_names_and_bits(key: &KeyData) -> (&'static [&'static str], u32) {
     if let Some(key) = key.rsa() {
         return (&["rsa", "ssh-rsa"], key.key_size());
     }
@@ -194,39 +205,51 @@ fn measure(key: &KeyData) -> (&'static [&'static str], u32) {
     }
 }
 
-enum Unfit {
-    Type,
-    Bits,
+enum SshKeyLengthError {
+    TypeNotAllowed,
+    BitsNotAllowed,
 }
 
-fn check_length(role: &Role, called: &[&str], bits: u32) -> Result<(), Unfit> {
+fn check_key_length(
+    role: &SshRole,
+    type_names: &[&str],
+    bits: u32,
+) -> Result<(), SshKeyLengthError> {
     let allowed = &role.allowed_user_key_lengths;
     if allowed.is_empty() {
         return Ok(());
     }
-    let mut is_named = false;
-    for name in called {
+    let mut is_type_allowed = false;
+    for name in type_names {
         let Some(lengths) = allowed.get(*name) else {
             continue;
         };
-        is_named = true;
+        is_type_allowed = true;
         // The name of a curve, or Ed25519, says it already.
-        let says_it = bits == 0 || name.starts_with("ecdsa-");
-        if says_it || lengths.contains(&bits) {
+        let type_implies_size = bits == 0 || name.starts_with("ecdsa-");
+        if type_implies_size || lengths.contains(&bits) {
             return Ok(());
         }
     }
-    Err(if is_named { Unfit::Bits } else { Unfit::Type })
+    Err(if is_type_allowed {
+        SshKeyLengthError::BitsNotAllowed
+    } else {
+        SshKeyLengthError::TypeNotAllowed
+    })
 }
 
-fn unfilled(template: &str) -> Failure {
+fn unrendered_template_error(template: &str) -> Failure {
     Failure::BadRequest(format!(
         "template '{template}' could not be rendered: a placeholder has no value"
     ))
 }
 
 /// `text` as it is for the caller. As in Vault, it stays as it is for who has no entity.
-async fn filled(cx: Cx<'_>, text: &str, is_template: bool) -> Result<String, Failure> {
+async fn render_identity_template(
+    cx: Cx<'_>,
+    text: &str,
+    is_template: bool,
+) -> Result<String, Failure> {
     let caller = cx
         .request
         .caller
@@ -234,12 +257,16 @@ async fn filled(cx: Cx<'_>, text: &str, is_template: bool) -> Result<String, Fai
     let Some(caller) = caller.filter(|_| is_template && text.contains("{{")) else {
         return Ok(text.to_owned());
     };
-    let filled = cx.request.identities.fill(caller.entity_id, text).await?;
-    filled.ok_or_else(|| unfilled(text))
+    let rendered = cx.request.identities.fill(caller.entity_id, text).await?;
+    rendered.ok_or_else(|| unrendered_template_error(text))
 }
 
 /// Names that a role allows, and whether that is every name.
-async fn allowed(cx: Cx<'_>, role: &Role, is_host: bool) -> Result<(Vec<String>, bool), Failure> {
+async fn allowed_principals(
+    cx: Cx<'_>,
+    role: &SshRole,
+    is_host: bool,
+) -> Result<(Vec<String>, bool), Failure> {
     let (list, is_template) = if is_host {
         (&role.allowed_domains, role.allowed_domains_template)
     } else {
@@ -249,8 +276,8 @@ async fn allowed(cx: Cx<'_>, role: &Role, is_host: bool) -> Result<(Vec<String>,
         return Ok((Vec::new(), true));
     }
     let mut names = Vec::new();
-    for item in roles::split(list) {
-        let name = filled(cx, &item, is_template).await?;
+    for item in roles::split_commas(list) {
+        let name = render_identity_template(cx, &item, is_template).await?;
         if name == item {
             names.push(name);
             continue;
@@ -260,7 +287,7 @@ async fn allowed(cx: Cx<'_>, role: &Role, is_host: bool) -> Result<(Vec<String>,
             return Ok((Vec::new(), true));
         }
         if role.allows_commas_in(&item) {
-            names.extend(roles::split(&name));
+            names.extend(roles::split_commas(&name));
         } else {
             names.push(name);
         }
@@ -269,155 +296,175 @@ async fn allowed(cx: Cx<'_>, role: &Role, is_host: bool) -> Result<(Vec<String>,
 }
 
 /// For whom the certificate is.
-async fn principals(
+async fn resolve_principals(
     cx: Cx<'_>,
-    role: &Role,
-    ask: &Sign,
+    role: &SshRole,
+    params: &SignSshKeyRequest,
     is_host: bool,
 ) -> Result<Vec<String>, Failure> {
-    let mut wanted = roles::split(ask.valid_principals.as_deref().unwrap_or_default());
-    if wanted.is_empty() && !is_host {
-        wanted = roles::split(&filled(cx, &role.default_user, role.default_user_template).await?);
+    let mut requested = roles::split_commas(params.valid_principals.as_deref().unwrap_or_default());
+    if requested.is_empty() && !is_host {
+        requested = roles::split_commas(
+            &render_identity_template(cx, &role.default_user, role.default_user_template).await?,
+        );
     }
-    wanted.sort();
-    wanted.dedup();
-    let (allowed, is_all) = allowed(cx, role, is_host).await?;
-    if wanted.is_empty() {
+    requested.sort();
+    requested.dedup();
+    let (allowed, allows_any) = allowed_principals(cx, role, is_host).await?;
+    if requested.is_empty() {
         if role.allow_empty_principals {
-            return Ok(wanted);
+            return Ok(requested);
         }
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "a certificate with no principals would be valid for everyone; set valid_principals or default_user",
         ));
     }
-    if is_all {
-        return Ok(wanted);
+    if allows_any {
+        return Ok(requested);
     }
     if allowed.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "role is not configured to allow any principals",
         ));
     }
-    let may = |name: &String| {
+    let is_allowed = |name: &String| {
         if !is_host {
             return allowed.contains(name);
         }
         allowed.iter().any(|domain| {
-            let inside = name.strip_suffix(domain.as_str());
+            let prefix = name.strip_suffix(domain.as_str());
             role.allow_bare_domains && name == domain
-                || role.allow_subdomains && inside.is_some_and(|inside| inside.ends_with('.'))
+                || role.allow_subdomains && prefix.is_some_and(|prefix| prefix.ends_with('.'))
         })
     };
-    match wanted.iter().find(|name| !may(name)) {
+    match requested.iter().find(|name| !is_allowed(name)) {
         Some(name) => Err(Failure::BadRequest(format!(
             "{name} is not a valid value for valid_principals"
         ))),
-        None => Ok(wanted),
+        None => Ok(requested),
     }
 }
 
-fn key_id(cx: Cx<'_>, role: &Role, ask: &Sign, key: &PublicKey) -> Result<String, Failure> {
-    if !ask.key_id.is_empty() {
+fn resolve_key_id(
+    cx: Cx<'_>,
+    role: &SshRole,
+    params: &SignSshKeyRequest,
+    key: &PublicKey,
+) -> Result<String, Failure> {
+    if !params.key_id.is_empty() {
         if !role.allow_user_key_ids {
-            return Err(Failure::bad("setting key_id is not allowed by role"));
+            return Err(Failure::bad_request(
+                "setting key_id is not allowed by role",
+            ));
         }
-        return Ok(ask.key_id.clone());
+        return Ok(params.key_id.clone());
     }
     let caller = cx.request.caller.map_or("", |caller| caller.display_name);
-    let format = match role.key_id_format.as_str() {
+    let template = match role.key_id_format.as_str() {
         "" if caller.is_empty() => "vault-{{public_key_hash}}",
         "" => "vault-{{token_display_name}}-{{public_key_hash}}",
-        format => format,
+        template => template,
     };
-    let key = key.to_bytes().map_err(|_| malformed())?;
-    Ok(format
+    let key = key.to_bytes().map_err(|_| build_failure())?;
+    Ok(template
         .replace("{{token_display_name}}", caller)
-        .replace("{{role_name}}", &ask.role)
+        .replace("{{role_name}}", &params.role)
         .replace("{{public_key_hash}}", &hex::encode(Sha256::digest(key))))
 }
 
-fn refused(wanted: &Texts, allowed: &str) -> String {
-    let allowed = roles::split(allowed);
-    let refused = wanted.keys().filter(|name| !allowed.contains(name));
-    refused.cloned().collect::<Vec<_>>().join(" ")
+fn disallowed_names(requested: &StringMap, allowed: &str) -> String {
+    let allowed = roles::split_commas(allowed);
+    let disallowed = requested.keys().filter(|name| !allowed.contains(name));
+    disallowed.cloned().collect::<Vec<_>>().join(" ")
 }
 
-fn critical_options(role: &Role, ask: &Sign) -> Result<Texts, Failure> {
-    if ask.critical_options.is_empty() {
+fn resolve_critical_options(
+    role: &SshRole,
+    params: &SignSshKeyRequest,
+) -> Result<StringMap, Failure> {
+    if params.critical_options.is_empty() {
         return Ok(role.default_critical_options.clone());
     }
-    let refused = refused(&ask.critical_options, &role.allowed_critical_options);
-    if !role.allowed_critical_options.is_empty() && !refused.is_empty() {
+    let disallowed = disallowed_names(&params.critical_options, &role.allowed_critical_options);
+    if !role.allowed_critical_options.is_empty() && !disallowed.is_empty() {
         return Err(Failure::BadRequest(format!(
-            "critical options not on allowed list: [{refused}]"
+            "critical options not on allowed list: [{disallowed}]"
         )));
     }
-    Ok(ask.critical_options.clone())
+    Ok(params.critical_options.clone())
 }
 
-const NO_ENTITY: &str = "The certificate lacks the default extensions that use identity templates, because the token has no entity.";
+const NO_ENTITY_WARNING: &str = "The certificate lacks the default extensions that use identity templates, because the token has no entity.";
 
 /// And a warning, if some were left out.
-async fn extensions(
+async fn resolve_extensions(
     cx: Cx<'_>,
-    role: &Role,
-    ask: &Sign,
-) -> Result<(Texts, Option<&'static str>), Failure> {
-    if !ask.extensions.is_empty() {
-        let refused = refused(&ask.extensions, &role.allowed_extensions);
-        if role.allowed_extensions != "*" && !refused.is_empty() {
+    role: &SshRole,
+    params: &SignSshKeyRequest,
+) -> Result<(StringMap, Option<&'static str>), Failure> {
+    if !params.extensions.is_empty() {
+        let disallowed = disallowed_names(&params.extensions, &role.allowed_extensions);
+        if role.allowed_extensions != "*" && !disallowed.is_empty() {
             return Err(Failure::BadRequest(format!(
-                "extensions [{refused}] are not on allowed list"
+                "extensions [{disallowed}] are not on allowed list"
             )));
         }
-        return Ok((ask.extensions.clone(), None));
+        return Ok((params.extensions.clone(), None));
     }
     let has_entity = cx
         .request
         .caller
         .is_some_and(|caller| !caller.entity_id.is_empty());
-    let (mut extensions, mut warning) = (Texts::new(), None);
+    let (mut extensions, mut warning) = (StringMap::new(), None);
     for (name, value) in &role.default_extensions {
         if role.default_extensions_template && value.contains("{{") && !has_entity {
-            warning = Some(NO_ENTITY);
+            warning = Some(NO_ENTITY_WARNING);
             continue;
         }
-        let value = filled(cx, value, role.default_extensions_template).await?;
+        let value = render_identity_template(cx, value, role.default_extensions_template).await?;
         extensions.insert(name.clone(), value);
     }
     Ok((extensions, warning))
 }
 
 /// Seconds for which it is valid.
-fn ttl(cx: Cx<'_>, role: &Role, wanted: Option<Seconds>) -> Result<u64, Failure> {
+fn resolve_ttl_secs(
+    cx: Cx<'_>,
+    role: &SshRole,
+    requested: Option<Seconds>,
+) -> Result<u64, Failure> {
     let mount = &cx.request.mount;
-    let or = |seconds: Seconds, other| if seconds.0 == 0 { other } else { seconds.0 };
-    let longest = or(role.max_ttl, mount.max_lease_ttl);
-    let ttl = or(wanted.unwrap_or(role.ttl), mount.default_lease_ttl);
-    if ttl > longest && wanted.is_some() {
+    let nonzero_or = |seconds: Seconds, fallback| if seconds.0 == 0 { fallback } else { seconds.0 };
+    let max_ttl = nonzero_or(role.max_ttl, mount.max_lease_ttl);
+    let ttl = nonzero_or(requested.unwrap_or(role.ttl), mount.default_lease_ttl);
+    if ttl > max_ttl && requested.is_some() {
         return Err(Failure::BadRequest(format!(
-            "ttl is larger than maximum allowed {longest}"
+            "ttl is larger than maximum allowed {max_ttl}"
         )));
     }
-    Ok(ttl.min(longest))
+    Ok(ttl.min(max_ttl))
 }
 
-fn malformed() -> Failure {
+fn build_failure() -> Failure {
     Failure::Internal("failed to build an SSH certificate".to_owned())
 }
 
 /// Makes and signs a certificate for `key`.
-async fn certify(
+async fn sign_certificate(
     cx: Cx<'_>,
-    role: &Role,
-    ask: &Sign,
+    role: &SshRole,
+    params: &SignSshKeyRequest,
     key: &PublicKey,
-) -> Result<(Signed, Option<&'static str>), Failure> {
-    let key_id = key_id(cx, role, ask, key)?;
-    let is_host = match ask.cert_type.as_str() {
+) -> Result<(SshCertificateResponse, Option<&'static str>), Failure> {
+    let key_id = resolve_key_id(cx, role, params, key)?;
+    let is_host = match params.cert_type.as_str() {
         "" | "user" => false,
         "host" => true,
-        _ => return Err(Failure::bad("cert_type must be either 'user' or 'host'")),
+        _ => {
+            return Err(Failure::bad_request(
+                "cert_type must be either 'user' or 'host'",
+            ));
+        }
     };
     let (is_allowed, name) = match is_host {
         true => (role.allow_host_certificates, "host"),
@@ -428,19 +475,24 @@ async fn certify(
             "cert_type '{name}' is not allowed by role"
         )));
     }
-    let principals = principals(cx, role, ask, is_host).await?;
-    let ttl = ttl(cx, role, ask.ttl)?;
-    let critical_options = critical_options(role, ask)?;
-    let (extensions, warning) = extensions(cx, role, ask).await?;
-    let issuer = issuers::find(cx.store, &role.issuer_ref).await?;
+    let principals = resolve_principals(cx, role, params, is_host).await?;
+    let ttl = resolve_ttl_secs(cx, role, params.ttl)?;
+    let critical_options = resolve_critical_options(role, params)?;
+    let (extensions, warning) = resolve_extensions(cx, role, params).await?;
+    let issuer = issuers::resolve_issuer(cx.store, &role.issuer_ref).await?;
 
-    let nonce = made::bytes(32)?.to_vec();
-    let serial = made::bytes(8)?;
-    let serial = u64::from_be_bytes(serial.as_slice().try_into().map_err(|_| malformed())?);
-    let from = cx.now().saturating_sub(role.not_before_duration.0);
-    let until = cx.now().saturating_add(ttl);
-    let draft = || {
-        let mut builder = Builder::new(nonce.clone(), key.key_data().clone(), from, until)?;
+    let nonce = random::bytes(32)?.to_vec();
+    let serial = random::bytes(8)?;
+    let serial = u64::from_be_bytes(serial.as_slice().try_into().map_err(|_| build_failure())?);
+    let valid_after = cx.now().saturating_sub(role.not_before_duration.0);
+    let valid_before = cx.now().saturating_add(ttl);
+    let new_builder = || {
+        let mut builder = Builder::new(
+            nonce.clone(),
+            key.key_data().clone(),
+            valid_after,
+            valid_before,
+        )?;
         builder.serial(serial)?.key_id(&key_id)?;
         builder.cert_type(if is_host {
             CertType::Host
@@ -461,27 +513,30 @@ async fn certify(
         }
         Ok(builder)
     };
-    let impossible = |_: ssh_key::Error| {
-        Failure::bad(
+    let build_error = |_: ssh_key::Error| {
+        Failure::bad_request(
             "failed to build the certificate: its key is not supported, or it has too many principals",
         )
     };
-    let (builder, algorithm) = (draft().map_err(impossible)?, &role.algorithm_signer);
+    let (builder, algorithm) = (new_builder().map_err(build_error)?, &role.algorithm_signer);
     let certificate = match &issuer.managed_key_id {
         Some(id) => {
-            let key = cx.request.managed_keys.find(Reference::Id(id)).await?;
-            builder.sign(&Presigned::new(&key, algorithm, draft().map_err(impossible)?).await?)
+            let key = cx.request.managed_keys.find(ManagedKeyRef::Id(id)).await?;
+            builder.sign(
+                &SshManagedKeySigner::new(&key, algorithm, new_builder().map_err(build_error)?)
+                    .await?,
+            )
         }
         None => {
-            let (key, algorithm) = (issuer.private(cx.store).await?, algorithm.clone());
-            key.with(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
+            let (key, algorithm) = (issuer.load_private_key(cx.store).await?, algorithm.clone());
+            key.run_scheduled(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
                 .await?
         }
     };
     let certificate = certificate
-        .and_then(|made| made.to_openssh())
-        .map_err(impossible)?;
-    let signed = Signed {
+        .and_then(|built| built.to_openssh())
+        .map_err(build_error)?;
+    let signed = SshCertificateResponse {
         issuer_id: issuer.id().to_owned(),
         serial_number: format!("{serial:x}"),
         signed_key: format!("{}\n", certificate.trim_end()),

@@ -18,7 +18,7 @@ async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
 }
 
 fn error(mount: &TestMount<'_>, path: &str, body: Value) -> String {
-    match mount.ask(Operation::Write, path, &body) {
+    match mount.run_blocking(Operation::Write, path, &body) {
         Err(Failure::BadRequest(why)) => why,
         other => panic!("{path} {body}: {other:?}"),
     }
@@ -87,8 +87,8 @@ async fn all_kinds_of_keys_sign() {
         let issued = write(&mount, "issue/ann@ops", body).await;
         look(&issued["signed_key"]);
         // What is given out as a private key belongs to what was signed.
-        let private = super::keys::Private::parse(issued["private_key"].as_str().unwrap());
-        let public = private.unwrap().public().unwrap().to_openssh().unwrap();
+        let private = super::keys::SshPrivateKey::parse(issued["private_key"].as_str().unwrap());
+        let public = private.unwrap().public_key().unwrap().to_openssh().unwrap();
         let body = json!({"public_key": public, "valid_principals": "ann"});
         let again = write(&mount, "sign/ann@ops", body).await;
         let key_id = |certificate: &Value| {
@@ -100,7 +100,7 @@ async fn all_kinds_of_keys_sign() {
         };
         assert_eq!(key_id(&again["signed_key"]), key_id(&issued["signed_key"]));
     }
-    for (path, wrapped) in mount.data.all() {
+    for (path, wrapped) in mount.data.paths() {
         assert_eq!(wrapped, path.starts_with("issuer-key/"), "{path}");
     }
 }
@@ -298,7 +298,7 @@ async fn a_password_is_good_once() {
     assert_eq!(error(&mount, "verify", used), "OTP not found");
     mount.now_ms += 2_764_800_000;
     write(&mount, "creds/o", ask).await;
-    let stored = mount.data.all().into_iter();
+    let stored = mount.data.paths().into_iter();
     assert_eq!(
         stored.filter(|(path, _)| path.starts_with("otp/")).count(),
         1
@@ -314,10 +314,12 @@ async fn a_password_is_good_once() {
         json!({"roles": ["o"]})
     );
     write(&mount, "creds/o", json!({"ip": "9.9.9.9"})).await;
-    mount.ask(Operation::Delete, "roles/o", "{}").unwrap();
+    mount
+        .run_blocking(Operation::Delete, "roles/o", "{}")
+        .unwrap();
     assert!(
         mount
-            .ask(Operation::Read, "config/zeroaddress", "{}")
+            .run_blocking(Operation::Read, "config/zeroaddress", "{}")
             .is_err()
     );
 }
@@ -392,11 +394,11 @@ fn issuers_answer_as_the_real_server() {
     ] {
         assert_eq!(error(&mount, path, body), why, "{path}");
     }
-    let write = |path: &str, body: Value| mount.ask(Operation::Write, path, body).unwrap();
+    let write = |path: &str, body: Value| mount.run_blocking(Operation::Write, path, body).unwrap();
     let read = |path: &str| mount.data(Operation::Read, path, "{}");
     assert_eq!(
         read("config/ca").unwrap_err(),
-        Failure::bad("keys haven't been configured yet")
+        Failure::bad_request("keys haven't been configured yet")
     );
     let given = json!({"private_key": a["private"], "public_key": a["public"]});
     assert!(write("config/ca", given.clone()).warnings.is_empty());
@@ -412,30 +414,34 @@ fn issuers_answer_as_the_real_server() {
     assert_eq!(read("config/ca").unwrap()["issuer_name"], "two");
     let id = first["issuer_id"].as_str().unwrap();
     assert_eq!(read(&format!("issuer/{id}")).unwrap(), first);
-    let removed = mount.ask(Operation::Delete, "issuer/two", "{}").unwrap();
+    let removed = mount
+        .run_blocking(Operation::Delete, "issuer/two", "{}")
+        .unwrap();
     assert!(
         removed.warnings[0].starts_with("Deleted issuer"),
         "{removed:?}"
     );
     assert_eq!(
         read("config/issuers").unwrap_err(),
-        Failure::bad("no default issuer currently configured")
+        Failure::bad_request("no default issuer currently configured")
     );
-    let removed = mount.ask(Operation::Delete, "config/ca", "{}").unwrap();
+    let removed = mount
+        .run_blocking(Operation::Delete, "config/ca", "{}")
+        .unwrap();
     assert_eq!(
         removed.warnings,
         ["Deleted 1 issuers, including default issuer if configured."]
     );
-    assert!(mount.data.all().is_empty());
+    assert!(mount.data.paths().is_empty());
 }
 
 #[test]
 fn a_second_write_to_config_ca_keeps_the_ca() {
     let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
-    let configure = |body: Value| mount.ask(Operation::Write, "config/ca", body);
+    let configure = |body: Value| mount.run_blocking(Operation::Write, "config/ca", body);
     configure(json!({"key_type": "ed25519"})).unwrap();
-    let stored = mount.data.all();
+    let stored = mount.data.paths();
     let first = mount.data(Operation::Read, "config/ca", "{}").unwrap();
     for body in [
         json!({}),
@@ -446,9 +452,11 @@ fn a_second_write_to_config_ca_keeps_the_ca() {
         let refused = error(&mount, "config/ca", body);
         assert!(refused.contains("delete them before reconfiguring"));
     }
-    assert_eq!(mount.data.all(), stored);
+    assert_eq!(mount.data.paths(), stored);
     assert_eq!(mount.data(Operation::Read, "config/ca", "{}"), Ok(first));
-    mount.ask(Operation::Delete, "config/ca", "{}").unwrap();
+    mount
+        .run_blocking(Operation::Delete, "config/ca", "{}")
+        .unwrap();
     configure(json!({"key_type": "ed25519"})).unwrap();
 }
 
@@ -538,7 +546,7 @@ async fn only_metadata_that_operators_write_is_a_list_by_default() {
         let shown = mount.data(Operation::Read, "roles/r", "{}").unwrap();
         write(&mount, "roles/r", shown).await;
         let store = strongroom_kit::Transaction::new(&mount.data);
-        let role: super::roles::Role = store.need("r").await.unwrap();
+        let role: super::roles::SshRole = store.get_or_not_found("r").await.unwrap();
         assert_eq!(
             role.allows_commas_in(template),
             want,

@@ -2,33 +2,33 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Transaction};
+use strongroom_kit::{Failure, StoredRecord, Transaction};
 
 /// Roles that issue OTPs for any IP address.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct ZeroAddress {
+pub(super) struct SshZeroAddressConfig {
     /// Names of the roles that issue OTPs for any IP address, regardless of their CIDR lists.
     pub(super) roles: Vec<String>,
 }
 
-impl Kept for ZeroAddress {
+impl StoredRecord for SshZeroAddressConfig {
     const FOLDER: &str = "config/zeroaddress";
 }
 
 /// Takes a role out that is removed: one that is made later under its name is another.
-pub(super) async fn forget_zero_address(
+pub(super) async fn remove_zero_address_role(
     store: &Transaction<'_>,
     role: &str,
 ) -> Result<(), Failure> {
-    let Some(mut kept) = store.get::<ZeroAddress>("").await? else {
+    let Some(mut config) = store.get::<SshZeroAddressConfig>("").await? else {
         return Ok(());
     };
-    let before = kept.roles.len();
-    kept.roles.retain(|name| name != role);
-    match kept.roles.len() {
-        0 => store.remove::<ZeroAddress>(""),
-        after if after < before => store.put("", &kept)?,
+    let len_before = config.roles.len();
+    config.roles.retain(|name| name != role);
+    match config.roles.len() {
+        0 => store.remove::<SshZeroAddressConfig>(""),
+        len_after if len_after < len_before => store.put("", &config)?,
         _ => {}
     }
     Ok(())

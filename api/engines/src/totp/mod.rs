@@ -10,72 +10,72 @@ mod tests;
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_identity::totp::{self as codes, Algorithm, Manner};
+use strongroom_identity::totp::{self as codes, TotpAlgorithm, TotpParameters};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, Unsupported, delete,
-    encoding, fips, list, made, names, read, write,
+    Cx, Data, Endpoint, Endpoints, Failure, Response, Seconds, Secret, StoredRecord,
+    UnsupportedField, delete, encoding, fips, list, list_records, random, read, write,
 };
 
 use crate::names::check_name_with_at as check_name;
 
-const OF_RESPONSE: &str = "it is a field of the response to a read";
-const VALIDATE: &[Unsupported] = &[
-    Unsupported::ignored("expire_time", OF_RESPONSE),
-    Unsupported::ignored("generated", OF_RESPONSE),
-    Unsupported::ignored("period", OF_RESPONSE),
+const RESPONSE_ONLY_REASON: &str = "it is a field of the response to a read";
+const VALIDATE_IGNORED_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("expire_time", RESPONSE_ONLY_REASON),
+    UnsupportedField::ignored("generated", RESPONSE_ONLY_REASON),
+    UnsupportedField::ignored("period", RESPONSE_ONLY_REASON),
 ];
 
 /// The table.
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Endpoints {
     Endpoints::new("totp", "Generates and validates time-based one-time passwords (TOTP)", [
-        list  ("keys",         names::<Key>, "Lists keys"),
-        read  ("keys/{+name}", show,         "Reads the settings of a key, without its secret"),
-        write ("keys/{+name}", make,         "Generates or imports a key, replacing any key with the same name"),
-        delete("keys/{+name}", remove,       "Deletes a key"),
-        read  ("code/{+name}", code,         "Generates the current code of a key"),
-        write ("code/{+name}", validate,     "Validates a code; each code can be used only once").unsupported(VALIDATE),
+        list  ("keys",         list_records::<TotpKey>, "Lists keys"),
+        read  ("keys/{+name}", read_key,                "Reads the settings of a key, without its secret"),
+        write ("keys/{+name}", create_key,              "Generates or imports a key, replacing any key with the same name"),
+        delete("keys/{+name}", delete_key,              "Deletes a key"),
+        read  ("code/{+name}", generate_code,           "Generates the current code of a key"),
+        write ("code/{+name}", validate_code,           "Validates a code; each code can be used only once").unsupported(VALIDATE_IGNORED_FIELDS),
     ] as [Endpoint; 6])
 }
 
 /// A key.
 #[derive(Clone, Serialize, Deserialize)]
-struct Key {
+struct TotpKey {
     /// In base32.
     key: Secret,
     issuer: String,
     account_name: String,
-    manner: Manner,
+    manner: TotpParameters,
 }
 
-impl Kept for Key {
+impl StoredRecord for TotpKey {
     const FOLDER: &str = "key";
     const WRAPPED: bool = true;
 }
 
 /// Periods of which the code was used, as long as one of them could be used again. By the key's name.
 #[derive(Default, Serialize, Deserialize)]
-struct Used(Vec<u64>);
+struct TotpUsedSteps(Vec<u64>);
 
-impl Kept for Used {
+impl StoredRecord for TotpUsedSteps {
     const FOLDER: &str = "used";
 }
 
 /// Selects a key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Named {
+struct TotpKeyPath {
     /// Name of the key.
     name: String,
 }
 
 /// Settings of a TOTP key.
 #[derive(Serialize, JsonSchema)]
-struct View {
+struct TotpKeyResponse {
     /// Name of the account that the key belongs to.
     account_name: String,
     /// Hash algorithm of the codes.
-    algorithm: Algorithm,
+    algorithm: TotpAlgorithm,
     /// Number of digits in a code: 6 or 8.
     digits: u32,
     /// Name of the service that issued the key.
@@ -84,16 +84,19 @@ struct View {
     period: u64,
 }
 
-async fn find(cx: Cx<'_>, name: &str) -> Result<Key, Failure> {
+async fn load_key(cx: Cx<'_>, name: &str) -> Result<TotpKey, Failure> {
     check_name(name)?;
-    let key = cx.store.get::<Key>(name).await?;
+    let key = cx.store.get::<TotpKey>(name).await?;
     key.ok_or_else(|| Failure::BadRequest(format!("unknown key: {name}")))
 }
 
-async fn show(cx: Cx<'_>, Named { name }: Named) -> Result<Data<View>, Failure> {
+async fn read_key(
+    cx: Cx<'_>,
+    TotpKeyPath { name }: TotpKeyPath,
+) -> Result<Data<TotpKeyResponse>, Failure> {
     check_name(&name)?;
-    let key = cx.store.need::<Key>(&name).await?;
-    Ok(Data(View {
+    let key = cx.store.get_or_not_found::<TotpKey>(&name).await?;
+    Ok(Data(TotpKeyResponse {
         account_name: key.account_name,
         algorithm: key.manner.algorithm,
         digits: key.manner.digits,
@@ -102,17 +105,17 @@ async fn show(cx: Cx<'_>, Named { name }: Named) -> Result<Data<View>, Failure> 
     }))
 }
 
-async fn remove(cx: Cx<'_>, Named { name }: Named) -> Result<(), Failure> {
+async fn delete_key(cx: Cx<'_>, TotpKeyPath { name }: TotpKeyPath) -> Result<(), Failure> {
     check_name(&name)?;
-    cx.store.remove::<Key>(&name);
-    cx.store.remove::<Used>(&name);
+    cx.store.remove::<TotpKey>(&name);
+    cx.store.remove::<TotpUsedSteps>(&name);
     Ok(())
 }
 
 /// A TOTP key to generate or import.
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewKey {
+struct CreateTotpKeyRequest {
     /// Name of the key.
     name: String,
     /// Generates the key. If false, the key is imported from `key` or `url`.
@@ -142,7 +145,7 @@ struct NewKey {
     qr_size: i64,
 }
 
-impl Default for NewKey {
+impl Default for CreateTotpKeyRequest {
     fn default() -> Self {
         Self {
             name: String::new(),
@@ -163,21 +166,21 @@ impl Default for NewKey {
 }
 
 /// Largest picture, pixels a side.
-const MAX_SIZE: i64 = 2048;
+const MAX_QR_SIZE_PIXELS: i64 = 2048;
 /// Longest key, bytes.
-const MAX_KEY: i64 = 1024;
+const MAX_KEY_BYTES: i64 = 1024;
 
-impl NewKey {
+impl CreateTotpKeyRequest {
     /// Takes over what stands in `url`.
-    fn read_url(&mut self) -> Result<(), Failure> {
+    fn apply_url(&mut self) -> Result<(), Failure> {
         let url = self.url.clone();
         let url = encoding::trimmed(url.reveal());
-        let decoded = |text: &str| {
+        let decode = |text: &str| {
             let text = text.replace('+', " ");
             percent_decode_str(&text).decode_utf8_lossy().into_owned()
         };
-        let (place, query) = url.split_once('?').unwrap_or((url, ""));
-        let path = place
+        let (base_url, query) = url.split_once('?').unwrap_or((url, ""));
+        let path = base_url
             .split_once("://")
             .and_then(|(_, rest)| rest.split_once('/'));
         let path = percent_decode_str(path.map_or("", |(_, path)| path));
@@ -187,20 +190,20 @@ impl NewKey {
         if !issuer.is_empty() {
             issuer.clone_into(&mut self.issuer);
         }
-        let wrong = |what| {
-            let text = format!("an error occurred while parsing {what} value in url");
+        let parse_error = |parameter| {
+            let text = format!("an error occurred while parsing {parameter} value in url");
             Failure::BadRequest(text)
         };
         for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             match name {
-                "secret" => self.key = decoded(value).into(),
-                "issuer" if !value.is_empty() => self.issuer = decoded(value),
-                "algorithm" if !value.is_empty() => self.algorithm = decoded(value),
+                "secret" => self.key = decode(value).into(),
+                "issuer" if !value.is_empty() => self.issuer = decode(value),
+                "algorithm" if !value.is_empty() => self.algorithm = decode(value),
                 "period" if !value.is_empty() => {
-                    self.period = Seconds(value.parse().map_err(|_| wrong("period"))?);
+                    self.period = Seconds(value.parse().map_err(|_| parse_error("period"))?);
                 }
                 "digits" if !value.is_empty() => {
-                    self.digits = value.parse().map_err(|_| wrong("digits"))?;
+                    self.digits = value.parse().map_err(|_| parse_error("digits"))?;
                 }
                 _ => {}
             }
@@ -208,28 +211,31 @@ impl NewKey {
         Ok(())
     }
 
-    fn manner(&self) -> Result<Manner, Failure> {
+    fn code_settings(&self) -> Result<TotpParameters, Failure> {
         let digits = u32::try_from(self.digits).ok();
         let digits = digits.filter(|digits| matches!(digits, 6 | 8));
-        let digits = digits.ok_or_else(|| Failure::bad("the digits value can only be 6 or 8"))?;
-        let algorithm = Algorithm::of(&self.algorithm)
-            .ok_or_else(|| Failure::bad("the algorithm value is not valid"))?;
+        let digits =
+            digits.ok_or_else(|| Failure::bad_request("the digits value can only be 6 or 8"))?;
+        let algorithm = TotpAlgorithm::from_name(&self.algorithm)
+            .ok_or_else(|| Failure::bad_request("the algorithm value is not valid"))?;
         if self.period.0 == 0 {
-            return Err(Failure::bad("the period value must be greater than zero"));
+            return Err(Failure::bad_request(
+                "the period value must be greater than zero",
+            ));
         }
         let skew = u64::try_from(self.skew).ok().filter(|skew| *skew <= 1);
-        Ok(Manner {
+        Ok(TotpParameters {
             algorithm,
             digits,
             period: self.period.0,
-            skew: skew.ok_or_else(|| Failure::bad("the skew value must be 0 or 1"))?,
+            skew: skew.ok_or_else(|| Failure::bad_request("the skew value must be 0 or 1"))?,
         })
     }
 }
 
 /// The generated key, for an authenticator app.
 #[derive(Serialize, JsonSchema)]
-struct Made {
+struct CreateTotpKeyResponse {
     /// QR code of `url`, as a base64-encoded PNG image.
     #[serde(skip_serializing_if = "Option::is_none")]
     barcode: Option<Secret>,
@@ -237,76 +243,87 @@ struct Made {
     url: Secret,
 }
 
-async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure> {
-    check_name(&ask.name)?;
-    let nothing = Secret::default();
-    if ask.generate && ask.key != nothing {
-        return Err(Failure::bad("key cannot be combined with generate=true"));
+async fn create_key(
+    cx: Cx<'_>,
+    mut params: CreateTotpKeyRequest,
+) -> Result<Option<Data<CreateTotpKeyResponse>>, Failure> {
+    check_name(&params.name)?;
+    let empty = Secret::default();
+    if params.generate && params.key != empty {
+        return Err(Failure::bad_request(
+            "key cannot be combined with generate=true",
+        ));
     }
-    if ask.generate && ask.url != nothing {
-        return Err(Failure::bad(
+    if params.generate && params.url != empty {
+        return Err(Failure::bad_request(
             "a url should not be passed if generate is true",
         ));
     }
-    if ask.url != nothing {
-        ask.read_url()?;
+    if params.url != empty {
+        params.apply_url()?;
     }
-    let manner = ask.manner()?;
-    if ask.qr_size < 0 {
-        return Err(Failure::bad("qr_size must not be negative"));
+    let code_settings = params.code_settings()?;
+    if params.qr_size < 0 {
+        return Err(Failure::bad_request("qr_size must not be negative"));
     }
-    if ask.key_size <= 0 {
-        return Err(Failure::bad("the key_size value must be greater than zero"));
+    if params.key_size <= 0 {
+        return Err(Failure::bad_request(
+            "the key_size value must be greater than zero",
+        ));
     }
-    if ask.qr_size > MAX_SIZE || ask.key_size > MAX_KEY {
+    if params.qr_size > MAX_QR_SIZE_PIXELS || params.key_size > MAX_KEY_BYTES {
         return Err(Failure::BadRequest(format!(
-            "qr_size must be at most {MAX_SIZE}, and key_size at most {MAX_KEY}"
+            "qr_size must be at most {MAX_QR_SIZE_PIXELS}, and key_size at most {MAX_KEY_BYTES}"
         )));
     }
-    let mut shown = None;
-    if ask.generate {
-        for (name, value) in [("account_name", &ask.account_name), ("issuer", &ask.issuer)] {
+    let mut response = None;
+    if params.generate {
+        for (name, value) in [
+            ("account_name", &params.account_name),
+            ("issuer", &params.issuer),
+        ] {
             if value.is_empty() {
                 return Err(Failure::BadRequest(format!(
                     "the {name} value is required for generated keys"
                 )));
             }
         }
-        let size = usize::try_from(ask.key_size).unwrap_or_default();
-        let key = codes::encode(&made::bytes(size)?);
-        let url = manner.url(&key, &ask.issuer, &ask.account_name);
-        ask.key = Secret::from(key.to_string());
-        if ask.exported {
-            let size = u32::try_from(ask.qr_size).unwrap_or_default();
-            let barcode = codes::barcode_of(&url, size).await?;
-            shown = Some(Data(Made { barcode, url }));
+        let size = usize::try_from(params.key_size).unwrap_or_default();
+        let key = codes::encode(&random::bytes(size)?);
+        let url = code_settings.url(&key, &params.issuer, &params.account_name);
+        params.key = Secret::from(key.to_string());
+        if params.exported {
+            let size = u32::try_from(params.qr_size).unwrap_or_default();
+            let barcode = codes::barcode_on_cpu_pool(&url, size).await?;
+            response = Some(Data(CreateTotpKeyResponse { barcode, url }));
         }
     }
-    if ask.key == nothing {
-        return Err(Failure::bad("the key value is required"));
+    if params.key == empty {
+        return Err(Failure::bad_request("the key value is required"));
     }
-    let secret = codes::decode(ask.key.reveal());
-    let secret = secret.ok_or_else(|| Failure::bad("invalid key value: illegal base32 data"))?;
+    let secret = codes::decode(params.key.reveal());
+    let secret =
+        secret.ok_or_else(|| Failure::bad_request("invalid key value: illegal base32 data"))?;
     fips::check_hmac_key(secret.len())?;
-    let key = Key {
+    let key = TotpKey {
         // In the canonical form: version 0.1.0 reads no other.
         key: codes::encode(&secret).into(),
-        issuer: ask.issuer,
-        account_name: ask.account_name,
-        manner,
+        issuer: params.issuer,
+        account_name: params.account_name,
+        manner: code_settings,
     };
-    cx.store.put(&ask.name, &key)?;
-    cx.store.remove::<Used>(&ask.name);
-    Ok(shown)
+    cx.store.put(&params.name, &key)?;
+    cx.store.remove::<TotpUsedSteps>(&params.name);
+    Ok(response)
 }
 
-fn malformed() -> Failure {
+fn malformed_key_error() -> Failure {
     Failure::Internal("a stored TOTP key is malformed".to_owned())
 }
 
 /// The current TOTP code.
 #[derive(Serialize, JsonSchema)]
-struct Code {
+struct TotpCodeResponse {
     /// The current code.
     code: Secret,
     /// End of the code's time step, in seconds since the Unix epoch.
@@ -317,23 +334,28 @@ struct Code {
     period: String,
 }
 
-async fn code(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Code>, Failure> {
-    let key = find(cx, &name).await?;
-    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed)?;
-    let (manner, now) = (key.manner, cx.now());
-    let step = manner.step(now);
-    Ok(Data(Code {
-        code: Secret::from(manner.code(&secret, step).to_string()),
-        expire_time: (step + 1).saturating_mul(manner.period),
+async fn generate_code(
+    cx: Cx<'_>,
+    TotpKeyPath { name }: TotpKeyPath,
+) -> Result<Data<TotpCodeResponse>, Failure> {
+    let key = load_key(cx, &name).await?;
+    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
+    let (code_settings, now) = (key.manner, cx.now());
+    let step = code_settings.time_step(now);
+    Ok(Data(TotpCodeResponse {
+        code: Secret::from(code_settings.code(&secret, step).to_string()),
+        expire_time: (step + 1).saturating_mul(code_settings.period),
         generated: now,
-        period: strongroom_kit::duration::go(std::time::Duration::from_secs(manner.period)),
+        period: strongroom_kit::duration::format_go(std::time::Duration::from_secs(
+            code_settings.period,
+        )),
     }))
 }
 
 /// A TOTP code to validate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Shown {
+struct ValidateTotpCodeRequest {
     /// Name of the key.
     name: String,
     /// Code to validate.
@@ -341,35 +363,43 @@ struct Shown {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Verdict {
+struct ValidateTotpCodeResponse {
     /// Whether the code is valid.
     valid: bool,
 }
 
-async fn validate(cx: Cx<'_>, ask: Shown) -> Result<Answer, Failure> {
-    let code = encoding::trimmed(ask.code.reveal());
+async fn validate_code(cx: Cx<'_>, params: ValidateTotpCodeRequest) -> Result<Response, Failure> {
+    let code = encoding::trimmed(params.code.reveal());
     if code.is_empty() {
-        return Err(Failure::bad("the code value is required"));
+        return Err(Failure::bad_request("the code value is required"));
     }
-    let key = find(cx, &ask.name).await?;
-    let manner = key.manner;
-    if Ok(code.len()) != usize::try_from(manner.digits) {
-        return Err(Failure::bad("invalid number of digits for the code"));
+    let key = load_key(cx, &params.name).await?;
+    let code_settings = key.manner;
+    if Ok(code.len()) != usize::try_from(code_settings.digits) {
+        return Err(Failure::bad_request(
+            "invalid number of digits for the code",
+        ));
     }
-    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed)?;
-    let Some(step) = manner.find(&secret, code, cx.now()) else {
-        return Answer::of(&Verdict { valid: false });
+    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
+    let Some(step) = code_settings.find_matching_step(&secret, code, cx.now()) else {
+        return Response::from_data(&ValidateTotpCodeResponse { valid: false });
     };
-    let Used(mut used) = cx.store.get::<Used>(&ask.name).await?.unwrap_or_default();
-    if used.contains(&step) {
-        return Err(Failure::bad(
+    let TotpUsedSteps(mut used_steps) = cx
+        .store
+        .get::<TotpUsedSteps>(&params.name)
+        .await?
+        .unwrap_or_default();
+    if used_steps.contains(&step) {
+        return Err(Failure::bad_request(
             "code already used; wait until the next time period",
         ));
     }
     // What is older than that cannot come again.
-    let oldest = manner.step(cx.now()).saturating_sub(manner.skew);
-    used.retain(|step| *step >= oldest);
-    used.push(step);
-    cx.store.put(&ask.name, &Used(used))?;
-    Answer::of(&Verdict { valid: true })
+    let oldest = code_settings
+        .time_step(cx.now())
+        .saturating_sub(code_settings.skew);
+    used_steps.retain(|step| *step >= oldest);
+    used_steps.push(step);
+    cx.store.put(&params.name, &TotpUsedSteps(used_steps))?;
+    Response::from_data(&ValidateTotpCodeResponse { valid: true })
 }

@@ -27,9 +27,9 @@ fn a_code_is_right_once() {
     let again = check(&code).unwrap_err();
     assert_eq!(
         again,
-        Failure::bad("code already used; wait until the next time period")
+        Failure::bad_request("code already used; wait until the next time period")
     );
-    let mut all = server.data.all().into_iter();
+    let mut all = server.data.paths().into_iter();
     assert!(all.all(|(path, wrapped)| wrapped == path.starts_with("key/")));
 }
 

@@ -5,15 +5,15 @@ use serde::Deserialize;
 use strongroom_kit::{Cx, Failure, pem};
 
 use super::{
+    key_type::TransitKeyFamily,
     keys,
-    kind::Family,
-    ring::{Key, Ring, encoded},
+    named_key::{LoadedTransitKey, TransitKeyMetadata, encode_base64},
 };
 
 /// Inputs of an ECDH key agreement.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Agreement {
+pub(super) struct DeriveTransitKeyRequest {
     /// Name of the key to create. If an imported or derived key of this type has the name, a version is added to it.
     name: String,
     /// Key agreement algorithm. The shared secret is expanded with HKDF-SHA256.
@@ -31,63 +31,67 @@ pub(super) struct Agreement {
 }
 
 /// Makes a key that the owner of the other side's private key can make too (ECDH, then HKDF by SHA-256).
-pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
-    if !matches!(ask.key_derivation_algorithm.as_str(), "" | "ecdh") {
+pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> Result<(), Failure> {
+    if !matches!(params.key_derivation_algorithm.as_str(), "" | "ecdh") {
         return Err(Failure::BadRequest(format!(
             "key derivation algorithm {} not supported",
-            ask.key_derivation_algorithm
+            params.key_derivation_algorithm
         )));
     }
-    if ask.peer_public_key.is_empty() {
-        return Err(Failure::bad("peer public key not provided"));
+    if params.peer_public_key.is_empty() {
+        return Err(Failure::bad_request("peer public key not provided"));
     }
-    let kind = keys::kind_of(&ask.derived_key_type)?;
+    let kind = keys::parse_key_type(&params.derived_key_type)?;
     let len = kind.secret_len().filter(|_| kind.is_symmetric());
     let len =
         len.ok_or_else(|| Failure::BadRequest(format!("unknown key type {}", kind.name())))?;
-    let base = Ring::of(cx, &ask.base_key_name).await?;
-    let mut base = base.ok_or_else(|| Failure::bad("specified base key not found"))?;
-    if !matches!(base.key.kind.family(), Family::Ec(_)) {
+    let base = LoadedTransitKey::find(cx, &params.base_key_name).await?;
+    let mut base = base.ok_or_else(|| Failure::bad_request("specified base key not found"))?;
+    if !matches!(base.metadata.kind.family(), TransitKeyFamily::Ec(_)) {
         return Err(Failure::BadRequest(format!(
             "base key type {} does not support key agreement",
-            base.key.kind.name()
+            base.metadata.kind.name()
         )));
     }
-    let number = match ask.base_key_version {
-        0 => base.key.latest(),
-        number => number,
+    let version = match params.base_key_version {
+        0 => base.metadata.latest_version(),
+        version => version,
     };
-    if !base.key.made.contains_key(&number) {
-        return Err(Failure::bad(
+    if !base.metadata.made.contains_key(&version) {
+        return Err(Failure::bad_request(
             "the base key does not have the requested version yet",
         ));
     }
-    base.load(cx, &ask.base_key_name, vec![number]).await?;
-    let peer = pem::first(&ask.peer_public_key).ok_or_else(|| {
-        Failure::bad("failed to parse supplied peer public key PEM: data does not contain any valid public keys")
+    base.load_versions(cx, &params.base_key_name, vec![version])
+        .await?;
+    let peer_spki = pem::first(&params.peer_public_key).ok_or_else(|| {
+        Failure::bad_request("failed to parse supplied peer public key PEM: data does not contain any valid public keys")
     })?;
-    if !base.whole(number)?.is_whole() {
-        return Err(Failure::bad("this key version has no private key"));
+    if !base.base_material(version)?.has_secret() {
+        return Err(Failure::bad_request("this key version has no private key"));
     }
-    let base_type = base.key.kind.name();
-    let secret = base.once(move |ring| ring.whole(number)?.agreed(&peer, len));
+    let base_type = base.metadata.kind.name();
+    let secret = base.run_operation(move |ring| {
+        ring.base_material(version)?
+            .derive_ecdh_key(&peer_spki, len)
+    });
     let secret = secret.await?.ok_or_else(|| {
         Failure::BadRequest(format!(
             "the peer's public key is not on the curve of the {base_type} base key"
         ))
     })?;
-    let mut key = match cx.store.get::<Key>(&ask.name).await? {
-        None => Key {
+    let mut key = match cx.store.get::<TransitKeyMetadata>(&params.name).await? {
+        None => TransitKeyMetadata {
             kind,
-            ..Key::default()
+            ..TransitKeyMetadata::default()
         },
         Some(key) if key.kind == kind && key.imported => key,
         Some(_) => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "a key with this name already exists, and it is of another type or was not imported",
             ));
         }
     };
     key.imported = true;
-    key.add(cx, &ask.name, encoded(&secret), String::new())
+    key.add_version(cx, &params.name, encode_base64(&secret), String::new())
 }

@@ -22,38 +22,40 @@ use serde::{Deserialize, Serialize};
 use serde_json::Number;
 use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, Seconds, Secret, answer, aside::each, pem, table::is_name,
+    Cx, Data, Failure, Feature, Seconds, Secret, cpu_pool::run_each, pem, response,
+    table::is_generic_name,
 };
 use zeroize::Zeroizing;
 
 use super::{
-    Named, bytes,
-    crypto::{Bytes, failed},
-    kind::{Curve, Family, Kind},
-    material::{Derivation, HMAC_SIZES, Material},
-    ring::{Key, Ring, Version, encoded},
+    TransitKeyPath,
+    crypto::{ZeroizingBytes, crypto_failure},
+    decode_base64,
+    key_type::{TransitCurve, TransitKeyFamily, TransitKeyType},
+    material::{HMAC_KEY_SIZES, TransitKdf, TransitKeyMaterial},
+    named_key::{LoadedTransitKey, TransitKeyMetadata, TransitVersionRecord, encode_base64},
 };
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Whole {
-    policy: Policy,
-    archived_keys: Archive,
+struct TransitBackupDocument {
+    policy: TransitBackupPolicy,
+    archived_keys: TransitBackupArchive,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Archive {
-    keys: Vec<Entry>,
+struct TransitBackupArchive {
+    keys: Vec<TransitBackupEntry>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Policy {
+struct TransitBackupPolicy {
     name: String,
     #[serde(skip_serializing_if = "is_zero")]
     key_size: u32,
-    keys: BTreeMap<u32, Entry>,
+    keys: BTreeMap<u32, TransitBackupEntry>,
     derived: bool,
     /// 0: counter mode; 1: HKDF.
     kdf: u8,
@@ -90,22 +92,22 @@ fn is_zero(size: &u32) -> bool {
 /// A version. Which fields it has is decided by the key's type.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(default)]
-struct Entry {
+struct TransitBackupEntry {
     key: Option<Secret>,
     hmac_key: Option<Secret>,
     time: String,
     ec_x: Option<Number>,
     ec_y: Option<Number>,
     ec_d: Option<Number>,
-    rsa_key: Option<RsaKey>,
-    rsa_public_key: Option<RsaPublicKey>,
+    rsa_key: Option<TransitBackupRsaKey>,
+    rsa_public_key: Option<TransitBackupRsaPublicKey>,
     public_key: String,
     convergent_version: i8,
     creation_time: u64,
     certificate_chain: Option<Vec<String>>,
 }
 
-impl Default for Entry {
+impl Default for TransitBackupEntry {
     fn default() -> Self {
         Self {
             key: None,
@@ -127,14 +129,14 @@ impl Default for Entry {
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct RsaPublicKey {
+struct TransitBackupRsaPublicKey {
     n: Number,
     e: Number,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct RsaKey {
+struct TransitBackupRsaKey {
     n: Number,
     e: Number,
     d: Number,
@@ -142,33 +144,33 @@ struct RsaKey {
 }
 
 /// Large enough for every number of a key with 4096 bits.
-const BITS: u32 = 4096;
+const MAX_RSA_BITS: u32 = 4096;
 
-fn parsed(number: &Number, bits: u32) -> Option<BoxedUint> {
+fn uint_from_json(number: &Number, bits: u32) -> Option<BoxedUint> {
     let digits = Zeroizing::new(number.to_string());
     BoxedUint::from_str_radix_with_precision_vartime(&digits, 10, bits).ok()
 }
 
-fn written(number: &BoxedUint) -> Result<Number, Failure> {
+fn uint_to_json(number: &BoxedUint) -> Result<Number, Failure> {
     let digits = number.to_string_radix_vartime(10);
-    serde_json::from_str(&digits).map_err(failed)
+    serde_json::from_str(&digits).map_err(crypto_failure)
 }
 
 /// One of the numbers of a curve, in as many bytes as it always has.
-fn coordinate(number: &Number, len: usize) -> Option<Bytes> {
-    let number = parsed(number, 640)?;
+fn coordinate_bytes(number: &Number, len: usize) -> Option<ZeroizingBytes> {
+    let number = uint_from_json(number, 640)?;
     let bytes = Zeroizing::new(number.to_be_bytes());
-    let (before, last) = bytes.split_at_checked(bytes.len().checked_sub(len)?)?;
-    let fits = before.iter().all(|byte| *byte == 0);
-    fits.then(|| Zeroizing::new(last.to_vec()))
+    let (leading, significant) = bytes.split_at_checked(bytes.len().checked_sub(len)?)?;
+    let fits = leading.iter().all(|byte| *byte == 0);
+    fits.then(|| Zeroizing::new(significant.to_vec()))
 }
 
-fn number(bytes: &[u8]) -> Result<Number, Failure> {
-    written(&BoxedUint::from_be_slice_vartime(bytes))
+fn bytes_to_json_number(bytes: &[u8]) -> Result<Number, Failure> {
+    uint_to_json(&BoxedUint::from_be_slice_vartime(bytes))
 }
 
 /// Bytes of a coordinate.
-fn len_of(curve: &Curve) -> usize {
+fn coordinate_len(curve: &TransitCurve) -> usize {
     match curve.hash_name {
         "sha2-256" => 32,
         "sha2-384" => 48,
@@ -176,32 +178,34 @@ fn len_of(curve: &Curve) -> usize {
     }
 }
 
-impl Entry {
+impl TransitBackupEntry {
     /// What is stored of a version; `None`: it is no key of this type.
-    fn read(&self, kind: Kind, is_derived: bool) -> Option<Version> {
-        let raw = self.key.as_ref().map(|key| bytes(key.reveal()));
+    fn to_version(&self, kind: TransitKeyType, is_derived: bool) -> Option<TransitVersionRecord> {
+        let raw = self.key.as_ref().map(|key| decode_base64(key.reveal()));
         let raw = raw.transpose().ok()?.unwrap_or_default();
         let (key, public) = match kind.family() {
-            Family::Aead(_) | Family::XChaCha => {
+            TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha => {
                 (raw.len() == kind.secret_len()?).then_some((raw, Vec::new()))?
             }
-            Family::Hmac => HMAC_SIZES
+            TransitKeyFamily::Hmac => HMAC_KEY_SIZES
                 .contains(&raw.len())
                 .then_some((raw, Vec::new()))?,
-            Family::Ed25519 | Family::MlDsa(_) => match raw.get(..32) {
+            TransitKeyFamily::Ed25519 | TransitKeyFamily::MlDsa(_) => match raw.get(..32) {
                 // The public key, which may follow, is made again.
                 Some(seed) => (Zeroizing::new(seed.to_vec()), Vec::new()),
                 None if is_derived => return None,
-                None => (Bytes::default(), self.public(kind)?),
+                None => (ZeroizingBytes::default(), self.public_key_der(kind)?),
             },
-            Family::MlKem(_) if raw.is_empty() => (raw, self.public(kind)?),
-            Family::MlKem(set) => set.is_private_key(&raw).then_some((raw, Vec::new()))?,
-            Family::Ec(curve) => match &self.ec_d {
+            TransitKeyFamily::MlKem(_) if raw.is_empty() => (raw, self.public_key_der(kind)?),
+            TransitKeyFamily::MlKem(ml_kem) => ml_kem
+                .is_valid_private_key(&raw)
+                .then_some((raw, Vec::new()))?,
+            TransitKeyFamily::Ec(curve) => match &self.ec_d {
                 Some(secret) => {
-                    let len = len_of(curve);
-                    let secret = coordinate(secret, len)?;
-                    let x = coordinate(self.ec_x.as_ref()?, len)?;
-                    let y = coordinate(self.ec_y.as_ref()?, len)?;
+                    let len = coordinate_len(curve);
+                    let secret = coordinate_bytes(secret, len)?;
+                    let x = coordinate_bytes(self.ec_x.as_ref()?, len)?;
+                    let y = coordinate_bytes(self.ec_y.as_ref()?, len)?;
                     let point = [&[4], x.as_slice(), &y].concat();
                     let pair = EcdsaKeyPair::from_private_key_and_public_key(
                         curve.asn1.0,
@@ -211,137 +215,159 @@ impl Entry {
                     let der = pair.ok()?.to_pkcs8v1().ok()?;
                     (Zeroizing::new(der.as_ref().to_vec()), Vec::new())
                 }
-                None => (Bytes::default(), self.public(kind)?),
+                None => (ZeroizingBytes::default(), self.public_key_der(kind)?),
             },
-            Family::Rsa(size) => match (&self.rsa_key, &self.rsa_public_key) {
+            TransitKeyFamily::Rsa(size) => match (&self.rsa_key, &self.rsa_public_key) {
                 (Some(key), _) => {
-                    let key = key.read().filter(|key| key.size() == size.len())?;
+                    let key = key
+                        .to_private_key()
+                        .filter(|key| key.size() == size.len())?;
                     let der = key.to_pkcs8_der().ok()?;
                     (Zeroizing::new(der.as_bytes().to_vec()), Vec::new())
                 }
                 (None, Some(key)) => {
-                    let key = PublicKey::new(parsed(&key.n, BITS)?, parsed(&key.e, 64)?).ok()?;
+                    let key = PublicKey::new(
+                        uint_from_json(&key.n, MAX_RSA_BITS)?,
+                        uint_from_json(&key.e, 64)?,
+                    )
+                    .ok()?;
                     let der = key.to_public_key_der().ok()?;
-                    (Bytes::default(), der.into_vec())
+                    (ZeroizingBytes::default(), der.into_vec())
                 }
                 (None, None) => return None,
             },
         };
         let hmac_key = self.hmac_key.clone().unwrap_or_default();
-        bytes(hmac_key.reveal())
+        decode_base64(hmac_key.reveal())
             .ok()
             .filter(|key| !key.is_empty())?;
-        Some(Version {
-            key: encoded(&key),
+        Some(TransitVersionRecord {
+            key: encode_base64(&key),
             hmac_key,
             public: BASE64_STANDARD.encode(public),
-            certificates: self.certificates()?,
+            certificates: self.certificates_pem()?,
         })
     }
 
     /// The public key that stands there alone: PEM or base64.
-    fn public(&self, kind: Kind) -> Option<Vec<u8>> {
+    fn public_key_der(&self, kind: TransitKeyType) -> Option<Vec<u8>> {
         let raw = match pem::first(&self.public_key) {
             Some(der) => der,
-            None => bytes(&self.public_key).ok()?,
+            None => decode_base64(&self.public_key).ok()?,
         };
         let der: Option<PublicKeyX509Der<'_>> = match kind.family() {
-            Family::Ed25519 => UnparsedPublicKey::new(&s::ED25519, raw)
+            TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&s::ED25519, raw)
                 .parse()
                 .ok()?
                 .as_der()
                 .ok(),
-            Family::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, raw)
+            TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, raw)
                 .parse()
                 .ok()?
                 .as_der()
                 .ok(),
-            Family::MlDsa(strength) => UnparsedPublicKey::new(strength.verifies, raw)
+            TransitKeyFamily::MlDsa(ml_dsa) => UnparsedPublicKey::new(ml_dsa.verification, raw)
                 .parse()
                 .ok()?
                 .as_der()
                 .ok(),
-            Family::MlKem(set) => return set.is_public_key(&raw).then(|| raw.to_vec()),
-            Family::Aead(_) | Family::XChaCha | Family::Rsa(_) | Family::Hmac => None,
+            TransitKeyFamily::MlKem(ml_kem) => {
+                return ml_kem.is_valid_public_key(&raw).then(|| raw.to_vec());
+            }
+            TransitKeyFamily::Aead(_)
+            | TransitKeyFamily::XChaCha
+            | TransitKeyFamily::Rsa(_)
+            | TransitKeyFamily::Hmac => None,
         };
         der.map(|der| der.as_ref().to_vec())
     }
 
-    fn certificates(&self) -> Option<Vec<String>> {
+    fn certificates_pem(&self) -> Option<Vec<String>> {
         let chain = self.certificate_chain.iter().flatten();
-        let texts = chain.map(|der| {
-            let der = bytes(der).ok()?;
+        let pems = chain.map(|der| {
+            let der = decode_base64(der).ok()?;
             let text = pem::encode("CERTIFICATE", &der);
             Some(text.trim_end().to_owned())
         });
-        texts.collect()
+        pems.collect()
     }
 
-    fn of(ring: &Ring, number: u32, made: u64) -> Result<Self, Failure> {
-        let material = ring.whole(number)?;
+    fn from_version(
+        loaded_key: &LoadedTransitKey,
+        number: u32,
+        created_ms: u64,
+    ) -> Result<Self, Failure> {
+        let material = loaded_key.base_material(number)?;
         let mut entry = Self {
-            hmac_key: Some(encoded(ring.hmac_key(number)?)),
-            time: time(made),
-            creation_time: made / 1000,
-            convergent_version: if ring.key.convergent { 3 } else { 0 },
-            public_key: material.public()?.unwrap_or_default(),
+            hmac_key: Some(encode_base64(loaded_key.hmac_key(number)?)),
+            time: time(created_ms),
+            creation_time: created_ms / 1000,
+            convergent_version: if loaded_key.metadata.convergent { 3 } else { 0 },
+            public_key: material.public_key()?.unwrap_or_default(),
             ..Self::default()
         };
-        let chain = ring.certificates(number)?;
+        let chain = loaded_key.certificates(number)?;
         if !chain.is_empty() {
             let ders = chain.iter().filter_map(|text| pem::first(text));
             entry.certificate_chain = Some(ders.map(|der| BASE64_STANDARD.encode(der)).collect());
         }
-        entry.write(&material)?;
+        entry.set_key_material(&material)?;
         Ok(entry)
     }
 
-    fn write(&mut self, material: &Material<'_>) -> Result<(), Failure> {
+    fn set_key_material(&mut self, material: &TransitKeyMaterial<'_>) -> Result<(), Failure> {
         match material.kind.family() {
-            Family::Aead(_)
-            | Family::XChaCha
-            | Family::MlDsa(_)
-            | Family::MlKem(_)
-            | Family::Hmac
-            | Family::Ed25519 => {
-                if material.is_whole() {
-                    self.key = Some(Secret::from(material.exported()?.to_string()));
+            TransitKeyFamily::Aead(_)
+            | TransitKeyFamily::XChaCha
+            | TransitKeyFamily::MlDsa(_)
+            | TransitKeyFamily::MlKem(_)
+            | TransitKeyFamily::Hmac
+            | TransitKeyFamily::Ed25519 => {
+                if material.has_secret() {
+                    self.key = Some(Secret::from(material.encode_for_export()?.to_string()));
                 }
             }
-            Family::Ec(curve) => {
+            TransitKeyFamily::Ec(curve) => {
                 let public = UnparsedPublicKey::new(curve.asn1.1, material.public_der()?);
-                let public = public.parse().map_err(failed)?;
-                let point: PublicKeyX509Der<'_> = public.as_der().map_err(failed)?;
+                let public = public.parse().map_err(crypto_failure)?;
+                let point: PublicKeyX509Der<'_> = public.as_der().map_err(crypto_failure)?;
                 // The point stands last, as two numbers of the same length.
-                let at = point.as_ref().len().checked_sub(2 * len_of(curve));
-                let point = at.and_then(|at| point.as_ref().get(at..));
-                let (x, y) = point.ok_or(()).map_err(failed)?.split_at(len_of(curve));
-                (self.ec_x, self.ec_y) = (Some(number(x)?), Some(number(y)?));
-                if material.is_whole() {
-                    let pair =
-                        EcdsaKeyPair::from_pkcs8(curve.asn1.0, material.key).map_err(failed)?;
+                let offset = point.as_ref().len().checked_sub(2 * coordinate_len(curve));
+                let point = offset.and_then(|offset| point.as_ref().get(offset..));
+                let (x, y) = point
+                    .ok_or(())
+                    .map_err(crypto_failure)?
+                    .split_at(coordinate_len(curve));
+                (self.ec_x, self.ec_y) = (
+                    Some(bytes_to_json_number(x)?),
+                    Some(bytes_to_json_number(y)?),
+                );
+                if material.has_secret() {
+                    let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.0, material.key)
+                        .map_err(crypto_failure)?;
                     let secret: EcPrivateKeyBin<'_> =
-                        pair.private_key().as_be_bytes().map_err(failed)?;
-                    self.ec_d = Some(number(secret.as_ref())?);
+                        pair.private_key().as_be_bytes().map_err(crypto_failure)?;
+                    self.ec_d = Some(bytes_to_json_number(secret.as_ref())?);
                 }
             }
-            Family::Rsa(_) if material.is_whole() => {
-                let key = PrivateKey::from_pkcs8_der(material.key).map_err(failed)?;
-                let primes = key.primes().iter().map(|prime| written(prime));
+            TransitKeyFamily::Rsa(_) if material.has_secret() => {
+                let key = PrivateKey::from_pkcs8_der(material.key).map_err(crypto_failure)?;
+                let primes = key.primes().iter().map(|prime| uint_to_json(prime));
                 self.public_key.clear();
-                self.rsa_key = Some(RsaKey {
-                    n: written(key.n().as_ref())?,
-                    e: written(key.e())?,
-                    d: written(key.d())?,
+                self.rsa_key = Some(TransitBackupRsaKey {
+                    n: uint_to_json(key.n().as_ref())?,
+                    e: uint_to_json(key.e())?,
+                    d: uint_to_json(key.d())?,
                     primes: primes.collect::<Result<_, _>>()?,
                 });
             }
-            Family::Rsa(_) => {
-                let key = PublicKey::from_public_key_der(material.public).map_err(failed)?;
+            TransitKeyFamily::Rsa(_) => {
+                let key =
+                    PublicKey::from_public_key_der(material.public_key).map_err(crypto_failure)?;
                 self.public_key.clear();
-                self.rsa_public_key = Some(RsaPublicKey {
-                    n: written(key.n().as_ref())?,
-                    e: written(key.e())?,
+                self.rsa_public_key = Some(TransitBackupRsaPublicKey {
+                    n: uint_to_json(key.n().as_ref())?,
+                    e: uint_to_json(key.e())?,
                 });
             }
         }
@@ -349,31 +375,39 @@ impl Entry {
     }
 }
 
-impl RsaKey {
-    fn read(&self) -> Option<PrivateKey> {
+impl TransitBackupRsaKey {
+    fn to_private_key(&self) -> Option<PrivateKey> {
         let primes: Option<Vec<_>> = self
             .primes
             .iter()
-            .map(|prime| parsed(prime, BITS / 2))
+            .map(|prime| uint_from_json(prime, MAX_RSA_BITS / 2))
             .collect();
-        let (n, e) = (parsed(&self.n, BITS)?, parsed(&self.e, 64)?);
-        PrivateKey::from_components(n, e, parsed(&self.d, BITS)?, primes?).ok()
+        let (n, e) = (
+            uint_from_json(&self.n, MAX_RSA_BITS)?,
+            uint_from_json(&self.e, 64)?,
+        );
+        PrivateKey::from_components(n, e, uint_from_json(&self.d, MAX_RSA_BITS)?, primes?).ok()
     }
 }
 
 /// A backup of a key.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Backup {
+pub(super) struct TransitBackupResponse {
     /// Base64-encoded backup of the key, with all versions and settings. The key material in it is not encrypted.
     backup: Secret,
 }
 
 /// Makes one.
-pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Backup>, Failure> {
-    let key = cx.store.get::<Key>(&name).await?;
+pub(super) async fn backup_key(
+    cx: Cx<'_>,
+    TransitKeyPath { name }: TransitKeyPath,
+) -> Result<Data<TransitBackupResponse>, Failure> {
+    let key = cx.store.get::<TransitKeyMetadata>(&name).await?;
     let key = key.ok_or_else(|| Failure::BadRequest(format!("key {name:?} not found")))?;
     if !key.exportable {
-        return Err(Failure::bad("exporting is disallowed on the policy"));
+        return Err(Failure::bad_request(
+            "exporting is disallowed on the policy",
+        ));
     }
     if !key.allow_plaintext_backup {
         // 500, here and for a key that `restore` finds: clients such as hvac expect that.
@@ -381,39 +415,46 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
             "plaintext backup is disallowed on the policy".to_owned(),
         ));
     }
-    let mut ring = Ring::from(key);
-    let numbers: Vec<_> = ring.key.made.keys().copied().collect();
-    ring.load(cx, &name, numbers.clone()).await?;
-    let entries = ring.each_version(numbers, |ring, number| {
-        let made = ring.key.made.get(&number).copied().unwrap_or_default();
-        Entry::of(ring, number, made)
+    let mut loaded_key = LoadedTransitKey::from(key);
+    let versions: Vec<_> = loaded_key.metadata.made.keys().copied().collect();
+    loaded_key
+        .load_versions(cx, &name, versions.clone())
+        .await?;
+    let entries = loaded_key.map_versions(versions, |loaded_key, number| {
+        let created_ms = loaded_key
+            .metadata
+            .made
+            .get(&number)
+            .copied()
+            .unwrap_or_default();
+        TransitBackupEntry::from_version(loaded_key, number, created_ms)
     });
     let entries = entries.await?;
     let mut archive = Vec::new();
-    if ring.key.min_available_version == 0 {
-        archive.push(Entry::default());
+    if loaded_key.metadata.min_available_version == 0 {
+        archive.push(TransitBackupEntry::default());
     }
     let mut keys = BTreeMap::new();
     for (number, entry) in entries {
-        if number >= ring.key.min_decryption_version {
+        if number >= loaded_key.metadata.min_decryption_version {
             keys.insert(number, entry.clone());
         }
         archive.push(entry);
     }
-    let key = ring.key;
-    let latest = key.latest();
-    let whole = answer::text(&Whole {
-        policy: Policy {
+    let key = loaded_key.metadata;
+    let latest = key.latest_version();
+    let document = response::to_json_bytes(&TransitBackupDocument {
+        policy: TransitBackupPolicy {
             name,
-            // The size is what tells an HMAC key from an XChaCha20 key: see `Kind::numbered`.
-            key_size: if key.kind == Kind::Hmac {
+            // The size is what tells an HMAC key from an XChaCha20 key: see `TransitKeyType::numbered`.
+            key_size: if key.kind == TransitKeyType::Hmac {
                 key.key_size.max(32)
             } else {
                 0
             },
             keys,
             derived: key.derived,
-            kdf: u8::from(key.derived && key.derivation == Derivation::Hkdf),
+            kdf: u8::from(key.derived && key.derivation == TransitKdf::Hkdf),
             convergent_encryption: key.convergent,
             convergent_version: if key.convergent { -1 } else { 0 },
             exportable: key.exportable,
@@ -424,7 +465,7 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
             archive_min_version: key.min_available_version,
             min_available_version: key.min_available_version,
             deletion_allowed: key.deletion_allowed,
-            kind: key.kind.number(),
+            kind: key.kind.backup_type_number(),
             allow_plaintext_backup: key.allow_plaintext_backup,
             auto_rotate_period: key.auto_rotate_period.0.saturating_mul(1_000_000_000),
             imported: key.imported,
@@ -432,17 +473,17 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
             soft_deleted: key.soft_deleted,
             parameter_set: key.parameter_set().unwrap_or_default().to_owned(),
         },
-        archived_keys: Archive { keys: archive },
+        archived_keys: TransitBackupArchive { keys: archive },
     })?;
-    Ok(Data(Backup {
-        backup: encoded(&whole),
+    Ok(Data(TransitBackupResponse {
+        backup: encode_base64(&document),
     }))
 }
 
 /// A backup to restore.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Restore {
+pub(super) struct RestoreTransitKeyRequest {
     /// Name for the restored key. Empty uses the name in the backup.
     name: String,
     /// Backup as returned by the `backup` endpoint of Strongroom or Vault.
@@ -452,55 +493,64 @@ pub(super) struct Restore {
 }
 
 /// Brings one back.
-pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
-    if ask.backup == Secret::default() {
-        return Err(Failure::bad("'backup' must be supplied"));
+pub(super) async fn restore_key(
+    cx: Cx<'_>,
+    params: RestoreTransitKeyRequest,
+) -> Result<(), Failure> {
+    if params.backup == Secret::default() {
+        return Err(Failure::bad_request("'backup' must be supplied"));
     }
-    let text = bytes(ask.backup.reveal())?;
-    let whole: Whole = serde_json::from_slice(&text).map_err(|_| invalid())?;
-    let own_name = whole.policy.name.clone();
-    let name = if ask.name.is_empty() {
-        own_name
+    let json = decode_base64(params.backup.reveal())?;
+    let document: TransitBackupDocument =
+        serde_json::from_slice(&json).map_err(|_| invalid_backup_error())?;
+    let name_in_backup = document.policy.name.clone();
+    let name = if params.name.is_empty() {
+        name_in_backup
     } else {
-        ask.name
+        params.name
     };
-    if !is_name(&name) {
-        return Err(invalid());
+    if !is_generic_name(&name) {
+        return Err(invalid_backup_error());
     }
-    let (mut key, versions) = Box::pin(whole.read()).await?;
-    key.check_approved()?;
+    let (mut key, versions) = Box::pin(document.into_key_and_versions()).await?;
+    key.check_fips_approved()?;
     // Below that level it is the same key under its other type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
-    if let Some(mut old) = cx.store.get::<Key>(&name).await? {
-        if !ask.force {
+    if let Some(mut existing) = cx.store.get::<TransitKeyMetadata>(&name).await? {
+        if !params.force {
             return Err(Failure::Refused(format!("key {name:?} already exists")));
         }
-        for number in old.made.keys().copied().collect::<Vec<_>>() {
-            old.forget(cx.store, &name, number);
+        for number in existing.made.keys().copied().collect::<Vec<_>>() {
+            existing.remove_version(cx.store, &name, number);
         }
     }
     let versions = versions.iter().map(|(number, version)| (*number, version));
-    key.store_with(cx.store, &name, versions)
+    key.store_with_versions(cx.store, &name, versions)
 }
 
 /// The key in a backup without its base64, and its versions.
-pub(super) async fn parse(json: &[u8]) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
-    let whole: Whole = serde_json::from_slice(json).map_err(|_| invalid())?;
-    Box::pin(whole.read()).await
+pub(super) async fn parse_backup(
+    json: &[u8],
+) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
+    let document: TransitBackupDocument =
+        serde_json::from_slice(json).map_err(|_| invalid_backup_error())?;
+    Box::pin(document.into_key_and_versions()).await
 }
 
-fn invalid() -> Failure {
-    Failure::bad("the backup is malformed or does not contain a valid key")
+fn invalid_backup_error() -> Failure {
+    Failure::bad_request("the backup is malformed or does not contain a valid key")
 }
 
-impl Whole {
+impl TransitBackupDocument {
     /// Somebody may have changed it: what is taken must be a key that works.
-    async fn read(self) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
+    async fn into_key_and_versions(
+        self,
+    ) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
         let Self {
             policy,
             archived_keys,
         } = self;
-        let kind = Kind::numbered(policy.kind, policy.key_size > 0);
+        let kind = TransitKeyType::from_backup_type_number(policy.kind, policy.key_size > 0);
         // Vault Enterprise has one number for all parameter sets, which is that of `mldsa-87` here.
         let kind = kind.filter(|kind| {
             policy.parameter_set.is_empty()
@@ -508,30 +558,31 @@ impl Whole {
                     .parameter_set()
                     .is_none_or(|set| set == policy.parameter_set)
         });
-        let kind =
-            kind.ok_or_else(|| Failure::bad("the backup contains an unsupported key type"))?;
+        let kind = kind
+            .ok_or_else(|| Failure::bad_request("the backup contains an unsupported key type"))?;
         let mut entries = policy.keys;
-        let first = policy.archive_min_version;
-        for (number, entry) in (first..).zip(archived_keys.keys) {
+        let first_archived = policy.archive_min_version;
+        for (number, entry) in (first_archived..).zip(archived_keys.keys) {
             if number > 0 {
                 entries.entry(number).or_insert(entry);
             }
         }
-        let is_old =
-            |entry: &Entry| entry.convergent_version != 3 && policy.convergent_version != 3;
-        if policy.convergent_encryption && entries.values().any(is_old) {
-            return Err(Failure::bad(
+        let is_legacy_convergent = |entry: &TransitBackupEntry| {
+            entry.convergent_version != 3 && policy.convergent_version != 3
+        };
+        if policy.convergent_encryption && entries.values().any(is_legacy_convergent) {
+            return Err(Failure::bad_request(
                 "convergent encryption versions 1 and 2 of older Vault releases are not supported",
             ));
         }
-        let mut key = Key {
+        let mut key = TransitKeyMetadata {
             kind,
             key_size: policy.key_size,
             derived: policy.derived,
             derivation: if policy.kdf == 1 {
-                Derivation::Hkdf
+                TransitKdf::Hkdf
             } else {
-                Derivation::Counter
+                TransitKdf::Counter
             },
             convergent: policy.convergent_encryption,
             imported: policy.imported,
@@ -550,31 +601,33 @@ impl Whole {
         };
         let mut versions = BTreeMap::new();
         let is_derived = key.derived;
-        let read = each(
+        let decoded = run_each(
             entries.into_iter().collect(),
-            move |(number, entry): (u32, Entry)| {
-                let version = entry.read(kind, is_derived).ok_or_else(invalid)?;
+            move |(number, entry): (u32, TransitBackupEntry)| {
+                let version = entry
+                    .to_version(kind, is_derived)
+                    .ok_or_else(invalid_backup_error)?;
                 Ok((number, entry, version))
             },
         );
-        for (number, entry, version) in read.await? {
-            let made = entry.time.parse().map(jiff::Timestamp::as_millisecond);
-            let made = made.ok().and_then(|ms| u64::try_from(ms).ok());
+        for (number, entry, version) in decoded.await? {
+            let created_ms = entry.time.parse().map(jiff::Timestamp::as_millisecond);
+            let created_ms = created_ms.ok().and_then(|ms| u64::try_from(ms).ok());
             key.made.insert(
                 number,
-                made.unwrap_or(entry.creation_time.saturating_mul(1000)),
+                created_ms.unwrap_or(entry.creation_time.saturating_mul(1000)),
             );
             versions.insert(number, version);
         }
-        let latest = key.latest();
-        let minima = [key.min_decryption_version, key.min_encryption_version];
-        let is_sound = latest > 0
+        let latest = key.latest_version();
+        let min_versions = [key.min_decryption_version, key.min_encryption_version];
+        let is_consistent = latest > 0
             && !key.made.contains_key(&0)
-            && minima.iter().all(|minimum| *minimum <= latest)
+            && min_versions.iter().all(|minimum| *minimum <= latest)
             && (key.derived || !key.convergent)
-            && (!key.derived || kind.derives());
-        if !is_sound {
-            return Err(invalid());
+            && (!key.derived || kind.supports_derivation());
+        if !is_consistent {
+            return Err(invalid_backup_error());
         }
         Ok((key, versions))
     }

@@ -8,132 +8,134 @@ use x509_parser::{
 };
 
 use super::{
-    crypto::failed,
-    kind::Kind,
-    manner::{Manner, Salt},
-    material::Material,
-    ring::{Key, Ring},
+    crypto::crypto_failure,
+    key_type::TransitKeyType,
+    material::TransitKeyMaterial,
+    named_key::{LoadedTransitKey, TransitKeyMetadata},
+    signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
 /// One DER value: what it is, and what it is made of. Nothing here is longer than 65,535 bytes.
-fn der(tag: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
-    let inside = parts.concat();
-    let len = u16::try_from(inside.len()).map_err(failed)?;
+fn encode_der(tag: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+    let content = parts.concat();
+    let len = u16::try_from(content.len()).map_err(crypto_failure)?;
     let [high, low] = len.to_be_bytes();
-    let head = match len {
+    let header = match len {
         0..0x80 => vec![tag, low],
         0x80..0x100 => vec![tag, 0x81, low],
         0x100.. => vec![tag, 0x82, high, low],
     };
-    Ok([head, inside].concat())
+    Ok([header, content].concat())
 }
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 /// Version 0, the only one (RFC 2986).
-const VERSION: &[u8] = &[0x02, 0x01, 0x00];
-const NO_NAME: &[u8] = &[SEQUENCE, 0];
-const NO_ATTRIBUTES: &[u8] = &[0xa0, 0];
+const CSR_VERSION: &[u8] = &[0x02, 0x01, 0x00];
+const EMPTY_SUBJECT: &[u8] = &[SEQUENCE, 0];
+const EMPTY_ATTRIBUTES: &[u8] = &[0xa0, 0];
 
 /// What a certificate calls the way in which a type of key signs, and the hash for it.
-fn algorithm(kind: Kind) -> Result<(Vec<u8>, &'static str), Failure> {
-    let ecdsa = |last| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last];
-    let nist = |last| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last];
+fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), Failure> {
+    let ecdsa = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
+    let nist = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
     let (identifier, hash) = match kind {
-        Kind::P256 => (ecdsa(2), "sha2-256"),
-        Kind::P384 => (ecdsa(3), "sha2-384"),
-        Kind::P521 => (ecdsa(4), "sha2-512"),
-        Kind::Ed25519 => (vec![6, 3, 0x2b, 0x65, 0x70], "none"),
-        Kind::MlDsa44 => (nist(17), "none"),
-        Kind::MlDsa65 => (nist(18), "none"),
-        Kind::MlDsa87 => (nist(19), "none"),
+        TransitKeyType::P256 => (ecdsa(2), "sha2-256"),
+        TransitKeyType::P384 => (ecdsa(3), "sha2-384"),
+        TransitKeyType::P521 => (ecdsa(4), "sha2-512"),
+        TransitKeyType::Ed25519 => (vec![6, 3, 0x2b, 0x65, 0x70], "none"),
+        TransitKeyType::MlDsa44 => (nist(17), "none"),
+        TransitKeyType::MlDsa65 => (nist(18), "none"),
+        TransitKeyType::MlDsa87 => (nist(19), "none"),
         // With parameters that say nothing (RFC 4055).
-        Kind::Rsa2048 | Kind::Rsa3072 | Kind::Rsa4096 => (
+        TransitKeyType::Rsa2048 | TransitKeyType::Rsa3072 | TransitKeyType::Rsa4096 => (
             vec![6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11, 5, 0],
             "sha2-256",
         ),
-        Kind::Aes128
-        | Kind::Aes256
-        | Kind::ChaCha20
-        | Kind::XChaCha20
-        | Kind::MlKem512
-        | Kind::MlKem768
-        | Kind::MlKem1024
-        | Kind::Hmac => {
-            return Err(failed(()));
+        TransitKeyType::Aes128
+        | TransitKeyType::Aes256
+        | TransitKeyType::ChaCha20
+        | TransitKeyType::XChaCha20
+        | TransitKeyType::MlKem512
+        | TransitKeyType::MlKem768
+        | TransitKeyType::MlKem1024
+        | TransitKeyType::Hmac => {
+            return Err(crypto_failure(()));
         }
     };
-    Ok((der(SEQUENCE, &[&identifier])?, hash))
+    Ok((encode_der(SEQUENCE, &[&identifier])?, hash))
 }
 
 /// Subject and attributes of a request, as they stand there.
-fn of_template(text: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-    if text.is_empty() {
-        return Ok((NO_NAME.to_vec(), NO_ATTRIBUTES.to_vec()));
+fn subject_and_attributes(template_pem: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+    if template_pem.is_empty() {
+        return Ok((EMPTY_SUBJECT.to_vec(), EMPTY_ATTRIBUTES.to_vec()));
     }
-    let template = pem::first(text).ok_or_else(|| Failure::bad("could not decode PEM CSR"))?;
-    let malformed = || Failure::bad("the CSR is malformed");
-    let (_, request) = X509CertificationRequest::from_der(&template).map_err(|_| malformed())?;
-    let info = &request.certification_request_info;
+    let template =
+        pem::first(template_pem).ok_or_else(|| Failure::bad_request("could not decode PEM CSR"))?;
+    let malformed = || Failure::bad_request("the CSR is malformed");
+    let (_, csr) = X509CertificationRequest::from_der(&template).map_err(|_| malformed())?;
+    let info = &csr.certification_request_info;
     let subject = info.subject.as_raw();
     // The parser cuts trailing bytes off both, and leaves their lengths as they were.
     if !lengths_fit(subject) || !lengths_fit(info.subject_pki.raw) {
         return Err(malformed());
     }
     // Attributes stand last.
-    let head = match info.raw.get(1) {
+    let header_len = match info.raw.get(1) {
         Some(len @ 0x80..) => 2 + usize::from(len & 0x7f),
         _ => 2,
     };
-    let before = head + VERSION.len() + subject.len() + info.subject_pki.raw.len();
-    let attributes = info.raw.get(before..).ok_or_else(malformed)?;
+    let attributes_offset =
+        header_len + CSR_VERSION.len() + subject.len() + info.subject_pki.raw.len();
+    let attributes = info.raw.get(attributes_offset..).ok_or_else(malformed)?;
     let attributes = if attributes.is_empty() {
-        NO_ATTRIBUTES
+        EMPTY_ATTRIBUTES
     } else {
         attributes
     };
     Ok((subject.to_vec(), attributes.to_vec()))
 }
 
-fn signed_request(key: &Material<'_>, template: &str) -> Result<Vec<u8>, Failure> {
-    let (algorithm, hash) = algorithm(key.kind)?;
-    let manner = Manner {
+fn build_csr(key: &TransitKeyMaterial<'_>, template: &str) -> Result<Vec<u8>, Failure> {
+    let (algorithm, hash) = signature_algorithm(key.kind)?;
+    let options = TransitSignatureOptions {
         hash: hash.to_owned(),
         prehashed: false,
         pkcs1: true,
-        salt: Salt::Hash,
+        salt_length: PssSaltLength::HashLength,
         jws: false,
     };
-    let (subject, attributes) = of_template(template)?;
+    let (subject, attributes) = subject_and_attributes(template)?;
     let public = key.public_der()?;
-    let info = der(SEQUENCE, &[VERSION, &subject, &public, &attributes])?;
-    let signature = der(BIT_STRING, &[&[0], &key.sign(&info, &manner)?])?;
-    der(SEQUENCE, &[&info, &algorithm, &signature])
+    let info = encode_der(SEQUENCE, &[CSR_VERSION, &subject, &public, &attributes])?;
+    let signature = encode_der(BIT_STRING, &[&[0], &key.sign(&info, &options)?])?;
+    encode_der(SEQUENCE, &[&info, &algorithm, &signature])
 }
 
 /// A key that can have certificates.
-async fn ring(cx: Cx<'_>, name: &str) -> Result<Ring, Failure> {
-    let ring = Ring::of(cx, name).await?;
-    let ring = ring
+async fn load_signing_key(cx: Cx<'_>, name: &str) -> Result<LoadedTransitKey, Failure> {
+    let loaded_key = LoadedTransitKey::find(cx, name).await?;
+    let loaded_key = loaded_key
         .ok_or_else(|| Failure::BadRequest(format!("key with provided name '{name}' not found")))?;
-    if !ring.key.kind.signs() {
+    if !loaded_key.metadata.kind.supports_signing() {
         return Err(Failure::BadRequest(format!(
             "key type '{}' does not support signing",
-            ring.key.kind.name()
+            loaded_key.metadata.kind.name()
         )));
     }
-    if ring.key.derived {
-        return Err(Failure::bad(
+    if loaded_key.metadata.derived {
+        return Err(Failure::bad_request(
             "operation not supported for keys with derivation enabled",
         ));
     }
-    Ok(ring)
+    Ok(loaded_key)
 }
 
 /// Options for generating a CSR.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Ask {
+pub(super) struct GenerateTransitCsrRequest {
     /// Name of the key.
     name: String,
     /// Version of the key. Defaults to the latest version.
@@ -144,7 +146,7 @@ pub(super) struct Ask {
 
 /// A CSR for a key.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Request {
+pub(super) struct TransitCsrResponse {
     /// Name of the key.
     name: String,
     /// Type of the key.
@@ -155,21 +157,29 @@ pub(super) struct Request {
 }
 
 /// Makes and signs one.
-pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> {
-    let mut ring = ring(cx, &ask.name).await?;
-    let kind = ring.key.type_name();
-    let number = ask.version.unwrap_or(ring.key.latest());
-    if !ring.key.made.contains_key(&number) {
-        return Err(Failure::bad(
+pub(super) async fn generate_csr(
+    cx: Cx<'_>,
+    params: GenerateTransitCsrRequest,
+) -> Result<Data<TransitCsrResponse>, Failure> {
+    let mut loaded_key = load_signing_key(cx, &params.name).await?;
+    let kind = loaded_key.metadata.type_name();
+    let version = params
+        .version
+        .unwrap_or(loaded_key.metadata.latest_version());
+    if !loaded_key.metadata.made.contains_key(&version) {
+        return Err(Failure::bad_request(
             "could not create the csr: no such key version",
         ));
     }
-    ring.load(cx, &ask.name, vec![number]).await?;
-    let template = ask.csr;
-    let made = ring.once(move |ring| signed_request(&ring.whole(number)?, &template));
-    let csr = pem::encode("CERTIFICATE REQUEST", &made.await?).to_string();
-    Ok(Data(Request {
-        name: ask.name,
+    loaded_key
+        .load_versions(cx, &params.name, vec![version])
+        .await?;
+    let template = params.csr;
+    let csr_der = loaded_key
+        .run_operation(move |loaded_key| build_csr(&loaded_key.base_material(version)?, &template));
+    let csr = pem::encode("CERTIFICATE REQUEST", &csr_der.await?).to_string();
+    Ok(Data(TransitCsrResponse {
+        name: params.name,
         kind,
         csr,
     }))
@@ -178,7 +188,7 @@ pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> 
 /// A certificate chain to store with a key version.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Chain {
+pub(super) struct SetTransitCertificateRequest {
     /// Name of the key.
     name: String,
     /// Version of the key. Defaults to the latest version.
@@ -189,7 +199,7 @@ pub(super) struct Chain {
 
 /// The stored certificate chain.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Kept {
+pub(super) struct SetTransitCertificateResponse {
     /// Name of the key.
     name: String,
     /// Type of the key.
@@ -200,23 +210,24 @@ pub(super) struct Kept {
 }
 
 /// Checks that the first is one of this key, and gives each as it is stored.
-fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
-    let refused =
-        |why: &str| Failure::BadRequest(format!("failed to persist certificate chain: {why}"));
+fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String>, Failure> {
+    let rejection = |reason: &str| {
+        Failure::BadRequest(format!("failed to persist certificate chain: {reason}"))
+    };
     let mut certificates = Vec::new();
-    let invalid = || Failure::bad("could not decode a PEM block in the certificate chain");
+    let invalid = || Failure::bad_request("could not decode a PEM block in the certificate chain");
     for block in pem::blocks(text).map_err(|_| invalid())? {
         if block.label != "CERTIFICATE" {
             return Err(invalid());
         }
         let certificate = parse_x509_certificate(&block.der);
-        let (_, certificate) = certificate.map_err(|_| refused("a certificate is malformed"))?;
+        let (_, certificate) = certificate.map_err(|_| rejection("a certificate is malformed"))?;
         if certificates.is_empty() {
             if certificate.is_ca() {
-                return Err(refused("the chain must begin with a leaf certificate"));
+                return Err(rejection("the chain must begin with a leaf certificate"));
             }
             if certificate.public_key().raw != key.public_der()? {
-                return Err(refused(
+                return Err(rejection(
                     "the leaf certificate is not for this version of the key",
                 ));
             }
@@ -225,7 +236,7 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
         certificates.push(text.trim_end().to_owned());
     }
     if certificates.is_empty() {
-        return Err(Failure::bad(if text.is_empty() {
+        return Err(Failure::bad_request(if text.is_empty() {
             "certificate_chain has no valid certificate in PEM format"
         } else {
             "could not decode a PEM block in the certificate chain"
@@ -235,24 +246,38 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
 }
 
 /// Keeps them.
-pub(super) async fn set(cx: Cx<'_>, ask: Chain) -> Result<Data<Kept>, Failure> {
-    let mut ring = ring(cx, &ask.name).await?;
-    let number = ask.version.unwrap_or(ring.key.latest());
-    if !ring.key.made.contains_key(&number) {
-        return Err(Failure::bad(
+pub(super) async fn set_certificate(
+    cx: Cx<'_>,
+    params: SetTransitCertificateRequest,
+) -> Result<Data<SetTransitCertificateResponse>, Failure> {
+    let mut loaded_key = load_signing_key(cx, &params.name).await?;
+    let version_number = params
+        .version
+        .unwrap_or(loaded_key.metadata.latest_version());
+    if !loaded_key.metadata.made.contains_key(&version_number) {
+        return Err(Failure::bad_request(
             "failed to persist certificate chain: no such key version",
         ));
     }
-    ring.load(cx, &ask.name, vec![number]).await?;
-    let certificates = checked(&ask.certificate_chain, &ring.whole(number)?)?;
-    let mut version = Key::secrets(cx.store, &ask.name, number).await?;
+    loaded_key
+        .load_versions(cx, &params.name, vec![version_number])
+        .await?;
+    let certificates = validate_chain(
+        &params.certificate_chain,
+        &loaded_key.base_material(version_number)?,
+    )?;
+    let mut version =
+        TransitKeyMetadata::load_version(cx.store, &params.name, version_number).await?;
     version.certificates = certificates;
-    ring.key
-        .store_with(cx.store, &ask.name, [(number, &version)])?;
-    Ok(Data(Kept {
-        name: ask.name,
-        kind: ring.key.type_name(),
-        certificate_chain: ask.certificate_chain,
+    loaded_key.metadata.store_with_versions(
+        cx.store,
+        &params.name,
+        [(version_number, &version)],
+    )?;
+    Ok(Data(SetTransitCertificateResponse {
+        name: params.name,
+        kind: loaded_key.metadata.type_name(),
+        certificate_chain: params.certificate_chain,
     }))
 }
 
@@ -265,17 +290,19 @@ mod tests {
     #[test]
     fn a_template_with_trailing_bytes_in_its_subject_is_rejected() {
         let template = |subject: &[u8]| {
-            let (algorithm, _) = algorithm(Kind::Ed25519).unwrap();
-            let bits = der(BIT_STRING, &[&[0; 33]]).unwrap();
-            let key = der(SEQUENCE, &[&algorithm, &bits]).unwrap();
-            let info = der(SEQUENCE, &[VERSION, subject, &key, NO_ATTRIBUTES]).unwrap();
-            let text = BASE64_STANDARD.encode(der(SEQUENCE, &[&info, &algorithm, &bits]).unwrap());
-            of_template(&format!(
+            let (algorithm, _) = signature_algorithm(TransitKeyType::Ed25519).unwrap();
+            let bits = encode_der(BIT_STRING, &[&[0; 33]]).unwrap();
+            let key = encode_der(SEQUENCE, &[&algorithm, &bits]).unwrap();
+            let info =
+                encode_der(SEQUENCE, &[CSR_VERSION, subject, &key, EMPTY_ATTRIBUTES]).unwrap();
+            let text =
+                BASE64_STANDARD.encode(encode_der(SEQUENCE, &[&info, &algorithm, &bits]).unwrap());
+            subject_and_attributes(&format!(
                 "-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n"
             ))
         };
-        assert!(template(NO_NAME).is_ok());
-        let malformed = Failure::bad("the CSR is malformed");
+        assert!(template(EMPTY_SUBJECT).is_ok());
+        let malformed = Failure::bad_request("the CSR is malformed");
         assert_eq!(template(&[SEQUENCE, 2, 5, 0]), Err(malformed));
     }
 }

@@ -3,28 +3,28 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Failure, Feature, Secret, encoding, made};
+use strongroom_kit::{Cx, Failure, Feature, Response, Secret, encoding, random};
 
 use super::{
-    BAD_REQUEST, ItemResult, Items, bytes,
-    crypto::Bytes,
-    effort::Payload,
-    keys,
-    material::Material,
-    ring::{Key, Ring, Settings, encoded},
-    rsa_encryption::Padding,
+    BAD_REQUEST, TransitItemResponse, TransitItems,
+    crypto::ZeroizingBytes,
+    decode_base64, keys,
+    material::TransitKeyMaterial,
+    named_key::{LoadedTransitKey, TransitKeyMetadata, TransitKeysConfig, encode_base64},
+    rsa_encryption::RsaEncryptionPadding,
+    scheduling::TransitItemSize,
 };
 
-const NO_KEY: &str = "encryption key not found";
-const PADDING_OF_BATCH: &str =
+const KEY_NOT_FOUND_MESSAGE: &str = "encryption key not found";
+const BATCH_PADDING_WARNING: &str =
     "a padding scheme outside batch_input is ignored: set it in each item";
-const PADDING_OF_OTHER_ENDPOINT: &str = "a padding scheme is ignored: decrypt takes padding_scheme, and rewrap takes decrypt_padding_scheme";
-const PADDING_AT_LEVEL_1: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
+const WRONG_PADDING_FIELD_WARNING: &str = "a padding scheme is ignored: decrypt takes padding_scheme, and rewrap takes decrypt_padding_scheme";
+const PADDING_FEATURE_LEVEL_WARNING: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
 
 /// A batch item to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Plain {
+pub(super) struct TransitEncryptItem {
     /// Base64-encoded plaintext to encrypt.
     plaintext: Option<Secret>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
@@ -36,7 +36,7 @@ pub(super) struct Plain {
     key_version: i64,
     /// Padding scheme for RSA keys.
     #[schemars(extend("default" = "oaep"))]
-    padding_scheme: Padding,
+    padding_scheme: RsaEncryptionPadding,
     /// Not supported: the server generates every nonce.
     nonce: String,
     /// Caller's identifier for the batch item, returned with its result.
@@ -46,7 +46,7 @@ pub(super) struct Plain {
 /// A plaintext, or a batch of them, to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Encrypt {
+pub(super) struct TransitEncryptRequest {
     /// Name of the key. A missing key is created if the token has the `create` capability and `disable_upsert` is not set.
     name: String,
     /// Base64-encoded plaintext to encrypt.
@@ -60,10 +60,10 @@ pub(super) struct Encrypt {
     key_version: i64,
     /// Padding scheme for RSA keys.
     #[schemars(extend("default" = "oaep"))]
-    padding_scheme: Padding,
+    padding_scheme: RsaEncryptionPadding,
     /// Items to encrypt in one request. If set, the top-level fields that an item also has are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
-    batch_input: Option<Vec<Plain>>,
+    batch_input: Option<Vec<TransitEncryptItem>>,
     /// HTTP status to return if some, but not all, batch items fail.
     #[schemars(extend("default" = 400))]
     partial_failure_response_code: Option<u16>,
@@ -78,18 +78,18 @@ pub(super) struct Encrypt {
 
 /// A ciphertext.
 #[derive(Serialize, JsonSchema)]
-struct Encrypted {
+struct TransitEncryptResponse {
     /// Ciphertext, prefixed with `vault:v` and the key version.
     ciphertext: String,
     /// Key version that encrypted the data.
     key_version: u32,
 }
 
-impl Encrypted {
-    fn new(key_version: u32, sealed: &[u8]) -> Self {
-        let mut ciphertext = String::with_capacity(sealed.len().div_ceil(3) * 4 + 32);
+impl TransitEncryptResponse {
+    fn new(key_version: u32, ciphertext_bytes: &[u8]) -> Self {
+        let mut ciphertext = String::with_capacity(ciphertext_bytes.len().div_ceil(3) * 4 + 32);
         ciphertext.extend(["vault:v", &key_version.to_string(), ":"]);
-        BASE64_STANDARD.encode_string(sealed, &mut ciphertext);
+        BASE64_STANDARD.encode_string(ciphertext_bytes, &mut ciphertext);
         Self {
             ciphertext,
             key_version,
@@ -97,109 +97,127 @@ impl Encrypted {
     }
 }
 
-impl ItemResult for Encrypted {}
+impl TransitItemResponse for TransitEncryptResponse {}
 
 /// How one item is encrypted; `context` and `data` are in base64.
-struct Options<'a> {
+struct TransitEncryptOptions<'a> {
     context: &'a str,
-    data: &'a str,
+    associated_data: &'a str,
     key_version: i64,
-    padding: Padding,
+    padding: RsaEncryptionPadding,
     nonce: &'a str,
 }
 
-impl Options<'_> {
+impl TransitEncryptOptions<'_> {
     /// Checks them, and returns the key version to use.
-    fn check(&self, key: &Key) -> Result<u32, Failure> {
+    fn resolve_key_version(&self, key: &TransitKeyMetadata) -> Result<u32, Failure> {
         if !self.nonce.is_empty() {
-            return Err(Failure::bad("provided nonce not allowed for this key"));
+            return Err(Failure::bad_request(
+                "provided nonce not allowed for this key",
+            ));
         }
         key.kind.check_padding(self.padding)?;
-        key.newest(self.key_version, "encryption")
+        key.resolve_version(self.key_version, "encryption")
     }
 }
 
-impl Payload for Plain {
-    fn size(&self) -> usize {
+impl TransitItemSize for TransitEncryptItem {
+    fn input_len(&self) -> usize {
         let plaintext = self.plaintext.as_ref().map_or("", Secret::reveal);
         plaintext.len() + self.context.len() + self.associated_data.len()
     }
 }
 
-impl Plain {
-    fn options(&self) -> Options<'_> {
-        Options {
+impl TransitEncryptItem {
+    fn encrypt_options(&self) -> TransitEncryptOptions<'_> {
+        TransitEncryptOptions {
             context: &self.context,
-            data: &self.associated_data,
+            associated_data: &self.associated_data,
             key_version: self.key_version,
             padding: self.padding_scheme,
             nonce: &self.nonce,
         }
     }
 
-    fn plaintext(&self) -> Result<Bytes, Failure> {
-        bytes(self.plaintext.as_ref().map_or("", Secret::reveal))
+    fn plaintext(&self) -> Result<ZeroizingBytes, Failure> {
+        decode_base64(self.plaintext.as_ref().map_or("", Secret::reveal))
     }
 }
 
 /// Keeps to OAEP while the cluster may have nodes of version 0.1.0, which decrypt nothing else. Returns the warning if that changes a padding.
-fn limit_paddings<'p>(
+fn force_oaep_if_required<'p>(
     cx: Cx<'_>,
-    key: &Key,
-    paddings: impl Iterator<Item = &'p mut Padding>,
+    key: &TransitKeyMetadata,
+    paddings: impl Iterator<Item = &'p mut RsaEncryptionPadding>,
 ) -> Option<&'static str> {
     if !key.kind.is_rsa() || cx.store.feature_level() >= Feature::VaultSettings.level() {
         return None;
     }
     let changed = paddings
         .map(std::mem::take)
-        .filter(|old| *old != Padding::Oaep);
-    (changed.count() > 0).then_some(PADDING_AT_LEVEL_1)
+        .filter(|requested| *requested != RsaEncryptionPadding::Oaep);
+    (changed.count() > 0).then_some(PADDING_FEATURE_LEVEL_WARNING)
 }
 
 /// As in Vault, the items of a batch do not inherit a padding.
-fn padding_of_batch(is_batch: bool, paddings: &[Padding]) -> Option<&'static str> {
-    (is_batch && paddings.contains(&Padding::Pkcs1v15)).then_some(PADDING_OF_BATCH)
+fn batch_padding_warning(
+    is_batch: bool,
+    paddings: &[RsaEncryptionPadding],
+) -> Option<&'static str> {
+    (is_batch && paddings.contains(&RsaEncryptionPadding::Pkcs1v15))
+        .then_some(BATCH_PADDING_WARNING)
 }
 
-fn with_warnings<const N: usize>(answer: Answer, warnings: [Option<&str>; N]) -> Answer {
-    warnings.into_iter().flatten().fold(answer, Answer::warn)
+fn with_warnings<const N: usize>(response: Response, warnings: [Option<&str>; N]) -> Response {
+    warnings
+        .into_iter()
+        .flatten()
+        .fold(response, Response::with_warning)
 }
 
-fn seal(ring: &Ring, plaintext: &[u8], options: &Options<'_>) -> Result<Encrypted, Failure> {
-    ring.key.refuse_managed()?;
-    let (context, data) = (bytes(options.context)?, bytes(options.data)?);
-    let key_version = options.check(&ring.key)?;
-    let material = Material {
+fn encrypt_in_software(
+    loaded_key: &LoadedTransitKey,
+    plaintext: &[u8],
+    options: &TransitEncryptOptions<'_>,
+) -> Result<TransitEncryptResponse, Failure> {
+    loaded_key.metadata.check_not_managed()?;
+    let (context, associated_data) = (
+        decode_base64(options.context)?,
+        decode_base64(options.associated_data)?,
+    );
+    let key_version = options.resolve_key_version(&loaded_key.metadata)?;
+    let material = TransitKeyMaterial {
         padding: options.padding,
-        ..ring.material(key_version, &context)?
+        ..loaded_key.material_for_context(key_version, &context)?
     };
-    Ok(Encrypted::new(
+    Ok(TransitEncryptResponse::new(
         key_version,
-        &material.encrypt(plaintext, &data)?,
+        &material.encrypt(plaintext, &associated_data)?,
     ))
 }
 
-async fn seal_in_hsm(
+async fn encrypt_in_hsm(
     cx: Cx<'_>,
-    key: &Key,
+    key: &TransitKeyMetadata,
     plaintext: &[u8],
-    options: &Options<'_>,
-) -> Result<Encrypted, Failure> {
-    let key_version = options.check(key)?;
-    let cipher = key.cipher(cx, key_version).await?;
-    let sealed = cipher.encrypt(plaintext, &bytes(options.data)?).await?;
-    Ok(Encrypted::new(key_version, &sealed))
+    options: &TransitEncryptOptions<'_>,
+) -> Result<TransitEncryptResponse, Failure> {
+    let key_version = options.resolve_key_version(key)?;
+    let cipher = key.managed_cipher(cx, key_version).await?;
+    let ciphertext_bytes = cipher
+        .encrypt(plaintext, &decode_base64(options.associated_data)?)
+        .await?;
+    Ok(TransitEncryptResponse::new(key_version, &ciphertext_bytes))
 }
 
 /// The versions that requests for new ciphertexts name; wrong ones are refused where they are used.
-fn named(key: &Key, wanted: impl Iterator<Item = i64>) -> Vec<u32> {
-    let found = wanted.filter_map(|wanted| key.newest(wanted, "").ok());
-    found.collect()
+fn requested_versions(key: &TransitKeyMetadata, requested: impl Iterator<Item = i64>) -> Vec<u32> {
+    let versions = requested.filter_map(|requested| key.resolve_version(requested, "").ok());
+    versions.collect()
 }
 
-fn check_kind(key: &Key) -> Result<(), Failure> {
-    if key.kind.encrypts() {
+fn check_supports_encryption(key: &TransitKeyMetadata) -> Result<(), Failure> {
+    if key.kind.supports_encryption() {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
@@ -209,45 +227,48 @@ fn check_kind(key: &Key) -> Result<(), Failure> {
 }
 
 /// Encrypts.
-pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure> {
-    let alone = Plain {
-        plaintext: ask.plaintext,
-        context: ask.context,
-        associated_data: ask.associated_data,
-        key_version: ask.key_version,
-        padding_scheme: ask.padding_scheme,
-        ..Plain::default()
+pub(super) async fn encrypt(
+    cx: Cx<'_>,
+    params: TransitEncryptRequest,
+) -> Result<Response, Failure> {
+    let single_item = TransitEncryptItem {
+        plaintext: params.plaintext,
+        context: params.context,
+        associated_data: params.associated_data,
+        key_version: params.key_version,
+        padding_scheme: params.padding_scheme,
+        ..TransitEncryptItem::default()
     };
-    let mut items = Items::of(ask.batch_input, alone, |item| {
+    let mut items = TransitItems::new(params.batch_input, single_item, |item| {
         std::mem::take(&mut item.reference)
     })?;
-    if let Some(at) = items.iter().position(|item| item.plaintext.is_none()) {
+    if let Some(index) = items.iter().position(|item| item.plaintext.is_none()) {
         return Err(if items.is_batch {
             Failure::BadRequest(format!(
-                "failed to parse batch input: '[{at}].plaintext' missing plaintext to encrypt"
+                "failed to parse batch input: '[{index}].plaintext' missing plaintext to encrypt"
             ))
         } else {
-            Failure::bad("missing plaintext to encrypt")
+            Failure::bad_request("missing plaintext to encrypt")
         });
     }
-    let with_context = items.iter().filter(|item| !item.context.is_empty()).count();
-    if with_context != 0 && with_context != items.len() {
-        return Err(Failure::bad(
+    let context_count = items.iter().filter(|item| !item.context.is_empty()).count();
+    if context_count != 0 && context_count != items.len() {
+        return Err(Failure::bad_request(
             "either every item of batch_input has a context, or none",
         ));
     }
-    let mut ring = match Ring::fresh(cx, &ask.name).await? {
-        Some(ring) => ring,
+    let mut loaded_key = match LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await? {
+        Some(loaded_key) => loaded_key,
         None => {
-            let settings = cx.store.get::<Settings>("").await?;
-            if settings.is_some_and(|settings| settings.disable_upsert) {
-                return Err(Failure::bad(NO_KEY));
+            let config = cx.store.get::<TransitKeysConfig>("").await?;
+            if config.is_some_and(|config| config.disable_upsert) {
+                return Err(Failure::bad_request(KEY_NOT_FOUND_MESSAGE));
             }
-            let mut key = Key {
-                kind: keys::kind_of(&ask.kind)?,
-                derived: with_context != 0,
-                convergent: ask.convergent_encryption,
-                ..Key::default()
+            let mut key = TransitKeyMetadata {
+                kind: keys::parse_key_type(&params.kind)?,
+                derived: context_count != 0,
+                convergent: params.convergent_encryption,
+                ..TransitKeyMetadata::default()
             };
             if !key.kind.is_symmetric() {
                 return Err(Failure::BadRequest(format!(
@@ -256,41 +277,48 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
                 )));
             }
             if key.convergent && !key.derived {
-                return Err(Failure::bad(
+                return Err(Failure::bad_request(
                     "convergent encryption uses derived keys, so it needs a context",
                 ));
             }
-            Box::pin(key.rotate(cx, &ask.name)).await?;
-            Ring::from(key)
+            Box::pin(key.rotate(cx, &params.name)).await?;
+            LoadedTransitKey::from(key)
         }
     };
-    check_kind(&ring.key)?;
-    let wanted = named(&ring.key, items.iter().map(|item| item.key_version));
-    ring.load(cx, &ask.name, wanted).await?;
-    let partly = ask.partial_failure_response_code.or(Some(BAD_REQUEST));
-    let ignored = padding_of_batch(items.is_batch, &[ask.padding_scheme]);
-    let limited = limit_paddings(
+    check_supports_encryption(&loaded_key.metadata)?;
+    let versions = requested_versions(
+        &loaded_key.metadata,
+        items.iter().map(|item| item.key_version),
+    );
+    loaded_key.load_versions(cx, &params.name, versions).await?;
+    let partial_failure_status = params.partial_failure_response_code.or(Some(BAD_REQUEST));
+    let padding_warning = batch_padding_warning(items.is_batch, &[params.padding_scheme]);
+    let oaep_warning = force_oaep_if_required(
         cx,
-        &ring.key,
+        &loaded_key.metadata,
         items.iter_mut().map(|item| &mut item.padding_scheme),
     );
-    let answer = if ring.key.encrypts_in_hsm() {
-        let key = &ring.key;
-        let work = |item: Plain| async move {
-            seal_in_hsm(cx, key, &item.plaintext()?, &item.options()).await
+    let response = if loaded_key.metadata.encrypts_in_hsm() {
+        let key = &loaded_key.metadata;
+        let process_item = |item: TransitEncryptItem| async move {
+            encrypt_in_hsm(cx, key, &item.plaintext()?, &item.encrypt_options()).await
         };
-        Box::pin(items.answer_in_turn(partly, work)).await?
+        Box::pin(items.process_sequentially(partial_failure_status, process_item)).await?
     } else {
-        let work = |ring: &Ring, item: Plain| seal(ring, &item.plaintext()?, &item.options());
-        ring.answer(items, partly, work).await?
+        let process_item = |loaded_key: &LoadedTransitKey, item: TransitEncryptItem| {
+            encrypt_in_software(loaded_key, &item.plaintext()?, &item.encrypt_options())
+        };
+        loaded_key
+            .process_items(items, partial_failure_status, process_item)
+            .await?
     };
-    Ok(with_warnings(answer, [ignored, limited]))
+    Ok(with_warnings(response, [padding_warning, oaep_warning]))
 }
 
 /// A batch item to decrypt or rewrap.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Sealed {
+pub(super) struct TransitDecryptItem {
     /// Ciphertext as returned by `encrypt`, including its `vault:v` prefix.
     ciphertext: Option<String>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
@@ -301,13 +329,13 @@ pub(super) struct Sealed {
     key_version: i64,
     /// For `decrypt` with an RSA key: padding scheme of the ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    padding_scheme: Padding,
+    padding_scheme: RsaEncryptionPadding,
     /// For `rewrap` with an RSA key: padding scheme of the existing ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    decrypt_padding_scheme: Padding,
+    decrypt_padding_scheme: RsaEncryptionPadding,
     /// For `rewrap` with an RSA key: padding scheme of the new ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    encrypt_padding_scheme: Padding,
+    encrypt_padding_scheme: RsaEncryptionPadding,
     /// Not supported: the server generates every nonce.
     nonce: String,
     /// Caller's identifier for the batch item, returned with its result.
@@ -317,7 +345,7 @@ pub(super) struct Sealed {
 /// A ciphertext, or a batch of them, to decrypt or rewrap.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Decrypt {
+pub(super) struct TransitDecryptRequest {
     /// Name of the key.
     name: String,
     /// Ciphertext as returned by `encrypt`, including its `vault:v` prefix.
@@ -330,27 +358,30 @@ pub(super) struct Decrypt {
     key_version: i64,
     /// For `decrypt` with an RSA key: padding scheme of the ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    padding_scheme: Padding,
+    padding_scheme: RsaEncryptionPadding,
     /// For `rewrap` with an RSA key: padding scheme of the existing ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    decrypt_padding_scheme: Padding,
+    decrypt_padding_scheme: RsaEncryptionPadding,
     /// For `rewrap` with an RSA key: padding scheme of the new ciphertext.
     #[schemars(extend("default" = "oaep"))]
-    encrypt_padding_scheme: Padding,
+    encrypt_padding_scheme: RsaEncryptionPadding,
     /// Items to decrypt or rewrap in one request. If set, the top-level fields that an item also has are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
-    batch_input: Option<Vec<Sealed>>,
+    batch_input: Option<Vec<TransitDecryptItem>>,
     /// For `decrypt`: HTTP status to return if some, but not all, batch items fail.
     #[schemars(extend("default" = 400))]
     partial_failure_response_code: Option<u16>,
 }
 
-impl Decrypt {
+impl TransitDecryptRequest {
     /// The items, each with the padding of its ciphertext in `padding_scheme`, and a warning if a padding is ignored.
     ///
     /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that name, as in Vault.
-    fn items(&mut self, is_rewrap: bool) -> Result<(Items<Sealed>, Option<&'static str>), Failure> {
-        let alone = Sealed {
+    fn take_items(
+        &mut self,
+        is_rewrap: bool,
+    ) -> Result<(TransitItems<TransitDecryptItem>, Option<&'static str>), Failure> {
+        let single_item = TransitDecryptItem {
             ciphertext: self.ciphertext.take(),
             context: std::mem::take(&mut self.context),
             associated_data: std::mem::take(&mut self.associated_data),
@@ -358,12 +389,12 @@ impl Decrypt {
             padding_scheme: self.padding_scheme,
             decrypt_padding_scheme: self.decrypt_padding_scheme,
             encrypt_padding_scheme: self.encrypt_padding_scheme,
-            ..Sealed::default()
+            ..TransitDecryptItem::default()
         };
         if self.batch_input.is_none() {
-            alone.ciphertext()?;
+            single_item.ciphertext()?;
         }
-        let mut items = Items::of(self.batch_input.take(), alone, |item| {
+        let mut items = TransitItems::new(self.batch_input.take(), single_item, |item| {
             std::mem::take(&mut item.reference)
         })?;
         let paddings = [
@@ -371,38 +402,39 @@ impl Decrypt {
             self.decrypt_padding_scheme,
             self.encrypt_padding_scheme,
         ];
-        let mut warning = padding_of_batch(items.is_batch, &paddings);
+        let mut warning = batch_padding_warning(items.is_batch, &paddings);
         for item in items.iter_mut() {
             if is_rewrap {
                 std::mem::swap(&mut item.padding_scheme, &mut item.decrypt_padding_scheme);
             }
-            if item.padding_scheme == Padding::Oaep && item.decrypt_padding_scheme != Padding::Oaep
+            if item.padding_scheme == RsaEncryptionPadding::Oaep
+                && item.decrypt_padding_scheme != RsaEncryptionPadding::Oaep
             {
-                warning = Some(PADDING_OF_OTHER_ENDPOINT);
+                warning = Some(WRONG_PADDING_FIELD_WARNING);
             }
         }
         Ok((items, warning))
     }
 }
 
-impl Payload for Sealed {
-    fn size(&self) -> usize {
+impl TransitItemSize for TransitDecryptItem {
+    fn input_len(&self) -> usize {
         let ciphertext = self.ciphertext.as_deref().unwrap_or_default();
         ciphertext.len() + self.context.len() + self.associated_data.len()
     }
 }
 
-impl Sealed {
+impl TransitDecryptItem {
     fn ciphertext(&self) -> Result<&str, Failure> {
         let text = self.ciphertext.as_deref().filter(|text| !text.is_empty());
-        text.ok_or_else(|| Failure::bad("missing ciphertext to decrypt"))
+        text.ok_or_else(|| Failure::bad_request("missing ciphertext to decrypt"))
     }
 
     /// How `rewrap` encrypts it again.
-    fn options(&self) -> Options<'_> {
-        Options {
+    fn encrypt_options(&self) -> TransitEncryptOptions<'_> {
+        TransitEncryptOptions {
             context: &self.context,
-            data: &self.associated_data,
+            associated_data: &self.associated_data,
             key_version: self.key_version,
             padding: self.encrypt_padding_scheme,
             nonce: &self.nonce,
@@ -412,102 +444,138 @@ impl Sealed {
 
 /// A plaintext.
 #[derive(Serialize, JsonSchema)]
-struct Decrypted {
+struct TransitDecryptResponse {
     /// Base64-encoded plaintext.
     plaintext: Secret,
 }
 
-impl ItemResult for Decrypted {}
+impl TransitItemResponse for TransitDecryptResponse {}
 
 /// The versions that made these.
-fn makers(key: &Key, items: &Items<Sealed>) -> Vec<u32> {
-    let texts = items.iter().filter_map(|item| item.ciphertext.as_deref());
-    let found = texts.filter_map(|text| key.parse(text, "").ok());
-    found.map(|(number, _)| number).collect()
+fn ciphertext_versions(
+    key: &TransitKeyMetadata,
+    items: &TransitItems<TransitDecryptItem>,
+) -> Vec<u32> {
+    let ciphertexts = items.iter().filter_map(|item| item.ciphertext.as_deref());
+    let parsed = ciphertexts.filter_map(|text| key.parse_versioned(text, "").ok());
+    parsed.map(|(version, _)| version).collect()
 }
 
 /// The version that has made a ciphertext, and its bytes.
-fn parsed(key: &Key, item: &Sealed) -> Result<(u32, Bytes), Failure> {
+fn parse_ciphertext(
+    key: &TransitKeyMetadata,
+    item: &TransitDecryptItem,
+) -> Result<(u32, ZeroizingBytes), Failure> {
     key.kind.check_padding(item.padding_scheme)?;
-    let (number, body) = key.parse(item.ciphertext()?, "ciphertext")?;
+    let (version, body) = key.parse_versioned(item.ciphertext()?, "ciphertext")?;
     let body = encoding::base64(body);
-    let body = body.map_err(|_| Failure::bad("invalid ciphertext: could not decode base64"))?;
-    Ok((number, body))
+    let body =
+        body.map_err(|_| Failure::bad_request("invalid ciphertext: could not decode base64"))?;
+    Ok((version, body))
 }
 
-async fn open_in_hsm(cx: Cx<'_>, key: &Key, item: &Sealed) -> Result<Bytes, Failure> {
-    let (number, body) = parsed(key, item)?;
-    let cipher = key.cipher(cx, number).await?;
-    cipher.decrypt(&body, &bytes(&item.associated_data)?).await
+async fn decrypt_in_hsm(
+    cx: Cx<'_>,
+    key: &TransitKeyMetadata,
+    item: &TransitDecryptItem,
+) -> Result<ZeroizingBytes, Failure> {
+    let (version, body) = parse_ciphertext(key, item)?;
+    let cipher = key.managed_cipher(cx, version).await?;
+    cipher
+        .decrypt(&body, &decode_base64(&item.associated_data)?)
+        .await
 }
 
-fn open(ring: &Ring, item: &Sealed) -> Result<Bytes, Failure> {
-    let (number, body) = parsed(&ring.key, item)?;
-    let (context, data) = (bytes(&item.context)?, bytes(&item.associated_data)?);
-    let material = Material {
+fn decrypt_in_software(
+    loaded_key: &LoadedTransitKey,
+    item: &TransitDecryptItem,
+) -> Result<ZeroizingBytes, Failure> {
+    let (version, body) = parse_ciphertext(&loaded_key.metadata, item)?;
+    let (context, associated_data) = (
+        decode_base64(&item.context)?,
+        decode_base64(&item.associated_data)?,
+    );
+    let material = TransitKeyMaterial {
         padding: item.padding_scheme,
-        ..ring.material(number, &context)?
+        ..loaded_key.material_for_context(version, &context)?
     };
-    material.decrypt(&body, &data)
+    material.decrypt(&body, &associated_data)
 }
 
 /// Decrypts.
-pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let (items, ignored) = ask.items(false)?;
-    let ring = Ring::of(cx, &ask.name).await?;
-    let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
-    check_kind(&ring.key)?;
-    let wanted = makers(&ring.key, &items);
-    ring.load(cx, &ask.name, wanted).await?;
-    let partly = ask.partial_failure_response_code.or(Some(BAD_REQUEST));
-    let answer = if ring.key.encrypts_in_hsm() {
-        let key = &ring.key;
-        let work = |item: Sealed| async move {
-            let plaintext = encoded(&open_in_hsm(cx, key, &item).await?);
-            Ok(Decrypted { plaintext })
+pub(super) async fn decrypt(
+    cx: Cx<'_>,
+    mut params: TransitDecryptRequest,
+) -> Result<Response, Failure> {
+    let (items, padding_warning) = params.take_items(false)?;
+    let loaded_key = LoadedTransitKey::find(cx, &params.name).await?;
+    let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
+    check_supports_encryption(&loaded_key.metadata)?;
+    let versions = ciphertext_versions(&loaded_key.metadata, &items);
+    loaded_key.load_versions(cx, &params.name, versions).await?;
+    let partial_failure_status = params.partial_failure_response_code.or(Some(BAD_REQUEST));
+    let response = if loaded_key.metadata.encrypts_in_hsm() {
+        let key = &loaded_key.metadata;
+        let process_item = |item: TransitDecryptItem| async move {
+            let plaintext = encode_base64(&decrypt_in_hsm(cx, key, &item).await?);
+            Ok(TransitDecryptResponse { plaintext })
         };
-        Box::pin(items.answer_in_turn(partly, work)).await?
+        Box::pin(items.process_sequentially(partial_failure_status, process_item)).await?
     } else {
-        let work = |ring: &Ring, item: Sealed| {
-            let plaintext = encoded(&open(ring, &item)?);
-            Ok(Decrypted { plaintext })
+        let process_item = |loaded_key: &LoadedTransitKey, item: TransitDecryptItem| {
+            let plaintext = encode_base64(&decrypt_in_software(loaded_key, &item)?);
+            Ok(TransitDecryptResponse { plaintext })
         };
-        ring.answer(items, partly, work).await?
+        loaded_key
+            .process_items(items, partial_failure_status, process_item)
+            .await?
     };
-    Ok(with_warnings(answer, [ignored]))
+    Ok(with_warnings(response, [padding_warning]))
 }
 
 /// Encrypts anew.
-pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let (mut items, ignored) = ask.items(true)?;
-    let ring = Ring::fresh(cx, &ask.name).await?;
-    let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
-    check_kind(&ring.key)?;
-    let mut wanted = makers(&ring.key, &items);
-    wanted.extend(named(&ring.key, items.iter().map(|item| item.key_version)));
-    ring.load(cx, &ask.name, wanted).await?;
+pub(super) async fn rewrap(
+    cx: Cx<'_>,
+    mut params: TransitDecryptRequest,
+) -> Result<Response, Failure> {
+    let (mut items, padding_warning) = params.take_items(true)?;
+    let loaded_key = LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await?;
+    let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
+    check_supports_encryption(&loaded_key.metadata)?;
+    let mut versions = ciphertext_versions(&loaded_key.metadata, &items);
+    versions.extend(requested_versions(
+        &loaded_key.metadata,
+        items.iter().map(|item| item.key_version),
+    ));
+    loaded_key.load_versions(cx, &params.name, versions).await?;
     let paddings = items
         .iter_mut()
         .map(|item| &mut item.encrypt_padding_scheme);
-    let limited = limit_paddings(cx, &ring.key, paddings);
-    let answer = if ring.key.encrypts_in_hsm() {
-        let key = &ring.key;
-        let work = |item: Sealed| async move {
-            let plaintext = open_in_hsm(cx, key, &item).await?;
-            seal_in_hsm(cx, key, &plaintext, &item.options()).await
+    let oaep_warning = force_oaep_if_required(cx, &loaded_key.metadata, paddings);
+    let response = if loaded_key.metadata.encrypts_in_hsm() {
+        let key = &loaded_key.metadata;
+        let process_item = |item: TransitDecryptItem| async move {
+            let plaintext = decrypt_in_hsm(cx, key, &item).await?;
+            encrypt_in_hsm(cx, key, &plaintext, &item.encrypt_options()).await
         };
-        Box::pin(items.answer_in_turn(None, work)).await?
+        Box::pin(items.process_sequentially(None, process_item)).await?
     } else {
-        let work = |ring: &Ring, item: Sealed| seal(ring, &open(ring, &item)?, &item.options());
-        ring.answer(items, None, work).await?
+        let process_item = |loaded_key: &LoadedTransitKey, item: TransitDecryptItem| {
+            encrypt_in_software(
+                loaded_key,
+                &decrypt_in_software(loaded_key, &item)?,
+                &item.encrypt_options(),
+            )
+        };
+        loaded_key.process_items(items, None, process_item).await?
     };
-    Ok(with_warnings(answer, [ignored, limited]))
+    Ok(with_warnings(response, [padding_warning, oaep_warning]))
 }
 
 /// Options for generating a data key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct NewDataKey {
+pub(super) struct GenerateDataKeyRequest {
     /// `plaintext` returns the data key both encrypted and in plaintext. `wrapped` returns it only encrypted.
     #[schemars(extend("enum" = ["plaintext", "wrapped"]))]
     form: String,
@@ -525,59 +593,69 @@ pub(super) struct NewDataKey {
     key_version: i64,
     /// Padding scheme for RSA keys.
     #[schemars(extend("default" = "oaep"))]
-    padding_scheme: Padding,
+    padding_scheme: RsaEncryptionPadding,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct DataKey {
+struct TransitDataKeyResponse {
     #[serde(flatten)]
-    encrypted: Encrypted,
+    encrypted: TransitEncryptResponse,
     /// Base64-encoded data key. Returned only for the type `plaintext`.
     #[serde(skip_serializing_if = "Option::is_none")]
     plaintext: Option<Secret>,
 }
 
 /// Makes one.
-pub(super) async fn data_key(cx: Cx<'_>, ask: NewDataKey) -> Result<Answer, Failure> {
-    let is_shown = match ask.form.as_str() {
+pub(super) async fn generate_data_key(
+    cx: Cx<'_>,
+    params: GenerateDataKeyRequest,
+) -> Result<Response, Failure> {
+    let returns_plaintext = match params.form.as_str() {
         "plaintext" => true,
         "wrapped" => false,
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "Invalid path, must be 'plaintext' or 'wrapped'",
             ));
         }
     };
-    let len = match ask.bits.unwrap_or(256) {
+    let len = match params.bits.unwrap_or(256) {
         128 => 16,
         256 => 32,
         512 => 64,
-        _ => return Err(Failure::bad("invalid bit length")),
+        _ => return Err(Failure::bad_request("invalid bit length")),
     };
-    let ring = Ring::fresh(cx, &ask.name).await?;
-    let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
-    check_kind(&ring.key)?;
-    let wanted = named(&ring.key, [ask.key_version].into_iter());
-    ring.load(cx, &ask.name, wanted).await?;
-    let mut item = Plain {
-        context: ask.context,
-        associated_data: ask.associated_data,
-        key_version: ask.key_version,
-        padding_scheme: ask.padding_scheme,
-        ..Plain::default()
+    let loaded_key = LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await?;
+    let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
+    check_supports_encryption(&loaded_key.metadata)?;
+    let versions = requested_versions(&loaded_key.metadata, [params.key_version].into_iter());
+    loaded_key.load_versions(cx, &params.name, versions).await?;
+    let mut item = TransitEncryptItem {
+        context: params.context,
+        associated_data: params.associated_data,
+        key_version: params.key_version,
+        padding_scheme: params.padding_scheme,
+        ..TransitEncryptItem::default()
     };
-    let limited = limit_paddings(cx, &ring.key, std::iter::once(&mut item.padding_scheme));
-    let key = made::bytes(len)?;
-    let plaintext = is_shown.then(|| encoded(&key));
-    let encrypted = if ring.key.encrypts_in_hsm() {
-        seal_in_hsm(cx, &ring.key, &key, &item.options()).await?
+    let oaep_warning = force_oaep_if_required(
+        cx,
+        &loaded_key.metadata,
+        std::iter::once(&mut item.padding_scheme),
+    );
+    let key = random::bytes(len)?;
+    let plaintext = returns_plaintext.then(|| encode_base64(&key));
+    let encrypted = if loaded_key.metadata.encrypts_in_hsm() {
+        encrypt_in_hsm(cx, &loaded_key.metadata, &key, &item.encrypt_options()).await?
     } else {
-        ring.once(move |ring| seal(ring, &key, &item.options()))
+        loaded_key
+            .run_operation(move |loaded_key| {
+                encrypt_in_software(loaded_key, &key, &item.encrypt_options())
+            })
             .await?
     };
-    let answer = Answer::of(&DataKey {
+    let response = Response::from_data(&TransitDataKeyResponse {
         encrypted,
         plaintext,
     })?;
-    Ok(with_warnings(answer, [limited]))
+    Ok(with_warnings(response, [oaep_warning]))
 }

@@ -4,8 +4,8 @@ use strongroom_kit::Failure;
 use zeroize::Zeroizing;
 
 /// Bytes that are wiped.
-pub(super) type Bytes = Zeroizing<Vec<u8>>;
+pub(super) type ZeroizingBytes = Zeroizing<Vec<u8>>;
 
-pub(super) fn failed<E>(_: E) -> Failure {
+pub(super) fn crypto_failure<E>(_: E) -> Failure {
     Failure::Internal("a cryptographic operation on a transit key failed".to_owned())
 }

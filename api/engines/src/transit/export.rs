@@ -6,12 +6,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Secret};
 
-use super::ring::{Key, Ring, encoded};
+use super::named_key::{LoadedTransitKey, TransitKeyMetadata, encode_base64};
 
 /// Selects the key material to export.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct ExportTransitKeyRequest {
     /// What to export. `public-key` and `certificate-chain` do not require an exportable key.
     #[serde(rename = "type")]
     #[schemars(extend("enum" = ["encryption-key", "signing-key", "hmac-key", "public-key", "certificate-chain"]))]
@@ -24,7 +24,7 @@ pub(super) struct Wanted {
 
 /// Exported key material.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Exported {
+pub(super) struct ExportTransitKeyResponse {
     /// Name of the key.
     name: String,
     /// Type of the key.
@@ -35,28 +35,36 @@ pub(super) struct Exported {
 }
 
 /// Shows them.
-pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<Exported>, Failure> {
-    let is_known = matches!(
-        ask.what.as_str(),
+pub(super) async fn export_key(
+    cx: Cx<'_>,
+    params: ExportTransitKeyRequest,
+) -> Result<Data<ExportTransitKeyResponse>, Failure> {
+    let is_valid_type = matches!(
+        params.what.as_str(),
         "encryption-key" | "signing-key" | "hmac-key" | "public-key" | "certificate-chain"
     );
-    if !is_known {
+    if !is_valid_type {
         return Err(Failure::BadRequest(format!(
             "invalid export type: {}",
-            ask.what
+            params.what
         )));
     }
-    let key = cx.store.need::<Key>(&ask.name).await?;
-    let (kind, is_public) = (key.kind, ask.what == "public-key");
-    if !key.exportable && !is_public && ask.what != "certificate-chain" {
-        return Err(Failure::bad("private key material is not exportable"));
+    let key = cx
+        .store
+        .get_or_not_found::<TransitKeyMetadata>(&params.name)
+        .await?;
+    let (kind, is_public) = (key.kind, params.what == "public-key");
+    if !key.exportable && !is_public && params.what != "certificate-chain" {
+        return Err(Failure::bad_request(
+            "private key material is not exportable",
+        ));
     }
-    match ask.what.as_str() {
-        "encryption-key" if !kind.encrypts() => {
-            return Err(Failure::bad("encryption not supported for the key"));
+    match params.what.as_str() {
+        "encryption-key" if !kind.supports_encryption() => {
+            return Err(Failure::bad_request("encryption not supported for the key"));
         }
-        "signing-key" if !kind.signs() => {
-            return Err(Failure::bad("signing not supported for the key"));
+        "signing-key" if !kind.supports_signing() => {
+            return Err(Failure::bad_request("signing not supported for the key"));
         }
         "public-key" if !kind.is_asymmetric() || key.derived => {
             return Err(Failure::BadRequest(format!(
@@ -66,52 +74,57 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<Exported>, Fail
         }
         _ => {}
     }
-    let numbers = key.exported_versions(&ask.version)?;
-    let mut ring = Ring::from(key);
-    ring.load(cx, &ask.name, numbers.clone()).await?;
-    let what = ask.what;
-    let keys = ring.each_version(numbers, move |ring, number| {
-        Ok(if what == "hmac-key" {
-            encoded(ring.hmac_key(number)?)
-        } else if what == "certificate-chain" {
-            ring.certificates(number)?.join("\n").into()
+    let versions = key.exported_versions(&params.version)?;
+    let mut loaded_key = LoadedTransitKey::from(key);
+    loaded_key
+        .load_versions(cx, &params.name, versions.clone())
+        .await?;
+    let export_type = params.what;
+    let keys = loaded_key.map_versions(versions, move |loaded_key, version| {
+        Ok(if export_type == "hmac-key" {
+            encode_base64(loaded_key.hmac_key(version)?)
+        } else if export_type == "certificate-chain" {
+            loaded_key.certificates(version)?.join("\n").into()
         } else {
-            let material = ring.whole(number)?;
-            match material.public()?.filter(|_| is_public) {
+            let material = loaded_key.base_material(version)?;
+            match material.public_key()?.filter(|_| is_public) {
                 Some(public) => public.into(),
-                None => material.exported()?.into(),
+                None => material.encode_for_export()?.into(),
             }
         })
     });
     let keys = keys.await?.into_iter().collect();
-    Ok(Data(Exported {
-        name: ask.name,
-        kind: ring.key.type_name(),
+    Ok(Data(ExportTransitKeyResponse {
+        name: params.name,
+        kind: loaded_key.metadata.type_name(),
         keys,
     }))
 }
 
-impl Key {
+impl TransitKeyMetadata {
     /// The versions that a request names: all that decrypt, the `latest`, or one.
-    pub(super) fn exported_versions(&self, wanted: &str) -> Result<Vec<u32>, Failure> {
-        match wanted {
+    pub(super) fn exported_versions(&self, requested: &str) -> Result<Vec<u32>, Failure> {
+        match requested {
             "" => {
                 let usable = self.made.range(self.min_decryption_version..);
-                Ok(usable.map(|(number, _)| *number).collect())
+                Ok(usable.map(|(version, _)| *version).collect())
             }
-            "latest" => Ok(vec![self.latest()]),
-            number => {
-                let number = number.strip_prefix('v').unwrap_or(number).parse();
-                let number: u32 = number.map_err(|_| Failure::bad("invalid key version"))?;
-                if number < self.min_decryption_version {
-                    return Err(Failure::bad(
+            "latest" => Ok(vec![self.latest_version()]),
+            version => {
+                let version = version.strip_prefix('v').unwrap_or(version).parse();
+                let version: u32 =
+                    version.map_err(|_| Failure::bad_request("invalid key version"))?;
+                if version < self.min_decryption_version {
+                    return Err(Failure::bad_request(
                         "version for export is below minimum decryption version",
                     ));
                 }
-                if !self.made.contains_key(&number) {
-                    return Err(Failure::bad("version does not exist or cannot be found"));
+                if !self.made.contains_key(&version) {
+                    return Err(Failure::bad_request(
+                        "version does not exist or cannot be found",
+                    ));
                 }
-                Ok(vec![number])
+                Ok(vec![version])
             }
         }
     }

@@ -19,66 +19,76 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Kept, Seconds, Secret,
-    aside::{aside, aside_if, each},
-    made, pem,
+    Cx, Data, Failure, Seconds, Secret, StoredRecord,
+    cpu_pool::{run_each, run_on_cpu_pool, run_on_cpu_pool_if},
+    pem, random,
 };
 use zeroize::Zeroizing;
 
 use super::{
-    backup, bytes,
-    crypto::{Bytes, failed},
+    backup,
+    crypto::{ZeroizingBytes, crypto_failure},
+    decode_base64,
+    key_type::{TransitKeyFamily, TransitKeyType},
     keys,
-    kind::{Family, Kind},
-    material::{self, Derivation, HMAC_SIZES, Material},
-    ring::{Key, Ring, Version, encoded},
+    material::{self, HMAC_KEY_SIZES, TransitKdf, TransitKeyMaterial},
+    named_key::{LoadedTransitKey, TransitKeyMetadata, TransitVersionRecord, encode_base64},
 };
 
 /// What others encrypt keys for: PKCS#8 in base64. Made when somebody asks for it first.
 #[derive(Serialize, Deserialize)]
-struct WrappingKey {
+struct TransitWrappingKey {
     key: Secret,
 }
 
-impl Kept for WrappingKey {
+impl StoredRecord for TransitWrappingKey {
     const FOLDER: &str = "wrapping-key";
     const WRAPPED: bool = true;
 }
 
 /// The public wrapping key.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct PublicKey {
+pub(super) struct TransitWrappingKeyResponse {
     /// Public part of the RSA-4096 wrapping key, in PEM format.
     public_key: String,
 }
 
 /// Shows the public half of the wrapping key.
-pub(super) async fn wrapping_key(cx: Cx<'_>, (): ()) -> Result<Data<PublicKey>, Failure> {
-    let key = match cx.store.get::<WrappingKey>("").await? {
-        Some(stored) => bytes(stored.key.reveal())?,
+pub(super) async fn read_wrapping_key(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<TransitWrappingKeyResponse>, Failure> {
+    let key = match cx.store.get::<TransitWrappingKey>("").await? {
+        Some(stored) => decode_base64(stored.key.reveal())?,
         None => {
-            let key = material::make(Kind::Rsa4096, 0).await?;
-            let stored = WrappingKey { key: encoded(&key) };
+            let key = material::generate_key(TransitKeyType::Rsa4096, 0).await?;
+            let stored = TransitWrappingKey {
+                key: encode_base64(&key),
+            };
             cx.store.put("", &stored)?;
             key
         }
     };
-    let public_key = aside(move || Material::plain(Kind::Rsa4096, &key).public());
+    let public_key = run_on_cpu_pool(move || {
+        TransitKeyMaterial::new(TransitKeyType::Rsa4096, &key).public_key()
+    });
     let public_key = public_key.await??.unwrap_or_default();
-    Ok(Data(PublicKey { public_key }))
+    Ok(Data(TransitWrappingKeyResponse { public_key }))
 }
 
 /// Makes the latest version of the key in `json`, a backup without its base64, the mount's wrapping key.
 pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
-    let (key, mut versions) = backup::parse(json).await?;
+    let (key, mut versions) = backup::parse_backup(json).await?;
     let latest = versions.pop_last().map(|(_, version)| version.key);
-    let latest = latest.filter(|secret| key.kind == Kind::Rsa4096 && !secret.reveal().is_empty());
-    let key = latest.ok_or_else(|| Failure::bad("the wrapping key is no private RSA-4096 key"))?;
-    cx.store.put("", &WrappingKey { key })
+    let latest =
+        latest.filter(|secret| key.kind == TransitKeyType::Rsa4096 && !secret.reveal().is_empty());
+    let key = latest
+        .ok_or_else(|| Failure::bad_request("the wrapping key is no private RSA-4096 key"))?;
+    cx.store.put("", &TransitWrappingKey { key })
 }
 
 /// OAEP by the hash of this name.
-fn oaep(hash: &str) -> Result<&'static OaepAlgorithm, Failure> {
+fn oaep_algorithm(hash: &str) -> Result<&'static OaepAlgorithm, Failure> {
     match hash.to_ascii_uppercase().as_str() {
         "" | "SHA256" => Ok(&OAEP_SHA256_MGF1SHA256),
         "SHA1" => Ok(&OAEP_SHA1_MGF1SHA1),
@@ -91,118 +101,138 @@ fn oaep(hash: &str) -> Result<&'static OaepAlgorithm, Failure> {
 }
 
 /// Opens what was encrypted for the wrapping key.
-async fn opened(cx: Cx<'_>, ciphertext: &Secret, hash: &str) -> Result<Bytes, Failure> {
-    let algorithm = oaep(hash)?;
-    let sealed = bytes(ciphertext.reveal())?;
-    let stored = cx.store.get::<WrappingKey>("").await?;
-    let wrong = || Failure::bad("crypto/rsa: decryption error");
-    let stored = bytes(stored.ok_or_else(wrong)?.key.reveal())?;
-    aside(move || {
-        let key = PrivateDecryptingKey::from_pkcs8(&stored).map_err(failed)?;
-        let key = OaepPrivateDecryptingKey::new(key).map_err(failed)?;
-        let parts = sealed.split_at_checked(key.key_size_bytes());
+async fn unwrap_imported_key(
+    cx: Cx<'_>,
+    ciphertext: &Secret,
+    hash: &str,
+) -> Result<ZeroizingBytes, Failure> {
+    let algorithm = oaep_algorithm(hash)?;
+    let ciphertext_bytes = decode_base64(ciphertext.reveal())?;
+    let wrapping_key = cx.store.get::<TransitWrappingKey>("").await?;
+    let decryption_error = || Failure::bad_request("crypto/rsa: decryption error");
+    let wrapping_key = decode_base64(wrapping_key.ok_or_else(decryption_error)?.key.reveal())?;
+    run_on_cpu_pool(move || {
+        let key = PrivateDecryptingKey::from_pkcs8(&wrapping_key).map_err(crypto_failure)?;
+        let key = OaepPrivateDecryptingKey::new(key).map_err(crypto_failure)?;
+        let parts = ciphertext_bytes.split_at_checked(key.key_size_bytes());
         let parts = parts.filter(|(_, wrapped)| !wrapped.is_empty());
-        let (aes, wrapped) =
-            parts.ok_or_else(|| Failure::bad("provided ciphertext is too short"))?;
+        let (ephemeral_key, wrapped) =
+            parts.ok_or_else(|| Failure::bad_request("provided ciphertext is too short"))?;
         let mut out = Zeroizing::new(vec![0; key.min_output_size()]);
-        let opened = key.decrypt(algorithm, aes, &mut out, None);
-        let aes = opened.map_err(|_| wrong())?;
-        unwrapped(aes, wrapped)
+        let decrypted = key.decrypt(algorithm, ephemeral_key, &mut out, None);
+        let ephemeral_key = decrypted.map_err(|_| decryption_error())?;
+        unwrap_aes_kwp(ephemeral_key, wrapped)
     })
     .await?
 }
 
 /// Undoes AES-KWP.
-pub(super) fn unwrapped(aes: &[u8], wrapped: &[u8]) -> Result<Bytes, Failure> {
-    if aes.len() != 32 {
-        return Err(Failure::bad("expected ephemeral AES key to be 256-bit"));
+pub(super) fn unwrap_aes_kwp(
+    ephemeral_key: &[u8],
+    wrapped: &[u8],
+) -> Result<ZeroizingBytes, Failure> {
+    if ephemeral_key.len() != 32 {
+        return Err(Failure::bad_request(
+            "expected ephemeral AES key to be 256-bit",
+        ));
     }
-    let aes = AesKek::new(&AES_256, aes).map_err(failed)?;
+    let ephemeral_key = AesKek::new(&AES_256, ephemeral_key).map_err(crypto_failure)?;
     let mut out = Zeroizing::new(vec![0; wrapped.len()]);
-    let opened = aes.unwrap_with_padding(wrapped, &mut out);
-    let len = opened
-        .map_err(|_| Failure::bad("kwp: failed to unwrap the key"))?
+    let decrypted = ephemeral_key.unwrap_with_padding(wrapped, &mut out);
+    let len = decrypted
+        .map_err(|_| Failure::bad_request("kwp: failed to unwrap the key"))?
         .len();
     out.truncate(len);
     Ok(out)
 }
 
 /// Encrypts `secret` for another server's wrapping key.
-fn closed(
+fn wrap_for_export(
     secret: &[u8],
-    public: &[u8],
+    wrapping_key_der: &[u8],
     algorithm: &'static OaepAlgorithm,
 ) -> Result<String, Failure> {
-    let key = PublicEncryptingKey::from_der(public).map_err(failed)?;
-    let key = OaepPublicEncryptingKey::new(key).map_err(failed)?;
-    let aes = made::bytes(32)?;
+    let key = PublicEncryptingKey::from_der(wrapping_key_der).map_err(crypto_failure)?;
+    let key = OaepPublicEncryptingKey::new(key).map_err(crypto_failure)?;
+    let ephemeral_key = random::bytes(32)?;
     let mut out = vec![0; key.ciphertext_size()];
-    let made = key.encrypt(algorithm, &aes, &mut out, None);
-    let mut out = made.map_err(failed)?.to_vec();
-    let aes = AesKek::new(&AES_256, &aes).map_err(failed)?;
+    let encrypted_key = key.encrypt(algorithm, &ephemeral_key, &mut out, None);
+    let mut out = encrypted_key.map_err(crypto_failure)?.to_vec();
+    let ephemeral_key = AesKek::new(&AES_256, &ephemeral_key).map_err(crypto_failure)?;
     let mut wrapped = vec![0; secret.len() + 16];
-    let wrapped = aes
+    let wrapped = ephemeral_key
         .wrap_with_padding(secret, &mut wrapped)
-        .map_err(failed)?;
+        .map_err(crypto_failure)?;
     out.extend_from_slice(wrapped);
     Ok(BASE64_STANDARD.encode(out))
 }
 
 /// A key that comes from elsewhere, as it is stored: a text says what is wrong with it. Asymmetric ones come as PKCS#8, but for ML-KEM.
-pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
+pub(super) fn parse_private_key(
+    kind: TransitKeyType,
+    key: &[u8],
+) -> Result<ZeroizingBytes, String> {
     let malformed = |_| {
         "error parsing asymmetric key: expected a PKCS#8 private key of the requested type"
             .to_owned()
     };
-    let wrong_len = || {
+    let invalid_len = || {
         let (len, name) = (key.len(), kind.name());
         Err(format!("invalid key size {len} bytes for key type {name}"))
     };
     match kind.family() {
-        Family::Aead(_) | Family::XChaCha if kind.secret_len() != Some(key.len()) => wrong_len(),
-        Family::Hmac if !HMAC_SIZES.contains(&key.len()) => wrong_len(),
-        Family::Aead(_) | Family::XChaCha | Family::Hmac => Ok(Zeroizing::new(key.to_vec())),
-        Family::MlKem(set) if set.is_private_key(key) => Ok(Zeroizing::new(key.to_vec())),
-        Family::MlKem(_) => Err(format!(
+        TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha
+            if kind.secret_len() != Some(key.len()) =>
+        {
+            invalid_len()
+        }
+        TransitKeyFamily::Hmac if !HMAC_KEY_SIZES.contains(&key.len()) => invalid_len(),
+        TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
+            Ok(Zeroizing::new(key.to_vec()))
+        }
+        TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_private_key(key) => {
+            Ok(Zeroizing::new(key.to_vec()))
+        }
+        TransitKeyFamily::MlKem(_) => Err(format!(
             "expected an expanded decapsulation key of type {}",
             kind.name()
         )),
-        Family::Ed25519 => {
+        TransitKeyFamily::Ed25519 => {
             let pair =
                 Ed25519KeyPair::from_pkcs8_maybe_unchecked(key).map_err(|_| malformed(()))?;
             let seed = pair.seed().map_err(|_| malformed(()))?;
             let seed = seed.as_be_bytes().map_err(|_| malformed(()))?;
             Ok(Zeroizing::new(seed.as_ref().to_vec()))
         }
-        Family::Ec(curve) => {
+        TransitKeyFamily::Ec(curve) => {
             let pair = EcdsaKeyPair::from_private_key_der(curve.asn1.0, key);
             let pair =
                 pair.map_err(|_| format!("expected a private key on the curve {}", curve.name))?;
             let der = pair.to_pkcs8v1().map_err(|_| malformed(()))?;
             Ok(Zeroizing::new(der.as_ref().to_vec()))
         }
-        Family::Rsa(size) => {
+        TransitKeyFamily::Rsa(size) => {
             let pair = rsa::KeyPair::from_pkcs8(key).map_err(|_| malformed(()))?;
-            let (want, is) = (size.len(), pair.public_modulus_len());
-            if want != is {
+            let (expected_len, actual_len) = (size.len(), pair.public_modulus_len());
+            if expected_len != actual_len {
                 return Err(format!(
-                    "invalid key size: expected {want} bytes, got {is} bytes"
+                    "invalid key size: expected {expected_len} bytes, got {actual_len} bytes"
                 ));
             }
             let der: Pkcs8V1Der<'_> = pair.as_der().map_err(|_| malformed(()))?;
             Ok(Zeroizing::new(der.as_ref().to_vec()))
         }
-        Family::MlDsa(strength) => {
-            let pair = PqdsaKeyPair::from_pkcs8(strength.signs, key).map_err(|_| malformed(()))?;
+        TransitKeyFamily::MlDsa(ml_dsa) => {
+            let pair = PqdsaKeyPair::from_pkcs8(ml_dsa.signing, key).map_err(|_| malformed(()))?;
             // The seed stands last, if the key came with it.
             let der = pair
                 .to_pkcs8v1()
                 .map_err(|_| "the ML-DSA private key must include its seed".to_owned())?;
-            let at = der.as_ref().len().saturating_sub(strength.signs.seed_len());
-            let seed = Zeroizing::new(der.as_ref().get(at..).unwrap_or_default().to_vec());
-            let again =
-                PqdsaKeyPair::from_seed(strength.signs, &seed).map_err(|_| malformed(()))?;
-            if again.public_key().as_ref() != pair.public_key().as_ref() {
+            let seed_offset = der.as_ref().len().saturating_sub(ml_dsa.signing.seed_len());
+            let seed = Zeroizing::new(der.as_ref().get(seed_offset..).unwrap_or_default().to_vec());
+            let from_seed =
+                PqdsaKeyPair::from_seed(ml_dsa.signing, &seed).map_err(|_| malformed(()))?;
+            if from_seed.public_key().as_ref() != pair.public_key().as_ref() {
                 return Err(malformed(()));
             }
             Ok(seed)
@@ -211,75 +241,80 @@ pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
 }
 
 /// A public key that comes from elsewhere, as `SubjectPublicKeyInfo`: as it is stored, or what is wrong with it.
-pub(super) fn taken_public(kind: Kind, der: &[u8]) -> Result<Vec<u8>, String> {
-    let wrong = |_| format!("expected a public key of type {}", kind.name());
+pub(super) fn parse_public_key(kind: TransitKeyType, der: &[u8]) -> Result<Vec<u8>, String> {
+    let wrong_type = |_| format!("expected a public key of type {}", kind.name());
     let parsed = match kind.family() {
-        Family::Rsa(size) => {
-            let key = PublicEncryptingKey::from_der(der).map_err(wrong)?;
-            let (want, is) = (size.len(), key.key_size_bytes());
-            if want != is {
+        TransitKeyFamily::Rsa(size) => {
+            let key = PublicEncryptingKey::from_der(der).map_err(wrong_type)?;
+            let (expected_len, actual_len) = (size.len(), key.key_size_bytes());
+            if expected_len != actual_len {
                 return Err(format!(
-                    "invalid key size: expected {want} bytes, got {is} bytes"
+                    "invalid key size: expected {expected_len} bytes, got {actual_len} bytes"
                 ));
             }
             return Ok(der.to_vec());
         }
-        Family::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, der)
+        TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, der)
             .parse()
             .map_err(|_| format!("invalid curve: expected a public key of {}", curve.name)),
-        Family::MlKem(set) if set.is_public_key(der) => return Ok(der.to_vec()),
-        Family::MlKem(_) => return Err(wrong_form()),
-        Family::Ed25519 => UnparsedPublicKey::new(&s::ED25519, der)
+        TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_public_key(der) => {
+            return Ok(der.to_vec());
+        }
+        TransitKeyFamily::MlKem(_) => return Err(invalid_public_key_message()),
+        TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&s::ED25519, der)
             .parse()
-            .map_err(wrong),
-        Family::MlDsa(strength) => UnparsedPublicKey::new(strength.verifies, der)
+            .map_err(wrong_type),
+        TransitKeyFamily::MlDsa(ml_dsa) => UnparsedPublicKey::new(ml_dsa.verification, der)
             .parse()
-            .map_err(wrong),
-        Family::Aead(_) | Family::XChaCha | Family::Hmac => {
+            .map_err(wrong_type),
+        TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
             return Err("provided type does not support public_key import".to_owned());
         }
     };
-    let der: PublicKeyX509Der<'_> = parsed?.as_der().map_err(|_| wrong_form())?;
+    let der: PublicKeyX509Der<'_> = parsed?.as_der().map_err(|_| invalid_public_key_message())?;
     Ok(der.as_ref().to_vec())
 }
 
-fn wrong_form() -> String {
+fn invalid_public_key_message() -> String {
     "the public key is invalid for this key type".to_owned()
 }
 
 /// A key's secret, or its public key, as they are stored.
-type Halves = (Secret, String);
+type TransitKeyHalves = (Secret, String);
 
 /// What a request brings.
-async fn brought(
+async fn decode_key_material(
     cx: Cx<'_>,
-    kind: Kind,
+    kind: TransitKeyType,
     ciphertext: Option<&Secret>,
     public_key: Option<&str>,
     hash: &str,
-) -> Result<Halves, Failure> {
-    let refused = |why| Failure::BadRequest(format!("error importing key: {why}"));
+) -> Result<TransitKeyHalves, Failure> {
+    let import_error = |reason| Failure::BadRequest(format!("error importing key: {reason}"));
     if let Some(ciphertext) = ciphertext {
-        let key = opened(cx, ciphertext, hash).await?;
-        let key = aside_if(kind.is_heavy(1), move || taken(kind, &key)).await?;
-        return Ok((encoded(&key.map_err(refused)?), String::new()));
+        let key = unwrap_imported_key(cx, ciphertext, hash).await?;
+        let key = run_on_cpu_pool_if(kind.needs_cpu_pool(1), move || {
+            parse_private_key(kind, &key)
+        })
+        .await?;
+        return Ok((encode_base64(&key.map_err(import_error)?), String::new()));
     }
     if !kind.is_asymmetric() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "provided type does not support public_key import",
         ));
     }
     let pem = pem::first(public_key.unwrap_or_default());
     let pem =
-        pem.ok_or_else(|| refused("error parsing public key: not in PEM format".to_owned()))?;
-    let public = taken_public(kind, &pem).map_err(refused)?;
+        pem.ok_or_else(|| import_error("error parsing public key: not in PEM format".to_owned()))?;
+    let public = parse_public_key(kind, &pem).map_err(import_error)?;
     Ok((Secret::default(), BASE64_STANDARD.encode(public)))
 }
 
 /// A key to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Import {
+pub(super) struct ImportTransitKeyRequest {
     /// Name of the key to create.
     name: String,
     /// Type of the imported key.
@@ -315,55 +350,63 @@ pub(super) struct Import {
 }
 
 /// Takes it in.
-pub(super) async fn import(cx: Cx<'_>, ask: Import) -> Result<(), Failure> {
-    if ask.convergent_encryption {
-        return Err(Failure::bad(
+pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> Result<(), Failure> {
+    if params.convergent_encryption {
+        return Err(Failure::bad_request(
             "a key for convergent encryption cannot be imported",
         ));
     }
-    keys::check_period(ask.auto_rotate_period)?;
-    if ask.auto_rotate_period.0 > 0 && !ask.allow_rotation {
-        return Err(Failure::bad("auto_rotate_period needs allow_rotation=true"));
+    keys::check_auto_rotate_period(params.auto_rotate_period)?;
+    if params.auto_rotate_period.0 > 0 && !params.allow_rotation {
+        return Err(Failure::bad_request(
+            "auto_rotate_period needs allow_rotation=true",
+        ));
     }
-    let kind = keys::kind_of(&ask.kind)
-        .map_err(|_| Failure::BadRequest(format!("unknown key type: {}", ask.kind)))?;
-    if ask.derived && !kind.derives() {
-        return Err(keys::not_derived(kind));
+    let kind = keys::parse_key_type(&params.kind)
+        .map_err(|_| Failure::BadRequest(format!("unknown key type: {}", params.kind)))?;
+    if params.derived && !kind.supports_derivation() {
+        return Err(keys::derivation_unsupported_error(kind));
     }
-    if cx.store.get::<Key>(&ask.name).await?.is_some() {
-        return Err(Failure::bad(
+    if cx
+        .store
+        .get::<TransitKeyMetadata>(&params.name)
+        .await?
+        .is_some()
+    {
+        return Err(Failure::bad_request(
             "a key with this name exists; add a version to it with import_version",
         ));
     }
-    let (ciphertext, public) = (ask.ciphertext.as_ref(), ask.public_key.as_deref());
-    if ask.derived && ciphertext.is_none() {
-        return Err(Failure::bad(
+    let (ciphertext, public) = (params.ciphertext.as_ref(), params.public_key.as_deref());
+    if params.derived && ciphertext.is_none() {
+        return Err(Failure::bad_request(
             "a derived Ed25519 key cannot be imported as a public key: its versions are secrets from which key pairs are derived",
         ));
     }
-    let (secret, public) = brought(cx, kind, ciphertext, public, &ask.hash_function).await?;
-    let mut key = Key {
+    let (secret, public) =
+        decode_key_material(cx, kind, ciphertext, public, &params.hash_function).await?;
+    let mut key = TransitKeyMetadata {
         kind,
-        derived: ask.derived,
-        derivation: Derivation::Counter,
+        derived: params.derived,
+        derivation: TransitKdf::Counter,
         imported: true,
-        allow_rotation: ask.allow_rotation,
-        exportable: ask.exportable,
-        allow_plaintext_backup: ask.allow_plaintext_backup,
-        auto_rotate_period: ask.auto_rotate_period,
-        ..Key::default()
+        allow_rotation: params.allow_rotation,
+        exportable: params.exportable,
+        allow_plaintext_backup: params.allow_plaintext_backup,
+        auto_rotate_period: params.auto_rotate_period,
+        ..TransitKeyMetadata::default()
     };
-    if kind == Kind::Hmac {
-        let len = bytes(secret.reveal())?.len();
+    if kind == TransitKeyType::Hmac {
+        let len = decode_base64(secret.reveal())?.len();
         key.key_size = u32::try_from(len).unwrap_or_default();
     }
-    key.add(cx, &ask.name, secret, public)
+    key.add_version(cx, &params.name, secret, public)
 }
 
 /// A key version to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct ImportVersion {
+pub(super) struct ImportTransitKeyVersionRequest {
     /// Name of the key.
     name: String,
     /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the wrapping key, followed by the key material
@@ -380,55 +423,62 @@ pub(super) struct ImportVersion {
 }
 
 /// Takes it in.
-pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(), Failure> {
-    let Some(mut key) = cx.store.get::<Key>(&ask.name).await? else {
+pub(super) async fn import_key_version(
+    cx: Cx<'_>,
+    params: ImportTransitKeyVersionRequest,
+) -> Result<(), Failure> {
+    let Some(mut key) = cx.store.get::<TransitKeyMetadata>(&params.name).await? else {
         return Err(Failure::BadRequest(format!(
             "key {} does not exist; import its first version with keys/NAME/import",
-            ask.name
+            params.name
         )));
     };
     if !key.imported {
-        return Err(Failure::bad("import_version needs a key that was imported"));
+        return Err(Failure::bad_request(
+            "import_version needs a key that was imported",
+        ));
     }
-    let (ciphertext, public) = (ask.ciphertext.as_ref(), ask.public_key.as_deref());
-    let (secret, public) = brought(cx, key.kind, ciphertext, public, &ask.hash_function).await?;
-    let number = ask.version.unwrap_or(key.latest());
-    if !key.made.contains_key(&number) {
-        return Err(Failure::bad("no such key version"));
+    let (ciphertext, public) = (params.ciphertext.as_ref(), params.public_key.as_deref());
+    let (secret, public) =
+        decode_key_material(cx, key.kind, ciphertext, public, &params.hash_function).await?;
+    let version = params.version.unwrap_or(key.latest_version());
+    if !key.made.contains_key(&version) {
+        return Err(Failure::bad_request("no such key version"));
     }
-    let old = Key::secrets(cx.store, &ask.name, number).await?;
-    let is_half = old.key == Secret::default();
-    let refused = if !is_half {
+    let existing = TransitKeyMetadata::load_version(cx.store, &params.name, version).await?;
+    let is_public_only = existing.key == Secret::default();
+    let reason = if !is_public_only {
         "private key imported, key version cannot be updated"
     } else if ciphertext.is_none() {
         "this key version has its public key already"
     } else {
-        let new = bytes(secret.reveal())?;
-        let fits = Material::plain(key.kind, &new).public_der()? == *bytes(&old.public)?;
-        if fits {
-            let whole = Version {
+        let private_key = decode_base64(secret.reveal())?;
+        let matches_public_key = TransitKeyMaterial::new(key.kind, &private_key).public_der()?
+            == *decode_base64(&existing.public)?;
+        if matches_public_key {
+            let completed = TransitVersionRecord {
                 key: secret,
                 public: String::new(),
-                ..old
+                ..existing
             };
-            return key.store_with(cx.store, &ask.name, [(number, &whole)]);
+            return key.store_with_versions(cx.store, &params.name, [(version, &completed)]);
         }
         "cannot import key, key pair does not match"
     };
-    if ask.version.is_some() {
-        return Err(Failure::bad(refused));
+    if params.version.is_some() {
+        return Err(Failure::bad_request(reason));
     }
-    if key.kind == Kind::Hmac {
-        let len = bytes(secret.reveal())?.len();
+    if key.kind == TransitKeyType::Hmac {
+        let len = decode_base64(secret.reveal())?.len();
         key.key_size = u32::try_from(len).unwrap_or_default();
     }
-    key.add(cx, &ask.name, secret, public)
+    key.add_version(cx, &params.name, secret, public)
 }
 
 /// Selects a key to export, and the key that wraps it.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Transfer {
+pub(super) struct ByokExportRequest {
     /// Name of the RSA key to wrap with, usually the imported wrapping key of the destination server.
     destination: String,
     /// Name of the key to export. It must be exportable.
@@ -442,7 +492,7 @@ pub(super) struct Transfer {
 
 /// Wrapped key material for `import`.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Transferred {
+pub(super) struct ByokExportResponse {
     /// Name of the key.
     name: String,
     /// Type of the key.
@@ -453,40 +503,47 @@ pub(super) struct Transferred {
 }
 
 /// Encrypts a key for another server.
-pub(super) async fn byok_export(cx: Cx<'_>, ask: Transfer) -> Result<Data<Transferred>, Failure> {
-    let algorithm = oaep(&ask.hash)?;
-    let destination = Ring::of(cx, &ask.destination).await?;
+pub(super) async fn byok_export(
+    cx: Cx<'_>,
+    params: ByokExportRequest,
+) -> Result<Data<ByokExportResponse>, Failure> {
+    let algorithm = oaep_algorithm(&params.hash)?;
+    let destination = LoadedTransitKey::find(cx, &params.destination).await?;
     let mut destination =
-        destination.ok_or_else(|| Failure::bad("no such destination key to export to"))?;
-    let source = Ring::of(cx, &ask.source).await?;
-    let mut source = source.ok_or_else(|| Failure::bad("no such source key for export"))?;
-    if !source.key.exportable {
-        return Err(Failure::bad("key is not exportable"));
+        destination.ok_or_else(|| Failure::bad_request("no such destination key to export to"))?;
+    let source = LoadedTransitKey::find(cx, &params.source).await?;
+    let mut source = source.ok_or_else(|| Failure::bad_request("no such source key for export"))?;
+    if !source.metadata.exportable {
+        return Err(Failure::bad_request("key is not exportable"));
     }
-    if !destination.key.kind.is_rsa() {
-        return Err(Failure::bad(
+    if !destination.metadata.kind.is_rsa() {
+        return Err(Failure::bad_request(
             "unsupported key type in use; must be a rsa key",
         ));
     }
-    let latest = destination.key.latest();
-    destination.load(cx, &ask.destination, vec![latest]).await?;
-    let public = destination
-        .once(move |ring| ring.whole(latest)?.public_der())
+    let latest = destination.metadata.latest_version();
+    destination
+        .load_versions(cx, &params.destination, vec![latest])
         .await?;
-    let numbers = source.key.exported_versions(&ask.version)?;
-    source.load(cx, &ask.source, numbers.clone()).await?;
-    let kind = source.key.type_name();
-    let keys = each(numbers, move |number| {
-        let material = source.whole(number)?;
-        if !material.is_whole() {
-            return Err(Failure::bad("this key version has no private key"));
+    let public = destination
+        .run_operation(move |loaded_key| loaded_key.base_material(latest)?.public_der())
+        .await?;
+    let versions = source.metadata.exported_versions(&params.version)?;
+    source
+        .load_versions(cx, &params.source, versions.clone())
+        .await?;
+    let kind = source.metadata.type_name();
+    let keys = run_each(versions, move |version| {
+        let material = source.base_material(version)?;
+        if !material.has_secret() {
+            return Err(Failure::bad_request("this key version has no private key"));
         }
-        let secret = material.transferable()?;
-        Ok((number, closed(&secret, &public, algorithm)?))
+        let secret = material.encode_for_byok()?;
+        Ok((version, wrap_for_export(&secret, &public, algorithm)?))
     });
     let keys = keys.await?.into_iter().collect();
-    Ok(Data(Transferred {
-        name: ask.source,
+    Ok(Data(ByokExportResponse {
+        name: params.source,
         kind,
         keys,
     }))

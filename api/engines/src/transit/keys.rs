@@ -6,21 +6,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strongroom_identity::time::rfc3339 as time;
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Seconds, managed::Reference};
+use strongroom_kit::{Cx, Data, Failure, Feature, Response, Seconds, managed::ManagedKeyRef};
 
 use super::{
-    Named, bytes,
-    kind::{Kind, ML_DSA},
+    TransitKeyPath, decode_base64,
+    key_type::{ML_DSA, TransitKeyType},
     managed,
-    material::{Derivation, HMAC_SIZES},
-    ring::{Cache, Key, Ring, Settings},
+    material::{HMAC_KEY_SIZES, TransitKdf},
+    named_key::{LoadedTransitKey, TransitCacheConfig, TransitKeyMetadata, TransitKeysConfig},
 };
 
-const HOUR: Seconds = Seconds(3600);
+const MIN_AUTO_ROTATE_PERIOD: Seconds = Seconds(3600);
 
 /// Settings, versions and public keys of a key.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct View {
+pub(super) struct TransitKeyResponse {
     /// Name of the key.
     name: String,
     /// Type of the key.
@@ -80,54 +80,62 @@ pub(super) struct View {
     supports_signing: bool,
 }
 
-impl View {
-    async fn of(cx: Cx<'_>, name: &str, key: Key, context: &[u8]) -> Result<Self, Failure> {
+impl TransitKeyResponse {
+    async fn load(
+        cx: Cx<'_>,
+        name: &str,
+        key: TransitKeyMetadata,
+        context: &[u8],
+    ) -> Result<Self, Failure> {
         let kind = key.kind;
-        let made = key.made.range(key.min_decryption_version..);
-        let made: BTreeMap<_, _> = made.map(|(number, at)| (*number, *at)).collect();
-        let mut ring = Ring::from(key);
+        let creation_times = key.made.range(key.min_decryption_version..);
+        let creation_times: BTreeMap<_, _> = creation_times
+            .map(|(version, created_ms)| (*version, *created_ms))
+            .collect();
+        let mut loaded_key = LoadedTransitKey::from(key);
         let keys: BTreeMap<_, _> = if kind.is_asymmetric() {
-            let numbers: Vec<_> = made.keys().copied().collect();
-            ring.load(cx, name, numbers.clone()).await?;
+            let versions: Vec<_> = creation_times.keys().copied().collect();
+            loaded_key.load_versions(cx, name, versions.clone()).await?;
             let context = context.to_vec();
-            let shown = ring.each_version(numbers, move |ring, number| {
-                let public = if ring.key.derived && context.is_empty() {
+            let entries = loaded_key.map_versions(versions, move |loaded_key, version| {
+                let public = if loaded_key.metadata.derived && context.is_empty() {
                     None
                 } else {
-                    ring.material(number, &context)?.public()?
+                    loaded_key.material_for_context(version, &context)?.public_key()?
                 };
                 Ok(json!({
-                    "name": kind.public_name(),
+                    "name": kind.public_key_name(),
                     "public_key": public.unwrap_or_default(),
-                    "creation_time": time(made.get(&number).copied().unwrap_or_default()),
-                    "certificate_chain": ring.certificates(number)?.join("\n"),
+                    "creation_time": time(creation_times.get(&version).copied().unwrap_or_default()),
+                    "certificate_chain": loaded_key.certificates(version)?.join("\n"),
                 }))
             });
-            shown.await?.into_iter().collect()
+            entries.await?.into_iter().collect()
         } else {
-            let seconds = |(number, at): (u32, u64)| (number, json!(at / 1000));
-            made.into_iter().map(seconds).collect()
+            let creation_secs =
+                |(version, created_ms): (u32, u64)| (version, json!(created_ms / 1000));
+            creation_times.into_iter().map(creation_secs).collect()
         };
-        let key = ring.key;
-        let encrypts = key.encrypts_in_hsm() || (kind.encrypts() && !key.is_managed());
+        let key = loaded_key.metadata;
+        let encrypts = key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
         Ok(Self {
             name: name.to_owned(),
             kind: if key.is_managed() {
-                managed::TYPE
+                managed::MANAGED_KEY_TYPE
             } else {
                 key.type_name()
             },
             parameter_set: key.parameter_set(),
-            keys: (kind != Kind::Hmac).then_some(keys),
-            key_size: (kind == Kind::Hmac).then_some(key.key_size),
-            latest_version: key.latest(),
+            keys: (kind != TransitKeyType::Hmac).then_some(keys),
+            key_size: (kind == TransitKeyType::Hmac).then_some(key.key_size),
+            latest_version: key.latest_version(),
             min_available_version: key.min_available_version,
             min_decryption_version: key.min_decryption_version,
             min_encryption_version: key.min_encryption_version,
             derived: key.derived,
             kdf: key.derived.then_some(match key.derivation {
-                Derivation::Hkdf => "hkdf_sha256",
-                Derivation::Counter => "hmac-sha256-counter",
+                TransitKdf::Hkdf => "hkdf_sha256",
+                TransitKdf::Counter => "hmac-sha256-counter",
             }),
             convergent_encryption: key.derived.then_some(key.convergent),
             convergent_encryption_version: key.convergent.then_some(-1),
@@ -140,15 +148,15 @@ impl View {
             imported_key_allow_rotation: key.imported.then_some(key.allow_rotation),
             supports_encryption: encrypts,
             supports_decryption: encrypts,
-            supports_derivation: kind.derives() && !key.is_managed(),
-            supports_signing: kind.signs(),
+            supports_derivation: kind.supports_derivation() && !key.is_managed(),
+            supports_signing: kind.supports_signing(),
         })
     }
 }
 
 /// Selects a key.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Wanted {
+pub(super) struct ReadTransitKeyRequest {
     /// Name of the key.
     name: String,
     /// Base64-encoded context. For a derived Ed25519 key, the response contains the public keys derived for it.
@@ -157,16 +165,24 @@ pub(super) struct Wanted {
 }
 
 /// Shows one.
-pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<View>, Failure> {
-    let key = cx.store.need::<Key>(&ask.name).await?;
-    let context = bytes(&ask.context)?;
-    View::of(cx, &ask.name, key, &context).await.map(Data)
+pub(super) async fn read_key(
+    cx: Cx<'_>,
+    params: ReadTransitKeyRequest,
+) -> Result<Data<TransitKeyResponse>, Failure> {
+    let key = cx
+        .store
+        .get_or_not_found::<TransitKeyMetadata>(&params.name)
+        .await?;
+    let context = decode_base64(&params.context)?;
+    TransitKeyResponse::load(cx, &params.name, key, &context)
+        .await
+        .map(Data)
 }
 
 /// Settings of a new key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct NewKey {
+pub(super) struct CreateTransitKeyRequest {
     /// Name of the key.
     name: String,
     /// Type of the key. `ml-dsa` requires `parameter_set`. `managed_key` uses a key in an HSM.
@@ -199,9 +215,9 @@ pub(super) struct NewKey {
     auto_rotate_period: Seconds,
 }
 
-pub(super) fn check_period(period: Seconds) -> Result<(), Failure> {
-    if period.0 != 0 && period < HOUR {
-        return Err(Failure::bad(
+pub(super) fn check_auto_rotate_period(period: Seconds) -> Result<(), Failure> {
+    if period.0 != 0 && period < MIN_AUTO_ROTATE_PERIOD {
+        return Err(Failure::bad_request(
             "auto_rotate_period must be at least an hour, or 0 for no rotation",
         ));
     }
@@ -209,15 +225,15 @@ pub(super) fn check_period(period: Seconds) -> Result<(), Failure> {
 }
 
 /// The type of this name; without one the usual.
-pub(super) fn kind_of(name: &str) -> Result<Kind, Failure> {
+pub(super) fn parse_key_type(name: &str) -> Result<TransitKeyType, Failure> {
     match name {
-        "" => Ok(Kind::default()),
-        name => Kind::try_from(name.to_owned()),
+        "" => Ok(TransitKeyType::default()),
+        name => TransitKeyType::try_from(name.to_owned()),
     }
 }
 
 /// What somebody is told who wants to derive from a key of another type.
-pub(super) fn not_derived(kind: Kind) -> Failure {
+pub(super) fn derivation_unsupported_error(kind: TransitKeyType) -> Failure {
     Failure::BadRequest(format!(
         "keys of type {} cannot be derived or convergent",
         kind.name()
@@ -225,74 +241,86 @@ pub(super) fn not_derived(kind: Kind) -> Failure {
 }
 
 /// Creates a key unless it exists, and returns it.
-pub(super) async fn make(cx: Cx<'_>, ask: NewKey) -> Result<Answer, Failure> {
-    let is_ignored = !ask.parameter_set.is_empty() && ask.kind != ML_DSA;
-    let answer = Answer::of(&create(cx, ask).await?)?;
-    Ok(if is_ignored {
-        answer.warn("parameter_set is ignored: it applies to the key type ml-dsa")
+pub(super) async fn create_key(
+    cx: Cx<'_>,
+    params: CreateTransitKeyRequest,
+) -> Result<Response, Failure> {
+    let ignores_parameter_set = !params.parameter_set.is_empty() && params.kind != ML_DSA;
+    let response = Response::from_data(&create_key_if_absent(cx, params).await?)?;
+    Ok(if ignores_parameter_set {
+        response.with_warning("parameter_set is ignored: it applies to the key type ml-dsa")
     } else {
-        answer
+        response
     })
 }
 
-async fn create(cx: Cx<'_>, ask: NewKey) -> Result<View, Failure> {
-    let has_parameter_set = ask.kind == ML_DSA;
+async fn create_key_if_absent(
+    cx: Cx<'_>,
+    params: CreateTransitKeyRequest,
+) -> Result<TransitKeyResponse, Failure> {
+    let has_parameter_set = params.kind == ML_DSA;
     Feature::VaultSettings.require_for(
         "parameter_set",
         has_parameter_set,
         cx.store.feature_level(),
     )?;
-    check_period(ask.auto_rotate_period)?;
-    let managed = Reference::given_if(
-        ask.kind == managed::TYPE,
-        &ask.managed_key_name,
-        &ask.managed_key_id,
+    check_auto_rotate_period(params.auto_rotate_period)?;
+    let managed_key_ref = ManagedKeyRef::from_fields_if_required(
+        params.kind == managed::MANAGED_KEY_TYPE,
+        &params.managed_key_name,
+        &params.managed_key_id,
     )?;
     let kind = if has_parameter_set {
-        Kind::ml_dsa(&ask.parameter_set)?
+        TransitKeyType::from_ml_dsa_parameter_set(&params.parameter_set)?
     } else {
         // A managed key brings its own.
-        kind_of(if managed.is_some() { "" } else { &ask.kind })?
+        parse_key_type(if managed_key_ref.is_some() {
+            ""
+        } else {
+            &params.kind
+        })?
     };
-    if ask.convergent_encryption && !ask.derived {
-        return Err(Failure::bad(
+    if params.convergent_encryption && !params.derived {
+        return Err(Failure::bad_request(
             "convergent encryption requires derivation to be enabled",
         ));
     }
-    if ask.derived && !kind.derives() || ask.convergent_encryption && !kind.is_symmetric() {
-        return Err(not_derived(kind));
+    if params.derived && !kind.supports_derivation()
+        || params.convergent_encryption && !kind.is_symmetric()
+    {
+        return Err(derivation_unsupported_error(kind));
     }
-    let size = usize::try_from(ask.key_size).unwrap_or_default();
-    if kind == Kind::Hmac && !HMAC_SIZES.contains(&size) {
-        return Err(Failure::bad(
+    let size = usize::try_from(params.key_size).unwrap_or_default();
+    if kind == TransitKeyType::Hmac && !HMAC_KEY_SIZES.contains(&size) {
+        return Err(Failure::bad_request(
             "key_size of an HMAC key must be 32 to 512 bytes",
         ));
     }
-    if let Some(key) = cx.store.get::<Key>(&ask.name).await? {
-        return View::of(cx, &ask.name, key, &[]).await;
+    if let Some(key) = cx.store.get::<TransitKeyMetadata>(&params.name).await? {
+        return TransitKeyResponse::load(cx, &params.name, key, &[]).await;
     }
-    let mut key = Key {
+    let mut key = TransitKeyMetadata {
         kind,
         key_size: u32::try_from(size).unwrap_or_default(),
-        derived: ask.derived,
-        convergent: ask.convergent_encryption,
-        exportable: ask.exportable,
-        allow_plaintext_backup: ask.allow_plaintext_backup,
-        auto_rotate_period: ask.auto_rotate_period,
+        derived: params.derived,
+        convergent: params.convergent_encryption,
+        exportable: params.exportable,
+        allow_plaintext_backup: params.allow_plaintext_backup,
+        auto_rotate_period: params.auto_rotate_period,
         has_parameter_set,
-        ..Key::default()
+        ..TransitKeyMetadata::default()
     };
-    match managed {
-        Some(reference) => key.add_managed(cx, &ask.name, reference).await?,
-        None => key.rotate(cx, &ask.name).await?,
+    match managed_key_ref {
+        Some(reference) => key.add_managed_version(cx, &params.name, reference).await?,
+        None => key.rotate(cx, &params.name).await?,
     }
-    View::of(cx, &ask.name, key, &[]).await
+    TransitKeyResponse::load(cx, &params.name, key, &[]).await
 }
 
 /// Selects the key to rotate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Rotate {
+pub(super) struct RotateTransitKeyRequest {
     /// Name of the key.
     name: String,
     /// Name of the managed key that becomes the new version, for the type `managed_key`.
@@ -302,27 +330,36 @@ pub(super) struct Rotate {
 }
 
 /// Makes a new version.
-pub(super) async fn rotate(cx: Cx<'_>, ask: Rotate) -> Result<Data<View>, Failure> {
-    let name = ask.name;
-    let ring = Ring::of(cx, &name).await?;
-    let ring = ring.ok_or_else(|| Failure::bad("key not found"))?;
-    let mut key = Key::clone(&ring.key);
+pub(super) async fn rotate_key(
+    cx: Cx<'_>,
+    params: RotateTransitKeyRequest,
+) -> Result<Data<TransitKeyResponse>, Failure> {
+    let name = params.name;
+    let loaded_key = LoadedTransitKey::find(cx, &name).await?;
+    let loaded_key = loaded_key.ok_or_else(|| Failure::bad_request("key not found"))?;
+    let mut key = TransitKeyMetadata::clone(&loaded_key.metadata);
     if key.imported && !key.allow_rotation {
         return Err(Failure::BadRequest(format!(
             "imported key {name} does not allow rotation within Vault"
         )));
     }
-    match Reference::given_if(key.is_managed(), &ask.managed_key_name, &ask.managed_key_id)? {
-        Some(reference) => key.add_managed(cx, &name, reference).await?,
+    match ManagedKeyRef::from_fields_if_required(
+        key.is_managed(),
+        &params.managed_key_name,
+        &params.managed_key_id,
+    )? {
+        Some(reference) => key.add_managed_version(cx, &name, reference).await?,
         None => key.rotate(cx, &name).await?,
     }
-    View::of(cx, &name, key, &[]).await.map(Data)
+    TransitKeyResponse::load(cx, &name, key, &[])
+        .await
+        .map(Data)
 }
 
 /// Settings of a key. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Change {
+pub(super) struct UpdateTransitKeyRequest {
     /// Name of the key.
     name: String,
     /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
@@ -339,72 +376,77 @@ pub(super) struct Change {
     auto_rotate_period: Option<Seconds>,
 }
 
-fn minimum(wanted: i64, what: &str, latest: u32) -> Result<u32, Failure> {
-    if wanted < 0 {
+fn validate_min_version(requested: i64, operation: &str, latest: u32) -> Result<u32, Failure> {
+    if requested < 0 {
         return Err(Failure::BadRequest(format!(
-            "min {what} version cannot be negative"
+            "min {operation} version cannot be negative"
         )));
     }
-    let version = u32::try_from(wanted).ok();
+    let version = u32::try_from(requested).ok();
     version.filter(|version| *version <= latest).ok_or_else(|| {
         Failure::BadRequest(format!(
-            "cannot set min {what} version of {wanted}, latest key version is {latest}"
+            "cannot set min {operation} version of {requested}, latest key version is {latest}"
         ))
     })
 }
 
 /// Changes what may be done with a key.
-pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure> {
-    let Some(mut key) = cx.store.get::<Key>(&ask.name).await? else {
+pub(super) async fn update_key_config(
+    cx: Cx<'_>,
+    params: UpdateTransitKeyRequest,
+) -> Result<Response, Failure> {
+    let Some(mut key) = cx.store.get::<TransitKeyMetadata>(&params.name).await? else {
         return Err(Failure::BadRequest(format!(
             "no existing key named {} could be found",
-            ask.name
+            params.name
         )));
     };
     let mut warning = None;
-    if let Some(wanted) = ask.min_decryption_version {
-        let wanted = minimum(wanted, "decryption", key.latest())?;
-        if wanted == 0 {
+    if let Some(requested) = params.min_decryption_version {
+        let requested = validate_min_version(requested, "decryption", key.latest_version())?;
+        if requested == 0 {
             warning = Some("min_decryption_version was set to 1, the first version of a key.");
         }
-        key.min_decryption_version = wanted.max(1);
+        key.min_decryption_version = requested.max(1);
     }
-    if let Some(wanted) = ask.min_encryption_version {
-        key.min_encryption_version = minimum(wanted, "encryption", key.latest())?;
+    if let Some(requested) = params.min_encryption_version {
+        key.min_encryption_version =
+            validate_min_version(requested, "encryption", key.latest_version())?;
     }
-    let (encrypts, decrypts) = (key.min_encryption_version, key.min_decryption_version);
-    if encrypts > 0 && encrypts < decrypts {
+    let (min_encryption, min_decryption) = (key.min_encryption_version, key.min_decryption_version);
+    if min_encryption > 0 && min_encryption < min_decryption {
         return Err(Failure::BadRequest(format!(
-            "min_encryption_version ({encrypts}) must not be below min_decryption_version ({decrypts})"
+            "min_encryption_version ({min_encryption}) must not be below min_decryption_version ({min_decryption})"
         )));
     }
-    if decrypts < key.min_available_version {
-        return Err(Failure::bad(
+    if min_decryption < key.min_available_version {
+        return Err(Failure::bad_request(
             "min_decryption_version must not be below min_available_version",
         ));
     }
-    if let Some(period) = ask.auto_rotate_period {
-        check_period(period)?;
+    if let Some(period) = params.auto_rotate_period {
+        check_auto_rotate_period(period)?;
         if period.0 > 0 && period != key.auto_rotate_period {
-            key.check_approved()?;
+            key.check_fips_approved()?;
         }
         key.auto_rotate_period = period;
     }
-    key.deletion_allowed = ask.deletion_allowed.unwrap_or(key.deletion_allowed);
-    key.exportable |= ask.exportable.unwrap_or_default();
-    key.allow_plaintext_backup |= ask.allow_plaintext_backup.unwrap_or_default();
-    key.check_managed()?;
-    cx.store.put(&ask.name, &key)?;
-    let answer = Answer::of(&View::of(cx, &ask.name, key, &[]).await?)?;
+    key.deletion_allowed = params.deletion_allowed.unwrap_or(key.deletion_allowed);
+    key.exportable |= params.exportable.unwrap_or_default();
+    key.allow_plaintext_backup |= params.allow_plaintext_backup.unwrap_or_default();
+    key.check_managed_settings()?;
+    cx.store.put(&params.name, &key)?;
+    let response =
+        Response::from_data(&TransitKeyResponse::load(cx, &params.name, key, &[]).await?)?;
     Ok(match warning {
-        Some(warning) => answer.warn(warning),
-        None => answer,
+        Some(warning) => response.with_warning(warning),
+        None => response,
     })
 }
 
 /// Selects the key versions to delete.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Trim {
+pub(super) struct TrimTransitKeyRequest {
     /// Name of the key.
     name: String,
     /// Oldest version to keep. Older versions are permanently deleted. Cannot exceed `min_decryption_version` or `min_encryption_version`,
@@ -414,104 +456,124 @@ pub(super) struct Trim {
 }
 
 /// Removes old versions.
-pub(super) async fn trim(cx: Cx<'_>, ask: Trim) -> Result<Data<View>, Failure> {
-    let key = cx.store.get::<Key>(&ask.name).await?;
-    let mut key = key.ok_or_else(|| Failure::bad("invalid key name"))?;
-    let wanted = ask.min_available_version;
-    let wanted = wanted.ok_or_else(|| Failure::bad("missing min_available_version"))?;
-    let below = |limit: u32| wanted <= i64::from(limit);
-    let refused = if wanted < i64::from(key.min_available_version) {
+pub(super) async fn trim_key(
+    cx: Cx<'_>,
+    params: TrimTransitKeyRequest,
+) -> Result<Data<TransitKeyResponse>, Failure> {
+    let key = cx.store.get::<TransitKeyMetadata>(&params.name).await?;
+    let mut key = key.ok_or_else(|| Failure::bad_request("invalid key name"))?;
+    let requested = params.min_available_version;
+    let requested =
+        requested.ok_or_else(|| Failure::bad_request("missing min_available_version"))?;
+    let is_at_most = |limit: u32| requested <= i64::from(limit);
+    let reason = if requested < i64::from(key.min_available_version) {
         "cannot be decremented"
     } else if key.min_encryption_version == 0 {
         "cannot be set when minimum encryption version is not set"
-    } else if !below(key.min_encryption_version) {
+    } else if !is_at_most(key.min_encryption_version) {
         "cannot be greater than minmum encryption version"
-    } else if !below(key.min_decryption_version) {
+    } else if !is_at_most(key.min_decryption_version) {
         "cannot be greater than minimum decryption version"
-    } else if wanted == 0 {
+    } else if requested == 0 {
         "should be positive"
     } else {
         ""
     };
-    if !refused.is_empty() {
+    if !reason.is_empty() {
         return Err(Failure::BadRequest(format!(
-            "minimum available version {refused}"
+            "minimum available version {reason}"
         )));
     }
-    key.min_available_version = u32::try_from(wanted).unwrap_or_default();
-    let gone: Vec<u32> = key
+    key.min_available_version = u32::try_from(requested).unwrap_or_default();
+    let trimmed: Vec<u32> = key
         .made
         .range(..key.min_available_version)
         .map(|(n, _)| *n)
         .collect();
-    for number in gone {
-        key.forget(cx.store, &ask.name, number);
+    for version in trimmed {
+        key.remove_version(cx.store, &params.name, version);
     }
-    cx.store.put(&ask.name, &key)?;
-    View::of(cx, &ask.name, key, &[]).await.map(Data)
+    cx.store.put(&params.name, &key)?;
+    TransitKeyResponse::load(cx, &params.name, key, &[])
+        .await
+        .map(Data)
 }
 
 /// Removes a key with everything that only it could decrypt.
-pub(super) async fn remove(cx: Cx<'_>, Named { name }: Named) -> Result<(), Failure> {
-    let refused = |why| Failure::BadRequest(format!("error deleting policy {name}: {why}"));
-    let Some(mut key) = cx.store.get::<Key>(&name).await? else {
-        return Err(refused("could not delete key; not found"));
+pub(super) async fn delete_key(
+    cx: Cx<'_>,
+    TransitKeyPath { name }: TransitKeyPath,
+) -> Result<(), Failure> {
+    let delete_error =
+        |reason| Failure::BadRequest(format!("error deleting policy {name}: {reason}"));
+    let Some(mut key) = cx.store.get::<TransitKeyMetadata>(&name).await? else {
+        return Err(delete_error("could not delete key; not found"));
     };
     if !key.deletion_allowed {
-        return Err(refused("deletion is not allowed for this key"));
+        return Err(delete_error("deletion is not allowed for this key"));
     }
-    for number in key.made.keys().copied().collect::<Vec<_>>() {
-        key.forget(cx.store, &name, number);
+    for version in key.made.keys().copied().collect::<Vec<_>>() {
+        key.remove_version(cx.store, &name, version);
     }
-    cx.store.remove::<Key>(&name);
+    cx.store.remove::<TransitKeyMetadata>(&name);
     Ok(())
 }
 
-async fn mark(
+async fn set_soft_deleted(
     cx: Cx<'_>,
     name: &str,
     deleted: bool,
-    same: &str,
-) -> Result<Option<Answer>, Failure> {
-    let Some(mut key) = cx.store.get::<Key>(name).await? else {
+    unchanged_warning: &str,
+) -> Result<Option<Response>, Failure> {
+    let Some(mut key) = cx.store.get::<TransitKeyMetadata>(name).await? else {
         return Ok(None);
     };
-    let is_new = key.soft_deleted != deleted;
-    if is_new {
+    let is_changed = key.soft_deleted != deleted;
+    if is_changed {
         key.soft_deleted = deleted;
         cx.store.put(name, &key)?;
     }
-    let answer = Answer::of(&View::of(cx, name, key, &[]).await?)?;
-    Ok(Some(if is_new { answer } else { answer.warn(same) }))
+    let response = Response::from_data(&TransitKeyResponse::load(cx, name, key, &[]).await?)?;
+    Ok(Some(if is_changed {
+        response
+    } else {
+        response.with_warning(unchanged_warning)
+    }))
 }
 
 /// Has it refuse everything.
 pub(super) async fn soft_delete(
     cx: Cx<'_>,
-    Named { name }: Named,
-) -> Result<Option<Answer>, Failure> {
-    mark(cx, &name, true, "key was already marked as soft deleted").await
+    TransitKeyPath { name }: TransitKeyPath,
+) -> Result<Option<Response>, Failure> {
+    set_soft_deleted(cx, &name, true, "key was already marked as soft deleted").await
 }
 
 /// Has it work again.
 pub(super) async fn restore_soft_deleted(
     cx: Cx<'_>,
-    Named { name }: Named,
-) -> Result<Option<Answer>, Failure> {
-    mark(cx, &name, false, "key was already restored").await
+    TransitKeyPath { name }: TransitKeyPath,
+) -> Result<Option<Response>, Failure> {
+    set_soft_deleted(cx, &name, false, "key was already restored").await
 }
 
 /// Changes the settings of the mount, and shows them.
-pub(super) async fn set(cx: Cx<'_>, settings: Settings) -> Result<Data<Settings>, Failure> {
-    cx.store.put("", &settings)?;
-    Ok(Data(settings))
+pub(super) async fn write_keys_config(
+    cx: Cx<'_>,
+    config: TransitKeysConfig,
+) -> Result<Data<TransitKeysConfig>, Failure> {
+    cx.store.put("", &config)?;
+    Ok(Data(config))
 }
 
 /// Keeps the size of a cache that there is not, and shows it.
-pub(super) async fn set_cache(cx: Cx<'_>, cache: Cache) -> Result<Data<Cache>, Failure> {
-    if cache.size != 0 && cache.size < 10 {
-        return Err(Failure::bad("size must be 0, or at least 10"));
+pub(super) async fn write_cache_config(
+    cx: Cx<'_>,
+    config: TransitCacheConfig,
+) -> Result<Data<TransitCacheConfig>, Failure> {
+    if config.size != 0 && config.size < 10 {
+        return Err(Failure::bad_request("size must be 0, or at least 10"));
     }
-    cx.store.put("", &cache)?;
-    Ok(Data(cache))
+    cx.store.put("", &config)?;
+    Ok(Data(config))
 }

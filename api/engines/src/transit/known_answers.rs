@@ -12,12 +12,12 @@ use serde_json::Value;
 use strongroom_kit::tools;
 
 use super::{
-    crypto::Bytes,
-    import::{taken, taken_public, unwrapped},
-    kind::{Family, Kind},
-    manner::{Manner, Salt},
-    material::{Material, mac},
-    rsa_encryption::{self, Padding},
+    crypto::ZeroizingBytes,
+    import::{parse_private_key, parse_public_key, unwrap_aes_kwp},
+    key_type::{TransitKeyFamily, TransitKeyType},
+    material::{TransitKeyMaterial, compute_hmac},
+    rsa_encryption::{self, RsaEncryptionPadding},
+    signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
 /// The name and text of one of Wycheproof's files.
@@ -30,9 +30,9 @@ macro_rules! vectors {
 }
 
 /// `accepts(group, test)` must say what the file says; `None`: transit has no such parameters.
-fn check((name, text): (String, &str), accepts: impl Fn(&Value, &Value) -> Option<bool>) {
+fn check_vectors((name, text): (String, &str), accepts: impl Fn(&Value, &Value) -> Option<bool>) {
     let file: Value = serde_json::from_str(text).unwrap();
-    let (mut count, mut wrong) = (0, Vec::new());
+    let (mut count, mut mismatches) = (0, Vec::new());
     for group in file["testGroups"].as_array().unwrap() {
         for test in group["tests"].as_array().unwrap() {
             let Some(accepted) = accepts(group, test) else {
@@ -40,62 +40,69 @@ fn check((name, text): (String, &str), accepts: impl Fn(&Value, &Value) -> Optio
             };
             count += 1;
             if test["result"] == if accepted { "invalid" } else { "valid" } {
-                wrong.push(format!("{} {}", test["tcId"], test["comment"]));
+                mismatches.push(format!("{} {}", test["tcId"], test["comment"]));
             }
         }
     }
     eprintln!("{name}: {count} vectors");
-    assert!(count > 0 && wrong.is_empty(), "{name}: {wrong:#?}");
+    assert!(
+        count > 0 && mismatches.is_empty(),
+        "{name}: {mismatches:#?}"
+    );
 }
 
-fn bytes(value: &Value) -> Vec<u8> {
+fn decode_hex(value: &Value) -> Vec<u8> {
     hex::decode(value.as_str().unwrap_or_default()).unwrap()
 }
 
-fn kind(name: String) -> Kind {
+fn key_type(name: String) -> TransitKeyType {
     name.try_into().unwrap()
 }
 
 /// Whether there is an output; it must be the right one.
-fn gives(output: Option<Bytes>, right: &[u8]) -> bool {
+fn check_output(output: Option<ZeroizingBytes>, expected: &[u8]) -> bool {
     output
-        .inspect(|output| assert_eq!(**output, right))
+        .inspect(|output| assert_eq!(**output, expected))
         .is_some()
 }
 
-fn derived(key: &[u8], context: &[u8], len: usize) -> Option<Bytes> {
-    let mut material = Material::plain(Kind::Aes256, key);
+fn derive_key(key: &[u8], context: &[u8], len: usize) -> Option<ZeroizingBytes> {
+    let mut material = TransitKeyMaterial::new(TransitKeyType::Aes256, key);
     material.context = Some(context);
-    material.secret(len).ok()
+    material.effective_secret(len).ok()
 }
 
-fn manner(group: &Value) -> Manner {
+fn signature_options(group: &Value) -> TransitSignatureOptions {
     let hash = group["sha"].as_str().unwrap_or("none").to_ascii_lowercase();
-    Manner {
+    TransitSignatureOptions {
         hash: hash.replace("sha-1", "sha1").replace("sha-", "sha2-"),
         prehashed: false,
         pkcs1: group["type"] == "RsassaPkcs1Verify",
-        salt: group["sLen"]
-            .as_u64()
-            .map_or(Salt::Auto, |len| Salt::Bytes(len.try_into().unwrap())),
+        salt_length: group["sLen"].as_u64().map_or(PssSaltLength::Auto, |len| {
+            PssSaltLength::Bytes(len.try_into().unwrap())
+        }),
         jws: group["type"] == "EcdsaP1363Verify",
     }
 }
 
-fn check_signatures(file: (String, &str), kind: Kind) {
-    check(file, |group, test| {
+fn check_signatures(file: (String, &str), kind: TransitKeyType) {
+    check_vectors(file, |group, test| {
         let has_two_hashes = group.get("mgfSha").is_some_and(|mgf| *mgf != group["sha"]);
-        if has_two_hashes || !bytes(&test["ctx"]).is_empty() {
+        if has_two_hashes || !decode_hex(&test["ctx"]).is_empty() {
             return None;
         }
-        let Ok(public) = taken_public(kind, &bytes(&group["publicKeyDer"])) else {
+        let Ok(public) = parse_public_key(kind, &decode_hex(&group["publicKeyDer"])) else {
             return Some(false);
         };
-        let mut material = Material::plain(kind, &[]);
-        material.public = &public;
+        let mut material = TransitKeyMaterial::new(kind, &[]);
+        material.public_key = &public;
         Some(
             material
-                .verify(&bytes(&test["msg"]), &bytes(&test["sig"]), &manner(group))
+                .verify(
+                    &decode_hex(&test["msg"]),
+                    &decode_hex(&test["sig"]),
+                    &signature_options(group),
+                )
                 .unwrap(),
         )
     });
@@ -104,17 +111,19 @@ fn check_signatures(file: (String, &str), kind: Kind) {
 #[test]
 fn ciphers() {
     for (name, kind, key_bits, nonce_bits) in [
-        ("aes_gcm", Kind::Aes128, 128, 96),
-        ("aes_gcm", Kind::Aes256, 256, 96),
-        ("chacha20_poly1305", Kind::ChaCha20, 256, 96),
-        ("xchacha20_poly1305", Kind::XChaCha20, 256, 192),
+        ("aes_gcm", TransitKeyType::Aes128, 128, 96),
+        ("aes_gcm", TransitKeyType::Aes256, 256, 96),
+        ("chacha20_poly1305", TransitKeyType::ChaCha20, 256, 96),
+        ("xchacha20_poly1305", TransitKeyType::XChaCha20, 256, 192),
     ] {
-        check(vectors!(aead, "{name}"), |group, test| {
+        check_vectors(vectors!(aead, "{name}"), |group, test| {
             (group["keySize"] == key_bits && group["ivSize"] == nonce_bits).then(|| {
-                let sealed = ["iv", "ct", "tag"].map(|part| bytes(&test[part])).concat();
-                let opened = Material::plain(kind, &bytes(&test["key"]))
-                    .decrypt(&sealed, &bytes(&test["aad"]));
-                gives(opened.ok(), &bytes(&test["msg"]))
+                let ciphertext = ["iv", "ct", "tag"]
+                    .map(|part| decode_hex(&test[part]))
+                    .concat();
+                let plaintext = TransitKeyMaterial::new(kind, &decode_hex(&test["key"]))
+                    .decrypt(&ciphertext, &decode_hex(&test["aad"]));
+                check_output(plaintext.ok(), &decode_hex(&test["msg"]))
             })
         });
     }
@@ -122,18 +131,18 @@ fn ciphers() {
 
 #[test]
 fn key_wrapping() {
-    check(vectors!(keywrap, "aes_kwp"), |group, test| {
-        let opened = unwrapped(&bytes(&test["key"]), &bytes(&test["ct"]));
-        (group["keySize"] == 256).then(|| gives(opened.ok(), &bytes(&test["msg"])))
+    check_vectors(vectors!(keywrap, "aes_kwp"), |group, test| {
+        let plaintext = unwrap_aes_kwp(&decode_hex(&test["key"]), &decode_hex(&test["ct"]));
+        (group["keySize"] == 256).then(|| check_output(plaintext.ok(), &decode_hex(&test["msg"])))
     });
 }
 
 #[test]
 fn derivation() {
-    check(vectors!(hkdf, "hkdf_sha256"), |_, test| {
+    check_vectors(vectors!(hkdf, "hkdf_sha256"), |_, test| {
         let len = test["size"].as_u64().unwrap().try_into().unwrap();
-        let key = derived(&bytes(&test["ikm"]), &bytes(&test["info"]), len);
-        (test["salt"] == "").then(|| gives(key, &bytes(&test["okm"])))
+        let key = derive_key(&decode_hex(&test["ikm"]), &decode_hex(&test["info"]), len);
+        (test["salt"] == "").then(|| check_output(key, &decode_hex(&test["okm"])))
     });
 }
 
@@ -156,16 +165,17 @@ fn hashes_and_hmacs() {
     }
     for hash in digests.map(|(hash, _)| hash).into_iter().chain(["sha1"]) {
         let name = hash.replace("2-", "").replace('-', "_");
-        check(vectors!(mac, "hmac_{name}"), |_, test| {
-            let made = mac(hash, &bytes(&test["key"]), &bytes(&test["msg"])).unwrap();
-            Some(made.starts_with(&bytes(&test["tag"])))
+        check_vectors(vectors!(mac, "hmac_{name}"), |_, test| {
+            let tag =
+                compute_hmac(hash, &decode_hex(&test["key"]), &decode_hex(&test["msg"])).unwrap();
+            Some(tag.starts_with(&decode_hex(&test["tag"])))
         });
     }
 }
 
 #[test]
 fn curve_signatures() {
-    check_signatures(vectors!(eddsa, "ed25519"), Kind::Ed25519);
+    check_signatures(vectors!(eddsa, "ed25519"), TransitKeyType::Ed25519);
     for (bits, hashes) in [
         (256, "sha256 sha256_p1363 sha512 sha3_256"),
         (384, "sha384 sha384_p1363 sha256 sha3_512"),
@@ -174,7 +184,7 @@ fn curve_signatures() {
         for hash in hashes.split(' ') {
             check_signatures(
                 vectors!(ecdsa, "ecdsa_secp{bits}r1_{hash}"),
-                kind(format!("ecdsa-p{bits}")),
+                key_type(format!("ecdsa-p{bits}")),
             );
         }
     }
@@ -183,21 +193,21 @@ fn curve_signatures() {
 #[test]
 fn key_agreement() {
     for bits in [256_usize, 384, 521] {
-        let kind = kind(format!("ecdsa-p{bits}"));
-        let Family::Ec(curve) = kind.family() else {
+        let kind = key_type(format!("ecdsa-p{bits}"));
+        let TransitKeyFamily::Ec(curve) = kind.family() else {
             panic!("no curve");
         };
-        check(vectors!(ecdh, "ecdh_secp{bits}r1"), |_, test| {
-            let padded = [vec![0; 66], bytes(&test["private"])].concat();
+        check_vectors(vectors!(ecdh, "ecdh_secp{bits}r1"), |_, test| {
+            let padded = [vec![0; 66], decode_hex(&test["private"])].concat();
             let scalar = &padded[padded.len() - bits.div_ceil(8)..];
             let key = agreement::PrivateKey::from_private_key(curve.agreement, scalar).unwrap();
             let key: Pkcs8V1Der<'_> = key.as_der().unwrap();
-            let agreed = Material::plain(kind, key.as_ref())
-                .agreed(&bytes(&test["public"]), 32)
+            let agreed = TransitKeyMaterial::new(kind, key.as_ref())
+                .derive_ecdh_key(&decode_hex(&test["public"]), 32)
                 .unwrap();
-            Some(gives(
+            Some(check_output(
                 agreed,
-                &derived(&bytes(&test["shared"]), &[], 32).unwrap(),
+                &derive_key(&decode_hex(&test["shared"]), &[], 32).unwrap(),
             ))
         });
     }
@@ -206,7 +216,7 @@ fn key_agreement() {
 #[test]
 fn rsa_signatures() {
     for bits in [2048, 3072, 4096] {
-        let kind = kind(format!("rsa-{bits}"));
+        let kind = key_type(format!("rsa-{bits}"));
         check_signatures(
             vectors!(rsa_pkcs1_verify, "rsa_signature_{bits}_sha256"),
             kind,
@@ -219,23 +229,28 @@ fn rsa_signatures() {
     for hash in ["224", "384", "512", "3_224", "3_256", "3_384", "3_512"] {
         check_signatures(
             vectors!(rsa_pkcs1_verify, "rsa_signature_2048_sha{hash}"),
-            Kind::Rsa2048,
+            TransitKeyType::Rsa2048,
         );
     }
-    check_signatures(vectors!(rsa_pss_verify, "rsa_pss_misc"), Kind::Rsa2048);
+    check_signatures(
+        vectors!(rsa_pss_verify, "rsa_pss_misc"),
+        TransitKeyType::Rsa2048,
+    );
 }
 
 #[test]
 fn rsa_decryption() {
     for bits in [2048, 3072, 4096] {
-        let kind = kind(format!("rsa-{bits}"));
-        check(
+        let kind = key_type(format!("rsa-{bits}"));
+        check_vectors(
             vectors!(rsa_oaep, "rsa_oaep_{bits}_sha256_mgf1sha256"),
             |group, test| {
                 (test["label"] == "").then(|| {
-                    let key = taken(kind, &bytes(&group["privateKeyPkcs8"])).unwrap();
-                    let opened = Material::plain(kind, &key).decrypt(&bytes(&test["ct"]), &[]);
-                    gives(opened.ok(), &bytes(&test["msg"]))
+                    let key =
+                        parse_private_key(kind, &decode_hex(&group["privateKeyPkcs8"])).unwrap();
+                    let plaintext =
+                        TransitKeyMaterial::new(kind, &key).decrypt(&decode_hex(&test["ct"]), &[]);
+                    check_output(plaintext.ok(), &decode_hex(&test["msg"]))
                 })
             },
         );
@@ -244,12 +259,16 @@ fn rsa_decryption() {
 
 #[test]
 fn rsa_decryption_with_pkcs1v15() {
-    check(
+    check_vectors(
         vectors!(rsa_pkcs1_decrypt, "rsa_pkcs1_2048"),
         |group, test| {
-            let (key, ciphertext) = (bytes(&group["privateKeyPkcs8"]), bytes(&test["ct"]));
-            let opened = rsa_encryption::decrypt(&key, &ciphertext, Padding::Pkcs1v15);
-            Some(gives(opened.ok(), &bytes(&test["msg"])))
+            let (key, ciphertext) = (
+                decode_hex(&group["privateKeyPkcs8"]),
+                decode_hex(&test["ct"]),
+            );
+            let plaintext =
+                rsa_encryption::decrypt(&key, &ciphertext, RsaEncryptionPadding::Pkcs1v15);
+            Some(check_output(plaintext.ok(), &decode_hex(&test["msg"])))
         },
     );
 }
@@ -257,18 +276,19 @@ fn rsa_decryption_with_pkcs1v15() {
 #[test]
 fn ml_dsa() {
     for size in [44, 65, 87] {
-        let kind = kind(format!("mldsa-{size}"));
+        let kind = key_type(format!("mldsa-{size}"));
         check_signatures(vectors!(mldsa_verify, "mldsa_{size}_verify"), kind);
-        check(
+        check_vectors(
             vectors!(mldsa_sign, "mldsa_{size}_sign_seed"),
             |group, test| {
-                let public = Material::plain(kind, &bytes(&group["privateSeed"])).public_der();
-                bytes(&test["ctx"])
+                let public =
+                    TransitKeyMaterial::new(kind, &decode_hex(&group["privateSeed"])).public_der();
+                decode_hex(&test["ctx"])
                     .is_empty()
                     // No seed at all is a version without a private key, which gives nothing.
                     .then(|| {
                         public.is_ok_and(|der| {
-                            !der.is_empty() && der.ends_with(&bytes(&group["publicKey"]))
+                            !der.is_empty() && der.ends_with(&decode_hex(&group["publicKey"]))
                         })
                     })
             },
@@ -279,21 +299,24 @@ fn ml_dsa() {
 #[test]
 fn ml_kem() {
     for size in [512, 768, 1024] {
-        let kind = kind(format!("mlkem-{size}"));
-        let Family::MlKem(set) = kind.family() else {
+        let kind = key_type(format!("mlkem-{size}"));
+        let TransitKeyFamily::MlKem(ml_kem) = kind.family() else {
             panic!("no ML-KEM");
         };
-        check(vectors!(mlkem, "mlkem_{size}_keygen_seed"), |_, test| {
-            let key = taken(kind, &bytes(&test["dk"])).unwrap();
-            Some(set.public_of(&key).unwrap() == set.spki(&bytes(&test["ek"])))
+        check_vectors(vectors!(mlkem, "mlkem_{size}_keygen_seed"), |_, test| {
+            let key = parse_private_key(kind, &decode_hex(&test["dk"])).unwrap();
+            Some(
+                ml_kem.spki_from_private_key(&key).unwrap()
+                    == ml_kem.to_spki(&decode_hex(&test["ek"])),
+            )
         });
-        check(vectors!(mlkem, "mlkem_{size}_encaps"), |_, test| {
-            Some(taken_public(kind, &set.spki(&bytes(&test["ek"]))).is_ok())
+        check_vectors(vectors!(mlkem, "mlkem_{size}_encaps"), |_, test| {
+            Some(parse_public_key(kind, &ml_kem.to_spki(&decode_hex(&test["ek"]))).is_ok())
         });
-        check(
+        check_vectors(
             vectors!(mlkem, "mlkem_{size}_semi_expanded_decaps"),
             |_, test| {
-                let key = bytes(&test["dk"]);
+                let key = decode_hex(&test["dk"]);
                 if test["comment"]
                     .as_str()
                     .unwrap()
@@ -302,14 +325,16 @@ fn ml_kem() {
                     return None;
                 }
                 let Some(secret) = test.get("K") else {
-                    return Some(taken(kind, &key).is_ok());
+                    return Some(parse_private_key(kind, &key).is_ok());
                 };
-                let body = Material::plain(Kind::Aes256, &bytes(secret))
+                let body = TransitKeyMaterial::new(TransitKeyType::Aes256, &decode_hex(secret))
                     .encrypt(b"abc", &[])
                     .unwrap();
-                let sealed = [bytes(&test["c"]), body].concat();
-                Some(gives(
-                    Material::plain(kind, &key).decrypt(&sealed, &[]).ok(),
+                let ciphertext = [decode_hex(&test["c"]), body].concat();
+                Some(check_output(
+                    TransitKeyMaterial::new(kind, &key)
+                        .decrypt(&ciphertext, &[])
+                        .ok(),
                     b"abc",
                 ))
             },

@@ -5,19 +5,19 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{
     Cx, Failure, Secret,
-    managed::{Cipher, KeyType, ManagedKey, Reference},
+    managed::{ManagedKey, ManagedKeyCipher, ManagedKeyRef, ManagedKeyType},
 };
 
 use super::{
-    kind::Kind,
-    manner::{Manner, Salt},
-    ring::Key,
+    key_type::TransitKeyType,
+    named_key::TransitKeyMetadata,
+    signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
 /// What clients call the type.
-pub(super) const TYPE: &str = "managed_key";
+pub(super) const MANAGED_KEY_TYPE: &str = "managed_key";
 
-impl Key {
+impl TransitKeyMetadata {
     pub(super) fn is_managed(&self) -> bool {
         !self.managed.is_empty()
     }
@@ -28,21 +28,21 @@ impl Key {
     }
 
     /// A version of such a key.
-    pub(super) async fn cipher(
+    pub(super) async fn managed_cipher(
         &self,
         cx: Cx<'_>,
         version: u32,
-    ) -> Result<Box<dyn Cipher>, Failure> {
-        let missing = || Failure::bad("no such key version");
+    ) -> Result<Box<dyn ManagedKeyCipher>, Failure> {
+        let missing = || Failure::bad_request("no such key version");
         let id = self.managed.get(&version).ok_or_else(missing)?;
-        let found = cx.request.managed_keys.find_cipher(Reference::Id(id));
-        found.await?.ok_or_else(missing)
+        let cipher = cx.request.managed_keys.find_cipher(ManagedKeyRef::Id(id));
+        cipher.await?.ok_or_else(missing)
     }
 
     /// For everything that a managed key does not do.
-    pub(super) fn refuse_managed(&self) -> Result<(), Failure> {
+    pub(super) fn check_not_managed(&self) -> Result<(), Failure> {
         if self.is_managed() {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "a key of type managed_key only signs (with a key pair) or encrypts (with an AES key)",
             ));
         }
@@ -50,13 +50,13 @@ impl Key {
     }
 
     /// Refuses settings that a managed key cannot have.
-    pub(super) fn check_managed(&self) -> Result<(), Failure> {
+    pub(super) fn check_managed_settings(&self) -> Result<(), Failure> {
         let needs_secret = self.derived
             || self.exportable
             || self.allow_plaintext_backup
             || self.auto_rotate_period.0 > 0;
         if self.is_managed() && needs_secret {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "derived, exportable, allow_plaintext_backup and auto_rotate_period are not supported for the type managed_key",
             ));
         }
@@ -64,20 +64,20 @@ impl Key {
     }
 
     /// Makes a managed key its next version. Stores both.
-    pub(super) async fn add_managed(
+    pub(super) async fn add_managed_version(
         &mut self,
         cx: Cx<'_>,
         name: &str,
-        reference: Reference<'_>,
+        reference: ManagedKeyRef<'_>,
     ) -> Result<(), Failure> {
-        let keys = cx.request.managed_keys;
-        let (kind, id, public) = if let Some(cipher) = keys.find_cipher(reference).await? {
-            (Kind::Aes256, cipher.id().to_owned(), Vec::new())
+        let managed_keys = cx.request.managed_keys;
+        let (kind, id, public) = if let Some(cipher) = managed_keys.find_cipher(reference).await? {
+            (TransitKeyType::Aes256, cipher.id().to_owned(), Vec::new())
         } else {
-            let pair = keys.find(reference).await?;
-            let kind = Kind::try_from(match pair.key_type {
-                KeyType::Rsa(bits) => format!("rsa-{bits}"),
-                KeyType::Ec(bits) => format!("ecdsa-p{bits}"),
+            let pair = managed_keys.find(reference).await?;
+            let kind = TransitKeyType::try_from(match pair.key_type {
+                ManagedKeyType::Rsa(bits) => format!("rsa-{bits}"),
+                ManagedKeyType::Ec(bits) => format!("ecdsa-p{bits}"),
             })?;
             (kind, pair.id, pair.public)
         };
@@ -88,9 +88,10 @@ impl Key {
             )));
         }
         self.kind = kind;
-        self.managed.insert(self.latest().saturating_add(1), id);
-        self.check_managed()?;
-        self.add(cx, name, Secret::default(), BASE64_STANDARD.encode(public))
+        self.managed
+            .insert(self.latest_version().saturating_add(1), id);
+        self.check_managed_settings()?;
+        self.add_version(cx, name, Secret::default(), BASE64_STANDARD.encode(public))
     }
 }
 
@@ -98,24 +99,24 @@ impl Key {
 pub(super) async fn sign(
     key: &ManagedKey,
     message: &[u8],
-    manner: &Manner,
+    options: &TransitSignatureOptions,
 ) -> Result<Vec<u8>, Failure> {
-    let digest = manner.hash_of(message)?;
+    let digest = options.message_digest(message)?;
     if !matches!(
-        (manner.hash.as_str(), digest.len()),
+        (options.hash.as_str(), digest.len()),
         ("sha2-256", 32) | ("sha2-384", 48) | ("sha2-512", 64)
     ) {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "a managed key can only sign sha2-256, sha2-384 and sha2-512 hashes",
         ));
     }
-    let pss = matches!(key.key_type, KeyType::Rsa(_)) && !manner.pkcs1;
-    if pss && matches!(manner.salt, Salt::Bytes(len) if len != digest.len()) {
-        return Err(Failure::bad(
+    let pss = matches!(key.key_type, ManagedKeyType::Rsa(_)) && !options.pkcs1;
+    if pss && matches!(options.salt_length, PssSaltLength::Bytes(len) if len != digest.len()) {
+        return Err(Failure::bad_request(
             "with a managed key, salt_length must equal the length of the hash",
         ));
     }
-    if manner.jws {
+    if options.jws {
         key.signer.sign(&digest, pss).await
     } else {
         key.sign_asn1(&digest, pss).await

@@ -11,78 +11,97 @@ use aws_lc_rs::{
 };
 use strongroom_kit::Failure;
 
-use super::crypto::{Bytes, failed};
+use super::crypto::{ZeroizingBytes, crypto_failure};
 
 /// A parameter set.
-pub(super) struct MlKem {
+pub(super) struct MlKemParameterSet {
     algorithm: &'static kem::Algorithm,
     /// The last arc of its identifier.
-    arc: u8,
-    public_len: u16,
+    oid_arc: u8,
+    public_key_len: u16,
     encapsulation_len: usize,
 }
 
-pub(super) static ML_KEM_512: MlKem = MlKem {
+pub(super) static ML_KEM_512: MlKemParameterSet = MlKemParameterSet {
     algorithm: &kem::ML_KEM_512,
-    arc: 1,
-    public_len: 800,
+    oid_arc: 1,
+    public_key_len: 800,
     encapsulation_len: 768,
 };
-pub(super) static ML_KEM_768: MlKem = MlKem {
+pub(super) static ML_KEM_768: MlKemParameterSet = MlKemParameterSet {
     algorithm: &kem::ML_KEM_768,
-    arc: 2,
-    public_len: 1184,
+    oid_arc: 2,
+    public_key_len: 1184,
     encapsulation_len: 1088,
 };
-pub(super) static ML_KEM_1024: MlKem = MlKem {
+pub(super) static ML_KEM_1024: MlKemParameterSet = MlKemParameterSet {
     algorithm: &kem::ML_KEM_1024,
-    arc: 3,
-    public_len: 1568,
+    oid_arc: 3,
+    public_key_len: 1568,
     encapsulation_len: 1568,
 };
 
-impl MlKem {
+impl MlKemParameterSet {
     /// A new private key.
-    pub(super) fn generate(&self) -> Result<Bytes, Failure> {
-        let key = DecapsulationKey::generate(self.algorithm).map_err(failed)?;
-        Ok(key.key_bytes().map_err(failed)?.as_ref().to_vec().into())
+    pub(super) fn generate(&self) -> Result<ZeroizingBytes, Failure> {
+        let key = DecapsulationKey::generate(self.algorithm).map_err(crypto_failure)?;
+        Ok(key
+            .key_bytes()
+            .map_err(crypto_failure)?
+            .as_ref()
+            .to_vec()
+            .into())
     }
 
     /// `SubjectPublicKeyInfo` around a bare public key.
-    pub(super) fn spki(&self, bare: &[u8]) -> Vec<u8> {
+    pub(super) fn to_spki(&self, raw_key: &[u8]) -> Vec<u8> {
         let parts: [&[u8]; 7] = [
             &[0x30, 0x82],
-            &(self.public_len + 18).to_be_bytes(),
-            &[0x30, 11, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 4, self.arc],
+            &(self.public_key_len + 18).to_be_bytes(),
+            &[
+                0x30,
+                11,
+                6,
+                9,
+                0x60,
+                0x86,
+                0x48,
+                1,
+                0x65,
+                3,
+                4,
+                4,
+                self.oid_arc,
+            ],
             &[3, 0x82],
-            &(self.public_len + 1).to_be_bytes(),
+            &(self.public_key_len + 1).to_be_bytes(),
             &[0],
-            bare,
+            raw_key,
         ];
         parts.concat()
     }
 
     /// `SubjectPublicKeyInfo` of a private key, which holds the public one behind a part that is 32 bytes shorter.
-    pub(super) fn public_of(&self, private: &[u8]) -> Result<Vec<u8>, Failure> {
-        let len = usize::from(self.public_len);
-        let bare = private.get(len - 32..2 * len - 32);
-        Ok(self.spki(bare.ok_or(()).map_err(failed)?))
+    pub(super) fn spki_from_private_key(&self, private: &[u8]) -> Result<Vec<u8>, Failure> {
+        let len = usize::from(self.public_key_len);
+        let raw_key = private.get(len - 32..2 * len - 32);
+        Ok(self.to_spki(raw_key.ok_or(()).map_err(crypto_failure)?))
     }
 
     /// The library checks a key only when it uses it.
-    pub(super) fn is_public_key(&self, spki: &[u8]) -> bool {
+    pub(super) fn is_valid_public_key(&self, spki: &[u8]) -> bool {
         self.encapsulate(spki).is_ok()
     }
 
     /// Whether it recovers a secret that is encapsulated for it.
-    pub(super) fn is_private_key(&self, private: &[u8]) -> bool {
-        let spki = self.public_of(private);
-        let Ok((encapsulation, sent)) = spki.and_then(|spki| self.encapsulate(&spki)) else {
+    pub(super) fn is_valid_private_key(&self, private: &[u8]) -> bool {
+        let spki = self.spki_from_private_key(private);
+        let Ok((encapsulation, expected)) = spki.and_then(|spki| self.encapsulate(&spki)) else {
             return false;
         };
         self.decapsulate(private, encapsulation.as_ref())
             .is_ok_and(|(secret, _)| {
-                verify_slices_are_equal(secret.as_ref(), sent.as_ref()).is_ok()
+                verify_slices_are_equal(secret.as_ref(), expected.as_ref()).is_ok()
             })
     }
 
@@ -91,10 +110,10 @@ impl MlKem {
         &self,
         spki: &[u8],
     ) -> Result<(Ciphertext<'static>, SharedSecret), Failure> {
-        let bare = spki.strip_prefix(self.spki(&[]).as_slice());
-        let key =
-            EncapsulationKey::new(self.algorithm, bare.unwrap_or_default()).map_err(failed)?;
-        key.encapsulate().map_err(failed)
+        let raw_key = spki.strip_prefix(self.to_spki(&[]).as_slice());
+        let key = EncapsulationKey::new(self.algorithm, raw_key.unwrap_or_default())
+            .map_err(crypto_failure)?;
+        key.encapsulate().map_err(crypto_failure)
     }
 
     /// The secret of a ciphertext, and what follows its encapsulation. A changed encapsulation gives another secret, and so the error of
@@ -102,13 +121,15 @@ impl MlKem {
     pub(super) fn decapsulate<'s>(
         &self,
         private: &[u8],
-        sealed: &'s [u8],
+        ciphertext: &'s [u8],
     ) -> Result<(SharedSecret, &'s [u8]), Failure> {
-        let parts = sealed.split_at_checked(self.encapsulation_len);
+        let parts = ciphertext.split_at_checked(self.encapsulation_len);
         let (encapsulation, body) =
-            parts.ok_or_else(|| Failure::bad("invalid ciphertext length"))?;
-        let key = DecapsulationKey::new(self.algorithm, private).map_err(failed)?;
-        let secret = key.decapsulate(encapsulation.into()).map_err(failed)?;
+            parts.ok_or_else(|| Failure::bad_request("invalid ciphertext length"))?;
+        let key = DecapsulationKey::new(self.algorithm, private).map_err(crypto_failure)?;
+        let secret = key
+            .decapsulate(encapsulation.into())
+            .map_err(crypto_failure)?;
         Ok((secret, body))
     }
 }

@@ -27,68 +27,75 @@ mod backup;
 mod certificates;
 mod ciphers;
 mod crypto;
-mod effort;
 mod export;
 mod import;
+mod key_type;
 mod keys;
-mod kind;
 #[cfg(test)]
 mod known_answers;
 mod managed;
-mod manner;
 mod material;
 mod ml_kem;
-mod recent;
-mod ring;
+mod named_key;
 mod rsa_encryption;
 mod rsa_signatures;
+mod scheduling;
+mod signature_options;
 mod signatures;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod vault_tests;
+mod version_cache;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Endpoint, Endpoints, Failure, Unsupported, delete, encoding, exists, list, names, read,
-    show_or_default, tools, write,
+    Endpoint, Endpoints, Failure, Response, UnsupportedField, delete, encoding, exists, list,
+    list_records, read, read_record_or_default, tools, write,
 };
 use zeroize::Zeroizing;
 
 pub use self::import::transit_wrapping_key;
-use ring::{Cache, Key, Settings};
+use named_key::{TransitCacheConfig, TransitKeyMetadata, TransitKeysConfig};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
-    let about = "Encrypts, decrypts, signs and verifies data with keys that stay on the server";
-    Endpoints::new("transit", about, key_rows().into_iter().chain(use_rows()))
+    let description =
+        "Encrypts, decrypts, signs and verifies data with keys that stay on the server";
+    Endpoints::new(
+        "transit",
+        description,
+        key_rows().into_iter().chain(crypto_rows()),
+    )
 }
 
-const HYBRID: &str = "it applies to hybrid keys, which are not available";
-const CONTEXT: Unsupported = Unsupported::ignored("context", "it applies to reading a key");
-const EXTERNAL_KEY: Unsupported = Unsupported::refused(
+const HYBRID_KEYS_REASON: &str = "it applies to hybrid keys, which are not available";
+const CONTEXT_FIELD: UnsupportedField =
+    UnsupportedField::ignored("context", "it applies to reading a key");
+const EXTERNAL_KEY_FIELD: UnsupportedField = UnsupportedField::refused(
     "external_key_ref",
     "use the type managed_key for a key in an HSM",
 );
-const CREATE_KEY: &[Unsupported] = &[
-    CONTEXT,
-    EXTERNAL_KEY,
-    Unsupported::ignored("hybrid_key_type_ec", HYBRID),
-    Unsupported::ignored("hybrid_key_type_pqc", HYBRID),
+const CREATE_KEY_UNSUPPORTED: &[UnsupportedField] = &[
+    CONTEXT_FIELD,
+    EXTERNAL_KEY_FIELD,
+    UnsupportedField::ignored("hybrid_key_type_ec", HYBRID_KEYS_REASON),
+    UnsupportedField::ignored("hybrid_key_type_pqc", HYBRID_KEYS_REASON),
 ];
-const NONCE: Unsupported = Unsupported::refused("nonce", "the server generates every nonce");
-const ENCRYPT: &[Unsupported] = &[
-    NONCE,
-    Unsupported::ignored("iv", "it applies to AES-CBC keys, which are not available"),
+const NONCE_FIELD: UnsupportedField =
+    UnsupportedField::refused("nonce", "the server generates every nonce");
+const ENCRYPT_UNSUPPORTED: &[UnsupportedField] = &[
+    NONCE_FIELD,
+    UnsupportedField::ignored("iv", "it applies to AES-CBC keys, which are not available"),
 ];
-const DECRYPT: &[Unsupported] = &[Unsupported::ignored(
+const DECRYPT_UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::ignored(
     "nonce",
     "the ciphertext contains its nonce",
 )];
-const VERIFY: &[Unsupported] = &[
-    Unsupported::refused("cmac", "CMAC keys are not available"),
-    Unsupported::ignored(
+const VERIFY_UNSUPPORTED: &[UnsupportedField] = &[
+    UnsupportedField::refused("cmac", "CMAC keys are not available"),
+    UnsupportedField::ignored(
         "mac_length",
         "it applies to CMAC keys, which are not available",
     ),
@@ -98,77 +105,77 @@ const VERIFY: &[Unsupported] = &[
 fn key_rows() -> impl IntoIterator<Item = Endpoint> {
     use strongroom_kit::Operation::{Delete, Write};
     [
-        list  ("keys",                             names::<Key>,               "Lists keys"),
-        read  ("keys/{name}",                      keys::show,                 "Reads the settings, versions and public keys of a key"),
-        write ("keys/{name}",                      keys::make,                 "Creates a key; an existing key is returned unchanged").gives::<keys::View>().unsupported(CREATE_KEY),
-        delete("keys/{name}",                      keys::remove,               "Permanently deletes a key that has `deletion_allowed` set"),
-        write ("keys/{name}/config",               keys::configure,            "Updates the settings of a key"),
-        write ("keys/{name}/rotate",               keys::rotate,               "Rotates a key by generating a new version").unsupported(&[EXTERNAL_KEY]).rotates_key(),
-        write ("keys/{name}/trim",                 keys::trim,                 "Permanently deletes old versions of a key"),
-        delete("keys/{name}/soft-delete",          keys::soft_delete,          "Soft-deletes a key, which disables it until it is restored")
-            .guarded_like("keys/{name}/s", &[(Delete, "keys/{name}"), (Write, "keys/{name}/config?deletion_allowed")]),
-        write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key")
-            .guarded_like("keys/{name}/s", &[(Write, "keys/{name}/config")]),
-        read  ("config/keys",                      show_or_default::<Settings>, "Reads whether encryption creates missing keys"),
-        write ("config/keys",                      keys::set,                  "Sets whether encryption creates missing keys"),
-        read  ("export/{type}/{name}",             export::show,               "Exports the key material, public keys or certificates of a key"),
-        read  ("export/{type}/{name}/{version}",   export::show,               "Exports one version of a key"),
-        read  ("backup/{name}",                    backup::backup,             "Returns a plaintext backup of a key, with all versions and settings"),
-        write ("restore",                          backup::restore,            "Restores a key from a backup"),
-        write ("restore/{name}",                   backup::restore,            "Restores a key from a backup under the given name"),
-        read  ("wrapping_key",                     import::wrapping_key,       "Returns the public key with which keys are wrapped for import"),
-        write ("keys/{name}/import",               import::import,             "Imports an externally generated key").unsupported(&[CONTEXT]),
-        write ("keys/{name}/import_version",       import::import_version,     "Imports a new version of an imported key").rotates_key(),
-        read  ("byok-export/{destination}/{source}",           import::byok_export, "Exports a key, wrapped for import into another server"),
-        read  ("byok-export/{destination}/{source}/{version}", import::byok_export, "Exports one version of a key, wrapped for import into another server"),
-        write ("derive-key/{name}",                agreement::derive,          "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key")
-            .guarded_like("de", &[(Write, "keys/{name}/import"), (Write, "keys/{name}/import_version"), (Write, "sign/{base_key_name}")]),
-        write ("keys/{name}/csr",                  certificates::csr,          "Generates a CSR for a key").only_reads(),
-        write ("keys/{name}/set-certificate",      certificates::set,          "Stores the certificate chain of a key version"),
-        read  ("cache-config",                     show_or_default::<Cache>,   "Reads the key cache size, which has no effect; exists for compatibility with Vault"),
-        write ("cache-config",                     keys::set_cache,            "Sets the key cache size, which has no effect; exists for compatibility with Vault"),
+        list  ("keys",                                         list_records::<TransitKeyMetadata>,           "Lists keys"),
+        read  ("keys/{name}",                                  keys::read_key,                               "Reads the settings, versions and public keys of a key"),
+        write ("keys/{name}",                                  keys::create_key,                             "Creates a key; an existing key is returned unchanged").response_schema::<keys::TransitKeyResponse>().unsupported(CREATE_KEY_UNSUPPORTED),
+        delete("keys/{name}",                                  keys::delete_key,                             "Permanently deletes a key that has `deletion_allowed` set"),
+        write ("keys/{name}/config",                           keys::update_key_config,                      "Updates the settings of a key"),
+        write ("keys/{name}/rotate",                           keys::rotate_key,                             "Rotates a key by generating a new version").unsupported(&[EXTERNAL_KEY_FIELD]).rotates_key(),
+        write ("keys/{name}/trim",                             keys::trim_key,                               "Permanently deletes old versions of a key"),
+        delete("keys/{name}/soft-delete",                      keys::soft_delete,                            "Soft-deletes a key, which disables it until it is restored")
+            .vault_equivalents("keys/{name}/s", &[(Delete, "keys/{name}"), (Write, "keys/{name}/config?deletion_allowed")]),
+        write ("keys/{name}/soft-delete-restore",              keys::restore_soft_deleted,                   "Restores a soft-deleted key")
+            .vault_equivalents("keys/{name}/s", &[(Write, "keys/{name}/config")]),
+        read  ("config/keys",                                  read_record_or_default::<TransitKeysConfig>,  "Reads whether encryption creates missing keys"),
+        write ("config/keys",                                  keys::write_keys_config,                      "Sets whether encryption creates missing keys"),
+        read  ("export/{type}/{name}",                         export::export_key,                           "Exports the key material, public keys or certificates of a key"),
+        read  ("export/{type}/{name}/{version}",               export::export_key,                           "Exports one version of a key"),
+        read  ("backup/{name}",                                backup::backup_key,                           "Returns a plaintext backup of a key, with all versions and settings"),
+        write ("restore",                                      backup::restore_key,                          "Restores a key from a backup"),
+        write ("restore/{name}",                               backup::restore_key,                          "Restores a key from a backup under the given name"),
+        read  ("wrapping_key",                                 import::read_wrapping_key,                    "Returns the public key with which keys are wrapped for import"),
+        write ("keys/{name}/import",                           import::import_key,                           "Imports an externally generated key").unsupported(&[CONTEXT_FIELD]),
+        write ("keys/{name}/import_version",                   import::import_key_version,                   "Imports a new version of an imported key").rotates_key(),
+        read  ("byok-export/{destination}/{source}",           import::byok_export,                          "Exports a key, wrapped for import into another server"),
+        read  ("byok-export/{destination}/{source}/{version}", import::byok_export,                          "Exports one version of a key, wrapped for import into another server"),
+        write ("derive-key/{name}",                            agreement::derive_key,                        "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key")
+            .vault_equivalents("de", &[(Write, "keys/{name}/import"), (Write, "keys/{name}/import_version"), (Write, "sign/{base_key_name}")]),
+        write ("keys/{name}/csr",                              certificates::generate_csr,                   "Generates a CSR for a key").read_only(),
+        write ("keys/{name}/set-certificate",                  certificates::set_certificate,                "Stores the certificate chain of a key version"),
+        read  ("cache-config",                                 read_record_or_default::<TransitCacheConfig>, "Reads the key cache size, which has no effect; exists for compatibility with Vault"),
+        write ("cache-config",                                 keys::write_cache_config,                     "Sets the key cache size, which has no effect; exists for compatibility with Vault"),
     ]
 }
 
 #[rustfmt::skip]
-fn use_rows() -> impl IntoIterator<Item = Endpoint> {
+fn crypto_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write("encrypt/{name}",                  ciphers::encrypt,   "Encrypts data, and creates the key if it does not exist").only_reads().creates_unless(exists::<Key>).unsupported(ENCRYPT),
-        write("decrypt/{name}",                  ciphers::decrypt,   "Decrypts a ciphertext").only_reads().unsupported(DECRYPT),
-        write("rewrap/{name}",                   ciphers::rewrap,    "Re-encrypts a ciphertext with the latest key version, without returning the plaintext").only_reads().unsupported(&[NONCE]),
-        write("datakey/{form}/{name}",           ciphers::data_key,  "Generates a data key, encrypted with the named key").only_reads().unsupported(&[NONCE]),
-        write("sign/{name}",                     signatures::sign,   "Signs data").only_reads(),
-        write("sign/{name}/{urlalgorithm}",      signatures::sign,   "Signs data, with the hash algorithm in the path").only_reads(),
-        write("verify/{name}",                   signatures::verify, "Verifies a signature or an HMAC").only_reads().unsupported(VERIFY),
-        write("verify/{name}/{urlalgorithm}",    signatures::verify, "Verifies a signature or an HMAC, with the hash algorithm in the path").only_reads().unsupported(VERIFY),
-        write("hmac/{name}",                     signatures::hmac,   "Generates an HMAC").only_reads(),
-        write("hmac/{name}/{urlalgorithm}",      signatures::hmac,   "Generates an HMAC, with the hash algorithm in the path").only_reads(),
-        write("random",                          tools::random,      "Generates random bytes").only_reads(),
-        write("random/{urlbytes}",               tools::random,      "Generates the given number of random bytes").only_reads(),
-        write("random/{source}/{urlbytes}",      tools::random,      "Generates the given number of random bytes from the given source").only_reads(),
-        write("hash",                            tools::hash,        "Hashes data").only_reads(),
-        write("hash/{urlalgorithm}",             tools::hash,        "Hashes data, with the algorithm in the path").only_reads(),
+        write("encrypt/{name}",               ciphers::encrypt,           "Encrypts data, and creates the key if it does not exist").read_only().existence_check(exists::<TransitKeyMetadata>).unsupported(ENCRYPT_UNSUPPORTED),
+        write("decrypt/{name}",               ciphers::decrypt,           "Decrypts a ciphertext").read_only().unsupported(DECRYPT_UNSUPPORTED),
+        write("rewrap/{name}",                ciphers::rewrap,            "Re-encrypts a ciphertext with the latest key version, without returning the plaintext").read_only().unsupported(&[NONCE_FIELD]),
+        write("datakey/{form}/{name}",        ciphers::generate_data_key, "Generates a data key, encrypted with the named key").read_only().unsupported(&[NONCE_FIELD]),
+        write("sign/{name}",                  signatures::sign,           "Signs data").read_only(),
+        write("sign/{name}/{urlalgorithm}",   signatures::sign,           "Signs data, with the hash algorithm in the path").read_only(),
+        write("verify/{name}",                signatures::verify,         "Verifies a signature or an HMAC").read_only().unsupported(VERIFY_UNSUPPORTED),
+        write("verify/{name}/{urlalgorithm}", signatures::verify,         "Verifies a signature or an HMAC, with the hash algorithm in the path").read_only().unsupported(VERIFY_UNSUPPORTED),
+        write("hmac/{name}",                  signatures::generate_hmac,  "Generates an HMAC").read_only(),
+        write("hmac/{name}/{urlalgorithm}",   signatures::generate_hmac,  "Generates an HMAC, with the hash algorithm in the path").read_only(),
+        write("random",                       tools::random,              "Generates random bytes").read_only(),
+        write("random/{urlbytes}",            tools::random,              "Generates the given number of random bytes").read_only(),
+        write("random/{source}/{urlbytes}",   tools::random,              "Generates the given number of random bytes from the given source").read_only(),
+        write("hash",                         tools::hash,                "Hashes data").read_only(),
+        write("hash/{urlalgorithm}",          tools::hash,                "Hashes data, with the algorithm in the path").read_only(),
     ]
 }
 
 /// What a client sent in base64. Vault's text says where it is wrong; line breaks are allowed, as there.
-fn bytes(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn decode_base64(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if text.is_empty() {
         return Ok(Zeroizing::default());
     }
-    encoding::base64(text).map_err(|invalid| Failure::BadRequest(invalid.to_string()))
+    encoding::base64(text).map_err(|error| Failure::BadRequest(error.to_string()))
 }
 
 /// The same for what is signed or hashed.
-fn input(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    bytes(text)
-        .map_err(|why| Failure::BadRequest(format!("unable to decode input as base64: {why}")))
+fn decode_input(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    decode_base64(text)
+        .map_err(|error| Failure::BadRequest(format!("unable to decode input as base64: {error}")))
 }
 
 /// The first that says something.
-fn first<'t>(texts: &[&'t str], otherwise: &'t str) -> &'t str {
-    let said = texts.iter().find(|text| !text.is_empty());
-    said.copied().unwrap_or(otherwise)
+fn first_non_empty<'t>(candidates: &[&'t str], default: &'t str) -> &'t str {
+    let non_empty = candidates.iter().find(|text| !text.is_empty());
+    non_empty.copied().unwrap_or(default)
 }
 
 /// The status of a batch with an item that cannot be encrypted or decrypted, unless the request names another.
@@ -176,13 +183,13 @@ const BAD_REQUEST: u16 = 400;
 
 /// Results of a batch.
 #[derive(Serialize, JsonSchema)]
-struct Results<T> {
+struct TransitBatchResponse<T> {
     /// Results of the batch items, in the order of `batch_input`.
     batch_results: Vec<T>,
 }
 
 /// The successful result for one item.
-trait ItemResult: Serialize + Sized {
+trait TransitItemResponse: Serialize + Sized {
     /// What a failed item has beside its error.
     fn on_error() -> Option<Self> {
         None
@@ -191,7 +198,7 @@ trait ItemResult: Serialize + Sized {
 
 /// Result of one batch item.
 #[derive(Serialize, JsonSchema)]
-struct Outcome<T> {
+struct TransitBatchResult<T> {
     #[serde(flatten)]
     done: Option<T>,
     /// Error message, if the item failed.
@@ -202,21 +209,21 @@ struct Outcome<T> {
 }
 
 /// Items with their references, and whether they came as a batch.
-struct Items<I> {
+struct TransitItems<I> {
     items: Vec<(I, String)>,
     is_batch: bool,
 }
 
-impl<I> Items<I> {
-    fn of(
+impl<I> TransitItems<I> {
+    fn new(
         batch: Option<Vec<I>>,
-        alone: I,
+        single_item: I,
         reference: fn(&mut I) -> String,
     ) -> Result<Self, Failure> {
         let is_batch = batch.is_some();
-        let items = batch.unwrap_or_else(|| vec![alone]);
+        let items = batch.unwrap_or_else(|| vec![single_item]);
         if items.is_empty() {
-            return Err(Failure::bad("missing batch input to process"));
+            return Err(Failure::bad_request("missing batch input to process"));
         }
         let with_reference = |mut item| {
             let reference = reference(&mut item);
@@ -240,60 +247,65 @@ impl<I> Items<I> {
         self.items.iter_mut().map(|(item, _)| item)
     }
 
-    /// As [`Items::answer`] for work in an HSM: one item after the other, so that a batch leaves its sessions to others, too.
-    async fn answer_in_turn<T: ItemResult, F: Future<Output = Result<T, Failure>>>(
+    /// As [`TransitItems::process`] for work in an HSM: one item after the other, so that a batch leaves its sessions to others, too.
+    async fn process_sequentially<
+        T: TransitItemResponse,
+        F: Future<Output = Result<T, Failure>>,
+    >(
         self,
-        partly: Option<u16>,
-        work: impl Fn(I) -> F,
-    ) -> Result<Answer, Failure> {
+        partial_failure_status: Option<u16>,
+        operation: impl Fn(I) -> F,
+    ) -> Result<Response, Failure> {
         let mut items = Vec::with_capacity(self.items.len());
         for (item, reference) in self.items {
-            match work(item).await {
-                done @ (Ok(_) | Err(Failure::BadRequest(_))) => items.push((done, reference)),
+            match operation(item).await {
+                result @ (Ok(_) | Err(Failure::BadRequest(_))) => items.push((result, reference)),
                 Err(other) => return Err(other),
             }
         }
         let is_batch = self.is_batch;
-        Items { items, is_batch }.answer(partly, |done| done)
+        TransitItems { items, is_batch }.process(partial_failure_status, |result| result)
     }
 
     /// Does it with each. `partly`: the status when some items of a batch have failed; it is 400 when all have. `None`: always 200.
-    fn answer<T: ItemResult>(
+    fn process<T: TransitItemResponse>(
         self,
-        partly: Option<u16>,
-        mut work: impl FnMut(I) -> Result<T, Failure>,
-    ) -> Result<Answer, Failure> {
+        partial_failure_status: Option<u16>,
+        mut operation: impl FnMut(I) -> Result<T, Failure>,
+    ) -> Result<Response, Failure> {
         let mut results = Vec::with_capacity(self.items.len());
         for (item, reference) in self.items {
-            let (done, error) = match work(item) {
-                Ok(done) if !self.is_batch => return Answer::of(&done),
-                Ok(done) => (Some(done), None),
-                Err(Failure::BadRequest(why)) if self.is_batch => (T::on_error(), Some(why)),
+            let (output, error) = match operation(item) {
+                Ok(output) if !self.is_batch => return Response::from_data(&output),
+                Ok(output) => (Some(output), None),
+                Err(Failure::BadRequest(reason)) if self.is_batch => (T::on_error(), Some(reason)),
                 Err(other) => return Err(other),
             };
-            results.push(Outcome {
-                done,
+            results.push(TransitBatchResult {
+                done: output,
                 error,
                 reference,
             });
         }
-        let failed = results
+        let failed_count = results
             .iter()
             .filter(|result| result.error.is_some())
             .count();
-        let status = match failed {
+        let status = match failed_count {
             0 => None,
-            failed if failed == results.len() => partly.map(|_| BAD_REQUEST),
-            _ => partly,
+            failed_count if failed_count == results.len() => {
+                partial_failure_status.map(|_| BAD_REQUEST)
+            }
+            _ => partial_failure_status,
         };
-        let answer = Answer::of(&Results {
+        let response = Response::from_data(&TransitBatchResponse {
             batch_results: results,
         })?;
         Ok(match status {
-            None | Some(200..=599) => Answer { status, ..answer },
-            Some(_) => Answer {
+            None | Some(200..=599) => Response { status, ..response },
+            Some(_) => Response {
                 status: Some(BAD_REQUEST),
-                ..answer.warn(
+                ..response.with_warning(
                     "partial_failure_response_code is ignored: it must be between 200 and 599",
                 )
             },
@@ -303,7 +315,7 @@ impl<I> Items<I> {
 
 /// Selects a key.
 #[derive(Deserialize, JsonSchema)]
-struct Named {
+struct TransitKeyPath {
     /// Name of the key.
     name: String,
 }

@@ -9,11 +9,11 @@ use serde::Deserialize;
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;
 
-use super::crypto::{Bytes, failed};
+use super::crypto::{ZeroizingBytes, crypto_failure};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Padding {
+pub(super) enum RsaEncryptionPadding {
     #[default]
     #[serde(alias = "")]
     Oaep,
@@ -24,12 +24,12 @@ pub(super) enum Padding {
 pub(super) fn encrypt(
     public: &[u8],
     plaintext: &[u8],
-    padding: Padding,
+    padding: RsaEncryptionPadding,
 ) -> Result<Vec<u8>, Failure> {
-    let key = PublicEncryptingKey::from_der(public).map_err(failed)?;
-    let check_length = |longest| {
-        if plaintext.len() > longest {
-            return Err(Failure::bad(
+    let key = PublicEncryptingKey::from_der(public).map_err(crypto_failure)?;
+    let check_length = |max_len| {
+        if plaintext.len() > max_len {
+            return Err(Failure::bad_request(
                 "failed to RSA encrypt the plaintext: message too long for RSA key size",
             ));
         }
@@ -37,18 +37,18 @@ pub(super) fn encrypt(
     };
     let mut out = vec![0; key.key_size_bytes()];
     let ciphertext = match padding {
-        Padding::Oaep => {
-            let key = OaepPublicEncryptingKey::new(key).map_err(failed)?;
+        RsaEncryptionPadding::Oaep => {
+            let key = OaepPublicEncryptingKey::new(key).map_err(crypto_failure)?;
             check_length(key.max_plaintext_size(&OAEP_SHA256_MGF1SHA256))?;
             key.encrypt(&OAEP_SHA256_MGF1SHA256, plaintext, &mut out, None)
         }
-        Padding::Pkcs1v15 => {
-            let key = Pkcs1PublicEncryptingKey::new(key).map_err(failed)?;
+        RsaEncryptionPadding::Pkcs1v15 => {
+            let key = Pkcs1PublicEncryptingKey::new(key).map_err(crypto_failure)?;
             check_length(key.max_plaintext_size())?;
             key.encrypt(plaintext, &mut out)
         }
     };
-    Ok(ciphertext.map_err(failed)?.to_vec())
+    Ok(ciphertext.map_err(crypto_failure)?.to_vec())
 }
 
 /// Decrypts with a key in PKCS #8. Every invalid ciphertext gives the same error.
@@ -58,20 +58,21 @@ pub(super) fn encrypt(
 pub(super) fn decrypt(
     private: &[u8],
     ciphertext: &[u8],
-    padding: Padding,
-) -> Result<Bytes, Failure> {
-    let key = PrivateDecryptingKey::from_pkcs8(private).map_err(failed)?;
+    padding: RsaEncryptionPadding,
+) -> Result<ZeroizingBytes, Failure> {
+    let key = PrivateDecryptingKey::from_pkcs8(private).map_err(crypto_failure)?;
     let mut out = Zeroizing::new(vec![0; key.key_size_bytes()]);
-    let oaep = OaepPrivateDecryptingKey::new(key.clone()).map_err(failed)?;
+    let oaep = OaepPrivateDecryptingKey::new(key.clone()).map_err(crypto_failure)?;
     let plaintext = oaep.decrypt(&OAEP_SHA256_MGF1SHA256, ciphertext, &mut out, None);
     let mut len = plaintext.map(|plaintext| plaintext.len());
-    if len.is_err() && padding == Padding::Pkcs1v15 {
-        let key = Pkcs1PrivateDecryptingKey::new(key).map_err(failed)?;
+    if len.is_err() && padding == RsaEncryptionPadding::Pkcs1v15 {
+        let key = Pkcs1PrivateDecryptingKey::new(key).map_err(crypto_failure)?;
         len = key
             .decrypt(ciphertext, &mut out)
             .map(|plaintext| plaintext.len());
     }
-    let invalid = |_| Failure::bad("failed to RSA decrypt the ciphertext: decryption error");
+    let invalid =
+        |_| Failure::bad_request("failed to RSA decrypt the ciphertext: decryption error");
     out.truncate(len.map_err(invalid)?);
     Ok(out)
 }

@@ -25,51 +25,51 @@ use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use strongroom_kit::{Failure, fips};
 
 use super::{
-    crypto::failed,
-    manner::{Manner, Salt},
+    crypto::crypto_failure,
+    signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
 /// A hash that the first library signs.
-struct Fast {
-    name: &'static str,
+struct AwsLcRsaAlgorithms {
+    hash_name: &'static str,
     hash: &'static digest::Algorithm,
     pkcs1: &'static RsaSignatureEncoding,
     pss: &'static RsaSignatureEncoding,
-    pss_longest: &'static RsaSignatureEncoding,
-    verifies_pkcs1: &'static RsaParameters,
+    pss_max_salt: &'static RsaSignatureEncoding,
+    pkcs1_verification: &'static RsaParameters,
     /// With a salt as long as the hash.
-    verifies_pss: &'static RsaParameters,
+    pss_verification: &'static RsaParameters,
 }
 
-const LONGEST: RsaPssSaltLength = RsaPssSaltLength::Max;
+const MAX_SALT: RsaPssSaltLength = RsaPssSaltLength::Max;
 
-static FAST: [Fast; 3] = [
-    Fast {
-        name: "sha2-256",
+static AWS_LC_ALGORITHMS: [AwsLcRsaAlgorithms; 3] = [
+    AwsLcRsaAlgorithms {
+        hash_name: "sha2-256",
         hash: &digest::SHA256,
         pkcs1: &s::RSA_PKCS1_SHA256,
         pss: &s::RSA_PSS_SHA256,
-        pss_longest: &s::RSA_PSS_SHA256.with_pss_salt_length(LONGEST),
-        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA256,
-        verifies_pss: &s::RSA_PSS_2048_8192_SHA256,
+        pss_max_salt: &s::RSA_PSS_SHA256.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA256,
+        pss_verification: &s::RSA_PSS_2048_8192_SHA256,
     },
-    Fast {
-        name: "sha2-384",
+    AwsLcRsaAlgorithms {
+        hash_name: "sha2-384",
         hash: &digest::SHA384,
         pkcs1: &s::RSA_PKCS1_SHA384,
         pss: &s::RSA_PSS_SHA384,
-        pss_longest: &s::RSA_PSS_SHA384.with_pss_salt_length(LONGEST),
-        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA384,
-        verifies_pss: &s::RSA_PSS_2048_8192_SHA384,
+        pss_max_salt: &s::RSA_PSS_SHA384.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA384,
+        pss_verification: &s::RSA_PSS_2048_8192_SHA384,
     },
-    Fast {
-        name: "sha2-512",
+    AwsLcRsaAlgorithms {
+        hash_name: "sha2-512",
         hash: &digest::SHA512,
         pkcs1: &s::RSA_PKCS1_SHA512,
         pss: &s::RSA_PSS_SHA512,
-        pss_longest: &s::RSA_PSS_SHA512.with_pss_salt_length(LONGEST),
-        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA512,
-        verifies_pss: &s::RSA_PSS_2048_8192_SHA512,
+        pss_max_salt: &s::RSA_PSS_SHA512.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA512,
+        pss_verification: &s::RSA_PSS_2048_8192_SHA512,
     },
 ];
 
@@ -93,52 +93,58 @@ macro_rules! with_hash {
 }
 
 /// Signs `message` with a key in PKCS#8.
-pub(super) fn sign(key: &[u8], message: &[u8], manner: &Manner) -> Result<Vec<u8>, Failure> {
-    let hash: &[u8] = &manner.hash_of(message)?;
-    let fast = FAST.iter().find(|fast| fast.name == manner.hash);
-    let encoding = fast.and_then(|fast| match (manner.pkcs1, manner.salt) {
-        (true, _) => Some((fast.hash, fast.pkcs1)),
-        (false, Salt::Auto) => Some((fast.hash, fast.pss_longest)),
-        (false, Salt::Hash) => Some((fast.hash, fast.pss)),
-        (false, Salt::Bytes(_)) => None,
+pub(super) fn sign(
+    key: &[u8],
+    message: &[u8],
+    options: &TransitSignatureOptions,
+) -> Result<Vec<u8>, Failure> {
+    let hash: &[u8] = &options.message_digest(message)?;
+    let algorithms = AWS_LC_ALGORITHMS
+        .iter()
+        .find(|algorithms| algorithms.hash_name == options.hash);
+    let encoding = algorithms.and_then(|algorithms| match (options.pkcs1, options.salt_length) {
+        (true, _) => Some((algorithms.hash, algorithms.pkcs1)),
+        (false, PssSaltLength::Auto) => Some((algorithms.hash, algorithms.pss_max_salt)),
+        (false, PssSaltLength::HashLength) => Some((algorithms.hash, algorithms.pss)),
+        (false, PssSaltLength::Bytes(_)) => None,
     });
-    let wrong = || {
-        Failure::bad(
+    let invalid_input = || {
+        Failure::bad_request(
             "salt_length is too large for this key, or the prehashed input has the wrong length for the hash algorithm",
         )
     };
     if let Some((algorithm, encoding)) = encoding {
-        let hash = Digest::import_less_safe(hash, algorithm).map_err(|_| wrong())?;
-        let pair = KeyPair::from_pkcs8(key).map_err(failed)?;
+        let hash = Digest::import_less_safe(hash, algorithm).map_err(|_| invalid_input())?;
+        let pair = KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
         let mut signature = vec![0; pair.public_modulus_len()];
         // An approved service only if the module does the hashing too.
-        let signed = if fips::ENABLED && !manner.prehashed {
+        let signed = if fips::ENABLED && !options.prehashed {
             pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
         } else {
             pair.sign_digest(encoding, &hash, &mut signature)
         };
-        signed.map_err(failed)?;
+        signed.map_err(crypto_failure)?;
         return Ok(signature);
     }
-    let key = PrivateKey::from_pkcs8_der(key).map_err(failed)?;
-    let plain = || key.sign(Pkcs1v15Sign::new_unprefixed(), hash);
-    let signed = with_hash!(manner, sign_with(&key, hash, manner), plain());
-    signed.map_err(|_| wrong())
+    let key = PrivateKey::from_pkcs8_der(key).map_err(crypto_failure)?;
+    let sign_unprefixed = || key.sign(Pkcs1v15Sign::new_unprefixed(), hash);
+    let signed = with_hash!(options, sign_with(&key, hash, options), sign_unprefixed());
+    signed.map_err(|_| invalid_input())
 }
 
 fn sign_with<D: Hash + FixedOutputReset + AssociatedOid>(
     key: &PrivateKey,
     hash: &[u8],
-    manner: &Manner,
+    options: &TransitSignatureOptions,
 ) -> rsa::Result<Vec<u8>> {
-    if manner.pkcs1 {
+    if options.pkcs1 {
         return key.sign(Pkcs1v15Sign::new::<D>(), hash);
     }
     let len = <D as Hash>::output_size();
-    let salt = match manner.salt {
-        Salt::Auto => key.size().saturating_sub(len + 2),
-        Salt::Hash => len,
-        Salt::Bytes(bytes) => bytes,
+    let salt = match options.salt_length {
+        PssSaltLength::Auto => key.size().saturating_sub(len + 2),
+        PssSaltLength::HashLength => len,
+        PssSaltLength::Bytes(bytes) => bytes,
     };
     key.sign(Pss::<D>::new_with_salt(salt), hash)
 }
@@ -148,38 +154,49 @@ pub(super) fn verify(
     key: &[u8],
     message: &[u8],
     signature: &[u8],
-    manner: &Manner,
+    options: &TransitSignatureOptions,
 ) -> Result<bool, Failure> {
     if fips::ENABLED
-        && let Some(is_valid) = verify_in_module(key, message, signature, manner)
+        && let Some(is_valid) = verify_in_fips_module(key, message, signature, options)
     {
         return Ok(is_valid);
     }
-    let hash: &[u8] = &manner.hash_of(message)?;
-    let key = PublicKey::from_public_key_der(key).map_err(failed)?;
-    let plain = || key.verify(Pkcs1v15Sign::new_unprefixed(), hash, signature);
-    let verified = with_hash!(manner, verify_with(&key, hash, signature, manner), plain());
+    let hash: &[u8] = &options.message_digest(message)?;
+    let key = PublicKey::from_public_key_der(key).map_err(crypto_failure)?;
+    let verify_unprefixed = || key.verify(Pkcs1v15Sign::new_unprefixed(), hash, signature);
+    let verified = with_hash!(
+        options,
+        verify_with(&key, hash, signature, options),
+        verify_unprefixed()
+    );
     Ok(verified.is_ok())
 }
 
 /// `None`: the module cannot decide it.
-fn verify_in_module(key: &[u8], message: &[u8], signature: &[u8], manner: &Manner) -> Option<bool> {
-    let fast = FAST.iter().find(|fast| fast.name == manner.hash)?;
+fn verify_in_fips_module(
+    key: &[u8],
+    message: &[u8],
+    signature: &[u8],
+    options: &TransitSignatureOptions,
+) -> Option<bool> {
+    let algorithms = AWS_LC_ALGORITHMS
+        .iter()
+        .find(|algorithms| algorithms.hash_name == options.hash)?;
     let verify = |parameters: &'static RsaParameters| {
         let key = UnparsedPublicKey::new(parameters, key);
-        if manner.prehashed {
-            Digest::import_less_safe(message, fast.hash)
+        if options.prehashed {
+            Digest::import_less_safe(message, algorithms.hash)
                 .is_ok_and(|hash| key.verify_digest(&hash, signature).is_ok())
         } else {
             key.verify(message, signature).is_ok()
         }
     };
-    match (manner.pkcs1, manner.salt) {
-        (true, _) => Some(verify(fast.verifies_pkcs1)),
-        (false, Salt::Hash) => Some(verify(fast.verifies_pss)),
+    match (options.pkcs1, options.salt_length) {
+        (true, _) => Some(verify(algorithms.pkcs1_verification)),
+        (false, PssSaltLength::HashLength) => Some(verify(algorithms.pss_verification)),
         // The salt may have another length.
-        (false, Salt::Auto) => verify(fast.verifies_pss).then_some(true),
-        (false, Salt::Bytes(_)) => None,
+        (false, PssSaltLength::Auto) => verify(algorithms.pss_verification).then_some(true),
+        (false, PssSaltLength::Bytes(_)) => None,
     }
 }
 
@@ -187,15 +204,15 @@ fn verify_with<D: Hash + FixedOutputReset + AssociatedOid>(
     key: &PublicKey,
     hash: &[u8],
     signature: &[u8],
-    manner: &Manner,
+    options: &TransitSignatureOptions,
 ) -> rsa::Result<()> {
-    if manner.pkcs1 {
+    if options.pkcs1 {
         return key.verify(Pkcs1v15Sign::new::<D>(), hash, signature);
     }
-    let salt_len = match manner.salt {
-        Salt::Auto => None,
-        Salt::Hash => Some(<D as Hash>::output_size()),
-        Salt::Bytes(bytes) => Some(bytes),
+    let salt_len = match options.salt_length {
+        PssSaltLength::Auto => None,
+        PssSaltLength::HashLength => Some(<D as Hash>::output_size()),
+        PssSaltLength::Bytes(bytes) => Some(bytes),
     };
     let scheme = Pss {
         salt_len,

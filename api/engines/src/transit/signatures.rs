@@ -8,28 +8,27 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Failure, Secret, encoding,
-    managed::{ManagedKey, Reference},
+    Cx, Failure, Response, Secret, encoding,
+    managed::{ManagedKey, ManagedKeyRef},
 };
 
 use super::{
-    ItemResult, Items, bytes,
-    effort::Payload,
-    first, input,
-    kind::{Family, Kind},
+    TransitItemResponse, TransitItems, decode_base64, decode_input, first_non_empty,
+    key_type::{TransitKeyFamily, TransitKeyType},
     managed,
-    manner::{Manner, Salt},
-    material::mac,
-    ring::{Key, Ring},
+    material::compute_hmac,
+    named_key::{LoadedTransitKey, TransitKeyMetadata},
+    scheduling::TransitItemSize,
+    signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
 /// Longest salt: of a key with 4096 bits.
-const LONGEST_SALT: usize = 478;
+const MAX_SALT_BYTES: usize = 478;
 
 /// A batch item to sign, verify or generate an HMAC for.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Item {
+pub(super) struct TransitSignatureItem {
     /// Base64-encoded input data.
     input: Option<Secret>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
@@ -44,8 +43,8 @@ pub(super) struct Item {
     reference: String,
 }
 
-impl Payload for Item {
-    fn size(&self) -> usize {
+impl TransitItemSize for TransitSignatureItem {
+    fn input_len(&self) -> usize {
         self.input.as_ref().map_or("", Secret::reveal).len() + self.context.len()
     }
 }
@@ -53,7 +52,7 @@ impl Payload for Item {
 /// Data, or a batch of it, to sign, verify or generate an HMAC for.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Ask {
+pub(super) struct TransitSignatureRequest {
     /// Name of the key.
     name: String,
     /// Base64-encoded input data.
@@ -68,7 +67,7 @@ pub(super) struct Ask {
     signature_context: String,
     /// Items to process in one request. If set, the top-level `input`, `context`, `signature` and `hmac` are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
-    batch_input: Option<Vec<Item>>,
+    batch_input: Option<Vec<TransitSignatureItem>>,
     /// Hash algorithm. Ignored for Ed25519 and ML-DSA signatures. `none` requires `prehashed` and the signature algorithm `pkcs1v15`. Use
     /// `sha1` only for legacy systems.
     #[schemars(extend(
@@ -96,17 +95,17 @@ pub(super) struct Ask {
     key_version: i64,
 }
 
-impl Ask {
-    fn hash(&self) -> &str {
-        first(
+impl TransitSignatureRequest {
+    fn hash_name(&self) -> &str {
+        first_non_empty(
             &[&self.urlalgorithm, &self.hash_algorithm, &self.algorithm],
             "sha2-256",
         )
     }
 
-    fn manner(&self, kind: Kind) -> Result<Manner, Failure> {
-        let hash = self.hash();
-        if !matches!(hash, "sha2-256" | "none") && mac(hash, &[0], &[]).is_none() {
+    fn signature_options(&self, kind: TransitKeyType) -> Result<TransitSignatureOptions, Failure> {
+        let hash = self.hash_name();
+        if !matches!(hash, "sha2-256" | "none") && compute_hmac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
                 "the hash algorithm mldsa-mu (external mu) is not supported: send the message itself".to_owned()
             } else {
@@ -114,10 +113,10 @@ impl Ask {
             }));
         }
         if hash == "none"
-            && signs_hashes(kind)
+            && signs_digests(kind)
             && !(self.prehashed && self.signature_algorithm == "pkcs1v15")
         {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "hash_algorithm=none works only with prehashed=true and signature_algorithm=pkcs1v15",
             ));
         }
@@ -133,14 +132,14 @@ impl Ask {
         let invalid =
             || Failure::BadRequest(format!("salt length is invalid: {}", self.salt_length));
         let salt = match self.salt_length.as_str() {
-            "" | "auto" | "0" => Salt::Auto,
-            "hash" | "-1" => Salt::Hash,
+            "" | "auto" | "0" => PssSaltLength::Auto,
+            "hash" | "-1" => PssSaltLength::HashLength,
             length => {
                 let length: usize = length.parse().map_err(|_| invalid())?;
-                if length > LONGEST_SALT {
+                if length > MAX_SALT_BYTES {
                     return Err(invalid());
                 }
-                Salt::Bytes(length)
+                PssSaltLength::Bytes(length)
             }
         };
         let jws = match self.marshaling_algorithm.as_str() {
@@ -152,29 +151,33 @@ impl Ask {
                 )));
             }
         };
-        Ok(Manner {
+        Ok(TransitSignatureOptions {
             hash: hash.to_owned(),
             prehashed: self.prehashed,
             pkcs1,
-            salt,
+            salt_length: salt,
             jws,
         })
     }
 
     /// Warnings for the fields that a signature by this type of key ignores.
-    fn warnings(&self, kind: Kind, items: &Items<Item>) -> Result<Vec<String>, Failure> {
-        check_context(kind, &self.signature_context)?;
+    fn ignored_field_warnings(
+        &self,
+        kind: TransitKeyType,
+        items: &TransitItems<TransitSignatureItem>,
+    ) -> Result<Vec<String>, Failure> {
+        check_signature_context(kind, &self.signature_context)?;
         let mut warnings = Vec::new();
         let has_context = !self.signature_context.is_empty()
             || items.iter().any(|item| !item.signature_context.is_empty());
-        if has_context && signs_hashes(kind) {
+        if has_context && signs_digests(kind) {
             warnings.push(format!(
                 "signature_context is ignored: key type {} does not use it",
                 kind.name()
             ));
         }
         // Vault refuses this, and OpenBao signs the input as a message.
-        if self.prehashed && !signs_hashes(kind) {
+        if self.prehashed && !signs_digests(kind) {
             warnings.push(format!(
                 "prehashed is ignored: key type {} makes pure signatures, so the input is treated as the message",
                 kind.name()
@@ -183,8 +186,8 @@ impl Ask {
         Ok(warnings)
     }
 
-    fn items(&mut self) -> Result<Items<Item>, Failure> {
-        let alone = Item {
+    fn take_items(&mut self) -> Result<TransitItems<TransitSignatureItem>, Failure> {
+        let single_item = TransitSignatureItem {
             input: Some(self.input.take().unwrap_or_default()),
             context: std::mem::take(&mut self.context),
             signature: self.signature.take(),
@@ -192,19 +195,22 @@ impl Ask {
             signature_context: self.signature_context.clone(),
             reference: String::new(),
         };
-        Items::of(self.batch_input.take(), alone, |item| {
+        TransitItems::new(self.batch_input.take(), single_item, |item| {
             std::mem::take(&mut item.reference)
         })
     }
 }
 
-fn signs_hashes(kind: Kind) -> bool {
-    matches!(kind.family(), Family::Rsa(_) | Family::Ec(_))
+fn signs_digests(kind: TransitKeyType) -> bool {
+    matches!(
+        kind.family(),
+        TransitKeyFamily::Rsa(_) | TransitKeyFamily::Ec(_)
+    )
 }
 
 /// A signature that ignored its context would be valid in every other.
-fn check_context(kind: Kind, signature_context: &str) -> Result<(), Failure> {
-    if signature_context.is_empty() || signs_hashes(kind) {
+fn check_signature_context(kind: TransitKeyType, signature_context: &str) -> Result<(), Failure> {
+    if signature_context.is_empty() || signs_digests(kind) {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
@@ -213,27 +219,32 @@ fn check_context(kind: Kind, signature_context: &str) -> Result<(), Failure> {
     )))
 }
 
-async fn ring(cx: Cx<'_>, name: &str, why: &str, is_new: bool) -> Result<Ring, Failure> {
-    let found = if is_new {
-        Ring::fresh(cx, name).await?
+async fn load_key(
+    cx: Cx<'_>,
+    name: &str,
+    not_found_message: &str,
+    auto_rotate: bool,
+) -> Result<LoadedTransitKey, Failure> {
+    let loaded_key = if auto_rotate {
+        LoadedTransitKey::find_and_auto_rotate(cx, name).await?
     } else {
-        Ring::of(cx, name).await?
+        LoadedTransitKey::find(cx, name).await?
     };
-    found.ok_or_else(|| Failure::bad(why))
+    loaded_key.ok_or_else(|| Failure::bad_request(not_found_message))
 }
 
-fn check_kind(key: &Key, what: &str) -> Result<(), Failure> {
-    if key.kind.signs() {
+fn check_supports_signing(key: &TransitKeyMetadata, operation: &str) -> Result<(), Failure> {
+    if key.kind.supports_signing() {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "key type {} does not support {what}",
+        "key type {} does not support {operation}",
         key.kind.name()
     )))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Signed {
+struct TransitSignResponse {
     /// Signature, prefixed with `vault:v` and the key version.
     signature: String,
     /// Key version that signed the data.
@@ -246,212 +257,251 @@ struct Signed {
     publickey: Option<String>,
 }
 
-impl ItemResult for Signed {}
+impl TransitItemResponse for TransitSignResponse {}
 
 /// Signs.
-pub(super) async fn sign(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
-    let mut ring = ring(cx, &ask.name, "signing key not found", true).await?;
-    check_kind(&ring.key, "signing")?;
-    let manner = ask.manner(ring.key.kind)?;
-    let items = ask.items()?;
-    let number = ring.key.newest(ask.key_version, "signing")?;
-    let warnings = ask.warnings(ring.key.kind, &items)?;
-    let answer = if let Some(id) = ring.key.managed.get(&number) {
-        let key = cx.request.managed_keys.find(Reference::Id(id)).await?;
-        Box::pin(sign_in_hsm(&key, number, items, &manner)).await?
+pub(super) async fn sign(
+    cx: Cx<'_>,
+    mut params: TransitSignatureRequest,
+) -> Result<Response, Failure> {
+    let mut loaded_key = load_key(cx, &params.name, "signing key not found", true).await?;
+    check_supports_signing(&loaded_key.metadata, "signing")?;
+    let options = params.signature_options(loaded_key.metadata.kind)?;
+    let items = params.take_items()?;
+    let version = loaded_key
+        .metadata
+        .resolve_version(params.key_version, "signing")?;
+    let warnings = params.ignored_field_warnings(loaded_key.metadata.kind, &items)?;
+    let response = if let Some(id) = loaded_key.metadata.managed.get(&version) {
+        let key = cx.request.managed_keys.find(ManagedKeyRef::Id(id)).await?;
+        Box::pin(sign_in_hsm(&key, version, items, &options)).await?
     } else {
-        ring.load(cx, &ask.name, vec![number]).await?;
-        sign_items(ring, number, items, manner).await?
+        loaded_key
+            .load_versions(cx, &params.name, vec![version])
+            .await?;
+        sign_items(loaded_key, version, items, options).await?
     };
-    Ok(warnings.into_iter().fold(answer, Answer::warn))
+    Ok(warnings.into_iter().fold(response, Response::with_warning))
 }
 
 async fn sign_items(
-    ring: Ring,
-    number: u32,
-    items: Items<Item>,
-    manner: Manner,
-) -> Result<Answer, Failure> {
+    loaded_key: LoadedTransitKey,
+    version: u32,
+    items: TransitItems<TransitSignatureItem>,
+    options: TransitSignatureOptions,
+) -> Result<Response, Failure> {
     let is_batch = items.is_batch;
-    ring.answer(items, None, move |ring, item| {
-        check_context(ring.key.kind, &item.signature_context)?;
-        let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
-        let (message, context) = (input(message.reveal())?, bytes(&item.context)?);
-        let material = ring.material(number, &context)?;
-        let signature = material.sign(&message, &manner)?;
-        let public_key = if ring.key.derived {
-            material.public()?
-        } else {
-            None
-        };
-        Ok(Signed {
-            signature: text(number, &signature, &manner),
-            key_version: number,
-            publickey: public_key.clone().filter(|_| is_batch),
-            public_key,
+    loaded_key
+        .process_items(items, None, move |loaded_key, item| {
+            check_signature_context(loaded_key.metadata.kind, &item.signature_context)?;
+            let message = item
+                .input
+                .ok_or_else(|| Failure::bad_request("missing input"))?;
+            let (message, context) = (
+                decode_input(message.reveal())?,
+                decode_base64(&item.context)?,
+            );
+            let material = loaded_key.material_for_context(version, &context)?;
+            let signature = material.sign(&message, &options)?;
+            let public_key = if loaded_key.metadata.derived {
+                material.public_key()?
+            } else {
+                None
+            };
+            Ok(TransitSignResponse {
+                signature: encode_signature(version, &signature, &options),
+                key_version: version,
+                publickey: public_key.clone().filter(|_| is_batch),
+                public_key,
+            })
         })
-    })
-    .await
+        .await
 }
 
 async fn sign_in_hsm(
     key: &ManagedKey,
-    number: u32,
-    asked: Items<Item>,
-    manner: &Manner,
-) -> Result<Answer, Failure> {
-    let work = |item: Item| async move {
-        let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
-        let signature = managed::sign(key, &input(message.reveal())?, manner).await?;
-        Ok(Signed {
-            signature: text(number, &signature, manner),
-            key_version: number,
+    version: u32,
+    items: TransitItems<TransitSignatureItem>,
+    options: &TransitSignatureOptions,
+) -> Result<Response, Failure> {
+    let sign_item = |item: TransitSignatureItem| async move {
+        let message = item
+            .input
+            .ok_or_else(|| Failure::bad_request("missing input"))?;
+        let signature = managed::sign(key, &decode_input(message.reveal())?, options).await?;
+        Ok(TransitSignResponse {
+            signature: encode_signature(version, &signature, options),
+            key_version: version,
             public_key: None,
             publickey: None,
         })
     };
-    asked.answer_in_turn(None, work).await
+    items.process_sequentially(None, sign_item).await
 }
 
 /// A signature as clients get it.
-fn text(number: u32, signature: &[u8], manner: &Manner) -> String {
-    let signature = if manner.jws {
+fn encode_signature(version: u32, signature: &[u8], options: &TransitSignatureOptions) -> String {
+    let signature = if options.jws {
         BASE64_URL_SAFE_NO_PAD.encode(signature)
     } else {
         BASE64_STANDARD.encode(signature)
     };
-    format!("vault:v{number}:{signature}")
+    format!("vault:v{version}:{signature}")
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Verdict {
+struct TransitVerifyResponse {
     /// Whether the signature or HMAC is valid.
     valid: bool,
 }
 
-impl ItemResult for Verdict {
+impl TransitItemResponse for TransitVerifyResponse {
     fn on_error() -> Option<Self> {
         Some(Self { valid: false })
     }
 }
 
 /// Verifies.
-pub(super) async fn verify(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
-    let items = ask.items()?;
-    let by_signature = items.iter().any(|item| item.signature.is_some());
-    let complete = |item: &Item| by_signature == item.signature.is_some();
-    if !by_signature && !items.iter().any(|item| item.hmac.is_some()) {
-        return Err(Failure::bad(
+pub(super) async fn verify(
+    cx: Cx<'_>,
+    mut params: TransitSignatureRequest,
+) -> Result<Response, Failure> {
+    let items = params.take_items()?;
+    let has_signatures = items.iter().any(|item| item.signature.is_some());
+    let is_consistent = |item: &TransitSignatureItem| has_signatures == item.signature.is_some();
+    if !has_signatures && !items.iter().any(|item| item.hmac.is_some()) {
+        return Err(Failure::bad_request(
             "neither a 'signature' nor an 'hmac' were given to verify",
         ));
     }
-    if !items.iter().all(complete) {
-        return Err(Failure::bad(
+    if !items.iter().all(is_consistent) {
+        return Err(Failure::bad_request(
             "some elements of batch_input are missing 'signature'",
         ));
     }
-    let why = if by_signature {
+    let not_found_message = if has_signatures {
         "signature verification key not found"
     } else {
         "encryption key not found"
     };
-    let mut ring = ring(cx, &ask.name, why, false).await?;
-    let warnings = if by_signature {
-        check_kind(&ring.key, "verification")?;
-        ask.warnings(ring.key.kind, &items)?
+    let mut loaded_key = load_key(cx, &params.name, not_found_message, false).await?;
+    let warnings = if has_signatures {
+        check_supports_signing(&loaded_key.metadata, "verification")?;
+        params.ignored_field_warnings(loaded_key.metadata.kind, &items)?
     } else {
         Vec::new()
     };
-    let manner = ask.manner(ring.key.kind)?;
-    let texts = items.iter().filter_map(|item| {
+    let options = params.signature_options(loaded_key.metadata.kind)?;
+    let parsed_versions = items.iter().filter_map(|item| {
         let text = item.signature.as_ref().or(item.hmac.as_ref())?;
-        Some(ring.key.parse(text, "").ok()?.0)
+        Some(loaded_key.metadata.parse_versioned(text, "").ok()?.0)
     });
-    let wanted: Vec<_> = texts.collect();
-    ring.load(cx, &ask.name, wanted).await?;
-    let answer = ring.answer(items, None, move |ring, item| {
-        let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
-        let message = input(message.reveal())?;
+    let versions: Vec<_> = parsed_versions.collect();
+    loaded_key.load_versions(cx, &params.name, versions).await?;
+    let response = loaded_key.process_items(items, None, move |loaded_key, item| {
+        let message = item
+            .input
+            .ok_or_else(|| Failure::bad_request("missing input"))?;
+        let message = decode_input(message.reveal())?;
         let valid = match (item.signature, item.hmac) {
             (Some(signature), _) => {
-                check_context(ring.key.kind, &item.signature_context)?;
-                let (number, body) = ring.key.parse(&signature, "signature")?;
-                let body = if manner.jws {
+                check_signature_context(loaded_key.metadata.kind, &item.signature_context)?;
+                let (version, body) = loaded_key
+                    .metadata
+                    .parse_versioned(&signature, "signature")?;
+                let body = if options.jws {
                     encoding::base64_url(body)
                 } else {
                     encoding::base64(body)
                 };
-                let body = body.map_err(|_| Failure::bad("invalid base64 signature value"))?;
-                let context = bytes(&item.context)?;
-                let material = ring.material(number, &context)?;
-                material.verify(&message, &body, &manner)?
+                let body =
+                    body.map_err(|_| Failure::bad_request("invalid base64 signature value"))?;
+                let context = decode_base64(&item.context)?;
+                let material = loaded_key.material_for_context(version, &context)?;
+                material.verify(&message, &body, &options)?
             }
             (None, hmac) => {
                 let hmac = hmac.unwrap_or_default();
-                let (number, body) = ring.key.parse(&hmac, "HMAC to verify")?;
-                let body = bytes(body)?;
-                let right = hashed(ring, number, &manner.hash, &message)?;
-                constant_time::verify_slices_are_equal(&right, &body).is_ok()
+                let (version, body) = loaded_key
+                    .metadata
+                    .parse_versioned(&hmac, "HMAC to verify")?;
+                let body = decode_base64(body)?;
+                let expected = hmac_with_version(loaded_key, version, &options.hash, &message)?;
+                constant_time::verify_slices_are_equal(&expected, &body).is_ok()
             }
         };
-        Ok(Verdict { valid })
+        Ok(TransitVerifyResponse { valid })
     });
-    Ok(warnings.into_iter().fold(answer.await?, Answer::warn))
+    Ok(warnings
+        .into_iter()
+        .fold(response.await?, Response::with_warning))
 }
 
-fn hashed(ring: &Ring, number: u32, hash: &str, message: &[u8]) -> Result<Vec<u8>, Failure> {
+fn hmac_with_version(
+    loaded_key: &LoadedTransitKey,
+    version: u32,
+    hash: &str,
+    message: &[u8],
+) -> Result<Vec<u8>, Failure> {
     if hash == "none" {
-        return Err(Failure::bad("algorithm cannot be none"));
+        return Err(Failure::bad_request("algorithm cannot be none"));
     }
-    let made = mac(hash, ring.hmac_key(number)?, message);
-    made.ok_or_else(|| Failure::BadRequest(format!("unsupported algorithm {hash:?}")))
+    let tag = compute_hmac(hash, loaded_key.hmac_key(version)?, message);
+    tag.ok_or_else(|| Failure::BadRequest(format!("unsupported algorithm {hash:?}")))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Hashed {
+struct TransitHmacResponse {
     /// HMAC, prefixed with `vault:v` and the key version.
     hmac: String,
 }
 
-impl ItemResult for Hashed {}
+impl TransitItemResponse for TransitHmacResponse {}
 
 /// Makes an HMAC.
-pub(super) async fn hmac(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
-    if ask.batch_input.is_none() && ask.input.is_none() {
-        return Err(Failure::bad("missing input for HMAC"));
+pub(super) async fn generate_hmac(
+    cx: Cx<'_>,
+    mut params: TransitSignatureRequest,
+) -> Result<Response, Failure> {
+    if params.batch_input.is_none() && params.input.is_none() {
+        return Err(Failure::bad_request("missing input for HMAC"));
     }
-    let hash = ask.hash().to_owned();
-    let items = ask.items()?;
-    let mut ring = ring(cx, &ask.name, "encryption key not found", true).await?;
-    let latest = ring.key.latest();
-    let number = match u32::try_from(ask.key_version) {
+    let hash = params.hash_name().to_owned();
+    let items = params.take_items()?;
+    let mut loaded_key = load_key(cx, &params.name, "encryption key not found", true).await?;
+    let latest = loaded_key.metadata.latest_version();
+    let version = match u32::try_from(params.key_version) {
         Ok(0) => latest,
-        Ok(number) if number <= latest => number,
+        Ok(version) if version <= latest => version,
         _ => {
             return Err(Failure::BadRequest(format!(
                 "key version does not exist; latest key version is {latest}"
             )));
         }
     };
-    if number
-        < ring
-            .key
+    if version
+        < loaded_key
+            .metadata
             .min_decryption_version
-            .max(ring.key.min_encryption_version)
+            .max(loaded_key.metadata.min_encryption_version)
     {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "cannot generate HMAC: the key version is below min_encryption_version",
         ));
     }
-    ring.load(cx, &ask.name, vec![number]).await?;
-    ring.answer(items, None, move |ring, item| {
-        let message = item
-            .input
-            .ok_or_else(|| Failure::bad("missing input for HMAC"))?;
-        let made = hashed(ring, number, &hash, &input(message.reveal())?)?;
-        Ok(Hashed {
-            hmac: format!("vault:v{number}:{}", BASE64_STANDARD.encode(made)),
+    loaded_key
+        .load_versions(cx, &params.name, vec![version])
+        .await?;
+    loaded_key
+        .process_items(items, None, move |loaded_key, item| {
+            let message = item
+                .input
+                .ok_or_else(|| Failure::bad_request("missing input for HMAC"))?;
+            let tag =
+                hmac_with_version(loaded_key, version, &hash, &decode_input(message.reveal())?)?;
+            Ok(TransitHmacResponse {
+                hmac: format!("vault:v{version}:{}", BASE64_STANDARD.encode(tag)),
+            })
         })
-    })
-    .await
+        .await
 }

@@ -27,7 +27,7 @@ const HELLO: &str = "aGVsbG8=";
 const CONTEXT: &str = "Y29udGV4dA==";
 
 async fn data(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
-    let decided = mount.decide(Operation::Write, path, &body).await;
+    let decided = mount.run_uncommitted(Operation::Write, path, &body).await;
     let (answer, gathered) = decided.unwrap_or_else(|error| panic!("{path} {body}: {error}"));
     let writes = |folder| {
         gathered
@@ -49,7 +49,7 @@ async fn data(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
 }
 
 fn error(mount: &TestMount<'_>, operation: Operation, path: &str, body: Value) -> String {
-    match mount.ask(operation, path, &body) {
+    match mount.run_blocking(operation, path, &body) {
         Err(Failure::BadRequest(why)) => why,
         other => panic!("{path} {body}: {other:?}"),
     }
@@ -173,7 +173,7 @@ async fn keys_travel_encrypted() {
         let why = format!("imported key {name} does not allow rotation within Vault");
         assert_eq!(refused.unwrap_err(), Failure::BadRequest(why));
     }
-    let all = home.data.all();
+    let all = home.data.paths();
     let key = all
         .iter()
         .find(|(path, _)| path.starts_with("wrapping-key"));
@@ -220,7 +220,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
         assert_eq!(verdict["valid"], true, "{name}");
         let refused = |path: &str, body: Value, why: &str| {
             let path = format!("{path}/{name}");
-            let (home, why) = (&home, Failure::bad(why));
+            let (home, why) = (&home, Failure::bad_request(why));
             async move {
                 let answer = home.run(Operation::Write, &path, body).await;
                 assert_eq!(answer.unwrap_err(), why, "{path}");
@@ -248,7 +248,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
             ),
         ] {
             let answer = home.run(Operation::Write, &version, body).await;
-            assert_eq!(answer.unwrap_err(), Failure::bad(why), "{name}");
+            assert_eq!(answer.unwrap_err(), Failure::bad_request(why), "{name}");
         }
         data(&home, &version, json!({"ciphertext": ciphertexts[0]})).await;
         let signed = data(&home, &format!("sign/{name}"), message.clone()).await;
@@ -309,7 +309,7 @@ fn two_sides_make_the_same_key() {
         for (own, peer) in [("a", &b), ("b", &a)] {
             let body = json!({"base_key_name": format!("{curve}-{own}"), "peer_public_key": peer});
             mount
-                .ask(
+                .run_blocking(
                     Operation::Write,
                     &format!("derive-key/{curve}-shared-{own}"),
                     body,
@@ -432,7 +432,7 @@ fn versions_come_and_go_and_say_so() {
     let shown = write("keys/k/trim", json!({"min_available_version": 3}));
     let left: Vec<_> = shown["keys"].as_object().unwrap().keys().collect();
     assert_eq!(left, ["3", "4"]);
-    let secrets = mount.data.all();
+    let secrets = mount.data.paths();
     let secrets: Vec<_> = secrets
         .iter()
         .filter(|(path, _)| path.starts_with("archive/"))
@@ -588,8 +588,10 @@ fn versions_come_and_go_and_say_so() {
     }
 
     write("keys/k/config", json!({"deletion_allowed": true}));
-    mount.ask(Operation::Delete, "keys/k", json!({})).unwrap();
-    assert!(mount.data.all().is_empty());
+    mount
+        .run_blocking(Operation::Delete, "keys/k", json!({}))
+        .unwrap();
+    assert!(mount.data.paths().is_empty());
 }
 
 #[test]
@@ -597,7 +599,9 @@ fn a_mistake_in_a_batch_is_its_items_own() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let batch =
         json!({"batch_input": [{"plaintext": HELLO, "reference": "a"}, {"plaintext": "%"}]});
-    let answer = mount.ask(Operation::Write, "encrypt/k", &batch).unwrap();
+    let answer = mount
+        .run_blocking(Operation::Write, "encrypt/k", &batch)
+        .unwrap();
     assert_eq!(answer.status, Some(400));
     let results: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
     let results = &results["batch_results"];
@@ -609,7 +613,9 @@ fn a_mistake_in_a_batch_is_its_items_own() {
     );
     let mut wanted = batch;
     wanted["partial_failure_response_code"] = json!(207);
-    let answer = mount.ask(Operation::Write, "encrypt/k", &wanted).unwrap();
+    let answer = mount
+        .run_blocking(Operation::Write, "encrypt/k", &wanted)
+        .unwrap();
     assert_eq!(answer.status, Some(207));
 }
 
@@ -639,7 +645,9 @@ fn a_batch_in_the_cpu_pool_keeps_its_order_and_its_errors() {
 fn a_key_is_rotated_at_its_first_use_after_its_time() {
     let mut mount = TestMount::new(&crate::tables::TRANSIT);
     let hour = json!({"auto_rotate_period": "1h"});
-    mount.ask(Operation::Write, "keys/k", hour).unwrap();
+    mount
+        .run_blocking(Operation::Write, "keys/k", hour)
+        .unwrap();
     let version = |mount: &TestMount<'_>| {
         let sealed = mount.data(Operation::Write, "encrypt/k", json!({"plaintext": HELLO}));
         sealed.unwrap()["key_version"].clone()

@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Answer, Failure,
+    Failure,
     Operation::{Read, Write},
-    encoding,
+    Response, encoding,
     testing::TestMount,
 };
 
 const HELLO: &str = "aGVsbG8=";
 
-async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> (Value, Answer) {
+async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> (Value, Response) {
     let answer = mount.run(Write, path, &body).await;
     let answer = answer.unwrap_or_else(|error| panic!("{path}: {error}"));
     let data = answer
@@ -249,7 +249,7 @@ async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
         let mut reads = Vec::new();
         for count in [1, 5000] {
             let body = json!({"batch_input": vec![&item; count]});
-            let (answer, gathered) = mount.decide(Write, path, &body).await.unwrap();
+            let (answer, gathered) = mount.run_uncommitted(Write, path, &body).await.unwrap();
             let batch: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
             let results = batch["batch_results"].as_array().unwrap().iter();
             assert_eq!(

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Name, Transaction, made, table::is_name};
+use strongroom_kit::{
+    Cx, Data, Failure, NamePath, StoredRecord, Transaction, random, table::is_generic_name,
+};
 
-use super::records::Method;
+use super::records::MfaMethodRecord;
 use crate::{
-    Standing,
-    records::{Entity, Group, by_id},
-    views::Listed,
+    ResolvedIdentity,
+    records::{Entity, Group, find_by_id},
+    responses::IdentityListResponse,
 };
 
 /// The auth methods that have logins. A test of the API compares this with the methods that can be enabled.
@@ -30,7 +32,7 @@ const AUTH_METHOD_TYPES: [&str; 11] = [
 
 /// An enforcement. By its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Enforcement {
+pub(crate) struct LoginEnforcementRecord {
     pub(super) id: String,
     pub(crate) mfa_method_ids: Vec<String>,
     pub(super) auth_method_accessors: Vec<String>,
@@ -39,47 +41,57 @@ pub(crate) struct Enforcement {
     pub(super) identity_entity_ids: Vec<String>,
 }
 
-impl Kept for Enforcement {
+impl StoredRecord for LoginEnforcementRecord {
     const FOLDER: &str = "mfa-enforcement";
     const VERSIONED: bool = true;
 }
 
-impl Enforcement {
+impl LoginEnforcementRecord {
     /// Whether a login of `who` through this mount needs it.
-    pub(crate) fn is_for(&self, who: &Standing, accessor: &str, kind: &str) -> bool {
-        let holds = |list: &[String], wanted: &str| list.iter().any(|its| its == wanted);
-        let mut groups = who.groups.iter();
-        holds(&self.auth_method_accessors, accessor)
-            || holds(&self.auth_method_types, kind)
-            || holds(&self.identity_entity_ids, &who.entity.id)
-            || groups.any(|group| holds(&self.identity_group_ids, &group.id))
+    pub(crate) fn applies_to(
+        &self,
+        identity: &ResolvedIdentity,
+        accessor: &str,
+        auth_type: &str,
+    ) -> bool {
+        let contains = |list: &[String], value: &str| list.iter().any(|item| item == value);
+        let mut groups = identity.groups.iter();
+        contains(&self.auth_method_accessors, accessor)
+            || contains(&self.auth_method_types, auth_type)
+            || contains(&self.identity_entity_ids, &identity.entity.id)
+            || groups.any(|group| contains(&self.identity_group_ids, &group.id))
     }
 }
 
 /// All there are, by name.
-pub(crate) async fn all(store: &Transaction<'_>) -> Result<Vec<(String, Enforcement)>, Failure> {
+pub(crate) async fn load_enforcements(
+    store: &Transaction<'_>,
+) -> Result<Vec<(String, LoginEnforcementRecord)>, Failure> {
     let mut enforcements = Vec::new();
-    for name in store.names::<Enforcement>("").await? {
-        let found = store.get::<Enforcement>(&name).await?;
-        enforcements.extend(found.map(|found| (name, found)));
+    for name in store.names::<LoginEnforcementRecord>("").await? {
+        let enforcement = store.get::<LoginEnforcementRecord>(&name).await?;
+        enforcements.extend(enforcement.map(|enforcement| (name, enforcement)));
     }
     Ok(enforcements)
 }
 
 /// Id of an enforcement that needs a method.
-pub(crate) async fn user_of(
+pub(crate) async fn find_enforcement_using(
     store: &Transaction<'_>,
     method_id: &str,
 ) -> Result<Option<String>, Failure> {
-    let mut enforcements = all(store).await?.into_iter();
-    let uses =
-        |(_, its): &(String, Enforcement)| its.mfa_method_ids.iter().any(|id| id == method_id);
-    Ok(enforcements.find(uses).map(|(_, its)| its.id))
+    let mut enforcements = load_enforcements(store).await?.into_iter();
+    let uses_method = |(_, enforcement): &(String, LoginEnforcementRecord)| {
+        enforcement.mfa_method_ids.iter().any(|id| id == method_id)
+    };
+    Ok(enforcements
+        .find(uses_method)
+        .map(|(_, enforcement)| enforcement.id))
 }
 
 /// An MFA login enforcement.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct View {
+pub(crate) struct LoginEnforcementResponse {
     /// Accessors of the auth mounts whose logins require MFA.
     auth_method_accessors: Vec<String>,
     /// Types of auth methods, such as `userpass` or `ldap`, whose logins require MFA.
@@ -100,14 +112,18 @@ pub(crate) struct View {
     namespace_path: String,
 }
 
-fn view(cx: Cx<'_>, name: &str, its: Enforcement) -> View {
-    View {
-        auth_method_accessors: its.auth_method_accessors,
-        auth_method_types: its.auth_method_types,
-        id: its.id,
-        identity_entity_ids: its.identity_entity_ids,
-        identity_group_ids: its.identity_group_ids,
-        mfa_method_ids: its.mfa_method_ids,
+fn to_response(
+    cx: Cx<'_>,
+    name: &str,
+    enforcement: LoginEnforcementRecord,
+) -> LoginEnforcementResponse {
+    LoginEnforcementResponse {
+        auth_method_accessors: enforcement.auth_method_accessors,
+        auth_method_types: enforcement.auth_method_types,
+        id: enforcement.id,
+        identity_entity_ids: enforcement.identity_entity_ids,
+        identity_group_ids: enforcement.identity_group_ids,
+        mfa_method_ids: enforcement.mfa_method_ids,
         name: name.to_owned(),
         namespace_id: cx.request.mounts.namespace_id().to_owned(),
         namespace_path: cx.request.mounts.namespace_path().to_owned(),
@@ -115,25 +131,34 @@ fn view(cx: Cx<'_>, name: &str, its: Enforcement) -> View {
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<View>, Failure> {
-    let found = cx.store.need(&name).await?;
-    Ok(Data(view(cx, &name, found)))
+pub(crate) async fn read_enforcement(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<LoginEnforcementResponse>, Failure> {
+    let enforcement = cx.store.get_or_not_found(&name).await?;
+    Ok(Data(to_response(cx, &name, enforcement)))
 }
 
 /// Lists.
-pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
-    let enforcements = cx.store.records_page::<Enforcement>(&cx.page()?).await?;
-    let views: BTreeMap<_, _> = enforcements
+pub(crate) async fn list_enforcements(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<IdentityListResponse<LoginEnforcementResponse>>, Failure> {
+    let enforcements = cx
+        .store
+        .records_page::<LoginEnforcementRecord>(&cx.page()?)
+        .await?;
+    let key_info: BTreeMap<_, _> = enforcements
         .into_iter()
-        .map(|(name, its)| (name.clone(), view(cx, &name, its)))
+        .map(|(name, enforcement)| (name.clone(), to_response(cx, &name, enforcement)))
         .collect();
-    Listed::new(views.keys().cloned().collect(), views).map(Data)
+    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Settings of an MFA login enforcement. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteLoginEnforcementRequest {
     /// Name of the login enforcement.
     name: String,
     /// IDs of the MFA methods that satisfy the enforcement. Any one of them is sufficient.
@@ -149,79 +174,90 @@ pub(crate) struct Wanted {
 }
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
+pub(crate) async fn write_enforcement(
+    cx: Cx<'_>,
+    params: WriteLoginEnforcementRequest,
+) -> Result<(), Failure> {
     let store = cx.store;
-    let old = store.get::<Enforcement>(&ask.name).await?;
+    let old = store.get::<LoginEnforcementRecord>(&params.name).await?;
     let old = old.unwrap_or_default();
-    let new = Enforcement {
+    let new = LoginEnforcementRecord {
         id: match old.id.as_str() {
-            "" => made::uuid()?,
+            "" => random::uuid()?,
             _ => old.id,
         },
-        mfa_method_ids: ask.mfa_method_ids.unwrap_or(old.mfa_method_ids),
-        auth_method_accessors: ask
+        mfa_method_ids: params.mfa_method_ids.unwrap_or(old.mfa_method_ids),
+        auth_method_accessors: params
             .auth_method_accessors
             .unwrap_or(old.auth_method_accessors),
-        auth_method_types: ask.auth_method_types.unwrap_or(old.auth_method_types),
-        identity_group_ids: ask.identity_group_ids.unwrap_or(old.identity_group_ids),
-        identity_entity_ids: ask.identity_entity_ids.unwrap_or(old.identity_entity_ids),
+        auth_method_types: params.auth_method_types.unwrap_or(old.auth_method_types),
+        identity_group_ids: params.identity_group_ids.unwrap_or(old.identity_group_ids),
+        identity_entity_ids: params
+            .identity_entity_ids
+            .unwrap_or(old.identity_entity_ids),
     };
-    check(cx, &new).await?;
-    store.put(&ask.name, &new)
+    validate_enforcement(cx, &new).await?;
+    store.put(&params.name, &new)
 }
 
 /// What does not exist would never be enforced.
-async fn check(cx: Cx<'_>, new: &Enforcement) -> Result<(), Failure> {
-    let refused = |why| Err(Failure::bad(why));
-    if new.mfa_method_ids.is_empty() {
-        return refused("missing method ids");
+async fn validate_enforcement(
+    cx: Cx<'_>,
+    enforcement: &LoginEnforcementRecord,
+) -> Result<(), Failure> {
+    let invalid = |reason| Err(Failure::bad_request(reason));
+    if enforcement.mfa_method_ids.is_empty() {
+        return invalid("missing method ids");
     }
-    for id in &new.mfa_method_ids {
-        if !is_name(id) || cx.store.get::<Method>(id).await?.is_none() {
-            return refused("one of the provided method ids doesn't exist");
+    for id in &enforcement.mfa_method_ids {
+        if !is_generic_name(id) || cx.store.get::<MfaMethodRecord>(id).await?.is_none() {
+            return invalid("one of the provided method ids doesn't exist");
         }
     }
-    let lists = [
-        &new.auth_method_accessors,
-        &new.auth_method_types,
-        &new.identity_group_ids,
-        &new.identity_entity_ids,
+    let selectors = [
+        &enforcement.auth_method_accessors,
+        &enforcement.auth_method_types,
+        &enforcement.identity_group_ids,
+        &enforcement.identity_entity_ids,
     ];
-    if lists.iter().all(|list| list.is_empty()) {
-        return refused(
+    if selectors.iter().all(|list| list.is_empty()) {
+        return invalid(
             "an enforcement needs auth_method_accessors, auth_method_types, identity_group_ids or identity_entity_ids",
         );
     }
     let mounts = cx.request.mounts;
-    let is_method = |accessor: &String| {
+    let is_auth_mount = |accessor: &String| {
         let mount = mounts.by_accessor(accessor);
         mount.is_some_and(|(path, _)| path.starts_with("auth/"))
     };
-    if !new.auth_method_accessors.iter().all(is_method) {
-        return refused("one of the auth method accessors provided is invalid");
+    if !enforcement.auth_method_accessors.iter().all(is_auth_mount) {
+        return invalid("one of the auth method accessors provided is invalid");
     }
-    if new
+    if enforcement
         .auth_method_types
         .iter()
         .any(|kind| !AUTH_METHOD_TYPES.contains(&kind.as_str()))
     {
-        return refused("one of the auth method types provided is invalid");
+        return invalid("one of the auth method types provided is invalid");
     }
-    for id in &new.identity_group_ids {
-        if !is_name(id) || by_id::<Group>(cx.store, id).await?.is_none() {
-            return refused("one of the provided group ids doesn't exist");
+    for id in &enforcement.identity_group_ids {
+        if !is_generic_name(id) || find_by_id::<Group>(cx.store, id).await?.is_none() {
+            return invalid("one of the provided group ids doesn't exist");
         }
     }
-    for id in &new.identity_entity_ids {
-        if !is_name(id) || by_id::<Entity>(cx.store, id).await?.is_none() {
-            return refused("one of the provided entity ids doesn't exist");
+    for id in &enforcement.identity_entity_ids {
+        if !is_generic_name(id) || find_by_id::<Entity>(cx.store, id).await?.is_none() {
+            return invalid("one of the provided entity ids doesn't exist");
         }
     }
     Ok(())
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Enforcement>(&name);
+pub(crate) async fn delete_enforcement(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    cx.store.remove::<LoginEnforcementRecord>(&name);
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! Stores login MFA that comes from another server.
 
-use strongroom_kit::{Failure, Secret, Transaction, table::is_name};
+use strongroom_kit::{Failure, Secret, Transaction, table::is_generic_name};
 
 use super::{
-    enforcements::Enforcement,
-    records::{AppKey, Method, place},
+    enforcements::LoginEnforcementRecord,
+    records::{MfaMethodRecord, MfaSecretRecord, secret_record_name},
 };
 use crate::{
     import::check_id,
-    totp::{self as codes, Algorithm, Manner},
+    totp::{self as codes, TotpAlgorithm, TotpParameters},
 };
 
 /// How TOTP codes are computed.
@@ -25,11 +25,12 @@ pub struct TotpSettings {
 }
 
 impl TotpSettings {
-    fn checked(self) -> Result<Manner, Failure> {
+    fn to_parameters(self) -> Result<TotpParameters, Failure> {
         let is_valid = matches!(self.digits, 6 | 8) && self.period > 0 && self.skew <= 1;
-        let algorithm = Algorithm::of(self.algorithm).filter(|_| is_valid);
-        Ok(Manner {
-            algorithm: algorithm.ok_or_else(|| Failure::bad("its TOTP settings are not valid"))?,
+        let algorithm = TotpAlgorithm::from_name(self.algorithm).filter(|_| is_valid);
+        Ok(TotpParameters {
+            algorithm: algorithm
+                .ok_or_else(|| Failure::bad_request("its TOTP settings are not valid"))?,
             digits: self.digits,
             period: self.period,
             skew: self.skew,
@@ -59,11 +60,11 @@ pub struct TotpMethod {
 /// Stores a TOTP method.
 pub fn totp_method(store: &Transaction<'_>, method: TotpMethod) -> Result<(), Failure> {
     check_id(&method.id)?;
-    let stored = Method {
+    let stored = MfaMethodRecord {
         id: method.id,
         name: method.name,
         issuer: method.issuer,
-        manner: method.settings.checked()?,
+        manner: method.settings.to_parameters()?,
         key_size: method.key_size,
         qr_size: method.qr_size,
         max_validation_attempts: method.max_validation_attempts,
@@ -82,10 +83,16 @@ pub fn totp_secret(
     check_id(method_id)?;
     check_id(entity_id)?;
     if codes::decode(key.reveal()).is_none() {
-        return Err(Failure::bad("the TOTP secret is not in base32"));
+        return Err(Failure::bad_request("the TOTP secret is not in base32"));
     }
-    let manner = Some(settings.checked()?);
-    store.put(&place(method_id, entity_id), &AppKey { key, manner })
+    let parameters = Some(settings.to_parameters()?);
+    store.put(
+        &secret_record_name(method_id, entity_id),
+        &MfaSecretRecord {
+            key,
+            manner: parameters,
+        },
+    )
 }
 
 /// A login enforcement. Its targets need not exist.
@@ -108,18 +115,24 @@ pub struct LoginEnforcement {
 }
 
 /// Stores a login enforcement.
-pub fn login_enforcement(store: &Transaction<'_>, given: LoginEnforcement) -> Result<(), Failure> {
-    if !is_name(&given.name) {
-        return Err(Failure::bad("its name is not valid"));
+pub fn login_enforcement(
+    store: &Transaction<'_>,
+    enforcement: LoginEnforcement,
+) -> Result<(), Failure> {
+    if !is_generic_name(&enforcement.name) {
+        return Err(Failure::bad_request("its name is not valid"));
     }
-    given.method_ids.iter().try_for_each(|id| check_id(id))?;
-    let stored = Enforcement {
-        id: given.id,
-        mfa_method_ids: given.method_ids,
-        auth_method_accessors: given.accessors,
-        auth_method_types: given.types,
-        identity_group_ids: given.group_ids,
-        identity_entity_ids: given.entity_ids,
+    enforcement
+        .method_ids
+        .iter()
+        .try_for_each(|id| check_id(id))?;
+    let stored = LoginEnforcementRecord {
+        id: enforcement.id,
+        mfa_method_ids: enforcement.method_ids,
+        auth_method_accessors: enforcement.accessors,
+        auth_method_types: enforcement.types,
+        identity_group_ids: enforcement.group_ids,
+        identity_entity_ids: enforcement.entity_ids,
     };
-    store.put(&given.name, &stored)
+    store.put(&enforcement.name, &stored)
 }

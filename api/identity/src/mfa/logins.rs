@@ -3,52 +3,56 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Grant, Kept, Secret, Transaction, made, table::is_name};
+use strongroom_kit::{
+    Failure, LoginGrant, Secret, StoredRecord, Transaction, random, table::is_generic_name,
+};
 
 use super::{
-    enforcements::Enforcement,
-    records::{AppKey, Method, Uses, place},
+    enforcements::LoginEnforcementRecord,
+    records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name},
 };
-use crate::{Standing, totp as codes};
+use crate::{ResolvedIdentity, totp as codes};
 
 /// A method that would do, as clients are told.
 #[derive(Clone, Debug, Serialize)]
-pub struct Constraint {
+pub struct MfaConstraint {
     r#type: &'static str,
     id: String,
     uses_passcode: bool,
     name: String,
     #[serde(skip)]
-    method: Method,
+    method: MfaMethodRecord,
 }
 
 /// One of them has to say yes.
 #[derive(Clone, Debug, Serialize)]
-pub struct AnyOf {
-    any: Vec<Constraint>,
+pub struct MfaConstraintAny {
+    any: Vec<MfaConstraint>,
 }
 
 /// By the enforcement's name: each has to be satisfied. Empty: the login needs nothing more.
-pub type Constraints = BTreeMap<String, AnyOf>;
+pub type MfaConstraints = BTreeMap<String, MfaConstraintAny>;
 
 /// What a login of `who` needs, through the auth method with this accessor and of this type.
-pub async fn demands(
+pub async fn required_mfa(
     store: &Transaction<'_>,
-    who: &Standing,
+    identity: &ResolvedIdentity,
     accessor: &str,
-    kind: &str,
-) -> Result<Constraints, Failure> {
-    let mut demands = Constraints::new();
-    for name in store.names::<Enforcement>("").await? {
+    auth_type: &str,
+) -> Result<MfaConstraints, Failure> {
+    let mut constraints = MfaConstraints::new();
+    for name in store.names::<LoginEnforcementRecord>("").await? {
         // It stays parsed: it may name thousands of entities.
-        let found = store.shared::<Enforcement>(&name).await?;
-        let Some(enforcement) = found.filter(|it| it.is_for(who, accessor, kind)) else {
+        let stored = store.get_cached::<LoginEnforcementRecord>(&name).await?;
+        let Some(enforcement) =
+            stored.filter(|candidate| candidate.applies_to(identity, accessor, auth_type))
+        else {
             continue;
         };
         let mut any = Vec::new();
         for id in &enforcement.mfa_method_ids {
-            let method = store.get::<Method>(id).await?;
-            any.extend(method.map(|method| Constraint {
+            let method = store.get::<MfaMethodRecord>(id).await?;
+            any.extend(method.map(|method| MfaConstraint {
                 r#type: "totp",
                 id: method.id.clone(),
                 uses_passcode: true,
@@ -57,17 +61,17 @@ pub async fn demands(
             }));
         }
         // Without a method that there is it cannot be satisfied.
-        demands.insert(name, AnyOf { any });
+        constraints.insert(name, MfaConstraintAny { any });
     }
-    Ok(demands)
+    Ok(constraints)
 }
 
 /// Codes that came with a request, by the method's id or name.
-pub type Shown = BTreeMap<String, Vec<Secret>>;
+pub type MfaPasscodes = BTreeMap<String, Vec<Secret>>;
 
 /// What became of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum MfaOutcome {
     /// The login may go on.
     Right,
     /// It may not, and this is why, in Vault's words.
@@ -75,36 +79,39 @@ pub enum Verdict {
 }
 
 /// Looks at the codes that somebody shows for `demands`. What it notes has to be committed, whatever it says.
-pub async fn check(
+pub async fn validate_mfa(
     store: &Transaction<'_>,
-    demands: &Constraints,
+    constraints: &MfaConstraints,
     entity_id: &str,
-    shown: &Shown,
+    passcodes: &MfaPasscodes,
     now: u64,
-) -> Result<Verdict, Failure> {
-    for (name, AnyOf { any }) in demands {
+) -> Result<MfaOutcome, Failure> {
+    for (name, MfaConstraintAny { any }) in constraints {
         let mut errors = Vec::new();
-        let mut is_right = false;
-        for Constraint { method, .. } in any {
-            let codes = shown.get(&method.id);
-            let codes =
-                codes.or_else(|| shown.get(&method.name).filter(|_| !method.name.is_empty()));
+        let mut is_satisfied = false;
+        for MfaConstraint { method, .. } in any {
+            let codes = passcodes.get(&method.id);
+            let codes = codes.or_else(|| {
+                passcodes
+                    .get(&method.name)
+                    .filter(|_| !method.name.is_empty())
+            });
             let outcome = match codes {
                 None => Err(format!(
                     "the request has no passcode for the MFA method with ID {} and name {}",
                     method.id, method.name
                 )),
-                Some(codes) => check_one(store, method, entity_id, codes, now).await?,
+                Some(codes) => validate_passcode(store, method, entity_id, codes, now).await?,
             };
             match outcome {
                 Ok(()) => {
-                    is_right = true;
+                    is_satisfied = true;
                     break;
                 }
-                Err(why) => errors.push(why),
+                Err(reason) => errors.push(reason),
             }
         }
-        if !is_right {
+        if !is_satisfied {
             let ids: Vec<_> = any
                 .iter()
                 .map(|constraint| constraint.id.as_str())
@@ -113,73 +120,79 @@ pub async fn check(
                 "login MFA validation failed for methodID: [{}]",
                 ids.join(" ")
             ));
-            return Ok(Verdict::Wrong(format!(
+            return Ok(MfaOutcome::Wrong(format!(
                 "failed to satisfy enforcement {name}. error: {} errors occurred:\n\t* {}\n\n",
                 errors.len(),
                 errors.join("\n\t* ")
             )));
         }
     }
-    Ok(Verdict::Right)
+    Ok(MfaOutcome::Right)
 }
 
-async fn check_one(
+async fn validate_passcode(
     store: &Transaction<'_>,
-    method: &Method,
+    method: &MfaMethodRecord,
     entity_id: &str,
     codes: &[Secret],
     now: u64,
 ) -> Result<Result<(), String>, Failure> {
-    const WRONG: &str = "MFA credentials not supplied or incorrect";
-    let wrong = |why: &str| Ok(Err(why.to_owned()));
+    const INVALID_PASSCODE: &str = "MFA credentials not supplied or incorrect";
+    let reject = |reason: &str| Ok(Err(reason.to_owned()));
     let [code] = codes else {
-        return wrong(WRONG);
+        return reject(INVALID_PASSCODE);
     };
     // As older clients write it.
     let code = code.reveal().trim();
     let code = code.strip_prefix("passcode=").unwrap_or(code);
-    let place = place(&method.id, entity_id);
-    let Some(key) = store.get::<AppKey>(&place).await? else {
-        return wrong("MFA secret for this method is not set up for the entity");
+    let record_name = secret_record_name(&method.id, entity_id);
+    let Some(key) = store.get::<MfaSecretRecord>(&record_name).await? else {
+        return reject("MFA secret for this method is not set up for the entity");
     };
-    let manner = key.manner.unwrap_or(method.manner);
+    let parameters = key.manner.unwrap_or(method.manner);
     let key = codes::decode(key.key.reveal());
     let key =
         key.ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
-    let mut uses = store.get::<Uses>(&place).await?.unwrap_or_default();
-    let wait = manner.period.saturating_mul(2 + manner.skew);
-    if now >= uses.failed_at.saturating_add(wait) {
-        uses.failed = 0;
+    let mut usage = store
+        .get::<MfaUsageRecord>(&record_name)
+        .await?
+        .unwrap_or_default();
+    let lockout_secs = parameters.period.saturating_mul(2 + parameters.skew);
+    if now >= usage.failed_at.saturating_add(lockout_secs) {
+        usage.failed = 0;
     }
-    if uses.failed >= method.max_validation_attempts {
-        let left = uses.failed_at.saturating_add(wait).saturating_sub(now);
+    if usage.failed >= method.max_validation_attempts {
+        let remaining_secs = usage
+            .failed_at
+            .saturating_add(lockout_secs)
+            .saturating_sub(now);
         return Ok(Err(format!(
-            "too many TOTP validation attempts ({}, with a limit of {}); try again in {left} seconds",
-            uses.failed, method.max_validation_attempts
+            "too many TOTP validation attempts ({}, with a limit of {}); try again in {remaining_secs} seconds",
+            usage.failed, method.max_validation_attempts
         )));
     }
-    let found = manner.find(&key, code, now);
-    let Some(step) = found.filter(|step| !uses.steps.contains(step)) else {
-        (uses.failed, uses.failed_at) = (uses.failed.saturating_add(1), now);
-        store.put(&place, &uses)?;
-        return wrong(WRONG);
+    let matching_step = parameters.find_matching_step(&key, code, now);
+    let Some(step) = matching_step.filter(|step| !usage.steps.contains(step)) else {
+        (usage.failed, usage.failed_at) = (usage.failed.saturating_add(1), now);
+        store.put(&record_name, &usage)?;
+        return reject(INVALID_PASSCODE);
     };
-    let oldest = manner.step(now).saturating_sub(manner.skew);
-    uses.steps.retain(|step| *step >= oldest);
-    uses.steps.push(step);
-    uses.failed = 0;
-    store.put(&place, &uses)?;
+    let oldest_step = parameters.time_step(now).saturating_sub(parameters.skew);
+    usage.steps.retain(|step| *step >= oldest_step);
+    usage.steps.push(step);
+    usage.failed = 0;
+    store.put(&record_name, &usage)?;
     Ok(Ok(()))
 }
 
 /// Seconds for which a login waits for its second factor.
-const WAITS: u64 = 300;
+const PENDING_LOGIN_TTL_SECS: u64 = 300;
 
 /// A login that an auth method has granted, and that waits.
 #[derive(Serialize, Deserialize)]
-pub struct Waiting {
+pub struct PendingMfaLogin {
     /// What was granted.
-    pub grant: Grant,
+    pub grant: LoginGrant,
     /// The method's mount.
     pub accessor: String,
     /// Where the request went.
@@ -190,44 +203,52 @@ pub struct Waiting {
     pub until: u64,
 }
 
-impl Kept for Waiting {
+impl StoredRecord for PendingMfaLogin {
     const FOLDER: &str = "mfa-login";
 }
 
 /// Keeps a login; gives the id by which it goes on. It is found by the time until when it waits, so that those are found which nobody
 /// has gone on with.
-pub async fn wait(
+pub async fn store_pending_login(
     store: &Transaction<'_>,
-    mut login: Waiting,
+    mut login: PendingMfaLogin,
     now: u64,
 ) -> Result<String, Failure> {
-    for folder in store.names::<Waiting>("").await? {
-        let number = folder.trim_end_matches('/').parse::<u64>();
-        if number.is_ok_and(|number| number < now / WAITS) {
-            for id in store.names::<Waiting>(&folder).await?.iter().take(1000) {
-                store.remove::<Waiting>(&format!("{folder}{id}"));
+    for folder in store.names::<PendingMfaLogin>("").await? {
+        let bucket = folder.trim_end_matches('/').parse::<u64>();
+        if bucket.is_ok_and(|bucket| bucket < now / PENDING_LOGIN_TTL_SECS) {
+            for id in store
+                .names::<PendingMfaLogin>(&folder)
+                .await?
+                .iter()
+                .take(1000)
+            {
+                store.remove::<PendingMfaLogin>(&format!("{folder}{id}"));
             }
         }
     }
-    login.until = now + WAITS;
-    let id = made::uuid()?;
-    store.put(&format!("{}/{id}", login.until / WAITS), &login)?;
+    login.until = now + PENDING_LOGIN_TTL_SECS;
+    let id = random::uuid()?;
+    store.put(
+        &format!("{}/{id}", login.until / PENDING_LOGIN_TTL_SECS),
+        &login,
+    )?;
     Ok(id)
 }
 
 /// A login that waits, and where it is kept: to be removed when it goes on.
-pub async fn take(
+pub async fn find_pending_login(
     store: &Transaction<'_>,
     id: &str,
     now: u64,
-) -> Result<Option<(Waiting, String)>, Failure> {
-    if !is_name(id) || id.len() > 64 {
+) -> Result<Option<(PendingMfaLogin, String)>, Failure> {
+    if !is_generic_name(id) || id.len() > 64 {
         return Ok(None);
     }
-    for until in [now, now + WAITS] {
-        let place = format!("{}/{id}", until / WAITS);
-        if let Some(login) = store.get::<Waiting>(&place).await? {
-            return Ok(Some((login, place)).filter(|(login, _)| login.until > now));
+    for expires_at in [now, now + PENDING_LOGIN_TTL_SECS] {
+        let record_name = format!("{}/{id}", expires_at / PENDING_LOGIN_TTL_SECS);
+        if let Some(login) = store.get::<PendingMfaLogin>(&record_name).await? {
+            return Ok(Some((login, record_name)).filter(|(login, _)| login.until > now));
         }
     }
     Ok(None)

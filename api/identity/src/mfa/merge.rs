@@ -2,39 +2,42 @@
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::records::{AppKey, Method, Uses, place};
+use super::records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name};
 use crate::records::Entity;
 
 /// Moves the secrets of `from` to the entity `to`, with their used codes and lockouts. `force` replaces a secret that `to` has. Returns a
 /// warning for each secret that was discarded instead.
 pub(crate) async fn merge_secrets(
     store: &Transaction<'_>,
-    from: &[Entity],
-    to: &str,
+    sources: &[Entity],
+    target_id: &str,
     force: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
-    for method in store.names::<Method>("").await? {
-        let target = place(&method, to);
-        for entity in from {
-            let source = place(&method, &entity.id);
-            let Some(key) = store.get::<AppKey>(&source).await? else {
+    for method_id in store.names::<MfaMethodRecord>("").await? {
+        let target = secret_record_name(&method_id, target_id);
+        for entity in sources {
+            let source = secret_record_name(&method_id, &entity.id);
+            let Some(key) = store.get::<MfaSecretRecord>(&source).await? else {
                 continue;
             };
-            if force || !store.contains::<AppKey>(&target).await? {
+            if force || !store.contains::<MfaSecretRecord>(&target).await? {
                 store.put(&target, &key)?;
                 store.put(
                     &target,
-                    &store.get::<Uses>(&source).await?.unwrap_or_default(),
+                    &store
+                        .get::<MfaUsageRecord>(&source)
+                        .await?
+                        .unwrap_or_default(),
                 )?;
             } else {
                 warnings.push(format!(
-                    "the secret of entity {} for MFA method {method} was discarded: the target entity has one, and force is not set",
+                    "the secret of entity {} for MFA method {method_id} was discarded: the target entity has one, and force is not set",
                     entity.id
                 ));
             }
-            store.remove::<AppKey>(&source);
-            store.remove::<Uses>(&source);
+            store.remove::<MfaSecretRecord>(&source);
+            store.remove::<MfaUsageRecord>(&source);
         }
     }
     Ok(warnings)

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Kept, Seconds, Secret, Transaction, fips, made, store,
-    table::is_name,
+    Cx, Data, Failure, Response, Seconds, Secret, StoredRecord, Transaction, fips, random, store,
+    table::is_generic_name,
 };
 
 use super::{
     enforcements,
-    records::{AppKey, Method, place},
+    records::{MfaMethodRecord, MfaSecretRecord, secret_record_name},
 };
 use crate::{
-    records::{Entity, by_id},
-    totp::{self as codes, Algorithm, Manner},
-    views::Listed,
+    records::{Entity, find_by_id},
+    responses::IdentityListResponse,
+    totp::{self as codes, TotpAlgorithm, TotpParameters},
 };
 
 /// An MFA method.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct View {
+pub(crate) struct MfaMethodResponse {
     /// Hash algorithm of the codes.
-    algorithm: Algorithm,
+    algorithm: TotpAlgorithm,
     /// Number of digits in a code: 6 or 8.
     digits: u32,
     /// ID of the MFA method.
@@ -50,8 +50,8 @@ pub(crate) struct View {
     r#type: &'static str,
 }
 
-impl View {
-    fn of(cx: Cx<'_>, method: Method) -> Self {
+impl MfaMethodResponse {
+    fn new(cx: Cx<'_>, method: MfaMethodRecord) -> Self {
         Self {
             algorithm: method.manner.algorithm,
             digits: method.manner.digits,
@@ -73,50 +73,62 @@ impl View {
 /// Selects an MFA method.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Named {
+pub(crate) struct MfaMethodIdRequest {
     /// ID of the MFA method.
     method_id: String,
 }
 
-async fn find(store: &Transaction<'_>, id: &str) -> Result<Method, Failure> {
-    let found = match is_name(id) {
-        true => store.get::<Method>(id).await?,
+async fn load_method(store: &Transaction<'_>, id: &str) -> Result<MfaMethodRecord, Failure> {
+    let method = match is_generic_name(id) {
+        true => store.get::<MfaMethodRecord>(id).await?,
         false => None,
     };
-    found.ok_or_else(|| {
+    method.ok_or_else(|| {
         Failure::BadRequest(format!("configuration for method ID {id:?} does not exist"))
     })
 }
 
 /// All there are.
-pub(crate) async fn all(store: &Transaction<'_>) -> Result<Vec<Method>, Failure> {
+pub(crate) async fn load_methods(store: &Transaction<'_>) -> Result<Vec<MfaMethodRecord>, Failure> {
     let mut methods = Vec::new();
-    for id in store.names::<Method>("").await? {
-        methods.extend(store.get::<Method>(&id).await?);
+    for id in store.names::<MfaMethodRecord>("").await? {
+        methods.extend(store.get::<MfaMethodRecord>(&id).await?);
     }
     Ok(methods)
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, ask: Named) -> Result<Data<View>, Failure> {
-    let method = cx.store.need::<Method>(&ask.method_id).await?;
-    Ok(Data(View::of(cx, method)))
+pub(crate) async fn read_method(
+    cx: Cx<'_>,
+    params: MfaMethodIdRequest,
+) -> Result<Data<MfaMethodResponse>, Failure> {
+    let method = cx
+        .store
+        .get_or_not_found::<MfaMethodRecord>(&params.method_id)
+        .await?;
+    Ok(Data(MfaMethodResponse::new(cx, method)))
 }
 
 /// Lists.
-pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
-    let methods = cx.store.records_page::<Method>(&cx.page()?).await?;
-    let views: BTreeMap<_, _> = methods
+pub(crate) async fn list_methods(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<IdentityListResponse<MfaMethodResponse>>, Failure> {
+    let methods = cx
+        .store
+        .records_page::<MfaMethodRecord>(&cx.page()?)
+        .await?;
+    let key_info: BTreeMap<_, _> = methods
         .into_iter()
-        .map(|(id, method)| (id, View::of(cx, method)))
+        .map(|(id, method)| (id, MfaMethodResponse::new(cx, method)))
         .collect();
-    Listed::new(views.keys().cloned().collect(), views).map(Data)
+    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Settings of a TOTP MFA method.
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteTotpMethodRequest {
     /// ID of the MFA method to update. Used only in the path.
     method_id: String,
     /// Unique name of the MFA method, which clients can use instead of its ID when they send a code.
@@ -140,7 +152,7 @@ pub(crate) struct Wanted {
     max_validation_attempts: i64,
 }
 
-impl Default for Wanted {
+impl Default for WriteTotpMethodRequest {
     fn default() -> Self {
         Self {
             method_id: String::new(),
@@ -157,44 +169,44 @@ impl Default for Wanted {
     }
 }
 
-impl Wanted {
-    fn method(self, id: String) -> Result<Method, Failure> {
-        let refused = |why| Err(Failure::bad(why));
+impl WriteTotpMethodRequest {
+    fn into_method(self, id: String) -> Result<MfaMethodRecord, Failure> {
+        let invalid = |reason| Err(Failure::bad_request(reason));
         if self.issuer.is_empty() {
-            return refused("issuer must be set");
+            return invalid("issuer must be set");
         }
         if self.period.0 == 0 {
-            return refused("period must be greater than zero");
+            return invalid("period must be greater than zero");
         }
-        let Some(algorithm) = Algorithm::of(&self.algorithm) else {
-            return refused("unrecognized algorithm");
+        let Some(algorithm) = TotpAlgorithm::from_name(&self.algorithm) else {
+            return invalid("unrecognized algorithm");
         };
         let digits = match self.digits {
             6 => 6,
             8 => 8,
-            _ => return refused("digits can only be 6 or 8"),
+            _ => return invalid("digits can only be 6 or 8"),
         };
         let skew = match self.skew {
             0 => 0,
             1 => 1,
-            _ => return refused("skew must be 0 or 1"),
+            _ => return invalid("skew must be 0 or 1"),
         };
         if !(1..=1024).contains(&self.key_size) {
-            return refused("key_size must be greater than zero, and 1024 at most");
+            return invalid("key_size must be greater than zero, and 1024 at most");
         }
         fips::check_hmac_key(usize::try_from(self.key_size).unwrap_or_default())?;
         if !(0..=2048).contains(&self.qr_size) {
-            return refused("qr_size must be between 0 and 2048");
+            return invalid("qr_size must be between 0 and 2048");
         }
         let attempts = u32::try_from(self.max_validation_attempts).unwrap_or_default();
         if attempts == 0 {
-            return refused("max_validation_attempts must be greater than zero");
+            return invalid("max_validation_attempts must be greater than zero");
         }
-        Ok(Method {
+        Ok(MfaMethodRecord {
             id,
             name: self.method_name,
             issuer: self.issuer,
-            manner: Manner {
+            manner: TotpParameters {
                 algorithm,
                 digits,
                 period: self.period.0,
@@ -208,70 +220,85 @@ impl Wanted {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Made {
+pub(crate) struct CreateMfaMethodResponse {
     /// ID of the MFA method.
     method_id: String,
 }
 
 /// Makes one, or changes that of the same name.
-pub(crate) async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Data<Made>, Failure> {
-    let mut known = all(cx.store).await?.into_iter();
-    let known = known.find(|method| !method.name.is_empty() && method.name == ask.method_name);
-    let id = match known {
+pub(crate) async fn create_method(
+    cx: Cx<'_>,
+    params: WriteTotpMethodRequest,
+) -> Result<Data<CreateMfaMethodResponse>, Failure> {
+    let mut existing = load_methods(cx.store).await?.into_iter();
+    let existing =
+        existing.find(|method| !method.name.is_empty() && method.name == params.method_name);
+    let id = match existing {
         Some(method) => method.id,
-        None => made::uuid()?,
+        None => random::uuid()?,
     };
-    let method = ask.method(id)?;
+    let method = params.into_method(id)?;
     cx.store.put(&method.id, &method)?;
-    Ok(Data(Made {
+    Ok(Data(CreateMfaMethodResponse {
         method_id: method.id,
     }))
 }
 
 /// Changes one. What is not said is as usual, not as it was; only its name stays.
-pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<(), Failure> {
-    let old = find(cx.store, &ask.method_id).await?;
-    if ask.method_name.is_empty() {
-        ask.method_name = old.name;
+pub(crate) async fn update_method(
+    cx: Cx<'_>,
+    mut params: WriteTotpMethodRequest,
+) -> Result<(), Failure> {
+    let old = load_method(cx.store, &params.method_id).await?;
+    if params.method_name.is_empty() {
+        params.method_name = old.name;
     }
-    let mut methods = all(cx.store).await?.into_iter();
-    let is_other = |method: &Method| method.id != old.id && method.name == ask.method_name;
-    if !ask.method_name.is_empty() && methods.any(|method| is_other(&method)) {
-        return Err(Failure::bad(
+    let mut methods = load_methods(cx.store).await?.into_iter();
+    let is_name_conflict =
+        |method: &MfaMethodRecord| method.id != old.id && method.name == params.method_name;
+    if !params.method_name.is_empty() && methods.any(|method| is_name_conflict(&method)) {
+        return Err(Failure::bad_request(
             "method_name is already used by another MFA method",
         ));
     }
-    let method = ask.method(old.id)?;
+    let method = params.into_method(old.id)?;
     cx.store.put(&method.id, &method)
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, ask: Named) -> Result<(), Failure> {
-    if cx.store.get::<Method>(&ask.method_id).await?.is_none() {
+pub(crate) async fn delete_method(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<(), Failure> {
+    if cx
+        .store
+        .get::<MfaMethodRecord>(&params.method_id)
+        .await?
+        .is_none()
+    {
         return Ok(());
     }
-    if let Some(user) = enforcements::user_of(cx.store, &ask.method_id).await? {
+    if let Some(enforcement_id) =
+        enforcements::find_enforcement_using(cx.store, &params.method_id).await?
+    {
         return Err(Failure::BadRequest(format!(
-            "the MFA method is still used by the login enforcement {user}"
+            "the MFA method is still used by the login enforcement {enforcement_id}"
         )));
     }
-    for entity_id in cx.store.names::<AppKey>(&ask.method_id).await? {
-        forget(cx.store, &ask.method_id, &entity_id);
+    for entity_id in cx.store.names::<MfaSecretRecord>(&params.method_id).await? {
+        delete_secret(cx.store, &params.method_id, &entity_id);
     }
-    cx.store.remove::<Method>(&ask.method_id);
+    cx.store.remove::<MfaMethodRecord>(&params.method_id);
     Ok(())
 }
 
-fn forget(store: &Transaction<'_>, method: &str, entity_id: &str) {
-    let place = place(method, entity_id);
-    store.remove::<AppKey>(&place);
-    store.remove::<super::records::Uses>(&place);
+fn delete_secret(store: &Transaction<'_>, method_id: &str, entity_id: &str) {
+    let record_name = secret_record_name(method_id, entity_id);
+    store.remove::<MfaSecretRecord>(&record_name);
+    store.remove::<super::records::MfaUsageRecord>(&record_name);
 }
 
 /// Selects an entity's TOTP secret.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct App {
+pub(crate) struct AdminTotpSecretRequest {
     /// ID of the MFA method.
     method_id: String,
     /// ID of the entity that the TOTP secret belongs to.
@@ -280,7 +307,7 @@ pub(crate) struct App {
 
 /// A TOTP secret, for an authenticator app.
 #[derive(Serialize, JsonSchema)]
-struct Setup {
+struct TotpEnrollmentResponse {
     /// QR code of `url`, as a base64-encoded PNG image.
     #[serde(skip_serializing_if = "Option::is_none")]
     barcode: Option<Secret>,
@@ -289,35 +316,44 @@ struct Setup {
 }
 
 /// A method of this namespace or of a parent, whose enforcements reach the entities here.
-async fn find_or_inherit(cx: Cx<'_>, id: &str) -> Result<Method, Failure> {
-    if is_name(id)
+async fn load_own_or_inherited_method(cx: Cx<'_>, id: &str) -> Result<MfaMethodRecord, Failure> {
+    if is_generic_name(id)
         && let Some(stored) = cx
             .request
             .identities
-            .inherited(&[Method::FOLDER, "/", id].concat())
+            .inherited(&[MfaMethodRecord::FOLDER, "/", id].concat())
             .await?
     {
         let malformed = |_| Failure::Internal("a stored MFA method is malformed".to_owned());
         return strongroom_kit::record::decode(&stored).map_err(malformed);
     }
-    find(cx.store, id).await
+    load_method(cx.store, id).await
 }
 
-async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer, Failure> {
+async fn generate_secret(
+    cx: Cx<'_>,
+    method_id: &str,
+    entity_id: &str,
+) -> Result<Response, Failure> {
     if entity_id.is_empty() {
-        return Err(Failure::bad("missing entityID"));
+        return Err(Failure::bad_request("missing entityID"));
     }
     if method_id.is_empty() {
-        return Err(Failure::bad("missing method ID"));
+        return Err(Failure::bad_request("missing method ID"));
     }
-    let method = find_or_inherit(cx, method_id).await?;
-    let entity = match is_name(entity_id) {
-        true => by_id::<Entity>(cx.store, entity_id).await?,
+    let method = load_own_or_inherited_method(cx, method_id).await?;
+    let entity = match is_generic_name(entity_id) {
+        true => find_by_id::<Entity>(cx.store, entity_id).await?,
         false => None,
     };
-    let entity = entity.ok_or_else(|| Failure::bad("invalid entity ID"))?;
-    let place = place(&method.id, &entity.id);
-    if cx.store.get::<AppKey>(&place).await?.is_some() {
+    let entity = entity.ok_or_else(|| Failure::bad_request("invalid entity ID"))?;
+    let record_name = secret_record_name(&method.id, &entity.id);
+    if cx
+        .store
+        .get::<MfaSecretRecord>(&record_name)
+        .await?
+        .is_some()
+    {
         return store::warning(format!(
             "Entity already has a secret for MFA method {:?}",
             method.name
@@ -325,42 +361,51 @@ async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer,
     }
     let size = usize::try_from(method.key_size).unwrap_or_default();
     fips::check_hmac_key(size)?;
-    let key = codes::encode(&made::bytes(size)?);
+    let key = codes::encode(&random::bytes(size)?);
     let url = method.manner.url(&key, &method.issuer, &entity.id);
     let size = u32::try_from(method.qr_size).unwrap_or_default();
-    let barcode = codes::barcode_of(&url, size).await?;
-    let kept = AppKey {
+    let barcode = codes::barcode_on_cpu_pool(&url, size).await?;
+    let secret = MfaSecretRecord {
         key: Secret::from(key.to_string()),
         manner: None,
     };
-    cx.store.put(&place, &kept)?;
-    Answer::of(&Setup { barcode, url })
+    cx.store.put(&record_name, &secret)?;
+    Response::from_data(&TotpEnrollmentResponse { barcode, url })
 }
 
 /// Makes the key for the caller's.
-pub(crate) async fn generate(cx: Cx<'_>, ask: Named) -> Result<Answer, Failure> {
+pub(crate) async fn generate(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<Response, Failure> {
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
-    app_key(cx, &ask.method_id, entity_id).await
+    generate_secret(cx, &params.method_id, entity_id).await
 }
 
 /// Makes the key for somebody's.
-pub(crate) async fn admin_generate(cx: Cx<'_>, ask: App) -> Result<Answer, Failure> {
-    app_key(cx, &ask.method_id, &ask.entity_id).await
+pub(crate) async fn admin_generate(
+    cx: Cx<'_>,
+    params: AdminTotpSecretRequest,
+) -> Result<Response, Failure> {
+    generate_secret(cx, &params.method_id, &params.entity_id).await
 }
 
 /// Removes it.
-pub(crate) async fn admin_destroy(cx: Cx<'_>, ask: App) -> Result<(), Failure> {
-    let method = find_or_inherit(cx, &ask.method_id).await?;
-    if !is_name(&ask.entity_id) {
-        return Err(Failure::bad("invalid entity ID"));
+pub(crate) async fn admin_destroy(
+    cx: Cx<'_>,
+    params: AdminTotpSecretRequest,
+) -> Result<(), Failure> {
+    let method = load_own_or_inherited_method(cx, &params.method_id).await?;
+    if !is_generic_name(&params.entity_id) {
+        return Err(Failure::bad_request("invalid entity ID"));
     }
-    forget(cx.store, &method.id, &ask.entity_id);
+    delete_secret(cx.store, &method.id, &params.entity_id);
     Ok(())
 }
 
 /// Nobody shall think that there is a second factor.
-pub(crate) async fn refuse(_: Cx<'_>, _: strongroom_kit::Any) -> Result<(), Failure> {
-    Err(Failure::bad(
+pub(crate) async fn reject_unsupported_method(
+    _: Cx<'_>,
+    _: strongroom_kit::UntypedParams,
+) -> Result<(), Failure> {
+    Err(Failure::bad_request(
         "the MFA methods Duo, Okta and PingID are not supported: use identity/mfa/method/totp",
     ))
 }

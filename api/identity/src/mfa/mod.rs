@@ -21,14 +21,15 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use strongroom_kit::{Endpoint, Unsupported, delete, list, read, write};
+use strongroom_kit::{Endpoint, UnsupportedField, delete, list, read, write};
 
 pub use logins::{
-    AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
+    MfaConstraint, MfaConstraintAny, MfaConstraints, MfaOutcome, MfaPasscodes, PendingMfaLogin,
+    find_pending_login, required_mfa, store_pending_login, validate_mfa,
 };
 pub(super) use merge::merge_secrets;
 
-const TOTP: &[Unsupported] = &[Unsupported::refused(
+const UNSUPPORTED_TOTP_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
     "enable_self_enrollment",
     "it is a Vault Enterprise feature; use admin-generate",
 )];
@@ -36,31 +37,31 @@ const TOTP: &[Unsupported] = &[Unsupported::refused(
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     [
-        list  ("mfa/method",                       methods::names,          "Lists MFA methods"),
-        read  ("mfa/method/{method_id}",           methods::show,           "Reads an MFA method"),
-        list  ("mfa/method/totp",                  methods::names,          "Lists TOTP MFA methods"),
-        write ("mfa/method/totp",                  methods::make,           "Creates a TOTP MFA method, or replaces the one with the same name").unsupported(TOTP),
-        read  ("mfa/method/totp/{method_id}",      methods::show,           "Reads a TOTP MFA method"),
-        write ("mfa/method/totp/{method_id}",      methods::change,         "Replaces the settings of a TOTP MFA method; omitted fields other than the name are reset to their defaults").unsupported(TOTP),
-        delete("mfa/method/totp/{method_id}",      methods::remove,         "Deletes a TOTP MFA method and the secrets of all its entities"),
-        write ("mfa/method/totp/generate",         methods::generate,       "Generates a TOTP secret for the caller's entity, and returns it once"),
-        write ("mfa/method/totp/admin-generate",   methods::admin_generate, "Generates a TOTP secret for the given entity, and returns it once"),
-        write ("mfa/method/totp/admin-destroy",    methods::admin_destroy,  "Deletes the TOTP secret of an entity"),
-        list  ("mfa/login-enforcement",            enforcements::names,     "Lists MFA login enforcements"),
-        read  ("mfa/login-enforcement/{name}",     enforcements::show,      "Reads an MFA login enforcement"),
-        write ("mfa/login-enforcement/{name}",     enforcements::change,    "Creates or updates an MFA login enforcement, which selects the logins that require MFA"),
-        delete("mfa/login-enforcement/{name}",     enforcements::remove,    "Deletes an MFA login enforcement"),
+        list  ("mfa/method",                     methods::list_methods,            "Lists MFA methods"),
+        read  ("mfa/method/{method_id}",         methods::read_method,             "Reads an MFA method"),
+        list  ("mfa/method/totp",                methods::list_methods,            "Lists TOTP MFA methods"),
+        write ("mfa/method/totp",                methods::create_method,           "Creates a TOTP MFA method, or replaces the one with the same name").unsupported(UNSUPPORTED_TOTP_FIELDS),
+        read  ("mfa/method/totp/{method_id}",    methods::read_method,             "Reads a TOTP MFA method"),
+        write ("mfa/method/totp/{method_id}",    methods::update_method,           "Replaces the settings of a TOTP MFA method; omitted fields other than the name are reset to their defaults").unsupported(UNSUPPORTED_TOTP_FIELDS),
+        delete("mfa/method/totp/{method_id}",    methods::delete_method,           "Deletes a TOTP MFA method and the secrets of all its entities"),
+        write ("mfa/method/totp/generate",       methods::generate,                "Generates a TOTP secret for the caller's entity, and returns it once"),
+        write ("mfa/method/totp/admin-generate", methods::admin_generate,          "Generates a TOTP secret for the given entity, and returns it once"),
+        write ("mfa/method/totp/admin-destroy",  methods::admin_destroy,           "Deletes the TOTP secret of an entity"),
+        list  ("mfa/login-enforcement",          enforcements::list_enforcements,  "Lists MFA login enforcements"),
+        read  ("mfa/login-enforcement/{name}",   enforcements::read_enforcement,   "Reads an MFA login enforcement"),
+        write ("mfa/login-enforcement/{name}",   enforcements::write_enforcement,  "Creates or updates an MFA login enforcement, which selects the logins that require MFA"),
+        delete("mfa/login-enforcement/{name}",   enforcements::delete_enforcement, "Deletes an MFA login enforcement"),
     ]
     .into_iter()
-    .chain(services())
+    .chain(unsupported_method_rows())
 }
 
 /// Those of others, which would have to be asked at every login.
-fn services() -> impl Iterator<Item = Endpoint> {
+fn unsupported_method_rows() -> impl Iterator<Item = Endpoint> {
     macro_rules! rows {
         ($($name:literal)*) => {[$(
-            write(concat!("mfa/method/", $name), methods::refuse, "Returns an error, because this MFA method is not supported").unlisted(),
-            write(concat!("mfa/method/", $name, "/{method_id}"), methods::refuse, "Returns an error, because this MFA method is not supported").unlisted(),
+            write(concat!("mfa/method/", $name), methods::reject_unsupported_method, "Returns an error, because this MFA method is not supported").undocumented(),
+            write(concat!("mfa/method/", $name, "/{method_id}"), methods::reject_unsupported_method, "Returns an error, because this MFA method is not supported").undocumented(),
         )*]};
     }
     rows!("duo" "okta" "pingid").into_iter()

@@ -1,8 +1,11 @@
 use serde_json::{Value, json};
 use strongroom_kit::{Failure, Operation, Transaction, testing::TestMount};
 
-use super::{Constraints, Shown, Verdict, check, demands, take, wait};
-use crate::{Standing, standing, totp as codes};
+use super::{
+    MfaConstraints, MfaOutcome, MfaPasscodes, find_pending_login, required_mfa,
+    store_pending_login, validate_mfa,
+};
+use crate::{ResolvedIdentity, effective_policies, totp as codes};
 
 const ACCESSOR: &str = "auth_userpass_1";
 
@@ -49,37 +52,40 @@ impl Lab {
     }
 
     fn code(&self, later: u64) -> String {
-        let manner = codes::Manner {
-            algorithm: codes::Algorithm::Sha1,
+        let manner = codes::TotpParameters {
+            algorithm: codes::TotpAlgorithm::Sha1,
             digits: 6,
             period: 30,
             skew: 1,
         };
         let key = codes::decode(&self.key).unwrap();
         manner
-            .code(&key, manner.step(self.mount.now_ms / 1000) + later)
+            .code(&key, manner.time_step(self.mount.now_ms / 1000) + later)
             .to_string()
     }
 
     /// Looks at a code, as a login does.
-    async fn check(&self, method: &str, code: &str) -> Verdict {
+    async fn check(&self, method: &str, code: &str) -> MfaOutcome {
         let store = Transaction::new(&self.mount.data);
         let demands = self.demands(&store, ACCESSOR).await;
-        let shown = Shown::from([(method.to_owned(), vec![code.to_owned().into()])]);
+        let shown = MfaPasscodes::from([(method.to_owned(), vec![code.to_owned().into()])]);
         let now = self.mount.now_ms / 1000;
-        let verdict = check(&store, &demands, &self.entity, &shown, now)
+        let verdict = validate_mfa(&store, &demands, &self.entity, &shown, now)
             .await
             .unwrap();
         assert!(self.mount.data.commit(store.finish()));
         verdict
     }
 
-    async fn who(&self, store: &Transaction<'_>) -> Standing {
-        standing(store, &self.entity).await.unwrap().unwrap()
+    async fn who(&self, store: &Transaction<'_>) -> ResolvedIdentity {
+        effective_policies(store, &self.entity)
+            .await
+            .unwrap()
+            .unwrap()
     }
 
-    async fn demands(&self, store: &Transaction<'_>, accessor: &str) -> Constraints {
-        demands(store, &self.who(store).await, accessor, "userpass")
+    async fn demands(&self, store: &Transaction<'_>, accessor: &str) -> MfaConstraints {
+        required_mfa(store, &self.who(store).await, accessor, "userpass")
             .await
             .unwrap()
     }
@@ -88,16 +94,16 @@ impl Lab {
 #[tokio::test]
 async fn a_code_lets_somebody_in_once() {
     let mut lab = Lab::new();
-    let is_wrong = |verdict: Verdict| matches!(verdict, Verdict::Wrong(why) if why.contains("MFA credentials not supplied or incorrect"));
+    let is_wrong = |verdict: MfaOutcome| matches!(verdict, MfaOutcome::Wrong(why) if why.contains("MFA credentials not supplied or incorrect"));
     let code = lab.code(0);
     assert!(is_wrong(lab.check(&lab.method, "12345").await));
-    assert_eq!(lab.check(&lab.method, &code).await, Verdict::Right);
+    assert_eq!(lab.check(&lab.method, &code).await, MfaOutcome::Right);
     assert!(is_wrong(lab.check(&lab.method, &code).await));
     // By the method's name, and as older clients write it.
     let next = format!("passcode={}", lab.code(1));
-    assert_eq!(lab.check("app", &next).await, Verdict::Right);
+    assert_eq!(lab.check("app", &next).await, MfaOutcome::Right);
     assert!(
-        matches!(lab.check("other", &code).await, Verdict::Wrong(why) if why.contains("has no passcode"))
+        matches!(lab.check("other", &code).await, MfaOutcome::Wrong(why) if why.contains("has no passcode"))
     );
 
     for _ in 0..5 {
@@ -106,11 +112,14 @@ async fn a_code_lets_somebody_in_once() {
     lab.mount.now_ms += 60_000;
     let late = lab.code(0);
     assert!(
-        matches!(lab.check(&lab.method, &late).await, Verdict::Wrong(why) if why.contains("too many TOTP validation attempts (5,"))
+        matches!(lab.check(&lab.method, &late).await, MfaOutcome::Wrong(why) if why.contains("too many TOTP validation attempts (5,"))
     );
     lab.mount.now_ms += 30_000;
-    assert_eq!(lab.check(&lab.method, &lab.code(0)).await, Verdict::Right);
-    for (path, wrapped) in lab.mount.data.all() {
+    assert_eq!(
+        lab.check(&lab.method, &lab.code(0)).await,
+        MfaOutcome::Right
+    );
+    for (path, wrapped) in lab.mount.data.paths() {
         assert_eq!(wrapped, path.starts_with("mfa-key/"), "{path}");
     }
 }
@@ -133,7 +142,7 @@ async fn an_enforcement_says_who_needs_it() {
         let mut body = body;
         body[field] = value;
         lab.mount
-            .ask(Operation::Write, "mfa/login-enforcement/all", &body)
+            .run_blocking(Operation::Write, "mfa/login-enforcement/all", &body)
             .unwrap();
         let store = Transaction::new(&lab.mount.data);
         assert_eq!(
@@ -148,32 +157,37 @@ async fn an_enforcement_says_who_needs_it() {
 async fn a_login_waits_for_five_minutes() {
     let lab = Lab::new();
     let now = lab.mount.now_ms / 1000;
-    let login = || super::Waiting {
-        grant: strongroom_kit::Grant::default(),
+    let login = || super::PendingMfaLogin {
+        grant: strongroom_kit::LoginGrant::default(),
         accessor: ACCESSOR.to_owned(),
         path: "auth/userpass/login/ann".to_owned(),
         entity_id: lab.entity.clone(),
         until: 0,
     };
     let store = Transaction::new(&lab.mount.data);
-    let id = wait(&store, login(), now).await.unwrap();
+    let id = store_pending_login(&store, login(), now).await.unwrap();
     assert!(lab.mount.data.commit(store.finish()));
     for (later, is_there) in [(0, true), (299, true), (300, false), (1000, false)] {
         let store = Transaction::new(&lab.mount.data);
         assert_eq!(
-            take(&store, &id, now + later).await.unwrap().is_some(),
+            find_pending_login(&store, &id, now + later)
+                .await
+                .unwrap()
+                .is_some(),
             is_there,
             "{later}"
         );
     }
     // What nobody has gone on with is cleared away by the next one.
     let store = Transaction::new(&lab.mount.data);
-    wait(&store, login(), now + 1000).await.unwrap();
+    store_pending_login(&store, login(), now + 1000)
+        .await
+        .unwrap();
     assert!(lab.mount.data.commit(store.finish()));
     let waiting = lab
         .mount
         .data
-        .all()
+        .paths()
         .into_iter()
         .filter(|(path, _)| path.starts_with("mfa-login/"));
     assert_eq!(waiting.count(), 1);
@@ -257,13 +271,16 @@ fn methods_and_enforcements_answer_as_the_real_server() {
             "one of the provided group ids doesn't exist",
         ),
     ] {
-        let refused = lab.mount.ask(Operation::Write, path, &body).unwrap_err();
-        assert_eq!(refused, Failure::bad(why), "{path} {body}");
-    }
-    for service in ["duo", "okta", "pingid"] {
         let refused = lab
             .mount
-            .ask(Operation::Write, &format!("mfa/method/{service}"), "{}");
+            .run_blocking(Operation::Write, path, &body)
+            .unwrap_err();
+        assert_eq!(refused, Failure::bad_request(why), "{path} {body}");
+    }
+    for service in ["duo", "okta", "pingid"] {
+        let refused =
+            lab.mount
+                .run_blocking(Operation::Write, &format!("mfa/method/{service}"), "{}");
         assert!(refused.unwrap_err().to_string().contains("not supported"));
     }
     let shown = lab
@@ -276,19 +293,24 @@ fn methods_and_enforcements_answer_as_the_real_server() {
     });
     assert_eq!(shown, want);
     let path = format!("mfa/method/totp/{method}");
-    let used = lab.mount.ask(Operation::Delete, &path, "{}").unwrap_err();
+    let used = lab
+        .mount
+        .run_blocking(Operation::Delete, &path, "{}")
+        .unwrap_err();
     assert!(
         used.to_string().starts_with("the MFA method is still used"),
         "{used}"
     );
     lab.mount
-        .ask(Operation::Delete, "mfa/login-enforcement/all", "{}")
+        .run_blocking(Operation::Delete, "mfa/login-enforcement/all", "{}")
         .unwrap();
-    lab.mount.ask(Operation::Delete, &path, "{}").unwrap();
+    lab.mount
+        .run_blocking(Operation::Delete, &path, "{}")
+        .unwrap();
     assert!(
         !lab.mount
             .data
-            .all()
+            .paths()
             .iter()
             .any(|(path, _)| path.starts_with("mfa-"))
     );
@@ -302,7 +324,7 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
         (true, true, true),
     ] {
         let mut lab = Lab::new();
-        assert_eq!(lab.check("app", &lab.code(0)).await, Verdict::Right);
+        assert_eq!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
         let target = lab
             .mount
             .data(Operation::Write, "entity", json!({}))
@@ -322,7 +344,7 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
             .unwrap();
         assert_eq!(answer.warnings.is_empty(), is_moved);
         let source = std::mem::replace(&mut lab.entity, target.as_str().unwrap().to_owned());
-        let stored = lab.mount.data.all();
+        let stored = lab.mount.data.paths();
         assert!(
             !stored
                 .iter()
@@ -330,11 +352,11 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
         );
         assert_ne!(
             lab.check("app", &lab.code(0)).await,
-            Verdict::Right,
+            MfaOutcome::Right,
             "the code was used"
         );
         assert_eq!(
-            lab.check("app", &lab.code(1)).await == Verdict::Right,
+            lab.check("app", &lab.code(1)).await == MfaOutcome::Right,
             is_moved
         );
     }

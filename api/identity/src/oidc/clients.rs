@@ -6,21 +6,26 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Data, Failure, Name, Seconds, Secret, Transaction, made};
+use strongroom_kit::{
+    Cx, Data, Failure, NamePath, PartialUpdate, Seconds, Secret, Transaction, random,
+};
 
 use super::{
-    named_key::{DEFAULT, NamedKey},
-    records::{ALLOW_ALL, Assignment, ById, Client, ID, OPENID, Provider, Scope},
+    named_key::{DEFAULT_NAME, NamedKey},
+    records::{
+        ALLOW_ALL, CLIENT_ID_LEN, OPENID_SCOPE, OidcAssignment, OidcClientNameRecord,
+        OidcClientRecord, OidcProviderRecord, OidcScope,
+    },
     template,
 };
-use crate::views::Listed;
+use crate::responses::IdentityListResponse;
 
 /// Of a client's secret, without what it begins with.
-const SECRET: usize = 64;
+const CLIENT_SECRET_LEN: usize = 64;
 
 /// An OIDC client.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct View {
+pub(crate) struct OidcClientResponse {
     /// TTL of the client's access tokens, in seconds.
     access_token_ttl: Seconds,
     /// Names of the assignments whose entities and groups may log in to the client.
@@ -40,8 +45,8 @@ pub(crate) struct View {
     redirect_uris: Vec<String>,
 }
 
-impl From<Client> for View {
-    fn from(client: Client) -> Self {
+impl From<OidcClientRecord> for OidcClientResponse {
+    fn from(client: OidcClientRecord) -> Self {
         Self {
             access_token_ttl: client.access_token_ttl,
             assignments: client.assignments,
@@ -61,7 +66,7 @@ impl From<Client> for View {
 /// Settings of an OIDC client. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteOidcClientRequest {
     /// Name of the client.
     name: String,
     /// Redirect URIs that authorization requests may use. They must match exactly, except for the port of an `http` loopback URI.
@@ -83,27 +88,32 @@ pub(crate) struct Wanted {
     client_type: Option<String>,
 }
 
-const DAY: Seconds = Seconds(86_400);
+const DEFAULT_TOKEN_TTL: Seconds = Seconds(86_400);
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
+pub(crate) async fn write_client(
+    cx: Cx<'_>,
+    params: WriteOidcClientRequest,
+) -> Result<(), Failure> {
     let store = cx.store;
-    let mut client = match store.get::<Client>(&ask.name).await? {
+    let mut client = match store.get::<OidcClientRecord>(&params.name).await? {
         Some(client) => {
             let is_public = client.client_secret.is_none();
-            let kind = ask.client_type.as_deref();
-            if kind.is_some_and(|kind| (kind == "public") != is_public) {
-                return Err(Failure::bad("client_type modification is not allowed"));
+            let client_type = params.client_type.as_deref();
+            if client_type.is_some_and(|client_type| (client_type == "public") != is_public) {
+                return Err(Failure::bad_request(
+                    "client_type modification is not allowed",
+                ));
             }
-            if ask.key.is_some_and(|key| key != client.key) {
-                return Err(Failure::bad("key modification is not allowed"));
+            if params.key.is_some_and(|key| key != client.key) {
+                return Err(Failure::bad_request("key modification is not allowed"));
             }
             client
         }
         None => {
-            let secret = match ask.client_type.as_deref() {
+            let secret = match params.client_type.as_deref() {
                 None | Some("" | "confidential") => {
-                    let secret = made::base62(SECRET)?;
+                    let secret = random::base62(CLIENT_SECRET_LEN)?;
                     Some(Secret::from(format!("hvo_secret_{}", *secret)))
                 }
                 Some("public") => None,
@@ -113,161 +123,200 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
                     )));
                 }
             };
-            Client {
-                client_id: made::base62(ID)?.to_string(),
+            OidcClientRecord {
+                client_id: random::base62(CLIENT_ID_LEN)?.to_string(),
                 client_secret: secret,
                 redirect_uris: Vec::new(),
                 assignments: Vec::new(),
-                key: ask.key.unwrap_or_else(|| DEFAULT.to_owned()),
-                id_token_ttl: DAY,
-                access_token_ttl: DAY,
+                key: params.key.unwrap_or_else(|| DEFAULT_NAME.to_owned()),
+                id_token_ttl: DEFAULT_TOKEN_TTL,
+                access_token_ttl: DEFAULT_TOKEN_TTL,
             }
         }
     };
-    client.redirect_uris = ask.redirect_uris.unwrap_or(client.redirect_uris);
-    client.assignments = ask.assignments.unwrap_or(client.assignments);
-    client.id_token_ttl = ask.id_token_ttl.unwrap_or(client.id_token_ttl);
-    client.access_token_ttl = ask.access_token_ttl.unwrap_or(client.access_token_ttl);
+    client.redirect_uris = params.redirect_uris.unwrap_or(client.redirect_uris);
+    client.assignments = params.assignments.unwrap_or(client.assignments);
+    client.id_token_ttl = params.id_token_ttl.unwrap_or(client.id_token_ttl);
+    client.access_token_ttl = params.access_token_ttl.unwrap_or(client.access_token_ttl);
     for name in &client.assignments {
-        if Assignment::get(store, name).await?.is_none() {
+        if OidcAssignment::load(store, name).await?.is_none() {
             return Err(Failure::BadRequest(format!(
                 "assignment {name:?} does not exist"
             )));
         }
     }
-    let key = match strongroom_kit::table::is_name(&client.key) {
-        true => NamedKey::get(store, &client.key).await?,
+    let key = match strongroom_kit::table::is_generic_name(&client.key) {
+        true => NamedKey::load(store, &client.key).await?,
         false => None,
     };
     let mut key =
         key.ok_or_else(|| Failure::BadRequest(format!("key {:?} does not exist", client.key)))?;
     if client.id_token_ttl > key.verification_ttl {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "id_token_ttl exceeds the verification_ttl of the client's key",
         ));
     }
-    if client.key == DEFAULT {
+    if client.key == DEFAULT_NAME {
         // Others can know it before it signs.
-        key.signer(store, DEFAULT, cx.request.now_ms).await?;
+        key.rotate_if_due(store, DEFAULT_NAME, cx.request.now_ms)
+            .await?;
     }
-    store.put(&client.client_id, &ById(ask.name.clone()))?;
-    store.put(&ask.name, &client)
+    store.put(
+        &client.client_id,
+        &OidcClientNameRecord(params.name.clone()),
+    )?;
+    store.put(&params.name, &client)
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<View>, Failure> {
-    let client = cx.store.need::<Client>(&name).await?;
+pub(crate) async fn read_client(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<OidcClientResponse>, Failure> {
+    let client = cx.store.get_or_not_found::<OidcClientRecord>(&name).await?;
     Ok(Data(client.into()))
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    if let Some(client) = cx.store.get::<Client>(&name).await? {
-        cx.store.remove::<ById>(&client.client_id);
-        cx.store.remove::<Client>(&name);
+pub(crate) async fn delete_client(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    if let Some(client) = cx.store.get::<OidcClientRecord>(&name).await? {
+        cx.store.remove::<OidcClientNameRecord>(&client.client_id);
+        cx.store.remove::<OidcClientRecord>(&name);
     }
     Ok(())
 }
 
 /// Lists.
-pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
-    let mut views = BTreeMap::new();
-    for (name, mut client) in cx.store.records_page::<Client>(&cx.page()?).await? {
+pub(crate) async fn list_clients(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<IdentityListResponse<OidcClientResponse>>, Failure> {
+    let mut key_info = BTreeMap::new();
+    for (name, mut client) in cx
+        .store
+        .records_page::<OidcClientRecord>(&cx.page()?)
+        .await?
+    {
         let is_public = client.client_secret.take().is_none();
-        let mut view = View::from(client);
-        view.client_type = if is_public { "public" } else { "confidential" };
-        views.insert(name, view);
+        let mut response = OidcClientResponse::from(client);
+        response.client_type = if is_public { "public" } else { "confidential" };
+        key_info.insert(name, response);
     }
-    Listed::new(views.keys().cloned().collect(), views).map(Data)
+    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// All there are, by name.
-pub(crate) async fn all(store: &Transaction<'_>) -> Result<Vec<(String, Client)>, Failure> {
+pub(crate) async fn load_clients(
+    store: &Transaction<'_>,
+) -> Result<Vec<(String, OidcClientRecord)>, Failure> {
     let mut clients = Vec::new();
-    for name in store.names::<Client>("").await? {
-        let client = store.get::<Client>(&name).await?;
+    for name in store.names::<OidcClientRecord>("").await? {
+        let client = store.get::<OidcClientRecord>(&name).await?;
         clients.extend(client.map(|client| (name, client)));
     }
     Ok(clients)
 }
 
 /// Refuses to remove what somebody still uses.
-fn check_unused(what: &str, name: &str, users: &[String], of: &str) -> Result<(), Failure> {
-    if users.is_empty() {
+fn check_unused(
+    kind: &str,
+    name: &str,
+    referrers: &[String],
+    referrer_kind: &str,
+) -> Result<(), Failure> {
+    if referrers.is_empty() {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "unable to delete {what} {name:?} because it is currently referenced by these {of}: {}",
-        users.join(", ")
+        "unable to delete {kind} {name:?} because it is currently referenced by these {referrer_kind}: {}",
+        referrers.join(", ")
     )))
 }
 
 /// Makes or changes one.
-pub(crate) async fn assign(cx: Cx<'_>, change: Change<Assignment>) -> Result<(), Failure> {
+pub(crate) async fn write_assignment(
+    cx: Cx<'_>,
+    change: PartialUpdate<OidcAssignment>,
+) -> Result<(), Failure> {
     if change.name == ALLOW_ALL {
         return Err(Failure::BadRequest(format!(
             "modification of assignment {ALLOW_ALL:?} not allowed"
         )));
     }
-    strongroom_kit::change(cx, change).await
+    strongroom_kit::write_record(cx, change).await
 }
 
 /// Shows one.
-pub(crate) async fn assigned(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Assignment>, Failure> {
-    let assignment = Assignment::get(cx.store, &name).await?;
+pub(crate) async fn read_assignment(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<OidcAssignment>, Failure> {
+    let assignment = OidcAssignment::load(cx.store, &name).await?;
     assignment.map(Data).ok_or(Failure::NotFound)
 }
 
 /// Lists.
-pub(crate) async fn assignments(cx: Cx<'_>, (): ()) -> Result<Data<strongroom_kit::Keys>, Failure> {
-    let mut names = cx.store.names_page::<Assignment>("", &cx.page()?).await?;
+pub(crate) async fn list_assignments(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<strongroom_kit::KeyList>, Failure> {
+    let mut names = cx
+        .store
+        .names_page::<OidcAssignment>("", &cx.page()?)
+        .await?;
     names.push(ALLOW_ALL.to_owned());
     names.sort();
-    strongroom_kit::Keys::of(names)
+    strongroom_kit::KeyList::or_not_found(names)
 }
 
 /// Removes one.
-pub(crate) async fn unassign(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
+pub(crate) async fn delete_assignment(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
     if name == ALLOW_ALL {
         return Err(Failure::BadRequest(format!(
             "deletion of assignment {ALLOW_ALL:?} not allowed"
         )));
     }
-    let clients = all(cx.store).await?.into_iter();
-    let users = clients.filter(|(_, client)| client.assignments.contains(&name));
-    let users: Vec<_> = users.map(|(name, _)| name).collect();
-    check_unused("assignment", &name, &users, "clients")?;
-    cx.store.remove::<Assignment>(&name);
+    let clients = load_clients(cx.store).await?.into_iter();
+    let referrers = clients.filter(|(_, client)| client.assignments.contains(&name));
+    let referrers: Vec<_> = referrers.map(|(name, _)| name).collect();
+    check_unused("assignment", &name, &referrers, "clients")?;
+    cx.store.remove::<OidcAssignment>(&name);
     Ok(())
 }
 
 /// Makes or changes one.
-pub(crate) async fn change_scope(cx: Cx<'_>, change: Change<Scope>) -> Result<(), Failure> {
-    if change.name == OPENID {
+pub(crate) async fn write_scope(
+    cx: Cx<'_>,
+    change: PartialUpdate<OidcScope>,
+) -> Result<(), Failure> {
+    if change.name == OPENID_SCOPE {
         return Err(Failure::BadRequest(format!(
-            "the {OPENID:?} scope name is reserved"
+            "the {OPENID_SCOPE:?} scope name is reserved"
         )));
     }
-    let mut scope = change.onto(cx.store.get(&change.name).await?)?;
+    let mut scope = change.apply_to(cx.store.get(&change.name).await?)?;
     let decoded = BASE64_STANDARD.decode(&scope.template).ok();
     if let Some(text) = decoded.and_then(|bytes| String::from_utf8(bytes).ok()) {
         scope.template = text;
     }
-    template::check(&scope.template)?;
+    template::validate(&scope.template)?;
     template::require_level(&scope.template, cx.store.feature_level())?;
     cx.store.put(&change.name, &scope)
 }
 
 /// Removes one.
-pub(crate) async fn remove_scope(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let mut users = Vec::new();
-    for provider in cx.store.names::<Provider>("").await? {
-        let found = cx.store.get::<Provider>(&provider).await?;
-        if found.is_some_and(|found| found.scopes_supported.contains(&name)) {
-            users.push(provider);
+pub(crate) async fn delete_scope(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let mut referrers = Vec::new();
+    for provider in cx.store.names::<OidcProviderRecord>("").await? {
+        let record = cx.store.get::<OidcProviderRecord>(&provider).await?;
+        if record.is_some_and(|record| record.scopes_supported.contains(&name)) {
+            referrers.push(provider);
         }
     }
-    check_unused("scope", &name, &users, "providers")?;
-    cx.store.remove::<Scope>(&name);
+    check_unused("scope", &name, &referrers, "providers")?;
+    cx.store.remove::<OidcScope>(&name);
     Ok(())
 }

@@ -18,22 +18,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Cx, Envelope, Failure, Kept, Secret, Transaction, answer, crypto::Sha256, made,
+    Cx, Envelope, Failure, Response, Secret, StoredRecord, Transaction, crypto::Sha256, random,
+    response,
 };
 
 use super::{
-    NamedKey, Unchecked, known_key,
-    records::{Client, OPENID, Provider, Scope},
-    standing_of, template,
+    NamedKey, UnverifiedOidcToken, load_published_key,
+    records::{OPENID_SCOPE, OidcClientRecord, OidcProviderRecord, OidcScope},
+    resolve_identity, template,
 };
-use crate::Standing;
+use crate::ResolvedIdentity;
 
 /// Seconds for which a code is good.
-const GOOD: u64 = 300;
+const CODE_TTL_SECS: u64 = 300;
 
 /// What a code stands for. In folders by the time until when it is good, so that what nobody fetched is found.
 #[derive(Serialize, Deserialize)]
-struct Code {
+struct AuthorizationCodeRecord {
     provider: String,
     client_id: String,
     redirect_uri: String,
@@ -48,89 +49,92 @@ struct Code {
     until: u64,
 }
 
-impl Kept for Code {
+impl StoredRecord for AuthorizationCodeRecord {
     const FOLDER: &str = "oidc-code";
 }
 
-fn place(code: &str, until: u64) -> String {
+fn code_record_name(code: &str, expires_at: u64) -> String {
     let hash = hex::encode(Sha256::digest(code));
-    format!("{}/{hash}", until / GOOD)
+    format!("{}/{hash}", expires_at / CODE_TTL_SECS)
 }
 
 /// A mistake, as programs want it (RFC 6749).
-struct Mistake {
+struct OAuthProtocolError {
     status: u16,
-    error: &'static str,
+    code: &'static str,
     description: String,
 }
 
-fn mistake(error: &'static str, description: &str) -> Mistake {
-    Mistake {
-        status: if error == "invalid_client" || error == "invalid_token" {
+fn oauth_error(code: &'static str, description: &str) -> OAuthProtocolError {
+    OAuthProtocolError {
+        status: if code == "invalid_client" || code == "invalid_token" {
             401
         } else {
             400
         },
-        error,
+        code,
         description: description.to_owned(),
     }
 }
 
-fn invalid(description: &str) -> Mistake {
-    mistake("invalid_request", description)
+fn invalid_request(description: &str) -> OAuthProtocolError {
+    oauth_error("invalid_request", description)
 }
 
 /// Either is answered with a JSON object without an envelope. What was written meanwhile stays: a code is used up.
-enum Stop {
-    Mistake(Mistake),
+enum OidcFlowError {
+    Protocol(OAuthProtocolError),
     Failure(Failure),
 }
 
-impl From<Mistake> for Stop {
-    fn from(mistake: Mistake) -> Self {
-        Self::Mistake(mistake)
+impl From<OAuthProtocolError> for OidcFlowError {
+    fn from(error: OAuthProtocolError) -> Self {
+        Self::Protocol(error)
     }
 }
 
-impl From<Failure> for Stop {
+impl From<Failure> for OidcFlowError {
     fn from(failure: Failure) -> Self {
         Self::Failure(failure)
     }
 }
 
 #[derive(Serialize)]
-struct Refusal<'a> {
+struct OAuthErrorBody<'a> {
     error: &'a str,
     error_description: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<&'a str>,
 }
 
-fn finish(outcome: Result<impl Serialize, Stop>, state: Option<&str>) -> Result<Answer, Failure> {
+fn to_response(
+    outcome: Result<impl Serialize, OidcFlowError>,
+    state: Option<&str>,
+) -> Result<Response, Failure> {
     let (status, data) = match outcome {
-        Ok(given) => (200, answer::text(&given)?),
-        Err(Stop::Failure(failure)) => return Err(failure),
-        Err(Stop::Mistake(mistake)) => {
-            let refusal = Refusal {
-                error: mistake.error,
-                error_description: &mistake.description,
+        Ok(body) => (200, response::to_json_bytes(&body)?),
+        Err(OidcFlowError::Failure(failure)) => return Err(failure),
+        Err(OidcFlowError::Protocol(protocol_error)) => {
+            let error_body = OAuthErrorBody {
+                error: protocol_error.code,
+                error_description: &protocol_error.description,
                 state,
             };
-            (mistake.status, answer::text(&refusal)?)
+            (protocol_error.status, response::to_json_bytes(&error_body)?)
         }
     };
-    Ok(Answer {
+    Ok(Response {
         data: Some(data),
         envelope: Envelope::None,
         status: Some(status),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// An OIDC authorization request.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Authorize {
+pub(crate) struct OidcAuthorizeRequest {
     /// Name of the OIDC provider.
     name: String,
     /// Client ID of the application.
@@ -156,101 +160,111 @@ pub(crate) struct Authorize {
 }
 
 #[derive(Serialize)]
-struct Authorized {
+struct OidcAuthorizeResponse {
     code: Secret,
     state: String,
 }
 
 /// Makes a code.
-pub(crate) async fn authorize(cx: Cx<'_>, ask: Authorize) -> Result<Answer, Failure> {
-    let code = code_for(cx, &ask).await;
-    let given = code.map(|code| Authorized {
+pub(crate) async fn authorize(
+    cx: Cx<'_>,
+    params: OidcAuthorizeRequest,
+) -> Result<Response, Failure> {
+    let code = issue_code(cx, &params).await;
+    let response = code.map(|code| OidcAuthorizeResponse {
         code,
-        state: ask.state.clone(),
+        state: params.state.clone(),
     });
-    finish(given, Some(&ask.state))
+    to_response(response, Some(&params.state))
 }
 
-async fn code_for(cx: Cx<'_>, ask: &Authorize) -> Result<Secret, Stop> {
+async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret, OidcFlowError> {
     let store = cx.store;
-    let provider = Provider::get(store, &ask.name).await?;
-    let provider = provider.ok_or_else(|| invalid("provider not found"))?;
-    if ask.client_id.is_empty() {
-        return Err(mistake("invalid_client_id", "client_id parameter is required").into());
+    let provider = OidcProviderRecord::load(store, &params.name).await?;
+    let provider = provider.ok_or_else(|| invalid_request("provider not found"))?;
+    if params.client_id.is_empty() {
+        return Err(oauth_error("invalid_client_id", "client_id parameter is required").into());
     }
-    let client = Client::by_id(store, &ask.client_id).await?;
-    let client =
-        client.ok_or_else(|| mistake("invalid_client_id", "client with client_id not found"))?;
-    if ask.redirect_uri.is_empty() {
-        return Err(invalid("redirect_uri parameter is required").into());
+    let client = OidcClientRecord::load_by_id(store, &params.client_id).await?;
+    let client = client
+        .ok_or_else(|| oauth_error("invalid_client_id", "client with client_id not found"))?;
+    if params.redirect_uri.is_empty() {
+        return Err(invalid_request("redirect_uri parameter is required").into());
     }
     if !client
         .redirect_uris
         .iter()
-        .any(|uri| is_same(uri, &ask.redirect_uri))
+        .any(|uri| redirect_uri_matches(uri, &params.redirect_uri))
     {
-        let why = "redirect_uri is not allowed for the client";
-        return Err(mistake("invalid_redirect_uri", why).into());
+        let description = "redirect_uri is not allowed for the client";
+        return Err(oauth_error("invalid_redirect_uri", description).into());
     }
-    if !provider.is_for(&client.client_id) {
-        let why = "client is not authorized to use the provider";
-        return Err(mistake("unauthorized_client", why).into());
+    if !provider.allows_client(&client.client_id) {
+        let description = "client is not authorized to use the provider";
+        return Err(oauth_error("unauthorized_client", description).into());
     }
-    let scopes: Vec<_> = ask.scope.split_whitespace().collect();
-    if !scopes.contains(&OPENID) {
-        return Err(invalid("scope parameter must contain the \"openid\" value").into());
+    let scopes: Vec<_> = params.scope.split_whitespace().collect();
+    if !scopes.contains(&OPENID_SCOPE) {
+        return Err(invalid_request("scope parameter must contain the \"openid\" value").into());
     }
-    match ask.response_type.as_str() {
+    match params.response_type.as_str() {
         "code" => {}
-        "" => return Err(invalid("response_type parameter is required").into()),
+        "" => return Err(invalid_request("response_type parameter is required").into()),
         _ => {
-            let why = "unsupported response_type value";
-            return Err(mistake("unsupported_response_type", why).into());
+            let description = "unsupported response_type value";
+            return Err(oauth_error("unsupported_response_type", description).into());
         }
     }
-    let challenge = challenge(ask, &client)?;
+    let challenge = pkce_challenge(params, &client)?;
     let caller = cx.request.caller;
-    let denied = |why| mistake("access_denied", why);
-    let who = standing_of(store, caller.map_or("", |caller| caller.entity_id)).await?;
-    let who = who.ok_or_else(|| denied("identity entity must be associated with the request"))?;
-    if !client.is_for(store, &who).await? {
+    let denied = |description| oauth_error("access_denied", description);
+    let identity = resolve_identity(store, caller.map_or("", |caller| caller.entity_id)).await?;
+    let identity =
+        identity.ok_or_else(|| denied("identity entity must be associated with the request"))?;
+    if !client.allows_entity(store, &identity).await? {
         return Err(denied("identity entity not authorized by client assignment").into());
     }
-    let since = caller.map_or(0, |caller| caller.since_ms / 1000);
-    if let Some(max_age) = ask.max_age {
+    let login_time = caller.map_or(0, |caller| caller.since_ms / 1000);
+    if let Some(max_age) = params.max_age {
         let max_age = u64::try_from(max_age).ok().filter(|age| *age > 0);
-        let max_age = max_age.ok_or_else(|| invalid("max_age must be greater than zero"))?;
-        if cx.now().saturating_sub(since) > max_age {
-            let why = "active re-authentication is required by max_age";
-            return Err(mistake("max_age_violation", why).into());
+        let max_age =
+            max_age.ok_or_else(|| invalid_request("max_age must be greater than zero"))?;
+        if cx.now().saturating_sub(login_time) > max_age {
+            let description = "active re-authentication is required by max_age";
+            return Err(oauth_error("max_age_violation", description).into());
         }
     }
-    forget_old(store, cx.now()).await?;
-    let code = made::base62(32).map_err(Failure::from)?;
-    let until = cx.now() + GOOD;
-    let supported = |scope: &&str| provider.scopes_supported.iter().any(|its| its == scope);
-    let kept = Code {
-        provider: ask.name.clone(),
+    delete_expired_codes(store, cx.now()).await?;
+    let code = random::base62(32).map_err(Failure::from)?;
+    let expires_at = cx.now() + CODE_TTL_SECS;
+    let is_supported = |scope: &&str| {
+        provider
+            .scopes_supported
+            .iter()
+            .any(|supported_scope| supported_scope == scope)
+    };
+    let record = AuthorizationCodeRecord {
+        provider: params.name.clone(),
         client_id: client.client_id,
-        redirect_uri: ask.redirect_uri.clone(),
-        entity_id: who.entity.id,
+        redirect_uri: params.redirect_uri.clone(),
+        entity_id: identity.entity.id,
         scopes: scopes
             .into_iter()
-            .filter(supported)
+            .filter(is_supported)
             .map(str::to_owned)
             .collect(),
-        nonce: ask.nonce.clone(),
+        nonce: params.nonce.clone(),
         challenge,
-        auth_time: ask.max_age.map(|_| since),
-        until,
+        auth_time: params.max_age.map(|_| login_time),
+        until: expires_at,
     };
-    store.put(&place(&code, until), &kept)?;
+    store.put(&code_record_name(&code, expires_at), &record)?;
     Ok(Secret::from(code.to_string()))
 }
 
 /// Whether `wanted` is the URI that an operator has allowed. On the program's own machine it may listen on any port (RFC 8252).
-fn is_same(allowed: &str, wanted: &str) -> bool {
-    let parts = |uri: &str| {
+fn redirect_uri_matches(allowed: &str, requested: &str) -> bool {
+    let loopback_parts = |uri: &str| {
         let rest = uri.strip_prefix("http://")?;
         let end = rest.find('/').unwrap_or(rest.len());
         let (host, path) = rest.split_at_checked(end)?;
@@ -265,34 +279,43 @@ fn is_same(allowed: &str, wanted: &str) -> bool {
             })?;
         Some((host, path.to_owned()))
     };
-    allowed == wanted || parts(allowed).is_some_and(|allowed| Some(allowed) == parts(wanted))
+    allowed == requested
+        || loopback_parts(allowed).is_some_and(|allowed| Some(allowed) == loopback_parts(requested))
 }
 
-fn challenge(ask: &Authorize, client: &Client) -> Result<Option<(String, String)>, Mistake> {
-    if ask.code_challenge.is_empty() {
+fn pkce_challenge(
+    params: &OidcAuthorizeRequest,
+    client: &OidcClientRecord,
+) -> Result<Option<(String, String)>, OAuthProtocolError> {
+    if params.code_challenge.is_empty() {
         return match client.client_secret {
             Some(_) => Ok(None),
-            None => Err(invalid("PKCE is required for public clients")),
+            None => Err(invalid_request("PKCE is required for public clients")),
         };
     }
-    let method = match ask.code_challenge_method.as_str() {
+    let method = match params.code_challenge_method.as_str() {
         "" => "plain",
         method @ ("plain" | "S256") => method,
-        _ => return Err(invalid("invalid code_challenge_method")),
+        _ => return Err(invalid_request("invalid code_challenge_method")),
     };
-    if !(43..=128).contains(&ask.code_challenge.len()) {
-        return Err(invalid("invalid code_challenge"));
+    if !(43..=128).contains(&params.code_challenge.len()) {
+        return Err(invalid_request("invalid code_challenge"));
     }
-    Ok(Some((method.to_owned(), ask.code_challenge.clone())))
+    Ok(Some((method.to_owned(), params.code_challenge.clone())))
 }
 
 /// Removes codes that nobody has fetched, a thousand at a time.
-async fn forget_old(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
-    for folder in store.names::<Code>("").await? {
-        let number = folder.trim_end_matches('/').parse::<u64>();
-        if number.is_ok_and(|number| number < now / GOOD) {
-            for hash in store.names::<Code>(&folder).await?.iter().take(1000) {
-                store.remove::<Code>(&format!("{folder}{hash}"));
+async fn delete_expired_codes(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
+    for folder in store.names::<AuthorizationCodeRecord>("").await? {
+        let bucket = folder.trim_end_matches('/').parse::<u64>();
+        if bucket.is_ok_and(|bucket| bucket < now / CODE_TTL_SECS) {
+            for hash in store
+                .names::<AuthorizationCodeRecord>(&folder)
+                .await?
+                .iter()
+                .take(1000)
+            {
+                store.remove::<AuthorizationCodeRecord>(&format!("{folder}{hash}"));
             }
         }
     }
@@ -302,7 +325,7 @@ async fn forget_old(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
 /// An OIDC token request.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Exchange {
+pub(crate) struct OidcTokenRequest {
     /// Name of the OIDC provider.
     name: String,
     /// OAuth 2.0 grant type.
@@ -321,7 +344,7 @@ pub(crate) struct Exchange {
 }
 
 #[derive(Serialize)]
-struct Tokens {
+struct OidcTokenResponse {
     access_token: Secret,
     expires_in: u64,
     id_token: Secret,
@@ -329,152 +352,171 @@ struct Tokens {
 }
 
 /// Gives a program its tokens.
-pub(crate) async fn token(cx: Cx<'_>, ask: Exchange) -> Result<Answer, Failure> {
-    finish(exchange(cx, &ask).await, None)
+pub(crate) async fn token(cx: Cx<'_>, params: OidcTokenRequest) -> Result<Response, Failure> {
+    to_response(exchange_code(cx, &params).await, None)
 }
 
 /// Who it says it is, and its secret.
-fn credentials(cx: Cx<'_>, ask: &Exchange) -> (String, Secret) {
+fn client_credentials(cx: Cx<'_>, params: &OidcTokenRequest) -> (String, Secret) {
     let header = cx.request.authorization.split_once(' ');
     let basic = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
     let decoded = basic.and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok());
     let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
     let decoded = decoded.map(Secret::from);
-    let both = decoded
+    let id_and_secret = decoded
         .as_ref()
         .and_then(|text| text.reveal().split_once(':'));
-    match both {
+    match id_and_secret {
         // RFC 6749, 2.3.1: both are encoded as in a form.
         Some((id, secret)) => {
             let text = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
             (text(id), Secret::from(text(secret)))
         }
-        None => (ask.client_id.clone(), ask.client_secret.clone()),
+        None => (params.client_id.clone(), params.client_secret.clone()),
     }
 }
 
-fn is_equal(a: &str, b: &str) -> bool {
+fn constant_time_eq(a: &str, b: &str) -> bool {
     constant_time::verify_slices_are_equal(a.as_bytes(), b.as_bytes()).is_ok()
 }
 
-async fn authenticated(cx: Cx<'_>, ask: &Exchange) -> Result<Client, Stop> {
-    let (id, secret) = credentials(cx, ask);
+async fn authenticate_client(
+    cx: Cx<'_>,
+    params: &OidcTokenRequest,
+) -> Result<OidcClientRecord, OidcFlowError> {
+    let (id, secret) = client_credentials(cx, params);
     if id.is_empty() {
-        return Err(invalid("client_id parameter is required").into());
+        return Err(invalid_request("client_id parameter is required").into());
     }
-    let failed = || mistake("invalid_client", "client failed to authenticate");
-    let client = Client::by_id(cx.store, &id).await?.ok_or_else(failed)?;
+    let failed = || oauth_error("invalid_client", "client failed to authenticate");
+    let client = OidcClientRecord::load_by_id(cx.store, &id)
+        .await?
+        .ok_or_else(failed)?;
     match &client.client_secret {
-        Some(own) if !is_equal(own.reveal(), secret.reveal()) => Err(failed().into()),
+        Some(expected) if !constant_time_eq(expected.reveal(), secret.reveal()) => {
+            Err(failed().into())
+        }
         _ => Ok(client),
     }
 }
 
-async fn exchange(cx: Cx<'_>, ask: &Exchange) -> Result<Tokens, Stop> {
+async fn exchange_code(
+    cx: Cx<'_>,
+    params: &OidcTokenRequest,
+) -> Result<OidcTokenResponse, OidcFlowError> {
     let store = cx.store;
-    let provider = Provider::get(store, &ask.name).await?;
-    let provider = provider.ok_or_else(|| invalid("provider not found"))?;
-    let client = authenticated(cx, ask).await?;
-    if !provider.is_for(&client.client_id) {
-        let why = "client is not authorized to use the provider";
-        return Err(mistake("unauthorized_client", why).into());
+    let provider = OidcProviderRecord::load(store, &params.name).await?;
+    let provider = provider.ok_or_else(|| invalid_request("provider not found"))?;
+    let client = authenticate_client(cx, params).await?;
+    if !provider.allows_client(&client.client_id) {
+        let description = "client is not authorized to use the provider";
+        return Err(oauth_error("unauthorized_client", description).into());
     }
-    if ask.grant_type != "authorization_code" {
-        let why = "unsupported grant_type or parameter is empty value";
-        return Err(mistake("unsupported_grant_type", why).into());
+    if params.grant_type != "authorization_code" {
+        let description = "unsupported grant_type or parameter is empty value";
+        return Err(oauth_error("unsupported_grant_type", description).into());
     }
-    let shown = ask.code.reveal();
-    if shown.is_empty() {
-        return Err(invalid("code parameter is required").into());
+    let presented_code = params.code.reveal();
+    if presented_code.is_empty() {
+        return Err(invalid_request("code parameter is required").into());
     }
-    if ask.redirect_uri.is_empty() {
-        return Err(invalid("redirect_uri parameter is required").into());
+    if params.redirect_uri.is_empty() {
+        return Err(invalid_request("redirect_uri parameter is required").into());
     }
-    let refused = |why| mistake("invalid_grant", why);
-    let code = used_up(store, shown, cx.now()).await?;
-    let code = code.ok_or_else(|| refused("authorization grant is invalid or expired"))?;
+    let reject = |description| oauth_error("invalid_grant", description);
+    let code = consume_code(store, presented_code, cx.now()).await?;
+    let code = code.ok_or_else(|| reject("authorization grant is invalid or expired"))?;
     if code.client_id != client.client_id {
-        return Err(refused("authorization code was not issued to the client").into());
+        return Err(reject("authorization code was not issued to the client").into());
     }
-    if code.provider != ask.name {
-        return Err(refused("authorization code was not issued by the provider").into());
+    if code.provider != params.name {
+        return Err(reject("authorization code was not issued by the provider").into());
     }
-    if code.redirect_uri != ask.redirect_uri {
-        let why = "redirect_uri differs from that of the authorization request";
-        return Err(refused(why).into());
+    if code.redirect_uri != params.redirect_uri {
+        let description = "redirect_uri differs from that of the authorization request";
+        return Err(reject(description).into());
     }
-    check_verifier(&code, ask.code_verifier.reveal())?;
-    let who = standing_of(store, &code.entity_id).await?;
-    let who = who.filter(|who| !who.entity.disabled);
-    let who =
-        who.ok_or_else(|| refused("identity entity associated with the request not found"))?;
-    if !client.is_for(store, &who).await? {
-        let why = "identity entity not authorized by client assignment";
-        return Err(mistake("access_denied", why).into());
+    check_pkce_verifier(&code, params.code_verifier.reveal())?;
+    let identity = resolve_identity(store, &code.entity_id).await?;
+    let identity = identity.filter(|identity| !identity.entity.disabled);
+    let identity =
+        identity.ok_or_else(|| reject("identity entity associated with the request not found"))?;
+    if !client.allows_entity(store, &identity).await? {
+        let description = "identity entity not authorized by client assignment";
+        return Err(oauth_error("access_denied", description).into());
     }
-    tokens(cx, &provider, &client, &code, shown, &who).await
+    issue_tokens(cx, &provider, &client, &code, presented_code, &identity).await
 }
 
 /// Takes the code out: it is good once.
-async fn used_up(store: &Transaction<'_>, shown: &str, now: u64) -> Result<Option<Code>, Failure> {
-    for until in [now, now + GOOD] {
-        let place = place(shown, until);
-        if let Some(code) = store.get::<Code>(&place).await? {
-            store.remove::<Code>(&place);
+async fn consume_code(
+    store: &Transaction<'_>,
+    presented_code: &str,
+    now: u64,
+) -> Result<Option<AuthorizationCodeRecord>, Failure> {
+    for expires_at in [now, now + CODE_TTL_SECS] {
+        let record_name = code_record_name(presented_code, expires_at);
+        if let Some(code) = store.get::<AuthorizationCodeRecord>(&record_name).await? {
+            store.remove::<AuthorizationCodeRecord>(&record_name);
             return Ok(Some(code).filter(|code| code.until > now));
         }
     }
     Ok(None)
 }
 
-fn check_verifier(code: &Code, verifier: &str) -> Result<(), Mistake> {
+fn check_pkce_verifier(
+    code: &AuthorizationCodeRecord,
+    verifier: &str,
+) -> Result<(), OAuthProtocolError> {
     let Some((method, challenge)) = &code.challenge else {
         return match verifier {
             "" => Ok(()),
-            _ => Err(invalid("unexpected code_verifier for token exchange")),
+            _ => Err(invalid_request(
+                "unexpected code_verifier for token exchange",
+            )),
         };
     };
     if verifier.is_empty() {
-        return Err(invalid("expected code_verifier for token exchange"));
+        return Err(invalid_request("expected code_verifier for token exchange"));
     }
-    let hashed = match method.as_str() {
+    let computed = match method.as_str() {
         "S256" => BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(verifier)),
         _ => verifier.to_owned(),
     };
-    if is_equal(&hashed, challenge) {
+    if constant_time_eq(&computed, challenge) {
         return Ok(());
     }
-    let why = "invalid code_verifier for token exchange";
-    Err(mistake("invalid_grant", why))
+    let description = "invalid code_verifier for token exchange";
+    Err(oauth_error("invalid_grant", description))
 }
 
 /// What programs learn besides who it is.
-async fn more(
+async fn scope_claims(
     cx: Cx<'_>,
-    provider: &Provider,
+    provider: &OidcProviderRecord,
     scopes: &[String],
-    who: &Standing,
-) -> Result<Map<String, Value>, Stop> {
-    let mut more = Map::new();
+    identity: &ResolvedIdentity,
+) -> Result<Map<String, Value>, OidcFlowError> {
+    let mut claims = Map::new();
     for name in scopes
         .iter()
         .filter(|name| provider.scopes_supported.contains(name))
     {
-        let Some(scope) = cx.store.get::<Scope>(name).await? else {
+        let Some(scope) = cx.store.get::<OidcScope>(name).await? else {
             continue;
         };
-        for (name, value) in template::fill(&scope.template, who, cx.now())? {
-            if more.insert(name, value).is_some() {
-                let why = "the requested scopes define the same claim more than once";
-                return Err(mistake("invalid_scope", why).into());
+        for (name, value) in template::render_claims(&scope.template, identity, cx.now())? {
+            if claims.insert(name, value).is_some() {
+                let description = "the requested scopes define the same claim more than once";
+                return Err(oauth_error("invalid_scope", description).into());
             }
         }
     }
-    Ok(more)
+    Ok(claims)
 }
 
 #[derive(Serialize)]
-struct IdClaims<'a> {
+struct OidcIdTokenClaims<'a> {
     iss: &'a str,
     sub: &'a str,
     aud: &'a str,
@@ -493,7 +535,7 @@ struct IdClaims<'a> {
 
 /// What an access token says.
 #[derive(Serialize, Deserialize)]
-struct Access {
+struct OidcAccessTokenClaims {
     iss: String,
     /// Where it is good: `userinfo`. An identity token has a program there.
     aud: String,
@@ -503,19 +545,19 @@ struct Access {
     exp: u64,
 }
 
-async fn tokens(
+async fn issue_tokens(
     cx: Cx<'_>,
-    provider: &Provider,
-    client: &Client,
-    code: &Code,
-    shown: &str,
-    who: &Standing,
-) -> Result<Tokens, Stop> {
-    let key = NamedKey::get(cx.store, &client.key).await?;
+    provider: &OidcProviderRecord,
+    client: &OidcClientRecord,
+    code: &AuthorizationCodeRecord,
+    presented_code: &str,
+    identity: &ResolvedIdentity,
+) -> Result<OidcTokenResponse, OidcFlowError> {
+    let key = NamedKey::load(cx.store, &client.key).await?;
     let mut key = key
-        .filter(|key| key.is_for(&client.client_id))
+        .filter(|key| key.allows_client(&client.client_id))
         .ok_or_else(|| {
-            mistake(
+            oauth_error(
                 "unauthorized_client",
                 "client is not authorized to use the key",
             )
@@ -523,35 +565,37 @@ async fn tokens(
     let issuer = provider.issuer(cx, &code.provider).await?;
     let now = cx.now();
     // Nobody can check it for longer.
-    let lasts = client.access_token_ttl.min(key.verification_ttl).0;
-    let signer = key.signer(cx.store, &client.key, cx.request.now_ms).await?;
-    let access = Access {
+    let access_token_ttl = client.access_token_ttl.min(key.verification_ttl).0;
+    let signer = key
+        .rotate_if_due(cx.store, &client.key, cx.request.now_ms)
+        .await?;
+    let access = OidcAccessTokenClaims {
         aud: [&issuer, "/userinfo"].concat(),
         iss: issuer.clone(),
-        sub: who.entity.id.clone(),
+        sub: identity.entity.id.clone(),
         client_id: client.client_id.clone(),
         scope: code.scopes.clone(),
-        exp: now.saturating_add(lasts),
+        exp: now.saturating_add(access_token_ttl),
     };
     let access = signer.sign(&access).await?;
-    let ttl = client.id_token_ttl.min(key.verification_ttl).0;
-    let claims = IdClaims {
+    let id_token_ttl = client.id_token_ttl.min(key.verification_ttl).0;
+    let claims = OidcIdTokenClaims {
         iss: &issuer,
-        sub: &who.entity.id,
+        sub: &identity.entity.id,
         aud: &client.client_id,
-        exp: now.saturating_add(ttl),
+        exp: now.saturating_add(id_token_ttl),
         iat: now,
         namespace: cx.request.mounts.namespace_id(),
         at_hash: signer.half_hash(access.reveal()),
-        c_hash: signer.half_hash(shown),
+        c_hash: signer.half_hash(presented_code),
         nonce: &code.nonce,
         auth_time: code.auth_time,
-        more: more(cx, provider, &code.scopes, who).await?,
+        more: scope_claims(cx, provider, &code.scopes, identity).await?,
     };
     let id_token = signer.sign(&claims).await?;
-    Ok(Tokens {
+    Ok(OidcTokenResponse {
         access_token: access,
-        expires_in: lasts,
+        expires_in: access_token_ttl,
         id_token,
         token_type: "Bearer",
     })
@@ -560,53 +604,63 @@ async fn tokens(
 /// Selects an OIDC provider.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Named {
+pub(crate) struct OidcProviderPath {
     /// Name of the OIDC provider.
     name: String,
 }
 
 #[derive(Serialize)]
-struct Known {
+struct OidcUserInfoResponse {
     sub: String,
     #[serde(flatten)]
     more: Map<String, Value>,
 }
 
 /// Tells a program who somebody is, now.
-pub(crate) async fn user_info(cx: Cx<'_>, Named { name }: Named) -> Result<Answer, Failure> {
-    finish(known(cx, &name).await, None)
+pub(crate) async fn user_info(
+    cx: Cx<'_>,
+    OidcProviderPath { name }: OidcProviderPath,
+) -> Result<Response, Failure> {
+    to_response(load_user_info(cx, &name).await, None)
 }
 
-async fn known(cx: Cx<'_>, name: &str) -> Result<Known, Stop> {
+async fn load_user_info(cx: Cx<'_>, name: &str) -> Result<OidcUserInfoResponse, OidcFlowError> {
     let store = cx.store;
-    let refused = |why| mistake("invalid_token", why);
-    let provider = Provider::get(store, name).await?;
-    let provider = provider.ok_or_else(|| invalid("provider not found"))?;
+    let reject = |description| oauth_error("invalid_token", description);
+    let provider = OidcProviderRecord::load(store, name).await?;
+    let provider = provider.ok_or_else(|| invalid_request("provider not found"))?;
     let header = cx.request.authorization.split_once(' ');
     let bearer = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let (_, token) =
-        bearer.ok_or_else(|| refused("access token must be sent as a Bearer token"))?;
-    let wrong = || refused("access token is malformed, expired or not issued by this provider");
-    let token = Unchecked::parse(token.trim()).ok_or_else(wrong)?;
-    let key = known_key(cx, &token.key).await?.ok_or_else(wrong)?;
-    let access: Access = token.claims(&key).ok_or_else(wrong)?;
+    let (_, token) = bearer.ok_or_else(|| reject("access token must be sent as a Bearer token"))?;
+    let invalid_token =
+        || reject("access token is malformed, expired or not issued by this provider");
+    let token = UnverifiedOidcToken::parse(token.trim()).ok_or_else(invalid_token)?;
+    let key = load_published_key(cx, &token.key_id)
+        .await?
+        .ok_or_else(invalid_token)?;
+    let claims: OidcAccessTokenClaims = token.claims(&key).ok_or_else(invalid_token)?;
     let issuer = provider.issuer(cx, name).await?;
-    let is_good = access.iss == issuer
-        && access.aud == [&issuer, "/userinfo"].concat()
-        && access.exp > cx.now();
-    if !is_good {
-        return Err(wrong().into());
+    let is_valid = claims.iss == issuer
+        && claims.aud == [&issuer, "/userinfo"].concat()
+        && claims.exp > cx.now();
+    if !is_valid {
+        return Err(invalid_token().into());
     }
-    let client = Client::by_id(store, &access.client_id).await?;
-    let client = client.filter(|client| provider.is_for(&client.client_id));
-    let client = client.ok_or_else(|| mistake("access_denied", "client not found"))?;
-    let who = standing_of(store, &access.sub).await?;
-    let who = who.filter(|who| !who.entity.disabled).ok_or_else(wrong)?;
-    if !client.is_for(store, &who).await? {
-        let why = "identity entity not authorized by client assignment";
-        return Err(mistake("access_denied", why).into());
+    let client = OidcClientRecord::load_by_id(store, &claims.client_id).await?;
+    let client = client.filter(|client| provider.allows_client(&client.client_id));
+    let client = client.ok_or_else(|| oauth_error("access_denied", "client not found"))?;
+    let identity = resolve_identity(store, &claims.sub).await?;
+    let identity = identity
+        .filter(|identity| !identity.entity.disabled)
+        .ok_or_else(invalid_token)?;
+    if !client.allows_entity(store, &identity).await? {
+        let description = "identity entity not authorized by client assignment";
+        return Err(oauth_error("access_denied", description).into());
     }
-    let more = more(cx, &provider, &access.scope, &who).await?;
-    let sub = who.entity.id;
-    Ok(Known { sub, more })
+    let extra_claims = scope_claims(cx, &provider, &claims.scope, &identity).await?;
+    let sub = identity.entity.id;
+    Ok(OidcUserInfoResponse {
+        sub,
+        more: extra_claims,
+    })
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use strongroom_kit::{Operation, testing::TestMount};
 
-use super::{Unchecked, signing::PublicKey};
+use super::{UnverifiedOidcToken, signing::OidcPublicKey};
 use crate::TABLE;
 
 const BACK: &str = "http://127.0.0.1:9999/back";
@@ -139,9 +139,13 @@ async fn a_program_learns_who_somebody_is() {
         "{tokens}"
     );
 
-    let token = Unchecked::parse(tokens["id_token"].as_str().unwrap()).unwrap();
+    let token = UnverifiedOidcToken::parse(tokens["id_token"].as_str().unwrap()).unwrap();
     let store = strongroom_kit::Transaction::new(&lab.mount.data);
-    let key = store.get::<PublicKey>(&token.key).await.unwrap().unwrap();
+    let key = store
+        .get::<OidcPublicKey>(&token.key_id)
+        .await
+        .unwrap()
+        .unwrap();
     let claims: Value = token.claims(&key).unwrap();
     let half =
         |text: &Value| BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(text.as_str().unwrap())[..16]);
@@ -159,7 +163,7 @@ async fn a_program_learns_who_somebody_is() {
     )
     .await;
     let mut keys = keys["keys"].as_array().unwrap().iter();
-    assert!(keys.any(|known| known["kid"] == token.key));
+    assert!(keys.any(|known| known["kid"] == token.key_id));
 
     // The code is used up, and the identity token is no access token.
     let (status, again) = lab.token(json!({"code": code})).await;

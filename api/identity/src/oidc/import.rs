@@ -1,14 +1,14 @@
 //! Stores OIDC keys, roles, scopes and clients that come from another server. No key is rotated.
 
-use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_name};
+use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_generic_name};
 
-pub use super::jwk::Jwk;
+pub use super::jwk::JwkMembers;
 use super::{
     jwk,
     named_key::NamedKey,
-    records::{ById, Client, Scope},
-    roles::Role,
-    signing::make_now,
+    records::{OidcClientNameRecord, OidcClientRecord, OidcScope},
+    roles::IdentityTokenRole,
+    signing::generate_key_pair_inline,
     template,
 };
 use crate::import::check_id;
@@ -25,15 +25,15 @@ pub struct OidcKey {
     /// `*` allows all.
     pub allowed_client_ids: Vec<String>,
     /// The private key that signs, then the next one. Missing ones are generated.
-    pub signing: Vec<Jwk>,
+    pub signing: Vec<JwkMembers>,
     /// Earlier public keys, and until when they are published, in milliseconds since the Unix epoch.
-    pub retired: Vec<(Jwk, u64)>,
+    pub retired: Vec<(JwkMembers, u64)>,
     /// Milliseconds since the Unix epoch.
     pub next_rotation: u64,
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
-    if is_name(name) {
+    if is_generic_name(name) {
         return Ok(());
     }
     Err(Failure::BadRequest(format!("{name:?} is not a valid name")))
@@ -42,22 +42,25 @@ fn check_name(name: &str) -> Result<(), Failure> {
 /// Stores a named key and its public keys.
 pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(), Failure> {
     check_name(name)?;
-    let algorithm = jwk::algorithm(&key.algorithm)?;
+    let algorithm = jwk::parse_algorithm(&key.algorithm)?;
     let mut pairs = Vec::new();
-    for given in key.signing.iter().take(2) {
-        pairs.push((jwk::private(given)?, jwk::public(given, None)?));
+    for imported_jwk in key.signing.iter().take(2) {
+        pairs.push((
+            jwk::to_private_key(imported_jwk)?,
+            jwk::to_public_key(imported_jwk, None)?,
+        ));
     }
     if pairs.len() == 1 {
-        pairs.push(make_now(algorithm)?);
+        pairs.push(generate_key_pair_inline(algorithm)?);
     }
     for (private, public) in &pairs {
         store.put(&private.id, public)?;
     }
     let mut retired = Vec::new();
-    for (given, until) in &key.retired {
-        let id = jwk::key_id(given)?;
-        store.put(id, &jwk::public(given, Some(*until))?)?;
-        retired.push((id.to_owned(), *until));
+    for (imported_jwk, expires_at_ms) in &key.retired {
+        let id = jwk::key_id(imported_jwk)?;
+        store.put(id, &jwk::to_public_key(imported_jwk, Some(*expires_at_ms))?)?;
+        retired.push((id.to_owned(), *expires_at_ms));
     }
     let mut private = pairs.into_iter().map(|(private, _)| private);
     let signing = private.next().zip(private.next());
@@ -91,7 +94,7 @@ pub struct OidcRole {
 pub fn oidc_role(store: &Transaction<'_>, name: &str, role: OidcRole) -> Result<(), Failure> {
     check_name(name)?;
     check_name(&role.key)?;
-    let stored = Role {
+    let stored = IdentityTokenRole {
         client_id: role.client_id,
         key: role.key,
         template: role.template,
@@ -108,7 +111,7 @@ pub fn oidc_scope(
     template: String,
 ) -> Result<(), Failure> {
     check_name(name)?;
-    let stored = Scope {
+    let stored = OidcScope {
         description,
         template,
     };
@@ -117,7 +120,7 @@ pub fn oidc_scope(
 
 /// Fails for a claims template that a request could not set. Storing one is safe: it yields an error, or omits the reserved claims.
 pub fn check_template(text: &str) -> Result<(), Failure> {
-    template::check(text)
+    template::validate(text)
 }
 
 /// A client of the OIDC providers.
@@ -144,8 +147,8 @@ pub fn oidc_client(store: &Transaction<'_>, name: &str, client: OidcClient) -> R
     check_name(name)?;
     check_name(&client.key)?;
     check_id(&client.client_id)?;
-    store.put(&client.client_id, &ById(name.to_owned()))?;
-    let stored = Client {
+    store.put(&client.client_id, &OidcClientNameRecord(name.to_owned()))?;
+    let stored = OidcClientRecord {
         client_id: client.client_id,
         client_secret: client.client_secret,
         redirect_uris: client.redirect_uris,

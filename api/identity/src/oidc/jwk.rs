@@ -12,87 +12,92 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use strongroom_kit::{Failure, Secret};
 use zeroize::Zeroizing;
 
-use super::signing::{Algorithm, PrivateKey, PublicKey, Scheme};
+use super::signing::{OidcPrivateKey, OidcPublicKey, OidcSignatureScheme, OidcSigningAlgorithm};
 use crate::import::check_id;
 
 /// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
-pub type Jwk = BTreeMap<String, Secret>;
+pub type JwkMembers = BTreeMap<String, Secret>;
 
 /// The members that may be published.
 const PUBLIC_MEMBERS: [&str; 9] = ["alg", "crv", "e", "kid", "kty", "n", "use", "x", "y"];
 
 fn malformed<E>(_: E) -> Failure {
-    Failure::bad("a JSON Web Key is malformed")
+    Failure::bad_request("a JSON Web Key is malformed")
 }
 
-fn member<'k>(jwk: &'k Jwk, name: &str) -> Result<&'k str, Failure> {
-    let found = jwk.get(name).map(Secret::reveal);
-    found.ok_or_else(|| Failure::BadRequest(format!("a JSON Web Key lacks the member {name:?}")))
+fn member<'k>(jwk: &'k JwkMembers, name: &str) -> Result<&'k str, Failure> {
+    let value = jwk.get(name).map(Secret::reveal);
+    value.ok_or_else(|| Failure::BadRequest(format!("a JSON Web Key lacks the member {name:?}")))
 }
 
-fn binary(jwk: &Jwk, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn decode_member(jwk: &JwkMembers, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(member(jwk, name)?);
     bytes.map(Zeroizing::new).map_err(malformed)
 }
 
 /// The algorithm of this name, such as `RS256`.
-pub(super) fn algorithm(name: &str) -> Result<Algorithm, Failure> {
-    serde_json::from_value(name.into()).map_err(|_| Failure::bad("unknown signing algorithm"))
+pub(super) fn parse_algorithm(name: &str) -> Result<OidcSigningAlgorithm, Failure> {
+    serde_json::from_value(name.into())
+        .map_err(|_| Failure::bad_request("unknown signing algorithm"))
 }
 
 /// The ID, which can be a part of a path.
-pub(super) fn key_id(jwk: &Jwk) -> Result<&str, Failure> {
+pub(super) fn key_id(jwk: &JwkMembers) -> Result<&str, Failure> {
     let id = member(jwk, "kid")?;
     check_id(id).map(|()| id)
 }
 
 /// The public key in the form that signatures are verified with.
-fn verification_key(jwk: &Jwk, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
+fn verification_key(jwk: &JwkMembers, algorithm: OidcSigningAlgorithm) -> Result<Vec<u8>, Failure> {
     Ok(match algorithm.scheme().0 {
-        Scheme::Rsa(_) => {
+        OidcSignatureScheme::Rsa(_) => {
             let components = PublicKeyComponents {
-                n: binary(jwk, "n")?.to_vec(),
-                e: binary(jwk, "e")?.to_vec(),
+                n: decode_member(jwk, "n")?.to_vec(),
+                e: decode_member(jwk, "e")?.to_vec(),
             };
             let der: PublicKeyX509Der<'_> = components.as_der().map_err(malformed)?;
             let key = RsaPublic::from_der(der.as_ref()).map_err(malformed)?;
             key.as_ref().to_vec()
         }
-        Scheme::Ecdsa(..) => {
+        OidcSignatureScheme::Ecdsa(..) => {
             // An uncompressed point.
             let mut point = vec![4_u8];
-            point.extend_from_slice(&binary(jwk, "x")?);
-            point.extend_from_slice(&binary(jwk, "y")?);
+            point.extend_from_slice(&decode_member(jwk, "x")?);
+            point.extend_from_slice(&decode_member(jwk, "y")?);
             point
         }
-        Scheme::Ed25519 => binary(jwk, "x")?.to_vec(),
+        OidcSignatureScheme::Ed25519 => decode_member(jwk, "x")?.to_vec(),
     })
 }
 
 /// The public part of a key.
-pub(super) fn public(jwk: &Jwk, until: Option<u64>) -> Result<PublicKey, Failure> {
-    let algorithm = algorithm(member(jwk, "alg")?)?;
+pub(super) fn to_public_key(
+    jwk: &JwkMembers,
+    expires_at_ms: Option<u64>,
+) -> Result<OidcPublicKey, Failure> {
+    let algorithm = parse_algorithm(member(jwk, "alg")?)?;
     let mut published = BTreeMap::new();
     for name in PUBLIC_MEMBERS {
         if let Some(value) = jwk.get(name) {
             published.insert(name.to_owned(), value.reveal().to_owned());
         }
     }
-    Ok(PublicKey {
+    Ok(OidcPublicKey {
         algorithm,
         key: BASE64_URL_SAFE_NO_PAD.encode(verification_key(jwk, algorithm)?),
         jwk: published,
-        until,
+        until: expires_at_ms,
     })
 }
 
 /// Fails unless the private part matches the public one.
-pub(super) fn private(jwk: &Jwk) -> Result<PrivateKey, Failure> {
-    let algorithm = algorithm(member(jwk, "alg")?)?;
+pub(super) fn to_private_key(jwk: &JwkMembers) -> Result<OidcPrivateKey, Failure> {
+    let algorithm = parse_algorithm(member(jwk, "alg")?)?;
     let pkcs8: Zeroizing<Vec<u8>> = Zeroizing::new(match algorithm.scheme().0 {
-        Scheme::Rsa(_) => {
+        OidcSignatureScheme::Rsa(_) => {
             let number = |name: &str| {
-                binary(jwk, name).map(|bytes| BoxedUint::from_be_slice_vartime(bytes.as_slice()))
+                decode_member(jwk, name)
+                    .map(|bytes| BoxedUint::from_be_slice_vartime(bytes.as_slice()))
             };
             let primes = vec![number("p")?, number("q")?];
             let key = ::rsa::PrivateKey::from_components(
@@ -105,20 +110,20 @@ pub(super) fn private(jwk: &Jwk) -> Result<PrivateKey, Failure> {
             RsaPair::from_pkcs8(der.as_bytes()).map_err(malformed)?;
             der.as_bytes().to_vec()
         }
-        Scheme::Ecdsa(scheme, _) => {
-            let (scalar, point) = (binary(jwk, "d")?, verification_key(jwk, algorithm)?);
+        OidcSignatureScheme::Ecdsa(scheme, _) => {
+            let (scalar, point) = (decode_member(jwk, "d")?, verification_key(jwk, algorithm)?);
             let pair = EcdsaKeyPair::from_private_key_and_public_key(scheme, &scalar, &point);
             let der = pair.map_err(malformed)?.to_pkcs8v1().map_err(malformed)?;
             der.as_ref().to_vec()
         }
-        Scheme::Ed25519 => {
-            let (seed, point) = (binary(jwk, "d")?, binary(jwk, "x")?);
+        OidcSignatureScheme::Ed25519 => {
+            let (seed, point) = (decode_member(jwk, "d")?, decode_member(jwk, "x")?);
             let pair = Ed25519KeyPair::from_seed_and_public_key(&seed, &point);
             let der = pair.map_err(malformed)?.to_pkcs8().map_err(malformed)?;
             der.as_ref().to_vec()
         }
     });
-    Ok(PrivateKey {
+    Ok(OidcPrivateKey {
         id: key_id(jwk)?.to_owned(),
         algorithm,
         key: BASE64_URL_SAFE_NO_PAD.encode(pkcs8.as_slice()).into(),

@@ -2,19 +2,19 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Keys, Name, Seconds};
+use strongroom_kit::{Cx, Data, Failure, KeyList, NamePath, Seconds};
 
 use super::{
     clients,
-    named_key::{DEFAULT, NamedKey, after},
-    roles::roles_with,
-    signing::{Algorithm, PublicKey},
+    named_key::{DEFAULT_NAME, NamedKey, add_seconds},
+    roles::roles_using_key,
+    signing::{OidcPublicKey, OidcSigningAlgorithm},
 };
 
 /// Settings of a named signing key. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteOidcKeyRequest {
     /// Name of the key.
     name: String,
     /// Signing algorithm. Changing it rotates the key.
@@ -31,62 +31,69 @@ pub(crate) struct Wanted {
 }
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
-    let (store, now) = (cx.store, cx.request.now_ms);
-    let old = NamedKey::get(store, &ask.name).await?;
+pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result<(), Failure> {
+    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let old = NamedKey::load(store, &params.name).await?;
     let mut key = old.unwrap_or_default();
-    key.rotation_period = ask.rotation_period.unwrap_or(key.rotation_period);
-    key.verification_ttl = ask.verification_ttl.unwrap_or(key.verification_ttl);
+    key.rotation_period = params.rotation_period.unwrap_or(key.rotation_period);
+    key.verification_ttl = params.verification_ttl.unwrap_or(key.verification_ttl);
     if key.rotation_period < Seconds(60) {
-        return Err(Failure::bad("rotation_period must be at least one minute"));
+        return Err(Failure::bad_request(
+            "rotation_period must be at least one minute",
+        ));
     }
     if key.verification_ttl.0 > key.rotation_period.0.saturating_mul(10) {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "verification_ttl cannot be longer than 10x rotation_period",
         ));
     }
-    let roles = roles_with(store, &ask.name).await?;
+    let roles = roles_using_key(store, &params.name).await?;
     if roles
         .iter()
         .any(|(_, role)| role.ttl > key.verification_ttl)
     {
         return Err(Failure::BadRequest(format!(
             "key {:?} has a role whose ttl exceeds a verification_ttl of {} seconds",
-            ask.name, key.verification_ttl.0
+            params.name, key.verification_ttl.0
         )));
     }
-    let clients = clients::all(store).await?;
-    let mut clients = clients.iter().filter(|(_, client)| client.key == ask.name);
+    let clients = clients::load_clients(store).await?;
+    let mut clients = clients
+        .iter()
+        .filter(|(_, client)| client.key == params.name);
     // Only when it is set: a stored key that is already too short for a client can still have its other settings changed.
-    if ask.verification_ttl.is_some()
+    if params.verification_ttl.is_some()
         && clients.any(|(_, client)| client.id_token_ttl > key.verification_ttl)
     {
         return Err(Failure::BadRequest(format!(
             "key {:?} has a client whose id_token_ttl exceeds a verification_ttl of {} seconds",
-            ask.name, key.verification_ttl.0
+            params.name, key.verification_ttl.0
         )));
     }
-    key.allowed_client_ids = ask.allowed_client_ids.unwrap_or(key.allowed_client_ids);
-    let algorithm = match ask.algorithm {
+    key.allowed_client_ids = params.allowed_client_ids.unwrap_or(key.allowed_client_ids);
+    let algorithm = match params.algorithm {
         Some(name) => serde_json::from_value(name.into())
-            .map_err(|_| Failure::bad("unknown signing algorithm"))?,
+            .map_err(|_| Failure::bad_request("unknown signing algorithm"))?,
         None => key.algorithm,
     };
     if algorithm != key.algorithm || key.signing.is_none() {
-        if let Some((signs, next)) = key.signing.take() {
-            key.retire(store, signs, now, key.verification_ttl).await?;
-            key.retire(store, next, now, Seconds(0)).await?;
+        if let Some((current, next)) = key.signing.take() {
+            key.retire(store, current, now_ms, key.verification_ttl)
+                .await?;
+            key.retire(store, next, now_ms, Seconds(0)).await?;
         }
         key.algorithm = algorithm;
-        key.rotate(store, now, key.verification_ttl).await?;
+        key.rotate(store, now_ms, key.verification_ttl).await?;
     }
-    key.next_rotation = key.next_rotation.min(after(now, key.rotation_period));
-    store.put(&ask.name, &key)
+    key.next_rotation = key
+        .next_rotation
+        .min(add_seconds(now_ms, key.rotation_period));
+    store.put(&params.name, &key)
 }
 
 /// Options for rotating a named signing key.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Rotation {
+pub(crate) struct RotateOidcKeyRequest {
     /// Name of the key.
     name: String,
     /// How long the replaced public key remains published. Defaults to the key's `verification_ttl`.
@@ -95,23 +102,24 @@ pub(crate) struct Rotation {
 }
 
 /// Rotates one now.
-pub(crate) async fn rotate(cx: Cx<'_>, ask: Rotation) -> Result<(), Failure> {
-    let Some(mut key) = NamedKey::get(cx.store, &ask.name).await? else {
+pub(crate) async fn rotate_key(cx: Cx<'_>, params: RotateOidcKeyRequest) -> Result<(), Failure> {
+    let Some(mut key) = NamedKey::load(cx.store, &params.name).await? else {
         return Err(Failure::BadRequest(format!(
             "no named key found at {:?}",
-            ask.name
+            params.name
         )));
     };
-    let known = ask.verification_ttl.unwrap_or(key.verification_ttl);
-    key.rotate(cx.store, cx.request.now_ms, known).await?;
-    cx.store.put(&ask.name, &key)
+    let verification_ttl = params.verification_ttl.unwrap_or(key.verification_ttl);
+    key.rotate(cx.store, cx.request.now_ms, verification_ttl)
+        .await?;
+    cx.store.put(&params.name, &key)
 }
 
 /// Settings of a named signing key.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct View {
+pub(crate) struct OidcKeyResponse {
     /// Signing algorithm.
-    algorithm: Algorithm,
+    algorithm: OidcSigningAlgorithm,
     /// Interval between rotations of the signing key, in seconds.
     rotation_period: Seconds,
     /// How long a public key remains published after rotation, in seconds.
@@ -121,10 +129,13 @@ pub(crate) struct View {
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<View>, Failure> {
-    let key = NamedKey::get(cx.store, &name).await?;
+pub(crate) async fn read_key(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<OidcKeyResponse>, Failure> {
+    let key = NamedKey::load(cx.store, &name).await?;
     let key = key.ok_or(Failure::NotFound)?;
-    Ok(Data(View {
+    Ok(Data(OidcKeyResponse {
         algorithm: key.algorithm,
         rotation_period: key.rotation_period,
         verification_ttl: key.verification_ttl,
@@ -133,18 +144,18 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<View>, 
 }
 
 /// Whether there is one of this name.
-pub(crate) async fn exists(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(NamedKey::get(cx.store, &name).await?.is_some())
+pub(crate) async fn key_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
+    Ok(NamedKey::load(cx.store, &name).await?.is_some())
 }
 
 /// Removes one: what it has signed cannot be checked any more.
-pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    if name == DEFAULT {
+pub(crate) async fn delete_key(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    if name == DEFAULT_NAME {
         return Err(Failure::BadRequest(format!(
-            "deletion of key {DEFAULT:?} not allowed"
+            "deletion of key {DEFAULT_NAME:?} not allowed"
         )));
     }
-    let roles = roles_with(cx.store, &name).await?;
+    let roles = roles_using_key(cx.store, &name).await?;
     if !roles.is_empty() {
         let roles: Vec<_> = roles.into_iter().map(|(name, _)| name).collect();
         return Err(Failure::BadRequest(format!(
@@ -152,7 +163,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
             roles.join(", ")
         )));
     }
-    let clients = clients::all(cx.store).await?.into_iter();
+    let clients = clients::load_clients(cx.store).await?.into_iter();
     let clients = clients.filter(|(_, client)| client.key == name);
     let clients: Vec<_> = clients.map(|(name, _)| name).collect();
     if !clients.is_empty() {
@@ -167,20 +178,20 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     let signing = key
         .signing
         .into_iter()
-        .flat_map(|(signs, next)| [signs.id, next.id]);
+        .flat_map(|(current, next)| [current.id, next.id]);
     for id in signing.chain(key.retired.into_iter().map(|(id, _)| id)) {
-        cx.store.remove::<PublicKey>(&id);
+        cx.store.remove::<OidcPublicKey>(&id);
     }
     cx.store.remove::<NamedKey>(&name);
     Ok(())
 }
 
 /// Lists names.
-pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+pub(crate) async fn list_keys(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     let mut names = cx.store.names_page::<NamedKey>("", &cx.page()?).await?;
-    if !names.iter().any(|name| name == DEFAULT) {
-        names.push(DEFAULT.to_owned());
+    if !names.iter().any(|name| name == DEFAULT_NAME) {
+        names.push(DEFAULT_NAME.to_owned());
         names.sort();
     }
-    Keys::of(names)
+    KeyList::or_not_found(names)
 }

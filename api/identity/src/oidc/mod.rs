@@ -23,31 +23,31 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoint, Failure, Kept, Name, Plain, Secret, Transaction, Unsupported,
-    delete, exists, list, names, read, remove, show, write,
+    Cx, Data, Endpoint, Failure, NamePath, PlainJson, Response, Secret, StoredRecord, Transaction,
+    UnsupportedField, delete, delete_record, exists, list, list_records, read, read_record, write,
 };
 
 use self::{
     named_key::NamedKey,
-    records::{Assignment, Client, Provider, Scope},
-    roles::Role,
-    signing::{Algorithm, PublicKey, Unchecked},
+    records::{OidcAssignment, OidcClientRecord, OidcProviderRecord, OidcScope},
+    roles::IdentityTokenRole,
+    signing::{OidcPublicKey, OidcSigningAlgorithm, UnverifiedOidcToken},
 };
 use super::{
-    records::{Entity, by_id},
-    standing,
+    effective_policies,
+    records::{Entity, find_by_id},
 };
 
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     token_rows().into_iter().chain(provider_rows())
 }
 
-const ONE_FLOW: &str = "every client uses the authorization code flow";
-const CLIENT: &[Unsupported] = &[
-    Unsupported::refused("authorization_code", ONE_FLOW).default_is("true"),
-    Unsupported::refused("client_credentials", ONE_FLOW),
+const ONLY_CODE_FLOW_REASON: &str = "every client uses the authorization code flow";
+const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused("authorization_code", ONLY_CODE_FLOW_REASON).with_default("true"),
+    UnsupportedField::refused("client_credentials", ONLY_CODE_FLOW_REASON),
 ];
-const TOKEN: &[Unsupported] = &[Unsupported::ignored(
+const UNSUPPORTED_TOKEN_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "scope",
     "the scopes are those of the authorization request",
 )];
@@ -56,88 +56,95 @@ const TOKEN: &[Unsupported] = &[Unsupported::ignored(
 #[rustfmt::skip]
 fn provider_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("oidc/provider",                           provider::names,        "Lists OIDC providers"),
-        read  ("oidc/provider/{name}",                    provider::show,         "Reads an OIDC provider"),
-        write ("oidc/provider/{name}",                    provider::change,       "Creates or updates an OIDC provider").creates_unless(exists::<Provider>),
-        delete("oidc/provider/{name}",                    provider::remove,       "Deletes an OIDC provider"),
-        read  ("oidc/provider/{name}/.well-known/openid-configuration", provider::discovery, "Returns the OpenID Connect discovery document of a provider").for_anybody(),
-        read  ("oidc/provider/{name}/.well-known/keys",   provider::public_keys,  "Returns the public keys (JWKS) that verify a provider's tokens").for_anybody(),
-        read  ("oidc/provider/{name}/authorize",          flow::authorize,        "Issues an authorization code for the caller's entity"),
-        write ("oidc/provider/{name}/authorize",          flow::authorize,        "Issues an authorization code for the caller's entity"),
-        write ("oidc/provider/{name}/token",              flow::token,            "Exchanges an authorization code for an ID token and an access token").for_anybody().unsupported(TOKEN),
-        read  ("oidc/provider/{name}/userinfo",           flow::user_info,        "Returns the claims of the entity that an access token was issued for").for_anybody(),
-        write ("oidc/provider/{name}/userinfo",           flow::user_info,        "Returns the claims of the entity that an access token was issued for").for_anybody().only_reads(),
-        list  ("oidc/client",                             clients::names,         "Lists OIDC clients"),
-        read  ("oidc/client/{name}",                      clients::show,          "Reads an OIDC client, including its client secret"),
-        write ("oidc/client/{name}",                      clients::change,        "Creates or updates an OIDC client").creates_unless(exists::<Client>).unsupported(CLIENT),
-        delete("oidc/client/{name}",                      clients::remove,        "Deletes an OIDC client"),
-        list  ("oidc/assignment",                         clients::assignments,   "Lists OIDC assignments"),
-        read  ("oidc/assignment/{name}",                  clients::assigned,      "Reads an OIDC assignment"),
-        write ("oidc/assignment/{name}",                  clients::assign,        "Creates or updates an OIDC assignment: the entities and groups that may log in to a client").creates_unless(exists::<Assignment>),
-        delete("oidc/assignment/{name}",                  clients::unassign,      "Deletes an OIDC assignment"),
-        list  ("oidc/scope",                              names::<Scope>,         "Lists OIDC scopes"),
-        read  ("oidc/scope/{name}",                       show::<Scope>,          "Reads an OIDC scope"),
-        write ("oidc/scope/{name}",                       clients::change_scope,  "Creates or updates an OIDC scope and its claims template").creates_unless(exists::<Scope>),
-        delete("oidc/scope/{name}",                       clients::remove_scope,  "Deletes an OIDC scope"),
+        list  ("oidc/provider",                                         provider::list_providers,          "Lists OIDC providers"),
+        read  ("oidc/provider/{name}",                                  provider::read_provider,           "Reads an OIDC provider"),
+        write ("oidc/provider/{name}",                                  provider::write_provider,          "Creates or updates an OIDC provider").existence_check(exists::<OidcProviderRecord>),
+        delete("oidc/provider/{name}",                                  provider::delete_provider,         "Deletes an OIDC provider"),
+        read  ("oidc/provider/{name}/.well-known/openid-configuration", provider::read_discovery_document, "Returns the OpenID Connect discovery document of a provider").unauthenticated(),
+        read  ("oidc/provider/{name}/.well-known/keys",                 provider::read_jwks,               "Returns the public keys (JWKS) that verify a provider's tokens").unauthenticated(),
+        read  ("oidc/provider/{name}/authorize",                        flow::authorize,                   "Issues an authorization code for the caller's entity"),
+        write ("oidc/provider/{name}/authorize",                        flow::authorize,                   "Issues an authorization code for the caller's entity"),
+        write ("oidc/provider/{name}/token",                            flow::token,                       "Exchanges an authorization code for an ID token and an access token").unauthenticated().unsupported(UNSUPPORTED_TOKEN_FIELDS),
+        read  ("oidc/provider/{name}/userinfo",                         flow::user_info,                   "Returns the claims of the entity that an access token was issued for").unauthenticated(),
+        write ("oidc/provider/{name}/userinfo",                         flow::user_info,                   "Returns the claims of the entity that an access token was issued for").unauthenticated().read_only(),
+        list  ("oidc/client",                                           clients::list_clients,             "Lists OIDC clients"),
+        read  ("oidc/client/{name}",                                    clients::read_client,              "Reads an OIDC client, including its client secret"),
+        write ("oidc/client/{name}",                                    clients::write_client,             "Creates or updates an OIDC client").existence_check(exists::<OidcClientRecord>).unsupported(UNSUPPORTED_CLIENT_FIELDS),
+        delete("oidc/client/{name}",                                    clients::delete_client,            "Deletes an OIDC client"),
+        list  ("oidc/assignment",                                       clients::list_assignments,         "Lists OIDC assignments"),
+        read  ("oidc/assignment/{name}",                                clients::read_assignment,          "Reads an OIDC assignment"),
+        write ("oidc/assignment/{name}",                                clients::write_assignment,         "Creates or updates an OIDC assignment: the entities and groups that may log in to a client").existence_check(exists::<OidcAssignment>),
+        delete("oidc/assignment/{name}",                                clients::delete_assignment,        "Deletes an OIDC assignment"),
+        list  ("oidc/scope",                                            list_records::<OidcScope>,         "Lists OIDC scopes"),
+        read  ("oidc/scope/{name}",                                     read_record::<OidcScope>,          "Reads an OIDC scope"),
+        write ("oidc/scope/{name}",                                     clients::write_scope,              "Creates or updates an OIDC scope and its claims template").existence_check(exists::<OidcScope>),
+        delete("oidc/scope/{name}",                                     clients::delete_scope,             "Deletes an OIDC scope"),
     ]
 }
 
 #[rustfmt::skip]
 fn token_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("oidc/config",                             show_config,    "Reads the issuer URL of identity tokens"),
-        write ("oidc/config",                             change_config,  "Sets the issuer URL of identity tokens"),
-        list  ("oidc/key",                                keys::names,    "Lists named signing keys"),
-        read  ("oidc/key/{name}",                         keys::show,     "Reads the settings of a named signing key"),
-        write ("oidc/key/{name}",                         keys::change,   "Creates or updates a named signing key").creates_unless(keys::exists),
-        delete("oidc/key/{name}",                         keys::remove,   "Deletes a named signing key; its tokens can no longer be verified"),
-        write ("oidc/key/{name}/rotate",                  keys::rotate,   "Rotates a named signing key immediately").rotates_key(),
-        list  ("oidc/role",                               names::<Role>,  "Lists identity token roles"),
-        read  ("oidc/role/{name}",                        show::<Role>,   "Reads an identity token role"),
-        write ("oidc/role/{name}",                        roles::change,  "Creates or updates an identity token role").creates_unless(exists::<Role>),
-        delete("oidc/role/{name}",                        remove::<Role>, "Deletes an identity token role"),
-        read  ("oidc/token/{name}",                       token,          "Generates a signed identity token for the caller's entity"),
-        write ("oidc/introspect",                         introspect,     "Verifies an identity token, and that its entity exists and is enabled"),
-        read  ("oidc/.well-known/openid-configuration",   discovery,      "Returns the OpenID Connect discovery document for identity tokens").for_anybody(),
-        read  ("oidc/.well-known/keys",                   public_keys,    "Returns the public keys (JWKS) that verify identity tokens").for_anybody(),
+        read  ("oidc/config",                           read_config,                        "Reads the issuer URL of identity tokens"),
+        write ("oidc/config",                           write_config,                       "Sets the issuer URL of identity tokens"),
+        list  ("oidc/key",                              keys::list_keys,                    "Lists named signing keys"),
+        read  ("oidc/key/{name}",                       keys::read_key,                     "Reads the settings of a named signing key"),
+        write ("oidc/key/{name}",                       keys::write_key,                    "Creates or updates a named signing key").existence_check(keys::key_exists),
+        delete("oidc/key/{name}",                       keys::delete_key,                   "Deletes a named signing key; its tokens can no longer be verified"),
+        write ("oidc/key/{name}/rotate",                keys::rotate_key,                   "Rotates a named signing key immediately").rotates_key(),
+        list  ("oidc/role",                             list_records::<IdentityTokenRole>,  "Lists identity token roles"),
+        read  ("oidc/role/{name}",                      read_record::<IdentityTokenRole>,   "Reads an identity token role"),
+        write ("oidc/role/{name}",                      roles::write_role,                  "Creates or updates an identity token role").existence_check(exists::<IdentityTokenRole>),
+        delete("oidc/role/{name}",                      delete_record::<IdentityTokenRole>, "Deletes an identity token role"),
+        read  ("oidc/token/{name}",                     generate_identity_token,            "Generates a signed identity token for the caller's entity"),
+        write ("oidc/introspect",                       introspect,                         "Verifies an identity token, and that its entity exists and is enabled"),
+        read  ("oidc/.well-known/openid-configuration", read_discovery_document,            "Returns the OpenID Connect discovery document for identity tokens").unauthenticated(),
+        read  ("oidc/.well-known/keys",                 read_jwks,                          "Returns the public keys (JWKS) that verify identity tokens").unauthenticated(),
     ]
 }
 
 /// Configuration of identity tokens.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Config {
+struct IdentityTokenConfig {
     /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. If empty, the claim is only a path.
     issuer: String,
 }
 
-impl Kept for Config {
+impl StoredRecord for IdentityTokenConfig {
     const FOLDER: &str = "oidc-config";
 }
 
-async fn show_config(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let config = cx.store.get::<Config>("").await?.unwrap_or_default();
-    let answer = Answer::of(&config)?;
+async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let config = cx
+        .store
+        .get::<IdentityTokenConfig>("")
+        .await?
+        .unwrap_or_default();
+    let response = Response::from_data(&config)?;
     if config.issuer.is_empty() {
-        return Ok(answer.warn(
+        return Ok(response.with_warning(
             "Without \"issuer\", the issuer claim of tokens is not a URL that verifiers can reach.",
         ));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn change_config(cx: Cx<'_>, Config { issuer }: Config) -> Result<Answer, Failure> {
-    let answer = Answer::default();
+async fn write_config(
+    cx: Cx<'_>,
+    IdentityTokenConfig { issuer }: IdentityTokenConfig,
+) -> Result<Response, Failure> {
+    let response = Response::default();
     if issuer.is_empty() {
-        cx.store.remove::<Config>("");
-        return Ok(answer);
+        cx.store.remove::<IdentityTokenConfig>("");
+        return Ok(response);
     }
     check_issuer(&issuer)?;
-    cx.store.put("", &Config { issuer })?;
-    Ok(answer.warn(OTHER_ISSUER))
+    cx.store.put("", &IdentityTokenConfig { issuer })?;
+    Ok(response.with_warning(ISSUER_CHANGED_WARNING))
 }
 
-const OTHER_ISSUER: &str = "All tokens must be validated against this issuer, including those that were issued before the change.";
+const ISSUER_CHANGED_WARNING: &str = "All tokens must be validated against this issuer, including those that were issued before the change.";
 
 /// Scheme, host and port, and nothing else.
 fn check_issuer(issuer: &str) -> Result<(), Failure> {
@@ -145,7 +152,7 @@ fn check_issuer(issuer: &str) -> Result<(), Failure> {
     let host = host.or_else(|| issuer.strip_prefix("http://"));
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     if !host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_allowed)) {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "invalid issuer: expected scheme://host or scheme://host:port, without a path",
         ));
     }
@@ -153,14 +160,18 @@ fn check_issuer(issuer: &str) -> Result<(), Failure> {
 }
 
 /// Who tokens say they are from. An address of this node would be another one on each.
-async fn issuer(cx: Cx<'_>) -> Result<String, Failure> {
-    let config = cx.store.get::<Config>("").await?.unwrap_or_default();
+async fn issuer_url(cx: Cx<'_>) -> Result<String, Failure> {
+    let config = cx
+        .store
+        .get::<IdentityTokenConfig>("")
+        .await?
+        .unwrap_or_default();
     Ok([&config.issuer, "/v1/", cx.request.mount.path, "oidc"].concat())
 }
 
 /// The OpenID Connect discovery document for identity tokens.
 #[derive(Serialize, JsonSchema)]
-struct Discovery {
+struct IdentityTokenDiscoveryResponse {
     /// Issuer identifier: the `iss` claim of tokens.
     issuer: String,
     /// URL of the public keys (JWKS).
@@ -170,48 +181,54 @@ struct Discovery {
     /// Supported subject identifier types.
     subject_types_supported: [&'static str; 1],
     /// Supported signing algorithms for ID tokens.
-    id_token_signing_alg_values_supported: [Algorithm; 7],
+    id_token_signing_alg_values_supported: [OidcSigningAlgorithm; 7],
 }
 
-async fn discovery(cx: Cx<'_>, (): ()) -> Result<Plain<Discovery>, Failure> {
-    let issuer = issuer(cx).await?;
-    Ok(Plain(Discovery {
+async fn read_discovery_document(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<PlainJson<IdentityTokenDiscoveryResponse>, Failure> {
+    let issuer = issuer_url(cx).await?;
+    Ok(PlainJson(IdentityTokenDiscoveryResponse {
         jwks_uri: [&issuer, "/.well-known/keys"].concat(),
         issuer,
         response_types_supported: ["id_token"],
         subject_types_supported: ["public"],
-        id_token_signing_alg_values_supported: Algorithm::ALL,
+        id_token_signing_alg_values_supported: OidcSigningAlgorithm::ALL,
     }))
 }
 
 /// A JSON Web Key Set (RFC 7517).
 #[derive(Serialize, JsonSchema)]
-struct PublicKeys {
+struct OidcJwksResponse {
     /// Public keys, as JSON Web Keys (RFC 7517).
     keys: Vec<BTreeMap<String, String>>,
 }
 
-async fn public_keys(cx: Cx<'_>, (): ()) -> Result<Plain<PublicKeys>, Failure> {
+async fn read_jwks(cx: Cx<'_>, (): ()) -> Result<PlainJson<OidcJwksResponse>, Failure> {
     let mut keys = Vec::new();
-    for id in cx.store.names::<PublicKey>("").await? {
-        let key = known_key(cx, &id).await?;
+    for id in cx.store.names::<OidcPublicKey>("").await? {
+        let key = load_published_key(cx, &id).await?;
         keys.extend(key.map(|key| key.jwk));
     }
-    Ok(Plain(PublicKeys { keys }))
+    Ok(PlainJson(OidcJwksResponse { keys }))
 }
 
 /// The key of this id, unless all that it has signed is over.
-async fn known_key(cx: Cx<'_>, id: &str) -> Result<Option<PublicKey>, Failure> {
-    if !strongroom_kit::table::is_name(id) || id.len() > 64 {
+async fn load_published_key(cx: Cx<'_>, id: &str) -> Result<Option<OidcPublicKey>, Failure> {
+    if !strongroom_kit::table::is_generic_name(id) || id.len() > 64 {
         return Ok(None);
     }
-    let key = cx.store.get::<PublicKey>(id).await?;
-    Ok(key.filter(|key| key.until.is_none_or(|until| until > cx.request.now_ms)))
+    let key = cx.store.get::<OidcPublicKey>(id).await?;
+    Ok(key.filter(|key| {
+        key.until
+            .is_none_or(|expires_at_ms| expires_at_ms > cx.request.now_ms)
+    }))
 }
 
 /// What every token says.
 #[derive(Serialize, Deserialize)]
-struct Claims {
+struct IdentityTokenClaims {
     iss: String,
     sub: String,
     aud: String,
@@ -224,7 +241,7 @@ struct Claims {
 
 /// An identity token.
 #[derive(Serialize, JsonSchema)]
-struct Token {
+struct IdentityTokenResponse {
     /// Client ID of the role: the token's `aud` claim.
     client_id: String,
     /// The identity token, a signed JWT.
@@ -233,58 +250,63 @@ struct Token {
     ttl: u64,
 }
 
-async fn token(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Token>, Failure> {
+async fn generate_identity_token(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<IdentityTokenResponse>, Failure> {
     let (store, now) = (cx.store, cx.now());
-    let Some(role) = store.get::<Role>(&name).await? else {
+    let Some(role) = store.get::<IdentityTokenRole>(&name).await? else {
         return Err(Failure::BadRequest(format!("role {name:?} not found")));
     };
-    let Some(mut key) = NamedKey::get(store, &role.key).await? else {
+    let Some(mut key) = NamedKey::load(store, &role.key).await? else {
         return Err(Failure::BadRequest(format!("key {:?} not found", role.key)));
     };
-    if !key.is_for(&role.client_id) {
+    if !key.allows_client(&role.client_id) {
         return Err(Failure::BadRequest(format!(
             "allowed_client_ids of the key {:?} lacks the client ID of the role {name:?}",
             role.key
         )));
     }
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
-    let Some(who) = standing_of(store, entity_id).await? else {
-        return Err(Failure::bad(
+    let Some(identity) = resolve_identity(store, entity_id).await? else {
+        return Err(Failure::bad_request(
             "no entity associated with the request's token",
         ));
     };
     let ttl = role.ttl.min(key.verification_ttl).0;
-    let claims = Claims {
-        iss: issuer(cx).await?,
+    let claims = IdentityTokenClaims {
+        iss: issuer_url(cx).await?,
         aud: role.client_id.clone(),
         exp: now.saturating_add(ttl),
         iat: now,
         namespace: cx.request.mounts.namespace_id().to_owned(),
-        more: template::fill(&role.template, &who, now)?,
-        sub: who.entity.id,
+        more: template::render_claims(&role.template, &identity, now)?,
+        sub: identity.entity.id,
     };
-    let signer = key.signer(store, &role.key, cx.request.now_ms).await?;
-    Ok(Data(Token {
+    let signer = key
+        .rotate_if_due(store, &role.key, cx.request.now_ms)
+        .await?;
+    Ok(Data(IdentityTokenResponse {
         client_id: role.client_id,
         token: signer.sign(&claims).await?,
         ttl,
     }))
 }
 
-async fn standing_of(
+async fn resolve_identity(
     store: &Transaction<'_>,
     entity_id: &str,
-) -> Result<Option<super::Standing>, Failure> {
+) -> Result<Option<super::ResolvedIdentity>, Failure> {
     if entity_id.is_empty() {
         return Ok(None);
     }
-    standing(store, entity_id).await
+    effective_policies(store, entity_id).await
 }
 
 /// An identity token to verify.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Question {
+struct IntrospectTokenRequest {
     /// Identity token to verify.
     token: Secret,
     /// Client ID that the token's `aud` claim must equal. Empty skips this check.
@@ -293,7 +315,7 @@ struct Question {
 
 /// Result of verifying an identity token.
 #[derive(Serialize, JsonSchema)]
-struct Verdict {
+struct IntrospectTokenResponse {
     /// Whether the token is valid, and its entity exists and is enabled.
     active: bool,
     /// Reason why the token is not active.
@@ -301,28 +323,34 @@ struct Verdict {
     error: Option<&'static str>,
 }
 
-async fn introspect(cx: Cx<'_>, ask: Question) -> Result<Plain<Verdict>, Failure> {
-    let error = fault(cx, &ask).await?;
-    Ok(Plain(Verdict {
+async fn introspect(
+    cx: Cx<'_>,
+    params: IntrospectTokenRequest,
+) -> Result<PlainJson<IntrospectTokenResponse>, Failure> {
+    let error = inactive_reason(cx, &params).await?;
+    Ok(PlainJson(IntrospectTokenResponse {
         active: error.is_none(),
         error,
     }))
 }
 
-async fn fault(cx: Cx<'_>, ask: &Question) -> Result<Option<&'static str>, Failure> {
-    let Some(token) = Unchecked::parse(ask.token.reveal()) else {
+async fn inactive_reason(
+    cx: Cx<'_>,
+    params: &IntrospectTokenRequest,
+) -> Result<Option<&'static str>, Failure> {
+    let Some(token) = UnverifiedOidcToken::parse(params.token.reveal()) else {
         return Ok(Some("error parsing token"));
     };
-    let key = known_key(cx, &token.key).await?;
-    let Some(claims) = key.and_then(|key| token.claims::<Claims>(&key)) else {
+    let key = load_published_key(cx, &token.key_id).await?;
+    let Some(claims) = key.and_then(|key| token.claims::<IdentityTokenClaims>(&key)) else {
         return Ok(Some("unable to validate the token signature"));
     };
-    let entity = by_id::<Entity>(cx.store, &claims.sub).await?;
+    let entity = find_by_id::<Entity>(cx.store, &claims.sub).await?;
     // A role's template may set it.
     let not_before = claims.more.get("nbf").map(Value::as_u64);
-    Ok(if claims.iss != issuer(cx).await? {
+    Ok(if claims.iss != issuer_url(cx).await? {
         Some("error validating claims: invalid issuer claim (iss)")
-    } else if !ask.client_id.is_empty() && ask.client_id != claims.aud {
+    } else if !params.client_id.is_empty() && params.client_id != claims.aud {
         Some("error validating claims: invalid audience claim (aud)")
     } else if claims.exp <= cx.now() {
         Some("error validating claims: token is expired (exp)")

@@ -5,33 +5,33 @@
 //! while has seen the new one before it signs.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Seconds, Transaction};
+use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction};
 
 use super::{
-    signing::{Algorithm, PrivateKey, PublicKey, make},
+    signing::{OidcPrivateKey, OidcPublicKey, OidcSigningAlgorithm, generate_key_pair},
     successor,
 };
 
 /// There from the start, for all clients. Its signing keys are made when a role wants them.
-pub(crate) const DEFAULT: &str = "default";
-const DAY: Seconds = Seconds(86_400);
+pub(crate) const DEFAULT_NAME: &str = "default";
+const ONE_DAY: Seconds = Seconds(86_400);
 
 /// A named key.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct NamedKey {
-    pub(super) algorithm: Algorithm,
+    pub(super) algorithm: OidcSigningAlgorithm,
     pub(super) rotation_period: Seconds,
     pub(crate) verification_ttl: Seconds,
     pub(super) allowed_client_ids: Vec<String>,
     /// The one that signs, and the next.
-    pub(super) signing: Option<(PrivateKey, PrivateKey)>,
+    pub(super) signing: Option<(OidcPrivateKey, OidcPrivateKey)>,
     /// Ids of those before, and until when (in milliseconds) they are known.
     pub(super) retired: Vec<(String, u64)>,
     /// In milliseconds.
     pub(super) next_rotation: u64,
 }
 
-impl Kept for NamedKey {
+impl StoredRecord for NamedKey {
     const FOLDER: &str = "oidc-key";
     const WRAPPED: bool = true;
 }
@@ -39,9 +39,9 @@ impl Kept for NamedKey {
 impl Default for NamedKey {
     fn default() -> Self {
         Self {
-            algorithm: Algorithm::default(),
-            rotation_period: DAY,
-            verification_ttl: DAY,
+            algorithm: OidcSigningAlgorithm::default(),
+            rotation_period: ONE_DAY,
+            verification_ttl: ONE_DAY,
             allowed_client_ids: Vec::new(),
             signing: None,
             retired: Vec::new(),
@@ -52,41 +52,41 @@ impl Default for NamedKey {
 
 impl NamedKey {
     /// The one of this name.
-    pub(crate) async fn get(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let stored = store.get::<Self>(name).await?;
         let default = || Self {
             allowed_client_ids: vec!["*".to_owned()],
             ..Self::default()
         };
-        Ok(stored.or_else(|| (name == DEFAULT).then(default)))
+        Ok(stored.or_else(|| (name == DEFAULT_NAME).then(default)))
     }
 
     /// Whether roles with this client id may use it.
-    pub(crate) fn is_for(&self, client_id: &str) -> bool {
+    pub(crate) fn allows_client(&self, client_id: &str) -> bool {
         let mut allowed = self.allowed_client_ids.iter();
         allowed.any(|allowed| allowed == "*" || allowed == client_id)
     }
 
     /// Ids of its public keys that others may need.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn public_key_ids(&self) -> impl Iterator<Item = &str> {
         let signing = self.signing.iter();
-        let signing = signing.flat_map(|(signs, next)| [signs.id.as_str(), next.id.as_str()]);
+        let signing = signing.flat_map(|(current, next)| [current.id.as_str(), next.id.as_str()]);
         signing.chain(self.retired.iter().map(|(id, _)| id.as_str()))
     }
 
     /// What signs now; makes and rotates as it is time.
-    pub(crate) async fn signer(
+    pub(crate) async fn rotate_if_due(
         &mut self,
         store: &Transaction<'_>,
         name: &str,
-        now: u64,
-    ) -> Result<PrivateKey, Failure> {
-        let is_paused = self.signing.is_some() && store.is_rehearsal();
-        if now >= self.next_rotation && !is_paused {
-            self.rotate(store, now, self.verification_ttl).await?;
+        now_ms: u64,
+    ) -> Result<OidcPrivateKey, Failure> {
+        let is_paused = self.signing.is_some() && store.is_import_rehearsal();
+        if now_ms >= self.next_rotation && !is_paused {
+            self.rotate(store, now_ms, self.verification_ttl).await?;
             store.put(name, self)?;
         }
-        let signing = self.signing.as_ref().map(|(signs, _)| signs.clone());
+        let signing = self.signing.as_ref().map(|(current, _)| current.clone());
         signing.ok_or_else(|| Failure::Internal("a named key has no signing key".to_owned()))
     }
 
@@ -94,31 +94,38 @@ impl NamedKey {
     pub(super) async fn rotate(
         &mut self,
         store: &Transaction<'_>,
-        now: u64,
-        known: Seconds,
+        now_ms: u64,
+        verification_ttl: Seconds,
     ) -> Result<(), Failure> {
         self.signing = Some(match self.signing.take() {
-            Some((old, signs)) => {
-                self.retire(store, old, now, known).await?;
-                let (next, public) = successor::of(&signs.id, self.algorithm).await?;
+            Some((old, current)) => {
+                self.retire(store, old, now_ms, verification_ttl).await?;
+                let (next, public) =
+                    successor::get_or_generate(&current.id, self.algorithm).await?;
                 store.put(&next.id, &public)?;
-                (signs, next)
+                (current, next)
             }
-            None => (self.make(store).await?, self.make(store).await?),
+            None => (
+                self.generate_signing_key(store).await?,
+                self.generate_signing_key(store).await?,
+            ),
         });
-        self.next_rotation = after(now, self.rotation_period);
-        self.retired.retain(|(id, until)| {
-            let stays = *until > now;
-            if !stays {
-                store.remove::<PublicKey>(id);
+        self.next_rotation = add_seconds(now_ms, self.rotation_period);
+        self.retired.retain(|(id, expires_at_ms)| {
+            let is_published = *expires_at_ms > now_ms;
+            if !is_published {
+                store.remove::<OidcPublicKey>(id);
             }
-            stays
+            is_published
         });
         Ok(())
     }
 
-    async fn make(&self, store: &Transaction<'_>) -> Result<PrivateKey, Failure> {
-        let (private, public) = make(self.algorithm).await?;
+    async fn generate_signing_key(
+        &self,
+        store: &Transaction<'_>,
+    ) -> Result<OidcPrivateKey, Failure> {
+        let (private, public) = generate_key_pair(self.algorithm).await?;
         store.put(&private.id, &public)?;
         Ok(private)
     }
@@ -126,20 +133,20 @@ impl NamedKey {
     pub(super) async fn retire(
         &mut self,
         store: &Transaction<'_>,
-        key: PrivateKey,
-        now: u64,
-        known: Seconds,
+        key: OidcPrivateKey,
+        now_ms: u64,
+        verification_ttl: Seconds,
     ) -> Result<(), Failure> {
-        let until = after(now, known);
-        if let Some(mut public) = store.get::<PublicKey>(&key.id).await? {
-            public.until = Some(until);
+        let expires_at_ms = add_seconds(now_ms, verification_ttl);
+        if let Some(mut public) = store.get::<OidcPublicKey>(&key.id).await? {
+            public.until = Some(expires_at_ms);
             store.put(&key.id, &public)?;
         }
-        self.retired.push((key.id, until));
+        self.retired.push((key.id, expires_at_ms));
         Ok(())
     }
 }
 
-pub(super) fn after(now: u64, time: Seconds) -> u64 {
-    now.saturating_add(time.0.saturating_mul(1000))
+pub(super) fn add_seconds(now_ms: u64, duration: Seconds) -> u64 {
+    now_ms.saturating_add(duration.0.saturating_mul(1000))
 }

@@ -4,22 +4,27 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Name, Plain};
+use strongroom_kit::{Cx, Data, Failure, NamePath, PartialUpdate, PlainJson, Response};
 
 use super::{
-    PublicKeys, clients, known_key,
-    named_key::{DEFAULT, NamedKey},
-    records::{Client, OPENID, Provider, Scope},
-    signing::Algorithm,
+    OidcJwksResponse, clients, load_published_key,
+    named_key::{DEFAULT_NAME, NamedKey},
+    records::{OPENID_SCOPE, OidcClientRecord, OidcProviderRecord, OidcScope},
+    signing::OidcSigningAlgorithm,
 };
-use crate::views::Listed;
+use crate::responses::IdentityListResponse;
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, change: Change<Provider>) -> Result<Answer, Failure> {
-    let old = Provider::get(cx.store, &change.name).await?;
-    let provider = change.onto(old)?;
+pub(crate) async fn write_provider(
+    cx: Cx<'_>,
+    change: PartialUpdate<OidcProviderRecord>,
+) -> Result<Response, Failure> {
+    let old = OidcProviderRecord::load(cx.store, &change.name).await?;
+    let provider = change.apply_to(old)?;
     for name in &provider.scopes_supported {
-        if !strongroom_kit::table::is_name(name) || cx.store.get::<Scope>(name).await?.is_none() {
+        if !strongroom_kit::table::is_generic_name(name)
+            || cx.store.get::<OidcScope>(name).await?.is_none()
+        {
             return Err(Failure::BadRequest(format!(
                 "scope {name:?} does not exist"
             )));
@@ -29,66 +34,75 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Provider>) -> Result<Answe
         super::check_issuer(&provider.issuer)?;
     }
     cx.store.put(&change.name, &provider)?;
-    if !change.names("issuer") || provider.issuer.is_empty() {
-        return Ok(Answer::default());
+    if !change.has_field("issuer") || provider.issuer.is_empty() {
+        return Ok(Response::default());
     }
-    strongroom_kit::store::warning(super::OTHER_ISSUER)
+    strongroom_kit::store::warning(super::ISSUER_CHANGED_WARNING)
 }
 
 /// Shows one.
-pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Provider>, Failure> {
-    let provider = Provider::get(cx.store, &name).await?;
+pub(crate) async fn read_provider(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<OidcProviderRecord>, Failure> {
+    let provider = OidcProviderRecord::load(cx.store, &name).await?;
     let provider = provider.ok_or(Failure::NotFound)?;
-    provider.shown(cx, &name).await.map(Data)
+    provider.with_issuer_url(cx, &name).await.map(Data)
 }
 
 /// Filter for the list of OIDC providers.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Filter {
+pub(crate) struct ListOidcProvidersRequest {
     /// Lists only the providers that allow this client ID.
     allowed_client_id: String,
 }
 
 /// Lists.
-pub(crate) async fn names(cx: Cx<'_>, ask: Filter) -> Result<Data<Listed<Provider>>, Failure> {
-    let mut names = cx.store.names::<Provider>("").await?;
-    if !names.iter().any(|name| name == DEFAULT) {
-        names.push(DEFAULT.to_owned());
+pub(crate) async fn list_providers(
+    cx: Cx<'_>,
+    params: ListOidcProvidersRequest,
+) -> Result<Data<IdentityListResponse<OidcProviderRecord>>, Failure> {
+    let mut names = cx.store.names::<OidcProviderRecord>("").await?;
+    if !names.iter().any(|name| name == DEFAULT_NAME) {
+        names.push(DEFAULT_NAME.to_owned());
     }
     names.sort();
     let page = cx.page()?;
-    let mut views = BTreeMap::new();
+    let mut key_info = BTreeMap::new();
     for name in names.into_iter().filter(|name| *name > page.after) {
-        if page.is_full(views.len()) {
+        if page.is_full(key_info.len()) {
             break;
         }
-        let provider = Provider::get(cx.store, &name).await?;
-        let wanted = |provider: &Provider| {
-            ask.allowed_client_id.is_empty() || provider.is_for(&ask.allowed_client_id)
+        let provider = OidcProviderRecord::load(cx.store, &name).await?;
+        let matches_filter = |provider: &OidcProviderRecord| {
+            params.allowed_client_id.is_empty() || provider.allows_client(&params.allowed_client_id)
         };
-        if let Some(provider) = provider.filter(wanted) {
-            let view = provider.shown(cx, &name).await?;
-            views.insert(name, view);
+        if let Some(provider) = provider.filter(matches_filter) {
+            let response = provider.with_issuer_url(cx, &name).await?;
+            key_info.insert(name, response);
         }
     }
-    Listed::new(views.keys().cloned().collect(), views).map(Data)
+    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Removes one.
-pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    if name == DEFAULT {
+pub(crate) async fn delete_provider(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    if name == DEFAULT_NAME {
         return Err(Failure::BadRequest(format!(
-            "deletion of OIDC provider {DEFAULT:?} not allowed"
+            "deletion of OIDC provider {DEFAULT_NAME:?} not allowed"
         )));
     }
-    cx.store.remove::<Provider>(&name);
+    cx.store.remove::<OidcProviderRecord>(&name);
     Ok(())
 }
 
 /// The OpenID Connect discovery document of a provider.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Discovery {
+pub(crate) struct OidcProviderDiscoveryResponse {
     /// Issuer identifier: the `iss` claim of tokens.
     issuer: String,
     /// URL of the public keys (JWKS).
@@ -104,7 +118,7 @@ pub(crate) struct Discovery {
     /// Always false: the `request_uri` parameter is not supported.
     request_uri_parameter_supported: bool,
     /// Supported signing algorithms for ID tokens.
-    id_token_signing_alg_values_supported: [Algorithm; 7],
+    id_token_signing_alg_values_supported: [OidcSigningAlgorithm; 7],
     /// Supported OAuth 2.0 response types.
     response_types_supported: [&'static str; 1],
     /// Scopes that clients may request.
@@ -122,16 +136,19 @@ pub(crate) struct Discovery {
 }
 
 /// Tells them.
-pub(crate) async fn discovery(
+pub(crate) async fn read_discovery_document(
     cx: Cx<'_>,
-    Name { name }: Name,
-) -> Result<Plain<Discovery>, Failure> {
-    let provider = Provider::get(cx.store, &name).await?;
+    NamePath { name }: NamePath,
+) -> Result<PlainJson<OidcProviderDiscoveryResponse>, Failure> {
+    let provider = OidcProviderRecord::load(cx.store, &name).await?;
     let provider = provider.ok_or(Failure::NotFound)?;
-    let (issuer, host) = (provider.issuer(cx, &name).await?, provider.host(cx).await?);
+    let (issuer, host) = (
+        provider.issuer(cx, &name).await?,
+        provider.base_url(cx).await?,
+    );
     let mut scopes = provider.scopes_supported;
-    scopes.push(OPENID.to_owned());
-    Ok(Plain(Discovery {
+    scopes.push(OPENID_SCOPE.to_owned());
+    Ok(PlainJson(OidcProviderDiscoveryResponse {
         jwks_uri: [&issuer, "/.well-known/keys"].concat(),
         authorization_endpoint: [
             &host,
@@ -147,7 +164,7 @@ pub(crate) async fn discovery(
         issuer,
         request_parameter_supported: false,
         request_uri_parameter_supported: false,
-        id_token_signing_alg_values_supported: Algorithm::ALL,
+        id_token_signing_alg_values_supported: OidcSigningAlgorithm::ALL,
         response_types_supported: ["code"],
         scopes_supported: scopes,
         claims_supported: [],
@@ -163,27 +180,27 @@ pub(crate) async fn discovery(
 }
 
 /// Tells them what tokens are checked with: the keys of all programs that may use the provider.
-pub(crate) async fn public_keys(
+pub(crate) async fn read_jwks(
     cx: Cx<'_>,
-    Name { name }: Name,
-) -> Result<Plain<PublicKeys>, Failure> {
-    let provider = Provider::get(cx.store, &name).await?;
+    NamePath { name }: NamePath,
+) -> Result<PlainJson<OidcJwksResponse>, Failure> {
+    let provider = OidcProviderRecord::load(cx.store, &name).await?;
     let provider = provider.ok_or(Failure::NotFound)?;
-    let clients = clients::all(cx.store).await?.into_iter();
+    let clients = clients::load_clients(cx.store).await?.into_iter();
     let clients = clients.map(|(_, client)| client);
     let mut names: Vec<_> = clients
-        .filter(|client: &Client| provider.is_for(&client.client_id))
+        .filter(|client: &OidcClientRecord| provider.allows_client(&client.client_id))
         .map(|client| client.key)
         .collect();
     names.sort();
     names.dedup();
     let mut keys = Vec::new();
     for name in names {
-        let key = NamedKey::get(cx.store, &name).await?;
-        for id in key.iter().flat_map(NamedKey::ids) {
-            let key = known_key(cx, id).await?;
+        let key = NamedKey::load(cx.store, &name).await?;
+        for id in key.iter().flat_map(NamedKey::public_key_ids) {
+            let key = load_published_key(cx, id).await?;
             keys.extend(key.map(|key| key.jwk));
         }
     }
-    Ok(Plain(PublicKeys { keys }))
+    Ok(PlainJson(OidcJwksResponse { keys }))
 }

@@ -2,15 +2,15 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction};
+use strongroom_kit::{Cx, Failure, Seconds, Secret, StoredRecord, Transaction};
 
-use super::{Config, named_key::DEFAULT};
-use crate::Standing;
+use super::{IdentityTokenConfig, named_key::DEFAULT_NAME};
+use crate::ResolvedIdentity;
 
 /// An OIDC provider.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Provider {
+pub(crate) struct OidcProviderRecord {
     /// Client IDs that may use the provider. `*` allows all.
     allowed_client_ids: Vec<String>,
     /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. Empty uses the `issuer` of
@@ -20,43 +20,43 @@ pub(crate) struct Provider {
     pub(crate) scopes_supported: Vec<String>,
 }
 
-impl Kept for Provider {
+impl StoredRecord for OidcProviderRecord {
     const FOLDER: &str = "oidc-provider";
 }
 
-impl Provider {
+impl OidcProviderRecord {
     /// The one of this name; `default` is there from the start.
-    pub(crate) async fn get(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let stored = store.get::<Self>(name).await?;
         let default = || Self {
             allowed_client_ids: vec!["*".to_owned()],
             ..Self::default()
         };
-        Ok(stored.or_else(|| (name == DEFAULT).then(default)))
+        Ok(stored.or_else(|| (name == DEFAULT_NAME).then(default)))
     }
 
     /// Whether a program may use it.
-    pub(crate) fn is_for(&self, client_id: &str) -> bool {
+    pub(crate) fn allows_client(&self, client_id: &str) -> bool {
         let mut allowed = self.allowed_client_ids.iter();
         allowed.any(|allowed| allowed == "*" || allowed == client_id)
     }
 
     /// Scheme, host and port.
-    pub(super) async fn host(&self, cx: Cx<'_>) -> Result<String, Failure> {
+    pub(super) async fn base_url(&self, cx: Cx<'_>) -> Result<String, Failure> {
         if !self.issuer.is_empty() {
             return Ok(self.issuer.clone());
         }
-        let config = cx.store.get::<Config>("").await?;
+        let config = cx.store.get::<IdentityTokenConfig>("").await?;
         Ok(config.unwrap_or_default().issuer)
     }
 
     /// Who its tokens say they are from.
     pub(crate) async fn issuer(&self, cx: Cx<'_>, name: &str) -> Result<String, Failure> {
-        let host = self.host(cx).await?;
+        let host = self.base_url(cx).await?;
         Ok([&host, "/v1/", cx.request.mount.path, "oidc/provider/", name].concat())
     }
 
-    pub(super) async fn shown(mut self, cx: Cx<'_>, name: &str) -> Result<Self, Failure> {
+    pub(super) async fn with_issuer_url(mut self, cx: Cx<'_>, name: &str) -> Result<Self, Failure> {
         self.issuer = self.issuer(cx, name).await?;
         Ok(self)
     }
@@ -64,7 +64,7 @@ impl Provider {
 
 /// A program.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Client {
+pub(crate) struct OidcClientRecord {
     pub(crate) client_id: String,
     /// Only of confidential ones.
     pub(crate) client_secret: Option<Secret>,
@@ -76,41 +76,44 @@ pub(crate) struct Client {
     pub(crate) access_token_ttl: Seconds,
 }
 
-impl Kept for Client {
+impl StoredRecord for OidcClientRecord {
     const FOLDER: &str = "oidc-client";
     const WRAPPED: bool = true;
 }
 
 /// A client's name, by its id.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ById(pub(super) String);
+pub(super) struct OidcClientNameRecord(pub(super) String);
 
-impl Kept for ById {
+impl StoredRecord for OidcClientNameRecord {
     const FOLDER: &str = "oidc-client-id";
 }
 
-impl Client {
+impl OidcClientRecord {
     /// The one of this id.
-    pub(crate) async fn by_id(store: &Transaction<'_>, id: &str) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn load_by_id(
+        store: &Transaction<'_>,
+        id: &str,
+    ) -> Result<Option<Self>, Failure> {
         // Nobody else's names are looked up.
-        if id.len() != ID || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        if id.len() != CLIENT_ID_LEN || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Ok(None);
         }
-        match store.get::<ById>(id).await? {
-            Some(ById(name)) => store.get(&name).await,
+        match store.get::<OidcClientNameRecord>(id).await? {
+            Some(OidcClientNameRecord(name)) => store.get(&name).await,
             None => Ok(None),
         }
     }
 
     /// Whether somebody may log in there.
-    pub(crate) async fn is_for(
+    pub(crate) async fn allows_entity(
         &self,
         store: &Transaction<'_>,
-        who: &Standing,
+        identity: &ResolvedIdentity,
     ) -> Result<bool, Failure> {
         for name in &self.assignments {
-            let assignment = Assignment::get(store, name).await?;
-            if assignment.is_some_and(|assignment| assignment.has(who)) {
+            let assignment = OidcAssignment::load(store, name).await?;
+            if assignment.is_some_and(|assignment| assignment.includes(identity)) {
                 return Ok(true);
             }
         }
@@ -119,27 +122,27 @@ impl Client {
 }
 
 /// Letters of a client id.
-pub(super) const ID: usize = 32;
+pub(super) const CLIENT_ID_LEN: usize = 32;
 
 /// Entities and groups that may log in to an OIDC client.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Assignment {
+pub(crate) struct OidcAssignment {
     /// IDs of the entities that may log in to clients with this assignment. `*` allows all.
     entity_ids: Vec<String>,
     /// IDs of the groups whose members may log in to clients with this assignment.
     group_ids: Vec<String>,
 }
 
-impl Kept for Assignment {
+impl StoredRecord for OidcAssignment {
     const FOLDER: &str = "oidc-assignment";
 }
 
 /// There from the start: everybody.
 pub(super) const ALLOW_ALL: &str = "allow_all";
 
-impl Assignment {
-    pub(super) async fn get(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
+impl OidcAssignment {
+    pub(super) async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         if name == ALLOW_ALL {
             let all = || vec!["*".to_owned()];
             return Ok(Some(Self {
@@ -147,33 +150,34 @@ impl Assignment {
                 group_ids: all(),
             }));
         }
-        if !strongroom_kit::table::is_name(name) {
+        if !strongroom_kit::table::is_generic_name(name) {
             return Ok(None);
         }
         store.get(name).await
     }
 
-    fn has(&self, who: &Standing) -> bool {
-        let holds = |ids: &[String], id: &str| ids.iter().any(|its| its == "*" || its == id);
-        let mut groups = who.groups.iter();
-        holds(&self.entity_ids, &who.entity.id)
-            || groups.any(|group| holds(&self.group_ids, &group.id))
+    fn includes(&self, identity: &ResolvedIdentity) -> bool {
+        let contains =
+            |ids: &[String], id: &str| ids.iter().any(|allowed| allowed == "*" || allowed == id);
+        let mut groups = identity.groups.iter();
+        contains(&self.entity_ids, &identity.entity.id)
+            || groups.any(|group| contains(&self.group_ids, &group.id))
     }
 }
 
 /// An OIDC scope and its claims.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Scope {
+pub(crate) struct OidcScope {
     /// Description of the scope.
     pub(crate) description: String,
     /// Claims that the scope adds: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
     pub(crate) template: String,
 }
 
-impl Kept for Scope {
+impl StoredRecord for OidcScope {
     const FOLDER: &str = "oidc-scope";
 }
 
 /// What every request for a token has, and nobody can define.
-pub(crate) const OPENID: &str = "openid";
+pub(crate) const OPENID_SCOPE: &str = "openid";

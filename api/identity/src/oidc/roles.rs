@@ -3,16 +3,16 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Seconds, Transaction, made};
+use strongroom_kit::{Cx, Failure, Seconds, StoredRecord, Transaction, random};
 
 use super::{
-    named_key::{DEFAULT, NamedKey},
+    named_key::{DEFAULT_NAME, NamedKey},
     template,
 };
 
 /// An identity token role.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Role {
+pub(crate) struct IdentityTokenRole {
     /// Client ID of the role: the `aud` claim of its tokens.
     pub(crate) client_id: String,
     /// Name of the key that signs the role's tokens.
@@ -23,18 +23,18 @@ pub(crate) struct Role {
     pub(crate) ttl: Seconds,
 }
 
-impl Kept for Role {
+impl StoredRecord for IdentityTokenRole {
     const FOLDER: &str = "oidc-role";
 }
 
 /// Names and settings of the roles that use a key.
-pub(crate) async fn roles_with(
+pub(crate) async fn roles_using_key(
     store: &Transaction<'_>,
     key: &str,
-) -> Result<Vec<(String, Role)>, Failure> {
+) -> Result<Vec<(String, IdentityTokenRole)>, Failure> {
     let mut roles = Vec::new();
-    for name in store.names::<Role>("").await? {
-        if let Some(role) = store.get::<Role>(&name).await?
+    for name in store.names::<IdentityTokenRole>("").await? {
+        if let Some(role) = store.get::<IdentityTokenRole>(&name).await?
             && role.key == key
         {
             roles.push((name, role));
@@ -46,7 +46,7 @@ pub(crate) async fn roles_with(
 /// Settings of an identity token role. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct WriteIdentityTokenRoleRequest {
     /// Name of the role.
     name: String,
     /// Name of the key that signs the role's tokens. Required for a new role.
@@ -62,42 +62,48 @@ pub(crate) struct Wanted {
 }
 
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
-    let (store, now) = (cx.store, cx.request.now_ms);
-    let mut role = store.get::<Role>(&ask.name).await?.unwrap_or(Role {
-        ttl: Seconds(86_400),
-        ..Role::default()
-    });
-    role.key = ask.key.unwrap_or(role.key);
-    role.ttl = ask.ttl.unwrap_or(role.ttl);
-    role.client_id = ask.client_id.unwrap_or(role.client_id);
+pub(crate) async fn write_role(
+    cx: Cx<'_>,
+    params: WriteIdentityTokenRoleRequest,
+) -> Result<(), Failure> {
+    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let mut role = store
+        .get::<IdentityTokenRole>(&params.name)
+        .await?
+        .unwrap_or(IdentityTokenRole {
+            ttl: Seconds(86_400),
+            ..IdentityTokenRole::default()
+        });
+    role.key = params.key.unwrap_or(role.key);
+    role.ttl = params.ttl.unwrap_or(role.ttl);
+    role.client_id = params.client_id.unwrap_or(role.client_id);
     if role.key.is_empty() {
-        return Err(Failure::bad("the key parameter is required"));
+        return Err(Failure::bad_request("the key parameter is required"));
     }
-    if let Some(text) = ask.template {
+    if let Some(text) = params.template {
         let decoded = BASE64_STANDARD.decode(&text).ok();
         let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
         role.template = decoded.unwrap_or(text);
-        template::check(&role.template)?;
+        template::validate(&role.template)?;
         template::require_level(&role.template, cx.store.feature_level())?;
     }
     let key = match role.key.as_str() {
         "" => None,
-        name if !strongroom_kit::table::is_name(name) => None,
-        name => NamedKey::get(store, name).await?,
+        name if !strongroom_kit::table::is_generic_name(name) => None,
+        name => NamedKey::load(store, name).await?,
     };
-    let mut key = key.ok_or_else(|| Failure::bad("cannot find key"))?;
+    let mut key = key.ok_or_else(|| Failure::bad_request("cannot find key"))?;
     if role.ttl > key.verification_ttl {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "ttl exceeds the verification_ttl of the role's key",
         ));
     }
-    if role.key == DEFAULT {
+    if role.key == DEFAULT_NAME {
         // Others can know it before it signs.
-        key.signer(store, DEFAULT, now).await?;
+        key.rotate_if_due(store, DEFAULT_NAME, now_ms).await?;
     }
     if role.client_id.is_empty() {
-        role.client_id = made::base62(26)?.to_string();
+        role.client_id = random::base62(26)?.to_string();
     }
-    store.put(&ask.name, &role)
+    store.put(&params.name, &role)
 }

@@ -9,39 +9,42 @@ use std::{
 use strongroom_kit::Failure;
 use tokio::{runtime::Handle, sync::OnceCell};
 
-use super::signing::{Algorithm, PrivateKey, PublicKey, make};
+use super::signing::{OidcPrivateKey, OidcPublicKey, OidcSigningAlgorithm, generate_key_pair};
 
-type Slot = OnceCell<(PrivateKey, PublicKey)>;
+type SuccessorKeyCell = OnceCell<(OidcPrivateKey, OidcPublicKey)>;
 
 /// How long a new key is kept for requests that arrive before the rotation is committed.
-const KEPT: Duration = Duration::from_secs(2);
+const RETENTION: Duration = Duration::from_secs(2);
 
 /// By the ID of the preceding key, which is a random UUID.
-static SLOTS: Mutex<BTreeMap<String, Weak<Slot>>> = Mutex::new(BTreeMap::new());
+static CELLS: Mutex<BTreeMap<String, Weak<SuccessorKeyCell>>> = Mutex::new(BTreeMap::new());
 
-fn slot_of(id: &str) -> Arc<Slot> {
-    let mut slots = SLOTS.lock().unwrap_or_else(PoisonError::into_inner);
-    slots.retain(|_, slot| slot.strong_count() > 0);
-    let entry = slots.entry(id.to_owned()).or_default();
-    let slot = entry.upgrade().unwrap_or_default();
-    *entry = Arc::downgrade(&slot);
-    slot
+fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
+    let mut cells = CELLS.lock().unwrap_or_else(PoisonError::into_inner);
+    cells.retain(|_, cell| cell.strong_count() > 0);
+    let entry = cells.entry(predecessor_id.to_owned()).or_default();
+    let cell = entry.upgrade().unwrap_or_default();
+    *entry = Arc::downgrade(&cell);
+    cell
 }
 
 /// The key that follows the one with this `id`.
-pub(super) async fn of(id: &str, algorithm: Algorithm) -> Result<(PrivateKey, PublicKey), Failure> {
-    let slot = slot_of(id);
+pub(super) async fn get_or_generate(
+    predecessor_id: &str,
+    algorithm: OidcSigningAlgorithm,
+) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {
+    let cell = cell_for(predecessor_id);
     let generate = || async {
-        let pair = make(algorithm).await?;
+        let pair = generate_key_pair(algorithm).await?;
         if let Ok(runtime) = Handle::try_current() {
-            let kept = Arc::clone(&slot);
+            let retained = Arc::clone(&cell);
             runtime.spawn(async move {
-                tokio::time::sleep(KEPT).await;
-                drop(kept);
+                tokio::time::sleep(RETENTION).await;
+                drop(retained);
             });
         }
         Ok::<_, Failure>(pair)
     };
-    let pair = Box::pin(slot.get_or_try_init(generate)).await?;
+    let pair = Box::pin(cell.get_or_try_init(generate)).await?;
     Ok(pair.clone())
 }

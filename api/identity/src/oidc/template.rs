@@ -2,12 +2,12 @@
 //! Values go in as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Failure, duration, fields::Texts};
+use strongroom_kit::{Failure, duration, fields::StringMap};
 
-use crate::{AliasFacts, Standing};
+use crate::{AliasAttributes, ResolvedIdentity};
 
 /// What only the server says.
-const RESERVED: [&str; 10] = [
+const RESERVED_CLAIMS: [&str; 10] = [
     "iat",
     "aud",
     "exp",
@@ -21,102 +21,127 @@ const RESERVED: [&str; 10] = [
 ];
 
 /// Finds what cannot be.
-pub(crate) fn check(template: &str) -> Result<(), Failure> {
-    let claims = render(template, &Standing::default(), 0)?;
-    match claims.keys().find(|name| RESERVED.contains(&name.as_str())) {
+pub(crate) fn validate(template: &str) -> Result<(), Failure> {
+    let claims = render(template, &ResolvedIdentity::default(), 0)?;
+    match claims
+        .keys()
+        .find(|name| RESERVED_CLAIMS.contains(&name.as_str()))
+    {
         Some(name) => Err(Failure::BadRequest(format!(
             "top level key {name:?} not allowed. Restricted keys: {}",
-            RESERVED.join(", ")
+            RESERVED_CLAIMS.join(", ")
         ))),
         None => Ok(()),
     }
 }
 
 /// Rejects a time offset that version 0.1.0 cannot parse, in a cluster at feature level `active`.
-pub(crate) fn require_level(template: &str, active: u32) -> Result<(), Failure> {
-    let places = template
+pub(crate) fn require_level(template: &str, feature_level: u32) -> Result<(), Failure> {
+    let placeholders = template
         .split("{{")
         .skip(1)
         .filter_map(|part| part.split_once("}}"));
-    let mut offsets =
-        places.filter_map(|(place, _)| place.trim().strip_prefix("time.now.")?.split_once('.'));
-    offsets.try_for_each(|(_, by)| duration::require_level("a time offset", by, active))
+    let mut offsets = placeholders.filter_map(|(placeholder, _)| {
+        placeholder
+            .trim()
+            .strip_prefix("time.now.")?
+            .split_once('.')
+    });
+    offsets
+        .try_for_each(|(_, offset)| duration::require_level("a time offset", offset, feature_level))
 }
 
 /// What the template says of `who`. `now` is in seconds.
-pub(crate) fn fill(
+pub(crate) fn render_claims(
     template: &str,
-    who: &Standing,
+    identity: &ResolvedIdentity,
     now: u64,
 ) -> Result<Map<String, Value>, Failure> {
-    let mut claims = render(template, who, now)?;
+    let mut claims = render(template, identity, now)?;
     // `check` cannot see a claim whose name comes from the entity's data.
-    claims.retain(|name, _| !RESERVED.contains(&name.as_str()));
+    claims.retain(|name, _| !RESERVED_CLAIMS.contains(&name.as_str()));
     Ok(claims)
 }
 
-fn render(template: &str, who: &Standing, now: u64) -> Result<Map<String, Value>, Failure> {
+fn render(
+    template: &str,
+    identity: &ResolvedIdentity,
+    now: u64,
+) -> Result<Map<String, Value>, Failure> {
     if template.is_empty() {
         return Ok(Map::new());
     }
     let mut parts = template.split("{{");
     let mut json = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let (place, rest) = part.split_once("}}").ok_or_else(|| {
-            Failure::bad("error parsing template: unbalanced templating characters")
+        let (placeholder, rest) = part.split_once("}}").ok_or_else(|| {
+            Failure::bad_request("error parsing template: unbalanced templating characters")
         })?;
-        let value = value(place.trim(), who, now)
-            .ok_or_else(|| Failure::bad("error parsing template: a placeholder has no value"))?;
+        let value = placeholder_value(placeholder.trim(), identity, now).ok_or_else(|| {
+            Failure::bad_request("error parsing template: a placeholder has no value")
+        })?;
         json.push_str(&value.to_string());
         json.push_str(rest);
     }
     serde_json::from_str(&json).map_err(|_| {
-        Failure::bad("error parsing template JSON: the template must be a JSON object")
+        Failure::bad_request("error parsing template JSON: the template must be a JSON object")
     })
 }
 
-fn value(place: &str, who: &Standing, now: u64) -> Option<Value> {
-    if let Some(time) = place.strip_prefix("time.now") {
+fn placeholder_value(placeholder: &str, identity: &ResolvedIdentity, now: u64) -> Option<Value> {
+    if let Some(time) = placeholder.strip_prefix("time.now") {
         let time = match time.split_once('.') {
             None if time.is_empty() => now,
-            Some(("", change)) => match change.split_once('.')? {
-                ("plus", by) => now.saturating_add(duration::parse(by)?),
-                ("minus", by) => now.saturating_sub(duration::parse(by)?),
+            Some(("", adjustment)) => match adjustment.split_once('.')? {
+                ("plus", offset) => now.saturating_add(duration::parse(offset)?),
+                ("minus", offset) => now.saturating_sub(duration::parse(offset)?),
                 _ => return None,
             },
             _ => return None,
         };
         return Some(time.into());
     }
-    let entity = &who.entity;
-    match place.strip_prefix("identity.entity.")? {
+    let entity = &identity.entity;
+    match placeholder.strip_prefix("identity.entity.")? {
         "id" => Some(json!(entity.id)),
         "name" => Some(json!(entity.name)),
-        "groups.ids" => Some(who.groups.iter().map(|group| json!(group.id)).collect()),
-        "groups.names" => Some(who.groups.iter().map(|group| json!(group.name)).collect()),
+        "groups.ids" => Some(
+            identity
+                .groups
+                .iter()
+                .map(|group| json!(group.id))
+                .collect(),
+        ),
+        "groups.names" => Some(
+            identity
+                .groups
+                .iter()
+                .map(|group| json!(group.name))
+                .collect(),
+        ),
         rest => match rest.strip_prefix("aliases.") {
             Some(rest) => {
                 let (mount, field) = rest.split_once('.')?;
-                let nobody = AliasFacts::default();
-                let alias = entity.aliases.get(mount).unwrap_or(&nobody);
+                let empty_alias = AliasAttributes::default();
+                let alias = entity.aliases.get(mount).unwrap_or(&empty_alias);
                 match field {
                     "id" => Some(json!(alias.id)),
                     "name" => Some(json!(alias.name)),
-                    field => metadata(field, "custom_metadata", &alias.custom_metadata)
-                        .or_else(|| metadata(field, "metadata", &alias.metadata)),
+                    field => metadata_value(field, "custom_metadata", &alias.custom_metadata)
+                        .or_else(|| metadata_value(field, "metadata", &alias.metadata)),
                 }
             }
-            None => metadata(rest, "metadata", &entity.metadata),
+            None => metadata_value(rest, "metadata", &entity.metadata),
         },
     }
 }
 
 /// All of it, or one value (`metadata.team`): empty if there is none.
-fn metadata(place: &str, name: &str, texts: &Texts) -> Option<Value> {
-    match place.strip_prefix(name)? {
-        "" => Some(json!(texts)),
+fn metadata_value(placeholder: &str, name: &str, entries: &StringMap) -> Option<Value> {
+    match placeholder.strip_prefix(name)? {
+        "" => Some(json!(entries)),
         key => {
-            let text = texts.get(key.strip_prefix('.')?);
+            let text = entries.get(key.strip_prefix('.')?);
             Some(text.cloned().unwrap_or_default().into())
         }
     }
@@ -125,27 +150,27 @@ fn metadata(place: &str, name: &str, texts: &Texts) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{EntityFacts, GroupFacts};
+    use crate::{EntityAttributes, GroupAttributes};
 
     #[test]
     fn places_are_filled_with_json() {
-        let texts = |value: &str| Texts::from([("team".to_owned(), value.to_owned())]);
-        let alias = AliasFacts {
+        let texts = |value: &str| StringMap::from([("team".to_owned(), value.to_owned())]);
+        let alias = AliasAttributes {
             name: "bob".to_owned(),
             metadata: texts("m"),
             custom_metadata: texts("c"),
-            ..AliasFacts::default()
+            ..AliasAttributes::default()
         };
-        let who = Standing {
-            entity: EntityFacts {
+        let identity = ResolvedIdentity {
+            entity: EntityAttributes {
                 name: r#"Bob","admin":"yes"#.to_owned(),
                 metadata: texts("t"),
                 aliases: [("a1".to_owned(), alias)].into(),
-                ..EntityFacts::default()
+                ..EntityAttributes::default()
             },
-            groups: vec![GroupFacts {
+            groups: vec![GroupAttributes {
                 name: "dev".to_owned(),
-                ..GroupFacts::default()
+                ..GroupAttributes::default()
             }],
             policies: Vec::new(),
         };
@@ -200,7 +225,7 @@ mod tests {
             (r#"{"a":{{identity.entity.name}"#, Err("unbalanced")),
             ("[1]", Err("must be a JSON object")),
         ] {
-            match (fill(template, &who, 100), want) {
+            match (render_claims(template, &identity, 100), want) {
                 (Ok(got), Ok(want)) => assert_eq!(Value::Object(got), want, "{template}"),
                 (Err(got), Err(want)) => {
                     assert!(got.to_string().contains(want), "{template}: {got}")
@@ -208,6 +233,6 @@ mod tests {
                 (got, want) => panic!("{template}: {got:?}, not {want:?}"),
             }
         }
-        assert!(check(r#"{"sub":"x"}"#).is_err() && check(r#"{"a":{"sub":"x"}}"#).is_ok());
+        assert!(validate(r#"{"sub":"x"}"#).is_err() && validate(r#"{"a":{"sub":"x"}}"#).is_ok());
     }
 }

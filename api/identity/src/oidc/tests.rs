@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
-use strongroom_kit::{Failure, Operation, Rights, Transaction, testing::TestMount};
+use strongroom_kit::{Capabilities, Failure, Operation, Transaction, testing::TestMount};
 
-use super::signing::{Algorithm, PublicKey, make};
+use super::signing::{OidcPublicKey, OidcSigningAlgorithm, generate_key_pair};
 use crate::endpoints;
 
 /// What the answer holds, without its envelope.
@@ -25,14 +25,14 @@ async fn get(mount: &TestMount<'_>, path: &str) -> Value {
 
 #[tokio::test]
 async fn every_algorithm_signs_what_its_public_key_confirms() {
-    for algorithm in Algorithm::ALL {
-        let (private, public) = make(algorithm).await.unwrap();
+    for algorithm in OidcSigningAlgorithm::ALL {
+        let (private, public) = generate_key_pair(algorithm).await.unwrap();
         let token = private.sign(&json!({ "a": 1 })).await.unwrap();
-        let unchecked = super::Unchecked::parse(token.reveal()).unwrap();
-        assert_eq!(unchecked.key, private.id);
+        let unchecked = super::UnverifiedOidcToken::parse(token.reveal()).unwrap();
+        assert_eq!(unchecked.key_id, private.id);
         assert_eq!(unchecked.claims::<Value>(&public), Some(json!({ "a": 1 })));
         let other = token.reveal().replacen('.', ".e30", 1);
-        let other = super::Unchecked::parse(&other).unwrap();
+        let other = super::UnverifiedOidcToken::parse(&other).unwrap();
         assert_eq!(other.claims::<Value>(&public), None, "{algorithm:?}");
         assert_eq!(public.jwk["alg"], json!(algorithm).as_str().unwrap());
     }
@@ -41,7 +41,7 @@ async fn every_algorithm_signs_what_its_public_key_confirms() {
 #[tokio::test]
 async fn concurrent_rotations_of_a_key_generate_one_successor() {
     let after = async |id: &str| {
-        let pair = super::successor::of(id, Algorithm::Rs256).await;
+        let pair = super::successor::get_or_generate(id, OidcSigningAlgorithm::Rs256).await;
         pair.unwrap().0.id
     };
     let (first, second, other) = tokio::join!(after("a"), after("a"), after("b"));
@@ -75,9 +75,12 @@ async fn a_token_says_who_somebody_is_until_it_is_over() {
         (&json!("me"), &json!(600))
     );
     let token = &given["token"];
-    let claims = super::Unchecked::parse(token.as_str().unwrap()).unwrap();
+    let claims = super::UnverifiedOidcToken::parse(token.as_str().unwrap()).unwrap();
     let store = Transaction::new(&mount.data);
-    let public = store.need::<PublicKey>(&claims.key).await.unwrap();
+    let public = store
+        .get_or_not_found::<OidcPublicKey>(&claims.key_id)
+        .await
+        .unwrap();
     let now = mount.now_ms / 1000;
     assert_eq!(
         claims.claims::<Value>(&public).unwrap(),
@@ -142,9 +145,9 @@ async fn signing_keys_are_known_before_they_sign_and_as_long_as_they_matter() {
     };
     let signer = async |mount: &TestMount<'_>| {
         let token = get(mount, "oidc/token/r").await["token"].clone();
-        super::Unchecked::parse(token.as_str().unwrap())
+        super::UnverifiedOidcToken::parse(token.as_str().unwrap())
             .unwrap()
-            .key
+            .key_id
     };
     let first = signer(&mount).await;
     let before = known(&mount).await;
@@ -164,7 +167,7 @@ async fn signing_keys_are_known_before_they_sign_and_as_long_as_they_matter() {
     assert_ne!(signer(&mount).await, second);
     assert_eq!(known(&mount).await.len(), 2);
     let public = |mount: &TestMount<'_>| {
-        let all = mount.data.all().into_iter();
+        let all = mount.data.paths().into_iter();
         all.filter(|(path, _)| path.starts_with("oidc-public"))
             .count()
     };
@@ -172,7 +175,7 @@ async fn signing_keys_are_known_before_they_sign_and_as_long_as_they_matter() {
     assert_eq!((known(&mount).await.len(), public(&mount)), (3, 3));
     let wrapped: Vec<_> = mount
         .data
-        .all()
+        .paths()
         .into_iter()
         .filter(|(_, wrapped)| *wrapped)
         .collect();
@@ -192,7 +195,7 @@ async fn the_default_key_is_made_when_a_role_wants_it() {
     mount.rights = None;
     let keys = get(&mount, "oidc/.well-known/keys").await;
     assert_eq!(keys["keys"][0]["kty"], "RSA");
-    mount.rights = Some(Rights::READ);
+    mount.rights = Some(Capabilities::READ);
     let refused = mount.run(Operation::Write, "oidc/role/r", "{}").await;
     assert_eq!(refused.unwrap_err(), Failure::Denied);
 }
@@ -233,9 +236,12 @@ async fn entity_data_cannot_name_a_reserved_claim() {
         json!({ "key": "k", "template": r#"{ {{identity.entity.metadata.claim}}: "admin" }"# });
     assert_eq!(write(&mount, "oidc/role/r", role).await, Value::Null);
     let given = get(&mount, "oidc/token/r").await;
-    let token = super::Unchecked::parse(given["token"].as_str().unwrap()).unwrap();
+    let token = super::UnverifiedOidcToken::parse(given["token"].as_str().unwrap()).unwrap();
     let store = Transaction::new(&mount.data);
-    let public = store.need::<PublicKey>(&token.key).await.unwrap();
+    let public = store
+        .get_or_not_found::<OidcPublicKey>(&token.key_id)
+        .await
+        .unwrap();
     assert_eq!(token.claims::<Value>(&public).unwrap()["sub"], *id);
 }
 

@@ -3,7 +3,7 @@
 use aws_lc_rs::{digest as hash, hmac};
 use sha3::{Digest as _, Sha3_224};
 
-use crate::made::RandomError;
+use crate::random::RandomError;
 
 #[derive(Clone)]
 pub(super) struct Sha256(hash::Context);
@@ -18,7 +18,7 @@ impl Sha256 {
     }
 
     pub(super) fn finalize(self) -> [u8; 32] {
-        array(self.0.finish().as_ref())
+        to_array(self.0.finish().as_ref())
     }
 }
 
@@ -35,11 +35,11 @@ impl HmacSha256 {
         for part in parts {
             mac.update(part);
         }
-        array(mac.sign().as_ref())
+        to_array(mac.sign().as_ref())
     }
 }
 
-fn array(sha256: &[u8]) -> [u8; 32] {
+fn to_array(sha256: &[u8]) -> [u8; 32] {
     let mut out = [0; 32];
     out.copy_from_slice(sha256);
     out

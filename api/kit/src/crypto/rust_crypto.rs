@@ -4,7 +4,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha224, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 
-use crate::made::RandomError;
+use crate::random::RandomError;
 
 #[derive(Clone)]
 pub(super) struct Sha256(sha2::Sha256);

@@ -1,14 +1,14 @@
 //! The inventory behind [`super::outside_module`]. Assessors rely on it: add a row, here and in docs/hsm/fips.md, for every new use of
 //! cryptography that is not an approved service of the module.
 
-use super::Algorithm;
+use super::NonFipsAlgorithm;
 
 const fn row(
     name: &'static str,
     used_by: &'static [&'static str],
     purpose: &'static str,
-) -> Algorithm {
-    Algorithm {
+) -> NonFipsAlgorithm {
+    NonFipsAlgorithm {
         name,
         purpose,
         used_by,
@@ -17,7 +17,7 @@ const fn row(
 
 /// The default build has no module.
 #[rustfmt::skip]
-pub(super) const DEFAULT_BUILD: &[Algorithm] = &[
+pub(super) const DEFAULT_BUILD: &[NonFipsAlgorithm] = &[
     row("AES-256-GCM", &[],
         "encryption of the barrier, the keyring, seal wrap envelopes, software seals, console sessions and OIDC login state"),
     row("HKDF-SHA-256", &[],
@@ -38,7 +38,7 @@ pub(super) const DEFAULT_BUILD: &[Algorithm] = &[
 
 /// What remains of [`DEFAULT_BUILD`] in the `fips` build.
 #[rustfmt::skip]
-pub(super) const FIPS_BUILD: &[Algorithm] = &[
+pub(super) const FIPS_BUILD: &[NonFipsAlgorithm] = &[
     row("AES-256-GCM with an external IV", &[],
         "encryption of seal wrap envelopes, whose key is derived from the IV; runs in the module, but not as an approved service"),
     row("AES-GCM with a derived IV", &["transit"],
@@ -69,7 +69,7 @@ pub(super) const FIPS_BUILD: &[Algorithm] = &[
 
 /// Algorithms that both builds run outside the module.
 #[rustfmt::skip]
-pub(super) const BOTH_BUILDS: &[Algorithm] = &[
+pub(super) const BOTH_BUILDS: &[NonFipsAlgorithm] = &[
     row("AES-SIV", &[],
         "encryption of stored names"),
     row("Key derivation by HMAC-SHA-256", &[],

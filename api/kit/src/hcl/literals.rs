@@ -10,18 +10,18 @@ pub(super) fn json_number(text: &str) -> Option<Number> {
 }
 
 /// A hexadecimal (`0x1f`) or octal (`017`) integer.
-pub(super) fn integer(text: &str) -> Option<Number> {
+pub(super) fn parse_hex_or_octal(text: &str) -> Option<Number> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let digits = unsigned.strip_prefix('0')?;
     let value = match digits.strip_prefix(['x', 'X']) {
-        Some(digits) => in_radix(digits, 16),
-        None => in_radix(digits, 8),
+        Some(digits) => parse_radix(digits, 16),
+        None => parse_radix(digits, 8),
     };
     let value = i64::try_from(value?).ok()?;
     Some(if unsigned == text { value } else { -value }.into())
 }
 
-fn in_radix(digits: &str, radix: u32) -> Option<u64> {
+fn parse_radix(digits: &str, radix: u32) -> Option<u64> {
     // `from_str_radix` would take a sign.
     let has_only_digits = digits.chars().all(|digit| digit.is_digit(radix));
     u64::from_str_radix(digits, radix)
@@ -41,13 +41,13 @@ pub(super) fn unescape(quoted: &str) -> Option<(Zeroizing<String>, bool)> {
         is_json &= "\"\\/bfnrtu".contains(kind);
         match kind {
             "u" | "U" => {
-                let character = code_point(&mut rest, kind == "U")?;
+                let character = take_code_point(&mut rest, kind == "U")?;
                 bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             }
-            "x" => bytes.push(digits(&mut rest, 2, 16)?.try_into().ok()?),
+            "x" => bytes.push(take_digits(&mut rest, 2, 16)?.try_into().ok()?),
             "0" | "1" | "2" | "3" => {
                 rest = escape;
-                bytes.push(digits(&mut rest, 3, 8)?.try_into().ok()?);
+                bytes.push(take_digits(&mut rest, 3, 8)?.try_into().ok()?);
             }
             _ => bytes.push(escaped_byte(kind)?),
         }
@@ -74,28 +74,28 @@ fn escaped_byte(kind: &str) -> Option<u8> {
 }
 
 /// After `\u`, which may begin a surrogate pair, or after `\U`.
-fn code_point(rest: &mut &str, is_long: bool) -> Option<char> {
+fn take_code_point(rest: &mut &str, is_long: bool) -> Option<char> {
     if is_long {
-        return char::from_u32(digits(rest, 8, 16)?);
+        return char::from_u32(take_digits(rest, 8, 16)?);
     }
-    let first = digits(rest, 4, 16)?;
+    let first = take_digits(rest, 4, 16)?;
     char::from_u32(first).or_else(|| {
         *rest = rest.strip_prefix("\\u")?;
-        let second = digits(rest, 4, 16)?;
+        let second = take_digits(rest, 4, 16)?;
         let pair = [u16::try_from(first).ok()?, u16::try_from(second).ok()?];
         char::decode_utf16(pair).next()?.ok()
     })
 }
 
 /// Takes exactly `count` digits.
-fn digits(rest: &mut &str, count: usize, radix: u32) -> Option<u32> {
+fn take_digits(rest: &mut &str, count: usize, radix: u32) -> Option<u32> {
     let (digits, after) = rest.split_at_checked(count)?;
     *rest = after;
-    in_radix(digits, radix)?.try_into().ok()
+    parse_radix(digits, radix)?.try_into().ok()
 }
 
 /// The heredoc at the start of `text`, and its length up to the end of the closing marker.
-pub(super) fn heredoc(text: &str) -> Result<(Zeroizing<String>, usize), &'static str> {
+pub(super) fn parse_heredoc(text: &str) -> Result<(Zeroizing<String>, usize), &'static str> {
     let malformed = "a heredoc must begin with `<<MARKER` and a line break";
     let (opening, content) = text.split_once('\n').ok_or(malformed)?;
     let marker = opening.strip_prefix("<<").ok_or(malformed)?.trim_end();

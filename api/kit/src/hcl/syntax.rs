@@ -14,7 +14,7 @@ const MAX_DEPTH: usize = 32;
 
 /// What a text is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
+pub enum HclDialect {
     /// ACL and password policies.
     Policy,
     /// Server configurations. They may also have line breaks in quoted strings and parentheses around values, as in HCL 2.
@@ -24,7 +24,7 @@ pub enum Dialect {
 
 /// A place in a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct HclPosition {
     /// The first line is 1.
     pub line: u32,
     /// In characters; the first is 1.
@@ -35,15 +35,15 @@ pub struct Position {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError {
     /// Where.
-    pub at: Position,
+    pub at: HclPosition,
     /// What is wrong.
     pub what: String,
 }
 
 /// A parsed text.
-pub struct Document {
+pub struct HclDocument {
     /// Its top level.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<HclEntry>,
     /// It is one object in braces.
     pub is_json: bool,
     /// It has a heredoc, or a string or number that is not JSON's. Feature level 1 has none of them in policies.
@@ -51,27 +51,27 @@ pub struct Document {
 }
 
 /// `name = value`, or a block. Labels nest: `path "a" {…}` is `path` with a block that holds `a`.
-pub struct Entry {
+pub struct HclEntry {
     /// The name or label.
     pub name: String,
     /// Of the name.
-    pub at: Position,
+    pub at: HclPosition,
     /// It is written with `=` or `:`.
     pub is_attribute: bool,
     /// Its value. That of a block has the position of the name.
-    pub node: Node,
+    pub node: HclSyntaxNode,
 }
 
 /// A value and its position.
-pub struct Node {
+pub struct HclSyntaxNode {
     /// Of its first character.
-    pub at: Position,
+    pub at: HclPosition,
     /// The value.
-    pub value: Value,
+    pub value: HclValue,
 }
 
 /// What a name can stand for.
-pub enum Value {
+pub enum HclValue {
     /// `null`
     Null,
     /// `true` or `false`
@@ -81,14 +81,14 @@ pub enum Value {
     /// A quoted string or a heredoc, decoded.
     Text(Zeroizing<String>),
     /// `[…]`
-    List(Vec<Node>),
+    List(Vec<HclSyntaxNode>),
     /// `{…}`
-    Block(Vec<Entry>),
+    Block(Vec<HclEntry>),
 }
 
 /// A name, value, comment or punctuation mark, as it was written.
 #[derive(Clone, Copy)]
-pub struct Token<'t> {
+pub struct HclToken<'t> {
     /// A slice of the text.
     pub text: &'t str,
     /// Line breaks between the previous token and this one.
@@ -98,81 +98,81 @@ pub struct Token<'t> {
 }
 
 /// Parses `text`.
-pub fn parse(text: &str, dialect: Dialect) -> Result<Document, SyntaxError> {
-    Reader::new(text, dialect, None).document()
+pub fn parse(text: &str, dialect: HclDialect) -> Result<HclDocument, SyntaxError> {
+    HclParser::new(text, dialect, None).parse_document()
 }
 
 /// Everything but the white space of a valid `text`, for a formatter.
-pub fn tokens(text: &str, dialect: Dialect) -> Result<Vec<Token<'_>>, SyntaxError> {
-    let mut reader = Reader::new(text, dialect, Some(Vec::new()));
-    reader.document()?;
-    Ok(reader.tokens.unwrap_or_default())
+pub fn tokens(text: &str, dialect: HclDialect) -> Result<Vec<HclToken<'_>>, SyntaxError> {
+    let mut parser = HclParser::new(text, dialect, Some(Vec::new()));
+    parser.parse_document()?;
+    Ok(parser.tokens.unwrap_or_default())
 }
 
-struct Reader<'t> {
+struct HclParser<'t> {
     rest: &'t str,
-    at: Position,
+    position: HclPosition,
     is_configuration: bool,
     has_hcl_literals: bool,
     /// `None`: they are not collected.
-    tokens: Option<Vec<Token<'t>>>,
+    tokens: Option<Vec<HclToken<'t>>>,
     /// Line breaks since the last token.
-    breaks: usize,
+    line_breaks: usize,
 }
 
-impl<'t> Reader<'t> {
-    fn new(text: &'t str, dialect: Dialect, tokens: Option<Vec<Token<'t>>>) -> Self {
+impl<'t> HclParser<'t> {
+    fn new(text: &'t str, dialect: HclDialect, tokens: Option<Vec<HclToken<'t>>>) -> Self {
         Self {
             rest: text,
-            at: Position { line: 1, column: 1 },
-            is_configuration: dialect == Dialect::Configuration,
+            position: HclPosition { line: 1, column: 1 },
+            is_configuration: dialect == HclDialect::Configuration,
             has_hcl_literals: false,
             tokens,
-            breaks: 0,
+            line_breaks: 0,
         }
     }
 
-    fn document(&mut self) -> Result<Document, SyntaxError> {
-        self.skip()?;
+    fn parse_document(&mut self) -> Result<HclDocument, SyntaxError> {
+        self.skip_trivia()?;
         let is_json = self.rest.starts_with('{');
         let entries = if is_json {
-            self.block(0)?
+            self.parse_block(0)?
         } else {
-            self.entries(0)?
+            self.parse_entries(0)?
         };
-        self.skip()?;
+        self.skip_trivia()?;
         if !self.rest.is_empty() {
             return Err(self.unexpected());
         }
-        Ok(Document {
+        Ok(HclDocument {
             entries,
             is_json,
             has_hcl_literals: self.has_hcl_literals,
         })
     }
 
-    fn error(&self, what: &str) -> SyntaxError {
+    fn error(&self, message: &str) -> SyntaxError {
         SyntaxError {
-            at: self.at,
-            what: what.to_owned(),
+            at: self.position,
+            what: message.to_owned(),
         }
     }
 
     fn unexpected(&self) -> SyntaxError {
-        match self.next() {
+        match self.peek() {
             Some(_) if self.is_configuration => self.error("unexpected character"),
             Some(character) => self.error(&format!("unexpected {character:?}")),
             None => self.error("unexpected end"),
         }
     }
 
-    fn next(&self) -> Option<char> {
+    fn peek(&self) -> Option<char> {
         self.rest.chars().next()
     }
 
     /// The longest prefix whose characters are all `wanted`.
-    fn prefix(&self, wanted: impl Fn(char) -> bool) -> &'t str {
-        let mut parts = self.rest.split(|character| !wanted(character));
+    fn peek_while(&self, predicate: impl Fn(char) -> bool) -> &'t str {
+        let mut parts = self.rest.split(|character| !predicate(character));
         parts.next().unwrap_or_default()
     }
 
@@ -181,21 +181,21 @@ impl<'t> Reader<'t> {
         self.rest = rest;
         for character in taken.chars() {
             if character == '\n' {
-                self.at.line = self.at.line.saturating_add(1);
-                self.at.column = 1;
+                self.position.line = self.position.line.saturating_add(1);
+                self.position.column = 1;
             } else {
-                self.at.column = self.at.column.saturating_add(1);
+                self.position.column = self.position.column.saturating_add(1);
             }
         }
         taken
     }
 
-    fn token(&mut self, len: usize) -> &'t str {
+    fn take_token(&mut self, len: usize) -> &'t str {
         let text = self.advance(len);
         if let Some(tokens) = &mut self.tokens {
-            tokens.push(Token {
+            tokens.push(HclToken {
                 text,
-                breaks_before: std::mem::take(&mut self.breaks),
+                breaks_before: std::mem::take(&mut self.line_breaks),
                 begins_entry: false,
             });
         }
@@ -203,16 +203,16 @@ impl<'t> Reader<'t> {
     }
 
     /// White space and comments.
-    fn skip(&mut self) -> Result<(), SyntaxError> {
+    fn skip_trivia(&mut self) -> Result<(), SyntaxError> {
         loop {
-            let space = self.advance(self.prefix(char::is_whitespace).len());
-            self.breaks += space.matches('\n').count();
+            let space = self.advance(self.peek_while(char::is_whitespace).len());
+            self.line_breaks += space.matches('\n').count();
             if self.rest.starts_with('#') || self.rest.starts_with("//") {
-                self.token(self.prefix(|character| character != '\n').len());
+                self.take_token(self.peek_while(|character| character != '\n').len());
             } else if let Some(comment) = self.rest.strip_prefix("/*") {
                 let end = comment.find("*/");
                 let end = end.ok_or_else(|| self.error("comment not terminated"))?;
-                self.token(end + 4);
+                self.take_token(end + 4);
             } else {
                 return Ok(());
             }
@@ -220,65 +220,68 @@ impl<'t> Reader<'t> {
     }
 
     /// Up to the end of the block or of the text.
-    fn entries(&mut self, depth: usize) -> Result<Vec<Entry>, SyntaxError> {
+    fn parse_entries(&mut self, depth: usize) -> Result<Vec<HclEntry>, SyntaxError> {
         let mut entries = Vec::new();
         loop {
-            self.skip()?;
-            match self.next() {
+            self.skip_trivia()?;
+            match self.peek() {
                 None | Some('}') => return Ok(entries),
                 Some(',') => {
-                    self.token(1);
+                    self.take_token(1);
                 }
-                Some(_) => entries.push(self.entry(depth)?),
+                Some(_) => entries.push(self.parse_entry(depth)?),
             }
         }
     }
 
-    fn entry(&mut self, depth: usize) -> Result<Entry, SyntaxError> {
-        let (at, name) = (self.at, self.name()?);
+    fn parse_entry(&mut self, depth: usize) -> Result<HclEntry, SyntaxError> {
+        let (position, name) = (self.position, self.parse_name()?);
         if let Some(token) = self.tokens.as_mut().and_then(|tokens| tokens.last_mut()) {
             token.begins_entry = true;
         }
         let mut labels = Vec::new();
         let mut entries = loop {
-            self.skip()?;
-            match self.next() {
+            self.skip_trivia()?;
+            match self.peek() {
                 Some('=' | ':') if labels.is_empty() => {
-                    self.token(1);
-                    self.skip()?;
-                    return Ok(Entry {
+                    self.take_token(1);
+                    self.skip_trivia()?;
+                    return Ok(HclEntry {
                         name,
-                        at,
+                        at: position,
                         is_attribute: true,
-                        node: self.node(depth)?,
+                        node: self.parse_node(depth)?,
                     });
                 }
-                Some('{') => break self.block(depth + labels.len())?,
+                Some('{') => break self.parse_block(depth + labels.len())?,
                 Some(first) if self.begins_label(first) && labels.len() < MAX_DEPTH => {
-                    labels.push((self.at, self.name()?));
+                    labels.push((self.position, self.parse_name()?));
                 }
                 Some(_) | None if self.is_configuration => {
-                    let what = "expected `{` or `=` after this name".to_owned();
-                    return Err(SyntaxError { at, what });
+                    let message = "expected `{` or `=` after this name".to_owned();
+                    return Err(SyntaxError {
+                        at: position,
+                        what: message,
+                    });
                 }
                 Some(_) | None => {
                     return Err(self.error(&format!("expected `{{` or `=` after {name:?}")));
                 }
             }
         };
-        let block = |name, at, entries| Entry {
+        let block = |name, position, entries| HclEntry {
             name,
-            at,
+            at: position,
             is_attribute: false,
-            node: Node {
-                at,
-                value: Value::Block(entries),
+            node: HclSyntaxNode {
+                at: position,
+                value: HclValue::Block(entries),
             },
         };
-        for (at, label) in labels.into_iter().rev() {
-            entries = vec![block(label, at, entries)];
+        for (position, label) in labels.into_iter().rev() {
+            entries = vec![block(label, position, entries)];
         }
-        Ok(block(name, at, entries))
+        Ok(block(name, position, entries))
     }
 
     fn begins_label(&self, first: char) -> bool {
@@ -286,112 +289,122 @@ impl<'t> Reader<'t> {
             || (self.is_configuration && first.is_alphabetic())
     }
 
-    fn name(&mut self) -> Result<String, SyntaxError> {
+    fn parse_name(&mut self) -> Result<String, SyntaxError> {
         if self.rest.starts_with('"') {
-            return Ok(std::mem::take(&mut *self.quoted()?));
+            return Ok(std::mem::take(&mut *self.parse_quoted()?));
         }
-        match self.prefix(|character| character.is_alphanumeric() || "_-.".contains(character)) {
+        match self.peek_while(|character| character.is_alphanumeric() || "_-.".contains(character))
+        {
             "" => Err(self.unexpected()),
-            name => Ok(self.token(name.len()).to_owned()),
+            name => Ok(self.take_token(name.len()).to_owned()),
         }
     }
 
-    fn node(&mut self, depth: usize) -> Result<Node, SyntaxError> {
-        let at = self.at;
-        let value = match self.next() {
-            Some('{') => Value::Block(self.block(depth)?),
-            Some('[') => Value::List(self.list(depth)?),
-            Some('(') if self.is_configuration => return self.parenthesized(depth),
-            Some('"') => Value::Text(self.quoted()?),
-            Some('<') => Value::Text(self.heredoc()?),
-            Some('0'..='9' | '-') => Value::Number(self.number()?),
-            Some(_) | None => self.keyword()?,
+    fn parse_node(&mut self, depth: usize) -> Result<HclSyntaxNode, SyntaxError> {
+        let position = self.position;
+        let value = match self.peek() {
+            Some('{') => HclValue::Block(self.parse_block(depth)?),
+            Some('[') => HclValue::List(self.parse_list(depth)?),
+            Some('(') if self.is_configuration => return self.parse_parenthesized(depth),
+            Some('"') => HclValue::Text(self.parse_quoted()?),
+            Some('<') => HclValue::Text(self.parse_heredoc()?),
+            Some('0'..='9' | '-') => HclValue::Number(self.parse_number()?),
+            Some(_) | None => self.parse_keyword()?,
         };
-        Ok(Node { at, value })
+        Ok(HclSyntaxNode {
+            at: position,
+            value,
+        })
     }
 
-    fn keyword(&mut self) -> Result<Value, SyntaxError> {
-        let word = self.prefix(char::is_alphanumeric);
+    fn parse_keyword(&mut self) -> Result<HclValue, SyntaxError> {
+        let word = self.peek_while(char::is_alphanumeric);
         let value = match word {
-            "true" => Value::Bool(true),
-            "false" => Value::Bool(false),
-            "null" => Value::Null,
+            "true" => HclValue::Bool(true),
+            "false" => HclValue::Bool(false),
+            "null" => HclValue::Null,
             "" => return Err(self.unexpected()),
             _ => return Err(self.error("a string must be in quotes")),
         };
-        self.token(word.len());
+        self.take_token(word.len());
         Ok(value)
     }
 
-    fn number(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
+    fn parse_number(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
         let mut sign = "";
         // HCL 2 has an operator where HCL 1 has a sign.
         if self.is_configuration && self.rest.starts_with('-') {
-            sign = self.token(1);
-            self.skip()?;
+            sign = self.take_token(1);
+            self.skip_trivia()?;
         }
-        let number =
-            self.prefix(|character| character.is_ascii_alphanumeric() || "+-.".contains(character));
+        let number = self
+            .peek_while(|character| character.is_ascii_alphanumeric() || "+-.".contains(character));
         if self.is_configuration {
             if !number.starts_with(|first: char| first.is_ascii_digit()) {
                 return Err(self.error("a number is malformed"));
             }
         } else if literals::json_number(number).is_none() {
-            literals::integer(number).ok_or_else(|| self.error("a number is malformed"))?;
+            literals::parse_hex_or_octal(number)
+                .ok_or_else(|| self.error("a number is malformed"))?;
             self.has_hcl_literals = true;
         }
-        Ok(Zeroizing::new([sign, self.token(number.len())].concat()))
+        Ok(Zeroizing::new(
+            [sign, self.take_token(number.len())].concat(),
+        ))
     }
 
     /// At `(`.
-    fn parenthesized(&mut self, depth: usize) -> Result<Node, SyntaxError> {
+    fn parse_parenthesized(&mut self, depth: usize) -> Result<HclSyntaxNode, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("parentheses are nested too deeply"));
         }
-        self.token(1);
-        self.skip()?;
-        let node = self.node(depth + 1)?;
-        self.skip()?;
+        self.take_token(1);
+        self.skip_trivia()?;
+        let node = self.parse_node(depth + 1)?;
+        self.skip_trivia()?;
         if !self.rest.starts_with(')') {
             return Err(self.error("expected `)`"));
         }
-        self.token(1);
+        self.take_token(1);
         Ok(node)
     }
 
     /// At `{`.
-    fn block(&mut self, depth: usize) -> Result<Vec<Entry>, SyntaxError> {
+    fn parse_block(&mut self, depth: usize) -> Result<Vec<HclEntry>, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("blocks are nested too deeply"));
         }
-        let at = self.at;
-        self.token(1);
-        let entries = self.entries(depth + 1)?;
+        let position = self.position;
+        self.take_token(1);
+        let entries = self.parse_entries(depth + 1)?;
         if self.rest.is_empty() {
-            let what = "no closing `}` for the block".to_owned();
-            return Err(SyntaxError { at, what });
+            let message = "no closing `}` for the block".to_owned();
+            return Err(SyntaxError {
+                at: position,
+                what: message,
+            });
         }
-        self.token(1);
+        self.take_token(1);
         Ok(entries)
     }
 
     /// At `[`.
-    fn list(&mut self, depth: usize) -> Result<Vec<Node>, SyntaxError> {
+    fn parse_list(&mut self, depth: usize) -> Result<Vec<HclSyntaxNode>, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("lists are nested too deeply"));
         }
-        self.token(1);
+        self.take_token(1);
         let mut nodes = Vec::new();
         loop {
-            self.skip()?;
+            self.skip_trivia()?;
             if self.rest.starts_with(']') {
-                self.token(1);
+                self.take_token(1);
                 return Ok(nodes);
             }
-            nodes.push(self.node(depth + 1)?);
-            self.skip()?;
+            nodes.push(self.parse_node(depth + 1)?);
+            self.skip_trivia()?;
             if self.rest.starts_with(',') {
-                self.token(1);
+                self.take_token(1);
             } else if !self.rest.starts_with(']') {
                 return Err(self.error("expected `,` or `]` in a list"));
             }
@@ -399,7 +412,7 @@ impl<'t> Reader<'t> {
     }
 
     /// At `"`.
-    fn quoted(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
+    fn parse_quoted(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
         let mut is_escaped = false;
         let end = self.rest.char_indices().skip(1).find(|(_, character)| {
             let ends = *character == '"' || (*character == '\n' && !self.is_configuration);
@@ -414,15 +427,16 @@ impl<'t> Reader<'t> {
         let (text, is_json) =
             decoded.ok_or_else(|| self.error("a string has an invalid escape sequence"))?;
         self.has_hcl_literals |= !is_json;
-        self.token(end + 1);
+        self.take_token(end + 1);
         Ok(text)
     }
 
     /// At `<`.
-    fn heredoc(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
-        let (text, len) = literals::heredoc(self.rest).map_err(|what| self.error(what))?;
+    fn parse_heredoc(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
+        let (text, len) =
+            literals::parse_heredoc(self.rest).map_err(|message| self.error(message))?;
         self.has_hcl_literals = true;
-        self.token(len);
+        self.take_token(len);
         Ok(text)
     }
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::{properties, request_schema, response_schema};
-use crate::{Operation, Row, Who};
+use crate::{AuthRequirement, Operation, Row};
 
 /// The OpenAPI document of rows, each with the path of its mount (`""` or `kv/`) and its tag.
 pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Value {
     let mut paths = Map::new();
-    let mut ids = BTreeMap::new();
+    let mut id_counts = BTreeMap::new();
     for (mount, tag, row) in rows.filter(|(_, _, row)| row.listed) {
         let path = row.pattern.replace("{*", "{").replace("{+", "{");
         // As in Vault a listing has a path of its own, with a slash.
@@ -27,14 +27,14 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
         if let Some(operations) = entry.or_insert_with(|| json!({})).as_object_mut() {
             let id = operation_id(&mount, row);
             // Paths that differ only in punctuation.
-            let uses: &mut usize = ids.entry(id.clone()).or_default();
-            *uses += 1;
-            let id = if *uses == 1 {
+            let count: &mut usize = id_counts.entry(id.clone()).or_default();
+            *count += 1;
+            let id = if *count == 1 {
                 id
             } else {
-                format!("{id}-{uses}")
+                format!("{id}-{count}")
             };
-            operations.insert(method.to_owned(), operation(&path, id, tag, row));
+            operations.insert(method.to_owned(), operation_object(&path, id, tag, row));
         }
     }
     let info = json!({
@@ -56,13 +56,13 @@ fn operation_id(mount: &str, row: &Row) -> String {
     words.join("-")
 }
 
-fn operation(path: &str, id: String, tag: &str, row: &Row) -> Value {
-    let (ask, answer) = (request_schema(row), (row.answer)());
+fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
+    let (request, response) = (request_schema(row), (row.answer)());
     let has_body = row.operation.has_body();
     let in_path = |name: &str| path.contains(&format!("{{{name}}}"));
-    let named = path.split(['{', '}']).skip(1).step_by(2);
-    let named = named.map(|name| {
-        let declared = properties(&ask).find(|(field, _)| *field == name);
+    let path_parameters = path.split(['{', '}']).skip(1).step_by(2);
+    let path_parameters = path_parameters.map(|name| {
+        let declared = properties(&request).find(|(field, _)| *field == name);
         let declared = declared.and_then(|(_, schema)| schema.as_object());
         let declared = declared.into_iter().flatten();
         let mut schema: Map<_, _> = declared
@@ -74,15 +74,17 @@ fn operation(path: &str, id: String, tag: &str, row: &Row) -> Value {
         schema.entry("description").or_insert(fallback.into());
         json!({ "name": name, "in": "path", "required": true, "schema": schema })
     });
-    let others = properties(&ask).filter(|(name, _)| !in_path(name));
-    let (sent, asked): (Vec<_>, Vec<_>) = others.partition(|_| has_body);
-    let asked = asked
+    let other_fields = properties(&request).filter(|(name, _)| !in_path(name));
+    let (body_fields, query_parameters): (Vec<_>, Vec<_>) = other_fields.partition(|_| has_body);
+    let query_parameters = query_parameters
         .iter()
         .map(|(name, schema)| json!({ "name": name, "in": "query", "schema": schema }));
-    let mut parameters: Vec<Value> = named.chain(asked).collect();
+    let mut parameters: Vec<Value> = path_parameters.chain(query_parameters).collect();
     if row.operation == Operation::List {
-        let only = json!({ "type": "string", "enum": ["true"] });
-        parameters.push(json!({ "name": "list", "in": "query", "required": true, "schema": only }));
+        let list_schema = json!({ "type": "string", "enum": ["true"] });
+        parameters.push(
+            json!({ "name": "list", "in": "query", "required": true, "schema": list_schema }),
+        );
     }
     let content = |schema: Value| json!({ "application/json": { "schema": schema } });
     let mut operation = Map::new();
@@ -91,35 +93,38 @@ fn operation(path: &str, id: String, tag: &str, row: &Row) -> Value {
     put("summary", row.help.into());
     put("tags", json!([tag]));
     put("parameters", parameters.into());
-    if matches!(row.who, Who::Anybody | Who::Visitor | Who::Either) {
+    if matches!(
+        row.auth,
+        AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional
+    ) {
         put("x-vault-unauthenticated", true.into());
     }
-    if row.who == Who::Sudo {
+    if row.auth == AuthRequirement::Sudo {
         put("x-vault-sudo", true.into());
     }
-    if !sent.is_empty() {
-        let fields: Map<_, _> = sent
+    if !body_fields.is_empty() {
+        let fields: Map<_, _> = body_fields
             .into_iter()
             .map(|(name, schema)| (name.clone(), schema.clone()))
             .collect();
-        let needed = ask.get("required").and_then(Value::as_array);
-        let needed: Vec<_> = needed
+        let required = request.get("required").and_then(Value::as_array);
+        let required: Vec<_> = required
             .into_iter()
             .flatten()
             .filter(|name| name.as_str().is_some_and(|name| fields.contains_key(name)))
             .cloned()
             .collect();
         let mut schema = json!({ "type": "object", "properties": fields });
-        if let Some(schema) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
-            schema.insert("required".to_owned(), needed.into());
+        if let Some(schema) = schema.as_object_mut().filter(|_| !required.is_empty()) {
+            schema.insert("required".to_owned(), required.into());
         }
         put(
             "requestBody",
             json!({ "required": true, "content": content(schema) }),
         );
     }
-    let gives_nothing = answer.get("type").is_some_and(|kind| kind == "null");
-    let responses = if gives_nothing {
+    let is_empty_response = response.get("type").is_some_and(|kind| kind == "null");
+    let responses = if is_empty_response {
         json!({ "204": { "description": "empty body" } })
     } else {
         json!({ "200": { "description": "OK", "content": content(response_schema(row)) } })

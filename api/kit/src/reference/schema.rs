@@ -8,12 +8,12 @@ use crate::duration;
 
 /// Clients send a duration as a string or a number, and receive a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Direction {
+pub(super) enum SchemaDirection {
     Request,
     Response,
 }
 
-pub(super) fn publish(schema: &Value, direction: Direction) -> Value {
+pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> Value {
     // `true` accepts any value.
     let Some(schema) = schema.as_object() else {
         return json!({});
@@ -23,8 +23,8 @@ pub(super) fn publish(schema: &Value, direction: Direction) -> Value {
         schema.remove(keyword);
     }
     flatten_alternatives(&mut schema, direction);
-    use_one_type(&mut schema);
-    publish_children(&mut schema, direction);
+    flatten_type_array(&mut schema);
+    convert_children(&mut schema, direction);
     if let Some(constant) = schema.remove("const") {
         schema.insert("enum".to_owned(), json!([constant]));
     }
@@ -32,10 +32,10 @@ pub(super) fn publish(schema: &Value, direction: Direction) -> Value {
         *description = description.replace('\n', " ");
     }
     // Serde fills an omitted field with its type's empty value. The handler then chooses the default.
-    if direction == Direction::Response || schema.get("default").is_some_and(is_empty) {
+    if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty) {
         schema.remove("default");
     }
-    publish_format(&mut schema, direction);
+    convert_format(&mut schema, direction);
     schema.into()
 }
 
@@ -51,19 +51,26 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Turns alternatives that are constants into an `enum`, and an alternative that is `null` into `nullable`.
-fn flatten_alternatives(schema: &mut Map<String, Value>, direction: Direction) {
+fn flatten_alternatives(schema: &mut Map<String, Value>, direction: SchemaDirection) {
     for keyword in ["anyOf", "oneOf"] {
-        let Some(Value::Array(all)) = schema.remove(keyword) else {
+        let Some(Value::Array(alternatives)) = schema.remove(keyword) else {
             continue;
         };
-        let is_null = |one: &&Value| one.get("type").is_some_and(|kind| kind == "null");
-        let others = all.iter().filter(|one| !is_null(one));
-        let others: Vec<Value> = others.map(|one| publish(one, direction)).collect();
-        if others.len() < all.len() {
+        let is_null =
+            |alternative: &&Value| alternative.get("type").is_some_and(|kind| kind == "null");
+        let non_null = alternatives
+            .iter()
+            .filter(|alternative| !is_null(alternative));
+        let non_null: Vec<Value> = non_null
+            .map(|alternative| to_openapi_schema(alternative, direction))
+            .collect();
+        if non_null.len() < alternatives.len() {
             schema.insert("nullable".to_owned(), true.into());
         }
-        let constants = others.iter().map(|one| one.get("enum")?.as_array());
-        match (others.as_slice(), constants.collect::<Option<Vec<_>>>()) {
+        let constants = non_null
+            .iter()
+            .map(|alternative| alternative.get("enum")?.as_array());
+        match (non_null.as_slice(), constants.collect::<Option<Vec<_>>>()) {
             ([Value::Object(only)], _) => {
                 for (name, value) in only {
                     schema.entry(name).or_insert_with(|| value.clone());
@@ -75,13 +82,13 @@ fn flatten_alternatives(schema: &mut Map<String, Value>, direction: Direction) {
                 schema.insert("enum".to_owned(), constants);
             }
             (_, None) => {
-                schema.insert("anyOf".to_owned(), others.into());
+                schema.insert("anyOf".to_owned(), non_null.into());
             }
         }
     }
 }
 
-fn use_one_type(schema: &mut Map<String, Value>) {
+fn flatten_type_array(schema: &mut Map<String, Value>) {
     if let Some(Value::Array(values)) = schema.get_mut("enum") {
         values.retain(|value| !value.is_null());
     }
@@ -98,10 +105,10 @@ fn use_one_type(schema: &mut Map<String, Value>) {
     }
 }
 
-fn publish_children(schema: &mut Map<String, Value>, direction: Direction) {
+fn convert_children(schema: &mut Map<String, Value>, direction: SchemaDirection) {
     if let Some(Value::Object(properties)) = schema.get_mut("properties") {
         for property in properties.values_mut() {
-            *property = publish(property, direction);
+            *property = to_openapi_schema(property, direction);
         }
     }
     // Maps whose keys are numbers.
@@ -110,23 +117,23 @@ fn publish_children(schema: &mut Map<String, Value>, direction: Direction) {
         schema.extend(values.map(|values| ("additionalProperties".to_owned(), values)));
     }
     if let Some(values @ Value::Object(_)) = schema.get_mut("additionalProperties") {
-        *values = publish(values, direction);
+        *values = to_openapi_schema(values, direction);
     }
     schema.remove("prefixItems");
     if schema.get("type").is_some_and(|kind| kind == "array") {
         let items = schema.entry("items").or_insert(Value::Null);
-        *items = publish(items, direction);
+        *items = to_openapi_schema(items, direction);
     }
 }
 
-fn publish_format(schema: &mut Map<String, Value>, direction: Direction) {
+fn convert_format(schema: &mut Map<String, Value>, direction: SchemaDirection) {
     let is_integer = schema.get("type").is_some_and(|kind| kind == "integer");
     let is_duration = schema.get("format").is_some_and(|name| name == "duration");
-    if is_duration && direction == Direction::Request {
+    if is_duration && direction == SchemaDirection::Request {
         schema.insert("type".to_owned(), "string".into());
         schema.remove("minimum");
         if let Some(seconds) = schema.get("default").and_then(Value::as_u64) {
-            schema.insert("default".to_owned(), short(seconds).into());
+            schema.insert("default".to_owned(), format_duration(seconds).into());
         }
     } else if is_integer {
         schema.insert("format".to_owned(), "int64".into());
@@ -134,8 +141,8 @@ fn publish_format(schema: &mut Map<String, Value>, direction: Direction) {
 }
 
 /// `24h` rather than `24h0m0s`.
-fn short(seconds: u64) -> String {
-    let text = duration::go(Duration::from_secs(seconds));
+fn format_duration(seconds: u64) -> String {
+    let text = duration::format_go(Duration::from_secs(seconds));
     text.replace("m0s", "m").replace("h0m", "h")
 }
 
@@ -145,7 +152,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::{Seconds, shape::shape};
+    use crate::{Seconds, json_schema::json_schema_for};
 
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(rename_all = "lowercase")]
@@ -171,7 +178,7 @@ mod tests {
 
     #[test]
     fn requests_have_enums_durations_and_only_real_defaults() {
-        let published = publish(&shape::<Request>(), Direction::Request);
+        let published = to_openapi_schema(&json_schema_for::<Request>(), SchemaDirection::Request);
         assert_eq!(
             published["properties"],
             json!({
@@ -186,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_duration_in_a_response_is_a_number() {
-        let published = publish(&shape::<Request>(), Direction::Response);
+        let published = to_openapi_schema(&json_schema_for::<Request>(), SchemaDirection::Response);
         let expected = json!({ "type": "integer", "format": "int64" });
         assert_eq!(published["properties"]["ttl"], expected);
     }

@@ -5,50 +5,57 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::testing::{Said, StandIn, answer_one};
+use crate::testing::{MockHttpServer, MockResponse, serve_one_request};
 
 #[tokio::test]
 async fn what_is_sent_arrives_and_what_is_answered_comes_back() {
-    let server = StandIn::start(|asked| Said::new(201, asked.body.to_uppercase()));
+    let server = MockHttpServer::start(|asked| MockResponse::new(201, asked.body.to_uppercase()));
     let server = server.await.unwrap();
-    let (trust, url) = (Trust::default(), format!("{}/a?b=c", server.url));
-    let call = Call::post(&url, &trust, "text/plain", b"hello".to_vec().into());
+    let (trust, url) = (ServerTrust::default(), format!("{}/a?b=c", server.url));
+    let call = OutboundRequest::post(&url, &trust, "text/plain", b"hello".to_vec().into());
     let answer = call.bearer("t").send().await.unwrap();
     assert_eq!(
         (answer.status, answer.body.as_slice()),
         (201, &b"HELLO"[..])
     );
-    let asked = server.asked().remove(0);
+    let asked = server.requests().remove(0);
     assert_eq!(asked.line, "POST /a?b=c");
     assert_eq!(asked.header("authorization"), "Bearer t");
     assert_eq!(asked.header("content-type"), "text/plain");
-    let small = Call::get(&url, &trust).at_most(3).send().await;
+    let small = OutboundRequest::get(&url, &trust)
+        .max_response_bytes(3)
+        .send()
+        .await;
     assert!(small.is_ok());
-    let small = Call::post(&url, &trust, "", b"four".to_vec().into());
-    let small = small.at_most(3).send().await;
-    assert_eq!(small.unwrap_err(), CallError::TooLarge);
+    let small = OutboundRequest::post(&url, &trust, "", b"four".to_vec().into());
+    let small = small.max_response_bytes(3).send().await;
+    assert_eq!(small.unwrap_err(), OutboundError::TooLarge);
 }
 
 #[tokio::test]
 async fn redirects_stay_on_the_server() {
-    let elsewhere = StandIn::start(|_| Said::new(200, "secret")).await.unwrap();
+    let elsewhere = MockHttpServer::start(|_| MockResponse::new(200, "secret"))
+        .await
+        .unwrap();
     let away = elsewhere.url.clone();
-    let server = StandIn::start(move |asked| {
+    let server = MockHttpServer::start(move |asked| {
         let location = match asked.line.as_str() {
             "GET /here" => "/there".to_owned(),
             "GET /away" => away.clone(),
             "GET /round" => "/round".to_owned(),
-            _ => return Said::new(200, "there"),
+            _ => return MockResponse::new(200, "there"),
         };
-        Said {
+        MockResponse {
             location,
-            ..Said::new(302, "")
+            ..MockResponse::new(302, "")
         }
     });
     let server = server.await.unwrap();
     let get = async |path: &str| {
         let url = [&server.url, path].concat();
-        Call::get(&url, &Trust::default()).send().await
+        OutboundRequest::get(&url, &ServerTrust::default())
+            .send()
+            .await
     };
     assert_eq!(get("/here").await.unwrap().body.as_slice(), b"there");
     for (path, want) in [
@@ -58,17 +65,19 @@ async fn redirects_stay_on_the_server() {
         let error = get(path).await.unwrap_err();
         assert!(error.to_string().contains(want), "{error}");
     }
-    assert!(elsewhere.asked().is_empty());
+    assert!(elsewhere.requests().is_empty());
 }
 
 #[tokio::test]
 async fn only_web_addresses_are_called() {
     for url in ["", "x", "file:///etc/passwd", "ftp://a/b", "unix:/a"] {
-        let answer = Call::get(url, &Trust::default()).send().await;
-        assert_eq!(answer.unwrap_err(), CallError::Address, "{url}");
+        let answer = OutboundRequest::get(url, &ServerTrust::default())
+            .send()
+            .await;
+        assert_eq!(answer.unwrap_err(), OutboundError::Address, "{url}");
     }
-    let trust = Trust::default();
-    let refused = Call::get("http://127.0.0.1:1/?secret", &trust);
+    let trust = ServerTrust::default();
+    let refused = OutboundRequest::get("http://127.0.0.1:1/?secret", &trust);
     let refused = refused.send().await.unwrap_err().to_string();
     assert!(!refused.contains("secret"), "{refused}");
 }
@@ -91,7 +100,7 @@ async fn secure_server(certificate: rcgen::Certificate, key: &KeyPair) -> String
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if let Ok(stream) = acceptor.accept(stream).await {
-                let _ = answer_one(stream, |_| Said::new(200, "hello")).await;
+                let _ = serve_one_request(stream, |_| MockResponse::new(200, "hello")).await;
             }
         }
     });
@@ -99,14 +108,14 @@ async fn secure_server(certificate: rcgen::Certificate, key: &KeyPair) -> String
 }
 
 async fn asks(url: &str, ca_pem: &str, server_names: &[&str]) -> bool {
-    let trust = Trust {
+    let trust = ServerTrust {
         ca_pem: ca_pem.to_owned(),
         server_names: server_names.iter().map(|&name| name.to_owned()).collect(),
-        ..Trust::default()
+        ..ServerTrust::default()
     };
-    match Call::get(url, &trust).send().await {
+    match OutboundRequest::get(url, &trust).send().await {
         Ok(answer) => answer.body.as_slice() == b"hello",
-        Err(CallError::Broken(why)) => {
+        Err(OutboundError::Broken(why)) => {
             assert!(why.contains("ertificate"), "{why}");
             false
         }
@@ -156,12 +165,15 @@ async fn a_server_shows_a_certificate_that_the_operator_trusts() {
 
 #[test]
 fn certificates_that_are_none_are_refused_at_once() {
-    assert_eq!(Trust::in_ca("x").check(), Err(CallError::Authorities));
-    let names = Trust {
+    assert_eq!(
+        ServerTrust::from_ca_pem("x").check(),
+        Err(OutboundError::Authorities)
+    );
+    let names = ServerTrust {
         server_names: vec!["a b".to_owned()],
-        ..Trust::default()
+        ..ServerTrust::default()
     };
-    assert_eq!(names.check(), Err(CallError::ServerName));
+    assert_eq!(names.check(), Err(OutboundError::ServerName));
 }
 
 #[test]
@@ -194,11 +206,13 @@ async fn only_transient_failures_are_retried_and_only_on_request() {
         ([403, 200, 200], Retry::DEFAULT, 403, 1),
     ] {
         let left = Mutex::new(statuses.into_iter());
-        let server = StandIn::start(move |_| Said::new(left.lock().unwrap().next().unwrap(), ""));
-        let (server, trust) = (server.await.unwrap(), Trust::default());
-        let call = Call::post(&server.url, &trust, "text/plain", b"a".to_vec().into());
-        assert_eq!(call.retrying(retry).send().await.unwrap().status, status);
-        let bodies = server.asked().into_iter().map(|request| request.body);
+        let server = MockHttpServer::start(move |_| {
+            MockResponse::new(left.lock().unwrap().next().unwrap(), "")
+        });
+        let (server, trust) = (server.await.unwrap(), ServerTrust::default());
+        let call = OutboundRequest::post(&server.url, &trust, "text/plain", b"a".to_vec().into());
+        assert_eq!(call.with_retry(retry).send().await.unwrap().status, status);
+        let bodies = server.requests().into_iter().map(|request| request.body);
         assert_eq!(bodies.collect::<String>(), "a".repeat(attempts));
     }
 }

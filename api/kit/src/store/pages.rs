@@ -4,7 +4,7 @@ use super::{Storable, Transaction};
 use crate::{Failure, Page};
 
 /// What is left to do in [`Transaction::tree_page`].
-enum Step {
+enum TreeWalkStep {
     Name(String),
     /// Lists `folder`, which is empty or ends with a slash, from behind the name `after`.
     Folder {
@@ -13,7 +13,7 @@ enum Step {
     },
 }
 
-impl Step {
+impl TreeWalkStep {
     /// `None` if everything in `folder` sorts before the page.
     fn enter(folder: String, page: &Page) -> Option<Self> {
         let after = match page.after.strip_prefix(&folder) {
@@ -32,19 +32,19 @@ impl Transaction<'_> {
         page: &Page,
     ) -> Result<Vec<(String, T)>, Failure> {
         let mut records = Vec::new();
-        let mut rest = page.clone();
+        let mut remaining = page.clone();
         loop {
-            let names = self.names_page::<T>("", &rest).await?;
-            let is_last = !rest.is_full(names.len());
+            let names = self.names_page::<T>("", &remaining).await?;
+            let is_last = !remaining.is_full(names.len());
             for name in names {
-                rest.after.clone_from(&name);
+                remaining.after.clone_from(&name);
                 let record = self.get::<T>(&name).await?;
                 records.extend(record.map(|record| (name, record)));
             }
             if is_last || page.is_full(records.len()) {
                 return Ok(records);
             }
-            rest.limit = page.limit.map(|limit| limit - records.len());
+            remaining.limit = page.limit.map(|limit| limit - records.len());
         }
     }
 
@@ -59,29 +59,32 @@ impl Transaction<'_> {
             folder => format!("{folder}/"),
         };
         let mut names = Vec::new();
-        let mut steps = Vec::from_iter(Step::enter(folder, page));
+        let mut steps = Vec::from_iter(TreeWalkStep::enter(folder, page));
         while !page.is_full(names.len())
             && let Some(step) = steps.pop()
         {
             let (folder, after) = match step {
-                Step::Folder { folder, after } => (folder, after),
-                Step::Name(name) => {
+                TreeWalkStep::Folder { folder, after } => (folder, after),
+                TreeWalkStep::Name(name) => {
                     names.push(name);
                     continue;
                 }
             };
             let limit = page.limit;
-            let part = Page { after, limit };
-            let children = self.names_page::<T>(&folder, &part).await?;
-            if let Some(last) = children.last().filter(|_| part.is_full(children.len())) {
+            let folder_page = Page { after, limit };
+            let children = self.names_page::<T>(&folder, &folder_page).await?;
+            if let Some(last) = children
+                .last()
+                .filter(|_| folder_page.is_full(children.len()))
+            {
                 let (folder, after) = (folder.clone(), last.clone());
-                steps.push(Step::Folder { folder, after });
+                steps.push(TreeWalkStep::Folder { folder, after });
             }
             for path in children.iter().rev().map(|name| format!("{folder}{name}")) {
                 if path.ends_with('/') {
-                    steps.extend(Step::enter(path, page));
+                    steps.extend(TreeWalkStep::enter(path, page));
                 } else if path > page.after {
-                    steps.push(Step::Name(path));
+                    steps.push(TreeWalkStep::Name(path));
                 }
             }
         }
@@ -96,20 +99,20 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::{Kept, testing::MemoryRows};
+    use crate::{StoredRecord, testing::MemoryStorageView};
 
     #[derive(Serialize, Deserialize)]
     struct Item {
         number: u8,
     }
 
-    impl Kept for Item {
+    impl StoredRecord for Item {
         const FOLDER: &str = "items";
     }
 
     #[test]
     fn a_page_of_records_is_filled_past_names_without_a_record() {
-        let rows = MemoryRows::default();
+        let rows = MemoryStorageView::default();
         let store = Transaction::new(&rows);
         // Like a record that was just deleted, a folder is listed and cannot be read.
         for name in ["a/x", "b", "c/x", "d", "e"] {
@@ -136,7 +139,7 @@ mod tests {
             after in "[ab/.-]{0,6}",
             limit in option::of(1..5_usize),
         ) {
-            let rows = MemoryRows::default();
+            let rows = MemoryStorageView::default();
             let store = Transaction::new(&rows);
             for name in &names {
                 store.put(name, &Item { number: 1 }).unwrap();
@@ -146,7 +149,7 @@ mod tests {
             let store = Transaction::new(&rows);
             let found = store.tree_page::<Item>(&folder, &page).now_or_never().unwrap();
             let inside = names.into_iter().filter(|name| folder.is_empty() || name.starts_with("a/"));
-            prop_assert_eq!(found.unwrap(), page.of(inside));
+            prop_assert_eq!(found.unwrap(), page.select(inside));
         }
     }
 }

@@ -2,7 +2,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::{Data, Kept, Keys, Name, change, exists, names, remove, show, testing::TestMount};
+use crate::{
+    Data, KeyList, NamePath, StoredRecord, delete_record, exists, list_records, read_record,
+    testing::TestMount, write_record,
+};
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -13,7 +16,7 @@ struct Role {
     uses: u64,
 }
 
-impl Kept for Role {
+impl StoredRecord for Role {
     const FOLDER: &str = "role";
 }
 
@@ -33,29 +36,29 @@ async fn nothing(_: Cx<'_>, (): ()) -> Result<(), Failure> {
 #[rustfmt::skip]
 fn table() -> Endpoints {
     Endpoints::new("test", "A table for tests", [
-        write ("login",               nothing,         "Gives a token").for_anybody(),
-        list  ("role",                names::<Role>,   "Names of all roles"),
-        read  ("role/{name}",         show::<Role>,    "Settings of a role"),
-        write ("role/{name}",         change::<Role>,  "Makes or changes a role").creates_unless(exists::<Role>).also(&[("num_uses", "uses")]),
-        delete("role/{name}",         remove::<Role>,  "Removes a role"),
-        write ("seal",                nothing,         "Ends it all").sudo(),
-        read  ("data/{*path}",        say,             "Says its path"),
-        list  ("data/{*path}",        say,             "Says its path"),
-        write ("mounts/{*path}/tune", say,             "Says its path"),
-        write ("mounts/{+path}",      nothing,         "Says nothing"),
+        write ("login",               nothing,               "Gives a token").unauthenticated(),
+        list  ("role",                list_records::<Role>,  "Names of all roles"),
+        read  ("role/{name}",         read_record::<Role>,   "Settings of a role"),
+        write ("role/{name}",         write_record::<Role>,  "Makes or changes a role").existence_check(exists::<Role>).field_aliases(&[("num_uses", "uses")]),
+        delete("role/{name}",         delete_record::<Role>, "Removes a role"),
+        write ("seal",                nothing,               "Ends it all").sudo(),
+        read  ("data/{*path}",        say,                   "Says its path"),
+        list  ("data/{*path}",        say,                   "Says its path"),
+        write ("mounts/{*path}/tune", say,                   "Says its path"),
+        write ("mounts/{+path}",      nothing,               "Says nothing"),
     ])
 }
 
 /// Asks a mount on behalf of somebody with these rights.
 fn ask(
     mount: &mut TestMount,
-    rights: Option<Rights>,
+    rights: Option<Capabilities>,
     operation: Operation,
     path: &str,
     body: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     mount.rights = rights;
-    mount.ask(operation, path, body)
+    mount.run_blocking(operation, path, body)
 }
 
 #[test]
@@ -63,7 +66,7 @@ fn nobody_gets_in_but_by_the_table() {
     let table = table();
     let open: Vec<_> = table
         .rows()
-        .filter(|row| row.who == Who::Anybody)
+        .filter(|row| row.auth == AuthRequirement::None)
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);
@@ -84,18 +87,18 @@ fn nobody_gets_in_but_by_the_table() {
             !matches!(answer, Err(Failure::Denied))
         };
         // A write may need either: nothing is there yet.
-        let needed = Rights::for_operation(row.operation).and(Rights::CREATE);
-        let others = Rights(Rights::ROOT.0 & !needed.0);
-        let open = row.who == Who::Anybody;
+        let needed = Capabilities::for_operation(row.operation).union(Capabilities::CREATE);
+        let others = Capabilities(Capabilities::ROOT.0 & !needed.0);
+        let open = row.auth == AuthRequirement::None;
         let what = format!("{:?} {path}", row.operation);
         assert_eq!(may(None), open, "{what} without a token");
         assert_eq!(may(Some(others)), open, "{what} without the capability");
         assert_eq!(
             may(Some(needed)),
-            row.who != Who::Sudo,
+            row.auth != AuthRequirement::Sudo,
             "{what} with the capability"
         );
-        assert!(may(Some(Rights::ROOT)), "{what} with everything");
+        assert!(may(Some(Capabilities::ROOT)), "{what} with everything");
     }
 }
 
@@ -136,7 +139,7 @@ fn paths_lead_where_vaults_do() {
         (Write, "mounts/", "{}", no_path()),
         (Read, "", "{}", no_path()),
     ] {
-        let answer = ask(&mut mount, Some(Rights::ROOT), operation, path, body);
+        let answer = ask(&mut mount, Some(Capabilities::ROOT), operation, path, body);
         let answer = answer.map(|answer| {
             let data = answer.data.unwrap_or_default();
             String::from_utf8(data.to_vec()).unwrap()
@@ -162,7 +165,7 @@ fn making_and_changing_need_different_rights() {
             r#"{"a":1}"#,
         )
     };
-    let (create, update) = (Rights::CREATE, Rights::UPDATE);
+    let (create, update) = (Capabilities::CREATE, Capabilities::UPDATE);
     let allowed = [update, create, create, update].map(|rights| put(rights).is_ok());
     assert_eq!(allowed, [false, true, false, true]);
 }
@@ -172,7 +175,7 @@ fn who_gets_an_answer_learns_what_was_passed_over() {
     let table = table();
     let mount = TestMount::new(&table);
     let warnings = |operation| {
-        let answer = mount.ask(operation, "role/web", r#"{"uses":1,"b":2,"a":1}"#);
+        let answer = mount.run_blocking(operation, "role/web", r#"{"uses":1,"b":2,"a":1}"#);
         answer.unwrap().warnings
     };
     assert!(warnings(Operation::Write).is_empty());
@@ -184,8 +187,13 @@ fn who_gets_an_answer_learns_what_was_passed_over() {
 
 #[test]
 fn keys_are_a_list_or_nothing() {
-    assert!(matches!(Keys::of(Vec::new()), Err(Failure::NotFound)));
-    assert!(matches!(Name::deserialize(serde_json::json!({})), Ok(name) if name.name.is_empty()));
+    assert!(matches!(
+        KeyList::or_not_found(Vec::new()),
+        Err(Failure::NotFound)
+    ));
+    assert!(
+        matches!(NamePath::deserialize(serde_json::json!({})), Ok(name) if name.name.is_empty())
+    );
 }
 
 #[test]
@@ -205,17 +213,17 @@ fn the_table_explains_itself() {
 
 #[test]
 fn a_gated_endpoint_needs_its_feature_level() {
-    let gated = write("role/{name}", change::<Role>, "Creates a role");
+    let gated = write("role/{name}", write_record::<Role>, "Creates a role");
     let table = Endpoints::new(
         "test",
         "A table",
-        [gated.since(Feature::DowngradeProtection)],
+        [gated.requires_feature(Feature::DowngradeProtection)],
     );
     let mut mount = TestMount::new(&table);
     mount.data.set_feature_level(1);
     let denied = ask(&mut mount, None, Operation::Write, "role/a", "{}");
     assert_eq!(denied.unwrap_err(), Failure::Denied);
-    let root = Some(Rights::ROOT);
+    let root = Some(Capabilities::ROOT);
     let error = ask(&mut mount, root, Operation::Write, "role/a", "{}").unwrap_err();
     assert!(matches!(&error, Failure::BadRequest(why) if why.contains("needs feature level 2")));
     mount.data.set_feature_level(2);
@@ -225,25 +233,25 @@ fn a_gated_endpoint_needs_its_feature_level() {
 #[test]
 fn an_unsupported_field_is_refused_or_gets_a_warning() {
     let fields = [
-        Unsupported::refused("bound", "no bounds"),
-        Unsupported::ignored("cache", "no cache"),
+        UnsupportedField::refused("bound", "no bounds"),
+        UnsupportedField::ignored("cache", "no cache"),
     ];
     let table = Endpoints::new(
         "test",
         "",
-        [write("role/{name}", change::<Role>, "").unsupported(&fields)],
+        [write("role/{name}", write_record::<Role>, "").unsupported(&fields)],
     );
     let mount = TestMount::new(&table);
     let warnings = |body| {
         mount
-            .ask(Operation::Write, "role/web", body)
+            .run_blocking(Operation::Write, "role/web", body)
             .map(|answer| answer.warnings)
     };
     assert_eq!(
         warnings(r#"{"bound":"a"}"#),
-        Err(Failure::bad("bound is not supported: no bounds"))
+        Err(Failure::bad_request("bound is not supported: no bounds"))
     );
-    assert!(mount.data.all().is_empty());
+    assert!(mount.data.paths().is_empty());
     assert_eq!(warnings(r#"{"bound":"","cache":false}"#), Ok(Vec::new()));
     assert_eq!(
         warnings(r#"{"cache":true}"#).unwrap(),

@@ -4,21 +4,21 @@ use std::cmp::Ordering;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 
-use super::{MAX_MADE, check_length, timestamp};
-use crate::{Failure, case::Case as _, crypto::Sha256, made};
+use super::{MAX_OUTPUT_BYTES, check_output_length, timestamp};
+use crate::{Failure, case::Case as _, crypto::Sha256, random};
 
 /// The functions that Vault adds, and `printf`.
 #[rustfmt::skip]
-const BASIC: [&str; 13] = [
+const BASIC_FUNCTIONS: [&str; 13] = [
     "base64", "lowercase", "printf", "random", "replace", "sha256", "timestamp", "truncate", "truncate_sha256", "unix_time",
     "unix_time_millis", "uppercase", "uuid",
 ];
 /// Go's other built-in functions.
 #[rustfmt::skip]
-const EXTENDED: [&str; 14] = ["and", "eq", "ge", "gt", "index", "le", "len", "lt", "ne", "not", "or", "print", "slice", "urlquery"];
+const EXTENDED_FUNCTIONS: [&str; 14] = ["and", "eq", "ge", "gt", "index", "le", "len", "lt", "ne", "not", "or", "print", "slice", "urlquery"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
+pub(super) enum TemplateValue {
     Text(String),
     Number(i64),
     Bool(bool),
@@ -26,7 +26,7 @@ pub(super) enum Value {
     Fields,
 }
 
-impl Value {
+impl TemplateValue {
     pub(super) fn is_true(&self) -> bool {
         match self {
             Self::Text(text) => !text.is_empty(),
@@ -36,33 +36,35 @@ impl Value {
         }
     }
 
-    pub(super) fn text(&self) -> Result<String, Failure> {
+    pub(super) fn to_text(&self) -> Result<String, Failure> {
         match self {
             Self::Text(text) => Ok(text.clone()),
             Self::Number(number) => Ok(number.to_string()),
             Self::Bool(flag) => Ok(flag.to_string()),
-            Self::Fields => Err(Failure::bad("a template must select a field of . or $")),
+            Self::Fields => Err(Failure::bad_request(
+                "a template must select a field of . or $",
+            )),
         }
     }
 
     /// `None` for values of different types.
     fn compare(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
-            (Self::Text(one), Self::Text(other)) => Some(one.cmp(other)),
-            (Self::Number(one), Self::Number(other)) => Some(one.cmp(other)),
-            (Self::Bool(one), Self::Bool(other)) => Some(one.cmp(other)),
+            (Self::Text(left), Self::Text(other)) => Some(left.cmp(other)),
+            (Self::Number(left), Self::Number(other)) => Some(left.cmp(other)),
+            (Self::Bool(left), Self::Bool(other)) => Some(left.cmp(other)),
             _ => None,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Function(&'static str);
+pub(super) struct TemplateFunction(&'static str);
 
-impl Function {
-    pub(super) fn named(name: &str) -> Option<Self> {
-        let mut all = BASIC.into_iter().chain(EXTENDED);
-        all.find(|known| *known == name).map(Self)
+impl TemplateFunction {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        let mut names = BASIC_FUNCTIONS.into_iter().chain(EXTENDED_FUNCTIONS);
+        names.find(|candidate| *candidate == name).map(Self)
     }
 
     /// Whether version 0.1.0 rejects a call whose first argument is this string literal.
@@ -75,65 +77,75 @@ impl Function {
             }
             ("replace", Some(old)) => old.is_empty(),
             ("timestamp", Some(layout)) => timestamp::is_extended(layout),
-            (name, _) => EXTENDED.contains(&name),
+            (name, _) => EXTENDED_FUNCTIONS.contains(&name),
         }
     }
 
     /// Whether `argument` is the result, so that those after it are not evaluated.
-    pub(super) fn is_decided_by(self, argument: &Value) -> bool {
+    pub(super) fn short_circuits_on(self, argument: &TemplateValue) -> bool {
         self.0 == if argument.is_true() { "or" } else { "and" }
     }
 
-    pub(super) fn apply(self, arguments: &[Value], now_ms: u64) -> Result<Value, Failure> {
-        let wrong =
+    pub(super) fn apply(
+        self,
+        arguments: &[TemplateValue],
+        now_ms: u64,
+    ) -> Result<TemplateValue, Failure> {
+        let invalid_arguments =
             || Failure::BadRequest(format!("invalid arguments for {} in a template", self.0));
-        if let Some(value) = self.on_values(arguments) {
+        if let Some(value) = self.apply_to_values(arguments) {
             return Ok(value);
         }
         let texts: Vec<_> = arguments
             .iter()
-            .map(Value::text)
+            .map(TemplateValue::to_text)
             .collect::<Result<_, _>>()?;
         let texts: Vec<_> = texts.iter().map(String::as_str).collect();
         let text = match (self.0, texts.as_slice()) {
             ("random", [length]) => {
                 let length = length.parse().ok();
-                let length = length.filter(|length| (1..=MAX_MADE).contains(length));
-                made::base62(length.ok_or_else(wrong)?)?.to_string()
+                let length = length.filter(|length| (1..=MAX_OUTPUT_BYTES).contains(length));
+                random::base62(length.ok_or_else(invalid_arguments)?)?.to_string()
             }
-            ("uuid", []) => made::uuid()?,
-            (_, texts) => self.on_texts(texts, now_ms).ok_or_else(wrong)?,
+            ("uuid", []) => random::uuid()?,
+            (_, texts) => self
+                .apply_to_strings(texts, now_ms)
+                .ok_or_else(invalid_arguments)?,
         };
-        check_length(text.len())?;
-        Ok(Value::Text(text))
+        check_output_length(text.len())?;
+        Ok(TemplateValue::Text(text))
     }
 
     /// The functions for which the types of arguments or result matter.
-    fn on_values(self, arguments: &[Value]) -> Option<Value> {
+    fn apply_to_values(self, arguments: &[TemplateValue]) -> Option<TemplateValue> {
         Some(match (self.0, arguments) {
             ("and" | "or", [.., last]) => last.clone(),
-            ("not", [value]) => Value::Bool(!value.is_true()),
-            ("eq", [one, others @ ..]) if !others.is_empty() => {
+            ("not", [value]) => TemplateValue::Bool(!value.is_true()),
+            ("eq", [left, others @ ..]) if !others.is_empty() => {
                 let orders: Option<Vec<_>> =
-                    others.iter().map(|other| one.compare(other)).collect();
-                Value::Bool(orders?.contains(&Ordering::Equal))
+                    others.iter().map(|other| left.compare(other)).collect();
+                TemplateValue::Bool(orders?.contains(&Ordering::Equal))
             }
-            ("ne", [one, other]) => Value::Bool(one.compare(other)?.is_ne()),
-            ("lt", [one, other]) => Value::Bool(one.compare(other)?.is_lt()),
-            ("le", [one, other]) => Value::Bool(one.compare(other)?.is_le()),
-            ("gt", [one, other]) => Value::Bool(one.compare(other)?.is_gt()),
-            ("ge", [one, other]) => Value::Bool(one.compare(other)?.is_ge()),
-            ("len", [Value::Text(text)]) => Value::Number(text.len().try_into().ok()?),
-            ("index", [Value::Text(text), Value::Number(at)]) => {
-                Value::Number((*text.as_bytes().get(usize::try_from(*at).ok()?)?).into())
+            ("ne", [left, other]) => TemplateValue::Bool(left.compare(other)?.is_ne()),
+            ("lt", [left, other]) => TemplateValue::Bool(left.compare(other)?.is_lt()),
+            ("le", [left, other]) => TemplateValue::Bool(left.compare(other)?.is_le()),
+            ("gt", [left, other]) => TemplateValue::Bool(left.compare(other)?.is_gt()),
+            ("ge", [left, other]) => TemplateValue::Bool(left.compare(other)?.is_ge()),
+            ("len", [TemplateValue::Text(text)]) => {
+                TemplateValue::Number(text.len().try_into().ok()?)
             }
-            ("print", values) => Value::Text(print(values)?),
-            ("printf", [format, values @ ..]) => Value::Text(printf(&format.text().ok()?, values)?),
+            ("index", [TemplateValue::Text(text), TemplateValue::Number(index)]) => {
+                TemplateValue::Number((*text.as_bytes().get(usize::try_from(*index).ok()?)?).into())
+            }
+            ("print", values) => TemplateValue::Text(print(values)?),
+            ("printf", [format, values @ ..]) => {
+                TemplateValue::Text(printf(&format.to_text().ok()?, values)?)
+            }
             _ => return None,
         })
     }
 
-    fn on_texts(self, arguments: &[&str], now_ms: u64) -> Option<String> {
+    fn apply_to_strings(self, arguments: &[&str], now_ms: u64) -> Option<String> {
         let number = |text: &str| text.parse::<usize>().ok();
         let hash = |text: &str| hex::encode(Sha256::digest(text));
         Some(match (self.0, arguments) {
@@ -142,7 +154,7 @@ impl Function {
             ("uppercase", [text]) => text.to_uppercase(),
             // Each could grow by the length of the other.
             ("replace", [old, new, text])
-                if text.len().saturating_mul(new.len()) <= MAX_MADE * 8 =>
+                if text.len().saturating_mul(new.len()) <= MAX_OUTPUT_BYTES * 8 =>
             {
                 text.replace(old, new)
             }
@@ -158,9 +170,9 @@ impl Function {
                 ..=8 => return None,
                 length if text.chars().count() <= length => (*text).to_owned(),
                 length => {
-                    let kept: String = text.chars().take(length - 8).collect();
+                    let prefix: String = text.chars().take(length - 8).collect();
                     let rest: String = text.chars().skip(length - 8).collect();
-                    kept + hash(&rest).get(..8)?
+                    prefix + hash(&rest).get(..8)?
                 }
             },
             ("unix_time", []) => (now_ms / 1000).to_string(),
@@ -181,38 +193,39 @@ fn query_escaped(byte: u8) -> String {
 }
 
 /// Concatenates, with a space between two values of which neither is a string.
-fn print(values: &[Value]) -> Option<String> {
+fn print(values: &[TemplateValue]) -> Option<String> {
     let (mut output, mut follows_text) = (String::new(), true);
     for value in values {
-        let is_text = matches!(value, Value::Text(_));
+        let is_text = matches!(value, TemplateValue::Text(_));
         output.extend((!is_text && !follows_text).then_some(' '));
-        output.push_str(&value.text().ok()?);
-        check_length(output.len()).ok()?;
+        output.push_str(&value.to_text().ok()?);
+        check_output_length(output.len()).ok()?;
         follows_text = is_text;
     }
     Some(output)
 }
 
 /// The verbs `s`, `v`, `d`, `t`, `q`, `x` and `X`, with the flags `-` and `0`, a width and a precision.
-fn printf(format: &str, values: &[Value]) -> Option<String> {
+fn printf(format: &str, values: &[TemplateValue]) -> Option<String> {
     let (mut output, mut values, mut rest) = (String::new(), values.iter(), format);
     while let Some((text, directive)) = rest.split_once('%') {
         output.push_str(text);
-        let verb_at = directive.find(|one: char| !one.is_ascii_digit() && !"-.".contains(one))?;
-        let (modifiers, after) = directive.split_at_checked(verb_at)?;
+        let verb_offset = directive
+            .find(|character: char| !character.is_ascii_digit() && !"-.".contains(character))?;
+        let (modifiers, after) = directive.split_at_checked(verb_offset)?;
         let (verb, after) = after.split_at_checked(1)?;
         match verb {
             "%" => output.push('%'),
-            verb => output.push_str(&formatted(values.next()?, modifiers, verb)?),
+            verb => output.push_str(&format_verb(values.next()?, modifiers, verb)?),
         }
-        check_length(output.len()).ok()?;
+        check_output_length(output.len()).ok()?;
         rest = after;
     }
     output.push_str(rest);
-    (values.next().is_none() && output.len() <= MAX_MADE).then_some(output)
+    (values.next().is_none() && output.len() <= MAX_OUTPUT_BYTES).then_some(output)
 }
 
-fn formatted(value: &Value, modifiers: &str, verb: &str) -> Option<String> {
+fn format_verb(value: &TemplateValue, modifiers: &str, verb: &str) -> Option<String> {
     let size = |digits: &str| match digits {
         "" => Some(0),
         digits => digits.parse::<u16>().ok().map(usize::from),
@@ -223,17 +236,17 @@ fn formatted(value: &Value, modifiers: &str, verb: &str) -> Option<String> {
     };
     let digits = width.trim_start_matches(['-', '0']);
     let (flags, width) = (width.strip_suffix(digits)?, size(digits)?);
-    let least = precision.unwrap_or_default();
-    let text = value.text().ok()?;
-    let cut: String = text.chars().take(precision.unwrap_or(usize::MAX)).collect();
+    let min_digits = precision.unwrap_or_default();
+    let text = value.to_text().ok()?;
+    let truncated: String = text.chars().take(precision.unwrap_or(usize::MAX)).collect();
     let text = match (verb, value) {
-        ("s" | "v" | "d", Value::Number(number)) => format!("{number:0least$}"),
-        ("x", Value::Number(number)) => format!("{number:0least$x}"),
-        ("X", Value::Number(number)) => format!("{number:0least$X}"),
-        ("s" | "v" | "d", _) | ("t", Value::Bool(_)) => cut,
-        ("q", Value::Text(_)) => serde_json::to_string(&cut).ok()?,
-        ("x", Value::Text(_)) => hex::encode(cut),
-        ("X", Value::Text(_)) => hex::encode_upper(cut),
+        ("s" | "v" | "d", TemplateValue::Number(number)) => format!("{number:0min_digits$}"),
+        ("x", TemplateValue::Number(number)) => format!("{number:0min_digits$x}"),
+        ("X", TemplateValue::Number(number)) => format!("{number:0min_digits$X}"),
+        ("s" | "v" | "d", _) | ("t", TemplateValue::Bool(_)) => truncated,
+        ("q", TemplateValue::Text(_)) => serde_json::to_string(&truncated).ok()?,
+        ("x", TemplateValue::Text(_)) => hex::encode(truncated),
+        ("X", TemplateValue::Text(_)) => hex::encode_upper(truncated),
         _ => return None,
     };
     Some(if flags.contains('-') {

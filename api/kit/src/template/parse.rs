@@ -1,34 +1,38 @@
 //! Parses a template. Fields, variables and functions are checked here, also in branches that are rarely taken.
 
 use super::{
-    Branch, Call, DOT, Function, MAX_LEN, Node, Operand, Pipeline, ROOT, Target, Template, Value,
+    AssignmentTarget, DOT, MAX_TEMPLATE_BYTES, ROOT, TemplateBranch, TemplateCall,
+    TemplateFunction, TemplateNode, TemplateOperand, TemplatePipeline, TemplateValue,
+    UsernameTemplate,
 };
 use crate::Failure;
 
 /// Parentheses and conditions inside one another.
 const MAX_DEPTH: usize = 16;
 
-pub(super) fn template(text: &str, fields: &[&str]) -> Result<Template, Failure> {
-    if text.len() > MAX_LEN {
+pub(super) fn parse_template(text: &str, fields: &[&str]) -> Result<UsernameTemplate, Failure> {
+    if text.len() > MAX_TEMPLATE_BYTES {
         return Err(invalid("it is too long"));
     }
-    let mut parser = Parser {
+    let mut parser = TemplateParser {
         rest: text,
         fields,
         variables: vec![ROOT.to_owned()],
         is_extended: false,
     };
-    match parser.nodes(0)? {
-        (nodes, Stop::Eof) => Ok(Template {
+    match parser.parse_nodes(0)? {
+        (nodes, TemplateTerminator::Eof) => Ok(UsernameTemplate {
             nodes,
             is_extended: parser.is_extended,
         }),
-        (_, Stop::Else | Stop::End) => Err(invalid("{{else}} or {{end}} without {{if}}")),
+        (_, TemplateTerminator::Else | TemplateTerminator::End) => {
+            Err(invalid("{{else}} or {{end}} without {{if}}"))
+        }
     }
 }
 
-fn invalid(why: &str) -> Failure {
-    Failure::BadRequest(format!("unable to parse template: {why}"))
+fn invalid(reason: &str) -> Failure {
+    Failure::BadRequest(format!("unable to parse template: {reason}"))
 }
 
 fn check_depth(depth: usize) -> Result<(), Failure> {
@@ -40,13 +44,13 @@ fn check_depth(depth: usize) -> Result<(), Failure> {
 
 /// What follows a list of nodes. The rest of its action is still to be parsed.
 #[derive(PartialEq, Eq)]
-enum Stop {
+enum TemplateTerminator {
     Eof,
     Else,
     End,
 }
 
-struct Parser<'t> {
+struct TemplateParser<'t> {
     rest: &'t str,
     fields: &'t [&'t str],
     /// Those in scope.
@@ -54,7 +58,7 @@ struct Parser<'t> {
     is_extended: bool,
 }
 
-impl<'t> Parser<'t> {
+impl<'t> TemplateParser<'t> {
     fn skip_spaces(&mut self) {
         self.rest = self.rest.trim_start();
     }
@@ -66,11 +70,11 @@ impl<'t> Parser<'t> {
     }
 
     fn peek_word(&self) -> &'t str {
-        let is_separator = |one: char| !one.is_alphanumeric() && one != '_';
+        let is_separator = |character: char| !character.is_alphanumeric() && character != '_';
         self.rest.split(is_separator).next().unwrap_or_default()
     }
 
-    fn word(&mut self) -> &'t str {
+    fn take_word(&mut self) -> &'t str {
         let word = self.peek_word();
         self.eat(word);
         word
@@ -82,7 +86,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Consumes `if` or `with`, and returns whether it is `with`.
-    fn branch_keyword(&mut self) -> Option<bool> {
+    fn eat_branch_keyword(&mut self) -> Option<bool> {
         let is_with = self.eat_keyword("with");
         (is_with || self.eat_keyword("if")).then_some(is_with)
     }
@@ -97,7 +101,10 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    fn nodes(&mut self, depth: usize) -> Result<(Vec<Node>, Stop), Failure> {
+    fn parse_nodes(
+        &mut self,
+        depth: usize,
+    ) -> Result<(Vec<TemplateNode>, TemplateTerminator), Failure> {
         check_depth(depth)?;
         let mut nodes = Vec::new();
         while let Some((mut text, action)) = self.rest.split_once("{{") {
@@ -108,152 +115,163 @@ impl<'t> Parser<'t> {
                 self.is_extended |= !after.starts_with(' ');
                 (text, self.rest) = (text.trim_end(), after);
             }
-            nodes.push(Node::Text(text.to_owned()));
+            nodes.push(TemplateNode::Text(text.to_owned()));
             if self.eat_keyword("else") {
-                return Ok((nodes, Stop::Else));
+                return Ok((nodes, TemplateTerminator::Else));
             }
             if self.eat_keyword("end") {
-                return Ok((nodes, Stop::End));
+                return Ok((nodes, TemplateTerminator::End));
             }
-            if let Some(sets_dot) = self.branch_keyword() {
-                nodes.push(self.choice(sets_dot, depth + 1)?);
+            if let Some(sets_dot) = self.eat_branch_keyword() {
+                nodes.push(self.parse_conditional(sets_dot, depth + 1)?);
             } else if self.eat("/*") {
                 self.is_extended = true;
-                self.until("*/", "unclosed comment")?;
+                self.take_until("*/", "unclosed comment")?;
             } else {
-                nodes.push(Node::Action(self.pipeline(depth)?));
+                nodes.push(TemplateNode::Action(self.parse_pipeline(depth)?));
             }
             self.close_action()?;
         }
-        nodes.push(Node::Text(std::mem::take(&mut self.rest).to_owned()));
-        Ok((nodes, Stop::Eof))
+        nodes.push(TemplateNode::Text(
+            std::mem::take(&mut self.rest).to_owned(),
+        ));
+        Ok((nodes, TemplateTerminator::Eof))
     }
 
     /// From after `if` or `with` up to and including the word `end`.
-    fn choice(&mut self, mut sets_dot: bool, depth: usize) -> Result<Node, Failure> {
+    fn parse_conditional(
+        &mut self,
+        mut sets_dot: bool,
+        depth: usize,
+    ) -> Result<TemplateNode, Failure> {
         self.is_extended = true;
         let (scope, mut branches) = (self.variables.len(), Vec::new());
-        let (otherwise, stop) = loop {
-            let condition = self.pipeline(depth)?;
+        let (otherwise, terminator) = loop {
+            let condition = self.parse_pipeline(depth)?;
             self.close_action()?;
-            let (body, stop) = self.nodes(depth)?;
-            branches.push(Branch {
+            let (body, terminator) = self.parse_nodes(depth)?;
+            branches.push(TemplateBranch {
                 sets_dot,
                 condition,
                 body,
             });
-            if stop != Stop::Else {
-                break (Vec::new(), stop);
+            if terminator != TemplateTerminator::Else {
+                break (Vec::new(), terminator);
             }
-            let Some(is_with) = self.branch_keyword() else {
+            let Some(is_with) = self.eat_branch_keyword() else {
                 self.close_action()?;
-                break self.nodes(depth)?;
+                break self.parse_nodes(depth)?;
             };
             sets_dot = is_with;
         };
-        if stop != Stop::End {
+        if terminator != TemplateTerminator::End {
             return Err(invalid("expected {{end}}"));
         }
         self.variables.truncate(scope);
-        Ok(Node::Choice(branches, otherwise))
+        Ok(TemplateNode::Conditional(branches, otherwise))
     }
 
-    fn pipeline(&mut self, depth: usize) -> Result<Pipeline, Failure> {
+    fn parse_pipeline(&mut self, depth: usize) -> Result<TemplatePipeline, Failure> {
         check_depth(depth)?;
-        let target = self.target()?;
-        let first = match self.call(depth)? {
-            Some(call) => Operand::Call(call),
-            None if self.ends_command() => return Err(invalid("missing value for command")),
-            None => self.operand(depth)?,
+        let target = self.parse_target()?;
+        let first = match self.parse_call(depth)? {
+            Some(call) => TemplateOperand::Call(call),
+            None if self.is_at_command_end() => return Err(invalid("missing value for command")),
+            None => self.parse_operand(depth)?,
         };
-        if !self.ends_command() {
+        if !self.is_at_command_end() {
             return Err(invalid("can't give argument to non-function"));
         }
         let mut calls = Vec::new();
         while self.eat("|") {
-            let call = self.call(depth)?;
+            let call = self.parse_call(depth)?;
             calls.push(call.ok_or_else(|| invalid("only a function can follow |"))?);
         }
-        if let Some(Target::Declare(name)) = &target {
+        if let Some(AssignmentTarget::Declare(name)) = &target {
             self.variables.push(name.clone());
         }
-        Ok(Pipeline {
+        Ok(TemplatePipeline {
             target,
             first,
             calls,
         })
     }
 
-    fn target(&mut self) -> Result<Option<Target>, Failure> {
+    fn parse_target(&mut self) -> Result<Option<AssignmentTarget>, Failure> {
         self.skip_spaces();
         let start = self.rest;
         if self.eat(ROOT) {
             self.is_extended = true;
-            let name = [ROOT, self.word()].concat();
+            let name = [ROOT, self.take_word()].concat();
             self.skip_spaces();
             if self.eat(":=") {
-                return Ok(Some(Target::Declare(name)));
+                return Ok(Some(AssignmentTarget::Declare(name)));
             }
             if self.eat("=") {
-                return self.defined(name).map(Target::Assign).map(Some);
+                return self
+                    .require_defined(name)
+                    .map(AssignmentTarget::Assign)
+                    .map(Some);
             }
         }
         self.rest = start;
         Ok(None)
     }
 
-    fn defined(&self, name: String) -> Result<String, Failure> {
+    fn require_defined(&self, name: String) -> Result<String, Failure> {
         if !self.variables.contains(&name) {
             return Err(invalid(&format!("undefined variable {name:?}")));
         }
         Ok(name)
     }
 
-    fn ends_command(&mut self) -> bool {
+    fn is_at_command_end(&mut self) -> bool {
         self.skip_spaces();
         let ends = ["|", ")", "}}", "-}}"];
         self.rest.is_empty() || ends.iter().any(|end| self.rest.starts_with(end))
     }
 
     /// A function with its arguments, if one comes next.
-    fn call(&mut self, depth: usize) -> Result<Option<Call>, Failure> {
+    fn parse_call(&mut self, depth: usize) -> Result<Option<TemplateCall>, Failure> {
         self.skip_spaces();
-        let Some(function) = Function::named(self.peek_word()) else {
+        let Some(function) = TemplateFunction::from_name(self.peek_word()) else {
             return Ok(None);
         };
-        self.word();
+        self.take_word();
         let mut arguments = Vec::new();
-        while !self.ends_command() {
-            arguments.push(self.operand(depth)?);
+        while !self.is_at_command_end() {
+            arguments.push(self.parse_operand(depth)?);
         }
         let literal = match arguments.first() {
-            Some(Operand::Literal(Value::Text(text))) => Some(text.as_str()),
+            Some(TemplateOperand::Literal(TemplateValue::Text(text))) => Some(text.as_str()),
             Some(_) | None => None,
         };
         self.is_extended |= function.is_extended(literal);
-        Ok(Some(Call {
+        Ok(Some(TemplateCall {
             function,
             arguments,
         }))
     }
 
-    fn until(&mut self, end: &str, error: &str) -> Result<&'t str, Failure> {
+    fn take_until(&mut self, end: &str, error: &str) -> Result<&'t str, Failure> {
         let (text, after) = self.rest.split_once(end).ok_or_else(|| invalid(error))?;
         self.rest = after;
         Ok(text)
     }
 
-    fn operand(&mut self, depth: usize) -> Result<Operand, Failure> {
+    fn parse_operand(&mut self, depth: usize) -> Result<TemplateOperand, Failure> {
         if self.eat("(") {
-            let inner = self.pipeline(depth + 1)?;
+            let inner = self.parse_pipeline(depth + 1)?;
             if !self.eat(")") {
                 return Err(invalid("unclosed left paren"));
             }
-            return Ok(Operand::Inner(Box::new(inner)));
+            return Ok(TemplateOperand::Parenthesized(Box::new(inner)));
         }
         if self.eat("`") {
-            let text = self.until("`", "unterminated raw quoted string")?;
-            return Ok(Operand::Literal(Value::Text(text.to_owned())));
+            let text = self.take_until("`", "unterminated raw quoted string")?;
+            return Ok(TemplateOperand::Literal(TemplateValue::Text(
+                text.to_owned(),
+            )));
         }
         if self.rest.starts_with('"') {
             // The escapes that operators use are JSON's too.
@@ -261,26 +279,29 @@ impl<'t> Parser<'t> {
             let text = values.next().and_then(Result::ok);
             let text = text.ok_or_else(|| invalid("invalid or unterminated quoted string"))?;
             self.rest = self.rest.get(values.byte_offset()..).unwrap_or_default();
-            return Ok(Operand::Literal(Value::Text(text)));
+            return Ok(TemplateOperand::Literal(TemplateValue::Text(text)));
         }
         if self.eat(ROOT) {
             self.is_extended = true;
-            let name = [ROOT, self.word()].concat();
-            return Ok(Operand::Variable(self.defined(name)?, self.field()?));
+            let name = [ROOT, self.take_word()].concat();
+            return Ok(TemplateOperand::Variable(
+                self.require_defined(name)?,
+                self.parse_field()?,
+            ));
         }
         if self.rest.starts_with(DOT) {
-            let field = self.field()?;
+            let field = self.parse_field()?;
             self.is_extended |= field.is_none();
-            return Ok(Operand::Variable(DOT.to_owned(), field));
+            return Ok(TemplateOperand::Variable(DOT.to_owned(), field));
         }
-        self.word_operand()
+        self.parse_word_operand()
     }
 
-    fn field(&mut self) -> Result<Option<String>, Failure> {
+    fn parse_field(&mut self) -> Result<Option<String>, Failure> {
         if !self.eat(DOT) {
             return Ok(None);
         }
-        match self.word() {
+        match self.take_word() {
             "" => Ok(None),
             name if self.fields.contains(&name) => Ok(Some(name.to_owned())),
             name => Err(invalid(&format!("can't evaluate field {name}"))),
@@ -288,19 +309,19 @@ impl<'t> Parser<'t> {
     }
 
     /// A number, a boolean, or a function without arguments.
-    fn word_operand(&mut self) -> Result<Operand, Failure> {
+    fn parse_word_operand(&mut self) -> Result<TemplateOperand, Failure> {
         let sign = if self.eat("-") { "-" } else { "" };
-        let word = [sign, self.word()].concat();
+        let word = [sign, self.take_word()].concat();
         self.is_extended |= word.parse::<u64>().is_err();
-        if let Some(function) = Function::named(&word) {
-            return Ok(Operand::Call(Call {
+        if let Some(function) = TemplateFunction::from_name(&word) {
+            return Ok(TemplateOperand::Call(TemplateCall {
                 function,
                 arguments: Vec::new(),
             }));
         }
         let value = match (word.as_str(), word.parse()) {
-            (_, Ok(number)) => Value::Number(number),
-            ("true" | "false", _) => Value::Bool(word == "true"),
+            (_, Ok(number)) => TemplateValue::Number(number),
+            ("true" | "false", _) => TemplateValue::Bool(word == "true"),
             ("range" | "define" | "template" | "block", _) => {
                 return Err(invalid(&format!("{word} is not supported")));
             }
@@ -309,6 +330,6 @@ impl<'t> Parser<'t> {
             }
             _ => return Err(invalid("unexpected text in an action")),
         };
-        Ok(Operand::Literal(value))
+        Ok(TemplateOperand::Literal(value))
     }
 }

@@ -6,7 +6,7 @@ const NOW_MS: u64 = 1_797_533_130_123;
 
 fn make(template: &str) -> Result<String, Failure> {
     let fields = [("DisplayName", "token"), ("RoleName", "web-application")];
-    Template::parse(template, &["DisplayName", "RoleName"])?.make(&fields, NOW_MS)
+    UsernameTemplate::parse(template, &["DisplayName", "RoleName"])?.render(&fields, NOW_MS)
 }
 
 /// The results are those of the real server.
@@ -41,7 +41,7 @@ fn names_are_made_as_vault_makes_them() {
         ("{{ .RoleName | truncate_sha256 12 }}", "web-1fe28920"),
     ] {
         assert_eq!(make(template).as_deref(), Ok(want), "{template}");
-        let parsed = Template::parse(template, &["DisplayName", "RoleName"]).unwrap();
+        let parsed = UsernameTemplate::parse(template, &["DisplayName", "RoleName"]).unwrap();
         assert!(!parsed.is_extended(), "{template}");
     }
     assert_eq!(make("{{ random 20 }}").unwrap().len(), 20);
@@ -72,7 +72,7 @@ fn conditions_variables_and_builtins_work_and_need_feature_level_2() {
         ),
     ] {
         assert_eq!(make(template).as_deref(), Ok(want), "{template}");
-        let parsed = Template::parse(template, &["DisplayName", "RoleName"]).unwrap();
+        let parsed = UsernameTemplate::parse(template, &["DisplayName", "RoleName"]).unwrap();
         assert!(parsed.is_extended(), "{template}");
     }
 }
@@ -126,7 +126,7 @@ fn what_is_no_template_is_refused() {
 #[test]
 fn the_length_limit_applies_to_all_actions_together() {
     let half = "{{ random 32768 }}";
-    assert_eq!(make(&half.repeat(2)).unwrap().len(), MAX_MADE);
+    assert_eq!(make(&half.repeat(2)).unwrap().len(), MAX_OUTPUT_BYTES);
     assert!(make(&half.repeat(3)).is_err());
 }
 

@@ -10,7 +10,7 @@ const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday
 
 /// The time `now_ms` after the Unix epoch.
 pub(super) fn format(layout: &str, now_ms: u64) -> String {
-    let elements = elements(now_ms / 1000);
+    let elements = layout_elements(now_ms / 1000);
     let (mut output, mut rest) = (String::new(), layout);
     while let Some(first) = rest.chars().next() {
         let element = elements.iter().find_map(|(element, value)| {
@@ -21,7 +21,7 @@ pub(super) fn format(layout: &str, now_ms: u64) -> String {
             (!is_word).then(|| (value.clone(), element.len()))
         });
         let (text, length) = element
-            .or_else(|| fraction(rest, now_ms % 1000))
+            .or_else(|| format_fraction(rest, now_ms % 1000))
             .unwrap_or_else(|| (first.to_string(), first.len_utf8()));
         output.push_str(&text);
         rest = rest.get(length..).unwrap_or_default();
@@ -31,12 +31,15 @@ pub(super) fn format(layout: &str, now_ms: u64) -> String {
 
 /// Whether version 0.1.0 rejects `layout`.
 pub(super) fn is_extended(layout: &str) -> bool {
-    let known = [
+    let basic_elements = [
         "2006", "01", "02", "15", "04", "05", "06", "Z07:00", "-0700",
     ];
     let mut rest = layout;
     while let Some(first) = rest.chars().next() {
-        rest = match known.iter().find_map(|element| rest.strip_prefix(element)) {
+        rest = match basic_elements
+            .iter()
+            .find_map(|element| rest.strip_prefix(element))
+        {
             Some(after) => after,
             None if first.is_ascii_digit() => return true,
             None => rest.get(first.len_utf8()..).unwrap_or_default(),
@@ -47,13 +50,13 @@ pub(super) fn is_extended(layout: &str) -> bool {
 
 /// Each element of a layout with its value. An element comes before those that are a prefix of it.
 #[rustfmt::skip]
-fn elements(seconds: u64) -> Vec<(&'static str, String)> {
+fn layout_elements(seconds: u64) -> Vec<(&'static str, String)> {
     let (days, hour, minute, second) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    let (year, month, day) = date(days);
-    let day_of_year = (1..=days).take_while(|back| date(days - back).0 == year).count() + 1;
-    let name = |names: &[&'static str], at: u64| usize::try_from(at).ok().and_then(|at| names.get(at).copied()).unwrap_or_default();
+    let (year, month, day) = civil_from_days(days);
+    let day_of_year = (1..=days).take_while(|back| civil_from_days(days - back).0 == year).count() + 1;
+    let name = |names: &[&'static str], index: u64| usize::try_from(index).ok().and_then(|index| names.get(index).copied()).unwrap_or_default();
     let (month_name, weekday) = (name(&MONTHS, month - 1), name(&WEEKDAYS, days % 7));
-    let (hour_12, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+    let (hour_12, meridiem) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
     let mut elements = vec![
         ("January", month_name.to_owned()), ("Jan", format!("{month_name:.3}")),
         ("Monday", weekday.to_owned()), ("Mon", format!("{weekday:.3}")),
@@ -64,7 +67,7 @@ fn elements(seconds: u64) -> Vec<(&'static str, String)> {
         ("02", format!("{day:02}")), ("_2", format!("{day:2}")), ("2", day.to_string()),
         ("04", format!("{minute:02}")), ("4", minute.to_string()),
         ("05", format!("{second:02}")), ("5", second.to_string()),
-        ("PM", half.to_owned()), ("pm", half.to_ascii_lowercase()), ("MST", "UTC".to_owned()),
+        ("PM", meridiem.to_owned()), ("pm", meridiem.to_ascii_lowercase()), ("MST", "UTC".to_owned()),
     ];
     elements.extend(["Z07:00:00", "Z070000", "Z07:00", "Z0700", "Z07"].map(|zone| (zone, "Z".to_owned())));
     elements.extend(["-07:00:00", "-070000", "-07:00", "-0700", "-07"].map(|zone| (zone, zone.replace("-07", "+00"))));
@@ -72,10 +75,13 @@ fn elements(seconds: u64) -> Vec<(&'static str, String)> {
 }
 
 /// For a layout that starts with `.000`, or with `.999`, which omits trailing zeros: the value, and the length of the element.
-fn fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
+fn format_fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
     let (separator, rest) = layout.split_at_checked(1)?;
-    let digits = rest.split(|one: char| !one.is_ascii_digit()).next()?;
-    let is_all = |digit: char| !digits.is_empty() && digits.chars().all(|one| one == digit);
+    let digits = rest
+        .split(|character: char| !character.is_ascii_digit())
+        .next()?;
+    let is_all =
+        |digit: char| !digits.is_empty() && digits.chars().all(|character| character == digit);
     if !matches!(separator, "." | ",") || !(is_all('0') || is_all('9')) {
         return None;
     }
@@ -90,7 +96,7 @@ fn fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
 /// Year, month and day of the Gregorian calendar, so many days after 1970-01-01.
 ///
 /// Source: Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`.
-fn date(days: u64) -> (u64, u64, u64) {
+fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;

@@ -12,14 +12,14 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::{PROVIDER, TlsError, Usage, legacy};
+use super::{CertificatePurpose, PROVIDER, TlsSetupError, legacy};
 
 /// A [`ClientCertVerifier`]. It always verifies that a client has the key of the certificate that it presents.
 #[derive(Debug)]
 pub struct ClientVerifier {
     trusted: Vec<CertificateDer<'static>>,
     /// `None`: any certificate passes, or none.
-    chains: Option<Arc<dyn ClientCertVerifier>>,
+    chain_verifier: Option<Arc<dyn ClientCertVerifier>>,
     is_mandatory: bool,
 }
 
@@ -29,21 +29,21 @@ impl ClientVerifier {
     pub fn any() -> Self {
         Self {
             trusted: Vec::new(),
-            chains: None,
+            chain_verifier: None,
             is_mandatory: false,
         }
     }
 
     /// Requires a certificate that one of `trusted` has issued, or that is one of them.
-    pub fn issued_by(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+    pub fn issued_by(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsSetupError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        let chains =
+        let chain_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&PROVIDER));
-        let chains = chains.build().map_err(|_| TlsError::NoRoots)?;
+        let chain_verifier = chain_verifier.build().map_err(|_| TlsSetupError::NoRoots)?;
         Ok(Self {
             trusted,
-            chains: Some(chains),
+            chain_verifier: Some(chain_verifier),
             is_mandatory: true,
         })
     }
@@ -62,9 +62,9 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains
+        self.chain_verifier
             .as_ref()
-            .map_or(&[], |chains| chains.root_hint_subjects())
+            .map_or(&[], |chain_verifier| chain_verifier.root_hint_subjects())
     }
 
     fn verify_client_cert(
@@ -73,15 +73,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(chains) = &self.chains else {
+        let Some(chain_verifier) = &self.chain_verifier else {
             return Ok(ClientCertVerified::assertion());
         };
-        if legacy::is_listed(end_entity, &self.trusted, now)
-            || legacy::direct_issuer(end_entity, &self.trusted, Usage::Client, now).is_some()
+        if legacy::is_directly_trusted(end_entity, &self.trusted, now)
+            || legacy::direct_issuer(end_entity, &self.trusted, CertificatePurpose::Client, now)
+                .is_some()
         {
             return Ok(ClientCertVerified::assertion());
         }
-        chains.verify_client_cert(end_entity, intermediates, now)
+        chain_verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(

@@ -16,20 +16,20 @@ const NOT_CRITICAL: [u8; 3] = [0x01, 0x01, 0x00];
 
 /// The `tbsCertificate` of each copy, with that of its original.
 #[derive(Debug, Default)]
-pub(super) struct Originals(Vec<(Vec<u8>, Vec<u8>)>);
+pub(super) struct RelaxedCertificates(Vec<(Vec<u8>, Vec<u8>)>);
 
-impl Originals {
+impl RelaxedCertificates {
     /// Returns `certificate` with the extensions in `oids` marked as not critical.
     pub(super) fn relax<'c>(
         &mut self,
         certificate: &CertificateDer<'c>,
         oids: &[String],
     ) -> CertificateDer<'c> {
-        self.copy(certificate, oids)
+        self.relaxed_copy(certificate, oids)
             .unwrap_or_else(|| certificate.clone())
     }
 
-    fn copy(
+    fn relaxed_copy(
         &mut self,
         certificate: &CertificateDer<'_>,
         oids: &[String],
@@ -67,11 +67,14 @@ impl Originals {
         &self,
         verify: impl FnOnce(&[&dyn SignatureVerificationAlgorithm]) -> T,
     ) -> T {
-        let all = PROVIDER.signature_verification_algorithms.all;
+        let supported = PROVIDER.signature_verification_algorithms.all;
         if self.0.is_empty() {
-            return verify(all);
+            return verify(supported);
         }
-        let wrapped: Vec<_> = all.iter().map(|one| OverOriginal(*one, self)).collect();
+        let wrapped: Vec<_> = supported
+            .iter()
+            .map(|inner| OriginalTbsVerifier(*inner, self))
+            .collect();
         let mut algorithms: Vec<&dyn SignatureVerificationAlgorithm> = Vec::new();
         for algorithm in &wrapped {
             algorithms.push(algorithm);
@@ -81,18 +84,21 @@ impl Originals {
 }
 
 #[derive(Debug)]
-struct OverOriginal<'o>(&'static dyn SignatureVerificationAlgorithm, &'o Originals);
+struct OriginalTbsVerifier<'o>(
+    &'static dyn SignatureVerificationAlgorithm,
+    &'o RelaxedCertificates,
+);
 
-impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalTbsVerifier<'_> {
     fn verify_signature(
         &self,
         public_key: &[u8],
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let Self(algorithm, Originals(originals)) = self;
-        let found = originals.iter().find(|(relaxed, _)| relaxed == message);
-        let signed = found.map_or(message, |(_, original)| original);
+        let Self(algorithm, RelaxedCertificates(originals)) = self;
+        let entry = originals.iter().find(|(relaxed, _)| relaxed == message);
+        let signed = entry.map_or(message, |(_, original)| original);
         algorithm.verify_signature(public_key, signed, signature)
     }
 

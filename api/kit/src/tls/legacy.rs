@@ -17,7 +17,7 @@ use super::PROVIDER;
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub enum CertificatePurpose {
     /// `serverAuth`.
     Server,
     /// `clientAuth`.
@@ -30,19 +30,19 @@ pub enum Usage {
 pub fn direct_issuer<'t>(
     certificate: &CertificateDer<'_>,
     trusted: &'t [CertificateDer<'t>],
-    usage: Usage,
+    usage: CertificatePurpose,
     now: UnixTime,
 ) -> Option<&'t CertificateDer<'t>> {
     let algorithms = PROVIDER.signature_verification_algorithms.all;
-    direct_issuer_by(algorithms, certificate, trusted, usage, now)
+    direct_issuer_with_algorithms(algorithms, certificate, trusted, usage, now)
 }
 
 /// As [`direct_issuer`], with these signature algorithms.
-pub(super) fn direct_issuer_by<'t>(
+pub(super) fn direct_issuer_with_algorithms<'t>(
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     certificate: &CertificateDer<'_>,
     trusted: &'t [CertificateDer<'t>],
-    usage: Usage,
+    usage: CertificatePurpose,
     now: UnixTime,
 ) -> Option<&'t CertificateDer<'t>> {
     let leaf = parse(certificate)?;
@@ -62,7 +62,7 @@ pub(super) fn direct_issuer_by<'t>(
                 && issuer
                     .key_usage()
                     .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
-                && is_signed(
+                && is_valid_signature(
                     &issuer.public_key().raw.into(),
                     algorithms,
                     message,
@@ -73,21 +73,21 @@ pub(super) fn direct_issuer_by<'t>(
 }
 
 /// Whether `certificate` is itself one of `trusted`, and valid at `now`.
-pub(super) fn is_listed(
+pub(super) fn is_directly_trusted(
     certificate: &CertificateDer<'_>,
     trusted: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> bool {
     trusted
         .iter()
-        .any(|one| one.as_ref() == certificate.as_ref())
+        .any(|candidate| candidate.as_ref() == certificate.as_ref())
         && parse(certificate).is_some_and(|parsed| is_valid_at(&parsed, now))
 }
 
 /// Whether `certificate` has `CA:FALSE`.
-pub(super) fn denies_being_ca(certificate: &CertificateDer<'_>) -> bool {
+pub(super) fn has_ca_false(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(
-        |parsed| matches!(parsed.basic_constraints(), Ok(Some(found)) if !found.value.ca),
+        |parsed| matches!(parsed.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca),
     )
 }
 
@@ -118,12 +118,13 @@ pub(super) fn verify_tls12_signature(
     let Some(key) = raw_key(certificate) else {
         return crypto::verify_tls12_signature(message, certificate, signed, supported);
     };
-    let found = supported
+    let mapping = supported
         .mapping
         .iter()
         .find(|(scheme, _)| *scheme == signed.scheme);
-    let (_, algorithms) = found.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    if is_signed(&key, algorithms, message, signed.signature()) {
+    let (_, algorithms) =
+        mapping.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    if is_valid_signature(&key, algorithms, message, signed.signature()) {
         Ok(HandshakeSignatureValid::assertion())
     } else {
         Err(CertificateError::BadSignature.into())
@@ -157,20 +158,20 @@ fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
     now.is_some_and(|now| certificate.validity().is_valid_at(now))
 }
 
-fn is_usable(certificate: &X509Certificate<'_>, usage: Usage, now: UnixTime) -> bool {
+fn is_usable(certificate: &X509Certificate<'_>, usage: CertificatePurpose, now: UnixTime) -> bool {
     let allows_usage = certificate.extended_key_usage().is_ok_and(|extension| {
         extension.is_none_or(|extension| {
             extension.value.any
                 || match usage {
-                    Usage::Server => extension.value.server_auth,
-                    Usage::Client => extension.value.client_auth,
+                    CertificatePurpose::Server => extension.value.server_auth,
+                    CertificatePurpose::Client => extension.value.client_auth,
                 }
         })
     });
     allows_usage && is_valid_at(certificate, now)
 }
 
-fn is_signed(
+fn is_valid_signature(
     key: &SubjectPublicKeyInfoDer<'_>,
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],

@@ -22,8 +22,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 pub use self::{
     clients::ClientVerifier,
-    legacy::{Usage, direct_issuer},
-    servers::{ServerVerifier, Verification},
+    legacy::{CertificatePurpose, direct_issuer},
+    servers::{ServerVerificationMode, ServerVerifier},
 };
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
@@ -32,7 +32,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 /// Why TLS cannot be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum TlsError {
+pub enum TlsSetupError {
     /// None of the CA certificates can be parsed.
     #[error("no usable CA certificate was found")]
     NoRoots,
@@ -63,29 +63,32 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
 pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<CertifiedKey, TlsError> {
+) -> Result<CertifiedKey, TlsSetupError> {
     let key = PROVIDER.key_provider.load_private_key(key);
-    let pair = CertifiedKey::new(chain, key.map_err(|_| TlsError::KeyType)?);
-    let is_pair = match (
+    let pair = CertifiedKey::new(chain, key.map_err(|_| TlsSetupError::KeyType)?);
+    let keys_match = match (
         pair.keys_match(),
         pair.cert.first().and_then(legacy::version_1_key),
     ) {
-        (_, Some(public)) => pair.key.public_key().is_none_or(|own| own == public),
+        (_, Some(public)) => pair
+            .key
+            .public_key()
+            .is_none_or(|derived| derived == public),
         (Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)), None) => true,
         (Err(Error::InconsistentKeys(_)), None) => false,
-        (Err(_), None) => return Err(TlsError::Certificate),
+        (Err(_), None) => return Err(TlsSetupError::Certificate),
     };
-    is_pair.then_some(pair).ok_or(TlsError::KeyMismatch)
+    keys_match.then_some(pair).ok_or(TlsSetupError::KeyMismatch)
 }
 
 /// A client's configuration for TLS 1.2 and 1.3, without ALPN. `identity`: its certificate, if it has one.
 pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<CertifiedKey>,
-) -> Result<ClientConfig, TlsError> {
+) -> Result<ClientConfig, TlsSetupError> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_safe_default_protocol_versions()
-        .map_err(|_| TlsError::Versions)?
+        .map_err(|_| TlsSetupError::Versions)?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     Ok(match identity {

@@ -10,11 +10,11 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 
-use super::{PROVIDER, TlsError, Usage, extensions::Originals, legacy};
+use super::{CertificatePurpose, PROVIDER, TlsSetupError, extensions::RelaxedCertificates, legacy};
 
 /// How much of a server's certificate is verified. That the server has its key always is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verification {
+pub enum ServerVerificationMode {
     /// Nothing: `tls_skip_verify`, `sslmode=require`.
     None,
     /// Its chain, but not its name: `sslmode=verify-ca`.
@@ -26,7 +26,7 @@ pub enum Verification {
 /// A [`ServerCertVerifier`].
 #[derive(Debug)]
 pub struct ServerVerifier {
-    verification: Verification,
+    verification: ServerVerificationMode,
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     names: Vec<ServerName<'static>>,
@@ -39,16 +39,17 @@ impl ServerVerifier {
     /// # Errors
     /// `NoRoots` if `trusted` has certificates, and none can be parsed.
     pub fn new(
-        verification: Verification,
+        verification: ServerVerificationMode,
         trusted: Vec<CertificateDer<'static>>,
-    ) -> Result<Self, TlsError> {
+    ) -> Result<Self, TlsSetupError> {
         let mut roots = RootCertStore::empty();
         // webpki lets every root sign, also a server's own certificate.
-        let (own, cas): (Vec<_>, Vec<_>) =
-            trusted.iter().partition(|one| legacy::denies_being_ca(one));
+        let (end_entities, cas): (Vec<_>, Vec<_>) = trusted
+            .iter()
+            .partition(|certificate| legacy::has_ca_false(certificate));
         roots.add_parsable_certificates(cas.into_iter().cloned());
-        if roots.is_empty() && own.is_empty() && !trusted.is_empty() {
-            return Err(TlsError::NoRoots);
+        if roots.is_empty() && end_entities.is_empty() && !trusted.is_empty() {
+            return Err(TlsSetupError::NoRoots);
         }
         Ok(Self {
             verification,
@@ -61,7 +62,7 @@ impl ServerVerifier {
 
     /// Accepts a certificate for any of `names`, in place of the one that the connection asks for. As in Go, `*.example.com` needs a
     /// certificate with that wildcard.
-    pub fn with_names(mut self, names: &[String]) -> Result<Self, TlsError> {
+    pub fn with_names(mut self, names: &[String]) -> Result<Self, TlsSetupError> {
         let names = names.iter().map(|name| Self::server_name(name));
         self.names = names.collect::<Result<_, _>>()?;
         Ok(self)
@@ -75,11 +76,11 @@ impl ServerVerifier {
     }
 
     /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard certificate covers.
-    pub fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+    pub fn server_name(name: &str) -> Result<ServerName<'static>, TlsSetupError> {
         let host = name
             .strip_prefix("*.")
             .map_or_else(|| name.to_owned(), |domain| format!("_wildcard.{domain}"));
-        ServerName::try_from(host).map_err(|_| TlsError::ServerName(name.to_owned()))
+        ServerName::try_from(host).map_err(|_| TlsSetupError::ServerName(name.to_owned()))
     }
 
     fn verify_chain(
@@ -89,8 +90,14 @@ impl ServerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        if legacy::direct_issuer_by(algorithms, end_entity, &self.trusted, Usage::Server, now)
-            .is_some()
+        if legacy::direct_issuer_with_algorithms(
+            algorithms,
+            end_entity,
+            &self.trusted,
+            CertificatePurpose::Server,
+            now,
+        )
+        .is_some()
         {
             return Ok(());
         }
@@ -140,20 +147,20 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut originals = Originals::default();
+        let mut originals = RelaxedCertificates::default();
         let leaf = originals.relax(end_entity, &self.ignored_extensions);
-        if self.verification != Verification::None
-            && !legacy::is_listed(end_entity, &self.trusted, now)
+        if self.verification != ServerVerificationMode::None
+            && !legacy::is_directly_trusted(end_entity, &self.trusted, now)
         {
             let intermediates = intermediates.iter();
             let intermediates: Vec<_> = intermediates
-                .map(|one| originals.relax(one, &self.ignored_extensions))
+                .map(|certificate| originals.relax(certificate, &self.ignored_extensions))
                 .collect();
             originals.with_algorithms(|algorithms| {
                 self.verify_chain(algorithms, &leaf, &intermediates, now)
             })?;
         }
-        if self.verification == Verification::Full {
+        if self.verification == ServerVerificationMode::Full {
             self.verify_name(&leaf, server_name)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -26,7 +26,7 @@ impl Party {
         CertifiedKey::new(vec![self.certificate.clone()], key)
     }
 
-    fn identity(&self) -> Result<CertifiedKey, TlsError> {
+    fn identity(&self) -> Result<CertifiedKey, TlsSetupError> {
         identity(
             vec![self.certificate.clone()],
             self.key.serialize_der().try_into().unwrap(),
@@ -99,7 +99,7 @@ async fn connects(
 
 async fn is_trusted_server(
     server: &Party,
-    verification: Verification,
+    verification: ServerVerificationMode,
     trusted: &CertificateDer<'static>,
 ) -> bool {
     let mut outcomes = Vec::new();
@@ -122,12 +122,12 @@ async fn is_trusted_server(
 async fn a_version_1_server_passes_every_verification_but_that_of_its_name() {
     let (ca, other) = (ca(ca_params("ca")), ca(ca_params("ca")));
     let server = version_1(&ca, "491231000000Z");
-    assert!(is_trusted_server(&server, Verification::None, other.der()).await);
-    assert!(is_trusted_server(&server, Verification::Chain, ca.der()).await);
-    assert!(!is_trusted_server(&server, Verification::Chain, other.der()).await);
-    assert!(!is_trusted_server(&server, Verification::Full, ca.der()).await);
+    assert!(is_trusted_server(&server, ServerVerificationMode::None, other.der()).await);
+    assert!(is_trusted_server(&server, ServerVerificationMode::Chain, ca.der()).await);
+    assert!(!is_trusted_server(&server, ServerVerificationMode::Chain, other.der()).await);
+    assert!(!is_trusted_server(&server, ServerVerificationMode::Full, ca.der()).await);
     let expired = version_1(&ca, "010101000000Z");
-    assert!(!is_trusted_server(&expired, Verification::Chain, ca.der()).await);
+    assert!(!is_trusted_server(&expired, ServerVerificationMode::Chain, ca.der()).await);
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn a_version_1_client_needs_its_key_and_a_trusted_ca() {
         certificate: client.certificate.clone(),
         key: KeyPair::generate().unwrap(),
     };
-    assert_eq!(stolen.identity().err(), Some(TlsError::KeyMismatch));
+    assert_eq!(stolen.identity().err(), Some(TlsSetupError::KeyMismatch));
     let stolen = CertifiedKey::new(
         vec![client.certificate.clone()],
         server.identity().unwrap().key,
@@ -155,7 +155,7 @@ async fn a_version_1_client_needs_its_key_and_a_trusted_ca() {
             (None, issued_by(&ca), false),
             (Some(stolen.clone()), ClientVerifier::any(), false),
         ] {
-            let servers = ServerVerifier::new(Verification::None, Vec::new()).unwrap();
+            let servers = ServerVerifier::new(ServerVerificationMode::None, Vec::new()).unwrap();
             let got = connects(
                 version,
                 (server.identity().unwrap(), clients),
@@ -170,14 +170,21 @@ async fn a_version_1_client_needs_its_key_and_a_trusted_ca() {
 async fn a_server_with_ca_true_is_held_to_its_name_usage_and_constraints() {
     let ca = ca(ca_params("ca"));
     let server = issue(&ca_params("host.test"), &ca);
-    assert!(is_trusted_server(&server, Verification::Full, ca.der()).await);
-    assert!(is_trusted_server(&server, Verification::Full, &server.certificate).await);
+    assert!(is_trusted_server(&server, ServerVerificationMode::Full, ca.der()).await);
+    assert!(is_trusted_server(&server, ServerVerificationMode::Full, &server.certificate).await);
     let elsewhere = issue(&ca_params("other.test"), &ca);
-    assert!(!is_trusted_server(&elsewhere, Verification::Full, ca.der()).await);
+    assert!(!is_trusted_server(&elsewhere, ServerVerificationMode::Full, ca.der()).await);
 
     let mut for_clients = ca_params("host.test");
     for_clients.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    assert!(!is_trusted_server(&issue(&for_clients, &ca), Verification::Full, ca.der()).await);
+    assert!(
+        !is_trusted_server(
+            &issue(&for_clients, &ca),
+            ServerVerificationMode::Full,
+            ca.der()
+        )
+        .await
+    );
 
     let mut constrained = ca_params("ca");
     constrained.name_constraints = Some(NameConstraints {
@@ -186,7 +193,7 @@ async fn a_server_with_ca_true_is_held_to_its_name_usage_and_constraints() {
     });
     let constrained = self::ca(constrained);
     let server = issue(&ca_params("host.test"), &constrained);
-    assert!(!is_trusted_server(&server, Verification::Full, constrained.der()).await);
+    assert!(!is_trusted_server(&server, ServerVerificationMode::Full, constrained.der()).await);
 }
 
 #[tokio::test]
@@ -194,7 +201,8 @@ async fn a_wildcard_name_needs_a_wildcard_certificate() {
     let ca = ca(ca_params("ca"));
     for (name, want) in [("*.dev.test", true), ("a.dev.test", false)] {
         let server = issue(&CertificateParams::new([name.to_owned()]).unwrap(), &ca);
-        let verifier = ServerVerifier::new(Verification::Full, vec![ca.der().clone()]).unwrap();
+        let verifier =
+            ServerVerifier::new(ServerVerificationMode::Full, vec![ca.der().clone()]).unwrap();
         let verifier = verifier.with_names(&["*.dev.test".to_owned()]).unwrap();
         let got = connects(
             &TLS13,
@@ -214,7 +222,7 @@ async fn a_trusted_end_entity_certificate_signs_for_nobody() {
         &CertificateParams::new(["host.test".to_owned()]).unwrap(),
         &pinned,
     );
-    assert!(!is_trusted_server(&server, Verification::Full, pinned.der()).await);
+    assert!(!is_trusted_server(&server, ServerVerificationMode::Full, pinned.der()).await);
 }
 
 fn with_critical(mut params: CertificateParams, oid: &[u64]) -> CertificateParams {
@@ -234,7 +242,8 @@ async fn is_trusted_ignoring(
     identity
         .cert
         .extend(intermediates.iter().map(|ca| ca.der().clone()));
-    let verifier = ServerVerifier::new(Verification::Full, vec![trusted.clone()]).unwrap();
+    let verifier =
+        ServerVerifier::new(ServerVerificationMode::Full, vec![trusted.clone()]).unwrap();
     let verifier = verifier.ignoring_extensions(&["1.2.3.4".to_owned(), "2.5.29.30".to_owned()]);
     connects(&TLS13, (identity, ClientVerifier::any()), (None, verifier)).await
 }
@@ -256,7 +265,8 @@ async fn an_ignored_critical_extension_weakens_no_other_check() {
         assert!(is_trusted_ignoring(&server, &[], root.der()).await);
         assert!(is_trusted_ignoring(&server, &[], &server.certificate).await);
         assert!(!is_trusted_ignoring(&server, &[], other.der()).await);
-        let strict = ServerVerifier::new(Verification::Full, vec![root.der().clone()]).unwrap();
+        let strict =
+            ServerVerifier::new(ServerVerificationMode::Full, vec![root.der().clone()]).unwrap();
         let server = (server.identity_unchecked(), ClientVerifier::any());
         assert!(!connects(&TLS13, server, (None, strict)).await);
     }

@@ -6,15 +6,15 @@ use zeroize::Zeroizing;
 /// Bytes of entropy input and nonce.
 pub(super) const SEED_LEN: usize = 48;
 /// The standard's limit for one generate call, in bytes.
-const MAX_REQUEST: usize = 64 << 10;
-const BLOCK: usize = 32;
+const MAX_REQUEST_BYTES: usize = 64 << 10;
+const BLOCK_BYTES: usize = 32;
 
-struct State {
+struct HmacDrbgState {
     key: Key,
     value: Zeroizing<Vec<u8>>,
 }
 
-impl State {
+impl HmacDrbgState {
     fn advance(&mut self) {
         let next = hmac::sign(&self.key, &self.value);
         self.value.copy_from_slice(next.as_ref());
@@ -32,14 +32,14 @@ impl State {
 
 /// `len` bytes from a generator that is instantiated with `seed`.
 pub(super) fn generate(seed: &[u8], len: usize) -> Zeroizing<Vec<u8>> {
-    let mut state = State {
-        key: Key::new(HMAC_SHA256, &[0; BLOCK]),
-        value: Zeroizing::new(vec![1; BLOCK]),
+    let mut state = HmacDrbgState {
+        key: Key::new(HMAC_SHA256, &[0; BLOCK_BYTES]),
+        value: Zeroizing::new(vec![1; BLOCK_BYTES]),
     };
     state.update(seed);
     let mut bytes = Zeroizing::new(vec![0; len]);
-    for request in bytes.chunks_mut(MAX_REQUEST) {
-        for block in request.chunks_mut(BLOCK) {
+    for request in bytes.chunks_mut(MAX_REQUEST_BYTES) {
+        for block in request.chunks_mut(BLOCK_BYTES) {
             state.advance();
             for (byte, value) in block.iter_mut().zip(state.value.iter()) {
                 *byte = *value;

@@ -1,12 +1,12 @@
 //! Imported roles and secret IDs.
 
 use strongroom_kit::{
-    Cx, Failure, Fields, Kept, Seconds, Secret, addresses, fields::Texts, made, store::nothing,
-    table::is_name,
+    Cx, Failure, RequestFields, Seconds, Secret, StoredRecord, addresses, fields::StringMap,
+    random, store::empty_value, table::is_generic_name,
 };
 
-use super::{Role, Settings, expiry, save, secret_id::SecretId};
-use crate::{check::require, import, strict};
+use super::{AppRole, AppRoleSettings, expiry, save_role, secret_id::SecretIdRecord};
+use crate::{check::require, import, strict_logins};
 
 /// Where the secret IDs of an imported role go.
 pub struct RoleFolder(String);
@@ -22,7 +22,7 @@ pub struct ImportedSecretId {
     /// Addresses that its tokens may be used from; none: the role's.
     pub token_bound_cidrs: Vec<String>,
     /// Metadata of its tokens.
-    pub metadata: Texts,
+    pub metadata: StringMap,
     /// Remaining logins; 0: any number.
     pub num_uses: u64,
     /// The TTL that it was created with, in seconds.
@@ -39,51 +39,51 @@ pub struct ImportedSecretId {
 pub async fn role(
     cx: Cx<'_>,
     name: &str,
-    fields: &Fields,
-    key: Secret,
+    fields: &RequestFields,
+    hmac_key: Secret,
     has_secret_ids: bool,
 ) -> Result<RoleFolder, Failure> {
-    require(!key.reveal().is_empty(), "the role has no HMAC key")?;
-    let change = import::change::<Settings>(name, fields)?;
-    let mut role = Role::new(change.name.clone())?;
-    role.key = key;
+    require(!hmac_key.reveal().is_empty(), "the role has no HMAC key")?;
+    let change = import::parse_change::<AppRoleSettings>(name, fields)?;
+    let mut role = AppRole::new(change.name.clone())?;
+    role.key = hmac_key;
     role.has_imported_accessors = has_secret_ids;
     let folder = RoleFolder(role.folder.clone());
-    let settings = role.settings.changed(&change)?;
+    let settings = role.settings.with_change(&change)?;
     role.role_id = settings.role_id.clone().unwrap_or_default();
-    strict::mark(cx, &role.name);
-    save(cx, role, settings).await?;
+    strict_logins::mark(cx, &role.name);
+    save_role(cx, role, settings).await?;
     Ok(folder)
 }
 
 /// Stores a secret ID of a role that was created with `has_secret_ids`.
-pub fn secret_id(cx: Cx<'_>, role: &RoleFolder, new: ImportedSecretId) -> Result<(), Failure> {
-    addresses::check("cidr_list", &new.cidr_list)?;
-    addresses::check("token_bound_cidrs", &new.token_bound_cidrs)?;
+pub fn secret_id(cx: Cx<'_>, role: &RoleFolder, imported: ImportedSecretId) -> Result<(), Failure> {
+    addresses::check("cidr_list", &imported.cidr_list)?;
+    addresses::check("token_bound_cidrs", &imported.token_bound_cidrs)?;
     require(
-        is_name(&new.accessor) && !new.accessor.contains('.'),
+        is_generic_name(&imported.accessor) && !imported.accessor.contains('.'),
         "the accessor is not valid",
     )?;
-    let half = new.hmac.first_chunk::<16>();
-    let half = half.ok_or_else(|| Failure::bad("the HMAC is too short"))?;
-    let place = format!("{}/{}", role.0, made::uuid_of(*half));
-    let record = SecretId {
-        cidr_list: new.cidr_list,
-        token_bound_cidrs: new.token_bound_cidrs,
-        metadata: new.metadata,
-        num_uses: new.num_uses,
-        ttl: Seconds(new.ttl),
-        created_ms: new.created_ms,
-        updated_ms: new.updated_ms,
-        expires_ms: new.expires_ms,
-        imported_accessor: new.accessor,
+    let hmac_prefix = imported.hmac.first_chunk::<16>();
+    let hmac_prefix = hmac_prefix.ok_or_else(|| Failure::bad_request("the HMAC is too short"))?;
+    let storage_key = format!("{}/{}", role.0, random::uuid_from_bytes(*hmac_prefix));
+    let record = SecretIdRecord {
+        cidr_list: imported.cidr_list,
+        token_bound_cidrs: imported.token_bound_cidrs,
+        metadata: imported.metadata,
+        num_uses: imported.num_uses,
+        ttl: Seconds(imported.ttl),
+        created_ms: imported.created_ms,
+        updated_ms: imported.updated_ms,
+        expires_ms: imported.expires_ms,
+        imported_accessor: imported.accessor,
     };
-    cx.store.put(&place, &record)?;
-    expiry::remember(cx, &place, record.expires_ms);
-    if let Some(place) = record.accessor_place(&place) {
-        let path = format!("{}/{place}", <SecretId as Kept>::FOLDER);
-        cx.store.write(path, Some(nothing()), false);
-        expiry::remember(cx, &place, record.expires_ms);
+    cx.store.put(&storage_key, &record)?;
+    expiry::schedule_removal(cx, &storage_key, record.expires_ms);
+    if let Some(storage_key) = record.accessor_link_key(&storage_key) {
+        let path = format!("{}/{storage_key}", <SecretIdRecord as StoredRecord>::FOLDER);
+        cx.store.write(path, Some(empty_value()), false);
+        expiry::schedule_removal(cx, &storage_key, record.expires_ms);
     }
     Ok(())
 }

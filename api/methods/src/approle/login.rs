@@ -5,43 +5,48 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts};
+use strongroom_kit::{
+    Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap,
+};
 
-use super::{Role, find, place, secret_id::SecretId};
-use crate::strict;
+use super::{AppRole, find_role, role_storage_key, secret_id::SecretIdRecord};
+use crate::strict_logins;
 
 /// Credentials for an AppRole login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct AppRoleLoginRequest {
     /// Role ID of the role to log in with.
     role_id: String,
     /// A secret ID of the role. Required unless the role's `bind_secret_id` is false.
     secret_id: Secret,
 }
 
-fn refused() -> Failure {
-    Failure::bad("invalid role or secret ID")
+fn invalid_credentials() -> Failure {
+    Failure::bad_request("invalid role or secret ID")
 }
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    Login { role_id, secret_id }: Login,
-) -> Result<Grant, Failure> {
+    AppRoleLoginRequest { role_id, secret_id }: AppRoleLoginRequest,
+) -> Result<LoginGrant, Failure> {
     if role_id.trim().is_empty() {
-        return Err(Failure::bad("missing role_id"));
+        return Err(Failure::bad_request("missing role_id"));
     }
-    let role = cx.store.get::<Role>(&place(&role_id)?).await?;
-    let role = role.ok_or_else(refused)?;
+    let role = cx
+        .store
+        .get::<AppRole>(&role_storage_key(&role_id)?)
+        .await?;
+    let role = role.ok_or_else(invalid_credentials)?;
     let secret_id = if role.settings.bind_secret_id {
-        Some(use_up(cx, &role, &secret_id).await?)
+        Some(consume_secret_id(cx, &role, &secret_id).await?)
     } else {
         None
     };
-    admit(cx, &role.settings.secret_id_bound_cidrs, "role")?;
+    check_source_address(cx, &role.settings.secret_id_bound_cidrs, "role")?;
 
     let mut token = role.settings.token_settings();
-    let mut metadata = Texts::new();
+    let mut metadata = StringMap::new();
     if let Some(secret_id) = secret_id {
         metadata = secret_id.metadata;
         if !secret_id.token_bound_cidrs.is_empty() {
@@ -49,74 +54,88 @@ pub(super) async fn login(
         }
     }
     metadata.insert("role_name".to_owned(), role.name.clone());
-    Ok(Grant {
-        alias: Some(Alias {
+    Ok(LoginGrant {
+        alias: Some(LoginAlias {
             name: role.role_id,
             metadata: metadata.clone(),
         }),
         metadata,
         token,
-        internal: Texts::from([("role_name".to_owned(), role.name)]),
-        ..Grant::default()
+        internal: StringMap::from([("role_name".to_owned(), role.name)]),
+        ..LoginGrant::default()
     })
 }
 
 /// Whose login it would be.
-pub(super) async fn role_name(cx: Cx<'_>, Login { role_id, .. }: Login) -> Result<String, Failure> {
-    let role = cx.store.get::<Role>(&place(&role_id)?).await?;
+pub(super) async fn resolve_role_name(
+    cx: Cx<'_>,
+    AppRoleLoginRequest { role_id, .. }: AppRoleLoginRequest,
+) -> Result<String, Failure> {
+    let role = cx
+        .store
+        .get::<AppRole>(&role_storage_key(&role_id)?)
+        .await?;
     Ok(role.map_or_else(String::new, |role| role.name))
 }
 
 /// What the secret id says, which is good for one login less then.
-async fn use_up(cx: Cx<'_>, role: &Role, secret_id: &Secret) -> Result<SecretId, Failure> {
+async fn consume_secret_id(
+    cx: Cx<'_>,
+    role: &AppRole,
+    secret_id: &Secret,
+) -> Result<SecretIdRecord, Failure> {
     if secret_id.reveal().trim().is_empty() {
-        return Err(Failure::bad("missing secret_id"));
+        return Err(Failure::bad_request("missing secret_id"));
     }
-    let mut found = role.find(cx, secret_id).await?.ok_or_else(refused)?;
-    if !addresses::within(
-        &found.secret_id.cidr_list,
+    let mut entry = role
+        .find_secret_id(cx, secret_id)
+        .await?
+        .ok_or_else(invalid_credentials)?;
+    if !addresses::is_subset(
+        &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,
-    ) && strict::applies(cx, &role.name).await?
+    ) && strict_logins::applies(cx, &role.name).await?
     {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the secret ID's cidr_list is no longer within the role's secret_id_bound_cidrs; issue a new secret ID",
         ));
     }
-    admit(cx, &found.secret_id.cidr_list, "secret ID")?;
-    match found.secret_id.num_uses {
+    check_source_address(cx, &entry.record.cidr_list, "secret ID")?;
+    match entry.record.num_uses {
         0 => {}
-        1 => found.destroy(cx),
+        1 => entry.destroy(cx),
         uses => {
-            found.secret_id.num_uses = uses - 1;
-            found.secret_id.updated_ms = cx.request.now_ms;
-            cx.store.put(&found.place, &found.secret_id)?;
+            entry.record.num_uses = uses - 1;
+            entry.record.updated_ms = cx.request.now_ms;
+            cx.store.put(&entry.storage_key, &entry.record)?;
         }
     }
-    Ok(found.secret_id)
+    Ok(entry.record)
 }
 
-fn admit(cx: Cx<'_>, blocks: &[String], what: &str) -> Result<(), Failure> {
+fn check_source_address(cx: Cx<'_>, cidrs: &[String], subject: &str) -> Result<(), Failure> {
     let client = cx.request.client;
-    if addresses::admit(blocks, client) {
+    if addresses::allows(cidrs, client) {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "source address \"{client}\" unauthorized by CIDR restrictions on the {what}"
+        "source address \"{client}\" unauthorized by CIDR restrictions on the {subject}"
     )))
 }
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Renewal {
+pub(super) struct AppRoleRenewalData {
     role_name: String,
 }
 
 /// A token lives on as its role says now.
 pub(super) async fn renew(
     cx: Cx<'_>,
-    Renewal { role_name }: Renewal,
+    AppRoleRenewalData { role_name }: AppRoleRenewalData,
 ) -> Result<TokenSettings, Failure> {
-    let gone = || Failure::BadRequest(format!("role {role_name:?} does not exist during renewal"));
-    let role = find(cx, &role_name).await?.ok_or_else(gone)?;
+    let role_missing =
+        || Failure::BadRequest(format!("role {role_name:?} does not exist during renewal"));
+    let role = find_role(cx, &role_name).await?.ok_or_else(role_missing)?;
     Ok(role.settings.token_settings())
 }

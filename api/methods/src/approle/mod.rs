@@ -1,6 +1,6 @@
 //! AppRole: programs log in with a role id and a secret id.
 //!
-//! Stored: a [`Role`] under the hash of its role id, which is what a login knows, and that hash under the role's name; and what its secret
+//! Stored: a [`AppRole`] under the hash of its role id, which is what a login knows, and that hash under the role's name; and what its secret
 //! ids may do, see `secret_id.rs`.
 //!
 //! Invariants
@@ -11,20 +11,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, Unsupported, Where,
-    addresses,
+    Cx, Data, Endpoints, Failure, NamePath, PartialUpdate, Placement, Response, Seconds, Secret,
+    StoredRecord, UnsupportedField, addresses,
     case::Case as _,
     delete,
-    fields::{from_json, json},
-    list,
-    made::{self, hmac_uuid as hmac},
-    names, read,
+    fields::{from_object, to_object},
+    list, list_records,
+    random::{self, hmac_uuid as hmac},
+    read,
     settings::{UNSUPPORTED, normalize_policies},
     store::warning,
     with_token_settings, write,
 };
 
-use crate::strict;
+use crate::strict_logins;
 
 mod expiry;
 pub mod import;
@@ -35,47 +35,47 @@ mod tests;
 mod tidy;
 
 /// OpenBao declares them for every operation of the path.
-const PAGINATION: &[Unsupported] = &[
-    Unsupported::ignored("after", "it applies only to list requests"),
-    Unsupported::ignored("limit", "it applies only to list requests"),
+const IGNORED_PAGINATION_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("after", "it applies only to list requests"),
+    UnsupportedField::ignored("limit", "it applies only to list requests"),
 ];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    let bound = &[("bound_cidr_list", "secret_id_bound_cidrs")];
+    let field_aliases = &[("bound_cidr_list", "secret_id_bound_cidrs")];
     Endpoints::new("approle", "Authenticates applications with a role ID and a secret ID", [
-        write ("login",                                  login::login,                 "Logs in with a role ID and a secret ID").for_anybody(),
-        list  ("role",                                   names::<Place>,               "Lists roles"),
-        read  ("role/{name}",                            show,                         "Reads a role"),
-        write ("role/{name}",                            change,                       "Creates or updates a role").creates_unless(exists).also(bound).unsupported(UNSUPPORTED),
-        delete("role/{name}",                            remove,                       "Deletes a role and its secret IDs"),
-        read  ("role/{name}/role-id",                    show_role_id,                 "Reads the role ID of a role"),
-        write ("role/{name}/role-id",                    change_role_id,               "Sets the role ID of a role"),
-        read  ("role/{name}/local-secret-ids",           show_setting,                 "Reads the `local_secret_ids` setting of a role"),
-        read  ("role/{name}/{setting}",                  show_setting,                 "Reads one setting of a role, such as `token-ttl` for `token_ttl`"),
-        write ("role/{name}/{setting}",                  change_setting,               "Updates one setting of a role").also(bound).unsupported(UNSUPPORTED),
-        delete("role/{name}/{setting}",                  reset_setting,                "Resets one setting of a role to its default"),
-        list  ("role/{name}/secret-id",                  secret_id::accessors,         "Lists the accessors of a role's secret IDs"),
-        write ("role/{name}/secret-id",                  secret_id::make,              "Generates a secret ID, which is returned only once").unsupported(PAGINATION),
-        write ("role/{name}/custom-secret-id",           secret_id::take,              "Registers a secret ID that the caller provides"),
-        write ("role/{name}/secret-id/lookup",           secret_id::show,              "Reads the properties of a secret ID"),
-        write ("role/{name}/secret-id/destroy",          secret_id::destroy,           "Destroys a secret ID"),
-        delete("role/{name}/secret-id/destroy",          secret_id::destroy,           "Destroys a secret ID"),
-        write ("role/{name}/secret-id-accessor/lookup",  secret_id::show_accessor,     "Reads the properties of a secret ID by its accessor"),
-        write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
-        delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
-        write ("tidy/secret-id",                         tidy::tidy,                   "Deletes expired secret IDs from storage, which also happens automatically").runs(Where::Leader),
+        write ("login",                                  login::login,                      "Logs in with a role ID and a secret ID").unauthenticated(),
+        list  ("role",                                   list_records::<AppRoleStorageKey>, "Lists roles"),
+        read  ("role/{name}",                            read_role,                         "Reads a role"),
+        write ("role/{name}",                            write_role,                        "Creates or updates a role").existence_check(role_exists).field_aliases(field_aliases).unsupported(UNSUPPORTED),
+        delete("role/{name}",                            delete_role,                       "Deletes a role and its secret IDs"),
+        read  ("role/{name}/role-id",                    read_role_id,                      "Reads the role ID of a role"),
+        write ("role/{name}/role-id",                    write_role_id,                     "Sets the role ID of a role"),
+        read  ("role/{name}/local-secret-ids",           read_setting,                      "Reads the `local_secret_ids` setting of a role"),
+        read  ("role/{name}/{setting}",                  read_setting,                      "Reads one setting of a role, such as `token-ttl` for `token_ttl`"),
+        write ("role/{name}/{setting}",                  write_setting,                     "Updates one setting of a role").field_aliases(field_aliases).unsupported(UNSUPPORTED),
+        delete("role/{name}/{setting}",                  reset_setting,                     "Resets one setting of a role to its default"),
+        list  ("role/{name}/secret-id",                  secret_id::list_accessors,         "Lists the accessors of a role's secret IDs"),
+        write ("role/{name}/secret-id",                  secret_id::generate_secret_id,     "Generates a secret ID, which is returned only once").unsupported(IGNORED_PAGINATION_FIELDS),
+        write ("role/{name}/custom-secret-id",           secret_id::register_secret_id,     "Registers a secret ID that the caller provides"),
+        write ("role/{name}/secret-id/lookup",           secret_id::lookup_secret_id,       "Reads the properties of a secret ID"),
+        write ("role/{name}/secret-id/destroy",          secret_id::destroy_secret_id,      "Destroys a secret ID"),
+        delete("role/{name}/secret-id/destroy",          secret_id::destroy_secret_id,      "Destroys a secret ID"),
+        write ("role/{name}/secret-id-accessor/lookup",  secret_id::lookup_by_accessor,     "Reads the properties of a secret ID by its accessor"),
+        write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_by_accessor,    "Destroys a secret ID by its accessor"),
+        delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_by_accessor,    "Destroys a secret ID by its accessor"),
+        write ("tidy/secret-id",                         tidy::tidy,                        "Deletes expired secret IDs from storage, which also happens automatically").runs_on(Placement::Leader),
     ])
-    .regularly(tidy::INTERVAL, tidy::clear)
-    .renews_by(login::renew)
-    .tells_roles_by(login::role_name)
+    .with_periodic_task(tidy::TIDY_INTERVAL, tidy::remove_all_expired)
+    .on_token_renewal(login::renew)
+    .with_role_resolver(login::resolve_role_name)
 }
 
 with_token_settings! {
     /// Settings of an AppRole role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct AppRoleSettings {
         /// Requires a secret ID at login. If false, the role must set `secret_id_bound_cidrs` or `token_bound_cidrs`.
         #[schemars(extend("default" = true))]
         bind_secret_id: bool,
@@ -102,7 +102,7 @@ with_token_settings! {
 
 /// A role as it is stored.
 #[derive(Serialize, Deserialize)]
-struct Role {
+struct AppRole {
     name: String,
     role_id: String,
     /// Where its secret ids are. No other role ever has it: when the role is gone, they are out of reach.
@@ -110,44 +110,44 @@ struct Role {
     /// Gives secret ids their accessors.
     key: Secret,
     /// `role_id` is not set here.
-    settings: Settings,
+    settings: AppRoleSettings,
     /// Some of its secret IDs may have an imported accessor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_imported_accessors: bool,
 }
 
-impl Kept for Role {
+impl StoredRecord for AppRole {
     const FOLDER: &str = "settings";
     const WRAPPED: bool = true;
 }
 
 /// Where the role of a name is stored.
 #[derive(Serialize, Deserialize)]
-struct Place(String);
+struct AppRoleStorageKey(String);
 
-impl Kept for Place {
+impl StoredRecord for AppRoleStorageKey {
     const FOLDER: &str = "role";
 }
 
 /// Where the role with this id is stored: ids can hold any character.
-fn place(role_id: &str) -> Result<String, Failure> {
+fn role_storage_key(role_id: &str) -> Result<String, Failure> {
     hmac("role id", role_id)
 }
 
-impl Role {
+impl AppRole {
     fn new(name: String) -> Result<Self, Failure> {
         Ok(Self {
             name,
-            role_id: made::uuid()?,
-            folder: made::uuid()?,
-            key: made::base62(32)?.into(),
-            settings: Settings::new(),
+            role_id: random::uuid()?,
+            folder: random::uuid()?,
+            key: random::base62(32)?.into(),
+            settings: AppRoleSettings::new(),
             has_imported_accessors: false,
         })
     }
 }
 
-impl Settings {
+impl AppRoleSettings {
     fn new() -> Self {
         Self {
             bind_secret_id: true,
@@ -156,123 +156,134 @@ impl Settings {
     }
 
     /// With what `change` says.
-    fn changed(&self, change: &Change<Self>) -> Result<Self, Failure> {
-        let mut new = change.onto(Some(self.clone()))?;
-        new.policies.iter_mut().for_each(normalize_policies);
-        change.renamed(
-            ("policies", &mut new.policies),
-            ("token_policies", &mut new.token_policies),
+    fn with_change(&self, change: &PartialUpdate<Self>) -> Result<Self, Failure> {
+        let mut updated = change.apply_to(Some(self.clone()))?;
+        updated.policies.iter_mut().for_each(normalize_policies);
+        change.sync_renamed_field(
+            ("policies", &mut updated.policies),
+            ("token_policies", &mut updated.token_policies),
         );
-        change.renamed(
-            ("period", &mut new.period),
-            ("token_period", &mut new.token_period),
+        change.sync_renamed_field(
+            ("period", &mut updated.period),
+            ("token_period", &mut updated.token_period),
         );
-        Ok(new)
+        Ok(updated)
     }
 
     /// The fields of these names.
-    fn only(&self, names: &[&str]) -> Result<Map<String, Value>, Failure> {
-        let mut fields = json(self)?;
+    fn select_fields(&self, names: &[&str]) -> Result<Map<String, Value>, Failure> {
+        let mut fields = to_object(self)?;
         fields.retain(|name, _| names.contains(&name.as_str()));
         Ok(fields)
     }
 
     /// With the fields of these names as `other` has them.
-    fn with(&self, names: &[&str], other: &Self) -> Result<Self, Failure> {
-        let mut fields = json(self)?;
+    fn with_fields_from(&self, names: &[&str], other: &Self) -> Result<Self, Failure> {
+        let mut fields = to_object(self)?;
         fields.retain(|name, _| !names.contains(&name.as_str()));
-        fields.extend(other.only(names)?);
-        from_json(fields)
+        fields.extend(other.select_fields(names)?);
+        from_object(fields)
     }
 }
 
 /// The role of this name, in whatever case it is written.
-async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Role>, Failure> {
-    match cx.store.get::<Place>(&name.fold_case()).await? {
-        Some(Place(place)) => cx.store.get(&place).await,
+async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<AppRole>, Failure> {
+    match cx.store.get::<AppRoleStorageKey>(&name.fold_case()).await? {
+        Some(AppRoleStorageKey(storage_key)) => cx.store.get(&storage_key).await,
         None => Ok(None),
     }
 }
 
-async fn need(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
+async fn require_role(cx: Cx<'_>, name: &str) -> Result<AppRole, Failure> {
     let missing = || Failure::NoRoute(format!("role {name:?} does not exist"));
-    find(cx, name).await?.ok_or_else(missing)
+    find_role(cx, name).await?.ok_or_else(missing)
 }
 
 /// Stores `role` with new settings, if they are in order.
-async fn save(cx: Cx<'_>, mut role: Role, mut settings: Settings) -> Result<Answer, Failure> {
+async fn save_role(
+    cx: Cx<'_>,
+    mut role: AppRole,
+    mut settings: AppRoleSettings,
+) -> Result<Response, Failure> {
     settings.settle_at(cx.store.feature_level())?;
     addresses::check("secret_id_bound_cidrs", &settings.secret_id_bound_cidrs)?;
-    let bound = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];
-    if !settings.bind_secret_id && bound.iter().all(|blocks| blocks.is_empty()) {
-        return Err(Failure::bad(
+    let bound_cidrs = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];
+    if !settings.bind_secret_id && bound_cidrs.iter().all(|cidrs| cidrs.is_empty()) {
+        return Err(Failure::bad_request(
             "the role needs at least one constraint: bind_secret_id or bound CIDR blocks",
         ));
     }
-    let old_place = place(&role.role_id)?;
+    let old_storage_key = role_storage_key(&role.role_id)?;
     if let Some(role_id) = settings.role_id.take() {
         role.role_id = role_id.trim().to_owned();
     }
     if role.role_id.is_empty() {
-        return Err(Failure::bad("missing role_id"));
+        return Err(Failure::bad_request("missing role_id"));
     }
-    let place = place(&role.role_id)?;
-    let there = cx.store.get::<Role>(&place).await?;
-    if there.is_some_and(|there| there.name != role.name) {
-        return Err(Failure::bad("role_id already in use"));
+    let storage_key = role_storage_key(&role.role_id)?;
+    let existing = cx.store.get::<AppRole>(&storage_key).await?;
+    if existing.is_some_and(|existing| existing.name != role.name) {
+        return Err(Failure::bad_request("role_id already in use"));
     }
-    if place != old_place {
-        cx.store.remove::<Role>(&old_place);
+    if storage_key != old_storage_key {
+        cx.store.remove::<AppRole>(&old_storage_key);
     }
     role.settings = settings;
-    cx.store.put(&place, &role)?;
-    cx.store.put(&role.name, &Place(place))?;
+    cx.store.put(&storage_key, &role)?;
+    cx.store.put(&role.name, &AppRoleStorageKey(storage_key))?;
     if role.settings.token_max_ttl.0 > cx.request.mount.max_lease_ttl {
         return warning(
             "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
         );
     }
-    Ok(Answer::default())
+    Ok(Response::default())
 }
 
-async fn exists(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(find(cx, &name).await?.is_some())
+async fn role_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
+    Ok(find_role(cx, &name).await?.is_some())
 }
 
-async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure> {
-    let role = find(cx, &name).await?.ok_or(Failure::NotFound)?;
+async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<AppRoleSettings>, Failure> {
+    let role = find_role(cx, &name).await?.ok_or(Failure::NotFound)?;
     Ok(Data(role.settings))
 }
 
-async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let old = find(cx, &change.name).await?;
+async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<AppRoleSettings>,
+) -> Result<Response, Failure> {
+    let old = find_role(cx, &change.name).await?;
     let is_new = old.is_none();
-    let role = old.map_or_else(|| Role::new(change.name.fold_case()), Ok)?;
-    let settings = role.settings.changed(&change)?;
+    let role = old.map_or_else(|| AppRole::new(change.name.fold_case()), Ok)?;
+    let settings = role.settings.with_change(&change)?;
     if !is_new && settings.local_secret_ids != role.settings.local_secret_ids {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "local_secret_ids can only be modified during role creation",
         ));
     }
     if is_new {
-        strict::mark(cx, &role.name);
+        strict_logins::mark(cx, &role.name);
     }
-    save(cx, role, settings).await
+    save_role(cx, role, settings).await
 }
 
-async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let Some(role) = find(cx, &name).await? else {
+async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let Some(role) = find_role(cx, &name).await? else {
         return Ok(());
     };
-    cx.store.remove::<Place>(&role.name);
-    strict::unmark(cx, &role.name);
-    cx.store.remove::<Role>(&place(&role.role_id)?);
-    tidy::clear_role(cx, &role.folder).await
+    cx.store.remove::<AppRoleStorageKey>(&role.name);
+    strict_logins::unmark(cx, &role.name);
+    cx.store
+        .remove::<AppRole>(&role_storage_key(&role.role_id)?);
+    tidy::remove_role_secret_ids(cx, &role.folder).await
 }
 
 /// The role ID of a role.
 #[derive(Serialize, Deserialize, JsonSchema)]
-struct RoleId {
+struct RoleIdBody {
     /// Name of the role.
     #[serde(default, skip_serializing)]
     name: String,
@@ -281,22 +292,28 @@ struct RoleId {
     role_id: String,
 }
 
-async fn show_role_id(cx: Cx<'_>, Name { name }: Name) -> Result<Data<RoleId>, Failure> {
-    let Role { name, role_id, .. } = find(cx, &name).await?.ok_or(Failure::NotFound)?;
-    Ok(Data(RoleId { name, role_id }))
+async fn read_role_id(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<RoleIdBody>, Failure> {
+    let AppRole { name, role_id, .. } = find_role(cx, &name).await?.ok_or(Failure::NotFound)?;
+    Ok(Data(RoleIdBody { name, role_id }))
 }
 
-async fn change_role_id(cx: Cx<'_>, RoleId { name, role_id }: RoleId) -> Result<Answer, Failure> {
-    let role = need(cx, &name).await?;
-    let settings = Settings {
+async fn write_role_id(
+    cx: Cx<'_>,
+    RoleIdBody { name, role_id }: RoleIdBody,
+) -> Result<Response, Failure> {
+    let role = require_role(cx, &name).await?;
+    let settings = AppRoleSettings {
         role_id: Some(role_id),
         ..role.settings.clone()
     };
-    save(cx, role, settings).await
+    save_role(cx, role, settings).await
 }
 
 /// Fields that a path `role/<name>/<setting>` is about.
-fn fields_of(cx: Cx<'_>) -> Result<&'static [&'static str], Failure> {
+fn setting_fields(cx: Cx<'_>) -> Result<&'static [&'static str], Failure> {
     let (_, setting) = cx.request.path.rsplit_once('/').unwrap_or_default();
     Ok(match setting {
         "bind-secret-id" => &["bind_secret_id"],
@@ -314,32 +331,37 @@ fn fields_of(cx: Cx<'_>) -> Result<&'static [&'static str], Failure> {
     })
 }
 
-async fn show_setting(
+async fn read_setting(
     cx: Cx<'_>,
-    Name { name }: Name,
+    NamePath { name }: NamePath,
 ) -> Result<Data<Map<String, Value>>, Failure> {
-    let fields = fields_of(cx)?;
-    let role = find(cx, &name).await?.ok_or(Failure::NotFound)?;
-    role.settings.only(fields).map(Data)
+    let fields = setting_fields(cx)?;
+    let role = find_role(cx, &name).await?.ok_or(Failure::NotFound)?;
+    role.settings.select_fields(fields).map(Data)
 }
 
-async fn change_setting(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let fields = fields_of(cx)?;
-    let role = need(cx, &change.name).await?;
-    if !fields.iter().any(|field| change.names(field)) {
+async fn write_setting(
+    cx: Cx<'_>,
+    change: PartialUpdate<AppRoleSettings>,
+) -> Result<Response, Failure> {
+    let fields = setting_fields(cx)?;
+    let role = require_role(cx, &change.name).await?;
+    if !fields.iter().any(|field| change.has_field(field)) {
         let missing = fields.first().copied().unwrap_or_default();
         return Err(Failure::BadRequest(format!("missing {missing}")));
     }
-    let new = role.settings.changed(&change)?;
-    let settings = role.settings.with(fields, &new)?;
-    save(cx, role, settings).await
+    let updated = role.settings.with_change(&change)?;
+    let settings = role.settings.with_fields_from(fields, &updated)?;
+    save_role(cx, role, settings).await
 }
 
-async fn reset_setting(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
-    let fields = fields_of(cx)?;
-    let Some(role) = find(cx, &name).await? else {
-        return Ok(Answer::default());
+async fn reset_setting(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<Response, Failure> {
+    let fields = setting_fields(cx)?;
+    let Some(role) = find_role(cx, &name).await? else {
+        return Ok(Response::default());
     };
-    let settings = role.settings.with(fields, &Settings::new())?;
-    save(cx, role, settings).await
+    let settings = role
+        .settings
+        .with_fields_from(fields, &AppRoleSettings::new())?;
+    save_role(cx, role, settings).await
 }

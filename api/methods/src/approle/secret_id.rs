@@ -12,23 +12,23 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Kept, Keys, Name, Seconds, Secret, addresses,
-    fields::Texts,
-    made::{self, hmac_uuid as hmac},
+    Cx, Data, Failure, KeyList, NamePath, Seconds, Secret, StoredRecord, addresses,
+    fields::StringMap,
     page::Page,
-    table::is_name,
+    random::{self, hmac_uuid as hmac},
+    table::is_generic_name,
 };
 
-use super::{Role, expiry, need};
+use super::{AppRole, expiry, require_role};
 
 /// What a secret id may do.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct SecretId {
+pub(super) struct SecretIdRecord {
     /// Addresses that it may be used from; none: all.
     pub(super) cidr_list: Vec<String>,
     /// Addresses that its tokens may be used from; none: the role's.
     pub(super) token_bound_cidrs: Vec<String>,
-    pub(super) metadata: Texts,
+    pub(super) metadata: StringMap,
     /// Logins it is still good for; 0: any number.
     pub(super) num_uses: u64,
     pub(super) ttl: Seconds,
@@ -41,67 +41,73 @@ pub(super) struct SecretId {
     pub(super) imported_accessor: String,
 }
 
-impl Kept for SecretId {
+impl StoredRecord for SecretIdRecord {
     const FOLDER: &str = "secret-id";
     const WRAPPED: bool = true;
 }
 
-impl SecretId {
+impl SecretIdRecord {
     /// Whether it has not expired.
-    fn lives(&self, now_ms: u64) -> bool {
+    fn is_unexpired(&self, now_ms: u64) -> bool {
         self.expires_ms == 0 || now_ms < self.expires_ms
     }
 
     /// Where the row of its imported accessor is, if it is stored at `place`.
-    pub(super) fn accessor_place(&self, place: &str) -> Option<String> {
+    pub(super) fn accessor_link_key(&self, storage_key: &str) -> Option<String> {
         let accessor = &self.imported_accessor;
-        let (folder, name) = place.split_once('/').filter(|_| !accessor.is_empty())?;
+        let (folder, name) = storage_key
+            .split_once('/')
+            .filter(|_| !accessor.is_empty())?;
         Some(format!("{folder}/{accessor}.{name}"))
     }
 
     /// Removes the rows that lead to it.
-    fn unlink(&self, cx: Cx<'_>, place: &str) {
-        expiry::forget(cx, place, self.expires_ms);
-        if let Some(place) = self.accessor_place(place) {
-            cx.store.remove::<Self>(&place);
-            expiry::forget(cx, &place, self.expires_ms);
+    fn remove_index_entries(&self, cx: Cx<'_>, storage_key: &str) {
+        expiry::cancel_removal(cx, storage_key, self.expires_ms);
+        if let Some(storage_key) = self.accessor_link_key(storage_key) {
+            cx.store.remove::<Self>(&storage_key);
+            expiry::cancel_removal(cx, &storage_key, self.expires_ms);
         }
     }
 }
 
 /// A secret id that is stored, and where.
-pub(super) struct Found {
+pub(super) struct SecretIdEntry {
     pub(super) accessor: String,
-    pub(super) place: String,
-    pub(super) secret_id: SecretId,
+    pub(super) storage_key: String,
+    pub(super) record: SecretIdRecord,
 }
 
-impl Role {
-    fn place_of(&self, accessor: &str) -> String {
+impl AppRole {
+    fn secret_id_storage_key(&self, accessor: &str) -> String {
         [&self.folder, "/", accessor].concat()
     }
 
     /// The secret id, if it is one of this role and has not expired.
-    pub(super) async fn find(
+    pub(super) async fn find_secret_id(
         &self,
         cx: Cx<'_>,
         secret_id: &Secret,
-    ) -> Result<Option<Found>, Failure> {
-        self.find_accessor(cx, hmac(self.key.reveal(), secret_id.reveal())?)
+    ) -> Result<Option<SecretIdEntry>, Failure> {
+        self.find_secret_id_by_accessor(cx, hmac(self.key.reveal(), secret_id.reveal())?)
             .await
     }
 
-    async fn find_accessor(&self, cx: Cx<'_>, accessor: String) -> Result<Option<Found>, Failure> {
-        let place = self.place_of(&accessor);
-        let stored = cx.store.get::<SecretId>(&place).await?;
-        let living = stored.filter(|secret_id| secret_id.lives(cx.request.now_ms));
-        Ok(living.map(|secret_id| Found {
+    async fn find_secret_id_by_accessor(
+        &self,
+        cx: Cx<'_>,
+        accessor: String,
+    ) -> Result<Option<SecretIdEntry>, Failure> {
+        let storage_key = self.secret_id_storage_key(&accessor);
+        let stored = cx.store.get::<SecretIdRecord>(&storage_key).await?;
+        let unexpired = stored.filter(|secret_id| secret_id.is_unexpired(cx.request.now_ms));
+        Ok(unexpired.map(|secret_id| SecretIdEntry {
             accessor: match secret_id.imported_accessor.as_str() {
                 "" => accessor,
                 imported => imported.to_owned(),
             },
-            place,
-            secret_id,
+            storage_key,
+            record: secret_id,
         }))
     }
 
@@ -114,37 +120,47 @@ impl Role {
             after: format!("{accessor}."),
             limit: Some(1),
         };
-        let next = cx.store.names_page::<SecretId>(&self.folder, &page).await?;
+        let next = cx
+            .store
+            .names_page::<SecretIdRecord>(&self.folder, &page)
+            .await?;
         let name = next.first().and_then(|row| row.strip_prefix(&page.after));
         Ok(name.unwrap_or(accessor).to_owned())
     }
 }
 
-impl Found {
+impl SecretIdEntry {
     pub(super) fn destroy(&self, cx: Cx<'_>) {
-        cx.store.remove::<SecretId>(&self.place);
-        self.secret_id.unlink(cx, &self.place);
+        cx.store.remove::<SecretIdRecord>(&self.storage_key);
+        self.record.remove_index_entries(cx, &self.storage_key);
     }
 }
 
-pub(super) async fn accessors(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
-    let role = need(cx, &name).await?;
+pub(super) async fn list_accessors(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<KeyList>, Failure> {
+    let role = require_role(cx, &name).await?;
     let page = cx.page()?;
     if !role.has_imported_accessors {
-        return Keys::of(cx.store.names_page::<SecretId>(&role.folder, &page).await?);
+        return KeyList::or_not_found(
+            cx.store
+                .names_page::<SecretIdRecord>(&role.folder, &page)
+                .await?,
+        );
     }
-    let rows = cx.store.names::<SecretId>(&role.folder).await?;
+    let rows = cx.store.names::<SecretIdRecord>(&role.folder).await?;
     let links = rows.iter().filter_map(|row| row.split_once('.'));
     let imported: BTreeSet<_> = links.map(|(_, name)| name).collect();
     let accessors = rows.iter().filter(|row| !imported.contains(row.as_str()));
     let accessors = accessors.filter_map(|row| row.split('.').next());
-    Keys::of(page.of_unsorted(accessors.map(str::to_owned).collect()))
+    KeyList::or_not_found(page.select_unsorted(accessors.map(str::to_owned).collect()))
 }
 
 /// Parameters of a new secret ID.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct CreateSecretIdRequest {
     /// Name of the role.
     name: String,
     /// The secret ID to register. Required by `custom-secret-id` and ignored by `secret-id`.
@@ -164,7 +180,7 @@ pub(super) struct Wanted {
 
 /// A new secret ID.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Made {
+pub(super) struct CreateSecretIdResponse {
     /// The secret ID. It cannot be read again.
     secret_id: Secret,
     /// Accessor with which the secret ID can be looked up or destroyed.
@@ -175,61 +191,70 @@ pub(super) struct Made {
     secret_id_ttl: Seconds,
 }
 
-pub(super) async fn make(cx: Cx<'_>, mut wanted: Wanted) -> Result<Data<Made>, Failure> {
-    wanted.secret_id = made::uuid()?.into();
-    take(cx, wanted).await
+pub(super) async fn generate_secret_id(
+    cx: Cx<'_>,
+    mut params: CreateSecretIdRequest,
+) -> Result<Data<CreateSecretIdResponse>, Failure> {
+    params.secret_id = random::uuid()?.into();
+    register_secret_id(cx, params).await
 }
 
-pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failure> {
-    let role = need(cx, &wanted.name).await?;
+pub(super) async fn register_secret_id(
+    cx: Cx<'_>,
+    params: CreateSecretIdRequest,
+) -> Result<Data<CreateSecretIdResponse>, Failure> {
+    let role = require_role(cx, &params.name).await?;
     let limits = &role.settings;
     if !limits.bind_secret_id {
-        return Err(Failure::bad("bind_secret_id is not set on the role"));
+        return Err(Failure::bad_request(
+            "bind_secret_id is not set on the role",
+        ));
     }
-    if wanted.secret_id.reveal().trim().is_empty() {
-        return Err(Failure::bad("missing secret_id"));
+    if params.secret_id.reveal().trim().is_empty() {
+        return Err(Failure::bad_request("missing secret_id"));
     }
-    let num_uses = at_most(limits.secret_id_num_uses, wanted.num_uses);
+    let num_uses = within_limit(limits.secret_id_num_uses, params.num_uses);
     let num_uses = num_uses.ok_or_else(|| {
-        Failure::bad("num_uses cannot be higher than the role's secret_id_num_uses")
+        Failure::bad_request("num_uses cannot be higher than the role's secret_id_num_uses")
     })?;
-    let ttl = at_most(limits.secret_id_ttl.0, wanted.ttl.map(|Seconds(ttl)| ttl));
-    let ttl =
-        ttl.ok_or_else(|| Failure::bad("ttl cannot be longer than the role's secret_id_ttl"))?;
+    let ttl = within_limit(limits.secret_id_ttl.0, params.ttl.map(|Seconds(ttl)| ttl));
+    let ttl = ttl.ok_or_else(|| {
+        Failure::bad_request("ttl cannot be longer than the role's secret_id_ttl")
+    })?;
     let ttl = ttl.min(cx.request.mount.max_lease_ttl);
-    for (field, blocks, bound) in [
+    for (field, cidrs, role_cidrs) in [
         (
             "cidr_list",
-            &wanted.cidr_list,
+            &params.cidr_list,
             &limits.secret_id_bound_cidrs,
         ),
         (
             "token_bound_cidrs",
-            &wanted.token_bound_cidrs,
+            &params.token_bound_cidrs,
             &limits.token_bound_cidrs,
         ),
     ] {
-        addresses::check(field, blocks)?;
-        if !addresses::within(blocks, bound) {
+        addresses::check(field, cidrs)?;
+        if !addresses::is_subset(cidrs, role_cidrs) {
             return Err(Failure::BadRequest(format!(
                 "{field} must be a subset of the role's CIDR blocks"
             )));
         }
     }
 
-    let accessor = hmac(role.key.reveal(), wanted.secret_id.reveal())?;
-    let place = role.place_of(&accessor);
-    if let Some(old) = cx.store.get::<SecretId>(&place).await? {
-        if old.lives(cx.request.now_ms) {
-            return Err(Failure::bad("SecretID is already registered"));
+    let accessor = hmac(role.key.reveal(), params.secret_id.reveal())?;
+    let storage_key = role.secret_id_storage_key(&accessor);
+    if let Some(old) = cx.store.get::<SecretIdRecord>(&storage_key).await? {
+        if old.is_unexpired(cx.request.now_ms) {
+            return Err(Failure::bad_request("SecretID is already registered"));
         }
-        old.unlink(cx, &place);
+        old.remove_index_entries(cx, &storage_key);
     }
     let now_ms = cx.request.now_ms;
-    let made = SecretId {
-        cidr_list: wanted.cidr_list,
-        token_bound_cidrs: wanted.token_bound_cidrs,
-        metadata: parse_metadata(&wanted.metadata)?,
+    let record = SecretIdRecord {
+        cidr_list: params.cidr_list,
+        token_bound_cidrs: params.token_bound_cidrs,
+        metadata: parse_metadata(&params.metadata)?,
         num_uses,
         ttl: Seconds(ttl),
         created_ms: now_ms,
@@ -241,10 +266,10 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
             now_ms.saturating_add(ttl.saturating_mul(1000))
         },
     };
-    cx.store.put(&place, &made)?;
-    expiry::remember(cx, &place, made.expires_ms);
-    Ok(Data(Made {
-        secret_id: wanted.secret_id,
+    cx.store.put(&storage_key, &record)?;
+    expiry::schedule_removal(cx, &storage_key, record.expires_ms);
+    Ok(Data(CreateSecretIdResponse {
+        secret_id: params.secret_id,
         secret_id_accessor: accessor,
         secret_id_num_uses: num_uses,
         secret_id_ttl: Seconds(ttl),
@@ -252,15 +277,15 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
 }
 
 /// What is `wanted`, or else the `limit`; `None` if it is more. 0 has no end.
-fn at_most(limit: u64, wanted: Option<u64>) -> Option<u64> {
-    let number = wanted.unwrap_or(limit);
+fn within_limit(limit: u64, requested: Option<u64>) -> Option<u64> {
+    let number = requested.unwrap_or(limit);
     (limit == 0 || (1..=limit).contains(&number)).then_some(number)
 }
 
 /// A JSON object of texts, or `name=value` with commas between.
-fn parse_metadata(text: &str) -> Result<Texts, Failure> {
+fn parse_metadata(text: &str) -> Result<StringMap, Failure> {
     if text.is_empty() {
-        return Ok(Texts::new());
+        return Ok(StringMap::new());
     }
     if let Ok(metadata) = serde_json::from_str(text) {
         return Ok(metadata);
@@ -269,33 +294,37 @@ fn parse_metadata(text: &str) -> Result<Texts, Failure> {
         let (name, value) = pair.split_once('=')?;
         Some((name.trim().to_owned(), value.trim().to_owned()))
     });
-    let metadata: Option<Texts> = pairs.collect();
-    metadata
-        .ok_or_else(|| Failure::bad("failed to parse metadata: expected a JSON object of strings"))
+    let metadata: Option<StringMap> = pairs.collect();
+    metadata.ok_or_else(|| {
+        Failure::bad_request("failed to parse metadata: expected a JSON object of strings")
+    })
 }
 
 /// Identifies a secret ID of a role.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Which {
+pub(super) struct SecretIdRequest {
     /// Name of the role.
     name: String,
     /// The secret ID to look up or destroy.
     secret_id: Secret,
 }
 
-impl Which {
-    async fn find(&self, cx: Cx<'_>) -> Result<Option<Found>, Failure> {
+impl SecretIdRequest {
+    async fn find(&self, cx: Cx<'_>) -> Result<Option<SecretIdEntry>, Failure> {
         if self.secret_id.reveal().is_empty() {
-            return Err(Failure::bad("missing secret_id"));
+            return Err(Failure::bad_request("missing secret_id"));
         }
-        need(cx, &self.name).await?.find(cx, &self.secret_id).await
+        require_role(cx, &self.name)
+            .await?
+            .find_secret_id(cx, &self.secret_id)
+            .await
     }
 }
 
 /// Properties of a secret ID.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Shown {
+pub(super) struct SecretIdResponse {
     /// IP addresses or CIDR blocks from which the secret ID can be used. Empty adds no restriction to the role's.
     cidr_list: Vec<String>,
     /// When the secret ID was created, in RFC 3339 format.
@@ -305,7 +334,7 @@ pub(super) struct Shown {
     /// When the secret ID was created or its use count last changed, in RFC 3339 format.
     last_updated_time: String,
     /// Metadata for tokens issued with the secret ID.
-    metadata: Texts,
+    metadata: StringMap,
     /// Accessor with which the secret ID can be looked up or destroyed.
     secret_id_accessor: String,
     /// Number of logins remaining. 0 means unlimited.
@@ -316,19 +345,19 @@ pub(super) struct Shown {
     token_bound_cidrs: Vec<String>,
 }
 
-impl From<Found> for Shown {
+impl From<SecretIdEntry> for SecretIdResponse {
     fn from(
-        Found {
+        SecretIdEntry {
             accessor,
-            secret_id,
+            record: secret_id,
             ..
-        }: Found,
+        }: SecretIdEntry,
     ) -> Self {
         Self {
             cidr_list: secret_id.cidr_list,
-            creation_time: time(secret_id.created_ms),
-            expiration_time: time(secret_id.expires_ms),
-            last_updated_time: time(secret_id.updated_ms),
+            creation_time: format_rfc3339(secret_id.created_ms),
+            expiration_time: format_rfc3339(secret_id.expires_ms),
+            last_updated_time: format_rfc3339(secret_id.updated_ms),
             metadata: secret_id.metadata,
             secret_id_accessor: accessor,
             secret_id_num_uses: secret_id.num_uses,
@@ -339,7 +368,7 @@ impl From<Found> for Shown {
 }
 
 /// RFC 3339; Go's zero time for 0.
-fn time(ms: u64) -> String {
+fn format_rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).ok().filter(|ms| *ms > 0);
     let time = time.and_then(|ms| Timestamp::from_millisecond(ms).ok());
     time.map_or_else(
@@ -348,14 +377,17 @@ fn time(ms: u64) -> String {
     )
 }
 
-pub(super) async fn show(cx: Cx<'_>, which: Which) -> Result<Option<Data<Shown>>, Failure> {
-    let found = which.find(cx).await?;
-    Ok(found.map(|found| Data(found.into())))
+pub(super) async fn lookup_secret_id(
+    cx: Cx<'_>,
+    params: SecretIdRequest,
+) -> Result<Option<Data<SecretIdResponse>>, Failure> {
+    let entry = params.find(cx).await?;
+    Ok(entry.map(|entry| Data(entry.into())))
 }
 
-pub(super) async fn destroy(cx: Cx<'_>, which: Which) -> Result<(), Failure> {
-    if let Some(found) = which.find(cx).await? {
-        found.destroy(cx);
+pub(super) async fn destroy_secret_id(cx: Cx<'_>, params: SecretIdRequest) -> Result<(), Failure> {
+    if let Some(entry) = params.find(cx).await? {
+        entry.destroy(cx);
     }
     Ok(())
 }
@@ -363,35 +395,41 @@ pub(super) async fn destroy(cx: Cx<'_>, which: Which) -> Result<(), Failure> {
 /// Identifies a secret ID of a role by its accessor.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Accessor {
+pub(super) struct SecretIdAccessorRequest {
     /// Name of the role.
     name: String,
     /// Accessor of the secret ID to look up or destroy.
     secret_id_accessor: String,
 }
 
-impl Accessor {
-    async fn find(self, cx: Cx<'_>) -> Result<Found, Failure> {
+impl SecretIdAccessorRequest {
+    async fn find(self, cx: Cx<'_>) -> Result<SecretIdEntry, Failure> {
         if self.secret_id_accessor.is_empty() {
-            return Err(Failure::bad("missing secret_id_accessor"));
+            return Err(Failure::bad_request("missing secret_id_accessor"));
         }
-        let role = need(cx, &self.name).await?;
+        let role = require_role(cx, &self.name).await?;
         let accessor = self.secret_id_accessor;
-        if !is_name(&accessor) || accessor.contains('.') {
+        if !is_generic_name(&accessor) || accessor.contains('.') {
             return Err(Failure::NotFound);
         }
         let name = role.record_name(cx, &accessor).await?;
-        let found = role.find_accessor(cx, name).await?;
-        let found = found.filter(|found| found.accessor == accessor);
-        found.ok_or(Failure::NotFound)
+        let entry = role.find_secret_id_by_accessor(cx, name).await?;
+        let entry = entry.filter(|entry| entry.accessor == accessor);
+        entry.ok_or(Failure::NotFound)
     }
 }
 
-pub(super) async fn show_accessor(cx: Cx<'_>, which: Accessor) -> Result<Data<Shown>, Failure> {
-    Ok(Data(which.find(cx).await?.into()))
+pub(super) async fn lookup_by_accessor(
+    cx: Cx<'_>,
+    params: SecretIdAccessorRequest,
+) -> Result<Data<SecretIdResponse>, Failure> {
+    Ok(Data(params.find(cx).await?.into()))
 }
 
-pub(super) async fn destroy_accessor(cx: Cx<'_>, which: Accessor) -> Result<(), Failure> {
-    which.find(cx).await?.destroy(cx);
+pub(super) async fn destroy_by_accessor(
+    cx: Cx<'_>,
+    params: SecretIdAccessorRequest,
+) -> Result<(), Failure> {
+    params.find(cx).await?.destroy(cx);
     Ok(())
 }

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    AuthRequirement, Failure, LoginGrant,
     Operation::{self, Delete, List, Read, Write},
-    Seconds, Who,
+    Seconds,
     testing::TestMount,
 };
 
@@ -23,8 +23,8 @@ fn say(mount: &TestMount<'_>, operation: Operation, path: &str, body: &str) -> S
     }
 }
 
-fn log_in(mount: &TestMount<'_>, role_id: &str, secret_id: &str) -> Result<Grant, Failure> {
-    let answer = mount.ask(
+fn log_in(mount: &TestMount<'_>, role_id: &str, secret_id: &str) -> Result<LoginGrant, Failure> {
+    let answer = mount.run_blocking(
         Write,
         "login",
         json!({"role_id": role_id, "secret_id": secret_id}),
@@ -233,7 +233,7 @@ fn roles_are_as_in_vault() {
             "{operation:?} {path} {body}"
         );
     }
-    assert!(mount.data.all().is_empty());
+    assert!(mount.data.paths().is_empty());
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn a_role_id_belongs_to_one_role() {
 fn secret_ids_keep_to_the_limits_of_their_role() {
     let mount = mount();
     let role = json!({"secret_id_num_uses": 3, "secret_id_ttl": "10m", "secret_id_bound_cidrs": "127.0.0.0/8"});
-    mount.ask(Write, "role/web", role).unwrap();
+    mount.run_blocking(Write, "role/web", role).unwrap();
     for (body, want) in [
         (json!({}), Ok((3, 600))),
         (json!({"num_uses": 2, "ttl": "5m"}), Ok((2, 300))),
@@ -312,20 +312,20 @@ fn secret_ids_keep_to_the_limits_of_their_role() {
                 made["secret_id_ttl"].as_u64().unwrap(),
             )
         });
-        assert_eq!(made, want.map_err(Failure::bad), "{body}");
+        assert_eq!(made, want.map_err(Failure::bad_request), "{body}");
     }
 }
 
 #[test]
 fn a_secret_id_is_found_by_itself_and_by_its_accessor() {
     let mount = mount();
-    mount.ask(Write, "role/web", "{}").unwrap();
+    mount.run_blocking(Write, "role/web", "{}").unwrap();
     let wanted = json!({"metadata": r#"{"a":"1"}"#, "num_uses": 2, "ttl": "5m", "token_bound_cidrs": "127.0.0.1/32", "secret_id": "mine"});
     let (secret_id, accessor) = make(&mount, "role/web/custom-secret-id", wanted.clone()).unwrap();
     assert_eq!(secret_id, "mine");
     assert_eq!(
         make(&mount, "role/web/custom-secret-id", wanted),
-        Err(Failure::bad("SecretID is already registered"))
+        Err(Failure::bad_request("SecretID is already registered"))
     );
     let keys = mount.data(List, "role/web/secret-id", "{}").unwrap();
     assert_eq!(keys, json!({"keys": [accessor]}));
@@ -364,7 +364,7 @@ fn a_secret_id_is_found_by_itself_and_by_its_accessor() {
     }
     assert_eq!(
         log_in(&mount, "web", "mine"),
-        Err(Failure::bad("invalid role or secret ID"))
+        Err(Failure::bad_request("invalid role or secret ID"))
     );
 }
 
@@ -372,7 +372,7 @@ fn a_secret_id_is_found_by_itself_and_by_its_accessor() {
 fn a_login_gives_what_role_and_secret_id_say() {
     let mount = mount();
     let role = json!({"role_id": "id", "policies": "a", "token_ttl": 60, "token_bound_cidrs": "127.0.0.0/8"});
-    mount.ask(Write, "role/web", role).unwrap();
+    mount.run_blocking(Write, "role/web", role).unwrap();
     let wanted =
         json!({"metadata": r#"{"a":"1","role_name":"x"}"#, "token_bound_cidrs": "127.0.0.1"});
     let (secret_id, _) = make(&mount, "role/web/secret-id", wanted).unwrap();
@@ -396,7 +396,7 @@ fn a_login_gives_what_role_and_secret_id_say() {
     ] {
         assert_eq!(
             log_in(&mount, role_id, secret_id),
-            Err(Failure::bad(want)),
+            Err(Failure::bad_request(want)),
             "{role_id} {secret_id}"
         );
     }
@@ -407,9 +407,9 @@ fn a_login_needs_what_the_role_asks_for() {
     let mut mount = mount();
     let role =
         json!({"role_id": "id", "bind_secret_id": false, "secret_id_bound_cidrs": "127.0.0.0/8"});
-    mount.ask(Write, "role/open", role).unwrap();
+    mount.run_blocking(Write, "role/open", role).unwrap();
     mount
-        .ask(Write, "role/web", r#"{"role_id":"web"}"#)
+        .run_blocking(Write, "role/web", r#"{"role_id":"web"}"#)
         .unwrap();
     let (secret_id, _) = make(
         &mount,
@@ -436,8 +436,10 @@ fn a_login_needs_what_the_role_asks_for() {
 #[test]
 fn secret_ids_end() {
     let mut mount = mount();
-    mount.ask(Write, "role/web", r#"{"role_id":"id"}"#).unwrap();
-    let refused = Err(Failure::bad("invalid role or secret ID"));
+    mount
+        .run_blocking(Write, "role/web", r#"{"role_id":"id"}"#)
+        .unwrap();
+    let refused = Err(Failure::bad_request("invalid role or secret ID"));
     let (twice, _) = make(
         &mount,
         "role/web/secret-id",
@@ -457,20 +459,22 @@ fn secret_ids_end() {
     let count = |mount: &TestMount<'_>, folder: &str| {
         mount
             .data
-            .all()
+            .paths()
             .iter()
             .filter(|(path, _)| path.starts_with(folder))
             .count()
     };
     assert_eq!((count(&mount, "secret-id/"), count(&mount, "due/")), (2, 1));
     mount.now_ms += 60_000;
-    mount.ask(Write, "tidy/secret-id", "{}").unwrap();
+    mount.run_blocking(Write, "tidy/secret-id", "{}").unwrap();
     assert_eq!((count(&mount, "secret-id/"), count(&mount, "due/")), (1, 0));
     assert!(log_in(&mount, "id", &for_ever).is_ok());
 
     // Under the same name and id: another role.
-    mount.ask(Delete, "role/web", "{}").unwrap();
-    mount.ask(Write, "role/web", r#"{"role_id":"id"}"#).unwrap();
+    mount.run_blocking(Delete, "role/web", "{}").unwrap();
+    mount
+        .run_blocking(Write, "role/web", r#"{"role_id":"id"}"#)
+        .unwrap();
     assert_eq!(log_in(&mount, "id", &for_ever), refused);
     assert_eq!(
         mount.data(List, "role/web/secret-id", "{}"),
@@ -482,41 +486,41 @@ fn secret_ids_end() {
 #[test]
 fn what_a_removed_role_leaves_is_cleared_away_later() {
     let mut mount = mount();
-    mount.ask(Write, "role/web", "{}").unwrap();
+    mount.run_blocking(Write, "role/web", "{}").unwrap();
     for _ in 0..1001 {
         make(&mount, "role/web/secret-id", json!({})).unwrap();
     }
-    mount.ask(Delete, "role/web", "{}").unwrap();
+    mount.run_blocking(Delete, "role/web", "{}").unwrap();
     assert_eq!(
-        mount.data.all().len(),
+        mount.data.paths().len(),
         2,
         "a secret id, and a note about it"
     );
     mount.now_ms += 60_000;
-    mount.ask(Write, "tidy/secret-id", "{}").unwrap();
-    assert!(mount.data.all().is_empty());
+    mount.run_blocking(Write, "tidy/secret-id", "{}").unwrap();
+    assert!(mount.data.paths().is_empty());
 }
 
 #[test]
 fn a_tidy_request_removes_a_bounded_number_of_secret_ids() {
     let mut mount = mount();
-    mount.ask(Write, "role/web", "{}").unwrap();
-    let others = mount.data.all().len();
+    mount.run_blocking(Write, "role/web", "{}").unwrap();
+    let others = mount.data.paths().len();
     for _ in 0..1100 {
         make(&mount, "role/web/secret-id", json!({"ttl": "1m"})).unwrap();
     }
     mount.now_ms += 120_000;
     for left in [100, 0] {
-        mount.ask(Write, "tidy/secret-id", "{}").unwrap();
-        assert_eq!(mount.data.all().len(), others + 2 * left);
+        mount.run_blocking(Write, "tidy/secret-id", "{}").unwrap();
+        assert_eq!(mount.data.paths().len(), others + 2 * left);
     }
 }
 
 #[tokio::test]
 async fn the_periodic_task_removes_all_expired_secret_ids_and_a_new_one_removes_none() {
     let mut mount = mount();
-    mount.ask(Write, "role/web", "{}").unwrap();
-    let others = mount.data.all().len();
+    mount.run_blocking(Write, "role/web", "{}").unwrap();
+    let others = mount.data.paths().len();
     for _ in 0..1100 {
         make(&mount, "role/web/secret-id", json!({"ttl": "1m"})).unwrap();
     }
@@ -524,21 +528,24 @@ async fn the_periodic_task_removes_all_expired_secret_ids_and_a_new_one_removes_
     for _ in 0..100 {
         make(&mount, "role/web/secret-id", json!({})).unwrap();
     }
-    assert_eq!(mount.data.all().len(), others + 2 * 1100 + 100);
-    let work = async |cx: strongroom_kit::Cx<'_>| table("approle").unwrap().work(cx).await;
-    let fields = strongroom_kit::Fields::default();
-    mount.within(&fields, work).await.unwrap();
-    assert_eq!(mount.data.all().len(), others + 100);
+    assert_eq!(mount.data.paths().len(), others + 2 * 1100 + 100);
+    let work =
+        async |cx: strongroom_kit::Cx<'_>| table("approle").unwrap().run_periodic_task(cx).await;
+    let fields = strongroom_kit::RequestFields::default();
+    mount.with_transaction(&fields, work).await.unwrap();
+    assert_eq!(mount.data.paths().len(), others + 100);
 }
 
 #[tokio::test]
 async fn logins_that_meet_use_a_secret_id_once() {
     let mount = mount();
-    mount.ask(Write, "role/web", r#"{"role_id":"id"}"#).unwrap();
+    mount
+        .run_blocking(Write, "role/web", r#"{"role_id":"id"}"#)
+        .unwrap();
     let (secret_id, _) = make(&mount, "role/web/secret-id", json!({"num_uses": 1})).unwrap();
     let body = json!({"role_id": "id", "secret_id": secret_id});
-    let (_, first) = mount.decide(Write, "login", &body).await.unwrap();
-    let (_, second) = mount.decide(Write, "login", &body).await.unwrap();
+    let (_, first) = mount.run_uncommitted(Write, "login", &body).await.unwrap();
+    let (_, second) = mount.run_uncommitted(Write, "login", &body).await.unwrap();
     assert!(mount.data.commit(first));
     assert!(!mount.data.commit(second));
 }
@@ -546,9 +553,11 @@ async fn logins_that_meet_use_a_secret_id_once() {
 #[tokio::test]
 async fn a_login_reads_little_and_writes_nothing_that_it_need_not() {
     let mount = mount();
-    mount.ask(Write, "role/web", r#"{"role_id":"id"}"#).unwrap();
+    mount
+        .run_blocking(Write, "role/web", r#"{"role_id":"id"}"#)
+        .unwrap();
     let (made, written) = mount
-        .decide(Write, "role/web/secret-id", "{}")
+        .run_uncommitted(Write, "role/web/secret-id", "{}")
         .await
         .unwrap();
     let made: Value = serde_json::from_slice(&made.data.unwrap()).unwrap();
@@ -562,7 +571,7 @@ async fn a_login_reads_little_and_writes_nothing_that_it_need_not() {
     }
     assert!(mount.data.commit(written));
     let body = json!({"role_id": "id", "secret_id": secret_id});
-    let (_, gathered) = mount.decide(Write, "login", &body).await.unwrap();
+    let (_, gathered) = mount.run_uncommitted(Write, "login", &body).await.unwrap();
     assert_eq!((gathered.reads.len(), gathered.writes.len()), (2, 0));
 }
 
@@ -570,14 +579,17 @@ async fn a_login_reads_little_and_writes_nothing_that_it_need_not() {
 async fn a_token_lives_on_as_its_role_says_now() {
     let mount = mount();
     let role = |ttl| json!({"role_id": "id", "bind_secret_id": false, "token_bound_cidrs": "::/0,0.0.0.0/0", "token_ttl": ttl});
-    mount.ask(Write, "role/web", role(60)).unwrap();
+    mount.run_blocking(Write, "role/web", role(60)).unwrap();
     let grant = log_in(&mount, "id", "").unwrap();
-    mount.ask(Write, "role/web", role(90)).unwrap();
+    mount.run_blocking(Write, "role/web", role(90)).unwrap();
     let renewed = mount.renew(&grant.internal).await.unwrap().unwrap();
     assert_eq!(renewed.ttl, Seconds(90));
-    mount.ask(Delete, "role/web", "{}").unwrap();
+    mount.run_blocking(Delete, "role/web", "{}").unwrap();
     let gone = "role \"web\" does not exist during renewal";
-    assert_eq!(mount.renew(&grant.internal).await, Err(Failure::bad(gone)));
+    assert_eq!(
+        mount.renew(&grant.internal).await,
+        Err(Failure::bad_request(gone))
+    );
 }
 
 #[test]
@@ -585,7 +597,7 @@ fn only_logins_are_open() {
     let open: Vec<_> = table("approle")
         .unwrap()
         .rows()
-        .filter(|row| row.who != Who::Capable)
+        .filter(|row| row.auth != AuthRequirement::Capability)
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);

@@ -4,104 +4,125 @@
 
 use std::time::Duration;
 
-use strongroom_kit::{Answer, Cx, Failure, store::warning};
+use strongroom_kit::{Cx, Failure, Response, store::warning};
 
 use super::{
-    expiry::{DUE, folder, remember},
-    secret_id::SecretId,
+    expiry::{EXPIRY_INDEX_FOLDER, minute_folder, schedule_removal},
+    secret_id::SecretIdRecord,
 };
 
 /// Secret IDs that are removed by a tidy request, or together with their role: a command has a largest size.
-const MOST: usize = 1000;
+const MAX_REMOVALS_PER_REQUEST: usize = 1000;
 /// Secret IDs that one command of a tidy removes.
-const BATCH: usize = 100;
+const BATCH_SIZE: usize = 100;
 /// Between two automatic tidies.
-pub(super) const INTERVAL: Duration = Duration::from_secs(300);
+pub(super) const TIDY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Removes all secret IDs that are due, in steps. Lists each folder once.
-pub(super) async fn clear(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    clear_up_to(cx, usize::MAX).await
+pub(super) async fn remove_all_expired(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    remove_expired_up_to(cx, usize::MAX).await
 }
 
-/// As [`clear`], but stops after this many `commits`.
-async fn clear_up_to(cx: Cx<'_>, mut commits: usize) -> Result<(), Failure> {
-    let mut is_spent = move || {
-        let is_zero = commits == 0;
-        commits = commits.saturating_sub(1);
+/// As [`remove_all_expired`], but stops after this many `commits`.
+async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(), Failure> {
+    let mut is_budget_spent = move || {
+        let is_zero = commits_left == 0;
+        commits_left = commits_left.saturating_sub(1);
         is_zero
     };
-    let now = folder(cx.request.now_ms);
-    for day in cx.store.list(DUE).await? {
-        for minute in cx.store.list(&format!("{DUE}/{day}")).await? {
-            let folder = format!("{DUE}/{day}{}", minute.trim_end_matches('/'));
-            if folder >= now {
+    let current_folder = minute_folder(cx.request.now_ms);
+    for day in cx.store.list(EXPIRY_INDEX_FOLDER).await? {
+        for minute in cx
+            .store
+            .list(&format!("{EXPIRY_INDEX_FOLDER}/{day}"))
+            .await?
+        {
+            let folder = format!(
+                "{EXPIRY_INDEX_FOLDER}/{day}{}",
+                minute.trim_end_matches('/')
+            );
+            if folder >= current_folder {
                 return Ok(());
             }
             let mut names = cx.store.list(&folder).await?;
-            let roles: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
-            for names in names.chunks(BATCH) {
-                if is_spent() {
+            let role_folders: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
+            for names in names.chunks(BATCH_SIZE) {
+                if is_budget_spent() {
                     return Ok(());
                 }
-                clear_expired(cx, &folder, names).await?;
+                remove_expired_batch(cx, &folder, names).await?;
             }
-            for role in roles {
-                for accessors in cx.store.names::<SecretId>(&role).await?.chunks(BATCH) {
-                    if is_spent() {
+            for role_folder in role_folders {
+                for accessors in cx
+                    .store
+                    .names::<SecretIdRecord>(&role_folder)
+                    .await?
+                    .chunks(BATCH_SIZE)
+                {
+                    if is_budget_spent() {
                         return Ok(());
                     }
-                    remove(cx, &role, accessors);
-                    cx.store.save().await?;
+                    remove_secret_ids(cx, &role_folder, accessors);
+                    cx.store.commit_now().await?;
                 }
-                if is_spent() {
+                if is_budget_spent() {
                     return Ok(());
                 }
-                cx.store.write(format!("{folder}/{role}"), None, false);
-                cx.store.save().await?;
+                cx.store
+                    .write(format!("{folder}/{role_folder}"), None, false);
+                cx.store.commit_now().await?;
             }
         }
     }
     Ok(())
 }
 
-async fn clear_expired(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
+async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
     for name in names {
-        let due = format!("{folder}/{name}");
+        let index_path = format!("{folder}/{name}");
         // A custom secret ID that is registered again loses this entry, and must stay.
-        if cx.store.has(&due, false).await? {
-            cx.store.write(due, None, false);
-            cx.store.remove::<SecretId>(&name.replacen('.', "/", 1));
+        if cx.store.exists(&index_path, false).await? {
+            cx.store.write(index_path, None, false);
+            cx.store
+                .remove::<SecretIdRecord>(&name.replacen('.', "/", 1));
         }
     }
-    match cx.store.save().await {
+    match cx.store.commit_now().await {
         // Another tidy has removed them, or the next one will.
         Err(Failure::Overtaken) => Ok(()),
         saved => saved,
     }
 }
 
-fn remove(cx: Cx<'_>, role: &str, accessors: &[String]) {
+fn remove_secret_ids(cx: Cx<'_>, role_folder: &str, accessors: &[String]) {
     for accessor in accessors {
-        cx.store.remove::<SecretId>(&format!("{role}/{accessor}"));
+        cx.store
+            .remove::<SecretIdRecord>(&format!("{role_folder}/{accessor}"));
     }
 }
 
 /// Removes the secret ids in the folder of a role that is gone; if there are very many, the rest later.
-pub(super) async fn clear_role(cx: Cx<'_>, role: &str) -> Result<(), Failure> {
-    let accessors = cx.store.names::<SecretId>(role).await?;
-    remove(cx, role, accessors.get(..MOST).unwrap_or(&accessors));
-    if accessors.len() > MOST {
-        remember(cx, role, cx.request.now_ms);
+pub(super) async fn remove_role_secret_ids(cx: Cx<'_>, role_folder: &str) -> Result<(), Failure> {
+    let accessors = cx.store.names::<SecretIdRecord>(role_folder).await?;
+    remove_secret_ids(
+        cx,
+        role_folder,
+        accessors
+            .get(..MAX_REMOVALS_PER_REQUEST)
+            .unwrap_or(&accessors),
+    );
+    if accessors.len() > MAX_REMOVALS_PER_REQUEST {
+        schedule_removal(cx, role_folder, cx.request.now_ms);
     }
     Ok(())
 }
 
-pub(super) async fn tidy(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+pub(super) async fn tidy(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     // The periodic task removes the rest.
-    clear_up_to(cx, MOST / BATCH).await?;
-    let answer = warning("Tidy operation successfully started.")?;
-    Ok(Answer {
+    remove_expired_up_to(cx, MAX_REMOVALS_PER_REQUEST / BATCH_SIZE).await?;
+    let response = warning("Tidy operation successfully started.")?;
+    Ok(Response {
         status: Some(202),
-        ..answer
+        ..response
     })
 }

@@ -7,18 +7,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_cloud::{
     aws::{
-        arn::Arn,
-        credentials::Credentials,
+        arn::IamArn,
+        credentials::AwsCredentials,
         partition::{self, COMMERCIAL, Partition},
         sigv4::is_transient,
         xml,
     },
     source::CredentialsError,
 };
-use strongroom_kit::{Change, Cx, Failure, Kept, Text, table::is_name};
+use strongroom_kit::{
+    Cx, Failure, PartialUpdate, StoredRecord, ZeroizingVec, table::is_generic_name,
+};
 use url::form_urlencoded::Serializer;
 
-use super::Client;
+use super::AwsClientConfig;
 use crate::check::require;
 
 /// The IAM role that the server assumes for calls about another AWS account.
@@ -32,22 +34,25 @@ pub(super) struct StsRole {
     sts_role: String,
 }
 
-impl Kept for StsRole {
+impl StoredRecord for StsRole {
     const FOLDER: &str = "sts";
 }
 
-pub(super) async fn change_sts_role(cx: Cx<'_>, change: Change<StsRole>) -> Result<(), Failure> {
-    let role = change.onto(cx.store.get(&change.name).await?)?;
+pub(super) async fn write_sts_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<StsRole>,
+) -> Result<(), Failure> {
+    let role = change.apply_to(cx.store.get(&change.name).await?)?;
     require(!role.sts_role.is_empty(), "missing sts role")?;
     cx.store.put(&change.name, &role)
 }
 
 /// Why a call to AWS failed. The texts are for operators.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum LookupError {
+pub(super) enum AwsLookupError {
     /// AWS has no such object, or not in the account of our credentials.
     #[error("{0}")]
-    Unknown(String),
+    NotFound(String),
     /// There are no credentials, or AWS rejects them.
     #[error("{0}")]
     Misconfigured(String),
@@ -56,53 +61,53 @@ pub(super) enum LookupError {
     Unavailable(String),
 }
 
-impl LookupError {
+impl AwsLookupError {
     /// For a client without a token. Other causes are only logged: they may name the server's files and endpoints.
-    pub(super) fn for_login(self, what: &str) -> Failure {
+    pub(super) fn into_login_failure(self, context: &str) -> Failure {
         match self {
-            Self::Unknown(cause) => Failure::BadRequest(format!("{what}: {cause}")),
-            Self::Misconfigured(_) | Self::Unavailable(_) => Failure::Away(what.to_owned()),
+            Self::NotFound(cause) => Failure::BadRequest(format!("{context}: {cause}")),
+            Self::Misconfigured(_) | Self::Unavailable(_) => Failure::Away(context.to_owned()),
         }
     }
 
     pub(super) fn other_account() -> Self {
-        let why = "the server's credentials belong to another AWS account; see config/sts";
-        Self::Unknown(why.to_owned())
+        let reason = "the server's credentials belong to another AWS account; see config/sts";
+        Self::NotFound(reason.to_owned())
     }
 }
 
 /// Where one of AWS's query APIs is.
-pub(super) struct Api<'a> {
+pub(super) struct AwsQueryApi<'a> {
     pub(super) service: &'static str,
     pub(super) version: &'static str,
     pub(super) region: &'a str,
     pub(super) url: String,
     /// Of a response, in bytes.
-    pub(super) max_size: usize,
+    pub(super) max_response_bytes: usize,
 }
 
 /// The mount's settings for calls about one AWS account.
-pub(super) struct Account {
-    pub(super) client: Client,
+pub(super) struct AwsAccount {
+    pub(super) config: AwsClientConfig,
     sts_role: Option<StsRole>,
 }
 
-fn environment(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     #[cfg(test)]
     return super::tests::environment(name);
     #[cfg(not(test))]
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-impl Account {
-    pub(super) async fn load(cx: Cx<'_>, id: &str) -> Result<Self, Failure> {
-        let client = cx.store.get("").await?.unwrap_or_default();
-        let sts_role = if is_name(id) {
-            cx.store.get(id).await?
+impl AwsAccount {
+    pub(super) async fn load(cx: Cx<'_>, account_id: &str) -> Result<Self, Failure> {
+        let config = cx.store.get("").await?.unwrap_or_default();
+        let sts_role = if is_generic_name(account_id) {
+            cx.store.get(account_id).await?
         } else {
             None
         };
-        Ok(Self { client, sts_role })
+        Ok(Self { config, sts_role })
     }
 
     /// The ARN of the role to assume; empty if there is none.
@@ -114,61 +119,64 @@ impl Account {
     pub(super) async fn call(
         &self,
         cx: Cx<'_>,
-        api: &Api<'_>,
+        api: &AwsQueryApi<'_>,
         action: &str,
         parameters: &[(&str, &str)],
-    ) -> Result<Text, LookupError> {
-        let mut credentials = Box::pin(self.own_credentials(cx)).await?;
+    ) -> Result<ZeroizingVec, AwsLookupError> {
+        let mut credentials = Box::pin(self.base_credentials(cx)).await?;
         if let Some(role) = &self.sts_role {
-            credentials = Box::pin(self.assume(cx, &credentials, role)).await?;
+            credentials = Box::pin(self.assume_role(cx, &credentials, role)).await?;
         }
         Box::pin(self.send(cx, &credentials, api, action, parameters)).await
     }
 
-    async fn own_credentials(&self, cx: Cx<'_>) -> Result<Credentials, LookupError> {
-        let misconfigured = |why: &str| Err(LookupError::Misconfigured(why.to_owned()));
-        let secret = self.client.secret_key.as_ref();
+    async fn base_credentials(&self, cx: Cx<'_>) -> Result<AwsCredentials, AwsLookupError> {
+        let misconfigured = |reason: &str| Err(AwsLookupError::Misconfigured(reason.to_owned()));
+        let secret = self.config.secret_key.as_ref();
         let secret = secret.filter(|secret| !secret.reveal().is_empty());
-        match (self.client.access_key.as_str(), secret) {
-            ("", _) if cx.request.mounts.may_use_host() => Credentials::of_host(&environment)
+        match (self.config.access_key.as_str(), secret) {
+            ("", _) if cx.request.mounts.may_use_host() => AwsCredentials::from_host(&env_var)
                 .await
                 .map_err(|error| match error {
-                    CredentialsError::Misconfigured(why) => LookupError::Misconfigured(why),
-                    CredentialsError::Unavailable(why) => LookupError::Unavailable(why),
+                    CredentialsError::Misconfigured(reason) => {
+                        AwsLookupError::Misconfigured(reason)
+                    }
+                    CredentialsError::Unavailable(reason) => AwsLookupError::Unavailable(reason),
                 }),
             ("", _) => misconfigured(
                 "config/client has no access_key and secret_key, and only the root namespace may use the server's AWS credentials",
             ),
             (_, None) => misconfigured("config/client has an access_key but no secret_key"),
-            (id, Some(secret)) => Ok(Credentials {
-                access_key_id: id.to_owned(),
+            (access_key_id, Some(secret)) => Ok(AwsCredentials {
+                access_key_id: access_key_id.to_owned(),
                 secret_access_key: secret.clone(),
                 token: None,
             }),
         }
     }
 
-    async fn assume(
+    async fn assume_role(
         &self,
         cx: Cx<'_>,
-        own: &Credentials,
+        base_credentials: &AwsCredentials,
         role: &StsRole,
-    ) -> Result<Credentials, LookupError> {
-        let partition = Arn::parse(&role.sts_role).and_then(|arn| Partition::named(arn.partition));
-        let region = match self.client.sts_region.as_str() {
+    ) -> Result<AwsCredentials, AwsLookupError> {
+        let partition =
+            IamArn::parse(&role.sts_role).and_then(|arn| Partition::from_name(arn.partition));
+        let region = match self.config.sts_region.as_str() {
             "" => partition.unwrap_or(COMMERCIAL).home_region,
             configured => configured,
         };
-        let url = match self.client.sts_endpoint.as_str() {
-            "" => partition::endpoint("sts", region).map_err(LookupError::Misconfigured)?,
+        let url = match self.config.sts_endpoint.as_str() {
+            "" => partition::endpoint("sts", region).map_err(AwsLookupError::Misconfigured)?,
             configured => configured.to_owned(),
         };
-        let api = Api {
+        let api = AwsQueryApi {
             service: "sts",
             version: "2011-06-15",
             region,
             url,
-            max_size: xml::MAX_ANSWER,
+            max_response_bytes: xml::MAX_RESPONSE_BYTES,
         };
         let mut parameters = vec![
             ("DurationSeconds", "900"),
@@ -178,26 +186,29 @@ impl Account {
         if !role.external_id.is_empty() {
             parameters.push(("ExternalId", &role.external_id));
         }
-        let response = self.send(cx, own, &api, "AssumeRole", &parameters).await;
+        let response = self
+            .send(cx, base_credentials, &api, "AssumeRole", &parameters)
+            .await;
         // A missing role says nothing about what the caller wants to look up.
         let response = response.map_err(|error| match error {
-            LookupError::Unknown(why) | LookupError::Misconfigured(why) => {
-                LookupError::Misconfigured(why)
+            AwsLookupError::NotFound(reason) | AwsLookupError::Misconfigured(reason) => {
+                AwsLookupError::Misconfigured(reason)
             }
-            LookupError::Unavailable(why) => LookupError::Unavailable(why),
+            AwsLookupError::Unavailable(reason) => AwsLookupError::Unavailable(reason),
         })?;
-        Credentials::from_sts(&response, "AssumeRole")
-            .map_err(|why| LookupError::Unavailable(format!("sts:AssumeRole failed: {why}")))
+        AwsCredentials::from_sts(&response, "AssumeRole").map_err(|reason| {
+            AwsLookupError::Unavailable(format!("sts:AssumeRole failed: {reason}"))
+        })
     }
 
     async fn send(
         &self,
         cx: Cx<'_>,
-        credentials: &Credentials,
-        api: &Api<'_>,
+        credentials: &AwsCredentials,
+        api: &AwsQueryApi<'_>,
         action: &str,
         parameters: &[(&str, &str)],
-    ) -> Result<Text, LookupError> {
+    ) -> Result<ZeroizingVec, AwsLookupError> {
         let form = Serializer::new(String::new())
             .append_pair("Action", action)
             .extend_pairs(parameters)
@@ -205,21 +216,27 @@ impl Account {
             .finish();
         let signer = credentials.signer(api.region, api.service);
         let response = signer
-            .post_retrying(&api.url, form, cx.now(), api.max_size, self.client.retry())
+            .post_retrying(
+                &api.url,
+                form,
+                cx.now(),
+                api.max_response_bytes,
+                self.config.retry_policy(),
+            )
             .await;
-        let failed = |why: &str| format!("{}:{action} failed: {why}", api.service);
-        let response = response.map_err(|why| LookupError::Unavailable(failed(&why)))?;
+        let failed = |reason: &str| format!("{}:{action} failed: {reason}", api.service);
+        let response = response.map_err(|reason| AwsLookupError::Unavailable(failed(&reason)))?;
         if response.status == 200 {
             return Ok(response.body);
         }
-        let why = failed(&xml::describe_error(&response));
-        let is_unknown = xml::error_code(&response).starts_with("InvalidInstanceID.");
+        let reason = failed(&xml::describe_error(&response));
+        let is_not_found = xml::error_code(&response).starts_with("InvalidInstanceID.");
         Err(if is_transient(&response) {
-            LookupError::Unavailable(why)
-        } else if is_unknown || response.status == 404 {
-            LookupError::Unknown(why)
+            AwsLookupError::Unavailable(reason)
+        } else if is_not_found || response.status == 404 {
+            AwsLookupError::NotFound(reason)
         } else {
-            LookupError::Misconfigured(why)
+            AwsLookupError::Misconfigured(reason)
         })
     }
 }

@@ -4,17 +4,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_cloud::aws::sigv4::RETRY;
-use strongroom_kit::{Answer, Change, Cx, Failure, Kept, Secret, remote::Retry, store::warning};
+use strongroom_kit::{
+    Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, remote::Retry, store::warning,
+};
 use url::Url;
 
 use crate::{
     check::require,
-    cloud::{self, Metadata},
+    cloud::{self, MetadataFieldSet},
 };
 
-const IAM: Metadata = Metadata {
-    usual: &["account_id", "auth_type"],
-    others: &[
+const IAM_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
+    defaults: &["account_id", "auth_type"],
+    optional: &[
         "canonical_arn",
         "client_arn",
         "client_user_id",
@@ -23,15 +25,15 @@ const IAM: Metadata = Metadata {
         "inferred_entity_type",
     ],
 };
-const EC2: Metadata = Metadata {
-    usual: &["account_id", "auth_type"],
-    others: &["ami_id", "instance_id", "region"],
+const EC2_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
+    defaults: &["account_id", "auth_type"],
+    optional: &["ami_id", "instance_id", "region"],
 };
 
 /// Credentials and endpoints for calls to AWS.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Client {
+pub(super) struct AwsClientConfig {
     /// AWS access key ID for calls to IAM, EC2 and `sts:AssumeRole`. Needed for `resolve_aws_unique_ids`, for wildcards in IAM role paths or
     /// names, and to verify instances. Empty uses the server's own AWS credentials, in the root namespace only.
     pub(super) access_key: String,
@@ -61,13 +63,13 @@ pub(super) struct Client {
     pub(super) use_sts_region_from_client: bool,
 }
 
-impl Kept for Client {
+impl StoredRecord for AwsClientConfig {
     const FOLDER: &str = "client";
     const WRAPPED: bool = true;
 }
 
-impl Client {
-    pub(super) fn retry(&self) -> Retry {
+impl AwsClientConfig {
+    pub(super) fn retry_policy(&self) -> Retry {
         let configured = self
             .max_retries
             .and_then(|retries| u32::try_from(retries).ok());
@@ -78,24 +80,24 @@ impl Client {
     }
 }
 
-pub(super) async fn show_client(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let client = Client {
+pub(super) async fn read_client_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let config = AwsClientConfig {
         secret_key: None,
-        ..cx.store.need("").await?
+        ..cx.store.get_or_not_found("").await?
     };
     let defaults = json!({"endpoint": "", "max_retries": -1, "role_arn": ""});
-    cloud::settings_response(&cloud::with_defaults(&client, &defaults)?)
+    cloud::config_response(&cloud::merge_defaults(&config, &defaults)?)
 }
 
 /// As Go spells header names: `X-Amz-Date`.
 fn canonical_header(name: &str) -> String {
     let mut name = name.to_ascii_lowercase();
-    let starts: Vec<_> = name
+    let word_starts: Vec<_> = name
         .match_indices('-')
-        .map(|(at, _)| at + 1)
+        .map(|(offset, _)| offset + 1)
         .chain([0])
         .collect();
-    for start in starts {
+    for start in word_starts {
         if let Some(letter) = name.get_mut(start..=start) {
             letter.make_ascii_uppercase();
         }
@@ -103,37 +105,40 @@ fn canonical_header(name: &str) -> String {
     name
 }
 
-pub(super) async fn change_client(cx: Cx<'_>, change: Change<Client>) -> Result<Answer, Failure> {
-    let mut client = change.onto(cx.store.get("").await?)?;
-    for name in &mut client.allowed_sts_header_values {
+pub(super) async fn write_client_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<AwsClientConfig>,
+) -> Result<Response, Failure> {
+    let mut config = change.apply_to(cx.store.get("").await?)?;
+    for name in &mut config.allowed_sts_header_values {
         *name = canonical_header(name);
     }
-    client.endpoint.take_if(|endpoint| endpoint.is_empty());
-    client.max_retries.take_if(|retries| *retries < 0);
-    let mut response = Answer::default();
-    cloud::from_level_2(cx, "endpoint", &mut client.endpoint, &mut response);
-    cloud::from_level_2(cx, "max_retries", &mut client.max_retries, &mut response);
+    config.endpoint.take_if(|endpoint| endpoint.is_empty());
+    config.max_retries.take_if(|retries| *retries < 0);
+    let mut response = Response::default();
+    cloud::drop_below_feature_level_2(cx, "endpoint", &mut config.endpoint, &mut response);
+    cloud::drop_below_feature_level_2(cx, "max_retries", &mut config.max_retries, &mut response);
     let is_url =
         |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-    for endpoint in [&client.iam_endpoint, &client.sts_endpoint] {
+    for endpoint in [&config.iam_endpoint, &config.sts_endpoint] {
         require(
             endpoint.is_empty() || is_url(endpoint),
             "iam_endpoint and sts_endpoint must be http:// or https:// URLs",
         )?;
     }
     // Not an error: version 0.1.0 accepts any value.
-    if !client.endpoint.as_deref().is_none_or(is_url) {
-        response =
-            response.warn("endpoint is not an http:// or https:// URL, so calls to EC2 will fail");
+    if !config.endpoint.as_deref().is_none_or(is_url) {
+        response = response
+            .with_warning("endpoint is not an http:// or https:// URL, so calls to EC2 will fail");
     }
-    cx.store.put("", &client)?;
+    cx.store.put("", &config)?;
     Ok(response)
 }
 
 /// How logins map to entity aliases.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Identity {
+pub(super) struct AwsIdentityConfig {
     /// Source of the entity alias name for `ec2` logins.
     #[schemars(extend("enum" = ["role_id", "instance_id", "image_id"]))]
     pub(super) ec2_alias: String,
@@ -148,39 +153,42 @@ pub(super) struct Identity {
     pub(super) iam_metadata: Vec<String>,
 }
 
-impl Default for Identity {
+impl Default for AwsIdentityConfig {
     fn default() -> Self {
         Self {
             ec2_alias: "role_id".to_owned(),
-            ec2_metadata: EC2.usual(),
+            ec2_metadata: EC2_METADATA_FIELDS.defaults(),
             iam_alias: "role_id".to_owned(),
-            iam_metadata: IAM.usual(),
+            iam_metadata: IAM_METADATA_FIELDS.defaults(),
         }
     }
 }
 
-impl Kept for Identity {
+impl StoredRecord for AwsIdentityConfig {
     const FOLDER: &str = "identity";
 }
 
-pub(super) async fn change_identity(
+pub(super) async fn write_identity_config(
     cx: Cx<'_>,
-    change: Change<Identity>,
-) -> Result<Answer, Failure> {
-    let mut new = change.onto(cx.store.get("").await?)?;
+    change: PartialUpdate<AwsIdentityConfig>,
+) -> Result<Response, Failure> {
+    let mut config = change.apply_to(cx.store.get("").await?)?;
     require(
         matches!(
-            &*new.iam_alias,
+            &*config.iam_alias,
             "role_id" | "unique_id" | "canonical_arn" | "full_arn"
         ),
         "iam_alias must be role_id, unique_id, canonical_arn or full_arn",
     )?;
-    IAM.settle("iam_metadata", &mut new.iam_metadata)?;
-    EC2.settle("ec2_metadata", &mut new.ec2_metadata)?;
-    cx.store.put("", &new)?;
+    IAM_METADATA_FIELDS.normalize_selection("iam_metadata", &mut config.iam_metadata)?;
+    EC2_METADATA_FIELDS.normalize_selection("ec2_metadata", &mut config.ec2_metadata)?;
+    cx.store.put("", &config)?;
     // Not an error: version 0.1.0 accepts any value.
-    if !matches!(&*new.ec2_alias, "" | "role_id" | "instance_id" | "image_id") {
+    if !matches!(
+        &*config.ec2_alias,
+        "" | "role_id" | "instance_id" | "image_id"
+    ) {
         return warning("ec2_alias is not role_id, instance_id or image_id, so role_id is used");
     }
-    Ok(Answer::default())
+    Ok(Response::default())
 }

@@ -1,11 +1,11 @@
 //! Stores the roles of another server.
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Cx, Failure, Fields, Secret};
+use strongroom_kit::{Cx, Failure, RequestFields, Secret};
 
 use super::{
     ec2::role_tag,
-    role::{Role, change},
+    role::{AwsAuthRole, write_role},
 };
 
 /// What an imported role has besides the fields of a request.
@@ -22,16 +22,17 @@ pub struct ImportedRole {
 pub async fn import_role(
     cx: Cx<'_>,
     name: &str,
-    fields: &Fields,
+    fields: &RequestFields,
     imported: ImportedRole,
 ) -> Result<(), Failure> {
-    crate::import::checked_name(&imported.role_id).map_err(|_| Failure::bad("invalid role_id"))?;
+    crate::import::normalize_name(&imported.role_id)
+        .map_err(|_| Failure::bad_request("invalid role_id"))?;
     let mut by_name = Map::<String, Value>::clone(fields);
     by_name.insert("resolve_aws_unique_ids".to_owned(), false.into());
-    let request = crate::import::change::<Role>(name, &Fields::from(by_name))?;
+    let request = crate::import::parse_change::<AwsAuthRole>(name, &RequestFields::from(by_name))?;
     let name = request.name.clone();
-    Box::pin(change(cx, request)).await?;
-    let mut role: Role = cx.store.need(&name).await?;
+    Box::pin(write_role(cx, request)).await?;
+    let mut role: AwsAuthRole = cx.store.get_or_not_found(&name).await?;
     role.role_id = imported.role_id;
     role.resolve_aws_unique_ids = Some(imported.principal_ids.is_some());
     role.bound_iam_principal_id = imported.principal_ids.unwrap_or_default();

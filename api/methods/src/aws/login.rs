@@ -2,78 +2,80 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_cloud::aws::arn::Arn;
-use strongroom_kit::{Alias, Cx, Failure, Grant, TokenSettings, record};
+use strongroom_cloud::aws::arn::IamArn;
+use strongroom_kit::{Cx, Failure, LoginAlias, LoginGrant, TokenSettings, record};
 
 use super::{
-    Client, Identity,
-    account::Account,
+    AwsClientConfig, AwsIdentityConfig,
+    account::AwsAccount,
     ec2::{self, InstanceRef},
     iam,
-    login_request::Login,
-    role::{Principal, Role},
+    login_request::AwsLoginRequest,
+    role::{AwsAuthRole, IamPrincipal},
     sts,
 };
 use crate::{
     check::require,
-    cloud::{self, Bounds as _},
-    metadata::texts,
+    cloud::{self, CloudRole as _},
+    metadata::string_map,
     policies::are_same_policies,
 };
 
-pub(super) async fn login(cx: Cx<'_>, login: Login) -> Result<Grant, Failure> {
-    let any = |values: [&str; 3]| values.iter().any(|value| !value.is_empty());
-    let is_ec2 = any([
-        &login.identity,
-        login.pkcs7.reveal(),
-        login.signature.reveal(),
+pub(super) async fn login(cx: Cx<'_>, params: AwsLoginRequest) -> Result<LoginGrant, Failure> {
+    let is_any_set = |values: [&str; 3]| values.iter().any(|value| !value.is_empty());
+    let is_ec2 = is_any_set([
+        &params.identity,
+        params.pkcs7.reveal(),
+        params.signature.reveal(),
     ]);
-    let is_iam = any([
-        &login.iam_http_request_method,
-        &login.iam_request_body,
-        &login.iam_request_url,
+    let is_iam = is_any_set([
+        &params.iam_http_request_method,
+        &params.iam_request_body,
+        &params.iam_request_url,
     ]);
     match (is_ec2, is_iam) {
-        (false, false) => Err(Failure::bad("didn't supply required authentication values")),
-        (false, true) => Box::pin(iam_login(cx, &login)).await,
+        (false, false) => Err(Failure::bad_request(
+            "didn't supply required authentication values",
+        )),
+        (false, true) => Box::pin(iam_login(cx, &params)).await,
         // Some clients always send the method.
-        (true, _) if login.iam_request_body.is_empty() && login.iam_request_url.is_empty() => {
-            Box::pin(ec2::login(cx, &login)).await
+        (true, _) if params.iam_request_body.is_empty() && params.iam_request_url.is_empty() => {
+            Box::pin(ec2::login(cx, &params)).await
         }
-        (true, _) => Err(Failure::bad(
+        (true, _) => Err(Failure::bad_request(
             "supplied auth values for both ec2 and iam auth types",
         )),
     }
 }
 
-async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
-    let client: Client = cx.store.get("").await?.unwrap_or_default();
-    let (said, user_id) = sts::caller(&client, login).await?;
-    let arn =
-        Arn::parse(&said).ok_or_else(|| Failure::bad("only IAM users and roles can log in"))?;
+async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, Failure> {
+    let config: AwsClientConfig = cx.store.get("").await?.unwrap_or_default();
+    let (caller_arn, user_id) = sts::get_caller_identity(&config, params).await?;
+    let arn = IamArn::parse(&caller_arn)
+        .ok_or_else(|| Failure::bad_request("only IAM users and roles can log in"))?;
     // What follows the colon is the name of a session, which the client has chosen.
-    let (id, session) = user_id.split_once(':').unwrap_or((&user_id, ""));
-    let name = if login.role.is_empty() {
+    let (unique_id, session) = user_id.split_once(':').unwrap_or((&user_id, ""));
+    let name = if params.role.is_empty() {
         arn.name
     } else {
-        &login.role
+        &params.role
     };
-    let role: Role = cloud::role(cx, name).await?;
-    let mut who = Principal {
-        id: id.to_owned(),
+    let role: AwsAuthRole = cloud::require_role(cx, name).await?;
+    let mut principal = IamPrincipal {
+        id: unique_id.to_owned(),
         canonical: arn.canonical(),
-        full: (!arn.is_role).then(|| said.clone()),
+        full: (!arn.is_role).then(|| caller_arn.clone()),
     };
-    if role.needs_path(&who) {
-        who.full = Some(full_arn(cx, &arn, id).await?);
+    if role.needs_full_arn(&principal) {
+        principal.full = Some(resolve_full_arn(cx, &arn, unique_id).await?);
     }
-    let mut grant = cloud::grant(cx, name, &role, &who)?;
-    let mut known = texts([
+    let mut grant = cloud::authorize_login(cx, name, &role, &principal)?;
+    let mut available_metadata = string_map([
         ("account_id", arn.account),
         ("auth_type", "iam"),
-        ("canonical_arn", &who.canonical),
-        ("client_arn", &said),
-        ("client_user_id", id),
+        ("canonical_arn", &principal.canonical),
+        ("client_arn", &caller_arn),
+        ("client_user_id", unique_id),
     ]);
     if role.infers_instance() {
         let instance = InstanceRef {
@@ -81,28 +83,28 @@ async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
             region: &role.inferred_aws_region,
             id: session,
         };
-        ec2::verify(cx, &role, &instance).await?;
-        grant.internal.extend(instance.for_renewal());
-        known.extend(texts([
+        ec2::verify_instance(cx, &role, &instance).await?;
+        grant.internal.extend(instance.renewal_fields());
+        available_metadata.extend(string_map([
             ("inferred_aws_region", instance.region),
             ("inferred_entity_id", instance.id),
             ("inferred_entity_type", &role.inferred_entity_type),
         ]));
     }
-    let identity: Identity = cx.store.get("").await?.unwrap_or_default();
-    let alias = match identity.iam_alias.as_str() {
-        "unique_id" => &who.id,
-        "canonical_arn" => &who.canonical,
-        "full_arn" => &said,
+    let identity_config: AwsIdentityConfig = cx.store.get("").await?.unwrap_or_default();
+    let alias = match identity_config.iam_alias.as_str() {
+        "unique_id" => &principal.id,
+        "canonical_arn" => &principal.canonical,
+        "full_arn" => &caller_arn,
         _ => &role.role_id,
     };
-    let mut metadata = cloud::chosen(known, &identity.iam_metadata);
-    let alias = Alias {
+    let mut metadata = cloud::select_metadata(available_metadata, &identity_config.iam_metadata);
+    let alias = LoginAlias {
         name: alias.clone(),
         metadata: metadata.clone(),
     };
     metadata.insert("role_id".to_owned(), role.role_id);
-    Ok(Grant {
+    Ok(LoginGrant {
         display_name: arn.name.to_owned(),
         alias: Some(alias),
         metadata,
@@ -111,18 +113,22 @@ async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
 }
 
 /// The ARN, with its path, of the IAM role whose unique ID is `id`.
-async fn full_arn(cx: Cx<'_>, arn: &Arn<'_>, id: &str) -> Result<String, Failure> {
-    let account = Account::load(cx, arn.account).await?;
-    let full = iam::full_arn(cx, &account, arn, id).await;
-    full.map_err(|error| error.for_login("the path of the IAM role cannot be looked up"))
+async fn resolve_full_arn(
+    cx: Cx<'_>,
+    arn: &IamArn<'_>,
+    unique_id: &str,
+) -> Result<String, Failure> {
+    let account = AwsAccount::load(cx, arn.account).await?;
+    let result = iam::cached_full_arn(cx, &account, arn, unique_id).await;
+    result.map_err(|error| error.into_login_failure("the path of the IAM role cannot be looked up"))
 }
 
 /// What a login has stored with its token.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct AwsRenewal {
+pub(super) struct AwsRenewalData {
     role: String,
     policies: String,
-    /// The `Principal` as JSON. Empty after an `ec2` login.
+    /// The `IamPrincipal` as JSON. Empty after an `ec2` login.
     #[serde(default)]
     client: String,
     /// Empty, as are the next two, unless the login has verified an instance.
@@ -134,37 +140,38 @@ pub(super) struct AwsRenewal {
     region: String,
 }
 
-pub(super) async fn renew(cx: Cx<'_>, kept: AwsRenewal) -> Result<TokenSettings, Failure> {
-    let role: Role = cloud::role(cx, &kept.role).await?;
+pub(super) async fn renew(cx: Cx<'_>, renewal: AwsRenewalData) -> Result<TokenSettings, Failure> {
+    let role: AwsAuthRole = cloud::require_role(cx, &renewal.role).await?;
     let instance = InstanceRef {
-        account_id: &kept.account_id,
-        region: &kept.region,
-        id: &kept.instance_id,
+        account_id: &renewal.account_id,
+        region: &renewal.region,
+        id: &renewal.instance_id,
     };
-    let token = if kept.client.is_empty() {
+    let token = if renewal.client.is_empty() {
         Box::pin(ec2::renew(cx, &role, &instance)).await?
     } else {
         let unreadable =
             |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
-        let mut who: Principal = record::decode(kept.client.as_bytes()).map_err(unreadable)?;
+        let mut principal: IamPrincipal =
+            record::decode(renewal.client.as_bytes()).map_err(unreadable)?;
         // The token was imported, or the role's bounds have changed.
-        let canonical = who.canonical.clone();
-        if let Some(arn) = Arn::parse(&canonical).filter(|_| role.needs_path(&who)) {
-            let full = Box::pin(full_arn(cx, &arn, &who.id)).await?;
-            who.full = Some(full);
+        let canonical = principal.canonical.clone();
+        if let Some(arn) = IamArn::parse(&canonical).filter(|_| role.needs_full_arn(&principal)) {
+            let full_arn = Box::pin(resolve_full_arn(cx, &arn, &principal.id)).await?;
+            principal.full = Some(full_arn);
         }
-        role.admit(&who)?;
+        role.check_bounds(&principal)?;
         if role.infers_instance() {
             require(
                 instance.region == role.inferred_aws_region,
                 "the token was not issued to an instance in the role's inferred_aws_region, not renewing",
             )?;
-            Box::pin(ec2::verify(cx, &role, &instance)).await?;
+            Box::pin(ec2::verify_instance(cx, &role, &instance)).await?;
         }
-        role.token()
+        role.grant_token_settings()
     };
     require(
-        are_same_policies(&token.policies, &kept.policies),
+        are_same_policies(&token.policies, &renewal.policies),
         "policies have changed, not renewing",
     )?;
     Ok(token)

@@ -8,7 +8,7 @@ use strongroom_kit::Secret;
 /// A signed `sts:GetCallerIdentity` request, or the signed identity document of an EC2 instance.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct AwsLoginRequest {
     /// Name of the role to log in with. Defaults to the name of the IAM user or role, or to the instance's AMI ID.
     pub(super) role: String,
     /// HTTP method of the signed request.

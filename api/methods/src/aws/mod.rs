@@ -9,23 +9,23 @@
 //! - A role has bounds on instances only if every login with it verifies an instance (`role.rs`).
 
 use strongroom_kit::{
-    Endpoints, Feature::VaultSettings, Unsupported, Where::Leader, delete, exists, list, names,
-    read, remove, show, show_or_default, write,
+    Endpoints, Feature::VaultSettings, Placement::Leader, UnsupportedField, delete, delete_record,
+    exists, list, list_records, read, read_record, read_record_or_default, write,
 };
 
 use self::{
     account::StsRole,
-    config::{Client, Identity},
+    config::{AwsClientConfig, AwsIdentityConfig},
     ec2::{
-        access_list::{self, KnownInstance},
-        certificates::{self, Certificate},
+        access_list::{self, AccessListEntry},
+        certificates::{self, AwsPublicCertificate},
         deny_list::{self, DeniedTag},
-        role_tag::{self, TagResponse},
+        role_tag::{self, RoleTagResponse},
         tidy,
     },
-    role::Role,
+    role::AwsAuthRole,
 };
-use crate::{cloud, named};
+use crate::{case_insensitive, cloud};
 
 mod account;
 mod config;
@@ -47,68 +47,68 @@ pub use self::{
     import::{ImportedRole, import_role},
 };
 
-const UNSUPPORTED_CLIENT: &[Unsupported] =
-    &[Unsupported::ignored("role_arn", cloud::NO_FEDERATION)];
+const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] =
+    &[UnsupportedField::ignored("role_arn", cloud::NO_FEDERATION)];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("aws", "Authenticates AWS IAM users and roles, and EC2 instances", [
-        read  ("config/certificate/{name}",       show::<Certificate>,           "Reads a certificate for instance identity documents"),
-        write ("config/certificate/{name}",       certificates::change,          "Adds or updates a certificate for instance identity documents").since(VaultSettings).creates_unless(exists::<Certificate>),
-        delete("config/certificate/{name}",       remove::<Certificate>,         "Deletes a certificate for instance identity documents"),
-        list  ("config/certificates",             names::<Certificate>,          "Lists the configured certificates for instance identity documents"),
-        read  ("config/client",                   config::show_client,           "Reads the AWS client configuration").gives::<Client>(),
-        write ("config/client",                   config::change_client,         "Configures the credentials and endpoints for calls to AWS").unsupported(UNSUPPORTED_CLIENT).unsupported(cloud::ENTERPRISE_SETTINGS),
-        delete("config/client",                   remove::<Client>,              "Deletes the AWS client configuration"),
-        read  ("config/identity",                 show_or_default::<Identity>,   "Reads how logins map to entity aliases"),
-        write ("config/identity",                 config::change_identity,       "Configures how logins map to entity aliases"),
-        list  ("config/sts",                      names::<StsRole>,              "Lists the IDs of AWS accounts that have an STS role"),
-        read  ("config/sts/{name}",               show::<StsRole>,               "Reads the STS role for an AWS account ID"),
-        write ("config/sts/{name}",               account::change_sts_role,      "Sets the IAM role to assume for an AWS account ID").since(VaultSettings).creates_unless(exists::<StsRole>),
-        delete("config/sts/{name}",               remove::<StsRole>,             "Deletes the STS role for an AWS account ID"),
-        write ("login",                           login::login,                  "Logs in with a signed `sts:GetCallerIdentity` request or instance identity document").for_anybody(),
-        list  ("role",                            names::<Role>,                 "Lists roles"),
-        list  ("roles",                           names::<Role>,                 "Lists roles"),
-        read  ("role/{name}",                     cloud::read_role::<Role>,      "Reads a role").gives::<Role>(),
-        write ("role/{name}",                     role::change,                  "Creates or updates a role").also(cloud::NUM_USES).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}",                     named::remove::<Role>,         "Deletes a role"),
-        write ("role/{name}/tag",                 role_tag::create,              "Creates a role tag").since(VaultSettings).gives::<TagResponse>(),
+        read  ("config/certificate/{name}", read_record::<AwsPublicCertificate>,         "Reads a certificate for instance identity documents"),
+        write ("config/certificate/{name}", certificates::write_certificate,             "Adds or updates a certificate for instance identity documents").requires_feature(VaultSettings).existence_check(exists::<AwsPublicCertificate>),
+        delete("config/certificate/{name}", delete_record::<AwsPublicCertificate>,       "Deletes a certificate for instance identity documents"),
+        list  ("config/certificates",       list_records::<AwsPublicCertificate>,        "Lists the configured certificates for instance identity documents"),
+        read  ("config/client",             config::read_client_config,                  "Reads the AWS client configuration").response_schema::<AwsClientConfig>(),
+        write ("config/client",             config::write_client_config,                 "Configures the credentials and endpoints for calls to AWS").unsupported(UNSUPPORTED_CLIENT_FIELDS).unsupported(cloud::UNSUPPORTED_ENTERPRISE_FIELDS),
+        delete("config/client",             delete_record::<AwsClientConfig>,            "Deletes the AWS client configuration"),
+        read  ("config/identity",           read_record_or_default::<AwsIdentityConfig>, "Reads how logins map to entity aliases"),
+        write ("config/identity",           config::write_identity_config,               "Configures how logins map to entity aliases"),
+        list  ("config/sts",                list_records::<StsRole>,                     "Lists the IDs of AWS accounts that have an STS role"),
+        read  ("config/sts/{name}",         read_record::<StsRole>,                      "Reads the STS role for an AWS account ID"),
+        write ("config/sts/{name}",         account::write_sts_role,                     "Sets the IAM role to assume for an AWS account ID").requires_feature(VaultSettings).existence_check(exists::<StsRole>),
+        delete("config/sts/{name}",         delete_record::<StsRole>,                    "Deletes the STS role for an AWS account ID"),
+        write ("login",                     login::login,                                "Logs in with a signed `sts:GetCallerIdentity` request or instance identity document").unauthenticated(),
+        list  ("role",                      list_records::<AwsAuthRole>,                 "Lists roles"),
+        list  ("roles",                     list_records::<AwsAuthRole>,                 "Lists roles"),
+        read  ("role/{name}",               cloud::read_role::<AwsAuthRole>,             "Reads a role").response_schema::<AwsAuthRole>(),
+        write ("role/{name}",               role::write_role,                            "Creates or updates a role").field_aliases(cloud::NUM_USES_ALIAS).unsupported(strongroom_kit::settings::UNSUPPORTED).existence_check(case_insensitive::exists::<AwsAuthRole>),
+        delete("role/{name}",               case_insensitive::delete::<AwsAuthRole>,     "Deletes a role"),
+        write ("role/{name}/tag",           role_tag::create_role_tag,                   "Creates a role tag").requires_feature(VaultSettings).response_schema::<RoleTagResponse>(),
 
-        list  ("identity-accesslist",             names::<KnownInstance>,        "Lists the IDs of instances in the identity access list"),
-        read  ("identity-accesslist/{name}",      access_list::show,             "Reads the identity access list entry of an instance ID"),
-        delete("identity-accesslist/{name}",      remove::<KnownInstance>,       "Deletes the identity access list entry of an instance ID"),
-        read  ("config/tidy/identity-accesslist", tidy::show::<KnownInstance>,   "Reads how the identity access list is tidied"),
-        write ("config/tidy/identity-accesslist", tidy::change::<KnownInstance>, "Configures how the identity access list is tidied").since(VaultSettings).creates_unless(tidy::exists::<KnownInstance>),
-        delete("config/tidy/identity-accesslist", tidy::reset::<KnownInstance>,  "Restores the defaults for tidying the identity access list"),
-        write ("tidy/identity-accesslist",        tidy::run::<KnownInstance>,    "Removes expired entries from the identity access list").runs(Leader),
+        list  ("identity-accesslist",             list_records::<AccessListEntry>,        "Lists the IDs of instances in the identity access list"),
+        read  ("identity-accesslist/{name}",      access_list::read_entry,                "Reads the identity access list entry of an instance ID"),
+        delete("identity-accesslist/{name}",      delete_record::<AccessListEntry>,       "Deletes the identity access list entry of an instance ID"),
+        read  ("config/tidy/identity-accesslist", tidy::read_config::<AccessListEntry>,   "Reads how the identity access list is tidied"),
+        write ("config/tidy/identity-accesslist", tidy::write_config::<AccessListEntry>,  "Configures how the identity access list is tidied").requires_feature(VaultSettings).existence_check(tidy::config_exists::<AccessListEntry>),
+        delete("config/tidy/identity-accesslist", tidy::delete_config::<AccessListEntry>, "Restores the defaults for tidying the identity access list"),
+        write ("tidy/identity-accesslist",        tidy::tidy_now::<AccessListEntry>,      "Removes expired entries from the identity access list").runs_on(Leader),
 
-        list  ("identity-whitelist",              names::<KnownInstance>,        "Older name of `identity-accesslist`"),
-        read  ("identity-whitelist/{name}",       access_list::show,             "Older name of `identity-accesslist/{name}`"),
-        delete("identity-whitelist/{name}",       remove::<KnownInstance>,       "Older name of `identity-accesslist/{name}`"),
-        read  ("config/tidy/identity-whitelist",  tidy::show::<KnownInstance>,   "Older name of `config/tidy/identity-accesslist`"),
-        write ("config/tidy/identity-whitelist",  tidy::change::<KnownInstance>, "Older name of `config/tidy/identity-accesslist`").since(VaultSettings).creates_unless(tidy::exists::<KnownInstance>),
-        delete("config/tidy/identity-whitelist",  tidy::reset::<KnownInstance>,  "Older name of `config/tidy/identity-accesslist`"),
-        write ("tidy/identity-whitelist",         tidy::run::<KnownInstance>,    "Older name of `tidy/identity-accesslist`").runs(Leader),
+        list  ("identity-whitelist",             list_records::<AccessListEntry>,        "Older name of `identity-accesslist`"),
+        read  ("identity-whitelist/{name}",      access_list::read_entry,                "Older name of `identity-accesslist/{name}`"),
+        delete("identity-whitelist/{name}",      delete_record::<AccessListEntry>,       "Older name of `identity-accesslist/{name}`"),
+        read  ("config/tidy/identity-whitelist", tidy::read_config::<AccessListEntry>,   "Older name of `config/tidy/identity-accesslist`"),
+        write ("config/tidy/identity-whitelist", tidy::write_config::<AccessListEntry>,  "Older name of `config/tidy/identity-accesslist`").requires_feature(VaultSettings).existence_check(tidy::config_exists::<AccessListEntry>),
+        delete("config/tidy/identity-whitelist", tidy::delete_config::<AccessListEntry>, "Older name of `config/tidy/identity-accesslist`"),
+        write ("tidy/identity-whitelist",        tidy::tidy_now::<AccessListEntry>,      "Older name of `tidy/identity-accesslist`").runs_on(Leader),
 
-        list  ("roletag-denylist",                deny_list::list,               "Lists denied role tags"),
-        read  ("roletag-denylist/{+role_tag}",    deny_list::show,               "Reads the deny list entry of a role tag"),
-        write ("roletag-denylist/{+role_tag}",    deny_list::add,                "Adds a role tag to the deny list").since(VaultSettings),
-        delete("roletag-denylist/{+role_tag}",    deny_list::remove,             "Removes a role tag from the deny list"),
-        read  ("config/tidy/roletag-denylist",    tidy::show::<DeniedTag>,       "Reads how the role tag deny list is tidied"),
-        write ("config/tidy/roletag-denylist",    tidy::change::<DeniedTag>,     "Configures how the role tag deny list is tidied").since(VaultSettings).creates_unless(tidy::exists::<DeniedTag>),
-        delete("config/tidy/roletag-denylist",    tidy::reset::<DeniedTag>,      "Restores the defaults for tidying the role tag deny list"),
-        write ("tidy/roletag-denylist",           tidy::run::<DeniedTag>,        "Removes expired entries from the role tag deny list").runs(Leader),
+        list  ("roletag-denylist",             deny_list::list_entries,          "Lists denied role tags"),
+        read  ("roletag-denylist/{+role_tag}", deny_list::read_entry,            "Reads the deny list entry of a role tag"),
+        write ("roletag-denylist/{+role_tag}", deny_list::add_entry,             "Adds a role tag to the deny list").requires_feature(VaultSettings),
+        delete("roletag-denylist/{+role_tag}", deny_list::delete_entry,          "Removes a role tag from the deny list"),
+        read  ("config/tidy/roletag-denylist", tidy::read_config::<DeniedTag>,   "Reads how the role tag deny list is tidied"),
+        write ("config/tidy/roletag-denylist", tidy::write_config::<DeniedTag>,  "Configures how the role tag deny list is tidied").requires_feature(VaultSettings).existence_check(tidy::config_exists::<DeniedTag>),
+        delete("config/tidy/roletag-denylist", tidy::delete_config::<DeniedTag>, "Restores the defaults for tidying the role tag deny list"),
+        write ("tidy/roletag-denylist",        tidy::tidy_now::<DeniedTag>,      "Removes expired entries from the role tag deny list").runs_on(Leader),
 
-        list  ("roletag-blacklist",               deny_list::list,               "Older name of `roletag-denylist`"),
-        read  ("roletag-blacklist/{+role_tag}",   deny_list::show,               "Older name of `roletag-denylist/{role_tag}`"),
-        write ("roletag-blacklist/{+role_tag}",   deny_list::add,                "Older name of `roletag-denylist/{role_tag}`").since(VaultSettings),
-        delete("roletag-blacklist/{+role_tag}",   deny_list::remove,             "Older name of `roletag-denylist/{role_tag}`"),
-        read  ("config/tidy/roletag-blacklist",   tidy::show::<DeniedTag>,       "Older name of `config/tidy/roletag-denylist`"),
-        write ("config/tidy/roletag-blacklist",   tidy::change::<DeniedTag>,     "Older name of `config/tidy/roletag-denylist`").since(VaultSettings).creates_unless(tidy::exists::<DeniedTag>),
-        delete("config/tidy/roletag-blacklist",   tidy::reset::<DeniedTag>,      "Older name of `config/tidy/roletag-denylist`"),
-        write ("tidy/roletag-blacklist",          tidy::run::<DeniedTag>,        "Older name of `tidy/roletag-denylist`").runs(Leader),
+        list  ("roletag-blacklist",             deny_list::list_entries,          "Older name of `roletag-denylist`"),
+        read  ("roletag-blacklist/{+role_tag}", deny_list::read_entry,            "Older name of `roletag-denylist/{role_tag}`"),
+        write ("roletag-blacklist/{+role_tag}", deny_list::add_entry,             "Older name of `roletag-denylist/{role_tag}`").requires_feature(VaultSettings),
+        delete("roletag-blacklist/{+role_tag}", deny_list::delete_entry,          "Older name of `roletag-denylist/{role_tag}`"),
+        read  ("config/tidy/roletag-blacklist", tidy::read_config::<DeniedTag>,   "Older name of `config/tidy/roletag-denylist`"),
+        write ("config/tidy/roletag-blacklist", tidy::write_config::<DeniedTag>,  "Older name of `config/tidy/roletag-denylist`").requires_feature(VaultSettings).existence_check(tidy::config_exists::<DeniedTag>),
+        delete("config/tidy/roletag-blacklist", tidy::delete_config::<DeniedTag>, "Older name of `config/tidy/roletag-denylist`"),
+        write ("tidy/roletag-blacklist",        tidy::tidy_now::<DeniedTag>,      "Older name of `tidy/roletag-denylist`").runs_on(Leader),
     ])
-    .renews_by(login::renew)
-    .tells_roles_by(cloud::role_name::<Role>)
-    .regularly(tidy::INTERVAL, tidy::periodically)
+    .on_token_renewal(login::renew)
+    .with_role_resolver(cloud::resolve_role_name::<AwsAuthRole>)
+    .with_periodic_task(tidy::TIDY_INTERVAL, tidy::tidy_periodically)
 }

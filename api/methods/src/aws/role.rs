@@ -5,30 +5,30 @@ use std::mem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_cloud::aws::{arn::Arn, partition};
+use strongroom_cloud::aws::{arn::IamArn, partition};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Seconds, TokenSettings, case::Case as _, made,
-    with_token_settings,
+    Cx, Failure, Feature, PartialUpdate, Response, Seconds, StoredRecord, TokenSettings,
+    case::Case as _, random, with_token_settings,
 };
 
 use super::{
-    account::{Account, LookupError},
+    account::{AwsAccount, AwsLookupError},
     iam,
 };
 use crate::{
+    case_insensitive,
     check::require,
-    cloud::{self, Bounds},
-    named,
+    cloud::{self, CloudRole},
 };
 
 /// EC2's limit, in characters.
-const MAX_TAG_KEY: usize = 127;
+const MAX_TAG_KEY_CHARS: usize = 127;
 
 with_token_settings! {
     /// Settings of an AWS role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Role {
+    pub(crate) struct AwsAuthRole {
         /// Lets an instance that was stopped and started log in with a new nonce. Requires `auth_type=ec2`.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) allow_instance_migration: bool,
@@ -100,13 +100,13 @@ with_token_settings! {
     }
 }
 
-impl Kept for Role {
+impl StoredRecord for AwsAuthRole {
     const FOLDER: &str = "role";
 }
 
 /// Who has signed.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Principal {
+pub(crate) struct IamPrincipal {
     pub(super) id: String,
     /// The ARN without its path.
     pub(super) canonical: String,
@@ -114,16 +114,16 @@ pub(crate) struct Principal {
     pub(super) full: Option<String>,
 }
 
-impl Principal {
+impl IamPrincipal {
     /// As much of the beginning of the full ARN as is known.
-    fn known(&self) -> &str {
+    fn known_arn_prefix(&self) -> &str {
         let before_path = self.canonical.split_inclusive('/').next();
         self.full.as_deref().or(before_path).unwrap_or_default()
     }
 }
 
-impl Role {
-    fn resolves(&self) -> bool {
+impl AwsAuthRole {
+    fn resolves_unique_ids(&self) -> bool {
         self.resolve_aws_unique_ids != Some(false)
     }
 
@@ -136,7 +136,7 @@ impl Role {
     }
 
     /// Rejects settings that logins of the role's type would not enforce.
-    fn check(&self) -> Result<(), Failure> {
+    fn validate(&self) -> Result<(), Failure> {
         let (is_ec2, infers) = (self.is_ec2(), self.infers_instance());
         let iam = (!is_ec2, "auth_type=iam");
         let ec2 = (is_ec2, "auth_type=ec2");
@@ -156,8 +156,9 @@ impl Role {
             ("bound_subnet_id",                &self.bound_subnet_id,                instance),
             ("bound_vpc_id",                   &self.bound_vpc_id,                   instance),
         ];
-        let bounds = bounds.map(|(name, values, needs)| (name, !values.is_empty(), needs));
-        let others = [
+        let bounds =
+            bounds.map(|(name, values, requirement)| (name, !values.is_empty(), requirement));
+        let other_settings = [
             (
                 "disallow_reauthentication",
                 self.disallow_reauthentication,
@@ -166,7 +167,7 @@ impl Role {
             ("inferred_entity_type", infers, iam),
             ("role_tag", !self.role_tag.is_empty(), ec2),
         ];
-        for (name, is_set, (is_enforced, condition)) in bounds.into_iter().chain(others) {
+        for (name, is_set, (is_enforced, condition)) in bounds.into_iter().chain(other_settings) {
             require(
                 !is_set || is_enforced,
                 &format!("{name} is supported only with {condition}"),
@@ -191,62 +192,67 @@ impl Role {
             "disallow_reauthentication and allow_instance_migration are mutually exclusive",
         )?;
         require(
-            self.role_tag.chars().count() <= MAX_TAG_KEY,
-            &format!("role_tag exceeds EC2's limit of {MAX_TAG_KEY} characters for a key"),
+            self.role_tag.chars().count() <= MAX_TAG_KEY_CHARS,
+            &format!("role_tag exceeds EC2's limit of {MAX_TAG_KEY_CHARS} characters for a key"),
         )
     }
 
     /// Vault rejects these two where they have no effect. Version 0.1.0 accepts them, and they restrict nothing.
-    fn drop_unused(&mut self) -> Answer {
-        let mut response = Answer::default();
+    fn clear_ignored_settings(&mut self) -> Response {
+        let mut response = Response::default();
         if !self.is_ec2() && mem::take(&mut self.allow_instance_migration) {
-            response = response.warn("allow_instance_migration is ignored without auth_type=ec2");
+            response =
+                response.with_warning("allow_instance_migration is ignored without auth_type=ec2");
         }
         if !self.infers_instance() && !mem::take(&mut self.inferred_aws_region).is_empty() {
-            response = response.warn("inferred_aws_region is ignored without inferred_entity_type");
+            response = response
+                .with_warning("inferred_aws_region is ignored without inferred_entity_type");
         }
         response
     }
 
     /// Whether the path would decide.
-    pub(super) fn needs_path(&self, who: &Principal) -> bool {
-        let may_fit = |bound: &String| bound.ends_with('*') && bound.starts_with(who.known());
-        who.full.is_none()
-            && self.admit(who).is_err()
-            && self.bound_iam_principal_arn.iter().any(may_fit)
+    pub(super) fn needs_full_arn(&self, principal: &IamPrincipal) -> bool {
+        let may_match = |bound: &String| {
+            bound.ends_with('*') && bound.starts_with(principal.known_arn_prefix())
+        };
+        principal.full.is_none()
+            && self.check_bounds(principal).is_err()
+            && self.bound_iam_principal_arn.iter().any(may_match)
     }
 }
 
-impl Bounds for Role {
-    type Client = Principal;
+impl CloudRole for AwsAuthRole {
+    type Client = IamPrincipal;
 
-    fn admit(&self, who: &Principal) -> Result<(), Failure> {
+    fn check_bounds(&self, principal: &IamPrincipal) -> Result<(), Failure> {
         require(!self.is_ec2(), "auth method iam not allowed for the role")?;
         if self.infers_instance() && self.bound_iam_principal_arn.is_empty() {
             return Ok(());
         }
-        let fits = |bound: &String| match bound.strip_suffix('*') {
-            Some(start) => who.known().starts_with(start),
+        let is_match = |bound: &String| match bound.strip_suffix('*') {
+            Some(prefix) => principal.known_arn_prefix().starts_with(prefix),
             None => {
-                !self.resolves() && (*bound == who.canonical || Some(bound) == who.full.as_ref())
+                !self.resolves_unique_ids()
+                    && (*bound == principal.canonical || Some(bound) == principal.full.as_ref())
             }
         };
-        let is_bound = self.bound_iam_principal_id.contains(&who.id)
-            || self.bound_iam_principal_arn.iter().any(fits);
+        let is_bound = self.bound_iam_principal_id.contains(&principal.id)
+            || self.bound_iam_principal_arn.iter().any(is_match);
         require(
             is_bound,
             &format!(
                 "IAM Principal {:?} does not belong to the role",
-                who.canonical
+                principal.canonical
             ),
         )
     }
 
-    fn token(&self) -> TokenSettings {
+    fn grant_token_settings(&self) -> TokenSettings {
         self.token_settings()
     }
 
-    fn response(&self) -> Result<Map<String, Value>, Failure> {
+    fn response_fields(&self) -> Result<Map<String, Value>, Failure> {
         let defaults = json!({
             "allow_instance_migration": false,
             "bound_account_id": [],
@@ -262,14 +268,17 @@ impl Bounds for Role {
             "inferred_entity_type": "",
             "role_tag": "",
         });
-        cloud::with_defaults(self, &defaults)
+        cloud::merge_defaults(self, &defaults)
     }
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    cloud::refuse_unknown_bounds(cx, &change)?;
-    let old = named::find::<Role>(cx, &change.name).await?;
-    let mut role = change.onto(old.clone())?;
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<AwsAuthRole>,
+) -> Result<Response, Failure> {
+    cloud::reject_unknown_bounds(cx, &change)?;
+    let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
+    let mut role = change.apply_to(old.clone())?;
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
     let old_type = old.as_ref().map(|old| old.auth_type.as_str());
@@ -284,57 +293,58 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
         old_type.is_none_or(|old| old == role.auth_type),
         "changing auth_type on a role is not allowed",
     )?;
-    let response = role.drop_unused();
-    role.check()?;
+    let response = role.clear_ignored_settings();
+    role.validate()?;
     // All other settings about instances need one of these.
     let level = cx.store.feature_level();
     Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), level)?;
     Feature::VaultSettings.require_for("inferred_entity_type", role.infers_instance(), level)?;
-    let resolved = old.as_ref().is_some_and(Role::resolves);
+    let was_resolving = old.as_ref().is_some_and(AwsAuthRole::resolves_unique_ids);
     require(
-        role.resolves() || !resolved,
+        role.resolves_unique_ids() || !was_resolving,
         "changing resolve_aws_unique_ids from true to false is not allowed",
     )?;
-    role.resolve_aws_unique_ids = Some(role.resolves());
+    role.resolve_aws_unique_ids = Some(role.resolves_unique_ids());
     (role.role_id, role.bound_iam_principal_id) = match old {
         Some(old) => (old.role_id, old.bound_iam_principal_id),
-        None => (made::uuid()?, Vec::new()),
+        None => (random::uuid()?, Vec::new()),
     };
     // Not at other changes, which would admit a namesake unnoticed.
-    if !resolved || change.names("bound_iam_principal_arn") {
-        role.bound_iam_principal_id = unique_ids(cx, &role).await?;
+    if !was_resolving || change.has_field("bound_iam_principal_arn") {
+        role.bound_iam_principal_id = resolve_unique_ids(cx, &role).await?;
     }
     cx.store.put(&change.name.fold_case(), &role)?;
     Ok(response)
 }
 
 /// Checks the role's ARNs, and looks up those that it wants resolved.
-async fn unique_ids(cx: Cx<'_>, role: &Role) -> Result<Vec<String>, Failure> {
+async fn resolve_unique_ids(cx: Cx<'_>, role: &AwsAuthRole) -> Result<Vec<String>, Failure> {
     let mut ids = Vec::new();
     for bound in &role.bound_iam_principal_arn {
-        if let Some((start, rest)) = bound.split_once('*') {
+        if let Some((prefix, rest)) = bound.split_once('*') {
             require(
-                rest.is_empty() && start.matches(':').count() >= 5,
+                rest.is_empty() && prefix.matches(':').count() >= 5,
                 "a wildcard is allowed only at the end of an ARN, after the account ID",
             )?;
             continue;
         }
-        let arn = Arn::parse(bound).filter(|_| bound.split(':').nth(2) == Some("iam"));
-        let arn = arn
-            .ok_or_else(|| Failure::bad("bound_iam_principal_arn must name IAM users or roles"))?;
-        if role.resolves() {
+        let arn = IamArn::parse(bound).filter(|_| bound.split(':').nth(2) == Some("iam"));
+        let arn = arn.ok_or_else(|| {
+            Failure::bad_request("bound_iam_principal_arn must name IAM users or roles")
+        })?;
+        if role.resolves_unique_ids() {
             let unresolved = |error| match error {
-                LookupError::Unavailable(why) => {
-                    Failure::Away(format!("unable to resolve ARN to internal ID: {why}"))
+                AwsLookupError::Unavailable(reason) => {
+                    Failure::Away(format!("unable to resolve ARN to internal ID: {reason}"))
                 }
-                LookupError::Unknown(why) | LookupError::Misconfigured(why) => {
+                AwsLookupError::NotFound(reason) | AwsLookupError::Misconfigured(reason) => {
                     Failure::BadRequest(format!(
-                        "unable to resolve ARN to internal ID: {why}; resolve_aws_unique_ids=false binds by name"
+                        "unable to resolve ARN to internal ID: {reason}; resolve_aws_unique_ids=false binds by name"
                     ))
                 }
             };
-            let account = Account::load(cx, arn.account).await?;
-            let (_, id) = Box::pin(iam::look_up(cx, &account, &arn))
+            let account = AwsAccount::load(cx, arn.account).await?;
+            let (_, id) = Box::pin(iam::look_up_principal(cx, &account, &arn))
                 .await
                 .map_err(unresolved)?;
             ids.push(id);

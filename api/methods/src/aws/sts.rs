@@ -13,22 +13,22 @@ use strongroom_cloud::aws::{
     xml,
 };
 use strongroom_kit::{
-    Failure, Fields, Text, encoding,
-    remote::{Call, Trust},
+    Failure, RequestFields, ZeroizingVec, encoding,
+    remote::{OutboundRequest, ServerTrust},
 };
 use url::Url;
 
-use super::{Client, login_request::Login};
+use super::{AwsClientConfig, login_request::AwsLoginRequest};
 use crate::check::require;
 
-const GLOBAL: &str = "sts.amazonaws.com";
-const SERVER_ID: &str = "x-vault-aws-iam-server-id";
-const BODIES: [&[u8]; 2] = [
+const GLOBAL_STS_HOST: &str = "sts.amazonaws.com";
+const SERVER_ID_HEADER: &str = "x-vault-aws-iam-server-id";
+const ALLOWED_BODIES: [&[u8]; 2] = [
     b"Action=GetCallerIdentity&Version=2011-06-15",
     b"Version=2011-06-15&Action=GetCallerIdentity",
 ];
 /// Headers that are sent on. `Host`, `Content-Length` and `Accept` are made here.
-const SENT_ON: &[&str] = &[
+const FORWARDED_HEADERS: &[&str] = &[
     "amz-sdk-invocation-id",
     "amz-sdk-request",
     "amz-sdk-retry",
@@ -39,50 +39,59 @@ const SENT_ON: &[&str] = &[
     "x-amz-date",
     "x-amz-security-token",
     "x-amz-user-agent",
-    SERVER_ID,
+    SERVER_ID_HEADER,
 ];
 
 /// The ARN and the user id of who has signed the request.
-pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, String), Failure> {
+pub(super) async fn get_caller_identity(
+    config: &AwsClientConfig,
+    params: &AwsLoginRequest,
+) -> Result<(String, String), Failure> {
     require(
-        login.iam_http_request_method == "POST",
+        params.iam_http_request_method == "POST",
         "iam_http_request_method must be POST",
     )?;
-    let body = decoded(&login.iam_request_body).filter(|body| BODIES.contains(&body.as_slice()));
+    let body = decode_base64(&params.iam_request_body)
+        .filter(|body| ALLOWED_BODIES.contains(&body.as_slice()));
     let body = body.ok_or_else(|| {
-        Failure::bad("iam_request_body must contain only a GetCallerIdentity request")
+        Failure::bad_request("iam_request_body must contain only a GetCallerIdentity request")
     })?;
-    let host = host(&login.iam_request_url)
-        .ok_or_else(|| Failure::bad("iam_request_url must be a URL without path and query"))?;
-    let unreadable = || Failure::bad("iam_request_headers must have one value for each header");
-    let given = object(&login.iam_request_headers).ok_or_else(unreadable)?;
-    let headers = checked(client, by_name(&given).ok_or_else(unreadable)?)?;
-    let (url, trust) = (endpoint(client, &host)?, Trust::default());
-    let mut call = Call::post(&url, &trust, FORM, body);
+    let host = signed_host(&params.iam_request_url).ok_or_else(|| {
+        Failure::bad_request("iam_request_url must be a URL without path and query")
+    })?;
+    let malformed_headers =
+        || Failure::bad_request("iam_request_headers must have one value for each header");
+    let raw_headers = decode_headers(&params.iam_request_headers).ok_or_else(malformed_headers)?;
+    let headers = validate_headers(
+        config,
+        normalize_headers(&raw_headers).ok_or_else(malformed_headers)?,
+    )?;
+    let (url, trust) = (select_endpoint(config, &host)?, ServerTrust::default());
+    let mut call = OutboundRequest::post(&url, &trust, FORM, body);
     for (name, value) in &headers {
-        call = call.with(name, value);
+        call = call.header(name, value);
     }
     let call = call
-        .with("host", &host)
-        .with("accept", "text/xml")
-        .at_most(xml::MAX_ANSWER)
-        .retrying(client.retry());
-    let answer = call.send().await.map_err(|error| {
+        .header("host", &host)
+        .header("accept", "text/xml")
+        .max_response_bytes(xml::MAX_RESPONSE_BYTES)
+        .with_retry(config.retry_policy());
+    let response = call.send().await.map_err(|error| {
         tracing::warn!(%error, "STS is unreachable");
         Failure::Away("STS is unreachable".to_owned())
     })?;
-    if answer.status != 200 {
-        let code = xml::error_code(&answer);
-        let why = format!("received error code {} from STS: {code}", answer.status);
-        if !is_transient(&answer) {
-            return Err(Failure::BadRequest(why));
+    if response.status != 200 {
+        let code = xml::error_code(&response);
+        let reason = format!("received error code {} from STS: {code}", response.status);
+        if !is_transient(&response) {
+            return Err(Failure::BadRequest(reason));
         }
-        tracing::warn!(status = answer.status, code, "STS is unavailable");
-        return Err(Failure::Away(why));
+        tracing::warn!(status = response.status, code, "STS is unavailable");
+        return Err(Failure::Away(reason));
     }
     let field = |name| {
         xml::text(
-            &answer.body,
+            &response.body,
             &["GetCallerIdentityResponse", "GetCallerIdentityResult", name],
         )
     };
@@ -91,27 +100,27 @@ pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, St
         .ok_or_else(|| Failure::Refused("error parsing STS response".to_owned()))
 }
 
-fn decoded(text: &str) -> Option<Text> {
+fn decode_base64(text: &str) -> Option<ZeroizingVec> {
     encoding::base64(text).ok()
 }
 
-fn host(url: &str) -> Option<String> {
-    let url = Url::parse(str::from_utf8(&decoded(url)?).ok()?).ok()?;
+fn signed_host(url: &str) -> Option<String> {
+    let url = Url::parse(str::from_utf8(&decode_base64(url)?).ok()?).ok()?;
     (url.path() == "/" && url.query().is_none()).then(|| url.authority().to_owned())
 }
 
-fn object(headers: &Value) -> Option<Fields> {
+fn decode_headers(headers: &Value) -> Option<RequestFields> {
     let object: Map<_, _> = match headers.as_str() {
-        Some(text) => serde_json::from_slice(&decoded(text)?).ok()?,
+        Some(text) => serde_json::from_slice(&decode_base64(text)?).ok()?,
         None => headers.as_object()?.clone(),
     };
     Some(object.into())
 }
 
 /// By names in small letters; `None` unless each has one value.
-fn by_name(given: &Fields) -> Option<BTreeMap<String, &str>> {
+fn normalize_headers(raw_headers: &RequestFields) -> Option<BTreeMap<String, &str>> {
     let mut headers = BTreeMap::new();
-    for (name, value) in given.iter() {
+    for (name, value) in raw_headers.iter() {
         // Some clients give it as a number.
         if name.eq_ignore_ascii_case("content-length") {
             continue;
@@ -130,35 +139,40 @@ fn by_name(given: &Fields) -> Option<BTreeMap<String, &str>> {
 }
 
 /// The headers to send on.
-fn checked<'a>(
-    client: &Client,
+fn validate_headers<'a>(
+    config: &AwsClientConfig,
     mut headers: BTreeMap<String, &'a str>,
 ) -> Result<BTreeMap<String, &'a str>, Failure> {
-    let allowed = &client.allowed_sts_header_values;
+    let allowed = &config.allowed_sts_header_values;
     headers.retain(|name, _| {
-        SENT_ON.contains(&name.as_str()) || allowed.iter().any(|one| one.eq_ignore_ascii_case(name))
+        FORWARDED_HEADERS.contains(&name.as_str())
+            || allowed
+                .iter()
+                .any(|allowed_name| allowed_name.eq_ignore_ascii_case(name))
     });
     let signed = headers
         .get("authorization")
         .copied()
         .and_then(signed_headers);
-    let signed = signed.ok_or_else(|| Failure::bad("missing or malformed Authorization header"))?;
-    let is_sent =
+    let signed =
+        signed.ok_or_else(|| Failure::bad_request("missing or malformed Authorization header"))?;
+    let is_forwarded =
         |name: &&str| headers.contains_key(*name) || matches!(*name, "host" | "content-length");
     require(
-        signed.iter().all(is_sent),
+        signed.iter().all(is_forwarded),
         "a signed header is missing, or not in allowed_sts_header_values",
     )?;
     require(
         headers
             .get("content-type")
-            .is_none_or(|kind| kind.starts_with(FORM)),
+            .is_none_or(|content_type| content_type.starts_with(FORM)),
         "the Content-Type of the signed request must be application/x-www-form-urlencoded",
     )?;
-    let id = client.iam_server_id_header_value.as_str();
-    let is_for_us = headers.get(SERVER_ID) == Some(&id) && signed.contains(&SERVER_ID);
+    let server_id = config.iam_server_id_header_value.as_str();
+    let has_signed_server_id =
+        headers.get(SERVER_ID_HEADER) == Some(&server_id) && signed.contains(&SERVER_ID_HEADER);
     require(
-        id.is_empty() || is_for_us,
+        server_id.is_empty() || has_signed_server_id,
         "error validating X-Vault-AWS-IAM-Server-ID header: missing, wrong or not signed",
     )?;
     Ok(headers)
@@ -183,15 +197,15 @@ fn signed_headers(authorization: &str) -> Option<Vec<&str>> {
 }
 
 /// Where a request goes that was signed for `host`. That is sent as `Host`, by which a proxy might route: so it is checked in any case.
-fn endpoint(client: &Client, host: &str) -> Result<String, Failure> {
-    let configured = &client.sts_endpoint;
+fn select_endpoint(config: &AwsClientConfig, host: &str) -> Result<String, Failure> {
+    let configured = &config.sts_endpoint;
     if Url::parse(configured).is_ok_and(|url| url.authority() == host) {
         return Ok(configured.clone());
     }
     require(is_sts(host), "iam_request_url is not an STS endpoint")?;
     Ok(match configured.as_str() {
-        _ if client.use_sts_region_from_client => format!("https://{host}"),
-        "" => format!("https://{GLOBAL}"),
+        _ if config.use_sts_region_from_client => format!("https://{host}"),
+        "" => format!("https://{GLOBAL_STS_HOST}"),
         _ => configured.clone(),
     })
 }

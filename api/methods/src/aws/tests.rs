@@ -7,15 +7,15 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
-use strongroom_cloud::aws::arn::Arn;
+use strongroom_cloud::aws::arn::IamArn;
 use strongroom_kit::{
-    Cx, Failure, Fields, Mounts,
+    Cx, Failure, MountLookup,
     Operation::Write,
-    Request,
-    testing::{Said, StandIn, TestMount},
+    Request, RequestFields,
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
-use super::{account::Account, iam};
+use super::{account::AwsAccount, iam};
 use crate::cloud::tests::{mount, read, write};
 
 const ROLE: &str = "arn:aws:iam::1:role/team/shop";
@@ -44,7 +44,7 @@ fn give_the_host_credentials() {
 }
 
 struct Aws {
-    server: StandIn,
+    server: MockHttpServer,
     /// Status and code of the next responses.
     errors: Arc<Mutex<Vec<(u16, &'static str)>>>,
 }
@@ -53,9 +53,9 @@ impl Aws {
     async fn start(mount: &TestMount<'_>, mut client: Value) -> Self {
         let errors = Arc::<Mutex<Vec<(u16, &'static str)>>>::default();
         let next = Arc::clone(&errors);
-        let server = StandIn::start(move |request| {
+        let server = MockHttpServer::start(move |request| {
             if let Some((status, code)) = next.lock().unwrap().pop() {
-                return Said::new(
+                return MockResponse::new(
                     status,
                     format!("<ErrorResponse><Error><Code>{code}</Code></Error></ErrorResponse>"),
                 );
@@ -72,7 +72,7 @@ impl Aws {
                         .to_owned(),
                 )
             };
-            Said::new(
+            MockResponse::new(
                 200,
                 format!(
                     "<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"
@@ -146,7 +146,7 @@ async fn the_path_of_a_role_is_looked_up_once() {
     for _ in 0..5 {
         aws.login(&mount).await.unwrap();
     }
-    let requests = aws.server.asked();
+    let requests = aws.server.requests();
     assert_eq!(
         requests
             .iter()
@@ -159,7 +159,7 @@ async fn the_path_of_a_role_is_looked_up_once() {
 #[tokio::test]
 async fn only_the_root_namespace_uses_the_credentials_of_the_host() {
     struct Tenant;
-    impl Mounts for Tenant {
+    impl MountLookup for Tenant {
         fn by_accessor(&self, _: &str) -> Option<(String, String)> {
             None
         }
@@ -175,25 +175,30 @@ async fn only_the_root_namespace_uses_the_credentials_of_the_host() {
     assert!(error.to_string().contains("no AWS credentials"), "{error}");
 
     give_the_host_credentials();
-    let fields = Fields::default();
-    let in_namespace = mount.within(&fields, async |cx| {
+    let fields = RequestFields::default();
+    let in_namespace = mount.with_transaction(&fields, async |cx| {
         let request = &Request {
             mounts: &Tenant,
             ..*cx.request
         };
-        let account = Account::load(cx, "1").await?;
-        Ok(iam::look_up(Cx { request, ..cx }, &account, &Arn::parse(ROLE).unwrap()).await)
+        let account = AwsAccount::load(cx, "1").await?;
+        Ok(iam::look_up_principal(
+            Cx { request, ..cx },
+            &account,
+            &IamArn::parse(ROLE).unwrap(),
+        )
+        .await)
     });
     let error = in_namespace.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("root namespace"), "{error}");
-    assert!(aws.server.asked().is_empty());
+    assert!(aws.server.requests().is_empty());
 
     write(&mount, "role/shop", role).await;
     assert_eq!(
         read(&mount, "role/shop")["bound_iam_principal_id"],
         json!(["AROA1"])
     );
-    let request = aws.server.asked().remove(0);
+    let request = aws.server.requests().remove(0);
     assert!(request.header("authorization").contains("Credential=host/"));
     assert_eq!(request.header("x-amz-security-token"), "session");
 }

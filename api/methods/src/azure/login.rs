@@ -2,80 +2,91 @@
 
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Answer, Cx, Failure, Grant, Reply as _, case::Case as _, elsewhere, remote::Trust,
+    Cx, Failure, IntoResponse as _, LoginAlias, LoginGrant, Response, case::Case as _,
+    remote::ServerTrust, with_external_timeout,
 };
 
 use super::{
-    Role, Settings,
-    client::Service,
-    login_request::LoginRequest,
+    AzureConfig, AzureRole,
+    client::AzureApiClient,
+    login_request::AzureLoginRequest,
     lookup,
-    role::{NO_LOCATIONS, Principal, resource_id},
+    role::{AzurePrincipal, LOCATIONS_UNVERIFIABLE_MESSAGE, resource_id_claim},
     tenant,
 };
 use crate::{
     check::require,
-    cloud::{self, claim},
+    cloud::{self, string_claim},
     jose::{
-        Token,
-        keys::Source,
-        validity::{self, Expected},
+        UnverifiedJwt,
+        keys::JwtKeySource,
+        validity::{self, ExpectedClaims},
     },
-    metadata::texts,
+    metadata::string_map,
 };
 
 /// The claims of a valid token of the tenant.
-async fn verify(cx: Cx<'_>, settings: &Settings, jwt: &str) -> Result<Value, Failure> {
-    let token = Token::parse(jwt).map_err(|why| Failure::BadRequest(why.to_string()))?;
+async fn verify_access_token(
+    cx: Cx<'_>,
+    config: &AzureConfig,
+    jwt: &str,
+) -> Result<Value, Failure> {
+    let token =
+        UnverifiedJwt::parse(jwt).map_err(|error| Failure::BadRequest(error.to_string()))?;
     let discovered;
-    let (issuer, source) = match settings.oidc_discovery_url.as_str() {
+    let (issuer, source) = match config.oidc_discovery_url.as_str() {
         "" => {
-            discovered = tenant::discover(&settings.discovery_urls()?, settings.retry()).await?;
-            let keys = vec![(discovered.jwks_uri.as_str(), Trust::default())];
-            (discovered.issuer.as_str(), Source::Sets(keys))
+            discovered = tenant::discover(&config.discovery_urls()?, config.retry_policy()).await?;
+            let keys = vec![(discovered.jwks_uri.as_str(), ServerTrust::default())];
+            (discovered.issuer.as_str(), JwtKeySource::JwksUrls(keys))
         }
-        url => (url, Source::Provider(url, Trust::default())),
+        url => (
+            url,
+            JwtKeySource::OidcDiscovery(url, ServerTrust::default()),
+        ),
     };
-    let claims = cloud::verified(&source, &token).await?;
-    let expected = Expected {
+    let claims = cloud::verify_signature(&source, &token).await?;
+    let expected = ExpectedClaims {
         issuer,
-        audiences: std::slice::from_ref(&settings.resource),
-        ..Expected::default()
+        audiences: std::slice::from_ref(&config.resource),
+        ..ExpectedClaims::default()
     };
-    validity::check(&claims, expected, cx.now()).map_err(Failure::bad)?;
-    let is_domain_name = settings.tenant_id.contains('.');
-    let id = claim(&claims, "/tid");
+    validity::validate_claims(&claims, expected, cx.now()).map_err(Failure::bad_request)?;
+    let is_domain_name = config.tenant_id.contains('.');
+    let tenant_id = string_claim(&claims, "/tid");
     require(
-        id.eq_ignore_ascii_case(&settings.tenant_id)
-            || (is_domain_name && !id.is_empty() && id.eq_ignore_ascii_case(tenant::id_in(issuer))),
+        tenant_id.eq_ignore_ascii_case(&config.tenant_id)
+            || (is_domain_name
+                && !tenant_id.is_empty()
+                && tenant_id.eq_ignore_ascii_case(tenant::id_from_issuer(issuer))),
         "the token was issued by another tenant",
     )?;
     Ok(claims)
 }
 
 /// `signed`, if the client has sent the same; else empty.
-fn confirmed<'a>(sent: &str, signed: &'a str) -> &'a str {
-    if sent.eq_ignore_ascii_case(signed) {
+fn signed_if_equal<'a>(claimed: &str, signed: &'a str) -> &'a str {
+    if claimed.eq_ignore_ascii_case(signed) {
         signed
     } else {
         ""
     }
 }
 
-pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, Failure> {
-    let role: Role = cloud::role(cx, &request.role).await?;
-    let settings = cx.store.get::<Settings>("").await?;
-    let settings = settings.ok_or_else(|| Failure::bad("the auth method is not configured"))?;
-    let claims = verify(cx, &settings, request.jwt.reveal()).await?;
-    let mut principal = Principal::of(&claims);
+pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Response, Failure> {
+    let role: AzureRole = cloud::require_role(cx, &request.role).await?;
+    let config = cx.store.get::<AzureConfig>("").await?;
+    let config = config.ok_or_else(|| Failure::bad_request("the auth method is not configured"))?;
+    let claims = verify_access_token(cx, &config, request.jwt.reveal()).await?;
+    let mut principal = AzurePrincipal::from_claims(&claims);
     require(!principal.id.is_empty(), "the token has no oid claim")?;
-    let mut resource = resource_id(&claims);
+    let mut resource = resource_id_claim(&claims);
     if role.has_resource_bounds() {
-        role.admit_identity(&principal)?;
-        match Service::resource_manager(cx, &settings).await? {
+        role.check_identity_bounds(&principal)?;
+        match AzureApiClient::resource_manager(cx, &config).await? {
             Some(service) => {
                 let api = service.api();
-                resource = elsewhere(Box::pin(lookup::locate(
+                resource = with_external_timeout(Box::pin(lookup::locate_principal(
                     &api,
                     &role,
                     &request,
@@ -84,27 +95,33 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
                 )))
                 .await?;
             }
-            None => require(role.bound_locations.is_empty(), NO_LOCATIONS)?,
+            None => require(
+                role.bound_locations.is_empty(),
+                LOCATIONS_UNVERIFIABLE_MESSAGE,
+            )?,
         }
     }
-    let grant = cloud::grant(cx, &request.role, &role, &principal)?;
+    let grant = cloud::authorize_login(cx, &request.role, &role, &principal)?;
     let scale_set = match principal.scale_set.as_str() {
-        "" => confirmed(&request.vmss_name, principal.scale_set_name()),
+        "" => signed_if_equal(&request.vmss_name, principal.scale_set_name()),
         name => name,
     };
-    let app_id = match claim(&claims, "/appid") {
-        "" => claim(&claims, "/azp"),
+    let app_id = match string_claim(&claims, "/appid") {
+        "" => string_claim(&claims, "/azp"),
         id => id,
     };
-    let mut metadata = texts([
+    let mut metadata = string_map([
         ("app_id", app_id),
         ("resource_group_name", &principal.resource_group),
-        ("resource_id", confirmed(&request.resource_id, resource)),
+        (
+            "resource_id",
+            signed_if_equal(&request.resource_id, resource),
+        ),
         ("subscription_id", &principal.subscription),
         ("vm_name", &principal.machine),
         ("vmss_name", scale_set),
     ]);
-    let sent = [
+    let claimed = [
         ("resource_group_name", request.resource_group_name.as_str()),
         ("resource_id", &request.resource_id),
         ("subscription_id", &request.subscription_id),
@@ -119,23 +136,25 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
                 .get(name)
                 .is_some_and(|signed| signed.eq_ignore_ascii_case(value))
     };
-    let warnings: Vec<_> = sent
+    let warnings: Vec<_> = claimed
         .into_iter()
         .filter(|(name, value)| !is_confirmed(name, value))
         .map(|(name, _)| format!("{name} is ignored: the access token does not confirm it"))
         .collect();
     metadata.retain(|_, value| !value.is_empty());
-    let alias = Alias {
+    let alias = LoginAlias {
         name: principal.id.clone(),
         metadata: metadata.clone(),
     };
     metadata.insert("role".to_owned(), request.role.fold_case());
-    let grant = Grant {
+    let grant = LoginGrant {
         display_name: principal.id,
         alias: Some(alias),
         group_aliases: principal.groups,
         metadata,
         ..grant
     };
-    Ok(warnings.into_iter().fold(grant.answer()?, Answer::warn))
+    Ok(warnings
+        .into_iter()
+        .fold(grant.answer()?, Response::with_warning))
 }

@@ -8,7 +8,7 @@ use strongroom_kit::Secret;
 /// mount has credentials. A field that neither confirms is ignored with a warning.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct LoginRequest {
+pub(super) struct AzureLoginRequest {
     /// Name of the role to log in with.
     pub(super) role: String,
     /// An access token issued by Entra ID.

@@ -10,109 +10,113 @@ use strongroom_kit::Failure;
 use url::Url;
 
 use super::{
-    Role,
-    client::Service,
-    login_request::LoginRequest,
-    resource_id::{IDENTITY, MACHINE, ResourceId},
-    role::Principal,
+    AzureRole,
+    client::AzureApiClient,
+    login_request::AzureLoginRequest,
+    resource_id::{AzureResourceId, USER_ASSIGNED_IDENTITIES, VIRTUAL_MACHINES},
+    role::AzurePrincipal,
 };
 use crate::{
     check::require,
-    cloud::{api::Api, within},
+    cloud::{api::CloudJsonApi, satisfies_bound},
 };
 
 /// Values of `api-version`.
-const COMPUTE_API: &str = "2023-03-01";
-const IDENTITY_API: &str = "2023-01-31";
-const PROVIDERS_API: &str = "2021-04-01";
+const COMPUTE_API_VERSION: &str = "2023-03-01";
+const IDENTITY_API_VERSION: &str = "2023-01-31";
+const PROVIDERS_API_VERSION: &str = "2021-04-01";
 /// Of the identities in one resource group.
 const MAX_PAGES: usize = 50;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Resource {
+struct ArmResource {
     location: Option<String>,
-    identity: Option<Identity>,
-    properties: Option<Properties>,
+    identity: Option<ArmIdentity>,
+    properties: Option<ArmProperties>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Identity {
+struct ArmIdentity {
     principal_id: Option<String>,
     /// By resource ID.
-    user_assigned_identities: Option<BTreeMap<String, Properties>>,
+    user_assigned_identities: Option<BTreeMap<String, ArmProperties>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Properties {
+struct ArmProperties {
     /// Of a user-assigned identity.
     principal_id: Option<String>,
     /// Of a virtual machine in a flexible scale set.
-    virtual_machine_scale_set: Option<Reference>,
+    virtual_machine_scale_set: Option<ArmResourceReference>,
 }
 
 #[derive(Deserialize)]
-struct Reference {
+struct ArmResourceReference {
     id: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Page {
-    value: Vec<Resource>,
+struct ArmResourcePage {
+    value: Vec<ArmResource>,
     next_link: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Provider {
-    resource_types: Vec<ResourceType>,
+struct ArmProvider {
+    resource_types: Vec<ArmResourceType>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct ResourceType {
+struct ArmResourceType {
     resource_type: String,
     api_versions: Vec<String>,
 }
 
-impl Resource {
+impl ArmResource {
     /// Whether this is the user-assigned identity of `principal`.
-    fn is_identity_of(&self, principal: &str) -> bool {
+    fn is_identity_of(&self, principal_id: &str) -> bool {
         let id = self
             .properties
             .as_ref()
-            .and_then(|it| it.principal_id.as_deref());
-        id.is_some_and(|id| id.eq_ignore_ascii_case(principal))
+            .and_then(|properties| properties.principal_id.as_deref());
+        id.is_some_and(|id| id.eq_ignore_ascii_case(principal_id))
     }
 }
 
 /// Adds to `who` what Resource Manager confirms. `signed` is the resource ID in the token. Returns the resource ID that was confirmed.
-pub(super) async fn locate<'a>(
-    api: &Api<'_, Service>,
-    role: &Role,
-    request: &'a LoginRequest,
-    signed: &'a str,
-    who: &mut Principal,
+pub(super) async fn locate_principal<'a>(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    role: &AzureRole,
+    request: &'a AzureLoginRequest,
+    token_resource_id: &'a str,
+    principal: &mut AzurePrincipal,
 ) -> Result<&'a str, Failure> {
-    if let Some(id) = ResourceId::parse(signed).filter(|id| !id.is(IDENTITY)) {
-        role.admit_place(id.subscription, id.group)?;
-        let resource = resource_of(api, &id, &who.id).await?;
+    if let Some(id) = AzureResourceId::parse(token_resource_id)
+        .filter(|id| !id.has_type(USER_ASSIGNED_IDENTITIES))
+    {
+        role.check_subscription_and_group(id.subscription, id.resource_group)?;
+        let resource = fetch_resource_with_identity(api, &id, &principal.id).await?;
         let location = resource.location.filter(|location| !location.is_empty());
         if location.is_none() && id.is_compute() {
             return Err(api.unavailable("a virtual machine or scale set has no location"));
         }
-        who.location = location.unwrap_or_default();
-        if id.is(MACHINE) {
+        principal.location = location.unwrap_or_default();
+        if id.has_type(VIRTUAL_MACHINES) {
             let scale_set = resource
                 .properties
-                .and_then(|it| it.virtual_machine_scale_set);
-            let scale_set = scale_set.as_ref().and_then(|it| ResourceId::parse(&it.id));
-            who.scale_set = scale_set.map(|id| id.name.to_owned()).unwrap_or_default();
+                .and_then(|value| value.virtual_machine_scale_set);
+            let scale_set = scale_set
+                .as_ref()
+                .and_then(|value| AzureResourceId::parse(&value.id));
+            principal.scale_set = scale_set.map(|id| id.name.to_owned()).unwrap_or_default();
         }
-        return Ok(signed);
+        return Ok(token_resource_id);
     }
     require(
         role.bound_locations.is_empty() && role.bound_scale_sets.is_empty(),
@@ -121,98 +125,111 @@ pub(super) async fn locate<'a>(
     let (subscription, group) = if request.resource_id.is_empty() {
         (
             request.subscription_id.as_str(),
-            group_of_identity(api, role, request, &who.id).await?,
+            find_identity_resource_group(api, role, request, &principal.id).await?,
         )
     } else {
-        let id = ResourceId::parse(&request.resource_id);
-        let id = id.ok_or_else(|| Failure::bad("resource_id is not an Azure resource ID"))?;
-        role.admit_place(id.subscription, id.group)?;
-        resource_of(api, &id, &who.id).await?;
-        (id.subscription, id.group)
+        let id = AzureResourceId::parse(&request.resource_id);
+        let id =
+            id.ok_or_else(|| Failure::bad_request("resource_id is not an Azure resource ID"))?;
+        role.check_subscription_and_group(id.subscription, id.resource_group)?;
+        fetch_resource_with_identity(api, &id, &principal.id).await?;
+        (id.subscription, id.resource_group)
     };
-    subscription.clone_into(&mut who.subscription);
-    group.clone_into(&mut who.resource_group);
+    subscription.clone_into(&mut principal.subscription);
+    group.clone_into(&mut principal.resource_group);
     Ok(&request.resource_id)
 }
 
 /// The resource `id`, if `principal` is one of its managed identities.
-async fn resource_of(
-    api: &Api<'_, Service>,
-    id: &ResourceId<'_>,
-    principal: &str,
-) -> Result<Resource, Failure> {
-    let resource = get(api, id).await?;
-    let mut resource = resource.ok_or_else(|| Failure::bad("the resource does not exist"))?;
+async fn fetch_resource_with_identity(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    id: &AzureResourceId<'_>,
+    principal_id: &str,
+) -> Result<ArmResource, Failure> {
+    let resource = fetch_resource(api, id).await?;
+    let mut resource =
+        resource.ok_or_else(|| Failure::bad_request("the resource does not exist"))?;
     let identity = resource.identity.take().unwrap_or_default();
     let assigned = identity.user_assigned_identities.unwrap_or_default();
-    let known = assigned.values().map(|it| &it.principal_id);
-    let is_known = known
+    let assigned_principal_ids = assigned.values().map(|candidate| &candidate.principal_id);
+    let is_assigned = assigned_principal_ids
         .chain([&identity.principal_id])
         .flatten()
-        .any(|id| id.eq_ignore_ascii_case(principal));
-    if is_known || (id.is(IDENTITY) && resource.is_identity_of(principal)) {
+        .any(|id| id.eq_ignore_ascii_case(principal_id));
+    if is_assigned
+        || (id.has_type(USER_ASSIGNED_IDENTITIES) && resource.is_identity_of(principal_id))
+    {
         return Ok(resource);
     }
     // A flexible scale set lists its identities without their principal IDs.
     for (id, properties) in &assigned {
-        if let (None, Some(id)) = (&properties.principal_id, ResourceId::parse(id))
-            && get(api, &id)
+        if let (None, Some(id)) = (&properties.principal_id, AzureResourceId::parse(id))
+            && fetch_resource(api, &id)
                 .await?
-                .is_some_and(|it| it.is_identity_of(principal))
+                .is_some_and(|candidate| candidate.is_identity_of(principal_id))
         {
             return Ok(resource);
         }
     }
-    Err(Failure::bad(
+    Err(Failure::bad_request(
         "token object id does not match expected identities",
     ))
 }
 
-async fn get(api: &Api<'_, Service>, id: &ResourceId<'_>) -> Result<Option<Resource>, Failure> {
+async fn fetch_resource(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    id: &AzureResourceId<'_>,
+) -> Result<Option<ArmResource>, Failure> {
     let version = if id.is_compute() {
-        COMPUTE_API.to_owned()
-    } else if id.is(IDENTITY) {
-        IDENTITY_API.to_owned()
+        COMPUTE_API_VERSION.to_owned()
+    } else if id.has_type(USER_ASSIGNED_IDENTITIES) {
+        IDENTITY_API_VERSION.to_owned()
     } else {
-        api_version(api, id).await?
+        newest_api_version(api, id).await?
     };
-    api.find(&api.url(&id.path(), &[("api-version", &version)])?, None)
-        .await
+    api.fetch_json(
+        &api.url(&id.path_segments(), &[("api-version", &version)])?,
+        None,
+    )
+    .await
 }
 
 /// The newest version of the API for this type of resource. A preview counts only if there is no other.
-async fn api_version(api: &Api<'_, Service>, id: &ResourceId<'_>) -> Result<String, Failure> {
+async fn newest_api_version(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    id: &AzureResourceId<'_>,
+) -> Result<String, Failure> {
     let path = ["subscriptions", id.subscription, "providers", id.namespace];
-    let url = api.url(&path, &[("api-version", PROVIDERS_API)])?;
-    let provider: Provider = api.find(&url, None).await?.unwrap_or_default();
-    let wanted = id.full_type();
+    let url = api.url(&path, &[("api-version", PROVIDERS_API_VERSION)])?;
+    let provider: ArmProvider = api.fetch_json(&url, None).await?.unwrap_or_default();
+    let full_type = id.full_type();
     let types = provider.resource_types.into_iter();
     let versions = types
-        .filter(|it| it.resource_type.eq_ignore_ascii_case(&wanted))
-        .flat_map(|it| it.api_versions);
+        .filter(|resource_type| resource_type.resource_type.eq_ignore_ascii_case(&full_type))
+        .flat_map(|resource_type| resource_type.api_versions);
     let newest = versions.max_by_key(|version| (!version.contains("preview"), version.clone()));
-    newest.ok_or_else(|| Failure::bad("the type of the resource does not exist"))
+    newest.ok_or_else(|| Failure::bad_request("the type of the resource does not exist"))
 }
 
 /// The resource group that holds `principal` as a user-assigned identity. For workload identity federation, where there is no resource.
-async fn group_of_identity<'a>(
-    api: &Api<'_, Service>,
-    role: &'a Role,
-    request: &'a LoginRequest,
-    principal: &str,
+async fn find_identity_resource_group<'a>(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    role: &'a AzureRole,
+    request: &'a AzureLoginRequest,
+    principal_id: &str,
 ) -> Result<&'a str, Failure> {
-    let (subscription, sent) = (&request.subscription_id, &request.resource_group_name);
+    let (subscription, claimed_group) = (&request.subscription_id, &request.resource_group_name);
     require(
-        !subscription.is_empty() && !sent.is_empty(),
+        !subscription.is_empty() && !claimed_group.is_empty(),
         "subscription_id and resource_group_name are required",
     )?;
     require(
-        within(&role.bound_subscription_ids, subscription),
+        satisfies_bound(&role.bound_subscription_ids, subscription),
         "subscription not authorized",
     )?;
     // In AKS, clients send the resource group of their node.
     let groups = match role.bound_resource_groups.as_slice() {
-        [] => std::slice::from_ref(sent),
+        [] => std::slice::from_ref(claimed_group),
         bound => bound,
     };
     for group in groups {
@@ -223,26 +240,30 @@ async fn group_of_identity<'a>(
             group,
             "providers",
             "Microsoft.ManagedIdentity",
-            IDENTITY,
+            USER_ASSIGNED_IDENTITIES,
         ];
-        let url = api.url(&path, &[("api-version", IDENTITY_API)])?;
-        if lists_identity(api, url, principal).await? {
+        let url = api.url(&path, &[("api-version", IDENTITY_API_VERSION)])?;
+        if lists_identity(api, url, principal_id).await? {
             return Ok(group);
         }
     }
-    Err(Failure::bad(
+    Err(Failure::bad_request(
         "token object id does not match expected identities",
     ))
 }
 
 async fn lists_identity(
-    api: &Api<'_, Service>,
+    api: &CloudJsonApi<'_, AzureApiClient>,
     mut url: Url,
-    principal: &str,
+    principal_id: &str,
 ) -> Result<bool, Failure> {
     for _ in 0..MAX_PAGES {
-        let page: Page = api.find(&url, None).await?.unwrap_or_default();
-        if page.value.iter().any(|it| it.is_identity_of(principal)) {
+        let page: ArmResourcePage = api.fetch_json(&url, None).await?.unwrap_or_default();
+        if page
+            .value
+            .iter()
+            .any(|resource| resource.is_identity_of(principal_id))
+        {
             return Ok(true);
         }
         let Some(next) = page.next_link.filter(|link| !link.is_empty()) else {

@@ -1,6 +1,6 @@
 //! Azure: managed identities and service principals log in with an access token of Entra ID.
 //!
-//! Stored: the [`Settings`] of the mount, its client secret and its roles.
+//! Stored: the [`AzureConfig`] of the mount, its client secret and its roles.
 //!
 //! Invariants
 //! - The token is signed by the tenant's keys, names the tenant as its issuer (all tenants share keys), and is for the configured resource.
@@ -8,10 +8,12 @@
 //!   beside the token admits nobody by itself (CVE-2025-3879).
 //! - A mount without credentials fetches only public keys, so there a role with `bound_locations` refuses every login.
 
-use strongroom_kit::{Endpoints, Feature, Grant, Where, delete, list, names, read, write};
+use strongroom_kit::{
+    Endpoints, Feature, LoginGrant, Placement, delete, list, list_records, read, write,
+};
 
-use self::{config::Settings, role::Role};
-use crate::{cloud, named};
+use self::{config::AzureConfig, role::AzureRole};
+use crate::{case_insensitive, cloud};
 
 mod client;
 mod config;
@@ -29,17 +31,17 @@ mod tests;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("azure", "Authenticates Azure workloads with an Entra ID access token", [
-        read  ("config",      config::read,          "Reads the auth method's configuration").gives::<Settings>(),
-        write ("config",      config::change,        "Configures the tenant, the audience of access tokens and the mount's credentials").unsupported(cloud::ENTERPRISE_SETTINGS),
-        delete("config",      config::remove,        "Deletes the auth method's configuration"),
-        write ("login",       login::login,          "Logs in with an Entra ID access token").for_anybody().gives::<Grant>(),
-        list  ("role",        names::<Role>,         "Lists roles"),
-        read  ("role/{name}", cloud::read_role::<Role>, "Reads a role").gives::<Role>(),
-        write ("role/{name}", role::change,          "Creates or updates a role").unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}", named::remove::<Role>, "Deletes a role"),
-        write ("rotate-root", rotation::rotate,      "Replaces `client_secret` with a generated one, and removes the application's other secrets").runs(Where::Leader).once().since(Feature::VaultSettings).changes_other_system(),
+        read  ("config",      config::read_config,                   "Reads the auth method's configuration").response_schema::<AzureConfig>(),
+        write ("config",      config::write_config,                  "Configures the tenant, the audience of access tokens and the mount's credentials").unsupported(cloud::UNSUPPORTED_ENTERPRISE_FIELDS),
+        delete("config",      config::delete_config,                 "Deletes the auth method's configuration"),
+        write ("login",       login::login,                          "Logs in with an Entra ID access token").unauthenticated().response_schema::<LoginGrant>(),
+        list  ("role",        list_records::<AzureRole>,             "Lists roles"),
+        read  ("role/{name}", cloud::read_role::<AzureRole>,         "Reads a role").response_schema::<AzureRole>(),
+        write ("role/{name}", role::write_role,                      "Creates or updates a role").unsupported(strongroom_kit::settings::UNSUPPORTED).existence_check(case_insensitive::exists::<AzureRole>),
+        delete("role/{name}", case_insensitive::delete::<AzureRole>, "Deletes a role"),
+        write ("rotate-root", rotation::rotate_root,                 "Replaces `client_secret` with a generated one, and removes the application's other secrets").runs_on(Placement::Leader).not_idempotent().requires_feature(Feature::VaultSettings).changes_external_system(),
     ])
-    .regularly(rotation::DELAY, rotation::complete)
-    .renews_by(cloud::renew::<Role>)
-    .tells_roles_by(cloud::role_name::<Role>)
+    .with_periodic_task(rotation::PROPAGATION_DELAY, rotation::complete_rotation)
+    .on_token_renewal(cloud::renew::<AzureRole>)
+    .with_role_resolver(cloud::resolve_role_name::<AzureRole>)
 }

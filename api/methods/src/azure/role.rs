@@ -4,27 +4,30 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, case::Case as _, with_token_settings,
+    Cx, Failure, PartialUpdate, Response, Seconds, StoredRecord, TokenSettings, case::Case as _,
+    with_token_settings,
 };
 
 use super::{
-    Settings,
-    resource_id::{IDENTITY, MACHINE, ResourceId, SCALE_SET},
-    secret::StoredSecret,
+    AzureConfig,
+    resource_id::{
+        AzureResourceId, USER_ASSIGNED_IDENTITIES, VIRTUAL_MACHINE_SCALE_SETS, VIRTUAL_MACHINES,
+    },
+    secret::AzureClientSecret,
 };
 use crate::{
+    case_insensitive,
     check::require,
-    cloud::{self, Bounds, claim, within},
-    named,
+    cloud::{self, CloudRole, satisfies_bound, string_claim},
 };
 
-pub(super) const NO_LOCATIONS: &str = "bound_locations cannot be checked until the mount has client_secret or use_server_credentials, so this role rejects every login";
+pub(super) const LOCATIONS_UNVERIFIABLE_MESSAGE: &str = "bound_locations cannot be checked until the mount has client_secret or use_server_credentials, so this role rejects every login";
 
 with_token_settings! {
     /// Settings of an Azure role. A login must satisfy every constraint that is set.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Role {
+    pub(crate) struct AzureRole {
         /// IDs of groups, at least one of which the principal must belong to. Empty or `*` allows any principal.
         bound_group_ids: Vec<String>,
         /// Locations of the resources that can log in, such as `westeurope`. Requires credentials in the mount's configuration. Empty allows any.
@@ -55,13 +58,13 @@ with_token_settings! {
     }
 }
 
-impl Kept for Role {
+impl StoredRecord for AzureRole {
     const FOLDER: &str = "role";
 }
 
 /// What a token and Resource Manager say of the token's owner; empty: not known.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Principal {
+pub(crate) struct AzurePrincipal {
     pub(super) id: String,
     pub(super) groups: Vec<String>,
     pub(super) subscription: String,
@@ -74,14 +77,14 @@ pub(crate) struct Principal {
 }
 
 /// The resource that the token was issued to.
-pub(super) fn resource_id(claims: &Value) -> &str {
-    match claim(claims, "/xms_az_rid") {
-        "" => claim(claims, "/xms_mirid"),
+pub(super) fn resource_id_claim(claims: &Value) -> &str {
+    match string_claim(claims, "/xms_az_rid") {
+        "" => string_claim(claims, "/xms_mirid"),
         resource => resource,
     }
 }
 
-impl Principal {
+impl AzurePrincipal {
     /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and eight hexadecimal digits.
     /// After a lookup, its name does not count.
     pub(super) fn scale_set_name(&self) -> &str {
@@ -97,14 +100,14 @@ impl Principal {
         }
     }
 
-    pub(super) fn of(claims: &Value) -> Self {
+    pub(super) fn from_claims(claims: &Value) -> Self {
         let groups = claims
             .get("groups")
             .and_then(Value::as_array)
             .into_iter()
             .flatten();
         let mut principal = Self {
-            id: claim(claims, "/oid").to_owned(),
+            id: string_claim(claims, "/oid").to_owned(),
             groups: groups
                 .filter_map(Value::as_str)
                 .map(str::to_owned)
@@ -112,25 +115,27 @@ impl Principal {
             ..Self::default()
         };
         // Where a user-assigned identity is defined does not say where it is used.
-        let Some(id) = ResourceId::parse(resource_id(claims)).filter(|id| !id.is(IDENTITY)) else {
+        let Some(id) = AzureResourceId::parse(resource_id_claim(claims))
+            .filter(|id| !id.has_type(USER_ASSIGNED_IDENTITIES))
+        else {
             return principal;
         };
-        if id.is(MACHINE) {
+        if id.has_type(VIRTUAL_MACHINES) {
             principal.machine = id.name.to_owned();
-        } else if id.is(SCALE_SET) {
+        } else if id.has_type(VIRTUAL_MACHINE_SCALE_SETS) {
             principal.scale_set = id.name.to_owned();
         }
         principal.subscription = id.subscription.to_owned();
-        principal.resource_group = id.group.to_owned();
+        principal.resource_group = id.resource_group.to_owned();
         principal
     }
 }
 
-fn is_open(bound: &[String]) -> bool {
+fn is_unrestricted(bound: &[String]) -> bool {
     bound.is_empty() || bound == ["*"]
 }
 
-impl Role {
+impl AzureRole {
     /// Whether it restricts where a principal runs.
     pub(super) fn has_resource_bounds(&self) -> bool {
         let bounds = [
@@ -142,61 +147,68 @@ impl Role {
         bounds.iter().any(|bound| !bound.is_empty())
     }
 
-    pub(super) fn admit_identity(&self, who: &Principal) -> Result<(), Failure> {
+    pub(super) fn check_identity_bounds(&self, principal: &AzurePrincipal) -> Result<(), Failure> {
         let (ids, groups) = (&self.bound_service_principal_ids, &self.bound_group_ids);
         require(
-            is_open(ids) || within(ids, &who.id),
+            is_unrestricted(ids) || satisfies_bound(ids, &principal.id),
             "service principal not authorized",
         )?;
         require(
-            is_open(groups) || who.groups.iter().any(|group| within(groups, group)),
+            is_unrestricted(groups)
+                || principal
+                    .groups
+                    .iter()
+                    .any(|group| satisfies_bound(groups, group)),
             "groups not authorized",
         )
     }
 
-    pub(super) fn admit_place(
+    pub(super) fn check_subscription_and_group(
         &self,
         subscription: &str,
         resource_group: &str,
     ) -> Result<(), Failure> {
         require(
-            within(&self.bound_subscription_ids, subscription),
+            satisfies_bound(&self.bound_subscription_ids, subscription),
             "subscription not authorized",
         )?;
         require(
-            within(&self.bound_resource_groups, resource_group),
+            satisfies_bound(&self.bound_resource_groups, resource_group),
             "resource group not authorized",
         )
     }
 }
 
-impl Bounds for Role {
-    type Client = Principal;
+impl CloudRole for AzureRole {
+    type Client = AzurePrincipal;
 
-    fn admit(&self, who: &Principal) -> Result<(), Failure> {
-        self.admit_identity(who)?;
-        self.admit_place(&who.subscription, &who.resource_group)?;
+    fn check_bounds(&self, principal: &AzurePrincipal) -> Result<(), Failure> {
+        self.check_identity_bounds(principal)?;
+        self.check_subscription_and_group(&principal.subscription, &principal.resource_group)?;
         // Some resource providers return display names, such as `West Europe`.
         let compact = |location: &String| location.replace(' ', "");
         let locations = Vec::from_iter(self.bound_locations.iter().map(compact));
         require(
-            within(&locations, &compact(&who.location)),
+            satisfies_bound(&locations, &compact(&principal.location)),
             "location not authorized",
         )?;
         require(
-            within(&self.bound_scale_sets, who.scale_set_name()),
+            satisfies_bound(&self.bound_scale_sets, principal.scale_set_name()),
             "scale set not authorized",
         )
     }
 
-    fn token(&self) -> TokenSettings {
+    fn grant_token_settings(&self) -> TokenSettings {
         self.token_settings()
     }
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    cloud::refuse_unknown_bounds(cx, &change)?;
-    let mut role = change.onto(named::find(cx, &change.name).await?)?;
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<AzureRole>,
+) -> Result<Response, Failure> {
+    cloud::reject_unknown_bounds(cx, &change)?;
+    let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses, period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
     let bounds = [
@@ -208,19 +220,19 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
         &role.bound_subscription_ids,
     ];
     require(
-        !bounds.iter().all(|bound| is_open(bound)),
+        !bounds.iter().all(|bound| is_unrestricted(bound)),
         // hvac's tests match this text.
         "must have at least one bound constraint when creating/updating a role",
     )?;
     cx.store.put(&change.name.fold_case(), &role)?;
-    let response = Answer::default();
-    if role.bound_locations.is_empty() || cx.store.contains::<StoredSecret>("").await? {
+    let response = Response::default();
+    if role.bound_locations.is_empty() || cx.store.contains::<AzureClientSecret>("").await? {
         return Ok(response);
     }
-    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
-    Ok(if settings.use_server_credentials {
+    let config: AzureConfig = cx.store.get("").await?.unwrap_or_default();
+    Ok(if config.use_server_credentials {
         response
     } else {
-        response.warn(NO_LOCATIONS)
+        response.with_warning(LOCATIONS_UNVERIFIABLE_MESSAGE)
     })
 }

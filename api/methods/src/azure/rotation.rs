@@ -8,68 +8,78 @@ use std::time::Duration;
 
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
-use strongroom_kit::{Cx, Failure, Secret, elsewhere, made, remote::Retry, table::is_name};
+use strongroom_kit::{
+    Cx, Failure, Secret, random, remote::Retry, table::is_generic_name, with_external_timeout,
+};
 
 use super::{
-    Settings,
-    client::Service,
-    secret::{NextSecret, StoredSecret},
+    AzureConfig,
+    client::AzureApiClient,
+    secret::{AzureClientSecret, PendingClientSecret},
 };
-use crate::{check::require, cloud::api::Api};
+use crate::{check::require, cloud::api::CloudJsonApi};
 
 /// How old a new secret is before it is used, and how often that is checked.
-pub(super) const DELAY: Duration = Duration::from_secs(60);
+pub(super) const PROPAGATION_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Application {
+struct GraphApplication {
     id: String,
-    password_credentials: Vec<Password>,
+    password_credentials: Vec<GraphPasswordCredential>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Password {
+struct GraphPasswordCredential {
     key_id: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct NewPassword {
+struct GraphAddPasswordResponse {
     secret_text: Secret,
 }
 
-fn no_application() -> Failure {
+fn application_not_found() -> Failure {
     Failure::Refused("Microsoft Graph has no application with this client_id".to_owned())
 }
 
-async fn application(api: &Api<'_, Service>, client_id: &str) -> Result<Application, Failure> {
-    require(is_name(client_id), "client_id is not an application ID")?;
+async fn fetch_application(
+    api: &CloudJsonApi<'_, AzureApiClient>,
+    client_id: &str,
+) -> Result<GraphApplication, Failure> {
+    require(
+        is_generic_name(client_id),
+        "client_id is not an application ID",
+    )?;
     let path = ["v1.0", &format!("applications(appId='{client_id}')")];
     let url = api.url(&path, &[("$select", "id,passwordCredentials")])?;
-    api.find(&url, None).await?.ok_or_else(no_application)
+    api.fetch_json(&url, None)
+        .await?
+        .ok_or_else(application_not_found)
 }
 
-pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    let no_secret = || Failure::bad("the mount has no client_secret to rotate");
-    let settings: Settings = cx.store.get("").await?.ok_or_else(no_secret)?;
-    let mut stored: StoredSecret = cx.store.get("").await?.ok_or_else(no_secret)?;
+pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let no_secret = || Failure::bad_request("the mount has no client_secret to rotate");
+    let config: AzureConfig = cx.store.get("").await?.ok_or_else(no_secret)?;
+    let mut stored: AzureClientSecret = cx.store.get("").await?.ok_or_else(no_secret)?;
     // The old secrets are removed, so the mount would be locked out when the new one expires.
     require(
-        settings.root_password_ttl().0 >= 3600,
+        config.root_password_ttl().0 >= 3600,
         "root_password_ttl must be at least 1h for a rotation",
     )?;
-    let expiry = i64::try_from(cx.now().saturating_add(settings.root_password_ttl().0)).ok();
+    let expiry = i64::try_from(cx.now().saturating_add(config.root_password_ttl().0)).ok();
     let expiry = expiry.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
-    let expiry = expiry.ok_or_else(|| Failure::bad("root_password_ttl is too long"))?;
-    let name = format!("strongroom-{}", made::uuid()?);
+    let expiry = expiry.ok_or_else(|| Failure::bad_request("root_password_ttl is too long"))?;
+    let name = format!("strongroom-{}", random::uuid()?);
     let body =
         json!({"passwordCredential": {"displayName": name, "endDateTime": expiry.to_string()}});
-    let graph = Service::graph(cx, &settings, &stored.current)?;
-    let add = async {
-        let application = application(&graph.api(), &settings.client_id).await?;
+    let graph = AzureApiClient::graph(cx, &config, &stored.current)?;
+    let add_password = async {
+        let application = fetch_application(&graph.api(), &config.client_id).await?;
         // A secret whose response is lost is known to nobody, and the next rotation removes it.
-        let api = Api {
+        let api = CloudJsonApi {
             retry: Retry::NEVER,
             ..graph.api()
         };
@@ -77,35 +87,40 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             &["v1.0", "applications", &application.id, "addPassword"],
             &[],
         )?;
-        let new: Option<NewPassword> = api.find(&url, Some(&body)).await?;
+        let added: Option<GraphAddPasswordResponse> = api.fetch_json(&url, Some(&body)).await?;
         Ok((
             application.password_credentials,
-            new.ok_or_else(no_application)?,
+            added.ok_or_else(application_not_found)?,
         ))
     };
-    let (old, new) = elsewhere(add).await?;
-    stored.obsolete = old.into_iter().map(|password| password.key_id).collect();
-    stored.next = Some(NextSecret {
-        secret: new.secret_text,
+    let (existing_passwords, added) = with_external_timeout(add_password).await?;
+    stored.obsolete = existing_passwords
+        .into_iter()
+        .map(|password| password.key_id)
+        .collect();
+    stored.next = Some(PendingClientSecret {
+        secret: added.secret_text,
         created: cx.now(),
     });
     cx.store.put("", &stored)
 }
 
 /// Switches to the new secret and removes the older ones. What fails is repeated the next time.
-pub(super) async fn complete(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    let Some(mut stored) = cx.store.get::<StoredSecret>("").await? else {
+pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let Some(mut stored) = cx.store.get::<AzureClientSecret>("").await? else {
         return Ok(());
     };
     let secret = match &stored.next {
-        Some(next) if cx.now() >= next.created.saturating_add(DELAY.as_secs()) => &next.secret,
+        Some(next) if cx.now() >= next.created.saturating_add(PROPAGATION_DELAY.as_secs()) => {
+            &next.secret
+        }
         None if !stored.obsolete.is_empty() => &stored.current,
         _ => return Ok(()),
     };
-    let settings: Settings = cx.store.need("").await?;
-    let graph = Service::graph(cx, &settings, secret)?;
+    let config: AzureConfig = cx.store.get_or_not_found("").await?;
+    let graph = AzureApiClient::graph(cx, &config, secret)?;
     let api = graph.api();
-    let application = elsewhere(application(&api, &settings.client_id)).await?;
+    let application = with_external_timeout(fetch_application(&api, &config.client_id)).await?;
     if let Some(next) = stored.next.take() {
         stored.current = next.secret;
         cx.store.put("", &stored)?;
@@ -119,7 +134,7 @@ pub(super) async fn complete(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     for password in &application.password_credentials {
         if stored.obsolete.contains(&password.key_id) {
             let body = json!({"keyId": password.key_id});
-            elsewhere(api.find::<IgnoredAny>(&url, Some(&body))).await?;
+            with_external_timeout(api.fetch_json::<IgnoredAny>(&url, Some(&body))).await?;
         }
     }
     stored.obsolete.clear();

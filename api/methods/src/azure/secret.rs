@@ -1,31 +1,31 @@
 //! The mount's stored client secret.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Kept, Secret};
+use strongroom_kit::{Secret, StoredRecord};
 
 /// `client_secret`, and the state of its rotation.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StoredSecret {
+pub(super) struct AzureClientSecret {
     pub(super) current: Secret,
     /// Replaces `current` as soon as Entra ID accepts it.
-    pub(super) next: Option<NextSecret>,
+    pub(super) next: Option<PendingClientSecret>,
     /// Key IDs of the secrets to remove from the application once there is no `next`.
     pub(super) obsolete: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct NextSecret {
+pub(super) struct PendingClientSecret {
     pub(super) secret: Secret,
     /// Unix time in seconds.
     pub(super) created: u64,
 }
 
-impl Kept for StoredSecret {
+impl StoredRecord for AzureClientSecret {
     const FOLDER: &str = "client-secret";
     const WRAPPED: bool = true;
 }
 
-impl StoredSecret {
+impl AzureClientSecret {
     pub(super) fn new(current: Secret) -> Self {
         Self {
             current,

@@ -8,85 +8,91 @@ use std::{
 use serde::Deserialize;
 use strongroom_kit::{
     Failure,
-    memory::{Ages, Memory},
-    remote::{Call, Retry, Trust},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{OutboundRequest, Retry, ServerTrust},
 };
 
-use crate::jose::keys::VerifyError;
+use crate::jose::keys::JwtSignatureError;
 
-const AGES: Ages = Ages {
+const TENANT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(3600),
     usable: Duration::from_secs(24 * 3600),
 };
-static TENANTS: LazyLock<Memory<Tenant, Failure>> = LazyLock::new(|| Memory::new(1_000));
+static TENANT_CACHE: LazyLock<FetchCache<AzureTenant, Failure>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// From the discovery document.
 #[derive(Deserialize)]
-pub(super) struct Tenant {
+pub(super) struct AzureTenant {
     /// `https://HOST/TENANT_ID/`.
     pub(super) issuer: String,
     pub(super) jwks_uri: String,
 }
 
 /// The tenant ID in an issuer's URL.
-pub(super) fn id_in(issuer: &str) -> &str {
+pub(super) fn id_from_issuer(issuer: &str) -> &str {
     issuer.split('/').nth(3).unwrap_or_default()
 }
 
 /// The tenant at the first of `urls` that responds.
-pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<Tenant>, Failure> {
+pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<AzureTenant>, Failure> {
     let fetch = Box::pin(async {
         for url in urls {
-            match fetch(url, retry).await {
+            match fetch_discovery_document(url, retry).await {
                 Ok(tenant) => return Ok(tenant),
                 Err(error) => {
                     tracing::warn!(%error, "failed to fetch the discovery document of an Azure tenant")
                 }
             }
         }
-        Err(Failure::Away(VerifyError::Unavailable.to_string()))
+        Err(Failure::Away(JwtSignatureError::Unavailable.to_string()))
     });
-    TENANTS.get(&urls.join(" "), AGES, fetch).await
+    TENANT_CACHE
+        .get_or_fetch(&urls.join(" "), TENANT_CACHE_AGES, fetch)
+        .await
 }
 
-async fn fetch(url: &str, retry: Retry) -> Result<Tenant, String> {
+async fn fetch_discovery_document(url: &str, retry: Retry) -> Result<AzureTenant, String> {
     let (url, trust) = (
         format!("{url}/.well-known/openid-configuration"),
-        Trust::default(),
+        ServerTrust::default(),
     );
-    let response = Call::get(&url, &trust).retrying(retry).send().await;
+    let response = OutboundRequest::get(&url, &trust)
+        .with_retry(retry)
+        .send()
+        .await;
     let response = response.map_err(|error| error.to_string())?;
     if response.status != 200 {
         return Err(format!("status {}", response.status));
     }
-    let tenant = serde_json::from_slice::<Tenant>(&response.body).ok();
+    let tenant = serde_json::from_slice::<AzureTenant>(&response.body).ok();
     // An empty issuer would match every token.
-    let tenant = tenant.filter(|tenant| !id_in(&tenant.issuer).is_empty());
+    let tenant = tenant.filter(|tenant| !id_from_issuer(&tenant.issuer).is_empty());
     tenant.ok_or_else(|| "the response is not a tenant's discovery document".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use strongroom_kit::testing::{Said, StandIn};
+    use strongroom_kit::testing::{MockHttpServer, MockResponse};
 
     use super::*;
-    use crate::azure::Settings;
+    use crate::azure::AzureConfig;
 
     #[tokio::test]
     async fn a_domain_name_resolves_to_the_tenant_id_at_either_host() {
-        let server = StandIn::start(|request| match request.line.as_str() {
-            "GET /bank.test/.well-known/openid-configuration" => Said::new(
+        let server = MockHttpServer::start(|request| match request.line.as_str() {
+            "GET /bank.test/.well-known/openid-configuration" => MockResponse::new(
                 200,
                 json!({"issuer": "https://issuer.test/1-2/", "jwks_uri": "k"}),
             ),
-            _ => Said::new(403, ""),
+            _ => MockResponse::new(403, ""),
         });
         let server = server.await.unwrap();
         let [open, blocked] = ["bank.test", "blocked"].map(|path| format!("{}/{path}", server.url));
         for urls in [[open.clone(), blocked.clone()], [blocked.clone(), open]] {
             assert_eq!(
-                id_in(&discover(&urls, Retry::NEVER).await.unwrap().issuer),
+                id_from_issuer(&discover(&urls, Retry::NEVER).await.unwrap().issuer),
                 "1-2"
             );
         }
@@ -99,7 +105,7 @@ mod tests {
     #[test]
     fn each_cloud_has_its_login_host() {
         let settings = json!({"environment": "AzureUSGovernmentCloud", "tenant_id": "T"});
-        let settings: Settings = serde_json::from_value(settings).unwrap();
+        let settings: AzureConfig = serde_json::from_value(settings).unwrap();
         assert_eq!(
             settings.discovery_urls().unwrap()[0],
             "https://login.microsoftonline.us/t"

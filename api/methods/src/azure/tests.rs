@@ -7,14 +7,15 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Fields, Grant,
+    Failure, LoginGrant,
     Operation::{Delete, Write},
-    testing::{Asked, Said, StandIn, TestMount},
+    RequestFields,
+    testing::{MockHttpServer, MockRequest, MockResponse, TestMount},
 };
 
 use crate::{
     cloud::tests::{NOW, mount, parameter, read, set_environment, write},
-    jose::signer::Signer,
+    jose::signer::TestJwtSigner,
 };
 
 const GROUP: &str = "/subscriptions/s/resourceGroups/g/providers";
@@ -34,7 +35,7 @@ fn id(resource: &str) -> String {
 }
 
 /// The principal `o` is an identity of every resource but `foreign`.
-fn resource_manager(request: &Asked, path: &str) -> Said {
+fn resource_manager(request: &MockRequest, path: &str) -> MockResponse {
     let system = json!({"principalId": "o"});
     let body = match path
         .replace(&format!("{GROUP}/"), "")
@@ -51,9 +52,9 @@ fn resource_manager(request: &Asked, path: &str) -> Said {
             "location": "westeurope", "identity": {"userAssignedIdentities": {id(IDENTITY): {}}},
             "properties": {"virtualMachineScaleSet": {"id": id("Microsoft.Compute/virtualMachineScaleSets/web")}},
         }),
-        "GET virtualMachines/busy" => return Said::new(503, ""),
+        "GET virtualMachines/busy" => return MockResponse::new(503, ""),
         "GET virtualMachines/hidden" => {
-            return Said::new(403, json!({"error": {"code": "AuthorizationFailed"}}));
+            return MockResponse::new(403, json!({"error": {"code": "AuthorizationFailed"}}));
         }
         "GET virtualMachineScaleSets/web" => {
             json!({"location": "westeurope", "identity": {"userAssignedIdentities": {id(IDENTITY): system}}})
@@ -73,12 +74,12 @@ fn resource_manager(request: &Asked, path: &str) -> Said {
                 _ => json!({"value": [{"properties": system}]}),
             }
         }
-        _ => return Said::new(404, ""),
+        _ => return MockResponse::new(404, ""),
     };
-    Said::new(200, body)
+    MockResponse::new(200, body)
 }
 
-fn azure(request: &Asked, keys: &Value, application: &mut Application) -> Said {
+fn azure(request: &MockRequest, keys: &Value, application: &mut Application) -> MockResponse {
     let url = format!("http://{}", request.header("host"));
     let (path, _) = request.line.split_once('?').unwrap_or((&request.line, ""));
     let body = match path {
@@ -92,11 +93,11 @@ fn azure(request: &Asked, keys: &Value, application: &mut Application) -> Said {
         "POST /t/oauth2/v2.0/token" => {
             let secret = parameter(request, "client_secret");
             if !application.secrets.contains(&secret) || secret == application.propagating {
-                return Said::new(401, json!({"error": "invalid_client"}));
+                return MockResponse::new(401, json!({"error": "invalid_client"}));
             }
             json!({"access_token": secret, "expires_in": 0})
         }
-        _ if request.header("authorization").is_empty() => return Said::new(401, ""),
+        _ if request.header("authorization").is_empty() => return MockResponse::new(401, ""),
         "GET /v1.0/applications(appId='c')" => {
             json!({"id": "app", "passwordCredentials": Vec::from_iter(application.secrets.iter().map(|id| json!({"keyId": id})))})
         }
@@ -107,27 +108,31 @@ fn azure(request: &Asked, keys: &Value, application: &mut Application) -> Said {
         "POST /v1.0/applications/app/removePassword" => {
             let body: Value = serde_json::from_str(&request.body).unwrap();
             application.secrets.remove(body["keyId"].as_str().unwrap());
-            return Said::new(204, "");
+            return MockResponse::new(204, "");
         }
         _ => return resource_manager(request, path),
     };
-    Said::new(200, body)
+    MockResponse::new(200, body)
 }
 
 struct Fixture {
-    azure: StandIn,
+    azure: MockHttpServer,
     application: Arc<Mutex<Application>>,
     mount: TestMount<'static>,
-    signer: Signer,
+    signer: TestJwtSigner,
 }
 
 impl Fixture {
     async fn new(client_secret: &str) -> Self {
-        let (signer, application) = (Signer::new("k"), Arc::<Mutex<Application>>::default());
+        let (signer, application) = (
+            TestJwtSigner::new("k"),
+            Arc::<Mutex<Application>>::default(),
+        );
         application.lock().unwrap().secrets.insert("old".to_owned());
         let (keys, shared) = (json!({"keys": [signer.jwk()]}), Arc::clone(&application));
-        let server =
-            StandIn::start(move |request| azure(request, &keys, &mut shared.lock().unwrap()));
+        let server = MockHttpServer::start(move |request| {
+            azure(request, &keys, &mut shared.lock().unwrap())
+        });
         let (azure, mount) = (server.await.unwrap(), mount("azure"));
         let url = &azure.url;
         let config = json!({
@@ -149,7 +154,7 @@ impl Fixture {
         role: Value,
         resource: &str,
         mut request: Value,
-    ) -> Result<Grant, Failure> {
+    ) -> Result<LoginGrant, Failure> {
         self.mount.run(Delete, "role/r", "{}").await.unwrap();
         write(&self.mount, "role/r", role).await;
         let claims = json!({"iss": self.azure.url, "aud": "r", "iat": NOW, "tid": "t", "oid": "o", "xms_mirid": id(resource)});
@@ -169,7 +174,7 @@ impl Fixture {
             .await
             .unwrap();
         self.azure
-            .asked()
+            .requests()
             .last()
             .unwrap()
             .header("authorization")
@@ -180,7 +185,9 @@ impl Fixture {
         self.mount.now_ms += seconds * 1000;
         let table = self.mount.table;
         self.mount
-            .within(&Fields::default(), async |cx| table.work(cx).await)
+            .with_transaction(&RequestFields::default(), async |cx| {
+                table.run_periodic_task(cx).await
+            })
             .await
     }
 }
@@ -361,10 +368,10 @@ async fn the_servers_identity_is_used_only_on_request() {
             .to_string()
             .contains("rejects every login")
     );
-    let is_public = |request: &Asked| {
+    let is_public = |request: &MockRequest| {
         request.line.ends_with("/keys") || request.line.ends_with("/openid-configuration")
     };
-    assert!(fixture.azure.asked().iter().all(is_public));
+    assert!(fixture.azure.requests().iter().all(is_public));
     write(
         &fixture.mount,
         "config",
@@ -393,7 +400,7 @@ async fn only_the_environment_redirects_the_servers_secret() {
     let role = json!({"bound_resource_groups": "g"});
     let outcome = fixture.log_in(role, VM, json!({})).await;
     assert!(matches!(outcome, Err(Failure::Refused(_))));
-    let requests = fixture.azure.asked();
+    let requests = fixture.azure.requests();
     assert!(requests.iter().all(|request| request.body.is_empty()));
     set_environment(&[secret, ("AZURE_AUTHORITY_HOST", &fixture.azure.url)]);
     assert_eq!(fixture.lookup_token().await, "Bearer old");
@@ -407,7 +414,7 @@ async fn the_secret_is_stored_wrapped_and_cannot_be_read_or_redirected() {
     assert!(
         mount
             .data
-            .all()
+            .paths()
             .contains(&("client-secret".to_owned(), true))
     );
     assert_eq!(read(mount, "config").get("client_secret"), None);
@@ -425,7 +432,7 @@ async fn the_secret_is_stored_wrapped_and_cannot_be_read_or_redirected() {
             .contains("client_secret is required")
     );
     mount.run(Delete, "config", "{}").await.unwrap();
-    assert_eq!(mount.data.all(), []);
+    assert_eq!(mount.data.paths(), []);
 }
 
 #[tokio::test]
@@ -435,7 +442,7 @@ async fn level_1_stores_no_credentials() {
     let config =
         json!({"tenant_id": "t", "resource": "r", "client_secret": "s", "root_password_ttl": 60});
     assert_eq!(write(&mount, "config", config).await.warnings.len(), 2);
-    assert_eq!(mount.data.all(), [("config".to_owned(), false)]);
+    assert_eq!(mount.data.paths(), [("config".to_owned(), false)]);
     for config in [
         json!({"use_server_credentials": true}),
         json!({"graph_url": "https://graph.invalid"}),
@@ -461,7 +468,7 @@ async fn the_old_secret_is_removed_only_after_the_new_one_works() {
     assert!(
         fixture
             .azure
-            .asked()
+            .requests()
             .last()
             .unwrap()
             .body
@@ -474,9 +481,9 @@ async fn the_old_secret_is_removed_only_after_the_new_one_works() {
     assert_eq!(secrets(), ["new", "old"]);
     fixture.after(1).await.unwrap();
     assert_eq!(secrets(), ["new"]);
-    let requests = fixture.azure.asked().len();
+    let requests = fixture.azure.requests().len();
     fixture.after(1).await.unwrap();
-    assert_eq!(fixture.azure.asked().len(), requests);
+    assert_eq!(fixture.azure.requests().len(), requests);
 
     let mut slow = Fixture::new("old").await;
     "new".clone_into(&mut slow.application.lock().unwrap().propagating);

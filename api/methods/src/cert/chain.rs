@@ -5,7 +5,7 @@ use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use std::time::Duration;
 use strongroom_kit::{
     pem,
-    tls::{Usage, direct_issuer},
+    tls::{CertificatePurpose, direct_issuer},
 };
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
 use x509_parser::{
@@ -21,22 +21,23 @@ use x509_parser::{
 const MAX_INTERMEDIATES: usize = 8;
 
 /// The certificates in a PEM text. As in Vault, a damaged one does not hide the others.
-pub(super) fn of_pem(text: &str) -> Vec<CertificateDer<'static>> {
+pub(super) fn parse_pem_certificates(text: &str) -> Vec<CertificateDer<'static>> {
     let parts = text.split_inclusive("-----END CERTIFICATE-----");
-    let all = parts.flat_map(|part| pem::certificates(part).unwrap_or_default());
-    all.filter(|one| x509_parser::parse_x509_certificate(one).is_ok())
+    let certificates = parts.flat_map(|part| pem::certificates(part).unwrap_or_default());
+    certificates
+        .filter(|certificate| x509_parser::parse_x509_certificate(certificate).is_ok())
         .collect()
 }
 
 /// A client's certificate, or one above it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CertificateAttributes {
     pub(super) common_name: String,
     pub(super) organizations: Vec<String>,
-    pub(super) units: Vec<String>,
-    pub(super) dns: Vec<String>,
-    pub(super) emails: Vec<String>,
-    pub(super) uris: Vec<String>,
+    pub(super) organizational_units: Vec<String>,
+    pub(super) dns_sans: Vec<String>,
+    pub(super) email_sans: Vec<String>,
+    pub(super) uri_sans: Vec<String>,
     /// By OID, for those that hold a text.
     pub(super) extensions: Vec<(String, String)>,
     /// Decimal.
@@ -47,12 +48,14 @@ pub(super) struct Facts {
     pub(super) issuer: Vec<u8>,
 }
 
-fn texts<'a>(attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Vec<String> {
-    attributes.filter_map(text).collect()
+fn attribute_strings<'a>(
+    attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>,
+) -> Vec<String> {
+    attributes.filter_map(attribute_string).collect()
 }
 
 /// Older CAs encode names outside ASCII as `T61String`, which is Latin-1 in practice, or as `BMPString`.
-fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+fn attribute_string(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = attribute.attr_value();
     if value.tag() == Tag::T61String {
         return Some(value.data.iter().copied().map(char::from).collect());
@@ -66,29 +69,31 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
 }
 
 fn common_name(name: &X509Name<'_>) -> String {
-    texts(name.iter_common_name())
+    attribute_strings(name.iter_common_name())
         .into_iter()
         .next_back()
         .unwrap_or_default()
 }
 
 /// As `12:ab:…`.
-fn colons(bytes: &[u8]) -> String {
+fn colon_hex(bytes: &[u8]) -> String {
     let bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     bytes.join(":")
 }
 
-impl Facts {
+impl CertificateAttributes {
     /// `None`: it cannot be read.
-    pub(super) fn of(der: &[u8]) -> Option<Self> {
+    pub(super) fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         if !rest.is_empty() {
             return None;
         }
-        let mut facts = Self {
+        let mut attributes = Self {
             common_name: common_name(certificate.subject()),
-            organizations: texts(certificate.subject().iter_organization()),
-            units: texts(certificate.subject().iter_organizational_unit()),
+            organizations: attribute_strings(certificate.subject().iter_organization()),
+            organizational_units: attribute_strings(
+                certificate.subject().iter_organizational_unit(),
+            ),
             serial: certificate.serial.to_string(),
             issuer: certificate.issuer().as_raw().to_vec(),
             ..Self::default()
@@ -96,33 +101,33 @@ impl Facts {
         for extension in certificate.extensions() {
             let parsed = extension.parsed_extension();
             if let Parsed::SubjectKeyIdentifier(id) = parsed {
-                facts.subject_key_id = colons(id.0);
+                attributes.subject_key_id = colon_hex(id.0);
             } else if let Parsed::AuthorityKeyIdentifier(id) = parsed {
                 let id = id.key_identifier.as_ref();
-                facts.authority_key_id = id.map_or_else(String::new, |id| colons(id.0));
+                attributes.authority_key_id = id.map_or_else(String::new, |id| colon_hex(id.0));
             } else if let Parsed::SubjectAlternativeName(names) = parsed {
-                facts.add_names(&names.general_names);
+                attributes.add_subject_alt_names(&names.general_names);
             } else if matches!(parsed, Parsed::ParseError { .. }) {
                 return None;
             }
             let text = parse_der(extension.value).ok();
             if let Some(text) = text.as_ref().and_then(|(_, value)| value.as_str().ok()) {
-                facts
+                attributes
                     .extensions
                     .push((extension.oid.to_id_string(), text.to_owned()));
             }
         }
-        Some(facts)
+        Some(attributes)
     }
 
-    fn add_names(&mut self, names: &[GeneralName<'_>]) {
+    fn add_subject_alt_names(&mut self, names: &[GeneralName<'_>]) {
         for name in names {
             if let GeneralName::DNSName(text) = name {
-                self.dns.push((*text).to_owned());
+                self.dns_sans.push((*text).to_owned());
             } else if let GeneralName::RFC822Name(text) = name {
-                self.emails.push((*text).to_owned());
+                self.email_sans.push((*text).to_owned());
             } else if let GeneralName::URI(text) = name {
-                self.uris.push((*text).to_owned());
+                self.uri_sans.push((*text).to_owned());
             }
         }
     }
@@ -139,18 +144,18 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
 }
 
 /// The issuer of a certificate that a role trusts directly: one of the `configured` certificates, or of those `shown` by the client.
-pub(super) fn issuer_of(
-    own: &[u8],
+pub(super) fn find_issuer(
+    leaf: &[u8],
     configured: &[CertificateDer<'_>],
-    shown: &[Vec<u8>],
+    presented: &[Vec<u8>],
 ) -> Option<Vec<u8>> {
-    let key_id = Facts::of(own)?.authority_key_id;
-    let (_, parsed) = x509_parser::parse_x509_certificate(own).ok()?;
+    let key_id = CertificateAttributes::from_der(leaf)?.authority_key_id;
+    let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
     // A second key that fits a given signature is easy to compute, so a client's word counts only for the key that the CA has named.
-    let is_named = |candidate: &&[u8]| {
+    let matches_key_id = |candidate: &&[u8]| {
         x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
             let key = &candidate.public_key().subject_public_key.data;
-            colons(digest(&SHA1_FOR_LEGACY_USE_ONLY, key).as_ref()) == key_id
+            colon_hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, key).as_ref()) == key_id
         })
     };
     let has_issued = |candidate: &&[u8]| {
@@ -161,36 +166,43 @@ pub(super) fn issuer_of(
                     .is_ok()
         })
     };
-    let shown = shown.iter().map(Vec::as_slice).filter(is_named);
-    let mut candidates = configured.iter().map(|one| &**one).chain(shown);
+    let presented = presented.iter().map(Vec::as_slice).filter(matches_key_id);
+    let mut candidates = configured
+        .iter()
+        .map(|certificate| &**certificate)
+        .chain(presented);
     candidates.find(has_issued).map(<[u8]>::to_vec)
 }
 
 /// The certificates from the client's up to one of `trusted`, if there is such a way; `now` in seconds since the Unix epoch.
-pub(super) fn trusted(
-    shown: &[Vec<u8>],
+pub(super) fn verify_chain(
+    presented: &[Vec<u8>],
     trusted: &[CertificateDer<'_>],
     now: u64,
 ) -> Option<Vec<Vec<u8>>> {
-    let (own, above) = shown.split_first()?;
-    if trusted.iter().any(|one| one.as_ref() == own) && (is_ca(trusted.first()?) || !is_ca(own)) {
+    let (leaf, intermediates) = presented.split_first()?;
+    if trusted
+        .iter()
+        .any(|certificate| certificate.as_ref() == leaf)
+        && (is_ca(trusted.first()?) || !is_ca(leaf))
+    {
         // The role knows this very client.
-        let (_, parsed) = x509_parser::parse_x509_certificate(own).ok()?;
-        return is_valid_at(&parsed, now).then(|| vec![own.clone()]);
+        let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
+        return is_valid_at(&parsed, now).then(|| vec![leaf.clone()]);
     }
     if !is_ca(trusted.first()?) {
         // The role is for single clients. Their CA is listed for revocation checks, not to admit its other clients.
         return None;
     }
-    let own_der = CertificateDer::from(own.as_slice());
-    let above: Vec<_> = above
+    let leaf_der = CertificateDer::from(leaf.as_slice());
+    let intermediates: Vec<_> = intermediates
         .iter()
-        .map(|one| CertificateDer::from(one.as_slice()))
+        .map(|certificate| CertificateDer::from(certificate.as_slice()))
         .collect();
-    if let Some(chain) = legacy_chain(&own_der, &above, trusted, now) {
+    if let Some(chain) = verify_legacy_chain(&leaf_der, &intermediates, trusted, now) {
         return Some(chain);
     }
-    let client = EndEntityCert::try_from(&own_der).ok()?;
+    let end_entity = EndEntityCert::try_from(&leaf_der).ok()?;
     trusted.iter().find_map(|root| {
         let (_, parsed) = x509_parser::parse_x509_certificate(root).ok()?;
         if !parsed.is_ca() || !is_valid_at(&parsed, now) {
@@ -198,45 +210,46 @@ pub(super) fn trusted(
         }
         let anchor: TrustAnchor<'_> = webpki::anchor_from_trusted_cert(root).ok()?;
         let anchors = [anchor];
-        let path = client.verify_for_usage(
+        let path = end_entity.verify_for_usage(
             ALL_VERIFICATION_ALGS,
             &anchors,
-            &above,
+            &intermediates,
             UnixTime::since_unix_epoch(Duration::from_secs(now)),
             KeyUsage::client_auth(),
             None,
             None,
         );
         let path = path.ok()?;
-        let between = path
+        let path_intermediates = path
             .intermediate_certificates()
-            .map(|one| one.der().to_vec());
+            .map(|certificate| certificate.der().to_vec());
         Some(
-            [own.clone()]
+            [leaf.clone()]
                 .into_iter()
-                .chain(between)
+                .chain(path_intermediates)
                 .chain([root.to_vec()])
                 .collect(),
         )
     })
 }
 
-/// As [`trusted`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki refuses as an end entity.
-fn legacy_chain(
-    own: &CertificateDer<'_>,
+/// As [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki refuses as an end entity.
+fn verify_legacy_chain(
+    leaf: &CertificateDer<'_>,
     presented: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
     now: u64,
 ) -> Option<Vec<Vec<u8>>> {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
     let presented = presented.get(..MAX_INTERMEDIATES).unwrap_or(presented);
-    let mut chain = vec![own.to_vec()];
+    let mut chain = vec![leaf.to_vec()];
     for intermediates in 0..=presented.len() {
         let issuer_among = |candidates: &[CertificateDer<'_>]| {
             let last = CertificateDer::from(chain.last()?.as_slice());
             let cas = candidates.iter().filter(|ca| may_issue(ca, intermediates));
             let cas: Vec<_> = cas.map(|ca| CertificateDer::from(ca.as_ref())).collect();
-            direct_issuer(&last, &cas, Usage::Client, now).map(|issuer| issuer.to_vec())
+            direct_issuer(&last, &cas, CertificatePurpose::Client, now)
+                .map(|issuer| issuer.to_vec())
         };
         if let Some(root) = issuer_among(trusted) {
             chain.push(root);
@@ -253,7 +266,10 @@ fn may_issue(certificate: &[u8], intermediates: usize) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
         let constraints = parsed.basic_constraints().ok().flatten();
         constraints.is_some_and(|extension| {
-            let allows = |most: u32| usize::try_from(most).is_ok_and(|most| intermediates <= most);
+            let allows = |max_path_length: u32| {
+                usize::try_from(max_path_length)
+                    .is_ok_and(|max_path_length| intermediates <= max_path_length)
+            };
             extension.value.ca && extension.value.path_len_constraint.is_none_or(allows)
         })
     })

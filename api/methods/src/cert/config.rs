@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_kit::{Answer, Change, Cx, Failure, Feature, Kept};
+use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, Response, StoredRecord};
 
 use crate::response::with_defaults;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Settings {
+pub(crate) struct CertAuthConfig {
     /// Allows a token to be renewed without presenting the client certificate that it was issued for.
     pub(super) disable_binding: bool,
     /// Copies the token's certificate metadata to the entity alias, where templated policies can use it.
@@ -29,7 +29,7 @@ fn is_zero(size: &i64) -> bool {
     *size == 0
 }
 
-impl Default for Settings {
+impl Default for CertAuthConfig {
     fn default() -> Self {
         Self {
             disable_binding: false,
@@ -41,38 +41,43 @@ impl Default for Settings {
     }
 }
 
-impl Kept for Settings {
+impl StoredRecord for CertAuthConfig {
     const FOLDER: &str = "config";
 }
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
+pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let config: CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
     with_defaults(
-        &settings,
+        &config,
         json!({"enable_metadata_on_failures": false, "role_cache_size": 0}),
     )
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let mut new = change.onto(cx.store.get("").await?)?;
-    if !(2..=100_000).contains(&new.ocsp_cache_size) {
-        return Err(Failure::bad(
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<CertAuthConfig>,
+) -> Result<Response, Failure> {
+    let mut config = change.apply_to(cx.store.get("").await?)?;
+    if !(2..=100_000).contains(&config.ocsp_cache_size) {
+        return Err(Failure::bad_request(
             "invalid cache size, must be >= 2 and <= 100000",
         ));
     }
-    let level = cx.store.feature_level();
+    let feature_level = cx.store.feature_level();
     Feature::VaultSettings.require_for(
         "enable_metadata_on_failures",
-        new.enable_metadata_on_failures,
-        level,
+        config.enable_metadata_on_failures,
+        feature_level,
     )?;
-    let mut answer = Answer::default();
-    if let Err(why) =
-        Feature::VaultSettings.require_for("role_cache_size", new.role_cache_size != 0, level)
-    {
-        new.role_cache_size = 0;
-        answer = answer.warn(format!("ignored {why}"));
+    let mut response = Response::default();
+    if let Err(reason) = Feature::VaultSettings.require_for(
+        "role_cache_size",
+        config.role_cache_size != 0,
+        feature_level,
+    ) {
+        config.role_cache_size = 0;
+        response = response.with_warning(format!("ignored {reason}"));
     }
-    cx.store.put("", &new)?;
-    Ok(answer)
+    cx.store.put("", &config)?;
+    Ok(response)
 }

@@ -9,34 +9,35 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Kept, Name,
-    aside::{background, long},
+    Cx, Data, Failure, NamePath, StoredRecord,
     case::Case as _,
-    memory::{Ages, Memory},
+    cpu_pool::{run_background, run_long},
+    fetch_cache::{CacheMaxAges, FetchCache},
     pem,
-    remote::{Call, CallError, Trust},
+    remote::{OutboundError, OutboundRequest, ServerTrust},
 };
 use x509_parser::{prelude::FromDer as _, revocation_list::CertificateRevocationList};
 
-use super::chain::Facts;
+use super::chain::CertificateAttributes;
 
 /// Largest list that is fetched, bytes.
-const MAX_LIST: usize = 32 << 20;
+const MAX_CRL_BYTES: usize = 32 << 20;
 /// How often a list is fetched: by each node that handles logins, and by the leader, which stores it.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
-const UNCACHED: Ages = Ages {
+const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
     usable: Duration::ZERO,
 };
-const AGES: Ages = Ages {
+const CRL_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: REFRESH_INTERVAL,
     usable: Duration::from_secs(7 * 24 * 60 * 60),
 };
-static FETCHED: LazyLock<Memory<Revoked, CallError>> = LazyLock::new(|| Memory::new(1_000));
+static CRL_CACHE: LazyLock<FetchCache<RevokedSerials, OutboundError>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// What is on a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Revoked {
+pub(super) struct RevokedSerials {
     /// Who has issued the certificates: the name in DER, in hexadecimal digits. Empty in an imported list, which holds for any issuer.
     issuer: String,
     /// Decimal.
@@ -45,14 +46,14 @@ pub(super) struct Revoked {
 
 /// A list as it is stored.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct List {
+pub(crate) struct CertAuthCrl {
     /// Empty: it was given as such.
     url: String,
-    /// As of the last [`refresh`], and what logins have found since.
-    revoked: Revoked,
+    /// As of the last [`refresh_crls`], and what logins have found since.
+    revoked: RevokedSerials,
 }
 
-impl Kept for List {
+impl StoredRecord for CertAuthCrl {
     const FOLDER: &str = "crls";
     const VERSIONED: bool = true;
 }
@@ -62,73 +63,76 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// PEM or DER.
-pub(super) fn parse(list: &[u8]) -> Option<Revoked> {
-    let block = str::from_utf8(list).ok().and_then(pem::first);
-    let der = block.as_ref().map_or(list, |der| der.as_slice());
-    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
-    let serials = list.iter_revoked_certificates();
-    Some(Revoked {
-        issuer: hex(list.issuer().as_raw()),
+pub(super) fn parse(crl: &[u8]) -> Option<RevokedSerials> {
+    let block = str::from_utf8(crl).ok().and_then(pem::first);
+    let der = block.as_ref().map_or(crl, |der| der.as_slice());
+    let (_, crl) = CertificateRevocationList::from_der(der).ok()?;
+    let serials = crl.iter_revoked_certificates();
+    Some(RevokedSerials {
+        issuer: hex(crl.issuer().as_raw()),
         serials: serials
-            .map(|one| one.user_certificate.to_string())
+            .map(|entry| entry.user_certificate.to_string())
             .collect(),
     })
 }
 
-async fn download(call: Call<'_>) -> Result<Revoked, CallError> {
+async fn download(call: OutboundRequest<'_>) -> Result<RevokedSerials, OutboundError> {
     let response = call.send().await?;
     if !response.is_success() {
-        return Err(CallError::Broken(format!(
+        return Err(OutboundError::Broken(format!(
             "the server responds with status {}",
             response.status
         )));
     }
-    let parsed = background(move || parse(&response.body)).await;
-    let parsed = parsed.map_err(|error| CallError::Broken(error.to_string()))?;
-    parsed.ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
+    let parsed = run_background(move || parse(&response.body)).await;
+    let parsed = parsed.map_err(|error| OutboundError::Broken(error.to_string()))?;
+    parsed.ok_or_else(|| OutboundError::Broken("the response is not a CRL".to_owned()))
 }
 
-async fn fetched(url: &str, ages: Ages) -> Result<Arc<Revoked>, CallError> {
+async fn fetch_cached(url: &str, ages: CacheMaxAges) -> Result<Arc<RevokedSerials>, OutboundError> {
     let fetch = async {
-        let trust = Trust::default();
-        let call = Call::get(url, &trust)
-            .with("accept", "*/*")
-            .at_most(MAX_LIST);
-        let list = download(call).await;
-        list.inspect_err(
+        let trust = ServerTrust::default();
+        let call = OutboundRequest::get(url, &trust)
+            .header("accept", "*/*")
+            .max_response_bytes(MAX_CRL_BYTES);
+        let result = download(call).await;
+        result.inspect_err(
             |error| tracing::warn!(%error, "failed to fetch a CRL; the stored copy stays in use"),
         )
     };
-    FETCHED.get(url, ages, fetch).await
+    CRL_CACHE.get_or_fetch(url, ages, fetch).await
 }
 
 /// Whether one of `chain` is on a list of the mount. A revocation that only this node has fetched so far is stored, so that a client
 /// that was refused once stays refused after a restart.
-pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Failure> {
-    for name in cx.store.names::<List>("").await? {
-        let Some(mut list) = cx.store.get::<List>(&name).await? else {
+pub(super) async fn is_revoked(
+    cx: Cx<'_>,
+    chain: &[CertificateAttributes],
+) -> Result<bool, Failure> {
+    for name in cx.store.names::<CertAuthCrl>("").await? {
+        let Some(mut crl) = cx.store.get::<CertAuthCrl>(&name).await? else {
             continue;
         };
-        let cached = match list.url.as_str() {
+        let cached = match crl.url.as_str() {
             "" => None,
-            url => fetched(url, AGES).await.ok(),
+            url => fetch_cached(url, CRL_CACHE_AGES).await.ok(),
         };
-        let listed = |revoked: &Revoked| {
-            chain.iter().find(|one| {
-                revoked.serials.contains(&one.serial)
-                    && (revoked.issuer.is_empty() || revoked.issuer == hex(&one.issuer))
+        let find_revoked = |revoked: &RevokedSerials| {
+            chain.iter().find(|candidate| {
+                revoked.serials.contains(&candidate.serial)
+                    && (revoked.issuer.is_empty() || revoked.issuer == hex(&candidate.issuer))
             })
         };
         // Either may be the newer one: this node may have been unable to fetch what the leader has stored.
-        if listed(&list.revoked).is_some() {
+        if find_revoked(&crl.revoked).is_some() {
             return Ok(true);
         }
         if let Some(cached) = cached
-            && let Some(certificate) = listed(&cached)
+            && let Some(certificate) = find_revoked(&cached)
         {
-            if list.revoked.issuer.is_empty() || cached.issuer == list.revoked.issuer {
-                list.revoked.serials.insert(certificate.serial.clone());
-                cx.store.put(&name, &list)?;
+            if crl.revoked.issuer.is_empty() || cached.issuer == crl.revoked.issuer {
+                crl.revoked.serials.insert(certificate.serial.clone());
+                cx.store.put(&name, &crl)?;
             }
             return Ok(true);
         }
@@ -137,26 +141,26 @@ pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Fail
 }
 
 /// Stores the current content of every list that has a URL, so that it outlasts a restart while the URL is down.
-pub(super) async fn refresh(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+pub(super) async fn refresh_crls(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let mut outcome = Ok(());
-    for name in cx.store.names::<List>("").await? {
+    for name in cx.store.names::<CertAuthCrl>("").await? {
         // One list that cannot be stored must not hold up the others.
-        outcome = outcome.and(refresh_one(cx, &name).await);
+        outcome = outcome.and(refresh_crl(cx, &name).await);
     }
     outcome
 }
 
-async fn refresh_one(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
-    let list = cx.store.get::<List>(name).await?;
-    let Some(mut list) = list.filter(|list| !list.url.is_empty()) else {
+async fn refresh_crl(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+    let crl = cx.store.get::<CertAuthCrl>(name).await?;
+    let Some(mut crl) = crl.filter(|crl| !crl.url.is_empty()) else {
         return Ok(());
     };
-    match fetched(&list.url, UNCACHED).await {
-        Ok(current) if *current == list.revoked => Ok(()),
+    match fetch_cached(&crl.url, BYPASS_CACHE).await {
+        Ok(current) if *current == crl.revoked => Ok(()),
         Ok(current) => {
-            list.revoked = Revoked::clone(&current);
-            cx.store.put(name, &list)?;
-            cx.store.save().await
+            crl.revoked = RevokedSerials::clone(&current);
+            cx.store.put(name, &crl)?;
+            cx.store.commit_now().await
         }
         // `fetched` has logged it.
         Err(_) => Ok(()),
@@ -166,7 +170,7 @@ async fn refresh_one(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
 /// A certificate revocation list (CRL), or its URL.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct New {
+pub(super) struct WriteCertAuthCrlRequest {
     /// Name of the CRL.
     name: String,
     /// The CRL in PEM format. Takes precedence over `url`.
@@ -175,58 +179,69 @@ pub(super) struct New {
     url: String,
 }
 
-pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<(), Failure> {
+pub(super) async fn write_crl(
+    cx: Cx<'_>,
+    WriteCertAuthCrlRequest { name, crl, url }: WriteCertAuthCrlRequest,
+) -> Result<(), Failure> {
     let revoked = match (crl.as_str(), url.as_str()) {
-        ("", "") => return Err(Failure::bad("one of 'crl' or 'url' must be provided")),
+        ("", "") => {
+            return Err(Failure::bad_request(
+                "one of 'crl' or 'url' must be provided",
+            ));
+        }
         ("", url) => {
-            FETCHED.try_again(url);
-            let list = fetched(url, UNCACHED).await;
-            let list =
-                list.map_err(|why| Failure::BadRequest(format!("error fetching CRL: {why}")))?;
-            Revoked::clone(&list)
+            CRL_CACHE.clear_failure(url);
+            let fetched = fetch_cached(url, BYPASS_CACHE).await;
+            let fetched = fetched
+                .map_err(|error| Failure::BadRequest(format!("error fetching CRL: {error}")))?;
+            RevokedSerials::clone(&fetched)
         }
         (crl, _) => {
             let crl = crl.to_owned();
-            let parsed = long(move || parse(crl.as_bytes())).await?;
-            parsed.ok_or_else(|| Failure::bad("failed to parse CRL"))?
+            let parsed = run_long(move || parse(crl.as_bytes())).await?;
+            parsed.ok_or_else(|| Failure::bad_request("failed to parse CRL"))?
         }
     };
     let url = if crl.is_empty() { url } else { String::new() };
-    cx.store.put(&name.fold_case(), &List { url, revoked })
+    cx.store
+        .put(&name.fold_case(), &CertAuthCrl { url, revoked })
 }
 
 /// A stored CRL.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Shown {
+pub(super) struct CertAuthCrlResponse {
     /// Distribution point of the CRL. Null if the CRL was uploaded.
-    cdp: Option<Place>,
+    cdp: Option<CertAuthCrlDistributionPoint>,
     /// Serial numbers of the revoked certificates, in decimal, as the keys of an object.
     serials: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Place {
+struct CertAuthCrlDistributionPoint {
     /// URL from which the CRL is fetched.
     url: String,
 }
 
-async fn need(cx: Cx<'_>, name: &str) -> Result<List, Failure> {
+async fn require_crl(cx: Cx<'_>, name: &str) -> Result<CertAuthCrl, Failure> {
     let missing = || Failure::BadRequest(format!("no such CRL {name}"));
     cx.store.get(&name.fold_case()).await?.ok_or_else(missing)
 }
 
-pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let List { url, revoked } = need(cx, &name).await?;
+pub(super) async fn read_crl(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<CertAuthCrlResponse>, Failure> {
+    let CertAuthCrl { url, revoked } = require_crl(cx, &name).await?;
     let serials = revoked.serials.into_iter();
-    Ok(Data(Shown {
-        cdp: (!url.is_empty()).then_some(Place { url }),
+    Ok(Data(CertAuthCrlResponse {
+        cdp: (!url.is_empty()).then_some(CertAuthCrlDistributionPoint { url }),
         serials: serials.map(|serial| (serial, BTreeMap::new())).collect(),
     }))
 }
 
-pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    need(cx, &name).await?;
-    cx.store.remove::<List>(&name.fold_case());
+pub(super) async fn delete_crl(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    require_crl(cx, &name).await?;
+    cx.store.remove::<CertAuthCrl>(&name.fold_case());
     Ok(())
 }
 
@@ -242,10 +257,12 @@ pub fn import_crl(
         serials.iter().all(is_decimal),
         "a serial number is negative or malformed",
     )?;
-    let revoked = Revoked {
+    let revoked = RevokedSerials {
         issuer: String::new(),
         serials,
     };
-    cx.store
-        .put(&crate::import::checked_name(name)?, &List { url, revoked })
+    cx.store.put(
+        &crate::import::normalize_name(name)?,
+        &CertAuthCrl { url, revoked },
+    )
 }

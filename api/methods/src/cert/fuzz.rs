@@ -10,32 +10,32 @@ use rcgen::{
 };
 
 use super::{chain, crl, ocsp::fuzz as ocsp};
-use crate::fuzz::Parser;
+use crate::fuzz::AuthFuzzTarget;
 
-pub(super) const NOW: u64 = 1_800_000_000;
+pub(super) const NOW_SECONDS: u64 = 1_800_000_000;
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (|| vec![CLIENT.clone()], certificate),
+pub(crate) const PARSERS: &[AuthFuzzTarget] = &[
+    (|| vec![CLIENT_CERTIFICATE.clone()], fuzz_certificate),
     (crl_seeds, |input| crl::parse(input).is_some()),
-    (ocsp::response_seeds, ocsp::forged_response),
-    (ocsp::data_seeds, ocsp::signed_response),
+    (ocsp::response_seeds, ocsp::fuzz_forged_response),
+    (ocsp::data_seeds, ocsp::fuzz_signed_response),
 ];
 
 pub(super) static CA: LazyLock<CertifiedIssuer<'static, KeyPair>> = LazyLock::new(|| {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, key(1)).unwrap()
+    CertifiedIssuer::self_signed(params, deterministic_key(1)).unwrap()
 });
-pub(super) static CLIENT: LazyLock<Vec<u8>> =
-    LazyLock::new(|| issue(&key(2), ExtendedKeyUsagePurpose::ClientAuth));
+pub(super) static CLIENT_CERTIFICATE: LazyLock<Vec<u8>> =
+    LazyLock::new(|| issue_certificate(&deterministic_key(2), ExtendedKeyUsagePurpose::ClientAuth));
 
 /// An Ed25519 key that is the same in every run, as are its signatures.
-pub(super) fn key(seed: u8) -> KeyPair {
+pub(super) fn deterministic_key(seed: u8) -> KeyPair {
     let pkcs8 = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     KeyPair::try_from([&pkcs8[..], &[seed; 32]].concat()).unwrap()
 }
 
-pub(super) fn issue(key: &KeyPair, usage: ExtendedKeyUsagePurpose) -> Vec<u8> {
+pub(super) fn issue_certificate(key: &KeyPair, usage: ExtendedKeyUsagePurpose) -> Vec<u8> {
     let mut params = CertificateParams::new(["web.example.com".to_owned()]).unwrap();
     let name = &mut params.distinguished_name;
     name.push(DnType::CommonName, "web");
@@ -52,10 +52,14 @@ pub(super) fn issue(key: &KeyPair, usage: ExtendedKeyUsagePurpose) -> Vec<u8> {
 }
 
 /// No certificate is trusted but the one that was issued.
-fn certificate(input: &[u8]) -> bool {
-    let trusted = chain::trusted(&[input.to_vec()], std::slice::from_ref(CA.der()), NOW);
-    let is_accepted = chain::Facts::of(input).is_some() && trusted.is_some();
-    assert_eq!(is_accepted, input == *CLIENT);
+fn fuzz_certificate(input: &[u8]) -> bool {
+    let trusted = chain::verify_chain(
+        &[input.to_vec()],
+        std::slice::from_ref(CA.der()),
+        NOW_SECONDS,
+    );
+    let is_accepted = chain::CertificateAttributes::from_der(input).is_some() && trusted.is_some();
+    assert_eq!(is_accepted, input == *CLIENT_CERTIFICATE);
     is_accepted
 }
 

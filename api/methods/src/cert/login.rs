@@ -3,99 +3,111 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
-    Alias, Cx, Failure, Feature, Grant, TokenSettings, addresses, case::Case as _, fields::Texts,
+    Cx, Failure, Feature, LoginAlias, LoginGrant, TokenSettings, addresses, case::Case as _,
+    fields::StringMap,
 };
 
 use super::{
-    chain::Facts,
+    chain::CertificateAttributes,
     config, crl,
     ocsp::OcspError,
-    role::{self, Settings},
+    role::{self, CertRole},
 };
 use crate::policies::{are_same_policies, policies_as_text};
 
 /// Parameters of a login with a TLS client certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct CertLoginRequest {
     /// Name of the role to log in with. Empty uses a matching role, preferably one that holds the client's own certificate.
     name: String,
 }
 
 /// A client that a role is for.
-struct Found {
-    name: String,
-    role: Settings,
-    client: Facts,
+struct CertRoleMatch {
+    role_name: String,
+    role: CertRole,
+    client: CertificateAttributes,
 }
 
 /// The role of this name, or the first one, that trusts the client's certificate and is for it.
-async fn find(cx: Cx<'_>, name: &str) -> Result<Found, Failure> {
-    let shown = cx.request.certificates;
-    let Some(own) = shown.first() else {
-        return Err(Failure::bad("client certificate must be supplied"));
+async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
+    let presented = cx.request.certificates;
+    let Some(leaf) = presented.first() else {
+        return Err(Failure::bad_request("client certificate must be supplied"));
     };
-    let refused = || Failure::bad("invalid certificate or no client certificate supplied");
-    let client = Facts::of(own).ok_or_else(refused)?;
+    let invalid_certificate =
+        || Failure::bad_request("invalid certificate or no client certificate supplied");
+    let client = CertificateAttributes::from_der(leaf).ok_or_else(invalid_certificate)?;
     let names = match name {
-        "" => role::names_in_order(cx, own).await?,
+        "" => role::names_by_precedence(cx, leaf).await?,
         name => vec![name.fold_case()],
     };
-    let (mut is_trusted, mut problem) = (false, None);
+    let (mut is_trusted, mut ocsp_error) = (false, None);
     for name in names {
-        let Some(role) = role::find(cx, &name).await? else {
+        let Some(role) = role::find_role(cx, &name).await? else {
             continue;
         };
-        let Some(chain) = role.trusts(shown, cx.now()) else {
+        let Some(chain) = role.verify_chain(presented, cx.now()) else {
             continue;
         };
         is_trusted = true;
-        let facts: Option<Vec<_>> = chain.iter().map(|one| Facts::of(one)).collect();
-        let facts = facts.ok_or_else(refused)?;
-        if !role.is_for(&client) || crl::is_revoked(cx, &facts).await? {
+        let chain_attributes: Option<Vec<_>> = chain
+            .iter()
+            .map(|der| CertificateAttributes::from_der(der))
+            .collect();
+        let chain_attributes = chain_attributes.ok_or_else(invalid_certificate)?;
+        if !role.matches_constraints(&client) || crl::is_revoked(cx, &chain_attributes).await? {
             continue;
         }
-        match role.takes(&chain, cx.now()).await {
-            Ok(true) => return Ok(Found { name, role, client }),
+        match role.passes_ocsp(&chain, cx.now()).await {
+            Ok(true) => {
+                return Ok(CertRoleMatch {
+                    role_name: name,
+                    role,
+                    client,
+                });
+            }
             Ok(false) => {}
             // This role may admit the client once the outage is over.
-            Err(_) if problem == Some(OcspError::Unavailable) => {}
-            Err(why) => problem = Some(why),
+            Err(_) if ocsp_error == Some(OcspError::Unavailable) => {}
+            Err(error) => ocsp_error = Some(error),
         }
     }
-    let unfit = "no chain matching all constraints of a role was found for the client certificate";
-    Err(match (is_trusted, problem) {
-        (false, _) => refused(),
-        (true, None) => Failure::bad(unfit),
-        (true, Some(why @ OcspError::Unavailable)) => Failure::Away(why.to_string()),
-        (true, Some(why)) => Failure::BadRequest(format!(
-            "{unfit}; additionally got errors during verification: {why}"
+    let no_match =
+        "no chain matching all constraints of a role was found for the client certificate";
+    Err(match (is_trusted, ocsp_error) {
+        (false, _) => invalid_certificate(),
+        (true, None) => Failure::bad_request(no_match),
+        (true, Some(error @ OcspError::Unavailable)) => Failure::Away(error.to_string()),
+        (true, Some(error)) => Failure::BadRequest(format!(
+            "{no_match}; additionally got errors during verification: {error}"
         )),
     })
 }
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    Login { name }: Login,
-) -> Result<Result<Grant, Failure>, Failure> {
-    match find(cx, &name).await {
-        Ok(found) => grant(cx, found).await.map(Ok),
+    CertLoginRequest { name }: CertLoginRequest,
+) -> Result<Result<LoginGrant, Failure>, Failure> {
+    match match_role(cx, &name).await {
+        Ok(matched) => build_grant(cx, matched).await.map(Ok),
         // Keeps the revocation that `crl::is_revoked` may have stored.
-        Err(Failure::BadRequest(why)) => Ok(Err(refusal(cx, why).await?)),
+        Err(Failure::BadRequest(reason)) => Ok(Err(rejection_with_metadata(cx, reason).await?)),
         Err(failure) => Err(failure),
     }
 }
 
 /// The error for a refused certificate, with its metadata if the mount asks for that.
-async fn refusal(cx: Cx<'_>, why: String) -> Result<Failure, Failure> {
-    let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
-    let own = cx
+async fn rejection_with_metadata(cx: Cx<'_>, reason: String) -> Result<Failure, Failure> {
+    let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
+    let leaf = cx
         .request
         .certificates
         .first()
-        .filter(|_| settings.enable_metadata_on_failures);
-    let Some(client) = own.and_then(|own| Facts::of(own)) else {
-        return Ok(Failure::BadRequest(why));
+        .filter(|_| config.enable_metadata_on_failures);
+    let Some(client) = leaf.and_then(|leaf| CertificateAttributes::from_der(leaf)) else {
+        return Ok(Failure::BadRequest(reason));
     };
     // The certificate may be anybody's.
     let [name, serial, subject, authority] = [
@@ -106,22 +118,29 @@ async fn refusal(cx: Cx<'_>, why: String) -> Result<Failure, Failure> {
     ]
     .map(|text| text.chars().take(100).collect::<String>());
     Ok(Failure::BadRequest(format!(
-        "{why} (common_name={name:?} serial_number={serial} subject_key_id={subject} authority_key_id={authority})"
+        "{reason} (common_name={name:?} serial_number={serial} subject_key_id={subject} authority_key_id={authority})"
     )))
 }
 
-async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant, Failure> {
-    if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
+async fn build_grant(
+    cx: Cx<'_>,
+    CertRoleMatch {
+        role_name,
+        role,
+        client,
+    }: CertRoleMatch,
+) -> Result<LoginGrant, Failure> {
+    if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
     if client.common_name.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the certificate has no common name, which is required as the entity alias name",
         ));
     }
-    let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
-    let mut metadata = Texts::from([
-        ("cert_name".to_owned(), name.clone()),
+    let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
+    let mut metadata = StringMap::from([
+        ("cert_name".to_owned(), role_name.clone()),
         ("common_name".to_owned(), client.common_name.clone()),
         ("serial_number".to_owned(), client.serial.clone()),
         ("subject_key_id".to_owned(), client.subject_key_id.clone()),
@@ -132,21 +151,21 @@ async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant,
     ]);
     for oid in &role.allowed_metadata_extensions {
         let mut extensions = client.extensions.iter();
-        if let Some((_, text)) = extensions.find(|(other, _)| other == oid) {
+        if let Some((_, value)) = extensions.find(|(extension_oid, _)| extension_oid == oid) {
             // Policies take no dots there.
-            metadata.insert(oid.replace('.', "-"), text.clone());
+            metadata.insert(oid.replace('.', "-"), value.clone());
         }
     }
-    let alias = Alias {
+    let alias = LoginAlias {
         name: client.common_name.clone(),
-        metadata: if settings.enable_identity_alias_metadata {
+        metadata: if config.enable_identity_alias_metadata {
             metadata.clone()
         } else {
-            Texts::new()
+            StringMap::new()
         },
     };
-    let mut internal = Texts::from([
-        ("name".to_owned(), name),
+    let mut internal = StringMap::from([
+        ("name".to_owned(), role_name),
         ("common_name".to_owned(), client.common_name.clone()),
         (
             "policies".to_owned(),
@@ -156,25 +175,28 @@ async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant,
     if cx.store.feature_level() >= Feature::RoleConstraints.level() {
         internal.insert("key_ids".to_owned(), key_ids(&client));
     }
-    Ok(Grant {
+    Ok(LoginGrant {
         display_name: role.display_name.clone(),
         alias: Some(alias),
         metadata,
         internal,
         token: role.token_settings(),
-        ..Grant::default()
+        ..LoginGrant::default()
     })
 }
 
 /// The subject and authority key IDs, which a renewal must present again.
-fn key_ids(client: &Facts) -> String {
+fn key_ids(client: &CertificateAttributes) -> String {
     [&client.subject_key_id, " ", &client.authority_key_id].concat()
 }
 
 /// Whose login it would be.
-pub(super) async fn role_name(cx: Cx<'_>, Login { name }: Login) -> Result<String, Failure> {
-    match find(cx, &name).await {
-        Ok(found) => Ok(found.name),
+pub(super) async fn resolve_role_name(
+    cx: Cx<'_>,
+    CertLoginRequest { name }: CertLoginRequest,
+) -> Result<String, Failure> {
+    match match_role(cx, &name).await {
+        Ok(matched) => Ok(matched.role_name),
         Err(Failure::BadRequest(_) | Failure::Away(_)) => Ok(String::new()),
         Err(failure) => Err(failure),
     }
@@ -182,7 +204,7 @@ pub(super) async fn role_name(cx: Cx<'_>, Login { name }: Login) -> Result<Strin
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Renewal {
+pub(super) struct CertRenewalData {
     name: String,
     common_name: String,
     policies: String,
@@ -192,25 +214,27 @@ pub(super) struct Renewal {
 }
 
 /// A token lives on as its role says now, for who still has a certificate for it. It may be a newer one for the same name, key and CA.
-pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
-    let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
-    let role = if settings.disable_binding {
-        let gone = || Failure::bad("the role no longer exists, not renewing");
-        role::find(cx, &kept.name).await?.ok_or_else(gone)?
+pub(super) async fn renew(cx: Cx<'_>, renewal: CertRenewalData) -> Result<TokenSettings, Failure> {
+    let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
+    let role = if config.disable_binding {
+        let role_missing = || Failure::bad_request("the role no longer exists, not renewing");
+        role::find_role(cx, &renewal.name)
+            .await?
+            .ok_or_else(role_missing)?
     } else {
-        let found = find(cx, &kept.name).await?;
-        let has_other_key = kept
+        let matched = match_role(cx, &renewal.name).await?;
+        let has_other_key = renewal
             .key_ids
-            .is_some_and(|ids| ids != key_ids(&found.client));
-        if found.client.common_name != kept.common_name || has_other_key {
-            return Err(Failure::bad(
+            .is_some_and(|ids| ids != key_ids(&matched.client));
+        if matched.client.common_name != renewal.common_name || has_other_key {
+            return Err(Failure::bad_request(
                 "the renewal's client certificate is not the one that logged in",
             ));
         }
-        found.role
+        matched.role
     };
-    if !are_same_policies(&role.token_policies, &kept.policies) {
-        return Err(Failure::bad("policies have changed, not renewing"));
+    if !are_same_policies(&role.token_policies, &renewal.policies) {
+        return Err(Failure::bad_request("policies have changed, not renewing"));
     }
     Ok(role.token_settings())
 }

@@ -8,7 +8,7 @@
 //!   the whole certificate.
 //! - No certificate of the chain is on a list.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, settings::UNSUPPORTED, write};
+use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 
 mod chain;
 mod config;
@@ -26,19 +26,19 @@ pub use self::crl::import_crl;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cert", "Authenticates clients with a TLS client certificate", [
-        read  ("config",        config::show,                        "Reads the auth method's configuration").gives::<config::Settings>(),
-        write ("config",        config::change,                      "Configures the auth method"),
-        list  ("certs",         names::<role::Role>,                 "Lists certificate roles"),
-        read  ("certs/{name}",  role::show,                          "Reads a certificate role").gives::<role::Settings>(),
-        write ("certs/{name}",  role::change,                        "Creates or updates a certificate role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
-        delete("certs/{name}",  role::remove,                        "Deletes a certificate role"),
-        list  ("crls",          names::<crl::List>,                  "Lists CRLs"),
-        read  ("crls/{name}",   crl::show,                           "Reads the serial numbers in a CRL"),
-        write ("crls/{name}",   crl::change,                         "Uploads a CRL or sets the URL to fetch it from").stores_pem(),
-        delete("crls/{name}",   crl::remove,                         "Deletes a CRL"),
-        write ("login",         login::login,                        "Logs in with a TLS client certificate").for_anybody(),
+        read  ("config",       config::read_config,                  "Reads the auth method's configuration").response_schema::<config::CertAuthConfig>(),
+        write ("config",       config::write_config,                 "Configures the auth method"),
+        list  ("certs",        list_records::<role::CertRoleRecord>, "Lists certificate roles"),
+        read  ("certs/{name}", role::read_role,                      "Reads a certificate role").response_schema::<role::CertRole>(),
+        write ("certs/{name}", role::write_role,                     "Creates or updates a certificate role").field_aliases(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
+        delete("certs/{name}", role::delete_role,                    "Deletes a certificate role"),
+        list  ("crls",         list_records::<crl::CertAuthCrl>,     "Lists CRLs"),
+        read  ("crls/{name}",  crl::read_crl,                        "Reads the serial numbers in a CRL"),
+        write ("crls/{name}",  crl::write_crl,                       "Uploads a CRL or sets the URL to fetch it from").stores_pem(),
+        delete("crls/{name}",  crl::delete_crl,                      "Deletes a CRL"),
+        write ("login",        login::login,                         "Logs in with a TLS client certificate").unauthenticated(),
     ])
-    .renews_by(login::renew)
-    .tells_roles_by(login::role_name)
-    .regularly(crl::REFRESH_INTERVAL, crl::refresh)
+    .on_token_renewal(login::renew)
+    .with_role_resolver(login::resolve_role_name)
+    .with_periodic_task(crl::REFRESH_INTERVAL, crl::refresh_crls)
 }

@@ -13,8 +13,8 @@ use std::{
 use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, UnparsedPublicKey};
 use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use strongroom_kit::{
-    memory::{Ages, Memory},
-    remote::{self, Call, CallError, Retry, Trust},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{self, OutboundError, OutboundRequest, Retry, ServerTrust},
 };
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, RawPublicKeyEntity};
 use x509_parser::{
@@ -22,46 +22,47 @@ use x509_parser::{
     extensions::{GeneralName, ParsedExtension},
 };
 
-use self::message::{Response, Status, certificate_id, request};
+use self::message::{ParsedOcspCertStatus, ParsedOcspResponse, certificate_id, encode_request};
 
 mod message;
 
 /// Seconds that clocks may differ.
-const SKEW: u64 = 300;
-const AGES: Ages = Ages {
+const CLOCK_SKEW_SECONDS: u64 = 300;
+const RESPONSE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(5 * 60),
     usable: Duration::from_secs(5 * 60),
 };
 /// For a second query after a response that is not valid, or says "unknown": at most one a second for each certificate.
-const RETRY: Ages = Ages {
+const REQUERY_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(1),
     usable: Duration::from_secs(1),
 };
 /// For all attempts at one server, whatever `ocsp_max_retries` says.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-static ANSWERS: LazyLock<Memory<Vec<u8>, CallError>> = LazyLock::new(|| Memory::new(1_000));
+static RESPONSE_CACHE: LazyLock<FetchCache<Vec<u8>, OutboundError>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// id-kp-OCSPSigning, 1.3.6.1.5.5.7.3.9.
-const SIGNS_ANSWERS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 9];
+const ID_KP_OCSP_SIGNING: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 9];
 /// id-ad-ocsp, 1.3.6.1.5.5.7.48.1.
-const SERVER: &str = "1.3.6.1.5.5.7.48.1";
+const ID_AD_OCSP: &str = "1.3.6.1.5.5.7.48.1";
 /// sha1WithRSAEncryption, 1.2.840.113549.1.1.5, which many responders still sign with.
 const SHA1_WITH_RSA: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 
 /// What a role says about OCSP.
-pub(super) struct Wanted<'a> {
+pub(super) struct OcspCheckOptions<'a> {
     /// Instead of those that certificates name.
-    pub(super) servers: &'a [String],
+    pub(super) server_overrides: &'a [String],
     /// Who may sign answers besides the issuer.
-    pub(super) signers: Vec<CertificateDer<'static>>,
+    pub(super) trusted_signers: Vec<CertificateDer<'static>>,
     /// All servers must say that it is good.
-    pub(super) all: bool,
+    pub(super) query_all_servers: bool,
     /// Admits a client if the servers are unreachable or do not know its certificate.
     pub(super) fail_open: bool,
     /// Seconds since a response's `thisUpdate`, at most; 0: no limit.
-    pub(super) max_age: u64,
+    pub(super) max_age_seconds: u64,
     /// How often a query to an unavailable server is repeated.
-    pub(super) retries: u64,
+    pub(super) max_retries: u64,
 }
 
 /// Why a certificate is neither good nor revoked.
@@ -74,47 +75,49 @@ pub(super) enum OcspError {
     #[error("neither the certificate nor the role names an OCSP server")]
     NoServer,
     #[error("an OCSP response is malformed, not signed for the issuer, or too old")]
-    Invalid,
+    InvalidResponse,
     #[error("no OCSP server knows the status of the certificate")]
-    Unknown,
+    UnknownStatus,
     #[error("an OCSP server is unavailable")]
     Unavailable,
 }
 
 /// What `answer` says of the certificate with this id, and its `thisUpdate`. `None`: nothing that counts.
-fn dated_status(
-    answer: &[u8],
-    id: &[u8],
+fn verify_response(
+    response: &[u8],
+    cert_id: &[u8],
     issuer: &CertificateDer<'_>,
     signers: &[CertificateDer<'_>],
     now: u64,
-) -> Option<(Status, u64)> {
-    let Response::Successful(signed) = message::response(answer)? else {
+) -> Option<(ParsedOcspCertStatus, u64)> {
+    let ParsedOcspResponse::Successful(signed) = message::parse_response(response)? else {
         return None;
     };
-    let is_genuine = std::iter::once(issuer).chain(signers).any(|authority| {
-        signs(authority, &signed)
+    let is_authentic = std::iter::once(issuer).chain(signers).any(|ca| {
+        has_signed(ca, &signed)
             || signed.certificates.iter().any(|signer| {
-                may_sign(&signer.as_slice().into(), authority, now) && signs(signer, &signed)
+                is_authorized_responder(&signer.as_slice().into(), ca, now)
+                    && has_signed(signer, &signed)
             })
     });
-    if !is_genuine {
+    if !is_authentic {
         return None;
     }
-    let mut singles = message::singles(&signed.data)?.into_iter();
-    let single = singles.find(|single| single.id == id)?;
-    let since = single.this_update;
-    let until = single.next_update.unwrap_or(since + 86_400);
-    let is_current = since <= now + SKEW && now <= until.saturating_add(SKEW);
-    is_current.then_some((single.status, since))
+    let mut singles = message::parse_single_responses(&signed.response_data)?.into_iter();
+    let single = singles.find(|single| single.cert_id == cert_id)?;
+    let this_update = single.this_update;
+    let next_update = single.next_update.unwrap_or(this_update + 86_400);
+    let is_current = this_update <= now + CLOCK_SKEW_SECONDS
+        && now <= next_update.saturating_add(CLOCK_SKEW_SECONDS);
+    is_current.then_some((single.status, this_update))
 }
 
 /// Whether the key of the certificate `signer` has signed `response`.
-fn signs(signer: &[u8], response: &message::Signed) -> bool {
+fn has_signed(signer: &[u8], response: &message::ParsedBasicOcspResponse) -> bool {
     let Ok((_, signer)) = x509_parser::parse_x509_certificate(signer) else {
         return false;
     };
-    let (data, signature) = (&response.data, &response.signature);
+    let (data, signature) = (&response.response_data, &response.signature);
     if response.algorithm.starts_with(SHA1_WITH_RSA) {
         let key = &signer.public_key().subject_public_key.data;
         let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, key);
@@ -122,22 +125,22 @@ fn signs(signer: &[u8], response: &message::Signed) -> bool {
     }
     let info = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
     RawPublicKeyEntity::try_from(&info).is_ok_and(|key| {
-        let known = ALL_VERIFICATION_ALGS.iter();
-        let mut known =
-            known.filter(|known| known.signature_alg_id().as_ref() == response.algorithm);
-        known.any(|known| key.verify_signature(*known, data, signature).is_ok())
+        let algorithm = ALL_VERIFICATION_ALGS.iter();
+        let mut algorithm = algorithm
+            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == response.algorithm);
+        algorithm.any(|algorithm| key.verify_signature(*algorithm, data, signature).is_ok())
     })
 }
 
 /// Whether `authority` lets `signer` sign answers.
-fn may_sign(signer: &CertificateDer<'_>, authority: &CertificateDer<'_>, now: u64) -> bool {
+fn is_authorized_responder(signer: &CertificateDer<'_>, ca: &CertificateDer<'_>, now: u64) -> bool {
     let signer = EndEntityCert::try_from(signer).ok();
-    let anchor = webpki::anchor_from_trusted_cert(authority).ok();
+    let anchor = webpki::anchor_from_trusted_cert(ca).ok();
     let Some((signer, anchor)) = signer.zip(anchor) else {
         return false;
     };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-    let usage = KeyUsage::required(SIGNS_ANSWERS);
+    let usage = KeyUsage::required(ID_KP_OCSP_SIGNING);
     let anchors = [anchor];
     signer
         .verify_for_usage(ALL_VERIFICATION_ALGS, &anchors, &[], now, usage, None, None)
@@ -145,19 +148,20 @@ fn may_sign(signer: &CertificateDer<'_>, authority: &CertificateDer<'_>, now: u6
 }
 
 /// Servers that the certificate names.
-fn servers(certificate: &X509Certificate<'_>) -> Vec<String> {
+fn responder_urls(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extensions = certificate.extensions().iter();
-    let places = extensions.filter_map(|one| {
-        if let ParsedExtension::AuthorityInfoAccess(places) = one.parsed_extension() {
-            Some(places.accessdescs.iter())
+    let descriptions = extensions.filter_map(|extension| {
+        if let ParsedExtension::AuthorityInfoAccess(descriptions) = extension.parsed_extension() {
+            Some(descriptions.accessdescs.iter())
         } else {
             None
         }
     });
-    let places = places.flatten();
-    let servers = places.filter(|place| place.access_method.to_id_string() == SERVER);
-    let urls = servers.filter_map(|place| {
-        if let GeneralName::URI(url) = place.access_location {
+    let descriptions = descriptions.flatten();
+    let servers =
+        descriptions.filter(|description| description.access_method.to_id_string() == ID_AD_OCSP);
+    let urls = servers.filter_map(|description| {
+        if let GeneralName::URI(url) = description.access_location {
             Some(url.to_owned())
         } else {
             None
@@ -166,47 +170,64 @@ fn servers(certificate: &X509Certificate<'_>) -> Vec<String> {
     urls.collect()
 }
 
-fn is_unavailable(response: &remote::Response) -> bool {
+fn is_unavailable(response: &remote::OutboundResponse) -> bool {
     matches!(
-        message::response(&response.body),
-        Some(Response::Unavailable)
+        message::parse_response(&response.body),
+        Some(ParsedOcspResponse::Unavailable)
     )
 }
 
 /// An error page is an outage, and is never cached as a response.
-async fn post(url: &str, id: &[u8], retries: u64) -> Result<Vec<u8>, CallError> {
-    let trust = Trust::default();
+async fn post_request(
+    url: &str,
+    cert_id: &[u8],
+    max_retries: u64,
+) -> Result<Vec<u8>, OutboundError> {
+    let trust = ServerTrust::default();
     let retry = Retry {
-        max_retries: u32::try_from(retries).unwrap_or(u32::MAX),
+        max_retries: u32::try_from(max_retries).unwrap_or(u32::MAX),
         is_transient: |response| !response.is_success() || is_unavailable(response),
     };
-    let call = Call::post(url, &trust, "application/ocsp-request", request(id).into());
+    let call = OutboundRequest::post(
+        url,
+        &trust,
+        "application/ocsp-request",
+        encode_request(cert_id).into(),
+    );
     let response = call
-        .with("accept", "application/ocsp-response")
-        .retrying(retry)
+        .header("accept", "application/ocsp-response")
+        .with_retry(retry)
         .send()
         .await?;
     if !response.is_success() {
-        return Err(CallError::Broken(format!(
+        return Err(OutboundError::Broken(format!(
             "the server responds with status {}",
             response.status
         )));
     }
     if is_unavailable(&response) {
-        return Err(CallError::Broken(
+        return Err(OutboundError::Broken(
             "the server responds with tryLater or internalError".to_owned(),
         ));
     }
     Ok(response.body.to_vec())
 }
 
-async fn ask(url: &str, id: &[u8], retries: u64, ages: Ages) -> Result<Arc<Vec<u8>>, CallError> {
+async fn fetch_cached_response(
+    url: &str,
+    cert_id: &[u8],
+    max_retries: u64,
+    ages: CacheMaxAges,
+) -> Result<Arc<Vec<u8>>, OutboundError> {
     let fetch = async {
-        let outcome = tokio::time::timeout(QUERY_TIMEOUT, post(url, id, retries)).await;
-        outcome.unwrap_or(Err(CallError::Timeout))
+        let outcome =
+            tokio::time::timeout(QUERY_TIMEOUT, post_request(url, cert_id, max_retries)).await;
+        outcome.unwrap_or(Err(OutboundError::Timeout))
     };
-    let name = [url, " ", &hex::encode(id)].concat();
-    ANSWERS.get(&name, ages, Box::pin(fetch)).await
+    let cache_key = [url, " ", &hex::encode(cert_id)].concat();
+    RESPONSE_CACHE
+        .get_or_fetch(&cache_key, ages, Box::pin(fetch))
+        .await
 }
 
 /// Whether the first certificate of `chain`, which goes up to an authority, is good.
@@ -215,71 +236,84 @@ async fn ask(url: &str, id: &[u8], retries: u64, ages: Ages) -> Result<Arc<Vec<u
 /// Nobody says so, nor the opposite.
 pub(super) async fn is_good(
     chain: &[Vec<u8>],
-    wanted: &Wanted<'_>,
+    options: &OcspCheckOptions<'_>,
     now: u64,
 ) -> Result<bool, OcspError> {
-    let [own, issuer, ..] = chain else {
+    let [leaf, issuer, ..] = chain else {
         return Err(OcspError::NoIssuer);
     };
-    let parse = |der| x509_parser::parse_x509_certificate(der).map_err(|_| OcspError::Unknown);
-    let (id, named) = {
-        let ((_, own), (_, issuer)) = (parse(own)?, parse(issuer)?);
-        (certificate_id(&own, &issuer), servers(&own))
+    let parse =
+        |der| x509_parser::parse_x509_certificate(der).map_err(|_| OcspError::UnknownStatus);
+    let (cert_id, certificate_urls) = {
+        let ((_, leaf), (_, issuer)) = (parse(leaf)?, parse(issuer)?);
+        (certificate_id(&leaf, &issuer), responder_urls(&leaf))
     };
     let issuer = CertificateDer::from(issuer.as_slice());
-    let servers = if wanted.servers.is_empty() {
-        &named
+    let servers = if options.server_overrides.is_empty() {
+        &certificate_urls
     } else {
-        wanted.servers
+        options.server_overrides
     };
     if servers.is_empty() {
         return Err(OcspError::NoServer);
     }
-    let (mut good, mut is_invalid, mut unclear) = (0, false, OcspError::Unknown);
+    let (mut good_count, mut is_invalid, mut inconclusive) = (0, false, OcspError::UnknownStatus);
     for url in servers {
-        match query(url, &id, &issuer, wanted, now).await {
-            Ok(Some(Status::Revoked)) => return Ok(false),
-            Ok(Some(Status::Good)) if !wanted.all => return Ok(true),
-            Ok(Some(Status::Good)) => good += 1,
-            Ok(Some(Status::Unknown)) => {}
+        match query_status(url, &cert_id, &issuer, options, now).await {
+            Ok(Some(ParsedOcspCertStatus::Revoked)) => return Ok(false),
+            Ok(Some(ParsedOcspCertStatus::Good)) if !options.query_all_servers => return Ok(true),
+            Ok(Some(ParsedOcspCertStatus::Good)) => good_count += 1,
+            Ok(Some(ParsedOcspCertStatus::Unknown)) => {}
             Ok(None) => is_invalid = true,
             Err(error) => {
                 tracing::warn!(%error, "an OCSP server is unavailable");
-                unclear = OcspError::Unavailable;
+                inconclusive = OcspError::Unavailable;
             }
         }
     }
     if is_invalid {
-        Err(OcspError::Invalid)
-    } else if good == servers.len() || wanted.fail_open {
+        Err(OcspError::InvalidResponse)
+    } else if good_count == servers.len() || options.fail_open {
         Ok(true)
     } else {
-        Err(unclear)
+        Err(inconclusive)
     }
 }
 
 /// What one server says. `None`: its response is invalid.
-async fn query(
+async fn query_status(
     url: &str,
-    id: &[u8],
+    cert_id: &[u8],
     issuer: &CertificateDer<'_>,
-    wanted: &Wanted<'_>,
+    options: &OcspCheckOptions<'_>,
     now: u64,
-) -> Result<Option<Status>, CallError> {
+) -> Result<Option<ParsedOcspCertStatus>, OutboundError> {
     let check = |response: &[u8]| {
-        if matches!(message::response(response), Some(Response::Unauthorized)) {
-            return Some(Status::Unknown);
+        if matches!(
+            message::parse_response(response),
+            Some(ParsedOcspResponse::Unauthorized)
+        ) {
+            return Some(ParsedOcspCertStatus::Unknown);
         }
-        let (status, this_update) = dated_status(response, id, issuer, &wanted.signers, now)?;
-        let is_recent = wanted.max_age == 0 || now.saturating_sub(this_update) <= wanted.max_age;
-        (is_recent || status == Status::Revoked).then_some(status)
+        let (status, this_update) =
+            verify_response(response, cert_id, issuer, &options.trusted_signers, now)?;
+        let is_recent = options.max_age_seconds == 0
+            || now.saturating_sub(this_update) <= options.max_age_seconds;
+        (is_recent || status == ParsedOcspCertStatus::Revoked).then_some(status)
     };
-    let cached = check(&ask(url, id, wanted.retries, AGES).await?);
-    if matches!(cached, Some(Status::Good | Status::Revoked)) {
+    let cached = check(
+        &fetch_cached_response(url, cert_id, options.max_retries, RESPONSE_CACHE_AGES).await?,
+    );
+    if matches!(
+        cached,
+        Some(ParsedOcspCertStatus::Good | ParsedOcspCertStatus::Revoked)
+    ) {
         return Ok(cached);
     }
     // A cached response may have become too old since it was fetched, and a responder may know the certificate by now.
-    Ok(check(&ask(url, id, wanted.retries, RETRY).await?))
+    Ok(check(
+        &fetch_cached_response(url, cert_id, options.max_retries, REQUERY_CACHE_AGES).await?,
+    ))
 }
 
 #[cfg(any(test, feature = "fuzz"))]

@@ -4,25 +4,25 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Name, Seconds, case::Case as _, record,
-    settings::normalize_policies, with_token_settings,
+    Cx, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
+    case::Case as _, record, settings::normalize_policies, with_token_settings,
 };
 
 use super::{
-    chain::{self, Facts},
+    chain::{self, CertificateAttributes},
     ocsp,
 };
 use crate::response::with_defaults;
 use strongroom_kit::glob;
 
 /// Vault's default for `ocsp_max_retries`.
-const OCSP_RETRIES: u64 = 4;
+const DEFAULT_OCSP_MAX_RETRIES: u64 = 4;
 
 with_token_settings! {
     /// Settings of a certificate role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct CertRole {
         /// Allowed common names of the client certificate. Supports `*` globs. Empty allows any.
         allowed_common_names: Vec<String>,
         /// Allowed DNS SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
@@ -62,7 +62,7 @@ with_token_settings! {
         /// login.
         ocsp_fail_open: bool,
         /// Maximum number of retries when an OCSP server is unavailable.
-        #[schemars(extend("default" = OCSP_RETRIES))]
+        #[schemars(extend("default" = DEFAULT_OCSP_MAX_RETRIES))]
         #[serde(skip_serializing_if = "Option::is_none")]
         ocsp_max_retries: Option<u64>,
         /// Queries every OCSP server and requires all of them to report the certificate as good.
@@ -92,90 +92,112 @@ fn is_zero(seconds: &Seconds) -> bool {
 
 /// A role as it is stored.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Role(Settings);
+pub(crate) struct CertRoleRecord(CertRole);
 
-impl Kept for Role {
+impl StoredRecord for CertRoleRecord {
     const FOLDER: &str = "cert";
     const VERSIONED: bool = true;
 }
 
-impl Settings {
+impl CertRole {
     /// The certificates from the client's up to one that the role trusts; `None`: it trusts none of them.
-    pub(super) fn trusts(&self, shown: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
-        let trusted = chain::of_pem(&self.certificate);
-        let mut chain = chain::trusted(shown, &trusted, now)?;
-        if let [own] = chain.as_slice()
+    pub(super) fn verify_chain(&self, presented: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
+        let trusted = chain::parse_pem_certificates(&self.certificate);
+        let mut chain = chain::verify_chain(presented, &trusted, now)?;
+        if let [leaf] = chain.as_slice()
             && self.ocsp_enabled
         {
-            let configured = [trusted, chain::of_pem(&self.ocsp_ca_certificates)].concat();
-            let issuer = chain::issuer_of(own, &configured, shown);
+            let configured = [
+                trusted,
+                chain::parse_pem_certificates(&self.ocsp_ca_certificates),
+            ]
+            .concat();
+            let issuer = chain::find_issuer(leaf, &configured, presented);
             chain.extend(issuer);
         }
         Some(chain)
     }
 
     /// Whether the role is for this client.
-    pub(super) fn is_for(&self, client: &Facts) -> bool {
-        let own = std::slice::from_ref(&client.common_name);
-        let any = [own, &client.dns, &client.emails].concat();
-        let one_of = |allowed: &[String], names: &[String]| {
+    pub(super) fn matches_constraints(&self, client: &CertificateAttributes) -> bool {
+        let common_names = std::slice::from_ref(&client.common_name);
+        let all_names = [common_names, &client.dns_sans, &client.email_sans].concat();
+        let is_allowed = |allowed: &[String], names: &[String]| {
             allowed.is_empty() || names.iter().any(|name| glob::any_matches(allowed, name))
         };
-        let has = |wanted: &String| {
-            let (oid, text) = wanted.split_once(':').unwrap_or((wanted, ""));
+        let has_extension = |required: &String| {
+            let (oid, pattern) = required.split_once(':').unwrap_or((required, ""));
             let mut extensions = client.extensions.iter();
-            extensions.any(|(other, is)| other == oid && glob::matches(text, is))
+            extensions
+                .any(|(extension_oid, value)| extension_oid == oid && glob::matches(pattern, value))
         };
-        one_of(&self.allowed_names, &any)
-            && one_of(&self.allowed_common_names, own)
-            && one_of(&self.allowed_dns_sans, &client.dns)
-            && one_of(&self.allowed_email_sans, &client.emails)
-            && one_of(&self.allowed_uri_sans, &client.uris)
-            && one_of(&self.allowed_organizational_units, &client.units)
-            && one_of(&self.allowed_organizations, &client.organizations)
-            && self.required_extensions.iter().all(has)
+        is_allowed(&self.allowed_names, &all_names)
+            && is_allowed(&self.allowed_common_names, common_names)
+            && is_allowed(&self.allowed_dns_sans, &client.dns_sans)
+            && is_allowed(&self.allowed_email_sans, &client.email_sans)
+            && is_allowed(&self.allowed_uri_sans, &client.uri_sans)
+            && is_allowed(
+                &self.allowed_organizational_units,
+                &client.organizational_units,
+            )
+            && is_allowed(&self.allowed_organizations, &client.organizations)
+            && self.required_extensions.iter().all(has_extension)
     }
 
     /// Whether the certificate was not revoked, as far as the role wants to know.
-    pub(super) async fn takes(&self, chain: &[Vec<u8>], now: u64) -> Result<bool, ocsp::OcspError> {
+    pub(super) async fn passes_ocsp(
+        &self,
+        chain: &[Vec<u8>],
+        now: u64,
+    ) -> Result<bool, ocsp::OcspError> {
         if !self.ocsp_enabled {
             return Ok(true);
         }
-        let wanted = ocsp::Wanted {
-            servers: &self.ocsp_servers_override,
-            signers: chain::of_pem(&self.ocsp_ca_certificates),
-            all: self.ocsp_query_all_servers,
+        let options = ocsp::OcspCheckOptions {
+            server_overrides: &self.ocsp_servers_override,
+            trusted_signers: chain::parse_pem_certificates(&self.ocsp_ca_certificates),
+            query_all_servers: self.ocsp_query_all_servers,
             fail_open: self.ocsp_fail_open,
-            max_age: self.ocsp_this_update_max_age.0,
-            retries: self.ocsp_max_retries.unwrap_or(OCSP_RETRIES),
+            max_age_seconds: self.ocsp_this_update_max_age.0,
+            max_retries: self.ocsp_max_retries.unwrap_or(DEFAULT_OCSP_MAX_RETRIES),
         };
-        ocsp::is_good(chain, &wanted, now).await
+        ocsp::is_good(chain, &options, now).await
     }
 
     /// Which of several roles a login without a name tries first, for a client with the certificate `own`.
-    fn precedence(&self, own: &[u8]) -> Precedence {
-        let certificates = chain::of_pem(&self.certificate);
-        let position = certificates.iter().position(|one| one.as_ref() == own);
+    fn precedence(&self, leaf: &[u8]) -> CertRolePrecedence {
+        let certificates = chain::parse_pem_certificates(&self.certificate);
+        let position = certificates
+            .iter()
+            .position(|certificate| certificate.as_ref() == leaf);
         let is_for_ca = certificates
             .first()
             .is_some_and(|first| chain::is_ca(first));
         match position {
-            Some(_) if is_for_ca => Precedence::ListedWithCa,
-            Some(0) => Precedence::Pinned,
-            Some(_) => Precedence::ListedAfterOtherClient,
-            None => Precedence::NotListed,
+            Some(_) if is_for_ca => CertRolePrecedence::ListedWithCa,
+            Some(0) => CertRolePrecedence::Pinned,
+            Some(_) => CertRolePrecedence::ListedAfterOtherClient,
+            None => CertRolePrecedence::NotListed,
         }
     }
 
     /// Whether OCSP is enabled for a single client whose issuer the role does not have.
-    fn lacks_issuer(&self) -> bool {
-        let own = chain::of_pem(&self.certificate);
-        let configured = [own.clone(), chain::of_pem(&self.ocsp_ca_certificates)].concat();
-        let mut clients = own.iter().filter(|one| !chain::is_ca(one));
-        self.ocsp_enabled && clients.any(|one| chain::issuer_of(one, &configured, &[]).is_none())
+    fn lacks_ocsp_issuer(&self) -> bool {
+        let trusted = chain::parse_pem_certificates(&self.certificate);
+        let configured = [
+            trusted.clone(),
+            chain::parse_pem_certificates(&self.ocsp_ca_certificates),
+        ]
+        .concat();
+        let mut clients = trusted
+            .iter()
+            .filter(|certificate| !chain::is_ca(certificate));
+        self.ocsp_enabled
+            && clients
+                .any(|certificate| chain::find_issuer(certificate, &configured, &[]).is_none())
     }
 
-    fn check(&self, feature_level: u32) -> Result<(), Failure> {
+    fn validate(&self, feature_level: u32) -> Result<(), Failure> {
         for (field, is_set) in [
             (
                 "allowed_organizations",
@@ -188,9 +210,9 @@ impl Settings {
         ] {
             Feature::RoleConstraints.require_for(field, is_set, feature_level)?;
         }
-        let certificates = chain::of_pem(&self.certificate);
+        let certificates = chain::parse_pem_certificates(&self.certificate);
         let Some(first) = certificates.first() else {
-            return Err(Failure::bad("failed to parse certificate"));
+            return Err(Failure::bad_request("failed to parse certificate"));
         };
         let parsed = x509_parser::parse_x509_certificate(first).ok();
         let usage = parsed
@@ -200,7 +222,7 @@ impl Settings {
                 _ => None,
             });
         if usage.is_some_and(|usage| !usage.client_auth && !usage.any) {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "a certificate that is not a CA needs the extended key usage clientAuth",
             ));
         }
@@ -210,7 +232,7 @@ impl Settings {
 
 /// Where a role has the client's own certificate, in the order in which Vault tries roles.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Precedence {
+enum CertRolePrecedence {
     Pinned,
     ListedWithCa,
     NotListed,
@@ -218,16 +240,18 @@ enum Precedence {
     ListedAfterOtherClient,
 }
 
-/// The names of all roles, by [`Precedence`] and then alphabetically.
-pub(super) async fn names_in_order(cx: Cx<'_>, own: &[u8]) -> Result<Vec<String>, Failure> {
+/// The names of all roles, by [`CertRolePrecedence`] and then alphabetically.
+pub(super) async fn names_by_precedence(cx: Cx<'_>, leaf: &[u8]) -> Result<Vec<String>, Failure> {
     let mut roles = Vec::new();
-    for name in cx.store.names::<Role>("").await? {
+    for name in cx.store.names::<CertRoleRecord>("").await? {
         // The request is conditional on the folder's version, which covers every role.
-        let path = [<Role as Kept>::FOLDER, "/", &name].concat();
-        let stored = cx.store.glance(&path, false).await?;
-        let role = stored.and_then(|stored| record::decode::<Role>(&stored).ok());
+        let path = [<CertRoleRecord as StoredRecord>::FOLDER, "/", &name].concat();
+        let stored = cx.store.read_untracked(&path, false).await?;
+        let role = stored.and_then(|stored| record::decode::<CertRoleRecord>(&stored).ok());
         // A role that cannot be decoded fails the login when its turn comes.
-        let precedence = role.map_or(Precedence::NotListed, |Role(role)| role.precedence(own));
+        let precedence = role.map_or(CertRolePrecedence::NotListed, |CertRoleRecord(role)| {
+            role.precedence(leaf)
+        });
         roles.push((precedence, name));
     }
     roles.sort_unstable();
@@ -235,54 +259,60 @@ pub(super) async fn names_in_order(cx: Cx<'_>, own: &[u8]) -> Result<Vec<String>
 }
 
 /// The role of this name, in whatever case it is written.
-pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.fold_case()).await?;
-    Ok(role.map(|Role(settings)| settings))
+pub(super) async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<CertRole>, Failure> {
+    let role = cx.store.get::<CertRoleRecord>(&name.fold_case()).await?;
+    Ok(role.map(|CertRoleRecord(settings)| settings))
 }
 
-pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
-    let role = find(cx, &name).await?.ok_or(Failure::NotFound)?;
-    let defaults = json!({"allowed_organizations": [], "ocsp_max_retries": OCSP_RETRIES, "ocsp_this_update_max_age": 0});
+pub(super) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Response, Failure> {
+    let role = find_role(cx, &name).await?.ok_or(Failure::NotFound)?;
+    let defaults = json!({"allowed_organizations": [], "ocsp_max_retries": DEFAULT_OCSP_MAX_RETRIES, "ocsp_this_update_max_age": 0});
     with_defaults(&role, defaults)
 }
 
-pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.fold_case());
+pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    cx.store.remove::<CertRoleRecord>(&name.fold_case());
     Ok(())
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<CertRole>,
+) -> Result<Response, Failure> {
     let name = change.name.fold_case();
-    let mut role = change.onto(find(cx, &name).await?)?;
+    let mut role = change.apply_to(find_role(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl, period token_period,
         bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;
-    if let Some(older) = &mut role.bound_cidrs {
-        older.clone_from(&role.token_bound_cidrs);
+    if let Some(legacy_cidrs) = &mut role.bound_cidrs {
+        legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
-    role.check(cx.store.feature_level())?;
+    role.validate(cx.store.feature_level())?;
     if role.display_name.is_empty() {
         role.display_name.clone_from(&name);
     }
     let mount = cx.request.mount;
-    let mut answer = Answer::default();
+    let mut response = Response::default();
     role.ocsp_max_retries
-        .take_if(|retries| *retries == OCSP_RETRIES);
+        .take_if(|retries| *retries == DEFAULT_OCSP_MAX_RETRIES);
     let is_set = role.ocsp_max_retries.is_some();
     // Not an error: it restricts nothing, and clients send it with every role.
-    if let Err(why) =
+    if let Err(reason) =
         Feature::VaultSettings.require_for("ocsp_max_retries", is_set, cx.store.feature_level())
     {
         role.ocsp_max_retries = None;
-        answer = answer.warn(format!("ignored {why}"));
+        response = response.with_warning(format!("ignored {reason}"));
     }
-    if role.lacks_issuer() {
-        answer = answer.warn(
+    if role.lacks_ocsp_issuer() {
+        response = response.with_warning(
             "OCSP needs the CA that issued the client's certificate: add it to certificate or ocsp_ca_certificates. Without it, logins fail unless the client presents it",
         );
     }
-    for (field, given, what, most) in [
+    for (field, seconds, limit_name, limit) in [
         (
             "ttl",
             role.token_ttl.0,
@@ -302,12 +332,12 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
             mount.max_lease_ttl,
         ),
     ] {
-        if given > most {
-            answer = answer.warn(format!(
-                "Given {field} of {given} seconds is greater than {what} of {most} seconds"
+        if seconds > limit {
+            response = response.with_warning(format!(
+                "Given {field} of {seconds} seconds is greater than {limit_name} of {limit} seconds"
             ));
         }
     }
-    cx.store.put(&name, &Role(role))?;
-    Ok(answer)
+    cx.store.put(&name, &CertRoleRecord(role))?;
+    Ok(response)
 }

@@ -5,10 +5,9 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    AuthRequirement, Failure, LoginGrant,
     Operation::{Delete, Read, Write},
-    Who,
-    testing::{Said, StandIn, TestMount},
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
 use crate::table;
@@ -72,7 +71,7 @@ async fn mount(ca: &Issuer, certificates: Vec<Vec<u8>>) -> TestMount<'static> {
     mount
 }
 
-async fn log_in(mount: &TestMount<'_>, name: &str) -> Result<Grant, Failure> {
+async fn log_in(mount: &TestMount<'_>, name: &str) -> Result<LoginGrant, Failure> {
     let answer = mount.run(Write, "login", json!({"name": name}));
     Ok(*answer.await?.grant.unwrap())
 }
@@ -243,7 +242,7 @@ async fn an_imported_crl_holds_for_any_issuer() {
             super::import_crl(cx, "old", String::new(), [serial.to_owned()].into())
         };
         mount
-            .within(&strongroom_kit::Fields::default(), import)
+            .with_transaction(&strongroom_kit::RequestFields::default(), import)
             .await
             .unwrap();
         assert_eq!(log_in(&mount, "").await.is_ok(), is_admitted);
@@ -280,7 +279,9 @@ async fn revoked_certificates_are_out() {
     assert!(log_in(&mount, "").await.is_ok());
 
     let crl = list(&ca, &[4711]);
-    let server = StandIn::start(move |_| Said::new(200, &crl)).await.unwrap();
+    let server = MockHttpServer::start(move |_| MockResponse::new(200, &crl))
+        .await
+        .unwrap();
     mount
         .run(Write, "crls/two", json!({"url": server.url}))
         .await
@@ -288,7 +289,7 @@ async fn revoked_certificates_are_out() {
     for _ in 0..3 {
         assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
     }
-    assert_eq!(server.asked().len(), 1);
+    assert_eq!(server.requests().len(), 1);
     for (body, want) in [
         (json!({}), "one of 'crl' or 'url' must be provided"),
         (json!({"crl": "x"}), "failed to parse CRL"),
@@ -350,7 +351,7 @@ async fn roles_that_cannot_be_are_refused() {
 fn only_logins_are_open() {
     let rows = table("cert").unwrap().rows();
     let open: Vec<_> = rows
-        .filter(|row| row.who != Who::Capable)
+        .filter(|row| row.auth != AuthRequirement::Capability)
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);
@@ -422,7 +423,10 @@ async fn newer_constraints_need_feature_level_2_and_are_not_stored_when_unset() 
     ] {
         let write = |value: &Value| mount.data(Write, "certs/web", json!({field: value}));
         let read = async || {
-            let (_, gathered) = mount.decide(Write, "certs/web", "{}").await.unwrap();
+            let (_, gathered) = mount
+                .run_uncommitted(Write, "certs/web", "{}")
+                .await
+                .unwrap();
             let stored = gathered.writes[0].value.as_ref().unwrap();
             serde_json::from_slice::<Value>(stored)
                 .unwrap()

@@ -12,33 +12,35 @@ use strongroom_cloud::{
 };
 use strongroom_kit::{
     Failure,
-    remote::{Call, Response, Retry, Trust, is_loopback},
+    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust, is_loopback},
 };
 use url::Url;
 
 /// Bytes.
-const MAX_RESPONSE: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// Credentials, and what their tokens are for.
 pub(crate) trait TokenSource: Sync {
-    fn token(&self) -> impl Future<Output = Result<Arc<AccessToken>, CredentialsError>> + Send;
+    fn access_token(
+        &self,
+    ) -> impl Future<Output = Result<Arc<AccessToken>, CredentialsError>> + Send;
 }
 
-pub(crate) struct Api<'a, S> {
+pub(crate) struct CloudJsonApi<'a, S> {
     /// For errors.
     pub(crate) name: &'static str,
-    pub(crate) base: &'a str,
-    pub(crate) source: &'a S,
+    pub(crate) base_url: &'a str,
+    pub(crate) token_source: &'a S,
     pub(crate) retry: Retry,
 }
 
 /// Logs why there is no token. The client is not told, because the cause can name files of the server.
 pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failure {
     tracing::warn!(api, %error, "failed to get an access token");
-    let why = format!("failed to get an access token for {api}; see the server's log");
+    let reason = format!("failed to get an access token for {api}; see the server's log");
     match error {
-        CredentialsError::Misconfigured(_) => Failure::Refused(why),
-        CredentialsError::Unavailable(_) => Failure::Away(why),
+        CredentialsError::Misconfigured(_) => Failure::Refused(reason),
+        CredentialsError::Unavailable(_) => Failure::Away(reason),
     }
 }
 
@@ -51,18 +53,20 @@ pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
     })
 }
 
-impl<S: TokenSource> Api<'_, S> {
+impl<S: TokenSource> CloudJsonApi<'_, S> {
     /// Each of `path` stays one segment. Empty query parameters are omitted.
     pub(crate) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url, Failure> {
         // The URL parser drops tabs and line breaks, so that `.\t.` would become `..`. Some servers read a backslash as a slash.
         let is_unsafe = |c: char| c.is_control() || c == '\\';
         let is_invalid = |part: &&str| matches!(*part, "" | "." | "..") || part.contains(is_unsafe);
         if path.iter().any(is_invalid) {
-            return Err(Failure::bad("a resource name is empty or not valid"));
+            return Err(Failure::bad_request(
+                "a resource name is empty or not valid",
+            ));
         }
         let invalid =
             || Failure::Refused(format!("the configured URL of {} is not valid", self.name));
-        let mut url = Url::parse(self.base).map_err(|_| invalid())?;
+        let mut url = Url::parse(self.base_url).map_err(|_| invalid())?;
         url.path_segments_mut()
             .map_err(|()| invalid())?
             .pop_if_empty()
@@ -74,24 +78,34 @@ impl<S: TokenSource> Api<'_, S> {
     }
 
     /// GET, or POST with a `body`. After a 401 it is repeated once with a new token.
-    pub(crate) async fn send(&self, url: &Url, body: Option<&Value>) -> Result<Response, Failure> {
-        let response = Box::pin(self.attempt(url, body)).await?;
+    pub(crate) async fn send(
+        &self,
+        url: &Url,
+        body: Option<&Value>,
+    ) -> Result<OutboundResponse, Failure> {
+        let response = Box::pin(self.send_once(url, body)).await?;
         if response.status != 401 {
             return Ok(response);
         }
-        Box::pin(self.attempt(url, body)).await
+        Box::pin(self.send_once(url, body)).await
     }
 
-    async fn attempt(&self, url: &Url, body: Option<&Value>) -> Result<Response, Failure> {
-        let token = self.source.token().await;
+    async fn send_once(
+        &self,
+        url: &Url,
+        body: Option<&Value>,
+    ) -> Result<OutboundResponse, Failure> {
+        let token = self.token_source.access_token().await;
         let token = token.map_err(|error| credentials_failure(self.name, &error))?;
-        let trust = Trust::default();
+        let trust = ServerTrust::default();
         let call = match body.map(|body| body.to_string().into_bytes()) {
-            Some(body) => Call::post(url.as_str(), &trust, "application/json", body.into()),
-            None => Call::get(url.as_str(), &trust),
+            Some(body) => {
+                OutboundRequest::post(url.as_str(), &trust, "application/json", body.into())
+            }
+            None => OutboundRequest::get(url.as_str(), &trust),
         };
-        let call = call.bearer(token.reveal()).retrying(self.retry);
-        let response = call.at_most(MAX_RESPONSE).send().await;
+        let call = call.bearer(token.reveal()).with_retry(self.retry);
+        let response = call.max_response_bytes(MAX_RESPONSE_BYTES).send().await;
         let response = response.map_err(|error| self.unavailable(&error.to_string()))?;
         if response.status == 401 {
             token.invalidate();
@@ -100,7 +114,7 @@ impl<S: TokenSource> Api<'_, S> {
     }
 
     /// The decoded response, or `None` for a 404. An empty body is `null`.
-    pub(crate) async fn find<T: DeserializeOwned>(
+    pub(crate) async fn fetch_json<T: DeserializeOwned>(
         &self,
         url: &Url,
         body: Option<&Value>,

@@ -10,14 +10,14 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Answer, Failure,
+    Failure,
     Operation::{Read, Write},
-    Rows as _,
-    testing::{Said, StandIn, TestMount},
+    Response, StorageView as _,
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
 pub(crate) use self::mocks::{NOW, key_file, parameter, token_services};
-use crate::{jose::signer::Signer, table};
+use crate::{jose::signer::TestJwtSigner, table};
 
 type Lookup = dyn Fn(&str) -> Option<String>;
 
@@ -39,7 +39,7 @@ pub(crate) fn mount(kind: &str) -> TestMount<'static> {
     TestMount::new(table(kind).unwrap())
 }
 
-pub(crate) async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> Answer {
+pub(crate) async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> Response {
     let response = mount.run(Write, path, body).await;
     response.unwrap_or_else(|error| panic!("{path}: {error}"))
 }
@@ -149,7 +149,7 @@ async fn level_1_accepts_the_same_writes_and_stores_no_new_field() {
         let mount = mount(kind);
         mount.data.set_feature_level(1);
         write(&mount, path, written).await;
-        let (stored, wrapped) = mount.data.all().remove(0);
+        let (stored, wrapped) = mount.data.paths().remove(0);
         let stored = mount.data.get(&stored, wrapped).await.unwrap().unwrap();
         let stored: Value = serde_json::from_slice(&stored.value).unwrap();
         for name in "endpoint max_retries retry_delay max_retry_delay ttl policies num_uses bound_zone service_accounts".split(' ') {
@@ -181,12 +181,12 @@ async fn restrictions_that_are_not_enforced_are_refused() {
 
 #[tokio::test]
 async fn gcp_accepts_the_token_of_the_vault_cli_and_reports_outages() {
-    let signer = Signer::new("k");
+    let signer = TestJwtSigner::new("k");
     let keys = json!({"keys": [signer.jwk()]});
-    let google = StandIn::start(move |request| match request.line.rsplit('/').next() {
-        Some("app@p.iam.gserviceaccount.com") => Said::new(200, &keys),
-        Some("gone@p.iam.gserviceaccount.com") => Said::new(404, ""),
-        _ => Said::new(503, ""),
+    let google = MockHttpServer::start(move |request| match request.line.rsplit('/').next() {
+        Some("app@p.iam.gserviceaccount.com") => MockResponse::new(200, &keys),
+        Some("gone@p.iam.gserviceaccount.com") => MockResponse::new(404, ""),
+        _ => MockResponse::new(503, ""),
     });
     let (google, mount) = (google.await.unwrap(), mount("gcp"));
     write(
@@ -234,13 +234,13 @@ async fn gcp_accepts_the_token_of_the_vault_cli_and_reports_outages() {
 
 #[tokio::test]
 async fn azure_admits_flexible_scale_sets_by_the_token_alone() {
-    let signer = Signer::new("k");
+    let signer = TestJwtSigner::new("k");
     let keys = json!({"keys": [signer.jwk()]});
-    let entra = StandIn::start(move |request| {
+    let entra = MockHttpServer::start(move |request| {
         let url = format!("http://{}", request.header("host"));
         match request.line.as_str() {
-            "GET /keys" => Said::new(200, &keys),
-            _ => Said::new(
+            "GET /keys" => MockResponse::new(200, &keys),
+            _ => MockResponse::new(
                 200,
                 json!({"issuer": format!("{url}/1-2/"), "jwks_uri": format!("{url}/keys")}),
             ),
@@ -285,22 +285,24 @@ async fn azure_admits_flexible_scale_sets_by_the_token_alone() {
     ] {
         assert_eq!(
             login("1-2", resource).await.unwrap_err(),
-            Failure::bad("scale set not authorized")
+            Failure::bad_request("scale set not authorized")
         );
     }
     let foreign = login("3-4", "virtualMachineScaleSets/web").await;
     assert_eq!(
         foreign.unwrap_err(),
-        Failure::bad("the token was issued by another tenant")
+        Failure::bad_request("the token was issued by another tenant")
     );
 }
 
 #[tokio::test]
 async fn github_outages_are_retried_and_then_reported_as_such() {
     let has_failed = AtomicBool::new(false);
-    let github = StandIn::start(move |request| match request.line.as_str() {
-        "GET /orgs/up" if has_failed.swap(true, Relaxed) => Said::new(200, json!({"id": 7})),
-        _ => Said::new(502, ""),
+    let github = MockHttpServer::start(move |request| match request.line.as_str() {
+        "GET /orgs/up" if has_failed.swap(true, Relaxed) => {
+            MockResponse::new(200, json!({"id": 7}))
+        }
+        _ => MockResponse::new(502, ""),
     });
     let (github, mount) = (github.await.unwrap(), mount("github"));
     write(

@@ -3,36 +3,36 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_cloud::google::Credentials;
+use strongroom_cloud::google::GoogleCredentials;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Fields, Kept, Secret, Unsupported,
-    fields::{self, Texts},
+    Cx, Failure, PartialUpdate, RequestFields, Response, Secret, StoredRecord, UnsupportedField,
+    fields::{self, StringMap},
 };
 
 use crate::{
     check::require,
-    cloud::{self, Metadata},
+    cloud::{self, MetadataFieldSet},
 };
 
-pub(super) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::ignored(
+pub(super) const UNSUPPORTED_CONFIG_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored(
         "google_certs_endpoint",
         "it has no effect in Vault either; use custom_endpoint",
     ),
-    Unsupported::ignored("service_account_email", cloud::NO_FEDERATION),
+    UnsupportedField::ignored("service_account_email", cloud::NO_FEDERATION),
 ];
 
-const IAM: Metadata = Metadata {
-    usual: &[
+const IAM_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
+    defaults: &[
         "project_id",
         "role",
         "service_account_id",
         "service_account_email",
     ],
-    others: &[],
+    optional: &[],
 };
-const GCE: Metadata = Metadata {
-    usual: &[
+const GCE_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
+    defaults: &[
         "instance_creation_timestamp",
         "instance_id",
         "instance_name",
@@ -43,13 +43,13 @@ const GCE: Metadata = Metadata {
         "service_account_email",
         "zone",
     ],
-    others: &[],
+    optional: &[],
 };
 
 /// Configuration of the Google Cloud auth method.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Settings {
+pub(super) struct GcpConfig {
     /// Email address of the service account, taken from `credentials`.
     pub(super) client_email: String,
     /// Client ID of the service account, taken from `credentials`.
@@ -60,7 +60,7 @@ pub(super) struct Settings {
     credentials: Option<Secret>,
     /// Endpoint overrides: `api` replaces `https://www.googleapis.com`, and `compute`, `crm` and `iam` replace the URLs of the Compute Engine,
     /// Resource Manager and IAM APIs.
-    custom_endpoint: Texts,
+    custom_endpoint: StringMap,
     /// Source of the entity alias name for roles of type `gce`.
     #[schemars(extend("enum" = ["role_id", "instance_id"]))]
     pub(super) gce_alias: String,
@@ -77,47 +77,48 @@ pub(super) struct Settings {
     project_id: String,
 }
 
-impl Default for Settings {
+impl Default for GcpConfig {
     fn default() -> Self {
         Self {
             client_email: String::new(),
             client_id: String::new(),
             credentials: None,
-            custom_endpoint: Texts::new(),
+            custom_endpoint: StringMap::new(),
             gce_alias: "role_id".to_owned(),
-            gce_metadata: GCE.usual(),
+            gce_metadata: GCE_METADATA_FIELDS.defaults(),
             iam_alias: "role_id".to_owned(),
-            iam_metadata: IAM.usual(),
+            iam_metadata: IAM_METADATA_FIELDS.defaults(),
             private_key_id: String::new(),
             project_id: String::new(),
         }
     }
 }
 
-impl Kept for Settings {
+impl StoredRecord for GcpConfig {
     const FOLDER: &str = "config";
 }
 
 /// `credentials`, apart from the settings so that it can be seal-wrapped.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StoredKey {
+pub(super) struct GcpCredentialsRecord {
     pub(super) json: Secret,
 }
 
-impl Kept for StoredKey {
+impl StoredRecord for GcpCredentialsRecord {
     const FOLDER: &str = "credentials";
     const WRAPPED: bool = true;
 }
 
-impl Settings {
+impl GcpConfig {
     /// From `custom_endpoint`, without a slash at the end.
-    pub(super) fn endpoint(&self, key: &str) -> Option<&str> {
+    pub(super) fn endpoint_override(&self, key: &str) -> Option<&str> {
         let url = self.custom_endpoint.get(key)?.trim_end_matches('/');
         (!url.is_empty()).then_some(url)
     }
 
-    pub(super) fn api(&self) -> &str {
-        self.endpoint("api").unwrap_or("https://www.googleapis.com")
+    pub(super) fn api_base_url(&self) -> &str {
+        self.endpoint_override("api")
+            .unwrap_or("https://www.googleapis.com")
     }
 
     /// Stores `json` and takes its identifying fields. An empty one removes them.
@@ -125,65 +126,70 @@ impl Settings {
         &mut self,
         cx: Cx<'_>,
         json: Secret,
-        response: &mut Answer,
+        response: &mut Response,
     ) -> Result<(), Failure> {
         let is_empty = json.reveal().is_empty();
-        let file = serde_json::from_str::<Map<_, _>>(if is_empty { "{}" } else { json.reveal() });
-        let file = file.map(Fields::from);
-        let file =
-            file.map_err(|_| Failure::bad("failed to read credentials: not a JSON key file"))?;
-        let text = |name| {
-            file.get(name)
+        let key_file =
+            serde_json::from_str::<Map<_, _>>(if is_empty { "{}" } else { json.reveal() });
+        let key_file = key_file.map(RequestFields::from);
+        let key_file = key_file
+            .map_err(|_| Failure::bad_request("failed to read credentials: not a JSON key file"))?;
+        let string_field = |name| {
+            key_file
+                .get(name)
                 .and_then(Value::as_str)
                 .unwrap_or_default()
                 .to_owned()
         };
-        self.client_email = text("client_email");
-        self.client_id = text("client_id");
-        self.private_key_id = text("private_key_id");
-        self.project_id = text("project_id");
+        self.client_email = string_field("client_email");
+        self.client_id = string_field("client_id");
+        self.private_key_id = string_field("private_key_id");
+        self.project_id = string_field("project_id");
         if is_empty {
-            cx.store.remove::<StoredKey>("");
+            cx.store.remove::<GcpCredentialsRecord>("");
             return Ok(());
         }
         // Not an error: most roles need no credentials, and version 0.1.0 accepted any JSON object.
-        if let Err(error) = Credentials::from_json(json.reveal()) {
+        if let Err(error) = GoogleCredentials::from_json(json.reveal()) {
             response
                 .warnings
                 .push(format!("credentials cannot be used for lookups: {error}"));
         }
-        let mut key = Some(StoredKey { json });
-        cloud::from_level_2(cx, "the private key in credentials", &mut key, response);
+        let mut key = Some(GcpCredentialsRecord { json });
+        cloud::drop_below_feature_level_2(cx, "the private key in credentials", &mut key, response);
         key.map_or(Ok(()), |key| cx.store.put("", &key))
     }
 }
 
-pub(super) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
-    let mut data = fields::json(&settings)?;
+pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let config: GcpConfig = cx.store.get("").await?.unwrap_or_default();
+    let mut data = fields::to_object(&config)?;
     // As in Vault. Terraform would take an empty one for a block.
-    if settings.custom_endpoint.values().all(String::is_empty) {
+    if config.custom_endpoint.values().all(String::is_empty) {
         data.remove("custom_endpoint");
     }
-    cloud::settings_response(&data)
+    cloud::config_response(&data)
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let mut new = change.onto(cx.store.get("").await?)?;
-    let mut response = Answer::default();
-    if let Some(json) = new.credentials.take() {
-        new.set_credentials(cx, json, &mut response)?;
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<GcpConfig>,
+) -> Result<Response, Failure> {
+    let mut config = change.apply_to(cx.store.get("").await?)?;
+    let mut response = Response::default();
+    if let Some(json) = config.credentials.take() {
+        config.set_credentials(cx, json, &mut response)?;
     }
     require(
-        matches!(&*new.iam_alias, "role_id" | "unique_id"),
+        matches!(&*config.iam_alias, "role_id" | "unique_id"),
         "iam_alias must be role_id or unique_id",
     )?;
     require(
-        matches!(&*new.gce_alias, "role_id" | "instance_id"),
+        matches!(&*config.gce_alias, "role_id" | "instance_id"),
         "gce_alias must be role_id or instance_id",
     )?;
-    IAM.settle("iam_metadata", &mut new.iam_metadata)?;
-    GCE.settle("gce_metadata", &mut new.gce_metadata)?;
-    cx.store.put("", &new)?;
+    IAM_METADATA_FIELDS.normalize_selection("iam_metadata", &mut config.iam_metadata)?;
+    GCE_METADATA_FIELDS.normalize_selection("gce_metadata", &mut config.gce_metadata)?;
+    cx.store.put("", &config)?;
     Ok(response)
 }

@@ -2,34 +2,34 @@
 
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant,
+    Cx, Failure, LoginAlias, LoginGrant,
     case::Case as _,
-    elsewhere,
-    fields::Texts,
-    remote::{Call, Retry, Trust},
-    table::is_name,
+    fields::StringMap,
+    remote::{OutboundRequest, Retry, ServerTrust},
+    table::is_generic_name,
+    with_external_timeout,
 };
 
-use super::{Role, Settings, lookup::Google, workload::Workload};
+use super::{GcpConfig, GcpRole, lookup::GcpApiClient, workload::GcpWorkload};
 use crate::{
     check::require,
-    cloud::{self, Bounds as _, Login, claim},
+    cloud::{self, CloudJwtLoginRequest, CloudRole as _, string_claim},
     jose::{
-        Key, Token,
-        keys::Source,
-        keys_of_set,
-        validity::{self, Expected, Leeways},
+        JwsVerificationKey, UnverifiedJwt,
+        keys::JwtKeySource,
+        parse_jwks,
+        validity::{self, ExpectedClaims, JwtLeeways},
     },
-    metadata::texts,
+    metadata::string_map,
 };
 
-const GOOGLE: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
+const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
 /// Seconds that a client's clock may be ahead.
-const SKEW: u64 = 60;
+const CLOCK_SKEW_SECONDS: u64 = 60;
 
-impl Workload {
-    fn metadata(&self, name: &str, role: &Role) -> Texts {
-        texts([
+impl GcpWorkload {
+    fn metadata(&self, name: &str, role: &GcpRole) -> StringMap {
+        string_map([
             ("instance_creation_timestamp", &self.instance_created),
             ("instance_id", &self.instance_id),
             ("instance_name", &self.instance_name),
@@ -43,61 +43,83 @@ impl Workload {
     }
 }
 
-pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Result<Grant, Failure> {
-    let role: Role = cloud::role(cx, &name).await?;
-    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
-    let token = Token::parse(jwt.reveal()).map_err(|why| Failure::BadRequest(why.to_string()))?;
-    let says = token.unverified().unwrap_or_default();
+pub(super) async fn login(
+    cx: Cx<'_>,
+    CloudJwtLoginRequest { role: name, jwt }: CloudJwtLoginRequest,
+) -> Result<LoginGrant, Failure> {
+    let role: GcpRole = cloud::require_role(cx, &name).await?;
+    let config: GcpConfig = cx.store.get("").await?.unwrap_or_default();
+    let token = UnverifiedJwt::parse(jwt.reveal())
+        .map_err(|error| Failure::BadRequest(error.to_string()))?;
+    let unverified_claims = token.unverified_claims().unwrap_or_default();
     // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which `max_jwt_exp` limits.
-    let expected = Expected {
-        leeways: Leeways {
+    let expected = ExpectedClaims {
+        leeways: JwtLeeways {
             not_before: i64::MAX,
-            ..Leeways::default()
+            ..JwtLeeways::default()
         },
-        ..Expected::default()
+        ..ExpectedClaims::default()
     };
-    validity::check(&says, expected, cx.now()).map_err(Failure::bad)?;
-    let end = format!("/vault/{name}");
-    let is_for_role = |audience: &&str| format!("/{audience}").ends_with(&end);
+    validity::validate_claims(&unverified_claims, expected, cx.now())
+        .map_err(Failure::bad_request)?;
+    let audience_suffix = format!("/vault/{name}");
+    let is_for_role = |audience: &&str| format!("/{audience}").ends_with(&audience_suffix);
     require(
-        validity::audiences(&says).iter().any(is_for_role),
+        validity::audiences(&unverified_claims)
+            .iter()
+            .any(is_for_role),
         "the audience (aud) must end in vault/ and the name of the role",
     )?;
-    let mut who = if GOOGLE.contains(&claim(&says, "/iss")) {
-        signed_by_google(&settings, &token).await?
+    let mut workload = if GOOGLE_ISSUERS.contains(&string_claim(&unverified_claims, "/iss")) {
+        verify_google_signed(&config, &token).await?
     } else {
-        let latest = role.max_jwt_exp.0.saturating_add(cx.now() + SKEW);
-        let expires = says.get("exp").and_then(Value::as_u64);
+        let max_expiry = role
+            .max_jwt_exp
+            .0
+            .saturating_add(cx.now() + CLOCK_SKEW_SECONDS);
+        let expires = unverified_claims.get("exp").and_then(Value::as_u64);
         require(
-            expires.is_some_and(|expires| expires <= latest),
+            expires.is_some_and(|expires| expires <= max_expiry),
             "the token must expire (exp) within the role's max_jwt_exp",
         )?;
-        signed_by_account(&settings, &role, &token, claim(&says, "/sub")).await?
+        verify_account_signed(
+            &config,
+            &role,
+            &token,
+            string_claim(&unverified_claims, "/sub"),
+        )
+        .await?
     };
-    let group_aliases = elsewhere(Box::pin(look_up(cx, &settings, &role, &mut who))).await?;
-    let grant = cloud::grant(cx, &name, &role, &who)?;
-    let (alias, wanted, display_name) = if role.is_for_instances() {
+    let group_aliases = with_external_timeout(Box::pin(look_up_workload(
+        cx,
+        &config,
+        &role,
+        &mut workload,
+    )))
+    .await?;
+    let grant = cloud::authorize_login(cx, &name, &role, &workload)?;
+    let (alias, metadata_fields, display_name) = if role.is_gce() {
         (
-            &settings.gce_alias,
-            &settings.gce_metadata,
-            &who.instance_name,
+            &config.gce_alias,
+            &config.gce_metadata,
+            &workload.instance_name,
         )
     } else {
-        (&settings.iam_alias, &settings.iam_metadata, &who.email)
+        (&config.iam_alias, &config.iam_metadata, &workload.email)
     };
     let alias = match alias.as_str() {
-        "instance_id" => format!("gce-{}", who.instance_id),
-        "unique_id" => who.account_id.clone(),
+        "instance_id" => format!("gce-{}", workload.instance_id),
+        "unique_id" => workload.account_id.clone(),
         _ => role.role_id.clone(),
     };
     require(
         !alias.is_empty(),
         "iam_alias=unique_id requires an identity token signed by Google",
     )?;
-    let metadata = cloud::chosen(who.metadata(&name, &role), wanted);
-    Ok(Grant {
+    let metadata = cloud::select_metadata(workload.metadata(&name, &role), metadata_fields);
+    Ok(LoginGrant {
         display_name: display_name.clone(),
-        alias: Some(Alias {
+        alias: Some(LoginAlias {
             name: alias,
             metadata: metadata.clone(),
         }),
@@ -108,109 +130,123 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
 }
 
 /// Adds to `who` what the role needs from Google's APIs, and returns the group aliases.
-async fn look_up(
+async fn look_up_workload(
     cx: Cx<'_>,
-    settings: &Settings,
-    role: &Role,
-    who: &mut Workload,
+    config: &GcpConfig,
+    role: &GcpRole,
+    workload: &mut GcpWorkload,
 ) -> Result<Vec<String>, Failure> {
-    if !role.needs_instance() && !role.add_group_aliases {
+    if !role.needs_instance_lookup() && !role.add_group_aliases {
         return Ok(Vec::new());
     }
-    role.admit_token(who)?;
-    role.check_level(cx).map_err(Failure::bad)?;
-    let google = Google::of(cx, settings).await?;
-    if role.needs_instance() {
-        google.describe_instance(role, who).await?;
-        role.admit(who)?;
+    role.check_token_bounds(workload)?;
+    role.check_feature_level(cx).map_err(Failure::bad_request)?;
+    let google = GcpApiClient::load(cx, config).await?;
+    if role.needs_instance_lookup() {
+        google.describe_instance(role, workload).await?;
+        role.check_bounds(workload)?;
     }
     if !role.add_group_aliases {
         return Ok(Vec::new());
     }
-    google.group_aliases(role, who).await
+    google.group_aliases(role, workload).await
 }
 
 /// The address of a service account; it can stand in a URL's path.
-fn is_account(email: &str) -> bool {
+fn is_service_account_email(email: &str) -> bool {
     let (name, domain) = email.split_once('@').unwrap_or_default();
     email.len() <= 254
-        && is_name(name)
-        && is_name(domain)
+        && is_generic_name(name)
+        && is_generic_name(domain)
         && domain.ends_with(".gserviceaccount.com")
 }
 
-async fn signed_by_google(settings: &Settings, token: &Token<'_>) -> Result<Workload, Failure> {
-    let url = format!("{}/oauth2/v3/certs", settings.api());
-    let claims = cloud::verified(&Source::Sets(vec![(&url, Trust::default())]), token).await?;
-    let (email, id) = (claim(&claims, "/email"), claim(&claims, "/sub"));
+async fn verify_google_signed(
+    config: &GcpConfig,
+    token: &UnverifiedJwt<'_>,
+) -> Result<GcpWorkload, Failure> {
+    let url = format!("{}/oauth2/v3/certs", config.api_base_url());
+    let claims = cloud::verify_signature(
+        &JwtKeySource::JwksUrls(vec![(&url, ServerTrust::default())]),
+        token,
+    )
+    .await?;
+    let (email, id) = (
+        string_claim(&claims, "/email"),
+        string_claim(&claims, "/sub"),
+    );
     let is_verified = claims.get("email_verified") == Some(&Value::Bool(true));
     require(
-        is_verified && is_account(email) && !id.is_empty(),
+        is_verified && is_service_account_email(email) && !id.is_empty(),
         "the token has no verified service account; request it with format=full",
     )?;
-    let instance = |name: &str| match claims.pointer(&format!("/google/compute_engine/{name}")) {
-        Some(Value::String(text)) => text.clone(),
-        Some(Value::Number(number)) => number.to_string(),
-        _ => String::new(),
-    };
-    Ok(Workload {
+    let instance_claim =
+        |name: &str| match claims.pointer(&format!("/google/compute_engine/{name}")) {
+            Some(Value::String(text)) => text.clone(),
+            Some(Value::Number(number)) => number.to_string(),
+            _ => String::new(),
+        };
+    Ok(GcpWorkload {
         email: email.to_owned(),
         account_id: id.to_owned(),
-        instance_id: instance("instance_id"),
-        zone: instance("zone"),
-        instance_name: instance("instance_name"),
-        instance_created: instance("instance_creation_timestamp"),
-        instance_project: instance("project_id"),
-        project_number: instance("project_number"),
-        ..Workload::default()
+        instance_id: instance_claim("instance_id"),
+        zone: instance_claim("zone"),
+        instance_name: instance_claim("instance_name"),
+        instance_created: instance_claim("instance_creation_timestamp"),
+        instance_project: instance_claim("project_id"),
+        project_number: instance_claim("project_number"),
+        ..GcpWorkload::default()
     })
 }
 
-async fn signed_by_account(
-    settings: &Settings,
-    role: &Role,
-    token: &Token<'_>,
+async fn verify_account_signed(
+    config: &GcpConfig,
+    role: &GcpRole,
+    token: &UnverifiedJwt<'_>,
     email: &str,
-) -> Result<Workload, Failure> {
+) -> Result<GcpWorkload, Failure> {
     require(
-        is_account(email),
+        is_service_account_email(email),
         "the subject (sub) must be the email address of a service account",
     )?;
-    let who = Workload {
+    let workload = GcpWorkload {
         email: email.fold_case(),
-        ..Workload::default()
+        ..GcpWorkload::default()
     };
     // Before Google is asked on behalf of an unauthenticated client.
-    role.admit_token(&who)?;
-    let set = account_keys(settings, &who.email).await?;
+    role.check_token_bounds(&workload)?;
+    let keys = fetch_account_keys(config, &workload.email).await?;
     require(
-        token.verified_by(&set).is_some(),
+        token.verify(&keys).is_some(),
         "no known key successfully validated the token signature",
     )?;
-    Ok(who)
+    Ok(workload)
 }
 
 /// Not cached: a deleted key stops working at once, and names that clients invent evict nothing.
-async fn account_keys(settings: &Settings, email: &str) -> Result<Vec<Key>, Failure> {
-    let url = format!("{}/service_accounts/v1/jwk/{email}", settings.api());
-    let trust = Trust::default();
-    let error = match Call::get(&url, &trust)
-        .retrying(Retry::DEFAULT)
+async fn fetch_account_keys(
+    config: &GcpConfig,
+    email: &str,
+) -> Result<Vec<JwsVerificationKey>, Failure> {
+    let url = format!("{}/service_accounts/v1/jwk/{email}", config.api_base_url());
+    let trust = ServerTrust::default();
+    let error = match OutboundRequest::get(&url, &trust)
+        .with_retry(Retry::DEFAULT)
         .send()
         .await
     {
         Ok(response) => match response.status {
-            200 => match keys_of_set(&response.body) {
+            200 => match parse_jwks(&response.body) {
                 Some(keys) => return Ok(keys),
                 None => "the response is not a JWK set".to_owned(),
             },
-            400 | 404 => return Err(Failure::bad("the service account does not exist")),
+            400 | 404 => return Err(Failure::bad_request("the service account does not exist")),
             status => format!("status {status}"),
         },
         Err(error) => error.to_string(),
     };
     tracing::warn!(%error, "fetching the keys of a service account failed");
     Err(Failure::Away(
-        crate::jose::keys::VerifyError::Unavailable.to_string(),
+        crate::jose::keys::JwtSignatureError::Unavailable.to_string(),
     ))
 }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::json;
 use strongroom_cloud::google::{
-    AccessToken, CLOUD_PLATFORM, Credentials, CredentialsError, DOMAIN,
+    AccessToken, CLOUD_PLATFORM, CredentialsError, DOMAIN, GoogleCredentials,
 };
-use strongroom_kit::{Cx, Failure, fields::Texts, remote::Retry};
+use strongroom_kit::{Cx, Failure, fields::StringMap, remote::Retry};
 
-use super::{Role, Settings, config::StoredKey, workload::Workload};
+use super::{GcpConfig, GcpRole, config::GcpCredentialsRecord, workload::GcpWorkload};
 use crate::{
     check::require,
     cloud::{
         self,
-        api::{Api, TokenSource, credentials_failure, may_receive_server_token},
+        api::{CloudJsonApi, TokenSource, credentials_failure, may_receive_server_token},
     },
 };
 
@@ -23,75 +23,75 @@ const MAX_PAGES: usize = 20;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Instance {
+struct GceInstance {
     id: String,
     status: String,
     self_link: String,
     #[serde(default)]
-    labels: Texts,
+    labels: StringMap,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct MemberPage {
-    items: Vec<Member>,
+struct GceInstanceGroupPage {
+    items: Vec<GceInstanceGroupMember>,
     next_page_token: String,
 }
 
 #[derive(Deserialize)]
-struct Member {
+struct GceInstanceGroupMember {
     instance: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Account {
+struct GcpServiceAccount {
     project_id: String,
     #[serde(default)]
     disabled: bool,
 }
 
 #[derive(Deserialize)]
-struct Ancestry {
-    ancestor: Vec<Ancestor>,
+struct GcpProjectAncestry {
+    ancestor: Vec<GcpProjectAncestor>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Ancestor {
-    resource_id: ResourceId,
+struct GcpProjectAncestor {
+    resource_id: GcpResourceId,
 }
 
 #[derive(Deserialize)]
-struct ResourceId {
+struct GcpResourceId {
     r#type: String,
     id: String,
 }
 
 /// Google's APIs, with the mount's key or else the server's credentials.
-pub(super) struct Google<'a> {
-    settings: &'a Settings,
-    credentials: Credentials,
-    is_servers: bool,
+pub(super) struct GcpApiClient<'a> {
+    config: &'a GcpConfig,
+    credentials: GoogleCredentials,
+    uses_server_credentials: bool,
     now: u64,
 }
 
-impl TokenSource for Google<'_> {
-    async fn token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
+impl TokenSource for GcpApiClient<'_> {
+    async fn access_token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
         self.credentials
             .access_token(CLOUD_PLATFORM, self.now)
             .await
     }
 }
 
-impl<'a> Google<'a> {
-    pub(super) async fn of(cx: Cx<'_>, settings: &'a Settings) -> Result<Self, Failure> {
-        let refused = |why: &str| Err(Failure::Refused(why.to_owned()));
-        let key = cx.store.get::<StoredKey>("").await?;
+impl<'a> GcpApiClient<'a> {
+    pub(super) async fn load(cx: Cx<'_>, config: &'a GcpConfig) -> Result<Self, Failure> {
+        let refused = |reason: &str| Err(Failure::Refused(reason.to_owned()));
+        let key = cx.store.get::<GcpCredentialsRecord>("").await?;
         let credentials = match &key {
-            Some(key) => Credentials::from_json(key.json.reveal()),
+            Some(key) => GoogleCredentials::from_json(key.json.reveal()),
             // The server's identity is not the one that the operator has chosen.
-            None if !settings.client_email.is_empty() => {
+            None if !config.client_email.is_empty() => {
                 return refused(
                     "the private key of the mount's credentials is not stored; write credentials again",
                 );
@@ -101,13 +101,13 @@ impl<'a> Google<'a> {
                     "the mount has no credentials, and only the root namespace may use the server's",
                 );
             }
-            None => Credentials::of_host(&cloud::environment).await,
+            None => GoogleCredentials::from_host(&cloud::environment).await,
         };
         Ok(Self {
-            settings,
+            config,
             credentials: credentials
                 .map_err(|error| credentials_failure("Google Cloud", &error))?,
-            is_servers: key.is_none(),
+            uses_server_credentials: key.is_none(),
             now: cx.now(),
         })
     }
@@ -117,17 +117,17 @@ impl<'a> Google<'a> {
         name: &'static str,
         key: &str,
         default: &'static str,
-    ) -> Result<Api<'_, Self>, Failure> {
-        let base = self.settings.endpoint(key).unwrap_or(default);
-        if self.is_servers && !may_receive_server_token(base, DOMAIN) {
+    ) -> Result<CloudJsonApi<'_, Self>, Failure> {
+        let base = self.config.endpoint_override(key).unwrap_or(default);
+        if self.uses_server_credentials && !may_receive_server_token(base, DOMAIN) {
             return Err(Failure::Refused(format!(
                 "custom_endpoint {key} is not an HTTPS URL within {DOMAIN}, so the mount needs its own credentials"
             )));
         }
-        Ok(Api {
+        Ok(CloudJsonApi {
             name,
-            base,
-            source: self,
+            base_url: base,
+            token_source: self,
             retry: Retry::DEFAULT,
         })
     }
@@ -135,8 +135,8 @@ impl<'a> Google<'a> {
     /// Adds to `who` the bound labels that its instance has, and a bound group that contains it.
     pub(super) async fn describe_instance(
         &self,
-        role: &Role,
-        who: &mut Workload,
+        role: &GcpRole,
+        workload: &mut GcpWorkload,
     ) -> Result<(), Failure> {
         let api = self.api(
             "the Compute Engine API",
@@ -144,22 +144,29 @@ impl<'a> Google<'a> {
             "https://compute.googleapis.com",
         )?;
         // Vault's `custom_endpoint` has to include this path.
-        let base = format!("{}/compute/v1", api.base.trim_end_matches("/compute/v1"));
-        let api = Api { base: &base, ..api };
-        let project = who.instance_project.as_str();
+        let base = format!(
+            "{}/compute/v1",
+            api.base_url.trim_end_matches("/compute/v1")
+        );
+        let api = CloudJsonApi {
+            base_url: &base,
+            ..api
+        };
+        let project = workload.instance_project.as_str();
         let path = [
             "projects",
             project,
             "zones",
-            &who.zone,
+            &workload.zone,
             "instances",
-            &who.instance_name,
+            &workload.instance_name,
         ];
         let url = api.url(&path, &[("fields", "id,status,selfLink,labels")])?;
-        let instance: Option<Instance> = api.find(&url, None).await?;
+        let instance: Option<GceInstance> = api.fetch_json(&url, None).await?;
         // A name can be reused by a new instance.
-        let instance = instance.filter(|instance| instance.id == who.instance_id);
-        let mut instance = instance.ok_or_else(|| Failure::bad("the instance does not exist"))?;
+        let instance = instance.filter(|instance| instance.id == workload.instance_id);
+        let mut instance =
+            instance.ok_or_else(|| Failure::bad_request("the instance does not exist"))?;
         require(
             matches!(&*instance.status, "PROVISIONING" | "STAGING" | "RUNNING"),
             "the instance is not running",
@@ -167,25 +174,25 @@ impl<'a> Google<'a> {
         instance
             .labels
             .retain(|key, _| role.labels().any(|(bound, _)| bound == key));
-        who.labels = instance.labels;
-        let mut places = vec![("zones", who.zone.as_str())];
+        workload.labels = instance.labels;
+        let mut locations = vec![("zones", workload.zone.as_str())];
         // As in Vault, a role with zones means zonal groups.
         if role.bound_zones.is_empty() {
-            places.push(("regions", who.region()));
+            locations.push(("regions", workload.region()));
         }
         for group in &role.bound_instance_groups {
-            for &(kind, place) in &places {
+            for &(location_type, location) in &locations {
                 let path = [
                     "projects",
                     project,
-                    kind,
-                    place,
+                    location_type,
+                    location,
                     "instanceGroups",
                     group,
                     "listInstances",
                 ];
-                if is_member(&api, &path, &instance.self_link).await? {
-                    who.instance_group.clone_from(group);
+                if is_in_instance_group(&api, &path, &instance.self_link).await? {
+                    workload.instance_group.clone_from(group);
                     return Ok(());
                 }
             }
@@ -196,13 +203,13 @@ impl<'a> Google<'a> {
     /// `project-ID`, `folder-ID` for each folder above it, and `organization-ID`.
     pub(super) async fn group_aliases(
         &self,
-        role: &Role,
-        who: &Workload,
+        role: &GcpRole,
+        workload: &GcpWorkload,
     ) -> Result<Vec<String>, Failure> {
-        let project = if role.is_for_instances() {
-            who.instance_project.clone()
+        let project = if role.is_gce() {
+            workload.instance_project.clone()
         } else {
-            self.project_of_account(&who.email).await?
+            self.project_of_account(&workload.email).await?
         };
         let api = self.api(
             "Google's Resource Manager API",
@@ -210,32 +217,40 @@ impl<'a> Google<'a> {
             "https://cloudresourcemanager.googleapis.com",
         )?;
         let url = api.url(&["v1", "projects", &format!("{project}:getAncestry")], &[])?;
-        let ancestry: Option<Ancestry> = api.find(&url, Some(&json!({}))).await?;
-        let ancestry = ancestry.ok_or_else(|| Failure::bad("the project does not exist"))?;
-        let ids = ancestry.ancestor.into_iter().map(|one| one.resource_id);
+        let ancestry: Option<GcpProjectAncestry> = api.fetch_json(&url, Some(&json!({}))).await?;
+        let ancestry =
+            ancestry.ok_or_else(|| Failure::bad_request("the project does not exist"))?;
+        let ids = ancestry
+            .ancestor
+            .into_iter()
+            .map(|ancestor| ancestor.resource_id);
         Ok(ids.map(|id| format!("{}-{}", id.r#type, id.id)).collect())
     }
 
     async fn project_of_account(&self, email: &str) -> Result<String, Failure> {
         let api = self.api("Google's IAM API", "iam", "https://iam.googleapis.com")?;
         let url = api.url(&["v1", "projects", "-", "serviceAccounts", email], &[])?;
-        let account: Option<Account> = api.find(&url, None).await?;
-        let account = account.ok_or_else(|| Failure::bad("the service account does not exist"))?;
+        let account: Option<GcpServiceAccount> = api.fetch_json(&url, None).await?;
+        let account =
+            account.ok_or_else(|| Failure::bad_request("the service account does not exist"))?;
         require(!account.disabled, "the service account is disabled")?;
         Ok(account.project_id)
     }
 }
 
 /// Whether the group whose members are listed at `path` exists and contains `instance`.
-async fn is_member(
-    api: &Api<'_, Google<'_>>,
+async fn is_in_instance_group(
+    api: &CloudJsonApi<'_, GcpApiClient<'_>>,
     path: &[&str],
     instance: &str,
 ) -> Result<bool, Failure> {
     let (filter, mut page_token) = (format!("instance eq {instance}"), String::new());
     for _ in 0..MAX_PAGES {
         let url = api.url(path, &[("filter", &filter), ("pageToken", &page_token)])?;
-        let page: MemberPage = api.find(&url, Some(&json!({}))).await?.unwrap_or_default();
+        let page: GceInstanceGroupPage = api
+            .fetch_json(&url, Some(&json!({})))
+            .await?
+            .unwrap_or_default();
         // The filter is a regular expression, so it does not decide.
         let is_member = page.items.iter().any(|member| member.instance == instance);
         if is_member || page.next_page_token.is_empty() {

@@ -1,6 +1,6 @@
 //! Google Cloud: service accounts log in with a token that they have signed, instances with one that Google has.
 //!
-//! Stored: the [`Settings`] of the mount, its key and its roles.
+//! Stored: the [`GcpConfig`] of the mount, its key and its roles.
 //!
 //! Invariants
 //! - A token that a service account has signed proves that account's address and nothing else. What it says of an instance or a project
@@ -8,10 +8,10 @@
 //! - A role that names neither projects nor accounts admits no login, because it would be open to all of Google's customers.
 //! - Credentials are used only for roles with labels, instance groups or group aliases, and only after the token has met the other bounds.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, write};
+use strongroom_kit::{Endpoints, delete, list, list_records, read, write};
 
-use self::{config::Settings, role::Role};
-use crate::{cloud, named};
+use self::{config::GcpConfig, role::GcpRole};
+use crate::{case_insensitive, cloud};
 
 mod config;
 mod login;
@@ -26,17 +26,17 @@ pub use self::role::import_role;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("gcp", "Authenticates Google Cloud service accounts and instances with a signed JWT", [
-        read  ("config",                       config::read,                "Reads the auth method's configuration").gives::<Settings>(),
-        write ("config",                       config::change,              "Configures the auth method").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
-        write ("login",                        login::login,                "Logs in with a signed JWT").for_anybody(),
-        list  ("role",                         names::<Role>,               "Lists roles"),
-        list  ("roles",                        names::<Role>,               "Lists roles"),
-        read  ("role/{name}",                  cloud::read_role::<Role>,    "Reads a role").gives::<Role>(),
-        write ("role/{name}",                  role::change,                "Creates or updates a role").also(cloud::NUM_USES).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}",                  named::remove::<Role>,       "Deletes a role"),
-        write ("role/{name}/labels",           role::edit_labels,           "Adds or removes bound labels of a role of type `gce`"),
-        write ("role/{name}/service-accounts", role::edit_accounts,         "Adds or removes bound service accounts of a role of type `iam`"),
+        read  ("config",                       config::read_config,                 "Reads the auth method's configuration").response_schema::<GcpConfig>(),
+        write ("config",                       config::write_config,                "Configures the auth method").unsupported(config::UNSUPPORTED_CONFIG_FIELDS).unsupported(cloud::UNSUPPORTED_ENTERPRISE_FIELDS),
+        write ("login",                        login::login,                        "Logs in with a signed JWT").unauthenticated(),
+        list  ("role",                         list_records::<GcpRole>,             "Lists roles"),
+        list  ("roles",                        list_records::<GcpRole>,             "Lists roles"),
+        read  ("role/{name}",                  cloud::read_role::<GcpRole>,         "Reads a role").response_schema::<GcpRole>(),
+        write ("role/{name}",                  role::write_role,                    "Creates or updates a role").field_aliases(cloud::NUM_USES_ALIAS).unsupported(strongroom_kit::settings::UNSUPPORTED).existence_check(case_insensitive::exists::<GcpRole>),
+        delete("role/{name}",                  case_insensitive::delete::<GcpRole>, "Deletes a role"),
+        write ("role/{name}/labels",           role::edit_labels,                   "Adds or removes bound labels of a role of type `gce`"),
+        write ("role/{name}/service-accounts", role::edit_service_accounts,         "Adds or removes bound service accounts of a role of type `iam`"),
     ])
-    .renews_by(cloud::renew::<Role>)
-    .tells_roles_by(cloud::role_name::<Role>)
+    .on_token_renewal(cloud::renew::<GcpRole>)
+    .with_role_resolver(cloud::resolve_role_name::<GcpRole>)
 }

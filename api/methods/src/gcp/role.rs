@@ -4,22 +4,22 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, TokenSettings, case::Case as _,
-    made, with_token_settings,
+    Cx, Failure, Feature, PartialUpdate, RequestFields, Response, Seconds, StoredRecord,
+    TokenSettings, case::Case as _, random, with_token_settings,
 };
 
-use super::workload::Workload;
+use super::workload::GcpWorkload;
 use crate::{
+    case_insensitive,
     check::require,
-    cloud::{self, Bounds, within},
-    named,
+    cloud::{self, CloudRole, satisfies_bound},
 };
 
 with_token_settings! {
     /// Settings of a Google Cloud role. A login must satisfy every constraint that is set.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Role {
+    pub(crate) struct GcpRole {
         /// Adds the group aliases `project-ID`, `folder-ID` and `organization-ID` for the project of the client and its ancestors.
         #[serde(skip_serializing_if = "cloud::is_default")]
         pub(super) add_group_aliases: bool,
@@ -80,7 +80,7 @@ with_token_settings! {
     }
 }
 
-impl Kept for Role {
+impl StoredRecord for GcpRole {
     const FOLDER: &str = "role";
 }
 
@@ -88,23 +88,23 @@ fn split_label(label: &str) -> (&str, &str) {
     label.split_once(':').unwrap_or((label, ""))
 }
 
-impl Role {
+impl GcpRole {
     /// The project that counts for this role. The addresses of default service accounts do not say theirs.
-    pub(super) fn project_of<'w>(&self, who: &'w Workload) -> &'w str {
-        if self.is_for_instances() {
-            return &who.instance_project;
+    pub(super) fn project_of<'w>(&self, workload: &'w GcpWorkload) -> &'w str {
+        if self.is_gce() {
+            return &workload.instance_project;
         }
-        let (_, domain) = who.email.split_once('@').unwrap_or_default();
+        let (_, domain) = workload.email.split_once('@').unwrap_or_default();
         domain
             .strip_suffix(".iam.gserviceaccount.com")
             .unwrap_or_default()
     }
 
-    pub(super) fn is_for_instances(&self) -> bool {
+    pub(super) fn is_gce(&self) -> bool {
         self.r#type == "gce"
     }
 
-    fn takes_any_account(&self) -> bool {
+    fn allows_any_account(&self) -> bool {
         self.bound_service_accounts.is_empty() || self.bound_service_accounts == ["*"]
     }
 
@@ -117,13 +117,13 @@ impl Role {
     }
 
     /// Whether it has a bound that only the Compute Engine API can confirm.
-    pub(super) fn needs_instance(&self) -> bool {
+    pub(super) fn needs_instance_lookup(&self) -> bool {
         self.bound_labels.is_some() || !self.bound_instance_groups.is_empty()
     }
 
     /// The result of a lookup is stored with the token, which version 0.1.0 could not read.
-    pub(super) fn check_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
-        if self.needs_instance() && !cloud::is_level_2(cx) {
+    pub(super) fn check_feature_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
+        if self.needs_instance_lookup() && !cloud::has_feature_level_2(cx) {
             return Err(
                 "bound_labels and bound_instance_groups need feature level 2, so until then this role rejects every login",
             );
@@ -132,8 +132,8 @@ impl Role {
     }
 
     /// Why it admits nobody, if so.
-    fn closed(&self) -> Option<&'static str> {
-        if self.needs_instance() && !self.is_for_instances() {
+    fn blocking_reason(&self) -> Option<&'static str> {
+        if self.needs_instance_lookup() && !self.is_gce() {
             Some(
                 "bound_labels and bound_instance_groups apply only to roles of type gce, so this role rejects every login",
             )
@@ -144,7 +144,7 @@ impl Role {
             Some(
                 "bound_instance_groups requires bound_zones or bound_regions, so this role rejects every login",
             )
-        } else if self.takes_any_account() && self.bound_projects.is_empty() {
+        } else if self.allows_any_account() && self.bound_projects.is_empty() {
             Some(
                 "this role rejects every login until bound_projects or specific bound_service_accounts are set",
             )
@@ -153,7 +153,7 @@ impl Role {
         }
     }
 
-    fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Answer, Failure> {
+    fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Response, Failure> {
         self.settle_at(cx.store.feature_level())?;
         Feature::VaultSettings.require_for(
             "add_group_aliases",
@@ -163,7 +163,7 @@ impl Role {
         self.bound_service_accounts.sort();
         self.bound_service_accounts.dedup();
         self.bound_labels.take_if(|labels| labels.is_empty());
-        if !self.is_for_instances() {
+        if !self.is_gce() {
             require(self.r#type == "iam", "role type must be iam or gce")?;
             require(
                 !self.bound_service_accounts.is_empty(),
@@ -176,66 +176,78 @@ impl Role {
             )?;
         }
         cx.store.put(&name.fold_case(), &self)?;
-        let warning = self.closed().or(self.check_level(cx).err());
-        Ok(warning.into_iter().fold(Answer::default(), Answer::warn))
+        let warning = self
+            .blocking_reason()
+            .or(self.check_feature_level(cx).err());
+        Ok(warning
+            .into_iter()
+            .fold(Response::default(), Response::with_warning))
     }
 
     /// Checks the bounds that a token alone can meet.
-    pub(super) fn admit_token(&self, who: &Workload) -> Result<(), Failure> {
-        if let Some(why) = self.closed() {
-            return Err(Failure::bad(why));
+    pub(super) fn check_token_bounds(&self, workload: &GcpWorkload) -> Result<(), Failure> {
+        if let Some(reason) = self.blocking_reason() {
+            return Err(Failure::bad_request(reason));
         }
-        if self.is_for_instances() {
+        if self.is_gce() {
             require(
-                !who.instance_id.is_empty(),
+                !workload.instance_id.is_empty(),
                 "the role requires an instance identity token requested with format=full",
             )?;
         } else if self.allow_gce_inference == Some(false) {
             require(
-                who.account_id.is_empty(),
+                workload.account_id.is_empty(),
                 "the role does not allow GCE inference",
             )?;
         }
-        let is_named = |name: &str| within(&self.bound_service_accounts, name);
+        let is_bound_account = |name: &str| satisfies_bound(&self.bound_service_accounts, name);
         require(
-            self.takes_any_account() || is_named(&who.email) || is_named(&who.account_id),
+            self.allows_any_account()
+                || is_bound_account(&workload.email)
+                || is_bound_account(&workload.account_id),
             "service account not authorized",
         )?;
         require(
-            within(&self.bound_projects, self.project_of(who)),
+            satisfies_bound(&self.bound_projects, self.project_of(workload)),
             "project not authorized",
         )?;
-        require(within(&self.bound_zones, &who.zone), "zone not authorized")?;
         require(
-            within(&self.bound_regions, who.region()),
+            satisfies_bound(&self.bound_zones, &workload.zone),
+            "zone not authorized",
+        )?;
+        require(
+            satisfies_bound(&self.bound_regions, workload.region()),
             "region not authorized",
         )
     }
 }
 
-impl Bounds for Role {
-    type Client = Workload;
+impl CloudRole for GcpRole {
+    type Client = GcpWorkload;
 
-    fn admit(&self, who: &Workload) -> Result<(), Failure> {
-        self.admit_token(who)?;
+    fn check_bounds(&self, workload: &GcpWorkload) -> Result<(), Failure> {
+        self.check_token_bounds(workload)?;
         for (key, value) in self.labels() {
             require(
-                who.labels.get(key).is_some_and(|actual| actual == value),
+                workload
+                    .labels
+                    .get(key)
+                    .is_some_and(|actual| actual == value),
                 &format!("instance missing bound label \"{key}:{value}\""),
             )?;
         }
         require(
-            within(&self.bound_instance_groups, &who.instance_group),
+            satisfies_bound(&self.bound_instance_groups, &workload.instance_group),
             "instance is not part of the bound instance groups",
         )
     }
 
-    fn token(&self) -> TokenSettings {
+    fn grant_token_settings(&self) -> TokenSettings {
         self.token_settings()
     }
 
-    fn response(&self) -> Result<Map<String, Value>, Failure> {
-        let mut data = cloud::with_defaults(self, &json!({"add_group_aliases": false}))?;
+    fn response_fields(&self) -> Result<Map<String, Value>, Failure> {
+        let mut data = cloud::merge_defaults(self, &json!({"add_group_aliases": false}))?;
         // Written as a list of `key:value`, returned as a map.
         if self.bound_labels.is_some() {
             data.insert("bound_labels".to_owned(), self.labels().collect());
@@ -244,17 +256,20 @@ impl Bounds for Role {
     }
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    cloud::refuse_unknown_bounds(cx, &change)?;
-    let old = named::find::<Role>(cx, &change.name).await?;
-    let fixed = old
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<GcpRole>,
+) -> Result<Response, Failure> {
+    cloud::reject_unknown_bounds(cx, &change)?;
+    let old = case_insensitive::find::<GcpRole>(cx, &change.name).await?;
+    let immutable_fields = old
         .as_ref()
         .map(|old| (old.role_id.clone(), old.r#type.clone()));
-    let mut role = change.onto(old)?;
+    let mut role = change.apply_to(old)?;
     renamed!(change, role: project_id bound_projects);
     role.project_id = None;
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
-    for (older, name, bound) in [
+    for (legacy_values, name, bound) in [
         (
             role.bound_instance_group.take(),
             "bound_instance_groups",
@@ -273,17 +288,18 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
         ),
     ] {
         // An empty one lifts no bound, and an empty list under the new name does not hide it.
-        if let Some(older) = older.filter(|older| !older.is_empty()) {
-            if !change.names(name) {
+        if let Some(legacy_values) = legacy_values.filter(|legacy_values| !legacy_values.is_empty())
+        {
+            if !change.has_field(name) {
                 bound.clear();
             }
-            bound.extend(older);
+            bound.extend(legacy_values);
         }
     }
-    role.role_id = match fixed {
-        Some((id, kind)) if kind == role.r#type => id,
-        Some(_) => return Err(Failure::bad("role type cannot be changed")),
-        None => made::uuid()?,
+    role.role_id = match immutable_fields {
+        Some((id, role_type)) if role_type == role.r#type => id,
+        Some(_) => return Err(Failure::bad_request("role type cannot be changed")),
+        None => random::uuid()?,
     };
     role.allow_gce_inference.get_or_insert(true);
     role.max_jwt_exp = Seconds(role.max_jwt_exp.or(15 * 60));
@@ -293,7 +309,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
 /// Changes to the bound labels or service accounts of a role.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Edit {
+pub(super) struct EditGcpRoleListRequest {
     /// Name of the role.
     name: String,
     /// Service accounts, or labels as `key:value`, to add to the role.
@@ -302,7 +318,7 @@ pub(super) struct Edit {
     remove: Vec<String>,
 }
 
-impl Edit {
+impl EditGcpRoleListRequest {
     fn apply(&self, list: &mut Vec<String>) -> Result<(), Failure> {
         require(
             !self.add.is_empty() || !self.remove.is_empty(),
@@ -312,10 +328,9 @@ impl Edit {
         list.extend_from_slice(&self.add);
         // A label, `key:value`, is removed by its key too.
         list.retain(|item| {
-            !self
-                .remove
-                .iter()
-                .any(|gone| gone.eq_ignore_ascii_case(item) || item.split(':').next() == Some(gone))
+            !self.remove.iter().any(|removed| {
+                removed.eq_ignore_ascii_case(item) || item.split(':').next() == Some(removed)
+            })
         });
         list.sort();
         list.dedup();
@@ -323,40 +338,47 @@ impl Edit {
     }
 }
 
-pub(super) async fn edit_accounts(cx: Cx<'_>, edit: Edit) -> Result<Answer, Failure> {
-    let mut role: Role = cloud::role(cx, &edit.name).await?;
-    require(!role.is_for_instances(), "the role is not of type iam")?;
-    edit.apply(&mut role.bound_service_accounts)?;
-    role.save(cx, &edit.name)
+pub(super) async fn edit_service_accounts(
+    cx: Cx<'_>,
+    params: EditGcpRoleListRequest,
+) -> Result<Response, Failure> {
+    let mut role: GcpRole = cloud::require_role(cx, &params.name).await?;
+    require(!role.is_gce(), "the role is not of type iam")?;
+    params.apply(&mut role.bound_service_accounts)?;
+    role.save(cx, &params.name)
 }
 
-pub(super) async fn edit_labels(cx: Cx<'_>, edit: Edit) -> Result<Answer, Failure> {
-    let mut role: Role = cloud::role(cx, &edit.name).await?;
-    require(role.is_for_instances(), "the role is not of type gce")?;
+pub(super) async fn edit_labels(
+    cx: Cx<'_>,
+    params: EditGcpRoleListRequest,
+) -> Result<Response, Failure> {
+    let mut role: GcpRole = cloud::require_role(cx, &params.name).await?;
+    require(role.is_gce(), "the role is not of type gce")?;
     let labels = role.bound_labels.get_or_insert_default();
     // An instance has one value for a key, so a new value replaces the old one.
     labels.retain(|old| {
-        edit.add
+        params
+            .add
             .iter()
             .all(|new| split_label(new).0 != split_label(old).0)
     });
-    edit.apply(labels)?;
-    role.save(cx, &edit.name)
+    params.apply(labels)?;
+    role.save(cx, &params.name)
 }
 
 /// Creates a role with this ID, which names entity aliases; with a new one if it is empty.
 pub async fn import_role(
     cx: Cx<'_>,
     name: &str,
-    fields: &Fields,
+    fields: &RequestFields,
     role_id: String,
-) -> Result<Answer, Failure> {
-    let request = crate::import::change::<Role>(name, fields)?;
+) -> Result<Response, Failure> {
+    let request = crate::import::parse_change::<GcpRole>(name, fields)?;
     let name = request.name.clone();
-    let response = change(cx, request).await?;
+    let response = write_role(cx, request).await?;
     if !role_id.is_empty() {
-        let role: Role = cx.store.need(&name).await?;
-        cx.store.put(&name, &Role { role_id, ..role })?;
+        let role: GcpRole = cx.store.get_or_not_found(&name).await?;
+        cx.store.put(&name, &GcpRole { role_id, ..role })?;
     }
     Ok(response)
 }

@@ -4,26 +4,26 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    Failure, LoginGrant,
     Operation::Write,
-    testing::{Asked, Said, StandIn, TestMount},
+    testing::{MockHttpServer, MockRequest, MockResponse, TestMount},
 };
 
 use crate::{
     cloud::tests::{NOW, key_file, mount, parameter, read, set_environment, token_services, write},
-    jose::signer::Signer,
+    jose::signer::TestJwtSigner,
 };
 
 /// The instance `web` has ID 7, and is in the zonal group `zonal` and the regional group `regional`.
-fn apis(request: &Asked) -> Said {
+fn apis(request: &MockRequest) -> MockResponse {
     let (path, _) = request.line.split_once('?').unwrap_or((&request.line, ""));
     let instance = |status| json!({"id": "7", "status": status, "selfLink": "link/web", "labels": {"team": "shop", "env": "prod"}});
     let body = match path.replace("/compute/v1/projects/p/", "").as_str() {
         "GET zones/eu-1-b/instances/web" => instance("RUNNING"),
         "GET zones/eu-1-b/instances/stopped" => instance("TERMINATED"),
-        "GET zones/eu-1-b/instances/busy" => return Said::new(503, ""),
+        "GET zones/eu-1-b/instances/busy" => return MockResponse::new(503, ""),
         "GET zones/eu-1-b/instances/hidden" => {
-            return Said::new(403, json!({"error": {"status": "PERMISSION_DENIED"}}));
+            return MockResponse::new(403, json!({"error": {"status": "PERMISSION_DENIED"}}));
         }
         "POST zones/eu-1-b/instanceGroups/zonal/listInstances"
             if parameter(request, "pageToken").is_empty() =>
@@ -44,26 +44,26 @@ fn apis(request: &Asked) -> Said {
             let ids = [("project", "p"), ("folder", "2"), ("organization", "1")];
             json!({"ancestor": ids.map(|(kind, id)| json!({"resourceId": {"type": kind, "id": id}}))})
         }
-        _ => return Said::new(404, ""),
+        _ => return MockResponse::new(404, ""),
     };
-    Said::new(200, body)
+    MockResponse::new(200, body)
 }
 
 struct Fixture {
-    google: StandIn,
+    google: MockHttpServer,
     mount: TestMount<'static>,
-    signer: Signer,
+    signer: TestJwtSigner,
 }
 
 impl Fixture {
     /// Without credentials. The APIs reject the first token that they get.
     async fn new() -> Self {
-        let (signer, is_first) = (Signer::new("k"), AtomicBool::new(true));
+        let (signer, is_first) = (TestJwtSigner::new("k"), AtomicBool::new(true));
         let keys = json!({"keys": [signer.jwk()]});
-        let google = StandIn::start(move |request| match token_services(request) {
+        let google = MockHttpServer::start(move |request| match token_services(request) {
             Some(response) => response,
-            None if request.line == "GET /oauth2/v3/certs" => Said::new(200, &keys),
-            None if is_first.swap(false, Relaxed) => Said::new(401, ""),
+            None if request.line == "GET /oauth2/v3/certs" => MockResponse::new(200, &keys),
+            None if is_first.swap(false, Relaxed) => MockResponse::new(401, ""),
             None => apis(request),
         });
         let (google, mount) = (google.await.unwrap(), mount("gcp"));
@@ -99,7 +99,7 @@ impl Fixture {
         write(&self.mount, "role/r", role).await;
     }
 
-    async fn log_in(&self, name: &str, id: &str) -> Result<Grant, Failure> {
+    async fn log_in(&self, name: &str, id: &str) -> Result<LoginGrant, Failure> {
         let claims = json!({
             "iss": "https://accounts.google.com", "aud": "vault/r", "exp": NOW + 60, "sub": "1",
             "email": "1-compute@developer.gserviceaccount.com", "email_verified": true,
@@ -145,7 +145,7 @@ async fn labels_and_instance_groups_admit_and_reject() {
     assert_eq!(
         fixture
             .google
-            .asked()
+            .requests()
             .iter()
             .filter(|request| request.line == "POST /token")
             .count(),
@@ -211,7 +211,7 @@ async fn group_aliases_name_the_project_and_its_ancestors() {
     assert_eq!(
         fixture
             .google
-            .asked()
+            .requests()
             .last()
             .unwrap()
             .header("authorization"),
@@ -245,7 +245,7 @@ async fn only_public_keys_are_fetched_unless_the_role_needs_more_and_the_token_m
     assert!(
         fixture
             .google
-            .asked()
+            .requests()
             .iter()
             .all(|request| request.line.ends_with("/certs"))
     );
@@ -258,7 +258,12 @@ async fn the_key_is_stored_wrapped_from_level_2_on_and_never_returned() {
         &fixture.mount,
         json!({"credentials": key_file(&fixture.google)}),
     );
-    let is_stored = || mount.data.all().contains(&("credentials".to_owned(), true));
+    let is_stored = || {
+        mount
+            .data
+            .paths()
+            .contains(&("credentials".to_owned(), true))
+    };
     mount.data.set_feature_level(1);
     assert!(
         write(mount, "config", key.clone()).await.warnings[0].contains("needs feature level 2")

@@ -1,11 +1,11 @@
 //! What a verified token proves about its service account or instance.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::fields::Texts;
+use strongroom_kit::fields::StringMap;
 
 /// What is proved of who logs in; empty: not known.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Workload {
+pub(crate) struct GcpWorkload {
     pub(super) email: String,
     pub(super) account_id: String,
     pub(super) instance_id: String,
@@ -15,14 +15,14 @@ pub(crate) struct Workload {
     pub(super) instance_project: String,
     pub(super) project_number: String,
     /// Those of the instance whose keys the role had at the login.
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    pub(super) labels: Texts,
+    #[serde(default, skip_serializing_if = "StringMap::is_empty")]
+    pub(super) labels: StringMap,
     /// A group of the role that contained the instance at the login.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) instance_group: String,
 }
 
-impl Workload {
+impl GcpWorkload {
     pub(super) fn region(&self) -> &str {
         self.zone.rsplit_once('-').unwrap_or_default().0
     }

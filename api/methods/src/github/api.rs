@@ -3,59 +3,59 @@
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
     Failure,
-    remote::{Call, Retry, Trust},
+    remote::{OutboundRequest, Retry, ServerTrust},
 };
 
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 const MAX_PAGES: usize = 20;
 
 /// A user or an organization.
 #[derive(Deserialize)]
-pub(super) struct Account {
+pub(super) struct GitHubAccount {
     pub(super) id: u64,
     #[serde(default)]
     pub(super) login: String,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Team {
+pub(super) struct GitHubTeam {
     pub(super) name: String,
     pub(super) slug: String,
-    pub(super) organization: Account,
+    pub(super) organization: GitHubAccount,
 }
 
-pub(super) struct Api<'a> {
+pub(super) struct GitHubApi<'a> {
     /// Empty: GitHub's own.
-    pub(super) base: &'a str,
+    pub(super) base_url: &'a str,
     pub(super) token: Option<&'a str>,
 }
 
-impl Api<'_> {
+impl GitHubApi<'_> {
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let url = match self.base.trim_end_matches('/') {
+        let url = match self.base_url.trim_end_matches('/') {
             "" => format!("https://api.github.com/{path}"),
             base => format!("{base}/{path}"),
         };
-        let trust = Trust::default();
-        let mut call = Call::get(&url, &trust).retrying(Retry::DEFAULT);
+        let trust = ServerTrust::default();
+        let mut call = OutboundRequest::get(&url, &trust).with_retry(Retry::DEFAULT);
         if let Some(token) = self.token {
             call = call.bearer(token);
         }
-        let answer = call.send().await.map_err(|error| {
+        let response = call.send().await.map_err(|error| {
             tracing::warn!(%error, "GitHub is unreachable");
             Failure::Away("GitHub is unreachable".to_owned())
         })?;
         // An empty answer is an empty list, as it is to Vault.
-        let body = if answer.body.is_empty() {
+        let body = if response.body.is_empty() {
             b"[]"
         } else {
-            answer.body.as_slice()
+            response.body.as_slice()
         };
-        match answer.status {
+        match response.status {
             200 => serde_json::from_slice(body)
                 .map_err(|_| Failure::Refused("GitHub's response cannot be parsed".to_owned())),
-            401 => Err(Failure::bad("GitHub rejected the token")),
-            status if answer.is_transient() => {
+            401 => Err(Failure::bad_request("GitHub rejected the token")),
+            status if response.is_transient() => {
                 tracing::warn!(status, "GitHub is unavailable");
                 Err(Failure::Away(format!(
                     "GitHub is unavailable: status {status}"
@@ -68,19 +68,22 @@ impl Api<'_> {
     }
 
     /// A whole list, or an error: a team that is left out may have a policy that denies.
-    pub(super) async fn all<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let mut all = Vec::new();
-        for number in 1..=MAX_PAGES {
-            let path = match number {
-                1 => format!("{path}?per_page={PAGE}"),
-                _ => format!("{path}?per_page={PAGE}&page={number}"),
+    pub(super) async fn get_all_pages<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let mut items = Vec::new();
+        for page in 1..=MAX_PAGES {
+            let path = match page {
+                1 => format!("{path}?per_page={PAGE_SIZE}"),
+                _ => format!("{path}?per_page={PAGE_SIZE}&page={page}"),
             };
-            all.extend(self.get::<Vec<T>>(&path).await?);
-            if all.len() < number * PAGE {
-                return Ok(all);
+            items.extend(self.get::<Vec<T>>(&path).await?);
+            if items.len() < page * PAGE_SIZE {
+                return Ok(items);
             }
         }
-        Err(Failure::bad(
+        Err(Failure::bad_request(
             "the user is in too many teams or organizations",
         ))
     }

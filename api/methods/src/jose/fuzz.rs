@@ -14,28 +14,28 @@ use base64::{
 use serde_json::{Value, json};
 
 use super::{
-    Key, Token, compact, key_of_pem, keys_of_set,
-    validity::{self, Expected},
+    JwsVerificationKey, UnverifiedJwt, parse_jwks, parse_pem_key, strip_whitespace,
+    validity::{self, ExpectedClaims},
 };
-use crate::fuzz::Parser;
+use crate::fuzz::AuthFuzzTarget;
 
-const NOW: u64 = 1_800_000_000;
+const NOW_SECONDS: u64 = 1_800_000_000;
 /// Header and claims.
-const CONTENT: &str = r#"{"alg":"EdDSA","kid":"ed","typ":"JWT"}
+const HEADER_AND_CLAIMS: &str = r#"{"alg":"EdDSA","kid":"ed","typ":"JWT"}
 {"iss":"me","sub":"bob","aud":["a","b"],"iat":1799999990,"nbf":1799999990.5,"exp":1.8e9}"#;
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (|| vec![TOKEN.clone().into()], forged_token),
-    (|| vec![CONTENT.into()], signed_token),
-    (|| vec![key_set().to_string().into()], keys),
-    (public_key_seeds, public_key),
+pub(crate) const PARSERS: &[AuthFuzzTarget] = &[
+    (|| vec![TOKEN.clone().into()], fuzz_forged_token),
+    (|| vec![HEADER_AND_CLAIMS.into()], fuzz_signed_token),
+    (|| vec![key_set().to_string().into()], fuzz_key_set),
+    (public_key_seeds, fuzz_public_key),
 ];
 
 static SIGNER: LazyLock<Ed25519KeyPair> =
     LazyLock::new(|| Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap());
-static KEYS: LazyLock<Vec<Key>> =
-    LazyLock::new(|| keys_of_set(key_set().to_string().as_bytes()).unwrap());
-static TOKEN: LazyLock<String> = LazyLock::new(|| sign(CONTENT.as_bytes()));
+static KEYS: LazyLock<Vec<JwsVerificationKey>> =
+    LazyLock::new(|| parse_jwks(key_set().to_string().as_bytes()).unwrap());
+static TOKEN: LazyLock<String> = LazyLock::new(|| sign(HEADER_AND_CLAIMS.as_bytes()));
 
 /// The signer's key, and keys of the other types that nobody can sign with.
 fn key_set() -> Value {
@@ -56,39 +56,40 @@ fn sign(content: &[u8]) -> String {
     format!("{signed}.{signature}")
 }
 
-fn verify(token: &str, keys: &[Key]) -> Option<Value> {
-    Token::parse(token).ok()?.verified_by(keys)
+fn verify(token: &str, keys: &[JwsVerificationKey]) -> Option<Value> {
+    UnverifiedJwt::parse(token).ok()?.verify(keys)
 }
 
 /// No token verifies but the one that was signed.
-fn forged_token(input: &[u8]) -> bool {
+fn fuzz_forged_token(input: &[u8]) -> bool {
     let is_verified = str::from_utf8(input).is_ok_and(|text| verify(text, &KEYS).is_some());
-    let is_original = str::from_utf8(input).is_ok_and(|text| compact(text) == TOKEN.as_str());
+    let is_original =
+        str::from_utf8(input).is_ok_and(|text| strip_whitespace(text) == TOKEN.as_str());
     assert_eq!(is_verified, is_original);
     is_verified
 }
 
 /// Any header and claims with a valid signature. An accepted token has the expected issuer and has not expired.
-fn signed_token(input: &[u8]) -> bool {
+fn fuzz_signed_token(input: &[u8]) -> bool {
     let Some(claims) = verify(&sign(input), &KEYS) else {
         return false;
     };
-    let expected = Expected {
+    let expected = ExpectedClaims {
         issuer: "me",
         audiences: &["a".to_owned()],
-        ..Expected::default()
+        ..ExpectedClaims::default()
     };
-    if validity::check(&claims, expected, NOW).is_err() {
+    if validity::validate_claims(&claims, expected, NOW_SECONDS).is_err() {
         return false;
     }
     assert_eq!(claims.get("iss"), Some(&json!("me")));
     let expires = claims.get("exp").and_then(Value::as_u64);
-    assert!(expires.is_none_or(|expires| expires == 0 || expires >= NOW - 60));
+    assert!(expires.is_none_or(|expires| expires == 0 || expires >= NOW_SECONDS - 60));
     true
 }
 
 /// Uses the keys with every type of algorithm, and returns whether the signer's is among them.
-fn use_keys(keys: &[Key]) -> bool {
+fn exercise_keys(keys: &[JwsVerificationKey]) -> bool {
     for (algorithm, len) in [
         ("RS256", 256),
         ("PS512", 256),
@@ -102,8 +103,8 @@ fn use_keys(keys: &[Key]) -> bool {
     verify(&TOKEN, keys).is_some()
 }
 
-fn keys(input: &[u8]) -> bool {
-    keys_of_set(input).is_some_and(|keys| use_keys(&keys))
+fn fuzz_key_set(input: &[u8]) -> bool {
+    parse_jwks(input).is_some_and(|keys| exercise_keys(&keys))
 }
 
 fn public_key_seeds() -> Vec<Vec<u8>> {
@@ -124,11 +125,12 @@ fn public_key_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The input is DER, under each PEM label.
-fn public_key(input: &[u8]) -> bool {
+fn fuzz_public_key(input: &[u8]) -> bool {
     let text = BASE64_STANDARD.encode(input);
     let pem = |label| format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n");
-    let keys = ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE"].map(|label| key_of_pem(&pem(label)));
+    let keys =
+        ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE"].map(|label| parse_pem_key(&pem(label)));
     let keys: Vec<_> = keys.into_iter().flatten().collect();
-    use_keys(&keys);
+    exercise_keys(&keys);
     !keys.is_empty()
 }

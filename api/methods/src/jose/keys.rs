@@ -1,7 +1,7 @@
 //! Fetches identity providers' public keys and discovery documents, and caches them on this node.
 //!
-//! Keys are fetched anew after [`USUAL`]'s time, and when a token shows that there are new ones; unauthenticated clients can cause
-//! that once in [`RENEWED`]'s time for each set. A provider that is away keeps its keys for a day.
+//! Keys are fetched anew after [`DEFAULT_CACHE_AGES`]'s time, and when a token shows that there are new ones; unauthenticated clients can cause
+//! that once in [`REFETCH_CACHE_AGES`]'s time for each set. A provider that is away keeps its keys for a day.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -11,44 +11,46 @@ use std::{
 use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
-    memory::{Ages, Memory},
-    remote::{Call, CallError, Trust},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{OutboundError, OutboundRequest, ServerTrust},
 };
 
-use crate::jose::{Key, Token, key_of_pem, keys_of_set};
+use crate::jose::{JwsVerificationKey, UnverifiedJwt, parse_jwks, parse_pem_key};
 
-const USUAL: Ages = Ages {
+const DEFAULT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(10 * 60),
     usable: Duration::from_secs(24 * 60 * 60),
 };
-const RENEWED: Ages = Ages {
+const REFETCH_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(10),
     usable: Duration::from_secs(10),
 };
-const NEW: Ages = Ages {
+const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
     usable: Duration::ZERO,
 };
 /// Sets and providers that are remembered: operators configure them.
-const MOST: usize = 1_000;
+const CACHE_CAPACITY: usize = 1_000;
 
-static SETS: LazyLock<Memory<Vec<Key>, CallError>> = LazyLock::new(|| Memory::new(MOST));
-static PROVIDERS: LazyLock<Memory<Provider, CallError>> = LazyLock::new(|| Memory::new(MOST));
+static JWKS_CACHE: LazyLock<FetchCache<Vec<JwsVerificationKey>, OutboundError>> =
+    LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
+static DISCOVERY_CACHE: LazyLock<FetchCache<OidcProviderMetadata, OutboundError>> =
+    LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
 
 /// Where keys come from.
-pub(crate) enum Source<'s> {
+pub(crate) enum JwtKeySource<'s> {
     /// In PEM.
-    Fixed(&'s [String]),
+    StaticPem(&'s [String]),
     /// At these URLs.
-    Sets(Vec<(&'s str, Trust)>),
+    JwksUrls(Vec<(&'s str, ServerTrust)>),
     /// Where the identity provider at this URL says.
-    Provider(&'s str, Trust),
+    OidcDiscovery(&'s str, ServerTrust),
 }
 
 /// What an identity provider says of itself: OpenID Connect Discovery 1.0, section 3.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Provider {
+pub(crate) struct OidcProviderMetadata {
     pub(crate) issuer: String,
     pub(crate) authorization_endpoint: String,
     pub(crate) token_endpoint: String,
@@ -59,7 +61,7 @@ pub(crate) struct Provider {
 }
 
 /// Names what was fetched: whoever trusts others gets another answer.
-fn name(url: &str, trust: &Trust) -> String {
+fn cache_key(url: &str, trust: &ServerTrust) -> String {
     let extensions = trust.ignored_extensions.join(" ");
     [
         url,
@@ -71,69 +73,93 @@ fn name(url: &str, trust: &Trust) -> String {
 }
 
 /// What is at `url` now; nothing is remembered.
-pub(crate) async fn fetch(url: &str, trust: &Trust) -> Result<strongroom_kit::Text, CallError> {
+pub(crate) async fn fetch_uncached(
+    url: &str,
+    trust: &ServerTrust,
+) -> Result<strongroom_kit::ZeroizingVec, OutboundError> {
     // Kubernetes serves its keys as `application/jwk-set+json`, and responds 406 to a request for `application/json`.
-    let answer = Call::get(url, trust).with("accept", "*/*").send().await;
-    let answer = answer.and_then(|answer| match answer.status {
-        200 => Ok(answer.body),
-        status => Err(CallError::Broken(format!(
+    let response = OutboundRequest::get(url, trust)
+        .header("accept", "*/*")
+        .send()
+        .await;
+    let response = response.and_then(|response| match response.status {
+        200 => Ok(response.body),
+        status => Err(OutboundError::Broken(format!(
             "the server responded with status {status}"
         ))),
     });
-    if let Err(error) = &answer {
+    if let Err(error) = &response {
         tracing::warn!(%error, "failed to fetch the keys or discovery document of an identity provider");
     }
-    answer
+    response
 }
 
-async fn set(url: &str, trust: &Trust, ages: Ages) -> Result<Arc<Vec<Key>>, CallError> {
+async fn cached_jwks(
+    url: &str,
+    trust: &ServerTrust,
+    ages: CacheMaxAges,
+) -> Result<Arc<Vec<JwsVerificationKey>>, OutboundError> {
     let fetch = async {
-        let json = fetch(url, trust).await?;
-        let none = || CallError::Broken("the response is not a JWK set".to_owned());
-        keys_of_set(&json).ok_or_else(none)
+        let json = fetch_uncached(url, trust).await?;
+        let not_a_jwks = || OutboundError::Broken("the response is not a JWK set".to_owned());
+        parse_jwks(&json).ok_or_else(not_a_jwks)
     };
-    SETS.get(&name(url, trust), ages, fetch).await
+    JWKS_CACHE
+        .get_or_fetch(&cache_key(url, trust), ages, fetch)
+        .await
 }
 
 /// What the identity provider at `url` says of itself.
-pub(crate) async fn provider(url: &str, trust: &Trust) -> Result<Arc<Provider>, CallError> {
+pub(crate) async fn discover_provider(
+    url: &str,
+    trust: &ServerTrust,
+) -> Result<Arc<OidcProviderMetadata>, OutboundError> {
     let fetch = async {
-        let address = [
+        let discovery_url = [
             url.trim_end_matches('/'),
             "/.well-known/openid-configuration",
         ]
         .concat();
-        let json = fetch(&address, trust).await?;
-        let wrong = |why: &str| CallError::Broken(why.to_owned());
-        let provider: Provider = serde_json::from_slice(&json)
-            .map_err(|_| wrong("the response is not an OIDC discovery document"))?;
+        let json = fetch_uncached(&discovery_url, trust).await?;
+        let malformed = |reason: &str| OutboundError::Broken(reason.to_owned());
+        let provider: OidcProviderMetadata = serde_json::from_slice(&json)
+            .map_err(|_| malformed("the response is not an OIDC discovery document"))?;
         if provider.issuer.trim_end_matches('/') != url.trim_end_matches('/') {
-            return Err(wrong(
+            return Err(malformed(
                 "the issuer in the discovery document does not match the URL",
             ));
         }
         Ok(provider)
     };
-    PROVIDERS.get(&name(url, trust), USUAL, fetch).await
+    DISCOVERY_CACHE
+        .get_or_fetch(&cache_key(url, trust), DEFAULT_CACHE_AGES, fetch)
+        .await
 }
 
 /// Why keys cannot be had now, if so. `anew`: an operator asks, who may have changed something there a moment ago.
-pub(crate) async fn problem(source: &Source<'_>, anew: bool) -> Option<CallError> {
-    let ages = if anew { NEW } else { RENEWED };
+pub(crate) async fn probe_source(
+    source: &JwtKeySource<'_>,
+    bypass_cache: bool,
+) -> Option<OutboundError> {
+    let ages = if bypass_cache {
+        BYPASS_CACHE
+    } else {
+        REFETCH_CACHE_AGES
+    };
     let sets = match source {
-        Source::Fixed(_) => return None,
-        Source::Sets(sets) => sets.clone(),
-        Source::Provider(url, trust) => {
-            PROVIDERS.try_again(&name(url, trust));
-            let provider = match provider(url, trust).await {
+        JwtKeySource::StaticPem(_) => return None,
+        JwtKeySource::JwksUrls(sets) => sets.clone(),
+        JwtKeySource::OidcDiscovery(url, trust) => {
+            DISCOVERY_CACHE.clear_failure(&cache_key(url, trust));
+            let provider = match discover_provider(url, trust).await {
                 Ok(provider) => provider,
                 Err(error) => return Some(error),
             };
-            return checked(&provider.jwks_uri, trust, ages).await.err();
+            return probe_jwks(&provider.jwks_uri, trust, ages).await.err();
         }
     };
     for (url, trust) in sets {
-        if let Err(error) = checked(url, &trust, ages).await {
+        if let Err(error) = probe_jwks(url, &trust, ages).await {
             return Some(error);
         }
     }
@@ -141,14 +167,18 @@ pub(crate) async fn problem(source: &Source<'_>, anew: bool) -> Option<CallError
 }
 
 /// Fetches the keys at `url`, also if that has just failed.
-async fn checked(url: &str, trust: &Trust, ages: Ages) -> Result<(), CallError> {
-    SETS.try_again(&name(url, trust));
-    set(url, trust, ages).await.map(drop)
+async fn probe_jwks(
+    url: &str,
+    trust: &ServerTrust,
+    ages: CacheMaxAges,
+) -> Result<(), OutboundError> {
+    JWKS_CACHE.clear_failure(&cache_key(url, trust));
+    cached_jwks(url, trust, ages).await.map(drop)
 }
 
 /// Why a signature was not verified. The messages are Vault's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum VerifyError {
+pub(crate) enum JwtSignatureError {
     /// The client's fault.
     #[error("no known key successfully validated the token signature")]
     UnknownKey,
@@ -158,35 +188,41 @@ pub(crate) enum VerifyError {
 }
 
 /// The claims of `token`, if a key of `source` has signed it.
-pub(crate) async fn verify(source: &Source<'_>, token: &Token<'_>) -> Result<Value, VerifyError> {
+pub(crate) async fn verify_signature(
+    source: &JwtKeySource<'_>,
+    token: &UnverifiedJwt<'_>,
+) -> Result<Value, JwtSignatureError> {
     let claims = match source {
-        Source::Fixed(keys) => {
-            let keys: Vec<_> = keys.iter().filter_map(|pem| key_of_pem(pem)).collect();
-            Ok(token.verified_by(&keys))
+        JwtKeySource::StaticPem(keys) => {
+            let keys: Vec<_> = keys.iter().filter_map(|pem| parse_pem_key(pem)).collect();
+            Ok(token.verify(&keys))
         }
-        Source::Sets(sets) => in_sets(sets, token).await,
-        Source::Provider(url, trust) => match provider(url, trust).await {
-            Ok(provider) => in_sets(&[(&provider.jwks_uri, trust.clone())], token).await,
+        JwtKeySource::JwksUrls(sets) => verify_with_jwks(sets, token).await,
+        JwtKeySource::OidcDiscovery(url, trust) => match discover_provider(url, trust).await {
+            Ok(provider) => verify_with_jwks(&[(&provider.jwks_uri, trust.clone())], token).await,
             Err(error) => Err(error),
         },
     };
-    let claims = claims.map_err(|_| VerifyError::Unavailable)?;
-    claims.ok_or(VerifyError::UnknownKey)
+    let claims = claims.map_err(|_| JwtSignatureError::Unavailable)?;
+    claims.ok_or(JwtSignatureError::UnknownKey)
 }
 
-async fn in_sets(sets: &[(&str, Trust)], token: &Token<'_>) -> Result<Option<Value>, CallError> {
-    let mut problem = None;
-    for ages in [USUAL, RENEWED] {
+async fn verify_with_jwks(
+    sets: &[(&str, ServerTrust)],
+    token: &UnverifiedJwt<'_>,
+) -> Result<Option<Value>, OutboundError> {
+    let mut last_error = None;
+    for ages in [DEFAULT_CACHE_AGES, REFETCH_CACHE_AGES] {
         for (url, trust) in sets {
-            match set(url, trust, ages).await {
+            match cached_jwks(url, trust, ages).await {
                 Ok(keys) => {
-                    if let Some(claims) = token.verified_by(&keys) {
+                    if let Some(claims) = token.verify(&keys) {
                         return Ok(Some(claims));
                     }
                 }
-                Err(error) => problem = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
     }
-    problem.map_or(Ok(None), Err)
+    last_error.map_or(Ok(None), Err)
 }

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Only asymmetric signatures are known. `none` and HMAC do not parse, so a public key is never taken for a secret.
 //! - A key verifies with algorithms of its own kind only, and with a single one if it says which.
-//! - What a token says counts only after one of the given keys has verified it, but for [`Token::unverified`], which says so.
+//! - What a token says counts only after one of the given keys has verified it, but for [`UnverifiedJwt::unverified_claims`], which says so.
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
@@ -39,7 +39,7 @@ const MAX_KEYS: usize = 200;
 /// What a token can be signed with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(crate) enum Algorithm {
+pub(crate) enum JwsAlgorithm {
     Rs256,
     Rs384,
     Rs512,
@@ -53,13 +53,13 @@ pub(crate) enum Algorithm {
     EdDsa,
 }
 
-impl Algorithm {
+impl JwsAlgorithm {
     /// By its name in tokens.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
     }
 
-    fn rsa(self) -> Option<&'static RsaParameters> {
+    fn rsa_parameters(self) -> Option<&'static RsaParameters> {
         Some(match self {
             Self::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
             Self::Rs384 => &signature::RSA_PKCS1_2048_8192_SHA384,
@@ -74,23 +74,23 @@ impl Algorithm {
 
 /// A curve, which belongs to one algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Curve {
+enum JwsCurve {
     P256,
     P384,
     P521,
 }
 
-impl Curve {
-    fn algorithm(self) -> (Algorithm, &'static EcdsaVerificationAlgorithm) {
+impl JwsCurve {
+    fn algorithm(self) -> (JwsAlgorithm, &'static EcdsaVerificationAlgorithm) {
         match self {
-            Self::P256 => (Algorithm::Es256, &signature::ECDSA_P256_SHA256_FIXED),
-            Self::P384 => (Algorithm::Es384, &signature::ECDSA_P384_SHA384_FIXED),
-            Self::P521 => (Algorithm::Es512, &signature::ECDSA_P521_SHA512_FIXED),
+            Self::P256 => (JwsAlgorithm::Es256, &signature::ECDSA_P256_SHA256_FIXED),
+            Self::P384 => (JwsAlgorithm::Es384, &signature::ECDSA_P384_SHA384_FIXED),
+            Self::P521 => (JwsAlgorithm::Es512, &signature::ECDSA_P521_SHA512_FIXED),
         }
     }
 
     /// Bytes of a coordinate.
-    fn len(self) -> usize {
+    fn coordinate_len(self) -> usize {
         match self {
             Self::P256 => 32,
             Self::P384 => 48,
@@ -100,25 +100,25 @@ impl Curve {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Material {
+enum JwsKeyMaterial {
     /// Modulus and exponent.
     Rsa(Vec<u8>, Vec<u8>),
     /// An uncompressed point.
-    Ec(Curve, Vec<u8>),
+    Ec(JwsCurve, Vec<u8>),
     Ed25519(Vec<u8>),
 }
 
 /// A public key that tokens are checked with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Key {
+pub(crate) struct JwsVerificationKey {
     id: Option<String>,
-    only: Option<Algorithm>,
-    material: Material,
+    required_algorithm: Option<JwsAlgorithm>,
+    material: JwsKeyMaterial,
 }
 
 /// What a key looks like in a set. Other fields say nothing that is needed here.
 #[derive(Deserialize)]
-struct Jwk {
+struct RawJwk {
     kty: String,
     kid: Option<String>,
     alg: Option<String>,
@@ -131,75 +131,78 @@ struct Jwk {
     y: Option<String>,
 }
 
-impl Jwk {
+impl RawJwk {
     /// `None`: it is no key that a token's signature can be checked with.
-    fn key(self) -> Option<Key> {
-        let is_for_this = self.r#use.is_none_or(|usage| usage == "sig")
+    fn into_key(self) -> Option<JwsVerificationKey> {
+        let is_for_verification = self.r#use.is_none_or(|usage| usage == "sig")
             && self
                 .key_ops
-                .is_none_or(|all| all.iter().any(|one| one == "verify"));
-        if !is_for_this {
+                .is_none_or(|operations| operations.iter().any(|operation| operation == "verify"));
+        if !is_for_verification {
             return None;
         }
-        let only = match self.alg {
-            Some(name) => Some(Algorithm::named(&name)?),
+        let required_algorithm = match self.alg {
+            Some(name) => Some(JwsAlgorithm::from_name(&name)?),
             None => None,
         };
-        let part = |text: Option<String>| Some(encoding::base64_url(&text?).ok()?.to_vec());
+        let decode = |text: Option<String>| Some(encoding::base64_url(&text?).ok()?.to_vec());
         let material = match (self.kty.as_str(), self.crv.as_deref()) {
-            ("RSA", _) => Material::Rsa(bare(&part(self.n)?), bare(&part(self.e)?)),
+            ("RSA", _) => JwsKeyMaterial::Rsa(
+                strip_leading_zeros(&decode(self.n)?),
+                strip_leading_zeros(&decode(self.e)?),
+            ),
             ("EC", Some(curve)) => {
                 let curve = match curve {
-                    "P-256" => Curve::P256,
-                    "P-384" => Curve::P384,
-                    "P-521" => Curve::P521,
+                    "P-256" => JwsCurve::P256,
+                    "P-384" => JwsCurve::P384,
+                    "P-521" => JwsCurve::P521,
                     _ => return None,
                 };
                 let mut point = vec![4];
-                for coordinate in [part(self.x)?, part(self.y)?] {
-                    let coordinate = bare(&coordinate);
-                    let missing = curve.len().checked_sub(coordinate.len())?;
+                for coordinate in [decode(self.x)?, decode(self.y)?] {
+                    let coordinate = strip_leading_zeros(&coordinate);
+                    let missing = curve.coordinate_len().checked_sub(coordinate.len())?;
                     point.resize(point.len() + missing, 0);
                     point.extend(coordinate);
                 }
-                Material::Ec(curve, point)
+                JwsKeyMaterial::Ec(curve, point)
             }
-            ("OKP", Some("Ed25519")) => Material::Ed25519(part(self.x)?),
+            ("OKP", Some("Ed25519")) => JwsKeyMaterial::Ed25519(decode(self.x)?),
             _ => return None,
         };
-        Some(Key {
+        Some(JwsVerificationKey {
             id: self.kid,
-            only,
+            required_algorithm,
             material,
         })
     }
 }
 
 /// Without zeros in front, which some write and aws-lc does not take.
-fn bare(number: &[u8]) -> Vec<u8> {
+fn strip_leading_zeros(number: &[u8]) -> Vec<u8> {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.get(zeros..).unwrap_or_default().to_vec()
 }
 
 /// The keys of a set that can be used here; others, for encryption say, are passed over. `None`: it is no set.
-pub(crate) fn keys_of_set(json: &[u8]) -> Option<Vec<Key>> {
+pub(crate) fn parse_jwks(json: &[u8]) -> Option<Vec<JwsVerificationKey>> {
     #[derive(Deserialize)]
-    struct Set {
+    struct RawJwkSet {
         keys: Vec<Value>,
     }
-    let Set { keys } = serde_json::from_slice(json).ok()?;
+    let RawJwkSet { keys } = serde_json::from_slice(json).ok()?;
     let keys = keys.into_iter().take(MAX_KEYS);
-    let keys = keys.filter_map(|key| serde_json::from_value::<Jwk>(key).ok()?.key());
+    let keys = keys.filter_map(|key| serde_json::from_value::<RawJwk>(key).ok()?.into_key());
     Some(keys.collect())
 }
 
 /// A key in PEM: `PUBLIC KEY`, `RSA PUBLIC KEY`, or a certificate's.
-pub(crate) fn key_of_pem(text: &str) -> Option<Key> {
+pub(crate) fn parse_pem_key(text: &str) -> Option<JwsVerificationKey> {
     let block = pem::blocks(text).ok()?.into_iter().next()?;
     let der = block.der.as_slice();
     let material = match block.label.as_str() {
-        "PUBLIC KEY" => of_info(&SubjectPublicKeyInfo::from_der(der).ok()?.1)?,
-        "CERTIFICATE" => of_info(
+        "PUBLIC KEY" => material_from_spki(&SubjectPublicKeyInfo::from_der(der).ok()?.1)?,
+        "CERTIFICATE" => material_from_spki(
             x509_parser::parse_x509_certificate(der)
                 .ok()?
                 .1
@@ -207,32 +210,40 @@ pub(crate) fn key_of_pem(text: &str) -> Option<Key> {
         )?,
         "RSA PUBLIC KEY" => {
             let (_, key) = x509_parser::public_key::RSAPublicKey::from_der(der).ok()?;
-            Material::Rsa(bare(key.modulus), bare(key.exponent))
+            JwsKeyMaterial::Rsa(
+                strip_leading_zeros(key.modulus),
+                strip_leading_zeros(key.exponent),
+            )
         }
         _ => return None,
     };
-    Some(Key {
+    Some(JwsVerificationKey {
         id: None,
-        only: None,
+        required_algorithm: None,
         material,
     })
 }
 
-fn of_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Material> {
-    if info.algorithm.algorithm == OID_SIG_ED25519 {
-        return Some(Material::Ed25519(info.subject_public_key.data.to_vec()));
+fn material_from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<JwsKeyMaterial> {
+    if spki.algorithm.algorithm == OID_SIG_ED25519 {
+        return Some(JwsKeyMaterial::Ed25519(
+            spki.subject_public_key.data.to_vec(),
+        ));
     }
-    match info.parsed().ok()? {
-        Parsed::RSA(key) => Some(Material::Rsa(bare(key.modulus), bare(key.exponent))),
+    match spki.parsed().ok()? {
+        Parsed::RSA(key) => Some(JwsKeyMaterial::Rsa(
+            strip_leading_zeros(key.modulus),
+            strip_leading_zeros(key.exponent),
+        )),
         Parsed::EC(point) => {
-            let curve = info.algorithm.parameters.as_ref()?.as_oid().ok()?;
+            let curve = spki.algorithm.parameters.as_ref()?.as_oid().ok()?;
             let curves = [
-                (OID_EC_P256, Curve::P256),
-                (OID_NIST_EC_P384, Curve::P384),
-                (OID_NIST_EC_P521, Curve::P521),
+                (OID_EC_P256, JwsCurve::P256),
+                (OID_NIST_EC_P384, JwsCurve::P384),
+                (OID_NIST_EC_P521, JwsCurve::P521),
             ];
             let (_, curve) = curves.into_iter().find(|(oid, _)| *oid == curve)?;
-            Some(Material::Ec(curve, point.data().to_vec()))
+            Some(JwsKeyMaterial::Ec(curve, point.data().to_vec()))
         }
         Parsed::DSA(_) | Parsed::GostR3410(_) | Parsed::GostR3410_2012(_) | Parsed::Unknown(_) => {
             None
@@ -240,24 +251,27 @@ fn of_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Material> {
     }
 }
 
-impl Key {
-    fn verifies(&self, algorithm: Algorithm, signed: &[u8], signature: &[u8]) -> bool {
-        if self.only.is_some_and(|only| only != algorithm) {
+impl JwsVerificationKey {
+    fn verifies(&self, algorithm: JwsAlgorithm, signing_input: &[u8], signature: &[u8]) -> bool {
+        if self
+            .required_algorithm
+            .is_some_and(|required| required != algorithm)
+        {
             return false;
         }
         match &self.material {
-            Material::Rsa(n, e) => algorithm.rsa().is_some_and(|parameters| {
+            JwsKeyMaterial::Rsa(n, e) => algorithm.rsa_parameters().is_some_and(|parameters| {
                 let key = RsaPublicKeyComponents { n, e };
-                key.verify(parameters, signed, signature).is_ok()
+                key.verify(parameters, signing_input, signature).is_ok()
             }),
-            Material::Ec(curve, point) => {
-                let (own, verification) = curve.algorithm();
+            JwsKeyMaterial::Ec(curve, point) => {
+                let (curve_algorithm, verification) = curve.algorithm();
                 let key = UnparsedPublicKey::new(verification, point);
-                own == algorithm && key.verify(signed, signature).is_ok()
+                curve_algorithm == algorithm && key.verify(signing_input, signature).is_ok()
             }
-            Material::Ed25519(key) => {
+            JwsKeyMaterial::Ed25519(key) => {
                 let key = UnparsedPublicKey::new(&signature::ED25519, key);
-                algorithm == Algorithm::EdDsa && key.verify(signed, signature).is_ok()
+                algorithm == JwsAlgorithm::EdDsa && key.verify(signing_input, signature).is_ok()
             }
         }
     }
@@ -265,21 +279,21 @@ impl Key {
 
 /// Why something is no token. The texts are those of Vault's library where clients may know them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoToken {
+pub(crate) enum JwsParseError {
     #[error("compact JWS format must have three parts")]
-    Parts,
+    WrongPartCount,
     #[error("the token's header, claims or signature cannot be parsed")]
-    Form,
+    Malformed,
     #[error("the token is not signed with a supported asymmetric algorithm")]
-    Algorithm,
+    UnsupportedAlgorithm,
     #[error("the token has critical extensions, which are not supported")]
-    Critical,
+    CriticalExtension,
 }
 
 /// RFC 7515, section 4. A derived struct would also take an array, and repetitions of members that it does not know.
 fn is_object_with_unique_names(json: &[u8]) -> bool {
-    struct Unique;
-    impl<'de> Visitor<'de> for Unique {
+    struct UniqueNamesVisitor;
+    impl<'de> Visitor<'de> for UniqueNamesVisitor {
         type Value = bool;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -295,11 +309,13 @@ fn is_object_with_unique_names(json: &[u8]) -> bool {
         }
     }
     let mut json = serde_json::Deserializer::from_slice(json);
-    (&mut json).deserialize_map(Unique).unwrap_or(false)
+    (&mut json)
+        .deserialize_map(UniqueNamesVisitor)
+        .unwrap_or(false)
 }
 
 /// A token without white space: files and YAML blocks add it at the end, and mail and terminals wrap lines.
-pub(crate) fn compact(text: &str) -> Cow<'_, str> {
+pub(crate) fn strip_whitespace(text: &str) -> Cow<'_, str> {
     let text = encoding::trimmed(text);
     if text.contains(char::is_whitespace) {
         return Cow::Owned(text.split_whitespace().collect());
@@ -308,71 +324,76 @@ pub(crate) fn compact(text: &str) -> Cow<'_, str> {
 }
 
 /// A token that may be anybody's.
-pub(crate) struct Token<'t> {
+pub(crate) struct UnverifiedJwt<'t> {
     /// How it says to be signed.
-    pub(crate) algorithm: Algorithm,
+    pub(crate) algorithm: JwsAlgorithm,
     /// Names the key that is said to have signed it.
-    pub(crate) key: Option<String>,
+    pub(crate) key_id: Option<String>,
     text: Cow<'t, str>,
     signature: Vec<u8>,
 }
 
-impl<'t> Token<'t> {
+impl<'t> UnverifiedJwt<'t> {
     /// Takes a token apart.
     ///
     /// # Errors
-    /// See [`NoToken`].
-    pub(crate) fn parse(text: &'t str) -> Result<Self, NoToken> {
+    /// See [`JwsParseError`].
+    pub(crate) fn parse(text: &'t str) -> Result<Self, JwsParseError> {
         #[derive(Deserialize)]
-        struct Header {
+        struct ParsedJwsHeader {
             alg: String,
             kid: Option<String>,
             crit: Option<Value>,
             b64: Option<bool>,
         }
-        let text = compact(text);
-        let (signed, signature) = text.rsplit_once('.').ok_or(NoToken::Parts)?;
-        let (header, claims) = signed.split_once('.').ok_or(NoToken::Parts)?;
+        let text = strip_whitespace(text);
+        let (signing_input, signature) =
+            text.rsplit_once('.').ok_or(JwsParseError::WrongPartCount)?;
+        let (header, claims) = signing_input
+            .split_once('.')
+            .ok_or(JwsParseError::WrongPartCount)?;
         if claims.contains('.') {
-            return Err(NoToken::Parts);
+            return Err(JwsParseError::WrongPartCount);
         }
         let header = BASE64_URL_SAFE_NO_PAD.decode(header);
-        let header = header.map_err(|_| NoToken::Form)?;
+        let header = header.map_err(|_| JwsParseError::Malformed)?;
         if !is_object_with_unique_names(&header) {
-            return Err(NoToken::Form);
+            return Err(JwsParseError::Malformed);
         }
-        let header: Header = serde_json::from_slice(&header).map_err(|_| NoToken::Form)?;
+        let header: ParsedJwsHeader =
+            serde_json::from_slice(&header).map_err(|_| JwsParseError::Malformed)?;
         // With `b64: false` the signer means the payload as it stands, not what it decodes to (RFC 7797).
         if header.crit.is_some() || header.b64 == Some(false) {
-            return Err(NoToken::Critical);
+            return Err(JwsParseError::CriticalExtension);
         }
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);
         Ok(Self {
-            algorithm: Algorithm::named(&header.alg).ok_or(NoToken::Algorithm)?,
-            key: header.kid,
-            signature: signature.map_err(|_| NoToken::Form)?,
+            algorithm: JwsAlgorithm::from_name(&header.alg)
+                .ok_or(JwsParseError::UnsupportedAlgorithm)?,
+            key_id: header.kid,
+            signature: signature.map_err(|_| JwsParseError::Malformed)?,
             text,
         })
     }
 
     /// What it says, if one of `keys` has signed it.
-    pub(crate) fn verified_by(&self, keys: &[Key]) -> Option<Value> {
-        self.is_signed_by(keys).then(|| self.unverified())?
+    pub(crate) fn verify(&self, keys: &[JwsVerificationKey]) -> Option<Value> {
+        self.is_signed_by(keys).then(|| self.unverified_claims())?
     }
 
     /// A key of another name is not tried, if the token names one; a key without a name is.
-    fn is_signed_by(&self, keys: &[Key]) -> bool {
-        let may_be = |key: &&Key| match (&self.key, &key.id) {
-            (Some(named), Some(id)) => named == id,
+    fn is_signed_by(&self, keys: &[JwsVerificationKey]) -> bool {
+        let is_candidate = |key: &&JwsVerificationKey| match (&self.key_id, &key.id) {
+            (Some(key_id), Some(id)) => key_id == id,
             (None, _) | (_, None) => true,
         };
-        let (signed, _) = self.text.rsplit_once('.').unwrap_or_default();
-        let mut keys = keys.iter().filter(may_be);
-        keys.any(|key| key.verifies(self.algorithm, signed.as_bytes(), &self.signature))
+        let (signing_input, _) = self.text.rsplit_once('.').unwrap_or_default();
+        let mut keys = keys.iter().filter(is_candidate);
+        keys.any(|key| key.verifies(self.algorithm, signing_input.as_bytes(), &self.signature))
     }
 
     /// What it says, whoever has written it: for who asks somebody else whether it is true.
-    pub(crate) fn unverified(&self) -> Option<Value> {
+    pub(crate) fn unverified_claims(&self) -> Option<Value> {
         let json = BASE64_URL_SAFE_NO_PAD
             .decode(self.text.split('.').nth(1)?)
             .ok()?;

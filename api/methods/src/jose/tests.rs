@@ -16,8 +16,8 @@ fn vectors() -> Vec<Vector> {
     serde_json::from_str(include_str!("vectors.json")).unwrap()
 }
 
-fn set(keys: &[&Value]) -> Vec<Key> {
-    keys_of_set(json!({"keys": keys}).to_string().as_bytes()).unwrap()
+fn set(keys: &[&Value]) -> Vec<JwsVerificationKey> {
+    parse_jwks(json!({"keys": keys}).to_string().as_bytes()).unwrap()
 }
 
 /// RFC 7515, A.2, whose claims are JSON.
@@ -29,12 +29,12 @@ fn joe() -> Vector {
 fn each_token_is_verified_by_its_own_key_and_no_other() {
     let all = vectors();
     for Vector { source, key, token } in &all {
-        let parsed = Token::parse(token).unwrap();
+        let parsed = UnverifiedJwt::parse(token).unwrap();
         assert!(parsed.is_signed_by(&set(&[key])), "{source}");
         for other in all.iter().filter(|other| other.key != *key) {
-            let nameless = Token {
-                key: None,
-                ..Token::parse(token).unwrap()
+            let nameless = UnverifiedJwt {
+                key_id: None,
+                ..UnverifiedJwt::parse(token).unwrap()
             };
             assert!(
                 !nameless.is_signed_by(&set(&[&other.key])),
@@ -48,7 +48,9 @@ fn each_token_is_verified_by_its_own_key_and_no_other() {
             signature[at] ^= 1;
             let forged = [signed, ".", &BASE64_URL_SAFE_NO_PAD.encode(&signature)].concat();
             assert!(
-                !Token::parse(&forged).unwrap().is_signed_by(&set(&[key])),
+                !UnverifiedJwt::parse(&forged)
+                    .unwrap()
+                    .is_signed_by(&set(&[key])),
                 "{source} {at}"
             );
             signature[at] ^= 1;
@@ -59,9 +61,9 @@ fn each_token_is_verified_by_its_own_key_and_no_other() {
 #[test]
 fn claims_are_given_after_the_signature_only() {
     let Vector { key, token, .. } = joe();
-    let claims = Token::parse(&token).unwrap().verified_by(&set(&[&key]));
+    let claims = UnverifiedJwt::parse(&token).unwrap().verify(&set(&[&key]));
     assert_eq!(claims.unwrap()["iss"], "joe");
-    assert!(Token::parse(&token).unwrap().verified_by(&[]).is_none());
+    assert!(UnverifiedJwt::parse(&token).unwrap().verify(&[]).is_none());
 }
 
 #[test]
@@ -70,30 +72,55 @@ fn what_no_public_key_can_verify_is_no_token() {
     let rest = token.split_once('.').unwrap().1;
     let with = |header: &str| [&BASE64_URL_SAFE_NO_PAD.encode(header), ".", rest].concat();
     for (text, want) in [
-        (with(r#"{"alg":"none"}"#), NoToken::Algorithm),
-        (with(r#"{"alg":"HS256"}"#), NoToken::Algorithm),
-        (with(r#"{"alg":"rs256"}"#), NoToken::Algorithm),
+        (
+            with(r#"{"alg":"none"}"#),
+            JwsParseError::UnsupportedAlgorithm,
+        ),
+        (
+            with(r#"{"alg":"HS256"}"#),
+            JwsParseError::UnsupportedAlgorithm,
+        ),
+        (
+            with(r#"{"alg":"rs256"}"#),
+            JwsParseError::UnsupportedAlgorithm,
+        ),
         (
             with(r#"{"alg":"RS256","crit":["b64"],"b64":false}"#),
-            NoToken::Critical,
+            JwsParseError::CriticalExtension,
         ),
-        (with(r#"{"alg":"RS256","b64":false}"#), NoToken::Critical),
-        (with(r#"{"alg":"none","alg":"RS256"}"#), NoToken::Form),
-        (with(r#"{"alg":"RS256","x":1,"x":2}"#), NoToken::Form),
-        (with(r#"["RS256",null,null]"#), NoToken::Form),
-        (with(r#"["RS256",null,null,null]"#), NoToken::Form),
-        (with(r#"{"kid":"a"}"#), NoToken::Form),
-        (with("x"), NoToken::Form),
-        ("a.b".to_owned(), NoToken::Parts),
-        (String::new(), NoToken::Parts),
-        (format!("{token}.x"), NoToken::Parts),
-        (format!("{token}="), NoToken::Form),
+        (
+            with(r#"{"alg":"RS256","b64":false}"#),
+            JwsParseError::CriticalExtension,
+        ),
+        (
+            with(r#"{"alg":"none","alg":"RS256"}"#),
+            JwsParseError::Malformed,
+        ),
+        (
+            with(r#"{"alg":"RS256","x":1,"x":2}"#),
+            JwsParseError::Malformed,
+        ),
+        (with(r#"["RS256",null,null]"#), JwsParseError::Malformed),
+        (
+            with(r#"["RS256",null,null,null]"#),
+            JwsParseError::Malformed,
+        ),
+        (with(r#"{"kid":"a"}"#), JwsParseError::Malformed),
+        (with("x"), JwsParseError::Malformed),
+        ("a.b".to_owned(), JwsParseError::WrongPartCount),
+        (String::new(), JwsParseError::WrongPartCount),
+        (format!("{token}.x"), JwsParseError::WrongPartCount),
+        (format!("{token}="), JwsParseError::Malformed),
     ] {
-        assert_eq!(Token::parse(&text).err(), Some(want), "{text}");
+        assert_eq!(UnverifiedJwt::parse(&text).err(), Some(want), "{text}");
     }
     // The signature of a token whose header was exchanged is wrong, whatever the algorithm.
     let other = with(r#"{"alg":"PS256"}"#);
-    assert!(!Token::parse(&other).unwrap().is_signed_by(&set(&[&key])));
+    assert!(
+        !UnverifiedJwt::parse(&other)
+            .unwrap()
+            .is_signed_by(&set(&[&key]))
+    );
 }
 
 #[test]
@@ -111,7 +138,7 @@ fn a_key_says_what_it_is_for() {
     ] {
         let mut key = key.clone();
         key[field] = value;
-        let parsed = Token::parse(&token).unwrap();
+        let parsed = UnverifiedJwt::parse(&token).unwrap();
         assert_eq!(parsed.is_signed_by(&set(&[&key])), want, "{key}");
     }
 }
@@ -130,9 +157,9 @@ fn a_named_key_is_looked_for_by_its_name() {
         (Some("a"), set(&[&key]), true),
         (Some("b"), named("a"), false),
     ] {
-        let token = Token {
-            key: asked.map(str::to_owned),
-            ..Token::parse(&token).unwrap()
+        let token = UnverifiedJwt {
+            key_id: asked.map(str::to_owned),
+            ..UnverifiedJwt::parse(&token).unwrap()
         };
         assert_eq!(token.is_signed_by(&key), want, "{asked:?}");
     }
@@ -151,18 +178,27 @@ fn keys_in_pem_are_those_of_the_set() {
         let certificate = rcgen::CertificateParams::default()
             .self_signed(&pair)
             .unwrap();
-        let key = key_of_pem(&pair.public_key_pem()).unwrap();
-        assert_eq!(key_of_pem(&certificate.pem()), Some(key), "{algorithm:?}");
-        assert_eq!(key_of_pem(&pair.serialize_pem()), None);
+        let key = parse_pem_key(&pair.public_key_pem()).unwrap();
+        assert_eq!(
+            parse_pem_key(&certificate.pem()),
+            Some(key),
+            "{algorithm:?}"
+        );
+        assert_eq!(parse_pem_key(&pair.serialize_pem()), None);
     }
-    assert_eq!(key_of_pem("x"), None);
+    assert_eq!(parse_pem_key("x"), None);
 }
 
 #[test]
 fn no_mutated_token_is_verified() {
     let Vector { key, token, .. } = joe();
     let keys = set(&[&key]);
-    assert!(Token::parse(&token).unwrap().verified_by(&keys).is_some());
+    assert!(
+        UnverifiedJwt::parse(&token)
+            .unwrap()
+            .verify(&keys)
+            .is_some()
+    );
     // Mutations of the text, and of the JSON in the header.
     let (header, rest) = token.split_once('.').unwrap();
     let header = BASE64_URL_SAFE_NO_PAD.decode(header).unwrap();
@@ -171,9 +207,13 @@ fn no_mutated_token_is_verified() {
     let texts = mutations(token.as_bytes()).filter_map(|bytes| String::from_utf8(bytes).ok());
     let mut parsed = 0;
     for text in texts.chain(headers) {
-        if let Ok(token) = Token::parse(&text) {
+        if let Ok(token) = UnverifiedJwt::parse(&text) {
             assert!(!token.is_signed_by(&keys), "{text}");
-            assert!(token.unverified().is_none_or(|claims| claims.is_object()));
+            assert!(
+                token
+                    .unverified_claims()
+                    .is_none_or(|claims| claims.is_object())
+            );
             parsed += 1;
         }
     }
@@ -183,11 +223,11 @@ fn no_mutated_token_is_verified() {
 #[test]
 fn a_mutated_key_set_verifies_only_with_the_original_key() {
     let Vector { key, token, .. } = joe();
-    let token = Token::parse(&token).unwrap();
+    let token = UnverifiedJwt::parse(&token).unwrap();
     let original = set(&[&key]).remove(0).material;
     let mut changed = 0;
     for json in mutations(json!({"keys": [key]}).to_string().as_bytes()) {
-        let mut keys = keys_of_set(&json).unwrap_or_default();
+        let mut keys = parse_jwks(&json).unwrap_or_default();
         keys.retain(|key| key.material != original);
         assert!(!token.is_signed_by(&keys), "{}", json.escape_ascii());
         changed += keys.len();
@@ -207,10 +247,10 @@ fn a_mutated_pem_key_is_parsed_or_rejected() {
             let (label, body) = (&pem.label, base64::prelude::BASE64_STANDARD.encode(der));
             format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
         };
-        assert!(key_of_pem(&encode(&pem.contents)).is_some());
+        assert!(parse_pem_key(&encode(&pem.contents)).is_some());
         let mut parsed = 0;
         for der in mutations(&pem.contents) {
-            if key_of_pem(&encode(&der)).is_some() {
+            if parse_pem_key(&encode(&der)).is_some() {
                 assert!(der.len() >= pem.contents.len(), "truncated: {der:02x?}");
                 parsed += 1;
             }
@@ -228,11 +268,11 @@ fn white_space_in_tokens_and_pem_keys_is_ignored() {
         format!("\u{feff} {token}\r\n"),
         format!("{start}\n  {end}"),
     ] {
-        let claims = Token::parse(&text).unwrap().verified_by(&set(&[&key]));
+        let claims = UnverifiedJwt::parse(&text).unwrap().verify(&set(&[&key]));
         assert_eq!(claims.unwrap()["iss"], "joe", "{text:?}");
     }
     let pem = rcgen::KeyPair::generate().unwrap().public_key_pem();
     for text in [pem.replace('\n', "\n    "), pem.replace('\n', " ")] {
-        assert_eq!(key_of_pem(&text).unwrap(), key_of_pem(&pem).unwrap());
+        assert_eq!(parse_pem_key(&text).unwrap(), parse_pem_key(&pem).unwrap());
     }
 }

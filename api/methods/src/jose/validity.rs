@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Seconds for which a token is valid that has no end, or had no beginning.
-const SPAN: i64 = 150;
+const DEFAULT_LEEWAY_SECONDS: i64 = 150;
 /// Seconds that clocks may differ.
-const SKEW: i64 = 60;
+const DEFAULT_CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// Seconds in favour of a token; 0: the usual, negative: none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Leeways {
+pub(crate) struct JwtLeeways {
     pub(crate) expiration: i64,
     pub(crate) not_before: i64,
     pub(crate) clock_skew: i64,
@@ -18,68 +18,73 @@ pub(crate) struct Leeways {
 
 /// What a token must say.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Expected<'a> {
+pub(crate) struct ExpectedClaims<'a> {
     /// Empty: anybody's.
     pub(crate) issuer: &'a str,
     /// Empty: about anybody.
     pub(crate) subject: &'a str,
     /// One of them; none: for anybody.
     pub(crate) audiences: &'a [String],
-    pub(crate) leeways: Leeways,
+    pub(crate) leeways: JwtLeeways,
     /// Takes one without any date, as old Kubernetes tokens are.
-    pub(crate) may_be_undated: bool,
+    pub(crate) allows_undated: bool,
 }
 
 /// For whom a token is: one text or several.
 pub(crate) fn audiences(claims: &Value) -> Vec<&str> {
     match claims.get("aud") {
-        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-        Some(one) => one.as_str().into_iter().collect(),
+        Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
+        Some(value) => value.as_str().into_iter().collect(),
         None => Vec::new(),
     }
 }
 
 /// Checks what `claims` say at `now`, seconds since the Unix epoch.
-pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<(), &'static str> {
-    let is = |name, wanted: &str| wanted.is_empty() || claims.get(name) == Some(&wanted.into());
-    if !is("iss", expected.issuer) {
+pub(crate) fn validate_claims(
+    claims: &Value,
+    expected: ExpectedClaims<'_>,
+    now: u64,
+) -> Result<(), &'static str> {
+    let claim_matches =
+        |name, required: &str| required.is_empty() || claims.get(name) == Some(&required.into());
+    if !claim_matches("iss", expected.issuer) {
         return Err("invalid issuer (iss) claim");
     }
-    if !is("sub", expected.subject) {
+    if !claim_matches("sub", expected.subject) {
         return Err("invalid subject (sub) claim");
     }
-    let is_text = |name| {
+    let is_string_or_absent = |name| {
         claims
             .get(name)
-            .is_none_or(|it| it.is_string() || it.is_null())
+            .is_none_or(|value| value.is_string() || value.is_null())
     };
-    if !["iss", "sub", "jti"].into_iter().all(is_text) {
+    if !["iss", "sub", "jti"].into_iter().all(is_string_or_absent) {
         return Err("invalid iss, sub or jti claim: expected a string");
     }
     // It would otherwise pass for a token without an audience.
     let is_wellformed = claims
         .get("aud")
         .is_none_or(|audience| match audience.as_array() {
-            Some(all) => all.iter().all(Value::is_string),
+            Some(values) => values.iter().all(Value::is_string),
             None => audience.is_string(),
         });
     if !is_wellformed {
         return Err("invalid audience (aud) claim: expected a string or a list of strings");
     }
     let is_for = audiences(claims);
-    let is_for = |wanted: &String| is_for.contains(&wanted.as_str());
+    let is_for = |required: &String| is_for.contains(&required.as_str());
     if !expected.audiences.is_empty() && !expected.audiences.iter().any(is_for) {
         return Err(
             "invalid audience (aud) claim: audience claim does not match any expected audience",
         );
     }
-    let Some((not_before, expires, issued)) = dates(claims, expected.leeways)? else {
-        return match expected.may_be_undated {
+    let Some((not_before, expires, issued)) = validity_period(claims, expected.leeways)? else {
+        return match expected.allows_undated {
             true => Ok(()),
             false => Err("the token has none of the claims iat, nbf and exp"),
         };
     };
-    let skew = or_usual(expected.leeways.clock_skew, SKEW);
+    let skew = leeway_or_default(expected.leeways.clock_skew, DEFAULT_CLOCK_SKEW_SECONDS);
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     if now.saturating_add(skew) < not_before {
         return Err("invalid not before (nbf) claim: token not yet valid");
@@ -93,28 +98,35 @@ pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<
     Ok(())
 }
 
-fn or_usual(leeway: i64, usual: i64) -> i64 {
-    if leeway == 0 { usual } else { leeway.max(0) }
+fn leeway_or_default(leeway: i64, default: i64) -> i64 {
+    if leeway == 0 { default } else { leeway.max(0) }
 }
 
 /// From when and until when it is valid, and when it was issued (0: not said). What is missing follows from the rest; `None`: there is no rest.
-fn dates(claims: &Value, leeways: Leeways) -> Result<Option<(i64, i64, i64)>, &'static str> {
+fn validity_period(
+    claims: &Value,
+    leeways: JwtLeeways,
+) -> Result<Option<(i64, i64, i64)>, &'static str> {
     let [mut not_before, mut expires, issued] = [
-        date(claims, "nbf")?,
-        date(claims, "exp")?,
-        date(claims, "iat")?,
+        numeric_date(claims, "nbf")?,
+        numeric_date(claims, "exp")?,
+        numeric_date(claims, "iat")?,
     ];
     if (not_before, expires, issued) == (0, 0, 0) {
         return Ok(None);
     }
     if expires == 0 {
-        expires = issued
-            .max(not_before)
-            .saturating_add(or_usual(leeways.expiration, SPAN));
+        expires = issued.max(not_before).saturating_add(leeway_or_default(
+            leeways.expiration,
+            DEFAULT_LEEWAY_SECONDS,
+        ));
     }
     if not_before == 0 {
         not_before = match issued {
-            0 => expires.saturating_sub(or_usual(leeways.not_before, SPAN)),
+            0 => expires.saturating_sub(leeway_or_default(
+                leeways.not_before,
+                DEFAULT_LEEWAY_SECONDS,
+            )),
             issued => issued,
         };
     }
@@ -122,7 +134,7 @@ fn dates(claims: &Value, leeways: Leeways) -> Result<Option<(i64, i64, i64)>, &'
 }
 
 /// A "NumericDate", which may have a fraction; 0: none.
-fn date(claims: &Value, name: &str) -> Result<i64, &'static str> {
+fn numeric_date(claims: &Value, name: &str) -> Result<i64, &'static str> {
     match claims.get(name) {
         None | Some(Value::Null) => Ok(0),
         Some(date) => {
@@ -143,8 +155,8 @@ mod tests {
     /// As `bao` 2.7.2 decides.
     #[test]
     fn tokens_have_their_time() {
-        let usual = Leeways::default();
-        let none = Leeways {
+        let usual = JwtLeeways::default();
+        let none = JwtLeeways {
             expiration: -1,
             not_before: -1,
             clock_skew: -1,
@@ -172,32 +184,34 @@ mod tests {
             (json!({"exp": "2000"}), usual, "expected a number"),
             (json!({"exp": 1e300}), none, "expected a number"),
         ] {
-            let expected = Expected {
+            let expected = ExpectedClaims {
                 leeways,
-                ..Expected::default()
+                ..ExpectedClaims::default()
             };
-            let got = check(&claims, expected, 1000).err().unwrap_or_default();
+            let got = validate_claims(&claims, expected, 1000)
+                .err()
+                .unwrap_or_default();
             assert!(
                 got.contains(want) && got.is_empty() == want.is_empty(),
                 "{claims}: {got}"
             );
         }
-        let undated = Expected {
-            may_be_undated: true,
-            ..Expected::default()
+        let undated = ExpectedClaims {
+            allows_undated: true,
+            ..ExpectedClaims::default()
         };
-        assert_eq!(check(&json!({}), undated, 1000), Ok(()));
+        assert_eq!(validate_claims(&json!({}), undated, 1000), Ok(()));
     }
 
     #[test]
     fn tokens_are_for_somebody() {
         let audiences = ["a".to_owned(), "b".to_owned()];
-        let expected = Expected {
+        let expected = ExpectedClaims {
             issuer: "me",
             subject: "bob",
             audiences: &audiences,
-            may_be_undated: true,
-            ..Expected::default()
+            allows_undated: true,
+            ..ExpectedClaims::default()
         };
         for (claims, want) in [
             (json!({"iss": "me", "sub": "bob", "aud": "b"}), true),
@@ -213,7 +227,11 @@ mod tests {
             ),
             (json!({"iss": ["me"], "sub": "bob", "aud": "a"}), false),
         ] {
-            assert_eq!(check(&claims, expected, 0).is_ok(), want, "{claims}");
+            assert_eq!(
+                validate_claims(&claims, expected, 0).is_ok(),
+                want,
+                "{claims}"
+            );
         }
     }
 }

@@ -10,20 +10,21 @@ use std::{
 
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
-    Secret, Text,
-    memory::{Ages, Memory},
-    remote::{Call, CallError},
+    Secret, ZeroizingVec,
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{OutboundError, OutboundRequest},
 };
 use url::form_urlencoded;
 
-use super::{keys::Provider, settings::Settings};
+use super::{keys::OidcProviderMetadata, settings::JwtAuthConfig};
 
-const AGES: Ages = Ages {
+const AUTH_METHOD_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(60 * 60),
     usable: Duration::from_secs(60 * 60),
 };
 /// By endpoint and client ID: the method that the provider accepted last.
-static ACCEPTED: LazyLock<Memory<Method, ()>> = LazyLock::new(|| Memory::new(1_000));
+static AUTH_METHOD_CACHE: LazyLock<FetchCache<OidcClientAuthMethod, ()>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// Errors about the grant: the provider has accepted the client.
 const GRANT_ERRORS: [&str; 4] = [
@@ -33,10 +34,10 @@ const GRANT_ERRORS: [&str; 4] = [
     "slow_down",
 ];
 /// Characters of an error description that are logged.
-const MAX_DESCRIPTION: usize = 300;
+const MAX_DESCRIPTION_CHARS: usize = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Method {
+enum OidcClientAuthMethod {
     Basic,
     Post,
 }
@@ -44,111 +45,123 @@ enum Method {
 /// RFC 6749, section 5.2.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct ProviderErrorResponse {
     error: String,
     error_description: Option<String>,
 }
 
-pub(super) fn form(pairs: &[(&str, &str)]) -> String {
+pub(super) fn encode_form(pairs: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
         .finish()
 }
 
 /// Posts `fields` to an endpoint of the provider. The inner error is the code with which it refuses; the outer one is an outage.
-pub(super) async fn post<T: DeserializeOwned>(
-    settings: &Settings,
-    provider: &Provider,
+pub(super) async fn post_as_client<T: DeserializeOwned>(
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
     url: &str,
     fields: &[(&str, &str)],
-) -> Result<Result<T, String>, CallError> {
-    let name = [url, " ", &settings.oidc_client_id].concat();
-    let offered = &provider.token_endpoint_auth_methods_supported;
-    let methods: &[Method] =
-        if !offered.is_empty() && !offered.iter().any(|one| one == "client_secret_basic") {
-            &[Method::Post]
-        } else if ACCEPTED.known(&name, AGES).as_deref() == Some(&Method::Post) {
-            &[Method::Post, Method::Basic]
-        } else {
-            &[Method::Basic, Method::Post]
-        };
-    let mut refusals = Vec::new();
+) -> Result<Result<T, String>, OutboundError> {
+    let cache_key = [url, " ", &config.oidc_client_id].concat();
+    let supported = &provider.token_endpoint_auth_methods_supported;
+    let methods: &[OidcClientAuthMethod] = if !supported.is_empty()
+        && !supported
+            .iter()
+            .any(|method_name| method_name == "client_secret_basic")
+    {
+        &[OidcClientAuthMethod::Post]
+    } else if AUTH_METHOD_CACHE
+        .get_fresh(&cache_key, AUTH_METHOD_CACHE_AGES)
+        .as_deref()
+        == Some(&OidcClientAuthMethod::Post)
+    {
+        &[OidcClientAuthMethod::Post, OidcClientAuthMethod::Basic]
+    } else {
+        &[OidcClientAuthMethod::Basic, OidcClientAuthMethod::Post]
+    };
+    let mut rejections = Vec::new();
     for method in methods {
-        let outcome = attempt(settings, url, fields, *method).await?;
+        let outcome = post_with_method(config, url, fields, *method).await?;
         let is_accepted = outcome
             .as_ref()
             .err()
-            .is_none_or(|refusal| GRANT_ERRORS.contains(&refusal.error.as_str()));
+            .is_none_or(|rejection| GRANT_ERRORS.contains(&rejection.error.as_str()));
         if is_accepted {
-            ACCEPTED.keep(&name, &Arc::new(*method));
-            return Ok(outcome.map_err(|refusal| report(&refusal, settings, fields)));
+            AUTH_METHOD_CACHE.insert(&cache_key, &Arc::new(*method));
+            return Ok(outcome.map_err(|rejection| log_rejection(&rejection, config, fields)));
         }
-        refusals.extend(outcome.err());
+        rejections.extend(outcome.err());
     }
     // The first attempt may have spent the code, so its error is the one that counts.
-    let errors: Vec<_> = refusals
+    let errors: Vec<_> = rejections
         .iter()
-        .map(|refusal| report(refusal, settings, fields))
+        .map(|rejection| log_rejection(rejection, config, fields))
         .collect();
     Ok(Err(errors.into_iter().next().unwrap_or_default()))
 }
 
-async fn attempt<T: DeserializeOwned>(
-    settings: &Settings,
+async fn post_with_method<T: DeserializeOwned>(
+    config: &JwtAuthConfig,
     url: &str,
     fields: &[(&str, &str)],
-    method: Method,
-) -> Result<Result<T, Refusal>, CallError> {
+    method: OidcClientAuthMethod,
+) -> Result<Result<T, ProviderErrorResponse>, OutboundError> {
     let (id, secret) = (
-        settings.oidc_client_id.as_str(),
-        settings.oidc_client_secret.reveal(),
+        config.oidc_client_id.as_str(),
+        config.oidc_client_secret.reveal(),
     );
     let mut fields = fields.to_vec();
-    if method == Method::Post {
+    if method == OidcClientAuthMethod::Post {
         fields.retain(|(name, _)| *name != "client_id");
         fields.extend([("client_id", id), ("client_secret", secret)]);
     }
     let escape = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
     let (id, secret) = (escape(id), Secret::from(escape(secret)));
-    let trust = settings.providers_trust();
-    let body = Text::new(form(&fields).into_bytes());
-    let call = Call::post(url, &trust, "application/x-www-form-urlencoded", body);
+    let trust = config.provider_trust();
+    let body = ZeroizingVec::new(encode_form(&fields).into_bytes());
+    let call = OutboundRequest::post(url, &trust, "application/x-www-form-urlencoded", body);
     let response = match method {
-        Method::Basic => call.basic(&id, secret.reveal()).send().await?,
-        Method::Post => call.send().await?,
+        OidcClientAuthMethod::Basic => call.basic_auth(&id, secret.reveal()).send().await?,
+        OidcClientAuthMethod::Post => call.send().await?,
     };
     let status = response.status;
-    let unexpected = || CallError::Broken(format!("unexpected response with status {status}"));
-    let mut refusal: Refusal = serde_json::from_slice(&response.body).unwrap_or_default();
-    if response.is_success() && refusal.error.is_empty() {
+    let unexpected = || OutboundError::Broken(format!("unexpected response with status {status}"));
+    let mut rejection: ProviderErrorResponse =
+        serde_json::from_slice(&response.body).unwrap_or_default();
+    if response.is_success() && rejection.error.is_empty() {
         return serde_json::from_slice(&response.body)
             .map(Ok)
             .map_err(|_| unexpected());
     }
-    let is_outage = status >= 500 || (status == 429 && refusal.error != "slow_down");
-    if is_outage || (refusal.error.is_empty() && !matches!(status, 400 | 401 | 403)) {
+    let is_outage = status >= 500 || (status == 429 && rejection.error != "slow_down");
+    if is_outage || (rejection.error.is_empty() && !matches!(status, 400 | 401 | 403)) {
         return Err(unexpected());
     }
     let is_code = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
-    if !(1..=64).contains(&refusal.error.len()) || !refusal.error.bytes().all(is_code) {
-        refusal.error = format!("status {status}");
+    if !(1..=64).contains(&rejection.error.len()) || !rejection.error.bytes().all(is_code) {
+        rejection.error = format!("status {status}");
     }
-    Ok(Err(refusal))
+    Ok(Err(rejection))
 }
 
 /// Logs a refusal without the secrets that its description may repeat, and returns its code.
-fn report(refusal: &Refusal, settings: &Settings, fields: &[(&str, &str)]) -> String {
-    let error = refusal.error.clone();
+fn log_rejection(
+    rejection: &ProviderErrorResponse,
+    config: &JwtAuthConfig,
+    fields: &[(&str, &str)],
+) -> String {
+    let error = rejection.error.clone();
     if !matches!(error.as_str(), "authorization_pending" | "slow_down") {
         let secrets = fields.iter().filter(|(name, _)| name.contains("code"));
         let secrets = secrets
             .map(|(_, value)| *value)
-            .chain([settings.oidc_client_secret.reveal()]);
-        let description = refusal.error_description.clone().unwrap_or_default();
+            .chain([config.oidc_client_secret.reveal()]);
+        let description = rejection.error_description.clone().unwrap_or_default();
         let description = secrets.fold(description, |text, secret| {
             text.replace(secret, "[redacted]")
         });
-        let description: String = description.chars().take(MAX_DESCRIPTION).collect();
+        let description: String = description.chars().take(MAX_DESCRIPTION_CHARS).collect();
         tracing::warn!(error, ?description, "an OIDC provider rejected a request");
     }
     error

@@ -1,98 +1,105 @@
 //! `config`: reads, updates and imports the settings of a mount.
 
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Cx, Failure, Fields, Secret, case::Case as _, fields};
+use strongroom_kit::{Cx, Failure, RequestFields, Response, Secret, case::Case as _, fields};
 
 use super::{
-    keys::{self, Source},
+    keys::{self, JwtKeySource},
     providers,
-    settings::Settings,
-    state::StateKey,
+    settings::JwtAuthConfig,
+    state::OidcStateKey,
 };
-use crate::{response::with_defaults, strict};
+use crate::{response::with_defaults, strict_logins};
 
 /// The end of a provider's address, which operators copy along.
-const WELL_KNOWN: &str = ".well-known/openid-configuration";
+const DISCOVERY_PATH: &str = ".well-known/openid-configuration";
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let mut settings: Settings = cx.store.need("").await?;
-    let problem = keys::problem(&settings.source(), false).await;
-    settings.oidc_client_secret = Secret::default();
-    settings.uses_implicit_flow = false;
-    providers::redact(&mut settings.provider_config);
-    let mut fields = fields::json(&settings)?;
+pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let mut config: JwtAuthConfig = cx.store.get_or_not_found("").await?;
+    let fetch_error = keys::probe_source(&config.key_source(), false).await;
+    config.oidc_client_secret = Secret::default();
+    config.uses_implicit_flow = false;
+    providers::redact(&mut config.provider_config);
+    let mut fields = fields::to_object(&config)?;
     // As in Vault, a pair has only the keys that were given.
     if let Some(Value::Array(pairs)) = fields.get_mut("jwks_pairs") {
         for pair in pairs.iter_mut().filter_map(Value::as_object_mut) {
             pair.retain(|_, value| value != "");
         }
     }
-    let status = if problem.is_none() {
+    let status = if fetch_error.is_none() {
         "valid"
     } else {
         "invalid"
     };
-    let answer = with_defaults(
+    let response = with_defaults(
         &fields,
         json!({"status": status, "unsupported_critical_cert_extensions": []}),
     )?;
-    Ok(match problem {
-        Some(why) => answer.warn(format!("failed to fetch the signing keys: {why}")),
-        None => answer,
+    Ok(match fetch_error {
+        Some(reason) => {
+            response.with_warning(format!("failed to fetch the signing keys: {reason}"))
+        }
+        None => response,
     })
 }
 
-pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Failure> {
-    let mut answer = settle(&mut new)?;
-    answer
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    mut config: JwtAuthConfig,
+) -> Result<Response, Failure> {
+    let mut response = normalize_config(&mut config)?;
+    response
         .warnings
-        .extend(providers::check(cx, &new.provider_config).await?);
-    answer.warnings.extend(new.fit(cx.store.feature_level()));
-    let what = match &new.source() {
-        Source::Provider(..) => "oidc discovery URL",
-        Source::Fixed(_) | Source::Sets(_) => "jwks URL",
+        .extend(providers::validate(cx, &config.provider_config).await?);
+    response
+        .warnings
+        .extend(config.adapt_to_feature_level(cx.store.feature_level()));
+    let source_name = match &config.key_source() {
+        JwtKeySource::OidcDiscovery(..) => "oidc discovery URL",
+        JwtKeySource::StaticPem(_) | JwtKeySource::JwksUrls(_) => "jwks URL",
     };
-    if let Some(why) = keys::problem(&new.source(), true).await {
-        let why = format!("error checking {what}: {why}");
-        if !new.skip_jwks_validation {
-            return Err(Failure::BadRequest(why));
+    if let Some(reason) = keys::probe_source(&config.key_source(), true).await {
+        let reason = format!("error checking {source_name}: {reason}");
+        if !config.skip_jwks_validation {
+            return Err(Failure::BadRequest(reason));
         }
-        answer = answer.warn(why);
+        response = response.with_warning(reason);
     }
-    save(cx, &new).await?;
-    Ok(answer)
+    save_config(cx, &config).await?;
+    Ok(response)
 }
 
 /// Normalizes and checks `new`. Returns the warnings.
-fn settle(new: &mut Settings) -> Result<Answer, Failure> {
-    new.default_role = new.default_role.fold_case();
-    for pem in &mut new.jwt_validation_pubkeys {
+fn normalize_config(config: &mut JwtAuthConfig) -> Result<Response, Failure> {
+    config.default_role = config.default_role.fold_case();
+    for pem in &mut config.jwt_validation_pubkeys {
         *pem = pem.trim().to_owned();
     }
-    let mut answer = Answer::default();
-    if let Some((base, _)) = new.oidc_discovery_url.split_once(WELL_KNOWN) {
-        answer = answer.warn(format!("'oidc_discovery_url' was shortened to {base:?}"));
-        new.oidc_discovery_url = base.to_owned();
+    let mut response = Response::default();
+    if let Some((base, _)) = config.oidc_discovery_url.split_once(DISCOVERY_PATH) {
+        response = response.with_warning(format!("'oidc_discovery_url' was shortened to {base:?}"));
+        config.oidc_discovery_url = base.to_owned();
     }
-    new.check()?;
-    Ok(answer)
+    config.validate()?;
+    Ok(response)
 }
 
-async fn save(cx: Cx<'_>, new: &Settings) -> Result<(), Failure> {
-    if cx.store.get::<StateKey>("").await?.is_none() {
-        cx.store.put("", &StateKey::new()?)?;
+async fn save_config(cx: Cx<'_>, config: &JwtAuthConfig) -> Result<(), Failure> {
+    if cx.store.get::<OidcStateKey>("").await?.is_none() {
+        cx.store.put("", &OidcStateKey::new()?)?;
     }
-    if !cx.store.contains::<Settings>("").await? {
-        strict::mark(cx, "config");
+    if !cx.store.contains::<JwtAuthConfig>("").await? {
+        strict_logins::mark(cx, "config");
     }
-    cx.store.put("", new)
+    cx.store.put("", config)
 }
 
 /// Stores the configuration without fetching keys or loading a provider's credentials.
-pub async fn import_config(cx: Cx<'_>, fields: &Fields) -> Result<(), Failure> {
-    let mut new: Settings = crate::import::parse(fields)?;
-    settle(&mut new)?;
-    providers::check_values(cx, &new.provider_config)?;
-    new.fit(cx.store.feature_level());
-    save(cx, &new).await
+pub async fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> {
+    let mut config: JwtAuthConfig = crate::import::parse_fields(fields)?;
+    normalize_config(&mut config)?;
+    providers::validate_values(cx, &config.provider_config)?;
+    config.adapt_to_feature_level(cx.store.feature_level());
+    save_config(cx, &config).await
 }

@@ -19,39 +19,40 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Grant, Secret, Text, addresses,
+    Cx, Data, Failure, LoginGrant, Response, Secret, ZeroizingVec, addresses,
     crypto::Sha256,
-    memory::{Ages, Memory},
-    remote::{Call, CallError},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    remote::{OutboundError, OutboundRequest},
 };
 use url::Url;
 
 use super::{
-    client::{self, form},
-    form_post::{self, Response},
-    keys::{self, Provider},
+    client::{self, encode_form},
+    form_post::{self, ProviderAuthorizationResponse},
+    keys::{self, OidcProviderMetadata},
     login, role,
-    settings::{self, Settings},
-    state::{self, Begun, StateKey},
+    settings::{self, JwtAuthConfig},
+    state::{self, OidcStateKey, PendingOidcLogin},
 };
 use crate::jose::{
-    Token,
-    validity::{self, Expected},
+    UnverifiedJwt,
+    validity::{self, ExpectedClaims},
 };
 
 /// Time for which the answer to a code is remembered.
-const REMEMBERED: Duration = Duration::from_secs(60);
-const AGES: Ages = Ages {
-    fresh: REMEMBERED,
-    usable: REMEMBERED,
+const EXCHANGE_CACHE_TTL: Duration = Duration::from_secs(60);
+const EXCHANGE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
+    fresh: EXCHANGE_CACHE_TTL,
+    usable: EXCHANGE_CACHE_TTL,
 };
-static EXCHANGED: LazyLock<Memory<Tokens, CallError>> = LazyLock::new(|| Memory::new(1_000));
+static EXCHANGE_CACHE: LazyLock<FetchCache<ProviderTokenResponse, OutboundError>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
-const NOT_FOR_PEOPLE: &str = "OIDC login is not configured for this mount";
+const OIDC_NOT_CONFIGURED: &str = "OIDC login is not configured for this mount";
 /// Seconds between two questions of who waits for a device's login.
-const POLL_INTERVAL: u64 = 5;
+const DEFAULT_POLL_INTERVAL_SECONDS: u64 = 5;
 /// Claims about the ID token itself, which `userinfo` does not change.
-const ABOUT_THE_TOKEN: [&str; 8] = [
+const ID_TOKEN_ONLY_CLAIMS: [&str; 8] = [
     "iss",
     "aud",
     "azp",
@@ -62,12 +63,12 @@ const ABOUT_THE_TOKEN: [&str; 8] = [
     "auth_time",
 ];
 
-fn failed(why: impl std::fmt::Display) -> Failure {
-    Failure::BadRequest(format!("Vault login failed. {why}"))
+fn login_failed(reason: impl std::fmt::Display) -> Failure {
+    Failure::BadRequest(format!("Vault login failed. {reason}"))
 }
 
 /// An outage of the provider. Anybody can start a login, so the cause goes to the log.
-fn unavailable(error: CallError) -> Failure {
+fn provider_unavailable(error: OutboundError) -> Failure {
     tracing::warn!(%error, "an OIDC provider is unavailable");
     Failure::Away("Vault login failed. The identity provider is unavailable.".to_owned())
 }
@@ -75,7 +76,7 @@ fn unavailable(error: CallError) -> Failure {
 /// Parameters for starting an OIDC login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct OidcAuthUrlRequest {
     /// Name of the role to log in with. Empty uses the mount's `default_role`.
     role: String,
     /// URL to which the provider redirects the browser after the login. Must be in the role's `allowed_redirect_uris`.
@@ -86,7 +87,7 @@ pub(super) struct Wanted {
 
 /// The authorization URL of an OIDC login.
 #[derive(Default, Serialize, JsonSchema)]
-pub(super) struct Address {
+pub(super) struct OidcAuthUrlResponse {
     /// URL to open in a browser. Empty if the role does not allow `redirect_uri`.
     auth_url: String,
     /// Seconds to wait between requests to `oidc/poll`. Only if the role's `callback_mode` is `device`.
@@ -100,39 +101,47 @@ pub(super) struct Address {
     user_code: Option<String>,
 }
 
-pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>, Failure> {
-    let settings = settings::need(cx).await?;
-    if !settings.is_for_people() {
-        return Err(Failure::bad(NOT_FOR_PEOPLE));
+pub(super) async fn auth_url(
+    cx: Cx<'_>,
+    params: OidcAuthUrlRequest,
+) -> Result<Data<OidcAuthUrlResponse>, Failure> {
+    let config = settings::require_config(cx).await?;
+    if !config.is_oidc_enabled() {
+        return Err(Failure::bad_request(OIDC_NOT_CONFIGURED));
     }
-    let (name, role) = login::role(cx, &settings, &wanted.role).await?;
-    let key = cx.store.get::<StateKey>("").await?;
-    let key = key.ok_or_else(|| Failure::bad(NOT_FOR_PEOPLE))?;
-    let provider = provider(&settings).await?;
-    let mut begun = Begun::new(name, cx.now())?;
-    begun.client = key.client(wanted.client_nonce.reveal())?;
+    let (name, role) = login::resolve_role(cx, &config, &params.role).await?;
+    let state_key = cx.store.get::<OidcStateKey>("").await?;
+    let state_key = state_key.ok_or_else(|| Failure::bad_request(OIDC_NOT_CONFIGURED))?;
+    let provider = load_provider(&config).await?;
+    let mut pending_login = PendingOidcLogin::new(name, cx.now())?;
+    pending_login.client = state_key.client_nonce_hmac(params.client_nonce.reveal())?;
     if role.callback_mode == "device" {
-        if wanted.client_nonce.reveal().is_empty() {
-            return Err(Failure::bad("missing client_nonce"));
+        if params.client_nonce.reveal().is_empty() {
+            return Err(Failure::bad_request("missing client_nonce"));
         }
-        return device(&settings, &provider, &role, &key, begun).await;
+        return start_device_flow(&config, &provider, &role, &state_key, pending_login).await;
     }
-    if wanted.redirect_uri.is_empty() {
-        return Err(Failure::bad("missing redirect_uri"));
+    if params.redirect_uri.is_empty() {
+        return Err(Failure::bad_request("missing redirect_uri"));
     }
-    if !may_return_to(&wanted.redirect_uri, &role.allowed_redirect_uris) {
+    if !is_allowed_redirect_uri(&params.redirect_uri, &role.allowed_redirect_uris) {
         tracing::warn!(
             "an OIDC login requested a redirect_uri that is not in the role's allowed_redirect_uris"
         );
-        return Ok(Data(Address::default()));
+        return Ok(Data(OidcAuthUrlResponse::default()));
     }
-    begun.redirect_uri = wanted.redirect_uri;
-    let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(key.verifier(&begun)?));
-    let (nonce, state, scopes) = (key.nonce(&begun)?, key.seal(&begun)?, scopes(&role));
+    pending_login.redirect_uri = params.redirect_uri;
+    let challenge =
+        BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(state_key.pkce_verifier(&pending_login)?));
+    let (nonce, state, scopes) = (
+        state_key.id_token_nonce(&pending_login)?,
+        state_key.encrypt(&pending_login)?,
+        scope_parameter(&role),
+    );
     let max_age = role.max_age.0.to_string();
-    let post_uri = form_post::redirect_uri(cx, &begun.redirect_uri);
-    let mut query = vec![("client_id", settings.oidc_client_id.as_str())];
-    if settings.is_implicit() {
+    let post_uri = form_post::redirect_uri(cx, &pending_login.redirect_uri);
+    let mut query = vec![("client_id", config.oidc_client_id.as_str())];
+    if config.is_implicit() {
         query.extend([
             ("nonce", nonce.as_str()),
             ("redirect_uri", &post_uri),
@@ -145,7 +154,7 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
             ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
             ("nonce", &nonce),
-            ("redirect_uri", &begun.redirect_uri),
+            ("redirect_uri", &pending_login.redirect_uri),
             ("response_type", "code"),
         ]);
     }
@@ -154,45 +163,46 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
         query.push(("max_age", &max_age));
     }
     let endpoint = &provider.authorization_endpoint;
-    let mark = if endpoint.contains('?') { '&' } else { '?' };
-    Ok(Data(Address {
-        auth_url: format!("{endpoint}{mark}{}", form(&query)),
-        ..Address::default()
+    let separator = if endpoint.contains('?') { '&' } else { '?' };
+    Ok(Data(OidcAuthUrlResponse {
+        auth_url: format!("{endpoint}{separator}{}", encode_form(&query)),
+        ..OidcAuthUrlResponse::default()
     }))
 }
 
-fn scopes(role: &role::Settings) -> String {
-    let wanted = role.oidc_scopes.iter().map(String::as_str);
-    let wanted = wanted.filter(|scope| *scope != "openid");
-    let all: Vec<_> = ["openid"].into_iter().chain(wanted).collect();
-    all.join(" ")
+fn scope_parameter(role: &role::JwtRole) -> String {
+    let requested = role.oidc_scopes.iter().map(String::as_str);
+    let requested = requested.filter(|scope| *scope != "openid");
+    let scopes: Vec<_> = ["openid"].into_iter().chain(requested).collect();
+    scopes.join(" ")
 }
 
 /// On this machine any port will do: RFC 8252, section 7.3.
-fn may_return_to(uri: &str, allowed: &[String]) -> bool {
+fn is_allowed_redirect_uri(uri: &str, allowed: &[String]) -> bool {
     let without_port = |uri: &str| {
         let mut uri: Url = uri.parse().ok()?;
-        let is_local = matches!(uri.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
+        let is_loopback = matches!(uri.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
         uri.set_port(None).ok()?;
-        is_local.then_some(uri)
+        is_loopback.then_some(uri)
     };
     match without_port(uri) {
         Some(uri) => allowed
             .iter()
-            .any(|one| without_port(one).as_ref() == Some(&uri)),
-        None => allowed.iter().any(|one| one == uri),
+            .any(|allowed_uri| without_port(allowed_uri).as_ref() == Some(&uri)),
+        None => allowed.iter().any(|allowed_uri| allowed_uri == uri),
     }
 }
 
-async fn provider(settings: &Settings) -> Result<Arc<Provider>, Failure> {
-    let provider = keys::provider(&settings.oidc_discovery_url, &settings.providers_trust()).await;
-    provider.map_err(unavailable)
+async fn load_provider(config: &JwtAuthConfig) -> Result<Arc<OidcProviderMetadata>, Failure> {
+    let provider =
+        keys::discover_provider(&config.oidc_discovery_url, &config.provider_trust()).await;
+    provider.map_err(provider_unavailable)
 }
 
 /// Parameters of the OIDC provider's redirect.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Returned {
+pub(super) struct OidcCallbackRequest {
     /// The `state` parameter of the provider's redirect.
     state: String,
     /// The authorization code from the provider's redirect. Empty or `no_code` uses the response sent to `POST oidc/callback`.
@@ -203,20 +213,23 @@ pub(super) struct Returned {
     error: String,
 }
 
-pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Failure> {
-    let settings = settings::need(cx).await?;
-    let (key, begun) = state::pending(cx, &returned.state).await?;
-    let posted = (settings.is_form_post() && returned.error.is_empty())
-        .then(|| form_post::posted(&begun, returned.code.reveal()));
+pub(super) async fn callback(
+    cx: Cx<'_>,
+    params: OidcCallbackRequest,
+) -> Result<LoginGrant, Failure> {
+    let config = settings::require_config(cx).await?;
+    let (state_key, pending_login) = state::load_pending_login(cx, &params.state).await?;
+    let posted = (config.is_form_post() && params.error.is_empty())
+        .then(|| form_post::find_posted_response(&pending_login, params.code.reveal()));
     let response = posted.flatten().unwrap_or_else(|| {
-        Arc::new(Response {
-            code: returned.code,
-            error: returned.error,
-            ..Response::default()
+        Arc::new(ProviderAuthorizationResponse {
+            code: params.code,
+            error: params.error,
+            ..ProviderAuthorizationResponse::default()
         })
     });
     if !response.error.is_empty() {
-        let known = [
+        let error_code = [
             "access_denied",
             "invalid_request",
             "invalid_scope",
@@ -229,50 +242,50 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
             "consent_required",
         ];
         let error = response.error.to_ascii_lowercase();
-        let error = known.iter().find(|known| **known == error);
-        return Err(failed(
+        let error = error_code.iter().find(|error_code| **error_code == error);
+        return Err(login_failed(
             error.unwrap_or(&"The identity provider rejected the login."),
         ));
     }
-    key.check_client(&begun, returned.client_nonce.reveal())?;
-    if !begun.device.is_empty() {
-        return Err(failed("Expired or missing OAuth state."));
+    state_key.check_client_nonce(&pending_login, params.client_nonce.reveal())?;
+    if !pending_login.device.is_empty() {
+        return Err(login_failed("Expired or missing OAuth state."));
     }
     // Only what the configured flow returns counts, so a client cannot avoid the code exchange.
-    let is_implicit = settings.is_implicit();
+    let is_implicit = config.is_implicit();
     let credential = if is_implicit {
         &response.id_token
     } else {
         &response.code
     };
     if credential.reveal().is_empty() {
-        return Err(failed("No code or id_token received."));
+        return Err(login_failed("No code or id_token received."));
     }
-    let provider = provider(&settings).await?;
+    let provider = load_provider(&config).await?;
     let tokens = if is_implicit {
-        Arc::new(Tokens {
+        Arc::new(ProviderTokenResponse {
             id_token: credential.clone(),
-            ..Tokens::default()
+            ..ProviderTokenResponse::default()
         })
     } else {
-        let verifier = key.verifier(&begun)?;
+        let verifier = state_key.pkce_verifier(&pending_login)?;
         let query = [
             ("grant_type", "authorization_code"),
             ("code", credential.reveal()),
-            ("redirect_uri", &begun.redirect_uri),
+            ("redirect_uri", &pending_login.redirect_uri),
             ("code_verifier", &verifier),
         ];
-        let tokens = exchange(&settings, &provider, &begun, &query).await;
-        tokens.map_err(unavailable)?
+        let tokens = exchange_code(&config, &provider, &pending_login, &query).await;
+        tokens.map_err(provider_unavailable)?
     };
-    let nonce = key.nonce(&begun)?;
-    end(cx, &settings, &provider, begun, &tokens, Some(&nonce)).await
+    let nonce = state_key.id_token_nonce(&pending_login)?;
+    complete_login(cx, &config, &provider, pending_login, &tokens, Some(&nonce)).await
 }
 
 /// What the provider answers to a code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Tokens {
+struct ProviderTokenResponse {
     id_token: Secret,
     access_token: Secret,
     refresh_token: Secret,
@@ -282,75 +295,81 @@ struct Tokens {
 }
 
 /// Asks the provider's `token` endpoint; what it refuses is an answer, too.
-async fn exchange(
-    settings: &Settings,
-    provider: &Provider,
-    begun: &Begun,
+async fn exchange_code(
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
+    pending_login: &PendingOidcLogin,
     query: &[(&str, &str)],
-) -> Result<Arc<Tokens>, CallError> {
+) -> Result<Arc<ProviderTokenResponse>, OutboundError> {
     let fetch = async {
-        let outcome = client::post(settings, provider, &provider.token_endpoint, query).await?;
-        Ok(outcome.unwrap_or_else(|error| Tokens {
+        let outcome =
+            client::post_as_client(config, provider, &provider.token_endpoint, query).await?;
+        Ok(outcome.unwrap_or_else(|error| ProviderTokenResponse {
             error,
-            ..Tokens::default()
+            ..ProviderTokenResponse::default()
         }))
     };
-    if !begun.device.is_empty() {
+    if !pending_login.device.is_empty() {
         // Most answers are that it is not done yet; the last one is remembered like any other.
-        let known = EXCHANGED.known(&begun.id, AGES);
-        if let Some(tokens) = known {
+        let cached = EXCHANGE_CACHE.get_fresh(&pending_login.id, EXCHANGE_CACHE_AGES);
+        if let Some(tokens) = cached {
             return Ok(tokens);
         }
         let tokens = Arc::new(fetch.await?);
         if tokens.error.is_empty() {
-            EXCHANGED.keep(&begun.id, &tokens);
+            EXCHANGE_CACHE.insert(&pending_login.id, &tokens);
         }
         return Ok(tokens);
     }
-    let code = Text::new(form(query).into_bytes());
-    let name = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&code));
-    EXCHANGED
-        .get(&[&begun.id, " ", &name].concat(), AGES, fetch)
+    let request_body = ZeroizingVec::new(encode_form(query).into_bytes());
+    let request_hash = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&request_body));
+    EXCHANGE_CACHE
+        .get_or_fetch(
+            &[&pending_login.id, " ", &request_hash].concat(),
+            EXCHANGE_CACHE_AGES,
+            fetch,
+        )
         .await
 }
 
 /// Gives a token to whom the provider's answer is about.
-async fn end(
+async fn complete_login(
     cx: Cx<'_>,
-    settings: &Settings,
-    provider: &Provider,
-    begun: Begun,
-    tokens: &Tokens,
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
+    pending_login: PendingOidcLogin,
+    tokens: &ProviderTokenResponse,
     nonce: Option<&str>,
-) -> Result<Grant, Failure> {
+) -> Result<LoginGrant, Failure> {
     if !tokens.error.is_empty() {
-        return Err(failed(format!(
+        return Err(login_failed(format!(
             "Error exchanging oidc code: {}.",
             tokens.error
         )));
     }
     if tokens.id_token.reveal().is_empty() {
-        return Err(failed("No id_token found in response."));
+        return Err(login_failed("No id_token found in response."));
     }
-    let (name, role) = login::role(cx, settings, &begun.role).await?;
-    if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
+    let (name, role) = login::resolve_role(cx, config, &pending_login.role).await?;
+    if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let invalid = |why: String| Failure::BadRequest(format!("Token verification failed. {why}"));
-    let token =
-        Token::parse(tokens.id_token.reveal()).map_err(|error| invalid(error.to_string()))?;
-    if !settings.takes(token.algorithm) {
+    let invalid =
+        |reason: String| Failure::BadRequest(format!("Token verification failed. {reason}"));
+    let token = UnverifiedJwt::parse(tokens.id_token.reveal())
+        .map_err(|error| invalid(error.to_string()))?;
+    if !config.allows_algorithm(token.algorithm) {
         return Err(invalid(
             "the ID token is signed with an unexpected algorithm".to_owned(),
         ));
     }
-    let mut claims = login::signed_claims(settings, &token, invalid).await?;
-    check_claims(cx, settings, provider, &role, &claims, nonce).map_err(invalid)?;
-    add_userinfo(settings, provider, tokens, &mut claims).await;
-    let grant = login::grant(cx, settings, claims, (name, &role), &tokens.access_token).await;
+    let mut claims = login::verify_signature(config, &token, invalid).await?;
+    check_id_token_claims(cx, config, provider, &role, &claims, nonce).map_err(invalid)?;
+    add_userinfo(config, provider, tokens, &mut claims).await;
+    let grant = login::build_grant(cx, config, claims, (name, &role), &tokens.access_token).await;
     let mut grant = grant.map_err(|failure| {
-        if let Failure::BadRequest(why) = failure {
-            failed(why)
+        if let Failure::BadRequest(reason) = failure {
+            login_failed(reason)
         } else {
             failure
         }
@@ -364,30 +383,30 @@ async fn end(
         let name = ["oauth2_", name].concat();
         grant.metadata.insert(name, token.reveal().to_owned());
     }
-    begun.use_up(cx.store, cx.now()).await?;
+    pending_login.mark_used(cx.store, cx.now()).await?;
     Ok(grant)
 }
 
 /// Whether a signed ID token is for this client, role and login.
-fn check_claims(
+fn check_id_token_claims(
     cx: Cx<'_>,
-    settings: &Settings,
-    provider: &Provider,
-    role: &role::Settings,
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
+    role: &role::JwtRole,
     claims: &Value,
     nonce: Option<&str>,
 ) -> Result<(), String> {
-    let client = [settings.oidc_client_id.clone()];
-    let expected = Expected {
+    let client_ids = [config.oidc_client_id.clone()];
+    let expected = ExpectedClaims {
         issuer: &provider.issuer,
         subject: &role.bound_subject,
-        audiences: &client,
+        audiences: &client_ids,
         leeways: role.leeways(),
-        may_be_undated: false,
+        allows_undated: false,
     };
-    validity::check(claims, expected, cx.now())?;
+    validity::validate_claims(claims, expected, cx.now())?;
     let audiences = validity::audiences(claims);
-    let is_bound = |one: &String| audiences.contains(&one.as_str());
+    let is_bound = |audience: &String| audiences.contains(&audience.as_str());
     let bound = &role.bound_audiences;
     if !bound.is_empty() && !bound.iter().any(is_bound) {
         return Err(
@@ -395,13 +414,13 @@ fn check_claims(
                 .to_owned(),
         );
     }
-    let authorized = claims.get("azp").and_then(Value::as_str);
-    if authorized.is_some_and(|party| party != settings.oidc_client_id) {
+    let authorized_party = claims.get("azp").and_then(Value::as_str);
+    if authorized_party.is_some_and(|party| party != config.oidc_client_id) {
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
     // A token from the browser may have been issued to any of its audiences. Version 0.1.0 accepts both kinds from the token endpoint.
-    if nonce.is_some() && settings.is_implicit() {
-        if audiences.len() > 1 && authorized.is_none() {
+    if nonce.is_some() && config.is_implicit() {
+        if audiences.len() > 1 && authorized_party.is_none() {
             return Err(
                 "the ID token has several audiences and no authorized party (azp)".to_owned(),
             );
@@ -414,8 +433,8 @@ fn check_claims(
         return Err("invalid ID token nonce.".to_owned());
     }
     if role.max_age.0 > 0 {
-        let since = claims.get("auth_time").and_then(Value::as_u64).unwrap_or(0);
-        if since.saturating_add(role.max_age.0).saturating_add(60) < cx.now() {
+        let auth_time = claims.get("auth_time").and_then(Value::as_u64).unwrap_or(0);
+        if auth_time.saturating_add(role.max_age.0).saturating_add(60) < cx.now() {
             return Err(
                 "the user's last authentication (auth_time) is older than the role's max_age"
                     .to_owned(),
@@ -427,41 +446,41 @@ fn check_claims(
 
 /// Adds what the provider says of the person at its `userinfo` endpoint. Without it the claims of the ID token have to do.
 async fn add_userinfo(
-    settings: &Settings,
-    provider: &Provider,
-    tokens: &Tokens,
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
+    tokens: &ProviderTokenResponse,
     claims: &mut Value,
 ) {
     if provider.userinfo_endpoint.is_empty() || tokens.access_token.reveal().is_empty() {
         return;
     }
-    let trust = settings.providers_trust();
-    let call = Call::get(&provider.userinfo_endpoint, &trust);
-    let more = match call.bearer(tokens.access_token.reveal()).send().await {
-        Ok(answer) if answer.is_success() => serde_json::from_slice(&answer.body).ok(),
+    let trust = config.provider_trust();
+    let call = OutboundRequest::get(&provider.userinfo_endpoint, &trust);
+    let userinfo = match call.bearer(tokens.access_token.reveal()).send().await {
+        Ok(response) if response.is_success() => serde_json::from_slice(&response.body).ok(),
         Ok(_) | Err(_) => None,
     };
-    let more: Option<Map<String, Value>> = more;
-    let (Some(claims), Some(more)) = (claims.as_object_mut(), more) else {
+    let userinfo: Option<Map<String, Value>> = userinfo;
+    let (Some(claims), Some(userinfo)) = (claims.as_object_mut(), userinfo) else {
         tracing::warn!(
             "failed to fetch userinfo from an OIDC provider; using only the ID token's claims"
         );
         return;
     };
-    if more.get("sub") != claims.get("sub") {
+    if userinfo.get("sub") != claims.get("sub") {
         tracing::warn!(
             "ignoring the userinfo of an OIDC provider: its subject (sub) differs from the ID token's"
         );
         return;
     }
-    let more = more.into_iter();
-    claims.extend(more.filter(|(name, _)| !ABOUT_THE_TOKEN.contains(&name.as_str())));
+    let userinfo = userinfo.into_iter();
+    claims.extend(userinfo.filter(|(name, _)| !ID_TOKEN_ONLY_CLAIMS.contains(&name.as_str())));
 }
 
 /// What the provider says to the start of a device's login.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Device {
+struct DeviceAuthorizationResponse {
     device_code: String,
     user_code: String,
     verification_uri: String,
@@ -471,92 +490,96 @@ struct Device {
     interval: u64,
 }
 
-async fn device(
-    settings: &Settings,
-    provider: &Provider,
-    role: &role::Settings,
-    key: &StateKey,
-    mut begun: Begun,
-) -> Result<Data<Address>, Failure> {
+async fn start_device_flow(
+    config: &JwtAuthConfig,
+    provider: &OidcProviderMetadata,
+    role: &role::JwtRole,
+    state_key: &OidcStateKey,
+    mut pending_login: PendingOidcLogin,
+) -> Result<Data<OidcAuthUrlResponse>, Failure> {
     let endpoint = &provider.device_authorization_endpoint;
     if endpoint.is_empty() {
-        return Err(Failure::bad("no device auth endpoint url discovered"));
+        return Err(Failure::bad_request(
+            "no device auth endpoint url discovered",
+        ));
     }
-    let scopes = scopes(role);
+    let scopes = scope_parameter(role);
     let query = [
-        ("client_id", settings.oidc_client_id.as_str()),
+        ("client_id", config.oidc_client_id.as_str()),
         ("scope", &scopes),
     ];
-    let outcome = client::post(settings, provider, endpoint, &query)
+    let outcome = client::post_as_client(config, provider, endpoint, &query)
         .await
-        .map_err(unavailable)?;
-    let refused = |why: &str| failed(format!("Error authorizing device: {why}."));
-    let device: Device = outcome.map_err(|error| refused(&error))?;
-    if device.device_code.is_empty() {
-        return Err(refused("the response has no device_code"));
+        .map_err(provider_unavailable)?;
+    let rejected = |reason: &str| login_failed(format!("Error authorizing device: {reason}."));
+    let authorization: DeviceAuthorizationResponse = outcome.map_err(|error| rejected(&error))?;
+    if authorization.device_code.is_empty() {
+        return Err(rejected("the response has no device_code"));
     }
-    begun.device = device.device_code;
-    let pages = [
-        device.verification_uri_complete,
-        device.verification_uri,
-        device.verification_url,
+    pending_login.device = authorization.device_code;
+    let verification_uris = [
+        authorization.verification_uri_complete,
+        authorization.verification_uri,
+        authorization.verification_url,
     ];
-    let is_complete = pages.first().is_some_and(|page| !page.is_empty());
-    let interval = if device.interval == 0 {
-        POLL_INTERVAL
+    let is_complete = verification_uris.first().is_some_and(|uri| !uri.is_empty());
+    let interval = if authorization.interval == 0 {
+        DEFAULT_POLL_INTERVAL_SECONDS
     } else {
-        device.interval
+        authorization.interval
     };
-    Ok(Data(Address {
-        auth_url: pages
+    Ok(Data(OidcAuthUrlResponse {
+        auth_url: verification_uris
             .into_iter()
-            .find(|page| !page.is_empty())
+            .find(|uri| !uri.is_empty())
             .unwrap_or_default(),
         poll_interval: Some(interval.to_string()),
-        state: Some(key.seal(&begun)?),
-        user_code: (!is_complete).then_some(device.user_code),
+        state: Some(state_key.encrypt(&pending_login)?),
+        user_code: (!is_complete).then_some(authorization.user_code),
     }))
 }
 
 /// Identifies a pending device login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Waiting {
+pub(super) struct OidcPollRequest {
     /// The `state` that `oidc/auth_url` returned.
     state: String,
     /// The `client_nonce` that was sent to `oidc/auth_url`.
     client_nonce: Secret,
 }
 
-pub(super) async fn poll(cx: Cx<'_>, waiting: Waiting) -> Result<Answer, Failure> {
-    let (key, begun) = state::pending(cx, &waiting.state).await?;
-    if key.client(waiting.client_nonce.reveal())? != begun.client {
-        return Err(Failure::bad("invalid client_nonce"));
+pub(super) async fn poll(cx: Cx<'_>, params: OidcPollRequest) -> Result<Response, Failure> {
+    let (state_key, pending_login) = state::load_pending_login(cx, &params.state).await?;
+    if state_key.client_nonce_hmac(params.client_nonce.reveal())? != pending_login.client {
+        return Err(Failure::bad_request("invalid client_nonce"));
     }
-    if begun.device.is_empty() {
-        return Err(failed("Expired or missing OAuth state."));
+    if pending_login.device.is_empty() {
+        return Err(login_failed("Expired or missing OAuth state."));
     }
-    let settings = settings::need(cx).await?;
-    let provider = provider(&settings).await?;
-    let code = begun.device.clone();
+    let config = settings::require_config(cx).await?;
+    let provider = load_provider(&config).await?;
+    let code = pending_login.device.clone();
     let query = [
         ("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
         ("device_code", code.as_str()),
-        ("client_id", &settings.oidc_client_id),
+        ("client_id", &config.oidc_client_id),
     ];
-    let tokens = exchange(&settings, &provider, &begun, &query).await;
-    let tokens = tokens.map_err(unavailable)?;
+    let tokens = exchange_code(&config, &provider, &pending_login, &query).await;
+    let tokens = tokens.map_err(provider_unavailable)?;
     match tokens.error.as_str() {
         "" => {}
-        pending @ ("authorization_pending" | "slow_down") => return Err(Failure::bad(pending)),
+        pending @ ("authorization_pending" | "slow_down") => {
+            return Err(Failure::bad_request(pending));
+        }
         error => {
             return Err(Failure::BadRequest(format!(
                 "authorization failed: {error}"
             )));
         }
     }
-    let grant = end(cx, &settings, &provider, begun, &tokens, None).await?;
-    strongroom_kit::Reply::answer(grant)
+    let grant = complete_login(cx, &config, &provider, pending_login, &tokens, None).await?;
+    strongroom_kit::IntoResponse::answer(grant)
 }
 
 #[cfg(test)]

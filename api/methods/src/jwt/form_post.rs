@@ -14,35 +14,37 @@ use std::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
-    Answer, Cx, Failure, Raw, Reply as _, Secret, made,
-    memory::{Ages, Memory},
+    Cx, Failure, IntoResponse as _, RawResponse, Response, Secret,
+    fetch_cache::{CacheMaxAges, FetchCache},
+    random,
 };
 use url::Url;
 
 use super::{
     settings,
-    state::{self, Begun},
+    state::{self, PendingOidcLogin},
 };
 
 /// Time between the two requests.
-const MAX_AGE: Duration = Duration::from_secs(2 * 60);
-const AGES: Ages = Ages {
-    fresh: MAX_AGE,
-    usable: MAX_AGE,
+const POSTED_RESPONSE_TTL: Duration = Duration::from_secs(2 * 60);
+const POSTED_RESPONSE_AGES: CacheMaxAges = CacheMaxAges {
+    fresh: POSTED_RESPONSE_TTL,
+    usable: POSTED_RESPONSE_TTL,
 };
 /// Bytes of a response's code, ID token and error together.
-const MAX_RESPONSE: usize = 32 << 10;
-static POSTED: LazyLock<Memory<Response, ()>> = LazyLock::new(|| Memory::new(1_000));
+const MAX_RESPONSE_BYTES: usize = 32 << 10;
+static POSTED_RESPONSES: LazyLock<FetchCache<ProviderAuthorizationResponse, ()>> =
+    LazyLock::new(|| FetchCache::new(1_000));
 
 /// Begins the path of the console's redirect URIs.
-const CONSOLE: &str = "/ui/vault/auth/";
+const CONSOLE_PATH_PREFIX: &str = "/ui/vault/auth/";
 /// The `code` with which Vault's clients refer to the posted response.
 const NO_CODE: &str = "no_code";
 
 /// The response that the OIDC provider posts.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Form {
+pub(super) struct OidcFormPostRequest {
     /// The `state` parameter of the provider's response.
     state: String,
     /// The authorization code from the provider's response.
@@ -57,7 +59,7 @@ pub(super) struct Form {
 
 /// A provider's response to an authorization request. Nothing in it is verified.
 #[derive(Default)]
-pub(super) struct Response {
+pub(super) struct ProviderAuthorizationResponse {
     pub(super) code: Secret,
     pub(super) id_token: Secret,
     pub(super) error: String,
@@ -65,62 +67,69 @@ pub(super) struct Response {
 
 /// The redirect URI for a provider that posts. The console accepts no form of another site, so, as in Vault, the API receives it.
 pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
-    match requested.split_once(CONSOLE) {
+    match requested.split_once(CONSOLE_PATH_PREFIX) {
         Some((server, _)) => format!("{server}/v1/{}oidc/callback", cx.request.mount.path),
         None => requested.to_owned(),
     }
 }
 
 /// `POST oidc/callback`.
-pub(super) async fn receive(cx: Cx<'_>, form: Form) -> Result<Answer, Failure> {
-    if !settings::need(cx).await?.is_form_post() {
+pub(super) async fn receive(cx: Cx<'_>, params: OidcFormPostRequest) -> Result<Response, Failure> {
+    if !settings::require_config(cx).await?.is_form_post() {
         return Err(Failure::UnsupportedOperation);
     }
-    let (key, begun) = state::pending(cx, &form.state).await?;
-    if !form.client_nonce.reveal().is_empty() {
-        key.check_client(&begun, form.client_nonce.reveal())?;
+    let (state_key, pending_login) = state::load_pending_login(cx, &params.state).await?;
+    if !params.client_nonce.reveal().is_empty() {
+        state_key.check_client_nonce(&pending_login, params.client_nonce.reveal())?;
     }
-    if form.code.reveal().len() + form.id_token.reveal().len() + form.error.len() > MAX_RESPONSE {
+    if params.code.reveal().len() + params.id_token.reveal().len() + params.error.len()
+        > MAX_RESPONSE_BYTES
+    {
         return Err(Failure::BadRequest(format!(
-            "the provider's response is larger than {MAX_RESPONSE} bytes"
+            "the provider's response is larger than {MAX_RESPONSE_BYTES} bytes"
         )));
     }
-    let response = Arc::new(Response {
-        code: form.code,
-        id_token: form.id_token,
-        error: form.error,
+    let response = Arc::new(ProviderAuthorizationResponse {
+        code: params.code,
+        id_token: params.id_token,
+        error: params.error,
     });
-    let code = made::base62(22)?;
-    POSTED.keep(&name(&begun, &code), &response);
-    if !begun.redirect_uri.contains(CONSOLE) {
-        return Ok(Answer::default());
+    let code = random::base62(22)?;
+    POSTED_RESPONSES.insert(&cache_key(&pending_login, &code), &response);
+    if !pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) {
+        return Ok(Response::default());
     }
-    let invalid = |_| Failure::bad("redirect_uri is not a valid URL");
-    let mut location = Url::parse(&begun.redirect_uri).map_err(invalid)?;
+    let invalid = |_| Failure::bad_request("redirect_uri is not a valid URL");
+    let mut location = Url::parse(&pending_login.redirect_uri).map_err(invalid)?;
     location
         .query_pairs_mut()
-        .append_pair("state", &form.state)
+        .append_pair("state", &params.state)
         .append_pair("code", &code);
-    Ok(Answer {
+    Ok(Response {
         status: Some(303),
         headers: vec![("location", location.into())],
-        ..Raw("text/plain", b"Redirecting to the console.\n".to_vec()).answer()?
+        ..RawResponse("text/plain", b"Redirecting to the console.\n".to_vec()).answer()?
     })
 }
 
 /// The posted response that a `GET oidc/callback` with `code` refers to.
-pub(super) fn posted(begun: &Begun, code: &str) -> Option<Arc<Response>> {
-    let refers = begun.redirect_uri.contains(CONSOLE) || matches!(code, "" | NO_CODE);
-    let posted = refers.then(|| POSTED.known(&name(begun, code), AGES));
+pub(super) fn find_posted_response(
+    pending_login: &PendingOidcLogin,
+    code: &str,
+) -> Option<Arc<ProviderAuthorizationResponse>> {
+    let refers_to_posted =
+        pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) || matches!(code, "" | NO_CODE);
+    let posted = refers_to_posted
+        .then(|| POSTED_RESPONSES.get_fresh(&cache_key(pending_login, code), POSTED_RESPONSE_AGES));
     posted
         .flatten()
         .or_else(|| (code == NO_CODE).then(Arc::default))
 }
 
-fn name(begun: &Begun, code: &str) -> String {
-    if begun.redirect_uri.contains(CONSOLE) {
-        format!("{} {code:.32}", begun.id)
+fn cache_key(pending_login: &PendingOidcLogin, code: &str) -> String {
+    if pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) {
+        format!("{} {code:.32}", pending_login.id)
     } else {
-        begun.id.clone()
+        pending_login.id.clone()
     }
 }

@@ -4,26 +4,26 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
-    Cx, Failure, Grant, Secret, TokenSettings, addresses, case::Case as _, fields::Texts,
+    Cx, Failure, LoginGrant, Secret, TokenSettings, addresses, case::Case as _, fields::StringMap,
 };
 
 use super::{
     claims,
-    keys::{self, VerifyError},
+    keys::{self, JwtSignatureError},
     providers, role, settings,
 };
 use crate::{
     jose::{
-        Token,
-        validity::{self, Expected},
+        UnverifiedJwt,
+        validity::{self, ExpectedClaims},
     },
-    strict,
+    strict_logins,
 };
 
 /// Credentials for a JWT login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct JwtLoginRequest {
     /// Name of the role to log in with. Empty uses the mount's `default_role`.
     role: String,
     /// The signed JWT.
@@ -33,58 +33,60 @@ pub(super) struct Login {
 }
 
 /// The role of a login that asks for `name`.
-pub(super) async fn role(
+pub(super) async fn resolve_role(
     cx: Cx<'_>,
-    settings: &settings::Settings,
+    config: &settings::JwtAuthConfig,
     name: &str,
-) -> Result<(String, role::Settings), Failure> {
+) -> Result<(String, role::JwtRole), Failure> {
     let name = if name.is_empty() {
-        &settings.default_role
+        &config.default_role
     } else {
         name
     }
     .fold_case();
     if name.is_empty() {
-        return Err(Failure::bad("missing role"));
+        return Err(Failure::bad_request("missing role"));
     }
     let missing = || Failure::BadRequest(format!("role {name:?} could not be found"));
-    let role = role::find(cx, &name).await?.ok_or_else(missing)?;
+    let role = role::find_role(cx, &name).await?.ok_or_else(missing)?;
     Ok((name, role))
 }
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    Login {
+    JwtLoginRequest {
         role,
         jwt,
         distributed_claim_access_token,
-    }: Login,
-) -> Result<Grant, Failure> {
-    let settings = settings::need(cx).await?;
-    let (name, role) = self::role(cx, &settings, &role).await?;
+    }: JwtLoginRequest,
+) -> Result<LoginGrant, Failure> {
+    let config = settings::require_config(cx).await?;
+    let (name, role) = self::resolve_role(cx, &config, &role).await?;
     if role.role_type == "oidc" {
-        return Err(Failure::bad("role with oidc role_type is not allowed"));
+        return Err(Failure::bad_request(
+            "role with oidc role_type is not allowed",
+        ));
     }
-    if settings.is_for_people() && strict::applies(cx, "config").await? {
-        return Err(Failure::bad(
+    if config.is_oidc_enabled() && strict_logins::applies(cx, "config").await? {
+        return Err(Failure::bad_request(
             "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT logins",
         ));
     }
     if jwt.reveal().trim().is_empty() {
-        return Err(Failure::bad("missing token"));
+        return Err(Failure::bad_request("missing token"));
     }
-    if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
+    if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let claims = verified(cx, &settings, &role, jwt.reveal()).await?;
+    let claims = verify_jwt(cx, &config, &role, jwt.reveal()).await?;
     if role.bound_audiences.is_empty() && !validity::audiences(&claims).is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the JWT has an audience claim, so the role needs bound_audiences",
         ));
     }
-    grant(
+    build_grant(
         cx,
-        &settings,
+        &config,
         claims,
         (name, &role),
         &distributed_claim_access_token,
@@ -92,81 +94,86 @@ pub(super) async fn login(
     .await
 }
 
-async fn verified(
+async fn verify_jwt(
     cx: Cx<'_>,
-    settings: &settings::Settings,
-    role: &role::Settings,
+    config: &settings::JwtAuthConfig,
+    role: &role::JwtRole,
     jwt: &str,
 ) -> Result<Value, Failure> {
-    let invalid = |why: &str| Failure::BadRequest(format!("error validating token: {why}"));
-    let unsigned = |why: String| invalid(&format!("error verifying token signature: {why}"));
-    let token = Token::parse(jwt).map_err(|error| unsigned(error.to_string()))?;
-    if !settings.takes(token.algorithm) {
+    let invalid = |reason: &str| Failure::BadRequest(format!("error validating token: {reason}"));
+    let invalid_signature =
+        |reason: String| invalid(&format!("error verifying token signature: {reason}"));
+    let token = UnverifiedJwt::parse(jwt).map_err(|error| invalid_signature(error.to_string()))?;
+    if !config.allows_algorithm(token.algorithm) {
         return Err(invalid(
             "invalid algorithm (alg) header parameter: token signed with unexpected algorithm",
         ));
     }
-    let claims = signed_claims(settings, &token, unsigned).await?;
-    let expected = Expected {
-        issuer: &settings.bound_issuer,
+    let claims = verify_signature(config, &token, invalid_signature).await?;
+    let expected = ExpectedClaims {
+        issuer: &config.bound_issuer,
         subject: &role.bound_subject,
         audiences: &role.bound_audiences,
         leeways: role.leeways(),
-        may_be_undated: false,
+        allows_undated: false,
     };
-    validity::check(&claims, expected, cx.now()).map_err(invalid)?;
+    validity::validate_claims(&claims, expected, cx.now()).map_err(invalid)?;
     Ok(claims)
 }
 
 /// The claims of `token`, if a key of the mount has signed it. `refuse` creates the error for a token that is at fault.
-pub(super) async fn signed_claims(
-    settings: &settings::Settings,
-    token: &Token<'_>,
-    refuse: impl FnOnce(String) -> Failure,
+pub(super) async fn verify_signature(
+    config: &settings::JwtAuthConfig,
+    token: &UnverifiedJwt<'_>,
+    reject: impl FnOnce(String) -> Failure,
 ) -> Result<Value, Failure> {
-    keys::verify(&settings.source(), token)
+    keys::verify_signature(&config.key_source(), token)
         .await
         .map_err(|error| match error {
-            VerifyError::UnknownKey => refuse(error.to_string()),
-            VerifyError::Unavailable => {
+            JwtSignatureError::UnknownKey => reject(error.to_string()),
+            JwtSignatureError::Unavailable => {
                 Failure::Away(format!("error verifying token signature: {error}"))
             }
         })
 }
 
 /// What whoever `claims` are about gets from the role, if that is for them. `access_token` is the user's, and may be empty.
-pub(super) async fn grant(
+pub(super) async fn build_grant(
     cx: Cx<'_>,
-    settings: &settings::Settings,
+    config: &settings::JwtAuthConfig,
     mut claims: Value,
-    (name, role): (String, &role::Settings),
+    (name, role): (String, &role::JwtRole),
     access_token: &Secret,
-) -> Result<Grant, Failure> {
-    let groups = Box::pin(providers::fetch(
+) -> Result<LoginGrant, Failure> {
+    let groups = Box::pin(providers::fetch_groups_and_claims(
         cx,
-        settings,
+        config,
         role,
         &mut claims,
         access_token,
     ))
     .await?;
-    let identity = claims::identity(&claims, &name, role, groups).map_err(Failure::BadRequest)?;
-    claims::check(&claims, role)
-        .map_err(|why| Failure::BadRequest(format!("error validating claims: {why}")))?;
-    Ok(Grant {
+    let identity =
+        claims::extract_identity(&claims, &name, role, groups).map_err(Failure::BadRequest)?;
+    claims::check_bound_claims(&claims, role)
+        .map_err(|reason| Failure::BadRequest(format!("error validating claims: {reason}")))?;
+    Ok(LoginGrant {
         display_name: identity.alias.name.clone(),
         metadata: identity.alias.metadata.clone(),
         alias: Some(identity.alias),
         group_aliases: identity.groups,
         token: role.token_settings(),
-        internal: Texts::from([("role".to_owned(), name)]),
+        internal: StringMap::from([("role".to_owned(), name)]),
     })
 }
 
 /// Whose login it would be.
-pub(super) async fn role_name(cx: Cx<'_>, Login { role, .. }: Login) -> Result<String, Failure> {
-    let settings: settings::Settings = cx.store.get("").await?.unwrap_or_default();
-    match self::role(cx, &settings, &role).await {
+pub(super) async fn resolve_role_name(
+    cx: Cx<'_>,
+    JwtLoginRequest { role, .. }: JwtLoginRequest,
+) -> Result<String, Failure> {
+    let config: settings::JwtAuthConfig = cx.store.get("").await?.unwrap_or_default();
+    match self::resolve_role(cx, &config, &role).await {
         Ok((name, _)) => Ok(name),
         Err(Failure::BadRequest(_)) => Ok(String::new()),
         Err(failure) => Err(failure),
@@ -175,13 +182,16 @@ pub(super) async fn role_name(cx: Cx<'_>, Login { role, .. }: Login) -> Result<S
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Renewal {
+pub(super) struct JwtRenewalData {
     role: String,
 }
 
 /// A token lives on as its role says now.
-pub(super) async fn renew(cx: Cx<'_>, Renewal { role }: Renewal) -> Result<TokenSettings, Failure> {
-    let gone = || Failure::BadRequest(format!("role {role} does not exist during renewal"));
-    let settings = role::find(cx, &role).await?.ok_or_else(gone)?;
-    Ok(settings.token_settings())
+pub(super) async fn renew(
+    cx: Cx<'_>,
+    JwtRenewalData { role }: JwtRenewalData,
+) -> Result<TokenSettings, Failure> {
+    let role_missing = || Failure::BadRequest(format!("role {role} does not exist during renewal"));
+    let stored_role = role::find_role(cx, &role).await?.ok_or_else(role_missing)?;
+    Ok(stored_role.token_settings())
 }

@@ -8,7 +8,8 @@
 //! - Keys of others are kept in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
 
 use strongroom_kit::{
-    Endpoints, Unsupported, Where, delete, list, names, read, settings::UNSUPPORTED, write,
+    Endpoints, Placement, UnsupportedField, delete, list, list_records, read,
+    settings::UNSUPPORTED, write,
 };
 
 use crate::jose::keys;
@@ -30,40 +31,40 @@ mod tests;
 pub use self::config::import_config;
 
 #[rustfmt::skip]
-const CALLBACK: &[Unsupported] = &[
-    Unsupported::ignored("confirmation",      "callback_mode direct is not implemented"),
-    Unsupported::ignored("error_description", "only the error code is reported"),
-    Unsupported::ignored("error_uri",         "only the error code is reported"),
+const UNSUPPORTED_CALLBACK_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("confirmation",      "callback_mode direct is not implemented"),
+    UnsupportedField::ignored("error_description", "only the error code is reported"),
+    UnsupportedField::ignored("error_uri",         "only the error code is reported"),
 ];
-const ID_TOKEN_IN_URL: &[Unsupported] = &[Unsupported::ignored(
+const UNSUPPORTED_ID_TOKEN_IN_URL: &[UnsupportedField] = &[UnsupportedField::ignored(
     "id_token",
     "send it to POST oidc/callback first",
 )];
 #[rustfmt::skip]
-const ROLE: &[Unsupported] = &[
-    Unsupported::refused("cel_program",                    "use bound_claims"),
-    Unsupported::ignored("message",                        "CEL roles are not implemented"),
-    Unsupported::ignored("oidc_disable_confirmation",      "callback_mode direct is not implemented"),
-    Unsupported::ignored("poll_interval",                  "the provider's interval applies"),
-    Unsupported::refused("token_policies_template_claims", "attach policies to external groups"),
+const UNSUPPORTED_ROLE_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused("cel_program",                    "use bound_claims"),
+    UnsupportedField::ignored("message",                        "CEL roles are not implemented"),
+    UnsupportedField::ignored("oidc_disable_confirmation",      "callback_mode direct is not implemented"),
+    UnsupportedField::ignored("poll_interval",                  "the provider's interval applies"),
+    UnsupportedField::refused("token_policies_template_claims", "attach policies to external groups"),
 ];
 
 /// `name`: `jwt` or `oidc`.
 #[rustfmt::skip]
-pub(crate) fn endpoints(name: &'static str, about: &'static str) -> Endpoints {
-    Endpoints::new(name, about, [
-        read  ("config",          config::show,        "Reads the auth method's configuration"),
-        write ("config",          config::change,      "Configures the signing keys or the OIDC provider").stores_pem(),
-        write ("login",           login::login,        "Logs in with a signed JWT").for_anybody(),
-        write ("oidc/auth_url",   flow::auth_url,      "Starts an OIDC login and returns the provider's authorization URL").for_anybody().only_reads(),
-        read  ("oidc/callback",   flow::callback,      "Completes an OIDC login with the provider's authorization code, or with the response that it posted").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK).unsupported(ID_TOKEN_IN_URL),
-        write ("oidc/callback",   form_post::receive,  "Receives the provider's response if `oidc_response_mode` is `form_post`").for_anybody().runs(Where::Leader).atomic().unsupported(CALLBACK),
-        write ("oidc/poll",       flow::poll,          "Polls for the completion of an OIDC device login").for_anybody().runs(Where::Leader).once(),
-        list  ("role",            names::<role::Role>, "Lists roles"),
-        read  ("role/{name}",     role::show,          "Reads a role"),
-        write ("role/{name}",     role::change,        "Creates or updates a role").creates_unless(role::exists).unsupported(UNSUPPORTED).unsupported(ROLE),
-        delete("role/{name}",     role::remove,        "Deletes a role"),
+pub(crate) fn endpoints(mount_type: &'static str, description: &'static str) -> Endpoints {
+    Endpoints::new(mount_type, description, [
+        read  ("config",        config::read_config,                 "Reads the auth method's configuration"),
+        write ("config",        config::write_config,                "Configures the signing keys or the OIDC provider").stores_pem(),
+        write ("login",         login::login,                        "Logs in with a signed JWT").unauthenticated(),
+        write ("oidc/auth_url", flow::auth_url,                      "Starts an OIDC login and returns the provider's authorization URL").unauthenticated().read_only(),
+        read  ("oidc/callback", flow::callback,                      "Completes an OIDC login with the provider's authorization code, or with the response that it posted").unauthenticated().runs_on(Placement::Leader).not_idempotent().unsupported(UNSUPPORTED_CALLBACK_FIELDS).unsupported(UNSUPPORTED_ID_TOKEN_IN_URL),
+        write ("oidc/callback", form_post::receive,                  "Receives the provider's response if `oidc_response_mode` is `form_post`").unauthenticated().runs_on(Placement::Leader).atomic().unsupported(UNSUPPORTED_CALLBACK_FIELDS),
+        write ("oidc/poll",     flow::poll,                          "Polls for the completion of an OIDC device login").unauthenticated().runs_on(Placement::Leader).not_idempotent(),
+        list  ("role",          list_records::<role::JwtRoleRecord>, "Lists roles"),
+        read  ("role/{name}",   role::read_role,                     "Reads a role"),
+        write ("role/{name}",   role::write_role,                    "Creates or updates a role").existence_check(role::role_exists).unsupported(UNSUPPORTED).unsupported(UNSUPPORTED_ROLE_FIELDS),
+        delete("role/{name}",   role::delete_role,                   "Deletes a role"),
     ])
-    .renews_by(login::renew)
-    .tells_roles_by(login::role_name)
+    .on_token_renewal(login::renew)
+    .with_role_resolver(login::resolve_role_name)
 }

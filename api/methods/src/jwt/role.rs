@@ -6,36 +6,36 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Visitor};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, case::Case as _, duration,
-    fields::Texts, settings::normalize_policies, with_token_settings,
+    Cx, Data, Failure, NamePath, PartialUpdate, Response, Seconds, StoredRecord, case::Case as _,
+    duration, fields::StringMap, settings::normalize_policies, with_token_settings,
 };
 
 use super::claim_values;
-use crate::jose::validity::Leeways;
+use crate::jose::validity::JwtLeeways;
 
 /// Seconds with a sign, which can be written as a duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Leeway(i64);
+pub(crate) struct LeewaySeconds(i64);
 
-impl<'de> Deserialize<'de> for Leeway {
+impl<'de> Deserialize<'de> for LeewaySeconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Signed;
-        impl Visitor<'_> for Signed {
-            type Value = Leeway;
+        struct LeewayVisitor;
+        impl Visitor<'_> for LeewayVisitor {
+            type Value = LeewaySeconds;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("seconds, a duration such as 1m30s, or -1 to disable the leeway")
             }
 
-            fn visit_i64<E>(self, seconds: i64) -> Result<Leeway, E> {
-                Ok(Leeway(seconds))
+            fn visit_i64<E>(self, seconds: i64) -> Result<LeewaySeconds, E> {
+                Ok(LeewaySeconds(seconds))
             }
 
-            fn visit_u64<E: serde::de::Error>(self, seconds: u64) -> Result<Leeway, E> {
-                i64::try_from(seconds).map(Leeway).map_err(E::custom)
+            fn visit_u64<E: serde::de::Error>(self, seconds: u64) -> Result<LeewaySeconds, E> {
+                i64::try_from(seconds).map(LeewaySeconds).map_err(E::custom)
             }
 
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Leeway, E> {
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<LeewaySeconds, E> {
                 let (sign, text) = match text.trim().strip_prefix('-') {
                     Some(text) => (-1, text),
                     None => (1, text.trim()),
@@ -49,10 +49,10 @@ impl<'de> Deserialize<'de> for Leeway {
                 let seconds = seconds.ok_or_else(|| {
                     E::custom("invalid duration: expected seconds, or a duration such as 1m30s")
                 })?;
-                Ok(Leeway(sign * seconds))
+                Ok(LeewaySeconds(sign * seconds))
             }
         }
-        deserializer.deserialize_any(Signed)
+        deserializer.deserialize_any(LeewayVisitor)
     }
 }
 
@@ -60,7 +60,7 @@ with_token_settings! {
     /// Settings of a JWT or OIDC role.
     #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct JwtRole {
         /// Allowed values of `redirect_uri` in OIDC logins. Loopback URLs match with any port. Required for roles of type `oidc`, unless
         /// `callback_mode` is `device`.
         pub(crate) allowed_redirect_uris: Vec<String>,
@@ -81,15 +81,15 @@ with_token_settings! {
         pub(crate) callback_mode: String,
         /// Claims to copy to the metadata of the token and entity alias. Each key is a claim name or JSON pointer, and each value is the
         /// metadata key.
-        pub(crate) claim_mappings: Texts,
+        pub(crate) claim_mappings: StringMap,
         /// Clock skew allowed when validating `exp`, `nbf` and `iat`. 0 uses the default, and -1 allows none.
         #[schemars(extend("format" = "duration", "default" = 60))]
         #[schemars(with = "i64")]
-        clock_skew_leeway: Leeway,
+        clock_skew_leeway: LeewaySeconds,
         /// How long a JWT without an `exp` claim is valid after its `iat` or `nbf` time. 0 uses the default, and -1 means no time.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
-        expiration_leeway: Leeway,
+        expiration_leeway: LeewaySeconds,
         /// Name or JSON pointer of the claim that lists the user's groups, which are matched with group aliases. Empty uses no groups.
         pub(crate) groups_claim: String,
         /// Maximum time since the user last authenticated with the OIDC provider. 0 means no limit.
@@ -100,7 +100,7 @@ with_token_settings! {
         /// How long a JWT without `nbf` and `iat` claims is valid before its `exp` time. 0 uses the default, and -1 means no time.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
-        not_before_leeway: Leeway,
+        not_before_leeway: LeewaySeconds,
         /// Older name of `token_num_uses`.
         #[serde(skip_serializing_if = "Option::is_none")]
         num_uses: Option<u64>,
@@ -132,25 +132,25 @@ with_token_settings! {
 
 /// A role as it is stored.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Role(pub(crate) Settings);
+pub(crate) struct JwtRoleRecord(pub(crate) JwtRole);
 
-impl Kept for Role {
+impl StoredRecord for JwtRoleRecord {
     const FOLDER: &str = "role";
 }
 
-impl Settings {
+impl JwtRole {
     fn new() -> Self {
-        let word = str::to_owned;
+        let owned = str::to_owned;
         Self {
-            bound_claims_type: word("string"),
-            callback_mode: word("client"),
-            role_type: word("oidc"),
+            bound_claims_type: owned("string"),
+            callback_mode: owned("client"),
+            role_type: owned("oidc"),
             ..Self::default()
         }
     }
 
-    pub(super) fn leeways(&self) -> Leeways {
-        Leeways {
+    pub(super) fn leeways(&self) -> JwtLeeways {
+        JwtLeeways {
             expiration: self.expiration_leeway.0,
             not_before: self.not_before_leeway.0,
             clock_skew: self.clock_skew_leeway.0,
@@ -158,19 +158,19 @@ impl Settings {
     }
 
     /// Finds what cannot be, in Vault's words.
-    fn check(&self) -> Result<(), Failure> {
-        let one_of = |name: &str, value: &str, all: &[&str]| {
-            let wrong = || Failure::BadRequest(format!("invalid '{name}': {value}"));
-            all.contains(&value).then_some(()).ok_or_else(wrong)
+    fn validate(&self) -> Result<(), Failure> {
+        let require_one_of = |name: &str, value: &str, allowed: &[&str]| {
+            let invalid = || Failure::BadRequest(format!("invalid '{name}': {value}"));
+            allowed.contains(&value).then_some(()).ok_or_else(invalid)
         };
-        one_of("role_type", &self.role_type, &["jwt", "oidc"])?;
-        one_of(
+        require_one_of("role_type", &self.role_type, &["jwt", "oidc"])?;
+        require_one_of(
             "bound_claims_type",
             &self.bound_claims_type,
             &["string", "glob"],
         )?;
-        one_of("callback_mode", &self.callback_mode, &["client", "device"])?;
-        claim_values::check_bound(&self.bound_claims, self.bound_claims_type == "glob")
+        require_one_of("callback_mode", &self.callback_mode, &["client", "device"])?;
+        claim_values::validate_bound_claims(&self.bound_claims, self.bound_claims_type == "glob")
             .map_err(Failure::BadRequest)?;
         let mut targets = BTreeSet::from(["role"]);
         for target in self.claim_mappings.values() {
@@ -184,29 +184,31 @@ impl Settings {
                 }));
             }
         }
-        let known = ["access_token", "id_token", "refresh_token"];
-        let mut wanted = self.oauth2_metadata.iter();
-        if let Some(other) = wanted.find(|name| !known.contains(&name.as_str())) {
+        let token_names = ["access_token", "id_token", "refresh_token"];
+        let mut requested = self.oauth2_metadata.iter();
+        if let Some(unknown) = requested.find(|name| !token_names.contains(&name.as_str())) {
             return Err(Failure::BadRequest(format!(
-                "Unrecognized oauth2 metadata name {other}"
+                "Unrecognized oauth2 metadata name {unknown}"
             )));
         }
         let is_bound = !self.bound_audiences.is_empty()
             || !self.token_bound_cidrs.is_empty()
             || !self.bound_subject.is_empty()
             || !self.bound_claims.is_empty();
-        let is_for_people = self.role_type == "oidc";
+        let is_oidc = self.role_type == "oidc";
         if self.user_claim.is_empty() {
-            Err(Failure::bad("a user claim must be defined on the role"))
-        } else if is_for_people
-            && self.allowed_redirect_uris.is_empty()
-            && self.callback_mode != "device"
+            Err(Failure::bad_request(
+                "a user claim must be defined on the role",
+            ))
+        } else if is_oidc && self.allowed_redirect_uris.is_empty() && self.callback_mode != "device"
         {
-            Err(Failure::bad(
+            Err(Failure::bad_request(
                 "a role of type oidc, which is the default, needs allowed_redirect_uris",
             ))
-        } else if !is_for_people && !is_bound {
-            Err(Failure::bad("the role needs at least one bound constraint"))
+        } else if !is_oidc && !is_bound {
+            Err(Failure::bad_request(
+                "the role needs at least one bound constraint",
+            ))
         } else {
             Ok(())
         }
@@ -214,54 +216,62 @@ impl Settings {
 }
 
 /// The role of this name, in whatever case it is written.
-pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.fold_case()).await?;
-    Ok(role.map(|Role(settings)| settings))
+pub(super) async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<JwtRole>, Failure> {
+    let role = cx.store.get::<JwtRoleRecord>(&name.fold_case()).await?;
+    Ok(role.map(|JwtRoleRecord(settings)| settings))
 }
 
-pub(super) async fn exists(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(find(cx, &name).await?.is_some())
+pub(super) async fn role_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
+    Ok(find_role(cx, &name).await?.is_some())
 }
 
-pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure> {
-    let role = find(cx, &name).await?;
+pub(super) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<JwtRole>, Failure> {
+    let role = find_role(cx, &name).await?;
     role.map(Data).ok_or(Failure::NotFound)
 }
 
-pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.fold_case());
+pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    cx.store.remove::<JwtRoleRecord>(&name.fold_case());
     Ok(())
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let old = find(cx, &change.name).await?;
-    let mut role = change.onto(Some(old.unwrap_or_else(Settings::new)))?;
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<JwtRole>,
+) -> Result<Response, Failure> {
+    let old = find_role(cx, &change.name).await?;
+    let mut role = change.apply_to(Some(old.unwrap_or_else(JwtRole::new)))?;
     role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;
-    if let Some(older) = &mut role.bound_cidrs {
-        older.clone_from(&role.token_bound_cidrs);
+    if let Some(legacy_cidrs) = &mut role.bound_cidrs {
+        legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
-    role.check()?;
-    let longest = cx.request.mount.max_lease_ttl;
-    if role.token_period.0 > longest {
-        let go = |seconds| duration::go(Duration::from_secs(seconds));
+    role.validate()?;
+    let mount_max_ttl = cx.request.mount.max_lease_ttl;
+    if role.token_period.0 > mount_max_ttl {
+        let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
         return Err(Failure::BadRequest(format!(
             "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
-            go(role.token_period.0),
-            go(longest)
+            format_duration(role.token_period.0),
+            format_duration(mount_max_ttl)
         )));
     }
-    let mut answer = Answer::default();
-    if role.token_max_ttl.0 > longest {
-        answer = answer
-            .warn("token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead");
+    let mut response = Response::default();
+    if role.token_max_ttl.0 > mount_max_ttl {
+        response = response.with_warning(
+            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
+        );
     }
     if role.verbose_oidc_logging {
-        answer =
-            answer.warn("verbose_oidc_logging has no effect: tokens and claims are never logged");
+        response = response
+            .with_warning("verbose_oidc_logging has no effect: tokens and claims are never logged");
     }
-    cx.store.put(&change.name.fold_case(), &Role(role))?;
-    Ok(answer)
+    cx.store
+        .put(&change.name.fold_case(), &JwtRoleRecord(role))?;
+    Ok(response)
 }

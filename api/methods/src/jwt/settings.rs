@@ -3,15 +3,15 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Cx, Failure, Feature, Kept, Secret, remote::Trust};
+use strongroom_kit::{Cx, Failure, Feature, Secret, StoredRecord, remote::ServerTrust};
 
-use super::keys::Source;
-use crate::jose::{Algorithm, key_of_pem};
+use super::keys::JwtKeySource;
+use crate::jose::{JwsAlgorithm, parse_pem_key};
 
 /// Configuration of the JWT/OIDC auth method. A write replaces the whole configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Settings {
+pub(crate) struct JwtAuthConfig {
     /// Issuer (`iss`) that a JWT must have at `login`. Empty accepts any issuer.
     pub(crate) bound_issuer: String,
     /// Role to use when a login does not specify one.
@@ -19,7 +19,7 @@ pub(crate) struct Settings {
     /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
     jwks_ca_pem: String,
     /// Several JWKS endpoints, each an object with `jwks_url` and an optional `jwks_ca_pem`. Cannot be combined with another key source.
-    jwks_pairs: Vec<KeysAt>,
+    jwks_pairs: Vec<JwksEndpoint>,
     /// URL of the JWK set that verifies signatures. Exactly one of `jwks_url`, `jwks_pairs`, `jwt_validation_pubkeys` and
     /// `oidc_discovery_url` must be set.
     jwks_url: String,
@@ -66,7 +66,7 @@ pub(crate) struct Settings {
 /// A JWKS endpoint.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct KeysAt {
+struct JwksEndpoint {
     /// URL of the JWK set.
     jwks_url: String,
     /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
@@ -77,7 +77,7 @@ fn is_empty(secret: &Secret) -> bool {
     secret.reveal().is_empty()
 }
 
-impl Default for Settings {
+impl Default for JwtAuthConfig {
     fn default() -> Self {
         Self {
             namespace_in_state: true,
@@ -103,21 +103,21 @@ impl Default for Settings {
     }
 }
 
-impl Kept for Settings {
+impl StoredRecord for JwtAuthConfig {
     const FOLDER: &str = "config";
     const WRAPPED: bool = true;
 }
 
 /// The settings of the mount.
-pub(super) async fn need(cx: Cx<'_>) -> Result<Settings, Failure> {
-    let missing = || Failure::bad("could not load configuration");
+pub(super) async fn require_config(cx: Cx<'_>) -> Result<JwtAuthConfig, Failure> {
+    let missing = || Failure::bad_request("could not load configuration");
     cx.store.get("").await?.ok_or_else(missing)
 }
 
-impl Settings {
+impl JwtAuthConfig {
     /// How the identity provider, or who has the keys at `ca_pem`, is known.
-    fn trust(&self, ca_pem: &str) -> Trust {
-        Trust {
+    fn trust(&self, ca_pem: &str) -> ServerTrust {
+        ServerTrust {
             ca_pem: ca_pem.to_owned(),
             server_names: self.override_allowed_server_names.clone(),
             ignored_extensions: self.unsupported_critical_cert_extensions.clone(),
@@ -125,34 +125,40 @@ impl Settings {
     }
 
     /// How the identity provider is known.
-    pub(super) fn providers_trust(&self) -> Trust {
+    pub(super) fn provider_trust(&self) -> ServerTrust {
         self.trust(&self.oidc_discovery_ca_pem)
     }
 
     /// Where the keys are.
-    pub(super) fn source(&self) -> Source<'_> {
+    pub(super) fn key_source(&self) -> JwtKeySource<'_> {
         if !self.jwt_validation_pubkeys.is_empty() {
-            return Source::Fixed(&self.jwt_validation_pubkeys);
+            return JwtKeySource::StaticPem(&self.jwt_validation_pubkeys);
         }
         if !self.oidc_discovery_url.is_empty() {
-            return Source::Provider(&self.oidc_discovery_url, self.providers_trust());
+            return JwtKeySource::OidcDiscovery(&self.oidc_discovery_url, self.provider_trust());
         }
-        let one = (self.jwks_url.as_str(), self.jwks_ca_pem.as_str());
+        let single_endpoint = (self.jwks_url.as_str(), self.jwks_ca_pem.as_str());
         let pairs = self.jwks_pairs.iter();
         let pairs = pairs.map(|pair| (pair.jwks_url.as_str(), pair.jwks_ca_pem.as_str()));
-        let all = pairs.chain([one]).filter(|(url, _)| !url.is_empty());
-        Source::Sets(all.map(|(url, ca_pem)| (url, self.trust(ca_pem))).collect())
+        let endpoints = pairs
+            .chain([single_endpoint])
+            .filter(|(url, _)| !url.is_empty());
+        JwtKeySource::JwksUrls(
+            endpoints
+                .map(|(url, ca_pem)| (url, self.trust(ca_pem)))
+                .collect(),
+        )
     }
 
     /// Algorithms that tokens may be signed with; empty: all.
-    pub(super) fn takes(&self, algorithm: Algorithm) -> bool {
+    pub(super) fn allows_algorithm(&self, algorithm: JwsAlgorithm) -> bool {
         let mut names = self.jwt_supported_algs.iter();
         self.jwt_supported_algs.is_empty()
-            || names.any(|name| Algorithm::named(name) == Some(algorithm))
+            || names.any(|name| JwsAlgorithm::from_name(name) == Some(algorithm))
     }
 
     /// Whether people can log in through a browser.
-    pub(super) fn is_for_people(&self) -> bool {
+    pub(super) fn is_oidc_enabled(&self) -> bool {
         !self.oidc_discovery_url.is_empty() && !self.oidc_client_id.is_empty()
     }
 
@@ -163,7 +169,7 @@ impl Settings {
     fn wants_id_token(&self) -> bool {
         self.oidc_response_types
             .iter()
-            .any(|kind| kind == "id_token")
+            .any(|response_type| response_type == "id_token")
     }
 
     /// Whether logins use the implicit flow.
@@ -172,16 +178,16 @@ impl Settings {
     }
 
     /// Clears what the feature level cannot store, and returns warnings about settings that have no effect.
-    pub(super) fn fit(&mut self, level: u32) -> Vec<String> {
+    pub(super) fn adapt_to_feature_level(&mut self, feature_level: u32) -> Vec<String> {
         let mut warnings = Vec::new();
-        let needed = Feature::VaultSettings.level();
-        self.uses_implicit_flow = level >= needed && self.wants_id_token();
-        if level < needed {
+        let required_level = Feature::VaultSettings.level();
+        self.uses_implicit_flow = feature_level >= required_level && self.wants_id_token();
+        if feature_level < required_level {
             if !std::mem::take(&mut self.unsupported_critical_cert_extensions).is_empty() {
-                warnings.push(format!("unsupported_critical_cert_extensions is ignored: it needs feature level {needed}"));
+                warnings.push(format!("unsupported_critical_cert_extensions is ignored: it needs feature level {required_level}"));
             }
             if self.wants_id_token() {
-                warnings.push(format!("the response type id_token needs feature level {needed}; until it is written at that level, logins use the authorization code flow"));
+                warnings.push(format!("the response type id_token needs feature level {required_level}; until it is written at that level, logins use the authorization code flow"));
             }
         }
         let is_arc = |arc: &str| {
@@ -197,14 +203,14 @@ impl Settings {
     }
 
     /// Finds what cannot be, in Vault's words.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn validate(&self) -> Result<(), Failure> {
         let sources = [
             !self.oidc_discovery_url.is_empty(),
             !self.jwt_validation_pubkeys.is_empty(),
             !self.jwks_url.is_empty(),
             !self.jwks_pairs.is_empty(),
         ];
-        let why = if sources.into_iter().filter(|is_there| *is_there).count() != 1 {
+        let reason = if sources.into_iter().filter(|is_set| *is_set).count() != 1 {
             "set exactly one of jwks_url, jwks_pairs, jwt_validation_pubkeys and oidc_discovery_url"
         } else if self.oidc_client_id.is_empty() != self.oidc_client_secret.reveal().is_empty() {
             "both 'oidc_client_id' and 'oidc_client_secret' must be set for OIDC"
@@ -215,41 +221,41 @@ impl Settings {
         } else if self
             .jwt_validation_pubkeys
             .iter()
-            .any(|pem| key_of_pem(pem).is_none())
+            .any(|pem| parse_pem_key(pem).is_none())
         {
             "error parsing public key: data does not contain any valid public keys"
         } else {
-            return self.check_words();
+            return self.validate_enum_values();
         };
-        Err(Failure::bad(why))
+        Err(Failure::bad_request(reason))
     }
 
-    fn check_words(&self) -> Result<(), Failure> {
-        let refuse = |why: String| Err(Failure::BadRequest(why));
+    fn validate_enum_values(&self) -> Result<(), Failure> {
+        let reject = |reason: String| Err(Failure::BadRequest(reason));
         let mut algorithms = self.jwt_supported_algs.iter();
-        if let Some(other) = algorithms.find(|name| Algorithm::named(name).is_none()) {
-            return refuse(format!(
+        if let Some(other) = algorithms.find(|name| JwsAlgorithm::from_name(name).is_none()) {
+            return reject(format!(
                 "invalid jwt_supported_algs: unsupported signing algorithm {other:?}"
             ));
         }
         let types = &self.oidc_response_types;
         if !types
             .iter()
-            .all(|kind| kind == "code" || kind == "id_token")
+            .all(|response_type| response_type == "code" || response_type == "id_token")
         {
-            return refuse(format!(
+            return reject(format!(
                 "invalid response_types [{}]. 'code' and 'id_token' are allowed",
                 types.join(" ")
             ));
         }
         match self.oidc_response_mode.as_str() {
             "" | "query" if self.wants_id_token() => {
-                return refuse(
+                return reject(
                     "the response type id_token needs oidc_response_mode=form_post".to_owned(),
                 );
             }
             "" | "query" | "form_post" => {}
-            other => return refuse(format!("invalid response_mode: {other:?}")),
+            other => return reject(format!("invalid response_mode: {other:?}")),
         }
         Ok(())
     }

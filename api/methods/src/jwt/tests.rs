@@ -7,13 +7,13 @@ use std::sync::{
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    AuthRequirement, Failure, LoginGrant,
     Operation::{Read, Write},
-    Seconds, Who,
-    testing::{Said, StandIn, TestMount},
+    Seconds,
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
-use crate::{jose::signer::Signer, table};
+use crate::{jose::signer::TestJwtSigner, table};
 
 const NOW: u64 = 1_700_000_000;
 
@@ -28,7 +28,7 @@ async fn say(mount: &TestMount<'_>, path: &str, body: Value) -> String {
     }
 }
 
-async fn log_in(mount: &TestMount<'_>, role: &str, jwt: &str) -> Result<Grant, Failure> {
+async fn log_in(mount: &TestMount<'_>, role: &str, jwt: &str) -> Result<LoginGrant, Failure> {
     let answer = mount.run(Write, "login", json!({"role": role, "jwt": jwt}));
     Ok(*answer.await?.grant.unwrap())
 }
@@ -38,7 +38,7 @@ async fn refused(mount: &TestMount<'_>, role: &str, jwt: &str) -> String {
 }
 
 /// A mount that takes tokens of the signer, with the role `dev` for the audience `vault`.
-async fn with_key(signer: &Signer) -> TestMount<'static> {
+async fn with_key(signer: &TestJwtSigner) -> TestMount<'static> {
     let mount = mount();
     let config = json!({"jwt_validation_pubkeys": [signer.pem()], "bound_issuer": "me", "default_role": "Dev"});
     assert_eq!(say(&mount, "config", config).await, "");
@@ -62,7 +62,7 @@ fn with(changes: Value) -> Value {
 
 #[tokio::test]
 async fn settings_that_cannot_be_are_refused() {
-    let (mount, pem) = (mount(), Signer::new("a").pem());
+    let (mount, pem) = (mount(), TestJwtSigner::new("a").pem());
     let one =
         "set exactly one of jwks_url, jwks_pairs, jwt_validation_pubkeys and oidc_discovery_url";
     let key = |more: Value| {
@@ -153,7 +153,7 @@ async fn settings_are_shown_without_the_secret() {
         (&json!("invalid"), &json!(true))
     );
     assert!(
-        mount.data.all().contains(&("config".to_owned(), true)),
+        mount.data.paths().contains(&("config".to_owned(), true)),
         "wrapped"
     );
 }
@@ -244,7 +244,7 @@ async fn roles_that_cannot_be_are_refused() {
 
 #[tokio::test]
 async fn a_token_of_a_known_key_logs_in() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mut mount = with_key(&signer).await;
     let token = signer.sign(&claims());
     let grant = log_in(&mount, "dev", &token).await.unwrap();
@@ -272,7 +272,7 @@ async fn a_token_of_a_known_key_logs_in() {
             "abc".to_owned(),
             invalid("error verifying token signature: compact JWS format must have three parts"),
         ),
-        (Signer::new("a").sign(&claims()), unsigned.clone()),
+        (TestJwtSigner::new("a").sign(&claims()), unsigned.clone()),
         ([&token[..token.len() - 4], "AAAA"].concat(), unsigned),
         (
             signer.sign(&with(json!({"iss": "you"}))),
@@ -326,7 +326,7 @@ async fn a_token_of_a_known_key_logs_in() {
 
 #[tokio::test]
 async fn a_role_without_audience_is_for_tokens_without_one() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let role = json!({"role_type": "jwt", "user_claim": "sub", "bound_subject": "bob"});
     say(&mount, "role/bob", role).await;
@@ -338,7 +338,7 @@ async fn a_role_without_audience_is_for_tokens_without_one() {
 
 #[tokio::test]
 async fn only_algorithms_of_the_settings_are_taken() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let config = json!({"jwt_validation_pubkeys": [signer.pem()], "jwt_supported_algs": "RS256"});
     say(&mount, "config", config).await;
@@ -351,7 +351,7 @@ async fn only_algorithms_of_the_settings_are_taken() {
 
 #[tokio::test]
 async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let role = json!({
         "role_type": "jwt", "user_claim": "/user/name", "user_claim_json_pointer": true, "groups_claim": "/user/groups",
@@ -431,28 +431,28 @@ async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
 }
 
 /// A server with the keys of the signers, of which there are as many as the number says.
-async fn provider(signers: &[&Signer], known: &Arc<AtomicUsize>) -> StandIn {
+async fn provider(signers: &[&TestJwtSigner], known: &Arc<AtomicUsize>) -> MockHttpServer {
     let keys: Vec<_> = signers.iter().map(|signer| signer.jwk()).collect();
     let known = Arc::clone(known);
-    let server = StandIn::start(move |asked| match asked.line.as_str() {
+    let server = MockHttpServer::start(move |asked| match asked.line.as_str() {
         // As the Kubernetes API server does.
-        "GET /keys" if asked.header("accept") == "application/json" => Said::new(406, ""),
-        "GET /keys" => Said::new(200, json!({"keys": keys[..known.load(Relaxed)]})),
+        "GET /keys" if asked.header("accept") == "application/json" => MockResponse::new(406, ""),
+        "GET /keys" => MockResponse::new(200, json!({"keys": keys[..known.load(Relaxed)]})),
         "GET /.well-known/openid-configuration" => {
             let url = format!("http://{}", asked.header("host"));
-            Said::new(
+            MockResponse::new(
                 200,
                 json!({"issuer": url, "jwks_uri": format!("{url}/keys")}),
             )
         }
-        _ => Said::new(404, ""),
+        _ => MockResponse::new(404, ""),
     });
     server.await.unwrap()
 }
 
 #[tokio::test]
 async fn keys_are_fetched_once_for_many_logins_whoever_causes_it() {
-    let (one, other) = (Signer::new("a"), Signer::new("b"));
+    let (one, other) = (TestJwtSigner::new("a"), TestJwtSigner::new("b"));
     let known = Arc::new(AtomicUsize::new(1));
     for config in ["jwks_url", "oidc_discovery_url"] {
         known.store(1, Relaxed);
@@ -464,7 +464,7 @@ async fn keys_are_fetched_once_for_many_logins_whoever_causes_it() {
         };
         let settings = json!({(config): url});
         assert_eq!(say(&mount, "config", settings.clone()).await, "");
-        let before = server.asked().len();
+        let before = server.requests().len();
         for _ in 0..20 {
             assert!(log_in(&mount, "dev", &one.sign(&claims())).await.is_ok());
             let why = refused(&mount, "dev", &other.sign(&claims())).await;
@@ -473,7 +473,7 @@ async fn keys_are_fetched_once_for_many_logins_whoever_causes_it() {
                 "{why}"
             );
         }
-        assert_eq!(server.asked().len(), before, "{config}");
+        assert_eq!(server.requests().len(), before, "{config}");
         // An operator does not wait for it.
         known.store(2, Relaxed);
         assert_eq!(say(&mount, "config", settings).await, "");
@@ -484,8 +484,9 @@ async fn keys_are_fetched_once_for_many_logins_whoever_causes_it() {
 
 #[tokio::test]
 async fn an_identity_provider_is_called_by_its_name() {
-    let server =
-        StandIn::start(|_| Said::new(200, json!({"issuer": "http://elsewhere", "jwks_uri": "x"})));
+    let server = MockHttpServer::start(|_| {
+        MockResponse::new(200, json!({"issuer": "http://elsewhere", "jwks_uri": "x"}))
+    });
     let server = server.await.unwrap();
     let why = say(
         &mount(),
@@ -501,7 +502,7 @@ fn only_logins_are_open() {
     for kind in ["jwt", "oidc"] {
         let rows = table(kind).unwrap().rows();
         let open: Vec<_> = rows
-            .filter(|row| row.who != Who::Capable)
+            .filter(|row| row.auth != AuthRequirement::Capability)
             .map(|row| row.pattern)
             .collect();
         assert_eq!(
@@ -519,7 +520,7 @@ fn only_logins_are_open() {
 
 #[tokio::test]
 async fn numeric_bound_claims_are_compared_exactly() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let number = |text: &str| serde_json::from_str::<Value>(text).unwrap();
     for (bound, claim, admits) in [
@@ -551,7 +552,7 @@ async fn numeric_bound_claims_are_compared_exactly() {
 
 #[tokio::test]
 async fn a_malformed_audience_does_not_pass_for_none() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let role = json!({"bound_audiences": [], "bound_subject": "bob"});
     assert_eq!(say(&mount, "role/dev", role).await, "");
@@ -568,7 +569,7 @@ async fn a_malformed_audience_does_not_pass_for_none() {
 
 #[tokio::test]
 async fn a_date_out_of_range_is_refused() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let token = signer.sign(&with(json!({"exp": 1e30})));
     assert!(
@@ -580,7 +581,7 @@ async fn a_date_out_of_range_is_refused() {
 
 #[tokio::test]
 async fn a_token_may_end_with_a_newline() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     log_in(&mount, "dev", &(signer.sign(&claims()) + "\n"))
         .await
@@ -589,9 +590,11 @@ async fn a_token_may_end_with_a_newline() {
 
 #[tokio::test]
 async fn unavailable_keys_are_an_outage_and_pairs_read_back_as_written() {
-    let signer = Signer::new("a");
+    let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
-    let server = StandIn::start(|_| Said::new(503, "")).await.unwrap();
+    let server = MockHttpServer::start(|_| MockResponse::new(503, ""))
+        .await
+        .unwrap();
     let pairs = json!([{"jwks_url": format!("{}/unavailable", server.url)}]);
     let config = json!({"jwks_pairs": pairs, "skip_jwks_validation": true});
     mount.run(Write, "config", config).await.unwrap();

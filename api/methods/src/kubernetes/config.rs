@@ -2,19 +2,21 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Fields, Kept, Secret, remote::Trust};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, RequestFields, Response, Secret, StoredRecord, remote::ServerTrust,
+};
 use zeroize::Zeroizing;
 
-use crate::jose::{compact, key_of_pem};
+use crate::jose::{parse_pem_key, strip_whitespace};
 
 /// What a pod knows of its own cluster.
-const LOCAL_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
-const LOCAL_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+const POD_CA_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
+const POD_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// Configuration of the Kubernetes auth method. A write replaces the whole configuration.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Settings {
+pub(super) struct KubernetesAuthConfig {
     /// Skips the comparison of the JWT's `iss` claim with `issuer`.
     pub(super) disable_iss_validation: bool,
     /// Prevents the use of the CA certificate and service account token of the pod in which the server runs.
@@ -38,7 +40,7 @@ pub(super) struct Settings {
     pub(super) use_annotations_as_alias_metadata: bool,
 }
 
-impl Default for Settings {
+impl Default for KubernetesAuthConfig {
     fn default() -> Self {
         Self {
             disable_iss_validation: true,
@@ -53,14 +55,14 @@ impl Default for Settings {
     }
 }
 
-impl Kept for Settings {
+impl StoredRecord for KubernetesAuthConfig {
     const FOLDER: &str = "config";
     const WRAPPED: bool = true;
 }
 
 /// Configuration of the Kubernetes auth method, without the reviewer token.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Shown {
+pub(super) struct KubernetesAuthConfigResponse {
     /// Whether the comparison of the JWT's `iss` claim with `issuer` is skipped.
     disable_iss_validation: bool,
     /// Whether the CA certificate and service account token of the server's pod are left unused.
@@ -79,98 +81,113 @@ pub(super) struct Shown {
     use_annotations_as_alias_metadata: bool,
 }
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
-    let settings: Settings = cx.store.need("").await?;
-    Ok(Data(Shown {
-        disable_iss_validation: settings.disable_iss_validation,
-        disable_local_ca_jwt: settings.disable_local_ca_jwt,
-        issuer: settings.issuer,
-        kubernetes_ca_cert: settings.kubernetes_ca_cert,
-        kubernetes_host: settings.kubernetes_host,
-        pem_keys: settings.pem_keys,
-        token_reviewer_jwt_set: !settings.token_reviewer_jwt.reveal().is_empty(),
-        use_annotations_as_alias_metadata: settings.use_annotations_as_alias_metadata,
+pub(super) async fn read_config(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<KubernetesAuthConfigResponse>, Failure> {
+    let config: KubernetesAuthConfig = cx.store.get_or_not_found("").await?;
+    Ok(Data(KubernetesAuthConfigResponse {
+        disable_iss_validation: config.disable_iss_validation,
+        disable_local_ca_jwt: config.disable_local_ca_jwt,
+        issuer: config.issuer,
+        kubernetes_ca_cert: config.kubernetes_ca_cert,
+        kubernetes_host: config.kubernetes_host,
+        pem_keys: config.pem_keys,
+        token_reviewer_jwt_set: !config.token_reviewer_jwt.reveal().is_empty(),
+        use_annotations_as_alias_metadata: config.use_annotations_as_alias_metadata,
     }))
 }
 
-pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Failure> {
-    settle(cx, &mut new)?;
-    let trust = new.trust().await.map_err(Failure::BadRequest)?;
-    let mut answer = Answer::default();
-    if let Err(why) = trust.check() {
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    mut config: KubernetesAuthConfig,
+) -> Result<Response, Failure> {
+    normalize_config(cx, &mut config)?;
+    let trust = config.trust().await.map_err(Failure::BadRequest)?;
+    let mut response = Response::default();
+    if let Err(error) = trust.check() {
         // Vault takes it, and every login fails then.
-        answer = answer.warn(format!("kubernetes_ca_cert cannot be used: {why}"));
+        response = response.with_warning(format!("kubernetes_ca_cert cannot be used: {error}"));
     }
-    cx.store.put("", &new)?;
-    Ok(answer)
+    cx.store.put("", &config)?;
+    Ok(response)
 }
 
 /// Normalizes and checks `new`.
-fn settle(cx: Cx<'_>, new: &mut Settings) -> Result<(), Failure> {
-    new.kubernetes_host = new.kubernetes_host.trim().to_owned();
-    new.token_reviewer_jwt = compact(new.token_reviewer_jwt.reveal()).into_owned().into();
-    if new.kubernetes_host.is_empty() {
-        return Err(Failure::bad("no host provided"));
+fn normalize_config(cx: Cx<'_>, config: &mut KubernetesAuthConfig) -> Result<(), Failure> {
+    config.kubernetes_host = config.kubernetes_host.trim().to_owned();
+    config.token_reviewer_jwt = strip_whitespace(config.token_reviewer_jwt.reveal())
+        .into_owned()
+        .into();
+    if config.kubernetes_host.is_empty() {
+        return Err(Failure::bad_request("no host provided"));
     }
     Feature::RoleConstraints.require_for(
         "use_annotations_as_alias_metadata",
-        new.use_annotations_as_alias_metadata,
+        config.use_annotations_as_alias_metadata,
         cx.store.feature_level(),
     )?;
-    let has_ca = !new.kubernetes_ca_cert.is_empty();
+    let has_ca = !config.kubernetes_ca_cert.is_empty();
     // Version 0.1.0 would trust the pod's CA instead of the system's.
     Feature::VaultSettings.require_for(
         "disable_local_ca_jwt without kubernetes_ca_cert",
-        new.disable_local_ca_jwt && !has_ca,
+        config.disable_local_ca_jwt && !has_ca,
         cx.store.feature_level(),
     )?;
     // The pod's token would be sent to a host of a tenant's choice.
-    if !new.disable_local_ca_jwt && !cx.request.mounts.may_use_host() {
+    if !config.disable_local_ca_jwt && !cx.request.mounts.may_use_host() {
         crate::check::require(
             has_ca,
             "in a namespace, kubernetes_ca_cert must be given unless disable_local_ca_jwt is true",
         )?;
-        new.disable_local_ca_jwt = true;
+        config.disable_local_ca_jwt = true;
     }
-    if new.pem_keys.iter().any(|pem| key_of_pem(pem).is_none()) {
-        return Err(Failure::bad("data does not contain any valid public keys"));
+    if config
+        .pem_keys
+        .iter()
+        .any(|pem| parse_pem_key(pem).is_none())
+    {
+        return Err(Failure::bad_request(
+            "data does not contain any valid public keys",
+        ));
     }
     Ok(())
 }
 
 /// Stores the configuration without reading the pod's CA certificate.
-pub fn import_config(cx: Cx<'_>, fields: &Fields) -> Result<(), Failure> {
-    let mut new: Settings = crate::import::parse(fields)?;
-    settle(cx, &mut new)?;
-    cx.store.put("", &new)
+pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> {
+    let mut config: KubernetesAuthConfig = crate::import::parse_fields(fields)?;
+    normalize_config(cx, &mut config)?;
+    cx.store.put("", &config)
 }
 
-impl Settings {
+impl KubernetesAuthConfig {
     /// How the API is known.
-    pub(super) async fn trust(&self) -> Result<Trust, String> {
+    pub(super) async fn trust(&self) -> Result<ServerTrust, String> {
         if self.disable_local_ca_jwt || !self.kubernetes_ca_cert.is_empty() {
-            return Ok(Trust::in_ca(&self.kubernetes_ca_cert));
+            return Ok(ServerTrust::from_ca_pem(&self.kubernetes_ca_cert));
         }
-        let local = tokio::fs::read_to_string(LOCAL_CA).await;
-        let local = local.map_err(|_| format!("open {LOCAL_CA}: no such file or directory"))?;
-        Ok(Trust::in_ca(&local))
+        let pod_ca = tokio::fs::read_to_string(POD_CA_PATH).await;
+        let pod_ca =
+            pod_ca.map_err(|_| format!("open {POD_CA_PATH}: no such file or directory"))?;
+        Ok(ServerTrust::from_ca_pem(&pod_ca))
     }
 
     /// The token that the API is asked with, if who logs in has given `own`. A pod's own token changes about once an hour.
-    pub(super) async fn bearer(&self, own: &str) -> Zeroizing<String> {
+    pub(super) async fn reviewer_token(&self, client_jwt: &str) -> Zeroizing<String> {
         // Version 0.1.0 stored it with its white space.
-        let given = compact(self.token_reviewer_jwt.reveal());
-        if !given.is_empty() {
-            return given.into_owned().into();
+        let configured = strip_whitespace(self.token_reviewer_jwt.reveal());
+        if !configured.is_empty() {
+            return configured.into_owned().into();
         }
-        let local = if self.disable_local_ca_jwt {
+        let pod_token = if self.disable_local_ca_jwt {
             None
         } else {
-            tokio::fs::read_to_string(LOCAL_TOKEN).await.ok()
+            tokio::fs::read_to_string(POD_TOKEN_PATH).await.ok()
         };
-        local.map_or_else(
-            || own.to_owned().into(),
-            |local| Zeroizing::new(local).trim().to_owned().into(),
+        pod_token.map_or_else(
+            || client_jwt.to_owned().into(),
+            |pod_token| Zeroizing::new(pod_token).trim().to_owned().into(),
         )
     }
 }

@@ -4,98 +4,106 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts, glob,
+    Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap, glob,
 };
 
 use super::{
-    config::Settings,
-    review::{Account, Api},
+    config::KubernetesAuthConfig,
+    review::{KubernetesAuthApi, KubernetesServiceAccount},
     role,
-    selector::Selector,
+    selector::LabelSelector,
 };
 use crate::jose::{
-    Algorithm, Token, compact, key_of_pem,
-    validity::{self, Expected},
+    JwsAlgorithm, UnverifiedJwt, parse_pem_key, strip_whitespace,
+    validity::{self, ExpectedClaims},
 };
 
 /// Credentials for a Kubernetes login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct KubernetesLoginRequest {
     /// Name of the role to log in with.
     role: String,
     /// The Kubernetes service account token.
     jwt: Secret,
 }
 
-fn refused(why: &str) -> Failure {
-    Failure::DeniedBecause(why.to_owned())
+fn denied(reason: &str) -> Failure {
+    Failure::DeniedBecause(reason.to_owned())
 }
 
 /// Anybody can log in, so the cause goes to the log.
-fn unavailable() -> Failure {
+fn api_unavailable() -> Failure {
     Failure::Away("the Kubernetes API is unavailable".to_owned())
 }
 
-pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Grant, Failure> {
+pub(super) async fn login(
+    cx: Cx<'_>,
+    KubernetesLoginRequest { role, jwt }: KubernetesLoginRequest,
+) -> Result<LoginGrant, Failure> {
     if role.is_empty() {
-        return Err(Failure::bad("missing role"));
+        return Err(Failure::bad_request("missing role"));
     }
-    let jwt = compact(jwt.reveal());
+    let jwt = strip_whitespace(jwt.reveal());
     if jwt.is_empty() {
-        return Err(Failure::bad("missing jwt"));
+        return Err(Failure::bad_request("missing jwt"));
     }
-    let unknown = || Failure::BadRequest(format!("invalid role name {role:?}"));
-    let settings = role::find(cx, &role).await?.ok_or_else(unknown)?;
-    if !addresses::admit(&settings.token_bound_cidrs, cx.request.client) {
+    let unknown_role = || Failure::BadRequest(format!("invalid role name {role:?}"));
+    let stored_role = role::find_role(cx, &role).await?.ok_or_else(unknown_role)?;
+    if !addresses::allows(&stored_role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let config: Option<Settings> = cx.store.get("").await?;
-    let config = config.ok_or_else(|| Failure::bad("could not load backend configuration"))?;
-    let claims = claims(cx, &config, &settings, &jwt)?;
-    let says = account(&claims).ok_or_else(|| Failure::bad("could not parse UID from claims"))?;
-    if !glob::any_matches(&settings.bound_service_account_names, &says.name) {
-        return Err(refused("service account name not authorized"));
+    let config: Option<KubernetesAuthConfig> = cx.store.get("").await?;
+    let config =
+        config.ok_or_else(|| Failure::bad_request("could not load backend configuration"))?;
+    let claims = validated_claims(cx, &config, &stored_role, &jwt)?;
+    let claimed = claimed_service_account(&claims)
+        .ok_or_else(|| Failure::bad_request("could not parse UID from claims"))?;
+    if !glob::any_matches(&stored_role.bound_service_account_names, &claimed.name) {
+        return Err(denied("service account name not authorized"));
     }
-    let api = Api {
+    let api = KubernetesAuthApi {
         host: &config.kubernetes_host,
         trust: config.trust().await.map_err(Failure::Unavailable)?,
-        bearer: config.bearer(&jwt).await,
+        bearer_token: config.reviewer_token(&jwt).await,
     };
-    check_namespace(&api, &settings, &says.namespace).await?;
-    let wanted = match settings.audience.as_str() {
+    check_namespace(&api, &stored_role, &claimed.namespace).await?;
+    let audiences = match stored_role.audience.as_str() {
         "" => validity::audiences(&claims),
         audience => vec![audience],
     };
-    let is = match api.review(&jwt, &wanted).await {
+    let reviewed = match api.review_token(&jwt, &audiences).await {
         Ok(account) => account,
         Err(error) => {
             tracing::warn!(%error, "the TokenReview request for a service account failed");
             return Err(if error.is_denied() {
                 Failure::Denied
             } else {
-                unavailable()
+                api_unavailable()
             });
         }
     };
-    if is.as_ref().as_ref() != Some(&says) {
+    if reviewed.as_ref().as_ref() != Some(&claimed) {
         return Err(Failure::Denied);
     }
     let annotations = match config.use_annotations_as_alias_metadata {
-        true => annotations(&api, &says).await?,
-        false => Texts::new(),
+        true => fetch_annotation_metadata(&api, &claimed).await?,
+        false => StringMap::new(),
     };
-    grant(role, &settings, says, &claims, annotations)
+    build_grant(role, &stored_role, claimed, &claims, annotations)
 }
 
 /// The alias metadata that the annotations of a reviewed service account ask for.
-async fn annotations(api: &Api<'_>, account: &Account) -> Result<Texts, Failure> {
+async fn fetch_annotation_metadata(
+    api: &KubernetesAuthApi<'_>,
+    account: &KubernetesServiceAccount,
+) -> Result<StringMap, Failure> {
     let path = [&account.namespace, "/serviceaccounts/", &account.name].concat();
-    let found = api.metadata(&path).await.map_err(|error| {
+    let metadata = api.fetch_metadata(&path).await.map_err(|error| {
         tracing::warn!(%error, "the annotations of a service account cannot be read");
         Failure::Away("failed to get service account".to_owned())
     })?;
-    let annotations = found.annotations.iter().filter_map(|(name, value)| {
+    let annotations = metadata.annotations.iter().filter_map(|(name, value)| {
         let key = name.strip_prefix("vault.hashicorp.com/alias-metadata-")?;
         Some((key.to_owned(), value.clone()))
     });
@@ -103,34 +111,34 @@ async fn annotations(api: &Api<'_>, account: &Account) -> Result<Texts, Failure>
 }
 
 /// What the token says; signed by one of the cluster's keys, if they are known.
-fn claims(
+fn validated_claims(
     cx: Cx<'_>,
-    config: &Settings,
-    role: &role::Settings,
+    config: &KubernetesAuthConfig,
+    role: &role::KubernetesAuthRole,
     jwt: &str,
 ) -> Result<Value, Failure> {
-    let token = Token::parse(jwt).map_err(|_| Failure::Denied)?;
+    let token = UnverifiedJwt::parse(jwt).map_err(|_| Failure::Denied)?;
     if matches!(
         token.algorithm,
-        Algorithm::Ps256 | Algorithm::Ps384 | Algorithm::Ps512 | Algorithm::EdDsa
+        JwsAlgorithm::Ps256 | JwsAlgorithm::Ps384 | JwsAlgorithm::Ps512 | JwsAlgorithm::EdDsa
     ) {
-        return Err(refused(
+        return Err(denied(
             "invalid algorithm (alg) header parameter: token signed with unexpected algorithm",
         ));
     }
     let claims = if config.pem_keys.is_empty() {
-        token.unverified()
+        token.unverified_claims()
     } else {
         let keys: Vec<_> = config
             .pem_keys
             .iter()
-            .filter_map(|pem| key_of_pem(pem))
+            .filter_map(|pem| parse_pem_key(pem))
             .collect();
-        token.verified_by(&keys)
+        token.verify(&keys)
     };
     let claims = claims.ok_or(Failure::Denied)?;
     let audience = [role.audience.clone()];
-    let expected = Expected {
+    let expected = ExpectedClaims {
         issuer: if config.disable_iss_validation {
             ""
         } else {
@@ -141,85 +149,90 @@ fn claims(
         } else {
             &audience
         },
-        may_be_undated: true,
-        ..Expected::default()
+        allows_undated: true,
+        ..ExpectedClaims::default()
     };
-    validity::check(&claims, expected, cx.now()).map_err(refused)?;
+    validity::validate_claims(&claims, expected, cx.now()).map_err(denied)?;
     Ok(claims)
 }
 
 /// Whose the token says to be. Tokens of Kubernetes before 1.21 say it elsewhere.
-fn account(claims: &Value) -> Option<Account> {
-    let text = |value: Option<&Value>| value?.as_str().map(str::to_owned);
-    let old = |name: &str| text(claims.get(["kubernetes.io/serviceaccount/", name].concat()));
+fn claimed_service_account(claims: &Value) -> Option<KubernetesServiceAccount> {
+    let as_string = |value: Option<&Value>| value?.as_str().map(str::to_owned);
+    let legacy_claim =
+        |name: &str| as_string(claims.get(["kubernetes.io/serviceaccount/", name].concat()));
     let account = match claims.get("kubernetes.io") {
-        Some(new) => Account {
-            namespace: text(new.get("namespace"))?,
-            name: text(new.pointer("/serviceaccount/name"))?,
-            uid: text(new.pointer("/serviceaccount/uid"))?,
+        Some(bound_claims) => KubernetesServiceAccount {
+            namespace: as_string(bound_claims.get("namespace"))?,
+            name: as_string(bound_claims.pointer("/serviceaccount/name"))?,
+            uid: as_string(bound_claims.pointer("/serviceaccount/uid"))?,
         },
-        None => Account {
-            namespace: old("namespace")?,
-            name: old("service-account.name")?,
-            uid: old("service-account.uid")?,
+        None => KubernetesServiceAccount {
+            namespace: legacy_claim("namespace")?,
+            name: legacy_claim("service-account.name")?,
+            uid: legacy_claim("service-account.uid")?,
         },
     };
     Some(account).filter(|account| !account.uid.is_empty())
 }
 
 async fn check_namespace(
-    api: &Api<'_>,
-    role: &role::Settings,
+    api: &KubernetesAuthApi<'_>,
+    role: &role::KubernetesAuthRole,
     namespace: &str,
 ) -> Result<(), Failure> {
     if glob::any_matches(&role.bound_service_account_namespaces, namespace) {
         return Ok(());
     }
-    let not = || refused("namespace not authorized");
+    let not_authorized = || denied("namespace not authorized");
     let selector = &role.bound_service_account_namespace_selector;
-    let selector = Selector::parse(selector).ok_or_else(not)?;
+    let selector = LabelSelector::parse(selector).ok_or_else(not_authorized)?;
     // It stands in a path, and the token may be anybody's.
-    let is_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if namespace.is_empty() || !namespace.bytes().all(is_name) {
-        return Err(not());
+    let is_name_byte =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if namespace.is_empty() || !namespace.bytes().all(is_name_byte) {
+        return Err(not_authorized());
     }
-    match api.metadata(namespace).await {
-        Ok(found) if selector.selects(&found.labels) => Ok(()),
-        Ok(_) => Err(not()),
+    match api.fetch_metadata(namespace).await {
+        Ok(metadata) if selector.matches(&metadata.labels) => Ok(()),
+        Ok(_) => Err(not_authorized()),
         Err(error) => {
             tracing::warn!(%error, "the labels of a namespace cannot be read");
             Err(if error.is_denied() || error.is_not_found() {
-                not()
+                not_authorized()
             } else {
-                unavailable()
+                api_unavailable()
             })
         }
     }
 }
 
-fn grant(
-    role: String,
-    settings: &role::Settings,
-    account: Account,
+fn build_grant(
+    role_name: String,
+    stored_role: &role::KubernetesAuthRole,
+    account: KubernetesServiceAccount,
     claims: &Value,
-    mut annotations: Texts,
-) -> Result<Grant, Failure> {
-    let Account {
+    mut annotations: StringMap,
+) -> Result<LoginGrant, Failure> {
+    let KubernetesServiceAccount {
         namespace,
         name,
         uid,
     } = account;
-    let alias = match settings.alias_name_source.as_str() {
+    let alias = match stored_role.alias_name_source.as_str() {
         "serviceaccount_name" => [&namespace, "/", &name].concat(),
         _ => uid.clone(),
     };
-    let secret = claims.get("kubernetes.io/serviceaccount/secret.name");
-    let secret = secret.and_then(Value::as_str).unwrap_or_default();
+    let secret_name = claims.get("kubernetes.io/serviceaccount/secret.name");
+    let secret_name = secret_name.and_then(Value::as_str).unwrap_or_default();
     let display_name = [&namespace, "-", &name].concat();
-    let mut metadata = Texts::from([
+    let mut metadata = StringMap::from([
         ("service_account_name".to_owned(), name),
         ("service_account_namespace".to_owned(), namespace),
-        ("service_account_secret_name".to_owned(), secret.to_owned()),
+        (
+            "service_account_secret_name".to_owned(),
+            secret_name.to_owned(),
+        ),
         ("service_account_uid".to_owned(), uid),
     ]);
     if let Some(key) = metadata.keys().find(|key| annotations.contains_key(*key)) {
@@ -228,36 +241,42 @@ fn grant(
         )));
     }
     annotations.extend(metadata.clone());
-    let alias = Alias {
+    let alias = LoginAlias {
         name: alias,
         metadata: annotations,
     };
-    metadata.insert("role".to_owned(), role.clone());
-    Ok(Grant {
+    metadata.insert("role".to_owned(), role_name.clone());
+    Ok(LoginGrant {
         display_name,
         alias: Some(alias),
         metadata,
-        token: settings.token_settings(),
-        internal: Texts::from([("role".to_owned(), role)]),
-        ..Grant::default()
+        token: stored_role.token_settings(),
+        internal: StringMap::from([("role".to_owned(), role_name)]),
+        ..LoginGrant::default()
     })
 }
 
 /// Whose login it would be.
-pub(super) async fn role_name(cx: Cx<'_>, Login { role, .. }: Login) -> Result<String, Failure> {
-    let found = role::find(cx, &role).await?;
-    Ok(found.map_or_else(String::new, |_| role))
+pub(super) async fn resolve_role_name(
+    cx: Cx<'_>,
+    KubernetesLoginRequest { role, .. }: KubernetesLoginRequest,
+) -> Result<String, Failure> {
+    let stored_role = role::find_role(cx, &role).await?;
+    Ok(stored_role.map_or_else(String::new, |_| role))
 }
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Renewal {
+pub(super) struct KubernetesRenewalData {
     role: String,
 }
 
 /// A token lives on as its role says now.
-pub(super) async fn renew(cx: Cx<'_>, Renewal { role }: Renewal) -> Result<TokenSettings, Failure> {
-    let gone = || Failure::BadRequest(format!("role {role} does not exist during renewal"));
-    let settings = role::find(cx, &role).await?.ok_or_else(gone)?;
-    Ok(settings.token_settings())
+pub(super) async fn renew(
+    cx: Cx<'_>,
+    KubernetesRenewalData { role }: KubernetesRenewalData,
+) -> Result<TokenSettings, Failure> {
+    let role_missing = || Failure::BadRequest(format!("role {role} does not exist during renewal"));
+    let stored_role = role::find_role(cx, &role).await?.ok_or_else(role_missing)?;
+    Ok(stored_role.token_settings())
 }

@@ -7,7 +7,7 @@
 //!   out within [`review::REMEMBERED`]. What the token says of itself must be the same.
 //! - The role's names and namespaces are compared with what the cluster says.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, settings::UNSUPPORTED, write};
+use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 
 mod config;
 mod login;
@@ -23,14 +23,14 @@ pub use self::config::import_config;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("kubernetes", "Authenticates Kubernetes pods with their service account token", [
-        read  ("config",          config::show,        "Reads the auth method's configuration"),
-        write ("config",          config::change,      "Configures the connection to the Kubernetes API").stores_pem(),
-        write ("login",           login::login,        "Logs in with a service account token").for_anybody(),
-        list  ("role",            names::<role::Role>, "Lists roles"),
-        read  ("role/{name}",     role::show,          "Reads a role"),
-        write ("role/{name}",     role::change,        "Creates or updates a role").creates_unless(role::exists).unsupported(UNSUPPORTED),
-        delete("role/{name}",     role::remove,        "Deletes a role"),
+        read  ("config",      config::read_config,                            "Reads the auth method's configuration"),
+        write ("config",      config::write_config,                           "Configures the connection to the Kubernetes API").stores_pem(),
+        write ("login",       login::login,                                   "Logs in with a service account token").unauthenticated(),
+        list  ("role",        list_records::<role::KubernetesAuthRoleRecord>, "Lists roles"),
+        read  ("role/{name}", role::read_role,                                "Reads a role"),
+        write ("role/{name}", role::write_role,                               "Creates or updates a role").existence_check(role::role_exists).unsupported(UNSUPPORTED),
+        delete("role/{name}", role::delete_role,                              "Deletes a role"),
     ])
-    .renews_by(login::renew)
-    .tells_roles_by(login::role_name)
+    .on_token_renewal(login::renew)
+    .with_role_resolver(login::resolve_role_name)
 }

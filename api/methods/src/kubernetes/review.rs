@@ -9,26 +9,29 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
     crypto::Sha256,
-    fields::Texts,
-    memory::{Ages, Memory},
-    remote::{Call, CallError, Response, Trust},
+    fetch_cache::{CacheMaxAges, FetchCache},
+    fields::StringMap,
+    remote::{OutboundError, OutboundRequest, OutboundResponse, ServerTrust},
 };
 use zeroize::Zeroizing;
 
 /// Time for which an answer counts: a login may have to be decided several times.
-pub(super) const REMEMBERED: Duration = Duration::from_secs(2);
-const AGES: Ages = Ages {
-    fresh: REMEMBERED,
-    usable: REMEMBERED,
+pub(super) const CACHE_TTL: Duration = Duration::from_secs(2);
+const CACHE_AGES: CacheMaxAges = CacheMaxAges {
+    fresh: CACHE_TTL,
+    usable: CACHE_TTL,
 };
-const MOST: usize = 1_000;
+const CACHE_CAPACITY: usize = 1_000;
 
-static REVIEWS: LazyLock<Memory<Option<Account>, ApiError>> = LazyLock::new(|| Memory::new(MOST));
-static OBJECTS: LazyLock<Memory<Metadata, ApiError>> = LazyLock::new(|| Memory::new(MOST));
+static REVIEW_CACHE: LazyLock<
+    FetchCache<Option<KubernetesServiceAccount>, KubernetesAuthApiError>,
+> = LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
+static METADATA_CACHE: LazyLock<FetchCache<KubernetesObjectMeta, KubernetesAuthApiError>> =
+    LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
 
 /// A service account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Account {
+pub(super) struct KubernetesServiceAccount {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
@@ -37,49 +40,49 @@ pub(super) struct Account {
 /// Part of a Kubernetes object's `metadata`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Metadata {
-    pub(super) labels: Texts,
-    pub(super) annotations: Texts,
+pub(super) struct KubernetesObjectMeta {
+    pub(super) labels: StringMap,
+    pub(super) annotations: StringMap,
 }
 
 /// A cluster's API, and the token it is asked with.
-pub(super) struct Api<'a> {
+pub(super) struct KubernetesAuthApi<'a> {
     pub(super) host: &'a str,
-    pub(super) trust: Trust,
-    pub(super) bearer: Zeroizing<String>,
+    pub(super) trust: ServerTrust,
+    pub(super) bearer_token: Zeroizing<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct TokenReview {
-    status: Status,
+    status: TokenReviewStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
+struct TokenReviewStatus {
     authenticated: bool,
     audiences: Vec<String>,
-    user: User,
+    user: TokenReviewUser,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct User {
+struct TokenReviewUser {
     username: String,
     uid: String,
 }
 
 /// Why a request to the API has no result.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum ApiError {
+pub(super) enum KubernetesAuthApiError {
     #[error("the Kubernetes API responds with status {0}")]
     Status(u16),
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] OutboundError),
 }
 
-impl ApiError {
+impl KubernetesAuthApiError {
     /// Whether the API refuses the bearer token, which may be the client's own.
     pub(super) fn is_denied(&self) -> bool {
         matches!(self, Self::Status(401 | 403))
@@ -90,11 +93,11 @@ impl ApiError {
     }
 }
 
-fn wrong(answer: &Response) -> ApiError {
-    ApiError::Status(answer.status)
+fn status_error(response: &OutboundResponse) -> KubernetesAuthApiError {
+    KubernetesAuthApiError::Status(response.status)
 }
 
-impl Api<'_> {
+impl KubernetesAuthApi<'_> {
     fn url(&self, path: &str) -> String {
         let host = self.host.trim_end_matches('/');
         let scheme = if host.contains("://") { "" } else { "https://" };
@@ -102,19 +105,19 @@ impl Api<'_> {
     }
 
     /// Names a question. What is secret in it cannot be got back.
-    fn question(&self, about: &impl Serialize) -> String {
-        let whole = json!([self.host, self.trust.ca_pem, *self.bearer, about]);
+    fn cache_key(&self, request: &impl Serialize) -> String {
+        let key_material = json!([self.host, self.trust.ca_pem, *self.bearer_token, request]);
         hex(&Sha256::digest(
-            Zeroizing::new(whole.to_string()).as_bytes(),
+            Zeroizing::new(key_material.to_string()).as_bytes(),
         ))
     }
 
     /// Whose `token` is, if it is valid for one of `audiences` (none: for the API itself).
-    pub(super) async fn review(
+    pub(super) async fn review_token(
         &self,
         token: &str,
         audiences: &[&str],
-    ) -> Result<Arc<Option<Account>>, ApiError> {
+    ) -> Result<Arc<Option<KubernetesServiceAccount>>, KubernetesAuthApiError> {
         let fetch = async {
             let spec = if audiences.is_empty() {
                 json!({"token": token})
@@ -124,50 +127,62 @@ impl Api<'_> {
             let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec});
             let url = self.url("/apis/authentication.k8s.io/v1/tokenreviews");
             let body = body.to_string().into_bytes().into();
-            let call = Call::post(&url, &self.trust, "application/json", body);
-            let answer = call.bearer(&self.bearer).send().await?;
-            if !answer.is_success() {
-                return Err(wrong(&answer));
+            let call = OutboundRequest::post(&url, &self.trust, "application/json", body);
+            let response = call.bearer(&self.bearer_token).send().await?;
+            if !response.is_success() {
+                return Err(status_error(&response));
             }
             let review: TokenReview =
-                serde_json::from_slice(&answer.body).map_err(|_| wrong(&answer))?;
-            Ok(review.status.account(audiences))
+                serde_json::from_slice(&response.body).map_err(|_| status_error(&response))?;
+            Ok(review.status.into_service_account(audiences))
         };
-        let question = self.question(&(token, audiences));
-        REVIEWS.get(&question, AGES, fetch).await
+        let cache_key = self.cache_key(&(token, audiences));
+        REVIEW_CACHE
+            .get_or_fetch(&cache_key, CACHE_AGES, fetch)
+            .await
     }
 
     /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service account in one.
-    pub(super) async fn metadata(&self, path: &str) -> Result<Arc<Metadata>, ApiError> {
+    pub(super) async fn fetch_metadata(
+        &self,
+        path: &str,
+    ) -> Result<Arc<KubernetesObjectMeta>, KubernetesAuthApiError> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
-        struct Object {
-            metadata: Metadata,
+        struct KubernetesApiObject {
+            metadata: KubernetesObjectMeta,
         }
         let fetch = async {
             let url = self.url(&["/api/v1/namespaces/", path].concat());
-            let call = Call::get(&url, &self.trust).bearer(&self.bearer);
-            let answer = call.send().await?;
-            if !answer.is_success() {
-                return Err(wrong(&answer));
+            let call = OutboundRequest::get(&url, &self.trust).bearer(&self.bearer_token);
+            let response = call.send().await?;
+            if !response.is_success() {
+                return Err(status_error(&response));
             }
-            let found: Object = serde_json::from_slice(&answer.body).map_err(|_| wrong(&answer))?;
-            Ok(found.metadata)
+            let object: KubernetesApiObject =
+                serde_json::from_slice(&response.body).map_err(|_| status_error(&response))?;
+            Ok(object.metadata)
         };
-        OBJECTS.get(&self.question(&path), AGES, fetch).await
+        METADATA_CACHE
+            .get_or_fetch(&self.cache_key(&path), CACHE_AGES, fetch)
+            .await
     }
 }
 
-impl Status {
+impl TokenReviewStatus {
     /// The service account, as `system:serviceaccount:NAMESPACE:NAME`. An API that does not know audiences says none: then it has not looked.
-    fn account(self, audiences: &[&str]) -> Option<Account> {
-        let is_for = |wanted: &&str| self.audiences.iter().any(|is| is == wanted);
-        if !self.authenticated || !(audiences.is_empty() || audiences.iter().any(is_for)) {
+    fn into_service_account(self, audiences: &[&str]) -> Option<KubernetesServiceAccount> {
+        let is_confirmed = |requested: &&str| {
+            self.audiences
+                .iter()
+                .any(|confirmed| confirmed == requested)
+        };
+        if !self.authenticated || !(audiences.is_empty() || audiences.iter().any(is_confirmed)) {
             return None;
         }
         let name = self.user.username.strip_prefix("system:serviceaccount:")?;
         let (namespace, name) = name.split_once(':')?;
-        Some(Account {
+        Some(KubernetesServiceAccount {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             uid: self.user.uid,

@@ -5,17 +5,17 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, case::Case as _, duration,
-    settings::normalize_policies, with_token_settings,
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
+    case::Case as _, duration, settings::normalize_policies, with_token_settings,
 };
 
-use super::selector::Selector;
+use super::selector::LabelSelector;
 
 with_token_settings! {
     /// Settings of a Kubernetes role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct KubernetesAuthRole {
         /// Source of the entity alias name. `serviceaccount_name` uses `namespace/name`, so a service account recreated under the same name
         /// maps to the same entity.
         #[schemars(extend("enum" = ["serviceaccount_uid", "serviceaccount_name"], "default" = "serviceaccount_uid"))]
@@ -53,28 +53,30 @@ with_token_settings! {
 
 /// A role as it is stored.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Role(Settings);
+pub(crate) struct KubernetesAuthRoleRecord(KubernetesAuthRole);
 
-impl Kept for Role {
+impl StoredRecord for KubernetesAuthRoleRecord {
     const FOLDER: &str = "role";
 }
 
-impl Settings {
+impl KubernetesAuthRole {
     /// Finds what cannot be, in Vault's words.
-    fn check(&self) -> Result<(), Failure> {
+    fn validate(&self) -> Result<(), Failure> {
         let (names, namespaces) = (
             &self.bound_service_account_names,
             &self.bound_service_account_namespaces,
         );
         let selector = &self.bound_service_account_namespace_selector;
-        let is_mixed = |all: &Vec<String>| all.len() > 1 && all.iter().any(|one| one == "*");
-        let why = if names.is_empty() {
+        let mixes_wildcard = |patterns: &Vec<String>| {
+            patterns.len() > 1 && patterns.iter().any(|pattern| pattern == "*")
+        };
+        let reason = if names.is_empty() {
             "\"bound_service_account_names\" can not be empty"
         } else if namespaces.is_empty() && selector.is_empty() {
             "\"bound_service_account_namespaces\" can not be empty if \"bound_service_account_namespace_selector\" is not set"
-        } else if is_mixed(names) || is_mixed(namespaces) {
+        } else if mixes_wildcard(names) || mixes_wildcard(namespaces) {
             "can not mix \"*\" with values"
-        } else if !selector.is_empty() && Selector::parse(selector).is_none() {
+        } else if !selector.is_empty() && LabelSelector::parse(selector).is_none() {
             "invalid \"bound_service_account_namespace_selector\" configured: expected matchLabels or matchExpressions in JSON or YAML, and no other key"
         } else if !["serviceaccount_uid", "serviceaccount_name"]
             .contains(&self.alias_name_source.as_str())
@@ -83,33 +85,46 @@ impl Settings {
         } else {
             return Ok(());
         };
-        Err(Failure::bad(why))
+        Err(Failure::bad_request(reason))
     }
 }
 
 /// The role of this name, in whatever case it is written.
-pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.fold_case()).await?;
-    Ok(role.map(|Role(settings)| settings))
+pub(super) async fn find_role(
+    cx: Cx<'_>,
+    name: &str,
+) -> Result<Option<KubernetesAuthRole>, Failure> {
+    let role = cx
+        .store
+        .get::<KubernetesAuthRoleRecord>(&name.fold_case())
+        .await?;
+    Ok(role.map(|KubernetesAuthRoleRecord(settings)| settings))
 }
 
-pub(super) async fn exists(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(find(cx, &name).await?.is_some())
+pub(super) async fn role_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
+    Ok(find_role(cx, &name).await?.is_some())
 }
 
-pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure> {
-    let role = find(cx, &name).await?;
+pub(super) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<KubernetesAuthRole>, Failure> {
+    let role = find_role(cx, &name).await?;
     role.map(Data).ok_or(Failure::NotFound)
 }
 
-pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.fold_case());
+pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    cx.store
+        .remove::<KubernetesAuthRoleRecord>(&name.fold_case());
     Ok(())
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let old = find(cx, &change.name).await?;
-    let mut role = change.onto(old)?;
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<KubernetesAuthRole>,
+) -> Result<Response, Failure> {
+    let old = find_role(cx, &change.name).await?;
+    let mut role = change.apply_to(old)?;
     role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
@@ -119,30 +134,32 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         "serviceaccount_uid".clone_into(&mut role.alias_name_source);
     }
     role.settle_at(cx.store.feature_level())?;
-    if let Some(older) = &mut role.bound_cidrs {
-        older.clone_from(&role.token_bound_cidrs);
+    if let Some(legacy_cidrs) = &mut role.bound_cidrs {
+        legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
-    let longest = cx.request.mount.max_lease_ttl;
-    if role.token_period.0 > longest {
-        let go = |seconds| duration::go(Duration::from_secs(seconds));
+    let mount_max_ttl = cx.request.mount.max_lease_ttl;
+    if role.token_period.0 > mount_max_ttl {
+        let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
         return Err(Failure::BadRequest(format!(
             "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
-            go(role.token_period.0),
-            go(longest)
+            format_duration(role.token_period.0),
+            format_duration(mount_max_ttl)
         )));
     }
-    role.check()?;
+    role.validate()?;
     let selector = &role.bound_service_account_namespace_selector;
     Feature::VaultSettings.require_for(
         "bound_service_account_namespace_selector in YAML or with null",
-        !selector.is_empty() && !Selector::is_strict_json(selector),
+        !selector.is_empty() && !LabelSelector::is_strict_json(selector),
         cx.store.feature_level(),
     )?;
-    let mut answer = Answer::default();
-    if role.token_max_ttl.0 > longest {
-        answer = answer
-            .warn("token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead");
+    let mut response = Response::default();
+    if role.token_max_ttl.0 > mount_max_ttl {
+        response = response.with_warning(
+            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
+        );
     }
-    cx.store.put(&change.name.fold_case(), &Role(role))?;
-    Ok(answer)
+    cx.store
+        .put(&change.name.fold_case(), &KubernetesAuthRoleRecord(role))?;
+    Ok(response)
 }

@@ -2,36 +2,36 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use strongroom_kit::fields::Texts;
+use strongroom_kit::fields::StringMap;
 
 use super::yaml;
 
 /// All of it must hold.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Selector {
-    match_labels: Texts,
-    match_expressions: Vec<Expression>,
+pub(super) struct LabelSelector {
+    match_labels: StringMap,
+    match_expressions: Vec<LabelSelectorRequirement>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Expression {
+struct LabelSelectorRequirement {
     key: String,
-    operator: Operator,
+    operator: LabelSelectorOperator,
     #[serde(default)]
     values: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-enum Operator {
+enum LabelSelectorOperator {
     In,
     NotIn,
     Exists,
     DoesNotExist,
 }
 
-impl Selector {
+impl LabelSelector {
     /// Whether `text` is in the only form that version 0.1.0 reads.
     pub(super) fn is_strict_json(text: &str) -> bool {
         serde_json::from_str::<Self>(text).is_ok()
@@ -41,13 +41,17 @@ impl Selector {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let strict = serde_json::from_str(text).ok();
         let selector: Self = strict.or_else(|| Self::from_yaml(text))?;
-        let is_whole = |one: &Expression| match one.operator {
-            Operator::In | Operator::NotIn => !one.values.is_empty(),
-            Operator::Exists | Operator::DoesNotExist => one.values.is_empty(),
+        let is_valid = |expression: &LabelSelectorRequirement| match expression.operator {
+            LabelSelectorOperator::In | LabelSelectorOperator::NotIn => {
+                !expression.values.is_empty()
+            }
+            LabelSelectorOperator::Exists | LabelSelectorOperator::DoesNotExist => {
+                expression.values.is_empty()
+            }
         };
-        let says_something =
+        let is_restrictive =
             !(selector.match_labels.is_empty() && selector.match_expressions.is_empty());
-        (says_something && selector.match_expressions.iter().all(is_whole)).then_some(selector)
+        (is_restrictive && selector.match_expressions.iter().all(is_valid)).then_some(selector)
     }
 
     fn from_yaml(text: &str) -> Option<Self> {
@@ -66,16 +70,20 @@ impl Selector {
     }
 
     /// Whether something with these labels is meant.
-    pub(super) fn selects(&self, labels: &Texts) -> bool {
-        let mut wanted = self.match_labels.iter();
-        wanted.all(|(name, value)| labels.get(name) == Some(value))
-            && self.match_expressions.iter().all(|one| {
-                let value = labels.get(&one.key);
-                match one.operator {
-                    Operator::In => value.is_some_and(|value| one.values.contains(value)),
-                    Operator::NotIn => value.is_none_or(|value| !one.values.contains(value)),
-                    Operator::Exists => value.is_some(),
-                    Operator::DoesNotExist => value.is_none(),
+    pub(super) fn matches(&self, labels: &StringMap) -> bool {
+        let mut required_labels = self.match_labels.iter();
+        required_labels.all(|(name, value)| labels.get(name) == Some(value))
+            && self.match_expressions.iter().all(|expression| {
+                let value = labels.get(&expression.key);
+                match expression.operator {
+                    LabelSelectorOperator::In => {
+                        value.is_some_and(|value| expression.values.contains(value))
+                    }
+                    LabelSelectorOperator::NotIn => {
+                        value.is_none_or(|value| !expression.values.contains(value))
+                    }
+                    LabelSelectorOperator::Exists => value.is_some(),
+                    LabelSelectorOperator::DoesNotExist => value.is_none(),
                 }
             })
     }
@@ -87,7 +95,7 @@ mod tests {
 
     #[test]
     fn labels_are_selected() {
-        let labels = Texts::from([("env".to_owned(), "prod".to_owned())]);
+        let labels = StringMap::from([("env".to_owned(), "prod".to_owned())]);
         for (text, want) in [
             ("", None),
             ("{}", None),
@@ -135,7 +143,7 @@ mod tests {
                 Some(false),
             ),
         ] {
-            let selects = Selector::parse(text).map(|selector| selector.selects(&labels));
+            let selects = LabelSelector::parse(text).map(|selector| selector.matches(&labels));
             assert_eq!(selects, want, "{text}");
         }
     }

@@ -4,13 +4,12 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    AuthRequirement, Failure, LoginGrant,
     Operation::{Read, Write},
-    Who,
-    testing::{Said, StandIn, TestMount},
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
-use crate::{jose::signer::Signer, table};
+use crate::{jose::signer::TestJwtSigner, table};
 
 const NOW: u64 = 1_700_000_000;
 /// As in hvac's tests.
@@ -23,7 +22,7 @@ async fn say(mount: &TestMount<'_>, path: &str, body: Value) -> String {
     }
 }
 
-async fn log_in(mount: &TestMount<'_>, role: &str, jwt: &str) -> Result<Grant, Failure> {
+async fn log_in(mount: &TestMount<'_>, role: &str, jwt: &str) -> Result<LoginGrant, Failure> {
     let answer = mount.run(Write, "login", json!({"role": role, "jwt": jwt}));
     Ok(*answer.await?.grant.unwrap())
 }
@@ -38,10 +37,10 @@ fn account(namespace: &str, name: &str, uid: &str) -> Value {
 }
 
 struct Cluster {
-    api: StandIn,
+    api: MockHttpServer,
     /// What it says of any token.
     status: Arc<Mutex<Value>>,
-    signer: Signer,
+    signer: TestJwtSigner,
     mount: TestMount<'static>,
 }
 
@@ -50,12 +49,12 @@ impl Cluster {
     async fn start() -> Self {
         let status = Arc::new(Mutex::new(account("prod", "app-1", "u-1")));
         let says = Arc::clone(&status);
-        let api = StandIn::start(move |asked| {
+        let api = MockHttpServer::start(move |asked| {
             let status = says.lock().unwrap().clone();
             match asked.line.as_str() {
-                _ if status["code"] == 503 => Said::new(503, ""),
+                _ if status["code"] == 503 => MockResponse::new(503, ""),
                 "POST /apis/authentication.k8s.io/v1/tokenreviews" if status["code"] == 401 => {
-                    Said::new(
+                    MockResponse::new(
                         401,
                         json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Unauthorized", "code": 401}),
                     )
@@ -63,24 +62,24 @@ impl Cluster {
                 "POST /apis/authentication.k8s.io/v1/tokenreviews" => {
                     let mut review: Value = serde_json::from_str(&asked.body).unwrap();
                     review["status"] = status;
-                    Said::new(201, review)
+                    MockResponse::new(201, review)
                 }
-                "GET /api/v1/namespaces/team-a" => Said::new(
+                "GET /api/v1/namespaces/team-a" => MockResponse::new(
                     200,
                     json!({"kind": "Namespace", "metadata": {"name": "team-a", "labels": {"vault": "yes"}}}),
                 ),
-                "GET /api/v1/namespaces/prod/serviceaccounts/app-1" => Said::new(
+                "GET /api/v1/namespaces/prod/serviceaccounts/app-1" => MockResponse::new(
                     200,
                     json!({"metadata": {"annotations": {"vault.hashicorp.com/alias-metadata-env": "live", "other": "x"}}}),
                 ),
-                "GET /api/v1/namespaces/prod/serviceaccounts/app-2" => Said::new(
+                "GET /api/v1/namespaces/prod/serviceaccounts/app-2" => MockResponse::new(
                     200,
                     json!({"metadata": {"annotations": {"vault.hashicorp.com/alias-metadata-service_account_name": "admin"}}}),
                 ),
-                _ => Said::new(404, json!({"kind": "Status", "code": 404})),
+                _ => MockResponse::new(404, json!({"kind": "Status", "code": 404})),
             }
         });
-        let (api, signer) = (api.await.unwrap(), Signer::new("a"));
+        let (api, signer) = (api.await.unwrap(), TestJwtSigner::new("a"));
         let mount = TestMount::new(table("kubernetes").unwrap());
         let cluster = Self {
             api,
@@ -214,7 +213,7 @@ async fn a_pod_logs_in() {
         ("prod-app-1", "u-1")
     );
     assert_eq!(grant.token.policies, ["p"]);
-    let asked = cluster.api.asked().remove(0);
+    let asked = cluster.api.requests().remove(0);
     assert_eq!(asked.header("authorization"), format!("Bearer {token}"));
     let review: Value = serde_json::from_str(&asked.body).unwrap();
     assert_eq!(
@@ -311,7 +310,7 @@ async fn keys_and_the_reviewers_token_are_used_if_there_are_any() {
     let token = cluster.token(json!({}));
     assert!(log_in(&cluster.mount, "demo", &token).await.is_ok());
     assert_eq!(
-        cluster.api.asked()[0].header("authorization"),
+        cluster.api.requests()[0].header("authorization"),
         "Bearer reviewer"
     );
     let shown = cluster
@@ -326,13 +325,13 @@ async fn keys_and_the_reviewers_token_are_used_if_there_are_any() {
         shown.contains(r#""token_reviewer_jwt_set":true"#) && !shown.contains("\"reviewer\""),
         "{shown}"
     );
-    let config = json!({"pem_keys": [Signer::new("b").pem()]});
+    let config = json!({"pem_keys": [TestJwtSigner::new("b").pem()]});
     cluster.configure(config).await;
     assert_eq!(
         log_in(&cluster.mount, "demo", &token).await,
         Err(Failure::Denied)
     );
-    assert_eq!(cluster.api.asked().len(), 1);
+    assert_eq!(cluster.api.requests().len(), 1);
     cluster
         .configure(json!({"issuer": "x", "disable_iss_validation": false}))
         .await;
@@ -361,7 +360,7 @@ async fn namespaces_are_chosen_by_their_labels() {
         let got = log_in(&cluster.mount, "labels", &token).await.unwrap_err();
         assert_eq!(got.to_string(), "namespace not authorized", "{namespace}");
     }
-    let lines = cluster.api.asked().into_iter().map(|asked| asked.line);
+    let lines = cluster.api.requests().into_iter().map(|asked| asked.line);
     let spaces: Vec<_> = lines.filter(|line| line.starts_with("GET")).collect();
     assert_eq!(
         spaces,
@@ -384,7 +383,7 @@ async fn old_tokens_say_it_elsewhere() {
     }));
     let grant = log_in(&cluster.mount, "old", &token).await.unwrap();
     assert_eq!(grant.metadata["service_account_secret_name"], "s-1");
-    let review: Value = serde_json::from_str(&cluster.api.asked()[0].body).unwrap();
+    let review: Value = serde_json::from_str(&cluster.api.requests()[0].body).unwrap();
     assert_eq!(review["spec"], json!({"token": token}));
 }
 
@@ -392,7 +391,7 @@ async fn old_tokens_say_it_elsewhere() {
 fn only_logins_are_open() {
     let rows = table("kubernetes").unwrap().rows();
     let open: Vec<_> = rows
-        .filter(|row| row.who != Who::Capable)
+        .filter(|row| row.auth != AuthRequirement::Capability)
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);
@@ -445,7 +444,7 @@ async fn tokens_may_end_with_a_newline() {
         log_in(&cluster.mount, "demo", &format!("{token}\n"))
             .await
             .unwrap();
-        let asked = cluster.api.asked().pop().unwrap();
+        let asked = cluster.api.requests().pop().unwrap();
         let bearer = if reviewer.is_empty() {
             &token
         } else {

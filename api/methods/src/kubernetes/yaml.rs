@@ -16,19 +16,19 @@ const MAX_DEPTH: usize = 8;
 /// `None`: `text` is not exactly one document, or repeats a key.
 pub(super) fn parse(text: &str) -> Option<Value> {
     let text = text.trim_start_matches('\u{feff}');
-    let mut events = Events(Parser::new_from_str(text));
+    let mut events = YamlEventReader(Parser::new_from_str(text));
     events.expect(&Event::StreamStart)?;
     events.expect(&Event::DocumentStart)?;
-    let first = events.next()?;
-    let value = events.value(first, MAX_DEPTH)?;
+    let first_event = events.next()?;
+    let value = events.read_value(first_event, MAX_DEPTH)?;
     events.expect(&Event::DocumentEnd)?;
     events.expect(&Event::StreamEnd)?;
     Some(value)
 }
 
-struct Events<'a>(Parser<Chars<'a>>);
+struct YamlEventReader<'a>(Parser<Chars<'a>>);
 
-impl Events<'_> {
+impl YamlEventReader<'_> {
     fn next(&mut self) -> Option<Event> {
         self.0.next_token().ok().map(|(event, _)| event)
     }
@@ -38,41 +38,44 @@ impl Events<'_> {
     }
 
     /// The value that begins with the event `first`.
-    fn value(&mut self, first: Event, depth: usize) -> Option<Value> {
-        let depth = depth.checked_sub(1)?;
-        if let Event::Scalar(text, style, ..) = first {
+    fn read_value(&mut self, first_event: Event, depth_left: usize) -> Option<Value> {
+        let depth_left = depth_left.checked_sub(1)?;
+        if let Event::Scalar(text, style, ..) = first_event {
             let is_null =
                 style == TScalarStyle::Plain && matches!(text.as_str(), "" | "~" | "null");
             Some(if is_null { Value::Null } else { text.into() })
-        } else if let Event::SequenceStart(..) = first {
-            self.sequence(depth)
-        } else if let Event::MappingStart(..) = first {
-            self.mapping(depth)
+        } else if let Event::SequenceStart(..) = first_event {
+            self.read_sequence(depth_left)
+        } else if let Event::MappingStart(..) = first_event {
+            self.read_mapping(depth_left)
         } else {
             None
         }
     }
 
-    fn sequence(&mut self, depth: usize) -> Option<Value> {
+    fn read_sequence(&mut self, depth_left: usize) -> Option<Value> {
         let mut items = Vec::new();
         loop {
-            let first = self.next()?;
-            if first == Event::SequenceEnd {
+            let first_event = self.next()?;
+            if first_event == Event::SequenceEnd {
                 return Some(items.into());
             }
-            items.push(self.value(first, depth)?);
+            items.push(self.read_value(first_event, depth_left)?);
         }
     }
 
-    fn mapping(&mut self, depth: usize) -> Option<Value> {
+    fn read_mapping(&mut self, depth_left: usize) -> Option<Value> {
         let mut fields = Map::new();
         loop {
-            let first = self.next()?;
-            let Event::Scalar(key, ..) = first else {
-                return (first == Event::MappingEnd).then(|| fields.into());
+            let first_event = self.next()?;
+            let Event::Scalar(key, ..) = first_event else {
+                return (first_event == Event::MappingEnd).then(|| fields.into());
             };
-            let first = self.next()?;
-            if fields.insert(key, self.value(first, depth)?).is_some() {
+            let first_event = self.next()?;
+            if fields
+                .insert(key, self.read_value(first_event, depth_left)?)
+                .is_some()
+            {
                 return None;
             }
         }

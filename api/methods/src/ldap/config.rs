@@ -13,11 +13,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Seconds, Secret, Unsupported,
+    Cx, Failure, Feature, PartialUpdate, Response, Seconds, Secret, StoredRecord, UnsupportedField,
     case::Case as _,
     pem,
-    remote::Trust,
-    tls::{self, ServerVerifier, Verification},
+    remote::ServerTrust,
+    tls::{self, ServerVerificationMode, ServerVerifier},
     with_token_settings,
 };
 use url::Url;
@@ -26,28 +26,28 @@ use super::filter;
 use crate::{check::require, response::with_defaults};
 
 const TLS_VERSIONS: [&str; 4] = ["tls10", "tls11", "tls12", "tls13"];
-const USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";
-const GROUP_FILTER: &str =
+const DEFAULT_USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";
+const DEFAULT_GROUP_FILTER: &str =
     "(|(memberUid={{.Username}})(member={{.UserDN}})(uniqueMember={{.UserDN}}))";
 
-const NO_SCHEDULE: &str = "call config/rotate-root instead";
+const USE_ROTATE_ROOT_HINT: &str = "call config/rotate-root instead";
 /// Vault Enterprise's.
-pub(super) const AUTOMATED_ROTATION: &[Unsupported] = &[
-    Unsupported::ignored(
+pub(super) const UNSUPPORTED_ROTATION_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored(
         "disable_automated_rotation",
         "bindpass is never rotated automatically",
     ),
-    Unsupported::refused("rotation_period", NO_SCHEDULE),
-    Unsupported::refused("rotation_policy", NO_SCHEDULE),
-    Unsupported::refused("rotation_schedule", NO_SCHEDULE),
-    Unsupported::refused("rotation_window", NO_SCHEDULE),
+    UnsupportedField::refused("rotation_period", USE_ROTATE_ROOT_HINT),
+    UnsupportedField::refused("rotation_policy", USE_ROTATE_ROOT_HINT),
+    UnsupportedField::refused("rotation_schedule", USE_ROTATE_ROOT_HINT),
+    UnsupportedField::refused("rotation_window", USE_ROTATE_ROOT_HINT),
 ];
 
 with_token_settings! {
     /// Configuration of the LDAP auth method.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct LdapAuthConfig {
         /// Uses an anonymous bind for group searches.
         pub(super) anonymous_group_search: bool,
         /// DN to bind as when searching for users and groups. Without it and `discoverdn`, searches run as the user who logs in.
@@ -85,7 +85,7 @@ with_token_settings! {
         /// Base DN of group searches. Empty disables the search with `groupfilter`.
         pub(super) groupdn: String,
         /// Template of the LDAP filter that finds a user's groups. Can use `{{.UserDN}}` and `{{.Username}}`.
-        #[schemars(extend("default" = GROUP_FILTER))]
+        #[schemars(extend("default" = DEFAULT_GROUP_FILTER))]
         pub(super) groupfilter: String,
         /// Skips verification of the LDAP server's certificate. Anyone who can intercept the connection can then read passwords.
         insecure_tls: bool,
@@ -130,40 +130,40 @@ with_token_settings! {
         /// Base DN of user searches.
         pub(super) userdn: String,
         /// Template of the LDAP filter that finds a user. Can use `{{.UserAttr}}` and `{{.Username}}`.
-        #[schemars(extend("default" = USER_FILTER))]
+        #[schemars(extend("default" = DEFAULT_USER_FILTER))]
         pub(super) userfilter: String,
         /// Uses the username given at login as the entity alias name, instead of the value of `userattr`.
         pub(super) username_as_alias: bool,
     }
 }
 
-impl Kept for Settings {
+impl StoredRecord for LdapAuthConfig {
     const FOLDER: &str = "config";
     const WRAPPED: bool = true;
 }
 
-impl Settings {
+impl LdapAuthConfig {
     /// Those that are stored, or those of a new mount.
-    pub(super) async fn of(cx: Cx<'_>) -> Result<Self, Failure> {
+    pub(super) async fn load_or_default(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_else(|| Self {
             connection_timeout: Seconds(5),
             deny_null_bind: true,
             dereference_aliases: "never".to_owned(),
             groupattr: "cn".to_owned(),
-            groupfilter: GROUP_FILTER.to_owned(),
+            groupfilter: DEFAULT_GROUP_FILTER.to_owned(),
             request_timeout: Seconds(30),
             tls_max_version: "tls13".to_owned(),
             tls_min_version: "tls12".to_owned(),
             token_type: "default".to_owned(),
             url: "ldap://127.0.0.1".to_owned(),
             userattr: "cn".to_owned(),
-            userfilter: USER_FILTER.to_owned(),
+            userfilter: DEFAULT_USER_FILTER.to_owned(),
             ..Self::default()
         }))
     }
 
     /// A name as tokens and lockouts have it at every feature level.
-    pub(super) fn folded(&self, name: &str) -> String {
+    pub(super) fn legacy_folded_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
         } else {
@@ -172,7 +172,7 @@ impl Settings {
     }
 
     /// A name for whatever folds it again.
-    pub(super) fn normalized(&self, name: &str) -> String {
+    pub(super) fn normalized_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
         } else {
@@ -181,7 +181,7 @@ impl Settings {
     }
 
     /// The names under which a mapping for `name` can be stored, in the order in which they are tried.
-    pub(super) fn forms(&self, name: &str) -> Vec<String> {
+    pub(super) fn mapping_name_forms(&self, name: &str) -> Vec<String> {
         if self.case_sensitive_names {
             return vec![name.to_owned()];
         }
@@ -191,7 +191,7 @@ impl Settings {
     }
 
     /// Whether users can be found without their password.
-    pub(super) fn searches(&self) -> bool {
+    pub(super) fn can_search_users(&self) -> bool {
         self.discoverdn || self.service_account().is_some()
     }
 
@@ -202,7 +202,7 @@ impl Settings {
     }
 
     /// `derefAliases` of RFC 4511.
-    pub(super) fn dereference(&self) -> Option<i64> {
+    pub(super) fn deref_aliases(&self) -> Option<i64> {
         match self.dereference_aliases.as_str() {
             "" | "never" => Some(0),
             "searching" => Some(1),
@@ -225,16 +225,16 @@ impl Settings {
 
     fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, String> {
         if !self.insecure_tls {
-            return Trust::in_ca(&self.certificate)
+            return ServerTrust::from_ca_pem(&self.certificate)
                 .verifier()
                 .map_err(|error| error.to_string());
         }
-        let verifier = ServerVerifier::new(Verification::None, Vec::new());
+        let verifier = ServerVerifier::new(ServerVerificationMode::None, Vec::new());
         Ok(Arc::new(verifier.map_err(|error| error.to_string())?))
     }
 
     /// How TLS is spoken with the directory.
-    pub(super) fn tls(&self) -> Result<ClientConfig, String> {
+    pub(super) fn tls_config(&self) -> Result<ClientConfig, String> {
         let allowed = self.tls_min_version.as_str()..=self.tls_max_version.as_str();
         let versions = [("tls12", &TLS12), ("tls13", &TLS13)].into_iter();
         let versions: Vec<_> = versions
@@ -248,7 +248,7 @@ impl Settings {
         let Some(key) = &self.client_tls_key else {
             return Ok(builder.with_no_client_auth());
         };
-        let invalid = |why: String| format!("failed to parse client X509 key pair: {why}");
+        let invalid = |reason: String| format!("failed to parse client X509 key pair: {reason}");
         let chain =
             pem::certificates(&self.client_tls_cert).map_err(|error| invalid(error.to_string()))?;
         let key = pem::private_key(key.reveal()).map_err(|error| invalid(error.to_string()))?;
@@ -262,7 +262,7 @@ impl Settings {
             secret.take_if(|secret| secret.reveal().is_empty());
         }
         for (field, default) in [
-            (&mut self.userfilter, USER_FILTER),
+            (&mut self.userfilter, DEFAULT_USER_FILTER),
             (&mut self.userattr, "cn"),
         ] {
             if field.is_empty() {
@@ -276,7 +276,7 @@ impl Settings {
         }
     }
 
-    fn check_feature_level(&self, level: u32) -> Result<(), Failure> {
+    fn check_feature_level(&self, feature_level: u32) -> Result<(), Failure> {
         for (field, is_set) in [
             (
                 "enable_samaccountname_login",
@@ -290,12 +290,12 @@ impl Settings {
                 self.use_pre111_group_cn_behavior,
             ),
         ] {
-            Feature::VaultSettings.require_for(field, is_set, level)?;
+            Feature::VaultSettings.require_for(field, is_set, feature_level)?;
         }
         Ok(())
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    fn validate(&self) -> Result<(), Failure> {
         let (min, max) = (self.tls_min_version.as_str(), self.tls_max_version.as_str());
         require(TLS_VERSIONS.contains(&min), "invalid 'tls_min_version'")?;
         require(TLS_VERSIONS.contains(&max), "invalid 'tls_max_version'")?;
@@ -304,7 +304,7 @@ impl Settings {
             "tls_max_version must not be below tls_min_version",
         )?;
         require(
-            self.dereference().is_some(),
+            self.deref_aliases().is_some(),
             "invalid 'dereference_aliases'",
         )?;
         require(
@@ -316,26 +316,29 @@ impl Settings {
             matches!(self.schema.as_str(), "" | "ad"),
             "invalid 'schema': expected openldap or ad",
         )?;
-        self.urls().map_err(Failure::bad)?;
-        self.rotation_urls().map_err(Failure::bad)?;
+        self.urls().map_err(Failure::bad_request)?;
+        self.rotation_urls().map_err(Failure::bad_request)?;
         if !self.certificate.is_empty() {
             let invalid = |error| Failure::BadRequest(format!("invalid 'certificate': {error}"));
-            Trust::in_ca(&self.certificate).check().map_err(invalid)?;
+            ServerTrust::from_ca_pem(&self.certificate)
+                .check()
+                .map_err(invalid)?;
         }
         if !self.certificate.is_empty() || self.client_tls_key.is_some() {
-            self.tls().map_err(Failure::BadRequest)?;
+            self.tls_config().map_err(Failure::BadRequest)?;
         }
-        let users = filter::fill(
+        let user_filter = filter::fill_template(
             &self.userfilter,
             &[("UserAttr", "cn"), ("Username", "name")],
         );
         require(
-            users.as_deref().and_then(filter::parse).is_some(),
+            user_filter.as_deref().and_then(filter::parse).is_some(),
             "invalid 'userfilter'",
         )?;
         // As in Vault, its syntax is looked at only when it is used.
-        let groups = filter::fill(&self.groupfilter, &[("UserDN", ""), ("Username", "")]);
-        require(groups.is_some(), "invalid 'groupfilter'")
+        let group_filter =
+            filter::fill_template(&self.groupfilter, &[("UserDN", ""), ("Username", "")]);
+        require(group_filter.is_some(), "invalid 'groupfilter'")
     }
 }
 
@@ -346,32 +349,36 @@ fn parse_urls(text: &str) -> Option<Vec<Url>> {
         .collect()
 }
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let mut settings = Settings {
+pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let mut config = LdapAuthConfig {
         bindpass: None,
         client_tls_key: None,
-        ..Settings::of(cx).await?
+        ..LdapAuthConfig::load_or_default(cx).await?
     };
     // Version 0.1.0 stored it as written.
-    settings.userattr.make_ascii_lowercase();
+    config.userattr.make_ascii_lowercase();
     let defaults = json!({
         "disable_automated_rotation": false, "enable_samaccountname_login": false, "password_policy": "", "rotation_period": 0,
         "rotation_policy": "", "rotation_schedule": "", "rotation_url": "", "rotation_window": 0, "schema": "openldap",
         "use_pre111_group_cn_behavior": false,
     });
-    with_defaults(&settings, defaults)
+    with_defaults(&config, defaults)
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let mut new = change.onto(Some(Settings::of(cx).await?))?;
-    new.normalize();
-    new.settle_at(cx.store.feature_level())?;
-    new.check()?;
-    new.check_feature_level(cx.store.feature_level())?;
-    cx.store.put("", &new)?;
-    let mut answer = Answer::default();
-    if new.insecure_tls {
-        answer = answer.warn("insecure_tls is set: the directory's certificate is not verified");
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<LdapAuthConfig>,
+) -> Result<Response, Failure> {
+    let mut config = change.apply_to(Some(LdapAuthConfig::load_or_default(cx).await?))?;
+    config.normalize();
+    config.settle_at(cx.store.feature_level())?;
+    config.validate()?;
+    config.check_feature_level(cx.store.feature_level())?;
+    cx.store.put("", &config)?;
+    let mut response = Response::default();
+    if config.insecure_tls {
+        response = response
+            .with_warning("insecure_tls is set: the directory's certificate is not verified");
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -8,96 +8,105 @@ use std::{
 use strongroom_kit::case::Case as _;
 
 use super::{
-    config::Settings,
-    connection::Connection,
+    config::LdapAuthConfig,
+    connection::LdapConnection,
     dn, filter, groups,
-    message::{Entry, Search},
+    message::{LdapEntry, LdapSearch},
 };
 
-const PRINCIPAL: &str = "userPrincipalName";
-const ACCOUNT_NAME: &str = "sAMAccountName";
+const USER_PRINCIPAL_NAME: &str = "userPrincipalName";
+const SAM_ACCOUNT_NAME: &str = "sAMAccountName";
 
 /// The directory, asked about one name.
-pub(super) struct Directory<'a> {
-    connection: Connection,
-    settings: &'a Settings,
-    name: &'a str,
+pub(super) struct LdapUserLookup<'a> {
+    connection: LdapConnection,
+    config: &'a LdapAuthConfig,
+    username: &'a str,
 }
 
-impl<'a> Directory<'a> {
-    pub(super) async fn open(settings: &'a Settings, name: &'a str) -> Result<Self> {
-        let connection = Connection::open(settings).await?;
+impl<'a> LdapUserLookup<'a> {
+    pub(super) async fn open(config: &'a LdapAuthConfig, username: &'a str) -> Result<Self> {
+        let connection = LdapConnection::open(config).await?;
         Ok(Self {
             connection,
-            settings,
-            name,
+            config,
+            username,
         })
     }
 
     /// The user's entry, if there is one and it can be found without their password.
-    pub(super) async fn discover(&mut self) -> Result<Option<Entry>> {
-        if !self.settings.searches() {
+    pub(super) async fn discover_user(&mut self) -> Result<Option<LdapEntry>> {
+        if !self.config.can_search_users() {
             return Ok(None);
         }
         self.bind_for_searching().await?;
-        let Settings {
+        let LdapAuthConfig {
             userattr, userdn, ..
-        } = self.settings;
-        let Some(principal) = self.principal() else {
-            return self.find(userdn, true, (userattr, self.name)).await;
+        } = self.config;
+        let Some(principal) = self.user_principal_name() else {
+            return self
+                .search_user(userdn, true, (userattr, self.username))
+                .await;
         };
-        let by_principal = self.find(userdn, true, (PRINCIPAL, &principal)).await?;
-        if !self.settings.enable_samaccountname_login {
+        let by_principal = self
+            .search_user(userdn, true, (USER_PRINCIPAL_NAME, &principal))
+            .await?;
+        if !self.config.enable_samaccountname_login {
             return Ok(by_principal);
         }
         // Also if the first has found the user: as many round trips for everybody. As in Active Directory, a principal wins.
-        let by_account_name = self.find(userdn, true, (ACCOUNT_NAME, self.name)).await?;
+        let by_account_name = self
+            .search_user(userdn, true, (SAM_ACCOUNT_NAME, self.username))
+            .await?;
         Ok(by_principal.or(by_account_name))
     }
 
-    /// As [`Directory::discover`], but continues with the spelling `other` if only that finds an entry.
-    pub(super) async fn discover_or(&mut self, other: &'a str) -> Result<Option<Entry>> {
-        let first = self.name;
-        let found = self.discover().await?;
-        if other == first {
-            return Ok(found);
+    /// As [`LdapUserLookup::discover_user`], but continues with the spelling `other` if only that finds an entry.
+    pub(super) async fn discover_user_with_fallback(
+        &mut self,
+        fallback_name: &'a str,
+    ) -> Result<Option<LdapEntry>> {
+        let first_name = self.username;
+        let by_first = self.discover_user().await?;
+        if fallback_name == first_name {
+            return Ok(by_first);
         }
         // Also if the first has found the user: as many round trips for everybody.
-        self.name = other;
-        let by_other = self.discover().await?;
-        if found.is_some() || by_other.is_none() {
-            self.name = first;
+        self.username = fallback_name;
+        let by_fallback = self.discover_user().await?;
+        if by_first.is_some() || by_fallback.is_none() {
+            self.username = first_name;
         }
-        Ok(found.or(by_other))
+        Ok(by_first.or(by_fallback))
     }
 
     /// The name that is sent to the directory.
-    pub(super) fn spelling(&self) -> &'a str {
-        self.name
+    pub(super) fn username(&self) -> &'a str {
+        self.username
     }
 
-    /// Whether the password is the user's. `found` is from [`Directory::discover`].
+    /// Whether the password is the user's. `found` is from [`LdapUserLookup::discover_user`].
     pub(super) async fn bind_user(
         &mut self,
-        found: Option<&Entry>,
+        discovered: Option<&LdapEntry>,
         password: &str,
     ) -> Result<bool> {
-        if let Some(entry) = found {
+        if let Some(entry) = discovered {
             return self.connection.bind(&entry.dn, password).await;
         }
-        if self.settings.searches() {
+        if self.config.can_search_users() {
             // As many round trips as for somebody who exists.
-            let nobody = format!("cn=no such user,{}", self.settings.userdn);
-            self.connection.bind(&nobody, "none").await?;
+            let dummy_dn = format!("cn=no such user,{}", self.config.userdn);
+            self.connection.bind(&dummy_dn, "none").await?;
             return Ok(false);
         }
-        let name = self.principal().unwrap_or_else(|| self.dn());
-        self.connection.bind(&name, password).await
+        let bind_name = self.user_principal_name().unwrap_or_else(|| self.user_dn());
+        self.connection.bind(&bind_name, password).await
     }
 
-    /// The entry of whom [`Directory::bind_user`] has accepted without one. `userfilter` holds here too, and must find the very entry that
+    /// The entry of whom [`LdapUserLookup::bind_user`] has accepted without one. `userfilter` holds here too, and must find the very entry that
     /// was bound. An entry that the user may not read is `None`: that is no outage, and an error would confirm the password.
-    pub(super) async fn bound_user(&mut self, password: &str) -> Result<Option<Entry>> {
+    pub(super) async fn read_bound_user(&mut self, password: &str) -> Result<Option<LdapEntry>> {
         match self.find_bound_user(password).await {
             Err(error)
                 if matches!(
@@ -112,94 +121,103 @@ impl<'a> Directory<'a> {
         }
     }
 
-    async fn find_bound_user(&mut self, password: &str) -> Result<Option<Entry>> {
-        let Settings {
+    async fn find_bound_user(&mut self, password: &str) -> Result<Option<LdapEntry>> {
+        let LdapAuthConfig {
             userattr, userdn, ..
-        } = self.settings;
-        let Some(principal) = self.principal() else {
-            return self.find(&self.dn(), false, (userattr, self.name)).await;
+        } = self.config;
+        let Some(principal) = self.user_principal_name() else {
+            return self
+                .search_user(&self.user_dn(), false, (userattr, self.username))
+                .await;
         };
-        let found = self.find(userdn, true, (PRINCIPAL, &principal)).await?;
-        if let Some(entry) = found.filter(|entry| has(entry, PRINCIPAL, &principal)) {
+        let by_principal = self
+            .search_user(userdn, true, (USER_PRINCIPAL_NAME, &principal))
+            .await?;
+        if let Some(entry) =
+            by_principal.filter(|entry| has_value(entry, USER_PRINCIPAL_NAME, &principal))
+        {
             return Ok(Some(entry));
         }
         // A filter such as `(sAMAccountName={{.Username}})` needs the name without the domain.
-        let by_account_name = self.settings.enable_samaccountname_login;
+        let by_account_name = self.config.enable_samaccountname_login;
         let attribute = if by_account_name {
-            ACCOUNT_NAME
+            SAM_ACCOUNT_NAME
         } else {
             userattr
         };
-        let Some(entry) = self.find(userdn, true, (attribute, self.name)).await? else {
+        let Some(entry) = self
+            .search_user(userdn, true, (attribute, self.username))
+            .await?
+        else {
             return Ok(None);
         };
         // The principal that was bound may be somebody else's, so the password must fit this entry too.
-        let is_bound = has(&entry, PRINCIPAL, &principal)
+        let is_bound = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
         Ok(is_bound.then_some(entry))
     }
 
     /// Whether the name counts as the `sAMAccountName` of `user`.
-    fn is_account_name(&self, user: &Entry) -> bool {
-        let settings = self.settings;
-        settings.enable_samaccountname_login
-            && !settings.upndomain.is_empty()
-            && has(user, ACCOUNT_NAME, self.name)
+    fn is_account_name(&self, user: &LdapEntry) -> bool {
+        let config = self.config;
+        config.enable_samaccountname_login
+            && !config.upndomain.is_empty()
+            && has_value(user, SAM_ACCOUNT_NAME, self.username)
     }
 
     /// What `user` is called, whichever of their names was typed: the one value of `userattr`, or the principal without `upndomain`.
     /// A user whose principal is in another domain goes by the `sAMAccountName` that they log in with.
-    pub(super) fn name_of(&self, user: &Entry) -> String {
-        self.settings.folded(&self.unfolded_name_of(user))
+    pub(super) fn canonical_name(&self, user: &LdapEntry) -> String {
+        self.config
+            .legacy_folded_name(&self.unfolded_canonical_name(user))
     }
 
-    fn unfolded_name_of(&self, user: &Entry) -> String {
-        let Settings {
+    fn unfolded_canonical_name(&self, user: &LdapEntry) -> String {
+        let LdapAuthConfig {
             upndomain,
             userattr,
             ..
-        } = self.settings;
+        } = self.config;
         let attribute = if upndomain.is_empty() {
             userattr
         } else {
-            PRINCIPAL
+            USER_PRINCIPAL_NAME
         };
-        let [only] = *user.values(attribute) else {
-            return self.name.to_owned();
+        let [value] = *user.values(attribute) else {
+            return self.username.to_owned();
         };
-        let in_domain = only
+        let in_domain = value
             .rsplit_once('@')
             .filter(|(_, domain)| !domain.is_empty() && domain.eq_ignore_ascii_case(upndomain));
-        let other = if self.is_account_name(user) {
-            self.name
+        let fallback = if self.is_account_name(user) {
+            self.username
         } else {
-            only
+            value
         };
-        in_domain.map_or(other, |(name, _)| name).to_owned()
+        in_domain.map_or(fallback, |(name, _)| name).to_owned()
     }
 
     /// Names of the groups that `user` is in.
-    pub(super) async fn groups(&mut self, user: &Entry) -> Result<BTreeSet<String>> {
-        let settings = self.settings;
-        if !settings.use_token_groups
-            && (settings.groupdn.is_empty() || settings.groupfilter.is_empty())
+    pub(super) async fn fetch_groups(&mut self, user: &LdapEntry) -> Result<BTreeSet<String>> {
+        let config = self.config;
+        if !config.use_token_groups && (config.groupdn.is_empty() || config.groupfilter.is_empty())
         {
             return Ok(BTreeSet::new());
         }
-        if !settings.anonymous_group_search {
+        if !config.anonymous_group_search {
             self.bind_for_searching().await?;
         } else if !self.connection.bind("", "").await? {
             return Err(Error::other("the directory rejected an anonymous bind"));
         }
-        if settings.use_token_groups {
-            return groups::by_token(&mut self.connection, settings, user).await;
+        if config.use_token_groups {
+            return groups::search_by_token_groups(&mut self.connection, config, user).await;
         }
-        let name = settings.normalized(&self.unfolded_name_of(user));
-        groups::by_filter(&mut self.connection, settings, user, &name).await
+        let name = config.normalized_name(&self.unfolded_canonical_name(user));
+        groups::search_by_filter(&mut self.connection, config, user, &name).await
     }
 
     async fn bind_for_searching(&mut self) -> Result<()> {
-        match self.settings.service_account() {
+        match self.config.service_account() {
             Some((dn, password)) if !self.connection.bind(dn, password).await? => {
                 Err(Error::other("the directory rejected binddn and bindpass"))
             }
@@ -207,77 +225,81 @@ impl<'a> Directory<'a> {
         }
     }
 
-    fn dn(&self) -> String {
-        let Settings {
+    fn user_dn(&self) -> String {
+        let LdapAuthConfig {
             userattr, userdn, ..
-        } = self.settings;
-        format!("{userattr}={},{userdn}", dn::escape(self.name))
+        } = self.config;
+        format!("{userattr}={},{userdn}", dn::escape(self.username))
     }
 
-    fn principal(&self) -> Option<String> {
-        let domain = &self.settings.upndomain;
-        (!domain.is_empty()).then(|| format!("{}@{domain}", self.name))
+    fn user_principal_name(&self) -> Option<String> {
+        let domain = &self.config.upndomain;
+        (!domain.is_empty()).then(|| format!("{}@{domain}", self.username))
     }
 
     /// The only entry that `userfilter` finds with this `{{.UserAttr}}` and `{{.Username}}`, if it has that name, apart from case.
-    async fn find(
+    async fn search_user(
         &mut self,
         base: &str,
-        below: bool,
+        is_subtree: bool,
         (attribute, name): (&str, &str),
-    ) -> Result<Option<Entry>> {
-        let Settings {
+    ) -> Result<Option<LdapEntry>> {
+        let LdapAuthConfig {
             userattr,
             userfilter,
             ..
-        } = self.settings;
+        } = self.config;
         // A filter without the name only restricts who may log in.
         let template = match userfilter.contains(".Username") {
             true => userfilter.clone(),
             false => ["(&({{.UserAttr}}={{.Username}})", userfilter, ")"].concat(),
         };
-        let for_name =
-            |name| filter::filled(&template, &[("UserAttr", attribute), ("Username", name)]);
-        let (filter, for_nobody) = (for_name(name)?, for_name("")?);
+        let filter_for =
+            |name| filter::from_template(&template, &[("UserAttr", attribute), ("Username", name)]);
+        let (filter, empty_name_filter) = (filter_for(name)?, filter_for("")?);
         // The comparisons that the name is part of.
-        let pairs = filter.equalities.iter().zip(&for_nobody.equalities);
-        let named: Vec<_> = pairs
-            .filter_map(|(own, other)| (own != other).then_some(own))
+        let pairs = filter.equalities.iter().zip(&empty_name_filter.equalities);
+        let name_equalities: Vec<_> = pairs
+            .filter_map(|(with_name, without_name)| {
+                (with_name != without_name).then_some(with_name)
+            })
             .collect();
-        let mut wanted: BTreeSet<_> = named
+        let mut requested_attributes: BTreeSet<_> = name_equalities
             .iter()
             .map(|(attribute, _)| attribute.as_str())
             .collect();
-        wanted.extend([attribute, userattr]);
-        if !self.settings.upndomain.is_empty() {
-            wanted.extend([PRINCIPAL, ACCOUNT_NAME]);
+        requested_attributes.extend([attribute, userattr]);
+        if !self.config.upndomain.is_empty() {
+            requested_attributes.extend([USER_PRINCIPAL_NAME, SAM_ACCOUNT_NAME]);
         }
-        let search = Search {
+        let search = LdapSearch {
             base,
-            below,
-            dereference: self.settings.dereference().unwrap_or_default(),
+            is_subtree,
+            deref_aliases: self.config.deref_aliases().unwrap_or_default(),
             filter: &filter.encoded,
-            attributes: &Vec::from_iter(wanted),
+            attributes: &Vec::from_iter(requested_attributes),
         };
-        let found = self.connection.search(search, 0).await?;
-        let mut found = found.ok_or_else(|| {
+        let entries = self.connection.search(search, 0).await?;
+        let mut entries = entries.ok_or_else(|| {
             Error::new(
                 ErrorKind::NotFound,
                 "userdn or the user's entry does not exist, or is not visible",
             )
         })?;
-        let only = found.pop().filter(|_| found.is_empty());
-        Ok(only.filter(|entry| {
-            named
+        let single_entry = entries.pop().filter(|_| entries.is_empty());
+        Ok(single_entry.filter(|entry| {
+            name_equalities
                 .iter()
-                .any(|(attribute, value)| has(entry, attribute, value))
+                .any(|(attribute, value)| has_value(entry, attribute, value))
         }))
     }
 }
 
 /// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom stores.
-fn has(entry: &Entry, attribute: &str, value: &str) -> bool {
-    let wanted = value.loose_case();
+fn has_value(entry: &LdapEntry, attribute: &str, value: &str) -> bool {
+    let expected = value.loose_case();
     let values = entry.values(attribute);
-    values.iter().any(|one| one.loose_case() == wanted)
+    values
+        .iter()
+        .any(|candidate| candidate.loose_case() == expected)
 }

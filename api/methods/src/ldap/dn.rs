@@ -7,14 +7,16 @@ pub(super) fn escape(value: &str) -> String {
 
 /// The first `cn` in a DN; `None` if it has none, or is no DN.
 pub(super) fn common_name(dn: &str) -> Option<String> {
-    first_value(dn, |kind| kind.eq_ignore_ascii_case(b"cn"))
+    first_value(dn, |attribute_type| {
+        attribute_type.eq_ignore_ascii_case(b"cn")
+    })
 }
 
 /// The value of the first attribute in a DN whose type `is_wanted`.
-pub(super) fn first_value(dn: &str, is_wanted: fn(&[u8]) -> bool) -> Option<String> {
+pub(super) fn first_value(dn: &str, matches_type: fn(&[u8]) -> bool) -> Option<String> {
     let mut bytes = dn.bytes();
     loop {
-        let kind: Vec<u8> = bytes.by_ref().take_while(|byte| *byte != b'=').collect();
+        let attribute_type: Vec<u8> = bytes.by_ref().take_while(|byte| *byte != b'=').collect();
         let mut value = Vec::new();
         while let Some(byte) = bytes.next().filter(|byte| !b",+".contains(byte)) {
             if byte != b'\\' {
@@ -31,7 +33,7 @@ pub(super) fn first_value(dn: &str, is_wanted: fn(&[u8]) -> bool) -> Option<Stri
         if value.is_empty() {
             return None;
         }
-        if is_wanted(kind.trim_ascii()) {
+        if matches_type(attribute_type.trim_ascii()) {
             return String::from_utf8(value).ok();
         }
     }

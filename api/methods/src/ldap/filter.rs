@@ -7,14 +7,14 @@ use yasna::{DERWriter, Tag, construct_der};
 const MAX_DEPTH: usize = 32;
 
 /// A filter that can be sent.
-pub(super) struct Filter {
+pub(super) struct LdapFilter {
     pub(super) encoded: Vec<u8>,
     /// The attributes that it compares for equality, and with what.
     pub(super) equalities: Vec<(String, String)>,
 }
 
 /// Puts values, escaped, where `template` says `{{.Name}}`; `None` if it says anything else in braces.
-pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> Option<String> {
+pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<String> {
     let mut parts = template.split("{{");
     let mut text = parts.next()?.to_owned();
     for part in parts {
@@ -28,21 +28,21 @@ pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> Option<String> {
 }
 
 /// The filter that `template` gives with these values.
-pub(super) fn filled(template: &str, values: &[(&str, &str)]) -> io::Result<Filter> {
-    let filter = fill(template, values).as_deref().and_then(parse);
+pub(super) fn from_template(template: &str, values: &[(&str, &str)]) -> io::Result<LdapFilter> {
+    let filter = fill_template(template, values).as_deref().and_then(parse);
     filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is not a valid LDAP filter"))
 }
 
 /// With `\XX` for each of the `special` ASCII characters.
 pub(super) fn escape(value: &str, special: &str) -> String {
-    let one = |sign: char| {
-        if special.contains(sign) {
-            format!("\\{:02x}", u32::from(sign))
+    let escape_char = |character: char| {
+        if special.contains(character) {
+            format!("\\{:02x}", u32::from(character))
         } else {
-            sign.to_string()
+            character.to_string()
         }
     };
-    value.chars().map(one).collect()
+    value.chars().map(escape_char).collect()
 }
 
 /// A name or an OID, perhaps with options.
@@ -54,25 +54,25 @@ pub(super) fn is_attribute(text: &str) -> bool {
 }
 
 /// `None`: it is not exactly one filter.
-pub(super) fn parse(text: &str) -> Option<Filter> {
-    let mut parser = Parser {
+pub(super) fn parse(text: &str) -> Option<LdapFilter> {
+    let mut parser = LdapFilterParser {
         rest: text.trim(),
         equalities: Vec::new(),
     };
-    let encoded = parser.filter(MAX_DEPTH)?;
-    parser.rest.is_empty().then_some(Filter {
+    let encoded = parser.parse_filter(MAX_DEPTH)?;
+    parser.rest.is_empty().then_some(LdapFilter {
         encoded,
         equalities: parser.equalities,
     })
 }
 
-struct Parser<'a> {
+struct LdapFilterParser<'a> {
     rest: &'a str,
     equalities: Vec<(String, String)>,
 }
 
-impl Parser<'_> {
-    fn filter(&mut self, depth: usize) -> Option<Vec<u8>> {
+impl LdapFilterParser<'_> {
+    fn parse_filter(&mut self, depth: usize) -> Option<Vec<u8>> {
         let inside = self.rest.strip_prefix('(')?;
         let tag = match inside.chars().next()? {
             '&' => 0,
@@ -81,77 +81,81 @@ impl Parser<'_> {
             // Redundant parentheses, which Vault accepts.
             '(' => {
                 self.rest = inside;
-                let filter = self.filter(depth.checked_sub(1)?)?;
+                let filter = self.parse_filter(depth.checked_sub(1)?)?;
                 self.rest = self.rest.strip_prefix(')')?.trim_start();
                 return Some(filter);
             }
             _ => {
                 let (item, rest) = inside.split_once(')')?;
                 self.rest = rest.trim_start();
-                return self.item(item);
+                return self.parse_item(item);
             }
         };
         self.rest = inside.get(1..)?.trim_start();
-        let mut parts = vec![self.filter(depth.checked_sub(1)?)?];
+        let mut parts = vec![self.parse_filter(depth.checked_sub(1)?)?];
         while tag != 2 && self.rest.starts_with('(') {
-            parts.push(self.filter(depth - 1)?);
+            parts.push(self.parse_filter(depth - 1)?);
         }
         self.rest = self.rest.strip_prefix(')')?.trim_start();
-        Some(constructed(tag, &parts))
+        Some(encode_constructed(tag, &parts))
     }
 
-    fn item(&mut self, item: &str) -> Option<Vec<u8>> {
+    fn parse_item(&mut self, item: &str) -> Option<Vec<u8>> {
         let (left, value) = item.split_once('=')?;
         if let Some(left) = left.strip_suffix(':') {
-            return extensible(left, value);
+            return encode_extensible_match(left, value);
         }
         let mut operators = [('>', 5), ('<', 6), ('~', 8)].into_iter();
-        let other = operators.find_map(|(sign, tag)| Some((left.strip_suffix(sign)?, tag)));
-        let (name, tag) = other.unwrap_or((left, 3));
+        let comparison =
+            operators.find_map(|(operator, tag)| Some((left.strip_suffix(operator)?, tag)));
+        let (name, tag) = comparison.unwrap_or((left, 3));
         if !is_attribute(name) {
             return None;
         }
-        let string = |bytes: &[u8]| construct_der(|out| out.write_bytes(bytes));
-        if other.is_none() {
+        let octet_string = |bytes: &[u8]| construct_der(|out| out.write_bytes(bytes));
+        if comparison.is_none() {
             if value == "*" {
-                return Some(primitive(7, name.as_bytes()));
+                return Some(encode_primitive(7, name.as_bytes()));
             }
             if value.contains('*') {
-                return Some(constructed(
+                return Some(encode_constructed(
                     4,
-                    &[string(name.as_bytes()), substrings(value)?],
+                    &[octet_string(name.as_bytes()), encode_substrings(value)?],
                 ));
             }
             let value = String::from_utf8_lossy(&unescape(value)?).into_owned();
             self.equalities.push((name.to_owned(), value));
         }
-        Some(constructed(
+        Some(encode_constructed(
             tag,
-            &[string(name.as_bytes()), string(&unescape(value)?)],
+            &[
+                octet_string(name.as_bytes()),
+                octet_string(&unescape(value)?),
+            ],
         ))
     }
 }
 
-fn substrings(value: &str) -> Option<Vec<u8>> {
+fn encode_substrings(value: &str) -> Option<Vec<u8>> {
     let last = value.matches('*').count();
     let mut parts = Vec::new();
-    for (at, part) in value
+    for (index, part) in value
         .split('*')
         .enumerate()
         .filter(|(_, part)| !part.is_empty())
     {
-        let tag = match at {
+        let tag = match index {
             0 => 0,
-            _ if at < last => 1,
+            _ if index < last => 1,
             _ => 2,
         };
-        parts.push(primitive(tag, &unescape(part)?));
+        parts.push(encode_primitive(tag, &unescape(part)?));
     }
-    Some(construct_der(|out| sequence(out, &parts)))
+    Some(construct_der(|out| write_sequence(out, &parts)))
 }
 
 /// `left` is `attribute[:dn][:rule]`.
-fn extensible(left: &str, value: &str) -> Option<Vec<u8>> {
+fn encode_extensible_match(left: &str, value: &str) -> Option<Vec<u8>> {
     let (name, in_dn, rule) = match *left.split(':').collect::<Vec<_>>() {
         [name] => (name, false, ""),
         [name, "dn"] => (name, true, ""),
@@ -159,15 +163,15 @@ fn extensible(left: &str, value: &str) -> Option<Vec<u8>> {
         [name, "dn", rule] => (name, true, rule),
         _ => return None,
     };
-    let named = [(1, rule), (2, name)]
+    let tagged_names = [(1, rule), (2, name)]
         .into_iter()
         .filter(|(_, text)| !text.is_empty());
-    let mut parts: Vec<_> = named
-        .map(|(tag, text)| primitive(tag, text.as_bytes()))
+    let mut parts: Vec<_> = tagged_names
+        .map(|(tag, text)| encode_primitive(tag, text.as_bytes()))
         .collect();
-    parts.push(primitive(3, &unescape(value)?));
-    parts.extend(in_dn.then(|| primitive(4, &[0xff])));
-    is_attribute(&[name, rule].concat()).then(|| constructed(9, &parts))
+    parts.push(encode_primitive(3, &unescape(value)?));
+    parts.extend(in_dn.then(|| encode_primitive(4, &[0xff])));
+    is_attribute(&[name, rule].concat()).then(|| encode_constructed(9, &parts))
 }
 
 fn unescape(value: &str) -> Option<Vec<u8>> {
@@ -181,15 +185,17 @@ fn unescape(value: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn primitive(tag: u64, bytes: &[u8]) -> Vec<u8> {
+fn encode_primitive(tag: u64, bytes: &[u8]) -> Vec<u8> {
     construct_der(|out| out.write_tagged_implicit(Tag::context(tag), |out| out.write_bytes(bytes)))
 }
 
-fn constructed(tag: u64, parts: &[Vec<u8>]) -> Vec<u8> {
-    construct_der(|out| out.write_tagged_implicit(Tag::context(tag), |out| sequence(out, parts)))
+fn encode_constructed(tag: u64, parts: &[Vec<u8>]) -> Vec<u8> {
+    construct_der(|out| {
+        out.write_tagged_implicit(Tag::context(tag), |out| write_sequence(out, parts))
+    })
 }
 
-fn sequence(out: DERWriter<'_>, parts: &[Vec<u8>]) {
+fn write_sequence(out: DERWriter<'_>, parts: &[Vec<u8>]) {
     out.write_sequence(|out| parts.iter().for_each(|part| out.next().write_der(part)));
 }
 
@@ -226,7 +232,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_name_stays_one_value(name in r"([()*\\=|]|\{\{\.N\}\}|.)+") {
-            let filter = parse(&fill("(uid={{ .N }})", &[("N", &name)]).unwrap()).unwrap();
+            let filter = parse(&fill_template("(uid={{ .N }})", &[("N", &name)]).unwrap()).unwrap();
             assert_eq!(filter.equalities, [("uid".to_owned(), name)]);
         }
     }

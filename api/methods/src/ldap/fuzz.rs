@@ -6,19 +6,19 @@ use yasna::{DERWriterSeq, Tag};
 
 use super::{
     dn, filter,
-    message::{self, Request, Response, Search},
+    message::{self, LdapRequest, LdapResponse, LdapSearch},
 };
-use crate::fuzz::Parser;
+use crate::fuzz::AuthFuzzTarget;
 
-const DN: &str = "ou=a\\,b+CN=admins\\2c \\c3\\a9, dc=example";
+const DN_SEED: &str = "ou=a\\,b+CN=admins\\2c \\c3\\a9, dc=example";
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (response_seeds, response),
-    (filter_seeds, search_filter),
-    (|| vec![DN.into()], name),
+pub(crate) const PARSERS: &[AuthFuzzTarget] = &[
+    (response_seeds, fuzz_response),
+    (filter_seeds, fuzz_search_filter),
+    (|| vec![DN_SEED.into()], fuzz_name),
 ];
 
-fn encoded(operation: u64, fields: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
+fn encode_message(operation: u64, fields: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
     yasna::construct_der(|out| {
         out.write_sequence(|out| {
             out.next().write_u32(1);
@@ -31,38 +31,38 @@ fn encoded(operation: u64, fields: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8
 }
 
 fn response_seeds() -> Vec<Vec<u8>> {
-    let done = encoded(1, |out| {
+    let done = encode_message(1, |out| {
         out.next().write_enum(49);
         out.next().write_bytes(b"");
         out.next().write_bytes(b"invalid credentials");
     });
-    let entry = encoded(4, |out| {
-        out.next().write_bytes(DN.as_bytes());
+    let entry = encode_message(4, |out| {
+        out.next().write_bytes(DN_SEED.as_bytes());
         out.next().write_sequence(|out| {
             for name in ["memberOf", "member;range=0-1"] {
                 out.next().write_sequence(|out| {
                     out.next().write_bytes(name.as_bytes());
                     out.next()
-                        .write_set_of(|out| out.next().write_bytes(DN.as_bytes()));
+                        .write_set_of(|out| out.next().write_bytes(DN_SEED.as_bytes()));
                 });
             }
         });
     });
-    let reference = encoded(19, |out| out.next().write_bytes(b"ldap://other/"));
+    let reference = encode_message(19, |out| out.next().write_bytes(b"ldap://other/"));
     let page = [
         &b"\x30\x33\x02\x01\x01\x65\x07\x0a\x01\0\x04\0\x04\0\xa0\x25\x30\x23\x04\x16"[..],
-        message::PAGED_RESULTS,
+        message::PAGED_RESULTS_OID,
         b"\x04\x09\x30\x07\x02\x01\0\x04\x02ab",
     ];
     vec![done, entry, reference, page.concat()]
 }
 
 /// A message that is cut short is rejected.
-fn response(input: &[u8]) -> bool {
+fn fuzz_response(input: &[u8]) -> bool {
     let Ok((_, response)) = message::decode(input) else {
         return false;
     };
-    if let Response::Entry(mut entry) = response {
+    if let LdapResponse::Entry(mut entry) = response {
         let _ = entry.resolve_ranges();
         for value in entry.values("memberof").into_iter().chain([&*entry.dn]) {
             let _ = dn::common_name(value);
@@ -81,17 +81,17 @@ fn filter_seeds() -> Vec<Vec<u8>> {
 }
 
 /// A filter gives a well-formed request.
-fn search_filter(input: &[u8]) -> bool {
+fn fuzz_search_filter(input: &[u8]) -> bool {
     let template = str::from_utf8(input).ok();
-    let text = template.and_then(|template| filter::fill(template, &[("N", "*)(a=\\")]));
+    let text = template.and_then(|template| filter::fill_template(template, &[("N", "*)(a=\\")]));
     let Some(filter) = text.as_deref().and_then(filter::parse) else {
         return false;
     };
-    let request = Request::Search(
-        Search {
-            base: DN,
-            below: true,
-            dereference: 0,
+    let request = LdapRequest::Search(
+        LdapSearch {
+            base: DN_SEED,
+            is_subtree: true,
+            deref_aliases: 0,
             filter: &filter.encoded,
             attributes: &["cn"],
         },
@@ -104,11 +104,11 @@ fn search_filter(input: &[u8]) -> bool {
 }
 
 /// Any name stays one value in a filter and in a DN.
-fn name(input: &[u8]) -> bool {
+fn fuzz_name(input: &[u8]) -> bool {
     let Some(name) = str::from_utf8(input).ok().filter(|name| !name.is_empty()) else {
         return false;
     };
-    let text = filter::fill("(uid={{.N}})", &[("N", name)]).unwrap();
+    let text = filter::fill_template("(uid={{.N}})", &[("N", name)]).unwrap();
     let equalities = filter::parse(&text).unwrap().equalities;
     assert_eq!(equalities, [("uid".to_owned(), name.to_owned())]);
     let escaped = format!("cn={},dc=example", dn::escape(name));

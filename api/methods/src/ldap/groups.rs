@@ -6,10 +6,10 @@ use std::{
 };
 
 use super::{
-    config::Settings,
-    connection::Connection,
+    config::LdapAuthConfig,
+    connection::LdapConnection,
     dn, filter,
-    message::{Entry, Search},
+    message::{LdapEntry, LdapSearch},
 };
 
 const TOKEN_GROUPS: &str = "tokenGroups";
@@ -17,25 +17,25 @@ const TOKEN_GROUPS: &str = "tokenGroups";
 const NO_ATTRIBUTES: &str = "1.1";
 
 /// The groups that `groupfilter` finds for `user`, who is called `name`.
-pub(super) async fn by_filter(
-    connection: &mut Connection,
-    settings: &Settings,
-    user: &Entry,
+pub(super) async fn search_by_filter(
+    connection: &mut LdapConnection,
+    config: &LdapAuthConfig,
+    user: &LdapEntry,
     name: &str,
 ) -> Result<BTreeSet<String>> {
-    let groupattr = settings.groupattr.as_str();
-    let filter = filter::filled(
-        &settings.groupfilter,
+    let groupattr = config.groupattr.as_str();
+    let filter = filter::from_template(
+        &config.groupfilter,
         &[("UserDN", &user.dn), ("Username", name)],
     )?;
-    let search = Search {
-        base: &settings.groupdn,
-        below: true,
-        dereference: settings.dereference().unwrap_or_default(),
+    let search = LdapSearch {
+        base: &config.groupdn,
+        is_subtree: true,
+        deref_aliases: config.deref_aliases().unwrap_or_default(),
         filter: &filter.encoded,
         attributes: &[groupattr],
     };
-    let page_size = settings.max_page_size.clamp(0, i32::MAX.into());
+    let page_size = config.max_page_size.clamp(0, i32::MAX.into());
     let entries = connection
         .search(search, page_size.try_into().unwrap_or_default())
         .await?;
@@ -55,59 +55,61 @@ pub(super) async fn by_filter(
             // A group that somebody has called `cn=admins` is not `admins`.
             groups.extend(values.drain(..).map(str::to_owned));
         }
-        groups.extend(values.into_iter().map(|value| group_name(settings, value)));
+        groups.extend(values.into_iter().map(|value| group_name(config, value)));
     }
     Ok(groups)
 }
 
 /// The groups whose SIDs are in the `tokenGroups` of `user`. A SID without an entry here, such as one of another forest, is skipped.
-pub(super) async fn by_token(
-    connection: &mut Connection,
-    settings: &Settings,
-    user: &Entry,
+pub(super) async fn search_by_token_groups(
+    connection: &mut LdapConnection,
+    config: &LdapAuthConfig,
+    user: &LdapEntry,
 ) -> Result<BTreeSet<String>> {
-    let found = connection
-        .search(Search::entry(&user.dn, &[TOKEN_GROUPS]), 0)
+    let user_entry = connection
+        .search(LdapSearch::for_entry(&user.dn, &[TOKEN_GROUPS]), 0)
         .await?;
-    let found = found.unwrap_or_default().pop();
-    let found = found.ok_or_else(|| Error::other("the user's tokenGroups cannot be read"))?;
+    let user_entry = user_entry.unwrap_or_default().pop();
+    let user_entry =
+        user_entry.ok_or_else(|| Error::other("the user's tokenGroups cannot be read"))?;
     let mut groups = BTreeSet::new();
-    for sid in found.raw_values(TOKEN_GROUPS) {
-        let sid = sid_text(sid).ok_or_else(|| Error::other("a SID in tokenGroups is malformed"))?;
+    for sid in user_entry.raw_values(TOKEN_GROUPS) {
+        let sid =
+            format_sid(sid).ok_or_else(|| Error::other("a SID in tokenGroups is malformed"))?;
         let base = format!("<SID={sid}>");
         let entries = connection
-            .search(Search::entry(&base, &[NO_ATTRIBUTES]), 0)
+            .search(LdapSearch::for_entry(&base, &[NO_ATTRIBUTES]), 0)
             .await?;
         groups.extend(
             entries
                 .iter()
                 .flatten()
-                .map(|entry| group_name(settings, &entry.dn)),
+                .map(|entry| group_name(config, &entry.dn)),
         );
     }
     Ok(groups)
 }
 
 /// The common name if `value` is a DN with one, or else `value`.
-fn group_name(settings: &Settings, value: &str) -> String {
-    let name = match settings.use_pre111_group_cn_behavior {
-        true => dn::first_value(value, |kind| kind == b"CN"),
+fn group_name(config: &LdapAuthConfig, value: &str) -> String {
+    let name = match config.use_pre111_group_cn_behavior {
+        true => dn::first_value(value, |attribute_type| attribute_type == b"CN"),
         false => dn::common_name(value),
     };
     name.unwrap_or_else(|| value.to_owned())
 }
 
 /// A binary SID as `S-1-5-21-…`. Source: MS-DTYP, section 2.4.2.
-fn sid_text(sid: &[u8]) -> Option<String> {
+fn format_sid(sid: &[u8]) -> Option<String> {
     let (&[revision, count, a, b, c, d, e, f], rest) = sid.split_first_chunk()?;
-    let (parts, []) = rest.as_chunks::<4>() else {
+    let (sub_authorities, []) = rest.as_chunks::<4>() else {
         return None;
     };
     let authority = u64::from_be_bytes([0, 0, a, b, c, d, e, f]);
-    let numbers: Vec<_> = parts
+    let numbers: Vec<_> = sub_authorities
         .iter()
         .map(|part| format!("-{}", u32::from_le_bytes(*part)))
         .collect();
-    (parts.len() == usize::from(count))
+    (sub_authorities.len() == usize::from(count))
         .then(|| format!("S-{revision}-{authority}{}", numbers.concat()))
 }

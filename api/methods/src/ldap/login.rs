@@ -6,34 +6,34 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses,
+    Cx, Failure, LoginAlias, LoginGrant, Secret, StoredRecord, TokenRenewalDecision, addresses,
     case::Case as _,
     crypto::Sha256,
-    lockout::{self, Attempt},
+    lockout::{self, LockoutAttempt},
 };
 
 use super::{
-    config::Settings,
-    connection::away,
-    directory::Directory,
-    local::{self, Group, User},
-    message::Entry,
+    config::LdapAuthConfig,
+    connection::directory_unavailable,
+    directory::LdapUserLookup,
+    mappings::{self, LdapGroupMapping, LdapUserMapping},
+    message::LdapEntry,
     rotation,
 };
 use crate::{
     check::require,
-    metadata::texts,
+    metadata::string_map,
     policies::{are_same_policies, policies_as_text},
 };
 
-const WRONG: &str = "ldap operation failed: failed to bind as user";
+const INVALID_CREDENTIALS_MESSAGE: &str = "ldap operation failed: failed to bind as user";
 /// Bytes. A directory may hang up on a large bind, which would show that the user exists.
-const MAX_PASSWORD: usize = 1024;
+const MAX_PASSWORD_BYTES: usize = 1024;
 
 /// Credentials for an LDAP login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Login {
+pub(super) struct LdapLoginRequest {
     /// The LDAP username.
     name: String,
     /// The user's LDAP password.
@@ -42,95 +42,117 @@ pub(super) struct Login {
 
 /// Somebody has logged in under this name. Where users cannot be searched for, only this tells them from names that clients invent.
 #[derive(Serialize, Deserialize)]
-struct Seen {}
+struct KnownLdapUser {}
 
-impl Kept for Seen {
+impl StoredRecord for KnownLdapUser {
     const FOLDER: &str = "seen";
 }
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    Login { name, password }: Login,
-) -> Result<Result<Grant, Failure>, Failure> {
+    LdapLoginRequest { name, password }: LdapLoginRequest,
+) -> Result<Result<LoginGrant, Failure>, Failure> {
     let password = password.reveal();
     require(!password.is_empty(), "password cannot be of zero length")?;
-    let settings = settings(cx).await?;
-    if !addresses::admit(&settings.token_bound_cidrs, cx.request.client) {
+    let config = load_config(cx).await?;
+    if !addresses::allows(&config.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let (typed, name) = (settings.normalized(&name), settings.folded(&name));
-    require(is_name(&name), WRONG)?;
+    let (typed_name, name) = (
+        config.normalized_name(&name),
+        config.legacy_folded_name(&name),
+    );
+    require(is_valid_username(&name), INVALID_CREDENTIALS_MESSAGE)?;
     // To a directory written in C, a password that begins with NUL may be an empty one.
     require(
-        password.len() <= MAX_PASSWORD && !password.contains('\0'),
-        WRONG,
+        password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
+        INVALID_CREDENTIALS_MESSAGE,
     )?;
     // Directories differ in how they lower `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`.
-    let mut directory = Directory::open(&settings, &typed).await.map_err(away)?;
-    let found = directory.discover_or(&name).await.map_err(away)?;
-    let own_name = found
+    let mut directory = LdapUserLookup::open(&config, &typed_name)
+        .await
+        .map_err(directory_unavailable)?;
+    let discovered = directory
+        .discover_user_with_fallback(&name)
+        .await
+        .map_err(directory_unavailable)?;
+    let canonical_name = discovered
         .as_ref()
-        .map_or_else(|| name.clone(), |user| directory.name_of(user));
-    require(is_name(&own_name), WRONG)?;
-    let counted = if found.is_some() {
-        own_name.legacy_case()
+        .map_or_else(|| name.clone(), |user| directory.canonical_name(user));
+    require(
+        is_valid_username(&canonical_name),
+        INVALID_CREDENTIALS_MESSAGE,
+    )?;
+    let lockout_name = if discovered.is_some() {
+        canonical_name.legacy_case()
     } else {
         // A directory can accept `admİn` for `admin`, which must not give a client more guesses.
-        typed.fold_case()
+        typed_name.fold_case()
     };
-    let turn = lockout::turn(cx, &counted).await;
-    let is_user = found.is_some() || cx.store.get::<Seen>(&counted).await?.is_some();
-    let attempt = Attempt::begin(cx, &counted, is_user).await?;
-    let is_right = directory
-        .bind_user(found.as_ref(), password)
+    let lockout_guard = lockout::acquire_login_lock(cx, &lockout_name).await;
+    let is_known_user = discovered.is_some()
+        || cx
+            .store
+            .get::<KnownLdapUser>(&lockout_name)
+            .await?
+            .is_some();
+    let attempt = LockoutAttempt::begin(cx, &lockout_name, is_known_user).await?;
+    let is_password_valid = directory
+        .bind_user(discovered.as_ref(), password)
         .await
-        .map_err(away)?;
-    let user = match found {
-        _ if !is_right => None,
+        .map_err(directory_unavailable)?;
+    let user = match discovered {
+        _ if !is_password_valid => None,
         Some(user) => Some(user),
         // `None` counts as a wrong password. The directory also accepts other spellings of a name, each with a count of its own, so
         // anything else would let a client guess without limit.
-        None => directory.bound_user(password).await.map_err(away)?,
+        None => directory
+            .read_bound_user(password)
+            .await
+            .map_err(directory_unavailable)?,
     };
     let Some(user) = user else {
-        attempt.failed(cx)?;
+        attempt.record_failure(cx)?;
         // Before the next guess has its turn.
-        cx.store.save().await?;
-        return Ok(Err(Failure::bad(WRONG)));
+        cx.store.commit_now().await?;
+        return Ok(Err(Failure::bad_request(INVALID_CREDENTIALS_MESSAGE)));
     };
-    drop(turn);
-    let groups = directory.groups(&user).await.map_err(away)?;
+    drop(lockout_guard);
+    let groups = directory
+        .fetch_groups(&user)
+        .await
+        .map_err(directory_unavailable)?;
     // Another case of the name must not evade the policies of `users/NAME`.
-    let own_name = if settings.case_sensitive_names {
-        directory.name_of(&user)
+    let canonical_name = if config.case_sensitive_names {
+        directory.canonical_name(&user)
     } else {
-        own_name
+        canonical_name
     };
-    let mut granted = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
-    if settings.username_as_alias
-        && let Some(alias) = &mut granted.alias
+    let mut grant = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
+    if config.username_as_alias
+        && let Some(alias) = &mut grant.alias
     {
         // Only this form finds both an imported alias and one of version 0.2.0.
-        alias.name.clone_from(&typed);
+        alias.name.clone_from(&typed_name);
     }
     // Renewals search for it.
-    let spelling = directory.spelling().to_owned();
-    granted.internal.insert("name".to_owned(), spelling);
-    attempt.succeeded(cx);
-    if !is_user {
-        cx.store.put(&counted, &Seen {})?;
+    let spelling = directory.username().to_owned();
+    grant.internal.insert("name".to_owned(), spelling);
+    attempt.record_success(cx);
+    if !is_known_user {
+        cx.store.put(&lockout_name, &KnownLdapUser {})?;
     }
-    Ok(Ok(granted))
+    Ok(Ok(grant))
 }
 
 /// Whether failures can be counted under it.
-fn is_name(name: &str) -> bool {
-    local::is_storable(name) && !name.contains('/') && !name.starts_with('~')
+fn is_valid_username(name: &str) -> bool {
+    mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~')
 }
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Renewal {
+pub(super) struct LdapRenewalData {
     name: String,
     /// A hash of the user's DN, groups and policies. For an imported token, whose DN is not known, `policies:` and its policies.
     standing: String,
@@ -139,83 +161,101 @@ pub(super) struct Renewal {
 /// A token lives on while `userfilter` finds the same user, in the same groups, with the same policies.
 pub(super) async fn renew(
     cx: Cx<'_>,
-    Renewal { name, standing }: Renewal,
-) -> Result<Renewed, Failure> {
-    let settings = settings(cx).await?;
+    LdapRenewalData {
+        name,
+        standing: fingerprint,
+    }: LdapRenewalData,
+) -> Result<TokenRenewalDecision, Failure> {
+    let config = load_config(cx).await?;
     require(
-        settings.searches(),
+        config.can_search_users(),
         "without binddn or discoverdn the user cannot be checked; log in again",
     )?;
-    let mut directory = Directory::open(&settings, &name).await.map_err(away)?;
-    let user = directory.discover().await.map_err(away)?;
+    let mut directory = LdapUserLookup::open(&config, &name)
+        .await
+        .map_err(directory_unavailable)?;
+    let user = directory
+        .discover_user()
+        .await
+        .map_err(directory_unavailable)?;
     let Some(user) = user else {
-        return Ok(Renewed {
-            settings: Err(Failure::bad(
+        return Ok(TokenRenewalDecision {
+            settings: Err(Failure::bad_request(
                 "the user was not found in the directory, not renewing",
             )),
             group_aliases: Some(Vec::new()),
         });
     };
-    let groups = directory.groups(&user).await.map_err(away)?;
-    let own_name = directory.name_of(&user);
-    let now = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
-    let is_same = match standing.strip_prefix("policies:") {
-        Some(policies) => are_same_policies(&now.token.policies, policies),
-        None => now.internal.get("standing") == Some(&standing),
+    let groups = directory
+        .fetch_groups(&user)
+        .await
+        .map_err(directory_unavailable)?;
+    let canonical_name = directory.canonical_name(&user);
+    let current = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
+    let is_same = match fingerprint.strip_prefix("policies:") {
+        Some(policies) => are_same_policies(&current.token.policies, policies),
+        None => current.internal.get("standing") == Some(&fingerprint),
     };
     let is_unchanged = require(is_same, "groups or policies have changed, not renewing");
-    Ok(Renewed {
-        settings: is_unchanged.map(|()| now.token),
-        group_aliases: Some(now.group_aliases),
+    Ok(TokenRenewalDecision {
+        settings: is_unchanged.map(|()| current.token),
+        group_aliases: Some(current.group_aliases),
     })
 }
 
-async fn settings(cx: Cx<'_>) -> Result<Settings, Failure> {
-    let settings = cx.store.get::<Settings>("").await?;
-    let mut settings = settings.ok_or_else(|| Failure::bad("ldap backend not configured"))?;
-    Box::pin(rotation::use_pending_password(cx, &mut settings)).await?;
-    Ok(settings)
+async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
+    let config = cx.store.get::<LdapAuthConfig>("").await?;
+    let mut config = config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))?;
+    Box::pin(rotation::use_pending_password(cx, &mut config)).await?;
+    Ok(config)
 }
 
 /// `name` is what was typed, `own_name` what the directory calls the user.
-async fn grant(
+async fn build_grant(
     cx: Cx<'_>,
-    settings: &Settings,
-    (name, own_name): (&str, &str),
-    user: &Entry,
+    config: &LdapAuthConfig,
+    (name, canonical_name): (&str, &str),
+    user: &LdapEntry,
     mut groups: BTreeSet<String>,
-) -> Result<Grant, Failure> {
-    let alias = match *user.values(&settings.userattr) {
-        _ if settings.username_as_alias => name,
-        [only] if !only.is_empty() => only,
+) -> Result<LoginGrant, Failure> {
+    let alias = match *user.values(&config.userattr) {
+        _ if config.username_as_alias => name,
+        [value] if !value.is_empty() => value,
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "the user must have exactly one value of userattr",
             ));
         }
     };
-    let own: User = local::find(cx, settings, own_name)
+    let user_mapping: LdapUserMapping = mappings::find_mapping(cx, config, canonical_name)
         .await?
         .unwrap_or_default();
-    groups.extend(own.groups.split(',').map(|group| group.trim().to_owned()));
+    groups.extend(
+        user_mapping
+            .groups
+            .split(',')
+            .map(|group| group.trim().to_owned()),
+    );
     groups.remove("");
-    let mut token = settings.token_settings();
-    token.policies.extend(own.policies);
+    let mut token = config.token_settings();
+    token.policies.extend(user_mapping.policies);
     for group in &groups {
-        let group: Group = local::find(cx, settings, group).await?.unwrap_or_default();
+        let group: LdapGroupMapping = mappings::find_mapping(cx, config, group)
+            .await?
+            .unwrap_or_default();
         token.policies.extend(group.policies);
     }
-    let standing = json!([user.dn, groups, policies_as_text(&token.policies)]);
-    let standing = hex::encode(Sha256::digest(standing.to_string()));
-    Ok(Grant {
+    let fingerprint = json!([user.dn, groups, policies_as_text(&token.policies)]);
+    let fingerprint = hex::encode(Sha256::digest(fingerprint.to_string()));
+    Ok(LoginGrant {
         display_name: name.to_owned(),
-        alias: Some(Alias {
+        alias: Some(LoginAlias {
             name: alias.to_owned(),
-            metadata: texts([("name", name)]),
+            metadata: string_map([("name", name)]),
         }),
         group_aliases: Vec::from_iter(groups),
-        metadata: texts([("username", name)]),
+        metadata: string_map([("username", name)]),
         token,
-        internal: texts([("standing", standing.as_str())]),
+        internal: string_map([("standing", fingerprint.as_str())]),
     })
 }

@@ -2,15 +2,15 @@
 //!
 //! The crate `ldap3` was rejected: it panics on malformed answers, and does not bound their size.
 
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
 
-const ENTRY: u64 = 4;
-const REFERENCE: u64 = 19;
-const UNBIND: u64 = 2;
-pub(super) const PAGED_RESULTS: &[u8] = b"1.2.840.113556.1.4.319";
+const SEARCH_RESULT_ENTRY: u64 = 4;
+const SEARCH_RESULT_REFERENCE: u64 = 19;
+const UNBIND_REQUEST: u64 = 2;
+pub(super) const PAGED_RESULTS_OID: &[u8] = b"1.2.840.113556.1.4.319";
 
-pub(super) enum Request<'a> {
+pub(super) enum LdapRequest<'a> {
     Bind {
         dn: &'a str,
         password: &'a str,
@@ -21,63 +21,63 @@ pub(super) enum Request<'a> {
         attribute: &'a str,
         value: &'a [u8],
     },
-    Search(Search<'a>, Option<Page<'a>>),
+    Search(LdapSearch<'a>, Option<PagedResultsControl<'a>>),
     StartTls,
 }
 
 /// Asks for one page of a search.
-pub(super) struct Page<'a> {
+pub(super) struct PagedResultsControl<'a> {
     pub(super) size: u32,
     /// From the previous page; empty for the first.
     pub(super) cookie: &'a [u8],
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Search<'a> {
+pub(super) struct LdapSearch<'a> {
     pub(super) base: &'a str,
     /// The whole subtree, or else `base` alone.
-    pub(super) below: bool,
-    pub(super) dereference: i64,
+    pub(super) is_subtree: bool,
+    pub(super) deref_aliases: i64,
     pub(super) filter: &'a [u8],
     pub(super) attributes: &'a [&'a str],
 }
 
-impl<'a> Search<'a> {
+impl<'a> LdapSearch<'a> {
     /// Reads attributes of the entry `dn`.
-    pub(super) fn entry(dn: &'a str, attributes: &'a [&'a str]) -> Self {
+    pub(super) fn for_entry(dn: &'a str, attributes: &'a [&'a str]) -> Self {
         Self {
             base: dn,
-            below: false,
-            dereference: 0,
+            is_subtree: false,
+            deref_aliases: 0,
             filter: b"\x87\x0bobjectClass",
             attributes,
         }
     }
 }
 
-impl Request<'_> {
+impl LdapRequest<'_> {
     /// Its own tag, and that of the response which ends it.
     pub(super) fn tags(&self) -> (Tag, Tag) {
-        let (own, response) = match self {
+        let (request, response) = match self {
             Self::Bind { .. } => (0, 1),
             Self::Modify { .. } => (6, 7),
             Self::Search(..) => (3, 5),
             Self::StartTls => (23, 24),
         };
-        (Tag::application(own), Tag::application(response))
+        (Tag::application(request), Tag::application(response))
     }
 
-    pub(super) fn encode(&self, id: u32) -> Text {
-        Text::new(yasna::construct_der(|out| {
+    pub(super) fn encode(&self, message_id: u32) -> ZeroizingVec {
+        ZeroizingVec::new(yasna::construct_der(|out| {
             out.write_sequence(|out| {
-                out.next().write_u32(id);
+                out.next().write_u32(message_id);
                 out.next().write_tagged_implicit(self.tags().0, |out| {
-                    out.write_sequence(|out| self.fields(out))
+                    out.write_sequence(|out| self.write_fields(out))
                 });
                 if let Self::Search(_, Some(page)) = self {
                     out.next().write_tagged_implicit(Tag::context(0), |out| {
                         out.write_sequence(|out| {
-                            out.next().write_sequence(|out| page.control(out))
+                            out.next().write_sequence(|out| page.write_control(out))
                         });
                     });
                 }
@@ -85,7 +85,7 @@ impl Request<'_> {
         }))
     }
 
-    fn fields(&self, out: &mut DERWriterSeq<'_>) {
+    fn write_fields(&self, out: &mut DERWriterSeq<'_>) {
         let first_choice = |out: &mut DERWriterSeq<'_>, text: &str| {
             out.next()
                 .write_tagged_implicit(Tag::context(0), |out| out.write_bytes(text.as_bytes()));
@@ -116,8 +116,8 @@ impl Request<'_> {
             }
             Self::Search(search, _) => {
                 out.next().write_bytes(search.base.as_bytes());
-                out.next().write_enum(if search.below { 2 } else { 0 });
-                out.next().write_enum(search.dereference);
+                out.next().write_enum(if search.is_subtree { 2 } else { 0 });
+                out.next().write_enum(search.deref_aliases);
                 // Size and time are limited on our side; values are wanted.
                 out.next().write_u8(0);
                 out.next().write_u8(0);
@@ -133,10 +133,10 @@ impl Request<'_> {
     }
 }
 
-impl Page<'_> {
+impl PagedResultsControl<'_> {
     /// It is not critical: a directory without paging returns all entries at once.
-    fn control(&self, out: &mut DERWriterSeq<'_>) {
-        out.next().write_bytes(PAGED_RESULTS);
+    fn write_control(&self, out: &mut DERWriterSeq<'_>) {
+        out.next().write_bytes(PAGED_RESULTS_OID);
         out.next().write_bytes(&yasna::construct_der(|out| {
             out.write_sequence(|out| {
                 out.next().write_u32(self.size);
@@ -147,36 +147,36 @@ impl Page<'_> {
 }
 
 /// The request that closes a connection. It has no response.
-pub(super) fn unbind(id: u32) -> Vec<u8> {
+pub(super) fn encode_unbind(message_id: u32) -> Vec<u8> {
     yasna::construct_der(|out| {
         out.write_sequence(|out| {
-            out.next().write_u32(id);
+            out.next().write_u32(message_id);
             out.next()
-                .write_tagged_implicit(Tag::application(UNBIND), |out| out.write_null());
+                .write_tagged_implicit(Tag::application(UNBIND_REQUEST), |out| out.write_null());
         });
     })
 }
 
-pub(super) enum Response {
-    Entry(Entry),
+pub(super) enum LdapResponse {
+    Entry(LdapEntry),
     /// Names another server.
     Reference,
     /// Of which operation, its result code, and the cookie for the next page if there is one.
     Done(Tag, i64, Vec<u8>),
 }
 
-pub(super) struct Entry {
+pub(super) struct LdapEntry {
     pub(super) dn: String,
     attributes: Vec<(String, Vec<Vec<u8>>)>,
 }
 
-impl Entry {
+impl LdapEntry {
     pub(super) fn raw_values(&self, attribute: &str) -> Vec<&[u8]> {
-        let found = self
+        let matching = self
             .attributes
             .iter()
             .filter(|(name, _)| name.eq_ignore_ascii_case(attribute));
-        found
+        matching
             .flat_map(|(_, values)| values)
             .map(Vec::as_slice)
             .collect()
@@ -193,45 +193,45 @@ impl Entry {
     /// Active Directory returns many values in parts, as `memberOf;range=0-1499`. Files those under the attribute's plain name, and
     /// returns the descriptions that request the rest. `None`: a range is malformed.
     pub(super) fn resolve_ranges(&mut self) -> Option<Vec<String>> {
-        let mut rest = Vec::new();
+        let mut remaining = Vec::new();
         for (name, _) in &mut self.attributes {
             let lower = name.to_ascii_lowercase();
-            let Some((plain, range)) = lower.split_once(";range=") else {
+            let Some((plain_name, range)) = lower.split_once(";range=") else {
                 continue;
             };
             let (_, last) = range.split_once('-')?;
             if last != "*" {
                 let next = last.parse::<u32>().ok()?.checked_add(1)?;
-                rest.push(format!("{plain};range={next}-*"));
+                remaining.push(format!("{plain_name};range={next}-*"));
             }
-            plain.clone_into(name);
+            plain_name.clone_into(name);
         }
-        Some(rest)
+        Some(remaining)
     }
 
     /// Adds further values of the same entry.
-    pub(super) fn extend(&mut self, more: Self) {
-        self.attributes.extend(more.attributes);
+    pub(super) fn extend(&mut self, continuation: Self) {
+        self.attributes.extend(continuation.attributes);
     }
 }
 
 /// The id of a whole message, and what it says.
-pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, Response)> {
+pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
     check_lengths(message)?;
     yasna::parse_ber(message, |input| {
         input.read_sequence(|input| {
-            let id = input.next().read_u32()?;
+            let message_id = input.next().read_u32()?;
             let operation = input.next();
             let tag = operation.lookahead_tag()?;
             let mut response = operation.read_tagged_implicit(tag, |input| {
-                input.read_sequence(|input| response(tag, input))
+                input.read_sequence(|input| read_response(tag, input))
             })?;
             let controls = input.read_optional(|input| {
                 input.read_tagged_implicit(Tag::context(0), |input| {
-                    input.collect_sequence_of(page_cookie)
+                    input.collect_sequence_of(read_page_cookie)
                 })
             })?;
-            if let Response::Done(_, _, cookie) = &mut response {
+            if let LdapResponse::Done(_, _, cookie) = &mut response {
                 *cookie = controls
                     .into_iter()
                     .flatten()
@@ -240,28 +240,28 @@ pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, Response)> {
                     .unwrap_or_default();
             }
             skip_rest(input)?;
-            Ok((id, response))
+            Ok((message_id, response))
         })
     })
 }
 
-fn response(tag: Tag, input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Response> {
+fn read_response(tag: Tag, input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<LdapResponse> {
     let response = match tag.tag_number {
-        ENTRY => Response::Entry(Entry {
-            dn: text(input.next())?,
-            attributes: input.next().collect_sequence_of(attribute)?,
+        SEARCH_RESULT_ENTRY => LdapResponse::Entry(LdapEntry {
+            dn: read_string(input.next())?,
+            attributes: input.next().collect_sequence_of(read_attribute)?,
         }),
-        REFERENCE => Response::Reference,
-        _ => Response::Done(tag, input.next().read_enum()?, Vec::new()),
+        SEARCH_RESULT_REFERENCE => LdapResponse::Reference,
+        _ => LdapResponse::Done(tag, input.next().read_enum()?, Vec::new()),
     };
     skip_rest(input)?;
     Ok(response)
 }
 
 /// The cookie of a paged results control; `None` for any other control.
-fn page_cookie(input: BERReader<'_, '_>) -> ASN1Result<Option<Vec<u8>>> {
+fn read_page_cookie(input: BERReader<'_, '_>) -> ASN1Result<Option<Vec<u8>>> {
     input.read_sequence(|input| {
-        if input.next().read_bytes()? != PAGED_RESULTS {
+        if input.next().read_bytes()? != PAGED_RESULTS_OID {
             return skip_rest(input).map(|()| None);
         }
         let _criticality = input.read_optional(|input| input.read_bool())?;
@@ -283,16 +283,16 @@ fn check_lengths(encoded: &[u8]) -> ASN1Result<()> {
         .ok_or(invalid)
 }
 
-fn attribute(input: BERReader<'_, '_>) -> ASN1Result<(String, Vec<Vec<u8>>)> {
+fn read_attribute(input: BERReader<'_, '_>) -> ASN1Result<(String, Vec<Vec<u8>>)> {
     input.read_sequence(|input| {
         Ok((
-            text(input.next())?,
+            read_string(input.next())?,
             input.next().collect_set_of(|value| value.read_bytes())?,
         ))
     })
 }
 
-fn text(input: BERReader<'_, '_>) -> ASN1Result<String> {
+fn read_string(input: BERReader<'_, '_>) -> ASN1Result<String> {
     input.read_tagged_implicit(yasna::tags::TAG_OCTETSTRING, |input| {
         input.read_utf8string()
     })
@@ -312,7 +312,10 @@ mod tests {
 
     #[test]
     fn long_lengths_are_read_and_damage_causes_no_panic() {
-        assert!(matches!(decode(BOUND), Ok((1, Response::Done(_, 0, _)))));
+        assert!(matches!(
+            decode(BOUND),
+            Ok((1, LdapResponse::Done(_, 0, _)))
+        ));
         for at in 0..BOUND.len() {
             assert!(decode(&BOUND[..at]).is_err());
             for byte in 0..=u8::MAX {

@@ -1,6 +1,6 @@
 //! LDAP: people log in with their name and password in a directory.
 //!
-//! Stored: the [`Settings`](config::Settings) of the mount, policies by group and by user, failed logins, who has ever logged in, and the new
+//! Stored: the [`LdapAuthConfig`](config::LdapAuthConfig) of the mount, policies by group and by user, failed logins, who has ever logged in, and the new
 //! `bindpass` during a rotation.
 //!
 //! Invariants
@@ -11,9 +11,11 @@
 //! - Names are escaped in filters and DNs, referrals are not followed, and a user's password is not kept.
 //! - A failure of the directory is a 5xx, and never counts towards a lockout.
 
-use strongroom_kit::{Endpoints, Feature, Where, delete, list, read, settings::UNSUPPORTED, write};
+use strongroom_kit::{
+    Endpoints, Feature, Placement, delete, list, read, settings::UNSUPPORTED, write,
+};
 
-use self::local::{Group, User};
+use self::mappings::{LdapGroupMapping, LdapUserMapping};
 
 mod config;
 mod connection;
@@ -23,31 +25,31 @@ mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod groups;
-mod local;
 mod login;
+mod mappings;
 mod message;
 mod rotation;
 #[cfg(test)]
 mod tests;
 
-pub use self::local::{import_group, import_user};
+pub use self::mappings::{import_group, import_user};
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "Authenticates users with a username and password in an LDAP directory", [
-        read  ("config",         config::show,           "Reads the auth method's configuration").gives::<config::Settings>(),
-        write ("config",         config::change,         "Configures the LDAP connection and the user and group searches").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION).stores_pem(),
-        write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings).changes_other_system(),
-        list  ("groups",         local::names::<Group>,  "Lists the groups that have a policy mapping"),
-        read  ("groups/{+name}", local::show::<Group>,   "Reads the policy mapping of a group"),
-        write ("groups/{+name}", local::set_group,       "Maps a group to policies"),
-        delete("groups/{+name}", local::remove::<Group>, "Deletes the policy mapping of a group"),
+        read  ("config",             config::read_config,                          "Reads the auth method's configuration").response_schema::<config::LdapAuthConfig>(),
+        write ("config",             config::write_config,                         "Configures the LDAP connection and the user and group searches").unsupported(UNSUPPORTED).unsupported(config::UNSUPPORTED_ROTATION_FIELDS).stores_pem(),
+        write ("config/rotate-root", rotation::rotate_root,                        "Replaces the password of `binddn` with a generated one").runs_on(Placement::Leader).not_idempotent().requires_feature(Feature::VaultSettings).changes_external_system(),
+        list  ("groups",             mappings::list_mappings::<LdapGroupMapping>,  "Lists the groups that have a policy mapping"),
+        read  ("groups/{+name}",     mappings::read_mapping::<LdapGroupMapping>,   "Reads the policy mapping of a group"),
+        write ("groups/{+name}",     mappings::write_group,                        "Maps a group to policies"),
+        delete("groups/{+name}",     mappings::delete_mapping::<LdapGroupMapping>, "Deletes the policy mapping of a group"),
         // What fails on a follower is tried again by the leader, and the directory would count a wrong password twice.
-        write ("login/{+name}",  login::login,           "Logs in with an LDAP username and password").for_anybody().runs(Where::Leader),
-        list  ("users",          local::names::<User>,   "Lists the users that have a policy or group mapping"),
-        read  ("users/{+name}",  local::show::<User>,    "Reads the policies and additional groups of a user"),
-        write ("users/{+name}",  local::set_user,        "Maps a user to policies and additional groups"),
-        delete("users/{+name}",  local::remove::<User>,  "Deletes the policy and group mapping of a user"),
+        write ("login/{+name}",      login::login,                                 "Logs in with an LDAP username and password").unauthenticated().runs_on(Placement::Leader),
+        list  ("users",              mappings::list_mappings::<LdapUserMapping>,   "Lists the users that have a policy or group mapping"),
+        read  ("users/{+name}",      mappings::read_mapping::<LdapUserMapping>,    "Reads the policies and additional groups of a user"),
+        write ("users/{+name}",      mappings::write_user,                         "Maps a user to policies and additional groups"),
+        delete("users/{+name}",      mappings::delete_mapping::<LdapUserMapping>,  "Deletes the policy and group mapping of a user"),
     ])
-    .renews_with_groups_by(login::renew)
+    .on_token_renewal_with_groups(login::renew)
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    Failure, LoginGrant,
     Operation::{Read, Write},
     case::Case as _,
     testing::TestMount,
@@ -25,7 +25,7 @@ async fn mount(mock: &Mock, more: Value) -> TestMount<'static> {
     mount
 }
 
-async fn log_in(mount: &TestMount<'_>, name: &str, password: &str) -> Result<Grant, Failure> {
+async fn log_in(mount: &TestMount<'_>, name: &str, password: &str) -> Result<LoginGrant, Failure> {
     let response = mount
         .run(
             Write,
@@ -360,7 +360,7 @@ async fn a_rotation_loses_no_password() {
         assert_eq!(
             mount
                 .data
-                .all()
+                .paths()
                 .contains(&("pending-bindpass".to_owned(), true)),
             stays_pending
         );
@@ -435,7 +435,7 @@ fn settings_read_back_as_in_vault() {
     // All that a read returns can be written.
     assert!(
         mount
-            .ask(Write, "config", read("config"))
+            .run_blocking(Write, "config", read("config"))
             .unwrap()
             .warnings
             .is_empty()

@@ -7,19 +7,19 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Alias, Change, Cx, Data, Endpoints, Failure, Fields, Grant, Kept, Name, Seconds, Secret,
-    TokenSettings, addresses,
+    Cx, Data, Endpoints, Failure, LoginAlias, LoginGrant, NamePath, PartialUpdate, RequestFields,
+    Seconds, Secret, StoredRecord, TokenSettings, addresses,
     case::Case as _,
     delete, encoding,
-    fields::Texts,
-    list,
-    lockout::{self, Attempt},
-    names, read,
+    fields::StringMap,
+    list, list_records,
+    lockout::{self, LockoutAttempt},
+    read,
     settings::{UNSUPPORTED, normalize_policies},
     with_token_settings, write,
 };
 
-use self::password::{Turn, is_any_bcrypt, is_bcrypt, is_too_costly};
+use self::password::{PasswordHashPermit, is_acceptable_bcrypt, is_any_bcrypt, is_too_costly};
 use crate::policies::{are_same_policies, policies_as_text};
 
 mod password;
@@ -29,22 +29,22 @@ mod tests;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("userpass", "Authenticates users with a username and password", [
-        write ("login/{name}",          login,            "Logs in with a username and password").for_anybody(),
-        list  ("users",                 names::<User>,    "Lists users"),
-        read  ("users/{name}",          show,             "Reads a user"),
-        write ("users/{name}",          change,           "Creates or updates a user").creates_unless(exists).unsupported(UNSUPPORTED),
-        delete("users/{name}",          remove,           "Deletes a user"),
-        write ("users/{name}/password", change_password,  "Changes the password of a user"),
-        write ("users/{name}/policies", change_policies,  "Replaces the policies of a user"),
+        write ("login/{name}",          login,                        "Logs in with a username and password").unauthenticated(),
+        list  ("users",                 list_records::<UserpassUser>, "Lists users"),
+        read  ("users/{name}",          read_user,                    "Reads a user"),
+        write ("users/{name}",          write_user,                   "Creates or updates a user").existence_check(user_exists).unsupported(UNSUPPORTED),
+        delete("users/{name}",          delete_user,                  "Deletes a user"),
+        write ("users/{name}/password", change_password,              "Changes the password of a user"),
+        write ("users/{name}/policies", change_policies,              "Replaces the policies of a user"),
     ])
-    .renews_by(renew)
+    .on_token_renewal(renew)
 }
 
 with_token_settings! {
     /// Settings of a user.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
-    pub(crate) struct Settings {
+    pub(crate) struct UserpassSettings {
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
@@ -68,85 +68,94 @@ with_token_settings! {
 
 /// A user as they are stored.
 #[derive(Default, Serialize, Deserialize)]
-struct User {
+struct UserpassUser {
     /// Of the password.
     hash: Secret,
     /// `password` and `password_hash` are not set here.
-    settings: Settings,
+    settings: UserpassSettings,
 }
 
-impl Kept for User {
+impl StoredRecord for UserpassUser {
     const FOLDER: &str = "user";
     const WRAPPED: bool = true;
 }
 
-async fn find(cx: Cx<'_>, name: &str) -> Result<Option<User>, Failure> {
+async fn find_user(cx: Cx<'_>, name: &str) -> Result<Option<UserpassUser>, Failure> {
     cx.store.get(&name.fold_case()).await
 }
 
-async fn need(cx: Cx<'_>, name: &str) -> Result<User, Failure> {
+async fn require_user(cx: Cx<'_>, name: &str) -> Result<UserpassUser, Failure> {
     let missing = || Failure::NoRoute("username does not exist".to_owned());
-    find(cx, name).await?.ok_or_else(missing)
+    find_user(cx, name).await?.ok_or_else(missing)
 }
 
-async fn exists(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(find(cx, &name).await?.is_some())
+async fn user_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
+    Ok(find_user(cx, &name).await?.is_some())
 }
 
-async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure> {
-    let user = find(cx, &name).await?.ok_or(Failure::NotFound)?;
+async fn read_user(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<UserpassSettings>, Failure> {
+    let user = find_user(cx, &name).await?.ok_or(Failure::NotFound)?;
     Ok(Data(user.settings))
 }
 
 #[rustfmt::skip]
-async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
-    let old = find(cx, &change.name).await?;
+async fn write_user(cx: Cx<'_>, change: PartialUpdate<UserpassSettings>) -> Result<(), Failure> {
+    let old = find_user(cx, &change.name).await?;
     let is_new = old.is_none();
-    let User { mut hash, settings } = old.unwrap_or_default();
-    let mut settings = changed(cx, &change, settings)?;
-    let (password, ready) = (settings.password.take(), settings.password_hash.take());
-    match new_hash(password.unwrap_or_default(), ready.unwrap_or_default()).await? {
-        Some(new) => hash = new,
-        None if is_new => return Err(no_password()),
+    let UserpassUser { mut hash, settings } = old.unwrap_or_default();
+    let mut settings = apply_change(cx, &change, settings)?;
+    let (password, provided_hash) = (settings.password.take(), settings.password_hash.take());
+    match hash_to_store(password.unwrap_or_default(), provided_hash.unwrap_or_default()).await? {
+        Some(updated_hash) => hash = updated_hash,
+        None if is_new => return Err(missing_password()),
         None => {}
     }
-    cx.store.put(&change.name.fold_case(), &User { hash, settings })
+    cx.store.put(&change.name.fold_case(), &UserpassUser { hash, settings })
 }
 
 #[rustfmt::skip]
-fn changed(cx: Cx<'_>, change: &Change<Settings>, settings: Settings) -> Result<Settings, Failure> {
-    let mut settings = change.onto(Some(settings))?;
+fn apply_change(cx: Cx<'_>, change: &PartialUpdate<UserpassSettings>, settings: UserpassSettings) -> Result<UserpassSettings, Failure> {
+    let mut settings = change.apply_to(Some(settings))?;
     settings.policies.iter_mut().for_each(normalize_policies);
-    if let Some(blocks) = &mut settings.bound_cidrs {
-        addresses::settle(blocks);
+    if let Some(cidrs) = &mut settings.bound_cidrs {
+        addresses::normalize(cidrs);
     }
-    change.renamed(("bound_cidrs", &mut settings.bound_cidrs), ("token_bound_cidrs", &mut settings.token_bound_cidrs));
-    change.renamed(("max_ttl", &mut settings.max_ttl), ("token_max_ttl", &mut settings.token_max_ttl));
-    change.renamed(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
-    change.renamed(("ttl", &mut settings.ttl), ("token_ttl", &mut settings.token_ttl));
+    change.sync_renamed_field(("bound_cidrs", &mut settings.bound_cidrs), ("token_bound_cidrs", &mut settings.token_bound_cidrs));
+    change.sync_renamed_field(("max_ttl", &mut settings.max_ttl), ("token_max_ttl", &mut settings.token_max_ttl));
+    change.sync_renamed_field(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
+    change.sync_renamed_field(("ttl", &mut settings.ttl), ("token_ttl", &mut settings.token_ttl));
     settings.settle_at(cx.store.feature_level())?;
     Ok(settings)
 }
 
-fn no_password() -> Failure {
-    Failure::bad("must provide either password or password_hash")
+fn missing_password() -> Failure {
+    Failure::bad_request("must provide either password or password_hash")
 }
 
 /// What to store of a new password, or of a hash of it that was made elsewhere; `None` if neither is given.
-async fn new_hash(password: Secret, ready: Secret) -> Result<Option<Secret>, Failure> {
-    match (password.reveal(), encoding::trimmed(ready.reveal())) {
+async fn hash_to_store(password: Secret, provided_hash: Secret) -> Result<Option<Secret>, Failure> {
+    match (password.reveal(), encoding::trimmed(provided_hash.reveal())) {
         ("", "") => Ok(None),
-        (_, "") => Turn::wait().await?.hash(password).await.map(Some),
-        ("", hash) if is_bcrypt(hash) => Ok(Some(hash.to_owned().into())),
-        ("", _) => Err(Failure::bad("password_hash is not a valid bcrypt hash")),
-        _ => Err(Failure::bad(
+        (_, "") => PasswordHashPermit::acquire()
+            .await?
+            .hash(password)
+            .await
+            .map(Some),
+        ("", hash) if is_acceptable_bcrypt(hash) => Ok(Some(hash.to_owned().into())),
+        ("", _) => Err(Failure::bad_request(
+            "password_hash is not a valid bcrypt hash",
+        )),
+        _ => Err(Failure::bad_request(
             "only one of password or password_hash may be provided",
         )),
     }
 }
 
-async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<User>(&name.fold_case());
+async fn delete_user(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    cx.store.remove::<UserpassUser>(&name.fold_case());
     lockout::unlock(cx.store, &name);
     Ok(())
 }
@@ -154,7 +163,7 @@ async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
 /// A new password for a user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewPassword {
+struct UserpassPasswordRequest {
     /// The username, which is not case-sensitive.
     name: String,
     /// The new password. Either this or `password_hash` is required.
@@ -163,17 +172,18 @@ struct NewPassword {
     password_hash: Secret,
 }
 
-async fn change_password(cx: Cx<'_>, new: NewPassword) -> Result<(), Failure> {
-    let user = need(cx, &new.name).await?;
-    let hash = new_hash(new.password, new.password_hash).await?;
-    let hash = hash.ok_or_else(no_password)?;
-    cx.store.put(&new.name.fold_case(), &User { hash, ..user })
+async fn change_password(cx: Cx<'_>, params: UserpassPasswordRequest) -> Result<(), Failure> {
+    let user = require_user(cx, &params.name).await?;
+    let hash = hash_to_store(params.password, params.password_hash).await?;
+    let hash = hash.ok_or_else(missing_password)?;
+    cx.store
+        .put(&params.name.fold_case(), &UserpassUser { hash, ..user })
 }
 
 /// New policies for a user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewPolicies {
+struct UserpassPoliciesRequest {
     /// The username, which is not case-sensitive.
     name: String,
     /// Policies of the user's tokens, in addition to `default`.
@@ -182,21 +192,21 @@ struct NewPolicies {
     policies: Option<Vec<String>>,
 }
 
-async fn change_policies(cx: Cx<'_>, new: NewPolicies) -> Result<(), Failure> {
-    let mut user = need(cx, &new.name).await?;
-    let mut older = new.policies.filter(|_| new.token_policies.is_none());
-    older.iter_mut().for_each(normalize_policies);
-    if let Some(policies) = new.token_policies.or_else(|| older.clone()) {
+async fn change_policies(cx: Cx<'_>, params: UserpassPoliciesRequest) -> Result<(), Failure> {
+    let mut user = require_user(cx, &params.name).await?;
+    let mut legacy_policies = params.policies.filter(|_| params.token_policies.is_none());
+    legacy_policies.iter_mut().for_each(normalize_policies);
+    if let Some(policies) = params.token_policies.or_else(|| legacy_policies.clone()) {
         user.settings.token_policies = policies;
-        user.settings.policies = older;
+        user.settings.policies = legacy_policies;
     }
-    cx.store.put(&new.name.fold_case(), &user)
+    cx.store.put(&params.name.fold_case(), &user)
 }
 
 /// Credentials for a userpass login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Login {
+struct UserpassLoginRequest {
     /// The username, which is not case-sensitive.
     name: String,
     /// The user's password.
@@ -205,38 +215,38 @@ struct Login {
 
 async fn login(
     cx: Cx<'_>,
-    Login { name, password }: Login,
-) -> Result<Result<Grant, Failure>, Failure> {
+    UserpassLoginRequest { name, password }: UserpassLoginRequest,
+) -> Result<Result<LoginGrant, Failure>, Failure> {
     if password.reveal().is_empty() {
-        return Err(Failure::bad("missing password"));
+        return Err(Failure::bad_request("missing password"));
     }
     let name = name.fold_case();
-    let turn = Turn::wait().await?;
-    let user = find(cx, &name).await?;
-    let attempt = Attempt::begin(cx, &name, user.is_some()).await?;
+    let permit = PasswordHashPermit::acquire().await?;
+    let user = find_user(cx, &name).await?;
+    let attempt = LockoutAttempt::begin(cx, &name, user.is_some()).await?;
     let hash = user.as_ref().map(|user| user.hash.clone());
-    let is_right = turn.check(password.clone(), hash).await?;
-    let Some(mut user) = user.filter(|_| is_right) else {
-        attempt.failed(cx)?;
-        return Ok(Err(Failure::bad("invalid username or password")));
+    let is_password_valid = permit.verify(password.clone(), hash).await?;
+    let Some(mut user) = user.filter(|_| is_password_valid) else {
+        attempt.record_failure(cx)?;
+        return Ok(Err(Failure::bad_request("invalid username or password")));
     };
     let settings = user.settings.clone();
-    if !addresses::admit(&settings.token_bound_cidrs, cx.request.client) {
+    if !addresses::allows(&settings.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    attempt.succeeded(cx);
+    attempt.record_success(cx);
     if is_any_bcrypt(user.hash.reveal()) {
-        user.hash = Turn::wait().await?.hash(password).await?;
+        user.hash = PasswordHashPermit::acquire().await?.hash(password).await?;
         cx.store.put(&name, &user)?;
     }
-    Ok(Ok(Grant {
+    Ok(Ok(LoginGrant {
         display_name: name.clone(),
-        alias: Some(Alias {
+        alias: Some(LoginAlias {
             name: name.clone(),
-            metadata: Texts::new(),
+            metadata: StringMap::new(),
         }),
-        metadata: Texts::from([("username".to_owned(), name.clone())]),
-        internal: Texts::from([
+        metadata: StringMap::from([("username".to_owned(), name.clone())]),
+        internal: StringMap::from([
             ("name".to_owned(), name),
             (
                 "policies".to_owned(),
@@ -244,36 +254,45 @@ async fn login(
             ),
         ]),
         token: settings.token_settings(),
-        ..Grant::default()
+        ..LoginGrant::default()
     }))
 }
 
 /// What a login has kept.
 #[derive(Deserialize, JsonSchema)]
-struct Renewal {
+struct UserpassRenewalData {
     name: String,
     policies: String,
 }
 
 /// A token lives on as its user's settings say now; but whoever has got other policies has to log in again.
-async fn renew(cx: Cx<'_>, Renewal { name, policies }: Renewal) -> Result<TokenSettings, Failure> {
-    let settings = need(cx, &name).await?.settings;
+async fn renew(
+    cx: Cx<'_>,
+    UserpassRenewalData { name, policies }: UserpassRenewalData,
+) -> Result<TokenSettings, Failure> {
+    let settings = require_user(cx, &name).await?.settings;
     if !are_same_policies(&settings.token_policies, &policies) {
-        return Err(Failure::bad("policies have changed, not renewing"));
+        return Err(Failure::bad_request("policies have changed, not renewing"));
     }
     Ok(settings.token_settings())
 }
 
 /// Creates a user with a bcrypt hash of any cost. `fields` have no password. Returns false if the hash is too costly to be checked, so
 /// that the user needs a new password.
-pub fn import_user(cx: Cx<'_>, name: &str, fields: &Fields, hash: Secret) -> Result<bool, Failure> {
+pub fn import_user(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &RequestFields,
+    hash: Secret,
+) -> Result<bool, Failure> {
     crate::check::require(
         is_any_bcrypt(hash.reveal()),
         "the password hash is not a valid bcrypt hash",
     )?;
-    let change = crate::import::change::<Settings>(name, fields)?;
-    let settings = changed(cx, &change, Settings::default())?;
+    let change = crate::import::parse_change::<UserpassSettings>(name, fields)?;
+    let settings = apply_change(cx, &change, UserpassSettings::default())?;
     let is_usable = !is_too_costly(hash.reveal());
-    cx.store.put(&change.name, &User { hash, settings })?;
+    cx.store
+        .put(&change.name, &UserpassUser { hash, settings })?;
     Ok(is_usable)
 }

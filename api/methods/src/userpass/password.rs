@@ -11,55 +11,55 @@ use argon2::{
     password_hash::{self, phc::PasswordHash},
 };
 use bcrypt::HashParts;
-use strongroom_kit::{Failure, Secret, aside::aside};
+use strongroom_kit::{Failure, Secret, cpu_pool::run_on_cpu_pool};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+static HASHING_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
     let processors = available_parallelism().map_or(1, usize::from);
     Semaphore::new((processors / 2).max(1))
 });
 
 /// For who waits for a turn, or has one.
-static PLACES: Semaphore = Semaphore::const_new(256);
+static QUEUE_SLOTS: Semaphore = Semaphore::const_new(256);
 
 /// To be compared with when there is nothing else.
-static NOBODYS: LazyLock<Option<String>> = LazyLock::new(|| hash("").ok());
+static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("").ok());
 
 /// Leave to hash a password. What decides whether it is worth it is better read after this: it may take a while.
-pub(super) struct Turn {
-    _turn: SemaphorePermit<'static>,
-    _place: SemaphorePermit<'static>,
+pub(super) struct PasswordHashPermit {
+    _permit: SemaphorePermit<'static>,
+    _queue_slot: SemaphorePermit<'static>,
 }
 
-impl Turn {
-    pub(super) async fn wait() -> Result<Self, Failure> {
-        let too_many = Failure::Overloaded("too many concurrent password checks; try again");
-        let place = PLACES.try_acquire().map_err(|_| too_many.clone())?;
-        let turn = TURNS.acquire().await.map_err(|_| too_many)?;
+impl PasswordHashPermit {
+    pub(super) async fn acquire() -> Result<Self, Failure> {
+        let overloaded = Failure::Overloaded("too many concurrent password checks; try again");
+        let queue_slot = QUEUE_SLOTS.try_acquire().map_err(|_| overloaded.clone())?;
+        let permit = HASHING_PERMITS.acquire().await.map_err(|_| overloaded)?;
         Ok(Self {
-            _turn: turn,
-            _place: place,
+            _permit: permit,
+            _queue_slot: queue_slot,
         })
     }
 
     /// The hash to store.
     pub(super) async fn hash(self, password: Secret) -> Result<Secret, Failure> {
-        let hash = self.run(move || hash(password.reveal())).await?;
+        let hash = self.run(move || hash_password(password.reveal())).await?;
         let hash = hash.map_err(|error| Failure::Internal(error.to_string()))?;
         Ok(hash.into())
     }
 
     /// Whether `hash` is one of `password`; not if there is none.
-    pub(super) async fn check(
+    pub(super) async fn verify(
         self,
         password: Secret,
         hash: Option<Secret>,
     ) -> Result<bool, Failure> {
         self.run(move || {
             // Made by the first check, whosever it is.
-            let nobodys = NOBODYS.as_deref().unwrap_or_default();
-            let to_compare = hash.as_ref().map_or(nobodys, Secret::reveal);
-            matches(password.reveal(), to_compare) && hash.is_some()
+            let dummy_hash = DUMMY_HASH.as_deref().unwrap_or_default();
+            let stored_hash = hash.as_ref().map_or(dummy_hash, Secret::reveal);
+            verify_password(password.reveal(), stored_hash) && hash.is_some()
         })
         .await
     }
@@ -69,17 +69,17 @@ impl Turn {
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        aside(move || {
-            let done = work();
+        run_on_cpu_pool(move || {
+            let result = work();
             drop(self);
-            done
+            result
         })
         .await
     }
 }
 
 /// OWASP's least: 19 MiB, 2 passes. It takes some 30 ms.
-fn hash(password: &str) -> password_hash::Result<String> {
+fn hash_password(password: &str) -> password_hash::Result<String> {
     let mut argon2 = Argon2::default();
     if cfg!(test) {
         // Tests are about other things, and are not optimised.
@@ -88,7 +88,7 @@ fn hash(password: &str) -> password_hash::Result<String> {
     Ok(argon2.hash_password(password.as_bytes())?.to_string())
 }
 
-fn matches(password: &str, hash: &str) -> bool {
+fn verify_password(password: &str, hash: &str) -> bool {
     if is_any_bcrypt(hash) {
         return !is_too_costly(hash) && bcrypt::verify(password, hash).unwrap_or(false);
     }
@@ -101,7 +101,7 @@ fn matches(password: &str, hash: &str) -> bool {
 }
 
 /// Whether it is such a hash as Vault takes in place of a password, and one that can be checked in a second.
-pub(super) fn is_bcrypt(hash: &str) -> bool {
+pub(super) fn is_acceptable_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| (4..=14).contains(&parts.get_cost()))
 }
 
@@ -123,7 +123,7 @@ mod tests {
     fn a_password_has_a_hash() {
         let costs = (Params::DEFAULT_M_COST, Params::DEFAULT_T_COST);
         assert_eq!(costs, (19 << 10, 2), "what OWASP asks for at least");
-        let ours = hash("päss").unwrap();
+        let ours = hash_password("päss").unwrap();
         assert!(ours.starts_with("$argon2id$v=19$"), "{ours}");
         // From bcrypt's test vectors.
         let theirs = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
@@ -135,11 +135,15 @@ mod tests {
             ("U*V", theirs, false),
             ("", "", false),
         ] {
-            assert_eq!(matches(password, hash), want, "{password} {hash}");
+            assert_eq!(verify_password(password, hash), want, "{password} {hash}");
         }
         let slow = theirs.replace("$05$", "$15$");
-        assert!(is_bcrypt(theirs) && !is_bcrypt(&slow) && !is_bcrypt(&ours));
+        assert!(
+            is_acceptable_bcrypt(theirs)
+                && !is_acceptable_bcrypt(&slow)
+                && !is_acceptable_bcrypt(&ours)
+        );
         assert!(!is_too_costly(&slow));
-        assert!(!matches("U*U", &theirs.replace("$05$", "$31$")));
+        assert!(!verify_password("U*U", &theirs.replace("$05$", "$31$")));
     }
 }

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant, Lockout,
+    AuthRequirement, Failure, LockoutConfig, LoginGrant,
     Operation::{self, Delete, List, Read, Write},
-    Seconds, Transaction, Who, lockout,
+    Seconds, Transaction, lockout,
     testing::TestMount,
 };
 
@@ -25,7 +25,7 @@ async fn say(mount: &TestMount<'_>, operation: Operation, path: &str, body: &str
     }
 }
 
-async fn log_in(mount: &TestMount<'_>, name: &str, password: &str) -> Result<Grant, Failure> {
+async fn log_in(mount: &TestMount<'_>, name: &str, password: &str) -> Result<LoginGrant, Failure> {
     let path = format!("login/{name}");
     let answer = mount
         .run(Write, &path, json!({"password": password}))
@@ -41,8 +41,8 @@ async fn bob() -> TestMount<'static> {
     mount
 }
 
-fn wrong() -> Result<Grant, Failure> {
-    Err(Failure::bad("invalid username or password"))
+fn wrong() -> Result<LoginGrant, Failure> {
+    Err(Failure::bad_request("invalid username or password"))
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn users_are_as_in_vault() {
             "{operation:?} {path} {body}"
         );
     }
-    assert!(mount.data.all().is_empty());
+    assert!(mount.data.paths().is_empty());
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn who_gives_wrong_passwords_has_to_wait() {
 #[tokio::test]
 async fn failed_logins_are_forgotten_in_time() {
     let mut mount = bob().await;
-    mount.lockout = Some(Lockout {
+    mount.lockout = Some(LockoutConfig {
         threshold: 2,
         duration: 100,
         counter_reset: 10,
@@ -184,7 +184,7 @@ async fn failed_logins_are_forgotten_in_time() {
         assert_eq!(log_in(&mount, "bob", "wrong").await, wrong());
     }
     assert!(log_in(&mount, "bob", "right").await.is_ok());
-    assert_eq!(mount.data.all().len(), 1, "a success forgets them too");
+    assert_eq!(mount.data.paths().len(), 1, "a success forgets them too");
     for _ in 0..2 {
         assert_eq!(log_in(&mount, "bob", "wrong").await, wrong());
     }
@@ -202,7 +202,7 @@ async fn locked_users_are_listed_and_can_be_let_in() {
         }
     }
     let store = Transaction::new(&mount.data);
-    let locked = lockout::locked(&store, mount.lockout, mount.now_ms).await;
+    let locked = lockout::locked_users(&store, mount.lockout, mount.now_ms).await;
     assert_eq!(locked.unwrap(), ["bob"]);
     lockout::unlock(&store, "Bob");
     assert!(mount.data.commit(store.finish()));
@@ -215,11 +215,11 @@ async fn failed_logins_that_meet_are_all_counted() {
     for name in ["bob", "eve"] {
         let path = format!("login/{name}");
         let (_, first) = mount
-            .decide(Write, &path, r#"{"password":"a"}"#)
+            .run_uncommitted(Write, &path, r#"{"password":"a"}"#)
             .await
             .unwrap();
         let (_, second) = mount
-            .decide(Write, &path, r#"{"password":"b"}"#)
+            .run_uncommitted(Write, &path, r#"{"password":"b"}"#)
             .await
             .unwrap();
         assert!(mount.data.commit(first));
@@ -239,7 +239,7 @@ async fn a_bcrypt_hash_is_replaced_at_the_first_login() {
         .unwrap();
     assert_eq!(log_in(&mount, "bob", "U*V").await, wrong());
     let (_, gathered) = mount
-        .decide(Write, "login/bob", r#"{"password":"U*U"}"#)
+        .run_uncommitted(Write, "login/bob", r#"{"password":"U*U"}"#)
         .await
         .unwrap();
     let user = gathered
@@ -273,7 +273,7 @@ async fn a_token_lives_on_as_its_user_says_now() {
         .unwrap();
     assert_eq!(
         mount.renew(&grant.internal).await,
-        Err(Failure::bad("policies have changed, not renewing"))
+        Err(Failure::bad_request("policies have changed, not renewing"))
     );
     mount.run(Delete, "users/bob", "{}").await.unwrap();
     assert!(mount.renew(&grant.internal).await.is_err());
@@ -283,7 +283,7 @@ async fn a_token_lives_on_as_its_user_says_now() {
 fn only_logins_are_open() {
     let rows = table("userpass").unwrap().rows();
     let open: Vec<_> = rows
-        .filter(|row| row.who != Who::Capable)
+        .filter(|row| row.auth != AuthRequirement::Capability)
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login/{name}"]);

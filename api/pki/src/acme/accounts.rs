@@ -2,29 +2,37 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use strongroom_kit::{Answer, Cx, Failure, made};
+use strongroom_kit::{Cx, Failure, Response, random};
 
 use super::{
-    bindings::Binding,
-    directory::Directory,
-    from_level_2,
-    jws::{Jwk, Jws},
-    problem::{Kind, Outcome, Problem, Refused},
-    records::{Account, AccountKey},
-    request::{account_of, by_account, by_key, finish, json_answer, name_of},
-    schedule,
+    bindings::AcmeEabKey,
+    directory::AcmeDirectory,
+    if_feature_level_2,
+    jws::{AcmeJwk, AcmeJws},
+    problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
+    records::{AcmeAccountKeyIndex, AcmeAccountRecord},
+    request::{
+        account_id_for_key, authenticate_by_account, authenticate_by_jwk, finish_response,
+        json_response, thumbprint_hex,
+    },
+    tidy_index,
 };
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Wanted {
+struct AcmeAccountPayload {
     contact: Option<Vec<String>>,
     only_return_existing: bool,
-    external_account_binding: Option<Jws>,
+    external_account_binding: Option<AcmeJws>,
     status: String,
 }
 
-fn answer(directory: &Directory, status: u16, id: &str, account: &Account) -> Outcome {
+fn account_response(
+    directory: &AcmeDirectory,
+    status: u16,
+    id: &str,
+    account: &AcmeAccountRecord,
+) -> AcmeResult {
     let url = directory.url(&format!("account/{id}"));
     let body = json!({
         "status": account.status,
@@ -32,205 +40,210 @@ fn answer(directory: &Directory, status: u16, id: &str, account: &Account) -> Ou
         "termsOfServiceAgreed": true,
         "orders": directory.url("orders"),
     });
-    let mut answer = json_answer(status, &body)?;
-    answer.headers.push(("location", url));
-    Ok(answer)
+    let mut response = json_response(status, &body)?;
+    response.headers.push(("location", url));
+    Ok(response)
 }
 
 /// Longest list of contacts, and longest of them.
-const MOST_CONTACTS: (usize, usize) = (10, 320);
+const MAX_CONTACT_COUNT_AND_LEN: (usize, usize) = (10, 320);
 
-fn check_contact(contact: &[String]) -> Result<(), Problem> {
-    let (most, longest) = MOST_CONTACTS;
-    let is_mail = |url: &String| url.starts_with("mailto:") && url.len() <= longest;
-    if contact.len() <= most && contact.iter().all(is_mail) {
+fn check_contact(contact: &[String]) -> Result<(), AcmeProblem> {
+    let (max_count, max_len) = MAX_CONTACT_COUNT_AND_LEN;
+    let is_mailto = |url: &String| url.starts_with("mailto:") && url.len() <= max_len;
+    if contact.len() <= max_count && contact.iter().all(is_mailto) {
         return Ok(());
     }
-    Err(Problem::new(
-        Kind::UnsupportedContact,
+    Err(AcmeProblem::new(
+        AcmeProblemType::UnsupportedContact,
         "contacts must be mailto: URLs: at most 10, each of at most 320 characters",
     ))
 }
 
 /// `acme/new-account`.
-pub(crate) async fn make(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, make_or_find(cx, &jws).await).await
+pub(crate) async fn new_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, find_or_create_account(cx, &jws).await).await
 }
 
-async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, key) = by_key(cx, jws).await?;
-    let directory = &signed.directory;
-    let wanted: Wanted = signed.said()?;
-    if let Some(id) = account_of(cx, &key).await? {
-        let account = cx.store.need::<Account>(&id).await?;
+async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, key) = authenticate_by_jwk(cx, jws).await?;
+    let directory = &request.directory;
+    let payload: AcmeAccountPayload = request.parse_payload()?;
+    if let Some(id) = account_id_for_key(cx, &key).await? {
+        let account = cx.store.get_or_not_found::<AcmeAccountRecord>(&id).await?;
         account.check_directory(directory)?;
-        return answer(directory, 200, &id, &account);
+        return account_response(directory, 200, &id, &account);
     }
-    if wanted.only_return_existing {
-        return Err(
-            Problem::new(Kind::AccountDoesNotExist, "no account exists for this key").into(),
-        );
+    if payload.only_return_existing {
+        return Err(AcmeProblem::new(
+            AcmeProblemType::AccountDoesNotExist,
+            "no account exists for this key",
+        )
+        .into());
     }
-    let contact = wanted.contact.unwrap_or_default();
+    let contact = payload.contact.unwrap_or_default();
     check_contact(&contact)?;
-    let eab = match &wanted.external_account_binding {
-        Some(binding) => Some(bind(cx, directory, binding, &key).await?),
-        None if directory.settings.eab_policy == "not-required" => None,
+    let eab = match &payload.external_account_binding {
+        Some(binding) => Some(consume_eab_key(cx, directory, binding, &key).await?),
+        None if directory.config.eab_policy == "not-required" => None,
         None => {
-            let why = "this directory requires an externalAccountBinding";
-            return Err(Problem::new(Kind::ExternalAccountRequired, why).into());
+            let detail = "this directory requires an externalAccountBinding";
+            return Err(AcmeProblem::new(AcmeProblemType::ExternalAccountRequired, detail).into());
         }
     };
     let (eab, eab_created_ms) = eab.unzip();
-    let id = made::uuid().map_err(Failure::from)?;
-    let name = name_of(&key)?;
-    let account = Account {
+    let id = random::uuid().map_err(Failure::from)?;
+    let key_path = thumbprint_hex(&key)?;
+    let account = AcmeAccountRecord {
         key,
         status: "valid".to_owned(),
         contact,
         eab,
         created_ms: cx.request.now_ms,
-        directory: from_level_2(cx, directory.path.clone()),
-        eab_created_ms: from_level_2(cx, eab_created_ms).flatten(),
+        directory: if_feature_level_2(cx, directory.path.clone()),
+        eab_created_ms: if_feature_level_2(cx, eab_created_ms).flatten(),
         revoked_ms: None,
     };
     cx.store.put(&id, &account)?;
-    schedule::ACCOUNTS.add(cx, &id, account.changed_at());
-    let account_key = AccountKey {
+    tidy_index::ACCOUNTS.add(cx, &id, account.changed_at_secs());
+    let account_key = AcmeAccountKeyIndex {
         account: id.clone(),
     };
-    cx.store.put(&name, &account_key)?;
-    answer(directory, 201, &id, &account)
+    cx.store.put(&key_path, &account_key)?;
+    account_response(directory, 201, &id, &account)
 }
 
 /// Takes the binding that a request shows, which is good once. Returns its ID and its creation time.
-async fn bind(
+async fn consume_eab_key(
     cx: Cx<'_>,
-    directory: &Directory,
-    shown: &Jws,
-    key: &Jwk,
-) -> Result<(String, u64), Refused> {
-    let refuse = |why: &str| Refused::from(Problem::new(Kind::Unauthorized, why));
-    let header = shown.header()?;
+    directory: &AcmeDirectory,
+    eab_jws: &AcmeJws,
+    key: &AcmeJwk,
+) -> Result<(String, u64), AcmeError> {
+    let unauthorized =
+        |detail: &str| AcmeError::from(AcmeProblem::new(AcmeProblemType::Unauthorized, detail));
+    let header = eab_jws.unverified_header()?;
     let id = header
         .kid
-        .ok_or_else(|| refuse("the external account binding has no 'kid'"))?;
+        .ok_or_else(|| unauthorized("the external account binding has no 'kid'"))?;
     if header.alg != "HS256" || header.url != directory.url("new-account") {
-        return Err(refuse(
+        return Err(unauthorized(
             "the external account binding must use HS256 and the URL of this request",
         ));
     }
     // An id is a UUID: nothing else is looked for.
-    let is_id = id
+    let is_uuid = id
         .bytes()
         .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         && !id.is_empty();
-    let binding = if is_id {
-        cx.store.get::<Binding>(&id).await?
+    let binding = if is_uuid {
+        cx.store.get::<AcmeEabKey>(&id).await?
     } else {
         None
     };
     let binding = binding.ok_or_else(|| {
-        refuse("the external account binding key does not exist or was already used")
+        unauthorized("the external account binding key does not exist or was already used")
     })?;
-    let secret = super::jws::decode(binding.key.reveal())?;
-    let bound: Jwk = serde_json::from_slice(&shown.open_by_secret(&secret)?)
-        .map_err(|_| refuse("the payload of the external account binding is not a JWK"))?;
-    if bound.thumbprint()? != key.thumbprint()? {
-        return Err(refuse(
+    let secret = super::jws::decode_base64url(binding.key.reveal())?;
+    let bound_key: AcmeJwk = serde_json::from_slice(&eab_jws.verify_hmac(&secret)?)
+        .map_err(|_| unauthorized("the payload of the external account binding is not a JWK"))?;
+    if bound_key.thumbprint()? != key.thumbprint()? {
+        return Err(unauthorized(
             "the external account binding is for a different account key",
         ));
     }
     if binding.directory.strip_suffix("directory") != Some(directory.path.as_str()) {
-        return Err(refuse(
+        return Err(unauthorized(
             "the binding was created for a different ACME directory",
         ));
     }
-    cx.store.remove::<Binding>(&id);
+    cx.store.remove::<AcmeEabKey>(&id);
     Ok((id, binding.created_ms))
 }
 
 /// `acme/account/{kid}`.
-pub(crate) async fn change(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, changed(cx, &jws).await).await
+pub(crate) async fn update_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_update_account(cx, &jws).await).await
 }
 
-async fn changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, id, mut account) = by_account(cx, jws).await?;
+async fn try_update_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, id, mut account) = authenticate_by_account(cx, jws).await?;
     if cx.request.path.rsplit('/').next() != Some(id.as_str()) {
-        return Err(Problem::new(
-            Kind::Unauthorized,
+        return Err(AcmeProblem::new(
+            AcmeProblemType::Unauthorized,
             "the account in the URL is not the account that signed the request",
         )
         .into());
     }
-    let wanted: Wanted = signed.said()?;
-    let mut is_new = false;
-    if let Some(contact) = wanted.contact {
+    let payload: AcmeAccountPayload = request.parse_payload()?;
+    let mut is_changed = false;
+    if let Some(contact) = payload.contact {
         check_contact(&contact)?;
         account.contact = contact;
-        is_new = true;
+        is_changed = true;
     }
-    match wanted.status.as_str() {
+    match payload.status.as_str() {
         "" | "valid" => {}
         "deactivated" => {
-            account.status = wanted.status;
-            is_new = true;
+            account.status = payload.status;
+            is_changed = true;
         }
         _ => {
-            let why = "the account status can only be changed to deactivated";
-            return Err(Problem::new(Kind::Malformed, why).into());
+            let detail = "the account status can only be changed to deactivated";
+            return Err(AcmeProblem::new(AcmeProblemType::Malformed, detail).into());
         }
     }
-    if is_new {
+    if is_changed {
         cx.store.put(&id, &account)?;
     }
-    answer(&signed.directory, 200, &id, &account)
+    account_response(&request.directory, 200, &id, &account)
 }
 
 /// `acme/key-change` (RFC 8555 §7.3.5).
-pub(crate) async fn change_key(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, key_changed(cx, &jws).await).await
+pub(crate) async fn change_account_key(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_change_account_key(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeyChange {
+struct AcmeKeyChangePayload {
     account: String,
-    old_key: Jwk,
+    old_key: AcmeJwk,
 }
 
-async fn key_changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, id, mut account) = by_account(cx, jws).await?;
-    let refuse = |why: &str| Refused::from(Problem::new(Kind::Malformed, why));
-    let inner: Jws = signed.said()?;
-    let header = inner.header()?;
-    let key = header
+async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, id, mut account) = authenticate_by_account(cx, jws).await?;
+    let malformed =
+        |detail: &str| AcmeError::from(AcmeProblem::new(AcmeProblemType::Malformed, detail));
+    let inner: AcmeJws = request.parse_payload()?;
+    let header = inner.unverified_header()?;
+    let new_key = header
         .jwk
-        .ok_or_else(|| refuse("the inner JWS must contain the new key as 'jwk'"))?;
-    if header.url != signed.directory.url("key-change") {
-        return Err(refuse(
+        .ok_or_else(|| malformed("the inner JWS must contain the new key as 'jwk'"))?;
+    if header.url != request.directory.url("key-change") {
+        return Err(malformed(
             "the 'url' of the inner JWS does not match the request",
         ));
     }
-    let said = inner.open(&header.alg, &key)?.unwrap_or_default();
-    let said: KeyChange = serde_json::from_slice(&said)
-        .map_err(|_| refuse("the payload of the inner JWS could not be parsed"))?;
-    let is_own = said.account.rsplit('/').next() == Some(id.as_str());
-    if !is_own || said.old_key.thumbprint()? != account.key.thumbprint()? {
-        return Err(refuse(
+    let payload = inner.verify(&header.alg, &new_key)?.unwrap_or_default();
+    let payload: AcmeKeyChangePayload = serde_json::from_slice(&payload)
+        .map_err(|_| malformed("the payload of the inner JWS could not be parsed"))?;
+    let is_same_account = payload.account.rsplit('/').next() == Some(id.as_str());
+    if !is_same_account || payload.old_key.thumbprint()? != account.key.thumbprint()? {
+        return Err(malformed(
             "the 'account' or 'oldKey' of the inner JWS does not match this account",
         ));
     }
-    if account_of(cx, &key).await?.is_some() {
-        return Err(refuse("the new key is already used by another account"));
+    if account_id_for_key(cx, &new_key).await?.is_some() {
+        return Err(malformed("the new key is already used by another account"));
     }
-    cx.store.remove::<AccountKey>(&name_of(&account.key)?);
-    let account_key = AccountKey {
+    cx.store
+        .remove::<AcmeAccountKeyIndex>(&thumbprint_hex(&account.key)?);
+    let account_key = AcmeAccountKeyIndex {
         account: id.clone(),
     };
-    cx.store.put(&name_of(&key)?, &account_key)?;
-    account.key = key;
+    cx.store.put(&thumbprint_hex(&new_key)?, &account_key)?;
+    account.key = new_key;
     cx.store.put(&id, &account)?;
-    answer(&signed.directory, 200, &id, &account)
+    account_response(&request.directory, 200, &id, &account)
 }

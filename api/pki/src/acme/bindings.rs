@@ -3,14 +3,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Name, Secret, made};
+use strongroom_kit::{Cx, Data, Failure, NamePath, Response, Secret, StoredRecord, random};
 
-use super::jws::encode;
+use super::jws::encode_base64url;
 use crate::time;
 
 /// A key by which somebody can make one account.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Binding {
+pub(super) struct AcmeEabKey {
     /// Base64url.
     pub(super) key: Secret,
     /// As `roles/web/acme/directory`.
@@ -19,14 +19,14 @@ pub(super) struct Binding {
     pub(super) created_ms: u64,
 }
 
-impl Kept for Binding {
+impl StoredRecord for AcmeEabKey {
     const FOLDER: &str = "secret/acme-bindings";
     const WRAPPED: bool = true;
 }
 
 /// A new external account binding (EAB) key.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct NewBinding {
+pub(crate) struct AcmeEabKeyResponse {
     /// ACME directory in which the binding key is valid.
     acme_directory: String,
     /// Creation time of the binding key, in RFC 3339 format.
@@ -40,19 +40,22 @@ pub(crate) struct NewBinding {
 }
 
 /// Makes one for the directory in whose path it is asked for.
-pub(crate) async fn new_binding(cx: Cx<'_>, (): ()) -> Result<Data<NewBinding>, Failure> {
-    let id = made::uuid()?;
-    let key = encode(&*made::bytes(32)?);
-    let inside = cx.request.path.trim_end_matches("new-eab");
-    let binding = Binding {
+pub(crate) async fn create_eab_key(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<AcmeEabKeyResponse>, Failure> {
+    let id = random::uuid()?;
+    let key = encode_base64url(&*random::bytes(32)?);
+    let directory_path = cx.request.path.trim_end_matches("new-eab");
+    let binding = AcmeEabKey {
         key: key.clone().into(),
-        directory: [inside, "directory"].concat(),
+        directory: [directory_path, "directory"].concat(),
         created_ms: cx.request.now_ms,
     };
     cx.store.put(&id, &binding)?;
-    Ok(Data(NewBinding {
+    Ok(Data(AcmeEabKeyResponse {
         acme_directory: binding.directory,
-        created_on: time::of_ms(binding.created_ms),
+        created_on: time::ms_to_rfc3339(binding.created_ms),
         id,
         key: key.into(),
         key_type: "hs",
@@ -60,30 +63,33 @@ pub(crate) async fn new_binding(cx: Cx<'_>, (): ()) -> Result<Data<NewBinding>, 
 }
 
 /// Lists those that nobody has used.
-pub(crate) async fn bindings(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let keys = cx.store.names_page::<Binding>("", &cx.page()?).await?;
+pub(crate) async fn list_eab_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let keys = cx.store.names_page::<AcmeEabKey>("", &cx.page()?).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
-    let mut info = Map::new();
+    let mut key_info = Map::new();
     for id in &keys {
-        if let Some(binding) = cx.store.get::<Binding>(id).await? {
-            let about: Value = json!({
+        if let Some(binding) = cx.store.get::<AcmeEabKey>(id).await? {
+            let entry: Value = json!({
                 "acme_directory": binding.directory,
-                "created_on": time::of_ms(binding.created_ms),
+                "created_on": time::ms_to_rfc3339(binding.created_ms),
                 "key_type": "hs",
             });
-            info.insert(id.clone(), about);
+            key_info.insert(id.clone(), entry);
         }
     }
-    Answer::of(&json!({ "keys": keys, "key_info": info }))
+    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
 /// Removes one.
-pub(crate) async fn remove_binding(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
-    if cx.store.get::<Binding>(&name).await?.is_none() {
-        return Ok(Answer::default().warn("No key id found with the given id"));
+pub(crate) async fn delete_eab_key(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Response, Failure> {
+    if cx.store.get::<AcmeEabKey>(&name).await?.is_none() {
+        return Ok(Response::default().with_warning("No key id found with the given id"));
     }
-    cx.store.remove::<Binding>(&name);
-    Ok(Answer::default())
+    cx.store.remove::<AcmeEabKey>(&name);
+    Ok(Response::default())
 }

@@ -1,93 +1,100 @@
 //! `config/acme`: reads and updates the ACME settings.
 
-use strongroom_kit::{Answer, Change, Cx, Failure, Feature, Seconds};
+use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, Response, Seconds};
 
 use super::{
-    reach,
-    request::keep_nonce_key,
-    settings::{Settings, is_default_max_ttl},
-    targets::Local,
+    challenge_client,
+    request::ensure_nonce_key,
+    settings::{AcmeConfig, is_default_max_ttl},
+    targets::LocalNetworkPolicy,
 };
-use crate::{authorities::Register, role::Role, settings::Cluster};
+use crate::{authorities::PkiRegistry, role::PkiRole, settings::PkiClusterConfig};
 
 /// Reads them.
-pub(crate) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let settings = cx.store.get::<Settings>("").await?;
-    settings.unwrap_or_default().response()
+pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let config = cx.store.get::<AcmeConfig>("").await?;
+    config.unwrap_or_default().to_response()
 }
 
 /// Changes them.
-pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let old = cx.store.get::<Settings>("").await?.unwrap_or_default();
+pub(crate) async fn update_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<AcmeConfig>,
+) -> Result<Response, Failure> {
+    let old = cx.store.get::<AcmeConfig>("").await?.unwrap_or_default();
     let old_max_ttl = old.max_ttl;
-    let mut settings = change.onto(Some(old))?;
-    let is_zero = settings.max_ttl.0 == 0;
-    settings.max_ttl = Seconds(settings.max_ttl.or(old_max_ttl.0));
-    let is_set = !is_default_max_ttl(&settings.max_ttl);
-    Feature::VaultSettings.require_for("max_ttl", is_set, cx.store.feature_level())?;
+    let mut config = change.apply_to(Some(old))?;
+    let is_max_ttl_zero = config.max_ttl.0 == 0;
+    config.max_ttl = Seconds(config.max_ttl.or(old_max_ttl.0));
+    let has_custom_max_ttl = !is_default_max_ttl(&config.max_ttl);
+    Feature::VaultSettings.require_for("max_ttl", has_custom_max_ttl, cx.store.feature_level())?;
     if !matches!(
-        settings.eab_policy.as_str(),
+        config.eab_policy.as_str(),
         "not-required" | "new-account-required" | "always-required"
     ) {
-        return Err(Failure::listed(
+        return Err(Failure::bad_request_multierror(
             "eab_policy must be not-required, new-account-required or always-required",
         ));
     }
-    let policy = settings.default_directory_policy.as_str();
-    let named = policy.strip_prefix("role:").filter(|name| !name.is_empty());
-    if named.is_none() && !matches!(policy, "sign-verbatim" | "forbid") {
-        return Err(Failure::listed(&format!(
+    let policy = config.default_directory_policy.as_str();
+    let default_role = policy.strip_prefix("role:").filter(|name| !name.is_empty());
+    if default_role.is_none() && !matches!(policy, "sign-verbatim" | "forbid") {
+        return Err(Failure::bad_request_multierror(&format!(
             "invalid default_directory_policy: string {policy} not a valid Default Directory Policy"
         )));
     }
-    let roles = settings.allowed_roles.iter().map(String::as_str);
-    for name in roles.filter(|name| *name != "*").chain(named) {
-        if cx.store.get::<Role>(name).await?.is_none() {
-            return Err(Failure::listed(&format!(
+    let roles = config.allowed_roles.iter().map(String::as_str);
+    for name in roles.filter(|name| *name != "*").chain(default_role) {
+        if cx.store.get::<PkiRole>(name).await?.is_none() {
+            return Err(Failure::bad_request_multierror(&format!(
                 "allowed_role {name} is not a valid acme role: role does not exist"
             )));
         }
     }
-    let names_roles = change.names("allowed_roles") || change.names("default_directory_policy");
-    if names_roles && named.is_some_and(|name| !settings.allows_role(name)) {
-        return Err(Failure::listed(&format!(
+    let sets_roles =
+        change.has_field("allowed_roles") || change.has_field("default_directory_policy");
+    if sets_roles && default_role.is_some_and(|name| !config.allows_role(name)) {
+        return Err(Failure::bad_request_multierror(&format!(
             "default directory policy {policy} was not specified in allowed_roles"
         )));
     }
-    if change.names("allowed_issuers") {
-        let register = Register::load(cx).await?;
-        for name in settings.allowed_issuers.iter().filter(|name| *name != "*") {
-            register.issuer(name).map_err(|why| {
-                Failure::listed(&format!("failed validating allowed_issuers: {why}"))
+    if change.has_field("allowed_issuers") {
+        let registry = PkiRegistry::load(cx).await?;
+        for name in config.allowed_issuers.iter().filter(|name| *name != "*") {
+            registry.resolve_issuer(name).map_err(|reason| {
+                Failure::bad_request_multierror(&format!(
+                    "failed validating allowed_issuers: {reason}"
+                ))
             })?;
         }
     }
-    if !settings.dns_resolver.is_empty()
-        && settings
-            .dns_resolver
-            .parse::<std::net::SocketAddr>()
-            .is_err()
+    if !config.dns_resolver.is_empty()
+        && config.dns_resolver.parse::<std::net::SocketAddr>().is_err()
     {
-        return Err(Failure::listed(
+        return Err(Failure::bad_request_multierror(
             "failed to parse DNS resolver address: it must be an IP address and a port, such as 192.0.2.1:53",
         ));
     }
-    reach::check_ranges(&settings.challenge_excluded_ip_ranges)?;
-    reach::check_ranges(&settings.challenge_permitted_ip_ranges)?;
-    if settings.enabled {
-        let cluster = cx.store.get::<Cluster>("").await?.unwrap_or_default();
+    challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
+    challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
+    if config.enabled {
+        let cluster = cx
+            .store
+            .get::<PkiClusterConfig>("")
+            .await?
+            .unwrap_or_default();
         if cluster.path.is_empty() {
-            return Err(Failure::listed(
+            return Err(Failure::bad_request_multierror(
                 "ACME needs the mount's URL: set path at config/cluster",
             ));
         }
-        keep_nonce_key(cx).await?;
+        ensure_nonce_key(cx).await?;
     }
-    Local::restrict_if_new(cx).await?;
-    cx.store.put("", &settings)?;
-    let response = settings.response()?;
-    Ok(if is_zero {
-        response.warn("max_ttl is unchanged: it must be greater than 0")
+    LocalNetworkPolicy::restrict_if_new(cx).await?;
+    cx.store.put("", &config)?;
+    let response = config.to_response()?;
+    Ok(if is_max_ttl_zero {
+        response.with_warning("max_ttl is unchanged: it must be greater than 0")
     } else {
         response
     })

@@ -3,57 +3,61 @@
 use strongroom_kit::{Cx, Failure};
 
 use super::{
-    problem::{Kind, Problem, Refused},
-    settings::Settings,
+    problem::{AcmeError, AcmeProblem, AcmeProblemType},
+    settings::AcmeConfig,
 };
-use crate::settings::Cluster;
+use crate::settings::PkiClusterConfig;
 
 /// What stands before `acme/` in the request's path, and behind it.
-pub(super) fn split(cx: Cx<'_>) -> (&str, &str) {
+pub(super) fn split_request_path(cx: Cx<'_>) -> (&str, &str) {
     let path = cx.request.path;
     // The last one: a role may have this name too.
-    let at = path.rfind("acme/").unwrap_or_default();
-    let (before, inside) = path.split_at_checked(at).unwrap_or_default();
-    (before, inside.trim_start_matches("acme/"))
+    let offset = path.rfind("acme/").unwrap_or_default();
+    let (prefix, subpath) = path.split_at_checked(offset).unwrap_or_default();
+    (prefix, subpath.trim_start_matches("acme/"))
 }
 
 /// The name behind `word`, and what follows it.
-fn named<'p>(path: &'p str, word: &str) -> (Option<String>, &'p str) {
-    let found = path
-        .strip_prefix(word)
+fn take_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p str) {
+    let parts = path
+        .strip_prefix(prefix)
         .and_then(|rest| rest.split_once('/'));
-    found.map_or((None, path), |(name, rest)| (Some(name.to_owned()), rest))
+    parts.map_or((None, path), |(name, rest)| (Some(name.to_owned()), rest))
 }
 
 /// Where a request came in.
 #[derive(Clone, Debug)]
-pub(super) struct Directory {
+pub(super) struct AcmeDirectory {
     /// Address of `acme/`, with the slash.
-    pub(super) base: String,
+    pub(super) base_url: String,
     /// The directory's path inside the mount, such as `roles/web/acme/`.
     pub(super) path: String,
     pub(super) issuer: Option<String>,
     pub(super) role: Option<String>,
-    pub(super) settings: Settings,
+    pub(super) config: AcmeConfig,
 }
 
-impl Directory {
+impl AcmeDirectory {
     /// 404 unless ACME is enabled.
-    pub(super) async fn of(cx: Cx<'_>) -> Result<Self, Refused> {
-        let settings = cx.store.get::<Settings>("").await?.unwrap_or_default();
-        let cluster = cx.store.get::<Cluster>("").await?.unwrap_or_default();
-        if !settings.enabled || cluster.path.is_empty() {
+    pub(super) async fn from_request(cx: Cx<'_>) -> Result<Self, AcmeError> {
+        let config = cx.store.get::<AcmeConfig>("").await?.unwrap_or_default();
+        let cluster = cx
+            .store
+            .get::<PkiClusterConfig>("")
+            .await?
+            .unwrap_or_default();
+        if !config.enabled || cluster.path.is_empty() {
             return Err(Failure::NotFound.into());
         }
-        let (inside, _) = split(cx);
-        let (issuer, below) = named(inside, "issuer/");
-        let (role, _) = named(below, "roles/");
+        let (prefix, _) = split_request_path(cx);
+        let (issuer, rest) = take_named_segment(prefix, "issuer/");
+        let (role, _) = take_named_segment(rest, "roles/");
         let directory = Self {
-            base: format!("{}/{inside}acme/", cluster.path.trim_end_matches('/')),
-            path: format!("{inside}acme/"),
+            base_url: format!("{}/{prefix}acme/", cluster.path.trim_end_matches('/')),
+            path: format!("{prefix}acme/"),
             issuer,
             role,
-            settings,
+            config,
         };
         if let Some(role) = &directory.role {
             directory.check_role(role)?;
@@ -64,29 +68,29 @@ impl Directory {
         Ok(directory)
     }
 
-    pub(super) fn check_role(&self, name: &str) -> Result<(), Problem> {
-        if self.settings.allows_role(name) {
+    pub(super) fn check_role(&self, name: &str) -> Result<(), AcmeProblem> {
+        if self.config.allows_role(name) {
             return Ok(());
         }
-        let why = "ACME is not allowed for this role: see allowed_roles";
-        Err(Problem::new(Kind::Unauthorized, why))
+        let detail = "ACME is not allowed for this role: see allowed_roles";
+        Err(AcmeProblem::new(AcmeProblemType::Unauthorized, detail))
     }
 
-    pub(super) async fn check_issuer(&self, cx: Cx<'_>, reference: &str) -> Result<(), Refused> {
-        if self.settings.allows_issuer(cx, reference).await? {
+    pub(super) async fn check_issuer(&self, cx: Cx<'_>, issuer_ref: &str) -> Result<(), AcmeError> {
+        if self.config.allows_issuer(cx, issuer_ref).await? {
             return Ok(());
         }
-        let why = "ACME is not allowed for this issuer: see allowed_issuers";
-        Err(Problem::new(Kind::Unauthorized, why).into())
+        let detail = "ACME is not allowed for this issuer: see allowed_issuers";
+        Err(AcmeProblem::new(AcmeProblemType::Unauthorized, detail).into())
     }
 
-    pub(super) fn url(&self, inside: &str) -> String {
-        [self.base.as_str(), inside].concat()
+    pub(super) fn url(&self, subpath: &str) -> String {
+        [self.base_url.as_str(), subpath].concat()
     }
 }
 
 /// The id in the request's path: `order/ID/…`.
 pub(super) fn id_in_path(cx: Cx<'_>) -> &str {
-    let (_, inside) = split(cx);
-    inside.split('/').nth(1).unwrap_or_default()
+    let (_, subpath) = split_request_path(cx);
+    subpath.split('/').nth(1).unwrap_or_default()
 }

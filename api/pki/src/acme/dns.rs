@@ -15,7 +15,7 @@ use hickory_resolver::{
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use super::problem::{Kind, Problem};
+use super::problem::{AcmeProblem, AcmeProblemType};
 
 /// For one query to the name servers. It is repeated once.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,78 +23,81 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const RESOLUTION_DELAY: Duration = Duration::from_millis(500);
 
 /// The addresses of `name`. A failure for one address family does not discard the other's.
-pub(super) async fn addresses(
+pub(super) async fn lookup_addresses(
     server: Option<SocketAddr>,
     name: &str,
-) -> Result<Vec<IpAddr>, Problem> {
+) -> Result<Vec<IpAddr>, AcmeProblem> {
     if server.is_none() {
         // The system's resolver also knows `/etc/hosts`.
-        let found = lookup_host((name, 0)).await;
-        let found = found.map_err(|error| problem(name, &error))?;
-        return Ok(found.map(|address| address.ip()).collect());
+        let resolved = lookup_host((name, 0)).await;
+        let resolved = resolved.map_err(|error| dns_problem(name, &error))?;
+        return Ok(resolved.map(|address| address.ip()).collect());
     }
-    let [mut v4, mut v6] =
-        [RecordType::A, RecordType::AAAA].map(|kind| Box::pin(records(server, name, kind)));
-    let (first, other) = tokio::select! {
+    let [mut v4, mut v6] = [RecordType::A, RecordType::AAAA]
+        .map(|record_type| Box::pin(lookup_records(server, name, record_type)));
+    let (first, second) = tokio::select! {
         first = &mut v4 => (first, v6),
         first = &mut v6 => (first, v4),
     };
-    let found = match first {
-        Ok(mut found) if !found.is_empty() => {
-            if let Ok(Ok(more)) = timeout(RESOLUTION_DELAY, other).await {
-                found.extend(more);
+    let resolved = match first {
+        Ok(mut resolved) if !resolved.is_empty() => {
+            if let Ok(Ok(other_family)) = timeout(RESOLUTION_DELAY, second).await {
+                resolved.extend(other_family);
             }
-            found
+            resolved
         }
-        Ok(_) => other.await?,
+        Ok(_) => second.await?,
         Err(problem) => {
-            let found = other.await.ok().filter(|found| !found.is_empty());
-            found.ok_or(problem)?
+            let resolved = second.await.ok().filter(|resolved| !resolved.is_empty());
+            resolved.ok_or(problem)?
         }
     };
-    let mut addresses: Vec<_> = found.iter().filter_map(RData::ip_addr).collect();
+    let mut addresses: Vec<_> = resolved.iter().filter_map(RData::ip_addr).collect();
     addresses.sort_by_key(IpAddr::is_ipv6);
     if addresses.is_empty() {
-        return Err(problem(name, &"no A or AAAA record"));
+        return Err(dns_problem(name, &"no A or AAAA record"));
     }
     Ok(addresses)
 }
 
 /// The TXT records of `name`, at least one.
-pub(super) async fn texts(server: Option<SocketAddr>, name: &str) -> Result<Vec<Vec<u8>>, Problem> {
-    let mut texts = Vec::new();
-    for record in Box::pin(records(server, name, RecordType::TXT)).await? {
+pub(super) async fn lookup_txt(
+    server: Option<SocketAddr>,
+    name: &str,
+) -> Result<Vec<Vec<u8>>, AcmeProblem> {
+    let mut txt_records = Vec::new();
+    for record in Box::pin(lookup_records(server, name, RecordType::TXT)).await? {
         if let RData::TXT(text) = record {
-            texts.push(text.txt_data.concat());
+            txt_records.push(text.txt_data.concat());
         }
     }
-    if texts.is_empty() {
-        return Err(problem(name, &"no TXT record"));
+    if txt_records.is_empty() {
+        return Err(dns_problem(name, &"no TXT record"));
     }
-    Ok(texts)
+    Ok(txt_records)
 }
 
 /// Empty only if a name server says that there is none.
-async fn records(
+async fn lookup_records(
     server: Option<SocketAddr>,
     name: &str,
-    kind: RecordType,
-) -> Result<Vec<RData>, Problem> {
-    let mut absolute = Name::from_ascii(name).map_err(|error| problem(name, &error))?;
-    absolute.set_fqdn(true);
-    let resolver = resolver(server).map_err(|error| problem(name, &error))?;
-    match resolver.lookup(absolute, kind).await {
-        Ok(found) => {
-            let answers = found.answers().iter();
-            let of_kind = answers.filter(|record| record.record_type() == kind);
-            Ok(of_kind.map(|record| record.data.clone()).collect())
+    record_type: RecordType,
+) -> Result<Vec<RData>, AcmeProblem> {
+    let mut fqdn = Name::from_ascii(name).map_err(|error| dns_problem(name, &error))?;
+    fqdn.set_fqdn(true);
+    let resolver = build_resolver(server).map_err(|error| dns_problem(name, &error))?;
+    match resolver.lookup(fqdn, record_type).await {
+        Ok(lookup) => {
+            let answers = lookup.answers().iter();
+            let matching = answers.filter(|record| record.record_type() == record_type);
+            Ok(matching.map(|record| record.data.clone()).collect())
         }
         Err(error) if error.is_no_records_found() => Ok(Vec::new()),
-        Err(error) => Err(problem(name, &error)),
+        Err(error) => Err(dns_problem(name, &error)),
     }
 }
 
-fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
+fn build_resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     let mut builder = match server {
         Some(address) => {
             let mut server = NameServerConfig::udp_and_tcp(address.ip());
@@ -114,6 +117,9 @@ fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     builder.build()
 }
 
-fn problem(name: &str, cause: &dyn std::fmt::Display) -> Problem {
-    Problem::new(Kind::Dns, format!("DNS lookup of {name} failed: {cause}"))
+fn dns_problem(name: &str, cause: &dyn std::fmt::Display) -> AcmeProblem {
+    AcmeProblem::new(
+        AcmeProblemType::Dns,
+        format!("DNS lookup of {name} failed: {cause}"),
+    )
 }

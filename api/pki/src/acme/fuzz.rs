@@ -4,18 +4,18 @@
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 
-use super::jws::{Jws, encode};
+use super::jws::{AcmeJws, encode_base64url};
 
-fn key() -> Ed25519KeyPair {
+fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap()
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let number = |len: usize| encode(vec![0xc1; len]);
+    let number = |len: usize| encode_base64url(vec![0xc1; len]);
     let keys = [
         (
             "EdDSA",
-            json!({ "kty": "OKP", "crv": "Ed25519", "x": encode(key().public_key()) }),
+            json!({ "kty": "OKP", "crv": "Ed25519", "x": encode_base64url(signing_key().public_key()) }),
         ),
         (
             "ES256",
@@ -32,17 +32,22 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
 /// A request opens only with the algorithm that signed it, and to its own payload.
 pub(crate) fn check(input: &[u8]) -> bool {
-    let (protected, payload) = (encode(input), encode("{}"));
-    let signature = encode(key().sign(format!("{protected}.{payload}").as_bytes()));
+    let (protected, payload) = (encode_base64url(input), encode_base64url("{}"));
+    let signature =
+        encode_base64url(signing_key().sign(format!("{protected}.{payload}").as_bytes()));
     let jws = json!({ "protected": protected, "payload": payload, "signature": signature });
-    let jws: Jws = serde_json::from_value(jws).unwrap();
-    let Some((Some(jwk), algorithm)) = jws.header().ok().map(|it| (it.jwk, it.alg)) else {
+    let jws: AcmeJws = serde_json::from_value(jws).unwrap();
+    let Some((Some(jwk), algorithm)) = jws
+        .unverified_header()
+        .ok()
+        .map(|header| (header.jwk, header.alg))
+    else {
         return false;
     };
-    if let Ok(payload) = jws.open(&algorithm, &jwk) {
+    if let Ok(payload) = jws.verify(&algorithm, &jwk) {
         assert_eq!(algorithm, "EdDSA");
         assert_eq!(payload.as_deref(), Some(&b"{}"[..]));
     }
-    assert!(jws.open_by_secret(b"secret").is_err());
+    assert!(jws.verify_hmac(b"secret").is_err());
     jwk.thumbprint().is_ok()
 }

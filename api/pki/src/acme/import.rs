@@ -1,16 +1,16 @@
 //! Stores the ACME settings, accounts and bindings of another server.
 
-use strongroom_kit::{Cx, Failure, Fields, fields};
+use strongroom_kit::{Cx, Failure, RequestFields, fields};
 
 use super::{
-    bindings::Binding,
-    jws::{Jwk, encode},
-    reach,
-    records::{Account, AccountKey, Owner},
-    request::{keep_nonce_key, name_of},
-    schedule,
-    settings::Settings,
-    targets::Local,
+    bindings::AcmeEabKey,
+    challenge_client,
+    jws::{AcmeJwk, encode_base64url},
+    records::{AcmeAccountKeyIndex, AcmeAccountRecord, AcmeCertificateOwner},
+    request::{ensure_nonce_key, thumbprint_hex},
+    settings::AcmeConfig,
+    targets::LocalNetworkPolicy,
+    tidy_index,
 };
 use crate::import::serial_and_expiry;
 
@@ -35,64 +35,69 @@ pub struct AcmeAccount {
 }
 
 /// Stores the fields of `config/acme`. Unlike the endpoint, it accepts roles and issuers that have been deleted.
-pub async fn acme_settings(cx: Cx<'_>, given: &Fields) -> Result<(), Failure> {
-    let settings: Settings = fields::from_json((**given).clone())?;
-    let policy = settings.default_directory_policy.as_str();
+pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<(), Failure> {
+    let config: AcmeConfig = fields::from_object((**config_fields).clone())?;
+    let policy = config.default_directory_policy.as_str();
     if !matches!(policy, "sign-verbatim" | "forbid") && !policy.starts_with("role:") {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "its default_directory_policy is not supported",
         ));
     }
     if !matches!(
-        settings.eab_policy.as_str(),
+        config.eab_policy.as_str(),
         "not-required" | "new-account-required" | "always-required"
     ) {
-        return Err(Failure::bad("its eab_policy is not supported"));
+        return Err(Failure::bad_request("its eab_policy is not supported"));
     }
-    let resolver = &settings.dns_resolver;
+    let resolver = &config.dns_resolver;
     if !resolver.is_empty() && resolver.parse::<std::net::SocketAddr>().is_err() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "its dns_resolver is not an IP address and a port",
         ));
     }
-    reach::check_ranges(&settings.challenge_excluded_ip_ranges)?;
-    reach::check_ranges(&settings.challenge_permitted_ip_ranges)?;
-    keep_nonce_key(cx).await?;
-    Local::restrict_if_new(cx).await?;
-    cx.store.put("", &settings)
+    challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
+    challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
+    ensure_nonce_key(cx).await?;
+    LocalNetworkPolicy::restrict_if_new(cx).await?;
+    cx.store.put("", &config)
 }
 
 /// Stores and indexes an account.
-pub fn acme_account(cx: Cx<'_>, id: &str, new: AcmeAccount) -> Result<(), Failure> {
-    let unsupported = || Failure::bad("the account's key is not a supported JWK");
-    let key: Jwk = serde_json::from_slice(&new.key).map_err(|_| unsupported())?;
-    let name = name_of(&key).map_err(|_| unsupported())?;
-    let (eab, eab_created_ms) = new.binding.unzip();
-    let account = Account {
+pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), Failure> {
+    let unsupported = || Failure::bad_request("the account's key is not a supported JWK");
+    let key: AcmeJwk = serde_json::from_slice(&imported.key).map_err(|_| unsupported())?;
+    let key_path = thumbprint_hex(&key).map_err(|_| unsupported())?;
+    let (eab, eab_created_ms) = imported.binding.unzip();
+    let account = AcmeAccountRecord {
         key,
-        status: new.status,
-        contact: new.contact,
+        status: imported.status,
+        contact: imported.contact,
         eab,
-        created_ms: new.created_ms,
-        directory: Some(new.directory),
+        created_ms: imported.created_ms,
+        directory: Some(imported.directory),
         eab_created_ms,
-        revoked_ms: new.revoked_ms,
+        revoked_ms: imported.revoked_ms,
     };
     cx.store.put(id, &account)?;
-    schedule::ACCOUNTS.add(cx, id, account.changed_at());
-    if let Some(not_after) = new.last_expiry {
-        schedule::set_last_expiry(cx, id, not_after)?;
+    tidy_index::ACCOUNTS.add(cx, id, account.changed_at_secs());
+    if let Some(not_after) = imported.last_expiry {
+        tidy_index::set_last_expiry(cx, id, not_after)?;
     }
     let account = id.to_owned();
-    cx.store.put(&name, &AccountKey { account })
+    cx.store.put(&key_path, &AcmeAccountKeyIndex { account })
 }
 
 /// Lets `account` revoke a certificate, which is in DER. Returns when that expires, in seconds since the Unix epoch.
-pub fn acme_certificate(cx: Cx<'_>, account: &str, der: &[u8]) -> Result<i64, Failure> {
+pub fn acme_certificate(cx: Cx<'_>, account_id: &str, der: &[u8]) -> Result<i64, Failure> {
     let (serial, not_after) = serial_and_expiry(der)?;
-    let account = account.to_owned();
-    cx.store.put(&serial, &Owner { account })?;
-    schedule::OWNERS.add(cx, &serial, not_after);
+    let account_id = account_id.to_owned();
+    cx.store.put(
+        &serial,
+        &AcmeCertificateOwner {
+            account: account_id,
+        },
+    )?;
+    tidy_index::OWNERS.add(cx, &serial, not_after);
     Ok(not_after)
 }
 
@@ -104,8 +109,8 @@ pub fn acme_binding(
     directory: &str,
     created_ms: u64,
 ) -> Result<(), Failure> {
-    let binding = Binding {
-        key: encode(key).into(),
+    let binding = AcmeEabKey {
+        key: encode_base64url(key).into(),
         directory: [directory, "directory"].concat(),
         created_ms,
     };

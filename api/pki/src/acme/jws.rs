@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::SubjectPublicKeyInfo};
 
-use super::problem::{Kind, Problem};
+use super::problem::{AcmeProblem, AcmeProblemType};
 
 /// A JSON Web Signature (JWS) in flattened JSON serialization.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Jws {
+pub(crate) struct AcmeJws {
     /// Base64url-encoded protected header of the JWS.
     protected: String,
     /// Base64url-encoded payload of the JWS. Empty for a POST-as-GET request.
@@ -28,7 +28,7 @@ pub(crate) struct Jws {
 
 /// What is signed besides.
 #[derive(Deserialize)]
-pub(super) struct Header {
+pub(super) struct AcmeJwsHeader {
     pub(super) alg: String,
     #[serde(default)]
     pub(super) nonce: String,
@@ -36,13 +36,13 @@ pub(super) struct Header {
     pub(super) url: String,
     /// URL of the account.
     pub(super) kid: Option<String>,
-    pub(super) jwk: Option<Jwk>,
+    pub(super) jwk: Option<AcmeJwk>,
 }
 
 /// A public key (RFC 7517).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Jwk {
+pub(super) struct AcmeJwk {
     kty: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     crv: String,
@@ -56,60 +56,78 @@ pub(super) struct Jwk {
     e: String,
 }
 
-pub(super) fn decode(text: &str) -> Result<Vec<u8>, Problem> {
+pub(super) fn decode_base64url(text: &str) -> Result<Vec<u8>, AcmeProblem> {
     let decoded = BASE64_URL_SAFE_NO_PAD.decode(text);
-    decoded.map_err(|_| Problem::new(Kind::Malformed, "a field is not valid base64url"))
+    decoded
+        .map_err(|_| AcmeProblem::new(AcmeProblemType::Malformed, "a field is not valid base64url"))
 }
 
-pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
+pub(super) fn encode_base64url(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-impl Jws {
+impl AcmeJws {
     /// The header, not yet to be believed.
-    pub(super) fn header(&self) -> Result<Header, Problem> {
+    pub(super) fn unverified_header(&self) -> Result<AcmeJwsHeader, AcmeProblem> {
         if self.protected.is_empty() {
-            return Err(Problem::new(
-                Kind::Malformed,
+            return Err(AcmeProblem::new(
+                AcmeProblemType::Malformed,
                 "missing required field 'protected'",
             ));
         }
-        serde_json::from_slice(&decode(&self.protected)?)
-            .map_err(|_| Problem::new(Kind::Malformed, "the protected header could not be parsed"))
+        serde_json::from_slice(&decode_base64url(&self.protected)?).map_err(|_| {
+            AcmeProblem::new(
+                AcmeProblemType::Malformed,
+                "the protected header could not be parsed",
+            )
+        })
     }
 
-    fn signed(&self) -> Vec<u8> {
+    fn signing_input(&self) -> Vec<u8> {
         [self.protected.as_bytes(), b".", self.payload.as_bytes()].concat()
     }
 
     /// Checks the signature, and returns what is said. `None`: nothing, it only asks.
-    pub(super) fn open(&self, algorithm: &str, key: &Jwk) -> Result<Option<Vec<u8>>, Problem> {
-        if !key.verifies(algorithm, &self.signed(), &decode(&self.signature)?)? {
-            return Err(Problem::new(
-                Kind::Malformed,
+    pub(super) fn verify(
+        &self,
+        algorithm: &str,
+        key: &AcmeJwk,
+    ) -> Result<Option<Vec<u8>>, AcmeProblem> {
+        if !key.verify_signature(
+            algorithm,
+            &self.signing_input(),
+            &decode_base64url(&self.signature)?,
+        )? {
+            return Err(AcmeProblem::new(
+                AcmeProblemType::Malformed,
                 "the JWS signature is invalid",
             ));
         }
-        let payload = decode(&self.payload)?;
+        let payload = decode_base64url(&self.payload)?;
         Ok(Some(payload).filter(|payload| !payload.is_empty()))
     }
 
     /// The same for one that is signed by a secret.
-    pub(super) fn open_by_secret(&self, secret: &[u8]) -> Result<Vec<u8>, Problem> {
+    pub(super) fn verify_hmac(&self, secret: &[u8]) -> Result<Vec<u8>, AcmeProblem> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        hmac::verify(&key, &self.signed(), &decode(&self.signature)?).map_err(|_| {
-            Problem::new(
-                Kind::Unauthorized,
+        hmac::verify(
+            &key,
+            &self.signing_input(),
+            &decode_base64url(&self.signature)?,
+        )
+        .map_err(|_| {
+            AcmeProblem::new(
+                AcmeProblemType::Unauthorized,
                 "the MAC of the external account binding is invalid",
             )
         })?;
-        decode(&self.payload)
+        decode_base64url(&self.payload)
     }
 }
 
-impl Jwk {
+impl AcmeJwk {
     /// What is hashed to name it (RFC 7638): the necessary fields in the order of their names.
-    fn canonical(&self) -> Result<String, Problem> {
+    fn canonical_json(&self) -> Result<String, AcmeProblem> {
         let text = |text: &String| Value::from(text.as_str()).to_string();
         let Self {
             crv, x, y, n, e, ..
@@ -131,86 +149,104 @@ impl Jwk {
                 text(e),
                 text(n)
             )),
-            _ => Err(Problem::new(
-                Kind::BadPublicKey,
+            _ => Err(AcmeProblem::new(
+                AcmeProblemType::BadPublicKey,
                 "unsupported key type: 'kty' must be RSA, EC or OKP",
             )),
         }
     }
 
     /// Its name.
-    pub(super) fn thumbprint(&self) -> Result<String, Problem> {
-        Ok(encode(digest(&SHA256, self.canonical()?.as_bytes())))
+    pub(super) fn thumbprint(&self) -> Result<String, AcmeProblem> {
+        Ok(encode_base64url(digest(
+            &SHA256,
+            self.canonical_json()?.as_bytes(),
+        )))
     }
 
-    fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Result<bool, Problem> {
+    fn verify_signature(
+        &self,
+        algorithm: &str,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<bool, AcmeProblem> {
         if self.kty == "RSA" {
             let key = PublicKeyComponents {
-                n: decode(&self.n)?,
-                e: decode(&self.e)?,
+                n: decode_base64url(&self.n)?,
+                e: decode_base64url(&self.e)?,
             };
-            let by = match algorithm {
+            let verification = match algorithm {
                 "RS256" => &s::RSA_PKCS1_2048_8192_SHA256,
                 "RS384" => &s::RSA_PKCS1_2048_8192_SHA384,
                 "RS512" => &s::RSA_PKCS1_2048_8192_SHA512,
-                _ => return Err(unknown_algorithm()),
+                _ => return Err(bad_signature_algorithm()),
             };
-            return Ok(key.verify(by, message, signature).is_ok());
+            return Ok(key.verify(verification, message, signature).is_ok());
         }
-        let (by, len): (&'static dyn VerificationAlgorithm, _) =
+        let (verification, coordinate_len): (&'static dyn VerificationAlgorithm, _) =
             match (self.crv.as_str(), algorithm) {
                 ("P-256", "ES256") => (&s::ECDSA_P256_SHA256_FIXED, 32),
                 ("P-384", "ES384") => (&s::ECDSA_P384_SHA384_FIXED, 48),
                 ("P-521", "ES512") => (&s::ECDSA_P521_SHA512_FIXED, 66),
                 ("Ed25519", "EdDSA") => (&s::ED25519, 32),
-                _ => return Err(unknown_algorithm()),
+                _ => return Err(bad_signature_algorithm()),
             };
-        let (x, y) = (decode(&self.x)?, decode(&self.y)?);
+        let (x, y) = (decode_base64url(&self.x)?, decode_base64url(&self.y)?);
         let key = if self.kty == "OKP" {
             x
-        } else if x.len() == len && y.len() == len {
+        } else if x.len() == coordinate_len && y.len() == coordinate_len {
             [vec![4], x, y].concat()
         } else {
-            return Err(Problem::new(
-                Kind::BadPublicKey,
+            return Err(AcmeProblem::new(
+                AcmeProblemType::BadPublicKey,
                 "the length of a key coordinate does not match the curve",
             ));
         };
-        Ok(UnparsedPublicKey::new(by, key)
+        Ok(UnparsedPublicKey::new(verification, key)
             .verify(message, signature)
             .is_ok())
     }
 
     /// Whether it is the same as the key in a certificate.
-    pub(super) fn is(&self, public: &SubjectPublicKeyInfo<'_>) -> bool {
-        let bits: &[u8] = &public.subject_public_key.data;
-        let same = || {
+    pub(super) fn matches_spki(&self, spki: &SubjectPublicKeyInfo<'_>) -> bool {
+        let key_bytes: &[u8] = &spki.subject_public_key.data;
+        let compare = || {
             if self.kty != "RSA" {
-                let point = [decode(&self.x).ok()?, decode(&self.y).ok()?].concat();
-                let own = if self.kty == "EC" {
-                    bits.strip_prefix(&[4])?
+                let point = [
+                    decode_base64url(&self.x).ok()?,
+                    decode_base64url(&self.y).ok()?,
+                ]
+                .concat();
+                let spki_point = if self.kty == "EC" {
+                    key_bytes.strip_prefix(&[4])?
                 } else {
-                    bits
+                    key_bytes
                 };
-                return Some(own == point);
+                return Some(spki_point == point);
             }
-            let (_, theirs) = RSAPublicKey::from_der(bits).ok()?;
-            let (n, e) = (decode(&self.n).ok()?, decode(&self.e).ok()?);
-            Some(short(theirs.modulus) == short(&n) && short(theirs.exponent) == short(&e))
+            let (_, rsa_key) = RSAPublicKey::from_der(key_bytes).ok()?;
+            let (n, e) = (
+                decode_base64url(&self.n).ok()?,
+                decode_base64url(&self.e).ok()?,
+            );
+            Some(
+                strip_leading_zeros(rsa_key.modulus) == strip_leading_zeros(&n)
+                    && strip_leading_zeros(rsa_key.exponent) == strip_leading_zeros(&e),
+            )
         };
-        same().unwrap_or(false)
+        compare().unwrap_or(false)
     }
 }
 
 /// A number without zeros in front.
-fn short(number: &[u8]) -> &[u8] {
+fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.get(zeros..).unwrap_or_default()
 }
 
-fn unknown_algorithm() -> Problem {
-    Problem::new(
-        Kind::BadSignatureAlgorithm,
+fn bad_signature_algorithm() -> AcmeProblem {
+    AcmeProblem::new(
+        AcmeProblemType::BadSignatureAlgorithm,
         "unsupported signature algorithm for this key: use RS256, RS384, RS512, ES256, ES384, ES512 or EdDSA",
     )
 }
@@ -222,7 +258,7 @@ mod tests {
     /// RFC 7638 §3.1.
     #[test]
     fn a_key_is_named_as_everywhere() {
-        let key: Jwk = serde_json::from_str(r#"{"kty":"RSA","n":"0vx7agoebGcQSuuPiLJXZptN9nndrQmbXEps2aiAFbWhM78LhWx4cbbfAAtVT86zwu1RK7aPFFxuhDR1L6tSoc_BJECPebWKRXjBZCiFV4n3oknjhMstn64tZ_2W-5JsGY4Hc5n9yBXArwl93lqt7_RN5w6Cf0h4QyQ5v-65YGjQR0_FDW2QvzqY368QQMicAtaSqzs8KJZgnYb9c7d0zgdAZHzu6qMQvRL5hajrn1n91CbOpbISD08qNLyrdkt-bFTWhAI4vMQFh6WeZu0fM4lFd2NcRwr3XPksINHaQ-G_xBniIqbw0Ls1jF44-csFCur-kEgU8awapJzKnqDKgw","e":"AQAB","alg":"RS256","kid":"2011-04-29"}"#).unwrap();
+        let key: AcmeJwk = serde_json::from_str(r#"{"kty":"RSA","n":"0vx7agoebGcQSuuPiLJXZptN9nndrQmbXEps2aiAFbWhM78LhWx4cbbfAAtVT86zwu1RK7aPFFxuhDR1L6tSoc_BJECPebWKRXjBZCiFV4n3oknjhMstn64tZ_2W-5JsGY4Hc5n9yBXArwl93lqt7_RN5w6Cf0h4QyQ5v-65YGjQR0_FDW2QvzqY368QQMicAtaSqzs8KJZgnYb9c7d0zgdAZHzu6qMQvRL5hajrn1n91CbOpbISD08qNLyrdkt-bFTWhAI4vMQFh6WeZu0fM4lFd2NcRwr3XPksINHaQ-G_xBniIqbw0Ls1jF44-csFCur-kEgU8awapJzKnqDKgw","e":"AQAB","alg":"RS256","kid":"2011-04-29"}"#).unwrap();
         assert_eq!(
             key.thumbprint().unwrap(),
             "NzbLsXh8uDCcd-6MNwXF4W_7noWXFZAfHkxZsRGC9Xs"

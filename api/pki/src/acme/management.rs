@@ -5,21 +5,21 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure};
 
 use super::{
-    orders::status,
-    records::{Account, Order, place},
+    orders::order_status,
+    records::{AcmeAccountRecord, AcmeOrder, account_item_path},
 };
 use crate::time;
 
 /// Selects an ACME account.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct ReadRequest {
+pub(super) struct AcmeAccountPath {
     /// Key ID of the ACME account: the last segment of its URL.
     keyid: String,
 }
 
 /// A new status for an ACME account.
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct UpdateRequest {
+pub(super) struct UpdateAcmeAccountRequest {
     /// Key ID of the ACME account: the last segment of its URL.
     keyid: String,
     /// New status of the account. Revoking an account does not revoke its certificates.
@@ -30,7 +30,7 @@ pub(super) struct UpdateRequest {
 
 /// An ACME account.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct AccountResponse {
+pub(super) struct AcmeAccountResponse {
     /// Contact URLs of the account.
     contacts: Vec<String>,
     /// Creation time of the account, in RFC 3339 format.
@@ -39,12 +39,12 @@ pub(super) struct AccountResponse {
     directory: String,
     /// External account binding with which the account was created.
     #[serde(skip_serializing_if = "Option::is_none")]
-    eab: Option<BindingResponse>,
+    eab: Option<AcmeAccountEabResponse>,
     /// Key ID of the ACME account: the last segment of its URL.
     key_id: String,
     /// Orders of the account. Returned only by a read.
     #[serde(skip_serializing_if = "Option::is_none")]
-    orders: Option<Vec<OrderResponse>>,
+    orders: Option<Vec<AcmeOrderResponse>>,
     /// Revocation time of the account, in RFC 3339 format. Empty if it is not revoked.
     revoked_time: String,
     /// Status of the account: `valid`, `deactivated` or `revoked`.
@@ -52,7 +52,7 @@ pub(super) struct AccountResponse {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct BindingResponse {
+struct AcmeAccountEabResponse {
     /// Creation time of the binding key, in RFC 3339 format.
     created_time: String,
     /// ACME directory in which the binding key is valid.
@@ -64,7 +64,7 @@ struct BindingResponse {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct OrderResponse {
+struct AcmeOrderResponse {
     /// Expiration time of the certificate, in RFC 3339 format. Empty if there is no certificate.
     cert_expiry: String,
     /// Serial number of the certificate. Empty if none was issued.
@@ -79,15 +79,23 @@ struct OrderResponse {
     status: &'static str,
 }
 
-impl AccountResponse {
-    fn new(key_id: String, account: Account, orders: Option<Vec<OrderResponse>>) -> Self {
-        let text = |ms: Option<u64>| ms.map(time::seconds).map(time::text).unwrap_or_default();
+impl AcmeAccountResponse {
+    fn new(
+        key_id: String,
+        account: AcmeAccountRecord,
+        orders: Option<Vec<AcmeOrderResponse>>,
+    ) -> Self {
+        let format_time = |ms: Option<u64>| {
+            ms.map(time::ms_to_secs)
+                .map(time::secs_to_rfc3339)
+                .unwrap_or_default()
+        };
         let directory = account.directory.unwrap_or_default();
         Self {
             contacts: account.contact,
-            created_time: text(Some(account.created_ms)),
-            eab: account.eab.map(|eab_id| BindingResponse {
-                created_time: text(account.eab_created_ms),
+            created_time: format_time(Some(account.created_ms)),
+            eab: account.eab.map(|eab_id| AcmeAccountEabResponse {
+                created_time: format_time(account.eab_created_ms),
                 directory: directory.clone(),
                 eab_id,
                 key_type: "hs",
@@ -95,51 +103,63 @@ impl AccountResponse {
             directory,
             key_id,
             orders,
-            revoked_time: text(account.revoked_ms),
+            revoked_time: format_time(account.revoked_ms),
             status: account.status,
         }
     }
 }
 
-async fn find(cx: Cx<'_>, id: &str) -> Result<Account, Failure> {
+async fn load_account(cx: Cx<'_>, id: &str) -> Result<AcmeAccountRecord, Failure> {
     let account = cx.store.get(id).await?;
     account.ok_or_else(|| Failure::NoRoute(format!("ACME key id {id} did not exist")))
 }
 
-pub(super) async fn read(
+pub(super) async fn read_account(
     cx: Cx<'_>,
-    ReadRequest { keyid }: ReadRequest,
-) -> Result<Data<AccountResponse>, Failure> {
-    let account = find(cx, &keyid).await?;
+    AcmeAccountPath { keyid }: AcmeAccountPath,
+) -> Result<Data<AcmeAccountResponse>, Failure> {
+    let account = load_account(cx, &keyid).await?;
     let mut orders = Vec::new();
-    for order_id in cx.store.names::<Order>(&keyid).await? {
-        let Some(order) = cx.store.get::<Order>(&place(&keyid, &order_id)).await? else {
+    for order_id in cx.store.names::<AcmeOrder>(&keyid).await? {
+        let Some(order) = cx
+            .store
+            .get::<AcmeOrder>(&account_item_path(&keyid, &order_id))
+            .await?
+        else {
             continue;
         };
         let expiry = order.certificate_expiry(cx).await?;
-        orders.push(OrderResponse {
-            status: status(cx, &keyid, &order).await?,
-            cert_expiry: expiry.map(time::text).unwrap_or_default(),
+        orders.push(AcmeOrderResponse {
+            status: order_status(cx, &keyid, &order).await?,
+            cert_expiry: expiry.map(time::secs_to_rfc3339).unwrap_or_default(),
             cert_serial_number: order.serial.unwrap_or_default().replace('-', ":"),
-            identifiers: order.identifiers.into_iter().map(|it| it.value).collect(),
-            order_expiry: time::text(order.expires),
+            identifiers: order
+                .identifiers
+                .into_iter()
+                .map(|identifier| identifier.value)
+                .collect(),
+            order_expiry: time::secs_to_rfc3339(order.expires),
             order_id,
         });
     }
-    Ok(Data(AccountResponse::new(keyid, account, Some(orders))))
+    Ok(Data(AcmeAccountResponse::new(keyid, account, Some(orders))))
 }
 
-pub(super) async fn update(
+pub(super) async fn update_account_status(
     cx: Cx<'_>,
-    UpdateRequest { keyid, status }: UpdateRequest,
-) -> Result<Data<AccountResponse>, Failure> {
-    let mut account = find(cx, &keyid).await?;
+    UpdateAcmeAccountRequest { keyid, status }: UpdateAcmeAccountRequest,
+) -> Result<Data<AcmeAccountResponse>, Failure> {
+    let mut account = load_account(cx, &keyid).await?;
     account.revoked_ms = match status.as_str() {
         "valid" => None,
         "revoked" => account.revoked_ms.or(Some(cx.request.now_ms)),
-        _ => return Err(Failure::bad("invalid status: it must be valid or revoked")),
+        _ => {
+            return Err(Failure::bad_request(
+                "invalid status: it must be valid or revoked",
+            ));
+        }
     };
     account.status = status;
     cx.store.put(&keyid, &account)?;
-    Ok(Data(AccountResponse::new(keyid, account, None)))
+    Ok(Data(AcmeAccountResponse::new(keyid, account, None)))
 }

@@ -21,6 +21,7 @@
 
 mod accounts;
 mod bindings;
+mod challenge_client;
 mod challenges;
 mod config;
 mod directory;
@@ -32,57 +33,56 @@ mod jws;
 mod management;
 mod orders;
 mod problem;
-mod reach;
 mod records;
 mod request;
-mod schedule;
 mod settings;
 mod targets;
 #[cfg(test)]
 mod tests;
 mod tidy;
+mod tidy_index;
 
-use strongroom_kit::{Cx, Endpoint, Feature, Where, delete, list, names, read, write};
+use strongroom_kit::{Cx, Endpoint, Feature, Placement, delete, list, list_records, read, write};
 
-use self::{records::Account, settings::Settings};
-pub(crate) use self::{request::clear_nonces, tidy::Tidied};
+use self::{records::AcmeAccountRecord, settings::AcmeConfig};
+pub(crate) use self::{request::remove_expired_nonces, tidy::AcmeTidyRun};
 
 /// The endpoints of a directory. All but the first are left out of the documentation: they are the same.
 macro_rules! directory {
     ($at:literal) => {{
         let rows = [
-            read (concat!($at, "acme/directory"),      request::directory,     "Returns the ACME directory").for_anybody(),
-            read (concat!($at, "acme/new-nonce"),      request::new_nonce,     "Returns a nonce for the next ACME request").for_anybody().answers_head(),
-            write(concat!($at, "acme/new-account"),    accounts::make,         "Creates an ACME account, or looks one up by its key").for_anybody(),
-            write(concat!($at, "acme/account/{kid}"),  accounts::change,       "Reads, updates or deactivates an ACME account").for_anybody(),
-            write(concat!($at, "acme/key-change"),     accounts::change_key,   "Replaces the key of an ACME account").for_anybody(),
-            write(concat!($at, "acme/new-order"),      orders::make,           "Creates an ACME order for a certificate").for_anybody(),
-            write(concat!($at, "acme/orders"),         orders::list,           "Lists the orders of an ACME account").for_anybody(),
-            write(concat!($at, "acme/order/{order_id}"),          orders::show,        "Reads an ACME order").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/order/{order_id}/finalize"), orders::finalize,    "Finalizes an ACME order with a CSR").for_anybody(),
-            write(concat!($at, "acme/order/{order_id}/cert"),     orders::certificate, "Downloads the certificate chain of an ACME order").for_anybody(),
-            write(concat!($at, "acme/authorization/{auth_id}"),   orders::authorization, "Reads or deactivates an ACME authorization").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::answer, "Starts or polls the validation of an ACME challenge").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate through ACME").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/new-eab"),        bindings::new_binding,  "Generates an external account binding (EAB) key for one ACME account"),
+            read (concat!($at, "acme/directory"),      request::read_directory,     "Returns the ACME directory").unauthenticated(),
+            read (concat!($at, "acme/new-nonce"),      request::new_nonce,     "Returns a nonce for the next ACME request").unauthenticated().accepts_head(),
+            write(concat!($at, "acme/new-account"),    accounts::new_account,         "Creates an ACME account, or looks one up by its key").unauthenticated(),
+            write(concat!($at, "acme/account/{kid}"),  accounts::update_account,       "Reads, updates or deactivates an ACME account").unauthenticated(),
+            write(concat!($at, "acme/key-change"),     accounts::change_account_key,   "Replaces the key of an ACME account").unauthenticated(),
+            write(concat!($at, "acme/new-order"),      orders::new_order,           "Creates an ACME order for a certificate").unauthenticated(),
+            write(concat!($at, "acme/orders"),         orders::list_orders,           "Lists the orders of an ACME account").unauthenticated(),
+            write(concat!($at, "acme/order/{order_id}"),          orders::read_order,        "Reads an ACME order").unauthenticated().runs_on(Placement::Leader),
+            write(concat!($at, "acme/order/{order_id}/finalize"), orders::finalize_order,    "Finalizes an ACME order with a CSR").unauthenticated(),
+            write(concat!($at, "acme/order/{order_id}/cert"),     orders::download_certificate, "Downloads the certificate chain of an ACME order").unauthenticated(),
+            write(concat!($at, "acme/authorization/{auth_id}"),   orders::update_authorization, "Reads or deactivates an ACME authorization").unauthenticated().runs_on(Placement::Leader),
+            write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::respond_to_challenge, "Starts or polls the validation of an ACME challenge").unauthenticated().runs_on(Placement::Leader),
+            write(concat!($at, "acme/revoke-cert"),    orders::revoke_certificate,         "Revokes a certificate through ACME").unauthenticated().runs_on(Placement::Leader),
+            write(concat!($at, "acme/new-eab"),        bindings::create_eab_key,  "Generates an external account binding (EAB) key for one ACME account"),
         ];
-        rows.map(|row| if $at.is_empty() { row } else { row.unlisted() })
+        rows.map(|row| if $at.is_empty() { row } else { row.undocumented() })
     }};
 }
 
 /// All of them.
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
-    let own = [
-        read  ("config/acme",  config::read,                "Reads the ACME configuration").gives::<Settings>(),
-        write ("config/acme",  config::change,              "Updates the ACME configuration").gives::<Settings>(),
-        list  ("eab",          bindings::bindings,          "Lists unused external account binding (EAB) keys"),
-        delete("eab/{name}", bindings::remove_binding,    "Deletes an unused external account binding (EAB) key"),
-        list  ("acme/mgmt/account/keyid",         names::<Account>,   "Lists the key IDs of all ACME accounts"),
-        read  ("acme/mgmt/account/keyid/{keyid}", management::read,   "Reads an ACME account and its orders"),
-        write ("acme/mgmt/account/keyid/{keyid}", management::update, "Revokes or reinstates an ACME account").since(Feature::VaultSettings),
+    let operator_rows = [
+        read  ("config/acme",                     config::read_config,               "Reads the ACME configuration").response_schema::<AcmeConfig>(),
+        write ("config/acme",                     config::update_config,             "Updates the ACME configuration").response_schema::<AcmeConfig>(),
+        list  ("eab",                             bindings::list_eab_keys,           "Lists unused external account binding (EAB) keys"),
+        delete("eab/{name}",                      bindings::delete_eab_key,          "Deletes an unused external account binding (EAB) key"),
+        list  ("acme/mgmt/account/keyid",         list_records::<AcmeAccountRecord>, "Lists the key IDs of all ACME accounts"),
+        read  ("acme/mgmt/account/keyid/{keyid}", management::read_account,          "Reads an ACME account and its orders"),
+        write ("acme/mgmt/account/keyid/{keyid}", management::update_account_status, "Revokes or reinstates an ACME account").requires_feature(Feature::VaultSettings),
     ];
-    own.into_iter()
+    operator_rows.into_iter()
         .chain(directory!(""))
         .chain(directory!("roles/{name}/"))
         .chain(directory!("issuer/{issuer_ref}/"))
@@ -90,11 +90,11 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
 }
 
 /// Seconds since the Unix epoch.
-fn now(cx: Cx<'_>) -> i64 {
-    crate::time::seconds(cx.request.now_ms)
+fn now_secs(cx: Cx<'_>) -> i64 {
+    crate::time::ms_to_secs(cx.request.now_ms)
 }
 
 /// `value`, if the cluster's feature level allows storing the fields that level 2 adds to accounts and orders.
-fn from_level_2<T>(cx: Cx<'_>, value: T) -> Option<T> {
+fn if_feature_level_2<T>(cx: Cx<'_>, value: T) -> Option<T> {
     (cx.store.feature_level() >= Feature::VaultSettings.level()).then_some(value)
 }

@@ -2,67 +2,72 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Cx, Envelope, Failure, Seconds, made};
+use strongroom_kit::{Cx, Envelope, Failure, Response, Seconds, random};
 use x509_parser::certificate::X509Certificate;
 use zeroize::Zeroizing;
 
 use super::{
     challenges,
-    directory::{Directory, id_in_path},
-    from_level_2,
-    jws::{Jws, decode, encode},
-    now,
-    problem::{Kind, Outcome, Problem, Refused},
-    records::{Authorization, Challenge, Identifier, Order, Owner, authorization_of, place},
-    request::{by_account, by_key, finish, json_answer},
-    schedule,
+    directory::{AcmeDirectory, id_in_path},
+    if_feature_level_2,
+    jws::{AcmeJws, decode_base64url, encode_base64url},
+    now_secs,
+    problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
+    records::{
+        AcmeAuthorization, AcmeCertificateOwner, AcmeChallenge, AcmeIdentifier, AcmeOrder,
+        account_item_path, load_authorization,
+    },
+    request::{authenticate_by_account, authenticate_by_jwk, finish_response, json_response},
+    tidy_index,
 };
 use crate::{
     asn1,
-    authorities::{DEFAULT, Issuer, NotAfter, Signer, chain},
+    authorities::{DEFAULT_REF, LeafNotAfterBehavior, PkiIssuer, SigningIssuer, chain_pem},
     cert_store,
-    issue::{Made, check_key},
-    name_syntax::is_host,
-    names::Rules,
+    issue::{CertificateDraft, check_csr_key},
+    name_rules::RoleNameRules,
+    name_syntax::is_hostname,
     revocation,
-    revoked::Revocation,
-    role::{Role, USAGE},
-    template::{Template, Wanted},
+    revocation_store::CertificateRevocation,
+    role::{DEFAULT_KEY_USAGE, PkiRole},
+    template::{CertificateTemplate, RequestedCertificateFields},
     time,
-    x509::{self, Csr},
+    x509::{self, VerifiedCsr},
 };
 
 /// Seconds for which names can be proved and the certificate fetched.
-const ORDER_LIFE: i64 = 24 * 3600;
+const ORDER_TTL_SECS: i64 = 24 * 3600;
 /// Names in an order.
-const MOST_NAMES: usize = 100;
+const MAX_IDENTIFIERS: usize = 100;
 
 /// The role that decides in a directory.
-async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
-    let policy = directory.settings.default_directory_policy.as_str();
+async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole, AcmeError> {
+    let policy = directory.config.default_directory_policy.as_str();
     let name = match (&directory.role, policy) {
         (Some(name), _) => Some(name.as_str()),
         (None, "forbid") => {
-            let why = "the default directory is not allowed by default_directory_policy: use the directory of a role";
-            return Err(Problem::new(Kind::Unauthorized, why).into());
+            let detail = "the default directory is not allowed by default_directory_policy: use the directory of a role";
+            return Err(AcmeProblem::new(AcmeProblemType::Unauthorized, detail).into());
         }
         (None, policy) => policy.strip_prefix("role:"),
     };
     let mut role = match name {
         Some(name) => {
             directory.check_role(name)?;
-            let role = cx.store.get::<Role>(name).await?;
-            let role = role.ok_or_else(|| Problem::new(Kind::Malformed, "role does not exist"))?;
-            role.for_caller(cx).await?
+            let role = cx.store.get::<PkiRole>(name).await?;
+            let role = role.ok_or_else(|| {
+                AcmeProblem::new(AcmeProblemType::Malformed, "role does not exist")
+            })?;
+            role.expand_identity_templates(cx).await?
         }
-        None => Role {
+        None => PkiRole {
             enforce_hostnames: true,
-            key_usage: USAGE.map(str::to_owned).to_vec(),
+            key_usage: DEFAULT_KEY_USAGE.map(str::to_owned).to_vec(),
             server_flag: true,
-            ..Role::open()
+            ..PkiRole::unrestricted()
         },
     };
-    if !directory.settings.allow_role_ext_key_usage {
+    if !directory.config.allow_role_ext_key_usage {
         role.server_flag = true;
         role.client_flag = false;
         role.code_signing_flag = false;
@@ -70,8 +75,8 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
         role.ext_key_usage.clear();
         role.ext_key_usage_oids.clear();
     }
-    let most = role.max_ttl.or(cx.request.mount.max_lease_ttl);
-    role.max_ttl = Seconds(most.min(directory.settings.max_ttl.0));
+    let role_max_ttl = role.max_ttl.or(cx.request.mount.max_lease_ttl);
+    role.max_ttl = Seconds(role_max_ttl.min(directory.config.max_ttl.0));
     role.ttl = Seconds(
         role.ttl
             .or(cx.request.mount.default_lease_ttl)
@@ -85,27 +90,30 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
     if let Some(issuer) = &directory.issuer {
         role.issuer_ref.clone_from(issuer);
     } else if role.issuer_ref.is_empty() {
-        DEFAULT.clone_into(&mut role.issuer_ref);
+        DEFAULT_REF.clone_into(&mut role.issuer_ref);
     }
     directory.check_issuer(cx, &role.issuer_ref).await?;
     Ok(role)
 }
 
-pub(super) async fn status(
+pub(super) async fn order_status(
     cx: Cx<'_>,
-    account: &str,
-    order: &Order,
+    account_id: &str,
+    order: &AcmeOrder,
 ) -> Result<&'static str, Failure> {
     if order.serial.is_some() {
         return Ok("valid");
     }
-    if order.expires < now(cx) {
+    if order.expires < now_secs(cx) {
         return Ok("invalid");
     }
     let mut status = "ready";
     for id in &order.authorizations {
-        let authorization = cx.store.get::<Authorization>(&place(account, id)).await?;
-        match authorization.as_ref().map(|one| one.status.as_str()) {
+        let authorization = cx
+            .store
+            .get::<AcmeAuthorization>(&account_item_path(account_id, id))
+            .await?;
+        match authorization.as_ref().map(|record| record.status.as_str()) {
             Some("valid") => {}
             Some("pending") => status = "pending",
             _ => return Ok("invalid"),
@@ -114,19 +122,19 @@ pub(super) async fn status(
     Ok(status)
 }
 
-async fn answer(
+async fn order_response(
     cx: Cx<'_>,
-    directory: &Directory,
-    code: u16,
-    (account, id): (&str, &str),
-    order: &Order,
-) -> Outcome {
+    directory: &AcmeDirectory,
+    http_status: u16,
+    (account_id, id): (&str, &str),
+    order: &AcmeOrder,
+) -> AcmeResult {
     let url = directory.url(&format!("order/{id}"));
     let authorizations = order.authorizations.iter();
     let authorizations = authorizations.map(|id| directory.url(&format!("authorization/{id}")));
     let mut body = json!({
-        "status": status(cx, account, order).await?,
-        "expires": time::text(order.expires),
+        "status": order_status(cx, account_id, order).await?,
+        "expires": time::secs_to_rfc3339(order.expires),
         "identifiers": order.identifiers,
         "authorizations": authorizations.collect::<Vec<_>>(),
         "finalize": format!("{url}/finalize"),
@@ -134,119 +142,123 @@ async fn answer(
     if let (Some(_), Value::Object(fields)) = (&order.serial, &mut body) {
         fields.insert("certificate".to_owned(), format!("{url}/cert").into());
     }
-    let mut answer = json_answer(code, &body)?;
-    answer.headers.push(("location", url));
-    Ok(answer)
+    let mut response = json_response(http_status, &body)?;
+    response.headers.push(("location", url));
+    Ok(response)
 }
 
 /// `acme/new-order`.
-pub(crate) async fn make(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, made(cx, &jws).await).await
+pub(crate) async fn new_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_new_order(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct NewOrder {
-    identifiers: Vec<Identifier>,
+struct AcmeNewOrderPayload {
+    identifiers: Vec<AcmeIdentifier>,
     not_before: Option<String>,
     not_after: Option<String>,
 }
 
-async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, _) = by_account(cx, jws).await?;
-    let directory = &signed.directory;
-    let mut wanted: NewOrder = signed.said()?;
-    if wanted.not_before.is_some() || wanted.not_after.is_some() {
-        let why =
+async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, account_id, _) = authenticate_by_account(cx, jws).await?;
+    let directory = &request.directory;
+    let mut payload: AcmeNewOrderPayload = request.parse_payload()?;
+    if payload.not_before.is_some() || payload.not_after.is_some() {
+        let detail =
             "'notBefore' and 'notAfter' are not supported: the role determines the validity period";
-        return Err(Problem::new(Kind::Malformed, why).into());
+        return Err(AcmeProblem::new(AcmeProblemType::Malformed, detail).into());
     }
-    if wanted.identifiers.is_empty() || wanted.identifiers.len() > MOST_NAMES {
-        let why = format!("an order must have 1 to {MOST_NAMES} identifiers");
-        return Err(Problem::new(Kind::Malformed, why).into());
+    if payload.identifiers.is_empty() || payload.identifiers.len() > MAX_IDENTIFIERS {
+        let detail = format!("an order must have 1 to {MAX_IDENTIFIERS} identifiers");
+        return Err(AcmeProblem::new(AcmeProblemType::Malformed, detail).into());
     }
-    let role = role_of(cx, directory).await?;
-    for identifier in &mut wanted.identifiers {
+    let role = effective_role(cx, directory).await?;
+    for identifier in &mut payload.identifiers {
         identifier.value = identifier.value.to_ascii_lowercase();
-        identifier.check(&role)?;
+        identifier.validate(&role)?;
     }
-    let expires = now(cx) + ORDER_LIFE;
+    let expires = now_secs(cx) + ORDER_TTL_SECS;
     let mut authorizations = Vec::new();
-    for identifier in &wanted.identifiers {
-        let id = made::uuid().map_err(Failure::from)?;
-        let authorization = identifier.authorization(expires)?;
-        cx.store.put(&place(&account, &id), &authorization)?;
+    for identifier in &payload.identifiers {
+        let id = random::uuid().map_err(Failure::from)?;
+        let authorization = identifier.new_authorization(expires)?;
+        cx.store
+            .put(&account_item_path(&account_id, &id), &authorization)?;
         authorizations.push(id);
     }
-    let order = Order {
-        identifiers: wanted.identifiers,
+    let order = AcmeOrder {
+        identifiers: payload.identifiers,
         authorizations,
         expires,
         serial: None,
         issuer: String::new(),
         not_after: None,
     };
-    let id = made::uuid().map_err(Failure::from)?;
-    cx.store.put(&place(&account, &id), &order)?;
-    schedule::add_order(cx, &account, &id, &order)?;
-    answer(cx, directory, 201, (&account, &id), &order).await
+    let id = random::uuid().map_err(Failure::from)?;
+    cx.store.put(&account_item_path(&account_id, &id), &order)?;
+    tidy_index::add_order(cx, &account_id, &id, &order)?;
+    order_response(cx, directory, 201, (&account_id, &id), &order).await
 }
 
-impl Identifier {
-    fn check(&self, role: &Role) -> Result<(), Problem> {
+impl AcmeIdentifier {
+    fn validate(&self, role: &PkiRole) -> Result<(), AcmeProblem> {
         let display_name = "";
-        let rules = Rules { role, display_name };
-        let mut names = asn1::AltNames::default();
+        let rules = RoleNameRules { role, display_name };
+        let mut names = asn1::SubjectAltNames::default();
         match self.kind.as_str() {
-            "dns" if is_host(&self.value) && !self.value.ends_with('.') => {
+            "dns" if is_hostname(&self.value) && !self.value.ends_with('.') => {
                 names.dns.push(self.value.clone());
             }
             "ip" => match self.value.parse() {
                 Ok(ip) => names.ips.push(ip),
                 Err(_) => {
-                    return Err(Problem::new(
-                        Kind::Malformed,
+                    return Err(AcmeProblem::new(
+                        AcmeProblemType::Malformed,
                         "the identifier is not a valid IP address",
                     ));
                 }
             },
             "dns" => {
-                return Err(Problem::new(
-                    Kind::RejectedIdentifier,
+                return Err(AcmeProblem::new(
+                    AcmeProblemType::RejectedIdentifier,
                     "the identifier is not a valid DNS name",
                 ));
             }
             _ => {
-                let why = "the identifier type must be dns or ip";
-                return Err(Problem::new(Kind::UnsupportedIdentifier, why));
+                let detail = "the identifier type must be dns or ip";
+                return Err(AcmeProblem::new(
+                    AcmeProblemType::UnsupportedIdentifier,
+                    detail,
+                ));
             }
         }
-        rules
-            .check_alt_names(&names, "the API")
-            .map_err(|why| Problem::new(Kind::RejectedIdentifier, why.to_string()))
+        rules.check_alt_names(&names, "the API").map_err(|detail| {
+            AcmeProblem::new(AcmeProblemType::RejectedIdentifier, detail.to_string())
+        })
     }
 
-    fn authorization(&self, expires: i64) -> Result<Authorization, Failure> {
+    fn new_authorization(&self, expires: i64) -> Result<AcmeAuthorization, Failure> {
         let (name, wildcard) = match self.value.strip_prefix("*.") {
             Some(name) => (name, true),
             None => (self.value.as_str(), false),
         };
-        let kinds: &[&str] = match (self.kind.as_str(), wildcard) {
+        let challenge_types: &[&str] = match (self.kind.as_str(), wildcard) {
             ("ip", _) => &["http-01", "tls-alpn-01"],
             (_, true) => &["dns-01"],
             (_, false) => &["http-01", "dns-01", "tls-alpn-01"],
         };
         let mut challenges = Vec::new();
-        for kind in kinds {
-            challenges.push(Challenge {
-                kind: (*kind).to_owned(),
-                token: encode(&*made::bytes(32)?),
+        for challenge_type in challenge_types {
+            challenges.push(AcmeChallenge {
+                kind: (*challenge_type).to_owned(),
+                token: encode_base64url(&*random::bytes(32)?),
                 status: "pending".to_owned(),
                 validated_ms: 0,
                 error: None,
             });
         }
-        Ok(Authorization {
+        Ok(AcmeAuthorization {
             identifier: Self {
                 kind: self.kind.clone(),
                 value: name.to_owned(),
@@ -259,70 +271,85 @@ impl Identifier {
     }
 }
 
-async fn order_of(cx: Cx<'_>, account: &str) -> Result<(String, Order), Refused> {
+async fn load_order_in_path(
+    cx: Cx<'_>,
+    account_id: &str,
+) -> Result<(String, AcmeOrder), AcmeError> {
     let id = id_in_path(cx).to_owned();
-    let order = cx.store.get::<Order>(&place(account, &id)).await?;
-    let order =
-        order.ok_or_else(|| Problem::new(Kind::Malformed, "the account has no such order"))?;
+    let order = cx
+        .store
+        .get::<AcmeOrder>(&account_item_path(account_id, &id))
+        .await?;
+    let order = order.ok_or_else(|| {
+        AcmeProblem::new(AcmeProblemType::Malformed, "the account has no such order")
+    })?;
     Ok((id, order))
 }
 
 /// `acme/order/{order_id}`.
-pub(crate) async fn show(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, shown(cx, &jws).await).await
+pub(crate) async fn read_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_read_order(cx, &jws).await).await
 }
 
-async fn shown(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, owner) = by_account(cx, jws).await?;
-    let (id, order) = order_of(cx, &account).await?;
-    let directory = &signed.directory;
-    let is_processing = challenges::retry_order(cx, directory, (&account, &owner), &order).await?;
-    let response = answer(cx, directory, 200, (&account, &id), &order).await?;
+async fn try_read_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, account_id, owner) = authenticate_by_account(cx, jws).await?;
+    let (id, order) = load_order_in_path(cx, &account_id).await?;
+    let directory = &request.directory;
+    let is_processing =
+        challenges::validate_order(cx, directory, (&account_id, &owner), &order).await?;
+    let response = order_response(cx, directory, 200, (&account_id, &id), &order).await?;
     Ok(challenges::with_retry_after(response, is_processing))
 }
 
 /// `acme/orders`.
-pub(crate) async fn list(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, listed(cx, &jws).await).await
+pub(crate) async fn list_orders(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_list_orders(cx, &jws).await).await
 }
 
-async fn listed(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, _) = by_account(cx, jws).await?;
-    let ids = cx.store.names::<Order>(&account).await?;
+async fn try_list_orders(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, account_id, _) = authenticate_by_account(cx, jws).await?;
+    let ids = cx.store.names::<AcmeOrder>(&account_id).await?;
     let orders = ids
         .iter()
-        .map(|id| signed.directory.url(&format!("order/{id}")));
-    json_answer(200, &json!({ "orders": orders.collect::<Vec<_>>() }))
+        .map(|id| request.directory.url(&format!("order/{id}")));
+    json_response(200, &json!({ "orders": orders.collect::<Vec<_>>() }))
 }
 
 /// `acme/authorization/{auth_id}`.
-pub(crate) async fn authorization(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, authorized(cx, &jws).await).await
+pub(crate) async fn update_authorization(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_update_authorization(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
-struct Deactivation {
+struct AcmeAuthorizationPayload {
     #[serde(default)]
     status: String,
 }
 
-async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, owner) = by_account(cx, jws).await?;
+async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, account_id, owner) = authenticate_by_account(cx, jws).await?;
     let id = id_in_path(cx);
-    let (place, mut authorization) = authorization_of(cx, &account, id).await?;
-    let wanted: Deactivation = signed.said()?;
-    if wanted.status == "deactivated" {
-        authorization.status = wanted.status;
-        cx.store.put(&place, &authorization)?;
+    let (authorization_path, mut authorization) = load_authorization(cx, &account_id, id).await?;
+    let payload: AcmeAuthorizationPayload = request.parse_payload()?;
+    if payload.status == "deactivated" {
+        authorization.status = payload.status;
+        cx.store.put(&authorization_path, &authorization)?;
     }
-    let directory = &signed.directory;
-    challenges::validate(cx, directory, &owner, &place, &mut authorization).await?;
+    let directory = &request.directory;
+    challenges::validate_challenges(
+        cx,
+        directory,
+        &owner,
+        &authorization_path,
+        &mut authorization,
+    )
+    .await?;
     let challenges = authorization.challenges.iter();
-    let challenges = challenges.map(|challenge| challenge.json(directory, id));
+    let challenges = challenges.map(|challenge| challenge.to_json(directory, id));
     let mut body = json!({
         "identifier": authorization.identifier,
         "status": authorization.status,
-        "expires": time::text(authorization.expires),
+        "expires": time::secs_to_rfc3339(authorization.expires),
         "challenges": challenges.collect::<Vec<_>>(),
     });
     if let (true, Value::Object(fields)) = (authorization.wildcard, &mut body) {
@@ -330,204 +357,224 @@ async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     }
     let is_processing = authorization.is_processing(cx);
     Ok(challenges::with_retry_after(
-        json_answer(200, &body)?,
+        json_response(200, &body)?,
         is_processing,
     ))
 }
 
 /// `acme/order/{order_id}/finalize`.
-pub(crate) async fn finalize(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, finalized(cx, &jws).await).await
+pub(crate) async fn finalize_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_finalize_order(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
-struct Finalize {
+struct AcmeFinalizePayload {
     csr: String,
 }
 
-async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, holder) = by_account(cx, jws).await?;
-    let directory = &signed.directory;
-    let (id, mut order) = order_of(cx, &account).await?;
-    let status = status(cx, &account, &order).await?;
+async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (request, account_id, account_record) = authenticate_by_account(cx, jws).await?;
+    let directory = &request.directory;
+    let (id, mut order) = load_order_in_path(cx, &account_id).await?;
+    let status = order_status(cx, &account_id, &order).await?;
     if status != "ready" {
-        let why = format!("the order is {status}, not ready");
-        return Err(Problem::new(Kind::OrderNotReady, why).into());
+        let detail = format!("the order is {status}, not ready");
+        return Err(AcmeProblem::new(AcmeProblemType::OrderNotReady, detail).into());
     }
-    let wanted: Finalize = signed.said()?;
-    let der = decode(&wanted.csr)?;
-    let bad = |why: &Failure| Refused::from(Problem::new(Kind::BadCsr, why.to_string()));
-    let of_client = |failure: Failure| {
+    let payload: AcmeFinalizePayload = request.parse_payload()?;
+    let der = decode_base64url(&payload.csr)?;
+    let bad_csr = |detail: &Failure| {
+        AcmeError::from(AcmeProblem::new(
+            AcmeProblemType::BadCsr,
+            detail.to_string(),
+        ))
+    };
+    let to_acme_error = |failure: Failure| {
         if matches!(failure, Failure::BadRequest(_)) {
-            bad(&failure)
+            bad_csr(&failure)
         } else {
-            Refused::Failure(failure)
+            AcmeError::Failure(failure)
         }
     };
-    let csr = Csr::read(&der).map_err(of_client)?;
-    order.check(&csr).map_err(|why| bad(&why))?;
+    let csr = VerifiedCsr::parse_and_verify(&der).map_err(to_acme_error)?;
+    order
+        .check_csr_names(&csr)
+        .map_err(|detail| bad_csr(&detail))?;
     // RFC 8555 §11.1.
-    if holder.key.is(csr.public()) {
-        let why = "the certificate's public key must not be the account key";
-        return Err(Problem::new(Kind::BadCsr, why).into());
+    if account_record.key.matches_spki(csr.public_key()) {
+        let detail = "the certificate's public key must not be the account key";
+        return Err(AcmeProblem::new(AcmeProblemType::BadCsr, detail).into());
     }
-    let role = role_of(cx, directory).await?;
-    check_key(&role, &csr).map_err(of_client)?;
-    let signer = Signer::find(cx, &role.issuer_ref, "issuing-certificates").await?;
-    let issuer = x509::certificate(&signer.der)?;
+    let role = effective_role(cx, directory).await?;
+    check_csr_key(&role, &csr).map_err(to_acme_error)?;
+    let signer = SigningIssuer::load(cx, &role.issuer_ref, "issuing-certificates").await?;
+    let issuer = x509::parse_certificate(&signer.certificate_der)?;
     // What it would outlive is a question for the operator, not for a program.
-    let behavior = NotAfter::Truncate;
-    let wanted = Wanted::default();
-    let template = Template::of(cx, &role, &wanted, Some(&csr), Some(&issuer), behavior);
-    let mut template = template.map_err(of_client)?;
+    let behavior = LeafNotAfterBehavior::Truncate;
+    let payload = RequestedCertificateFields::default();
+    let template =
+        CertificateTemplate::build(cx, &role, &payload, Some(&csr), Some(&issuer), behavior);
+    let mut template = template.map_err(to_acme_error)?;
     // A role's `not_after` overrides its TTLs.
-    let latest = now(cx).saturating_add_unsigned(directory.settings.max_ttl.0);
-    template.not_after = template.not_after.min(latest);
-    order.not_after = from_level_2(cx, template.not_after);
+    let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);
+    template.not_after = template.not_after.min(max_not_after);
+    order.not_after = if_feature_level_2(cx, template.not_after);
     let not_after = template.not_after;
-    let made = Made {
+    let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public: csr.public().raw,
-        extra: Vec::new(),
-        subject: None,
+        public_key_der: csr.public_key().raw,
+        extra_extensions: Vec::new(),
+        subject_override: None,
     };
-    let (serial, _) = made.sign(cx).await?;
-    let owner = Owner {
-        account: account.clone(),
+    let (serial, _) = draft.sign_and_store(cx).await?;
+    let owner = AcmeCertificateOwner {
+        account: account_id.clone(),
     };
     cx.store.put(&serial, &owner)?;
-    schedule::mark_issued(cx, &account, &id, &order, not_after);
+    tidy_index::mark_issued(cx, &account_id, &id, &order, not_after);
     order.serial = Some(serial);
     order.issuer.clone_from(&signer.id);
-    cx.store.put(&place(&account, &id), &order)?;
-    answer(cx, directory, 200, (&account, &id), &order).await
+    cx.store.put(&account_item_path(&account_id, &id), &order)?;
+    order_response(cx, directory, 200, (&account_id, &id), &order).await
 }
 
-impl Order {
+impl AcmeOrder {
     /// A request for a certificate holds the names of the order, all of them and no other.
-    fn check(&self, csr: &Csr<'_>) -> Result<(), Failure> {
-        let names = csr.names()?;
-        if !names.emails.is_empty() || !names.uris.is_empty() || !names.others.is_empty() {
-            return Err(Failure::bad("the CSR may only contain DNS and IP SANs"));
+    fn check_csr_names(&self, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
+        let names = csr.sans()?;
+        if !names.emails.is_empty() || !names.uris.is_empty() || !names.other_names.is_empty() {
+            return Err(Failure::bad_request(
+                "the CSR may only contain DNS and IP SANs",
+            ));
         }
-        let of = |kind: &str, value: String| (kind.to_owned(), value);
-        let common = x509::part(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
-        let common = common.map(|name| match name.parse::<std::net::IpAddr>() {
-            Ok(ip) => of("ip", ip.to_string()),
-            Err(_) => of("dns", name.to_ascii_lowercase()),
+        let typed = |kind: &str, value: String| (kind.to_owned(), value);
+        let common_name =
+            x509::first_attribute(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
+        let common_name = common_name.map(|name| match name.parse::<std::net::IpAddr>() {
+            Ok(ip) => typed("ip", ip.to_string()),
+            Err(_) => typed("dns", name.to_ascii_lowercase()),
         });
         let dns = names
             .dns
             .iter()
-            .map(|name| of("dns", name.to_ascii_lowercase()));
-        let ips = names.ips.iter().map(|ip| of("ip", ip.to_string()));
-        let mut asked: Vec<_> = dns.chain(ips).chain(common).collect();
+            .map(|name| typed("dns", name.to_ascii_lowercase()));
+        let ips = names.ips.iter().map(|ip| typed("ip", ip.to_string()));
+        let mut requested: Vec<_> = dns.chain(ips).chain(common_name).collect();
         let ordered = self.identifiers.iter();
         let mut ordered: Vec<_> = ordered
-            .map(|one| match one.value.parse::<std::net::IpAddr>() {
-                Ok(ip) => of(&one.kind, ip.to_string()),
-                Err(_) => of(&one.kind, one.value.clone()),
-            })
+            .map(
+                |identifier| match identifier.value.parse::<std::net::IpAddr>() {
+                    Ok(ip) => typed(&identifier.kind, ip.to_string()),
+                    Err(_) => typed(&identifier.kind, identifier.value.clone()),
+                },
+            )
             .collect();
-        for names in [&mut asked, &mut ordered] {
+        for names in [&mut requested, &mut ordered] {
             names.sort_unstable();
             names.dedup();
         }
-        if asked == ordered {
+        if requested == ordered {
             return Ok(());
         }
-        Err(Failure::bad(
+        Err(Failure::bad_request(
             "the names in the CSR do not match the identifiers of the order",
         ))
     }
 }
 
 /// `acme/order/{order_id}/cert`.
-pub(crate) async fn certificate(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, fetched(cx, &jws).await).await
+pub(crate) async fn download_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_download_certificate(cx, &jws).await).await
 }
 
-async fn fetched(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (_, account, _) = by_account(cx, jws).await?;
-    let (_, order) = order_of(cx, &account).await?;
+async fn try_download_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let (_, account_id, _) = authenticate_by_account(cx, jws).await?;
+    let (_, order) = load_order_in_path(cx, &account_id).await?;
     let Some(serial) = &order.serial else {
-        let why = "the order has no certificate yet";
-        return Err(Problem::new(Kind::OrderNotReady, why).into());
+        let detail = "the order has no certificate yet";
+        return Err(AcmeProblem::new(AcmeProblemType::OrderNotReady, detail).into());
     };
-    let der = cert_store::find(cx, serial).await?;
+    let der = cert_store::get(cx, serial).await?;
     let der = der.ok_or_else(|| {
-        Problem::new(
-            Kind::Malformed,
+        AcmeProblem::new(
+            AcmeProblemType::Malformed,
             "the certificate has expired and is no longer stored",
         )
     })?;
-    let mut text = x509::pem("CERTIFICATE", &der);
-    if let Some(issuer) = cx.store.get::<Issuer>(&order.issuer).await? {
-        text.push_str(&chain(cx, &issuer).await?.concat());
+    let mut pem_chain = x509::encode_pem("CERTIFICATE", &der);
+    if let Some(issuer) = cx.store.get::<PkiIssuer>(&order.issuer).await? {
+        pem_chain.push_str(&chain_pem(cx, &issuer).await?.concat());
     }
-    Ok(Answer {
+    Ok(Response {
         status: Some(200),
         envelope: Envelope::Raw("application/pem-certificate-chain"),
-        data: Some(Zeroizing::new(text.into_bytes())),
-        ..Answer::default()
+        data: Some(Zeroizing::new(pem_chain.into_bytes())),
+        ..Response::default()
     })
 }
 
 /// `acme/revoke-cert`.
-pub(crate) async fn revoke(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
-    finish(cx, revoked(cx, &jws).await).await
+pub(crate) async fn revoke_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
+    finish_response(cx, try_revoke_certificate(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
-struct Revoke {
+struct AcmeRevokePayload {
     certificate: String,
 }
 
-async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let is_by_account = jws.header()?.kid.is_some();
-    let not_yours = || {
-        Problem::new(
-            Kind::Unauthorized,
+async fn try_revoke_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
+    let is_by_account = jws.unverified_header()?.kid.is_some();
+    let unauthorized = || {
+        AcmeProblem::new(
+            AcmeProblemType::Unauthorized,
             "the request is not signed by the account that ordered the certificate, or by the certificate's key",
         )
     };
     let der = if is_by_account {
-        let (signed, account, _) = by_account(cx, jws).await?;
-        let der = decode(&signed.said::<Revoke>()?.certificate)?;
-        let serial = serial_of(&der)?;
-        let owner = cx.store.get::<Owner>(&serial).await?;
-        if owner.is_none_or(|owner| owner.account != account) {
-            return Err(not_yours().into());
+        let (request, account_id, _) = authenticate_by_account(cx, jws).await?;
+        let der = decode_base64url(&request.parse_payload::<AcmeRevokePayload>()?.certificate)?;
+        let serial = serial_from_der(&der)?;
+        let owner = cx.store.get::<AcmeCertificateOwner>(&serial).await?;
+        if owner.is_none_or(|owner| owner.account != account_id) {
+            return Err(unauthorized().into());
         }
         der
     } else {
-        let (signed, key) = by_key(cx, jws).await?;
-        let der = decode(&signed.said::<Revoke>()?.certificate)?;
-        if !key.is(x509::certificate(&der)?.public_key()) {
-            return Err(not_yours().into());
+        let (request, key) = authenticate_by_jwk(cx, jws).await?;
+        let der = decode_base64url(&request.parse_payload::<AcmeRevokePayload>()?.certificate)?;
+        if !key.matches_spki(x509::parse_certificate(&der)?.public_key()) {
+            return Err(unauthorized().into());
         }
         der
     };
-    let serial = serial_of(&der)?;
+    let serial = serial_from_der(&der)?;
     // What has the same number and is not the same was not made here.
-    if cert_store::find(cx, &serial).await?.as_ref() != Some(&der) {
-        return Err(Problem::new(Kind::Malformed, "no such certificate").into());
+    if cert_store::get(cx, &serial).await?.as_ref() != Some(&der) {
+        return Err(AcmeProblem::new(AcmeProblemType::Malformed, "no such certificate").into());
     }
-    if cx.store.get::<Revocation>(&serial).await?.is_some() {
-        return Err(
-            Problem::new(Kind::AlreadyRevoked, "the certificate is already revoked").into(),
-        );
+    if cx
+        .store
+        .get::<CertificateRevocation>(&serial)
+        .await?
+        .is_some()
+    {
+        return Err(AcmeProblem::new(
+            AcmeProblemType::AlreadyRevoked,
+            "the certificate is already revoked",
+        )
+        .into());
     }
     revocation::revoke_and_commit(cx, &serial, &der).await?;
-    Ok(Answer {
+    Ok(Response {
         status: Some(200),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
-fn serial_of(der: &[u8]) -> Result<String, Failure> {
-    let certificate: X509Certificate<'_> = x509::certificate(der)?;
-    Ok(x509::serial_of(&certificate))
+fn serial_from_der(der: &[u8]) -> Result<String, Failure> {
+    let certificate: X509Certificate<'_> = x509::parse_certificate(der)?;
+    Ok(x509::serial_number(&certificate))
 }

@@ -1,11 +1,11 @@
 //! The errors of ACME requests (RFC 8555 §6.7).
 
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Failure};
+use strongroom_kit::{Failure, Response};
 
 /// What can be wrong, under the names of RFC 8555 §6.7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum AcmeProblemType {
     AccountDoesNotExist,
     AlreadyRevoked,
     BadCsr,
@@ -25,8 +25,8 @@ pub(super) enum Kind {
     UnsupportedIdentifier,
 }
 
-impl Kind {
-    pub(super) fn told(self) -> (&'static str, u16) {
+impl AcmeProblemType {
+    pub(super) fn name_and_status(self) -> (&'static str, u16) {
         match self {
             Self::AccountDoesNotExist => ("accountDoesNotExist", 400),
             Self::AlreadyRevoked => ("alreadyRevoked", 400),
@@ -51,43 +51,43 @@ impl Kind {
 
 /// Why a request is refused, or a name was not proved.
 #[derive(Clone, Debug)]
-pub(super) struct Problem {
-    pub(super) kind: Kind,
+pub(super) struct AcmeProblem {
+    pub(super) kind: AcmeProblemType,
     detail: String,
 }
 
-impl Problem {
-    pub(super) fn new(kind: Kind, detail: impl Into<String>) -> Self {
+impl AcmeProblem {
+    pub(super) fn new(kind: AcmeProblemType, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { kind, detail }
     }
 
-    pub(super) fn json(&self) -> Value {
-        let (name, status) = self.kind.told();
-        let kind = format!("urn:ietf:params:acme:error:{name}");
-        json!({ "type": kind, "detail": self.detail, "status": status })
+    pub(super) fn to_json(&self) -> Value {
+        let (name, status) = self.kind.name_and_status();
+        let type_urn = format!("urn:ietf:params:acme:error:{name}");
+        json!({ "type": type_urn, "detail": self.detail, "status": status })
     }
 }
 
 /// How a handler ends that cannot do what was asked.
-pub(super) enum Refused {
+pub(super) enum AcmeError {
     /// The client hears of it.
-    Problem(Problem),
+    Problem(AcmeProblem),
     /// The machinery around decides.
     Failure(Failure),
 }
 
-impl From<Problem> for Refused {
-    fn from(problem: Problem) -> Self {
+impl From<AcmeProblem> for AcmeError {
+    fn from(problem: AcmeProblem) -> Self {
         Self::Problem(problem)
     }
 }
 
-impl From<Failure> for Refused {
+impl From<Failure> for AcmeError {
     fn from(failure: Failure) -> Self {
         Self::Failure(failure)
     }
 }
 
 /// An answer, or why there is none.
-pub(super) type Outcome = Result<Answer, Refused>;
+pub(super) type AcmeResult = Result<Response, AcmeError>;

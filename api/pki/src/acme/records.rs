@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strongroom_kit::{Cx, Failure, Kept};
+use strongroom_kit::{Cx, Failure, StoredRecord};
 
 use super::{
-    directory::Directory,
-    jws::Jwk,
-    now,
-    problem::{Kind, Problem, Refused},
+    directory::AcmeDirectory,
+    jws::AcmeJwk,
+    now_secs,
+    problem::{AcmeError, AcmeProblem, AcmeProblemType},
 };
 use crate::{cert_store, time, x509};
 
 /// An account.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Account {
-    pub(super) key: Jwk,
+pub(super) struct AcmeAccountRecord {
+    pub(super) key: AcmeJwk,
     /// `valid`, `deactivated` or `revoked`.
     pub(super) status: String,
     pub(super) contact: Vec<String>,
@@ -34,42 +34,42 @@ pub(super) struct Account {
     pub(super) revoked_ms: Option<u64>,
 }
 
-impl Account {
+impl AcmeAccountRecord {
     /// When it was revoked, or else created, in seconds since the Unix epoch.
-    pub(super) fn changed_at(&self) -> i64 {
-        crate::time::seconds(self.revoked_ms.unwrap_or(self.created_ms))
+    pub(super) fn changed_at_secs(&self) -> i64 {
+        crate::time::ms_to_secs(self.revoked_ms.unwrap_or(self.created_ms))
     }
 
-    pub(super) fn check_directory(&self, directory: &Directory) -> Result<(), Problem> {
+    pub(super) fn check_directory(&self, directory: &AcmeDirectory) -> Result<(), AcmeProblem> {
         if self
             .directory
             .as_ref()
-            .is_none_or(|own| *own == directory.path)
+            .is_none_or(|account_directory| *account_directory == directory.path)
         {
             return Ok(());
         }
-        let why = "the account belongs to a different ACME directory";
-        Err(Problem::new(Kind::Malformed, why))
+        let detail = "the account belongs to a different ACME directory";
+        Err(AcmeProblem::new(AcmeProblemType::Malformed, detail))
     }
 }
 
-impl Kept for Account {
+impl StoredRecord for AcmeAccountRecord {
     const FOLDER: &str = "acme/account";
 }
 
 /// Finds an account by its key.
 #[derive(Serialize, Deserialize)]
-pub(super) struct AccountKey {
+pub(super) struct AcmeAccountKeyIndex {
     pub(super) account: String,
 }
 
-impl Kept for AccountKey {
+impl StoredRecord for AcmeAccountKeyIndex {
     const FOLDER: &str = "acme/key";
 }
 
 /// A name that is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identifier {
+pub(super) struct AcmeIdentifier {
     /// `dns` or `ip`.
     #[serde(rename = "type")]
     pub(super) kind: String,
@@ -77,8 +77,8 @@ pub(super) struct Identifier {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Order {
-    pub(super) identifiers: Vec<Identifier>,
+pub(super) struct AcmeOrder {
+    pub(super) identifiers: Vec<AcmeIdentifier>,
     /// Ids.
     pub(super) authorizations: Vec<String>,
     /// Seconds since the Unix epoch.
@@ -87,59 +87,59 @@ pub(super) struct Order {
     pub(super) serial: Option<String>,
     /// Id of who has signed it.
     pub(super) issuer: String,
-    /// When the certificate expires. Not recorded at feature level 1: see [`Order::certificate_expiry`].
+    /// When the certificate expires. Not recorded at feature level 1: see [`AcmeOrder::certificate_expiry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) not_after: Option<i64>,
 }
 
-impl Order {
+impl AcmeOrder {
     /// `None`: it has no certificate, or that has expired and was removed before its expiry was recorded.
     pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
         match (self.not_after, &self.serial) {
-            (None, Some(serial)) => expiry_of(cx, serial).await,
+            (None, Some(serial)) => stored_certificate_expiry(cx, serial).await,
             (recorded, _) => Ok(recorded),
         }
     }
 }
 
-impl Kept for Order {
+impl StoredRecord for AcmeOrder {
     const FOLDER: &str = "acme/order";
 }
 
 /// What an account must prove of a name.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Authorization {
-    pub(super) identifier: Identifier,
+pub(super) struct AcmeAuthorization {
+    pub(super) identifier: AcmeIdentifier,
     /// Whether it is for all names below.
     pub(super) wildcard: bool,
     /// `pending`, `valid`, `invalid` or `deactivated`.
     pub(super) status: String,
     /// Seconds since the Unix epoch.
     pub(super) expires: i64,
-    pub(super) challenges: Vec<Challenge>,
+    pub(super) challenges: Vec<AcmeChallenge>,
 }
 
-impl Authorization {
-    pub(super) fn is_open(&self, cx: Cx<'_>) -> bool {
-        self.status == "pending" && self.expires >= now(cx)
+impl AcmeAuthorization {
+    pub(super) fn is_pending(&self, cx: Cx<'_>) -> bool {
+        self.status == "pending" && self.expires >= now_secs(cx)
     }
 
     pub(super) fn is_processing(&self, cx: Cx<'_>) -> bool {
-        self.is_open(cx) && self.challenges.iter().any(Challenge::is_processing)
+        self.is_pending(cx) && self.challenges.iter().any(AcmeChallenge::is_processing)
     }
 }
 
-impl Kept for Authorization {
+impl StoredRecord for AcmeAuthorization {
     const FOLDER: &str = "acme/authorization";
 }
 
 /// One way of proving it.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Challenge {
+pub(super) struct AcmeChallenge {
     /// `http-01`, `dns-01` or `tls-alpn-01`.
     pub(super) kind: String,
     pub(super) token: String,
-    /// `pending`, `valid` or `invalid`. See also [`Challenge::is_processing`].
+    /// `pending`, `valid` or `invalid`. See also [`AcmeChallenge::is_processing`].
     pub(super) status: String,
     /// When its validation ended or, until then, began, in milliseconds since the Unix epoch; 0: the client has not requested it.
     pub(super) validated_ms: u64,
@@ -148,22 +148,22 @@ pub(super) struct Challenge {
 
 /// Which account a certificate belongs to.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Owner {
+pub(super) struct AcmeCertificateOwner {
     pub(super) account: String,
 }
 
-impl Kept for Owner {
+impl StoredRecord for AcmeCertificateOwner {
     const FOLDER: &str = "acme/certificate";
 }
 
-impl Challenge {
+impl AcmeChallenge {
     /// Whether validation was requested and has no final result. Stored as `pending`, which every feature level can read.
     pub(super) fn is_processing(&self) -> bool {
         self.status == "pending" && self.validated_ms != 0
     }
 
-    pub(super) fn json(&self, directory: &Directory, authorization: &str) -> Value {
-        let url = directory.url(&format!("challenge/{authorization}/{}", self.kind));
+    pub(super) fn to_json(&self, directory: &AcmeDirectory, authorization_id: &str) -> Value {
+        let url = directory.url(&format!("challenge/{authorization_id}/{}", self.kind));
         let mut body = json!({
             "type": self.kind,
             "url": url,
@@ -174,7 +174,7 @@ impl Challenge {
             if self.status == "valid" {
                 fields.insert(
                     "validated".to_owned(),
-                    time::of_ms(self.validated_ms).into(),
+                    time::ms_to_rfc3339(self.validated_ms).into(),
                 );
             }
             if let Some(error) = &self.error {
@@ -185,38 +185,42 @@ impl Challenge {
     }
 }
 
-pub(super) fn place(account: &str, id: &str) -> String {
-    [account, "/", id].concat()
+pub(super) fn account_item_path(account_id: &str, id: &str) -> String {
+    [account_id, "/", id].concat()
 }
 
 /// An account's authorization, and its place.
-pub(super) async fn authorization_of(
+pub(super) async fn load_authorization(
     cx: Cx<'_>,
-    account: &str,
+    account_id: &str,
     id: &str,
-) -> Result<(String, Authorization), Refused> {
-    let place = place(account, id);
-    let found = cx.store.get::<Authorization>(&place).await?;
-    let why = "the account has no such authorization";
-    let found = found.ok_or_else(|| Problem::new(Kind::Malformed, why))?;
-    Ok((place, found))
+) -> Result<(String, AcmeAuthorization), AcmeError> {
+    let path = account_item_path(account_id, id);
+    let authorization = cx.store.get::<AcmeAuthorization>(&path).await?;
+    let detail = "the account has no such authorization";
+    let authorization =
+        authorization.ok_or_else(|| AcmeProblem::new(AcmeProblemType::Malformed, detail))?;
+    Ok((path, authorization))
 }
 
 /// When a stored certificate expires, in seconds since the Unix epoch.
-pub(super) async fn expiry_of(cx: Cx<'_>, serial: &str) -> Result<Option<i64>, Failure> {
-    let Some(der) = cert_store::find(cx, serial).await? else {
+pub(super) async fn stored_certificate_expiry(
+    cx: Cx<'_>,
+    serial: &str,
+) -> Result<Option<i64>, Failure> {
+    let Some(der) = cert_store::get(cx, serial).await? else {
         return Ok(None);
     };
-    let certificate = x509::certificate(&der).ok();
+    let certificate = x509::parse_certificate(&der).ok();
     Ok(certificate.map(|certificate| certificate.validity().not_after.timestamp()))
 }
 
 /// The challenge of this kind.
-pub(super) fn challenge_of<'a>(
-    authorization: &'a mut Authorization,
-    kind: &str,
-) -> Result<&'a mut Challenge, Refused> {
-    let mut all = authorization.challenges.iter_mut();
-    let found = all.find(|challenge| challenge.kind == kind);
-    found.ok_or_else(|| Problem::new(Kind::Malformed, "no such challenge").into())
+pub(super) fn find_challenge<'a>(
+    authorization: &'a mut AcmeAuthorization,
+    challenge_type: &str,
+) -> Result<&'a mut AcmeChallenge, AcmeError> {
+    let mut challenges = authorization.challenges.iter_mut();
+    let matching = challenges.find(|challenge| challenge.kind == challenge_type);
+    matching.ok_or_else(|| AcmeProblem::new(AcmeProblemType::Malformed, "no such challenge").into())
 }

@@ -4,45 +4,46 @@ use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Answer, Cx, Envelope, Failure, Kept, Secret, answer::text, made, store::nothing,
+    Cx, Envelope, Failure, Response, Secret, StoredRecord, random, response::to_json_bytes,
+    store::empty_value,
 };
 
 use super::{
-    directory::{Directory, split},
-    jws::{Jwk, Jws, decode, encode},
-    problem::{Kind, Outcome, Problem, Refused},
-    records::{Account, AccountKey},
+    directory::{AcmeDirectory, split_request_path},
+    jws::{AcmeJwk, AcmeJws, decode_base64url, encode_base64url},
+    problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
+    records::{AcmeAccountKeyIndex, AcmeAccountRecord},
 };
 
 /// The secret that nonces are made by.
 #[derive(Serialize, Deserialize)]
-struct NonceKey {
+struct AcmeNonceKey {
     key: Secret,
 }
 
-impl Kept for NonceKey {
+impl StoredRecord for AcmeNonceKey {
     const FOLDER: &str = "secret/acme-nonces";
     const WRAPPED: bool = true;
 }
 
 /// Seconds that a nonce is good for.
-const NONCE_LIFE: u64 = 3600;
+const NONCE_TTL_SECS: u64 = 3600;
 /// Nonces that were used lie in folders by their time, of so many seconds each.
-const BUCKET: u64 = 3600;
-const USED: &str = "acme/used";
+const NONCE_BUCKET_SECS: u64 = 3600;
+const USED_NONCES_FOLDER: &str = "acme/used";
 
 /// Makes the secret, if there is none.
-pub(super) async fn keep_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
-    if cx.store.get::<NonceKey>("").await?.is_none() {
-        let key = encode(&*made::bytes(32)?).into();
-        cx.store.put("", &NonceKey { key })?;
-        super::schedule::initialize(cx)?;
+pub(super) async fn ensure_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
+    if cx.store.get::<AcmeNonceKey>("").await?.is_none() {
+        let key = encode_base64url(&*random::bytes(32)?).into();
+        cx.store.put("", &AcmeNonceKey { key })?;
+        super::tidy_index::skip_backfill(cx)?;
     }
     Ok(())
 }
 
-async fn nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
-    let key = cx.store.need::<NonceKey>("").await?;
+async fn load_nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
+    let key = cx.store.get_or_not_found::<AcmeNonceKey>("").await?;
     Ok(hmac::Key::new(
         hmac::HMAC_SHA256,
         key.key.reveal().as_bytes(),
@@ -50,65 +51,74 @@ async fn nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
 }
 
 /// Bytes of a nonce that stand for themselves: time and chance. As many of a MAC follow.
-const NONCE_HEAD: usize = 16;
+const NONCE_PREFIX_LEN: usize = 16;
 
-async fn nonce(cx: Cx<'_>) -> Result<String, Failure> {
+async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
     let mut nonce = cx.now().to_be_bytes().to_vec();
-    nonce.extend_from_slice(&made::bytes(8)?);
-    let tag = hmac::sign(&nonce_key(cx).await?, &nonce);
-    nonce.extend(tag.as_ref().iter().take(NONCE_HEAD));
-    Ok(encode(nonce))
+    nonce.extend_from_slice(&random::bytes(8)?);
+    let tag = hmac::sign(&load_nonce_key(cx).await?, &nonce);
+    nonce.extend(tag.as_ref().iter().take(NONCE_PREFIX_LEN));
+    Ok(encode_base64url(nonce))
 }
 
 /// Takes a nonce: it was given out here, not long ago, and nobody has used it.
-async fn take_nonce(cx: Cx<'_>, text: &str) -> Result<(), Refused> {
-    let bad = || {
-        Problem::new(
-            Kind::BadNonce,
+async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
+    let bad_nonce = || {
+        AcmeProblem::new(
+            AcmeProblemType::BadNonce,
             "the nonce is invalid, expired or already used",
         )
     };
-    let nonce = decode(text).map_err(|_| bad())?;
-    let (head, tag) = nonce.split_at_checked(NONCE_HEAD).ok_or_else(bad)?;
-    let mac = hmac::sign(&nonce_key(cx).await?, head);
+    let nonce = decode_base64url(text).map_err(|_| bad_nonce())?;
+    let (prefix, tag) = nonce
+        .split_at_checked(NONCE_PREFIX_LEN)
+        .ok_or_else(bad_nonce)?;
+    let mac = hmac::sign(&load_nonce_key(cx).await?, prefix);
     // Whoever guesses it byte by byte gains a nonce, which everybody gets for the asking.
-    if mac.as_ref().get(..NONCE_HEAD) != Some(tag) {
-        return Err(bad().into());
+    if mac.as_ref().get(..NONCE_PREFIX_LEN) != Some(tag) {
+        return Err(bad_nonce().into());
     }
-    let time = head.first_chunk::<8>().ok_or_else(bad)?;
-    let time = u64::from_be_bytes(*time);
-    if cx.now().saturating_sub(time) > NONCE_LIFE {
-        return Err(bad().into());
+    let issued_at = prefix.first_chunk::<8>().ok_or_else(bad_nonce)?;
+    let issued_at = u64::from_be_bytes(*issued_at);
+    if cx.now().saturating_sub(issued_at) > NONCE_TTL_SECS {
+        return Err(bad_nonce().into());
     }
-    let at = format!("{USED}/{}/{}", time / BUCKET, hex::encode(head));
-    if cx.store.read(&at, false).await?.is_some() {
-        return Err(bad().into());
+    let used_path = format!(
+        "{USED_NONCES_FOLDER}/{}/{}",
+        issued_at / NONCE_BUCKET_SECS,
+        hex::encode(prefix)
+    );
+    if cx.store.read(&used_path, false).await?.is_some() {
+        return Err(bad_nonce().into());
     }
-    cx.store.write(at, Some(nothing()), false);
+    cx.store.write(used_path, Some(empty_value()), false);
     Ok(())
 }
 
 /// Seconds for which a node whose clock is behind may still accept an expired nonce.
-const MAX_SKEW: u64 = 300;
+const MAX_CLOCK_SKEW_SECS: u64 = 300;
 /// Nonces that one command removes.
-const CLEARED: usize = 500;
+const NONCE_REMOVAL_BATCH_SIZE: usize = 500;
 
 /// Removes the used nonces that have expired.
-pub(crate) async fn clear_nonces(cx: Cx<'_>) -> Result<(), Failure> {
-    if !cx.store.contains::<NonceKey>("").await? {
+pub(crate) async fn remove_expired_nonces(cx: Cx<'_>) -> Result<(), Failure> {
+    if !cx.store.contains::<AcmeNonceKey>("").await? {
         return Ok(());
     }
-    let oldest = cx.now().saturating_sub(NONCE_LIFE + MAX_SKEW) / BUCKET;
-    for bucket in cx.store.list(USED).await? {
+    let oldest_live_bucket = cx
+        .now()
+        .saturating_sub(NONCE_TTL_SECS + MAX_CLOCK_SKEW_SECS)
+        / NONCE_BUCKET_SECS;
+    for bucket in cx.store.list(USED_NONCES_FOLDER).await? {
         let number = bucket.trim_end_matches('/').parse::<u64>();
-        if number.is_ok_and(|number| number < oldest) {
-            let folder = format!("{USED}/{}", bucket.trim_end_matches('/'));
+        if number.is_ok_and(|number| number < oldest_live_bucket) {
+            let folder = format!("{USED_NONCES_FOLDER}/{}", bucket.trim_end_matches('/'));
             let names = cx.store.list(&folder).await?;
-            for step in names.chunks(CLEARED) {
-                for name in step {
+            for batch in names.chunks(NONCE_REMOVAL_BATCH_SIZE) {
+                for name in batch {
                     cx.store.write(format!("{folder}/{name}"), None, false);
                 }
-                cx.store.save().await?;
+                cx.store.commit_now().await?;
             }
         }
     }
@@ -116,146 +126,170 @@ pub(crate) async fn clear_nonces(cx: Cx<'_>) -> Result<(), Failure> {
 }
 
 /// A request that was signed rightly.
-pub(super) struct Signed {
-    pub(super) directory: Directory,
+pub(super) struct VerifiedAcmeRequest {
+    pub(super) directory: AcmeDirectory,
     /// What it says; `None`: it only asks.
     pub(super) payload: Option<Vec<u8>>,
 }
 
-impl Signed {
+impl VerifiedAcmeRequest {
     /// What it says, as a `T`.
-    pub(super) fn said<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+    pub(super) fn parse_payload<T: DeserializeOwned>(&self) -> Result<T, AcmeProblem> {
         let payload = self.payload.as_deref().unwrap_or(b"{}");
-        serde_json::from_slice(payload)
-            .map_err(|_| Problem::new(Kind::Malformed, "the payload could not be parsed"))
+        serde_json::from_slice(payload).map_err(|_| {
+            AcmeProblem::new(
+                AcmeProblemType::Malformed,
+                "the payload could not be parsed",
+            )
+        })
     }
 }
 
 /// A request by the owner of a key that it brings with it.
-pub(super) async fn by_key(cx: Cx<'_>, jws: &Jws) -> Result<(Signed, Jwk), Refused> {
-    let directory = Directory::of(cx).await?;
-    let header = jws.header()?;
+pub(super) async fn authenticate_by_jwk(
+    cx: Cx<'_>,
+    jws: &AcmeJws,
+) -> Result<(VerifiedAcmeRequest, AcmeJwk), AcmeError> {
+    let directory = AcmeDirectory::from_request(cx).await?;
+    let header = jws.unverified_header()?;
     let key = header.jwk.ok_or_else(|| {
-        Problem::new(
-            Kind::Malformed,
+        AcmeProblem::new(
+            AcmeProblemType::Malformed,
             "the protected header must contain the key as 'jwk'",
         )
     })?;
-    let payload = jws.open(&header.alg, &key)?;
-    check(cx, &directory, &header.url, &header.nonce).await?;
-    Ok((Signed { directory, payload }, key))
+    let payload = jws.verify(&header.alg, &key)?;
+    check_url_and_nonce(cx, &directory, &header.url, &header.nonce).await?;
+    Ok((VerifiedAcmeRequest { directory, payload }, key))
 }
 
 /// A request by an account.
-pub(super) async fn by_account(
+pub(super) async fn authenticate_by_account(
     cx: Cx<'_>,
-    jws: &Jws,
-) -> Result<(Signed, String, Account), Refused> {
-    let directory = Directory::of(cx).await?;
-    let header = jws.header()?;
+    jws: &AcmeJws,
+) -> Result<(VerifiedAcmeRequest, String, AcmeAccountRecord), AcmeError> {
+    let directory = AcmeDirectory::from_request(cx).await?;
+    let header = jws.unverified_header()?;
     let kid = header.kid.ok_or_else(|| {
-        Problem::new(
-            Kind::Malformed,
+        AcmeProblem::new(
+            AcmeProblemType::Malformed,
             "the protected header must contain the account URL as 'kid'",
         )
     })?;
     let id = kid.rsplit('/').next().unwrap_or_default();
-    let account = cx.store.get::<Account>(id).await?;
-    let account =
-        account.ok_or_else(|| Problem::new(Kind::AccountDoesNotExist, "no such account"))?;
-    let payload = jws.open(&header.alg, &account.key)?;
-    check(cx, &directory, &header.url, &header.nonce).await?;
+    let account = cx.store.get::<AcmeAccountRecord>(id).await?;
+    let account = account
+        .ok_or_else(|| AcmeProblem::new(AcmeProblemType::AccountDoesNotExist, "no such account"))?;
+    let payload = jws.verify(&header.alg, &account.key)?;
+    check_url_and_nonce(cx, &directory, &header.url, &header.nonce).await?;
     account.check_directory(&directory)?;
     if account.status != "valid" {
-        let why = format!("the account is {}", account.status);
-        return Err(Problem::new(Kind::Unauthorized, why).into());
+        let detail = format!("the account is {}", account.status);
+        return Err(AcmeProblem::new(AcmeProblemType::Unauthorized, detail).into());
     }
-    if directory.settings.eab_policy == "always-required" && account.eab.is_none() {
-        return Err(Problem::new(
-            Kind::ExternalAccountRequired,
+    if directory.config.eab_policy == "always-required" && account.eab.is_none() {
+        return Err(AcmeProblem::new(
+            AcmeProblemType::ExternalAccountRequired,
             "eab_policy is always-required, and this account has no external account binding",
         )
         .into());
     }
-    Ok((Signed { directory, payload }, id.to_owned(), account))
+    Ok((
+        VerifiedAcmeRequest { directory, payload },
+        id.to_owned(),
+        account,
+    ))
 }
 
-async fn check(cx: Cx<'_>, directory: &Directory, url: &str, nonce: &str) -> Result<(), Refused> {
-    let (_, inside) = split(cx);
-    if url != directory.url(inside) {
-        return Err(Problem::new(
-            Kind::Unauthorized,
+async fn check_url_and_nonce(
+    cx: Cx<'_>,
+    directory: &AcmeDirectory,
+    url: &str,
+    nonce: &str,
+) -> Result<(), AcmeError> {
+    let (_, subpath) = split_request_path(cx);
+    if url != directory.url(subpath) {
+        return Err(AcmeProblem::new(
+            AcmeProblemType::Unauthorized,
             "the 'url' in the protected header does not match the request URL",
         )
         .into());
     }
-    take_nonce(cx, nonce).await
+    consume_nonce(cx, nonce).await
 }
 
 /// The account that has this key.
-pub(super) async fn account_of(cx: Cx<'_>, key: &Jwk) -> Result<Option<String>, Refused> {
-    let found = cx.store.get::<AccountKey>(&name_of(key)?).await?;
-    Ok(found.map(|found| found.account))
+pub(super) async fn account_id_for_key(
+    cx: Cx<'_>,
+    key: &AcmeJwk,
+) -> Result<Option<String>, AcmeError> {
+    let entry = cx
+        .store
+        .get::<AcmeAccountKeyIndex>(&thumbprint_hex(key)?)
+        .await?;
+    Ok(entry.map(|entry| entry.account))
 }
 
 /// A key's name as a part of a path.
-pub(super) fn name_of(key: &Jwk) -> Result<String, Problem> {
-    Ok(hex::encode(decode(&key.thumbprint()?)?))
+pub(super) fn thumbprint_hex(key: &AcmeJwk) -> Result<String, AcmeProblem> {
+    Ok(hex::encode(decode_base64url(&key.thumbprint()?)?))
 }
 
 /// JSON, with a status of its own.
-pub(super) fn json_answer(status: u16, body: &Value) -> Outcome {
-    Ok(Answer {
+pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
+    Ok(Response {
         status: Some(status),
         envelope: Envelope::Raw("application/json"),
-        data: Some(text(body)?),
-        ..Answer::default()
+        data: Some(to_json_bytes(body)?),
+        ..Response::default()
     })
 }
 
 /// Adds what every answer has: the next nonce, the directory's address; or tells the problem.
-pub(super) async fn finish(cx: Cx<'_>, outcome: Outcome) -> Result<Answer, Failure> {
-    let mut answer = match outcome {
-        Ok(answer) => answer,
-        Err(Refused::Problem(problem)) => told(&problem)?,
-        Err(Refused::Failure(Failure::BadRequest(why))) => {
-            told(&Problem::new(Kind::Malformed, why))?
+pub(super) async fn finish_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
+    let mut response = match result {
+        Ok(response) => response,
+        Err(AcmeError::Problem(problem)) => problem_response(&problem)?,
+        Err(AcmeError::Failure(Failure::BadRequest(detail))) => {
+            problem_response(&AcmeProblem::new(AcmeProblemType::Malformed, detail))?
         }
-        Err(Refused::Failure(failure)) => return Err(failure),
+        Err(AcmeError::Failure(failure)) => return Err(failure),
     };
-    answer.headers.push(("replay-nonce", nonce(cx).await?));
-    if let Ok(directory) = Directory::of(cx).await {
+    response
+        .headers
+        .push(("replay-nonce", generate_nonce(cx).await?));
+    if let Ok(directory) = AcmeDirectory::from_request(cx).await {
         let index = format!("<{}>;rel=\"index\"", directory.url("directory"));
-        answer.headers.push(("link", index));
+        response.headers.push(("link", index));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn told(problem: &Problem) -> Result<Answer, Failure> {
-    let (_, status) = problem.kind.told();
-    Ok(Answer {
+fn problem_response(problem: &AcmeProblem) -> Result<Response, Failure> {
+    let (_, status) = problem.kind.name_and_status();
+    Ok(Response {
         status: Some(status),
         envelope: Envelope::Raw("application/problem+json"),
-        data: Some(text(&problem.json())?),
-        ..Answer::default()
+        data: Some(to_json_bytes(&problem.to_json())?),
+        ..Response::default()
     })
 }
 
 /// `acme/new-nonce`.
-pub(crate) async fn new_nonce(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let outcome = Directory::of(cx).await.map(|_| Answer {
+pub(crate) async fn new_nonce(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let result = AcmeDirectory::from_request(cx).await.map(|_| Response {
         status: Some(204),
-        ..Answer::default()
+        ..Response::default()
     });
-    finish(cx, outcome).await
+    finish_response(cx, result).await
 }
 
 /// `acme/directory`.
-pub(crate) async fn directory(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let directory = match Directory::of(cx).await {
+pub(crate) async fn read_directory(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
+    let directory = match AcmeDirectory::from_request(cx).await {
         Ok(directory) => directory,
-        Err(Refused::Problem(problem)) => return told(&problem),
-        Err(Refused::Failure(failure)) => return Err(failure),
+        Err(AcmeError::Problem(problem)) => return problem_response(&problem),
+        Err(AcmeError::Failure(failure)) => return Err(failure),
     };
     let body = json!({
         "newNonce": directory.url("new-nonce"),
@@ -263,11 +297,11 @@ pub(crate) async fn directory(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
         "newOrder": directory.url("new-order"),
         "revokeCert": directory.url("revoke-cert"),
         "keyChange": directory.url("key-change"),
-        "meta": { "externalAccountRequired": directory.settings.eab_policy != "not-required" },
+        "meta": { "externalAccountRequired": directory.config.eab_policy != "not-required" },
     });
-    match json_answer(200, &body) {
-        Ok(answer) => Ok(answer),
-        Err(Refused::Problem(problem)) => told(&problem),
-        Err(Refused::Failure(failure)) => Err(failure),
+    match json_response(200, &body) {
+        Ok(response) => Ok(response),
+        Err(AcmeError::Problem(problem)) => problem_response(&problem),
+        Err(AcmeError::Failure(failure)) => Err(failure),
     }
 }

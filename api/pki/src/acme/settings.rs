@@ -2,16 +2,16 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Failure, Kept, Seconds, fields};
+use strongroom_kit::{Cx, Failure, Response, Seconds, StoredRecord, fields};
 
-use crate::authorities::Register;
+use crate::authorities::PkiRegistry;
 
 const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 
 /// ACME configuration of the mount.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct Settings {
+pub(crate) struct AcmeConfig {
     /// Enables ACME on this mount. Requires `path` in `config/cluster`.
     pub(super) enabled: bool,
     /// Applies the role's extended key usages to ACME certificates. If false, they only have `ServerAuth`.
@@ -42,18 +42,18 @@ pub(super) fn is_default_max_ttl(max_ttl: &Seconds) -> bool {
     *max_ttl == DEFAULT_MAX_TTL
 }
 
-impl Kept for Settings {
+impl StoredRecord for AcmeConfig {
     const FOLDER: &str = "config/acme";
 }
 
-impl Default for Settings {
+impl Default for AcmeConfig {
     fn default() -> Self {
-        let all = || vec!["*".to_owned()];
+        let wildcard = || vec!["*".to_owned()];
         Self {
             enabled: false,
             allow_role_ext_key_usage: false,
-            allowed_issuers: all(),
-            allowed_roles: all(),
+            allowed_issuers: wildcard(),
+            allowed_roles: wildcard(),
             challenge_excluded_ip_ranges: Vec::new(),
             challenge_permitted_ip_ranges: Vec::new(),
             default_directory_policy: "sign-verbatim".to_owned(),
@@ -64,28 +64,32 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl AcmeConfig {
     pub(super) fn allows_role(&self, name: &str) -> bool {
         let mut allowed = self.allowed_roles.iter();
         allowed.any(|allowed| allowed == "*" || allowed == name)
     }
 
     /// Whether the issuer is allowed under any of its references: ID, name or `default`.
-    pub(super) async fn allows_issuer(&self, cx: Cx<'_>, reference: &str) -> Result<bool, Failure> {
+    pub(super) async fn allows_issuer(
+        &self,
+        cx: Cx<'_>,
+        issuer_ref: &str,
+    ) -> Result<bool, Failure> {
         if self.allowed_issuers.iter().any(|allowed| allowed == "*") {
             return Ok(true);
         }
-        let register = Register::load(cx).await?;
+        let registry = PkiRegistry::load(cx).await?;
         let is_allowed = |id| {
             let mut allowed = self.allowed_issuers.iter();
-            allowed.any(|allowed| !allowed.is_empty() && register.issuer(allowed) == Ok(id))
+            allowed.any(|allowed| !allowed.is_empty() && registry.resolve_issuer(allowed) == Ok(id))
         };
-        Ok(register.issuer(reference).is_ok_and(is_allowed))
+        Ok(registry.resolve_issuer(issuer_ref).is_ok_and(is_allowed))
     }
 
-    pub(super) fn response(&self) -> Result<Answer, Failure> {
-        let mut data = fields::json(self)?;
+    pub(super) fn to_response(&self) -> Result<Response, Failure> {
+        let mut data = fields::to_object(self)?;
         data.insert("max_ttl".to_owned(), self.max_ttl.0.into());
-        Answer::of(&data)
+        Response::from_data(&data)
     }
 }

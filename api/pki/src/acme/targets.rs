@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use strongroom_kit::{Cx, Failure, addresses::block, store::nothing};
+use strongroom_kit::{Cx, Failure, addresses::parse_cidr, store::empty_value};
 
-use super::settings::Settings;
+use super::settings::AcmeConfig;
 
 /// Networks of the server itself, its link and its cloud platform.
-const LOCAL: [&str; 13] = [
+const LOCAL_NETWORKS: [&str; 13] = [
     "0.0.0.0/8",
     "127.0.0.0/8",
     "169.254.0.0/16",
@@ -26,23 +26,23 @@ const LOCAL: [&str; 13] = [
     "fd20:ce::254",
 ];
 
-/// The row whose presence means [`Local::OnlyIfPermitted`]. Version 0.2.0 never reads it, so it is written at every feature level.
-fn marker() -> String {
+/// The row whose presence means [`LocalNetworkPolicy::OnlyIfPermitted`]. Version 0.2.0 never reads it, so it is written at every feature level.
+fn marker_path() -> String {
     "acme-refuses-local".to_owned()
 }
 
-/// How a mount treats the [`LOCAL`] networks.
+/// How a mount treats the [`LOCAL_NETWORKS`] networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Local {
+pub(super) enum LocalNetworkPolicy {
     /// As any other, because ACME was configured by version 0.2.0 or earlier.
     Allowed,
     /// They must be in `challenge_permitted_ip_ranges`.
     OnlyIfPermitted,
 }
 
-impl Local {
-    pub(super) async fn of_mount(cx: Cx<'_>) -> Result<Self, Failure> {
-        Ok(if cx.store.has(&marker(), false).await? {
+impl LocalNetworkPolicy {
+    pub(super) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
+        Ok(if cx.store.exists(&marker_path(), false).await? {
             Self::OnlyIfPermitted
         } else {
             Self::Allowed
@@ -51,32 +51,37 @@ impl Local {
 
     /// To be called before the settings are stored.
     pub(super) async fn restrict_if_new(cx: Cx<'_>) -> Result<(), Failure> {
-        if !cx.store.contains::<Settings>("").await? {
-            cx.store.write(marker(), Some(nothing()), false);
+        if !cx.store.contains::<AcmeConfig>("").await? {
+            cx.store.write(marker_path(), Some(empty_value()), false);
         }
         Ok(())
     }
 }
 
 /// The addresses that a mount allows.
-pub(super) struct Targets {
+pub(super) struct ChallengeTargetPolicy {
     permitted: Vec<IpNet>,
     excluded: Vec<IpNet>,
-    local: Local,
+    local_policy: LocalNetworkPolicy,
 }
 
-impl Targets {
-    pub(super) fn of(settings: &Settings, local: Local) -> Self {
-        let ranges = |texts: &[String]| texts.iter().filter_map(|it| block(it.trim())).collect();
+impl ChallengeTargetPolicy {
+    pub(super) fn new(config: &AcmeConfig, local_policy: LocalNetworkPolicy) -> Self {
+        let parse_ranges = |texts: &[String]| {
+            texts
+                .iter()
+                .filter_map(|range| parse_cidr(range.trim()))
+                .collect()
+        };
         Self {
-            permitted: ranges(&settings.challenge_permitted_ip_ranges),
-            excluded: ranges(&settings.challenge_excluded_ip_ranges),
-            local,
+            permitted: parse_ranges(&config.challenge_permitted_ip_ranges),
+            excluded: parse_ranges(&config.challenge_excluded_ip_ranges),
+            local_policy,
         }
     }
 
     pub(super) fn allows(&self, address: IpAddr) -> bool {
-        let target = destination(address);
+        let target = effective_destination(address);
         let is_in = |ranges: &[IpNet]| {
             let mut ranges = ranges.iter();
             ranges.any(|range| range.contains(&address) || range.contains(&target))
@@ -85,8 +90,10 @@ impl Targets {
         if target.is_unspecified() || is_in(&self.excluded) {
             return false;
         }
-        let mut local = LOCAL.into_iter().filter_map(block);
-        if self.local == Local::OnlyIfPermitted && local.any(|range| range.contains(&target)) {
+        let mut local_networks = LOCAL_NETWORKS.into_iter().filter_map(parse_cidr);
+        if self.local_policy == LocalNetworkPolicy::OnlyIfPermitted
+            && local_networks.any(|range| range.contains(&target))
+        {
             // An IPv6 range does not permit the IPv4 addresses that can be embedded in it.
             return self.permitted.iter().any(|range| range.contains(&target));
         }
@@ -95,7 +102,7 @@ impl Targets {
 }
 
 /// Where a connection ends: IPv4-mapped and NAT64 (RFC 6052) addresses lead to the IPv4 address in them.
-fn destination(address: IpAddr) -> IpAddr {
+fn effective_destination(address: IpAddr) -> IpAddr {
     if let IpAddr::V6(address) = address
         && let [0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0, ipv4 @ ..] = address.octets()
     {
@@ -108,27 +115,39 @@ fn destination(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn allows(local: Local, permitted: &str, excluded: &str, address: &str) -> bool {
+    fn allows(
+        local_networks: LocalNetworkPolicy,
+        permitted: &str,
+        excluded: &str,
+        address: &str,
+    ) -> bool {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        let settings = Settings {
+        let settings = AcmeConfig {
             challenge_permitted_ip_ranges: list(permitted),
             challenge_excluded_ip_ranges: list(excluded),
-            ..Settings::default()
+            ..AcmeConfig::default()
         };
-        Targets::of(&settings, local).allows(address.parse().unwrap())
+        ChallengeTargetPolicy::new(&settings, local_networks).allows(address.parse().unwrap())
     }
 
     #[test]
     fn local_addresses_are_refused_by_default_on_new_mounts_only() {
-        assert!(LOCAL.iter().all(|range| block(range).is_some()));
+        assert!(
+            LOCAL_NETWORKS
+                .iter()
+                .all(|range| parse_cidr(range).is_some())
+        );
         let local = "127.0.0.1 127.9.9.9 ::1 ::ffff:127.0.0.1 ::127.0.0.1 0.0.0.1 169.254.1.1 ::ffff:169.254.1.1 64:ff9b::169.254.1.1 \
                      fe80::1 224.0.0.1 ff02::1 255.255.255.255 fd00:ec2::1";
         for address in local.split_whitespace() {
             assert!(
-                !allows(Local::OnlyIfPermitted, "", "", address),
+                !allows(LocalNetworkPolicy::OnlyIfPermitted, "", "", address),
                 "{address}"
             );
-            assert!(allows(Local::Allowed, "", "", address), "{address}");
+            assert!(
+                allows(LocalNetworkPolicy::Allowed, "", "", address),
+                "{address}"
+            );
         }
         for address in [
             "10.0.0.1",
@@ -137,7 +156,10 @@ mod tests {
             "2001:db8::1",
             "fd12::1",
         ] {
-            assert!(allows(Local::OnlyIfPermitted, "", "", address), "{address}");
+            assert!(
+                allows(LocalNetworkPolicy::OnlyIfPermitted, "", "", address),
+                "{address}"
+            );
         }
     }
 
@@ -152,7 +174,12 @@ mod tests {
             ("127.0.0.0/8", "127.0.0.1", "::ffff:127.0.0.1", false),
             ("0.0.0.0/0", "", "0.0.0.0", false),
         ] {
-            let got = allows(Local::OnlyIfPermitted, permitted, excluded, address);
+            let got = allows(
+                LocalNetworkPolicy::OnlyIfPermitted,
+                permitted,
+                excluded,
+                address,
+            );
             assert_eq!(got, want, "{permitted}; {excluded}; {address}");
         }
     }

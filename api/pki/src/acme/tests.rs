@@ -13,20 +13,20 @@ use aws_lc_rs::{
 };
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Endpoints, Fields,
+    Endpoints,
     Operation::{self, List, Read, Write},
-    pem,
+    RequestFields, pem,
     testing::TestMount,
 };
 use tokio::net::UdpSocket;
 
 use super::{
+    challenge_client::AcmeChallengeClient,
     dns,
-    jws::{Jwk, decode, encode},
-    reach::Reach,
-    records::Order,
-    settings::Settings,
-    targets::Local,
+    jws::{AcmeJwk, decode_base64url, encode_base64url},
+    records::AcmeOrder,
+    settings::AcmeConfig,
+    targets::LocalNetworkPolicy,
 };
 use crate::{endpoints, x509};
 
@@ -158,7 +158,7 @@ impl<'t> Setup<'t> {
     }
 
     fn jwk(&self) -> Value {
-        json!({"kty": "OKP", "crv": "Ed25519", "x": encode(self.key.public_key())})
+        json!({"kty": "OKP", "crv": "Ed25519", "x": encode_base64url(self.key.public_key())})
     }
 
     /// `null` is a POST-as-GET.
@@ -172,13 +172,14 @@ impl<'t> Setup<'t> {
         } else {
             header["kid"] = json!(self.account);
         }
-        let protected = encode(header.to_string());
+        let protected = encode_base64url(header.to_string());
         let payload = if payload.is_null() {
             String::new()
         } else {
-            encode(payload.to_string())
+            encode_base64url(payload.to_string())
         };
-        let signature = encode(self.key.sign(format!("{protected}.{payload}").as_bytes()));
+        let signature =
+            encode_base64url(self.key.sign(format!("{protected}.{payload}").as_bytes()));
         let jws = json!({"protected": protected, "payload": payload, "signature": signature});
         let response = self.mount.run(Write, path, jws).await.unwrap();
         let data = response.data.unwrap();
@@ -195,9 +196,13 @@ impl<'t> Setup<'t> {
         let binding = binding.map(|binding| {
             let header =
                 json!({"alg": "HS256", "kid": binding["id"], "url": format!("{ORIGIN}{path}")});
-            let [protected, payload] = [header, self.jwk()].map(|part| encode(part.to_string()));
-            let key = hmac::Key::new(hmac::HMAC_SHA256, &decode(text(&binding["key"])).unwrap());
-            let signature = encode(hmac::sign(
+            let [protected, payload] =
+                [header, self.jwk()].map(|part| encode_base64url(part.to_string()));
+            let key = hmac::Key::new(
+                hmac::HMAC_SHA256,
+                &decode_base64url(text(&binding["key"])).unwrap(),
+            );
+            let signature = encode_base64url(hmac::sign(
                 &key,
                 format!("{protected}.{payload}").as_bytes(),
             ));
@@ -229,13 +234,13 @@ impl<'t> Setup<'t> {
     }
 
     fn publish(&self, challenge: &Value) {
-        let key: Jwk = serde_json::from_value(self.jwk()).unwrap();
+        let key: AcmeJwk = serde_json::from_value(self.jwk()).unwrap();
         let authorization = format!(
             "{}.{}",
             text(&challenge["token"]),
             key.thumbprint().unwrap()
         );
-        let hash = encode(digest(&SHA256, authorization.as_bytes()));
+        let hash = encode_base64url(digest(&SHA256, authorization.as_bytes()));
         self.dns
             .set(TXT, Reply::Record([&[43], hash.as_bytes()].concat()));
     }
@@ -255,7 +260,7 @@ impl<'t> Setup<'t> {
         let csr = self
             .call(Write, "intermediate/generate/existing", request)
             .await;
-        let csr = encode(&*pem::first(text(&csr["csr"])).unwrap());
+        let csr = encode_base64url(&*pem::first(text(&csr["csr"])).unwrap());
         self.post(text(&order.body["finalize"]), json!({"csr": csr}))
             .await
     }
@@ -270,39 +275,39 @@ impl<'t> Setup<'t> {
             .post(text(&order.body["certificate"]), Value::Null)
             .await;
         let der = pem::first(text(&chain.body)).unwrap();
-        let not_after = x509::certificate(&der)
+        let not_after = x509::parse_certificate(&der)
             .unwrap()
             .validity()
             .not_after
             .timestamp();
-        not_after - crate::time::seconds(self.mount.now_ms)
+        not_after - crate::time::ms_to_secs(self.mount.now_ms)
     }
 
     async fn tidy_after(&mut self, days: u64) -> (u64, u64) {
         self.mount.now_ms += days * DAY_MS;
-        let fields = Fields::default();
-        let work = self.mount.within(&fields, async |cx| {
-            let cutoff = crate::time::seconds(cx.request.now_ms - 5 * DAY_MS);
+        let fields = RequestFields::default();
+        let work = self.mount.with_transaction(&fields, async |cx| {
+            let cutoff = crate::time::ms_to_secs(cx.request.now_ms - 5 * DAY_MS);
             // So small that the backfill and the removal take several rounds.
-            let limits = crate::tidy_bounds::Limits {
-                removals: 2,
-                backfill: 1,
+            let limits = crate::tidy_bounds::TidyLimits {
+                max_removals: 2,
+                max_backfill: 1,
             };
-            let mut tidied = super::Tidied::default();
+            let mut tidied = super::AcmeTidyRun::default();
             while !tidied.run(cx, cutoff, limits).await? {}
-            Ok((tidied.orders, tidied.accounts))
+            Ok((tidied.removed_orders, tidied.removed_accounts))
         });
         work.await.unwrap()
     }
 
     fn stored(&self, prefix: &str) -> Vec<String> {
-        let paths = self.mount.data.all().into_iter().map(|(path, _)| path);
+        let paths = self.mount.data.paths().into_iter().map(|(path, _)| path);
         paths.filter(|path| path.starts_with(prefix)).collect()
     }
 
     async fn remove_all(&self, prefix: &str) {
-        let fields = Fields::default();
-        let work = self.mount.within(&fields, async |cx| {
+        let fields = RequestFields::default();
+        let work = self.mount.with_transaction(&fields, async |cx| {
             for path in self.stored(prefix) {
                 cx.store.write(path, None, false);
             }
@@ -352,9 +357,9 @@ async fn level_1_stores_no_new_field_and_its_accounts_keep_working() {
     let binding = setup.call(Write, "acme/new-eab", json!({})).await;
     assert_eq!(setup.register("", Some(&binding)).await, 201);
     setup.issue("").await;
-    for (path, wrapped) in setup.mount.data.all() {
+    for (path, wrapped) in setup.mount.data.paths() {
         if path.starts_with("acme/") || path == "config/acme" {
-            let stored = strongroom_kit::Rows::get(&setup.mount.data, &path, wrapped).await;
+            let stored = strongroom_kit::StorageView::get(&setup.mount.data, &path, wrapped).await;
             let stored = String::from_utf8(stored.unwrap().unwrap().value.to_vec()).unwrap();
             for field in ["directory", "eab_created_ms", "not_after", "max_ttl"] {
                 assert!(!stored.contains(&format!("\"{field}\"")), "{path}: {field}");
@@ -444,10 +449,11 @@ async fn tidy_keeps_an_account_until_its_certificate_has_expired() {
         setup.register("", None).await;
         assert_eq!(setup.issue("").await, 700 * 3600);
         if !has_order {
-            let fields = Fields::default();
-            let remove = setup.mount.within(&fields, async |cx| {
-                let id = cx.store.names::<Order>(setup.id()).await?.remove(0);
-                cx.store.remove::<Order>(&format!("{}/{id}", setup.id()));
+            let fields = RequestFields::default();
+            let remove = setup.mount.with_transaction(&fields, async |cx| {
+                let id = cx.store.names::<AcmeOrder>(setup.id()).await?.remove(0);
+                cx.store
+                    .remove::<AcmeOrder>(&format!("{}/{id}", setup.id()));
                 Ok(())
             });
             remove.await.unwrap();
@@ -503,8 +509,10 @@ async fn used_nonces_are_removed_once_they_have_expired() {
     setup.register("", None).await;
     for (minutes, left) in [(60, 1), (70, 0)] {
         setup.mount.now_ms += minutes * 60_000;
-        let fields = Fields::default();
-        let work = setup.mount.within(&fields, async |cx| table.work(cx).await);
+        let fields = RequestFields::default();
+        let work = setup
+            .mount
+            .with_transaction(&fields, async |cx| table.run_periodic_task(cx).await);
         work.await.unwrap();
         assert_eq!(setup.stored("acme/used").len(), left);
     }
@@ -571,9 +579,9 @@ async fn a_full_queue_does_not_fail_a_challenge() {
     let order = setup.order("").await;
     let challenge = setup.challenge(&order).await;
     setup.publish(&challenge);
-    let queue = &super::challenges::QUEUE;
+    let queue = &super::challenges::VALIDATION_QUEUE;
     let full = queue
-        .acquire_many(super::challenges::QUEUE_SIZE)
+        .acquire_many(super::challenges::VALIDATION_QUEUE_SIZE)
         .await
         .unwrap();
     for _ in 0..3 {
@@ -591,41 +599,48 @@ async fn a_failed_aaaa_lookup_does_not_discard_a_records() {
     server.set(A, Reply::Record(vec![127, 0, 0, 1]));
     for reply in [Reply::Lost, Reply::ServerFailure] {
         server.set(AAAA, reply);
-        let found = dns::addresses(Some(server.address), NAME).await.unwrap();
+        let found = dns::lookup_addresses(Some(server.address), NAME)
+            .await
+            .unwrap();
         assert_eq!(found, [server.address.ip()]);
     }
 }
 
 #[tokio::test]
 async fn an_excluded_range_covers_its_ipv4_mapped_addresses() {
-    let host =
-        strongroom_kit::testing::StandIn::start(|_| strongroom_kit::testing::Said::new(200, ""));
+    let host = strongroom_kit::testing::MockHttpServer::start(|_| {
+        strongroom_kit::testing::MockResponse::new(200, "")
+    });
     let host = host.await.unwrap();
-    let mut reach = Reach::of(
-        &Settings {
+    let mut reach = AcmeChallengeClient::new(
+        &AcmeConfig {
             challenge_excluded_ip_ranges: vec!["127.0.0.0/8".to_owned()],
-            ..Settings::default()
+            ..AcmeConfig::default()
         },
-        Local::Allowed,
+        LocalNetworkPolicy::Allowed,
     );
     reach.ports.0 = host.url.rsplit(':').next().unwrap().parse().unwrap();
     for loopback in ["::ffff:127.0.0.1", "0.0.0.0"] {
-        assert!(reach.fetch(loopback, "/").await.is_err(), "{loopback}");
+        assert!(reach.fetch_http(loopback, "/").await.is_err(), "{loopback}");
     }
-    assert!(host.asked().is_empty());
+    assert!(host.requests().is_empty());
 }
 
 #[tokio::test]
 async fn only_a_first_configuration_restricts_local_addresses() {
     let table = endpoints();
-    for (is_new, want) in [(true, Local::OnlyIfPermitted), (false, Local::Allowed)] {
-        let (mount, none) = (TestMount::new(&table), Fields::default());
+    for (is_new, want) in [
+        (true, LocalNetworkPolicy::OnlyIfPermitted),
+        (false, LocalNetworkPolicy::Allowed),
+    ] {
+        let (mount, none) = (TestMount::new(&table), RequestFields::default());
         if !is_new {
-            let stored = mount.within(&none, async |cx| cx.store.put("", &Settings::default()));
+            let stored =
+                mount.with_transaction(&none, async |cx| cx.store.put("", &AcmeConfig::default()));
             stored.await.unwrap();
         }
         mount.run(Write, "config/acme", "{}").await.unwrap();
-        let local = mount.within(&none, async |cx| Local::of_mount(cx).await);
+        let local = mount.with_transaction(&none, async |cx| LocalNetworkPolicy::load(cx).await);
         assert_eq!(local.await, Ok(want));
     }
 }

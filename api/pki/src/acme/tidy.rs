@@ -8,166 +8,183 @@ use std::collections::BTreeSet;
 use strongroom_kit::{Cx, Failure};
 
 use super::{
-    now,
-    records::{Account, AccountKey, Authorization, Order, Owner, expiry_of, place},
-    request::name_of,
-    schedule::{self, ACCOUNTS, ISSUED_ORDERS, OPEN_ORDERS, OWNERS},
+    now_secs,
+    records::{
+        AcmeAccountKeyIndex, AcmeAccountRecord, AcmeAuthorization, AcmeCertificateOwner, AcmeOrder,
+        account_item_path, stored_certificate_expiry,
+    },
+    request::thumbprint_hex,
+    tidy_index::{self, ACCOUNTS, ISSUED_ORDERS, OPEN_ORDERS, OWNERS},
 };
 use crate::{
-    tidy_bounds::{Cutoffs, Limits, is_cancelled},
+    tidy_bounds::{TidyCutoffs, TidyLimits, is_cancelled},
     time_index,
 };
 
 /// Records that one command removes, roughly.
-const STEP: usize = 200;
+const BATCH_SIZE: usize = 200;
 
 /// What a round has removed.
 #[derive(Default)]
-pub(crate) struct Tidied {
-    pub(crate) orders: u64,
-    pub(crate) accounts: u64,
+pub(crate) struct AcmeTidyRun {
+    pub(crate) removed_orders: u64,
+    pub(crate) removed_accounts: u64,
     /// The stored operation that this continues. Each step is conditional on it.
-    pub(crate) pending: Option<Cutoffs>,
+    pub(crate) pending: Option<TidyCutoffs>,
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum AcmeTidyRecordType {
     Order,
     Owner,
     Account,
 }
 
-impl Tidied {
+impl AcmeTidyRun {
     /// Removes what has been unused since before `cutoff`, in seconds since the Unix epoch. Returns whether nothing is left to remove.
     pub(crate) async fn run(
         &mut self,
         cx: Cx<'_>,
         cutoff: i64,
-        limits: Limits,
+        limits: TidyLimits,
     ) -> Result<bool, Failure> {
         if !time_index::is_enabled(cx) {
-            (self.orders, self.accounts) = scan(cx, cutoff, limits.removals).await?;
-            return Ok(self.orders.max(self.accounts) < limits.removals);
+            (self.removed_orders, self.removed_accounts) =
+                tidy_by_scan(cx, cutoff, limits.max_removals).await?;
+            return Ok(self.removed_orders.max(self.removed_accounts) < limits.max_removals);
         }
         // Before that, an account's certificates may be unknown.
-        if !schedule::backfill(cx, limits.backfill).await? {
+        if !tidy_index::backfill(cx, limits.max_backfill).await? {
             return Ok(false);
         }
         let mut visited = 0;
-        for (index, before, kind) in [
-            (OPEN_ORDERS, now(cx), Kind::Order),
-            (ISSUED_ORDERS, cutoff, Kind::Order),
-            (OWNERS, cutoff, Kind::Owner),
-            (ACCOUNTS, cutoff, Kind::Account),
+        for (index, due_before, record_type) in [
+            (OPEN_ORDERS, now_secs(cx), AcmeTidyRecordType::Order),
+            (ISSUED_ORDERS, cutoff, AcmeTidyRecordType::Order),
+            (OWNERS, cutoff, AcmeTidyRecordType::Owner),
+            (ACCOUNTS, cutoff, AcmeTidyRecordType::Account),
         ] {
-            let (mut due, mut step) = (index.before(before), 0);
-            while let Some((name, at)) = due.next(cx).await? {
-                if visited >= limits.removals
-                    || (step == 0 && is_cancelled(cx, self.pending).await?)
+            let (mut due, mut batch_len) = (index.entries_before(due_before), 0);
+            while let Some((name, due_at)) = due.next(cx).await? {
+                if visited >= limits.max_removals
+                    || (batch_len == 0 && is_cancelled(cx, self.pending).await?)
                 {
-                    cx.store.save().await?;
+                    cx.store.commit_now().await?;
                     return Ok(false);
                 }
                 visited += 1;
-                index.remove(cx, &name, at);
-                step += 1;
-                match kind {
-                    Kind::Order => step += self.visit_order(cx, &name, cutoff).await?,
+                index.remove(cx, &name, due_at);
+                batch_len += 1;
+                match record_type {
+                    AcmeTidyRecordType::Order => {
+                        batch_len += self.tidy_order(cx, &name, cutoff).await?
+                    }
                     // A certificate's expiry does not change, and only a stored certificate can be revoked by its owner.
-                    Kind::Owner => cx.store.remove::<Owner>(&name),
-                    Kind::Account => step += self.visit_account(cx, &name, cutoff).await?,
+                    AcmeTidyRecordType::Owner => cx.store.remove::<AcmeCertificateOwner>(&name),
+                    AcmeTidyRecordType::Account => {
+                        batch_len += self.tidy_account(cx, &name, cutoff).await?
+                    }
                 }
-                if step >= STEP {
-                    cx.store.save().await?;
-                    step = 0;
+                if batch_len >= BATCH_SIZE {
+                    cx.store.commit_now().await?;
+                    batch_len = 0;
                 }
             }
-            cx.store.save().await?;
+            cx.store.commit_now().await?;
         }
         Ok(true)
     }
 
     /// Removes an order, or indexes it again. Returns about how many records that takes.
-    async fn visit_order(&mut self, cx: Cx<'_>, name: &str, cutoff: i64) -> Result<usize, Failure> {
-        let Some((account, id)) = name.split_once(',') else {
+    async fn tidy_order(&mut self, cx: Cx<'_>, name: &str, cutoff: i64) -> Result<usize, Failure> {
+        let Some((account_id, id)) = name.split_once(',') else {
             return Ok(0);
         };
-        let Some(order) = remove_if_expired(cx, account, id, cutoff).await? else {
-            schedule::reschedule(cx, account, id).await?;
+        let Some(order) = remove_order_if_expired(cx, account_id, id, cutoff).await? else {
+            tidy_index::reindex_order(cx, account_id, id).await?;
             return Ok(1);
         };
-        self.orders += 1;
-        ACCOUNTS.add(cx, account, 0);
+        self.removed_orders += 1;
+        ACCOUNTS.add(cx, account_id, 0);
         Ok(order.authorizations.len() + 2)
     }
 
     /// Removes an account, or indexes it again unless an order keeps it. Returns about how many records that takes.
-    async fn visit_account(&mut self, cx: Cx<'_>, id: &str, cutoff: i64) -> Result<usize, Failure> {
-        let Some(account) = cx.store.get::<Account>(id).await? else {
+    async fn tidy_account(&mut self, cx: Cx<'_>, id: &str, cutoff: i64) -> Result<usize, Failure> {
+        let Some(account) = cx.store.get::<AcmeAccountRecord>(id).await? else {
             return Ok(0);
         };
-        let last_expiry = schedule::last_expiry(cx, id).await?;
-        let unused_since = account.changed_at().max(last_expiry.unwrap_or(0));
+        let last_expiry = tidy_index::last_expiry(cx, id).await?;
+        let unused_since = account.changed_at_secs().max(last_expiry.unwrap_or(0));
         if unused_since >= cutoff {
             ACCOUNTS.add(cx, id, unused_since);
-        } else if !schedule::has_orders(cx, id).await? {
+        } else if !tidy_index::has_orders(cx, id).await? {
             remove_account(cx, id, &account);
-            schedule::forget_account(cx, id);
-            self.accounts += 1;
+            tidy_index::remove_account_records(cx, id);
+            self.removed_accounts += 1;
         }
         Ok(4)
     }
 }
 
-fn remove_account(cx: Cx<'_>, id: &str, account: &Account) {
-    if let Ok(name) = name_of(&account.key) {
-        cx.store.remove::<AccountKey>(&name);
+fn remove_account(cx: Cx<'_>, id: &str, account: &AcmeAccountRecord) {
+    if let Ok(key_path) = thumbprint_hex(&account.key) {
+        cx.store.remove::<AcmeAccountKeyIndex>(&key_path);
     }
-    cx.store.remove::<Account>(id);
+    cx.store.remove::<AcmeAccountRecord>(id);
 }
 
 /// At feature level 1, which has no index: removes up to `most` orders and as many accounts, each by a command of its own. Returns both
 /// counts.
-async fn scan(cx: Cx<'_>, cutoff: i64, most: u64) -> Result<(u64, u64), Failure> {
+async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64, u64), Failure> {
     let (mut orders, mut accounts) = (0, 0);
     let mut holders = None;
-    for id in cx.store.names::<Account>("").await? {
+    for id in cx.store.names::<AcmeAccountRecord>("").await? {
         let mut has_orders = false;
-        for order in cx.store.names::<Order>(&id).await? {
-            if orders < most && remove_if_expired(cx, &id, &order, cutoff).await?.is_some() {
+        for order_id in cx.store.names::<AcmeOrder>(&id).await? {
+            if orders < max_removals
+                && remove_order_if_expired(cx, &id, &order_id, cutoff)
+                    .await?
+                    .is_some()
+            {
                 orders += 1;
             } else {
                 has_orders = true;
             }
             // Also if nothing is removed: the next command must not depend on all that was read before.
-            cx.store.save().await?;
+            cx.store.commit_now().await?;
         }
-        if !has_orders && accounts < most && old_account(cx, &id, cutoff).await?.is_some() {
+        if !has_orders
+            && accounts < max_removals
+            && load_account_if_stale(cx, &id, cutoff).await?.is_some()
+        {
             if holders.is_none() {
-                holders = Some(certificate_holders(cx, cutoff).await?);
+                holders = Some(accounts_with_certificates(cx, cutoff).await?);
             }
-            let is_holder = holders.as_ref().is_some_and(|all| all.contains(&id));
+            let is_holder = holders
+                .as_ref()
+                .is_some_and(|account_ids| account_ids.contains(&id));
             // Read again, so that the removal is conditional on it.
-            if !is_holder && let Some(account) = old_account(cx, &id, cutoff).await? {
+            if !is_holder && let Some(account) = load_account_if_stale(cx, &id, cutoff).await? {
                 remove_account(cx, &id, &account);
                 accounts += 1;
             }
         }
-        cx.store.save().await?;
+        cx.store.commit_now().await?;
     }
     Ok((orders, accounts))
 }
 
 /// Removes an order that has expired, unless its certificate expires after `cutoff`. Returns what it has removed.
-async fn remove_if_expired(
+async fn remove_order_if_expired(
     cx: Cx<'_>,
-    account: &str,
+    account_id: &str,
     id: &str,
     cutoff: i64,
-) -> Result<Option<Order>, Failure> {
-    let path = place(account, id);
-    let order = cx.store.get::<Order>(&path).await?;
-    let Some(order) = order.filter(|order| order.expires < now(cx)) else {
+) -> Result<Option<AcmeOrder>, Failure> {
+    let path = account_item_path(account_id, id);
+    let order = cx.store.get::<AcmeOrder>(&path).await?;
+    let Some(order) = order.filter(|order| order.expires < now_secs(cx)) else {
         return Ok(None);
     };
     let expiry = order.certificate_expiry(cx).await?;
@@ -175,36 +192,41 @@ async fn remove_if_expired(
         return Ok(None);
     }
     for id in &order.authorizations {
-        cx.store.remove::<Authorization>(&place(account, id));
+        cx.store
+            .remove::<AcmeAuthorization>(&account_item_path(account_id, id));
     }
     if let Some(serial) = &order.serial {
-        cx.store.remove::<Owner>(serial);
+        cx.store.remove::<AcmeCertificateOwner>(serial);
     }
-    cx.store.remove::<Order>(&path);
+    cx.store.remove::<AcmeOrder>(&path);
     Ok(Some(order))
 }
 
 /// The account, if it was neither created nor revoked since `cutoff`.
-async fn old_account(cx: Cx<'_>, id: &str, cutoff: i64) -> Result<Option<Account>, Failure> {
-    let account = cx.store.get::<Account>(id).await?;
-    Ok(account.filter(|account| account.changed_at() < cutoff))
+async fn load_account_if_stale(
+    cx: Cx<'_>,
+    id: &str,
+    cutoff: i64,
+) -> Result<Option<AcmeAccountRecord>, Failure> {
+    let account = cx.store.get::<AcmeAccountRecord>(id).await?;
+    Ok(account.filter(|account| account.changed_at_secs() < cutoff))
 }
 
 /// Accounts with a certificate that expires after `cutoff`. Their orders do not tell: version 0.1.0 removed those after a day.
-async fn certificate_holders(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
+async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
     let mut holders = BTreeSet::new();
-    for serial in cx.store.names::<Owner>("").await? {
-        if let Some(owner) = cx.store.get::<Owner>(&serial).await?
+    for serial in cx.store.names::<AcmeCertificateOwner>("").await? {
+        if let Some(owner) = cx.store.get::<AcmeCertificateOwner>(&serial).await?
             && !holders.contains(&owner.account)
         {
-            match expiry_of(cx, &serial).await? {
+            match stored_certificate_expiry(cx, &serial).await? {
                 Some(expiry) if expiry >= cutoff => {
                     holders.insert(owner.account);
                 }
-                Some(_) | None => cx.store.remove::<Owner>(&serial),
+                Some(_) | None => cx.store.remove::<AcmeCertificateOwner>(&serial),
             }
         }
-        cx.store.save().await?;
+        cx.store.commit_now().await?;
     }
     Ok(holders)
 }

@@ -22,9 +22,13 @@ fn subject(response: &Value) -> Vec<u8> {
             .unwrap_or_else(|| text(response, "csr")),
     )
     .unwrap();
-    match x509::certificate(&der) {
+    match x509::parse_certificate(&der) {
         Ok(certificate) => certificate.subject().as_raw().to_vec(),
-        Err(_) => x509::Csr::read(&der).unwrap().subject().as_raw().to_vec(),
+        Err(_) => x509::VerifiedCsr::parse_and_verify(&der)
+            .unwrap()
+            .subject()
+            .as_raw()
+            .to_vec(),
     }
 }
 
@@ -391,7 +395,7 @@ fn a_revoked_issuer_never_issues_again() {
     );
     assert!(
         mount
-            .ask(
+            .run_blocking(
                 Operation::Patch,
                 &path,
                 json!({ "usage": "issuing-certificates" })
@@ -404,20 +408,25 @@ fn a_revoked_issuer_never_issues_again() {
     );
     assert_cannot_issue(&id);
     // What a rename by version 0.1.0 has stored.
-    block_on(mount.within(&Fields::default(), async |cx| {
-        let mut issuer = cx.store.need::<crate::authorities::Issuer>(&id).await?;
-        issuer.usage.push("issuing-certificates".to_owned());
-        cx.store.put(&id, &issuer)
-    }))
+    block_on(
+        mount.with_transaction(&RequestFields::default(), async |cx| {
+            let mut issuer = cx
+                .store
+                .get_or_not_found::<crate::authorities::PkiIssuer>(&id)
+                .await?;
+            issuer.usage.push("issuing-certificates".to_owned());
+            cx.store.put(&id, &issuer)
+        }),
+    )
     .unwrap();
     assert_cannot_issue(&id);
-    mount.ask(Operation::Delete, &path, "{}").unwrap();
+    mount.run_blocking(Operation::Delete, &path, "{}").unwrap();
     let id = import();
     assert_cannot_issue(&id);
     // Nor without its parent.
     for id in [id.as_str(), "default"] {
         let path = format!("issuer/{id}");
-        mount.ask(Operation::Delete, &path, "{}").unwrap();
+        mount.run_blocking(Operation::Delete, &path, "{}").unwrap();
     }
     assert_cannot_issue(&import());
 }

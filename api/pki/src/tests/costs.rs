@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use strongroom_kit::{
-    Answer, Cx, Failure, Gathered, Lease, Request, Rows, Stored, Transaction, testing::MemoryRows,
+    Cx, Failure, Lease, ReadWriteSet, Request, Response, StorageView, StoredValue, Transaction,
+    testing::MemoryStorageView,
 };
 use x509_parser::{prelude::FromDer as _, revocation_list::CertificateRevocationList};
 
@@ -12,11 +13,11 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 
 /// Counts the values that are read and the names that are listed.
-struct Counting<'a>(&'a MemoryRows, AtomicUsize);
+struct Counting<'a>(&'a MemoryStorageView, AtomicUsize);
 
 #[async_trait::async_trait]
-impl Rows for Counting<'_> {
-    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
+impl StorageView for Counting<'_> {
+    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, Failure> {
         self.1.fetch_add(1, Relaxed);
         self.0.get(path, wrapped).await
     }
@@ -33,10 +34,10 @@ impl Rows for Counting<'_> {
         self.0.feature_level()
     }
 
-    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+    async fn commit(&self, gathered: ReadWriteSet, lease: Option<&Lease>) -> Result<(), Failure> {
         // As a real commit does, it lets concurrent requests run.
         tokio::task::yield_now().await;
-        Rows::commit(self.0, gathered, lease).await
+        StorageView::commit(self.0, gathered, lease).await
     }
 }
 
@@ -46,18 +47,18 @@ pub(crate) async fn measure(
     operation: Operation,
     path: &str,
     body: Value,
-) -> (Answer, usize) {
+) -> (Response, usize) {
     let rows = Counting(&mount.data, AtomicUsize::new(0));
-    let fields = Fields::from(body.as_object().unwrap().clone());
-    let work = mount.within(&fields, async |cx: Cx<'_>| {
+    let fields = RequestFields::from(body.as_object().unwrap().clone());
+    let work = mount.with_transaction(&fields, async |cx: Cx<'_>| {
         let store = Transaction::new(&rows);
         let request = Request {
             operation,
             path,
             ..*cx.request
         };
-        let answer = mount.table.answer(&(), &store, &request).await?;
-        store.save().await?;
+        let answer = mount.table.handle_request(&(), &store, &request).await?;
+        store.commit_now().await?;
         Ok(answer)
     });
     let answer = work.await.unwrap();
@@ -71,7 +72,7 @@ fn fetch(mount: &TestMount<'_>, path: &str) -> (Vec<String>, usize) {
     let (_, crl) = CertificateRevocationList::from_der(&der).unwrap();
     let entries = crl.iter_revoked_certificates();
     (
-        entries.map(|it| x509::colons(it.raw_serial())).collect(),
+        entries.map(|it| x509::colon_hex(it.raw_serial())).collect(),
         cost,
     )
 }
@@ -168,7 +169,11 @@ fn a_crl_cached_before_a_restore_omits_no_later_revocation() {
     for later in [1, 2, 3] {
         let mount = issuing_mount(&table);
         let mut want = revoke_many(&mount, 1);
-        let paths = mount.data.all().into_iter().filter(|(_, wrapped)| !wrapped);
+        let paths = mount
+            .data
+            .paths()
+            .into_iter()
+            .filter(|(_, wrapped)| !wrapped);
         let value = |path: &str| {
             block_on(mount.data.get(path, false))
                 .unwrap()
@@ -178,7 +183,7 @@ fn a_crl_cached_before_a_restore_omits_no_later_revocation() {
         let snapshot: Vec<_> = paths.map(|(path, _)| (value(&path), path)).collect();
         revoke_many(&mount, 2);
         assert_eq!(fetch(&mount, "crl").0.len(), 3);
-        for (path, wrapped) in mount.data.all() {
+        for (path, wrapped) in mount.data.paths() {
             if !wrapped {
                 overwrite(&mount, &path, None);
             }
@@ -230,23 +235,24 @@ fn a_tidy_that_reaches_its_limit_continues_unless_it_is_cancelled() {
         let mut mount = issuing_mount(&table);
         revoke_many(&mount, 5);
         mount.now_ms += 2 * HOUR_MS;
-        let limits = crate::tidy_bounds::Limits {
-            removals: 2,
-            backfill: 2,
+        let limits = crate::tidy_bounds::TidyLimits {
+            max_removals: 2,
+            max_backfill: 2,
         };
         let (request, fields) = (
             serde_json::from_value(tidy_all()).unwrap(),
-            Fields::default(),
+            RequestFields::default(),
         );
-        block_on(mount.within(&fields, async |cx| {
-            crate::tidy::start(cx, &request, limits).await
+        block_on(mount.with_transaction(&fields, async |cx| {
+            crate::tidy::start_with_limits(cx, &request, limits).await
         }))
         .unwrap();
         assert_eq!(read(&mount, "tidy-status")["state"], "Running");
         if is_cancelled {
             write(&mount, "tidy-cancel", json!({}));
         }
-        block_on(mount.within(&fields, async |cx| table.work(cx).await)).unwrap();
+        block_on(mount.with_transaction(&fields, async |cx| table.run_periodic_task(cx).await))
+            .unwrap();
         let status = read(&mount, "tidy-status");
         assert_eq!(status["state"], state);
         assert_eq!(status["revoked_cert_deleted_count"], removed);
@@ -277,21 +283,22 @@ fn a_cancellation_stops_the_step_in_progress() {
     let mut mount = issuing_mount(&table);
     revoke_many(&mount, 5);
     mount.now_ms += 2 * HOUR_MS;
-    let limits = crate::tidy_bounds::Limits {
-        removals: 2,
-        backfill: 2,
+    let limits = crate::tidy_bounds::TidyLimits {
+        max_removals: 2,
+        max_backfill: 2,
     };
     let (request, fields) = (
         serde_json::from_value(tidy_all()).unwrap(),
-        Fields::default(),
+        RequestFields::default(),
     );
-    block_on(mount.within(&fields, async |cx| {
-        crate::tidy::start(cx, &request, limits).await
+    block_on(mount.with_transaction(&fields, async |cx| {
+        crate::tidy::start_with_limits(cx, &request, limits).await
     }))
     .unwrap();
-    let lock = mount.within(&fields, async |cx| Ok(crate::crl_lock::acquire(cx).await));
+    let lock = mount.with_transaction(&fields, async |cx| Ok(crate::crl_lock::acquire(cx).await));
     let guard = block_on(lock).unwrap();
-    let mut work = Box::pin(mount.within(&fields, async |cx| table.work(cx).await));
+    let mut work =
+        Box::pin(mount.with_transaction(&fields, async |cx| table.run_periodic_task(cx).await));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(work.as_mut().poll(&mut context).is_pending());
     write(&mount, "tidy-cancel", json!({}));

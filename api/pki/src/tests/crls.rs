@@ -68,7 +68,12 @@ fn last_modified_is_sent_once_its_second_is_over() {
     let table = endpoints();
     let mut mount = TestMount::new(&table);
     root(&mount);
-    let headers = |mount: &TestMount<'_>| mount.ask(Operation::Read, "crl", "{}").unwrap().headers;
+    let headers = |mount: &TestMount<'_>| {
+        mount
+            .run_blocking(Operation::Read, "crl", "{}")
+            .unwrap()
+            .headers
+    };
     assert_eq!(headers(&mount), []);
     mount.now_ms += 1000;
     assert_eq!(
@@ -95,14 +100,19 @@ fn two_revocations_in_one_second_never_share_last_modified() {
             mount.now_ms = stamped;
             revoke_new(&mount);
             mount.now_ms += 100_000;
-            sent.extend(mount.ask(Operation::Read, path, "{}").unwrap().headers);
+            sent.extend(
+                mount
+                    .run_blocking(Operation::Read, path, "{}")
+                    .unwrap()
+                    .headers,
+            );
         }
         sent.dedup();
         assert_eq!(sent.len(), if level == 1 { 0 } else { 2 }, "{path}");
         mount.now_ms = stamped + 301_000;
         assert_eq!(
             mount
-                .ask(Operation::Read, path, "{}")
+                .run_blocking(Operation::Read, path, "{}")
                 .unwrap()
                 .headers
                 .len(),
@@ -146,7 +156,7 @@ fn max_crl_entries_stops_the_crl_and_never_a_revocation() {
     );
     assert_has(
         &mount
-            .ask(Operation::Read, "crl", "{}")
+            .run_blocking(Operation::Read, "crl", "{}")
             .unwrap_err()
             .to_string(),
         &["max_crl_entries"],
@@ -255,7 +265,7 @@ fn ocsp_takes_every_sha_2_hash() {
         files.write(
             "response.der",
             mount
-                .ask(Operation::Write, "ocsp", "{}")
+                .run_blocking(Operation::Write, "ocsp", "{}")
                 .unwrap()
                 .data
                 .unwrap(),

@@ -90,7 +90,7 @@ fn csrs_of_older_tools_are_signed() {
         );
         let mut der = strongroom_kit::pem::first(&csr).unwrap();
         *der.last_mut().unwrap() ^= 1;
-        let forged = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &der) });
+        let forged = json!({ "csr": x509::encode_pem("CERTIFICATE REQUEST", &der) });
         assert_eq!(
             refusal(&mount, "sign/r", forged),
             "request signature invalid"

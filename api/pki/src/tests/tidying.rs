@@ -71,8 +71,9 @@ fn certificates_from_level_1_are_tidied_before_and_after_they_are_indexed() {
     mount.data.set_feature_level(2);
     // An interrupted backfill continues where it stopped.
     for indexed in [2, 4] {
-        let fields = Fields::default();
-        let backfill = mount.within(&fields, async |cx| crate::expiry::backfill(cx, 2).await);
+        let fields = RequestFields::default();
+        let backfill =
+            mount.with_transaction(&fields, async |cx| crate::expiry::backfill(cx, 2).await);
         assert!(!block_on(backfill).unwrap());
         assert_eq!(stored(&mount, "expiry/").len(), indexed);
     }
@@ -144,7 +145,12 @@ fn the_startup_backoff_reads_back_and_delays_tidy() {
     );
     for (hours, state) in [(0, "Inactive"), (4900, "Inactive"), (1200, "Finished")] {
         mount.now_ms += hours * HOUR_MS;
-        block_on(mount.within(&Fields::default(), async |cx| table.work(cx).await)).unwrap();
+        block_on(
+            mount.with_transaction(&RequestFields::default(), async |cx| {
+                table.run_periodic_task(cx).await
+            }),
+        )
+        .unwrap();
         assert_eq!(read(&mount, "tidy-status")["state"], state);
     }
 }

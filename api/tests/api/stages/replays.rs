@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::{Value, json};
-use strongroom_api::{Connection, Service};
+use strongroom_api::{ApiConnection, Service};
 
 use super::{Device, finalize, with_header};
 use crate::support::{
@@ -34,9 +34,14 @@ async fn with_role(nodes: usize) -> Lab {
     lab
 }
 
-async fn send_over(lab: &Lab, node: usize, request: Request<Bytes>, over: &Connection) -> String {
+async fn send_over(
+    lab: &Lab,
+    node: usize,
+    request: Request<Bytes>,
+    over: &ApiConnection,
+) -> String {
     let service = Service::client_api(lab.nodes[node].port(), settings());
-    let response = service.answer(request.map(Full::new), over).await;
+    let response = service.handle(request.map(Full::new), over).await;
     let body = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(body.to_vec()).unwrap()
 }
@@ -45,7 +50,8 @@ async fn send_over(lab: &Lab, node: usize, request: Request<Bytes>, over: &Conne
 async fn a_login_is_replayed_only_to_the_same_credentials() {
     let connection = |host: u8, certificates: &[&[u8]]| {
         let certificates: Vec<_> = certificates.iter().map(|der| der.to_vec()).collect();
-        Connection::new([127, 0, 0, host].into(), None).showing(Arc::from(certificates))
+        ApiConnection::new([127, 0, 0, host].into(), None)
+            .with_certificates(Arc::from(certificates))
     };
     let credentials = [
         ("x-vault-mfa", "app:123456"),

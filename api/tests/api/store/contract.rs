@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_core::ports::{
-    Committed, Expect, Remembered, Store, StoreError, StoredBatch, Versioned,
+    Committed, IdempotencyRecord, Precondition, Store, StoreError, StoredBatch, VersionedValue,
 };
 
 use super::with_store;
@@ -32,7 +32,7 @@ fn batch(puts: &[(&str, &'static str)], deletes: &[&str]) -> StoredBatch {
     }
 }
 
-fn checked(mut batch: StoredBatch, key: &str, expect: Expect) -> StoredBatch {
+fn checked(mut batch: StoredBatch, key: &str, expect: Precondition) -> StoredBatch {
     batch.checks.push((key.into(), expect));
     batch
 }
@@ -56,7 +56,7 @@ async fn assert_check_fails(store: &dyn Store, batch: StoredBatch) {
 
 /// `get` and `mod_index` must agree.
 async fn assert_stored(store: &dyn Store, key: &str, expected: Option<(u64, &'static str)>) {
-    let expected = expected.map(|(mod_index, value)| Versioned {
+    let expected = expected.map(|(mod_index, value)| VersionedValue {
         mod_index,
         value: value.into(),
     });
@@ -130,15 +130,15 @@ async fn deletes_follow_puts_and_may_name_absent_keys() {
 async fn conditions_are_checked_against_the_state_before_the_batch() {
     with_store(async |store| {
         let put = |expect| checked(batch(&[("~a", "1")], &[]), "~a", expect);
-        assert_check_fails(store, put(Expect::ModIndex(0))).await;
-        let first = apply(store, put(Expect::Absent)).await;
-        assert_check_fails(store, put(Expect::Absent)).await;
-        assert_check_fails(store, put(Expect::ModIndex(first + 1))).await;
-        let second = apply(store, put(Expect::ModIndex(first))).await;
-        assert_check_fails(store, put(Expect::ModIndex(first))).await;
+        assert_check_fails(store, put(Precondition::ModIndex(0))).await;
+        let first = apply(store, put(Precondition::Absent)).await;
+        assert_check_fails(store, put(Precondition::Absent)).await;
+        assert_check_fails(store, put(Precondition::ModIndex(first + 1))).await;
+        let second = apply(store, put(Precondition::ModIndex(first))).await;
+        assert_check_fails(store, put(Precondition::ModIndex(first))).await;
         apply(store, batch(&[], &["~a"])).await;
-        assert_check_fails(store, put(Expect::ModIndex(second))).await;
-        apply(store, put(Expect::Absent)).await;
+        assert_check_fails(store, put(Precondition::ModIndex(second))).await;
+        apply(store, put(Precondition::Absent)).await;
     })
     .await;
 }
@@ -148,8 +148,8 @@ async fn one_failed_condition_rejects_the_whole_batch() {
     with_store(async |store| {
         let index = apply(store, batch(&[("~a", "1"), ("~b", "1")], &[])).await;
         let change = batch(&[("~a", "2"), ("~c", "2")], &["~b"]);
-        let change = checked(change, "~a", Expect::ModIndex(index));
-        assert_check_fails(store, checked(change, "~b", Expect::Absent)).await;
+        let change = checked(change, "~a", Precondition::ModIndex(index));
+        assert_check_fails(store, checked(change, "~b", Precondition::Absent)).await;
         assert_stored(store, "~a", Some((index, "1"))).await;
         assert_stored(store, "~b", Some((index, "1"))).await;
         assert_stored(store, "~c", None).await;
@@ -162,7 +162,7 @@ async fn of_concurrent_batches_with_one_condition_exactly_one_is_applied() {
     with_store(async |store| {
         let values = ["1", "2", "3", "4"];
         let commits = values.map(|value| {
-            let put = checked(batch(&[("~a", value)], &[]), "~a", Expect::Absent);
+            let put = checked(batch(&[("~a", value)], &[]), "~a", Precondition::Absent);
             store.commit(put, deadline())
         });
         let outcomes = futures_util::future::join_all(commits).await;
@@ -200,7 +200,7 @@ async fn a_request_is_applied_once_and_keeps_its_first_response() {
                 store.commit_maintenance(retry(), deadline()).await,
                 repeated
             );
-            let remembered = Remembered::Applied { index, answer };
+            let remembered = IdempotencyRecord::Applied { index, answer };
             assert_eq!(store.outcome(request_id).await, Ok(Some(remembered)));
             assert_stored(store, "~a", Some((index, "1"))).await;
         }
@@ -212,11 +212,11 @@ async fn a_request_is_applied_once_and_keeps_its_first_response() {
 async fn a_failed_condition_stays_with_its_request() {
     with_store(async |store| {
         apply(store, batch(&[("~lock", "")], &[])).await;
-        let put = checked(batch(&[("~a", "1")], &[]), "~lock", Expect::Absent);
+        let put = checked(batch(&[("~a", "1")], &[]), "~lock", Precondition::Absent);
         assert_check_fails(store, put.clone()).await;
         apply(store, batch(&[], &["~lock"])).await;
         let outcome = store.outcome(put.request_id).await;
-        assert_eq!(outcome, Ok(Some(Remembered::CheckFailed)));
+        assert_eq!(outcome, Ok(Some(IdempotencyRecord::CheckFailed)));
         assert_check_fails(store, put).await;
         assert_stored(store, "~a", None).await;
     })
@@ -253,7 +253,7 @@ async fn responses_are_listed_in_log_order() {
         assert_eq!(after(expected[2].0, 10).await, []);
 
         let rejected = answered(batch(&[], &[]), "never stored");
-        assert_check_fails(store, checked(rejected, "~a", Expect::Absent)).await;
+        assert_check_fails(store, checked(rejected, "~a", Precondition::Absent)).await;
         let found = after(expected[2].0, 10).await;
         assert!(
             matches!(&found[..], [(_, response)] if response.is_empty()),
@@ -326,7 +326,11 @@ async fn a_watch_reports_each_changed_key_once_with_its_last_state() {
             expected.map(|(key, exists)| (Vec::from(key), exists))
         );
 
-        let rejected = checked(batch(&[("~d/new", "")], &[]), "~d/new", Expect::Absent);
+        let rejected = checked(
+            batch(&[("~d/new", "")], &[]),
+            "~d/new",
+            Precondition::Absent,
+        );
         assert_check_fails(store, rejected).await;
         assert_eq!(changes(), []);
         apply(store, batch(&[("~d/old", "")], &[])).await;

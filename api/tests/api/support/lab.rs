@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use serde_json::{Value, json};
-use strongroom_api::{Broom, ports::LocalNode as _};
+use strongroom_api::{ExpirySweeper, ports::LocalNode as _};
 
 use super::{Answer, Cluster, TestNode, request};
 
@@ -112,7 +112,7 @@ impl Lab {
     pub(crate) async fn sweep(&self) {
         let leader = self.cluster.leader.lock().unwrap().unwrap();
         let core = self.nodes[leader].core().unwrap();
-        let mut broom = Broom::default();
+        let mut broom = ExpirySweeper::default();
         broom.sweep(&core, self.cluster.now_ms()).await.unwrap();
         broom.finish().await;
     }

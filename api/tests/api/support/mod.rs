@@ -25,19 +25,19 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use serde_json::{Map, Value};
 use strongroom_api::{
-    Connection, HttpSettings, Service,
+    ApiConnection, HttpSettings, Service,
     autopilot::AutopilotConfig,
     core::{ClusterIdentity, Core},
     initial_writes,
     ports::{
-        AnswerRequest, AutopilotServer, AutopilotState, AutopilotUpgrade, Barrier, BarrierError,
-        Challenge, ChallengeRequest, Child, ClusterError, ClusterKeys, Committed, Expect,
-        ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        KeyStatus, KeysInUse, LeaderStatus, LocalNode, Member, MetricsFormat, MonitorFormat,
-        NewShares, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
-        NodeShares, NodeSnapshots, PeerChange, Remembered, Role, SealKeyStatus, SealStatus,
-        SealWrap, Sharing, SnapshotError, Store, StoreError, StoredBatch, Stream, UnsealTrial,
-        Versioned, Visit, Vitals, Watch,
+        AutopilotServer, AutopilotState, AutopilotUpgrade, Barrier, BarrierError, BarrierKeyStatus,
+        BodyStream, ChallengeRequest, ClusterError, ClusterKeys, ClusterMember, Committed,
+        FolderChild, ForwardError, IdempotencyRecord, InitError, InitRequest, InitResult,
+        JoinAnswerRequest, JoinChallenge, JoinError, JoinGrant, JoinRequest, KeyVisitor, KeyWatch,
+        KeysInUse, LeaderStatus, LocalNode, MetricsFormat, MonitorFormat, NewShares, NodeCluster,
+        NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle, NodeRole, NodeShares,
+        NodeSnapshots, NodeVitals, PeerChange, Precondition, SealKeyStatus, SealStatus, SealWrap,
+        ShamirConfig, SnapshotError, Store, StoreError, StoredBatch, UnsealCheck, VersionedValue,
         replication::{DrReplication, DrRole},
     },
     request_id::RequestId,
@@ -82,7 +82,7 @@ pub(crate) struct State {
     pub(crate) map: BTreeMap<Vec<u8>, (u64, Bytes)>,
     pub(crate) index: u64,
     /// By request id.
-    outcomes: HashMap<[u8; 16], Remembered>,
+    outcomes: HashMap<[u8; 16], IdempotencyRecord>,
     /// The response of each remembered batch, by log index.
     responses: BTreeMap<u64, Bytes>,
     /// Batches applied, repetitions not counted.
@@ -358,11 +358,11 @@ impl Cluster {
     pub(crate) fn apply(&self, batch: StoredBatch) -> Result<Committed, StoreError> {
         let mut state = self.state.lock().unwrap();
         match state.outcomes.get(&batch.request_id).cloned() {
-            Some(Remembered::Applied { index, answer }) => {
+            Some(IdempotencyRecord::Applied { index, answer }) => {
                 let first = Some(answer);
                 return Ok(Committed { index, first });
             }
-            Some(Remembered::CheckFailed) => return Err(StoreError::CheckFailed),
+            Some(IdempotencyRecord::CheckFailed) => return Err(StoreError::CheckFailed),
             None => {}
         }
         state.index += 1;
@@ -373,16 +373,16 @@ impl Cluster {
                 _ => state.map.get(key).map(|(index, _)| *index),
             };
             match expect {
-                Expect::Absent => found.is_none(),
-                Expect::ModIndex(wanted) => found == Some(*wanted),
+                Precondition::Absent => found.is_none(),
+                Precondition::ModIndex(wanted) => found == Some(*wanted),
             }
         });
         if batch.request_id != [0; 16] {
             let (outcome, response) = if holds {
                 let answer = batch.answer.clone();
-                (Remembered::Applied { index, answer }, batch.answer)
+                (IdempotencyRecord::Applied { index, answer }, batch.answer)
             } else {
-                (Remembered::CheckFailed, Bytes::new())
+                (IdempotencyRecord::CheckFailed, Bytes::new())
             };
             state.outcomes.insert(batch.request_id, outcome);
             state.responses.insert(index, response);
@@ -417,7 +417,7 @@ impl Store for TestStore {
         self.cluster.released.lock().unwrap().push(key.to_vec());
     }
 
-    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError> {
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn KeyWatch>, StoreError> {
         let watch = watch::TestWatch::new(&self.cluster, self.id, prefix);
         Ok(Box::new(watch))
     }
@@ -448,7 +448,7 @@ impl Store for TestStore {
         true
     }
 
-    async fn get(&self, key: &[u8]) -> Result<Option<Versioned>, StoreError> {
+    async fn get(&self, key: &[u8]) -> Result<Option<VersionedValue>, StoreError> {
         if let Some((node, lags)) = &*self.cluster.lags.lock().unwrap()
             && *node == self.id
             && lags.load(Ordering::SeqCst)
@@ -467,7 +467,7 @@ impl Store for TestStore {
             }
         }
         self.cluster.value_reads.fetch_add(1, Ordering::SeqCst);
-        let versioned = |(mod_index, value): &(u64, Bytes)| Versioned {
+        let versioned = |(mod_index, value): &(u64, Bytes)| VersionedValue {
             mod_index: *mod_index,
             value: value.clone(),
         };
@@ -497,7 +497,7 @@ impl Store for TestStore {
         Ok(found)
     }
 
-    async fn walk(&self, prefix: &[u8], mut visit: Visit) -> Result<(), StoreError> {
+    async fn walk(&self, prefix: &[u8], mut visit: KeyVisitor) -> Result<(), StoreError> {
         self.cluster.walks.fetch_add(1, Ordering::SeqCst);
         self.cluster.seen_by(self.id, |state| {
             let (mut past, mut visited) = (Vec::new(), 0);
@@ -521,7 +521,7 @@ impl Store for TestStore {
         Ok(())
     }
 
-    async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError> {
+    async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError> {
         let found = |state: &State| state.outcomes.get(&request_id).cloned();
         Ok(self.cluster.seen_by(self.id, found))
     }
@@ -660,7 +660,7 @@ impl Barrier for TestBarrier {
         Ok(prefix)
     }
 
-    fn child(&self, folder: &str, stored_key: &[u8]) -> Result<Child, BarrierError> {
+    fn child(&self, folder: &str, stored_key: &[u8]) -> Result<FolderChild, BarrierError> {
         let mut prefix = self.prefix(folder)?;
         let rest = stored_key
             .strip_prefix(prefix.as_slice())
@@ -672,7 +672,7 @@ impl Barrier for TestBarrier {
         };
         prefix.extend_from_slice(name.as_bytes());
         prefix.extend_from_slice(b"/\xff");
-        Ok(Child {
+        Ok(FolderChild {
             name: name.to_owned(),
             is_folder,
             skip_to: prefix,
@@ -725,8 +725,11 @@ impl Barrier for TestBarrier {
         rest.first().map(|term| u32::from(*term))
     }
 
-    fn condition(&self) -> Option<(Vec<u8>, Expect)> {
-        Some((KEYRING.to_vec(), Expect::ModIndex(self.keys_in_use().since)))
+    fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
+        Some((
+            KEYRING.to_vec(),
+            Precondition::ModIndex(self.keys_in_use().since),
+        ))
     }
 
     fn dr_role(&self) -> DrRole {
@@ -742,8 +745,8 @@ impl Barrier for TestBarrier {
         *self.0.keys_in_use.lock().unwrap()
     }
 
-    fn status(&self) -> KeyStatus {
-        KeyStatus {
+    fn status(&self) -> BarrierKeyStatus {
+        BarrierKeyStatus {
             term: 1,
             install_time_ms: NOW_MS,
             encryptions: 7,
@@ -912,16 +915,16 @@ impl LocalNode for TestNode {
         Some(&self.cluster.dr)
     }
 
-    fn role(&self) -> Role {
+    fn role(&self) -> NodeRole {
         if self.cluster.is_deposed(self.id) {
-            return Role::Leader;
+            return NodeRole::Leader;
         }
         match *self.cluster.leader.lock().unwrap() {
-            Some(leader) if leader == self.id => Role::Leader,
-            Some(leader) => Role::Follower {
+            Some(leader) if leader == self.id => NodeRole::Leader,
+            Some(leader) => NodeRole::Follower {
                 leader_api_addr: format!("https://10.0.0.{leader}:8200"),
             },
-            None => Role::NoLeader,
+            None => NodeRole::NoLeader,
         }
     }
 
@@ -986,7 +989,7 @@ impl LocalNode for TestNode {
 
     async fn forward_stream(
         &self,
-        request: Request<Stream>,
+        request: Request<BodyStream>,
         until: Instant,
     ) -> Result<Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
@@ -1001,8 +1004,8 @@ impl LocalNode for TestNode {
 
 #[async_trait]
 impl NodeCluster for TestNode {
-    fn members(&self) -> (Vec<Member>, u64) {
-        let member = |id: usize| Member {
+    fn members(&self) -> (Vec<ClusterMember>, u64) {
+        let member = |id: usize| ClusterMember {
             name: format!("n{id}"),
             hostname: "vm".to_owned(),
             api_addr: format!("https://10.0.0.{id}:8200"),
@@ -1065,7 +1068,7 @@ impl NodeCluster for TestNode {
     }
 
     fn autopilot(&self) -> Option<AutopilotState> {
-        if self.role() != Role::Leader {
+        if self.role() != NodeRole::Leader {
             return None;
         }
         let server = |id: usize| AutopilotServer {
@@ -1098,15 +1101,15 @@ impl NodeCluster for TestNode {
         changes.push(format!("n{}: min_quorum {}", self.id, config.min_quorum));
     }
 
-    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
-        Ok(Challenge {
+    async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError> {
+        Ok(JoinChallenge {
             challenge: "Y2hhbGxlbmdl".to_owned(),
             nonce: format!("for {}", request.server_id),
             seal_config: Value::Null,
         })
     }
 
-    async fn join_answer(&self, _request: AnswerRequest) -> Result<JoinGrant, JoinError> {
+    async fn join_answer(&self, _request: JoinAnswerRequest) -> Result<JoinGrant, JoinError> {
         Err(JoinError::Refused("the proof does not fit".to_owned()))
     }
 }
@@ -1121,12 +1124,12 @@ impl NodeShares for TestNode {
         Ok(shares.len() == usize::from(threshold) && self.add_up_to(shares, &[set]))
     }
 
-    async fn sharing(&self) -> Result<Sharing, StorageError> {
+    async fn sharing(&self) -> Result<ShamirConfig, StorageError> {
         let [_, shares, threshold] = self.cluster.recovery_key();
-        Ok(Sharing { shares, threshold })
+        Ok(ShamirConfig { shares, threshold })
     }
 
-    fn new_shares(&self, sharing: Sharing) -> Result<NewShares, StorageError> {
+    fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError> {
         let set = self.cluster.sets.fetch_add(1, Ordering::SeqCst) + 1;
         let set = u8::try_from(set).unwrap();
         let len = if sharing.shares == 1 { 32 } else { 33 };
@@ -1147,7 +1150,7 @@ impl NodeShares for TestNode {
     async fn recovery_key_rows(
         &self,
         key: &[u8],
-        sharing: Sharing,
+        sharing: ShamirConfig,
     ) -> Result<StoredBatch, StorageError> {
         TestWrap(Arc::clone(&self.cluster)).hsm()?;
         let row = vec![key[0], sharing.shares, sharing.threshold];
@@ -1276,13 +1279,13 @@ impl NodeLifecycle for TestNode {
 
 #[async_trait]
 impl NodeSnapshots for TestNode {
-    async fn snapshot(&self) -> Result<Stream, SnapshotError> {
-        Ok(Stream::new(format!("the state of node {}", self.id)))
+    async fn snapshot(&self) -> Result<BodyStream, SnapshotError> {
+        Ok(BodyStream::new(format!("the state of node {}", self.id)))
     }
 
     async fn restore_with(
         &self,
-        file: Stream,
+        file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError> {
         if options.verify_only {
@@ -1309,7 +1312,7 @@ impl NodeSnapshots for TestNode {
 
 impl NodeHealth for TestNode {
     fn leader_status(&self) -> LeaderStatus {
-        let is_self = self.role() == Role::Leader;
+        let is_self = self.role() == NodeRole::Leader;
         LeaderStatus {
             ha_enabled: true,
             is_self,
@@ -1323,17 +1326,17 @@ impl NodeHealth for TestNode {
         }
     }
 
-    fn vitals(&self) -> Vitals {
-        Vitals {
+    fn vitals(&self) -> NodeVitals {
+        NodeVitals {
             name: format!("n{}", self.id),
             unsealed: self.core().is_some(),
-            ..Vitals::default()
+            ..NodeVitals::default()
         }
     }
 
-    fn unseal_trial(&self) -> Option<UnsealTrial> {
+    fn unseal_trial(&self) -> Option<UnsealCheck> {
         let is_away = self.cluster.hsm_away.load(Ordering::SeqCst);
-        Some(UnsealTrial {
+        Some(UnsealCheck {
             why: is_away.then(|| "the HSM is away".to_owned()),
             since_ms: NOW_MS,
             tried_ms: NOW_MS + 1000,
@@ -1405,8 +1408,8 @@ pub(crate) fn refusal_of(token: &str) -> &'static str {
 }
 
 /// A connection from this machine.
-pub(crate) fn here() -> Connection {
-    Connection::new([127, 0, 0, 1].into(), None)
+pub(crate) fn here() -> ApiConnection {
+    ApiConnection::new([127, 0, 0, 1].into(), None)
 }
 
 /// A whole answer.
@@ -1419,7 +1422,7 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub(crate) async fn of(service: &Service, request: Request<Bytes>) -> Self {
-        let answer = service.answer(request.map(Full::new), &here()).await;
+        let answer = service.handle(request.map(Full::new), &here()).await;
         let (head, body) = answer.into_parts();
         Self {
             status: head.status,

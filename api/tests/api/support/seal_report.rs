@@ -2,17 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
-use strongroom_api::ports::{Outer, ReportedKey, SealInventory, ValueHeader};
+use strongroom_api::ports::{OuterEncryption, ReportedKey, SealInventory, ValueHeader};
 
 use super::Cluster;
 
 pub(super) fn header(stored: &[u8]) -> ValueHeader {
     let (outer, version, parts) = match *stored {
-        [b'B', term, ..] => (Outer::Barrier, term, 0),
-        [b'W', version, ..] => (Outer::Envelope, version - b'0', 1),
-        [b'H', version, ..] => (Outer::Whole, version - b'0', 1),
-        [b'D', version, ..] => (Outer::Direct, version - b'0', 1),
-        _ => (Outer::Unrecognized, 0, 0),
+        [b'B', term, ..] => (OuterEncryption::Barrier, term, 0),
+        [b'W', version, ..] => (OuterEncryption::Envelope, version - b'0', 1),
+        [b'H', version, ..] => (OuterEncryption::Whole, version - b'0', 1),
+        [b'D', version, ..] => (OuterEncryption::Direct, version - b'0', 1),
+        _ => (OuterEncryption::Unrecognized, 0, 0),
     };
     ValueHeader {
         outer,
@@ -39,7 +39,7 @@ pub(super) fn inventory(cluster: &Cluster) -> SealInventory {
         ..ReportedKey::default()
     };
     let whole = ValueHeader {
-        outer: Outer::Whole,
+        outer: OuterEncryption::Whole,
         version: active,
         parts: 1,
     };

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use strongroom_api::{Service, ports::Stream};
+use strongroom_api::{Service, ports::BodyStream};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{Answer, here};
@@ -39,10 +39,10 @@ pub(crate) async fn unfinished_put(
     });
     let request = http::Request::put(uri)
         .header("x-vault-token", token)
-        .body(Stream::from_stream(body))
+        .body(BodyStream::from_stream(body))
         .unwrap();
     let service = service.clone();
-    let status = tokio::spawn(async move { service.answer(request, &here()).await.status() });
+    let status = tokio::spawn(async move { service.handle(request, &here()).await.status() });
     drop(sender.reserve().await.expect("the body is read"));
     (sender, status)
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_api::ports::{KeyChange, StoreError, Watch};
+use strongroom_api::ports::{KeyChange, KeyWatch, StoreError};
 
 use super::Cluster;
 
@@ -53,7 +53,7 @@ impl TestWatch {
     }
 }
 
-impl Watch for TestWatch {
+impl KeyWatch for TestWatch {
     fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError> {
         let (now, mut seen) = (self.rows(), self.seen.lock().unwrap());
         let written = now.keys().filter(|key| seen.get(*key) != now.get(*key));

@@ -17,7 +17,7 @@ mod vault_settings;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use strongroom_api::Broom;
+use strongroom_api::ExpirySweeper;
 
 use crate::support::{Answer, Cluster, Fault, NOW_MS, TestNode, request};
 
@@ -331,13 +331,16 @@ async fn versions_are_written_down_when_they_lead() {
     let list = || nodes[0].send(request("LIST", "sys/version-history", &token, ""));
     assert_eq!(list().await.json()["data"]["keys"], json!([]));
     let core = strongroom_api::ports::LocalNode::core(&*nodes[0]).unwrap();
-    let mut broom = Broom::default();
+    let mut broom = ExpirySweeper::default();
     for _ in 0..2 {
         broom.sweep(&core, NOW_MS).await.unwrap();
     }
     let applied = cluster.applied();
     // The next leader of the same version.
-    Broom::default().sweep(&core, NOW_MS + 5000).await.unwrap();
+    ExpirySweeper::default()
+        .sweep(&core, NOW_MS + 5000)
+        .await
+        .unwrap();
     assert_eq!(cluster.applied(), applied);
     let data = list().await.json()["data"].clone();
     assert_eq!(data["keys"], json!([strongroom_api::VERSION]));

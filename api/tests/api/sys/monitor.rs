@@ -77,7 +77,7 @@ async fn assert_ends_after(change: impl AsyncFnOnce(&Lab, &str)) {
     *lab.nodes[0].log.lock().unwrap() = Some(lines);
     let service = Service::client_api(lab.nodes[0].port(), lab.cluster.settings());
     let request = request("GET", "sys/monitor", &token, "").map(Full::new);
-    let mut body = Box::pin(service.answer(request, &here())).await.into_body();
+    let mut body = Box::pin(service.handle(request, &here())).await.into_body();
 
     tokio::time::pause();
     assert!(

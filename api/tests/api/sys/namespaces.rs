@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use serde_json::{Value, json};
-use strongroom_api::{Broom, HttpSettings, Service, ports::LocalNode as _, reference::parts};
-use strongroom_kit::{Operation, Where, Who};
+use strongroom_api::{
+    ExpirySweeper, HttpSettings, Service, ports::LocalNode as _, reference::parts,
+};
+use strongroom_kit::{AuthRequirement, Operation, Placement};
 
 use super::{
     holds,
@@ -191,7 +193,7 @@ fn both_ways(
 async fn no_endpoint_lets_a_token_out_of_its_namespace() {
     let lab = full_lab(&["", "a/", "ab/"]).await;
     let (a, b) = (admin(&lab, "a").await, admin(&lab, "a/b").await);
-    for (part, row) in all().filter(|(_, row)| row.who != Who::Anybody) {
+    for (part, row) in all().filter(|(_, row)| row.auth != AuthRequirement::None) {
         // These are about the token itself, and are carried out in its own namespace.
         let goes_home = match part.path.as_str() {
             "cubbyhole/" => true,
@@ -254,7 +256,7 @@ async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
         let token = if is_own { &a } else { &lab.root };
         // With a header a node answers for itself.
         let ways = both_ways(&request_for(&part, row), "a/", token).into_iter();
-        for asked in ways.skip(usize::from(row.runs == Where::Here)) {
+        for asked in ways.skip(usize::from(row.placement == Placement::ThisNode)) {
             let answer = send(&lab.nodes[1], asked).await;
             let what = format!(
                 "{:?} {}{}: {answer:?}",
@@ -464,7 +466,7 @@ async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
         let mut faults = vec![Fault::None; steps];
         faults.push(Fault::NotLeader);
         lab.cluster.fail_next_commits(&faults);
-        let (mut broom, core) = (Broom::default(), lab.nodes[0].core().unwrap());
+        let (mut broom, core) = (ExpirySweeper::default(), lab.nodes[0].core().unwrap());
         broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
         broom.finish().await;
         let unused = std::mem::take(&mut *lab.cluster.commit_faults.lock().unwrap());

@@ -1,6 +1,6 @@
 //! Every endpoint has help.
 
-use strongroom_api::reference::{Part, parts};
+use strongroom_api::reference::{ApiSection, parts};
 
 use crate::support::{Cluster, TestNode, request};
 
@@ -18,7 +18,7 @@ pub(crate) fn example(pattern: &str) -> String {
 }
 
 /// Enables what has to be.
-pub(crate) async fn enable(node: &std::sync::Arc<TestNode>, token: &str, part: &Part) {
+pub(crate) async fn enable(node: &std::sync::Arc<TestNode>, token: &str, part: &ApiSection) {
     let Some(kind) = part.kind else {
         return;
     };

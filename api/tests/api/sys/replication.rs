@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use http::HeaderValue;
 use serde_json::{Value, json};
 use strongroom_api::{
-    HttpSettings, Service, SharesSuffice,
+    HttpSettings, Service, UnauthenticatedShareAccess,
     ports::replication::{DISABLED_ON_SECONDARY, DrMode},
 };
 
@@ -50,7 +50,7 @@ fn is_disabled(answer: &Answer) -> bool {
 /// A step of an operation token generation, without a token, through the follower.
 async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> Answer {
     let settings = HttpSettings {
-        shares_suffice: SharesSuffice {
+        shares_suffice: UnauthenticatedShareAccess {
             for_root_token: true,
             for_rekey: false,
         },

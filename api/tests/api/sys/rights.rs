@@ -5,8 +5,8 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderValue, Request};
 use serde_json::json;
-use strongroom_api::reference::{Part, parts};
-use strongroom_kit::{Operation, Row, Who};
+use strongroom_api::reference::{ApiSection, parts};
+use strongroom_kit::{AuthRequirement, Operation, Row};
 
 use super::reference::{enable, example};
 use crate::support::{Answer, Cluster, TestNode, request};
@@ -138,7 +138,7 @@ impl World {
     }
 }
 
-pub(crate) fn request_for(part: &Part, row: &Row) -> Request<Bytes> {
+pub(crate) fn request_for(part: &ApiSection, row: &Row) -> Request<Bytes> {
     let method = match row.operation {
         Operation::Read => "GET",
         Operation::List => "LIST",
@@ -161,18 +161,24 @@ async fn denied_is_denied() {
     let mut world = World::new().await;
     for (at, (part, row)) in all().enumerate() {
         let (asked, needs, at) = (request_for(&part, row), needed(row.operation), at % 2);
-        let needs_token = !matches!(row.who, Who::Anybody | Who::Visitor | Who::Either);
+        let needs_token = !matches!(
+            row.auth,
+            AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional
+        );
         if needs_token {
             world.is_denied(&asked, None, "without a token").await;
         }
-        if !matches!(row.who, Who::Anybody | Who::Either) {
+        if !matches!(row.auth, AuthRequirement::None | AuthRequirement::Optional) {
             let dead = world.dead.clone();
             world
                 .is_denied(&asked, Some(&dead), "with a dead token")
                 .await;
         }
         let mut enough = needs.to_vec();
-        if matches!(row.who, Who::Capable | Who::Sudo) {
+        if matches!(
+            row.auth,
+            AuthRequirement::Capability | AuthRequirement::Sudo
+        ) {
             let others = ALL.into_iter().filter(|one| !needs.contains(one));
             let others: Vec<_> = others.chain(["sudo"]).collect();
             let some = world.token(&others).await;
@@ -180,7 +186,7 @@ async fn denied_is_denied() {
                 .is_denied(&asked, Some(&some), "without the capability")
                 .await;
         }
-        if row.who == Who::Sudo {
+        if row.auth == AuthRequirement::Sudo {
             // It needs `sudo` only with strict policies, which `policies.rs` tests.
             if row.pattern != "entity/merge" {
                 let some = world.token(&ALL).await;
@@ -206,7 +212,7 @@ async fn denied_is_denied() {
     }
 }
 
-pub(crate) fn all() -> impl Iterator<Item = (Arc<Part>, &'static Row)> {
+pub(crate) fn all() -> impl Iterator<Item = (Arc<ApiSection>, &'static Row)> {
     parts().into_iter().flat_map(|mut part| {
         let rows = std::mem::take(&mut part.rows);
         let part = Arc::new(part);

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
-use strongroom_api::{Connection, Service};
+use strongroom_api::{ApiConnection, Service};
 
 use super::vault::Vault;
 use crate::support::{Cluster, TestNode};
@@ -70,8 +70,8 @@ impl Server {
         let request = request.head.body(Full::new(request.body)).unwrap();
         let (status, body) = match &self.backend {
             Backend::Strongroom { service, .. } => {
-                let connection = Connection::new(source.into(), None);
-                let response = Box::pin(service.answer(request, &connection)).await;
+                let connection = ApiConnection::new(source.into(), None);
+                let response = Box::pin(service.handle(request, &connection)).await;
                 let (head, body) = response.into_parts();
                 (head.status, body.collect().await.unwrap().to_bytes())
             }

@@ -9,11 +9,11 @@ use std::{collections::BTreeSet, io};
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{Change, Effect};
+use strongroom_raft::{AppliedChange, KeyEffect};
 use strongroom_seal::{
     config::SealConfig,
-    needs::Needs,
-    physical::KeyName,
+    needs::SealKeyRequirements,
+    physical::PhysicalKeyName,
     wrap::{SealWrapper, wrapped_by},
 };
 
@@ -40,7 +40,7 @@ pub struct Header {
     /// The SHA-256 of the file before it, or of the base.
     pub previous: String,
     /// The seal keys that this file, the change files before it, or their rows need.
-    pub keys: Vec<KeyName>,
+    pub keys: Vec<PhysicalKeyName>,
     /// Opens the body. The base may not know its keys.
     pub seal: SealConfig,
 }
@@ -79,23 +79,23 @@ fn take(input: &mut Bytes) -> io::Result<Bytes> {
 /// Builds a file. Adds the keys that it needs to `header`.
 pub async fn write(
     header: &mut Header,
-    changes: &[Change],
+    changes: &[AppliedChange],
     wrapper: &SealWrapper,
 ) -> io::Result<Vec<u8>> {
-    let (mut body, mut needs) = (Vec::new(), Needs::default());
+    let (mut body, mut needs) = (Vec::new(), SealKeyRequirements::default());
     for change in changes {
         for value in [change.index, change.time_ms, change.effects.len() as u64] {
             body.extend(value.to_be_bytes());
         }
         for effect in &change.effects {
             match effect {
-                Effect::Put { key, value } => {
+                KeyEffect::Put { key, value } => {
                     body.push(1);
                     put(&mut body, key);
                     put(&mut body, value);
                     needs.add(value);
                 }
-                Effect::Delete { key } => {
+                KeyEffect::Delete { key } => {
                     body.push(0);
                     put(&mut body, key);
                 }
@@ -181,7 +181,7 @@ impl ChangeFile {
     }
 
     /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of [`Header::seal`].
-    pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<Change>> {
+    pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<AppliedChange>> {
         let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
         let mut body = body.map_err(io::Error::other)?;
         let (mut changes, mut last) = (Vec::new(), self.header.after);
@@ -195,15 +195,15 @@ impl ChangeFile {
             for _ in 0..number(&mut body)? {
                 let (kind, key) = (body.try_get_u8().ok(), take(&mut body)?);
                 effects.push(match kind {
-                    Some(0) => Effect::Delete { key },
-                    Some(1) => Effect::Put {
+                    Some(0) => KeyEffect::Delete { key },
+                    Some(1) => KeyEffect::Put {
                         key,
                         value: take(&mut body)?,
                     },
                     Some(_) | None => return Err(invalid("a change has an unknown type")),
                 });
             }
-            changes.push(Change {
+            changes.push(AppliedChange {
                 index,
                 time_ms,
                 effects,
@@ -218,7 +218,7 @@ mod tests {
     use std::sync::Arc;
 
     use strongroom_seal::{
-        config::Recovery,
+        config::ShareConfig,
         hsm::{Hsm, StaticKey},
     };
     use zeroize::Zeroizing;
@@ -232,7 +232,7 @@ mod tests {
         let intent = Box::pin(hsm.plan_key()).await.unwrap();
         let key = Box::pin(hsm.establish_key(&intent)).await.unwrap();
         let seal = SealConfig::new(
-            Recovery {
+            ShareConfig {
                 shares: 1,
                 threshold: 1,
             },
@@ -255,13 +255,13 @@ mod tests {
             seal,
         };
         let effects = vec![
-            Effect::Put {
+            KeyEffect::Put {
                 key: "name".into(),
                 value: "value".into(),
             },
-            Effect::Delete { key: "old".into() },
+            KeyEffect::Delete { key: "old".into() },
         ];
-        let changes = [Change {
+        let changes = [AppliedChange {
             index: 2,
             time_ms: 4,
             effects,
@@ -275,7 +275,7 @@ mod tests {
         let read = file.open(&wrapper).await.unwrap();
         assert_eq!((read.len(), read[0].index, read[0].time_ms), (1, 2, 4));
         assert!(
-            matches!(&read[0].effects[..], [Effect::Put { key, value }, Effect::Delete { .. }] if key == "name" && value == "value")
+            matches!(&read[0].effects[..], [KeyEffect::Put { key, value }, KeyEffect::Delete { .. }] if key == "name" && value == "value")
         );
 
         for length in 0..whole.len() {

@@ -8,7 +8,7 @@ use std::{
     io::{self, BufReader, BufWriter, Seek as _, Write as _},
 };
 
-use strongroom_raft::{Change, Effect};
+use strongroom_raft::{AppliedChange, KeyEffect};
 
 use crate::snapshot::{
     archive::PutRow,
@@ -31,12 +31,12 @@ pub struct Overlay {
 
 impl Overlay {
     /// Changes must be added in log order.
-    pub fn add(&mut self, change: &Change) {
+    pub fn add(&mut self, change: &AppliedChange) {
         for effect in &change.effects {
             // Copied, or a small value would keep its whole file in memory.
             let (key, index, value) = match effect {
-                Effect::Put { key, value } => (key, change.index, value.to_vec()),
-                Effect::Delete { key } => (key, DELETED, Vec::new()),
+                KeyEffect::Put { key, value } => (key, change.index, value.to_vec()),
+                KeyEffect::Delete { key } => (key, DELETED, Vec::new()),
             };
             self.pending_bytes += (key.len() + value.len()) as u64 + OVERHEAD;
             if let Some((_, old)) = self.pending.insert(key.to_vec(), (index, value)) {
@@ -163,15 +163,15 @@ mod tests {
                     let key = random(40).to_string().into_bytes();
                     if random(3) == 0 {
                         model.remove(&key);
-                        effects.push(Effect::Delete { key: key.into() });
+                        effects.push(KeyEffect::Delete { key: key.into() });
                     } else {
                         let value = "v".repeat(usize::try_from(random(9)).unwrap());
                         model.insert(key.clone(), value.clone().into_bytes());
                         let (key, value) = (key.into(), value.into());
-                        effects.push(Effect::Put { key, value });
+                        effects.push(KeyEffect::Put { key, value });
                     }
                 }
-                overlay.add(&Change {
+                overlay.add(&AppliedChange {
                     index,
                     time_ms: 0,
                     effects,

@@ -49,11 +49,11 @@ impl CredentialProvider for Aws {
                 "AWS_REGION" if !given.region.is_empty() => Some(given.region.clone()),
                 name => variable(name),
             };
-            Box::pin(aws_credentials::Credentials::of_host(&environment))
+            Box::pin(aws_credentials::AwsCredentials::from_host(&environment))
                 .await
                 .map_err(failed)?
         } else {
-            aws_credentials::Credentials {
+            aws_credentials::AwsCredentials {
                 access_key_id: given.account.clone(),
                 secret_access_key: given.secret.clone(),
                 token: Some(given.session_token.clone()),
@@ -74,8 +74,8 @@ impl CredentialProvider for Google {
 
     async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
         let found = match self.0.secret.reveal() {
-            "" => Box::pin(google_credentials::Credentials::of_host(&variable)).await,
-            key => google_credentials::Credentials::from_json(key),
+            "" => Box::pin(google_credentials::GoogleCredentials::from_host(&variable)).await,
+            key => google_credentials::GoogleCredentials::from_json(key),
         };
         let found = found.map_err(failed)?;
         let token = Box::pin(found.access_token(GOOGLE_SCOPE, now())).await;
@@ -89,11 +89,11 @@ impl CredentialProvider for Azure {
     type Credential = AzureCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AzureCredential>> {
-        use azure_credentials::{Client, Cloud, Credentials};
+        use azure_credentials::{AzureCloud, AzureCredentials, EntraClient};
         let given = &self.0;
-        let defaults = Client {
-            authority: Cloud::named(&given.region)
-                .unwrap_or(Cloud::PUBLIC)
+        let defaults = EntraClient {
+            authority: AzureCloud::from_name(&given.region)
+                .unwrap_or(AzureCloud::PUBLIC)
                 .authority,
             tenant_id: "",
             client_id: &given.client_id,
@@ -110,7 +110,7 @@ impl CredentialProvider for Azure {
             }
             name => variable(name),
         };
-        let found = Credentials::of_host(defaults, &environment).map_err(failed)?;
+        let found = AzureCredentials::from_host(defaults, &environment).map_err(failed)?;
         let token = Box::pin(found.access_token(AZURE_RESOURCE, now())).await;
         let bearer = token.map_err(failed)?.reveal().to_owned();
         Ok(Arc::new(AzureCredential::BearerToken(bearer)))

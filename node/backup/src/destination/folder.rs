@@ -42,7 +42,7 @@ pub(super) async fn write(
     if let Some(reserve) = reserve
         && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
     {
-        room = strongroom_raft::room_above_reserve(&reserve.data_dir, reserve.bytes)?;
+        room = strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes)?;
     }
     let aside = Aside(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
     let mut file = fs::OpenOptions::new()

@@ -109,7 +109,7 @@ fn failed(error: reqwest::Error) -> HttpError {
     };
     HttpError::new_boxed(
         kind,
-        strongroom_base::errors::chain(&error.without_url()).into(),
+        strongroom_base::errors::format_chain(&error.without_url()).into(),
     )
 }
 

@@ -6,7 +6,7 @@ use strongroom_core::restore::SnapshotKey;
 use strongroom_seal::{
     barrier::core_key,
     config::SealConfig,
-    needs::{NeededKey, Needs},
+    needs::{NeededKey, SealKeyRequirements},
 };
 
 use super::SEAL_CONFIG;
@@ -15,14 +15,14 @@ use super::SEAL_CONFIG;
 pub struct Collector {
     config_key: Vec<u8>,
     config: Option<Vec<u8>>,
-    needs: Needs,
+    needs: SealKeyRequirements,
 }
 
 /// What the rows of one snapshot need.
 pub struct SnapshotNeeds {
     /// The snapshot's own seal configuration.
     pub config: SealConfig,
-    pub needs: Needs,
+    pub needs: SealKeyRequirements,
 }
 
 impl Default for Collector {
@@ -36,7 +36,7 @@ impl Collector {
         Self {
             config_key: core_key(SEAL_CONFIG),
             config: None,
-            needs: Needs::default(),
+            needs: SealKeyRequirements::default(),
         }
     }
 

@@ -12,14 +12,16 @@ mod storage;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::json;
-use strongroom_cli::{Context, Failure, options::Run, output::Format, secret};
-use strongroom_config::{self as config, Config, Finding};
+use strongroom_cli::{
+    CliError, CommandContext, options::RunCommand, output::OutputFormat, response,
+};
+use strongroom_config::{self as config, ConfigDiagnostic, ServerConfig};
 
-use super::serve::Files;
+use super::serve::ConfigFlags;
 
 /// A group of checks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Group {
+enum CheckGroup {
     Listener,
     Storage,
     #[value(alias = "seal")]
@@ -29,12 +31,12 @@ enum Group {
 
 /// `operator diagnose`.
 #[derive(Args)]
-pub(crate) struct Diagnose {
+pub(crate) struct DiagnoseCommand {
     #[command(flatten)]
-    files: Files,
+    files: ConfigFlags,
     /// Checks to skip; can be repeated.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CHECKS")]
-    skip: Vec<Group>,
+    skip: Vec<CheckGroup>,
     /// Has no effect: all results are printed.
     #[arg(long = "debug", hide = true)]
     _debug: bool,
@@ -43,7 +45,7 @@ pub(crate) struct Diagnose {
 /// From best to worst, with the names of Vault's JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Status {
+enum CheckStatus {
     Skip,
     Ok,
     Warn,
@@ -52,86 +54,90 @@ enum Status {
 
 /// The result of one check.
 #[derive(Serialize)]
-struct Check {
+struct CheckResult {
     name: String,
-    status: Status,
+    status: CheckStatus,
     message: String,
 }
 
 #[derive(Default)]
-struct Report(Vec<Check>);
+struct DiagnoseReport(Vec<CheckResult>);
 
-impl Report {
-    fn add(&mut self, name: &str, status: Status, message: impl Into<String>) {
-        self.0.push(Check {
+impl DiagnoseReport {
+    fn add(&mut self, name: &str, status: CheckStatus, message: impl Into<String>) {
+        self.0.push(CheckResult {
             name: name.to_owned(),
             status,
             message: message.into(),
         });
     }
 
-    fn add_findings(&mut self, status: Status, findings: &[Finding]) {
+    fn add_findings(&mut self, status: CheckStatus, findings: &[ConfigDiagnostic]) {
         for finding in findings {
             self.add("Configuration", status, finding.to_string());
         }
     }
 
     /// Prints the results, and gives Vault's exit codes.
-    fn finish(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+    fn finish(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let worst = self.0.iter().map(|check| check.status).max();
-        if cx.format == Format::Table {
-            for Check {
+        if cx.format == OutputFormat::Table {
+            for CheckResult {
                 name,
                 status,
                 message,
             } in &self.0
             {
                 let label = match status {
-                    Status::Skip => "skipped",
-                    Status::Ok => "success",
-                    Status::Warn => "warning",
-                    Status::Fail => "failure",
+                    CheckStatus::Skip => "skipped",
+                    CheckStatus::Ok => "success",
+                    CheckStatus::Warn => "warning",
+                    CheckStatus::Fail => "failure",
                 };
                 cx.print(&format!("[ {label} ] {name}: {message}\n"))?;
             }
         } else {
             let report = json!({"name": "Diagnose", "status": worst, "children": self.0});
-            secret::print_structured(cx, &report)?;
+            response::print_structured(cx, &report)?;
         }
         match worst {
-            Some(Status::Fail) => Err(Failure::Quiet(1)),
-            Some(Status::Warn) => Err(Failure::Quiet(2)),
-            Some(Status::Ok | Status::Skip) | None => Ok(()),
+            Some(CheckStatus::Fail) => Err(CliError::ExitCode(1)),
+            Some(CheckStatus::Warn) => Err(CliError::ExitCode(2)),
+            Some(CheckStatus::Ok | CheckStatus::Skip) | None => Ok(()),
         }
     }
 }
 
 /// What is known of a server that runs with this configuration.
-enum Server {
+enum LocalServerState {
     Stopped,
     /// It responds at this URL.
-    Responds(String),
+    Responding(String),
     /// The data directory is locked or a port is in use, but nothing responds to this command.
-    Silent {
-        holds_data: bool,
+    Unresponsive {
+        holds_data_lock: bool,
     },
 }
 
-impl Run for Diagnose {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let mut report = Report::default();
+impl RunCommand for DiagnoseCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let mut report = DiagnoseReport::default();
         match config::load(self.files.paths()?, cx.environment) {
             Err(error) => {
-                report.add_findings(Status::Warn, &error.warnings);
-                report.add_findings(Status::Fail, &error.problems);
+                report.add_findings(CheckStatus::Warn, &error.warnings);
+                report.add_findings(CheckStatus::Fail, &error.errors);
             }
             Ok(loaded) => {
-                report.add("Configuration", Status::Ok, "the configuration is valid");
-                report.add_findings(Status::Warn, &loaded.warnings);
+                report.add(
+                    "Configuration",
+                    CheckStatus::Ok,
+                    "the configuration is valid",
+                );
+                report.add_findings(CheckStatus::Warn, &loaded.warnings);
                 let runtime = tokio::runtime::Runtime::new().map_err(|error| {
-                    Failure::Local(format!("the runtime could not be started: {error}"))
+                    CliError::Local(format!("the runtime could not be started: {error}"))
                 })?;
-                runtime.block_on(Box::pin(self.check(&loaded.config, &mut report)));
+                runtime.block_on(Box::pin(self.run_checks(&loaded.config, &mut report)));
                 // A thread may be in an HSM call that never returns.
                 runtime.shutdown_background();
             }
@@ -140,23 +146,23 @@ impl Run for Diagnose {
     }
 }
 
-impl Diagnose {
-    async fn check(&self, config: &Config, report: &mut Report) {
+impl DiagnoseCommand {
+    async fn run_checks(&self, config: &ServerConfig, report: &mut DiagnoseReport) {
         let server = listeners::find_server(config, storage::is_locked(config)).await;
         for (group, name) in [
-            (Group::Storage, "Storage"),
-            (Group::Listener, "Listeners"),
-            (Group::Autounseal, "Seal"),
-            (Group::Peers, "Peers"),
+            (CheckGroup::Storage, "Storage"),
+            (CheckGroup::Listener, "Listeners"),
+            (CheckGroup::Autounseal, "Seal"),
+            (CheckGroup::Peers, "Peers"),
         ] {
             match group {
                 _ if self.skip.contains(&group) => {
-                    report.add(name, Status::Skip, "skipped with -skip")
+                    report.add(name, CheckStatus::Skip, "skipped with -skip")
                 }
-                Group::Storage => storage::check(config, report),
-                Group::Listener => listeners::check(config, &server, report).await,
-                Group::Autounseal => Box::pin(seal::check(config, &server, report)).await,
-                Group::Peers => Box::pin(peers::check(config, report)).await,
+                CheckGroup::Storage => storage::check(config, report),
+                CheckGroup::Listener => listeners::check(config, &server, report).await,
+                CheckGroup::Autounseal => Box::pin(seal::check(config, &server, report)).await,
+                CheckGroup::Peers => Box::pin(peers::check(config, report)).await,
             }
         }
     }

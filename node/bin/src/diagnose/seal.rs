@@ -9,197 +9,240 @@
 use std::{os::unix::fs::MetadataExt as _, time::Duration};
 
 use serde_json::Value;
-use strongroom_base::errors::chain;
-use strongroom_cli::output::plain;
-use strongroom_config::{Config, NamedSeal, Seal};
+use strongroom_base::errors::format_chain;
+use strongroom_cli::output::display_value;
+use strongroom_config::{NamedSealSettings, SealSettings, ServerConfig};
 use strongroom_seal::{
     config::KeyOrigin,
-    hsm::{self, Health, Hsm, HsmError, RemoteKey as _},
+    hsm::{self, Hsm, HsmError, RemoteKey as _, SealHealth},
 };
-use strongroom_server::{KeyService, SealBundle, TransitKey, harden, seals};
+use strongroom_server::{CloudKmsKey, SealBundle, TransitSealKey, build_seals, harden};
 
-use super::{Report, Server, Status, listeners};
+use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
 
-const NAME: &str = "Seal";
+const CHECK_NAME: &str = "Seal";
 /// For all calls to one seal. Generous: a login that is abandoned counts in the guard as one without an outcome.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-type Outcome = (Status, String);
+type SealCheckOutcome = (CheckStatus, String);
 
-pub(super) async fn check(config: &Config, server: &Server, report: &mut Report) {
+pub(super) async fn check(
+    config: &ServerConfig,
+    server: &LocalServerState,
+    report: &mut DiagnoseReport,
+) {
     let (status, message) = match server {
-        Server::Responds(url) => ask(url).await,
-        Server::Silent { .. } => (
-            Status::Warn,
+        LocalServerState::Responding(url) => check_running_server(url).await,
+        LocalServerState::Unresponsive { .. } => (
+            CheckStatus::Warn,
             "not checked: a server may be running, and its seal status cannot be read".to_owned(),
         ),
-        Server::Stopped if config.break_glass => (
-            Status::Warn,
+        LocalServerState::Stopped if config.break_glass => (
+            CheckStatus::Warn,
             "not checked: break_glass is set, so the node will wait for break-glass shares"
                 .to_owned(),
         ),
-        Server::Stopped => return check_stopped(config, report).await,
+        LocalServerState::Stopped => return check_stopped(config, report).await,
     };
-    report.add(NAME, status, message);
+    report.add(CHECK_NAME, status, message);
 }
 
 /// What the running server knows from its own regular tests of the seal.
-async fn ask(url: &str) -> Outcome {
-    let status = listeners::read(url, "sys/seal-status")
+async fn check_running_server(url: &str) -> SealCheckOutcome {
+    let status = listeners::read_unauthenticated(url, "sys/seal-status")
         .await
         .unwrap_or_default();
-    let backends = listeners::read(url, "sys/seal-backend-status")
+    let backends = listeners::read_unauthenticated(url, "sys/seal-backend-status")
         .await
         .unwrap_or_default();
     let backends = backends.get("data").unwrap_or(&backends);
-    let is = |response: &Value, field: &str, value: bool| {
+    let has_flag = |response: &Value, field: &str, value: bool| {
         response.get(field) == Some(&Value::Bool(value))
     };
-    let (result, what, source) = if is(&status, "initialized", false) {
-        (Status::Warn, "is not initialized", &status)
-    } else if is(&status, "sealed", true) {
-        let by_hand = is(&status, "recovery_seal", false);
+    let (result, description, source) = if has_flag(&status, "initialized", false) {
+        (CheckStatus::Warn, "is not initialized", &status)
+    } else if has_flag(&status, "sealed", true) {
+        let is_manual_unseal = has_flag(&status, "recovery_seal", false);
         (
-            if by_hand { Status::Warn } else { Status::Fail },
+            if is_manual_unseal {
+                CheckStatus::Warn
+            } else {
+                CheckStatus::Fail
+            },
             "is sealed",
             &status,
         )
-    } else if is(backends, "healthy", false) {
+    } else if has_flag(backends, "healthy", false) {
         (
-            Status::Fail,
+            CheckStatus::Fail,
             "is unsealed, and reports an unhealthy seal",
             backends,
         )
-    } else if is(&status, "sealed", false) {
+    } else if has_flag(&status, "sealed", false) {
         (
-            Status::Ok,
+            CheckStatus::Ok,
             "is unsealed; the seal settings in the files were not tested",
             &status,
         )
     } else {
-        (Status::Warn, "does not report its seal status", &status)
+        (
+            CheckStatus::Warn,
+            "does not report its seal status",
+            &status,
+        )
     };
     let warnings = source.get("warnings").and_then(Value::as_array);
-    let mut parts = vec![format!("the running server {what}")];
-    parts.extend(warnings.into_iter().flatten().map(plain));
+    let mut parts = vec![format!("the running server {description}")];
+    parts.extend(warnings.into_iter().flatten().map(display_value));
     (result, parts.join(": "))
 }
 
-async fn check_stopped(config: &Config, report: &mut Report) {
-    let stored = if config.storage.temporary {
+async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
+    let stored = if config.storage.is_temporary {
         Ok(None)
     } else {
         SealBundle::load(&config.storage.path)
     };
     let bundle = match stored {
         Ok(bundle) => bundle,
-        Err(error) => return report.add(NAME, Status::Fail, chain(&error)),
+        Err(error) => return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error)),
     };
     // Before any key is in memory. The server's service may have other limits than this shell.
     if let Err(error) = harden(!config.disable_mlock) {
-        report.add("Memory", Status::Warn, chain(&error));
+        report.add("Memory", CheckStatus::Warn, format_chain(&error));
     }
     let configured = config.seals();
     let mut outcomes = Vec::new();
-    for (named, seal) in configured.named().zip(seals(&configured, config)) {
-        let outcome = match obstacle(config, named, bundle.is_some()) {
+    for (seal_config, seal) in configured
+        .iter_named()
+        .zip(build_seals(&configured, config))
+    {
+        let outcome = match skip_reason(config, seal_config, bundle.is_some()) {
             Some(outcome) => outcome,
-            None => try_seal(named, seal, bundle.as_ref()).await,
+            None => check_seal(seal_config, seal, bundle.as_ref()).await,
         };
-        outcomes.push((&named.name, outcome));
+        outcomes.push((&seal_config.name, outcome));
     }
     // One seal is enough to unseal; initialization needs all.
-    let unseals = bundle.is_some()
+    let can_unseal = bundle.is_some()
         && outcomes
             .iter()
-            .any(|(_, (status, _))| *status == Status::Ok);
-    let worst = if unseals { Status::Warn } else { Status::Fail };
+            .any(|(_, (status, _))| *status == CheckStatus::Ok);
+    let max_severity = if can_unseal {
+        CheckStatus::Warn
+    } else {
+        CheckStatus::Fail
+    };
     for (name, (status, message)) in outcomes {
-        report.add(&format!("{NAME} {name}"), status.min(worst), message);
+        report.add(
+            &format!("{CHECK_NAME} {name}"),
+            status.min(max_severity),
+            message,
+        );
     }
 }
 
 /// Why the seal is not tried.
-fn obstacle(config: &Config, named: &NamedSeal, is_initialized: bool) -> Option<Outcome> {
-    if named.seal.is_opened_by_hand() {
-        return Some((Status::Skip, "this node is unsealed manually".to_owned()));
+fn skip_reason(
+    config: &ServerConfig,
+    seal_config: &NamedSealSettings,
+    is_initialized: bool,
+) -> Option<SealCheckOutcome> {
+    if seal_config.seal.needs_unseal_keys() {
+        return Some((
+            CheckStatus::Skip,
+            "this node is unsealed manually".to_owned(),
+        ));
     }
-    if named.disabled && !is_initialized {
-        return Some((Status::Skip, "it is disabled".to_owned()));
+    if seal_config.disabled && !is_initialized {
+        return Some((CheckStatus::Skip, "it is disabled".to_owned()));
     }
-    named.seal.hsm()?;
+    seal_config.seal.hsm()?;
     let dir = config.storage.path.display();
-    let why = match std::fs::metadata(&config.storage.path) {
-        Ok(found) if found.uid() == rustix::process::geteuid().as_raw() => return None,
-        Ok(found) => format!("run this command as user {}, who owns {dir}", found.uid()),
+    let remedy = match std::fs::metadata(&config.storage.path) {
+        Ok(metadata) if metadata.uid() == rustix::process::geteuid().as_raw() => return None,
+        Ok(metadata) => format!(
+            "run this command as user {}, who owns {dir}",
+            metadata.uid()
+        ),
         Err(_) => format!("create {dir} first"),
     };
     let message = format!(
-        "no PIN was tried, because the server must be able to read the result in its PIN guard: {why}"
+        "no PIN was tried, because the server must be able to read the result in its PIN guard: {remedy}"
     );
-    Some((Status::Warn, message))
+    Some((CheckStatus::Warn, message))
 }
 
-async fn try_seal(named: &NamedSeal, seal: hsm::NamedSeal, bundle: Option<&SealBundle>) -> Outcome {
+async fn check_seal(
+    seal_config: &NamedSealSettings,
+    seal: hsm::NamedSeal,
+    bundle: Option<&SealBundle>,
+) -> SealCheckOutcome {
     let hsm = match Hsm::with_seals(vec![seal], false) {
         Ok(hsm) => hsm,
-        Err(error) => return (Status::Fail, chain(&error)),
+        Err(error) => return (CheckStatus::Fail, format_chain(&error)),
     };
-    let trying = Box::pin(use_seal(&hsm, &named.seal, bundle));
-    let tried = tokio::time::timeout(TIMEOUT, trying).await;
+    let check = Box::pin(exercise_seal(&hsm, &seal_config.seal, bundle));
+    let result = tokio::time::timeout(TIMEOUT, check).await;
     // At once, or it would reconnect as a server does.
     hsm.shutdown().await;
-    match tried.unwrap_or(Err(HsmError::Timeout)) {
+    match result.unwrap_or(Err(HsmError::Timeout)) {
         Ok(outcome) => outcome,
         // A migration from unseal keys.
-        Err(error @ HsmError::Locked) => (Status::Warn, chain(&error)),
-        Err(error) => (Status::Fail, chain(&error)),
+        Err(error @ HsmError::Locked) => (CheckStatus::Warn, format_chain(&error)),
+        Err(error) => (CheckStatus::Fail, format_chain(&error)),
     }
 }
 
-async fn use_seal(
+async fn exercise_seal(
     hsm: &Hsm,
-    seal: &Seal,
+    seal: &SealSettings,
     bundle: Option<&SealBundle>,
-) -> Result<Outcome, HsmError> {
+) -> Result<SealCheckOutcome, HsmError> {
     if let Some(mut health) = hsm.subscribe() {
-        let first = health
-            .wait_for(|health| *health != Health::Connecting)
+        let first_health = health
+            .wait_for(|health| *health != SealHealth::Connecting)
             .await;
-        if let Some(error) = first.ok().and_then(|health| health.refusal()) {
+        if let Some(error) = first_health.ok().and_then(|health| health.call_error()) {
             return Err(error);
         }
     }
     if let Some(bundle) = bundle {
         hsm.open(&bundle.config).await?;
-        return Ok(match bundle.try_open(hsm).await {
-            Ok(()) => (Status::Ok, "the seal decrypts this node's keys".to_owned()),
-            Err(error) => (Status::Fail, chain(&error)),
+        return Ok(match bundle.verify_decrypts(hsm).await {
+            Ok(()) => (
+                CheckStatus::Ok,
+                "the seal decrypts this node's keys".to_owned(),
+            ),
+            Err(error) => (CheckStatus::Fail, format_chain(&error)),
         });
     }
     let message = match seal {
-        Seal::Pkcs11(_) => {
+        SealSettings::Pkcs11(_) => {
             let key = hsm.plan_key().await?;
             let is_new = key.origin == KeyOrigin::Generated;
-            let what = if is_new {
+            let key_state = if is_new {
                 "will be generated at initialization"
             } else {
                 "exists"
             };
-            format!("the login succeeded, and the key {:?} {what}", key.label)
+            format!(
+                "the login succeeded, and the key {:?} {key_state}",
+                key.label
+            )
         }
-        Seal::Transit(settings) => {
-            let key = TransitKey::start(settings);
+        SealSettings::Transit(settings) => {
+            let key = TransitSealKey::start(settings);
             key.decrypt(&key.encrypt(b"diagnose").await?).await?;
             "the transit key encrypts and decrypts".to_owned()
         }
-        Seal::Cloud(settings) => {
-            let service = KeyService::new(settings);
+        SealSettings::Cloud(settings) => {
+            let service = CloudKmsKey::new(settings);
             let encrypted = service.encrypt_keyed(b"diagnose").await?;
             service.decrypt_keyed(&encrypted).await?;
             format!("the key {:?} encrypts and decrypts", encrypted.key)
         }
-        Seal::Static(_) | Seal::Shamir => "the key is loaded".to_owned(),
+        SealSettings::Static(_) | SealSettings::Shamir => "the key is loaded".to_owned(),
     };
-    Ok((Status::Ok, message))
+    Ok((CheckStatus::Ok, message))
 }

@@ -7,76 +7,78 @@ use std::{
 };
 
 use rustix::fs::{Access, access};
-use strongroom_base::errors::chain;
-use strongroom_config::Config;
-use strongroom_raft::{Identity, room_above_reserve};
+use strongroom_base::errors::format_chain;
+use strongroom_config::ServerConfig;
+use strongroom_raft::{RaftIdentity, free_bytes_above_reserve};
 
-use super::{Report, Status};
+use super::{CheckStatus, DiagnoseReport};
 
-const NAME: &str = "Storage";
+const CHECK_NAME: &str = "Storage";
 /// Less room above the reserve is a warning, bytes.
-const LOW_ROOM: u64 = 1 << 30;
+const LOW_SPACE_BYTES: u64 = 1 << 30;
 
-pub(super) fn check(config: &Config, report: &mut Report) {
-    if config.storage.temporary {
+pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
+    if config.storage.is_temporary {
         return report.add(
-            NAME,
-            Status::Warn,
+            CHECK_NAME,
+            CheckStatus::Warn,
             "storage \"inmem\" loses all data when the server stops",
         );
     }
     let dir = &config.storage.path;
     let nearest = nearest_existing(dir);
-    let (status, message) = directory(dir, &nearest);
-    report.add(NAME, status, message);
-    if status == Status::Fail {
+    let (status, message) = check_directory(dir, &nearest);
+    report.add(CHECK_NAME, status, message);
+    if status == CheckStatus::Fail {
         return;
     }
-    if let Err(error) = strongroom_raft::format0::refuse(dir) {
-        return report.add(NAME, Status::Fail, chain(&error));
+    if let Err(error) = strongroom_raft::format0::reject_if_format0(dir) {
+        return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error));
     }
     let node_id = &config.storage.node_id;
-    let (status, message) = match Identity::load(dir) {
+    let (status, message) = match RaftIdentity::load(dir) {
         Ok(None) => (
-            Status::Ok,
+            CheckStatus::Ok,
             "the node is not initialized and has not joined a cluster".to_owned(),
         ),
-        Ok(Some(own)) if own.name == *node_id => {
-            (Status::Ok, format!("it has the data of node {node_id}"))
-        }
-        Ok(Some(own)) => (
-            Status::Fail,
+        Ok(Some(identity)) if identity.name == *node_id => (
+            CheckStatus::Ok,
+            format!("it has the data of node {node_id}"),
+        ),
+        Ok(Some(identity)) => (
+            CheckStatus::Fail,
             format!(
                 "it has the data of node {}, but node_id is {node_id}",
-                own.name
+                identity.name
             ),
         ),
-        Err(error) => (Status::Fail, chain(&error)),
+        Err(error) => (CheckStatus::Fail, format_chain(&error)),
     };
-    report.add(NAME, status, message);
-    let (status, message) = match room_above_reserve(&nearest, config.storage.disk_reserve) {
-        Ok(0) => (
-            Status::Fail,
-            "free space is below the reserve, so writes are rejected".to_owned(),
-        ),
-        Ok(room) => (
-            if room < LOW_ROOM {
-                Status::Warn
-            } else {
-                Status::Ok
-            },
-            format!("{} MiB are free above the reserve", room >> 20),
-        ),
-        Err(error) => (
-            Status::Fail,
-            format!("reading the free space failed: {error}"),
-        ),
-    };
+    report.add(CHECK_NAME, status, message);
+    let (status, message) =
+        match free_bytes_above_reserve(&nearest, config.storage.disk_reserve_bytes) {
+            Ok(0) => (
+                CheckStatus::Fail,
+                "free space is below the reserve, so writes are rejected".to_owned(),
+            ),
+            Ok(free_bytes) => (
+                if free_bytes < LOW_SPACE_BYTES {
+                    CheckStatus::Warn
+                } else {
+                    CheckStatus::Ok
+                },
+                format!("{} MiB are free above the reserve", free_bytes >> 20),
+            ),
+            Err(error) => (
+                CheckStatus::Fail,
+                format!("reading the free space failed: {error}"),
+            ),
+        };
     report.add("Disk", status, message);
 }
 
 /// Whether a process holds the data directory. The kernel's list is read: trying the lock could make a starting server fail.
-pub(super) fn is_locked(config: &Config) -> bool {
+pub(super) fn is_locked(config: &ServerConfig) -> bool {
     let Ok(lock) = fs::metadata(config.storage.path.join("raft.lock")) else {
         return false;
     };
@@ -92,35 +94,38 @@ fn nearest_existing(dir: &Path) -> PathBuf {
     let is_missing = |path: &Path| {
         fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
-    let found = dir.ancestors().find(|path| !is_missing(path));
-    found.unwrap_or(Path::new(".")).to_owned()
+    let ancestor = dir.ancestors().find(|path| !is_missing(path));
+    ancestor.unwrap_or(Path::new(".")).to_owned()
 }
 
-fn directory(dir: &Path, nearest: &Path) -> (Status, String) {
-    let shown = nearest.display();
+fn check_directory(dir: &Path, nearest: &Path) -> (CheckStatus, String) {
+    let display_path = nearest.display();
     let usable = access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
     let metadata = match fs::metadata(nearest) {
         Ok(metadata) if !metadata.is_dir() => {
-            return (Status::Fail, format!("{shown} is not a directory"));
+            return (
+                CheckStatus::Fail,
+                format!("{display_path} is not a directory"),
+            );
         }
-        found => usable.and(found),
+        result => usable.and(result),
     };
     match metadata {
         Err(error) => (
-            Status::Fail,
-            format!("this user cannot write to {shown}: {error}"),
+            CheckStatus::Fail,
+            format!("this user cannot write to {display_path}: {error}"),
         ),
         Ok(_) if nearest != dir => (
-            Status::Ok,
+            CheckStatus::Ok,
             format!("the server will create {}", dir.display()),
         ),
         Ok(metadata) if metadata.mode() & 0o022 != 0 => (
-            Status::Warn,
+            CheckStatus::Warn,
             format!(
-                "other users can write to {shown} (mode {:o})",
+                "other users can write to {display_path} (mode {:o})",
                 metadata.mode() & 0o777
             ),
         ),
-        Ok(_) => (Status::Ok, format!("{shown} is writable")),
+        Ok(_) => (CheckStatus::Ok, format!("{display_path} is writable")),
     }
 }

@@ -17,14 +17,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use strongroom_base::errors::chain;
-use strongroom_config::{Config, Seal};
-use strongroom_raft::Identity;
+use strongroom_base::errors::format_chain;
+use strongroom_config::{SealSettings, ServerConfig};
+use strongroom_raft::RaftIdentity;
 use strongroom_seal::hsm::Hsm;
-use strongroom_server::{Candidate, bootstrap, harden, seals};
+use strongroom_server::{RestoreCandidate, bootstrap, build_seals, harden};
 use tokio::runtime::Runtime;
 
-use self::{records::Records, source::Source, workspace::Workspace};
+use self::{records::ConvertedRecords, source::ConvertSource, workspace::ConvertWorkspace};
 
 /// The Raft id of a cluster's first node.
 const FIRST_RAFT_ID: u64 = 1;
@@ -32,21 +32,21 @@ const FIRST_RAFT_ID: u64 = 1;
 /// Why nothing was converted.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Error(String);
+pub(crate) struct ConvertError(String);
 
-impl Error {
-    fn of(error: impl std::error::Error) -> Self {
-        Self(chain(&error))
+impl ConvertError {
+    fn from_error(error: impl std::error::Error) -> Self {
+        Self(format_chain(&error))
     }
 
     /// For `map_err`: what went wrong with the file or directory at `path`.
-    fn at(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self(format!("`{}`: {}", path.display(), chain(&error)))
+    fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self(format!("`{}`: {}", path.display(), format_chain(&error)))
     }
 }
 
 /// What to convert.
-pub(crate) struct Request<'a> {
+pub(crate) struct ConvertOptions<'a> {
     /// One snapshot file, or data directories of one cluster.
     pub(crate) from: &'a [PathBuf],
     pub(crate) to: &'a Path,
@@ -55,7 +55,7 @@ pub(crate) struct Request<'a> {
 }
 
 /// What was converted.
-pub(crate) struct Report {
+pub(crate) struct ConvertReport {
     /// The file or directory whose data was taken.
     pub(crate) source: PathBuf,
     pub(crate) mounts: usize,
@@ -65,88 +65,104 @@ pub(crate) struct Report {
 }
 
 /// Converts with the seal of `config`. A converted directory belongs to the node of `config`.
-pub(crate) fn convert(mut config: Config, request: &Request<'_>) -> Result<Report, Error> {
+pub(crate) fn convert(
+    mut config: ServerConfig,
+    options: &ConvertOptions<'_>,
+) -> Result<ConvertReport, ConvertError> {
     let has_one_seal = config.other_seals.is_empty() && !config.break_glass;
-    let (Seal::Pkcs11(seal), true) = (&mut config.seal, has_one_seal) else {
-        let why = "the configuration must have the seal \"pkcs11\" that the data was written with, and no other seal";
-        return Err(Error(why.to_owned()));
+    let (SealSettings::Pkcs11(seal), true) = (&mut config.seal, has_one_seal) else {
+        let reason = "the configuration must have the seal \"pkcs11\" that the data was written with, and no other seal";
+        return Err(ConvertError(reason.to_owned()));
     };
-    let source = Source::open(request.from, request.allow_data_loss)?;
-    let workspace = Workspace::create(request.to, request.from)?;
-    seal.pin_guard = workspace.pin_guard(&seal.pin_guard, request.from)?;
-    harden(!config.disable_mlock).map_err(Error::of)?;
-    let runtime = Runtime::new().map_err(Error::of)?;
-    let hsm = runtime.block_on(async { Hsm::with_seals(seals(&config.seals(), &config), false) });
-    let hsm = hsm.map_err(Error::of)?;
-    let written = write(config, &source, &workspace, &hsm, &runtime);
+    let source = ConvertSource::open(options.from, options.allow_data_loss)?;
+    let workspace = ConvertWorkspace::create(options.to, options.from)?;
+    seal.pin_guard_path = workspace.prepare_pin_guard(&seal.pin_guard_path, options.from)?;
+    harden(!config.disable_mlock).map_err(ConvertError::from_error)?;
+    let runtime = Runtime::new().map_err(ConvertError::from_error)?;
+    let hsm =
+        runtime.block_on(async { Hsm::with_seals(build_seals(&config.seals(), &config), false) });
+    let hsm = hsm.map_err(ConvertError::from_error)?;
+    let written = write_converted(config, &source, &workspace, &hsm, &runtime);
     runtime.block_on(hsm.shutdown());
     // A thread may be in an HSM call that never returns.
     runtime.shutdown_background();
-    let (result, report) = written?;
-    workspace.publish(&result)?;
+    let (result_path, report) = written?;
+    workspace.publish(&result_path)?;
     Ok(report)
 }
 
 /// Steps 2 to 5; gives the path of the result in `workspace`.
-fn write(
-    mut config: Config,
-    source: &Source,
-    workspace: &Workspace,
+fn write_converted(
+    mut config: ServerConfig,
+    source: &ConvertSource,
+    workspace: &ConvertWorkspace,
     hsm: &Hsm,
     runtime: &Runtime,
-) -> Result<(PathBuf, Report), Error> {
-    let records = Records::convert(source, hsm, runtime)?;
-    let mut result = workspace.snapshot();
+) -> Result<(PathBuf, ConvertReport), ConvertError> {
+    let records = ConvertedRecords::convert(source, hsm, runtime)?;
+    let mut result_path = workspace.snapshot_path();
     let snapshot = records
-        .write_snapshot(&result, hsm, runtime)
-        .map_err(Error::at(&result))?;
-    let candidate = Candidate::verify(snapshot).map_err(Error::of)?;
+        .write_snapshot(&result_path, hsm, runtime)
+        .map_err(ConvertError::with_path(&result_path))?;
+    let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::from_error)?;
     let mut members = None;
-    if let Source::Directories(cluster) = source {
-        let (_, old) = cluster.source();
-        result = workspace.data();
-        config.storage.path.clone_from(&result);
-        runtime.block_on(Box::pin(restore(config, old, &candidate, hsm)))?;
+    if let ConvertSource::Directories(cluster) = source {
+        let (_, old_identity) = cluster.source();
+        result_path = workspace.data_dir();
+        config.storage.path.clone_from(&result_path);
+        runtime.block_on(Box::pin(restore_as_single_node(
+            config,
+            old_identity,
+            &candidate,
+            hsm,
+        )))?;
         members = Some(cluster.members());
     }
-    let report = Report {
+    let report = ConvertReport {
         source: source.path().to_owned(),
         mounts: records.converted.mounts,
         secrets: records.converted.secrets,
         members,
     };
-    Ok((result, report))
+    Ok((result_path, report))
 }
 
 /// Creates the data directory of `config` as the only node of `old`'s cluster, with the data of `candidate`.
-async fn restore(
-    mut config: Config,
-    old: &Identity,
-    candidate: &Candidate,
+async fn restore_as_single_node(
+    mut config: ServerConfig,
+    old_identity: &RaftIdentity,
+    candidate: &RestoreCandidate,
     hsm: &Hsm,
-) -> Result<(), Error> {
+) -> Result<(), ConvertError> {
     let storage = &mut config.storage;
     if storage.node_id_is_new {
-        storage.node_id.clone_from(&old.name);
+        storage.node_id.clone_from(&old_identity.name);
     }
     // The name may have been read from the old directory; the new one needs its own copy.
     storage.node_id_is_new = true;
-    storage.keep_node_id().map_err(Error::at(&storage.path))?;
-    let identity = Identity {
-        cluster_id: old.cluster_id,
+    storage
+        .persist_node_id()
+        .map_err(ConvertError::with_path(&storage.path))?;
+    let identity = RaftIdentity {
+        cluster_id: old_identity.cluster_id,
         raft_id: FIRST_RAFT_ID,
         name: storage.node_id.clone(),
     };
     let dir = &config.storage.path;
-    identity.save(dir).map_err(Error::of)?;
-    let node = bootstrap(&config, dir).await.map_err(Error::of)?;
-    let id = uuid::Uuid::new_v4().into_bytes();
+    identity.save(dir).map_err(ConvertError::from_error)?;
+    let node = bootstrap(&config, dir)
+        .await
+        .map_err(ConvertError::from_error)?;
+    let restore_id = uuid::Uuid::new_v4().into_bytes();
     let restored = async {
         candidate.check_format(hsm).await?;
         candidate.check_seal(hsm).await?;
-        node.restore(hsm, candidate, id).await
+        node.restore(hsm, candidate, restore_id).await
     };
     let restored = restored.await;
     node.close().await;
-    restored.map_err(Error::of)?.save(dir).map_err(Error::of)
+    restored
+        .map_err(ConvertError::from_error)?
+        .save(dir)
+        .map_err(ConvertError::from_error)
 }

@@ -14,8 +14,8 @@ use strongroom_backup::snapshot::{
     archive::{self, PutRow, SUMS_PATH},
     rows::Length,
 };
-use strongroom_base::{VERSION, errors::chain};
-use strongroom_core::format0::{Converted, Converter};
+use strongroom_base::{VERSION, errors::format_chain};
+use strongroom_core::format0::{Format0Conversion, Format0Converter};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
     config::SealConfig,
@@ -28,40 +28,55 @@ use strongroom_server::{
 };
 use tokio::runtime::Runtime;
 
-use super::{Error, source::Source};
+use super::{ConvertError, source::ConvertSource};
 
 /// The rows with plain names. Their bytes are the same in both formats.
-const CORE: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
+const CORE_ROW_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
 
 /// A verified source, and what changes in it.
-pub(super) struct Records<'a> {
-    source: &'a Source,
-    pub(super) converted: Converted,
+pub(super) struct ConvertedRecords<'a> {
+    source: &'a ConvertSource,
+    pub(super) converted: Format0Conversion,
 }
 
-impl<'a> Records<'a> {
+impl<'a> ConvertedRecords<'a> {
     /// Decrypts every row. Leaves `hsm` open with the keys of `source`. Blocks.
-    pub(super) fn convert(source: &'a Source, hsm: &Hsm, runtime: &Runtime) -> Result<Self, Error> {
-        let keyring = open_keys(source, hsm, runtime)?;
+    pub(super) fn convert(
+        source: &'a ConvertSource,
+        hsm: &Hsm,
+        runtime: &Runtime,
+    ) -> Result<Self, ConvertError> {
+        let keyring = decrypt_keyring(source, hsm, runtime)?;
         let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
-        if let Source::Snapshot { path, file, whole } = source {
+        if let ConvertSource::Snapshot {
+            path,
+            file,
+            verified: verified_archive,
+        } = source
+        {
             let path = path.display();
-            if !is_format0(file, &whole.meta, &barrier).map_err(Error::of)? {
-                let why = format!("`{path}` is not a snapshot of format 0; restore it as it is");
-                return Err(Error(why));
+            if !is_format0(file, &verified_archive.meta, &barrier)
+                .map_err(ConvertError::from_error)?
+            {
+                let reason = format!("`{path}` is not a snapshot of format 0; restore it as it is");
+                return Err(ConvertError(reason));
             }
             // The result is sealed anew, which must not make a modified snapshot valid.
-            match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &whole.sealed)) {
-                Ok(sums) if *sums.as_ref() == *whole.sums => {}
+            match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &verified_archive.sealed)) {
+                Ok(sums) if *sums.as_ref() == *verified_archive.sums => {}
                 Ok(_) | Err(HsmError::Rejected) => {
-                    let why = format!("`{path}` does not match the checksums that the HSM sealed");
-                    return Err(Error(why));
+                    let reason =
+                        format!("`{path}` does not match the checksums that the HSM sealed");
+                    return Err(ConvertError(reason));
                 }
-                Err(error) => return Err(Error::of(error)),
+                Err(error) => return Err(ConvertError::from_error(error)),
             }
         }
         let wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
-        let (mut converter, core) = (Converter::new(&barrier, &wrap), CORE.map(core_key));
+        let (mut converter, core) = (
+            Format0Converter::new(&barrier, &wrap),
+            CORE_ROW_NAMES.map(core_key),
+        );
         let verified = source.for_each_row(&mut |key, _, value| {
             if core.iter().any(|core| core == key) {
                 return Ok(());
@@ -69,8 +84,10 @@ impl<'a> Records<'a> {
             let added = runtime.block_on(converter.add(key, value));
             added.map_err(io::Error::other)
         });
-        verified.map_err(Error::at(source.path()))?;
-        let converted = runtime.block_on(converter.finish()).map_err(Error::of)?;
+        verified.map_err(ConvertError::with_path(source.path()))?;
+        let converted = runtime
+            .block_on(converter.finish())
+            .map_err(ConvertError::from_error)?;
         Ok(Self { source, converted })
     }
 
@@ -89,19 +106,19 @@ impl<'a> Records<'a> {
         })?;
         let mut meta = self.source.meta().stamp();
         meta.size = length.0;
-        let own = &mut meta.strongroom;
-        own.rows = rows;
-        let written = self.converted.changes.puts.len();
-        own.puts = own.puts.saturating_add(written as u64);
-        VERSION.clone_into(&mut own.software);
-        let seal = |sums: &[u8]| {
+        let details = &mut meta.strongroom;
+        details.rows = rows;
+        let new_puts = self.converted.changes.puts.len();
+        details.puts = details.puts.saturating_add(new_puts as u64);
+        VERSION.clone_into(&mut details.software);
+        let seal_checksums = |sums: &[u8]| {
             let sealed = runtime.block_on(hsm.wrap_core(SUMS_PATH, sums));
             sealed.map_err(io::Error::other)
         };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        let each = |put: &mut PutRow<'_>| self.for_each_row(put);
-        let file = archive::write(options.open(path)?, &meta, each, seal)?;
+        let write_rows = |put: &mut PutRow<'_>| self.for_each_row(put);
+        let file = archive::write(options.open(path)?, &meta, write_rows, seal_checksums)?;
         file.sync_all()?;
         Ok(file)
     }
@@ -114,42 +131,52 @@ impl<'a> Records<'a> {
         let deletes: BTreeSet<&[u8]> = changes.deletes.iter().map(Vec::as_slice).collect();
         let mut pending = puts.iter().peekable();
         self.source.for_each_row(&mut |key, index, value| {
-            while let Some((new, value)) = pending.next_if(|(new, _)| **new < key) {
-                visit(new, 0, value)?;
+            while let Some((new_key, value)) = pending.next_if(|(new_key, _)| **new_key < key) {
+                visit(new_key, 0, value)?;
             }
             if puts.contains_key(key) || deletes.contains(key) {
                 return Ok(());
             }
             visit(key, index, value)
         })?;
-        pending.try_for_each(|(new, value)| visit(new, 0, value))
+        pending.try_for_each(|(new_key, value)| visit(new_key, 0, value))
     }
 }
 
 /// Has the HSM open root key, keyring and recovery key of `source`.
-fn open_keys(source: &Source, hsm: &Hsm, runtime: &Runtime) -> Result<Keyring, Error> {
-    let (keys, mut rows) = (CORE.map(core_key), BTreeMap::new());
+fn decrypt_keyring(
+    source: &ConvertSource,
+    hsm: &Hsm,
+    runtime: &Runtime,
+) -> Result<Keyring, ConvertError> {
+    let (keys, mut rows) = (CORE_ROW_NAMES.map(core_key), BTreeMap::new());
     let read = source.for_each_row(&mut |key, _, value| {
-        if let Some((name, _)) = CORE.iter().zip(&keys).find(|(_, core)| *core == key) {
+        if let Some((name, _)) = CORE_ROW_NAMES
+            .iter()
+            .zip(&keys)
+            .find(|(_, core)| *core == key)
+        {
             rows.insert(*name, value.to_vec());
         }
         Ok(())
     });
-    read.map_err(Error::at(source.path()))?;
+    read.map_err(ConvertError::with_path(source.path()))?;
     let row = |name: &str| {
         rows.get(name).ok_or_else(|| {
             let path = source.path().display();
-            Error(format!(
+            ConvertError(format!(
                 "`{path}` holds no {name}: it was never initialized, or is damaged"
             ))
         })
     };
-    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(Error::of)?;
+    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::from_error)?;
     let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
-    let failed = |name: &str, why: String| Error(format!("decrypting the {name} failed: {why}"));
+    let decrypt_error = |name: &str, reason: String| {
+        ConvertError(format!("decrypting the {name} failed: {reason}"))
+    };
     let keyring = runtime.block_on(bundle.open(hsm));
-    let keyring = keyring.map_err(|error| failed("keyring", chain(&error)))?;
+    let keyring = keyring.map_err(|error| decrypt_error("keyring", format_chain(&error)))?;
     let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, row(RECOVERY_KEY)?));
-    recovery_key.map_err(|error| failed("recovery key", chain(&error)))?;
+    recovery_key.map_err(|error| decrypt_error("recovery key", format_chain(&error)))?;
     Ok(keyring)
 }

@@ -7,36 +7,36 @@ use std::{
 };
 
 use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta, Own, PutRow, Whole};
-use strongroom_raft::format0::Cluster;
+use strongroom_raft::format0::Format0Cluster;
 
-use super::Error;
+use super::ConvertError;
 
 /// An open source whose checksums are verified.
-pub(super) enum Source {
-    Directories(Box<Cluster>),
+pub(super) enum ConvertSource {
+    Directories(Box<Format0Cluster>),
     Snapshot {
         path: PathBuf,
         file: File,
-        whole: Box<Whole>,
+        verified: Box<Whole>,
     },
 }
 
-impl Source {
-    pub(super) fn open(paths: &[PathBuf], allow_data_loss: bool) -> Result<Self, Error> {
+impl ConvertSource {
+    pub(super) fn open(paths: &[PathBuf], allow_data_loss: bool) -> Result<Self, ConvertError> {
         if let [path] = paths
             && path.is_file()
         {
-            let file = File::open(path).map_err(Error::at(path))?;
-            let whole = archive::read(&file, |_, _| Ok(())).map_err(Error::of)?;
+            let file = File::open(path).map_err(ConvertError::with_path(path))?;
+            let verified = archive::read(&file, |_, _| Ok(())).map_err(ConvertError::from_error)?;
             return Ok(Self::Snapshot {
                 path: path.clone(),
                 file,
-                whole: Box::new(whole),
+                verified: Box::new(verified),
             });
         }
-        let cluster = Cluster::open(paths).map_err(Error::of)?;
+        let cluster = Format0Cluster::open(paths).map_err(ConvertError::from_error)?;
         match cluster.missing_voters() {
-            Some(missing) if !allow_data_loss => Err(Error(format!(
+            Some(missing) if !allow_data_loss => Err(ConvertError(format!(
                 "acknowledged writes may be missing, because these are not the directories of a majority of the voters (not given: {}). \
                  Stop all nodes, copy their data directories to this machine, and convert once, with a -from for each. If they are \
                  lost, use -allow-data-loss",
@@ -64,19 +64,19 @@ impl Source {
                 },
                 ..Meta::default()
             },
-            Self::Snapshot { whole, .. } => whole.meta.clone(),
+            Self::Snapshot { verified, .. } => verified.meta.clone(),
         }
     }
 
     /// Visits every row in key order. Blocks.
     pub(super) fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
-        let (mut file, first) = match self {
+        let (mut file, first_read) = match self {
             Self::Directories(cluster) => return cluster.for_each_row(visit),
-            Self::Snapshot { file, whole, .. } => (file, whole),
+            Self::Snapshot { file, verified, .. } => (file, verified),
         };
         file.rewind()?;
         match archive::read(file, |_, row| visit(&row.key, row.mod_index, &row.value)) {
-            Ok(whole) if whole.sums == first.sums => Ok(()),
+            Ok(verified) if verified.sums == first_read.sums => Ok(()),
             Ok(_) => Err(io::Error::other("the file changed while it was read")),
             Err(ArchiveError::Caller(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),

@@ -12,35 +12,43 @@ use std::{
 
 use strongroom_server::files;
 
-use super::Error;
+use super::ConvertError;
 
 /// Locked by the running conversion; also marks the directory as a workspace.
-const LOCK: &str = "convert.lock";
-const PIN_GUARD: &str = "hsm-pin-guard";
+const LOCK_FILE: &str = "convert.lock";
+const PIN_GUARD_FILE: &str = "hsm-pin-guard";
 
 /// A locked workspace.
-pub(super) struct Workspace {
+pub(super) struct ConvertWorkspace {
     path: PathBuf,
     target: PathBuf,
     _lock: File,
 }
 
-impl Workspace {
+impl ConvertWorkspace {
     /// Creates or takes over the workspace for `target`, which must not exist and must be outside `sources`.
-    pub(super) fn create(target: &Path, sources: &[PathBuf]) -> Result<Self, Error> {
-        refuse_existing(target)?;
-        let absolute = std::path::absolute(target).map_err(Error::at(target))?;
+    pub(super) fn create(target: &Path, sources: &[PathBuf]) -> Result<Self, ConvertError> {
+        ensure_absent(target)?;
+        let absolute = std::path::absolute(target).map_err(ConvertError::with_path(target))?;
         let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
-            return Err(Error(format!("`{}` cannot be created", target.display())));
+            return Err(ConvertError(format!(
+                "`{}` cannot be created",
+                target.display()
+            )));
         };
-        let target = parent.canonicalize().map_err(Error::at(parent))?.join(name);
+        let target = parent
+            .canonicalize()
+            .map_err(ConvertError::with_path(parent))?
+            .join(name);
         let mut path = target.clone().into_os_string();
         path.push(".partial");
         let path = PathBuf::from(path);
         for source in sources {
-            let source = source.canonicalize().map_err(Error::at(source))?;
+            let source = source
+                .canonicalize()
+                .map_err(ConvertError::with_path(source))?;
             if path.starts_with(&source) || source.starts_with(&path) {
-                return Err(Error(format!(
+                return Err(ConvertError(format!(
                     "`{}` would be changed by writing `{}`; choose a -to outside of it",
                     source.display(),
                     path.display()
@@ -48,48 +56,53 @@ impl Workspace {
             }
         }
         let workspace = Self {
-            _lock: lock(&path).map_err(Error::at(&path))?,
+            _lock: create_and_lock(&path).map_err(ConvertError::with_path(&path))?,
             path,
             target,
         };
-        workspace.clear().map_err(Error::at(&workspace.path))?;
+        workspace
+            .clear()
+            .map_err(ConvertError::with_path(&workspace.path))?;
         Ok(workspace)
     }
 
     /// Where the converted snapshot file is written.
-    pub(super) fn snapshot(&self) -> PathBuf {
+    pub(super) fn snapshot_path(&self) -> PathBuf {
         self.path.join("snapshot")
     }
 
     /// Where the converted data directory is created.
-    pub(super) fn data(&self) -> PathBuf {
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.path.join("data")
     }
 
     /// Path of the PIN guard. The first run starts with a copy of the `configured` one, or else of the first that `sources` have.
-    pub(super) fn pin_guard(
+    pub(super) fn prepare_pin_guard(
         &self,
         configured: &Path,
         sources: &[PathBuf],
-    ) -> Result<PathBuf, Error> {
-        let own = self.path.join(PIN_GUARD);
-        let in_sources = sources.iter().map(|source| source.join(PIN_GUARD));
-        let mut known = std::iter::once(configured.to_owned()).chain(in_sources);
-        if !own.try_exists().map_err(Error::at(&own))?
-            && let Some(first) = known.find(|guard| guard.exists())
+    ) -> Result<PathBuf, ConvertError> {
+        let guard_path = self.path.join(PIN_GUARD_FILE);
+        let in_sources = sources.iter().map(|source| source.join(PIN_GUARD_FILE));
+        let mut candidates = std::iter::once(configured.to_owned()).chain(in_sources);
+        if !guard_path
+            .try_exists()
+            .map_err(ConvertError::with_path(&guard_path))?
+            && let Some(existing) = candidates.find(|guard| guard.exists())
         {
-            let content = fs::read(&first).map_err(Error::at(&first))?;
-            files::write_atomically(&self.path, PIN_GUARD, &content).map_err(Error::at(&own))?;
+            let content = fs::read(&existing).map_err(ConvertError::with_path(&existing))?;
+            files::write_atomically(&self.path, PIN_GUARD_FILE, &content)
+                .map_err(ConvertError::with_path(&guard_path))?;
         }
-        Ok(own)
+        Ok(guard_path)
     }
 
     /// Renames `result` to the target, durably, and removes the workspace.
-    pub(super) fn publish(self, result: &Path) -> Result<(), Error> {
-        refuse_existing(&self.target)?;
+    pub(super) fn publish(self, result: &Path) -> Result<(), ConvertError> {
+        ensure_absent(&self.target)?;
         fs::rename(result, &self.target)
             .and_then(|()| self.target.parent().map_or(Ok(()), files::sync_dir))
-            .map_err(Error::at(&self.target))?;
+            .map_err(ConvertError::with_path(&self.target))?;
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(%error, "{} could not be removed", self.path.display());
         }
@@ -99,8 +112,8 @@ impl Workspace {
     /// Removes all results.
     fn clear(&self) -> io::Result<()> {
         let removed = [
-            fs::remove_file(self.snapshot()),
-            fs::remove_dir_all(self.data()),
+            fs::remove_file(self.snapshot_path()),
+            fs::remove_dir_all(self.data_dir()),
         ];
         removed.into_iter().try_for_each(|removed| match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -109,7 +122,7 @@ impl Workspace {
     }
 }
 
-impl Drop for Workspace {
+impl Drop for ConvertWorkspace {
     fn drop(&mut self) {
         if let Err(error) = self.clear() {
             tracing::warn!(%error, "{} could not be cleared", self.path.display());
@@ -117,23 +130,23 @@ impl Drop for Workspace {
     }
 }
 
-fn refuse_existing(target: &Path) -> Result<(), Error> {
+fn ensure_absent(target: &Path) -> Result<(), ConvertError> {
     match target.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Error::at(target)(error)),
-        Ok(_) => Err(Error(format!(
+        Err(error) => Err(ConvertError::with_path(target)(error)),
+        Ok(_) => Err(ConvertError(format!(
             "`{}` already exists; -to must name a new path",
             target.display()
         ))),
     }
 }
 
-fn lock(dir: &Path) -> io::Result<File> {
+fn create_and_lock(dir: &Path) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let path = dir.join(LOCK);
+    let path = dir.join(LOCK_FILE);
     if !path.try_exists()? && fs::read_dir(dir)?.next().is_some() {
-        let why = "it exists and was not left by a conversion; move it away";
-        return Err(io::Error::other(why));
+        let reason = "it exists and was not left by a conversion; move it away";
+        return Err(io::Error::other(reason));
     }
     let file = File::create(path)?;
     match file.try_lock() {

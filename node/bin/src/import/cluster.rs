@@ -14,24 +14,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use signal_hook::{consts::SIGINT, flag};
 use strongroom_cli::{
-    Context, Failure,
-    api::{Api, ApiError},
+    CliError, CommandContext,
+    api::{CliClient, CliRequestError},
 };
 use strongroom_core::VERSION;
 use url::{Host, Url};
 
-const PATH: &str = "sys/import";
+const IMPORT_PATH: &str = "sys/import";
 /// Of one request. Every request can be repeated.
-const ATTEMPTS: u32 = 30;
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_ATTEMPTS: u32 = 30;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Requests of one discard, each of which deletes for some seconds.
-const MAX_ROUNDS: usize = 10_000;
+const MAX_DISCARD_REQUESTS: usize = 10_000;
 /// The exit code after a second Ctrl-C.
-const KILLED: i32 = 130;
+const EXIT_CODE_INTERRUPTED: i32 = 130;
 
 /// The response of the endpoints.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Status {
+pub(super) struct ClusterImportStatus {
     pub(super) state: String,
     pub(super) discarding: bool,
     pub(super) id: String,
@@ -50,47 +50,47 @@ pub(super) struct Status {
 }
 
 #[derive(Deserialize)]
-struct Response {
-    data: Status,
+struct ImportStatusEnvelope {
+    data: ClusterImportStatus,
 }
 
 /// The cluster that is imported into.
-pub(super) struct Cluster {
-    api: Api,
+pub(super) struct ImportClient {
+    api: CliClient,
     is_interrupted: Arc<AtomicBool>,
 }
 
-impl Cluster {
-    pub(super) fn new(cx: &Context<'_>) -> Result<Self, Failure> {
+impl ImportClient {
+    pub(super) fn new(cx: &CommandContext<'_>) -> Result<Self, CliError> {
         let mut api = cx.api()?;
-        if api.only_show {
-            let why = "operator import does not support -output-curl-string or -output-policy";
-            return Err(Failure::Local(why.to_owned()));
+        if api.preview_only {
+            let reason = "operator import does not support -output-curl-string or -output-policy";
+            return Err(CliError::Local(reason.to_owned()));
         }
-        api.without_wrapping();
+        api.disable_wrapping();
         Ok(Self {
             api,
             is_interrupted: Arc::default(),
         })
     }
 
-    pub(super) fn status(&mut self) -> Result<Status, Failure> {
+    pub(super) fn status(&mut self) -> Result<ClusterImportStatus, CliError> {
         let body = self
             .api
-            .get_raw(PATH, &[])
-            .map_err(|error| error.during("Error reading the state of the import"))?;
-        parse(&body)
+            .get_raw(IMPORT_PATH, &[])
+            .map_err(|error| error.with_context("Error reading the state of the import"))?;
+        parse_status(&body)
     }
 
     /// Fails if an import could not start.
-    pub(super) fn check(&mut self) -> Result<(), Failure> {
-        if is_exposed(self.api.address()) {
-            return Err(Failure::Local(
+    pub(super) fn ensure_can_import(&mut self) -> Result<(), CliError> {
+        if is_cleartext_remote(self.api.address()) {
+            return Err(CliError::Local(
                 "An import sends every secret to the server: use an https:// address, or a loopback address.".to_owned(),
             ));
         }
         let status = self.status()?;
-        let why = if status.version != VERSION {
+        let reason = if status.version != VERSION {
             format!(
                 "the server has version {}, and this command has version {VERSION}",
                 status.version
@@ -108,20 +108,24 @@ impl Cluster {
                 status.contents.join("; ")
             )
         };
-        Err(Failure::Remote(format!("Cannot import: {why}")))
+        Err(CliError::Remote(format!("Cannot import: {reason}")))
     }
 
     /// From now on, Ctrl-C fails the next request instead of ending the process. A second one ends it.
-    pub(super) fn catch_interrupt(&self) -> Result<(), Failure> {
-        flag::register_conditional_shutdown(SIGINT, KILLED, Arc::clone(&self.is_interrupted))
-            .and_then(|_| flag::register(SIGINT, Arc::clone(&self.is_interrupted)))
-            .map(drop)
-            .map_err(|error| Failure::Local(format!("Error handling signals: {error}")))
+    pub(super) fn catch_interrupt(&self) -> Result<(), CliError> {
+        flag::register_conditional_shutdown(
+            SIGINT,
+            EXIT_CODE_INTERRUPTED,
+            Arc::clone(&self.is_interrupted),
+        )
+        .and_then(|_| flag::register(SIGINT, Arc::clone(&self.is_interrupted)))
+        .map(drop)
+        .map_err(|error| CliError::Local(format!("Error handling signals: {error}")))
     }
 
-    pub(super) fn check_interrupt(&self) -> Result<(), Failure> {
+    pub(super) fn check_interrupt(&self) -> Result<(), CliError> {
         if self.is_interrupted.load(Ordering::Relaxed) {
-            return Err(Failure::Local("The import was interrupted.".to_owned()));
+            return Err(CliError::Local("The import was interrupted.".to_owned()));
         }
         Ok(())
     }
@@ -132,107 +136,119 @@ impl Cluster {
         sha256: &str,
         product: &str,
         version: &str,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, CliError> {
         let body = json!({ "version": VERSION, "product": product, "product_version": version });
         let action = format!("begin/{sha256}");
         Ok(self
-            .through_discard(&action, &body, "Error starting the import")?
+            .call_until_discarded(&action, &body, "Error starting the import")?
             .id)
     }
 
-    pub(super) fn send(&mut self, id: &str, sequence: u64, items: &Bytes) -> Result<(), Failure> {
+    pub(super) fn send_batch(
+        &mut self,
+        id: &str,
+        sequence: u64,
+        items: &Bytes,
+    ) -> Result<(), CliError> {
         let action = format!("batch/{id}/{sequence}");
         self.post(&action, items, "Error storing records").map(drop)
     }
 
-    pub(super) fn finish(&mut self, id: &str, items: u64) -> Result<Status, Failure> {
+    pub(super) fn finish(&mut self, id: &str, items: u64) -> Result<ClusterImportStatus, CliError> {
         let (action, body) = (format!("finish/{id}"), json!({ "items": items }));
         self.call(&action, &body, "Error finishing the import")
     }
 
     /// Activates the import `id`, or the loaded one if that is empty.
-    pub(super) fn activate(&mut self, id: &str) -> Result<Status, Failure> {
+    pub(super) fn activate(&mut self, id: &str) -> Result<ClusterImportStatus, CliError> {
         let before = self.status()?;
-        let wanted = if id.is_empty() {
+        let import_id = if id.is_empty() {
             before.id.as_str()
         } else {
             id
         };
-        let body = json!({ "id": wanted });
+        let body = json!({ "id": import_id });
         let activated = self.call("activate", &body, "Error activating the import");
         // The retry of a request whose response was lost is refused.
         activated.or_else(|failure| match self.status() {
-            Ok(now) if before.state == "loaded" && now.state == "active" && now.id == wanted => {
-                Ok(now)
+            Ok(after)
+                if before.state == "loaded" && after.state == "active" && after.id == import_id =>
+            {
+                Ok(after)
             }
             Ok(_) | Err(_) => Err(failure),
         })
     }
 
-    pub(super) fn discard(&mut self) -> Result<Status, Failure> {
+    pub(super) fn discard(&mut self) -> Result<ClusterImportStatus, CliError> {
         // Fails at once if there is no server.
         self.status()?;
-        self.through_discard("discard", &json!({}), "Error discarding the import")
+        self.call_until_discarded("discard", &json!({}), "Error discarding the import")
     }
 
     /// Repeats a request for as long as the server is discarding.
-    fn through_discard(
+    fn call_until_discarded(
         &mut self,
         action: &str,
         body: &Value,
         context: &str,
-    ) -> Result<Status, Failure> {
-        for _ in 0..MAX_ROUNDS {
+    ) -> Result<ClusterImportStatus, CliError> {
+        for _ in 0..MAX_DISCARD_REQUESTS {
             let status = self.call(action, body, context)?;
             if !status.discarding {
                 return Ok(status);
             }
         }
-        Err(Failure::Remote(format!(
+        Err(CliError::Remote(format!(
             "{context}: the discard is not complete; run the command again"
         )))
     }
 
-    fn call(&mut self, action: &str, body: &Value, context: &str) -> Result<Status, Failure> {
-        parse(&self.post(action, &Bytes::from(body.to_string()), context)?)
+    fn call(
+        &mut self,
+        action: &str,
+        body: &Value,
+        context: &str,
+    ) -> Result<ClusterImportStatus, CliError> {
+        parse_status(&self.post(action, &Bytes::from(body.to_string()), context)?)
     }
 
-    fn post(&mut self, action: &str, body: &Bytes, context: &str) -> Result<Bytes, Failure> {
-        let (path, mut attempt) = (format!("{PATH}/{action}"), 1);
+    fn post(&mut self, action: &str, body: &Bytes, context: &str) -> Result<Bytes, CliError> {
+        let (path, mut attempt) = (format!("{IMPORT_PATH}/{action}"), 1);
         loop {
             self.check_interrupt()?;
             match self.api.post_bytes(&path, body) {
-                Err(error) if attempt < ATTEMPTS && is_transient(&error) => {
+                Err(error) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
                     attempt += 1;
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(RETRY_DELAY);
                 }
-                outcome => return outcome.map_err(|error| error.during(context)),
+                outcome => return outcome.map_err(|error| error.with_context(context)),
             }
         }
     }
 }
 
-fn parse(body: &[u8]) -> Result<Status, Failure> {
-    let response = serde_json::from_slice::<Response>(body);
+fn parse_status(body: &[u8]) -> Result<ClusterImportStatus, CliError> {
+    let response = serde_json::from_slice::<ImportStatusEnvelope>(body);
     response.map(|response| response.data).map_err(|_| {
-        Failure::Remote(format!(
-            "The response of {PATH} is not that of version {VERSION}."
+        CliError::Remote(format!(
+            "The response of {IMPORT_PATH} is not that of version {VERSION}."
         ))
     })
 }
 
-fn is_transient(error: &ApiError) -> bool {
+fn is_transient(error: &CliRequestError) -> bool {
     match error {
-        ApiError::Client { source, .. } => !source.is_tls_refusal(),
-        ApiError::Status { status, .. } => {
+        CliRequestError::Client { source, .. } => !source.is_tls_handshake_failure(),
+        CliRequestError::Status { status, .. } => {
             status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
         }
-        ApiError::NotJson { .. } | ApiError::Shown(_) => false,
+        CliRequestError::NotJson { .. } | CliRequestError::Preview(_) => false,
     }
 }
 
 /// Whether requests to `address` would cross a network without TLS.
-fn is_exposed(address: &str) -> bool {
+fn is_cleartext_remote(address: &str) -> bool {
     Url::parse(address).is_ok_and(|url| {
         let is_loopback = match url.host() {
             Some(Host::Domain(name)) => name == "localhost",
@@ -259,7 +275,7 @@ mod tests {
             ("http://localhost.invalid", true),
             ("http://192.0.2.1:8200", true),
         ] {
-            assert_eq!(is_exposed(address), exposed, "{address}");
+            assert_eq!(is_cleartext_remote(address), exposed, "{address}");
         }
     }
 }

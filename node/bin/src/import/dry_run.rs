@@ -2,81 +2,85 @@
 
 use std::collections::HashMap;
 
-use strongroom_cli::{Failure, progress::Progress};
-use strongroom_core::import::Credential;
-use strongroom_import::{Effect, Error, Finding, Item, Options, Report, Sink, Source};
+use strongroom_cli::{CliError, progress::ProgressPrinter};
+use strongroom_core::import::ImportedCredential;
+use strongroom_import::{
+    ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
+    ImportSink, SourceSnapshot,
+};
 
-use super::conversion_failed;
+use super::conversion_error;
 
 /// The largest Raft entry, less what encryption and the rest of a command add at most.
-const LARGEST_ROW: usize = (4 << 20) - (4 << 10);
-const TOO_LARGE: &str = "the record may exceed 4 MiB with encryption, which stops an import; delete or split it on the source";
+const MAX_ROW_BYTES: usize = (4 << 20) - (4 << 10);
+const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an import; delete or split it on the source";
 
-struct Checker<'a, 'p> {
+struct DryRunSink<'a, 'p> {
     /// Paths by UUID.
-    mounts: HashMap<String, String>,
-    findings: Vec<Finding>,
-    progress: &'a mut Progress<'p>,
+    mount_paths: HashMap<String, String>,
+    findings: Vec<ImportFinding>,
+    progress: &'a mut ProgressPrinter<'p>,
     total: u64,
 }
 
-impl Checker<'_, '_> {
+impl DryRunSink<'_, '_> {
     fn check_size(&mut self, uuid: &str, path: &str, len: usize) {
-        if path.len() + len > LARGEST_ROW {
-            self.findings.push(Finding {
-                effect: Effect::NotImported,
-                mount: self.mounts.get(uuid).cloned().unwrap_or_default(),
-                reason: TOO_LARGE.to_owned(),
+        if path.len() + len > MAX_ROW_BYTES {
+            self.findings.push(ImportFinding {
+                effect: FindingEffect::NotImported,
+                mount: self.mount_paths.get(uuid).cloned().unwrap_or_default(),
+                reason: TOO_LARGE_REASON.to_owned(),
                 subject: path.to_owned(),
             });
         }
     }
 }
 
-impl Sink for Checker<'_, '_> {
-    fn send(&mut self, item: Item) -> Result<(), Error> {
+impl ImportSink for DryRunSink<'_, '_> {
+    fn send(&mut self, item: ImportItem) -> Result<(), ImportError> {
         match item {
-            Item::Mount(mount) => {
-                self.mounts.insert(mount.uuid.clone(), mount.path.clone());
+            ImportItem::Mount(mount) => {
+                self.mount_paths
+                    .insert(mount.uuid.clone(), mount.path.clone());
             }
-            Item::Row(row) => {
+            ImportItem::Row(row) => {
                 let len = row.value.as_ref().map_or(0, |value| value.len());
                 self.check_size(&row.mount, &row.path, len);
             }
-            Item::Credential(credential) => {
-                if let Credential::Cubbyhole(secret) = &*credential {
+            ImportItem::Credential(credential) => {
+                if let ImportedCredential::Cubbyhole(secret) = &*credential {
                     self.check_size(&secret.mount, &secret.path, secret.value.reveal().len());
                 }
             }
-            Item::AuditDevice(_) | Item::AuditedHeader { .. } => {}
+            ImportItem::AuditDevice(_) | ImportItem::AuditedHeader { .. } => {}
         }
         Ok(())
     }
 
     fn progress(&mut self, done: usize) {
-        self.progress.show("Converting", done as u64, self.total);
+        self.progress.update("Converting", done as u64, self.total);
     }
 }
 
 /// The report that an import would print, and the records that would stop it.
 pub(super) fn convert(
-    source: &Source,
-    options: Options,
-    progress: &mut Progress<'_>,
-) -> Result<Report, Failure> {
-    let mut checker = Checker {
-        mounts: HashMap::new(),
+    source: &SourceSnapshot,
+    options: ConversionOptions,
+    progress: &mut ProgressPrinter<'_>,
+) -> Result<ConversionReport, CliError> {
+    let mut sink = DryRunSink {
+        mount_paths: HashMap::new(),
         findings: Vec::new(),
         progress,
         total: source.record_count() as u64,
     };
-    let converted = strongroom_import::convert(source, options, &mut checker);
-    let mut report = converted.map_err(|error| conversion_failed(&error))?;
-    checker.progress(source.record_count());
-    report.findings.append(&mut checker.findings);
+    let converted = strongroom_import::convert(source, options, &mut sink);
+    let mut report = converted.map_err(|error| conversion_error(&error))?;
+    sink.progress(source.record_count());
+    report.findings.append(&mut sink.findings);
     report.findings.sort_unstable();
     report
         .findings
-        .dedup_by(|one, other| one == other && one.reason == TOO_LARGE);
+        .dedup_by(|finding, previous| finding == previous && finding.reason == TOO_LARGE_REASON);
     Ok(report)
 }

@@ -14,20 +14,20 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use rustix::process::{Resource, getrlimit};
-use strongroom_base::{clock, errors::chain};
-use strongroom_cli::{Context, Failure, options::Run, progress::Progress};
-use strongroom_import::Options;
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_cli::{CliError, CommandContext, options::RunCommand, progress::ProgressPrinter};
+use strongroom_import::ConversionOptions;
 use strongroom_server::harden;
 
-use self::{cluster::Cluster, report::Outcome};
+use self::{cluster::ImportClient, report::ImportOutcome};
 
 /// The exit code if something is not imported or is disabled.
-const INCOMPLETE: u8 = 3;
-const NOT_ACTIVATED: &str = "the import was not activated, because something is not imported or is disabled; review the report first";
+const EXIT_CODE_INCOMPLETE: u8 = 3;
+const NOT_ACTIVATED_WARNING: &str = "the import was not activated, because something is not imported or is disabled; review the report first";
 
 /// `operator import`.
 #[derive(Args)]
-pub(crate) struct Import {
+pub(crate) struct ImportCommand {
     /// Convert the snapshot and print the report, without a cluster.
     #[arg(long, requires = "snapshot", conflicts_with = "activate")]
     dry_run: bool,
@@ -52,41 +52,41 @@ pub(crate) struct Import {
     snapshot: Option<PathBuf>,
 }
 
-impl Run for Import {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for ImportCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         if let Some(snapshot) = &self.snapshot {
             return self.import(cx, snapshot);
         }
         let status = if self.status {
-            Cluster::new(cx)?.status()?
+            ImportClient::new(cx)?.status()?
         } else if self.activate {
-            Cluster::new(cx)?.activate("")?
+            ImportClient::new(cx)?.activate("")?
         } else if self.discard {
-            Cluster::new(cx)?.discard()?
+            ImportClient::new(cx)?.discard()?
         } else {
-            let why = "A snapshot file, -status, -activate or -discard is required.";
-            return Err(Failure::Local(why.to_owned()));
+            let reason = "A snapshot file, -status, -activate or -discard is required.";
+            return Err(CliError::Local(reason.to_owned()));
         };
         report::print_status(cx, &status)
     }
 }
 
-impl Import {
-    fn import(&self, cx: &mut Context<'_>, snapshot: &Path) -> Result<(), Failure> {
+impl ImportCommand {
+    fn import(&self, cx: &mut CommandContext<'_>, snapshot: &Path) -> Result<(), CliError> {
         let mut cluster = None;
         if !self.dry_run {
-            cluster.insert(Cluster::new(cx)?).check()?;
+            cluster.insert(ImportClient::new(cx)?).ensure_can_import()?;
         }
         protect_memory()?;
-        let mut progress = Progress::new(&mut *cx.err);
+        let mut progress = ProgressPrinter::new(&mut *cx.err);
         let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut |read, size| {
-            progress.show("Reading the snapshot", read, size);
+            progress.update("Reading the snapshot", read, size);
         })?;
-        let options = Options {
+        let options = ConversionOptions {
             seal_wrap: self.seal_wrap,
             now_ms: clock::now_ms(),
         };
-        let mut outcome = Outcome::of(&opened.source, opened.sha256);
+        let mut outcome = ImportOutcome::new(&opened.source, opened.sha256);
         match &mut cluster {
             None => outcome.report = dry_run::convert(&opened.source, options, &mut progress)?,
             Some(cluster) => {
@@ -97,7 +97,7 @@ impl Import {
         // The report is printed even if this fails.
         let activated = match &mut cluster {
             Some(_) if self.activate && !outcome.report.is_complete() => {
-                outcome.warnings.push(NOT_ACTIVATED.to_owned());
+                outcome.warnings.push(NOT_ACTIVATED_WARNING.to_owned());
                 Ok(())
             }
             Some(cluster) if self.activate => {
@@ -111,18 +111,18 @@ impl Import {
         if outcome.report.is_complete() {
             Ok(())
         } else {
-            Err(Failure::Quiet(INCOMPLETE))
+            Err(CliError::ExitCode(EXIT_CODE_INCOMPLETE))
         }
     }
 }
 
 /// Disables core dumps, and locks memory where there is no limit: under one, a later allocation would fail.
-fn protect_memory() -> Result<(), Failure> {
+fn protect_memory() -> Result<(), CliError> {
     let may_lock = getrlimit(Resource::Memlock).current.is_none();
     let hardened = harden(may_lock).or_else(|_| harden(false));
-    hardened.map_err(|error| Failure::Local(chain(&error)))
+    hardened.map_err(|error| CliError::Local(format_chain(&error)))
 }
 
-fn conversion_failed(error: &strongroom_import::Error) -> Failure {
-    Failure::Local(format!("Error converting the snapshot: {error}"))
+fn conversion_error(error: &strongroom_import::ImportError) -> CliError {
+    CliError::Local(format!("Error converting the snapshot: {error}"))
 }

@@ -2,23 +2,26 @@
 
 use serde::Serialize;
 use strongroom_cli::{
-    Context, Failure,
-    output::{Format, key_values, table},
-    secret,
+    CliError, CommandContext,
+    output::{OutputFormat, render_key_values, render_table},
+    response,
 };
-use strongroom_import::{Counts, Effect, Finding, Product, Report, Source};
+use strongroom_import::{
+    ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts, SourceProduct,
+    SourceSnapshot,
+};
 
-use super::cluster::Status;
+use super::cluster::ClusterImportStatus;
 
 /// Subjects that the text shows for one reason in one mount.
-const SHOWN_SUBJECTS: usize = 10;
-const DRY_RUN: &str = "dry-run";
+const MAX_LISTED_SUBJECTS: usize = 10;
+const DRY_RUN_STATE: &str = "dry-run";
 
 /// The report, and what it is about.
 #[derive(Serialize)]
-pub(super) struct Outcome {
+pub(super) struct ImportOutcome {
     #[serde(flatten)]
-    pub(super) report: Report,
+    pub(super) report: ConversionReport,
     pub(super) product: String,
     pub(super) product_version: String,
     pub(super) sha256: String,
@@ -30,44 +33,47 @@ pub(super) struct Outcome {
     pub(super) warnings: Vec<String>,
 }
 
-impl Outcome {
+impl ImportOutcome {
     /// Before the conversion.
-    pub(super) fn of(source: &Source, sha256: String) -> Self {
+    pub(super) fn new(source: &SourceSnapshot, sha256: String) -> Self {
         let product = match source.product {
-            Product::Vault => "Vault",
-            Product::OpenBao => "OpenBao",
+            SourceProduct::Vault => "Vault",
+            SourceProduct::OpenBao => "OpenBao",
         };
         Self {
-            report: Report::default(),
+            report: ConversionReport::default(),
             product: product.to_owned(),
             product_version: source.version.clone(),
             sha256,
             id: String::new(),
-            state: DRY_RUN.to_owned(),
+            state: DRY_RUN_STATE.to_owned(),
             warnings: Vec::new(),
         }
     }
 }
 
-pub(super) fn print(cx: &mut Context<'_>, outcome: &Outcome) -> Result<(), Failure> {
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, outcome);
+pub(super) fn print(cx: &mut CommandContext<'_>, outcome: &ImportOutcome) -> Result<(), CliError> {
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, outcome);
     }
     let source = format!("{} {}", outcome.product, outcome.product_version);
     let mut text = format!(
         "Snapshot of {}, SHA-256 {}\n\n{}",
         printable(source.trim_end()),
         outcome.sha256,
-        counts(&outcome.report)
+        format_counts(&outcome.report)
     );
-    text += &findings(&outcome.report.findings);
-    text += &ending(&outcome.state, &outcome.warnings);
+    text += &format_findings(&outcome.report.findings);
+    text += &format_footer(&outcome.state, &outcome.warnings);
     cx.print(&text)
 }
 
-pub(super) fn print_status(cx: &mut Context<'_>, status: &Status) -> Result<(), Failure> {
-    if cx.format != Format::Table {
-        return secret::print_structured(cx, status);
+pub(super) fn print_status(
+    cx: &mut CommandContext<'_>,
+    status: &ClusterImportStatus,
+) -> Result<(), CliError> {
+    if cx.format != OutputFormat::Table {
+        return response::print_structured(cx, status);
     }
     let source = format!("{} {}", status.product, status.product_version);
     let time = |time: &Option<String>| time.clone().unwrap_or_default();
@@ -86,59 +92,69 @@ pub(super) fn print_status(cx: &mut Context<'_>, status: &Status) -> Result<(), 
         .filter(|(_, value)| !value.is_empty())
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
-    let ending = ending(&status.state, &status.warnings);
-    cx.print(&format!("{}{ending}", key_values(&rows)))
+    let footer = format_footer(&status.state, &status.warnings);
+    cx.print(&format!("{}{footer}", render_key_values(&rows)))
 }
 
-fn counts(report: &Report) -> String {
-    let row = |name: &str, counts: &Counts| {
+fn format_counts(report: &ConversionReport) -> String {
+    let row = |name: &str, counts: &ImportRecordCounts| {
         let mut row = vec![printable(name)];
-        row.extend([counts.converted, counts.unneeded, counts.reported].map(|it| it.to_string()));
+        row.extend(
+            [counts.converted, counts.unneeded, counts.reported].map(|count| count.to_string()),
+        );
         row
     };
     let headings = ["Mount", "Converted", "Unneeded", "Reported"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     rows.extend(report.mounts.iter().map(|(path, counts)| row(path, counts)));
     rows.push(row("Total", &report.total));
-    table(&rows)
+    render_table(&rows)
 }
 
 /// Groups sorted findings by effect, and then by mount and reason.
-fn findings(all: &[Finding]) -> String {
+fn format_findings(findings: &[ImportFinding]) -> String {
     let mut lines = Vec::new();
-    for of_effect in all.chunk_by(|one, next| one.effect == next.effect) {
-        lines.extend(of_effect.first().map(|it| heading(it.effect).to_owned()));
-        for group in
-            of_effect.chunk_by(|one, next| one.mount == next.mount && one.reason == next.reason)
-        {
-            lines.extend(
-                group
-                    .first()
-                    .map(|it| format!("  {}: {}", printable(&it.mount), printable(&it.reason))),
-            );
-            let shown = group.iter().take(SHOWN_SUBJECTS);
-            lines.extend(shown.map(|it| format!("    {}", printable(&it.subject))));
-            if group.len() > SHOWN_SUBJECTS {
-                let more = group.len() - SHOWN_SUBJECTS;
-                lines.push(format!("    and {more} more; -format=json lists all"));
+    for same_effect in findings.chunk_by(|previous, next| previous.effect == next.effect) {
+        lines.extend(
+            same_effect
+                .first()
+                .map(|finding| heading(finding.effect).to_owned()),
+        );
+        for group in same_effect.chunk_by(|previous, next| {
+            previous.mount == next.mount && previous.reason == next.reason
+        }) {
+            lines.extend(group.first().map(|finding| {
+                format!(
+                    "  {}: {}",
+                    printable(&finding.mount),
+                    printable(&finding.reason)
+                )
+            }));
+            let listed = group.iter().take(MAX_LISTED_SUBJECTS);
+            lines.extend(listed.map(|finding| format!("    {}", printable(&finding.subject))));
+            if group.len() > MAX_LISTED_SUBJECTS {
+                let omitted = group.len() - MAX_LISTED_SUBJECTS;
+                lines.push(format!("    and {omitted} more; -format=json lists all"));
             }
         }
     }
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-fn heading(effect: Effect) -> &'static str {
+fn heading(effect: FindingEffect) -> &'static str {
     match effect {
-        Effect::Disabled => "\nDisabled, because a restriction cannot be carried over:",
-        Effect::NotImported => "\nNot imported:",
-        Effect::Changed => "\nImported with a difference:",
+        FindingEffect::Disabled => "\nDisabled, because a restriction cannot be carried over:",
+        FindingEffect::NotImported => "\nNot imported:",
+        FindingEffect::Changed => "\nImported with a difference:",
     }
 }
 
 /// The server's warnings, and the next step.
-fn ending(state: &str, warnings: &[String]) -> String {
-    let next = match state {
-        DRY_RUN => "This was a dry run. To import the snapshot, run the command without -dry-run.",
+fn format_footer(state: &str, warnings: &[String]) -> String {
+    let next_step = match state {
+        DRY_RUN_STATE => {
+            "This was a dry run. To import the snapshot, run the command without -dry-run."
+        }
         "loading" => {
             "The import is incomplete, and the cluster serves no clients. If it was interrupted, run it again, or run\n\
              `strongroom operator import -discard`."
@@ -154,7 +170,7 @@ fn ending(state: &str, warnings: &[String]) -> String {
         .iter()
         .map(|warning| format!("\nWarning: {}\n", printable(warning)))
         .collect();
-    lines.push(format!("\n{next}\n"));
+    lines.push(format!("\n{next_step}\n"));
     lines.concat()
 }
 
@@ -169,14 +185,14 @@ mod tests {
 
     #[test]
     fn findings_are_grouped_and_bounded() {
-        let finding = |number| Finding {
-            effect: Effect::NotImported,
+        let finding = |number| ImportFinding {
+            effect: FindingEffect::NotImported,
             mount: "kv/".to_owned(),
             reason: "why".to_owned(),
             subject: format!("a\u{1b}{number}"),
         };
-        let all: Vec<_> = (0..SHOWN_SUBJECTS + 2).map(finding).collect();
-        let text = findings(&all);
+        let all: Vec<_> = (0..MAX_LISTED_SUBJECTS + 2).map(finding).collect();
+        let text = format_findings(&all);
         assert!(text.starts_with("\nNot imported:\n  kv/: why\n    a\u{fffd}0\n"));
         assert!(text.ends_with("9\n    and 2 more; -format=json lists all\n"));
     }

@@ -9,22 +9,22 @@ mod shares;
 use std::{fs::File, path::Path};
 
 use strongroom_base::environment::Environment;
-use strongroom_cli::Failure;
-use strongroom_config::{Seal, source_seal};
+use strongroom_cli::CliError;
+use strongroom_config::{SealSettings, load_source_seal};
 use strongroom_import::{
-    Error, Source,
-    snapshot::{Key, Seal as SourceSeal, Snapshot},
+    ImportError, SourceSnapshot,
+    snapshot::{EncryptedSourceSnapshot, SourceSeal, SourceSealKey},
 };
 use strongroom_seal::{
     hsm::{HsmError, RemoteKey as _},
     secret::SecretBytes,
 };
-use strongroom_server::{KeyService, TransitKey};
+use strongroom_server::{CloudKmsKey, TransitSealKey};
 use zeroize::Zeroizing;
 
 /// A snapshot whose records can all be read.
-pub(super) struct Opened {
-    pub(super) source: Source,
+pub(super) struct UnlockedSnapshot {
+    pub(super) source: SourceSnapshot,
     /// Of the file, in hexadecimal.
     pub(super) sha256: String,
 }
@@ -34,70 +34,77 @@ pub(super) fn open(
     snapshot: &Path,
     from_seal: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Opened, Failure> {
+) -> Result<UnlockedSnapshot, CliError> {
     let opened = read_and_open(snapshot, from_seal, progress);
-    opened.map_err(|why| Failure::Local(format!("Error opening {}: {why}", snapshot.display())))
+    opened.map_err(|reason| {
+        CliError::Local(format!("Error opening {}: {reason}", snapshot.display()))
+    })
 }
 
 fn read_and_open(
     path: &Path,
     from_seal: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Opened, Error> {
-    let mut file = File::open(path).map_err(|error| Error::Io(error.to_string()))?;
+) -> Result<UnlockedSnapshot, ImportError> {
+    let mut file = File::open(path).map_err(|error| ImportError::Io(error.to_string()))?;
     let size = file.metadata().map_or(0, |metadata| metadata.len());
     // A pipe has no size.
-    let snapshot = Snapshot::read(&mut file, &mut |read| progress(read, size.max(read)))?;
+    let snapshot =
+        EncryptedSourceSnapshot::read(&mut file, &mut |read| progress(read, size.max(read)))?;
     let sha256 = snapshot.sha256().to_owned();
     let source = match (snapshot.seal(), from_seal) {
         (SourceSeal::Shamir { threshold }, None) => {
-            let key = shares::ask(threshold, &file).map_err(Error::WrongKey)?;
-            snapshot.open(&Key::Shamir(&key))
+            let key = shares::read_and_combine(threshold, &file).map_err(ImportError::WrongKey)?;
+            snapshot.open(&SourceSealKey::Shamir(&key))
         }
-        (SourceSeal::Shamir { .. }, Some(_)) => Err(Error::WrongKey(
+        (SourceSeal::Shamir { .. }, Some(_)) => Err(ImportError::WrongKey(
             "the snapshot has a Shamir seal: omit -from-seal, and provide the unseal keys"
                 .to_owned(),
         )),
-        (SourceSeal::Auto(kind), None) => Err(Error::WrongKey(format!(
+        (SourceSeal::Auto(kind), None) => Err(ImportError::WrongKey(format!(
             "the snapshot has a {kind:?} seal, and recovery keys cannot decrypt it: use -from-seal=FILE with the source's seal stanza"
         ))),
         (SourceSeal::Auto(kind), Some(config)) => {
-            let seal = source_seal(config, kind, &Environment::process());
-            open_with(snapshot, &seal.map_err(Error::WrongKey)?)
+            let seal = load_source_seal(config, kind, &Environment::from_process());
+            open_with_seal(snapshot, &seal.map_err(ImportError::WrongKey)?)
         }
     }?;
-    Ok(Opened { source, sha256 })
+    Ok(UnlockedSnapshot { source, sha256 })
 }
 
-fn open_with(snapshot: Snapshot, seal: &Seal) -> Result<Source, Error> {
+fn open_with_seal(
+    snapshot: EncryptedSourceSnapshot,
+    seal: &SealSettings,
+) -> Result<SourceSnapshot, ImportError> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build();
-    let runtime = runtime.map_err(|error| Error::Io(error.to_string()))?;
+    let runtime = runtime.map_err(|error| ImportError::Io(error.to_string()))?;
     match seal {
-        Seal::Static(keys) => {
+        SealSettings::Static(keys) => {
             let keys: Vec<_> = keys.iter().map(|key| (key.id(), key.reveal())).collect();
-            snapshot.open(&Key::Static(&keys))
+            snapshot.open(&SourceSealKey::Static(&keys))
         }
-        Seal::Transit(settings) => {
-            let key = TransitKey::without_renewal(settings);
-            let decrypt = |ciphertext: &str| plaintext(runtime.block_on(key.decrypt(ciphertext)));
-            snapshot.open(&Key::Transit(&decrypt))
+        SealSettings::Transit(settings) => {
+            let key = TransitSealKey::without_renewal(settings);
+            let decrypt =
+                |ciphertext: &str| into_plaintext(runtime.block_on(key.decrypt(ciphertext)));
+            snapshot.open(&SourceSealKey::Transit(&decrypt))
         }
-        Seal::Cloud(settings) => {
-            let service = KeyService::new(settings);
+        SealSettings::Cloud(settings) => {
+            let service = CloudKmsKey::new(settings);
             let decrypt = |key_id: &str, wrapped: &[u8]| {
-                plaintext(runtime.block_on(service.decrypt_imported(key_id, wrapped)))
+                into_plaintext(runtime.block_on(service.decrypt_imported(key_id, wrapped)))
             };
-            snapshot.open(&Key::Cloud(&decrypt))
+            snapshot.open(&SourceSealKey::Cloud(&decrypt))
         }
-        Seal::Pkcs11(_) | Seal::Shamir => Err(Error::Unsupported(format!(
+        SealSettings::Pkcs11(_) | SealSettings::Shamir => Err(ImportError::Unsupported(format!(
             "-from-seal does not support seal {:?}",
-            seal.kind()
+            seal.seal_type()
         ))),
     }
 }
 
-fn plaintext(response: Result<SecretBytes, HsmError>) -> Result<Zeroizing<Vec<u8>>, String> {
+fn into_plaintext(response: Result<SecretBytes, HsmError>) -> Result<Zeroizing<Vec<u8>>, String> {
     let plaintext = response.map(SecretBytes::into_zeroizing);
     plaintext.map_err(|error| error.to_string())
 }

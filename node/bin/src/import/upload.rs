@@ -10,45 +10,48 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_cli::{Failure, progress::Progress};
-use strongroom_import::{Effect, Error, Finding, Item, Options, Report, Sink, Source};
-use strongroom_kit::{Text, answer};
+use strongroom_cli::{CliError, progress::ProgressPrinter};
+use strongroom_import::{
+    ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
+    ImportSink, SourceSnapshot,
+};
+use strongroom_kit::{ZeroizingVec, response};
 
-use super::{cluster::Cluster, conversion_failed, report::Outcome};
+use super::{cluster::ImportClient, conversion_error, report::ImportOutcome};
 
 /// Bytes of a batch, unless one item is larger.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Bounds the time of a request: an item may cost the server a command or an HSM call.
-const BATCH_ITEMS: usize = 500;
-const QUEUED_BATCHES: usize = 2;
+const MAX_BATCH_ITEMS: usize = 500;
+const MAX_QUEUED_BATCHES: usize = 2;
 /// Between two checks for Ctrl-C while no batch is ready.
-const POLL: Duration = Duration::from_millis(200);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// As much as the main thread has, on which a dry run converts.
 const STACK_BYTES: usize = 8 << 20;
-const AFTER_FAILURE: &str = "An unfinished import serves no clients. Run the command again to start over, or run \
+const FAILURE_HINT: &str = "An unfinished import serves no clients. Run the command again to start over, or run \
                              `strongroom operator import -discard`.";
-const UNAUDITED: &str = "none of the source's audit devices could be enabled, so REQUESTS ARE NOT AUDITED; enable a device before clients use the cluster";
+const UNAUDITED_REASON: &str = "none of the source's audit devices could be enabled, so REQUESTS ARE NOT AUDITED; enable a device before clients use the cluster";
 
 /// A JSON array of items, which is wiped when it is dropped.
-struct Batch {
+struct UploadBatch {
     json: Bytes,
     items: u64,
 }
 
-struct Batcher<'a> {
-    items: Vec<Text>,
+struct UploadBatcher<'a> {
+    items: Vec<ZeroizingVec>,
     bytes: usize,
-    queue: SyncSender<Batch>,
-    done: &'a AtomicUsize,
+    queue: SyncSender<UploadBatch>,
+    records_done: &'a AtomicUsize,
 }
 
-impl Batcher<'_> {
-    fn flush(&mut self) -> Result<(), Error> {
+impl UploadBatcher<'_> {
+    fn flush(&mut self) -> Result<(), ImportError> {
         if self.items.is_empty() {
             return Ok(());
         }
         // It never grows, which would leave a copy behind.
-        let mut json = Text::new(Vec::with_capacity(self.bytes + self.items.len() + 1));
+        let mut json = ZeroizingVec::new(Vec::with_capacity(self.bytes + self.items.len() + 1));
         let mut items = 0;
         for item in self.items.drain(..) {
             json.push(if items == 0 { b'[' } else { b',' });
@@ -58,16 +61,16 @@ impl Batcher<'_> {
         json.push(b']');
         self.bytes = 0;
         let json = Bytes::from_owner(json);
-        let sent = self.queue.send(Batch { json, items });
-        sent.map_err(|_| Error::Stopped)
+        let sent = self.queue.send(UploadBatch { json, items });
+        sent.map_err(|_| ImportError::Stopped)
     }
 }
 
-impl Sink for Batcher<'_> {
-    fn send(&mut self, item: Item) -> Result<(), Error> {
-        let json = answer::text(&item)
-            .map_err(|_| Error::Io("failed to encode a record as JSON".to_owned()))?;
-        if self.bytes + json.len() > BATCH_BYTES || self.items.len() == BATCH_ITEMS {
+impl ImportSink for UploadBatcher<'_> {
+    fn send(&mut self, item: ImportItem) -> Result<(), ImportError> {
+        let json = response::to_json_bytes(&item)
+            .map_err(|_| ImportError::Io("failed to encode a record as JSON".to_owned()))?;
+        if self.bytes + json.len() > MAX_BATCH_BYTES || self.items.len() == MAX_BATCH_ITEMS {
             self.flush()?;
         }
         self.bytes += json.len();
@@ -75,72 +78,77 @@ impl Sink for Batcher<'_> {
         Ok(())
     }
 
-    fn progress(&mut self, done: usize) {
-        self.done.store(done, Ordering::Relaxed);
+    fn progress(&mut self, records_done: usize) {
+        self.records_done.store(records_done, Ordering::Relaxed);
     }
 }
 
 /// Loads `source` into the cluster, and completes `outcome`.
 pub(super) fn run(
-    cluster: &mut Cluster,
-    source: Source,
-    options: Options,
-    outcome: &mut Outcome,
-    progress: &mut Progress<'_>,
-) -> Result<(), Failure> {
+    cluster: &mut ImportClient,
+    source: SourceSnapshot,
+    options: ConversionOptions,
+    outcome: &mut ImportOutcome,
+    progress: &mut ProgressPrinter<'_>,
+) -> Result<(), CliError> {
     cluster.catch_interrupt()?;
-    load(cluster, source, options, outcome, progress).map_err(|failure| match failure {
-        Failure::Local(why) => Failure::Local(format!("{why}\n\n{AFTER_FAILURE}")),
-        Failure::Remote(why) => Failure::Remote(format!("{why}\n\n{AFTER_FAILURE}")),
-        Failure::Shown(_) | Failure::Quiet(_) => failure,
+    convert_and_upload(cluster, source, options, outcome, progress).map_err(|failure| match failure
+    {
+        CliError::Local(reason) => CliError::Local(format!("{reason}\n\n{FAILURE_HINT}")),
+        CliError::Remote(reason) => CliError::Remote(format!("{reason}\n\n{FAILURE_HINT}")),
+        CliError::Preview(_) | CliError::ExitCode(_) => failure,
     })
 }
 
-fn load(
-    cluster: &mut Cluster,
-    source: Source,
-    options: Options,
-    outcome: &mut Outcome,
-    progress: &mut Progress<'_>,
-) -> Result<(), Failure> {
+fn convert_and_upload(
+    cluster: &mut ImportClient,
+    source: SourceSnapshot,
+    options: ConversionOptions,
+    outcome: &mut ImportOutcome,
+    progress: &mut ProgressPrinter<'_>,
+) -> Result<(), CliError> {
     let id = cluster.begin(&outcome.sha256, &outcome.product, &outcome.product_version)?;
-    let (total, done) = (source.record_count() as u64, &AtomicUsize::new(0));
-    let (queue, batches) = sync_channel(QUEUED_BATCHES);
-    let convert = move || -> Result<Report, Error> {
-        let mut batcher = Batcher {
+    let (total, records_done) = (source.record_count() as u64, &AtomicUsize::new(0));
+    let (queue, batches) = sync_channel(MAX_QUEUED_BATCHES);
+    let convert = move || -> Result<ConversionReport, ImportError> {
+        let mut batcher = UploadBatcher {
             items: Vec::new(),
             bytes: 0,
             queue,
-            done,
+            records_done,
         };
         let report = strongroom_import::convert(&source, options, &mut batcher)?;
         batcher.flush()?;
         Ok(report)
     };
-    let (items, report) = thread::scope(|scope| -> Result<(u64, Report), Failure> {
+    let (items, report) = thread::scope(|scope| -> Result<(u64, ConversionReport), CliError> {
         let builder = thread::Builder::new().stack_size(STACK_BYTES);
         let converter = builder.spawn_scoped(scope, convert);
         let converter = converter
-            .map_err(|error| Failure::Local(format!("Error starting a thread: {error}")))?;
+            .map_err(|error| CliError::Local(format!("Error starting a thread: {error}")))?;
         let sent = send_all(cluster, &id, &batches, &mut || {
-            progress.show("Importing", done.load(Ordering::Relaxed) as u64, total);
+            progress.update(
+                "Importing",
+                records_done.load(Ordering::Relaxed) as u64,
+                total,
+            );
         });
         // Stops the conversion if sending has failed.
         drop(batches);
         let converted = converter.join();
         let items = sent?;
         let converted =
-            converted.map_err(|_| Failure::Local("The conversion has crashed.".to_owned()))?;
-        Ok((items, converted.map_err(|error| conversion_failed(&error))?))
+            converted.map_err(|_| CliError::Local("The conversion has crashed.".to_owned()))?;
+        Ok((items, converted.map_err(|error| conversion_error(&error))?))
     })?;
     let status = cluster.finish(&id, items)?;
-    progress.show("Importing", total, total);
+    progress.update("Importing", total, total);
     (outcome.id, outcome.report) = (id, report);
     if status.unaudited {
-        outcome.report.findings.push(Finding {
-            effect: Effect::NotImported,
+        outcome.report.findings.push(ImportFinding {
+            effect: FindingEffect::NotImported,
             mount: "sys/".to_owned(),
-            reason: UNAUDITED.to_owned(),
+            reason: UNAUDITED_REASON.to_owned(),
             subject: "audit".to_owned(),
         });
         outcome.report.findings.sort_unstable();
@@ -151,16 +159,16 @@ fn load(
 
 /// Returns the number of items when the conversion has ended, successfully or not.
 fn send_all(
-    cluster: &mut Cluster,
+    cluster: &mut ImportClient,
     id: &str,
-    batches: &Receiver<Batch>,
+    batches: &Receiver<UploadBatch>,
     show_progress: &mut dyn FnMut(),
-) -> Result<u64, Failure> {
+) -> Result<u64, CliError> {
     let (mut sequence, mut items) = (0, 0);
     loop {
-        match batches.recv_timeout(POLL) {
+        match batches.recv_timeout(INTERRUPT_POLL_INTERVAL) {
             Ok(batch) => {
-                cluster.send(id, sequence, &batch.json)?;
+                cluster.send_batch(id, sequence, &batch.json)?;
                 sequence += 1;
                 items += batch.items;
             }

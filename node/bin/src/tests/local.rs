@@ -178,8 +178,8 @@ fn audit_logs_are_verified() {
 
 #[test]
 fn help_everywhere() {
-    let mut open = vec![(definition(), String::new())];
-    definition().debug_assert();
+    let mut open = vec![(clap_command(), String::new())];
+    clap_command().debug_assert();
     while let Some((command, words)) = open.pop() {
         for flag in ["-h", "--help", "-help"] {
             let outcome = execute(&format!("{words} {flag}"), &[], "");

@@ -10,7 +10,7 @@ use std::{
 
 use strongroom_base::environment::Environment;
 
-use crate::{commands::definition, run::run, version::VERSION_LINE};
+use crate::{commands::clap_command, run::run, version::VERSION_LINE};
 
 mod cluster;
 mod commands;
@@ -102,7 +102,7 @@ struct Outcome {
 fn execute(line: &str, variables: &[(&str, &str)], input: &str) -> Outcome {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let environment = Environment::fixed(variables);
+    let environment = Environment::from_pairs(variables);
     let code = run(
         &words,
         &environment,

@@ -5,13 +5,13 @@ use std::path::Path;
 use http::Method;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use strongroom_client::{Pem, TlsParameters};
+use strongroom_client::{ClientTlsSettings, PemSource};
 use strongroom_kit::glob;
 
-use super::{Api, ApiError};
+use super::{CliClient, CliRequestError};
 
 /// Paths at which every operation needs `sudo`, here or in Vault.
-const SUDO: &[&str] = &[
+const SUDO_PATHS: &[&str] = &[
     "auth/token/accessors",
     "auth/token/revoke-orphan",
     "identity/entity/merge",
@@ -66,10 +66,10 @@ const SUDO: &[&str] = &[
     "sys/storage/raft/verify",
 ];
 /// Paths at which only changes need it.
-const SUDO_TO_CHANGE: &[&str] = &["sys/managed-keys/*", "sys/storage/raft/feature-level"];
+const SUDO_WRITE_PATHS: &[&str] = &["sys/managed-keys/*", "sys/storage/raft/feature-level"];
 
 #[derive(Clone)]
-pub(super) enum Preview {
+pub(super) enum RequestPreview {
     /// With curl's options for the connection.
     Curl(Vec<String>),
     Policy,
@@ -77,20 +77,20 @@ pub(super) enum Preview {
 
 /// The body of a request.
 #[derive(Clone, Copy)]
-pub enum Data<'a> {
+pub enum PreviewBody<'a> {
     Json(&'a str),
     File(&'a Path),
 }
 
-impl Preview {
-    pub(super) fn curl(tls: &TlsParameters, socket: Option<&Path>) -> Self {
-        fn file(pem: &Pem) -> Option<&Path> {
+impl RequestPreview {
+    pub(super) fn curl(tls: &ClientTlsSettings, socket: Option<&Path>) -> Self {
+        fn file(pem: &PemSource) -> Option<&Path> {
             match pem {
-                Pem::File(path) => Some(path),
-                Pem::Inline(_) => None,
+                PemSource::File(path) => Some(path),
+                PemSource::Inline(_) => None,
             }
         }
-        let client = tls.client.as_ref();
+        let client = tls.client_identity.as_ref();
         let paths = [
             ("--cacert", tls.ca.as_ref().and_then(file)),
             ("--capath", tls.ca_dir.as_deref()),
@@ -99,29 +99,37 @@ impl Preview {
             ("--unix-socket", socket),
         ];
         let paths = paths.into_iter().filter_map(|(option, path)| {
-            Some(format!("{option} {}", quoted(&path?.to_string_lossy())))
+            Some(format!(
+                "{option} {}",
+                shell_quote(&path?.to_string_lossy())
+            ))
         });
         let insecure = tls.skip_verify.then(|| "--insecure".to_owned());
         Self::Curl(insecure.into_iter().chain(paths).collect())
     }
 }
 
-impl Api {
+impl CliClient {
     /// The text for a request to `target`, an encoded path with its query.
-    pub fn show(&self, method: &Method, target: &str, data: Option<Data<'_>>) -> ApiError {
-        ApiError::Shown(match &self.preview {
-            Preview::Curl(options) => self.curl(options, method, target, data),
-            Preview::Policy => policy(method, target),
+    pub fn preview_request(
+        &self,
+        method: &Method,
+        target: &str,
+        data: Option<PreviewBody<'_>>,
+    ) -> CliRequestError {
+        CliRequestError::Preview(match &self.preview {
+            RequestPreview::Curl(options) => self.curl_command(options, method, target, data),
+            RequestPreview::Policy => required_policy(method, target),
         })
     }
 
     /// The token stays out of it.
-    fn curl(
+    fn curl_command(
         &self,
         options: &[String],
         method: &Method,
         target: &str,
-        data: Option<Data<'_>>,
+        data: Option<PreviewBody<'_>>,
     ) -> String {
         let mut words = vec!["curl".to_owned()];
         words.extend_from_slice(options);
@@ -137,14 +145,14 @@ impl Api {
         }
         for (name, value) in &self.headers {
             let value = String::from_utf8_lossy(value.as_bytes());
-            words.push(format!("-H {}", quoted(&format!("{name}: {value}"))));
+            words.push(format!("-H {}", shell_quote(&format!("{name}: {value}"))));
         }
-        if let Some(Data::Json(body)) = data {
-            words.push(format!("-d {}", quoted(body)));
+        if let Some(PreviewBody::Json(body)) = data {
+            words.push(format!("-d {}", shell_quote(body)));
         }
-        words.push(quoted(&self.url(target)));
-        if let Some(Data::File(file)) = data {
-            let file = quoted(&format!("@{}", file.display()));
+        words.push(shell_quote(&self.url(target)));
+        if let Some(PreviewBody::File(file)) = data {
+            let file = shell_quote(&format!("@{}", file.display()));
             words.push(format!("--data-binary {file}"));
         }
         words.join(" ")
@@ -152,11 +160,11 @@ impl Api {
 }
 
 /// In single quotes for a shell.
-fn quoted(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-fn policy(method: &Method, target: &str) -> String {
+fn required_policy(method: &Method, target: &str) -> String {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let path = percent_decode_str(path).decode_utf8_lossy();
     let is_list = method.as_str() == "LIST" || query.split('&').any(|pair| pair == "list=true");
@@ -167,9 +175,10 @@ fn policy(method: &Method, target: &str) -> String {
         "PATCH" => r#""patch""#,
         _ => r#""create", "update""#,
     };
-    let is_in = |patterns: &[&str]| patterns.iter().any(|pattern| glob::matches(pattern, &path));
-    let is_change = !is_list && method != Method::GET && !path.ends_with("/test/sign");
-    let needs_sudo = is_in(SUDO) || (is_change && is_in(SUDO_TO_CHANGE));
+    let matches_any =
+        |patterns: &[&str]| patterns.iter().any(|pattern| glob::matches(pattern, &path));
+    let is_write = !is_list && method != Method::GET && !path.ends_with("/test/sign");
+    let needs_sudo = matches_any(SUDO_PATHS) || (is_write && matches_any(SUDO_WRITE_PATHS));
     let sudo = if needs_sudo { r#", "sudo""# } else { "" };
     let path = Value::from(path.as_ref());
     format!("path {path} {{\n  capabilities = [{capabilities}{sudo}]\n}}")
@@ -191,11 +200,14 @@ mod tests {
         assert!(rows.len() > 50);
         for row in rows {
             let (method, path) = row.split_once(' ').unwrap();
-            let printed = policy(&method.parse().unwrap(), path);
+            let printed = required_policy(&method.parse().unwrap(), path);
             assert!(printed.contains("\"sudo\""), "add {row} to SUDO");
         }
         for path in ["sys/auth", "sys/seal-status", "sys/managed-keys/pkcs11/a"] {
-            assert!(!policy(&Method::GET, path).contains("sudo"), "{path}");
+            assert!(
+                !required_policy(&Method::GET, path).contains("sudo"),
+                "{path}"
+            );
         }
     }
 }

@@ -27,24 +27,24 @@ use signal_hook::{consts::SIGINT, flag};
 use strongroom_base::{VERSION, clock};
 use tokio_util::sync::CancellationToken;
 
-use self::output::Output;
+use self::output::DebugBundleWriter;
 use super::{
-    Context, Failure,
-    api::{Api, ApiError},
+    CliError, CommandContext,
+    api::{CliClient, CliRequestError},
     monitor::{self, LOG_FORMATS},
-    options::Run,
+    options::RunCommand,
 };
-use crate::flag_values::parsed_duration;
+use crate::flag_values::parse_duration;
 
 /// Largest file of a bundle, bytes. A target that reaches it is no longer captured.
-const MAX_FILE: usize = 64 << 20;
-const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_FILE_BYTES: usize = 64 << 20;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a wait checks for Ctrl-C.
-const POLL: Duration = Duration::from_millis(100);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-enum Target {
+enum DebugTarget {
     Config,
     Host,
     Requests,
@@ -59,53 +59,53 @@ enum Target {
 }
 
 /// A target that is polled.
-struct Probe {
-    target: Target,
+struct DebugProbe {
+    target: DebugTarget,
     file: &'static str,
     /// The field of a sample for each path; empty: the response's fields are the sample's.
-    reads: &'static [(&'static str, &'static str)],
+    endpoints: &'static [(&'static str, &'static str)],
 }
 
 /// With Vault's names for files and fields.
-const PROBES: &[Probe] = &[
-    Probe {
-        target: Target::Config,
+const PROBES: &[DebugProbe] = &[
+    DebugProbe {
+        target: DebugTarget::Config,
         file: "config.json",
-        reads: &[("config", "sys/config/state/sanitized")],
+        endpoints: &[("config", "sys/config/state/sanitized")],
     },
-    Probe {
-        target: Target::Host,
+    DebugProbe {
+        target: DebugTarget::Host,
         file: "host_info.json",
-        reads: &[("", "sys/host-info")],
+        endpoints: &[("", "sys/host-info")],
     },
-    Probe {
-        target: Target::Requests,
+    DebugProbe {
+        target: DebugTarget::Requests,
         file: "requests.json",
-        reads: &[(redact::REQUESTS, "sys/in-flight-req")],
+        endpoints: &[(redact::REQUESTS_FIELD, "sys/in-flight-req")],
     },
-    Probe {
-        target: Target::Metrics,
+    DebugProbe {
+        target: DebugTarget::Metrics,
         file: "metrics.json",
-        reads: &[("", "sys/metrics")],
+        endpoints: &[("", "sys/metrics")],
     },
-    Probe {
-        target: Target::Raft,
+    DebugProbe {
+        target: DebugTarget::Raft,
         file: "raft.json",
-        reads: &[
+        endpoints: &[
             ("configuration", "sys/storage/raft/configuration"),
             ("autopilot", "sys/storage/raft/autopilot/state"),
             ("nodes", "sys/nodes"),
         ],
     },
-    Probe {
-        target: Target::ReplicationStatus,
+    DebugProbe {
+        target: DebugTarget::ReplicationStatus,
         file: "replication_status.json",
-        reads: &[("", "sys/replication/status")],
+        endpoints: &[("", "sys/replication/status")],
     },
-    Probe {
-        target: Target::ServerStatus,
+    DebugProbe {
+        target: DebugTarget::ServerStatus,
         file: "server_status.json",
-        reads: &[
+        endpoints: &[
             ("health", "sys/health"),
             ("seal", "sys/seal-status"),
             ("leader", "sys/leader"),
@@ -115,19 +115,19 @@ const PROBES: &[Probe] = &[
 
 /// `debug`.
 #[derive(Args)]
-pub struct Bundle {
+pub struct DebugCommand {
     /// How long to capture.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     duration: Duration,
     /// Time between two samples of the server's state.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     interval: Duration,
     /// Time between two samples of the metrics.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     metrics_interval: Duration,
     /// Data to capture; can be repeated [default: all targets].
     #[arg(long, value_enum, value_delimiter = ',')]
-    target: Vec<Target>,
+    target: Vec<DebugTarget>,
     /// Format of the captured log.
     #[arg(long, value_name = "FORMAT", default_value = "standard", ignore_case = true, value_parser = LOG_FORMATS)]
     log_format: String,
@@ -141,28 +141,29 @@ pub struct Bundle {
 
 /// What has been captured.
 #[derive(Default)]
-struct Capture {
+struct DebugCapture {
     files: BTreeMap<&'static str, Vec<u8>>,
     /// The last error for each path or file.
     errors: BTreeMap<&'static str, String>,
 }
 
-impl Run for Bundle {
-    fn run(mut self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        self.interval = self.interval.max(SHORTEST_INTERVAL);
-        self.metrics_interval = self.metrics_interval.max(SHORTEST_INTERVAL);
-        let targets = self.targets(cx)?;
+impl RunCommand for DebugCommand {
+    fn run(mut self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        self.interval = self.interval.max(MIN_INTERVAL);
+        self.metrics_interval = self.metrics_interval.max(MIN_INTERVAL);
+        let targets = self.selected_targets(cx)?;
         let mut api = cx.api()?;
-        api.without_wrapping();
+        api.disable_wrapping();
         let status = api.get("sys/seal-status");
-        let status = status.map_err(|error| error.during("Error connecting to the server"))?;
-        api.without_retries();
+        let status =
+            status.map_err(|error| error.with_context("Error connecting to the server"))?;
+        api.disable_retries();
         let started = clock::rfc3339(clock::now_ms() / 1000 * 1000);
         let name = format!("strongroom-debug-{}", started.replace(':', "-"));
         let path = self.output.take().unwrap_or_else(|| name.into());
-        let output = Output::create(path, self.compress != Some(false))?;
-        let duration = strongroom_kit::duration::go(self.duration);
-        cx.complain(&format!(
+        let output = DebugBundleWriter::create(path, self.compress != Some(false))?;
+        let duration = strongroom_kit::duration::format_go(self.duration);
+        cx.print_stderr(&format!(
             "Capturing for {duration}; press Ctrl-C to stop early."
         ));
         let mut capture = self.capture(&mut api, &targets)?;
@@ -189,84 +190,98 @@ impl Run for Bundle {
             )
         });
         let path = output.write(files)?;
-        for (what, why) in &capture.errors {
-            cx.complain(&format!("WARNING! Not fully captured: {what}: {why}"));
+        for (source, reason) in &capture.errors {
+            cx.print_stderr(&format!("WARNING! Not fully captured: {source}: {reason}"));
         }
         cx.print(&format!("Success! Bundle written to: {}\n", path.display()))
     }
 }
 
-impl Bundle {
-    fn targets(&self, cx: &mut Context<'_>) -> Result<BTreeSet<Target>, Failure> {
-        let named = match self.target.as_slice() {
-            [] => Target::value_variants(),
-            named => named,
+impl DebugCommand {
+    fn selected_targets(
+        &self,
+        cx: &mut CommandContext<'_>,
+    ) -> Result<BTreeSet<DebugTarget>, CliError> {
+        let requested = match self.target.as_slice() {
+            [] => DebugTarget::value_variants(),
+            requested => requested,
         };
-        if self.target.contains(&Target::Pprof) {
-            cx.complain("The target pprof is ignored: Strongroom has no Go profiles.");
+        if self.target.contains(&DebugTarget::Pprof) {
+            cx.print_stderr("The target pprof is ignored: Strongroom has no Go profiles.");
         }
-        let mut targets: BTreeSet<_> = named.iter().copied().collect();
-        targets.remove(&Target::Pprof);
+        let mut targets: BTreeSet<_> = requested.iter().copied().collect();
+        targets.remove(&DebugTarget::Pprof);
         if targets.is_empty() {
-            return Err(Failure::Local("There is no target to capture".to_owned()));
+            return Err(CliError::Local("There is no target to capture".to_owned()));
         }
         Ok(targets)
     }
 
-    fn capture(&self, api: &mut Api, targets: &BTreeSet<Target>) -> Result<Capture, Failure> {
+    fn capture(
+        &self,
+        api: &mut CliClient,
+        targets: &BTreeSet<DebugTarget>,
+    ) -> Result<DebugCapture, CliError> {
         let interrupted = Arc::new(AtomicBool::new(false));
         // In this order: the second Ctrl-C exits.
         flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&interrupted))
             .and_then(|_| flag::register(SIGINT, Arc::clone(&interrupted)))
-            .map_err(|error| Failure::Local(format!("handling Ctrl-C failed: {error}")))?;
+            .map_err(|error| CliError::Local(format!("handling Ctrl-C failed: {error}")))?;
         let (mut log_api, stop) = (api.try_clone()?, CancellationToken::new());
-        let mut log = Log::default();
-        let has_log = targets.contains(&Target::Log);
-        let (mut capture, followed) = std::thread::scope(|scope| {
+        let mut log = CapturedLog::default();
+        let has_log = targets.contains(&DebugTarget::Log);
+        let (mut capture, log_result) = std::thread::scope(|scope| {
             let follow =
-                || monitor::follow(&mut log_api, "debug", &self.log_format, &mut log, &stop);
-            let following = has_log.then(|| scope.spawn(follow));
-            let capture = self.poll(api, targets, &interrupted);
+                || monitor::follow_log(&mut log_api, "debug", &self.log_format, &mut log, &stop);
+            let log_thread = has_log.then(|| scope.spawn(follow));
+            let capture = self.poll_targets(api, targets, &interrupted);
             stop.cancel();
-            (capture, following.map(|thread| thread.join()))
+            (capture, log_thread.map(|thread| thread.join()))
         });
-        match followed {
+        match log_result {
             None => return Ok(capture),
             Some(Ok(Ok(()))) => {}
-            Some(Ok(Err(error))) => drop(capture.errors.insert("sys/monitor", brief(&error))),
+            Some(Ok(Err(error))) => {
+                drop(capture.errors.insert("sys/monitor", one_line_error(&error)))
+            }
             Some(Err(panic)) => std::panic::resume_unwind(panic),
         }
         // A token in a line that was cut off would not be recognized.
-        let whole_lines = log.0.iter().rposition(|byte| *byte == b'\n');
-        log.0.truncate(whole_lines.map_or(0, |at| at + 1));
+        let last_newline = log.0.iter().rposition(|byte| *byte == b'\n');
+        log.0.truncate(last_newline.map_or(0, |index| index + 1));
         capture.files.insert("strongroom.log", log.0);
         Ok(capture)
     }
 
     /// Samples each target at its interval, from now until the duration has passed.
-    fn poll(&self, api: &mut Api, targets: &BTreeSet<Target>, interrupted: &AtomicBool) -> Capture {
-        let mut capture = Capture::default();
+    fn poll_targets(
+        &self,
+        api: &mut CliClient,
+        targets: &BTreeSet<DebugTarget>,
+        interrupted: &AtomicBool,
+    ) -> DebugCapture {
+        let mut capture = DebugCapture::default();
         let probes = PROBES
             .iter()
             .filter(|probe| targets.contains(&probe.target));
         let mut schedule: Vec<_> = probes.map(|probe| (probe, Duration::ZERO)).collect();
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let now = began.elapsed().min(self.duration);
-            for (probe, due) in schedule.iter_mut().filter(|(_, due)| *due <= now) {
-                let has_room = capture.sample(api, probe);
-                *due = if !has_room || probe.target == Target::Config {
+            let elapsed = started_at.elapsed().min(self.duration);
+            for (probe, due) in schedule.iter_mut().filter(|(_, due)| *due <= elapsed) {
+                let is_below_limit = capture.append_sample(api, probe);
+                *due = if !is_below_limit || probe.target == DebugTarget::Config {
                     Duration::MAX
-                } else if probe.target == Target::Metrics {
-                    now.max(*due + self.metrics_interval)
+                } else if probe.target == DebugTarget::Metrics {
+                    elapsed.max(*due + self.metrics_interval)
                 } else {
-                    now.max(*due + self.interval)
+                    elapsed.max(*due + self.interval)
                 };
             }
-            if now == self.duration || interrupted.load(Ordering::Relaxed) {
+            if elapsed == self.duration || interrupted.load(Ordering::Relaxed) {
                 break;
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(INTERRUPT_POLL_INTERVAL);
         }
         for samples in capture.files.values_mut() {
             samples.extend_from_slice(b"\n]\n");
@@ -275,15 +290,15 @@ impl Bundle {
     }
 }
 
-impl Capture {
+impl DebugCapture {
     /// Appends a sample to the probe's JSON array, which is left open. `false`: the file is full.
-    fn sample(&mut self, api: &mut Api, probe: &Probe) -> bool {
+    fn append_sample(&mut self, api: &mut CliClient, probe: &DebugProbe) -> bool {
         let mut sample = Map::new();
-        for (field, path) in probe.reads {
-            match read(api, path) {
+        for (field, path) in probe.endpoints {
+            match read_endpoint(api, path) {
                 Ok(Value::Object(fields)) if field.is_empty() => sample.extend(fields),
                 Ok(value) => drop(sample.insert((*field).to_owned(), value)),
-                Err(error) => drop(self.errors.insert(path, brief(&error))),
+                Err(error) => drop(self.errors.insert(path, one_line_error(&error))),
             }
         }
         if sample.is_empty() {
@@ -297,16 +312,17 @@ impl Capture {
         let file = self.files.entry(probe.file).or_default();
         file.extend_from_slice(if file.is_empty() { b"[\n" } else { b",\n" });
         file.extend_from_slice(format!("{:#}", Value::Object(sample)).as_bytes());
-        if file.len() >= MAX_FILE {
-            self.errors.insert(probe.file, full().to_string());
+        if file.len() >= MAX_FILE_BYTES {
+            self.errors
+                .insert(probe.file, size_limit_error().to_string());
         }
-        file.len() < MAX_FILE
+        file.len() < MAX_FILE_BYTES
     }
 }
 
 /// The `data` of the response, or all of it where there is no envelope.
-fn read(api: &mut Api, path: &str) -> Result<Value, ApiError> {
-    let statuses: &[&str] = match path {
+fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestError> {
+    let status_parameters: &[&str] = match path {
         "sys/health" => &[
             "standbycode",
             "drsecondarycode",
@@ -316,18 +332,18 @@ fn read(api: &mut Api, path: &str) -> Result<Value, ApiError> {
         ],
         _ => &[],
     };
-    let query = statuses
+    let query = status_parameters
         .iter()
         .map(|name| ((*name).to_owned(), "200".to_owned()));
-    let response = api.ask(Method::GET, path, &query.collect::<Vec<_>>())?;
+    let response = api.call_with_query(Method::GET, path, &query.collect::<Vec<_>>())?;
     let mut response = response.unwrap_or_default();
     let data = response.get_mut("data").filter(|data| data.is_object());
     Ok(data.map(Value::take).unwrap_or(response))
 }
 
 /// An error in one line.
-fn brief(error: &ApiError) -> String {
-    let text = if let ApiError::Status { status, errors, .. } = error {
+fn one_line_error(error: &CliRequestError) -> String {
+    let text = if let CliRequestError::Status { status, errors, .. } = error {
         format!(
             "{status}: {}",
             errors.as_deref().unwrap_or_default().join("; ")
@@ -338,21 +354,21 @@ fn brief(error: &ApiError) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn full() -> io::Error {
+fn size_limit_error() -> io::Error {
     io::Error::other(format!(
         "it has reached the limit of {} MiB",
-        MAX_FILE >> 20
+        MAX_FILE_BYTES >> 20
     ))
 }
 
-/// The log, up to [`MAX_FILE`] bytes.
+/// The log, up to [`MAX_FILE_BYTES`] bytes.
 #[derive(Default)]
-struct Log(Vec<u8>);
+struct CapturedLog(Vec<u8>);
 
-impl Write for Log {
+impl Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() >= MAX_FILE {
-            return Err(full());
+        if self.0.len() >= MAX_FILE_BYTES {
+            return Err(size_limit_error());
         }
         self.0.write(bytes)
     }

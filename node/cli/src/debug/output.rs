@@ -10,18 +10,18 @@ use std::{
 use flate2::{Compression, write::GzEncoder};
 use strongroom_base::clock;
 
-use crate::Failure;
+use crate::CliError;
 
-pub(super) struct Output {
+pub(super) struct DebugBundleWriter {
     path: PathBuf,
     /// `None` for a directory.
     archive: Option<File>,
 }
 
-impl Output {
+impl DebugBundleWriter {
     /// Creates it now, so that a wrong path is reported before the capture. Never replaces anything.
-    pub(super) fn create(mut path: PathBuf, compress: bool) -> Result<Self, Failure> {
-        if compress && stem(&path).is_none() {
+    pub(super) fn create(mut path: PathBuf, compress: bool) -> Result<Self, CliError> {
+        if compress && archive_stem(&path).is_none() {
             path.as_mut_os_string().push(".tar.gz");
         }
         let created = if compress {
@@ -29,7 +29,7 @@ impl Output {
         } else {
             DirBuilder::new().mode(0o700).create(&path).map(|()| None)
         };
-        let archive = created.map_err(|error| failed(&path, &error))?;
+        let archive = created.map_err(|error| write_error(&path, &error))?;
         Ok(Self { path, archive })
     }
 
@@ -37,12 +37,12 @@ impl Output {
     pub(super) fn write(
         self,
         mut files: impl Iterator<Item = (&'static str, String)>,
-    ) -> Result<PathBuf, Failure> {
+    ) -> Result<PathBuf, CliError> {
         let path = self.path;
         let written = match self.archive {
             Some(file) => {
-                let folder = stem(&path).unwrap_or("strongroom-debug");
-                archive(file, folder, files).inspect_err(|_| {
+                let folder = archive_stem(&path).unwrap_or("strongroom-debug");
+                write_archive(file, folder, files).inspect_err(|_| {
                     // The first error is the one to report.
                     let _ = fs::remove_file(&path);
                 })
@@ -51,13 +51,13 @@ impl Output {
                 create_file(&path.join(name))?.write_all(content.as_bytes())
             }),
         };
-        written.map_err(|error| failed(&path, &error))?;
+        written.map_err(|error| write_error(&path, &error))?;
         Ok(path)
     }
 }
 
 /// The file name without the extension of an archive, if it has one.
-fn stem(path: &Path) -> Option<&str> {
+fn archive_stem(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
     name.strip_suffix(".tar.gz")
         .or_else(|| name.strip_suffix(".tgz"))
@@ -71,7 +71,7 @@ fn create_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-fn archive(
+fn write_archive(
     file: File,
     folder: &str,
     files: impl Iterator<Item = (&'static str, String)>,
@@ -91,8 +91,8 @@ fn archive(
     tar.into_inner()?.finish()?.sync_all()
 }
 
-fn failed(path: &Path, error: &io::Error) -> Failure {
-    Failure::Local(format!(
+fn write_error(path: &Path, error: &io::Error) -> CliError {
+    CliError::Local(format!(
         "Error writing the bundle {}: {error}",
         path.display()
     ))

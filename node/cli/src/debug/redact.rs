@@ -3,20 +3,20 @@
 use serde_json::{Map, Value};
 
 /// The field of a sample that has the requests in flight.
-pub(super) const REQUESTS: &str = "in_flight_requests";
+pub(super) const REQUESTS_FIELD: &str = "in_flight_requests";
 const REDACTED: &str = "[redacted]";
 /// What the tokens of Vault and OpenBao start with.
 const TOKEN_PREFIXES: [&str; 6] = ["hvs.", "hvb.", "hvr.", "s.", "b.", "r."];
 /// Fewest random characters after the prefix.
-const TOKEN_LENGTH: usize = 24;
+const MIN_TOKEN_RANDOM_CHARS: usize = 24;
 /// A shorter custom token, such as a development server's `root`, is an ordinary word too.
-const SHORTEST_CUSTOM: usize = 8;
+const MIN_CUSTOM_TOKEN_LEN: usize = 8;
 
 /// `text` without `own_token`, anything in the form of a token, and credentials in URLs.
 pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
-    let text = match own_token.filter(|token| token.len() >= SHORTEST_CUSTOM) {
-        Some(token) => without_credentials(&text.replace(token, REDACTED)),
-        None => without_credentials(text),
+    let text = match own_token.filter(|token| token.len() >= MIN_CUSTOM_TOKEN_LEN) {
+        Some(token) => redact_url_credentials(&text.replace(token, REDACTED)),
+        None => redact_url_credentials(text),
     };
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
     let mut redacted = String::with_capacity(text.len());
@@ -29,32 +29,34 @@ pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
 
 /// Cuts the path of each request in flight after its mount or endpoint: the rest names a secret, a user or a token.
 pub(super) fn request_paths(sample: &mut Map<String, Value>) {
-    let requests = sample.get_mut(REQUESTS).and_then(Value::as_object_mut);
+    let requests = sample
+        .get_mut(REQUESTS_FIELD)
+        .and_then(Value::as_object_mut);
     for request in requests.into_iter().flat_map(Map::values_mut) {
         if let Some(Value::String(path)) = request.get_mut("request_path") {
             let is_system = path.starts_with("/v1/sys/") || path.starts_with("/v1/auth/");
-            let kept = if is_system { 3 } else { 2 };
-            if let Some((at, _)) = path.match_indices('/').nth(kept) {
-                path.replace_range(at + 1.., REDACTED);
+            let visible_segments = if is_system { 3 } else { 2 };
+            if let Some((index, _)) = path.match_indices('/').nth(visible_segments) {
+                path.replace_range(index + 1.., REDACTED);
             }
         }
     }
 }
 
 fn is_token(word: &str) -> bool {
-    let mut rests = TOKEN_PREFIXES.iter().filter_map(|prefix| {
+    let mut suffixes = TOKEN_PREFIXES.iter().filter_map(|prefix| {
         // The current prefixes are distinctive enough to be found inside a word.
         let (before, rest) = word.split_once(prefix)?;
         (before.is_empty() || prefix.starts_with("hv")).then_some(rest)
     });
-    rests.any(|rest| {
+    suffixes.any(|rest| {
         rest.split('.')
             .next()
-            .is_some_and(|random| random.len() >= TOKEN_LENGTH)
+            .is_some_and(|random| random.len() >= MIN_TOKEN_RANDOM_CHARS)
     })
 }
 
-fn without_credentials(text: &str) -> String {
+fn redact_url_credentials(text: &str) -> String {
     let mut pieces = text.split("://");
     let mut redacted = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {

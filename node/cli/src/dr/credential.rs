@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::made;
+use strongroom_kit::random;
 use zeroize::Zeroizing;
 
 use super::site::{self, ELECTION, Error, Site, retry, text};
@@ -32,7 +32,7 @@ const RULES: &[(&str, &[&str])] = &[
 
 /// A new name for the policy.
 pub(super) fn policy_name() -> Result<String, String> {
-    let id = made::uuid().map_err(|error| error.to_string())?;
+    let id = random::uuid().map_err(|error| error.to_string())?;
     Ok(format!("{PREFIX}{id}"))
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use strongroom_client::address::host_and_port;
 use url::{Host, Url};
 
-use crate::flag_values::parsed_duration;
+use crate::flag_values::parse_duration;
 
 /// `operator dr switchover`.
 #[derive(Args)]
@@ -36,7 +36,7 @@ pub struct Switchover {
     #[arg(long)]
     pub(super) check: bool,
     /// Refuse to start if the secondary is further behind than this.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub(super) max_lag: Duration,
     /// How long to retry or wait for each step.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = step_timeout)]
@@ -68,6 +68,6 @@ fn cluster_address(text: &str) -> Result<String, String> {
 }
 
 fn step_timeout(text: &str) -> Result<Duration, &'static str> {
-    let timeout = Some(parsed_duration(text)?).filter(|timeout| timeout.as_secs() > 0);
+    let timeout = Some(parse_duration(text)?).filter(|timeout| timeout.as_secs() > 0);
     timeout.ok_or("expected at least 1s")
 }

@@ -13,8 +13,8 @@ use clap::Subcommand;
 
 use self::{flags::Switchover, status::Status};
 use super::{
-    Context, Failure,
-    options::{OnServer, Run, WithFormat},
+    CliError, CommandContext,
+    options::{RunCommand, WithFormat, WithServer},
 };
 
 /// `operator dr …`.
@@ -25,7 +25,7 @@ pub enum Dr {
     /// No token is required. The exit code is 0 if replication is healthy or disabled. It is 2 if a peer is disconnected, there is no peer
     /// or no complete copy, or replication reports an error.
     #[command(after_help = "Example:\n  $ strongroom operator dr status")]
-    Status(OnServer<WithFormat<Status>>),
+    Status(WithServer<WithFormat<Status>>),
     /// Swap the roles of the primary and a secondary without losing a write.
     ///
     /// Run it against a node of the primary, with a token that has sudo. It checks both clusters, demotes the primary, waits until the secondary has
@@ -34,11 +34,11 @@ pub enum Dr {
     #[command(after_help = "Examples:
   $ strongroom operator dr switchover -secondary-address=https://dr.example.com:8200 -check
   $ strongroom operator dr switchover -secondary-address=https://dr.example.com:8200")]
-    Switchover(OnServer<Switchover>),
+    Switchover(WithServer<Switchover>),
 }
 
-impl Run for Dr {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for Dr {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Status(command) => command.run(cx),
             Self::Switchover(command) => command.run(cx),

@@ -26,7 +26,7 @@ use super::{
     site::{self, ELECTION, Error, Site, retry},
     steps,
 };
-use crate::Context;
+use crate::CommandContext;
 
 /// How many times a switchover can wait for `-timeout`.
 const STEPS: u32 = 6;
@@ -65,7 +65,7 @@ fn phase(old: &DrStatus, new: &DrStatus) -> Phase {
 
 /// One run. Errors are complete messages for the operator.
 pub(super) struct Session<'s, 'c> {
-    pub(super) cx: &'s mut Context<'c>,
+    pub(super) cx: &'s mut CommandContext<'c>,
     pub(super) flags: Switchover,
     pub(super) old: Site,
     pub(super) new: Site,
@@ -506,6 +506,6 @@ impl Session<'_, '_> {
     }
 
     fn warn(&mut self, warning: &str) {
-        self.cx.complain(&format!("Warning: {warning}"));
+        self.cx.print_stderr(&format!("Warning: {warning}"));
     }
 }

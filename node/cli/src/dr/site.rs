@@ -12,10 +12,10 @@ use std::{
 use http::{Method, StatusCode};
 use serde::Deserialize as _;
 use serde_json::Value;
-use strongroom_client::ClientError;
+use strongroom_client::HttpClientError;
 use strongroom_core::ports::replication::DrStatus;
 
-use crate::api::{Api, ApiError};
+use crate::api::{CliClient, CliRequestError};
 
 pub(super) const STATUS: &str = "sys/replication/dr/status";
 pub(super) const DEMOTE: &str = "sys/replication/dr/primary/demote";
@@ -85,12 +85,12 @@ impl fmt::Display for Error {
     }
 }
 
-impl From<ApiError> for Error {
-    fn from(error: ApiError) -> Self {
+impl From<CliRequestError> for Error {
+    fn from(error: CliRequestError) -> Self {
         let is_unsent = matches!(
             &error,
-            ApiError::Client {
-                source: ClientError::Connect { .. },
+            CliRequestError::Client {
+                source: HttpClientError::Connect { .. },
                 ..
             }
         );
@@ -104,7 +104,7 @@ impl From<ApiError> for Error {
             None if is_unsent => Outcome::NotExecuted,
             Some(_) | None => Outcome::Unknown,
         };
-        let text = if let ApiError::Status {
+        let text = if let CliRequestError::Status {
             url,
             status,
             errors: Some(errors),
@@ -122,23 +122,23 @@ impl From<ApiError> for Error {
 
 /// A cluster's API.
 pub(super) struct Site {
-    api: Api,
+    api: CliClient,
     pub(super) address: String,
 }
 
 impl Site {
-    pub(super) fn new(mut api: Api) -> Self {
-        api.without_wrapping();
-        api.without_namespace();
-        api.without_retries();
+    pub(super) fn new(mut api: CliClient) -> Self {
+        api.disable_wrapping();
+        api.clear_namespace();
+        api.disable_retries();
         let address = api.address().to_owned();
         Self { api, address }
     }
 
-    fn using(&mut self, token: Option<&str>) -> &mut Api {
+    fn using(&mut self, token: Option<&str>) -> &mut CliClient {
         match token {
             Some(token) => self.api.set_token(token.to_owned().into()),
-            None => self.api.without_token(),
+            None => self.api.clear_token(),
         }
         &mut self.api
     }
@@ -161,7 +161,10 @@ impl Site {
 
     pub(super) fn list(&mut self, token: &str, path: &str) -> Result<Vec<String>, Error> {
         let query = [("list".to_owned(), "true".to_owned())];
-        match self.using(Some(token)).ask(Method::GET, path, &query) {
+        match self
+            .using(Some(token))
+            .call_with_query(Method::GET, path, &query)
+        {
             Ok(response) => Ok(strings(response.unwrap_or_default().pointer("/data/keys"))),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
             Err(error) => Err(error.into()),

@@ -7,10 +7,10 @@ use strongroom_core::ports::replication::{DrConnection, DrMode, DrStatus};
 
 use super::site::{HIDDEN_STATUS, STATUS, parse_status};
 use crate::{
-    Context, Failure,
-    options::Run,
-    output::{Format, key_values, plain, table},
-    secret,
+    CliError, CommandContext,
+    options::RunCommand,
+    output::{OutputFormat, display_value, render_key_values, render_table},
+    response,
 };
 
 const CONTEXT: &str = "Error reading the DR replication status";
@@ -46,37 +46,37 @@ const OF_PEER: &[(&str, &str)] = &[
 #[derive(Args)]
 pub struct Status {}
 
-impl Run for Status {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for Status {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        api.without_token();
-        api.without_wrapping();
-        api.without_namespace();
+        api.clear_token();
+        api.disable_wrapping();
+        api.clear_namespace();
         let response = api.get(STATUS).map_err(|error| {
             if error.status() == Some(StatusCode::NOT_FOUND) {
-                Failure::Remote(format!(
+                CliError::Remote(format!(
                     "{CONTEXT}: the server returned 404; {HIDDEN_STATUS}"
                 ))
             } else {
-                error.during(CONTEXT)
+                error.with_context(CONTEXT)
             }
         })?;
         let response = response.unwrap_or_default();
         let status =
-            parse_status(&response).map_err(|why| Failure::Remote(format!("{CONTEXT}: {why}")))?;
+            parse_status(&response).map_err(|why| CliError::Remote(format!("{CONTEXT}: {why}")))?;
         let data = response.get("data").unwrap_or(&Value::Null);
-        if cx.format == Format::Table {
+        if cx.format == OutputFormat::Table {
             cx.print(&render(status.mode, data))?;
         } else {
-            secret::print_structured(cx, data)?;
+            response::print_structured(cx, data)?;
         }
         if status.former_primary_unconfirmed {
-            cx.complain(
+            cx.print_stderr(
                 "Warning: the former primary has not confirmed that it has stopped serving clients.",
             );
         }
         for peer in status.secondaries.iter().filter(|it| it.has_weaker_seal) {
-            cx.complain(&format!(
+            cx.print_stderr(&format!(
                 "Warning: the secondary {:?} has a weaker seal than this cluster: its data can be opened without an HSM.",
                 peer.node_id
             ));
@@ -85,7 +85,7 @@ impl Run for Status {
         if problems.is_empty() {
             return Ok(());
         }
-        Err(Failure::Remote(format!(
+        Err(CliError::Remote(format!(
             "DR replication is not healthy:\n  * {}",
             problems.join("\n  * ")
         )))
@@ -94,7 +94,10 @@ impl Run for Status {
 
 fn render(mode: DrMode, data: &Value) -> String {
     let field = |of: &Value, name: &str| {
-        let text = of.get(name).map(plain).filter(|text| !text.is_empty());
+        let text = of
+            .get(name)
+            .map(display_value)
+            .filter(|text| !text.is_empty());
         text.unwrap_or_else(|| "n/a".to_owned())
     };
     let more: &[(&str, &str)] = match mode {
@@ -118,9 +121,9 @@ fn render(mode: DrMode, data: &Value) -> String {
         }
     }
     if rows.len() == 1 {
-        return key_values(&summary);
+        return render_key_values(&summary);
     }
-    format!("{}\n{}", key_values(&summary), table(&rows))
+    format!("{}\n{}", render_key_values(&summary), render_table(&rows))
 }
 
 /// `None`: the secondary can be promoted without `force`.

@@ -9,25 +9,27 @@ use signal_hook::{
 use zeroize::Zeroizing;
 
 use super::{flags::Switchover, session::Session, site::Site};
-use crate::{Context, Failure, api::Api, connection::ServerOptions, options::Run};
+use crate::{
+    CliError, CommandContext, api::CliClient, connection::ServerOptions, options::RunCommand,
+};
 
-impl Run for Switchover {
-    fn run(mut self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for Switchover {
+    fn run(mut self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         if cx.server.output_curl_string || cx.server.output_policy {
             let why =
                 "A switchover does not support -output-curl-string or -output-policy; use -check";
-            return Err(Failure::Local(why.to_owned()));
+            return Err(CliError::Local(why.to_owned()));
         }
         let old = cx.api()?;
         let caller = old.token().map(|token| Zeroizing::new(token.to_owned()));
         let caller = caller.ok_or_else(|| {
-            Failure::Local("A switchover requires a token of the primary".to_owned())
+            CliError::Local("A switchover requires a token of the primary".to_owned())
         })?;
         let given = self.dr_token.take();
-        let given = given.map(|token| cx.secret(Some(token), "DR token"));
+        let given = given.map(|token| cx.secret_or_prompt(Some(token), "DR token"));
         let given = given
             .transpose()
-            .map_err(|error| Failure::Local(format!("Error reading -dr-token: {error}")))?;
+            .map_err(|error| CliError::Local(format!("Error reading -dr-token: {error}")))?;
         let given = given.map(|token| Zeroizing::new(token.trim().to_owned()));
         // Empty values override the environment, which describes the primary.
         let options = ServerOptions {
@@ -38,7 +40,7 @@ impl Run for Switchover {
             must_verify: true,
             ..cx.server.clone()
         };
-        let new = Api::new(&options, cx.environment)?;
+        let new = CliClient::new(&options, cx.environment)?;
         let mut session = Session {
             cx,
             flags: self,
@@ -52,14 +54,15 @@ impl Run for Switchover {
         };
         let outcome = session.run();
         session.delete_policies();
-        outcome.map_err(Failure::Remote)
+        outcome.map_err(CliError::Remote)
     }
 }
 
 /// A flag that the first signal sets. A second Ctrl-C ends the process.
-fn catch_signals() -> Result<Arc<AtomicBool>, Failure> {
+fn catch_signals() -> Result<Arc<AtomicBool>, CliError> {
     let interrupted = Arc::new(AtomicBool::new(false));
-    let failed = |error: std::io::Error| Failure::Local(format!("Error handling signals: {error}"));
+    let failed =
+        |error: std::io::Error| CliError::Local(format!("Error handling signals: {error}"));
     flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&interrupted)).map_err(failed)?;
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         flag::register(signal, Arc::clone(&interrupted)).map_err(failed)?;

@@ -5,40 +5,42 @@ use http::Method;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::{Named, Place, nothing_at, path_heading, read, section};
+use super::{
+    KvPathArgs, KvSecretLocation, not_found_error, path_heading, read_secret, render_section,
+};
 use crate::{
-    Context, Failure,
-    api::Api,
-    flag_values::{duration, key_value},
-    logical::{deleted, written},
-    options::{OnServer, Run, WithFormat, given},
-    output::Format,
-    secret,
+    CliError, CommandContext,
+    api::CliClient,
+    flag_values::{parse_key_value, validate_duration},
+    logical::{print_delete_result, print_write_result},
+    options::{RunCommand, WithFormat, WithServer, flags_to_body},
+    output::OutputFormat,
+    response,
 };
 
 /// `kv metadata …`.
 #[derive(Subcommand)]
-pub enum Metadata {
+pub enum KvMetadataCommand {
     /// Permanently delete a secret's metadata and all its versions.
-    Delete(OnServer<Delete>),
+    Delete(WithServer<KvMetadataDeleteCommand>),
     /// Print a secret's metadata and version history.
-    Get(OnServer<WithFormat<Get>>),
+    Get(WithServer<WithFormat<KvMetadataGetCommand>>),
     /// Update individual metadata fields of a secret.
     ///
     /// Omitted fields are unchanged.
     #[command(
         after_help = "Example:\n  $ strongroom kv metadata patch -mount=kv -custom-metadata=owner=ops app"
     )]
-    Patch(OnServer<WithFormat<Patch>>),
+    Patch(WithServer<WithFormat<KvMetadataPatchCommand>>),
     /// Create or update a secret's metadata.
     #[command(
         after_help = "Example:\n  $ strongroom kv metadata put -mount=kv -max-versions=5 -delete-version-after=3h25m19s app"
     )]
-    Put(OnServer<WithFormat<Put>>),
+    Put(WithServer<WithFormat<KvMetadataPutCommand>>),
 }
 
-impl Run for Metadata {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvMetadataCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Delete(command) => command.run(cx),
             Self::Get(command) => command.run(cx),
@@ -49,52 +51,56 @@ impl Run for Metadata {
 }
 
 /// The server, and the path of a secret's metadata.
-fn locate(cx: &Context<'_>, named: &Named) -> Result<(Api, String), Failure> {
+fn resolve_metadata_path(
+    cx: &CommandContext<'_>,
+    path_args: &KvPathArgs,
+) -> Result<(CliClient, String), CliError> {
     let mut api = cx.api()?;
-    let place: Place = named.locate(&mut api)?;
-    if !place.versioned {
-        return Err(Failure::Local(
+    let location: KvSecretLocation = path_args.locate(&mut api)?;
+    if !location.is_versioned {
+        return Err(CliError::Local(
             "Metadata not supported on KV Version 1".to_owned(),
         ));
     }
-    Ok((api, place.path("metadata")))
+    Ok((api, location.api_path("metadata")))
 }
 
 /// `kv metadata delete`.
 #[derive(Args)]
-pub struct Delete {
+pub struct KvMetadataDeleteCommand {
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Delete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (mut api, path) = locate(cx, &self.named)?;
-        let answer = api.call(Method::DELETE, &path, None);
-        deleted(cx, &path, answer)
+impl RunCommand for KvMetadataDeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let response = api.call(Method::DELETE, &path, None);
+        print_delete_result(cx, &path, response)
     }
 }
 
 /// `kv metadata get`.
 #[derive(Args)]
-pub struct Get {
+pub struct KvMetadataGetCommand {
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Get {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (mut api, path) = locate(cx, &self.named)?;
-        let mut answer = read(&mut api, &path, None)?.ok_or_else(|| nothing_at(&path))?;
-        if cx.format != Format::Table {
-            return secret::print(cx, &answer);
+impl RunCommand for KvMetadataGetCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let mut response =
+            read_secret(&mut api, &path, None)?.ok_or_else(|| not_found_error(&path))?;
+        if cx.format != OutputFormat::Table {
+            return response::print(cx, &response);
         }
-        secret::print_warnings(cx, &answer);
-        let metadata = answer.get_mut("data").and_then(Value::as_object_mut);
+        response::print_warnings(cx, &response);
+        let metadata = response.get_mut("data").and_then(Value::as_object_mut);
         let mut metadata = metadata.map(std::mem::take).unwrap_or_default();
         let versions = metadata.remove("versions");
         let mut text = path_heading("Metadata Path", &path);
-        text.push_str(&section("Metadata", &Value::Object(metadata)));
+        text.push_str(&render_section("Metadata", &Value::Object(metadata)));
         let mut versions: Vec<(u64, &Value)> = versions
             .as_ref()
             .and_then(Value::as_object)
@@ -105,7 +111,7 @@ impl Run for Get {
         versions.sort_by_key(|(number, _)| *number);
         for (number, version) in versions {
             text.push('\n');
-            text.push_str(&section(&format!("Version {number}"), version));
+            text.push_str(&render_section(&format!("Version {number}"), version));
         }
         cx.print(&text)
     }
@@ -113,31 +119,31 @@ impl Run for Get {
 
 /// Settings of a secret. Serialised they are the request's body.
 #[derive(Args, Serialize)]
-struct Settings {
+struct KvMetadataArgs {
     /// Require check-and-set (-cas) for every write to the secret.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     cas_required: Option<bool>,
     /// Time after which a new version is deleted [default: the mount's setting].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     delete_version_after: Option<String>,
     /// Number of versions to keep [default: the mount's setting].
     #[arg(long, value_name = "NUMBER")]
     max_versions: Option<u64>,
     /// Custom metadata to set; can be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     #[serde(skip)]
     custom_metadata: Vec<(String, String)>,
 }
 
-impl Settings {
+impl KvMetadataArgs {
     /// `removed` are names of custom metadata that are to go.
-    fn body(self, removed: Vec<String>) -> Value {
-        let mut body = given(&self);
+    fn into_body(self, removed_keys: Vec<String>) -> Value {
+        let mut body = flags_to_body(&self);
         let custom = self.custom_metadata.into_iter();
         let mut custom: Map<String, Value> = custom
             .map(|(name, value)| (name, Value::from(value)))
             .collect();
-        custom.extend(removed.into_iter().map(|name| (name, Value::Null)));
+        custom.extend(removed_keys.into_iter().map(|name| (name, Value::Null)));
         if let Some(body) = body.as_object_mut().filter(|_| !custom.is_empty()) {
             body.insert("custom_metadata".to_owned(), Value::Object(custom));
         }
@@ -147,38 +153,42 @@ impl Settings {
 
 /// `kv metadata put`.
 #[derive(Args)]
-pub struct Put {
+pub struct KvMetadataPutCommand {
     #[command(flatten)]
-    settings: Settings,
+    settings: KvMetadataArgs,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Put {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (mut api, path) = locate(cx, &self.named)?;
-        let answer = api.call(Method::PUT, &path, Some(&self.settings.body(Vec::new())));
-        written(cx, &path, answer)
+impl RunCommand for KvMetadataPutCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let response = api.call(
+            Method::PUT,
+            &path,
+            Some(&self.settings.into_body(Vec::new())),
+        );
+        print_write_result(cx, &path, response)
     }
 }
 
 /// `kv metadata patch`.
 #[derive(Args)]
-pub struct Patch {
+pub struct KvMetadataPatchCommand {
     #[command(flatten)]
-    settings: Settings,
+    settings: KvMetadataArgs,
     /// Custom metadata key to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Patch {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let (mut api, path) = locate(cx, &self.named)?;
-        let body = self.settings.body(self.remove_custom_metadata);
-        let answer = api.call(Method::PATCH, &path, Some(&body));
-        written(cx, &path, answer)
+impl RunCommand for KvMetadataPatchCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let body = self.settings.into_body(self.remove_custom_metadata);
+        let response = api.call(Method::PATCH, &path, Some(&body));
+        print_write_result(cx, &path, response)
     }
 }

@@ -8,68 +8,68 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use self::{
-    metadata::Metadata,
-    versions::{Delete, Destroy, Rollback, Undelete},
+    metadata::KvMetadataCommand,
+    versions::{KvDeleteCommand, KvDestroyCommand, KvRollbackCommand, KvUndeleteCommand},
 };
 use super::{
-    Context, Failure,
-    api::Api,
-    logical::{self, or_nothing, pairs, sanitize},
-    mounts::{self, Kind},
-    options::{OnServer, Run, WithField, WithFormat},
-    output::{Format, heading, key_values, plain},
-    secret,
+    CliError, CommandContext,
+    api::CliClient,
+    logical::{self, ignore_not_found, parse_pairs, sanitize_path},
+    mounts::{self, MountCommandKind},
+    options::{RunCommand, WithField, WithFormat, WithServer},
+    output::{OutputFormat, display_value, render_heading, render_key_values},
+    response,
 };
 
 /// `kv …`.
 #[derive(Subcommand)]
-pub enum Kv {
+pub enum KvCommand {
     /// Delete a secret, or versions of it.
     ///
     /// In KV version 2 this is a soft delete, which "strongroom kv undelete" reverses. The command also succeeds if the secret does not
     /// exist.
     #[command(after_help = "Example:\n  $ strongroom kv delete -mount=kv app")]
-    Delete(OnServer<WithFormat<Delete>>),
+    Delete(WithServer<WithFormat<KvDeleteCommand>>),
     /// Permanently destroy versions of a secret.
     #[command(after_help = "Example:\n  $ strongroom kv destroy -mount=kv -versions=1,2 app")]
-    Destroy(OnServer<WithFormat<Destroy>>),
+    Destroy(WithServer<WithFormat<KvDestroyCommand>>),
     /// Upgrade a KV version 1 mount to version 2.
     #[command(after_help = "Example:\n  $ strongroom kv enable-versioning kv")]
-    EnableVersioning(OnServer<WithFormat<EnableVersioning>>),
+    EnableVersioning(WithServer<WithFormat<KvEnableVersioningCommand>>),
     /// Read a secret.
     #[command(
         after_help = "Example:\n  $ strongroom kv get -mount=kv app\n  $ strongroom kv get kv/app"
     )]
-    Get(OnServer<WithField<Get>>),
+    Get(WithServer<WithField<KvGetCommand>>),
     /// List secrets.
     ///
     /// Keys that end in a slash are folders.
     #[command(after_help = "Example:\n  $ strongroom kv list kv/")]
-    List(OnServer<WithFormat<List>>),
+    List(WithServer<WithFormat<KvListCommand>>),
     /// Read and change the metadata of secrets.
     #[command(subcommand)]
-    Metadata(Metadata),
+    Metadata(KvMetadataCommand),
     /// Update individual fields of a secret.
     ///
     /// Requires KV version 2. Pass data as for "strongroom kv put".
     #[command(after_help = "Example:\n  $ strongroom kv patch -mount=kv app password=y")]
-    Patch(OnServer<WithField<Patch>>),
+    Patch(WithServer<WithField<KvPatchCommand>>),
     /// Write a secret, replacing all its fields.
     ///
     /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
     /// reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom kv put -mount=kv app password=x")]
-    Put(OnServer<WithField<Put>>),
+    Put(WithServer<WithField<KvPutCommand>>),
     /// Restore an earlier version of a secret as a new version.
     #[command(after_help = "Example:\n  $ strongroom kv rollback -mount=kv -version=2 app")]
-    Rollback(OnServer<WithField<Rollback>>),
+    Rollback(WithServer<WithField<KvRollbackCommand>>),
     /// Restore deleted versions of a secret.
     #[command(after_help = "Example:\n  $ strongroom kv undelete -mount=kv -versions=3 app")]
-    Undelete(OnServer<WithFormat<Undelete>>),
+    Undelete(WithServer<WithFormat<KvUndeleteCommand>>),
 }
 
-impl Run for Kv {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Delete(command) => command.run(cx),
             Self::Destroy(command) => command.run(cx),
@@ -87,7 +87,7 @@ impl Run for Kv {
 
 /// Which secret, as one types it.
 #[derive(Args)]
-struct Named {
+struct KvPathArgs {
     /// Mount path of the KV engine; PATH is then relative to it.
     ///
     /// Without this flag, PATH includes the mount path.
@@ -97,224 +97,254 @@ struct Named {
     path: String,
 }
 
-impl Named {
-    fn locate(&self, api: &mut Api) -> Result<Place, Failure> {
+impl KvPathArgs {
+    fn locate(&self, api: &mut CliClient) -> Result<KvSecretLocation, CliError> {
         locate(api, self.mount.as_deref(), &self.path)
     }
 }
 
 /// Where a secret is.
-struct Place {
+struct KvSecretLocation {
     /// As typed, for messages.
-    shown: String,
+    display_path: String,
     mount: String,
-    below: String,
+    relative_path: String,
     /// The store keeps versions.
-    versioned: bool,
+    is_versioned: bool,
 }
 
-impl Place {
+impl KvSecretLocation {
     /// The path to use; `part` is `data`, `metadata` and so on, which only stores with versions have.
-    fn path(&self, part: &str) -> String {
-        let part = if self.versioned { part } else { "" };
-        let pieces = [self.mount.as_str(), part, self.below.as_str()];
-        let pieces: Vec<&str> = pieces
+    fn api_path(&self, prefix: &str) -> String {
+        let prefix = if self.is_versioned { prefix } else { "" };
+        let segments = [self.mount.as_str(), prefix, self.relative_path.as_str()];
+        let segments: Vec<&str> = segments
             .into_iter()
-            .filter(|piece| !piece.is_empty())
+            .filter(|segment| !segment.is_empty())
             .collect();
-        pieces.join("/")
+        segments.join("/")
     }
 }
 
 /// Asks where the mount of a path ends and of which version it is.
-fn locate(api: &mut Api, mount: Option<&str>, path: &str) -> Result<Place, Failure> {
-    let named = mount.map(sanitize);
-    let shown = sanitize(path);
-    let asked = named.as_deref().unwrap_or(&shown);
-    let answer = match api.prepare(&format!("sys/internal/ui/mounts/{asked}")) {
-        Ok(answer) => answer.unwrap_or_default(),
+fn locate(
+    api: &mut CliClient,
+    mount: Option<&str>,
+    path: &str,
+) -> Result<KvSecretLocation, CliError> {
+    let explicit_mount = mount.map(sanitize_path);
+    let display_path = sanitize_path(path);
+    let lookup_path = explicit_mount.as_deref().unwrap_or(&display_path);
+    let response = match api.get_preflight(&format!("sys/internal/ui/mounts/{lookup_path}")) {
+        Ok(response) => response.unwrap_or_default(),
         // A server without that path has only stores without versions.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            return Ok(Place {
-                below: shown.clone(),
-                shown,
-                mount: named.unwrap_or_default(),
-                versioned: false,
+            return Ok(KvSecretLocation {
+                relative_path: display_path.clone(),
+                display_path,
+                mount: explicit_mount.unwrap_or_default(),
+                is_versioned: false,
             });
         }
-        Err(error) => return Err(error.during("")),
+        Err(error) => return Err(error.with_context("")),
     };
-    let mount = answer
+    let mount = response
         .pointer("/data/path")
         .and_then(Value::as_str)
-        .map(sanitize)
-        .ok_or_else(|| Failure::Remote("the server did not return the mount path".to_owned()))?;
-    let version = answer.pointer("/data/options/version");
-    let below = match &named {
-        Some(_) => shown.clone(),
-        None => shown.strip_prefix(&mount).map(sanitize).unwrap_or_default(),
+        .map(sanitize_path)
+        .ok_or_else(|| CliError::Remote("the server did not return the mount path".to_owned()))?;
+    let version = response.pointer("/data/options/version");
+    let relative_path = match &explicit_mount {
+        Some(_) => display_path.clone(),
+        None => display_path
+            .strip_prefix(&mount)
+            .map(sanitize_path)
+            .unwrap_or_default(),
     };
-    Ok(Place {
-        shown,
+    Ok(KvSecretLocation {
+        display_path,
         mount,
-        below,
-        versioned: version.is_some_and(|version| plain(version) == "2"),
+        relative_path,
+        is_versioned: version.is_some_and(|version| display_value(version) == "2"),
     })
 }
 
 /// Reads a secret, or one version of it; `None` if there is none.
-fn read(api: &mut Api, path: &str, version: Option<u64>) -> Result<Option<Value>, Failure> {
+fn read_secret(
+    api: &mut CliClient,
+    path: &str,
+    version: Option<u64>,
+) -> Result<Option<Value>, CliError> {
     let version = version.filter(|version| *version > 0);
     let query = version.map(|version| ("version".to_owned(), version.to_string()));
     let query: Vec<_> = query.into_iter().collect();
-    or_nothing(api.ask(Method::GET, path, &query))
-        .map_err(|error| error.during(&format!("Error reading {path}")))
+    ignore_not_found(api.call_with_query(Method::GET, path, &query))
+        .map_err(|error| error.with_context(&format!("Error reading {path}")))
 }
 
-fn nothing_at(path: &str) -> Failure {
-    Failure::Remote(format!("No value found at {path}"))
+fn not_found_error(path: &str) -> CliError {
+    CliError::Remote(format!("No value found at {path}"))
 }
 
 /// `kv get`.
 #[derive(Args)]
-pub struct Get {
+pub struct KvGetCommand {
     /// Version to read; KV version 2 only [default: the latest].
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Get {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvGetCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        let path = place.path("data");
-        let version = self.version.filter(|_| place.versioned);
-        let answer = read(&mut api, &path, version)?.ok_or_else(|| nothing_at(&path))?;
-        if is_wrapped(&answer) {
-            return secret::print(cx, &answer);
+        let location = self.named.locate(&mut api)?;
+        let path = location.api_path("data");
+        let version = self.version.filter(|_| location.is_versioned);
+        let response =
+            read_secret(&mut api, &path, version)?.ok_or_else(|| not_found_error(&path))?;
+        if is_wrapped(&response) {
+            return response::print(cx, &response);
         }
-        if place.versioned {
-            return show_version(cx, &path, &answer);
+        if location.is_versioned {
+            return print_version(cx, &path, &response);
         }
-        if cx.format != Format::Table || cx.field.is_some() {
-            return secret::print(cx, &answer);
+        if cx.format != OutputFormat::Table || cx.field.is_some() {
+            return response::print(cx, &response);
         }
-        secret::print_warnings(cx, &answer);
-        cx.print(&section("Data", answer.get("data").unwrap_or(&Value::Null)))
+        response::print_warnings(cx, &response);
+        cx.print(&render_section(
+            "Data",
+            response.get("data").unwrap_or(&Value::Null),
+        ))
     }
 }
 
-fn is_wrapped(answer: &Value) -> bool {
-    answer.get("wrap_info").is_some_and(Value::is_object)
+fn is_wrapped(response: &Value) -> bool {
+    response.get("wrap_info").is_some_and(Value::is_object)
 }
 
-fn show_version(cx: &mut Context<'_>, path: &str, answer: &Value) -> Result<(), Failure> {
-    let inner = |name| answer.pointer(name).filter(|part| part.is_object());
-    let (data, metadata) = (inner("/data/data"), inner("/data/metadata"));
+fn print_version(
+    cx: &mut CommandContext<'_>,
+    path: &str,
+    response: &Value,
+) -> Result<(), CliError> {
+    let object_at = |name| response.pointer(name).filter(|part| part.is_object());
+    let (data, metadata) = (object_at("/data/data"), object_at("/data/metadata"));
     if let Some(field) = cx.field.clone() {
-        let data = data.ok_or_else(|| Failure::Remote(format!("No data found at {path}")))?;
+        let data = data.ok_or_else(|| CliError::Remote(format!("No data found at {path}")))?;
         return match data.get(&field) {
-            Some(value) => secret::print_value(cx, value),
-            None => Err(Failure::Local(format!(
+            Some(value) => response::print_value(cx, value),
+            None => Err(CliError::Local(format!(
                 "Field {field:?} not present in map"
             ))),
         };
     }
-    if cx.format != Format::Table {
-        return secret::print(cx, answer);
+    if cx.format != OutputFormat::Table {
+        return response::print(cx, response);
     }
-    secret::print_warnings(cx, answer);
+    response::print_warnings(cx, response);
     let mut text = path_heading("Secret Path", path);
     if let Some(metadata) = metadata {
-        text.push_str(&section("Metadata", metadata));
+        text.push_str(&render_section("Metadata", metadata));
         text.push('\n');
     }
     if let Some(data) = data {
-        text.push_str(&section("Data", data));
+        text.push_str(&render_section("Data", data));
     }
     cx.print(&text)
 }
 
 fn path_heading(title: &str, path: &str) -> String {
-    format!("{}{path}\n\n", heading(title, path.chars().count()))
+    format!("{}{path}\n\n", render_heading(title, path.chars().count()))
 }
 
 /// A heading and the fields of an object, sorted.
-fn section(title: &str, object: &Value) -> String {
+fn render_section(title: &str, object: &Value) -> String {
     let mut fields: Vec<(String, String)> = object
         .as_object()
         .into_iter()
         .flatten()
-        .map(|(name, value)| (name.clone(), secret::shown(name, value)))
+        .map(|(name, value)| (name.clone(), response::display_field_value(name, value)))
         .collect();
     fields.sort();
     // As wide as the line under the heading would be if the longest key were in it.
     let longest = fields.iter().map(|(name, _)| name.chars().count()).max();
     let width = longest.unwrap_or(0) + "    Value".len();
-    format!("{}{}", heading(title, width), key_values(&fields))
+    format!(
+        "{}{}",
+        render_heading(title, width),
+        render_key_values(&fields)
+    )
 }
 
 /// What the server says of a version that was written.
-fn show_written(cx: &mut Context<'_>, path: &str, answer: &Value) -> Result<(), Failure> {
-    if cx.field.is_some() || cx.format != Format::Table || is_wrapped(answer) {
-        return secret::print(cx, answer);
+fn print_written_version(
+    cx: &mut CommandContext<'_>,
+    path: &str,
+    response: &Value,
+) -> Result<(), CliError> {
+    if cx.field.is_some() || cx.format != OutputFormat::Table || is_wrapped(response) {
+        return response::print(cx, response);
     }
-    secret::print_warnings(cx, answer);
-    let metadata = answer.get("data").unwrap_or(&Value::Null);
-    cx.print(&(path_heading("Secret Path", path) + &section("Metadata", metadata)))
+    response::print_warnings(cx, response);
+    let metadata = response.get("data").unwrap_or(&Value::Null);
+    cx.print(&(path_heading("Secret Path", path) + &render_section("Metadata", metadata)))
 }
 
 /// `kv put`.
 #[derive(Args)]
-pub struct Put {
+pub struct KvPutCommand {
     /// Check-and-set: write only if this is the current version, or with 0, only if the secret does not exist.
     ///
     /// KV version 2 only.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     cas: Option<i64>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
 
-impl Run for Put {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let data = some_pairs(cx, &self.data)?;
+impl RunCommand for KvPutCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let data = parse_required_pairs(cx, &self.data)?;
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        let path = place.path("data");
-        if !place.versioned {
-            return logical::put(cx, &mut api, &path, &Value::Object(data));
+        let location = self.named.locate(&mut api)?;
+        let path = location.api_path("data");
+        if !location.is_versioned {
+            return logical::write_and_print(cx, &mut api, &path, &Value::Object(data));
         }
         let cas = self.cas.filter(|cas| *cas >= 0);
-        let answer = api.call(Method::PUT, &path, Some(&version(&data, cas)));
-        let answer = answer
-            .map_err(|error| error.during(&format!("Error writing data to {path}")))?
+        let response = api.call(Method::PUT, &path, Some(&write_body(&data, cas)));
+        let response = response
+            .map_err(|error| error.with_context(&format!("Error writing data to {path}")))?
             .unwrap_or_default();
-        show_written(cx, &path, &answer)
+        print_written_version(cx, &path, &response)
     }
 }
 
-fn some_pairs(cx: &mut Context<'_>, data: &[String]) -> Result<Map<String, Value>, Failure> {
+fn parse_required_pairs(
+    cx: &mut CommandContext<'_>,
+    data: &[String],
+) -> Result<Map<String, Value>, CliError> {
     if data.is_empty() {
-        return Err(Failure::Local("Must supply data".to_owned()));
+        return Err(CliError::Local("Must supply data".to_owned()));
     }
-    pairs(cx, data)
+    parse_pairs(cx, data)
 }
 
 /// The body that writes a version; only if `cas` is the newest, where it is given.
-fn version(data: &Map<String, Value>, cas: Option<i64>) -> Value {
+fn write_body(data: &Map<String, Value>, cas: Option<i64>) -> Value {
     let options = cas.map_or_else(|| json!({}), |cas| json!({ "cas": cas }));
     json!({"data": data, "options": options})
 }
 
 /// How a secret is patched.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Way {
+enum KvPatchMethod {
     /// Send an HTTP PATCH request.
     Patch,
     /// Read the secret, modify it locally, and write it back with check-and-set.
@@ -323,44 +353,46 @@ enum Way {
 
 /// `kv patch`.
 #[derive(Args)]
-pub struct Patch {
+pub struct KvPatchCommand {
     /// Check-and-set: write only if this is the current version.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     cas: Option<i64>,
     /// Update method [default: patch, falling back to rw if the server denies it].
     #[arg(long, value_enum)]
-    method: Option<Way>,
+    method: Option<KvPatchMethod>,
     /// Field to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_data: Vec<String>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
 
-impl Run for Patch {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvPatchCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         if self.data.is_empty() && self.remove_data.is_empty() {
-            return Err(Failure::Local("Must supply data".to_owned()));
+            return Err(CliError::Local("Must supply data".to_owned()));
         }
-        let mut changes = pairs(cx, &self.data)?;
+        let mut changes = parse_pairs(cx, &self.data)?;
         // As in a merge patch, null removes.
         changes.extend(self.remove_data.into_iter().map(|name| (name, Value::Null)));
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        if !place.versioned {
-            return Err(Failure::Remote(
+        let location = self.named.locate(&mut api)?;
+        if !location.is_versioned {
+            return Err(CliError::Remote(
                 "kv patch needs a KV version 2 mount".to_owned(),
             ));
         }
-        let path = place.path("data");
+        let path = location.api_path("data");
         let cas = self.cas.filter(|cas| *cas > 0);
-        if self.method != Some(Way::Rw) {
-            let answer = api.call(Method::PATCH, &path, Some(&version(&changes, cas)));
-            match answer {
-                Ok(answer) => return show_written(cx, &path, &answer.unwrap_or_default()),
+        if self.method != Some(KvPatchMethod::Rw) {
+            let response = api.call(Method::PATCH, &path, Some(&write_body(&changes, cas)));
+            match response {
+                Ok(response) => {
+                    return print_written_version(cx, &path, &response.unwrap_or_default());
+                }
                 // Not allowed, or not known: reading and writing may be.
                 Err(error)
                     if self.method.is_none()
@@ -370,43 +402,46 @@ impl Run for Patch {
                                 StatusCode::FORBIDDEN | StatusCode::METHOD_NOT_ALLOWED
                             )
                         }) => {}
-                Err(error) => return Err(error.during(&format!("Error writing data to {path}"))),
+                Err(error) => {
+                    return Err(error.with_context(&format!("Error writing data to {path}")));
+                }
             }
         }
-        let answer = read_and_write(&mut api, &path, changes, cas)?;
+        let response = read_modify_write(&mut api, &path, changes, cas)?;
         if self.method.is_none() {
-            cx.complain(&format!(
+            cx.print_stderr(&format!(
                 "Data was written to {path} by a read and a write. With the \"patch\" capability in the token's policy, one PATCH request would do."
             ));
         }
-        show_written(cx, &path, &answer)
+        print_written_version(cx, &path, &response)
     }
 }
 
-fn read_and_write(
-    api: &mut Api,
+fn read_modify_write(
+    api: &mut CliClient,
     path: &str,
     changes: Map<String, Value>,
     cas: Option<i64>,
-) -> Result<Value, Failure> {
-    let newest = read(api, path, None)?.ok_or_else(|| nothing_at(path))?;
-    let mut data = newest
+) -> Result<Value, CliError> {
+    let latest = read_secret(api, path, None)?.ok_or_else(|| not_found_error(path))?;
+    let mut data = latest
         .pointer("/data/data")
         .and_then(Value::as_object)
         .cloned()
-        .ok_or_else(|| Failure::Remote(format!("No data found at {path}")))?;
+        .ok_or_else(|| CliError::Remote(format!("No data found at {path}")))?;
     data.extend(changes);
     data.retain(|_, value| !value.is_null());
-    let read = newest.pointer("/data/metadata/version");
-    let cas = cas.or_else(|| read.and_then(Value::as_i64));
-    let answer = api.call(Method::PUT, path, Some(&version(&data, cas)));
-    let answer = answer.map_err(|error| error.during(&format!("Error writing data to {path}")))?;
-    Ok(answer.unwrap_or_default())
+    let current_version = latest.pointer("/data/metadata/version");
+    let cas = cas.or_else(|| current_version.and_then(Value::as_i64));
+    let response = api.call(Method::PUT, path, Some(&write_body(&data, cas)));
+    let response =
+        response.map_err(|error| error.with_context(&format!("Error writing data to {path}")))?;
+    Ok(response.unwrap_or_default())
 }
 
 /// `kv list`.
 #[derive(Args)]
-pub struct List {
+pub struct KvListCommand {
     /// Mount path of the KV engine; PATH is then optional and relative to it.
     #[arg(long)]
     mount: Option<String>,
@@ -414,28 +449,33 @@ pub struct List {
     #[arg(required_unless_present = "mount")]
     path: Option<String>,
     #[command(flatten)]
-    page: logical::Paging,
+    page: logical::PaginationArgs,
 }
 
-impl Run for List {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvListCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         let path = self.path.unwrap_or_default();
-        let place = locate(&mut api, self.mount.as_deref(), &path)?;
-        logical::list(cx, &mut api, &place.path("metadata"), self.page.query())
+        let location = locate(&mut api, self.mount.as_deref(), &path)?;
+        logical::list(
+            cx,
+            &mut api,
+            &location.api_path("metadata"),
+            self.page.into_query(),
+        )
     }
 }
 
 /// `kv enable-versioning`.
 #[derive(Args)]
-pub struct EnableVersioning {
+pub struct KvEnableVersioningCommand {
     /// Mount path of the KV engine.
     mount: String,
 }
 
-impl Run for EnableVersioning {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvEnableVersioningCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = json!({ "options": { "version": "2" } });
-        mounts::tune_with(cx, Kind::Secrets, &self.mount, &body)
+        mounts::send_tune(cx, MountCommandKind::Secrets, &self.mount, &body)
     }
 }

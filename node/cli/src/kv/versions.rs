@@ -4,136 +4,146 @@ use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Named, nothing_at, read, version};
+use super::{KvPathArgs, not_found_error, read_secret, write_body};
 use crate::{
-    Context, Failure,
-    logical::{self, deleted},
-    options::Run,
-    secret,
+    CliError, CommandContext,
+    logical::{self, print_delete_result},
+    options::RunCommand,
+    response,
 };
 
 /// `kv delete`.
 #[derive(Args)]
-pub struct Delete {
+pub struct KvDeleteCommand {
     /// Versions to delete, such as 1,2 [default: the latest].
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     versions: Vec<u64>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Delete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvDeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        let path = place.path("data");
-        let answer = if self.versions.is_empty() || !place.versioned {
+        let location = self.named.locate(&mut api)?;
+        let path = location.api_path("data");
+        let response = if self.versions.is_empty() || !location.is_versioned {
             api.call(Method::DELETE, &path, None)
         } else {
             api.call(
                 Method::PUT,
-                &place.path("delete"),
-                Some(&numbers(&self.versions)),
+                &location.api_path("delete"),
+                Some(&versions_body(&self.versions)),
             )
         };
-        let during = format!("Error deleting {}", place.shown);
-        let answer = answer.map_err(|error| error.during(&during))?;
-        deleted(cx, &path, Ok(answer))
+        let context = format!("Error deleting {}", location.display_path);
+        let response = response.map_err(|error| error.with_context(&context))?;
+        print_delete_result(cx, &path, Ok(response))
     }
 }
 
 /// As Vault's client sends them.
-fn numbers(versions: &[u64]) -> Value {
+fn versions_body(versions: &[u64]) -> Value {
     let versions: Vec<String> = versions.iter().map(u64::to_string).collect();
     json!({ "versions": versions })
 }
 
 /// Versions of a secret.
 #[derive(Args)]
-struct Versions {
+struct KvVersionsArgs {
     /// Comma-separated version numbers, such as 1,2.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', required = true)]
     versions: Vec<u64>,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Versions {
-    fn send(&self, cx: &mut Context<'_>, part: &str, name: &str) -> Result<(), Failure> {
+impl KvVersionsArgs {
+    fn send(
+        &self,
+        cx: &mut CommandContext<'_>,
+        prefix: &str,
+        operation_name: &str,
+    ) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        if !place.versioned {
-            return Err(Failure::Local(format!(
-                "{name} not supported on KV Version 1"
+        let location = self.named.locate(&mut api)?;
+        if !location.is_versioned {
+            return Err(CliError::Local(format!(
+                "{operation_name} not supported on KV Version 1"
             )));
         }
-        let path = place.path(part);
-        let answer = api.call(Method::PUT, &path, Some(&numbers(&self.versions)));
-        logical::written(cx, &path, answer)
+        let path = location.api_path(prefix);
+        let response = api.call(Method::PUT, &path, Some(&versions_body(&self.versions)));
+        logical::print_write_result(cx, &path, response)
     }
 }
 
 /// `kv undelete`.
 #[derive(Args)]
-pub struct Undelete {
+pub struct KvUndeleteCommand {
     #[command(flatten)]
-    which: Versions,
+    which: KvVersionsArgs,
 }
 
-impl Run for Undelete {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvUndeleteCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         self.which.send(cx, "undelete", "Undelete")
     }
 }
 
 /// `kv destroy`.
 #[derive(Args)]
-pub struct Destroy {
+pub struct KvDestroyCommand {
     #[command(flatten)]
-    which: Versions,
+    which: KvVersionsArgs,
 }
 
-impl Run for Destroy {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvDestroyCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         self.which.send(cx, "destroy", "Destroy")
     }
 }
 
 /// `kv rollback`.
 #[derive(Args)]
-pub struct Rollback {
+pub struct KvRollbackCommand {
     /// Version to restore.
     #[arg(long, value_name = "NUMBER")]
     version: u64,
     #[command(flatten)]
-    named: Named,
+    named: KvPathArgs,
 }
 
-impl Run for Rollback {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for KvRollbackCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let place = self.named.locate(&mut api)?;
-        if !place.versioned {
-            return Err(Failure::Remote(
+        let location = self.named.locate(&mut api)?;
+        if !location.is_versioned {
+            return Err(CliError::Remote(
                 "kv rollback needs a KV version 2 mount".to_owned(),
             ));
         }
-        let path = place.path("data");
-        let newest = read(&mut api, &path, None)?.ok_or_else(|| nothing_at(&path))?;
-        let old = read(&mut api, &path, Some(self.version))?.ok_or_else(|| nothing_at(&path))?;
-        let Some(data) = old.pointer("/data/data").and_then(Value::as_object) else {
-            let destroyed = old.pointer("/data/metadata/destroyed") == Some(&Value::Bool(true));
-            let how = if destroyed { "destroyed" } else { "deleted" };
-            return Err(Failure::Remote(format!(
-                "That version was {how}, so it cannot be restored by a rollback"
+        let path = location.api_path("data");
+        let latest = read_secret(&mut api, &path, None)?.ok_or_else(|| not_found_error(&path))?;
+        let target_version = read_secret(&mut api, &path, Some(self.version))?
+            .ok_or_else(|| not_found_error(&path))?;
+        let Some(data) = target_version
+            .pointer("/data/data")
+            .and_then(Value::as_object)
+        else {
+            let destroyed =
+                target_version.pointer("/data/metadata/destroyed") == Some(&Value::Bool(true));
+            let state = if destroyed { "destroyed" } else { "deleted" };
+            return Err(CliError::Remote(format!(
+                "That version was {state}, so it cannot be restored by a rollback"
             )));
         };
-        let cas = newest
+        let cas = latest
             .pointer("/data/metadata/version")
             .and_then(Value::as_i64);
-        let written = api
-            .call(Method::PUT, &path, Some(&version(data, cas)))
-            .map_err(|error| error.during(&format!("Error writing data to {path}")))?;
-        secret::print(cx, &written.unwrap_or_default())
+        let response = api
+            .call(Method::PUT, &path, Some(&write_body(data, cas)))
+            .map_err(|error| error.with_context(&format!("Error writing data to {path}")))?;
+        response::print(cx, &response.unwrap_or_default())
     }
 }

@@ -9,19 +9,19 @@ use strongroom_kit::case::Case as _;
 use uuid::Uuid;
 
 use super::{
-    Error, Migration,
-    mounts::Mount,
-    policies::attached,
-    server::{Object, field, walk},
+    MigrateError, ServerMigration,
+    mounts::MigratedMount,
+    policies::attached_policies,
+    server::{MigratedFields, list_recursively, parse_field},
     settings::is_unset,
 };
 
 /// Type, paths of settings, folders of mappings, and folders of roles.
-type Method = (&'static str, Paths, Paths, Paths);
-type Paths = &'static [&'static str];
+type AuthMethodLayout = (&'static str, RelativePaths, RelativePaths, RelativePaths);
+type RelativePaths = &'static [&'static str];
 
 #[rustfmt::skip]
-const METHODS: [Method; 12] = [
+const AUTH_METHOD_LAYOUTS: [AuthMethodLayout; 12] = [
     ("approle",    &[],                                   &[],                           &["role/"]),
     ("aws",        &["config/client", "config/identity"], &["config/sts/"],              &["role/"]),
     ("azure",      &["config"],                           &[],                           &["role/"]),
@@ -37,7 +37,7 @@ const METHODS: [Method; 12] = [
 ];
 
 /// Fields that are shown and not set, or are about the server itself.
-const DERIVED: [&str; 6] = [
+const DERIVED_FIELDS: [&str; 6] = [
     "local_secret_ids",
     "name",
     "ocsp_cache_size",
@@ -46,7 +46,7 @@ const DERIVED: [&str; 6] = [
     "token_reviewer_jwt_set",
 ];
 /// A setting, and the secret that belongs to it.
-const HIDDEN: [(&str, &str); 7] = [
+const UNREADABLE_SECRETS: [(&str, &str); 7] = [
     ("access_key", "secret_key"),
     ("binddn", "bindpass"),
     ("client_email", "credentials"),
@@ -56,9 +56,10 @@ const HIDDEN: [(&str, &str); 7] = [
     ("token_reviewer_jwt_set", "token_reviewer_jwt"),
 ];
 /// Parts of the `credentials` of `gcp`, which are shown and not set.
-const CREDENTIALS: [&str; 4] = ["client_email", "client_id", "private_key_id", "project_id"];
+const GCP_CREDENTIAL_FIELDS: [&str; 4] =
+    ["client_email", "client_id", "private_key_id", "project_id"];
 /// Settings that Strongroom does not have and that restrict no login. They are left out and reported.
-const DISPENSABLE: [&str; 12] = [
+const DROPPED_SETTINGS: [&str; 12] = [
     "disable_automated_rotation",
     "google_certs_endpoint",
     "identity_token_audience",
@@ -73,72 +74,78 @@ const DISPENSABLE: [&str; 12] = [
     "service_account_email",
 ];
 
-fn method(kind: &str) -> Option<Method> {
-    METHODS.into_iter().find(|(name, ..)| *name == kind)
+fn find_layout(kind: &str) -> Option<AuthMethodLayout> {
+    AUTH_METHOD_LAYOUTS
+        .into_iter()
+        .find(|(name, ..)| *name == kind)
 }
 
 pub(super) fn is_supported(kind: &str) -> bool {
-    method(kind).is_some()
+    find_layout(kind).is_some()
 }
 
-impl Migration {
-    pub(super) fn auth_method(&mut self, mount: &Mount) -> Result<(), Error> {
-        let (base, kind) = (mount.path.as_str(), mount.kind.as_str());
-        let Some((_, settings, mappings, roles)) = method(kind) else {
-            self.hold(base, "roles of this auth method are not copied");
+impl ServerMigration {
+    pub(super) fn copy_auth_method(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
+        let (mount_path, kind) = (mount.path.as_str(), mount.kind.as_str());
+        let Some((_, settings, mappings, roles)) = find_layout(kind) else {
+            self.keep_logins_blocked(mount_path, "roles of this auth method are not copied");
             return Ok(());
         };
         if kind == "cert" {
-            match self.check_revocations(base) {
-                Err(Error::Refused(why)) => {
-                    self.hold(base, &why);
+            match self.check_crls(mount_path) {
+                Err(MigrateError::ItemFailed(reason)) => {
+                    self.keep_logins_blocked(mount_path, &reason);
                     return Ok(());
                 }
                 other => other?,
             }
         }
         for path in settings {
-            let path = format!("{base}{path}");
-            let is_copied = self.step(&path, |this| this.auth_settings(mount, &path))?;
+            let path = format!("{mount_path}{path}");
+            let is_copied = self.migrate_item(&path, |this| this.copy_auth_config(mount, &path))?;
             // Without a configuration, these two accept no login. One with a client secret has to be written by an operator.
             let needs_config = matches!(kind, "jwt" | "oidc");
             if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
-                self.hold(base, &format!("{path} was not fully migrated"));
+                self.keep_logins_blocked(mount_path, &format!("{path} was not fully migrated"));
             }
         }
         for folder in mappings {
-            let folder = format!("{base}{folder}");
-            self.keep_extra_roles(mount, &folder)?;
-            let is_copied = self.each(&folder, |this, path| {
-                let mapping = this.writable(path)?;
-                this.policies.check(&mapping)?;
-                this.put(path, mapping)
+            let folder = format!("{mount_path}{folder}");
+            self.report_target_only_roles(mount, &folder)?;
+            let is_copied = self.migrate_each(&folder, |this, path| {
+                let mapping = this.read_for_target(path)?;
+                this.policies.check_references(&mapping)?;
+                this.write_and_verify(path, mapping)
             })?;
             if !is_copied {
-                self.hold(base, &format!("{folder} was not fully migrated"));
+                self.keep_logins_blocked(mount_path, &format!("{folder} was not fully migrated"));
             }
         }
         for folder in roles {
-            let folder = format!("{base}{folder}");
-            self.keep_extra_roles(mount, &folder)?;
-            self.each(&folder, |this, path| this.role(mount, path))?;
+            let folder = format!("{mount_path}{folder}");
+            self.report_target_only_roles(mount, &folder)?;
+            self.migrate_each(&folder, |this, path| this.migrate_role(mount, path))?;
         }
         if kind == "aws" {
-            self.report_aws(base)?;
+            self.report_aws(mount_path)?;
         }
         self.read_role_ids(mount)
     }
 
     /// Reports the roles or mappings that only the target has. They may have been revoked on the source.
-    fn keep_extra_roles(&mut self, mount: &Mount, folder: &str) -> Result<(), Error> {
-        let base = &mount.path;
+    fn report_target_only_roles(
+        &mut self,
+        mount: &MigratedMount,
+        folder: &str,
+    ) -> Result<(), MigrateError> {
+        let mount_path = &mount.path;
         if !self.is_resumed {
             return Ok(());
         }
-        let source = walk(folder, |folder| self.source.list(folder))?;
-        let target = walk(folder, |folder| self.target.list(folder))?;
-        if !source.refused.is_empty() || !target.refused.is_empty() {
-            self.hold(base, &format!("{folder} could not be listed"));
+        let source = list_recursively(folder, |folder| self.source.list(folder))?;
+        let target = list_recursively(folder, |folder| self.target.list(folder))?;
+        if !source.failures.is_empty() || !target.failures.is_empty() {
+            self.keep_logins_blocked(mount_path, &format!("{folder} could not be listed"));
             return Ok(());
         }
         // The target may store a name in lowercase.
@@ -148,10 +155,10 @@ impl Migration {
             if source.paths.contains(&path) || lowercase.contains(&path) {
                 continue;
             }
-            let create = path.replacen("/roles/", "/create/", 1);
+            let create_path = path.replacen("/roles/", "/create/", 1);
             let mut rules = self.policies.rules.values().flatten();
-            if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create)) {
-                self.hold(base, &format!("only the target has {path}"));
+            if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create_path)) {
+                self.keep_logins_blocked(mount_path, &format!("only the target has {path}"));
             }
             self.report.kept.insert(path);
         }
@@ -159,68 +166,79 @@ impl Migration {
     }
 
     /// The source's item, as it can be written to the target.
-    fn writable(&mut self, path: &str) -> Result<Object, Error> {
-        let shown = self.source.need(path)?;
-        Ok(self.adapted(path, &shown))
+    fn read_for_target(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
+        let source_fields = self.source.read_required(path)?;
+        Ok(self.adapt_for_target(path, &source_fields))
     }
 
-    fn adapted(&mut self, path: &str, shown: &Object) -> Object {
-        let mut fields = shown.clone();
-        let is_older = |name: &str| name != "type" && shown.contains_key(&format!("token_{name}"));
-        fields.retain(|name, _| !DERIVED.contains(&name.as_str()) && !is_older(name));
-        for name in DISPENSABLE {
+    fn adapt_for_target(&mut self, path: &str, source_fields: &MigratedFields) -> MigratedFields {
+        let mut fields = source_fields.clone();
+        let is_legacy_alias =
+            |name: &str| name != "type" && source_fields.contains_key(&format!("token_{name}"));
+        fields.retain(|name, _| !DERIVED_FIELDS.contains(&name.as_str()) && !is_legacy_alias(name));
+        for name in DROPPED_SETTINGS {
             if fields.remove(name).is_some_and(|value| !is_unset(&value)) {
-                self.note(path, &format!("{name} is not supported, and is left out"));
+                self.report_not_migrated(
+                    path,
+                    &format!("{name} is not supported, and is left out"),
+                );
             }
         }
-        self.detach_foreign(path, &mut fields);
+        self.detach_target_only_policies(path, &mut fields);
         fields
     }
 
-    fn auth_settings(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
-        let Some(shown) = self.source.read(path)? else {
+    fn copy_auth_config(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
+        let Some(source_fields) = self.source.read(path)? else {
             return Ok(());
         };
-        let is_set = |name: &str| shown.get(name).is_some_and(|value| !is_unset(value));
-        let mut wanted = self.adapted(path, &shown);
+        let is_set = |name: &str| {
+            source_fields
+                .get(name)
+                .is_some_and(|value| !is_unset(value))
+        };
+        let mut desired = self.adapt_for_target(path, &source_fields);
         if mount.kind == "gcp" {
-            wanted.retain(|name, _| !CREDENTIALS.contains(&name.as_str()));
+            desired.retain(|name, _| !GCP_CREDENTIAL_FIELDS.contains(&name.as_str()));
         }
-        wanted.remove("client_tls_cert");
-        for (name, secret) in HIDDEN {
+        desired.remove("client_tls_cert");
+        for (name, secret) in UNREADABLE_SECRETS {
             if is_set(name) && (mount.kind != "gcp" || secret == "credentials") {
-                self.note(path, &format!("{secret} cannot be read: set it again"));
+                self.report_not_migrated(path, &format!("{secret} cannot be read: set it again"));
             }
         }
         // Without `bindpass`, searches run as the user, who may not see a group that denies access. A `binddn` on the target shows that
         // an operator has set both.
         if is_set("binddn") && (is_set("groupdn") || is_set("use_token_groups")) {
-            let there = self.target.read(path)?.unwrap_or_default();
-            if field::<String>(&there, "binddn")?.is_empty() {
-                wanted.remove("binddn");
-                let why = format!("write binddn and bindpass to {path}, then run -resume");
-                self.hold(&mount.path, &why);
+            let target_fields = self.target.read(path)?.unwrap_or_default();
+            if parse_field::<String>(&target_fields, "binddn")?.is_empty() {
+                desired.remove("binddn");
+                let reason = format!("write binddn and bindpass to {path}, then run -resume");
+                self.keep_logins_blocked(&mount.path, &reason);
             }
         }
-        self.policies.check(&wanted)?;
-        self.put(path, wanted)
+        self.policies.check_references(&desired)?;
+        self.write_and_verify(path, desired)
     }
 
     /// Roles without the CRLs would admit revoked certificates.
-    fn check_revocations(&mut self, base: &str) -> Result<(), Error> {
-        let folder = format!("{base}crls/");
+    fn check_crls(&mut self, mount_path: &str) -> Result<(), MigrateError> {
+        let folder = format!("{mount_path}crls/");
         for name in self.source.list(&folder)? {
             let path = format!("{folder}{name}");
-            let revoked: Object = field(&self.source.need(&path)?, "serials")?;
+            let revoked: MigratedFields =
+                parse_field(&self.source.read_required(&path)?, "serials")?;
             let is_current = match self.target.read(&path)? {
-                Some(there) => {
-                    let there: Object = field(&there, "serials")?;
-                    revoked.keys().all(|serial| there.contains_key(serial))
+                Some(target_fields) => {
+                    let target_fields: MigratedFields = parse_field(&target_fields, "serials")?;
+                    revoked
+                        .keys()
+                        .all(|serial| target_fields.contains_key(serial))
                 }
                 None => false,
             };
             if !is_current {
-                return Err(Error::Refused(format!(
+                return Err(MigrateError::ItemFailed(format!(
                     "CRLs cannot be read: write {path} again, then -resume copies the roles"
                 )));
             }
@@ -228,139 +246,155 @@ impl Migration {
         Ok(())
     }
 
-    fn role(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
+    fn migrate_role(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
         let is_new = self.target.read(path)?.is_none();
         let outcome = self.copy_role(mount, path);
-        if matches!(outcome, Err(Error::Refused(_))) {
+        if matches!(outcome, Err(MigrateError::ItemFailed(_))) {
             if is_new {
-                self.withdraw(path)?;
-            } else if mount.kind == "approle" && self.is_replacement(path)? {
-                self.note(
+                self.delete_partial_item(path)?;
+            } else if mount.kind == "approle" && self.has_different_role_id(path)? {
+                self.report_not_migrated(
                     path,
                     "the target's role of this name has another role ID, and is kept",
                 );
             } else {
-                let why = format!("the target has {path}, which was not fully migrated");
-                self.hold(&mount.path, &why);
+                let reason = format!("the target has {path}, which was not fully migrated");
+                self.keep_logins_blocked(&mount.path, &reason);
             }
         }
         outcome
     }
 
     /// Whether the target has an AppRole role here that the source's clients cannot log in to, such as one that an operator has created.
-    fn is_replacement(&mut self, path: &str) -> Result<bool, Error> {
+    fn has_different_role_id(&mut self, path: &str) -> Result<bool, MigrateError> {
         let path = format!("{path}/role-id");
         match (self.source.read(&path), self.target.read(&path)) {
-            (Err(Error::Away(why)), _) | (_, Err(Error::Away(why))) => Err(Error::Away(why)),
-            (Ok(Some(old)), Ok(Some(new))) => Ok(old != new),
+            (Err(MigrateError::Fatal(reason)), _) | (_, Err(MigrateError::Fatal(reason))) => {
+                Err(MigrateError::Fatal(reason))
+            }
+            (Ok(Some(source_id)), Ok(Some(target_id))) => Ok(source_id != target_id),
             _ => Ok(false),
         }
     }
 
-    fn copy_role(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
-        let role = self.writable(path)?;
-        self.policies.check(&role)?;
+    fn copy_role(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
+        let role = self.read_for_target(path)?;
+        self.policies.check_references(&role)?;
         match mount.kind.as_str() {
-            "approle" => self.app_role(path, role),
-            "userpass" => self.user(path, role),
+            "approle" => self.copy_approle_role(path, role),
+            "userpass" => self.copy_userpass_user(path, role),
             "aws" if role.get("auth_type").is_some_and(|kind| kind == "ec2") => {
                 let folder = format!("{}identity-accesslist/", mount.path);
                 if !self.source.list(&folder)?.is_empty() {
-                    return Err(Error::Refused(format!(
+                    return Err(MigrateError::ItemFailed(format!(
                         "the nonces in {folder} cannot be copied, so an instance's identity document could be used again"
                     )));
                 }
                 if role.get("role_tag").is_some_and(|tag| !is_unset(tag)) {
-                    self.note(
+                    self.report_not_migrated(
                         path,
                         "the key of its role tags cannot be read: create new tags",
                     );
                 }
-                self.put_whole(path, role)
+                self.write_all_or_nothing(path, role)
             }
-            _ => self.put_whole(path, role),
+            _ => self.write_all_or_nothing(path, role),
         }
     }
 
-    fn app_role(&mut self, path: &str, role: Object) -> Result<(), Error> {
+    fn copy_approle_role(&mut self, path: &str, role: MigratedFields) -> Result<(), MigrateError> {
         let id_path = format!("{path}/role-id");
-        let id = self.source.need(&id_path)?;
-        self.put_whole(path, role)?;
-        self.put(&id_path, id)?;
-        let listed = self.names(&format!("{path}/secret-id"))?;
-        if listed.is_some_and(|accessors| !accessors.is_empty()) {
-            self.note(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");
+        let id = self.source.read_required(&id_path)?;
+        self.write_all_or_nothing(path, role)?;
+        self.write_and_verify(&id_path, id)?;
+        let secret_id_accessors = self.list_source(&format!("{path}/secret-id"))?;
+        if secret_id_accessors.is_some_and(|accessors| !accessors.is_empty()) {
+            self.report_not_migrated(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");
         }
         Ok(())
     }
 
-    fn user(&mut self, path: &str, settings: Object) -> Result<(), Error> {
-        self.note(path, "the password cannot be read: set a new one");
+    fn copy_userpass_user(
+        &mut self,
+        path: &str,
+        settings: MigratedFields,
+    ) -> Result<(), MigrateError> {
+        self.report_not_migrated(path, "the password cannot be read: set a new one");
         if self.target.read(path)?.is_none() {
             // One that nobody knows.
-            self.write(path, json!({"password": Uuid::new_v4().to_string()}))?;
+            self.write_gated(path, json!({"password": Uuid::new_v4().to_string()}))?;
         }
-        self.put(path, settings)
+        self.write_and_verify(path, settings)
     }
 
-    fn report_aws(&mut self, base: &str) -> Result<(), Error> {
-        let certificates = self.names(&format!("{base}config/certificates"))?;
+    fn report_aws(&mut self, mount_path: &str) -> Result<(), MigrateError> {
+        let certificates = self.list_source(&format!("{mount_path}config/certificates"))?;
         for name in certificates.unwrap_or_default() {
-            let path = format!("{base}config/certificate/{name}");
-            self.note(&path, "register the certificate again");
+            let path = format!("{mount_path}config/certificate/{name}");
+            self.report_not_migrated(&path, "register the certificate again");
         }
         for list in ["identity-accesslist", "roletag-denylist"] {
-            let path = format!("{base}config/tidy/{list}");
-            let settings = self.attempt(&path, |this| this.source.read(&path))?;
+            let path = format!("{mount_path}config/tidy/{list}");
+            let settings = self.try_or_report(&path, |this| this.source.read(&path))?;
             if let Some(settings) = settings.flatten() {
-                self.step(&path, |this| this.put(&path, settings))?;
+                self.migrate_item(&path, |this| this.write_and_verify(&path, settings))?;
             }
         }
         Ok(())
     }
 
     /// Learns the target's IDs of `aws` and `gcp` roles. By default, they are the alias names of those logins.
-    pub(super) fn read_role_ids(&mut self, mount: &Mount) -> Result<(), Error> {
+    pub(super) fn read_role_ids(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
         if !mount.is_auth() || !matches!(mount.kind.as_str(), "aws" | "gcp") {
             return Ok(());
         }
         let folder = format!("{}role/", mount.path);
-        for name in self.names(&folder)?.unwrap_or_default() {
+        for name in self.list_source(&folder)?.unwrap_or_default() {
             let path = format!("{folder}{name}");
-            let Some(there) = self.target.read(&path)? else {
+            let Some(target_fields) = self.target.read(&path)? else {
                 continue;
             };
-            let role = self.attempt(&path, |this| this.source.need(&path))?;
-            let old = role.as_ref().and_then(|role| role.get("role_id"));
-            match old.and_then(Value::as_str) {
-                Some(old) => {
-                    self.role_ids
-                        .insert(old.to_owned(), field(&there, "role_id")?);
+            let role = self.try_or_report(&path, |this| this.source.read_required(&path))?;
+            let source_id = role.as_ref().and_then(|role| role.get("role_id"));
+            match source_id.and_then(Value::as_str) {
+                Some(source_id) => {
+                    self.target_role_ids.insert(
+                        source_id.to_owned(),
+                        parse_field(&target_fields, "role_id")?,
+                    );
                 }
-                None => self.hold(&mount.path, &format!("the ID of {path} could not be read")),
+                None => self.keep_logins_blocked(
+                    &mount.path,
+                    &format!("the ID of {path} could not be read"),
+                ),
             }
         }
         Ok(())
     }
 
     /// The policies that a login can get from the source's auth method with this accessor.
-    pub(super) fn policies_of_roles(&mut self, accessor: &str) -> Result<BTreeSet<String>, Error> {
+    pub(super) fn policies_of_roles(
+        &mut self,
+        accessor: &str,
+    ) -> Result<BTreeSet<String>, MigrateError> {
         let mut policies = BTreeSet::new();
-        let Some(mount) = self.auth.get(accessor).cloned() else {
+        let Some(mount) = self.auth_mounts.get(accessor).cloned() else {
             return Ok(policies);
         };
-        let Some((_, settings, mappings, roles)) = method(&mount.kind) else {
+        let Some((_, settings, mappings, roles)) = find_layout(&mount.kind) else {
             return Ok(policies);
         };
-        let at = |path: &str| format!("{}{path}", mount.path);
-        let mut paths: Vec<String> = settings.iter().copied().map(at).collect();
+        let under_mount = |path: &str| format!("{}{path}", mount.path);
+        let mut paths: Vec<String> = settings.iter().copied().map(under_mount).collect();
         for folder in mappings.iter().chain(roles) {
-            paths.extend(walk(&at(folder), |folder| self.source.list(folder))?.paths);
+            paths.extend(
+                list_recursively(&under_mount(folder), |folder| self.source.list(folder))?.paths,
+            );
         }
         for path in paths {
             // What cannot be read is not copied either.
-            let item = self.attempt(&path, |this| this.source.read(&path))?;
-            policies.extend(attached(&item.flatten().unwrap_or_default()));
+            let item = self.try_or_report(&path, |this| this.source.read(&path))?;
+            policies.extend(attached_policies(&item.flatten().unwrap_or_default()));
         }
         Ok(policies)
     }

@@ -12,120 +12,140 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::{
-    Error, Migration,
-    mfa::{ENFORCEMENTS, GATE, TOTP},
-    mounts::TOKEN_STORE,
-    server::{Object, field},
+    MigrateError, ServerMigration,
+    mfa::{ENFORCEMENTS_PATH, GATE_NAME, TOTP_METHOD_PATH},
+    mounts::TOKEN_STORE_PATH,
+    server::{MigratedFields, parse_field},
 };
 
 #[derive(Default)]
-pub(super) struct Gate {
+pub(super) struct LoginGate {
     /// Accessors on the target, by mount path.
-    mounts: BTreeMap<String, String>,
+    accessors_by_path: BTreeMap<String, String>,
     /// Paths of the auth methods that stay blocked.
-    held: BTreeSet<String>,
+    keep_blocked: BTreeSet<String>,
     is_closed: bool,
 }
 
-impl Gate {
-    pub(super) fn cover(&mut self, path: &str, accessor: &str) {
+impl LoginGate {
+    pub(super) fn add_mount(&mut self, path: &str, accessor: &str) {
         // The token store has no logins.
-        if path != TOKEN_STORE {
-            let before = self.mounts.insert(path.to_owned(), accessor.to_owned());
-            self.is_closed &= before.is_some();
+        if path != TOKEN_STORE_PATH {
+            let previous = self
+                .accessors_by_path
+                .insert(path.to_owned(), accessor.to_owned());
+            self.is_closed &= previous.is_some();
         }
     }
 }
 
-impl Migration {
+impl ServerMigration {
     /// A write that can change who has access. Returns the data of the response.
-    pub(super) fn write(&mut self, path: &str, body: impl Into<Value>) -> Result<Object, Error> {
+    pub(super) fn write_gated(
+        &mut self,
+        path: &str,
+        body: impl Into<Value>,
+    ) -> Result<MigratedFields, MigrateError> {
         self.close_gate()?;
-        self.target.exchange(path, body)
+        self.target.write_with_response(path, body)
     }
 
     /// Deletes an item that this run has created.
-    pub(super) fn delete(&mut self, path: &str) -> Result<(), Error> {
+    pub(super) fn delete_gated(&mut self, path: &str) -> Result<(), MigrateError> {
         self.close_gate()?;
         // The run must not go on to open the gate with the item still there.
         self.target
             .delete(path)
-            .map_err(|error| Error::Away(format!("{path} could not be deleted: {error}")))
+            .map_err(|error| MigrateError::Fatal(format!("{path} could not be deleted: {error}")))
     }
 
     /// Keeps logins at this auth method blocked after the run.
-    pub(super) fn hold(&mut self, path: &str, why: &str) {
-        if path == TOKEN_STORE {
+    pub(super) fn keep_logins_blocked(&mut self, path: &str, reason: &str) {
+        if path == TOKEN_STORE_PATH {
             // It has no logins, and a token from any login can use it.
-            return self.hold_all(why);
+            return self.keep_all_logins_blocked(reason);
         }
-        self.gate.held.insert(path.to_owned());
-        self.note(path, &format!("logins are blocked: {why}"));
+        self.gate.keep_blocked.insert(path.to_owned());
+        self.report_not_migrated(path, &format!("logins are blocked: {reason}"));
     }
 
     /// Holds back the auth method that has this accessor on the source, if it was migrated.
-    pub(super) fn hold_accessor(&mut self, accessor: &str, why: &str) {
-        if let Some(path) = self.auth.get(accessor).map(|mount| mount.path.clone()) {
-            self.hold(&path, why);
+    pub(super) fn keep_logins_blocked_by_accessor(&mut self, accessor: &str, reason: &str) {
+        if let Some(path) = self
+            .auth_mounts
+            .get(accessor)
+            .map(|mount| mount.path.clone())
+        {
+            self.keep_logins_blocked(&path, reason);
         }
     }
 
     /// For a missing restriction that could apply to anybody.
-    pub(super) fn hold_all(&mut self, why: &str) {
-        let paths: Vec<String> = self.gate.mounts.keys().cloned().collect();
+    pub(super) fn keep_all_logins_blocked(&mut self, reason: &str) {
+        let paths: Vec<String> = self.gate.accessors_by_path.keys().cloned().collect();
         for path in paths {
-            self.hold(&path, why);
+            self.keep_logins_blocked(&path, reason);
         }
     }
 
     /// Accessors of the target's auth methods that are blocked.
-    pub(super) fn blocked(&mut self) -> Result<BTreeSet<String>, Error> {
-        let gate = self.target.read(&format!("{ENFORCEMENTS}{GATE}"))?;
-        field(&gate.unwrap_or_default(), "auth_method_accessors")
+    pub(super) fn blocked_accessors(&mut self) -> Result<BTreeSet<String>, MigrateError> {
+        let enforcement = self
+            .target
+            .read(&format!("{ENFORCEMENTS_PATH}{GATE_NAME}"))?;
+        parse_field(&enforcement.unwrap_or_default(), "auth_method_accessors")
     }
 
-    fn close_gate(&mut self) -> Result<(), Error> {
-        if !self.gate.is_closed && !self.gate.mounts.is_empty() {
-            let accessors = self.gate.mounts.values().cloned().collect();
-            self.block(accessors)
-                .map_err(|error| Error::Away(format!("logins could not be blocked: {error}")))?;
+    fn close_gate(&mut self) -> Result<(), MigrateError> {
+        if !self.gate.is_closed && !self.gate.accessors_by_path.is_empty() {
+            let accessors = self.gate.accessors_by_path.values().cloned().collect();
+            self.set_blocked_accessors(accessors).map_err(|error| {
+                MigrateError::Fatal(format!("logins could not be blocked: {error}"))
+            })?;
             self.gate.is_closed = true;
         }
         Ok(())
     }
 
-    pub(super) fn open_gate(&mut self) -> Result<(), Error> {
-        let Gate { mounts, held, .. } = &self.gate;
+    pub(super) fn open_gate(&mut self) -> Result<(), MigrateError> {
+        let LoginGate {
+            accessors_by_path: mounts,
+            keep_blocked: held,
+            ..
+        } = &self.gate;
         let accessors: BTreeSet<String> = held
             .iter()
             .filter_map(|path| mounts.get(path).cloned())
             .collect();
         if !accessors.is_empty() {
-            return self.block(accessors);
+            return self.set_blocked_accessors(accessors);
         }
-        let path = format!("{ENFORCEMENTS}{GATE}");
+        let path = format!("{ENFORCEMENTS_PATH}{GATE_NAME}");
         if self.target.read(&path)?.is_some() {
             self.target.delete(&path)?;
         }
-        match self.method_named(GATE)? {
-            Some((id, _)) => self.target.delete(&format!("{TOTP}/{id}")),
+        match self.find_target_mfa_method(GATE_NAME)? {
+            Some((id, _)) => self.target.delete(&format!("{TOTP_METHOD_PATH}/{id}")),
             None => Ok(()),
         }
     }
 
-    fn block(&mut self, accessors: BTreeSet<String>) -> Result<(), Error> {
-        if self.blocked()? == accessors {
+    fn set_blocked_accessors(&mut self, accessors: BTreeSet<String>) -> Result<(), MigrateError> {
+        if self.blocked_accessors()? == accessors {
             return Ok(());
         }
-        let id: String = match self.method_named(GATE)? {
+        let id: String = match self.find_target_mfa_method(GATE_NAME)? {
             Some((id, _)) => id,
             None => {
-                let method = json!({"method_name": GATE, "issuer": GATE});
-                field(&self.target.exchange(TOTP, method)?, "method_id")?
+                let method = json!({"method_name": GATE_NAME, "issuer": GATE_NAME});
+                parse_field(
+                    &self.target.write_with_response(TOTP_METHOD_PATH, method)?,
+                    "method_id",
+                )?
             }
         };
         self.target.write(
-            &format!("{ENFORCEMENTS}{GATE}"),
+            &format!("{ENFORCEMENTS_PATH}{GATE_NAME}"),
             json!({"mfa_method_ids": [id], "auth_method_accessors": accessors}),
         )
     }

@@ -7,244 +7,263 @@ use std::collections::{BTreeMap, BTreeSet};
 use strongroom_kit::case::Case as _;
 
 use super::{
-    Error, Migration,
-    server::{Object, field, pick},
-    settings::{body, is_same, is_unset},
+    MigrateError, ServerMigration,
+    server::{MigratedFields, parse_field, pick_fields},
+    settings::{build_request_body, fields_match, is_unset},
 };
 
-pub(super) const ENTITY: &str = "identity/entity";
-pub(super) const GROUP: &str = "identity/group";
+pub(super) const ENTITY_PATH: &str = "identity/entity";
+pub(super) const GROUP_PATH: &str = "identity/group";
 
-pub(super) struct Alias {
+pub(super) struct MigratedAlias {
     id: String,
     pub(super) name: String,
     pub(super) accessor: String,
-    custom_metadata: Object,
+    custom_metadata: MigratedFields,
     /// Whether a login has given it metadata, which cannot be written.
     pub(super) has_metadata: bool,
 }
 
 /// An entity or a group.
-pub(super) struct Record {
-    /// [`ENTITY`] or [`GROUP`].
+pub(super) struct MigratedIdentity {
+    /// [`ENTITY_PATH`] or [`GROUP_PATH`].
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
     /// What is copied as it is.
-    pub(super) settings: Object,
+    pub(super) settings: MigratedFields,
     pub(super) is_external: bool,
     pub(super) is_disabled: bool,
-    pub(super) aliases: Vec<Alias>,
+    pub(super) aliases: Vec<MigratedAlias>,
     pub(super) member_entities: BTreeSet<String>,
     pub(super) member_groups: BTreeSet<String>,
     /// The groups that it is a member of.
     pub(super) parents: BTreeSet<String>,
 }
 
-impl Record {
-    fn of(kind: &'static str, shown: &Object) -> Result<Self, Error> {
-        let mut listed: Vec<Object> = field(shown, "aliases")?;
-        listed.push(field(shown, "alias")?);
+impl MigratedIdentity {
+    fn from_response(kind: &'static str, fields: &MigratedFields) -> Result<Self, MigrateError> {
+        let mut alias_objects: Vec<MigratedFields> = parse_field(fields, "aliases")?;
+        alias_objects.push(parse_field(fields, "alias")?);
         let mut aliases = Vec::new();
-        for alias in listed.iter().filter(|alias| !alias.is_empty()) {
-            aliases.push(Alias {
-                id: field(alias, "id")?,
-                name: field(alias, "name")?,
-                accessor: field(alias, "mount_accessor")?,
-                custom_metadata: field(alias, "custom_metadata")?,
-                has_metadata: !field::<Object>(alias, "metadata")?.is_empty(),
+        for alias in alias_objects.iter().filter(|alias| !alias.is_empty()) {
+            aliases.push(MigratedAlias {
+                id: parse_field(alias, "id")?,
+                name: parse_field(alias, "name")?,
+                accessor: parse_field(alias, "mount_accessor")?,
+                custom_metadata: parse_field(alias, "custom_metadata")?,
+                has_metadata: !parse_field::<MigratedFields>(alias, "metadata")?.is_empty(),
             });
         }
-        let parents = if kind == ENTITY {
+        let parents_field = if kind == ENTITY_PATH {
             "group_ids"
         } else {
             "parent_group_ids"
         };
         Ok(Self {
             kind,
-            id: field(shown, "id")?,
-            name: field(shown, "name")?,
-            settings: pick(shown, &["metadata", "name", "policies", "type"]),
-            is_external: field::<String>(shown, "type")? == "external",
-            is_disabled: field(shown, "disabled")?,
+            id: parse_field(fields, "id")?,
+            name: parse_field(fields, "name")?,
+            settings: pick_fields(fields, &["metadata", "name", "policies", "type"]),
+            is_external: parse_field::<String>(fields, "type")? == "external",
+            is_disabled: parse_field(fields, "disabled")?,
             aliases,
-            member_entities: field(shown, "member_entity_ids")?,
-            member_groups: field(shown, "member_group_ids")?,
-            parents: field(shown, parents)?,
+            member_entities: parse_field(fields, "member_entity_ids")?,
+            member_groups: parse_field(fields, "member_group_ids")?,
+            parents: parse_field(fields, parents_field)?,
         })
     }
 
     /// How the report names it.
-    pub(super) fn label(&self) -> String {
+    pub(super) fn report_label(&self) -> String {
         format!("{}/name/{}", self.kind, self.name)
     }
 
     /// What identifies it on both servers.
-    fn key(&self) -> String {
-        self.label().fold_case()
+    fn match_key(&self) -> String {
+        self.report_label().fold_case()
     }
 
     /// Whether it is an entity as a login creates it, which gives that login nothing.
-    fn is_bare(&self) -> bool {
+    fn is_implicit_entity(&self) -> bool {
         let mut settings = self.settings.iter();
-        self.kind == ENTITY
+        self.kind == ENTITY_PATH
             && self.name.starts_with("entity_")
             && settings.all(|(name, value)| name == "name" || is_unset(value))
             && matches!(self.aliases.as_slice(), [alias] if alias.custom_metadata.is_empty())
     }
 
-    fn at(&self, id: &str) -> String {
+    fn path_by_id(&self, id: &str) -> String {
         format!("{}/id/{id}", self.kind)
     }
 }
 
 /// The identity stores of both servers.
 #[derive(Default)]
-pub(super) struct Directory {
+pub(super) struct MigratedIdentityStores {
     /// By ID.
-    pub(super) source: BTreeMap<String, Record>,
-    /// By [`Record::key`], as they were before this run wrote any.
-    target: BTreeMap<String, Record>,
+    pub(super) source: BTreeMap<String, MigratedIdentity>,
+    /// By [`MigratedIdentity::match_key`], as they were before this run wrote any.
+    target: BTreeMap<String, MigratedIdentity>,
     /// Source IDs of entities and groups that lack a restriction on the target, with the reason.
-    pub(super) unrestricted: BTreeMap<String, String>,
+    pub(super) missing_restrictions: BTreeMap<String, String>,
     /// Source IDs of the groups that an MFA enforcement names.
     pub(super) mfa_groups: BTreeSet<String>,
     /// Whether all of the source's records could be read.
     is_complete: bool,
     /// The target's IDs of the groups that could not be updated.
-    outdated: BTreeSet<String>,
+    outdated_groups: BTreeSet<String>,
 }
 
-impl Directory {
+impl MigratedIdentityStores {
     /// What the target had of a source's record before this run.
-    pub(super) fn earlier(&self, record: &Record) -> Option<&Record> {
-        self.target.get(&record.key())
+    pub(super) fn existing_on_target(
+        &self,
+        record: &MigratedIdentity,
+    ) -> Option<&MigratedIdentity> {
+        self.target.get(&record.match_key())
     }
 }
 
-impl Migration {
+impl ServerMigration {
     /// Copies all but `disabled`, which is set when all restrictions are known.
-    pub(super) fn identity(&mut self) -> Result<Directory, Error> {
-        let mut directory = Directory::default();
-        directory.is_complete = self.read_directory(&mut directory)?;
-        if !directory.is_complete {
-            self.hold_all("entities or groups could not be read");
+    pub(super) fn copy_identities(&mut self) -> Result<MigratedIdentityStores, MigrateError> {
+        let mut stores = MigratedIdentityStores::default();
+        stores.is_complete = self.read_identity_stores(&mut stores)?;
+        if !stores.is_complete {
+            self.keep_all_logins_blocked("entities or groups could not be read");
         }
         let (mut failed, mut keys) = (BTreeSet::new(), BTreeSet::new());
-        for record in directory.source.values() {
+        for record in stores.source.values() {
             // Older versions of Vault could store duplicates, which the target would merge.
-            let mut is_unique = keys.insert(record.key());
+            let mut is_unique = keys.insert(record.match_key());
             for alias in &record.aliases {
-                let Alias { accessor, name, .. } = alias;
+                let MigratedAlias { accessor, name, .. } = alias;
                 is_unique &= keys.insert(format!("{accessor} of {}", record.id));
                 is_unique &=
                     keys.insert(format!("{accessor} {} {}", record.kind, name.fold_case()));
             }
-            let is_copied = self.step(&record.label(), |this| {
+            let is_copied = self.migrate_item(&record.report_label(), |this| {
                 if !is_unique {
-                    return Err(Error::Refused(
+                    return Err(MigrateError::ItemFailed(
                         "its name or one of its aliases is a duplicate".to_owned(),
                     ));
                 }
-                this.record(record, directory.earlier(record))
+                this.copy_identity(record, stores.existing_on_target(record))
             })?;
             if !is_copied {
                 failed.insert(record.id.clone());
             }
         }
-        let migrated: BTreeSet<String> = self.ids.values().cloned().collect();
-        for group in directory.source.values() {
+        let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
+        for group in stores.source.values() {
             // The members of an external group are set at login.
-            if group.kind == GROUP
+            if group.kind == GROUP_PATH
                 && !group.is_external
                 && self
-                    .attempt(&group.label(), |this| {
-                        this.members(group, &directory, &migrated)
+                    .try_or_report(&group.report_label(), |this| {
+                        this.copy_group_members(group, &stores, &migrated)
                     })?
                     .is_none()
             {
                 failed.insert(group.id.clone());
             }
         }
-        for record in failed.iter().filter_map(|id| directory.source.get(id)) {
-            let why = format!("{} was not fully migrated", record.label());
+        for record in failed.iter().filter_map(|id| stores.source.get(id)) {
+            let reason = format!("{} was not fully migrated", record.report_label());
             // A login without its alias gets a new entity, and joins no group.
             for alias in &record.aliases {
-                self.hold_accessor(&alias.accessor, &why);
+                self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
             }
             // Its former members and policies could grant what the source has revoked.
-            if let Some(earlier) = directory.target.get(&record.key())
-                && record.kind == GROUP
+            if let Some(existing) = stores.target.get(&record.match_key())
+                && record.kind == GROUP_PATH
             {
-                directory.outdated.insert(earlier.id.clone());
+                stores.outdated_groups.insert(existing.id.clone());
             }
-            directory.unrestricted.insert(record.id.clone(), why);
+            stores
+                .missing_restrictions
+                .insert(record.id.clone(), reason);
         }
-        Ok(directory)
+        Ok(stores)
     }
 
     /// Whether all of the source's records could be read.
-    fn read_directory(&mut self, directory: &mut Directory) -> Result<bool, Error> {
+    fn read_identity_stores(
+        &mut self,
+        stores: &mut MigratedIdentityStores,
+    ) -> Result<bool, MigrateError> {
         let mut is_complete = true;
-        for kind in [ENTITY, GROUP] {
+        for kind in [ENTITY_PATH, GROUP_PATH] {
             let folder = format!("{kind}/id/");
-            let ids = self.names(&folder)?;
+            let ids = self.list_source(&folder)?;
             is_complete &= ids.is_some();
             for id in ids.unwrap_or_default() {
                 let path = format!("{folder}{id}");
-                match self.attempt(&path, |this| Record::of(kind, &this.source.need(&path)?))? {
+                match self.try_or_report(&path, |this| {
+                    MigratedIdentity::from_response(kind, &this.source.read_required(&path)?)
+                })? {
                     Some(record) => {
-                        directory.source.insert(id, record);
+                        stores.source.insert(id, record);
                     }
                     None => is_complete = false,
                 }
             }
         }
-        for record in self.target_records()? {
-            directory.target.insert(record.key(), record);
+        for record in self.read_target_identities()? {
+            stores.target.insert(record.match_key(), record);
         }
         Ok(is_complete)
     }
 
-    fn target_records(&mut self) -> Result<Vec<Record>, Error> {
+    fn read_target_identities(&mut self) -> Result<Vec<MigratedIdentity>, MigrateError> {
         let mut records = Vec::new();
-        for kind in [ENTITY, GROUP] {
+        for kind in [ENTITY_PATH, GROUP_PATH] {
             let folder = format!("{kind}/id/");
             for id in self.target.list(&folder)? {
-                let shown = self.target.need(&format!("{folder}{id}"))?;
-                records.push(Record::of(kind, &shown)?);
+                let fields = self.target.read_required(&format!("{folder}{id}"))?;
+                records.push(MigratedIdentity::from_response(kind, &fields)?);
             }
         }
         Ok(records)
     }
 
     /// Reports the entities, groups and aliases that only the target has, and holds back the logins that could gain from them.
-    pub(super) fn keep_extra_identities(&mut self, directory: &Directory) -> Result<(), Error> {
-        if !self.is_resumed || !directory.is_complete {
+    pub(super) fn report_target_only_identities(
+        &mut self,
+        stores: &MigratedIdentityStores,
+    ) -> Result<(), MigrateError> {
+        if !self.is_resumed || !stores.is_complete {
             return Ok(());
         }
-        let records = self.target_records()?;
-        let by_id: BTreeMap<&String, &Record> =
+        let records = self.read_target_identities()?;
+        let by_id: BTreeMap<&String, &MigratedIdentity> =
             records.iter().map(|record| (&record.id, record)).collect();
-        let migrated: BTreeSet<String> = self.ids.values().cloned().collect();
+        let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
         // Of migrated auth methods, by the target's accessor.
         let paths: BTreeMap<String, String> = self
-            .auth
+            .auth_mounts
             .iter()
-            .filter_map(|(old, mount)| Some((self.ids.get(old)?.clone(), mount.path.clone())))
+            .filter_map(|(source_accessor, mount)| {
+                Some((
+                    self.target_ids.get(source_accessor)?.clone(),
+                    mount.path.clone(),
+                ))
+            })
             .collect();
-        let internal = records.iter().filter(|group| !group.is_external);
-        let assigned: BTreeSet<&String> =
-            internal.flat_map(|group| &group.member_entities).collect();
+        let internal_groups = records.iter().filter(|group| !group.is_external);
+        let group_members: BTreeSet<&String> = internal_groups
+            .flat_map(|group| &group.member_entities)
+            .collect();
         // Records whose logins, and whose members' logins, are held back.
-        let mut pending: Vec<(&Record, String)> = Vec::new();
+        let mut pending: Vec<(&MigratedIdentity, String)> = Vec::new();
         for record in &records {
-            let label = record.label();
-            if directory.outdated.contains(&record.id) {
-                let why = format!("the target has {label}, which was not fully migrated");
-                pending.push((record, why));
+            let label = record.report_label();
+            if stores.outdated_groups.contains(&record.id) {
+                let reason = format!("the target has {label}, which was not fully migrated");
+                pending.push((record, reason));
             } else if !migrated.contains(&record.id) {
-                if !record.is_bare() || assigned.contains(&record.id) {
+                if !record.is_implicit_entity() || group_members.contains(&record.id) {
                     pending.push((record, format!("only the target has {label}")));
                 }
                 self.report.kept.insert(label);
@@ -253,10 +272,10 @@ impl Migration {
                 for alias in aliases.filter(|alias| !migrated.contains(&alias.id)) {
                     // Its name is not reported: for AppRole, it is the role ID.
                     let item = format!("{}-alias/id/{}", record.kind, alias.id);
-                    let why = format!("only the target has {item}, an alias of {label}");
+                    let reason = format!("only the target has {item}, an alias of {label}");
                     match paths.get(&alias.accessor) {
-                        Some(_) if record.kind == GROUP => pending.push((record, why)),
-                        Some(path) => self.hold(path, &why),
+                        Some(_) if record.kind == GROUP_PATH => pending.push((record, reason)),
+                        Some(path) => self.keep_logins_blocked(path, &reason),
                         None => {}
                     }
                     self.report.kept.insert(item);
@@ -264,50 +283,54 @@ impl Migration {
             }
         }
         let mut seen = BTreeSet::new();
-        while let Some((record, why)) = pending.pop() {
+        while let Some((record, reason)) = pending.pop() {
             if !seen.insert(&record.id) {
                 continue;
             }
             let aliases = record.aliases.iter();
             for path in aliases.filter_map(|alias| paths.get(&alias.accessor)) {
-                self.hold(path, &why);
+                self.keep_logins_blocked(path, &reason);
             }
             for id in record.member_entities.iter().chain(&record.member_groups) {
-                pending.extend(by_id.get(id).map(|member| (*member, why.clone())));
+                pending.extend(by_id.get(id).map(|member| (*member, reason.clone())));
             }
         }
         Ok(())
     }
 
-    fn record(&mut self, record: &Record, earlier: Option<&Record>) -> Result<(), Error> {
-        let mut wanted = record.settings.clone();
-        self.detach_foreign(&record.label(), &mut wanted);
-        let id: String = match earlier {
-            Some(earlier) => earlier.id.clone(),
+    fn copy_identity(
+        &mut self,
+        record: &MigratedIdentity,
+        existing: Option<&MigratedIdentity>,
+    ) -> Result<(), MigrateError> {
+        let mut desired = record.settings.clone();
+        self.detach_target_only_policies(&record.report_label(), &mut desired);
+        let id: String = match existing {
+            Some(existing) => existing.id.clone(),
             None => {
-                let mut sent = body(&wanted, &Object::new());
+                let mut request_body = build_request_body(&desired, &MigratedFields::new());
                 if record.is_disabled {
-                    sent.insert("disabled".to_owned(), true.into());
+                    request_body.insert("disabled".to_owned(), true.into());
                 }
-                field(&self.write(record.kind, sent)?, "id")?
+                parse_field(&self.write_gated(record.kind, request_body)?, "id")?
             }
         };
         if id.is_empty() {
-            return Err(Error::Refused(
+            return Err(MigrateError::ItemFailed(
                 "the target has another one of this name".to_owned(),
             ));
         }
-        self.ids.insert(record.id.clone(), id.clone());
-        if !earlier.is_some_and(|earlier| is_same(&wanted, &earlier.settings)) {
-            self.put(&record.at(&id), wanted)?;
+        self.target_ids.insert(record.id.clone(), id.clone());
+        if !existing.is_some_and(|existing| fields_match(&desired, &existing.settings)) {
+            self.write_and_verify(&record.path_by_id(&id), desired)?;
         }
-        let there = earlier.map(|earlier| earlier.aliases.as_slice());
+        let target_aliases = existing.map(|existing| existing.aliases.as_slice());
         for alias in &record.aliases {
-            if self.auth.contains_key(&alias.accessor) {
-                self.alias(record.kind, alias, &id, there.unwrap_or_default())?;
+            if self.auth_mounts.contains_key(&alias.accessor) {
+                self.copy_alias(record.kind, alias, &id, target_aliases.unwrap_or_default())?;
             } else {
-                self.note(
-                    &record.label(),
+                self.report_not_migrated(
+                    &record.report_label(),
                     "an alias belongs to an auth method that was not migrated",
                 );
             }
@@ -316,80 +339,96 @@ impl Migration {
     }
 
     /// An alias's name on the target. It differs if it is the ID of a role, which the target generates.
-    fn alias_name<'a>(&'a self, alias: &'a Alias) -> &'a str {
-        self.role_ids.get(&alias.name).unwrap_or(&alias.name)
+    fn target_alias_name<'a>(&'a self, alias: &'a MigratedAlias) -> &'a str {
+        self.target_role_ids.get(&alias.name).unwrap_or(&alias.name)
     }
 
-    fn is_copy(&self, old: &Alias, new: &Alias) -> bool {
-        self.ids.get(&old.accessor) == Some(&new.accessor)
-            && (new.name == old.name || new.name == self.alias_name(old))
+    fn is_alias_copy(&self, source_alias: &MigratedAlias, target_alias: &MigratedAlias) -> bool {
+        self.target_ids.get(&source_alias.accessor) == Some(&target_alias.accessor)
+            && (target_alias.name == source_alias.name
+                || target_alias.name == self.target_alias_name(source_alias))
     }
 
     /// Gives the alias to the target's record with the ID `owner`, which has those `there`.
-    fn alias(
+    fn copy_alias(
         &mut self,
         kind: &str,
-        alias: &Alias,
-        owner: &str,
-        there: &[Alias],
-    ) -> Result<(), Error> {
-        let name = self.alias_name(alias).to_owned();
-        let accessor = self.ids.get(&alias.accessor).cloned().unwrap_or_default();
+        alias: &MigratedAlias,
+        canonical_id: &str,
+        target_aliases: &[MigratedAlias],
+    ) -> Result<(), MigrateError> {
+        let name = self.target_alias_name(alias).to_owned();
+        let accessor = self
+            .target_ids
+            .get(&alias.accessor)
+            .cloned()
+            .unwrap_or_default();
         // A group has one alias, and an entity has one for each auth method.
-        let copy = there
+        let copy = target_aliases
             .iter()
-            .find(|other| kind == GROUP || other.accessor == accessor);
-        if let Some(other) = copy.filter(|other| !self.is_copy(alias, other)) {
-            return Err(Error::Refused(format!(
+            .find(|other| kind == GROUP_PATH || other.accessor == accessor);
+        if let Some(other) = copy.filter(|other| !self.is_alias_copy(alias, other)) {
+            return Err(MigrateError::ItemFailed(format!(
                 "{kind}-alias/id/{} on the target is in the place of its alias",
                 other.id
             )));
         }
         let is_current = copy
             .is_some_and(|copy| copy.name == name && copy.custom_metadata == alias.custom_metadata);
-        let mut sent = Object::new();
-        sent.insert("name".to_owned(), name.into());
-        sent.insert("mount_accessor".to_owned(), accessor.into());
-        sent.insert("canonical_id".to_owned(), owner.into());
-        if kind == ENTITY {
+        let mut request_body = MigratedFields::new();
+        request_body.insert("name".to_owned(), name.into());
+        request_body.insert("mount_accessor".to_owned(), accessor.into());
+        request_body.insert("canonical_id".to_owned(), canonical_id.into());
+        if kind == ENTITY_PATH {
             let metadata = alias.custom_metadata.clone();
-            sent.insert("custom_metadata".to_owned(), metadata.into());
+            request_body.insert("custom_metadata".to_owned(), metadata.into());
         }
         let id: String = match copy {
             Some(copy) => {
                 if !is_current {
-                    self.write(&format!("{kind}-alias/id/{}", copy.id), sent)?;
+                    self.write_gated(&format!("{kind}-alias/id/{}", copy.id), request_body)?;
                 }
                 copy.id.clone()
             }
-            None => field(&self.write(&format!("{kind}-alias"), sent)?, "id")?,
+            None => parse_field(
+                &self.write_gated(&format!("{kind}-alias"), request_body)?,
+                "id",
+            )?,
         };
         if id.is_empty() {
-            return Err(Error::Refused(
+            return Err(MigrateError::ItemFailed(
                 "the target has its alias already, for another owner".to_owned(),
             ));
         }
-        self.ids.insert(alias.id.clone(), id);
+        self.target_ids.insert(alias.id.clone(), id);
         Ok(())
     }
 
     /// Renames the aliases that are named after a role's ID, now that the roles have theirs.
-    pub(super) fn follow_role_ids(&mut self, directory: &Directory) -> Result<(), Error> {
-        for record in directory.source.values() {
+    pub(super) fn rename_role_id_aliases(
+        &mut self,
+        stores: &MigratedIdentityStores,
+    ) -> Result<(), MigrateError> {
+        for record in stores.source.values() {
             for alias in &record.aliases {
-                let owner = self.ids.get(&record.id).cloned();
-                let is_renamed =
-                    self.role_ids.contains_key(&alias.name) && self.ids.contains_key(&alias.id);
-                let Some(owner) = owner.filter(|_| is_renamed) else {
+                let canonical_id = self.target_ids.get(&record.id).cloned();
+                let is_renamed = self.target_role_ids.contains_key(&alias.name)
+                    && self.target_ids.contains_key(&alias.id);
+                let Some(canonical_id) = canonical_id.filter(|_| is_renamed) else {
                     continue;
                 };
-                let renamed = self.attempt(&record.label(), |this| {
-                    let there = Record::of(record.kind, &this.target.need(&record.at(&owner))?)?;
-                    this.alias(record.kind, alias, &owner, &there.aliases)
+                let renamed = self.try_or_report(&record.report_label(), |this| {
+                    let target_record = MigratedIdentity::from_response(
+                        record.kind,
+                        &this
+                            .target
+                            .read_required(&record.path_by_id(&canonical_id))?,
+                    )?;
+                    this.copy_alias(record.kind, alias, &canonical_id, &target_record.aliases)
                 })?;
                 if renamed.is_none() {
-                    let why = format!("{} was not fully migrated", record.label());
-                    self.hold_accessor(&alias.accessor, &why);
+                    let reason = format!("{} was not fully migrated", record.report_label());
+                    self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
                 }
             }
         }
@@ -397,36 +436,39 @@ impl Migration {
     }
 
     /// The source decides on the `migrated` members. Those that only the target has stay.
-    fn members(
+    fn copy_group_members(
         &mut self,
-        group: &Record,
-        directory: &Directory,
+        group: &MigratedIdentity,
+        stores: &MigratedIdentityStores,
         migrated: &BTreeSet<String>,
-    ) -> Result<(), Error> {
-        let Some(id) = self.ids.get(&group.id).cloned() else {
+    ) -> Result<(), MigrateError> {
+        let Some(id) = self.target_ids.get(&group.id).cloned() else {
             return Ok(());
         };
-        let mut wanted = Object::new();
-        let earlier = directory.earlier(group);
-        let entities = earlier.map(|earlier| &earlier.member_entities);
-        let groups = earlier.map(|earlier| &earlier.member_groups);
-        for (name, old, there) in [
+        let mut desired = MigratedFields::new();
+        let existing = stores.existing_on_target(group);
+        let entities = existing.map(|existing| &existing.member_entities);
+        let groups = existing.map(|existing| &existing.member_groups);
+        for (name, source_members, target_members) in [
             ("member_entity_ids", &group.member_entities, entities),
             ("member_group_ids", &group.member_groups, groups),
         ] {
-            let is_lost =
-                |id: &String| directory.source.contains_key(id) && !self.ids.contains_key(id);
-            if old.iter().any(is_lost) {
-                self.note(&group.label(), "some of its members were not migrated");
+            let is_unmigrated =
+                |id: &String| stores.source.contains_key(id) && !self.target_ids.contains_key(id);
+            if source_members.iter().any(is_unmigrated) {
+                self.report_not_migrated(
+                    &group.report_label(),
+                    "some of its members were not migrated",
+                );
             }
-            let there = there.into_iter().flatten();
-            let new: Vec<String> = old
+            let target_members = target_members.into_iter().flatten();
+            let merged_members: Vec<String> = source_members
                 .iter()
-                .filter_map(|id| self.ids.get(id).cloned())
-                .chain(there.filter(|id| !migrated.contains(*id)).cloned())
+                .filter_map(|id| self.target_ids.get(id).cloned())
+                .chain(target_members.filter(|id| !migrated.contains(*id)).cloned())
                 .collect();
-            wanted.insert(name.to_owned(), new.into());
+            desired.insert(name.to_owned(), merged_members.into());
         }
-        self.put(&group.at(&id), wanted)
+        self.write_and_verify(&group.path_by_id(&id), desired)
     }
 }

@@ -11,13 +11,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Error, Migration,
-    mounts::Mount,
-    server::{Object, field, pick, walk},
-    settings::{body, is_same},
+    MigrateError, ServerMigration,
+    mounts::MigratedMount,
+    server::{MigratedFields, list_recursively, parse_field, pick_fields},
+    settings::{build_request_body, fields_match},
 };
 
-const SETTINGS: [&str; 5] = [
+const METADATA_SETTINGS: [&str; 5] = [
     "cas_required",
     "custom_metadata",
     "delete_version_after",
@@ -27,27 +27,27 @@ const SETTINGS: [&str; 5] = [
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Version {
+struct MigratedKvVersion {
     deletion_time: String,
     destroyed: bool,
 }
 
 /// The versions of a secret at one server.
-struct History {
+struct MigratedKvHistory {
     current: u64,
-    versions: BTreeMap<u64, Version>,
+    versions: BTreeMap<u64, MigratedKvVersion>,
 }
 
-impl History {
-    fn of(metadata: &Object) -> Result<Self, Error> {
+impl MigratedKvHistory {
+    fn from_metadata(metadata: &MigratedFields) -> Result<Self, MigrateError> {
         Ok(Self {
-            current: field(metadata, "current_version")?,
-            versions: field(metadata, "versions")?,
+            current: parse_field(metadata, "current_version")?,
+            versions: parse_field(metadata, "versions")?,
         })
     }
 
     /// Whether the server has the data, deleted or not.
-    fn keeps(&self, number: u64) -> bool {
+    fn retains_data(&self, number: u64) -> bool {
         self.versions
             .get(&number)
             .is_some_and(|version| !version.destroyed)
@@ -55,23 +55,23 @@ impl History {
 }
 
 #[derive(Clone, Copy)]
-struct Secret<'a> {
+struct MigratedKvSecret<'a> {
     mount: &'a str,
     name: &'a str,
 }
 
-impl Secret<'_> {
-    fn at(self, endpoint: &str) -> String {
+impl MigratedKvSecret<'_> {
+    fn endpoint_path(self, endpoint: &str) -> String {
         format!("{}{endpoint}/{}", self.mount, self.name)
     }
 }
 
-impl Migration {
-    pub(super) fn secrets(&mut self, mount: &Mount) -> Result<(), Error> {
+impl ServerMigration {
+    pub(super) fn copy_kv_mount(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
         if !mount.is_versioned() {
-            self.report_extra_secrets(&mount.path)?;
-            self.each(&mount.path, |this, path| {
-                let data = this.source.need(path)?;
+            self.report_target_only_secrets(&mount.path)?;
+            self.migrate_each(&mount.path, |this, path| {
+                let data = this.source.read_required(path)?;
                 if this.target.read(path)?.as_ref() == Some(&data) {
                     return Ok(());
                 }
@@ -81,36 +81,36 @@ impl Migration {
         }
         let mount = &mount.path;
         let (config, folder) = (format!("{mount}config"), format!("{mount}metadata/"));
-        let is_configured = self.step(&config, |this| {
-            let settings = this.source.need(&config)?;
-            this.put(&config, settings)
+        let is_configured = self.migrate_item(&config, |this| {
+            let settings = this.source.read_required(&config)?;
+            this.write_and_verify(&config, settings)
         })?;
         if !is_configured {
-            self.note(
+            self.report_not_migrated(
                 mount,
                 "its secrets are not copied without its configuration",
             );
             return Ok(());
         }
-        self.report_extra_secrets(&folder)?;
-        self.each(&folder, |this, path| {
+        self.report_target_only_secrets(&folder)?;
+        self.migrate_each(&folder, |this, path| {
             let name = path.strip_prefix(&folder).unwrap_or(path);
-            this.versioned(Secret { mount, name })
+            this.copy_versioned_secret(MigratedKvSecret { mount, name })
         })?;
         Ok(())
     }
 
     /// Secrets that only the target has are never deleted: it could hold the only copy.
-    fn report_extra_secrets(&mut self, folder: &str) -> Result<(), Error> {
+    fn report_target_only_secrets(&mut self, folder: &str) -> Result<(), MigrateError> {
         if !self.is_resumed {
             return Ok(());
         }
-        let target = walk(folder, |folder| self.target.list(folder))?;
-        let source = walk(folder, |folder| self.source.list(folder))?;
+        let target = list_recursively(folder, |folder| self.target.list(folder))?;
+        let source = list_recursively(folder, |folder| self.source.list(folder))?;
         for path in target.paths.difference(&source.paths) {
-            let mut unlisted = source.refused.iter();
+            let mut unlisted = source.failures.iter();
             if !unlisted.any(|(folder, _)| path.starts_with(folder.as_str())) {
-                self.note(
+                self.report_not_migrated(
                     path,
                     "only the target has it: delete it if it was deleted on the source",
                 );
@@ -119,66 +119,73 @@ impl Migration {
         Ok(())
     }
 
-    fn versioned(&mut self, secret: Secret<'_>) -> Result<(), Error> {
-        let path = secret.at("metadata");
-        let metadata = self.source.need(&path)?;
-        let source = History::of(&metadata)?;
-        let target = History::of(&self.target.read(&path)?.unwrap_or_default())?;
-        for (endpoint, number) in self.compare(secret, &source, &target)? {
-            self.target
-                .write(&secret.at(endpoint), json!({"versions": [number]}))?;
+    fn copy_versioned_secret(&mut self, secret: MigratedKvSecret<'_>) -> Result<(), MigrateError> {
+        let path = secret.endpoint_path("metadata");
+        let metadata = self.source.read_required(&path)?;
+        let source = MigratedKvHistory::from_metadata(&metadata)?;
+        let target =
+            MigratedKvHistory::from_metadata(&self.target.read(&path)?.unwrap_or_default())?;
+        for (endpoint, number) in self.compare_versions(secret, &source, &target)? {
+            self.target.write(
+                &secret.endpoint_path(endpoint),
+                json!({"versions": [number]}),
+            )?;
         }
-        let settings = pick(&metadata, &SETTINGS);
+        let settings = pick_fields(&metadata, &METADATA_SETTINGS);
         if target.current < source.current {
             // The source has more versions than it says, if the limit was lowered after the last write.
-            let mut roomy = settings.clone();
-            roomy.insert("max_versions".to_owned(), source.versions.len().into());
-            self.describe(&path, &roomy)?;
+            let mut raised_limit = settings.clone();
+            raised_limit.insert("max_versions".to_owned(), source.versions.len().into());
+            self.write_secret_metadata(&path, &raised_limit)?;
         }
-        for before in target.current..source.current {
-            let number = before + 1;
-            let data = self.original(secret, &source, number)?;
-            let is_gone = data.is_none();
+        for previous in target.current..source.current {
+            let number = previous + 1;
+            let data = self.read_source_version(secret, &source, number)?;
+            let is_unreadable = data.is_none();
             self.target.write(
-                &secret.at("data"),
-                json!({"data": data.unwrap_or(json!({})), "options": {"cas": before}}),
+                &secret.endpoint_path("data"),
+                json!({"data": data.unwrap_or(json!({})), "options": {"cas": previous}}),
             )?;
-            if is_gone {
-                self.target
-                    .write(&secret.at("destroy"), json!({"versions": [number]}))?;
-                self.note_deleted(secret, &source, number);
+            if is_unreadable {
+                self.target.write(
+                    &secret.endpoint_path("destroy"),
+                    json!({"versions": [number]}),
+                )?;
+                self.report_deleted_version(secret, &source, number);
             }
         }
-        self.describe(&path, &settings)
+        self.write_secret_metadata(&path, &settings)
     }
 
     /// Checks the versions that the target has already; gives those to `delete` or `destroy`, as the source has since.
-    fn compare(
+    fn compare_versions(
         &mut self,
-        secret: Secret<'_>,
-        source: &History,
-        target: &History,
-    ) -> Result<Vec<(&'static str, u64)>, Error> {
-        let differs = || {
-            Error::Refused("the target has other versions: delete the secret's metadata there to have it copied again".to_owned())
+        secret: MigratedKvSecret<'_>,
+        source: &MigratedKvHistory,
+        target: &MigratedKvHistory,
+    ) -> Result<Vec<(&'static str, u64)>, MigrateError> {
+        let mismatch_error = || {
+            MigrateError::ItemFailed("the target has other versions: delete the secret's metadata there to have it copied again".to_owned())
         };
         if target.current > source.current {
-            return Err(differs());
+            return Err(mismatch_error());
         }
         let mut changes = Vec::new();
         for &number in target.versions.keys() {
-            let original = self.original(secret, source, number)?;
-            let copy = self.target.version(&secret.at("data"), number)?;
+            let original = self.read_source_version(secret, source, number)?;
+            let copy = self
+                .target
+                .read_version(&secret.endpoint_path("data"), number)?;
             if original.is_some() {
                 if original != copy {
-                    return Err(differs());
+                    return Err(mismatch_error());
                 }
-            } else if !target.keeps(number) {
-                self.note_deleted(secret, source, number);
-            } else if !source.keeps(number) || copy == Some(json!({})) {
+            } else if !target.retains_data(number) {
+                self.report_deleted_version(secret, source, number);
+            } else if !source.retains_data(number) || copy == Some(json!({})) {
                 // An empty one stands for what could not be read, in a run that was cut off.
                 changes.push(("destroy", number));
-                self.note_deleted(secret, source, number);
+                self.report_deleted_version(secret, source, number);
             } else if copy.is_some() {
                 changes.push(("delete", number));
             }
@@ -187,12 +194,12 @@ impl Migration {
     }
 
     /// The data of a version at the source, if they can be read.
-    fn original(
+    fn read_source_version(
         &mut self,
-        secret: Secret<'_>,
-        source: &History,
+        secret: MigratedKvSecret<'_>,
+        source: &MigratedKvHistory,
         number: u64,
-    ) -> Result<Option<Value>, Error> {
+    ) -> Result<Option<Value>, MigrateError> {
         let Some(version) = source
             .versions
             .get(&number)
@@ -200,39 +207,50 @@ impl Migration {
         else {
             return Ok(None);
         };
-        let data = self.source.version(&secret.at("data"), number)?;
+        let data = self
+            .source
+            .read_version(&secret.endpoint_path("data"), number)?;
         match (&data, version.deletion_time.as_str()) {
             (None, "") => {
-                return Err(Error::Refused(
+                return Err(MigrateError::ItemFailed(
                     "it changed while it was read: run again with -resume".to_owned(),
                 ));
             }
             (Some(_), "") | (None, _) => {}
-            (Some(_), time) => self.note(
-                &secret.at("metadata"),
+            (Some(_), time) => self.report_not_migrated(
+                &secret.endpoint_path("metadata"),
                 &format!("version {number} was scheduled for deletion at {time}: its timer restarts on the target"),
             ),
         }
         Ok(data)
     }
 
-    fn note_deleted(&mut self, secret: Secret<'_>, source: &History, number: u64) {
-        if source.keeps(number) {
-            self.note(&secret.at("metadata"), &format!("version {number} is deleted and cannot be read: it cannot be undeleted at the target"));
+    fn report_deleted_version(
+        &mut self,
+        secret: MigratedKvSecret<'_>,
+        source: &MigratedKvHistory,
+        number: u64,
+    ) {
+        if source.retains_data(number) {
+            self.report_not_migrated(&secret.endpoint_path("metadata"), &format!("version {number} is deleted and cannot be read: it cannot be undeleted at the target"));
         }
     }
 
     /// Sets a secret's settings.
-    fn describe(&mut self, path: &str, settings: &Object) -> Result<(), Error> {
-        let there = self.target.read(path)?.unwrap_or_default();
-        if !there.is_empty() && is_same(settings, &there) {
+    fn write_secret_metadata(
+        &mut self,
+        path: &str,
+        settings: &MigratedFields,
+    ) -> Result<(), MigrateError> {
+        let existing = self.target.read(path)?.unwrap_or_default();
+        if !existing.is_empty() && fields_match(settings, &existing) {
             return Ok(());
         }
-        let mut sent = body(settings, &there);
-        sent.insert(
+        let mut request_body = build_request_body(settings, &existing);
+        request_body.insert(
             "metadata_cas".to_owned(),
-            field::<u64>(&there, "current_metadata_version")?.into(),
+            parse_field::<u64>(&existing, "current_metadata_version")?.into(),
         );
-        self.target.write(path, sent)
+        self.target.write(path, request_body)
     }
 }

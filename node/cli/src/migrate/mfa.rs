@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{
-    Error, Migration, auth,
-    identity::Directory,
-    server::{Object, field, pick},
-    settings::is_same,
+    MigrateError, ServerMigration, auth,
+    identity::MigratedIdentityStores,
+    server::{MigratedFields, parse_field, pick_fields},
+    settings::fields_match,
 };
 
 /// Name of the enforcement that blocks logins during a migration, and of its method.
-pub(super) const GATE: &str = "strongroom-migrate";
-pub(super) const ENFORCEMENTS: &str = "identity/mfa/login-enforcement/";
-pub(super) const TOTP: &str = "identity/mfa/method/totp";
-const METHODS: &str = "identity/mfa/method/";
+pub(super) const GATE_NAME: &str = "strongroom-migrate";
+pub(super) const ENFORCEMENTS_PATH: &str = "identity/mfa/login-enforcement/";
+pub(super) const TOTP_METHOD_PATH: &str = "identity/mfa/method/totp";
+const METHODS_PATH: &str = "identity/mfa/method/";
 
-const SETTINGS: [&str; 8] = [
+const TOTP_SETTINGS: [&str; 8] = [
     "algorithm",
     "digits",
     "issuer",
@@ -28,139 +28,161 @@ const SETTINGS: [&str; 8] = [
     "skew",
 ];
 
-impl Migration {
+impl ServerMigration {
     /// ID and settings of the target's MFA method of this name.
-    pub(super) fn method_named(&mut self, name: &str) -> Result<Option<(String, Object)>, Error> {
-        for id in self.target.list(METHODS)? {
-            let method = self.target.need(&format!("{METHODS}{id}"))?;
-            if field::<String>(&method, "name")? == name {
+    pub(super) fn find_target_mfa_method(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<(String, MigratedFields)>, MigrateError> {
+        for id in self.target.list(METHODS_PATH)? {
+            let method = self.target.read_required(&format!("{METHODS_PATH}{id}"))?;
+            if parse_field::<String>(&method, "name")? == name {
                 return Ok(Some((id, method)));
             }
         }
         Ok(None)
     }
 
-    pub(super) fn mfa_methods(&mut self) -> Result<(), Error> {
-        for id in self.names(METHODS)?.unwrap_or_default() {
-            let path = format!("{METHODS}{id}");
-            self.step(&path, |this| this.mfa_method(&path, &id))?;
+    pub(super) fn copy_mfa_methods(&mut self) -> Result<(), MigrateError> {
+        for id in self.list_source(METHODS_PATH)?.unwrap_or_default() {
+            let path = format!("{METHODS_PATH}{id}");
+            self.migrate_item(&path, |this| this.copy_mfa_method(&path, &id))?;
         }
         Ok(())
     }
 
-    fn mfa_method(&mut self, path: &str, id: &str) -> Result<(), Error> {
-        let method = self.source.need(path)?;
-        let name: String = field(&method, "name")?;
-        if name == GATE {
-            return Err(Error::Refused(
+    fn copy_mfa_method(&mut self, path: &str, source_id: &str) -> Result<(), MigrateError> {
+        let method = self.source.read_required(path)?;
+        let name: String = parse_field(&method, "name")?;
+        if name == GATE_NAME {
+            return Err(MigrateError::ItemFailed(
                 "it belongs to an unfinished migration to the source".to_owned(),
             ));
         }
-        if field::<String>(&method, "type")? != "totp" {
-            return Err(Error::Refused("only TOTP methods are supported".to_owned()));
+        if parse_field::<String>(&method, "type")? != "totp" {
+            return Err(MigrateError::ItemFailed(
+                "only TOTP methods are supported".to_owned(),
+            ));
         }
         // A later run finds it by its name.
-        let name = if name.is_empty() { id } else { name.as_str() };
-        let mut wanted = pick(&method, &SETTINGS);
-        let there = self.method_named(name)?;
-        let is_current = there
-            .as_ref()
-            .is_some_and(|(_, there)| is_same(&wanted, there));
-        wanted.insert("method_name".to_owned(), name.into());
-        let new: String = match there {
-            Some((new, _)) => {
-                if !is_current {
-                    self.write(&format!("{TOTP}/{new}"), wanted)?;
-                }
-                new
-            }
-            None => field(&self.write(TOTP, wanted)?, "method_id")?,
+        let name = if name.is_empty() {
+            source_id
+        } else {
+            name.as_str()
         };
-        self.note(
+        let mut desired = pick_fields(&method, &TOTP_SETTINGS);
+        let existing = self.find_target_mfa_method(name)?;
+        let is_current = existing
+            .as_ref()
+            .is_some_and(|(_, existing)| fields_match(&desired, existing));
+        desired.insert("method_name".to_owned(), name.into());
+        let target_id: String = match existing {
+            Some((target_id, _)) => {
+                if !is_current {
+                    self.write_gated(&format!("{TOTP_METHOD_PATH}/{target_id}"), desired)?;
+                }
+                target_id
+            }
+            None => parse_field(&self.write_gated(TOTP_METHOD_PATH, desired)?, "method_id")?,
+        };
+        self.report_not_migrated(
             path,
-            &format!("TOTP secrets cannot be read: enroll each user with admin-generate and method_id={new}"),
+            &format!("TOTP secrets cannot be read: enroll each user with admin-generate and method_id={target_id}"),
         );
-        self.ids.insert(id.to_owned(), new);
+        self.target_ids.insert(source_id.to_owned(), target_id);
         Ok(())
     }
 
-    pub(super) fn mfa_enforcements(&mut self, directory: &mut Directory) -> Result<(), Error> {
-        let Some(names) = self.names(ENFORCEMENTS)? else {
-            self.hold_all("MFA enforcements could not be listed");
+    pub(super) fn copy_mfa_enforcements(
+        &mut self,
+        stores: &mut MigratedIdentityStores,
+    ) -> Result<(), MigrateError> {
+        let Some(names) = self.list_source(ENFORCEMENTS_PATH)? else {
+            self.keep_all_logins_blocked("MFA enforcements could not be listed");
             return Ok(());
         };
         for name in names {
-            let path = format!("{ENFORCEMENTS}{name}");
-            let why = format!("{path} was not migrated");
-            let read = self.attempt(&path, |this| Enforcement::of(&this.source.need(&path)?))?;
-            let Some(enforcement) = read else {
-                self.hold_all(&why);
+            let path = format!("{ENFORCEMENTS_PATH}{name}");
+            let reason = format!("{path} was not migrated");
+            let parsed = self.try_or_report(&path, |this| {
+                MigratedEnforcement::from_response(&this.source.read_required(&path)?)
+            })?;
+            let Some(enforcement) = parsed else {
+                self.keep_all_logins_blocked(&reason);
                 continue;
             };
-            directory
-                .mfa_groups
-                .extend(enforcement.groups.iter().cloned());
-            if name != GATE && self.step(&path, |this| this.enforce(&path, &enforcement))? {
+            stores.mfa_groups.extend(enforcement.groups.iter().cloned());
+            if name != GATE_NAME
+                && self
+                    .migrate_item(&path, |this| this.copy_mfa_enforcement(&path, &enforcement))?
+            {
                 continue;
             }
-            let covered = self.auth.iter().filter(|(accessor, mount)| {
+            let covered = self.auth_mounts.iter().filter(|(accessor, mount)| {
                 !mount.is_token_store()
                     && (enforcement.accessors.contains(*accessor)
                         || enforcement.types.contains(&mount.kind))
             });
             let covered: Vec<String> = covered.map(|(_, mount)| mount.path.clone()).collect();
             for mount in covered {
-                self.hold(&mount, &why);
+                self.keep_logins_blocked(&mount, &reason);
             }
             for id in enforcement.entities.into_iter().chain(enforcement.groups) {
-                directory.unrestricted.insert(id, why.clone());
+                stores.missing_restrictions.insert(id, reason.clone());
             }
         }
         Ok(())
     }
 
-    fn enforce(&mut self, path: &str, enforcement: &Enforcement) -> Result<(), Error> {
-        let translated = |ids: &BTreeSet<String>| -> Vec<String> {
+    fn copy_mfa_enforcement(
+        &mut self,
+        path: &str,
+        enforcement: &MigratedEnforcement,
+    ) -> Result<(), MigrateError> {
+        let to_target_ids = |ids: &BTreeSet<String>| -> Vec<String> {
             ids.iter()
-                .filter_map(|id| self.ids.get(id).cloned())
+                .filter_map(|id| self.target_ids.get(id).cloned())
                 .collect()
         };
         let mut types: Vec<String> = enforcement.types.iter().cloned().collect();
         types.retain(|kind| kind != "token" && auth::is_supported(kind));
         let selectors = [
-            ("auth_method_accessors", translated(&enforcement.accessors)),
+            (
+                "auth_method_accessors",
+                to_target_ids(&enforcement.accessors),
+            ),
             ("auth_method_types", types),
-            ("identity_entity_ids", translated(&enforcement.entities)),
-            ("identity_group_ids", translated(&enforcement.groups)),
+            ("identity_entity_ids", to_target_ids(&enforcement.entities)),
+            ("identity_group_ids", to_target_ids(&enforcement.groups)),
         ];
-        let mut methods = translated(&enforcement.methods);
+        let mut methods = to_target_ids(&enforcement.methods);
         if selectors.iter().all(|(_, values)| values.is_empty()) {
-            return Err(Error::Refused(
+            return Err(MigrateError::ItemFailed(
                 "nothing that it applies to was migrated".to_owned(),
             ));
         }
         if methods.is_empty() {
-            let there = self.target.read(path)?.unwrap_or_default();
-            methods = field(&there, "mfa_method_ids")?;
+            let existing = self.target.read(path)?.unwrap_or_default();
+            methods = parse_field(&existing, "mfa_method_ids")?;
         }
         if methods.is_empty() {
-            return Err(Error::Refused(
+            return Err(MigrateError::ItemFailed(
                 "none of its methods was migrated: create an enforcement of this name with a TOTP method, then run -resume".to_owned(),
             ));
         }
-        let mut wanted: Object = selectors
+        let mut desired: MigratedFields = selectors
             .into_iter()
             .map(|(name, values)| (name.to_owned(), Value::from(values)))
             .collect();
-        wanted.insert("mfa_method_ids".to_owned(), methods.into());
-        self.put(path, wanted)?;
-        self.note(path, "its logins fail until the user is enrolled again");
+        desired.insert("mfa_method_ids".to_owned(), methods.into());
+        self.write_and_verify(path, desired)?;
+        self.report_not_migrated(path, "its logins fail until the user is enrolled again");
         Ok(())
     }
 }
 
 /// With the source's IDs and accessors.
-struct Enforcement {
+struct MigratedEnforcement {
     methods: BTreeSet<String>,
     accessors: BTreeSet<String>,
     types: BTreeSet<String>,
@@ -168,14 +190,14 @@ struct Enforcement {
     groups: BTreeSet<String>,
 }
 
-impl Enforcement {
-    fn of(shown: &Object) -> Result<Self, Error> {
+impl MigratedEnforcement {
+    fn from_response(fields: &MigratedFields) -> Result<Self, MigrateError> {
         Ok(Self {
-            methods: field(shown, "mfa_method_ids")?,
-            accessors: field(shown, "auth_method_accessors")?,
-            types: field(shown, "auth_method_types")?,
-            entities: field(shown, "identity_entity_ids")?,
-            groups: field(shown, "identity_group_ids")?,
+            methods: parse_field(fields, "mfa_method_ids")?,
+            accessors: parse_field(fields, "auth_method_accessors")?,
+            types: parse_field(fields, "auth_method_types")?,
+            entities: parse_field(fields, "identity_entity_ids")?,
+            groups: parse_field(fields, "identity_group_ids")?,
         })
     }
 }

@@ -26,31 +26,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use serde::Serialize;
 use strongroom_base::environment::Environment;
-use strongroom_client::Proxies;
+use strongroom_client::OutboundProxies;
 use strongroom_kit::case::Case as _;
 use zeroize::Zeroizing;
 
 use self::{
-    gate::Gate,
-    mounts::Mount,
-    policies::Policies,
-    rules::Ids,
-    server::{Error, Server, Source, walk},
+    gate::LoginGate,
+    mounts::MigratedMount,
+    policies::MigratedPolicies,
+    rules::MigratedIdMap,
+    server::{MigrateError, MigrationClient, MigrationSource, list_recursively},
 };
 use super::{
-    Context, Failure,
-    api::Api,
-    options::Run,
-    output::{self, Format},
+    CliError, CommandContext,
+    api::CliClient,
+    options::RunCommand,
+    output::{self, OutputFormat},
 };
 use crate::connection::ServerOptions;
 
 /// Exit code: it ran to its end, and something has not moved.
-const INCOMPLETE: u8 = 3;
+const EXIT_INCOMPLETE: u8 = 3;
 
 /// `migrate`.
 #[derive(Args)]
-pub struct Migrate {
+pub struct MigrateCommand {
     /// Address of the source Vault or OpenBao server.
     #[arg(long, value_name = "ADDRESS")]
     from: String,
@@ -71,8 +71,8 @@ pub struct Migrate {
     resume: bool,
 }
 
-impl Run for Migrate {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+impl RunCommand for MigrateCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let options = ServerOptions {
             address: Some(self.from),
             ca_cert: self.from_ca_cert,
@@ -81,157 +81,163 @@ impl Run for Migrate {
             namespace: self.from_namespace,
             ..ServerOptions::default()
         };
-        let mut source = Api::new(&options, &Environment::empty())?;
-        let proxies = Proxies::from_variables(|name| cx.environment.get(name));
+        let mut source = CliClient::new(&options, &Environment::empty())?;
+        let proxies = OutboundProxies::from_variables(|name| cx.environment.get(name));
         source.set_proxies(proxies.standard_only());
         let token = cx.environment.get("STRONGROOM_FROM_TOKEN");
         let token = cx
-            .secret(token, "Token for the source")
-            .map_err(|error| Failure::Local(format!("error reading token: {error}")))?;
+            .secret_or_prompt(token, "Token for the source")
+            .map_err(|error| CliError::Local(format!("error reading token: {error}")))?;
         if token.trim().is_empty() {
-            return Err(Failure::Local(
+            return Err(CliError::Local(
                 "Provide a token for the source, in STRONGROOM_FROM_TOKEN or on standard input."
                     .to_owned(),
             ));
         }
         source.set_token(Zeroizing::new(token.trim().to_owned()));
-        let mut migration = Migration {
-            source: Source::new(source),
-            target: Server::new("target", cx.api()?),
+        let mut migration = ServerMigration {
+            source: MigrationSource::new(source),
+            target: MigrationClient::new("target", cx.api()?),
             is_resumed: self.resume,
-            auth: BTreeMap::new(),
-            ids: Ids::new(),
-            role_ids: Ids::new(),
-            policies: Policies::default(),
-            gate: Gate::default(),
-            report: Report::default(),
+            auth_mounts: BTreeMap::new(),
+            target_ids: MigratedIdMap::new(),
+            target_role_ids: MigratedIdMap::new(),
+            policies: MigratedPolicies::default(),
+            gate: LoginGate::default(),
+            report: MigrateReport::default(),
         };
-        let shared = migration
-            .shared()
-            .map_err(|error| Failure::Remote(format!("Error migrating: {error}")))?;
-        if let Some(path) = shared {
-            return Err(Failure::Local(format!(
+        let conflict = migration
+            .find_conflict()
+            .map_err(|error| CliError::Remote(format!("Error migrating: {error}")))?;
+        if let Some(path) = conflict {
+            return Err(CliError::Local(format!(
                 "{path} exists on both servers. Nothing was changed. Use -resume to overwrite items that exist on both."
             )));
         }
         let outcome = migration.run(cx);
         migration.report.print(cx)?;
         outcome.map_err(|error| {
-            Failure::Remote(format!("Stopped: {error}\nLogins on the target can stay blocked until a run completes. Run it again with -resume."))
+            CliError::Remote(format!("Stopped: {error}\nLogins on the target can stay blocked until a run completes. Run it again with -resume."))
         })?;
         if migration.report.not_moved.is_empty() {
             Ok(())
         } else {
-            Err(Failure::Quiet(INCOMPLETE))
+            Err(CliError::ExitCode(EXIT_INCOMPLETE))
         }
     }
 }
 
-struct Migration {
-    source: Source,
-    target: Server,
+struct ServerMigration {
+    source: MigrationSource,
+    target: MigrationClient,
     is_resumed: bool,
     /// The source's auth methods that the target has too, by the source's accessor.
-    auth: BTreeMap<String, Mount>,
+    auth_mounts: BTreeMap<String, MigratedMount>,
     /// Of auth methods, entities, groups, aliases and MFA methods.
-    ids: Ids,
+    target_ids: MigratedIdMap,
     /// Of `aws` and `gcp` roles.
-    role_ids: Ids,
-    policies: Policies,
-    gate: Gate,
-    report: Report,
+    target_role_ids: MigratedIdMap,
+    policies: MigratedPolicies,
+    gate: LoginGate,
+    report: MigrateReport,
 }
 
-impl Migration {
+impl ServerMigration {
     /// Something that both servers have and a new one does not, unless the run is resumed.
-    fn shared(&mut self) -> Result<Option<String>, Error> {
-        let there = mounts::all(|path| self.target.need(path))?;
-        let source = mounts::all(|path| self.source.need(path))?;
+    fn find_conflict(&mut self) -> Result<Option<String>, MigrateError> {
+        let on_target = mounts::read_mounts(|path| self.target.read_required(path))?;
+        let source = mounts::read_mounts(|path| self.source.read_required(path))?;
         if self.is_resumed {
             return Ok(None);
         }
         for mount in source {
-            if !mount.is_token_store() && there.iter().any(|other| other.path == mount.path) {
+            if !mount.is_token_store() && on_target.iter().any(|other| other.path == mount.path) {
                 return Ok(Some(mount.path));
             }
         }
         for folder in [
-            policies::ACL,
-            policies::PASSWORDS,
+            policies::ACL_POLICIES_PATH,
+            policies::PASSWORD_POLICIES_PATH,
             "auth/token/roles/",
             "identity/entity/name/",
             "identity/group/name/",
-            mfa::ENFORCEMENTS,
+            mfa::ENFORCEMENTS_PATH,
             "sys/quotas/lease-count/",
             "sys/quotas/rate-limit/",
         ] {
-            let there: BTreeSet<String> = self
+            let on_target: BTreeSet<String> = self
                 .target
                 .list(folder)?
                 .iter()
                 .map(|name| name.fold_case())
                 .filter(|name| {
-                    folder != policies::ACL || !matches!(name.as_str(), "root" | "default")
+                    folder != policies::ACL_POLICIES_PATH
+                        || !matches!(name.as_str(), "root" | "default")
                 })
                 .collect();
-            if there.is_empty() {
+            if on_target.is_empty() {
                 continue;
             }
             let names = self.source.list(folder)?;
-            if let Some(name) = names.iter().find(|name| there.contains(&name.fold_case())) {
+            if let Some(name) = names
+                .iter()
+                .find(|name| on_target.contains(&name.fold_case()))
+            {
                 return Ok(Some(format!("{folder}{name}")));
             }
         }
         Ok(None)
     }
 
-    fn run(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
-        cx.complain("Copying mounts, policies and identity");
-        let (methods, engines): (Vec<Mount>, Vec<Mount>) =
-            self.mounts()?.into_iter().partition(Mount::is_auth);
+    fn run(&mut self, cx: &mut CommandContext<'_>) -> Result<(), MigrateError> {
+        cx.print_stderr("Copying mounts, policies and identity");
+        let (methods, engines): (Vec<MigratedMount>, Vec<MigratedMount>) = self
+            .copy_mounts()?
+            .into_iter()
+            .partition(MigratedMount::is_auth);
         for mount in &methods {
             self.read_role_ids(mount)?;
         }
-        let policies = self.policy_names()?;
+        let policies = self.list_policies()?;
         // Before the policies, which refer to their IDs.
-        let mut directory = self.identity()?;
-        self.mfa_methods()?;
+        let mut identity_stores = self.copy_identities()?;
+        self.copy_mfa_methods()?;
         self.copy_policies(policies)?;
-        self.mfa_enforcements(&mut directory)?;
+        self.copy_mfa_enforcements(&mut identity_stores)?;
         self.check_sentinel()?;
-        self.restrict(&directory)?;
+        self.disable_underrestricted_entities(&identity_stores)?;
         for mount in &methods {
-            cx.complain(&format!("Copying {}", mount.path));
-            self.auth_method(mount)?;
+            cx.print_stderr(&format!("Copying {}", mount.path));
+            self.copy_auth_method(mount)?;
         }
-        self.follow_role_ids(&directory)?;
-        self.keep_extra_identities(&directory)?;
+        self.rename_role_id_aliases(&identity_stores)?;
+        self.report_target_only_identities(&identity_stores)?;
         for mount in &engines {
-            cx.complain(&format!("Copying {}", mount.path));
+            cx.print_stderr(&format!("Copying {}", mount.path));
             if mount.kind == "kv" {
-                self.secrets(mount)?;
+                self.copy_kv_mount(mount)?;
             } else {
-                self.note(
+                self.report_not_migrated(
                     &mount.path,
                     "enabled but empty: keys, roles and settings of this engine are not copied",
                 );
             }
         }
-        self.report_settings()?;
+        self.report_unmigrated_settings()?;
         // Last, because they apply to the migration's own requests.
-        self.quotas()?;
+        self.copy_quotas()?;
         self.open_gate()
     }
 
     /// What is refused goes into the report and gives `None`; what is left as an error stops the run.
-    fn attempt<T>(
+    fn try_or_report<T>(
         &mut self,
         path: &str,
-        work: impl FnOnce(&mut Self) -> Result<T, Error>,
-    ) -> Result<Option<T>, Error> {
+        work: impl FnOnce(&mut Self) -> Result<T, MigrateError>,
+    ) -> Result<Option<T>, MigrateError> {
         match work(self) {
-            Err(Error::Refused(why)) => {
-                self.note(path, &why);
+            Err(MigrateError::ItemFailed(reason)) => {
+                self.report_not_migrated(path, &reason);
                 Ok(None)
             }
             other => other.map(Some),
@@ -239,55 +245,55 @@ impl Migration {
     }
 
     /// Moves one thing and counts it; whether it is there now.
-    fn step(
+    fn migrate_item(
         &mut self,
         path: &str,
-        work: impl FnOnce(&mut Self) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
-        let before = self.target.writes;
-        let is_there = self.attempt(path, work)?.is_some();
-        let count = if self.target.writes == before {
+        work: impl FnOnce(&mut Self) -> Result<(), MigrateError>,
+    ) -> Result<bool, MigrateError> {
+        let writes_before = self.target.write_count;
+        let is_migrated = self.try_or_report(path, work)?.is_some();
+        let count = if self.target.write_count == writes_before {
             &mut self.report.unchanged
         } else {
             &mut self.report.copied
         };
-        *count += u64::from(is_there);
-        Ok(is_there)
+        *count += u64::from(is_migrated);
+        Ok(is_migrated)
     }
 
     /// Names in a folder of the source; `None` if it refuses to list them.
-    fn names(&mut self, folder: &str) -> Result<Option<BTreeSet<String>>, Error> {
-        self.attempt(folder, |this| this.source.list(folder))
+    fn list_source(&mut self, folder: &str) -> Result<Option<BTreeSet<String>>, MigrateError> {
+        self.try_or_report(folder, |this| this.source.list(folder))
     }
 
     /// A step for each path in a folder of the source, at any depth; whether all succeeded.
-    fn each(
+    fn migrate_each(
         &mut self,
         folder: &str,
-        mut work: impl FnMut(&mut Self, &str) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
-        let listing = walk(folder, |folder| self.source.list(folder))?;
-        let mut is_complete = listing.refused.is_empty();
-        for (path, why) in listing.refused {
-            self.note(&path, &why);
+        mut work: impl FnMut(&mut Self, &str) -> Result<(), MigrateError>,
+    ) -> Result<bool, MigrateError> {
+        let listing = list_recursively(folder, |folder| self.source.list(folder))?;
+        let mut is_complete = listing.failures.is_empty();
+        for (path, reason) in listing.failures {
+            self.report_not_migrated(&path, &reason);
         }
         for path in listing.paths {
-            is_complete &= self.step(&path, |this| work(this, &path))?;
+            is_complete &= self.migrate_item(&path, |this| work(this, &path))?;
         }
         Ok(is_complete)
     }
 
-    fn note(&mut self, path: &str, why: &str) {
-        let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
+    fn report_not_migrated(&mut self, path: &str, reason: &str) {
+        let reason = reason.split_whitespace().collect::<Vec<_>>().join(" ");
         let reasons = self.report.not_moved.entry(path.to_owned()).or_default();
-        if !reasons.contains(&why) {
-            reasons.push(why);
+        if !reasons.contains(&reason) {
+            reasons.push(reason);
         }
     }
 }
 
 #[derive(Default, Serialize)]
-struct Report {
+struct MigrateReport {
     copied: u64,
     unchanged: u64,
     /// Reasons by path.
@@ -296,10 +302,10 @@ struct Report {
     kept: BTreeSet<String>,
 }
 
-impl Report {
-    fn print(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        if cx.format != Format::Table {
-            return cx.print(&output::structured(self, cx.format));
+impl MigrateReport {
+    fn print(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        if cx.format != OutputFormat::Table {
+            return cx.print(&output::render_structured(self, cx.format));
         }
         let Self {
             copied,

@@ -4,15 +4,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Error, Migration,
-    server::{Object, field, pick},
-    settings::{is_same, is_unset},
+    MigrateError, ServerMigration,
+    server::{MigratedFields, parse_field, pick_fields},
+    settings::{fields_match, is_unset},
 };
 
-pub(super) const TOKEN_STORE: &str = "auth/token/";
+pub(super) const TOKEN_STORE_PATH: &str = "auth/token/";
 
 /// What is copied of a mount's tuning, besides the lockout of users.
-const TUNING: [&str; 9] = [
+const TUNE_FIELDS: [&str; 9] = [
     "allowed_response_headers",
     "audit_non_hmac_request_keys",
     "audit_non_hmac_response_keys",
@@ -24,15 +24,15 @@ const TUNING: [&str; 9] = [
     "token_type",
 ];
 /// Lists of the tuning that reads omit when they are empty.
-const LISTS: [&str; 4] = [
+const TUNE_LIST_FIELDS: [&str; 4] = [
     "allowed_response_headers",
     "audit_non_hmac_request_keys",
     "audit_non_hmac_response_keys",
     "passthrough_request_headers",
 ];
 /// Tuning that is copied with the mount, or is about the server itself.
-const NOT_TUNED: [&str; 3] = ["force_no_cache", "options", "seal_wrap"];
-const LOCKOUT: [&str; 4] = [
+const IGNORED_TUNE_FIELDS: [&str; 3] = ["force_no_cache", "options", "seal_wrap"];
+const LOCKOUT_FIELDS: [&str; 4] = [
     "user_lockout_counter_reset_duration",
     "user_lockout_disable",
     "user_lockout_duration",
@@ -41,7 +41,7 @@ const LOCKOUT: [&str; 4] = [
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Mount {
+pub(super) struct MigratedMount {
     /// As `kv/` or `auth/approle/`.
     #[serde(skip)]
     pub(super) path: String,
@@ -53,13 +53,13 @@ pub(super) struct Mount {
     seal_wrap: bool,
 }
 
-impl Mount {
+impl MigratedMount {
     pub(super) fn is_auth(&self) -> bool {
         self.path.starts_with("auth/")
     }
 
     pub(super) fn is_token_store(&self) -> bool {
-        self.path == TOKEN_STORE
+        self.path == TOKEN_STORE_PATH
     }
 
     pub(super) fn is_versioned(&self) -> bool {
@@ -76,100 +76,122 @@ impl Mount {
     }
 
     /// Where it is enabled.
-    fn entry(&self) -> String {
+    fn sys_path(&self) -> String {
         let table = if self.is_auth() { "sys" } else { "sys/mounts" };
         format!("{table}/{}", self.path.trim_end_matches('/'))
     }
 }
 
 /// All auth methods, and the engines that somebody has enabled.
-pub(super) fn all(
-    mut read: impl FnMut(&str) -> Result<Object, Error>,
-) -> Result<Vec<Mount>, Error> {
-    let mut all = Vec::new();
+pub(super) fn read_mounts(
+    mut read: impl FnMut(&str) -> Result<MigratedFields, MigrateError>,
+) -> Result<Vec<MigratedMount>, MigrateError> {
+    let mut mounts = Vec::new();
     for (table, prefix) in [("sys/auth", "auth/"), ("sys/mounts", "")] {
         let table = read(table)?;
         for path in table.keys() {
-            let mount: Mount = field(&table, path)?;
+            let mount: MigratedMount = parse_field(&table, path)?;
             let kind = match mount.kind.trim_start_matches("ns_") {
                 "system" | "cubbyhole" | "identity" | "agent_registry" => continue,
                 "generic" => "kv".to_owned(),
                 kind => kind.to_owned(),
             };
-            all.push(Mount {
+            mounts.push(MigratedMount {
                 path: format!("{prefix}{path}"),
                 kind,
                 ..mount
             });
         }
     }
-    Ok(all)
+    Ok(mounts)
 }
 
-impl Migration {
+impl ServerMigration {
     /// Gives the source's mounts that the target has now.
-    pub(super) fn mounts(&mut self) -> Result<Vec<Mount>, Error> {
-        let source = all(|path| self.source.need(path))?;
-        let there = all(|path| self.target.need(path))?;
-        let blocked = self.blocked()?;
-        for other in there.iter().filter(|other| other.is_auth()) {
-            if source.iter().any(|mount| mount.matches(other)) {
-                self.gate.cover(&other.path, &other.accessor);
-            } else if blocked.contains(&other.accessor) {
-                self.gate.cover(&other.path, &other.accessor);
-                self.hold(&other.path, "the source no longer has it: disable it");
+    pub(super) fn copy_mounts(&mut self) -> Result<Vec<MigratedMount>, MigrateError> {
+        let source = read_mounts(|path| self.source.read_required(path))?;
+        let target_mounts = read_mounts(|path| self.target.read_required(path))?;
+        let blocked = self.blocked_accessors()?;
+        for target_mount in target_mounts
+            .iter()
+            .filter(|target_mount| target_mount.is_auth())
+        {
+            if source.iter().any(|mount| mount.matches(target_mount)) {
+                self.gate
+                    .add_mount(&target_mount.path, &target_mount.accessor);
+            } else if blocked.contains(&target_mount.accessor) {
+                self.gate
+                    .add_mount(&target_mount.path, &target_mount.accessor);
+                self.keep_logins_blocked(
+                    &target_mount.path,
+                    "the source no longer has it: disable it",
+                );
             } else if self.is_resumed {
-                self.note(
-                    &other.path,
+                self.report_not_migrated(
+                    &target_mount.path,
                     "only the target has it: disable it if it was disabled on the source",
                 );
             }
         }
-        let mut moved = Vec::new();
+        let mut migrated = Vec::new();
         for mount in &source {
-            let other = there.iter().find(|other| other.path == mount.path);
-            if self.step(&mount.path, |this| this.mount(mount, other))? {
-                moved.push(mount.clone());
+            let target_mount = target_mounts
+                .iter()
+                .find(|target_mount| target_mount.path == mount.path);
+            if self.migrate_item(&mount.path, |this| this.copy_mount(mount, target_mount))? {
+                migrated.push(mount.clone());
             }
         }
         let mut untuned = Vec::new();
-        for new in all(|path| self.target.need(path))? {
-            let Some(old) = source.iter().find(|old| old.is_auth() && old.matches(&new)) else {
+        for target_auth in read_mounts(|path| self.target.read_required(path))? {
+            let Some(source_auth) = source
+                .iter()
+                .find(|source_auth| source_auth.is_auth() && source_auth.matches(&target_auth))
+            else {
                 continue;
             };
-            self.gate.cover(&new.path, &new.accessor);
-            self.ids.insert(old.accessor.clone(), new.accessor);
-            self.auth.insert(old.accessor.clone(), old.clone());
-            if !moved.iter().any(|mount| mount.path == old.path) {
-                untuned.push(&old.path);
+            self.gate
+                .add_mount(&target_auth.path, &target_auth.accessor);
+            self.target_ids
+                .insert(source_auth.accessor.clone(), target_auth.accessor);
+            self.auth_mounts
+                .insert(source_auth.accessor.clone(), source_auth.clone());
+            if !migrated.iter().any(|mount| mount.path == source_auth.path) {
+                untuned.push(&source_auth.path);
             }
         }
         // After the loop: holding back the token store needs all the others.
         for path in untuned {
-            let why = format!("the tuning of {path} was not fully migrated");
-            self.hold(path, &why);
+            let reason = format!("the tuning of {path} was not fully migrated");
+            self.keep_logins_blocked(path, &reason);
         }
-        Ok(moved)
+        Ok(migrated)
     }
 
     /// Keeps encryption from creating a new key under the name of one that is not restored yet.
-    fn disable_upsert(&mut self, base: &str, is_new: bool) -> Result<(), Error> {
-        let (keys, config) = (format!("{base}keys/"), format!("{base}config/keys"));
+    fn disable_upsert(&mut self, mount_path: &str, is_new: bool) -> Result<(), MigrateError> {
+        let (keys, config) = (
+            format!("{mount_path}keys/"),
+            format!("{mount_path}config/keys"),
+        );
         if !is_new {
-            let there = self.target.list(&keys)?;
+            let target_keys = self.target.list(&keys)?;
             let has_all = self
-                .names(&keys)?
-                .is_some_and(|keys| keys.is_subset(&there));
-            let shown = self.attempt(&config, |this| this.source.need(&config))?;
-            let is_disabled = shown.map_or(Ok(true), |shown| field(&shown, "disable_upsert"))?;
+                .list_source(&keys)?
+                .is_some_and(|keys| keys.is_subset(&target_keys));
+            let source_config =
+                self.try_or_report(&config, |this| this.source.read_required(&config))?;
+            let is_disabled = source_config.map_or(Ok(true), |source_config| {
+                parse_field(&source_config, "disable_upsert")
+            })?;
             if has_all && !is_disabled {
                 return Ok(());
             }
         }
-        let wanted = Object::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
-        self.put(&config, wanted)?;
-        self.note(
-            base,
+        let desired = MigratedFields::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
+        self.write_and_verify(&config, desired)?;
+        self.report_not_migrated(
+            mount_path,
             &format!(
                 "disable_upsert is set in {config}, so that encryption creates no new key under an old name"
             ),
@@ -177,16 +199,20 @@ impl Migration {
         Ok(())
     }
 
-    fn mount(&mut self, mount: &Mount, there: Option<&Mount>) -> Result<(), Error> {
-        match there {
-            Some(there) if mount.matches(there) => {}
+    fn copy_mount(
+        &mut self,
+        mount: &MigratedMount,
+        existing: Option<&MigratedMount>,
+    ) -> Result<(), MigrateError> {
+        match existing {
+            Some(existing) if mount.matches(existing) => {}
             Some(_) => {
-                return Err(Error::Refused(
+                return Err(MigrateError::ItemFailed(
                     "the target has a mount of a different type at this path".to_owned(),
                 ));
             }
             None => {
-                let Mount {
+                let MigratedMount {
                     kind,
                     options,
                     local,
@@ -194,52 +220,55 @@ impl Migration {
                     ..
                 } = mount;
                 let body = json!({"type": kind, "options": options, "local": local, "seal_wrap": seal_wrap});
-                self.write(&mount.entry(), body)?;
+                self.write_gated(&mount.sys_path(), body)?;
             }
         }
         if mount.kind == "transit" {
             // A failure stops the run, so that logins stay blocked.
-            self.disable_upsert(&mount.path, there.is_none())
+            self.disable_upsert(&mount.path, existing.is_none())
                 .map_err(|error| {
-                    Error::Away(format!("{}config/keys was not set: {error}", mount.path))
+                    MigrateError::Fatal(format!("{}config/keys was not set: {error}", mount.path))
                 })?;
         }
         // Here lifetimes are those in force, which may come from the source's configuration file.
-        let path = format!("{}/tune", mount.entry());
-        let mut tuning = self.source.need(&path)?;
+        let path = format!("{}/tune", mount.sys_path());
+        let mut tuning = self.source.read_required(&path)?;
         // The server's default is shown even where the mount's maximum cuts it short.
-        if field::<u64>(&tuning, "default_lease_ttl")? > field::<u64>(&tuning, "max_lease_ttl")? {
+        if parse_field::<u64>(&tuning, "default_lease_ttl")?
+            > parse_field::<u64>(&tuning, "max_lease_ttl")?
+        {
             tuning.remove("default_lease_ttl");
         }
         // OpenBao shows this for a namespace's token store, and it cannot be written.
-        if field::<String>(&tuning, "token_type")? == "default" {
+        if parse_field::<String>(&tuning, "token_type")? == "default" {
             tuning.insert("token_type".to_owned(), "default-service".into());
         }
-        for name in LISTS {
+        for name in TUNE_LIST_FIELDS {
             tuning.entry(name).or_insert(Value::Null);
         }
         for (name, value) in &tuning {
             let name = name.as_str();
-            let is_known =
-                TUNING.contains(&name) || LOCKOUT.contains(&name) || NOT_TUNED.contains(&name);
+            let is_known = TUNE_FIELDS.contains(&name)
+                || LOCKOUT_FIELDS.contains(&name)
+                || IGNORED_TUNE_FIELDS.contains(&name);
             if !is_known && !is_unset(value) {
-                self.note(&path, &format!("{name} is not copied"));
+                self.report_not_migrated(&path, &format!("{name} is not copied"));
             }
         }
-        self.put(&path, pick(&tuning, &TUNING))?;
-        let lockout = pick(&tuning, &LOCKOUT);
-        if lockout.is_empty() || is_same(&lockout, &self.target.need(&path)?) {
+        self.write_and_verify(&path, pick_fields(&tuning, &TUNE_FIELDS))?;
+        let lockout = pick_fields(&tuning, &LOCKOUT_FIELDS);
+        if lockout.is_empty() || fields_match(&lockout, &self.target.read_required(&path)?) {
             return Ok(());
         }
-        let sent: Object = lockout
+        let lockout_config: MigratedFields = lockout
             .iter()
             .map(|(name, value)| (name.replace("user_", ""), value.clone()))
             .collect();
-        self.write(&path, json!({"user_lockout_config": sent}))?;
-        if is_same(&lockout, &self.target.need(&path)?) {
+        self.write_gated(&path, json!({"user_lockout_config": lockout_config}))?;
+        if fields_match(&lockout, &self.target.read_required(&path)?) {
             return Ok(());
         }
-        Err(Error::Refused(
+        Err(MigrateError::ItemFailed(
             "the target does not support its user lockout settings".to_owned(),
         ))
     }
@@ -257,10 +286,10 @@ mod tests {
             Ok(if table == "sys/mounts" {
                 engines.clone()
             } else {
-                Object::new()
+                MigratedFields::new()
             })
         };
-        let paths: Vec<_> = all(read)
+        let paths: Vec<_> = read_mounts(read)
             .unwrap()
             .into_iter()
             .map(|mount| mount.path)

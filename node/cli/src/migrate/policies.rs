@@ -6,44 +6,44 @@ use serde_json::Value;
 use strongroom_kit::{case::Case as _, glob};
 
 use super::{
-    Error, Migration,
-    rules::{self, Rule},
-    server::{Object, field, pick},
+    MigrateError, ServerMigration,
+    rules::{self, MigratedPolicyRule},
+    server::{MigratedFields, parse_field, pick_fields},
 };
 
-pub(super) const ACL: &str = "sys/policies/acl/";
-pub(super) const PASSWORDS: &str = "sys/policies/password/";
+pub(super) const ACL_POLICIES_PATH: &str = "sys/policies/acl/";
+pub(super) const PASSWORD_POLICIES_PATH: &str = "sys/policies/password/";
 
 /// Fields that attach policies to a login or an identity. `value` is that of a GitHub mapping.
-const ATTACHING: [&str; 3] = ["policies", "token_policies", "value"];
+const POLICY_FIELDS: [&str; 3] = ["policies", "token_policies", "value"];
 
 /// By name, in lowercase.
 #[derive(Default)]
-pub(super) struct Policies {
+pub(super) struct MigratedPolicies {
     /// The source's rules.
-    pub(super) rules: BTreeMap<String, Vec<Rule>>,
+    pub(super) rules: BTreeMap<String, Vec<MigratedPolicyRule>>,
     /// Those that are missing on the target, or restrict less there. Nobody may get a token that should have one of them.
     incomplete: BTreeSet<String>,
     /// Those that only the target has. On the source, their names grant nothing.
-    foreign: BTreeSet<String>,
+    target_only: BTreeSet<String>,
 }
 
-impl Policies {
+impl MigratedPolicies {
     /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role allows an incomplete or foreign one.
-    pub(super) fn check(&self, item: &Object) -> Result<(), Error> {
-        let allowed = names(item, "allowed_policies");
-        let patterns = names(item, "allowed_policies_glob");
+    pub(super) fn check_references(&self, item: &MigratedFields) -> Result<(), MigrateError> {
+        let allowed = policy_names_in(item, "allowed_policies");
+        let patterns = policy_names_in(item, "allowed_policies_glob");
         let is_allowed =
             |name: &String| allowed.contains(name) || glob::any_matches(&patterns, name);
-        let attached = attached(item);
+        let attached = attached_policies(item);
         let mut incomplete = self.incomplete.iter();
         if let Some(name) = incomplete.find(|name| attached.contains(*name) || is_allowed(name)) {
-            return Err(Error::Refused(format!(
+            return Err(MigrateError::ItemFailed(format!(
                 "its policy {name:?} was not fully migrated"
             )));
         }
-        match self.foreign.iter().find(|name| is_allowed(name)) {
-            Some(name) => Err(Error::Refused(format!(
+        match self.target_only.iter().find(|name| is_allowed(name)) {
+            Some(name) => Err(MigrateError::ItemFailed(format!(
                 "it allows the policy {name:?}, which only the target has"
             ))),
             None => Ok(()),
@@ -52,12 +52,15 @@ impl Policies {
 }
 
 /// The policies that a role, mapping, entity or group attaches.
-pub(super) fn attached(item: &Object) -> BTreeSet<String> {
-    ATTACHING.iter().flat_map(|key| names(item, key)).collect()
+pub(super) fn attached_policies(item: &MigratedFields) -> BTreeSet<String> {
+    POLICY_FIELDS
+        .iter()
+        .flat_map(|key| policy_names_in(item, key))
+        .collect()
 }
 
 /// The policy names in a list or a comma-separated string, as servers look them up.
-fn names(item: &Object, key: &str) -> Vec<String> {
+fn policy_names_in(item: &MigratedFields, key: &str) -> Vec<String> {
     let names: Vec<&str> = match item.get(key) {
         Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
         Some(Value::String(names)) => names.split(',').collect(),
@@ -68,8 +71,8 @@ fn names(item: &Object, key: &str) -> Vec<String> {
 }
 
 /// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an operator has extended is copied.
-fn is_builtin_ceiling(name: &str, rules: &[Rule]) -> bool {
-    let is_builtin = |rule: &Rule| {
+fn is_builtin_ceiling(name: &str, rules: &[MigratedPolicyRule]) -> bool {
+    let is_builtin = |rule: &MigratedPolicyRule| {
         rule.path.starts_with("agent-registry/")
             || matches!(
                 rule.path.as_str(),
@@ -79,50 +82,50 @@ fn is_builtin_ceiling(name: &str, rules: &[Rule]) -> bool {
     name == "default-ceiling" && rules.iter().all(is_builtin)
 }
 
-impl Migration {
+impl ServerMigration {
     /// Lists the source's ACL policies, and finds those that only the target has.
-    pub(super) fn policy_names(&mut self) -> Result<BTreeSet<String>, Error> {
-        let Some(mut names) = self.names(ACL)? else {
-            self.hold_all("policies could not be listed");
+    pub(super) fn list_policies(&mut self) -> Result<BTreeSet<String>, MigrateError> {
+        let Some(mut names) = self.list_source(ACL_POLICIES_PATH)? else {
+            self.keep_all_logins_blocked("policies could not be listed");
             return Ok(BTreeSet::new());
         };
-        let mut foreign = self.target.list(ACL)?;
-        foreign.retain(|name| name != "root" && !names.contains(name));
-        self.policies.foreign = foreign;
+        let mut target_only = self.target.list(ACL_POLICIES_PATH)?;
+        target_only.retain(|name| name != "root" && !names.contains(name));
+        self.policies.target_only = target_only;
         names.remove("root");
         Ok(names)
     }
 
     /// Removes the names of policies that only the target has from what `item` attaches.
-    pub(super) fn detach_foreign(&mut self, path: &str, item: &mut Object) {
-        for key in ATTACHING {
-            let (foreign, own): (Vec<String>, Vec<String>) = names(item, key)
+    pub(super) fn detach_target_only_policies(&mut self, path: &str, item: &mut MigratedFields) {
+        for key in POLICY_FIELDS {
+            let (target_only, retained): (Vec<String>, Vec<String>) = policy_names_in(item, key)
                 .into_iter()
-                .partition(|name| self.policies.foreign.contains(name));
-            for name in &foreign {
-                self.note(
+                .partition(|name| self.policies.target_only.contains(name));
+            for name in &target_only {
+                self.report_not_migrated(
                     path,
                     &format!("the policy {name:?} is not attached, because only the target has it"),
                 );
             }
             match item.get_mut(key) {
-                Some(Value::Array(list)) => *list = own.into_iter().map(Value::from).collect(),
-                Some(Value::String(text)) if !foreign.is_empty() => *text = own.join(","),
+                Some(Value::Array(list)) => *list = retained.into_iter().map(Value::from).collect(),
+                Some(Value::String(text)) if !target_only.is_empty() => *text = retained.join(","),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn copy_policies(&mut self, names: BTreeSet<String>) -> Result<(), Error> {
-        self.each(PASSWORDS, |this, path| {
-            let policy = this.source.need(path)?;
-            this.put(path, pick(&policy, &["policy"]))
+    pub(super) fn copy_policies(&mut self, names: BTreeSet<String>) -> Result<(), MigrateError> {
+        self.migrate_each(PASSWORD_POLICIES_PATH, |this, path| {
+            let policy = this.source.read_required(path)?;
+            this.write_and_verify(path, pick_fields(&policy, &["policy"]))
         })?;
         for name in names {
-            let path = format!("{ACL}{name}");
-            if !self.step(&path, |this| this.policy(&path, &name))? {
+            let path = format!("{ACL_POLICIES_PATH}{name}");
+            if !self.migrate_item(&path, |this| this.copy_acl_policy(&path, &name))? {
                 if name == "default" {
-                    self.hold_all("the default policy was not fully migrated");
+                    self.keep_all_logins_blocked("the default policy was not fully migrated");
                 }
                 self.policies.incomplete.insert(name.fold_case());
             }
@@ -130,34 +133,36 @@ impl Migration {
         Ok(())
     }
 
-    fn policy(&mut self, path: &str, name: &str) -> Result<(), Error> {
-        let mut policy = self.source.need(path)?;
-        let text: String = field(&policy, "policy")?;
-        let unreadable = || Error::Refused("its text could not be parsed".to_owned());
-        let original = rules::parse(&text).ok_or_else(unreadable)?;
+    fn copy_acl_policy(&mut self, path: &str, name: &str) -> Result<(), MigrateError> {
+        let mut policy = self.source.read_required(path)?;
+        let text: String = parse_field(&policy, "policy")?;
+        let parse_error = || MigrateError::ItemFailed("its text could not be parsed".to_owned());
+        let original = rules::parse(&text).ok_or_else(parse_error)?;
         if is_builtin_ceiling(name, &original) {
             return Ok(());
         }
-        let text = rules::translate(&text, &original, &self.ids);
-        let rules = rules::parse(&text).ok_or_else(unreadable)?;
+        let text = rules::translate_ids(&text, &original, &self.target_ids);
+        let rules = rules::parse(&text).ok_or_else(parse_error)?;
         self.policies.rules.insert(name.fold_case(), original);
         for derived in ["name", "modified", "version", "cas_required"] {
             policy.remove(derived);
         }
         policy.insert("policy".to_owned(), text.into());
-        self.put_whole(path, policy)?;
+        self.write_all_or_nothing(path, policy)?;
         for rule in &rules {
-            if !rule.is_displaced(&self.ids) {
+            if !rule.is_broken_by_new_ids(&self.target_ids) {
                 continue;
             }
-            let why = format!(
+            let reason = format!(
                 "the rule for {:?} depends on entity, alias or group IDs, which differ on the target",
                 rule.path
             );
             if rule.restricts(&rules) {
-                return Err(Error::Refused(format!("{why}, and it restricts access")));
+                return Err(MigrateError::ItemFailed(format!(
+                    "{reason}, and it restricts access"
+                )));
             }
-            self.note(path, &why);
+            self.report_not_migrated(path, &reason);
         }
         Ok(())
     }

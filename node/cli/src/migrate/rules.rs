@@ -6,10 +6,10 @@ use strongroom_kit::{case::Case as _, hcl};
 use uuid::Uuid;
 
 /// The target's IDs and accessors, by the source's.
-pub(super) type Ids = BTreeMap<String, String>;
+pub(super) type MigratedIdMap = BTreeMap<String, String>;
 
 /// A `path` block.
-pub(super) struct Rule {
+pub(super) struct MigratedPolicyRule {
     pub(super) path: String,
     capabilities: BTreeSet<String>,
     /// It has `deny`, or constrains parameters or response wrapping.
@@ -17,20 +17,20 @@ pub(super) struct Rule {
 }
 
 /// `None`: the text is not a policy.
-pub(super) fn parse(text: &str) -> Option<Vec<Rule>> {
+pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
     let items = hcl::parse(text).ok()?;
     let mut rules = Vec::new();
-    for (label, block) in hcl::labelled(&items, "path").ok()? {
+    for (label, block) in hcl::labelled_blocks(&items, "path").ok()? {
         let mut capabilities = BTreeSet::new();
         let mut is_constrained = false;
         for item in block {
             match item.name.fold_case().as_str() {
-                "capabilities" => capabilities.extend(item.texts().ok()?),
+                "capabilities" => capabilities.extend(item.strings().ok()?),
                 "comment" | "subscribe_event_types" => {}
                 _ => is_constrained = true,
             }
         }
-        rules.push(Rule {
+        rules.push(MigratedPolicyRule {
             path: label.name.clone(),
             is_restriction: is_constrained || capabilities.contains("deny"),
             capabilities,
@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str) -> Option<Vec<Rule>> {
     Some(rules)
 }
 
-impl Rule {
+impl MigratedPolicyRule {
     /// Whether a token with the `others` could do more without this rule. Only the most specific rule applies, so a grant can restrict too.
     pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
         self.is_restriction
@@ -56,70 +56,76 @@ impl Rule {
         // Without capabilities, it has the older `policy` setting.
         let writes = self.capabilities.is_empty()
             || capabilities.any(|name| matches!(name.as_str(), "create" | "update"));
-        let covers = if self.stem() == self.bare() {
-            path.eq_ignore_ascii_case(self.bare())
+        let covers = if self.literal_prefix() == self.normalized_path() {
+            path.eq_ignore_ascii_case(self.normalized_path())
         } else {
-            path.starts_with(self.stem())
+            path.starts_with(self.literal_prefix())
         };
         writes && covers
     }
 
     /// Whether it is wider than `narrow`, as far as the text before its first wildcard shows.
     fn may_cover(&self, narrow: &Self) -> bool {
-        let Some((literal, _)) = self.bare().split_once(['*', '+']) else {
+        let Some((literal, _)) = self.normalized_path().split_once(['*', '+']) else {
             return false;
         };
         // A template can expand to what the other rule spells out.
         let prefix = if narrow.path.contains("{{") {
             literal
         } else {
-            self.stem()
+            self.literal_prefix()
         };
-        self.path != narrow.path && narrow.bare().starts_with(prefix)
+        self.path != narrow.path && narrow.normalized_path().starts_with(prefix)
     }
 
-    fn bare(&self) -> &str {
+    fn normalized_path(&self) -> &str {
         self.path.trim_start_matches('/')
     }
 
     /// The path up to its first wildcard or template.
-    fn stem(&self) -> &str {
-        self.bare()
+    fn literal_prefix(&self) -> &str {
+        self.normalized_path()
             .split(['*', '+', '{'])
             .next()
             .unwrap_or_default()
     }
 
     /// Whether it can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
-    fn takes_ids(&self) -> bool {
-        let stem = self.stem();
+    fn covers_id_endpoints(&self) -> bool {
+        let stem = self.literal_prefix();
         ["identity/", "sys/locked-users/"]
             .iter()
             .any(|prefix| stem.starts_with(*prefix) || prefix.starts_with(stem))
     }
 
     /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so the rule misses them on the target.
-    pub(super) fn names_by_id(&self) -> bool {
-        !self.bare().starts_with("identity/") && self.path.split("{{").skip(1).any(is_id_template)
+    pub(super) fn has_id_template_in_name(&self) -> bool {
+        !self.normalized_path().starts_with("identity/")
+            && self.path.split("{{").skip(1).any(is_id_template)
     }
 
-    /// Whether this rule, after [`translate`], can miss something that it covered on the source.
-    pub(super) fn is_displaced(&self, ids: &Ids) -> bool {
-        let path = self.bare();
-        let is_new = |word: &str| ids.values().any(|new| new == word);
+    /// Whether this rule, after [`translate_ids`], can miss something that it covered on the source.
+    pub(super) fn is_broken_by_new_ids(&self, ids: &MigratedIdMap) -> bool {
+        let path = self.normalized_path();
+        let is_target_id = |word: &str| ids.values().any(|target_id| target_id == word);
         // An ID that is written with escape sequences is not found in the text.
         let quoted = format!("\"{}\"", self.path);
-        if self.names_by_id() || translate(&quoted, std::slice::from_ref(self), ids) != quoted {
+        if self.has_id_template_in_name()
+            || translate_ids(&quoted, std::slice::from_ref(self), ids) != quoted
+        {
             return true;
         }
         // It covers names as well as IDs.
-        if self.stem().is_empty() && words(path).any(|(_, word)| is_new(word)) {
+        if self.literal_prefix().is_empty() && id_words(path).any(|(_, word)| is_target_id(word)) {
             return true;
         }
-        let is_own = path.starts_with("identity/");
+        let is_identity_path = path.starts_with("identity/");
         let selector = if let Some(rest) = path.strip_prefix("sys/locked-users/") {
             Some(rest)
-        } else if is_own || self.stem().is_empty() || path.contains("/identity/") {
+        } else if is_identity_path
+            || self.literal_prefix().is_empty()
+            || path.contains("/identity/")
+        {
             path.split_once("/id/").map(|(_, rest)| rest)
         } else {
             None
@@ -128,9 +134,9 @@ impl Rule {
         let selector = selector.unwrap_or_default().trim_end_matches('*');
         // What remains is the prefix of an ID, an ID in metadata, or an ID of another namespace.
         !(matches!(selector, "" | "+")
-            || is_new(selector)
+            || is_target_id(selector)
             || selector.strip_prefix("{{").is_some_and(is_id_template)
-            || (is_own && Uuid::try_parse(selector).is_ok()))
+            || (is_identity_path && Uuid::try_parse(selector).is_ok()))
     }
 }
 
@@ -141,7 +147,7 @@ fn is_id_template(rest: &str) -> bool {
 }
 
 /// Runs of the characters that IDs and accessors consist of, with their offsets.
-fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn id_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
     let mut offset = 0;
     text.split_inclusive(is_separator).map(move |piece| {
@@ -152,11 +158,15 @@ fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The policy with the target's IDs and accessors: in templates, and in the paths and parameters of endpoints that take them.
-pub(super) fn translate(text: &str, rules: &[Rule], ids: &Ids) -> String {
-    let found: Vec<_> = words(text)
+pub(super) fn translate_ids(
+    text: &str,
+    rules: &[MigratedPolicyRule],
+    ids: &MigratedIdMap,
+) -> String {
+    let occurrences: Vec<_> = id_words(text)
         .filter_map(|(start, word)| Some((start, word, ids.get(word)?)))
         .collect();
-    if found.is_empty() {
+    if occurrences.is_empty() {
         return text.to_owned();
     }
     let mut blocks = BTreeMap::new();
@@ -168,24 +178,24 @@ pub(super) fn translate(text: &str, rules: &[Rule], ids: &Ids) -> String {
             let rest = rest.trim_start_matches([' ', '\t', '\r', '\n', '=', ':']);
             let rest = rest.strip_prefix('[').unwrap_or(rest).trim_start();
             if rest.is_empty() || rest.starts_with(['{', '#', '/']) {
-                blocks.insert(start, rule.takes_ids());
+                blocks.insert(start, rule.covers_id_endpoints());
             }
         }
     }
-    let (mut translated, mut done) = (String::new(), 0);
-    for (start, old, new) in found {
+    let (mut translated, mut copied_up_to) = (String::new(), 0);
+    for (start, source_id, target_id) in occurrences {
         let before = text.get(..start).unwrap_or_default();
         let is_template = before.ends_with("identity.groups.ids.")
             || before.ends_with("identity.entity.aliases.");
         let block = blocks.range(..start).next_back();
         let takes_ids = block.is_some_and(|(_, takes_ids)| *takes_ids);
         if is_template || (takes_ids && !before.ends_with("/name/")) {
-            translated.push_str(text.get(done..start).unwrap_or_default());
-            translated.push_str(new);
-            done = start + old.len();
+            translated.push_str(text.get(copied_up_to..start).unwrap_or_default());
+            translated.push_str(target_id);
+            copied_up_to = start + source_id.len();
         }
     }
-    translated.push_str(text.get(done..).unwrap_or_default());
+    translated.push_str(text.get(copied_up_to..).unwrap_or_default());
     translated
 }
 
@@ -193,15 +203,15 @@ pub(super) fn translate(text: &str, rules: &[Rule], ids: &Ids) -> String {
 mod tests {
     use super::*;
 
-    fn ids() -> Ids {
-        Ids::from([("old-1".to_owned(), "new-1".to_owned())])
+    fn ids() -> MigratedIdMap {
+        MigratedIdMap::from([("old-1".to_owned(), "new-1".to_owned())])
     }
 
     fn translated(text: &str) -> String {
-        translate(text, &parse(text).unwrap(), &ids())
+        translate_ids(text, &parse(text).unwrap(), &ids())
     }
 
-    fn rule(path: &str, capability: &str) -> Rule {
+    fn rule(path: &str, capability: &str) -> MigratedPolicyRule {
         let text = format!(r#"path "{path}" {{ capabilities = ["{capability}"] }}"#);
         parse(&translated(&text)).unwrap().remove(0)
     }
@@ -236,7 +246,11 @@ mod tests {
             ("kv/id/old-1", false),
             ("*", false),
         ] {
-            assert_eq!(rule(path, "deny").is_displaced(&ids()), expected, "{path}");
+            assert_eq!(
+                rule(path, "deny").is_broken_by_new_ids(&ids()),
+                expected,
+                "{path}"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! The two servers. A [`Source`] has no way to write.
+//! The two servers. A [`MigrationSource`] has no way to write.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,116 +6,134 @@ use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::api::{Api, ApiError};
+use crate::api::{CliClient, CliRequestError};
 
 /// Every migration reads it from both servers, so a token that cannot read it is no longer valid.
-const PROBE: &str = "sys/auth";
+const TOKEN_PROBE_PATH: &str = "sys/auth";
 /// Seconds to wait before each retry of a request that a rate limit quota has rejected.
-const BACKOFF: [u64; 4] = [1, 2, 4, 8];
+const BACKOFF_SECONDS: [u64; 4] = [1, 2, 4, 8];
 /// Errors of OpenBao and Strongroom for a path that namespaces do not have. Vault returns 404.
-const ROOT_ONLY: [&str; 3] = [
+const ROOT_NAMESPACE_ONLY_ERRORS: [&str; 3] = [
     "namespace is not sealable",
     "operation only available in root namespace",
     "operation unavailable in namespaces",
 ];
 
 /// What stands under `data` in an answer.
-pub(super) type Object = Map<String, Value>;
+pub(super) type MigratedFields = Map<String, Value>;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(super) enum MigrateError {
     /// This one thing cannot move; others may.
     #[error("{0}")]
-    Refused(String),
+    ItemFailed(String),
     /// The run cannot continue: a server is unavailable, sealed or overloaded, or rejects its token.
     #[error("{0}")]
-    Away(String),
+    Fatal(String),
 }
 
-pub(super) struct Server {
+pub(super) struct MigrationClient {
     name: &'static str,
-    api: Api,
+    api: CliClient,
     /// Changes so far.
-    pub(super) writes: u64,
+    pub(super) write_count: u64,
 }
 
-impl Server {
-    pub(super) fn new(name: &'static str, mut api: Api) -> Self {
-        api.without_wrapping();
+impl MigrationClient {
+    pub(super) fn new(name: &'static str, mut api: CliClient) -> Self {
+        api.disable_wrapping();
         Self {
             name,
             api,
-            writes: 0,
+            write_count: 0,
         }
     }
 
     /// `None`: nothing is there.
-    pub(super) fn read(&mut self, path: &str) -> Result<Option<Object>, Error> {
+    pub(super) fn read(&mut self, path: &str) -> Result<Option<MigratedFields>, MigrateError> {
         self.get(path, &[])
     }
 
-    pub(super) fn need(&mut self, path: &str) -> Result<Object, Error> {
-        self.read(path)?
-            .ok_or_else(|| Error::Refused(format!("the {} returned no data at {path}", self.name)))
+    pub(super) fn read_required(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
+        self.read(path)?.ok_or_else(|| {
+            MigrateError::ItemFailed(format!("the {} returned no data at {path}", self.name))
+        })
     }
 
-    pub(super) fn list(&mut self, folder: &str) -> Result<BTreeSet<String>, Error> {
-        let found = self.get(folder, &[("list".to_owned(), "true".to_owned())])?;
-        field(&found.unwrap_or_default(), "keys")
+    pub(super) fn list(&mut self, folder: &str) -> Result<BTreeSet<String>, MigrateError> {
+        let data = self.get(folder, &[("list".to_owned(), "true".to_owned())])?;
+        parse_field(&data.unwrap_or_default(), "keys")
     }
 
     /// The data of a secret's version; `None`: deleted, destroyed or too old.
-    pub(super) fn version(&mut self, path: &str, number: u64) -> Result<Option<Value>, Error> {
-        let found = self.get(path, &[("version".to_owned(), number.to_string())])?;
-        Ok(found.and_then(|mut found| found.remove("data")))
+    pub(super) fn read_version(
+        &mut self,
+        path: &str,
+        number: u64,
+    ) -> Result<Option<Value>, MigrateError> {
+        let data = self.get(path, &[("version".to_owned(), number.to_string())])?;
+        Ok(data.and_then(|mut data| data.remove("data")))
     }
 
-    pub(super) fn write(&mut self, path: &str, body: impl Into<Value>) -> Result<(), Error> {
-        self.exchange(path, body).map(drop)
+    pub(super) fn write(&mut self, path: &str, body: impl Into<Value>) -> Result<(), MigrateError> {
+        self.write_with_response(path, body).map(drop)
     }
 
     /// Writes, and returns the data of the response.
-    pub(super) fn exchange(&mut self, path: &str, body: impl Into<Value>) -> Result<Object, Error> {
-        self.change(Method::PUT, path, Some(&body.into()))
+    pub(super) fn write_with_response(
+        &mut self,
+        path: &str,
+        body: impl Into<Value>,
+    ) -> Result<MigratedFields, MigrateError> {
+        self.send_write(Method::PUT, path, Some(&body.into()))
     }
 
-    pub(super) fn delete(&mut self, path: &str) -> Result<(), Error> {
-        self.change(Method::DELETE, path, None).map(drop)
+    pub(super) fn delete(&mut self, path: &str) -> Result<(), MigrateError> {
+        self.send_write(Method::DELETE, path, None).map(drop)
     }
 
-    fn change(
+    fn send_write(
         &mut self,
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Object, Error> {
-        self.writes += 1;
+    ) -> Result<MigratedFields, MigrateError> {
+        self.write_count += 1;
         match self.send(|api| api.call(method.clone(), path, body)) {
             Ok(data) => Ok(data.unwrap_or_default()),
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.classify_error(&error)),
         }
     }
 
-    fn get(&mut self, path: &str, query: &[(String, String)]) -> Result<Option<Object>, Error> {
-        match self.send(|api| api.ask(Method::GET, path, query)) {
+    fn get(
+        &mut self,
+        path: &str,
+        query: &[(String, String)],
+    ) -> Result<Option<MigratedFields>, MigrateError> {
+        match self.send(|api| api.call_with_query(Method::GET, path, query)) {
             Ok(data) => Ok(data),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            Err(ApiError::Status {
+            Err(CliRequestError::Status {
                 errors: Some(errors),
                 ..
-            }) if errors.iter().any(|text| ROOT_ONLY.contains(&text.as_str())) => Ok(None),
-            Err(error) => Err(self.failed(&error)),
+            }) if errors
+                .iter()
+                .any(|text| ROOT_NAMESPACE_ONLY_ERRORS.contains(&text.as_str())) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(self.classify_error(&error)),
         }
     }
 
     /// The data of the response. Waits for a rate limit quota, which applies to the migration too.
     fn send(
         &mut self,
-        request: impl Fn(&mut Api) -> Result<Option<Value>, ApiError>,
-    ) -> Result<Option<Object>, ApiError> {
+        request: impl Fn(&mut CliClient) -> Result<Option<Value>, CliRequestError>,
+    ) -> Result<Option<MigratedFields>, CliRequestError> {
         let mut outcome = request(&mut self.api);
-        for seconds in BACKOFF {
-            let status = outcome.as_ref().err().and_then(ApiError::status);
+        for seconds in BACKOFF_SECONDS {
+            let status = outcome.as_ref().err().and_then(CliRequestError::status);
             if status != Some(StatusCode::TOO_MANY_REQUESTS) {
                 break;
             }
@@ -131,49 +149,53 @@ impl Server {
     }
 
     /// Whether the failure is about one item, or about the server or its token.
-    fn failed(&mut self, error: &ApiError) -> Error {
+    fn classify_error(&mut self, error: &CliRequestError) -> MigrateError {
         let name = self.name;
-        let why = match error {
-            ApiError::Status { status, errors, .. }
+        let reason = match error {
+            CliRequestError::Status { status, errors, .. }
                 if !matches!(status.as_u16(), 429 | 502..=504) =>
             {
                 let errors = errors.as_deref().unwrap_or_default().join(", ");
                 format!("the {name} returned {}: {errors}", status.as_u16())
             }
             // A secret can be nested too deeply to be parsed.
-            ApiError::NotJson { .. } => format!("the {name}'s response could not be parsed"),
-            ApiError::Status { .. } | ApiError::Client { .. } | ApiError::Shown(_) => {
-                return Error::Away(format!("the {name}: {error}"));
+            CliRequestError::NotJson { .. } => format!("the {name}'s response could not be parsed"),
+            CliRequestError::Status { .. }
+            | CliRequestError::Client { .. }
+            | CliRequestError::Preview(_) => {
+                return MigrateError::Fatal(format!("the {name}: {error}"));
             }
         };
-        match self.send(|api| api.get(PROBE)) {
-            Ok(_) => Error::Refused(why),
-            Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Error::Away(format!(
-                "the {name} rejects its token: it has expired, was revoked, or cannot read {PROBE}"
-            )),
-            Err(error) => Error::Away(format!("the {name}: {error}")),
+        match self.send(|api| api.get(TOKEN_PROBE_PATH)) {
+            Ok(_) => MigrateError::ItemFailed(reason),
+            Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {
+                MigrateError::Fatal(format!(
+                    "the {name} rejects its token: it has expired, was revoked, or cannot read {TOKEN_PROBE_PATH}"
+                ))
+            }
+            Err(error) => MigrateError::Fatal(format!("the {name}: {error}")),
         }
     }
 }
 
 /// The items below a folder, at any depth.
 #[derive(Default)]
-pub(super) struct Listing {
+pub(super) struct RecursiveListing {
     pub(super) paths: BTreeSet<String>,
     /// Folders that could not be listed and names that cannot be requested, with the reason.
-    pub(super) refused: Vec<(String, String)>,
+    pub(super) failures: Vec<(String, String)>,
 }
 
-pub(super) fn walk(
+pub(super) fn list_recursively(
     folder: &str,
-    mut list: impl FnMut(&str) -> Result<BTreeSet<String>, Error>,
-) -> Result<Listing, Error> {
-    let mut listing = Listing::default();
+    mut list: impl FnMut(&str) -> Result<BTreeSet<String>, MigrateError>,
+) -> Result<RecursiveListing, MigrateError> {
+    let mut listing = RecursiveListing::default();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         let names = match list(&folder) {
-            Err(Error::Refused(why)) => {
-                listing.refused.push((folder, why));
+            Err(MigrateError::ItemFailed(reason)) => {
+                listing.failures.push((folder, reason));
                 continue;
             }
             other => other?,
@@ -182,8 +204,8 @@ pub(super) fn walk(
             let path = format!("{folder}{name}");
             let mut segments = name.strip_suffix('/').unwrap_or(&name).split('/');
             if segments.any(|segment| matches!(segment, "" | "." | "..")) {
-                let why = "this path cannot be addressed in a request";
-                listing.refused.push((path, why.to_owned()));
+                let reason = "this path cannot be addressed in a request";
+                listing.failures.push((path, reason.to_owned()));
             } else if name.ends_with('/') {
                 folders.push(path);
             } else {
@@ -194,44 +216,48 @@ pub(super) fn walk(
     Ok(listing)
 }
 
-pub(super) struct Source(Server);
+pub(super) struct MigrationSource(MigrationClient);
 
-impl Source {
-    pub(super) fn new(api: Api) -> Self {
-        Self(Server::new("source", api))
+impl MigrationSource {
+    pub(super) fn new(api: CliClient) -> Self {
+        Self(MigrationClient::new("source", api))
     }
 
-    pub(super) fn read(&mut self, path: &str) -> Result<Option<Object>, Error> {
+    pub(super) fn read(&mut self, path: &str) -> Result<Option<MigratedFields>, MigrateError> {
         self.0.read(path)
     }
 
-    pub(super) fn need(&mut self, path: &str) -> Result<Object, Error> {
-        self.0.need(path)
+    pub(super) fn read_required(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
+        self.0.read_required(path)
     }
 
-    pub(super) fn list(&mut self, folder: &str) -> Result<BTreeSet<String>, Error> {
+    pub(super) fn list(&mut self, folder: &str) -> Result<BTreeSet<String>, MigrateError> {
         self.0.list(folder)
     }
 
-    pub(super) fn version(&mut self, path: &str, number: u64) -> Result<Option<Value>, Error> {
-        self.0.version(path, number)
+    pub(super) fn read_version(
+        &mut self,
+        path: &str,
+        number: u64,
+    ) -> Result<Option<Value>, MigrateError> {
+        self.0.read_version(path, number)
     }
 }
 
 /// A field of an answer; the default if it is absent or `null`.
-pub(super) fn field<T: DeserializeOwned + Default>(
-    object: &Object,
+pub(super) fn parse_field<T: DeserializeOwned + Default>(
+    object: &MigratedFields,
     name: &str,
-) -> Result<T, Error> {
+) -> Result<T, MigrateError> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(T::default()),
         Some(value) => T::deserialize(value)
-            .map_err(|_| Error::Refused(format!("the response has an invalid {name}"))),
+            .map_err(|_| MigrateError::ItemFailed(format!("the response has an invalid {name}"))),
     }
 }
 
 /// Only these fields.
-pub(super) fn pick(object: &Object, names: &[&str]) -> Object {
+pub(super) fn pick_fields(object: &MigratedFields, names: &[&str]) -> MigratedFields {
     names
         .iter()
         .filter_map(|name| Some(((*name).to_owned(), object.get(*name)?.clone())))

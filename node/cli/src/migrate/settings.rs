@@ -6,67 +6,88 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Error, Migration, server::Object};
+use super::{MigrateError, ServerMigration, server::MigratedFields};
 
-impl Migration {
+impl ServerMigration {
     /// Makes these fields at `path` as they are `wanted`; fails if the target has not taken them all.
-    pub(super) fn put(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
-        let there = self.target.read(path)?;
-        if there.as_ref().is_some_and(|there| is_same(&wanted, there)) {
+    pub(super) fn write_and_verify(
+        &mut self,
+        path: &str,
+        desired: MigratedFields,
+    ) -> Result<(), MigrateError> {
+        let existing = self.target.read(path)?;
+        if existing
+            .as_ref()
+            .is_some_and(|existing| fields_match(&desired, existing))
+        {
             return Ok(());
         }
-        self.write(path, body(&wanted, &there.unwrap_or_default()))?;
-        let there = self.target.need(path)?;
-        all_kept(&wanted, |name, value| {
-            there.get(name).is_some_and(|other| agree(value, other))
+        self.write_gated(
+            path,
+            build_request_body(&desired, &existing.unwrap_or_default()),
+        )?;
+        let existing = self.target.read_required(path)?;
+        check_all_supported(&desired, |name, value| {
+            existing
+                .get(name)
+                .is_some_and(|other| values_match(value, other))
         })?;
-        let is_left = |name: &str| {
-            let list = there.get(name).and_then(Value::as_array);
+        let is_uncleared = |name: &str| {
+            let list = existing.get(name).and_then(Value::as_array);
             list.is_some_and(|list| !list.is_empty())
         };
-        let mut emptied = wanted.iter().filter(|(_, value)| is_unset(value));
-        match emptied.find(|(name, _)| is_left(name)) {
-            Some((name, _)) => Err(Error::Refused(format!("the target did not clear {name}"))),
+        let mut emptied = desired.iter().filter(|(_, value)| is_unset(value));
+        match emptied.find(|(name, _)| is_uncleared(name)) {
+            Some((name, _)) => Err(MigrateError::ItemFailed(format!(
+                "the target did not clear {name}"
+            ))),
             None => Ok(()),
         }
     }
 
     /// Copies a role or a policy: a new one is copied whole or not at all, and one that an operator has written in its place stays.
-    pub(super) fn put_whole(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
-        let Some(before) = self.target.read(path)? else {
-            let outcome = self.put(path, wanted);
-            if matches!(outcome, Err(Error::Refused(_))) {
-                self.withdraw(path)?;
+    pub(super) fn write_all_or_nothing(
+        &mut self,
+        path: &str,
+        desired: MigratedFields,
+    ) -> Result<(), MigrateError> {
+        let Some(existing) = self.target.read(path)? else {
+            let outcome = self.write_and_verify(path, desired);
+            if matches!(outcome, Err(MigrateError::ItemFailed(_))) {
+                self.delete_partial_item(path)?;
             }
             return outcome;
         };
         // Reads omit an empty `alias_metadata`.
-        all_kept(&wanted, |name, _| {
-            name == "alias_metadata" || before.contains_key(name)
+        check_all_supported(&desired, |name, _| {
+            name == "alias_metadata" || existing.contains_key(name)
         })?;
-        self.put(path, wanted)
+        self.write_and_verify(path, desired)
     }
 
     /// Deletes an item that this run could not create whole.
-    pub(super) fn withdraw(&mut self, path: &str) -> Result<(), Error> {
+    pub(super) fn delete_partial_item(&mut self, path: &str) -> Result<(), MigrateError> {
         if matches!(self.target.read(path), Ok(None)) {
             return Ok(());
         }
-        self.delete(path)
+        self.delete_gated(path)
     }
 }
 
 /// Whether all that is `wanted` is so `there`.
-pub(super) fn is_same(wanted: &Object, there: &Object) -> bool {
-    wanted
+pub(super) fn fields_match(desired: &MigratedFields, existing: &MigratedFields) -> bool {
+    desired
         .iter()
-        .all(|(name, value)| agree(value, there.get(name).unwrap_or(&Value::Null)))
+        .all(|(name, value)| values_match(value, existing.get(name).unwrap_or(&Value::Null)))
 }
 
 /// What to send. In version 0.1.0, `null` would leave a list as it is `there`.
-pub(super) fn body(wanted: &Object, there: &Object) -> Object {
-    let sent = |(name, value): (&String, &Value)| {
-        let value = match (value, there.get(name)) {
+pub(super) fn build_request_body(
+    desired: &MigratedFields,
+    existing: &MigratedFields,
+) -> MigratedFields {
+    let to_request_field = |(name, value): (&String, &Value)| {
+        let value = match (value, existing.get(name)) {
             // Of `gcp` roles: read as a map, and written as a list.
             (Value::Object(labels), _) if name == "bound_labels" => labels
                 .iter()
@@ -79,34 +100,37 @@ pub(super) fn body(wanted: &Object, there: &Object) -> Object {
         };
         Some((name.clone(), value))
     };
-    wanted.iter().filter_map(sent).collect()
+    desired.iter().filter_map(to_request_field).collect()
 }
 
-fn all_kept(wanted: &Object, is_kept: impl Fn(&str, &Value) -> bool) -> Result<(), Error> {
-    let lost = wanted
+fn check_all_supported(
+    desired: &MigratedFields,
+    is_supported: impl Fn(&str, &Value) -> bool,
+) -> Result<(), MigrateError> {
+    let unsupported = desired
         .iter()
-        .filter(|(name, value)| !is_unset(value) && !is_kept(name, value));
-    let lost: Vec<_> = lost.map(|(name, _)| name.as_str()).collect();
-    if lost.is_empty() {
+        .filter(|(name, value)| !is_unset(value) && !is_supported(name, value));
+    let unsupported: Vec<_> = unsupported.map(|(name, _)| name.as_str()).collect();
+    if unsupported.is_empty() {
         return Ok(());
     }
-    Err(Error::Refused(format!(
+    Err(MigrateError::ItemFailed(format!(
         "the target does not support {}",
-        lost.join(", ")
+        unsupported.join(", ")
     )))
 }
 
 /// Lists in settings have no order, and a rate of 10 is one of 10.0.
-fn agree(one: &Value, other: &Value) -> bool {
-    if let (Value::Array(one), Value::Array(other)) = (one, other) {
+fn values_match(left: &Value, right: &Value) -> bool {
+    if let (Value::Array(left), Value::Array(right)) = (left, right) {
         // A group can have many thousands of members.
         let set =
             |items: &[Value]| -> BTreeSet<String> { items.iter().map(Value::to_string).collect() };
-        return set(one) == set(other);
+        return set(left) == set(right);
     }
-    one == other
-        || (is_unset(one) && is_unset(other))
-        || ((one.is_f64() || other.is_f64()) && one.as_f64() == other.as_f64())
+    left == right
+        || (is_unset(left) && is_unset(right))
+        || ((left.is_f64() || right.is_f64()) && left.as_f64() == right.as_f64())
 }
 
 pub(super) fn is_unset(value: &Value) -> bool {

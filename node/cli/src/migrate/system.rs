@@ -3,19 +3,19 @@
 use serde_json::{Value, json};
 
 use super::{
-    Error, Migration,
-    mounts::{self, Mount},
-    server::{Object, field},
-    settings::{body, is_same},
+    MigrateError, ServerMigration,
+    mounts::{self, MigratedMount},
+    server::{MigratedFields, parse_field},
+    settings::{build_request_body, fields_match},
 };
 
-const QUOTAS: [&str; 2] = ["sys/quotas/lease-count/", "sys/quotas/rate-limit/"];
-const QUOTA_CONFIG: &str = "sys/quotas/config";
-const SENTINEL: [&str; 2] = ["sys/policies/egp/", "sys/policies/rgp/"];
+const QUOTA_PATHS: [&str; 2] = ["sys/quotas/lease-count/", "sys/quotas/rate-limit/"];
+const QUOTA_CONFIG_PATH: &str = "sys/quotas/config";
+const SENTINEL_POLICY_PATHS: [&str; 2] = ["sys/policies/egp/", "sys/policies/rgp/"];
 
 /// Lists of what is not copied: the folder, the name that every server has in it, and what to do.
 #[rustfmt::skip]
-const LEFT_BEHIND: [(&str, &str, &str); 10] = [
+const UNMIGRATED_LISTS: [(&str, &str, &str); 10] = [
     ("identity/oidc/assignment/",              "allow_all", "create the assignment again"),
     ("identity/oidc/client/",                  "",          "register the client again"),
     ("identity/oidc/key/",                     "default",   "create the key again"),
@@ -32,7 +32,7 @@ const LEFT_BEHIND: [(&str, &str, &str); 10] = [
 const AUDITED_BY_DEFAULT: [&str; 3] = ["correlation-id", "user-agent", "x-correlation-id"];
 
 /// Settings that are not copied, with the values of a new server.
-fn defaults() -> [(&'static str, Value); 5] {
+fn default_settings() -> [(&'static str, Value); 5] {
     [
         ("identity/oidc/config", json!({"issuer": ""})),
         (
@@ -51,139 +51,151 @@ fn defaults() -> [(&'static str, Value); 5] {
     ]
 }
 
-impl Migration {
+impl ServerMigration {
     /// A Sentinel policy can deny any request, and Strongroom enforces none.
-    pub(super) fn check_sentinel(&mut self) -> Result<(), Error> {
-        for folder in SENTINEL {
-            let names = self.names(folder)?;
+    pub(super) fn check_sentinel(&mut self) -> Result<(), MigrateError> {
+        for folder in SENTINEL_POLICY_PATHS {
+            let names = self.list_source(folder)?;
             if names.is_none() {
-                self.hold_all("Sentinel policies could not be listed");
+                self.keep_all_logins_blocked("Sentinel policies could not be listed");
             }
             for name in names.unwrap_or_default() {
-                self.note(
+                self.report_not_migrated(
                     &format!("{folder}{name}"),
                     "Sentinel policies are not enforced",
                 );
-                self.hold_all("the source has Sentinel policies");
+                self.keep_all_logins_blocked("the source has Sentinel policies");
             }
         }
         Ok(())
     }
 
-    pub(super) fn quotas(&mut self) -> Result<(), Error> {
-        let config = self.attempt(QUOTA_CONFIG, |this| this.source.read(QUOTA_CONFIG))?;
+    pub(super) fn copy_quotas(&mut self) -> Result<(), MigrateError> {
+        let config = self.try_or_report(QUOTA_CONFIG_PATH, |this| {
+            this.source.read(QUOTA_CONFIG_PATH)
+        })?;
         // A namespace has no quotas.
         if let Some(config) = config.flatten()
-            && self.target.read(QUOTA_CONFIG)?.is_some()
+            && self.target.read(QUOTA_CONFIG_PATH)?.is_some()
         {
-            self.step(QUOTA_CONFIG, |this| this.put(QUOTA_CONFIG, config))?;
+            self.migrate_item(QUOTA_CONFIG_PATH, |this| {
+                this.write_and_verify(QUOTA_CONFIG_PATH, config)
+            })?;
         }
-        let there = mounts::all(|path| self.target.need(path))?;
-        let absent: Vec<Mount> = mounts::all(|path| self.source.need(path))?
-            .into_iter()
-            .filter(|mount| !there.iter().any(|other| other.path == mount.path))
-            .collect();
-        for folder in QUOTAS {
-            let names = self.names(folder)?;
+        let target_mounts = mounts::read_mounts(|path| self.target.read_required(path))?;
+        let unmigrated_mounts: Vec<MigratedMount> =
+            mounts::read_mounts(|path| self.source.read_required(path))?
+                .into_iter()
+                .filter(|mount| !target_mounts.iter().any(|other| other.path == mount.path))
+                .collect();
+        for folder in QUOTA_PATHS {
+            let names = self.list_source(folder)?;
             if names.is_none() {
-                self.hold_all("quotas could not be listed");
+                self.keep_all_logins_blocked("quotas could not be listed");
             }
             for name in names.unwrap_or_default() {
                 let path = format!("{folder}{name}");
                 let mut scope = String::new();
-                let is_copied = self.step(&path, |this| {
-                    let quota = this.source.need(&path)?;
-                    scope = field(&quota, "path")?;
-                    this.quota(&path, quota)
+                let is_copied = self.migrate_item(&path, |this| {
+                    let quota = this.source.read_required(&path)?;
+                    scope = parse_field(&quota, "path")?;
+                    this.copy_quota(&path, quota)
                 })?;
                 if !is_copied {
-                    self.hold_for_quota(&path, &scope, &absent)?;
+                    self.keep_logins_blocked_for_quota(&path, &scope, &unmigrated_mounts)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn quota(&mut self, path: &str, mut quota: Object) -> Result<(), Error> {
+    fn copy_quota(&mut self, path: &str, mut quota: MigratedFields) -> Result<(), MigrateError> {
         for derived in ["counter", "name", "type"] {
             quota.remove(derived);
         }
-        let scope: String = field(&quota, "path")?;
+        let scope: String = parse_field(&quota, "path")?;
         let mut expected = quota.clone();
         // In a namespace, reads put its path in front.
         expected.remove("path");
-        let is_copy = |there: &Object| {
-            let other = there.get("path").and_then(Value::as_str);
-            is_same(&expected, there) && other.unwrap_or_default().ends_with(&scope)
+        let is_copy = |existing: &MigratedFields| {
+            let target_scope = existing.get("path").and_then(Value::as_str);
+            fields_match(&expected, existing) && target_scope.unwrap_or_default().ends_with(&scope)
         };
         if self.target.read(path)?.as_ref().is_some_and(is_copy) {
             return Ok(());
         }
-        self.write(path, body(&quota, &Object::new()))?;
-        if is_copy(&self.target.need(path)?) {
+        self.write_gated(path, build_request_body(&quota, &MigratedFields::new()))?;
+        if is_copy(&self.target.read_required(path)?) {
             return Ok(());
         }
-        Err(Error::Refused(
+        Err(MigrateError::ItemFailed(
             "the target does not support all of its settings".to_owned(),
         ))
     }
 
     /// Holds back the logins that could exceed a quota that is missing.
-    fn hold_for_quota(&mut self, path: &str, scope: &str, absent: &[Mount]) -> Result<(), Error> {
-        let why = format!("{path} was not migrated");
-        let mut mounts = self.auth.values().map(|mount| mount.path.clone());
-        let own = mounts.find(|mount| scope.starts_with(mount.as_str()));
-        if let Some(mount) = own {
-            self.hold(&mount, &why);
+    fn keep_logins_blocked_for_quota(
+        &mut self,
+        path: &str,
+        scope: &str,
+        unmigrated_mounts: &[MigratedMount],
+    ) -> Result<(), MigrateError> {
+        let reason = format!("{path} was not migrated");
+        let mut mounts = self.auth_mounts.values().map(|mount| mount.path.clone());
+        let auth_mount = mounts.find(|mount| scope.starts_with(mount.as_str()));
+        if let Some(mount) = auth_mount {
+            self.keep_logins_blocked(&mount, &reason);
             return Ok(());
         }
-        let namespaces = self.names("sys/namespaces/")?.unwrap_or_default();
-        let is_elsewhere = absent
+        let namespaces = self.list_source("sys/namespaces/")?.unwrap_or_default();
+        let is_elsewhere = unmigrated_mounts
             .iter()
             .map(|mount| &mount.path)
             .chain(&namespaces)
             .any(|prefix| scope.starts_with(prefix.as_str()));
         if !is_elsewhere {
-            self.hold_all(&why);
+            self.keep_all_logins_blocked(&reason);
         }
         Ok(())
     }
 
-    pub(super) fn report_settings(&mut self) -> Result<(), Error> {
-        for (folder, builtin, why) in LEFT_BEHIND {
-            for name in self.names(folder)?.unwrap_or_default() {
+    pub(super) fn report_unmigrated_settings(&mut self) -> Result<(), MigrateError> {
+        for (folder, builtin, reason) in UNMIGRATED_LISTS {
+            for name in self.list_source(folder)?.unwrap_or_default() {
                 if name != builtin {
-                    self.note(&format!("{folder}{name}"), why);
+                    self.report_not_migrated(&format!("{folder}{name}"), reason);
                 }
             }
         }
-        for (path, default) in defaults() {
-            let shown = self.shown(path)?;
-            let is_default = |default: &Object| shown.is_empty() || is_same(default, &shown);
+        for (path, default) in default_settings() {
+            let source_fields = self.read_source_or_empty(path)?;
+            let is_default = |default: &MigratedFields| {
+                source_fields.is_empty() || fields_match(default, &source_fields)
+            };
             if !default.as_object().is_some_and(is_default) {
-                self.note(path, "it differs from the default: set it again");
+                self.report_not_migrated(path, "it differs from the default: set it again");
             }
         }
-        for name in self.shown("sys/audit")?.keys() {
-            self.note(
+        for name in self.read_source_or_empty("sys/audit")?.keys() {
+            self.report_not_migrated(
                 &format!("sys/audit/{name}"),
                 "enable the audit device again",
             );
         }
         let path = "sys/config/auditing/request-headers";
-        let headers: Object = field(&self.shown(path)?, "headers")?;
+        let headers: MigratedFields = parse_field(&self.read_source_or_empty(path)?, "headers")?;
         for (name, settings) in headers {
             let is_hashed = settings.get("hmac") == Some(&Value::Bool(true));
             if is_hashed || !AUDITED_BY_DEFAULT.contains(&name.as_str()) {
-                self.note(path, &format!("configure the header {name} again"));
+                self.report_not_migrated(path, &format!("configure the header {name} again"));
             }
         }
         Ok(())
     }
 
     /// What the source has at `path`; empty if it has nothing or refuses.
-    fn shown(&mut self, path: &str) -> Result<Object, Error> {
-        let shown = self.attempt(path, |this| this.source.read(path))?;
-        Ok(shown.flatten().unwrap_or_default())
+    fn read_source_or_empty(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
+        let source_fields = self.try_or_report(path, |this| this.source.read(path))?;
+        Ok(source_fields.flatten().unwrap_or_default())
     }
 }

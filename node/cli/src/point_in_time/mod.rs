@@ -24,16 +24,16 @@ use strongroom_backup::{
 };
 use strongroom_base::{
     clock::{self, rfc3339},
-    errors::chain,
+    errors::format_chain,
 };
 use strongroom_core::destination::Destination;
 
 use self::{misdated::DatedFile, select::Chain, upload::Upload};
 use super::{
-    Context, Failure,
-    api::{self, ApiError},
+    CliError, CommandContext,
+    api::{self, CliRequestError},
 };
-use crate::progress::Progress;
+use crate::progress::ProgressPrinter;
 
 // The flags that select a point in a continuous backup. A doc comment would become the command's help.
 #[derive(Args)]
@@ -74,8 +74,8 @@ fn is_wanted(wanted: Option<&str>, id: &str) -> bool {
     wanted.is_none_or(|wanted| wanted.replace('-', "").eq_ignore_ascii_case(id))
 }
 
-fn failed(why: &str) -> Failure {
-    Failure::Local(format!("Error reading the backup: {why}"))
+fn failed(why: &str) -> CliError {
+    CliError::Local(format!("Error reading the backup: {why}"))
 }
 
 /// What a destination holds.
@@ -114,11 +114,11 @@ impl PointInTime {
             && is_wanted(self.timeline.as_deref(), &base.timeline)
     }
 
-    fn read(&self) -> Result<Listing, Failure> {
+    fn read(&self) -> Result<Listing, CliError> {
         let from = self.from.as_deref().unwrap_or_default();
         let from = source::destination(from, &self.from_option).map_err(|why| failed(&why))?;
-        let listing = api::runtime()?.block_on(Box::pin(self.read_names(from)));
-        let listing = listing.map_err(|error| failed(&chain(&error)))?;
+        let listing = api::new_runtime()?.block_on(Box::pin(self.read_names(from)));
+        let listing = listing.map_err(|error| failed(&format_chain(&error)))?;
         if !listing.chains.iter().any(|chain| chain.has_base) {
             let is_narrowed = self.cluster_id.is_some() || self.timeline.is_some();
             let note = if is_narrowed {
@@ -160,7 +160,7 @@ impl PointInTime {
     }
 
     /// An object for each chain.
-    pub(super) fn chains(&self) -> Result<Value, Failure> {
+    pub(super) fn chains(&self) -> Result<Value, CliError> {
         let shown = |chain: &Chain| {
             json!({
                 "cluster_id": chain.base.cluster,
@@ -180,13 +180,13 @@ impl PointInTime {
     /// Uploads the files for the point to `target`. The inner error is the request's.
     pub(super) fn upload(
         &self,
-        cx: &mut Context<'_>,
+        cx: &mut CommandContext<'_>,
         target: &str,
-    ) -> Result<Result<http::Response<Bytes>, ApiError>, Failure> {
+    ) -> Result<Result<http::Response<Bytes>, CliRequestError>, CliError> {
         let mut api = cx.api()?;
-        if api.only_show {
+        if api.preview_only {
             let why = "-from cannot be used with -output-curl-string or -output-policy";
-            return Err(Failure::Local(why.to_owned()));
+            return Err(CliError::Local(why.to_owned()));
         }
         let (listing, until) = (self.read()?, self.until.unwrap_or(Until::End));
         let (base, links) = select::select(&listing.chains, until)
@@ -195,7 +195,7 @@ impl PointInTime {
             misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
                 .map_err(|error| failed(&format!("{error}. Nothing was changed.")))?;
         }
-        cx.complain(&format!(
+        cx.print_stderr(&format!(
             "Using the base snapshot of {} on timeline {}. Change files: {}",
             rfc3339(base.time_ms),
             base.timeline,
@@ -219,10 +219,10 @@ impl PointInTime {
             sent_bytes: AtomicU64::new(0),
             failure: OnceLock::new(),
         });
-        let mut progress = Progress::new(&mut *cx.err);
+        let mut progress = ProgressPrinter::new(&mut *cx.err);
         let response = api.upload_stream(target, &|| Arc::clone(&upload).start(), &mut || {
             let sent = upload.sent_bytes.load(Ordering::Relaxed);
-            progress.show("Uploading the backup", sent, total);
+            progress.update("Uploading the backup", sent, total);
         });
         match upload.failure.get() {
             Some(why) => Err(failed(&format!("{why}. Nothing was changed."))),

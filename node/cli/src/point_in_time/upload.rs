@@ -19,7 +19,7 @@ use strongroom_backup::{
     chain::bundle::{self, Until},
     destination::Client,
 };
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::destination::Destination;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
@@ -64,11 +64,11 @@ impl Upload {
     async fn produce(&self, out: &Sender<io::Result<Bytes>>) -> Result<(), Option<String>> {
         self.sent_bytes.store(0, Ordering::Relaxed);
         let client = Box::pin(Client::open(&self.from, None)).await;
-        let client = client.map_err(|error| Some(chain(&error)))?;
+        let client = client.map_err(|error| Some(format_chain(&error)))?;
         let changes = self.files.len().saturating_sub(1) as u64;
         send(out, bundle::head(self.until, changes).into()).await?;
         for (name, digest) in &self.files {
-            let failed = |error: io::Error| Some(format!("{name}: {}", chain(&error)));
+            let failed = |error: io::Error| Some(format!("{name}: {}", format_chain(&error)));
             let mut content = Box::pin(client.read(name)).await.map_err(failed)?;
             let mut hash = Sha256::new();
             while let Some(mut bytes) = content.try_next().await.map_err(failed)? {

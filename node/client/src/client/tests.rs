@@ -7,10 +7,10 @@ use std::{
 };
 
 use http::HeaderValue;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 
 use super::*;
-use crate::SOCKET_ADDRESS;
+use crate::UNIX_SOCKET_URL;
 
 /// A port of this test that refuses connections: bound, and not listening. It is free again when the socket is dropped.
 fn closed_port() -> (tokio::net::TcpSocket, String) {
@@ -20,15 +20,15 @@ fn closed_port() -> (tokio::net::TcpSocket, String) {
     (socket, address)
 }
 
-fn client(tls: TlsParameters, max_retries: u32) -> Client {
-    Client::new(ClientSettings {
+fn client(tls: ClientTlsSettings, max_retries: u32) -> HttpClient {
+    HttpClient::new(HttpClientSettings {
         tls,
         timeout: Duration::from_secs(20),
         max_retries,
     })
 }
 
-async fn get(client: &mut Client, url: &str) -> Result<Response<Bytes>, ClientError> {
+async fn get(client: &mut HttpClient, url: &str) -> Result<Response<Bytes>, HttpClientError> {
     let (headers, body) = (HeaderMap::new(), Bytes::new());
     client.send(&Method::GET, url, &headers, &body).await
 }
@@ -80,8 +80,8 @@ async fn send(
     url: &str,
     body: &'static str,
     max_retries: u32,
-) -> Result<Response<Bytes>, ClientError> {
-    let mut client = client(TlsParameters::default(), max_retries);
+) -> Result<Response<Bytes>, HttpClientError> {
+    let mut client = client(ClientTlsSettings::default(), max_retries);
     let mut headers = HeaderMap::new();
     headers.insert("x-vault-token", HeaderValue::from_static("hvs.t"));
     client
@@ -115,7 +115,10 @@ async fn redirects_end() {
     let looping = vec![answer("307 X", "location: /again\r\n", ""); MAX_REDIRECTS + 1];
     let (url, server) = serve(looping);
     let error = send(Method::GET, &url, "", 0).await.unwrap_err();
-    assert!(matches!(error, ClientError::Redirects), "{error:?}");
+    assert!(
+        matches!(error, HttpClientError::TooManyRedirects),
+        "{error:?}"
+    );
     assert_eq!(server.join().unwrap().len(), MAX_REDIRECTS + 1);
 
     let (url, server) = serve(vec![answer("302 X", "location: /other\r\n", "")]);
@@ -141,7 +144,7 @@ fn tokens_stay_on_tls() {
         ("ftp://b", None),
         ("//b:2/y", Some("https://b:2/y")),
     ] {
-        let got = redirect(&from, &Method::GET, &response(location))
+        let got = resolve_redirect(&from, &Method::GET, &response(location))
             .ok()
             .flatten();
         assert_eq!(
@@ -187,7 +190,10 @@ async fn repeats_reads_that_may_pass() {
 async fn a_write_whose_connection_broke_is_not_sent_again() {
     let (url, server) = serve(vec![None]);
     let error = send(Method::PUT, &url, "x", 2).await.unwrap_err();
-    assert!(matches!(error, ClientError::Broken(_)), "{error:?}");
+    assert!(
+        matches!(error, HttpClientError::Interrupted(_)),
+        "{error:?}"
+    );
     assert_eq!(server.join().unwrap().len(), 1);
 }
 
@@ -196,14 +202,14 @@ async fn every_request_ends() {
     // Accepts in the kernel's backlog and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
-    let none = TlsParameters::default();
+    let none = ClientTlsSettings::default();
     let timeout = Duration::from_millis(100);
-    let error = one_request(Method::GET, &url, None, &none, timeout)
+    let error = send_once(Method::GET, &url, None, &none, timeout)
         .await
         .unwrap_err();
     // On a busy machine the time may run out before the connection is seen.
     assert!(
-        matches!(error, ClientError::Timeout) || chain(&error).contains("timed out"),
+        matches!(error, HttpClientError::Timeout) || format_chain(&error).contains("timed out"),
         "{error:?}"
     );
     for url in [
@@ -216,10 +222,13 @@ async fn every_request_ends() {
         "http:///v1/x",
         "unix:///x",
     ] {
-        let error = one_request(Method::GET, url, None, &none, timeout)
+        let error = send_once(Method::GET, url, None, &none, timeout)
             .await
             .unwrap_err();
-        assert!(matches!(error, ClientError::Address(_)), "{url}: {error:?}");
+        assert!(
+            matches!(error, HttpClientError::InvalidAddress(_)),
+            "{url}: {error:?}"
+        );
     }
 }
 
@@ -260,17 +269,17 @@ async fn serve_tls(name: &str) -> (u16, String) {
 #[tokio::test]
 async fn verifies_the_server() {
     let (port, pem) = serve_tls("localhost").await;
-    let trusting = TlsParameters::from_pem(&pem, "", "", "").unwrap();
-    let renamed = TlsParameters {
+    let trusting = ClientTlsSettings::from_pem(&pem, "", "", "").unwrap();
+    let renamed = ClientTlsSettings {
         server_name: Some("localhost".to_owned()),
         ..trusting.clone()
     };
-    let blind = TlsParameters {
+    let blind = ClientTlsSettings {
         skip_verify: true,
-        ..TlsParameters::default()
+        ..ClientTlsSettings::default()
     };
     let other = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-    let foreign = TlsParameters::from_pem(&other.cert.pem(), "", "", "").unwrap();
+    let foreign = ClientTlsSettings::from_pem(&other.cert.pem(), "", "", "").unwrap();
     let by_name = format!("https://localhost:{port}/");
     let by_address = format!("https://127.0.0.1:{port}/");
     for (url, tls, works) in [
@@ -284,8 +293,11 @@ async fn verifies_the_server() {
         match outcome {
             Ok(response) => assert!(works && response.status() == 200, "{url}"),
             Err(error) => {
-                assert!(!works && error.is_tls_refusal(), "{url}: {error:?}");
-                let text = chain(&error);
+                assert!(
+                    !works && error.is_tls_handshake_failure(),
+                    "{url}: {error:?}"
+                );
+                let text = format_chain(&error);
                 assert!(
                     text.contains("invalid peer certificate: ") && !text.contains("Other("),
                     "{text}"
@@ -300,10 +312,10 @@ fn parameters_are_checked() {
     let made = rcgen::generate_simple_self_signed(vec!["x".to_owned()]).unwrap();
     let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     let other_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-    assert!(TlsParameters::from_pem("", "", "", "").is_ok());
-    assert!(TlsParameters::from_pem(&cert.replace('\n', "\n    "), "", "", "*.a.test").is_ok());
-    assert!(TlsParameters::from_pem("", "", "", "a b").is_err());
-    assert!(TlsParameters::from_pem(&cert, &cert, &key, "n").is_ok());
+    assert!(ClientTlsSettings::from_pem("", "", "", "").is_ok());
+    assert!(ClientTlsSettings::from_pem(&cert.replace('\n', "\n    "), "", "", "*.a.test").is_ok());
+    assert!(ClientTlsSettings::from_pem("", "", "", "a b").is_err());
+    assert!(ClientTlsSettings::from_pem(&cert, &cert, &key, "n").is_ok());
     for (ca, client_cert, client_key) in [
         ("junk", "", ""),
         ("", cert.as_str(), ""),
@@ -311,12 +323,12 @@ fn parameters_are_checked() {
         ("", cert.as_str(), "junk"),
         ("", cert.as_str(), other_key.as_str()),
     ] {
-        let error = TlsParameters::from_pem(ca, client_cert, client_key, "").unwrap_err();
+        let error = ClientTlsSettings::from_pem(ca, client_cert, client_key, "").unwrap_err();
         assert!(!error.to_string().contains("PRIVATE"), "{error}");
     }
     let shown = format!(
         "{:?}",
-        TlsParameters::from_pem(&cert, &cert, &key, "").unwrap()
+        ClientTlsSettings::from_pem(&cert, &cert, &key, "").unwrap()
     );
     assert!(!shown.contains("BEGIN"), "{shown}");
 }
@@ -330,7 +342,7 @@ async fn the_server_name_is_verified_and_sent_as_sni() {
         ("*.dev.localhost", Some("-")),
         ("*.prod.localhost", None),
     ] {
-        let tls = TlsParameters::from_pem(&pem, "", "", name).unwrap();
+        let tls = ClientTlsSettings::from_pem(&pem, "", "", name).unwrap();
         let response = get(&mut client(tls, 0), &url).await.ok();
         let body = response.map(|response| String::from_utf8_lossy(response.body()).into_owned());
         assert_eq!(
@@ -347,11 +359,14 @@ async fn a_refused_connection_is_known_as_not_sent() {
     let (_socket, url) = closed_port();
     let error = send(Method::PUT, &url, "x", 0).await.unwrap_err();
     assert!(error.is_retryable(false), "{error:?}");
-    assert!(chain(&error).contains("Connection refused"), "{error:?}");
+    assert!(
+        format_chain(&error).contains("Connection refused"),
+        "{error:?}"
+    );
     let error = send(Method::DELETE, &format!("{url}/v1/a/../b"), "", 0)
         .await
         .unwrap_err();
-    assert!(matches!(error, ClientError::DotSegment), "{error:?}");
+    assert!(matches!(error, HttpClientError::DotSegment), "{error:?}");
 }
 
 #[tokio::test]
@@ -362,19 +377,19 @@ async fn requests_go_through_the_proxy() {
         answer("403 X", "", ""),
     ]);
     let with_password = proxy.replace("://", "://u:hunter2@");
-    let blind = TlsParameters {
+    let blind = ClientTlsSettings {
         skip_verify: true,
-        ..TlsParameters::default()
+        ..ClientTlsSettings::default()
     };
     let mut client = client(blind, 0);
-    client.set_proxies(Proxies::from_variables(|name| {
+    client.set_proxies(OutboundProxies::from_variables(|name| {
         (name == "VAULT_PROXY_ADDR").then(|| with_password.clone())
     }));
     assert_eq!(get(&mut client, &target).await.unwrap().body(), "proxied");
     let error = get(&mut client, &target.replace("http", "https"))
         .await
         .unwrap_err();
-    let error = chain(&error);
+    let error = format_chain(&error);
     assert!(
         error.contains("through the proxy 127.0.0.1:") && !error.contains("hunter2"),
         "{error}"
@@ -403,15 +418,15 @@ async fn a_redirect_leaves_the_unix_socket() {
             stream.write_all(redirect.as_bytes()).unwrap();
         }
     });
-    let mut client = client(TlsParameters::default(), 0);
+    let mut client = client(ClientTlsSettings::default(), 0);
     client.set_socket(path);
     assert_eq!(
-        get(&mut client, SOCKET_ADDRESS).await.unwrap().body(),
+        get(&mut client, UNIX_SOCKET_URL).await.unwrap().body(),
         "leader"
     );
     client.disable_redirects();
     assert_eq!(
-        get(&mut client, SOCKET_ADDRESS).await.unwrap().status(),
+        get(&mut client, UNIX_SOCKET_URL).await.unwrap().status(),
         307
     );
 }
@@ -428,7 +443,7 @@ async fn files_are_streamed_whole() {
         answer("200 OK", "", &content),
         Some("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut".to_owned()),
     ]);
-    let (mut client, headers) = (client(TlsParameters::default(), 2), HeaderMap::new());
+    let (mut client, headers) = (client(ClientTlsSettings::default(), 2), HeaderMap::new());
     assert_eq!(
         client.upload(&url, &headers, &file).await.unwrap().status(),
         204
@@ -443,6 +458,9 @@ async fn files_are_streamed_whole() {
         .download(&url, &headers, &mut received)
         .await
         .unwrap_err();
-    assert!(matches!(error, ClientError::Broken(_)), "{error:?}");
+    assert!(
+        matches!(error, HttpClientError::Interrupted(_)),
+        "{error:?}"
+    );
     assert!(seen.join().unwrap()[1].ends_with(&format!("\r\n\r\n{content}")));
 }

@@ -1,6 +1,6 @@
 //! Lists the running EC2 instances that have a tag.
 //!
-//! The key comes from the setting, else from the machine's [`Credentials`]. The region comes from the setting, `AWS_REGION`, the
+//! The key comes from the setting, else from the machine's [`AwsCredentials`]. The region comes from the setting, `AWS_REGION`, the
 //! instance's metadata or `AWS_DEFAULT_REGION`.
 
 use std::{collections::BTreeSet, net::IpAddr};
@@ -9,35 +9,35 @@ use roxmltree::{Document, Node};
 use strongroom_base::{clock, environment::Environment};
 use strongroom_cloud::aws::xml::is_shallow;
 use strongroom_cloud::aws::{
-    credentials::{Credentials, instance_region},
+    credentials::{AwsCredentials, instance_region},
     partition as aws_partition,
 };
 use url::form_urlencoded::Serializer;
 
-use super::{Arguments, MAX_ANSWER};
+use super::{AutoJoinArguments, MAX_RESPONSE_BYTES};
 
 /// `provider=aws`.
-pub struct Instances {
+pub struct Ec2Discovery {
     tag_key: String,
     tag_value: String,
     /// The element of an instance that holds the address.
-    field: &'static str,
+    address_element: &'static str,
     region: Option<String>,
     endpoint: Option<String>,
-    credentials: Option<Credentials>,
+    credentials: Option<AwsCredentials>,
 }
 
-impl Instances {
-    pub(super) fn parse(arguments: &mut Arguments) -> Result<Self, String> {
-        let key = (
-            arguments.optional("access_key_id"),
-            arguments.secret("secret_access_key"),
-            arguments.secret("session_token"),
+impl Ec2Discovery {
+    pub(super) fn parse(arguments: &mut AutoJoinArguments) -> Result<Self, String> {
+        let access_key = (
+            arguments.take_optional("access_key_id"),
+            arguments.take_secret("secret_access_key"),
+            arguments.take_secret("session_token"),
         );
         Ok(Self {
-            tag_key: arguments.required("tag_key")?,
-            tag_value: arguments.required("tag_value")?,
-            field: match arguments.optional("addr_type").as_deref() {
+            tag_key: arguments.take_required("tag_key")?,
+            tag_value: arguments.take_required("tag_value")?,
+            address_element: match arguments.take_optional("addr_type").as_deref() {
                 None | Some("private_v4") => "privateIpAddress",
                 Some("public_v4") => "ipAddress",
                 Some("public_v6") => "ipv6Address",
@@ -45,11 +45,11 @@ impl Instances {
                     return Err("addr_type must be private_v4, public_v4 or public_v6".to_owned());
                 }
             },
-            region: arguments.optional("region"),
-            endpoint: arguments.optional("endpoint"),
-            credentials: match key {
+            region: arguments.take_optional("region"),
+            endpoint: arguments.take_optional("endpoint"),
+            credentials: match access_key {
                 (None, None, None) => None,
-                (Some(access_key_id), Some(secret_access_key), token) => Some(Credentials {
+                (Some(access_key_id), Some(secret_access_key), token) => Some(AwsCredentials {
                     access_key_id,
                     secret_access_key,
                     token,
@@ -72,30 +72,35 @@ impl Instances {
                     .ok_or_else(|| format!("no region is set, and {error}"))
             })?,
         };
-        let usual = aws_partition::endpoint("ec2", &region)?;
+        let default_endpoint = aws_partition::endpoint("ec2", &region)?;
         let credentials = match self.credentials.clone() {
             Some(credentials) => credentials,
-            None => Credentials::of_host(&variable)
+            None => AwsCredentials::from_host(&variable)
                 .await
                 .map_err(|error| error.to_string())?,
         };
         let signer = credentials.signer(&region, "ec2");
-        let url = self.endpoint.as_ref().unwrap_or(&usual);
-        let answer = signer
-            .post(url, self.form(), clock::now_ms() / 1000, MAX_ANSWER)
+        let url = self.endpoint.as_ref().unwrap_or(&default_endpoint);
+        let response = signer
+            .post(
+                url,
+                self.request_body(),
+                clock::now_ms() / 1000,
+                MAX_RESPONSE_BYTES,
+            )
             .await?;
-        if !answer.is_success() {
+        if !response.is_success() {
             return Err(format!(
                 "EC2 returned {}; check that the credentials are valid and allow ec2:DescribeInstances",
-                answer.status
+                response.status
             ));
         }
-        listed(&answer.body, self.field)
+        parse_addresses(&response.body, self.address_element)
             .ok_or_else(|| "the response is not a list of instances".to_owned())
     }
 
     /// Without `MaxResults` the answer has one page.
-    fn form(&self) -> String {
+    fn request_body(&self) -> String {
         Serializer::new(String::new())
             .append_pair("Action", "DescribeInstances")
             .append_pair("Version", "2016-11-15")
@@ -108,12 +113,18 @@ impl Instances {
 }
 
 /// `field` of every instance that has it.
-fn listed(answer: &[u8], field: &str) -> Option<BTreeSet<IpAddr>> {
-    let answer = str::from_utf8(answer).ok().filter(|xml| is_shallow(xml))?;
-    let document = Document::parse(answer).ok()?;
+fn parse_addresses(body: &[u8], address_element: &str) -> Option<BTreeSet<IpAddr>> {
+    let body = str::from_utf8(body).ok().filter(|xml| is_shallow(xml))?;
+    let document = Document::parse(body).ok()?;
     let root = document.root_element();
     let mut nodes = vec![root];
-    for name in ["reservationSet", "item", "instancesSet", "item", field] {
+    for name in [
+        "reservationSet",
+        "item",
+        "instancesSet",
+        "item",
+        address_element,
+    ] {
         nodes = nodes
             .iter()
             .flat_map(Node::children)

@@ -20,21 +20,21 @@ use strongroom_base::environment::Environment;
 use strongroom_kit::Secret;
 
 /// No cluster has more nodes, and each that does not answer costs seconds.
-const MAX_FOUND: usize = 64;
+const MAX_ADDRESSES: usize = 64;
 /// Largest list of pods or instances, bytes.
-const MAX_ANSWER: usize = 4 << 20;
-const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Who knows the nodes.
-pub enum Provider {
+pub enum AutoJoinProvider {
     /// Every address of this name.
     Dns(String),
-    Kubernetes(kubernetes::Pods),
-    Aws(aws::Instances),
+    Kubernetes(kubernetes::KubernetesDiscovery),
+    Aws(aws::Ec2Discovery),
 }
 
 /// Leaves keys out.
-impl std::fmt::Debug for Provider {
+impl std::fmt::Debug for AutoJoinProvider {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Dns(_) => "provider=dns",
@@ -44,23 +44,23 @@ impl std::fmt::Debug for Provider {
     }
 }
 
-impl Provider {
+impl AutoJoinProvider {
     /// Parses the setting; nothing is asked yet.
     ///
     /// # Errors
     /// The first mistake in it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut arguments = Arguments::parse(text)?;
-        let provider = match arguments.required("provider")?.as_str() {
-            "dns" => Self::Dns(arguments.required("name")?),
-            "k8s" => Self::Kubernetes(kubernetes::Pods::parse(&mut arguments)?),
-            "aws" => Self::Aws(aws::Instances::parse(&mut arguments)?),
+        let mut arguments = AutoJoinArguments::parse(text)?;
+        let provider = match arguments.take_required("provider")?.as_str() {
+            "dns" => Self::Dns(arguments.take_required("name")?),
+            "k8s" => Self::Kubernetes(kubernetes::KubernetesDiscovery::parse(&mut arguments)?),
+            "aws" => Self::Aws(aws::Ec2Discovery::parse(&mut arguments)?),
             _ => return Err("provider must be dns, k8s or aws".to_owned()),
         };
-        if !arguments.left.is_empty() {
+        if !arguments.remaining.is_empty() {
             return Err(format!(
                 "the only keys of {provider:?} are {}",
-                arguments.known.join(", ")
+                arguments.supported_keys.join(", ")
             ));
         }
         Ok(provider)
@@ -69,74 +69,77 @@ impl Provider {
     /// The nodes that there are now, this one among them as a rule.
     ///
     /// # Errors
-    /// The provider does not answer, refuses, or names more than [`MAX_FOUND`].
+    /// The provider does not answer, refuses, or names more than [`MAX_ADDRESSES`].
     pub async fn addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
-        let why = match tokio::time::timeout(TIMEOUT, Box::pin(self.ask())).await {
-            Ok(Ok(found)) if found.len() <= MAX_FOUND => return Ok(found),
+        let reason = match tokio::time::timeout(DISCOVERY_TIMEOUT, Box::pin(self.query())).await {
+            Ok(Ok(discovered)) if discovered.len() <= MAX_ADDRESSES => return Ok(discovered),
             Ok(Ok(_)) => {
-                format!("more than {MAX_FOUND} addresses; select the nodes of this cluster only")
+                format!(
+                    "more than {MAX_ADDRESSES} addresses; select the nodes of this cluster only"
+                )
             }
-            Ok(Err(why)) => why,
+            Ok(Err(reason)) => reason,
             Err(_elapsed) => "the request timed out".to_owned(),
         };
-        Err(format!("auto_join {self:?}: {why}"))
+        Err(format!("auto_join {self:?}: {reason}"))
     }
 
-    async fn ask(&self) -> Result<BTreeSet<IpAddr>, String> {
+    async fn query(&self) -> Result<BTreeSet<IpAddr>, String> {
         match self {
             Self::Dns(name) => match tokio::net::lookup_host((name.as_str(), 0)).await {
-                Ok(found) => Ok(found.map(|address| address.ip()).collect()),
+                Ok(resolved) => Ok(resolved.map(|address| address.ip()).collect()),
                 Err(error) => Err(format!("{name}: {error}")),
             },
-            Self::Kubernetes(pods) => pods.addresses(&Environment::process()).await,
-            Self::Aws(instances) => instances.addresses(&Environment::process()).await,
+            Self::Kubernetes(pods) => pods.addresses(&Environment::from_process()).await,
+            Self::Aws(instances) => instances.addresses(&Environment::from_process()).await,
         }
     }
 }
 
 /// The pairs of the setting that have not been taken yet, and the keys that were asked for.
 #[derive(Default)]
-struct Arguments {
-    left: BTreeMap<String, Secret>,
-    known: Vec<&'static str>,
+struct AutoJoinArguments {
+    remaining: BTreeMap<String, Secret>,
+    supported_keys: Vec<&'static str>,
 }
 
-impl Arguments {
+impl AutoJoinArguments {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        const FORM: &str = "must be pairs such as key=value key=\"another value\", each key once";
+        const SYNTAX_ERROR: &str =
+            "must be pairs such as key=value key=\"another value\", each key once";
         let mut arguments = Self::default();
         let mut rest = text.trim();
         while !rest.is_empty() {
-            let (key, after) = rest.split_once('=').ok_or(FORM)?;
+            let (key, after) = rest.split_once('=').ok_or(SYNTAX_ERROR)?;
             let (value, after) = match after.strip_prefix('"') {
-                Some(quoted) => quoted.split_once('"').ok_or(FORM)?,
+                Some(quoted) => quoted.split_once('"').ok_or(SYNTAX_ERROR)?,
                 None => after.split_once(char::is_whitespace).unwrap_or((after, "")),
             };
             if arguments
-                .left
+                .remaining
                 .insert(key.to_owned(), value.to_owned().into())
                 .is_some()
             {
-                return Err(FORM);
+                return Err(SYNTAX_ERROR);
             }
             rest = after.trim_start();
         }
         Ok(arguments)
     }
 
-    fn secret(&mut self, key: &'static str) -> Option<Secret> {
-        self.known.push(key);
-        self.left
+    fn take_secret(&mut self, key: &'static str) -> Option<Secret> {
+        self.supported_keys.push(key);
+        self.remaining
             .remove(key)
             .filter(|value| !value.reveal().is_empty())
     }
 
-    fn optional(&mut self, key: &'static str) -> Option<String> {
-        self.secret(key).map(|value| value.reveal().to_owned())
+    fn take_optional(&mut self, key: &'static str) -> Option<String> {
+        self.take_secret(key).map(|value| value.reveal().to_owned())
     }
 
-    fn required(&mut self, key: &'static str) -> Result<String, String> {
-        self.optional(key)
+    fn take_required(&mut self, key: &'static str) -> Result<String, String> {
+        self.take_optional(key)
             .ok_or_else(|| format!("{key} must be set"))
     }
 }

@@ -2,12 +2,12 @@
 
 use strongroom_base::environment::Environment;
 use strongroom_kit::Secret;
-use strongroom_seal::config::KeptBy;
+use strongroom_seal::config::KeyProtectorKind;
 
 /// A seal in a cloud's key service.
 #[derive(Debug, PartialEq)]
-pub struct CloudSeal {
-    pub key: CloudKey,
+pub struct CloudSealConfig {
+    pub key: CloudSealKey,
     /// Replaces the service's URL. No slash at the end.
     pub endpoint: Option<String>,
     /// The stanza's credentials, as the variables that the credential chains read. `None` hides the process's variable.
@@ -15,42 +15,46 @@ pub struct CloudSeal {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum CloudKey {
-    Aws(AwsKey),
-    Google(GoogleKey),
-    Azure(AzureKey),
+pub enum CloudSealKey {
+    Aws(AwsKmsKey),
+    Google(GoogleKmsKey),
+    Azure(AzureKeyVaultKey),
 }
 
-impl CloudSeal {
-    pub fn kind(&self) -> KeptBy {
+impl CloudSealConfig {
+    pub fn kind(&self) -> KeyProtectorKind {
         match self.key {
-            CloudKey::Aws(_) => KeptBy::AwsKms,
-            CloudKey::Google(_) => KeptBy::GcpCkms,
-            CloudKey::Azure(_) => KeptBy::AzureKeyVault,
+            CloudSealKey::Aws(_) => KeyProtectorKind::AwsKms,
+            CloudSealKey::Google(_) => KeyProtectorKind::GcpCkms,
+            CloudSealKey::Azure(_) => KeyProtectorKind::AzureKeyVault,
         }
     }
 
     /// The configured key. Without the endpoint: nodes may reach the service in different ways.
     pub fn key_name(&self) -> String {
         match &self.key {
-            CloudKey::Aws(key) => key.id.clone(),
-            CloudKey::Google(key) => format!("projects/{}/{}", key.project, key.path),
-            CloudKey::Azure(key) => format!("{}/keys/{}", key.vault_url, key.name),
+            CloudSealKey::Aws(key) => key.id.clone(),
+            CloudSealKey::Google(key) => format!("projects/{}/{}", key.project, key.path),
+            CloudSealKey::Azure(key) => format!("{}/keys/{}", key.vault_url, key.name),
         }
     }
 
     /// An environment variable, as this seal's credential chain sees it.
     pub fn variable(&self, name: &str) -> Option<String> {
-        match self.variables.iter().find(|(own, _)| *own == name) {
+        match self
+            .variables
+            .iter()
+            .find(|(candidate, _)| *candidate == name)
+        {
             Some((_, value)) => value.as_ref().map(|value| value.reveal().to_owned()),
-            None => Environment::process().get(name),
+            None => Environment::from_process().get(name),
         }
     }
 }
 
 /// A key in AWS KMS.
 #[derive(Debug, PartialEq)]
-pub struct AwsKey {
+pub struct AwsKmsKey {
     /// Key ID, alias, or the ARN of either.
     pub id: String,
     pub region: Option<String>,
@@ -60,7 +64,7 @@ pub struct AwsKey {
 
 /// A key in Google Cloud KMS.
 #[derive(Debug, PartialEq)]
-pub struct GoogleKey {
+pub struct GoogleKmsKey {
     /// ID or number.
     pub project: String,
     /// `locations/L/keyRings/R/cryptoKeys/K`.
@@ -69,7 +73,7 @@ pub struct GoogleKey {
 
 /// A key in Azure Key Vault. Names are in lower case, because Azure ignores case.
 #[derive(Debug, PartialEq)]
-pub struct AzureKey {
+pub struct AzureKeyVaultKey {
     /// `https://NAME.vault.azure.net`.
     pub vault_url: String,
     pub name: String,

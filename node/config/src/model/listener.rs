@@ -3,11 +3,11 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
-use strongroom_core::{ForwardedFor, MetricsAccess, SharesSuffice};
+use strongroom_core::{ForwardedFor, MetricsAccess, UnauthenticatedShareAccess};
 
 /// One `listener "tcp"`.
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub struct ListenerConfig {
     /// Where clients connect.
     pub address: SocketAddr,
     /// Where other nodes connect; one port above `address` unless set.
@@ -23,15 +23,15 @@ pub struct Listener {
     /// The `http_*_timeout` settings.
     pub timeouts: HttpTimeouts,
     /// Who may read `sys/metrics` here.
-    pub metrics: MetricsAccess,
+    pub metrics_access: MetricsAccess,
     /// `disable_replication_status_endpoints`.
     pub hides_replication_status: bool,
     /// What recovery shares can do here without a token.
-    pub shares_suffice: SharesSuffice,
+    pub unauthenticated_recovery: UnauthenticatedShareAccess,
     /// Whose `X-Forwarded-For` is believed.
     pub forwarded_for: ForwardedFor,
     /// Whose PROXY protocol is believed; `None`: nobody speaks it here.
-    pub proxies: Option<Proxies>,
+    pub proxy_protocol: Option<ProxyProtocolPolicy>,
 }
 
 /// How long a listener waits for a client.
@@ -49,14 +49,14 @@ pub struct HttpTimeouts {
 
 /// Load balancers that say at the start of a connection for whom they make it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proxies {
+pub enum ProxyProtocolPolicy {
     /// Everybody: `use_always`.
-    Everybody,
+    UseAlways,
     /// Those at these addresses: `allow_authorized`, and with `only` `deny_unauthorized`.
-    At {
+    Authorized {
         addresses: Vec<IpNet>,
         /// Nobody else may connect.
-        only: bool,
+        deny_unauthorized: bool,
     },
 }
 
@@ -72,7 +72,7 @@ pub struct ListenerTls {
     /// Newest version offered; not older than the oldest.
     pub max_version: TlsVersion,
     /// Whether clients are asked for a certificate.
-    pub client_auth: ClientAuth,
+    pub client_auth: TlsClientAuth,
 }
 
 /// A TLS version.
@@ -86,13 +86,13 @@ pub enum TlsVersion {
 
 /// What a listener wants of clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientAuth {
+pub enum TlsClientAuth {
     /// Nothing.
     Off,
     /// A certificate, if they have one. It is taken as it is: who uses it looks at it.
-    Asked,
+    Requested,
     /// A certificate is checked against the CA if there is one.
-    Optional {
+    VerifiedIfGiven {
         /// PEM.
         ca_file: PathBuf,
     },

@@ -2,27 +2,27 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use super::CloudSeal;
-use crate::TransitSeal;
+use super::CloudSealConfig;
+use crate::TransitSealConfig;
 use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
 /// Where the seal key is.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Seal {
+pub enum SealSettings {
     /// `seal "pkcs11"`: in an HSM.
     Pkcs11(Box<HsmSeal>),
     /// `seal "static"`: in the configuration. The current key comes first.
     Static(Vec<Arc<StaticKey>>),
     /// `seal "transit"`: another cluster has the key that encrypts it.
-    Transit(Arc<TransitSeal>),
+    Transit(Arc<TransitSealConfig>),
     /// `seal "awskms"`, `"gcpckms"` or `"azurekeyvault"`: a cloud's key service has the key that encrypts it.
-    Cloud(Arc<CloudSeal>),
+    Cloud(Arc<CloudSealConfig>),
     /// `seal "shamir"`, or no stanza: operators have the key, in shares.
     Shamir,
 }
 
-impl Seal {
+impl SealSettings {
     /// The settings, if it is an HSM.
     pub fn hsm(&self) -> Option<&HsmSeal> {
         match self {
@@ -32,7 +32,7 @@ impl Seal {
     }
 
     /// As clients know it.
-    pub fn kind(&self) -> &'static str {
+    pub fn seal_type(&self) -> &'static str {
         match self {
             Self::Pkcs11(_) => "pkcs11",
             Self::Static(_) => "static",
@@ -43,7 +43,7 @@ impl Seal {
     }
 
     /// What a sealed node waits for, for people.
-    pub fn awaited(&self) -> &'static str {
+    pub fn waiting_message(&self) -> &'static str {
         match self {
             Self::Pkcs11(_) => "waiting for the HSM",
             Self::Transit(_) => "waiting for the transit seal's server",
@@ -54,7 +54,7 @@ impl Seal {
     }
 
     /// Whether operators unseal each node, by their shares of a key.
-    pub fn is_opened_by_hand(&self) -> bool {
+    pub fn needs_unseal_keys(&self) -> bool {
         match self {
             Self::Pkcs11(_) | Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => false,
             Self::Shamir => true,
@@ -86,9 +86,9 @@ pub struct HsmSeal {
     /// `CKA_ID` of that key.
     pub hmac_key_id: Option<Vec<u8>>,
     /// `None`: the best one the token offers.
-    pub mechanism: Option<Mechanism>,
+    pub mechanism: Option<ConfiguredMechanism>,
     /// Hash of RSA-OAEP.
-    pub rsa_oaep_hash: OaepHash,
+    pub rsa_oaep_hash: ConfiguredOaepHash,
     /// Whether RSA encrypts outside the HSM; `None`: if the HSM does not.
     pub rsa_encrypt_local: Option<bool>,
     /// Make the key at initialization if there is none.
@@ -102,9 +102,9 @@ pub struct HsmSeal {
     /// Log in even if the token says that a wrong PIN was tried.
     pub ignore_pin_flags: bool,
     /// With `isolation = "process"`: the bytes that the helper may take.
-    pub helper_memory: Option<u64>,
+    pub helper_max_memory_bytes: Option<u64>,
     /// Remembers a refused PIN across restarts.
-    pub pin_guard: PathBuf,
+    pub pin_guard_path: PathBuf,
 }
 
 /// Leaves the PIN out.
@@ -123,7 +123,7 @@ impl std::fmt::Debug for HsmSeal {
 
 /// How the HSM wraps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mechanism {
+pub enum ConfiguredMechanism {
     /// `CKM_AES_CBC_PAD` (0x1085) with HMAC-SHA256 over IV and ciphertext.
     AesCbcPadHmac,
     /// `CKM_AES_GCM` (0x1087).
@@ -134,7 +134,7 @@ pub enum Mechanism {
 
 /// Hash of RSA-OAEP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OaepHash {
+pub enum ConfiguredOaepHash {
     /// SHA-1.
     Sha1,
     /// SHA-224.

@@ -2,27 +2,27 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use crate::{discovery::Provider, without_path};
-use strongroom_client::{TlsError, TlsParameters};
+use crate::{discovery::AutoJoinProvider, without_path};
+use strongroom_client::{ClientTlsError, ClientTlsSettings};
 use strongroom_raft::{ScrubOptions, SnapshotOptions};
 
 /// `storage "raft"`.
 #[derive(Debug)]
-pub struct RaftStorage {
+pub struct RaftStorageConfig {
     /// The data directory; may not exist yet.
     pub path: PathBuf,
     /// `storage "inmem"`: a data directory is made at the start and goes at the end. `path` is empty until then.
-    pub temporary: bool,
+    pub is_temporary: bool,
     /// The operator's name for this node. Generated when absent: see `node_id_is_new`.
     pub node_id: String,
-    /// The name was generated just now and must be kept by [`RaftStorage::keep_node_id`].
+    /// The name was generated just now and must be kept by [`RaftStorageConfig::persist_node_id`].
     pub node_id_is_new: bool,
     /// Stretches Raft's time-outs: 1 (fastest, and the default) to 10.
     pub performance_multiplier: u32,
     /// Largest entry, bytes.
     pub max_entry_size: usize,
     /// Bytes to keep free on the disk of `path`; `None`: chosen by its size.
-    pub disk_reserve: Option<u64>,
+    pub disk_reserve_bytes: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,
     /// How often and how fast all data is verified.
@@ -49,28 +49,28 @@ pub struct RaftStorage {
 #[derive(Clone, Debug)]
 pub struct RetryJoin {
     /// Whom to join.
-    pub peers: Peers,
+    pub target: RetryJoinTarget,
     /// How to verify them.
-    pub tls: TlsParameters,
+    pub tls: ClientTlsSettings,
 }
 
 /// The nodes that a `retry_join` stands for.
 #[derive(Clone, Debug)]
-pub enum Peers {
+pub enum RetryJoinTarget {
     /// `leader_api_addr`: `scheme://host:port` of one node's client port.
-    Listed(String),
+    LeaderApiAddr(String),
     /// `auto_join`: those that the provider knows when it is asked.
-    Discovered {
-        provider: Arc<Provider>,
+    AutoJoin {
+        provider: Arc<AutoJoinProvider>,
         scheme: String,
         port: u16,
     },
 }
 
-impl Peers {
+impl RetryJoinTarget {
     /// Whether this is the one node at `url`.
-    pub fn is(&self, url: &str) -> bool {
-        matches!(self, Self::Listed(listed) if listed == url.trim_end_matches('/') || listed == without_path(url))
+    pub fn matches_url(&self, url: &str) -> bool {
+        matches!(self, Self::LeaderApiAddr(address) if address == url.trim_end_matches('/') || address == without_path(url))
     }
 }
 
@@ -79,8 +79,8 @@ impl RetryJoin {
     ///
     /// # Errors
     /// A certificate file that cannot be read any more.
-    pub fn tls_parameters(&self) -> Result<TlsParameters, TlsError> {
-        self.tls.check()?;
+    pub fn validated_tls_settings(&self) -> Result<ClientTlsSettings, ClientTlsError> {
+        self.tls.validate()?;
         Ok(self.tls.clone())
     }
 }

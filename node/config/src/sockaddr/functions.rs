@@ -7,45 +7,53 @@ use regex::Regex;
 use strongroom_kit::addresses;
 
 use super::{
-    interfaces::{self, Address},
+    interfaces::{self, InterfaceAddress},
     ranges,
 };
 
 /// What a function takes and returns. Numbers are text.
-pub(super) enum Value {
+pub(super) enum SockaddrValue {
     Text(String),
-    Addresses(Vec<Address>),
+    Addresses(Vec<InterfaceAddress>),
 }
 
 /// Calls `function`. `all`: the addresses of the machine.
 pub(super) fn call(
     function: &str,
-    mut arguments: Vec<Value>,
-    all: &[Address],
-) -> Result<Value, String> {
-    let input = arguments.pop_if(|last| matches!(last, Value::Addresses(_)));
-    let texts = arguments.iter().map(|argument| match argument {
-        Value::Text(text) => Ok(text.as_str()),
-        Value::Addresses(_) => Err(unknown(function)),
+    mut arguments: Vec<SockaddrValue>,
+    host_addresses: &[InterfaceAddress],
+) -> Result<SockaddrValue, String> {
+    let input = arguments.pop_if(|last| matches!(last, SockaddrValue::Addresses(_)));
+    let text_arguments = arguments.iter().map(|argument| match argument {
+        SockaddrValue::Text(text) => Ok(text.as_str()),
+        SockaddrValue::Addresses(_) => Err(unsupported_function(function)),
     });
-    let texts = texts.collect::<Result<Vec<_>, _>>()?;
+    let text_arguments = text_arguments.collect::<Result<Vec<_>, _>>()?;
     match input {
-        Some(Value::Addresses(input)) => transform(function, &texts, input),
-        Some(Value::Text(_)) | None => source(function, &texts, all.to_vec()),
+        Some(SockaddrValue::Addresses(input)) => {
+            call_pipeline_function(function, &text_arguments, input)
+        }
+        Some(SockaddrValue::Text(_)) | None => {
+            call_source_function(function, &text_arguments, host_addresses.to_vec())
+        }
     }
 }
 
-fn unknown(function: &str) -> String {
+fn unsupported_function(function: &str) -> String {
     format!("{function} is not a supported function, or has the wrong arguments")
 }
 
-fn source(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<Value, String> {
-    let is_forwardable = |address: &Address| ranges::is_forwardable(&address.net);
+fn call_source_function(
+    function: &str,
+    arguments: &[&str],
+    mut list: Vec<InterfaceAddress>,
+) -> Result<SockaddrValue, String> {
+    let is_forwardable = |address: &InterfaceAddress| ranges::is_forwardable(&address.net);
     let order = match (function, arguments) {
-        ("GetAllInterfaces", []) => return Ok(Value::Addresses(list)),
+        ("GetAllInterfaces", []) => return Ok(SockaddrValue::Addresses(list)),
         ("GetDefaultInterfaces", []) => {
-            list.retain(|address| address.is_default);
-            return Ok(Value::Addresses(list));
+            list.retain(|address| address.has_default_route);
+            return Ok(SockaddrValue::Addresses(list));
         }
         ("GetPrivateInterfaces" | "GetPrivateIP" | "GetPublicInterfaces" | "GetPublicIP", []) => {
             list.retain(|address| is_forwardable(address) && address.flags & interfaces::UP != 0);
@@ -56,7 +64,7 @@ fn source(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<
             "type,size"
         }
         ("GetInterfaceIPs", [_]) => "type,size",
-        _ => return Err(unknown(function)),
+        _ => return Err(unsupported_function(function)),
     };
     let list = match arguments {
         [name] => filter(list, "name", name, true)?,
@@ -64,35 +72,39 @@ fn source(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<
     };
     let list = sorted(list, order)?;
     if function.ends_with("IP") {
-        transform("attr", &["address"], list)
+        call_pipeline_function("attr", &["address"], list)
     } else if function.ends_with("IPs") {
-        transform("join", &["address", " "], list)
+        call_pipeline_function("join", &["address", " "], list)
     } else {
-        Ok(Value::Addresses(list))
+        Ok(SockaddrValue::Addresses(list))
     }
 }
 
-fn transform(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<Value, String> {
-    Ok(Value::Addresses(match (function, arguments) {
+fn call_pipeline_function(
+    function: &str,
+    arguments: &[&str],
+    mut list: Vec<InterfaceAddress>,
+) -> Result<SockaddrValue, String> {
+    Ok(SockaddrValue::Addresses(match (function, arguments) {
         ("attr", [name]) => {
             let first = list.first().map(|first| attribute(first, name));
-            return Ok(Value::Text(first.transpose()?.unwrap_or_default()));
+            return Ok(SockaddrValue::Text(first.transpose()?.unwrap_or_default()));
         }
         ("join", [name, separator]) => {
             let values = list.iter().map(|address| attribute(address, name));
             let values = values.collect::<Result<Vec<_>, _>>()?;
-            return Ok(Value::Text(values.join(separator)));
+            return Ok(SockaddrValue::Text(values.join(separator)));
         }
-        ("include", [selector, wanted]) => filter(list, selector, wanted, true)?,
-        ("exclude", [selector, unwanted]) => filter(list, selector, unwanted, false)?,
+        ("include", [selector, included]) => filter(list, selector, included, true)?,
+        ("exclude", [selector, excluded]) => filter(list, selector, excluded, false)?,
         ("sort", [order]) => sorted(list, order)?,
-        ("limit", [count]) => list.into_iter().take(number(count)?).collect(),
+        ("limit", [count]) => list.into_iter().take(parse_number(count)?).collect(),
         ("offset", [offset]) => {
-            let offset: isize = number(offset)?;
+            let offset: isize = parse_number(offset)?;
             let from = if offset < 0 { list.len() } else { 0 };
             let rest = from
                 .checked_add_signed(offset)
-                .and_then(|at| list.get(at..));
+                .and_then(|start| list.get(start..));
             rest.ok_or("offset is beyond the last address")?.to_vec()
         }
         ("unique", [name]) if name.eq_ignore_ascii_case("name") => {
@@ -105,24 +117,24 @@ fn transform(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Resu
         }
         ("math", [operation, operand]) => {
             for address in &mut list {
-                address.net = math(address.net, operation, number(operand)?)?;
+                address.net = math(address.net, operation, parse_number(operand)?)?;
             }
             list
         }
-        _ => return Err(unknown(function)),
+        _ => return Err(unsupported_function(function)),
     }))
 }
 
-fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse()
         .map_err(|_| format!("{text:?} is not a valid number here"))
 }
 
-fn attribute(address: &Address, name: &str) -> Result<String, String> {
+fn attribute(address: &InterfaceAddress, name: &str) -> Result<String, String> {
     let net = &address.net;
     Ok(match name.to_ascii_lowercase().as_str() {
         "address" | "host" => net.addr().to_string(),
-        "string" => addresses::shown(net),
+        "string" => addresses::format_cidr(net),
         "name" => address.name.clone(),
         "network" => net.network().to_string(),
         "netmask" => net.netmask().to_string(),
@@ -134,40 +146,41 @@ fn attribute(address: &Address, name: &str) -> Result<String, String> {
 
 /// Keeps the addresses for which the selector's result is `keep`.
 fn filter(
-    list: Vec<Address>,
+    list: Vec<InterfaceAddress>,
     selector: &str,
     parameter: &str,
-    keep: bool,
-) -> Result<Vec<Address>, String> {
+    keep_matches: bool,
+) -> Result<Vec<InterfaceAddress>, String> {
     let selector = selector.to_ascii_lowercase();
     let regex = matches!(selector.as_str(), "name" | "address").then(|| Regex::new(parameter));
     let regex = regex
         .transpose()
         .map_err(|_| format!("{parameter:?} is not a valid regular expression"))?;
-    let mut kept = Vec::new();
+    let mut selected = Vec::new();
     for address in list {
         let is_match = match (selector.as_str(), &regex) {
             ("name", Some(regex)) => regex.is_match(&address.name),
-            (_, Some(regex)) => regex.is_match(&addresses::shown(&address.net)),
+            (_, Some(regex)) => regex.is_match(&addresses::format_cidr(&address.net)),
             ("flag" | "flags", None) => has_flags(&address, parameter)?,
             (_, None) => parameter.split('|').try_fold(false, |any, alternative| {
-                is_selected(&address.net, &selector, alternative).map(|is_match| any || is_match)
+                matches_selector(&address.net, &selector, alternative)
+                    .map(|is_match| any || is_match)
             })?,
         };
-        if is_match == keep {
-            kept.push(address);
+        if is_match == keep_matches {
+            selected.push(address);
         }
     }
-    Ok(kept)
+    Ok(selected)
 }
 
-fn is_selected(net: &IpNet, selector: &str, parameter: &str) -> Result<bool, String> {
+fn matches_selector(net: &IpNet, selector: &str, parameter: &str) -> Result<bool, String> {
     match (selector, parameter.to_ascii_lowercase().as_str()) {
-        ("network", block) => addresses::block(block)
+        ("network", block) => addresses::parse_cidr(block)
             .map(|block| block.contains(net))
             .ok_or_else(|| format!("{parameter:?} is not a network such as 10.0.0.0/8")),
         ("rfc" | "rfcs", rfc) => ranges::is_in_rfc(rfc, net),
-        ("size", bits) => Ok(net.prefix_len() == number::<u8>(bits)?),
+        ("size", bits) => Ok(net.prefix_len() == parse_number::<u8>(bits)?),
         ("type", "ip") => Ok(true),
         ("type", "ipv4") => Ok(net.addr().is_ipv4()),
         ("type", "ipv6") => Ok(net.addr().is_ipv6()),
@@ -179,7 +192,7 @@ fn is_selected(net: &IpNet, selector: &str, parameter: &str) -> Result<bool, Str
 }
 
 /// As in go-sockaddr: the interface has all of the named flags, or the address has one of the named properties.
-fn has_flags(address: &Address, names: &str) -> Result<bool, String> {
+fn has_flags(address: &InterfaceAddress, names: &str) -> Result<bool, String> {
     let ip = address.net.addr();
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -208,13 +221,13 @@ fn has_flags(address: &Address, names: &str) -> Result<bool, String> {
 }
 
 /// `order`: keys with commas between them; `-` before one reverses it.
-fn sorted(mut list: Vec<Address>, order: &str) -> Result<Vec<Address>, String> {
+fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceAddress>, String> {
     // Stable sorts, from the least significant key.
     for key in order.to_ascii_lowercase().rsplit(',').map(str::trim) {
-        let compare: fn(&Address, &Address) -> std::cmp::Ordering =
+        let compare: fn(&InterfaceAddress, &InterfaceAddress) -> std::cmp::Ordering =
             match key.trim_start_matches(['+', '-']) {
                 "address" => |a, b| a.net.addr().cmp(&b.net.addr()),
-                "default" => |a, b| b.is_default.cmp(&a.is_default),
+                "default" => |a, b| b.has_default_route.cmp(&a.has_default_route),
                 "name" => |a, b| a.name.cmp(&b.name),
                 "private" => |a, b| ranges::is_private(&b.net).cmp(&ranges::is_private(&a.net)),
                 "size" => |a, b| a.net.prefix_len().cmp(&b.net.prefix_len()),

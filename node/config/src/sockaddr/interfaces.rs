@@ -14,18 +14,18 @@ pub(super) const MULTICAST: u32 = 0x1000;
 
 /// One address of one interface.
 #[derive(Clone, Debug)]
-pub(super) struct Address {
+pub(super) struct InterfaceAddress {
     /// The interface's name.
     pub(super) name: String,
     /// The address, with the prefix length of its network.
     pub(super) net: IpNet,
     pub(super) flags: u32,
     /// The default route leads through this interface.
-    pub(super) is_default: bool,
+    pub(super) has_default_route: bool,
 }
 
 /// In the order of the interfaces' indexes, as Go lists them.
-pub(super) fn list() -> io::Result<Vec<Address>> {
+pub(super) fn list_addresses() -> io::Result<Vec<InterfaceAddress>> {
     let mut interfaces = if_addrs::get_if_addrs()?;
     interfaces.sort_by_key(|interface| interface.index);
     // Not /proc/net, which systemd's `ProcSubset=pid` hides.
@@ -38,28 +38,28 @@ pub(super) fn list() -> io::Result<Vec<Address>> {
         };
         // `eth0:1` is a label of an address of `eth0`.
         let name = interface.name.split(':').next()?;
-        Some(Address {
+        Some(InterfaceAddress {
             name: name.to_owned(),
             net: IpNet::new(interface.ip(), prefix_len).ok()?,
-            flags: flags(name).unwrap_or_else(|| flags_without_sysfs(interface)),
-            is_default: default == Some(name),
+            flags: read_sysfs_flags(name).unwrap_or_else(|| flags_without_sysfs(interface)),
+            has_default_route: default == Some(name),
         })
     });
     Ok(addresses.collect())
 }
 
-fn flags(name: &str) -> Option<u32> {
+fn read_sysfs_flags(name: &str) -> Option<u32> {
     let text = fs::read_to_string(format!("/sys/class/net/{name}/flags")).ok()?;
     u32::from_str_radix(text.trim().strip_prefix("0x")?, 16).ok()
 }
 
 fn flags_without_sysfs(interface: &Interface) -> u32 {
-    let known = [
+    let candidates = [
         (interface.is_oper_up(), UP),
         (interface.is_loopback(), LOOPBACK),
         (interface.is_p2p(), POINT_TO_POINT),
     ];
-    let set = known.into_iter().filter(|(is_set, _)| *is_set);
+    let set = candidates.into_iter().filter(|(is_set, _)| *is_set);
     set.map(|(_, flag)| flag).sum()
 }
 

@@ -13,28 +13,28 @@ mod ranges;
 mod tests;
 
 use self::{
-    functions::{Value, call},
-    interfaces::Address,
+    functions::{SockaddrValue, call},
+    interfaces::InterfaceAddress,
 };
 
 /// Parentheses inside one another.
 const MAX_DEPTH: usize = 16;
 /// Longest template, bytes.
-const MAX_LEN: usize = 4096;
+const MAX_TEMPLATE_BYTES: usize = 4096;
 
 /// `text` with its templates expanded. An error continues a sentence that begins with the setting's name.
 pub(super) fn expand(text: &str) -> Result<String, String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    let addresses = interfaces::list().map_err(|error| {
+    let addresses = interfaces::list_addresses().map_err(|error| {
         format!("has a template, and the network interfaces cannot be listed (under systemd that needs AF_NETLINK): {error}")
     })?;
-    render(text, &addresses).map_err(|why| format!("has a template that fails: {why}"))
+    render(text, &addresses).map_err(|reason| format!("has a template that fails: {reason}"))
 }
 
-fn render(text: &str, all: &[Address]) -> Result<String, String> {
-    if text.len() > MAX_LEN {
+fn render(text: &str, host_addresses: &[InterfaceAddress]) -> Result<String, String> {
+    if text.len() > MAX_TEMPLATE_BYTES {
         return Err("it is too long".to_owned());
     }
     let (mut output, mut rest) = (String::new(), text);
@@ -43,10 +43,15 @@ fn render(text: &str, all: &[Address]) -> Result<String, String> {
             Some(action) => (before.trim_end(), action),
             None => (before, action),
         };
-        let mut action = Action { rest: action, all };
-        let value = match action.pipeline(0)? {
-            Value::Text(value) => value,
-            Value::Addresses(_) => return Err("it must end with attr \"address\"".to_owned()),
+        let mut action = TemplateActionEvaluator {
+            rest: action,
+            host_addresses,
+        };
+        let value = match action.eval_pipeline(0)? {
+            SockaddrValue::Text(value) => value,
+            SockaddrValue::Addresses(_) => {
+                return Err("it must end with attr \"address\"".to_owned());
+            }
         };
         if value.is_empty() {
             return Err("it finds no address on this machine".to_owned());
@@ -66,37 +71,41 @@ fn render(text: &str, all: &[Address]) -> Result<String, String> {
 }
 
 /// Evaluates what follows a `{{`.
-struct Action<'a> {
+struct TemplateActionEvaluator<'a> {
     rest: &'a str,
-    all: &'a [Address],
+    host_addresses: &'a [InterfaceAddress],
 }
 
-impl<'a> Action<'a> {
+impl<'a> TemplateActionEvaluator<'a> {
     /// The value of each command is the last argument of the next.
-    fn pipeline(&mut self, depth: usize) -> Result<Value, String> {
+    fn eval_pipeline(&mut self, depth: usize) -> Result<SockaddrValue, String> {
         if depth > MAX_DEPTH {
             return Err("parentheses are nested too deeply".to_owned());
         }
-        let mut value = self.command(None, depth)?;
+        let mut value = self.eval_command(None, depth)?;
         while let Some(rest) = self.rest.strip_prefix('|') {
             self.rest = rest;
-            value = self.command(Some(value), depth)?;
+            value = self.eval_command(Some(value), depth)?;
         }
         Ok(value)
     }
 
-    fn command(&mut self, piped: Option<Value>, depth: usize) -> Result<Value, String> {
+    fn eval_command(
+        &mut self,
+        piped: Option<SockaddrValue>,
+        depth: usize,
+    ) -> Result<SockaddrValue, String> {
         self.rest = self.rest.trim_start();
         let function = self.rest.starts_with(char::is_alphabetic);
-        let function = function.then(|| self.word());
+        let function = function.then(|| self.take_word());
         let mut arguments = Vec::new();
         while !self.is_at_end_of_command() {
-            arguments.push(self.argument(depth)?);
+            arguments.push(self.eval_argument(depth)?);
         }
         arguments.extend(piped);
         match function {
-            Some(function) => call(function, arguments, self.all),
-            None => <[Value; 1]>::try_from(arguments)
+            Some(function) => call(function, arguments, self.host_addresses),
+            None => <[SockaddrValue; 1]>::try_from(arguments)
                 .map(|[value]| value)
                 .map_err(|_| "expected a function".to_owned()),
         }
@@ -108,21 +117,23 @@ impl<'a> Action<'a> {
         self.rest.is_empty() || ends.iter().any(|end| self.rest.starts_with(end))
     }
 
-    fn argument(&mut self, depth: usize) -> Result<Value, String> {
+    fn eval_argument(&mut self, depth: usize) -> Result<SockaddrValue, String> {
         if let Some(inner) = self.rest.strip_prefix('(') {
             self.rest = inner;
-            let value = self.pipeline(depth + 1)?;
+            let value = self.eval_pipeline(depth + 1)?;
             self.rest = self.rest.strip_prefix(')').ok_or("expected )")?;
             return Ok(value);
         }
         if self.rest.starts_with(['"', '`']) {
-            let string = self.string().ok_or("a string is malformed")?;
-            return Ok(Value::Text(string));
+            let string = self.take_string().ok_or("a string is malformed")?;
+            return Ok(SockaddrValue::Text(string));
         }
-        match self.word() {
-            "." => Ok(Value::Addresses(self.all.to_vec())),
-            word if word.parse::<i64>().is_ok() => Ok(Value::Text(word.to_owned())),
-            word if word.starts_with(char::is_alphabetic) => call(word, Vec::new(), self.all),
+        match self.take_word() {
+            "." => Ok(SockaddrValue::Addresses(self.host_addresses.to_vec())),
+            word if word.parse::<i64>().is_ok() => Ok(SockaddrValue::Text(word.to_owned())),
+            word if word.starts_with(char::is_alphabetic) => {
+                call(word, Vec::new(), self.host_addresses)
+            }
             _ => Err(
                 "only functions, strings, numbers and | are supported, no variables or fields"
                     .to_owned(),
@@ -130,7 +141,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    fn string(&mut self) -> Option<String> {
+    fn take_string(&mut self) -> Option<String> {
         if let Some(raw) = self.rest.strip_prefix('`') {
             let (string, rest) = raw.split_once('`')?;
             self.rest = rest;
@@ -142,7 +153,7 @@ impl<'a> Action<'a> {
         Some(string)
     }
 
-    fn word(&mut self) -> &'a str {
+    fn take_word(&mut self) -> &'a str {
         let end = self
             .rest
             .find(|c: char| !c.is_alphanumeric() && !"_.+-".contains(c));

@@ -10,12 +10,12 @@ const FORWARDABLE: &str = "10.0.0.0/8 100.64.0.0/10 172.16.0.0/12 192.88.99.0/24
     64:ff9b::/96 100::/64 2001::/23 2002::/16 fc00::/7";
 
 pub(super) fn is_forwardable(net: &IpNet) -> bool {
-    !is_in(NOT_FORWARDABLE, net)
+    !is_in_blocks(NOT_FORWARDABLE, net)
 }
 
 /// Whether RFC 6890 lists it, which is what go-sockaddr calls private.
 pub(super) fn is_private(net: &IpNet) -> bool {
-    is_in(FORWARDABLE, net) || is_in(NOT_FORWARDABLE, net)
+    is_in_blocks(FORWARDABLE, net) || is_in_blocks(NOT_FORWARDABLE, net)
 }
 
 /// Whether the RFC with this number reserves it.
@@ -36,10 +36,10 @@ pub(super) fn is_in_rfc(number: &str, net: &IpNet) -> Result<bool, String> {
             ));
         }
     };
-    Ok(is_in(blocks, net))
+    Ok(is_in_blocks(blocks, net))
 }
 
-fn is_in(blocks: &str, net: &IpNet) -> bool {
+fn is_in_blocks(blocks: &str, net: &IpNet) -> bool {
     let mut blocks = blocks.split_whitespace().flat_map(str::parse::<IpNet>);
     blocks.any(|block| block.contains(net))
 }

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-fn machine() -> Vec<Address> {
+fn machine() -> Vec<InterfaceAddress> {
     let addresses = [
         ("lo", "127.0.0.1/8", UP | LOOPBACK),
         ("docker0", "172.17.0.1/16", UP),
@@ -14,11 +14,11 @@ fn machine() -> Vec<Address> {
         ("eth1", "93.184.216.34/24", UP),
         ("eth2", "192.168.0.9/16", 0),
     ];
-    let address = |(name, net, flags): (&str, &str, u32)| Address {
+    let address = |(name, net, flags): (&str, &str, u32)| InterfaceAddress {
         name: name.to_owned(),
         net: net.parse().unwrap(),
         flags,
-        is_default: name == "eth0",
+        has_default_route: name == "eth0",
     };
     addresses.map(address).into()
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::{Files, STATIC, load_text};
-use crate::{CloudKey, CloudSeal, Seal};
+use crate::{CloudSealConfig, CloudSealKey, SealSettings};
 
-fn load(stanza: &str, variables: &[(&str, &str)]) -> Result<Arc<CloudSeal>, String> {
+fn load(stanza: &str, variables: &[(&str, &str)]) -> Result<Arc<CloudSealConfig>, String> {
     let text = format!("{}{stanza}\n", STATIC.split("seal").next().unwrap());
     let loaded = load_text(&text, variables).map_err(|error| format!("{error:?}"))?;
-    let Seal::Cloud(seal) = loaded.config.seal else {
+    let SealSettings::Cloud(seal) = loaded.config.seal else {
         panic!("another seal")
     };
     Ok(seal)
@@ -54,7 +54,9 @@ fn variables_override_the_file_and_end_with_the_name_of_a_named_seal() {
     for (name, region) in [("awskms", "plain"), ("dr", "named"), ("other", "file")] {
         let stanza = format!("seal \"awskms\" {{\nname = \"{name}\"\n{settings}\n}}");
         let seal = load(&stanza, &variables).unwrap();
-        assert!(matches!(&seal.key, CloudKey::Aws(key) if key.region.as_deref() == Some(region)));
+        assert!(
+            matches!(&seal.key, CloudSealKey::Aws(key) if key.region.as_deref() == Some(region))
+        );
         assert_eq!(seal.endpoint.as_deref(), Some("https://kms.example.org"));
         assert_eq!(seal.variable("AWS_SECRET_ACCESS_KEY").unwrap(), "hunter2");
         assert!(!format!("{seal:?}").contains("hunter2"));
@@ -69,7 +71,7 @@ fn a_named_seal_without_a_region_uses_that_of_its_arn_or_the_machine() {
     ] {
         let stanza = format!("seal \"awskms\" {{\nname = \"dr\"\nkms_key_id = \"{id}\"\n}}");
         let seal = load(&stanza, &[("AWS_REGION", "eu-west-1")]).unwrap();
-        assert!(matches!(&seal.key, CloudKey::Aws(key) if key.region.as_deref() == region));
+        assert!(matches!(&seal.key, CloudSealKey::Aws(key) if key.region.as_deref() == region));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn config(text: &str) -> Config {
+fn config(text: &str) -> ServerConfig {
     let loaded = load_text(text, &[]);
     loaded
         .unwrap_or_else(|error| panic!("{text}: {error}"))
@@ -28,7 +28,7 @@ fn hcl_1_and_its_json() {
         "key_label ",
         "mechanism = 0x1087 key_id = 0x000a key_label ",
     ));
-    assert_eq!(hsm(&seal).mechanism, Some(Mechanism::AesGcm));
+    assert_eq!(hsm(&seal).mechanism, Some(ConfiguredMechanism::AesGcm));
     assert_eq!(hsm(&seal).key_id, Some(vec![0, 10]));
     assert!(warnings(&format!("{GOOD}cluster_name = \"${{a}}\"")).contains("is not expanded"));
 }
@@ -131,7 +131,11 @@ fn every_address_takes_a_template() {
     );
     assert_eq!(config.api_addr, "https://127.0.0.1:3");
     assert_eq!(config.cluster_addr, "https://127.0.0.1:4");
-    assert!(config.storage.retry_join[0].peers.is("http://127.0.0.1:5"));
+    assert!(
+        config.storage.retry_join[0]
+            .target
+            .matches_url("http://127.0.0.1:5")
+    );
     let nowhere = problems(&GOOD.replace("127.0.0.1", "{{ GetInterfaceIP `^none$` }}"));
     assert!(
         nowhere[0]
@@ -158,14 +162,14 @@ fn older_places_and_forms_of_addresses() {
     );
 
     let proxies = "proxy_protocol_behavior = \"allow_authorized\" proxy_protocol_authorized_addrs = \"10.0.0.1:8200,[::1]:1\" tls_disable";
-    let want = Proxies::At {
+    let want = ProxyProtocolPolicy::Authorized {
         addresses: ["10.0.0.1/32", "::1/128"]
             .map(|net| net.parse().unwrap())
             .into(),
-        only: false,
+        deny_unauthorized: false,
     };
     assert_eq!(
-        config(&GOOD.replace("tls_disable", proxies)).listeners[0].proxies,
+        config(&GOOD.replace("tls_disable", proxies)).listeners[0].proxy_protocol,
         Some(want)
     );
 }
@@ -198,7 +202,7 @@ fn unix_listeners() {
         config.all_listeners().last().unwrap().max_request_size,
         Some(5)
     );
-    assert_eq!(config.cluster_listeners().len(), 1);
+    assert_eq!(config.cluster_listen_addresses().len(), 1);
     for (settings, want) in [
         ("socket_mode = \"rw\"", "in octal"),
         ("socket_group = \"no such group\"", "is not in /etc/group"),

@@ -8,10 +8,10 @@ mod ssh;
 mod totp;
 mod transit;
 
-use crate::{Effect, Error, job::Job};
+use crate::{FindingEffect, ImportError, job::MountJob};
 
 /// Converts the records of a secrets engine.
-pub(crate) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     match job.mount.target.kind.as_str() {
         "database" => database::convert(job),
         "kv" | "generic" => kv::convert(job),
@@ -21,7 +21,11 @@ pub(crate) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
         "totp" => totp::convert(job),
         "transit" => transit::convert(job),
         _ => {
-            job.leave_out("", Effect::NotImported, "its engine is not supported");
+            job.report_remaining(
+                "",
+                FindingEffect::NotImported,
+                "its engine is not supported",
+            );
             Ok(())
         }
     }

@@ -2,12 +2,12 @@
 
 use serde_json::{Map, Value};
 
-use crate::{Effect, Error, job::Job, source::object::Object};
+use crate::{FindingEffect, ImportError, job::MountJob, source::json_record::JsonRecord};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.record("config/connection", |json| {
-        let mut config = Object::parse(json)?;
-        config.copy_set(&[
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_record("config/connection", |json| {
+        let mut config = JsonRecord::parse(json)?;
+        config.copy_nonzero(&[
             "connection_uri",
             "password",
             "password_policy",
@@ -15,27 +15,27 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
             "username_template",
         ]);
         config.set("verify_connection", false);
-        job.write("config/connection", &config.finish()?)
+        job.write_endpoint("config/connection", &config.finish()?)
     })?;
-    let lease = job.record("config/lease", |json| {
-        let mut config = Object::parse(json)?;
+    let lease = job.convert_record("config/lease", |json| {
+        let mut config = JsonRecord::parse(json)?;
         config.copy_durations(&["max_ttl", "ttl"])?;
-        job.write("config/lease", &config.finish()?)
+        job.write_endpoint("config/lease", &config.finish()?)
     })?;
-    if lease.is_none() && job.source.has("config/lease") {
+    if lease.is_none() && job.source.contains("config/lease") {
         let reason =
             "config/lease, which limits its credentials, is not imported; write both again";
-        job.leave_out("role/", Effect::Disabled, reason);
+        job.report_remaining("role/", FindingEffect::Disabled, reason);
         return Ok(());
     }
-    job.each("role/", |name, json| {
-        let mut role = Object::parse(json)?;
-        role.copy_set(&["tags"]);
+    job.convert_each("role/", |name, json| {
+        let mut role = JsonRecord::parse(json)?;
+        role.copy_nonzero(&["tags"]);
         for field in ["vhosts", "vhost_topics"] {
             let permissions: Map<String, Value> = role.take(field)?;
             role.set(field, Value::from(permissions).to_string());
         }
-        job.write_once(&format!("roles/{name}"), &role.finish()?)?;
+        job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
         Ok(())
     })?;
     Ok(())

@@ -4,71 +4,77 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use strongroom_engines::import::ssh_issuer;
-use strongroom_kit::{Cx, Failure, Fields, Secret, made};
+use strongroom_kit::{Cx, Failure, RequestFields, Secret, random};
 
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::Job,
-    source::{Fate, object::Object},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
 /// Where the halves of a mount's only CA are, and where early releases had them.
-const PUBLIC_KEY: [&str; 2] = ["config/ca_public_key", "public_key"];
-const PRIVATE_KEY: [&str; 2] = ["config/ca_private_key", "config/ca_bundle"];
+const CA_PUBLIC_KEY_PATHS: [&str; 2] = ["config/ca_public_key", "public_key"];
+const CA_PRIVATE_KEY_PATHS: [&str; 2] = ["config/ca_private_key", "config/ca_bundle"];
 /// OpenBao has turned the only CA into an issuer.
-const MIGRATION_LOG: &str = "config/migrationLog";
-const ZERO_ADDRESS: &str = "config/zeroaddress";
-const ALLOW_COMMAS: &str = "allow_commas_in_identity_templates";
+const MIGRATION_LOG_PATH: &str = "config/migrationLog";
+const ZERO_ADDRESS_PATH: &str = "config/zeroaddress";
+const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let has_rsa_ca = issuers(job)?;
-    roles(job, has_rsa_ca)?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let has_rsa_ca = convert_issuers(job)?;
+    convert_roles(job, has_rsa_ca)?;
     // Only a salted hash names an OTP, and revoking a lease could not remove it here.
-    let mut unused = 0_usize;
+    let mut unused_otps = 0_usize;
     for name in job.source.names("otp/") {
-        job.source.mark(&format!("otp/{name}"), Fate::Reported);
-        unused += 1;
+        job.source
+            .mark(&format!("otp/{name}"), ConversionStatus::Reported);
+        unused_otps += 1;
     }
-    if unused > 0 {
-        let reason = format!("unused OTPs ({unused}) are no longer valid; request new ones");
-        job.note(Effect::Changed, "otp/", reason);
+    if unused_otps > 0 {
+        let reason = format!("unused OTPs ({unused_otps}) are no longer valid; request new ones");
+        job.add_finding(FindingEffect::Changed, "otp/", reason);
     }
     // The salt of OTPs, and the host keys of dynamic roles, which the source has stopped using.
-    job.source.unneeded(&["salt", "keys/", MIGRATION_LOG]);
+    job.source
+        .mark_unneeded(&["salt", "keys/", MIGRATION_LOG_PATH]);
     Ok(())
 }
 
 /// Returns whether the mount has, or had before OpenBao's migration, a single CA with an RSA key.
-fn issuers(job: &Job<'_, '_>) -> Result<bool, Error> {
+fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     let has_rsa_ca = job.attempt("config/ca", || {
-        let (public, private) = (ca_key(job, PUBLIC_KEY)?, ca_key(job, PRIVATE_KEY)?);
-        let is_configured = !public.reveal().is_empty() || !private.reveal().is_empty();
+        let (public_key, private_key) = (
+            take_ca_key(job, CA_PUBLIC_KEY_PATHS)?,
+            take_ca_key(job, CA_PRIVATE_KEY_PATHS)?,
+        );
+        let is_configured = !public_key.reveal().is_empty() || !private_key.reveal().is_empty();
         // After the migration these are copies, and their issuer may have been deleted.
-        if is_configured && !job.source.has(MIGRATION_LOG) {
-            let id = made::uuid().map_err(Failure::from)?;
-            issuer(job, "config/ca", &id, "", public.reveal(), &private)?;
-            let mut config = Object::default();
+        if is_configured && !job.source.contains(MIGRATION_LOG_PATH) {
+            let id = random::uuid().map_err(Failure::from)?;
+            store_issuer(job, "config/ca", &id, "", public_key.reveal(), &private_key)?;
+            let mut config = JsonRecord::default();
             config.set("default", id);
-            job.write("config/issuers", &config.finish()?)?;
+            job.write_endpoint("config/issuers", &config.finish()?)?;
         }
-        Ok(public.reveal().starts_with("ssh-rsa "))
+        Ok(public_key.reveal().starts_with("ssh-rsa "))
     })?;
-    job.each("config/issuer/", |id, stored| {
-        let mut stored = Object::parse(stored)?;
-        let (name, public): (String, String) = (stored.take("name")?, stored.take("public_key")?);
-        let private: Secret = stored.take("private_key")?;
+    job.convert_each("config/issuer/", |id, stored| {
+        let mut stored = JsonRecord::parse(stored)?;
+        let (name, public_key): (String, String) =
+            (stored.take("name")?, stored.take("public_key")?);
+        let private_key: Secret = stored.take("private_key")?;
         stored.ignore(&["id", "version"]);
         stored.finish()?;
         let subject = format!("config/issuer/{id}");
-        issuer(job, &subject, id, &name, &public, &private)
+        store_issuer(job, &subject, id, &name, &public_key, &private_key)
     })?;
-    job.record("config/issuers", |stored| {
-        let mut config = Object::parse(stored)?;
-        config.copy_set(&["default"]);
+    job.convert_record("config/issuers", |stored| {
+        let mut config = JsonRecord::parse(stored)?;
+        config.copy_nonzero(&["default"]);
         let config = config.finish()?;
         if !config.is_empty() {
-            job.write("config/issuers", &config)?;
+            job.write_endpoint("config/issuers", &config)?;
         }
         Ok(())
     })?;
@@ -76,81 +82,86 @@ fn issuers(job: &Job<'_, '_>) -> Result<bool, Error> {
 }
 
 /// In an attempt: the key at the first of `paths` that has one; empty if none has.
-fn ca_key(job: &Job<'_, '_>, paths: [&str; 2]) -> Result<Secret, Problem> {
-    let [current, legacy] = paths.map(|path| job.take(path));
+fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
+    let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
         return Ok(Secret::default());
     };
     if !stored.starts_with(b"{") {
         return Ok(String::from_utf8_lossy(&stored).into_owned().into());
     }
-    let mut stored = Object::parse(&stored)?;
-    let key = stored.optional::<Secret>("key")?;
-    let key = key.or(stored.optional("certificate")?);
+    let mut stored = JsonRecord::parse(&stored)?;
+    let key = stored.take_optional::<Secret>("key")?;
+    let key = key.or(stored.take_optional("certificate")?);
     stored.finish()?;
     Ok(key.unwrap_or_default())
 }
 
-fn issuer(
-    job: &Job<'_, '_>,
+fn store_issuer(
+    job: &MountJob<'_, '_>,
     subject: &str,
     id: &str,
     name: &str,
-    public: &str,
-    private: &Secret,
-) -> Result<(), Problem> {
-    if private.reveal().is_empty() {
+    public_key: &str,
+    private_key: &Secret,
+) -> Result<(), ConversionError> {
+    if private_key.reveal().is_empty() {
         let reason = "the snapshot has only its public key, so it cannot sign; configure a new CA";
-        job.changed(subject, reason);
+        job.report_change(subject, reason);
     }
-    job.run(async |cx: Cx<'_>| ssh_issuer(cx, id, name, public, private))
+    job.run_in_engine(async |cx: Cx<'_>| ssh_issuer(cx, id, name, public_key, private_key))
 }
 
-fn roles(job: &Job<'_, '_>, has_rsa_ca: bool) -> Result<(), Error> {
-    let listed = job.record(ZERO_ADDRESS, |stored| {
-        let mut config = Object::parse(stored)?;
+fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportError> {
+    let zero_address_roles = job.convert_record(ZERO_ADDRESS_PATH, |stored| {
+        let mut config = JsonRecord::parse(stored)?;
         let roles: Vec<String> = config.take("roles")?;
         config.finish()?;
         Ok(roles)
     })?;
-    let mut listed = listed.unwrap_or_default();
+    let mut zero_address_roles = zero_address_roles.unwrap_or_default();
     // Whether each of them was imported.
-    let mut imported: BTreeMap<_, _> = listed.iter().map(|name| (name.clone(), false)).collect();
-    job.each("roles/", |name, stored| {
+    let mut imported: BTreeMap<_, _> = zero_address_roles
+        .iter()
+        .map(|name| (name.clone(), false))
+        .collect();
+    job.convert_each("roles/", |name, stored| {
         let path = format!("roles/{name}");
-        let Some(fields) = role(job, &path, Object::parse(stored)?, has_rsa_ca)? else {
+        let Some(fields) = role_fields(job, &path, JsonRecord::parse(stored)?, has_rsa_ca)? else {
             return Ok(());
         };
         match imported.get_mut(name) {
             // The endpoint of the list reads these again.
             Some(is_imported) => {
-                job.write(&path, &fields)?;
+                job.write_endpoint(&path, &fields)?;
                 *is_imported = true;
             }
             None => {
-                job.write_once(&path, &fields)?;
+                job.write_endpoint_uncached(&path, &fields)?;
             }
         }
         Ok(())
     })?;
-    listed.retain(|name| imported.get(name) == Some(&true));
-    if !listed.is_empty() {
-        let mut config = Object::default();
-        config.set("roles", listed);
-        job.attempt(ZERO_ADDRESS, || job.write(ZERO_ADDRESS, &config.finish()?))?;
+    zero_address_roles.retain(|name| imported.get(name) == Some(&true));
+    if !zero_address_roles.is_empty() {
+        let mut config = JsonRecord::default();
+        config.set("roles", zero_address_roles);
+        job.attempt(ZERO_ADDRESS_PATH, || {
+            job.write_endpoint(ZERO_ADDRESS_PATH, &config.finish()?)
+        })?;
     }
     Ok(())
 }
 
 /// The request that creates a role; `None` for one that the source cannot use either.
-fn role(
-    job: &Job<'_, '_>,
+fn role_fields(
+    job: &MountJob<'_, '_>,
     path: &str,
-    mut role: Object,
+    mut role: JsonRecord,
     has_rsa_ca: bool,
-) -> Result<Option<Fields>, Problem> {
+) -> Result<Option<RequestFields>, ConversionError> {
     if role.peek("key_type").and_then(Value::as_str) == Some("dynamic") {
-        job.changed(path, "dynamic key roles issue nothing, and were dropped");
+        job.report_change(path, "dynamic key roles issue nothing, and were dropped");
         return Ok(None);
     }
     let has_template = |list: &str| {
@@ -159,8 +170,8 @@ fn role(
             && text.is_some_and(|text| text.contains("{{"))
     };
     let has_templates = has_template("allowed_users") || has_template("allowed_domains");
-    if has_templates && role.peek(ALLOW_COMMAS).is_none() {
-        job.changed(
+    if has_templates && role.peek(ALLOW_COMMAS_FIELD).is_none() {
+        job.report_change(
             path,
             "an identity template expands to several principals only for metadata that operators write; set allow_commas_in_identity_templates if others must",
         );
@@ -170,14 +181,14 @@ fn role(
     if version < 2 && has_rsa_ca {
         role.set("algorithm_signer", "ssh-rsa");
     }
-    let not_before = role.seconds("not_before_duration")?;
+    let not_before = role.take_seconds("not_before_duration")?;
     if version >= 3 {
         role.set("not_before_duration", not_before);
     }
-    let lengths = key_lengths(&mut role)?;
+    let lengths = take_key_lengths(&mut role)?;
     role.set("allowed_user_key_lengths", lengths);
-    role.copy(&[ALLOW_COMMAS]);
-    role.copy_set(&[
+    role.copy(&[ALLOW_COMMAS_FIELD]);
+    role.copy_nonzero(&[
         "algorithm_signer",
         "allow_bare_domains",
         "allow_empty_principals",
@@ -210,25 +221,27 @@ fn role(
 }
 
 /// Takes the allowed sizes by key type. Early releases had one for each.
-fn key_lengths(role: &mut Object) -> Result<Map<String, Value>, Problem> {
-    let single: BTreeMap<String, u32> = role.take("allowed_user_key_lengths")?;
+fn take_key_lengths(role: &mut JsonRecord) -> Result<Map<String, Value>, ConversionError> {
+    let legacy_lengths: BTreeMap<String, u32> = role.take("allowed_user_key_lengths")?;
     let mut lists: BTreeMap<String, Option<Vec<u32>>> =
         role.take("allowed_user_key_types_lengths")?;
     if lists.is_empty() {
         lists.extend(
-            single
+            legacy_lengths
                 .into_iter()
-                .map(|(kind, bits)| (kind, Some(vec![bits]))),
+                .map(|(key_type, bits)| (key_type, Some(vec![bits]))),
         );
     }
     let is_restricted = !lists.is_empty();
     // The source refuses a type without sizes.
     lists.retain(|_, bits| bits.as_ref().is_some_and(|bits| !bits.is_empty()));
     if is_restricted && lists.is_empty() {
-        return Err(Problem::new("allowed_user_key_lengths allows no key"));
+        return Err(ConversionError::skipped(
+            "allowed_user_key_lengths allows no key",
+        ));
     }
     let lists = lists.into_iter();
-    let lists = lists.map(|(kind, bits)| (kind, Value::from(bits.unwrap_or_default())));
+    let lists = lists.map(|(key_type, bits)| (key_type, Value::from(bits.unwrap_or_default())));
     Ok(lists.collect())
 }
 
@@ -241,14 +254,14 @@ mod tests {
 
     use super::*;
     use crate::{
-        Product,
-        testing::{Converted, convert_mount, source},
+        SourceProduct,
+        testing::{ConvertedTestMount, convert_mount, source_snapshot},
     };
 
-    fn converted(records: &[(&str, String)]) -> Converted {
-        let source = source(Product::OpenBao, records.iter().cloned());
+    fn converted(records: &[(&str, String)]) -> ConvertedTestMount {
+        let source = source_snapshot(SourceProduct::OpenBao, records.iter().cloned());
         let done = convert_mount(&source, Mount::new("ssh/", "ssh", ""), Vec::new(), convert);
-        assert_eq!(done.open, Vec::<String>::new());
+        assert_eq!(done.pending_paths, Vec::<String>::new());
         done
     }
 
@@ -263,8 +276,8 @@ mod tests {
         let done = converted(std::slice::from_ref(&bundle));
         let shown = done.mount.data(Read, "config/ca", "{}").unwrap();
         assert!(shown["public_key"].to_string().contains("ssh-ed25519 "));
-        let done = converted(&[bundle, (MIGRATION_LOG, "{}".to_owned())]);
-        assert!(done.mount.data.all().is_empty());
+        let done = converted(&[bundle, (MIGRATION_LOG_PATH, "{}".to_owned())]);
+        assert!(done.mount.data.paths().is_empty());
     }
 
     #[test]
@@ -275,14 +288,14 @@ mod tests {
             ("public_key", "ssh-rsa AAAA".to_owned()),
             ("roles/old", old.to_string()),
             ("roles/newer", newer.to_string()),
-            (ZERO_ADDRESS, json!({ "roles": ["newer"] }).to_string()),
+            (ZERO_ADDRESS_PATH, json!({ "roles": ["newer"] }).to_string()),
         ]);
         let shown = done.mount.data(Read, "roles/old", "{}").unwrap();
         assert_eq!(shown["allowed_user_key_lengths"], json!({ "rsa": [4096] }));
         assert_eq!(shown["algorithm_signer"], "ssh-rsa");
         assert_eq!(shown["not_before_duration"], 30);
-        for path in ["roles/newer", ZERO_ADDRESS] {
-            assert!(done.mount.ask(Read, path, "{}").is_err(), "{path}");
+        for path in ["roles/newer", ZERO_ADDRESS_PATH] {
+            assert!(done.mount.run_blocking(Read, path, "{}").is_err(), "{path}");
         }
     }
 }

@@ -1,18 +1,19 @@
 //! TOTP keys.
 
-use crate::{Error, error::Problem, job::Job, source::object::Object};
+use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
 /// By their stored number.
 const ALGORITHMS: [&str; 3] = ["SHA1", "SHA256", "SHA512"];
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.each("key/", |name, stored| {
-        let mut key = Object::parse(stored)?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_each("key/", |name, stored| {
+        let mut key = JsonRecord::parse(stored)?;
         key.copy(&["account_name", "digits", "issuer", "key", "period", "skew"]);
         let algorithm = ALGORITHMS.get(key.take::<usize>("algorithm")?);
-        let algorithm = algorithm.ok_or_else(|| Problem::new("its algorithm is not supported"))?;
+        let algorithm =
+            algorithm.ok_or_else(|| ConversionError::skipped("its algorithm is not supported"))?;
         key.set("algorithm", *algorithm);
-        job.write_once(&format!("keys/{name}"), &key.finish()?)?;
+        job.write_endpoint_uncached(&format!("keys/{name}"), &key.finish()?)?;
         Ok(())
     })?;
     Ok(())

@@ -7,52 +7,52 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Map, Value, json};
 use strongroom_engines::import::transit_wrapping_key;
-use strongroom_kit::{Cx, Failure, Text, answer, made};
+use strongroom_kit::{Cx, Failure, ZeroizingVec, random, response};
 
 use crate::{
-    Effect, Error, Product,
-    error::Problem,
-    job::Job,
-    source::object::{Object, is_zero},
+    FindingEffect, ImportError, SourceProduct,
+    error::ConversionError,
+    job::MountJob,
+    source::json_record::{JsonRecord, is_zero},
 };
 
-const WRAPPING_KEY: &str = "import/wrapping-key";
+const WRAPPING_KEY_NAME: &str = "import/wrapping-key";
 /// The type number of an HMAC key in OpenBao. `restore` takes OpenBao's numbers.
-const HMAC: u8 = 10;
+const HMAC_KEY_TYPE: u8 = 10;
 /// A key's record lists its versions, and about so many fit in the default `max_entry_size`.
-const MANY_VERSIONS: usize = 40_000;
+const VERSION_COUNT_WARNING_THRESHOLD: usize = 40_000;
 
 /// The versions of a key, by number.
-type Versions = BTreeMap<u32, Map<String, Value>>;
+type SourceTransitKeyVersions = BTreeMap<u32, Map<String, Value>>;
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let mut all = true;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let mut all_imported = true;
     for name in job.source.names("policy/") {
         let path = format!("policy/{name}");
-        let done = job.record(&path, |stored| key(job, name, stored))?;
-        all &= done.is_some() || name == WRAPPING_KEY;
+        let imported = job.convert_record(&path, |stored| convert_key(job, name, stored))?;
+        all_imported &= imported.is_some() || name == WRAPPING_KEY_NAME;
     }
     // An archive without a key is left by an interrupted deletion.
-    job.source.unneeded(&["archive/"]);
+    job.source.mark_unneeded(&["archive/"]);
     for (path, endpoint, field) in [
         ("config/cache", "cache-config", "size"),
         ("config/keys", "config/keys", "disable_upsert"),
     ] {
-        let done = job.record(path, |stored| {
-            let mut config = Object::parse(stored)?;
+        let imported = job.convert_record(path, |stored| {
+            let mut config = JsonRecord::parse(stored)?;
             config.copy(&[field]);
-            job.write(endpoint, &config.finish()?)
+            job.write_endpoint(endpoint, &config.finish()?)
         })?;
-        all &= done.is_some() || path == "config/cache" || !job.source.has(path);
+        all_imported &= imported.is_some() || path == "config/cache" || !job.source.contains(path);
     }
-    if !all {
-        let mut config = Object::default();
+    if !all_imported {
+        let mut config = JsonRecord::default();
         config.set("disable_upsert", true);
         job.attempt("config/keys", || {
-            job.write("config/keys", &config.finish()?)
+            job.write_endpoint("config/keys", &config.finish()?)
         })?;
-        job.note(
-            Effect::Disabled,
+        job.add_finding(
+            FindingEffect::Disabled,
             "config/keys",
             "disable_upsert is set, so that encrypt creates no key in place of one that was not imported; unset it when no client uses such a name",
         );
@@ -60,34 +60,47 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn key(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
-    let backup = backup(job, name, stored)?;
-    if name == WRAPPING_KEY {
-        return job.run_once(async |cx: Cx<'_>| transit_wrapping_key(cx, &backup).await);
+fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
+    let backup = build_backup(job, name, stored)?;
+    if name == WRAPPING_KEY_NAME {
+        return job
+            .run_in_engine_uncached(async |cx: Cx<'_>| transit_wrapping_key(cx, &backup).await);
     }
-    let mut request = Object::default();
+    let mut request = JsonRecord::default();
     request.set("name", name);
     request.set("backup", BASE64_STANDARD.encode(backup.as_slice()));
-    job.write_once("restore", &request.finish()?).map(drop)
+    job.write_endpoint_uncached("restore", &request.finish()?)
+        .map(drop)
 }
 
 /// The JSON of a backup that has all versions among the key's own.
-fn backup(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<Text, Problem> {
+fn build_backup(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    stored: &[u8],
+) -> Result<ZeroizingVec, ConversionError> {
     let subject = format!("policy/{name}");
-    let archive = job.take(&format!("archive/{name}"))?;
-    let mut policy = Object::parse(stored)?;
-    let kind = kind(job.source.product(), policy.take("type")?)?;
-    policy.set("type", kind);
+    let archive = job.consume_record(&format!("archive/{name}"))?;
+    let mut policy = JsonRecord::parse(stored)?;
+    let key_type = convert_key_type(job.source.product(), policy.take("type")?)?;
+    policy.set("type", key_type);
     let size: u32 = policy.take("key_size")?;
     // It is the size of the next version.
-    policy.set("key_size", if kind == HMAC { size.max(32) } else { size });
-    let mut versions = versions(&mut policy, archive.as_ref())?;
-    if versions.len() > MANY_VERSIONS {
+    policy.set(
+        "key_size",
+        if key_type == HMAC_KEY_TYPE {
+            size.max(32)
+        } else {
+            size
+        },
+    );
+    let mut versions = take_versions(&mut policy, archive.as_ref())?;
+    if versions.len() > VERSION_COUNT_WARNING_THRESHOLD {
         let reason = "its versions may exceed the default max_entry_size; trim the key, or raise that setting";
-        job.changed(&subject, reason);
+        job.report_change(&subject, reason);
     }
     if upgrade_convergence(&mut policy, &versions)? {
-        job.changed(
+        job.report_change(
             &subject,
             "versions with convergent encryption version 2 decrypt as before, but encrypt to other ciphertexts; rewrap ciphertexts that are compared",
         );
@@ -95,7 +108,7 @@ fn backup(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<Text, Problem>
     // Versions of early releases have no HMAC key.
     for version in versions.values_mut() {
         if version.get("hmac_key").is_none_or(is_zero) {
-            let random = made::bytes(32).map_err(Failure::from)?;
+            let random = random::bytes(32).map_err(Failure::from)?;
             let encoded = BASE64_STANDARD.encode(random.as_slice());
             version.insert("hmac_key".to_owned(), encoded.into());
         }
@@ -119,28 +132,33 @@ fn backup(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<Text, Problem>
         "soft_deleted",
     ]);
     policy.ignore(&["backup_info", "name", "restore_info"]);
-    let policy = answer::object_text(&*policy.finish()?)?;
+    let policy = response::object_to_json_bytes(&*policy.finish()?)?;
     let parts: [&[u8]; 3] = [br#"{"policy":"#, policy.as_slice(), b"}"];
-    Ok(Text::new(parts.concat()))
+    Ok(ZeroizingVec::new(parts.concat()))
 }
 
 /// The number that `restore` takes for a type. From 10 on, the products give them different meanings.
-fn kind(product: Product, number: u8) -> Result<u8, Problem> {
+fn convert_key_type(product: SourceProduct, number: u8) -> Result<u8, ConversionError> {
     match (product, number) {
-        (Product::Vault, 0..=9) | (Product::OpenBao, 0..=14) => Ok(number),
-        (Product::Vault, 11) => Ok(HMAC),
-        (Product::Vault | Product::OpenBao, _) => Err(Problem::Record(format!(
-            "its type (number {number}) is not supported, or its key material is in another system; move its clients to another key"
-        ))),
+        (SourceProduct::Vault, 0..=9) | (SourceProduct::OpenBao, 0..=14) => Ok(number),
+        (SourceProduct::Vault, 11) => Ok(HMAC_KEY_TYPE),
+        (SourceProduct::Vault | SourceProduct::OpenBao, _) => {
+            Err(ConversionError::Skipped(format!(
+                "its type (number {number}) is not supported, or its key material is in another system; move its clients to another key"
+            )))
+        }
     }
 }
 
 /// Takes the key's versions, and adds those that only its archive has.
-fn versions(policy: &mut Object, archive: Option<&Text>) -> Result<Versions, Problem> {
-    let mut versions: Versions = policy.take("keys")?;
+fn take_versions(
+    policy: &mut JsonRecord,
+    archive: Option<&ZeroizingVec>,
+) -> Result<SourceTransitKeyVersions, ConversionError> {
+    let mut versions: SourceTransitKeyVersions = policy.take("keys")?;
     // The earliest releases had one version.
-    if let Some(only) = policy.optional::<String>("key")?
-        && let Value::Object(version) = json!({ "key": only })
+    if let Some(legacy_key) = policy.take_optional::<String>("key")?
+        && let Value::Object(version) = json!({ "key": legacy_key })
     {
         versions.entry(1).or_insert(version);
     }
@@ -150,7 +168,7 @@ fn versions(policy: &mut Object, archive: Option<&Text>) -> Result<Versions, Pro
     let Some(archive) = archive else {
         return Ok(versions);
     };
-    let archived: Vec<Map<String, Value>> = Object::parse(archive)?.take("keys")?;
+    let archived: Vec<Map<String, Value>> = JsonRecord::parse(archive)?.take("keys")?;
     // The archive is written before the key. After an interrupted trim it starts later than the key says, and after an interrupted
     // rotation it has a version that never came into use.
     let count = u32::try_from(archived.len()).unwrap_or(u32::MAX);
@@ -164,20 +182,26 @@ fn versions(policy: &mut Object, archive: Option<&Text>) -> Result<Versions, Pro
 }
 
 /// Makes a convergent key one of version 3. Returns whether it had versions of version 2, which differs only in how it chooses nonces.
-fn upgrade_convergence(policy: &mut Object, versions: &Versions) -> Result<bool, Problem> {
-    let of_key: i64 = policy.take("convergent_version")?;
+fn upgrade_convergence(
+    policy: &mut JsonRecord,
+    versions: &SourceTransitKeyVersions,
+) -> Result<bool, ConversionError> {
+    let key_convergent_version: i64 = policy.take("convergent_version")?;
     if policy.peek("convergent_encryption").is_none_or(is_zero) {
         return Ok(false);
     }
     let uses_hkdf = policy.peek("kdf").and_then(Value::as_u64) == Some(1);
     let mut has_changed = false;
     for version in versions.values() {
-        let own = version.get("convergent_version").and_then(Value::as_i64);
-        match own.filter(|own| *own != 0).unwrap_or(of_key) {
+        let convergent_version = version.get("convergent_version").and_then(Value::as_i64);
+        match convergent_version
+            .filter(|convergent_version| *convergent_version != 0)
+            .unwrap_or(key_convergent_version)
+        {
             3 => {}
             2 if uses_hkdf => has_changed = true,
             _ => {
-                return Err(Problem::new(
+                return Err(ConversionError::skipped(
                     "its version of convergent encryption is not supported; decrypt its data on the source, and encrypt them with a new key",
                 ));
             }
@@ -193,17 +217,22 @@ mod tests {
     use strongroom_kit::Operation::{Read, Write};
 
     use super::*;
-    use crate::testing::{Converted, convert_mount, source};
+    use crate::testing::{ConvertedTestMount, convert_mount, source_snapshot};
 
     fn version(byte: u8) -> Value {
         json!({ "key": BASE64_STANDARD.encode([byte; 32]), "creation_time": byte })
     }
 
-    fn converted(product: Product, records: &[(&str, Value)]) -> Converted {
+    fn converted(product: SourceProduct, records: &[(&str, Value)]) -> ConvertedTestMount {
         let records = records.iter().map(|(path, it)| (*path, it.to_string()));
         let mount = Mount::new("transit/", "transit", "");
-        let done = convert_mount(&source(product, records), mount, Vec::new(), convert);
-        assert_eq!(done.open, Vec::<String>::new());
+        let done = convert_mount(
+            &source_snapshot(product, records),
+            mount,
+            Vec::new(),
+            convert,
+        );
+        assert_eq!(done.pending_paths, Vec::<String>::new());
         done
     }
 
@@ -217,9 +246,9 @@ mod tests {
             let done = converted(product, &records);
             done.mount.data(Read, "keys/k", "{}").unwrap()["type"].clone()
         };
-        assert_eq!(shown(Product::Vault), "hmac");
+        assert_eq!(shown(SourceProduct::Vault), "hmac");
         if !strongroom_kit::fips::ENABLED {
-            assert_eq!(shown(Product::OpenBao), "xchacha20-poly1305");
+            assert_eq!(shown(SourceProduct::OpenBao), "xchacha20-poly1305");
         }
     }
 
@@ -231,10 +260,15 @@ mod tests {
             json!({ "keys": keys, "newer_restriction": true }),
             json!({ "keys": keys, "derived": true, "convergent_encryption": true }),
         ] {
-            let done = converted(Product::Vault, &[("policy/k", policy)]);
+            let done = converted(SourceProduct::Vault, &[("policy/k", policy)]);
             let effects: Vec<_> = done.findings.iter().map(|it| it.effect).collect();
-            assert_eq!(effects, [Effect::NotImported, Effect::Disabled]);
-            let encrypted = done.mount.ask(Write, "encrypt/k", r#"{"plaintext":""}"#);
+            assert_eq!(
+                effects,
+                [FindingEffect::NotImported, FindingEffect::Disabled]
+            );
+            let encrypted = done
+                .mount
+                .run_blocking(Write, "encrypt/k", r#"{"plaintext":""}"#);
             assert!(encrypted.is_err());
         }
     }
@@ -247,7 +281,7 @@ mod tests {
         for archive in [rotated, trimmed] {
             let archive = json!({ "keys": archive });
             let records = [("policy/k", policy.clone()), ("archive/k", archive)];
-            let mount = converted(Product::Vault, &records).mount;
+            let mount = converted(SourceProduct::Vault, &records).mount;
             let shown = mount.data(Write, "keys/k/config", r#"{"min_decryption_version":2}"#);
             assert_eq!(shown.unwrap()["keys"], json!({ "2": 2, "3": 3 }));
         }

@@ -2,58 +2,58 @@
 
 use prost::Message as _;
 
-use super::{messages::Bucket, namespace_id, required};
+use super::{attempt_or_abort, messages::IdentityBucketProto, namespace_id_or_root};
 use crate::{
-    Error,
-    error::Problem,
-    job::{Job, SourceNamespace},
+    ImportError,
+    error::ConversionError,
+    job::{MountJob, SourceNamespace},
     source::compression::decompress,
 };
 
 /// Where buckets are, and the types of their messages.
-pub(super) struct Kind {
+pub(super) struct IdentityBucketKind {
     folder: &'static str,
-    types: &'static [&'static str],
+    message_types: &'static [&'static str],
 }
 
-pub(super) const ENTITIES: Kind = Kind {
+pub(super) const ENTITIES: IdentityBucketKind = IdentityBucketKind {
     folder: "packer/buckets/",
-    types: &["Entity", "EntityStorageEntry"],
+    message_types: &["Entity", "EntityStorageEntry"],
 };
-pub(super) const GROUPS: Kind = Kind {
+pub(super) const GROUPS: IdentityBucketKind = IdentityBucketKind {
     folder: "packer/group/buckets/",
-    types: &["Group"],
+    message_types: &["Group"],
 };
-pub(super) const LOCAL_ALIASES: Kind = Kind {
+pub(super) const LOCAL_ALIASES: IdentityBucketKind = IdentityBucketKind {
     folder: "packer/local-aliases/buckets/",
-    types: &["LocalAliases"],
+    message_types: &["LocalAliases"],
 };
 
 /// Runs `work` with the ID and the message of each item, in one attempt for each bucket. Any failure stops the import.
-pub(super) fn each(
-    job: &Job<'_, '_>,
-    kind: &Kind,
-    mut work: impl FnMut(String, Vec<u8>) -> Result<(), Problem>,
-) -> Result<(), Error> {
+pub(super) fn for_each_item(
+    job: &MountJob<'_, '_>,
+    kind: &IdentityBucketKind,
+    mut convert_item: impl FnMut(String, Vec<u8>) -> Result<(), ConversionError>,
+) -> Result<(), ImportError> {
     for name in job.source.names(kind.folder) {
         let path = [kind.folder, name].concat();
-        required(job, &path, || {
-            let stored = job.take(&path)?.unwrap_or_default();
-            let plain = decompress(&stored)?;
-            for item in Bucket::decode(plain.as_slice())?.items {
+        attempt_or_abort(job, &path, || {
+            let stored = job.consume_record(&path)?.unwrap_or_default();
+            let decompressed = decompress(&stored)?;
+            for item in IdentityBucketProto::decode(decompressed.as_slice())?.items {
                 // A replica's cached copy of an entity.
                 if item.id.ends_with(".tmp") {
                     continue;
                 }
                 let message = item.message.unwrap_or_default();
                 let type_name = message.type_url.rsplit('.').next().unwrap_or_default();
-                if !kind.types.contains(&type_name) {
-                    return Err(Problem::Record(format!(
+                if !kind.message_types.contains(&type_name) {
+                    return Err(ConversionError::Skipped(format!(
                         "{} has the unknown type {type_name:?}",
                         item.id
                     )));
                 }
-                work(item.id, message.value)?;
+                convert_item(item.id, message.value)?;
             }
             Ok(())
         })?;
@@ -62,17 +62,17 @@ pub(super) fn each(
 }
 
 /// Whether an item with this namespace ID belongs to the job's namespace. Fails if it belongs to another one that is imported.
-pub(super) fn is_own(
-    job: &Job<'_, '_>,
+pub(super) fn belongs_to_namespace(
+    job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],
-    stored: &str,
-) -> Result<bool, Problem> {
-    let id = namespace_id(stored);
-    if stored.is_empty() || id == job.namespace.id {
+    stored_namespace_id: &str,
+) -> Result<bool, ConversionError> {
+    let id = namespace_id_or_root(stored_namespace_id);
+    if stored_namespace_id.is_empty() || id == job.namespace.id {
         return Ok(true);
     }
     match namespaces.iter().find(|other| other.id == id) {
-        Some(other) => Err(Problem::Record(format!(
+        Some(other) => Err(ConversionError::Skipped(format!(
             "it contains an entity or a group of the namespace {:?}",
             other.path
         ))),
@@ -80,5 +80,5 @@ pub(super) fn is_own(
     }
 }
 
-/// Why an item that is not [`is_own`] is left out.
-pub(super) const NO_NAMESPACE: &str = "its namespace was deleted or is not imported";
+/// Why an item that is not [`belongs_to_namespace`] is left out.
+pub(super) const NO_NAMESPACE_REASON: &str = "its namespace was deleted or is not imported";

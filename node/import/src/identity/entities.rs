@@ -9,92 +9,93 @@ use prost::Message as _;
 use strongroom_identity::import;
 
 use super::{
-    Restrictions, alias, alias_key, buckets, is_in_use, make_unique,
-    messages::{Alias, Entity, LocalAliases},
-    mfa::Mfa,
-    ms, store, without_root,
+    RestrictivePolicies, alias_key, buckets, convert_alias, is_alias_mount_imported, make_unique,
+    messages::{AliasProto, EntityProto, LocalAliasesProto},
+    mfa::MfaConverter,
+    run_in_transaction, unix_ms_or_zero, without_root_policy,
 };
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::{Job, SourceNamespace},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::{MountJob, SourceNamespace},
 };
 
 /// What has to be known about all entities before one is converted.
-pub(super) struct Entities<'j, 'a> {
-    job: &'j Job<'j, 'a>,
+pub(super) struct EntityConverter<'j, 'a> {
+    job: &'j MountJob<'j, 'a>,
     /// A number for each ID, from 0.
-    numbers: HashMap<String, usize>,
+    index_by_id: HashMap<String, usize>,
     /// The encoded aliases of local mounts, by the entity's ID.
     local_aliases: HashMap<String, Vec<u8>>,
     /// The keys of the aliases that several entities have.
-    contested: HashSet<String>,
+    duplicate_alias_keys: HashSet<String>,
 }
 
 /// What the entities that are already converted have.
 #[derive(Default)]
-struct Taken {
+struct UsedEntityIdentifiers {
     names: HashSet<String>,
     external_ids: HashSet<String>,
     /// Only contested ones.
     aliases: HashSet<String>,
 }
 
-impl<'j, 'a> Entities<'j, 'a> {
-    pub(super) fn survey(
-        job: &'j Job<'j, 'a>,
+impl<'j, 'a> EntityConverter<'j, 'a> {
+    pub(super) fn scan(
+        job: &'j MountJob<'j, 'a>,
         namespaces: &[SourceNamespace],
-    ) -> Result<Self, Error> {
-        let mut all = Self {
+    ) -> Result<Self, ImportError> {
+        let mut converter = Self {
             job,
-            numbers: HashMap::new(),
+            index_by_id: HashMap::new(),
             local_aliases: HashMap::new(),
-            contested: HashSet::new(),
+            duplicate_alias_keys: HashSet::new(),
         };
-        buckets::each(job, &buckets::LOCAL_ALIASES, |id, message| {
-            all.local_aliases.insert(id, message);
+        buckets::for_each_item(job, &buckets::LOCAL_ALIASES, |id, message| {
+            converter.local_aliases.insert(id, message);
             Ok(())
         })?;
         let mut owners = HashMap::new();
-        buckets::each(job, &buckets::ENTITIES, |_, message| {
-            let entity = all.read(&message)?;
-            if !buckets::is_own(job, namespaces, &entity.namespace_id)? {
-                job.note(
-                    Effect::NotImported,
-                    &subject(&entity),
-                    buckets::NO_NAMESPACE,
+        buckets::for_each_item(job, &buckets::ENTITIES, |_, message| {
+            let entity = converter.decode_entity(&message)?;
+            if !buckets::belongs_to_namespace(job, namespaces, &entity.namespace_id)? {
+                job.add_finding(
+                    FindingEffect::NotImported,
+                    &report_subject(&entity),
+                    buckets::NO_NAMESPACE_REASON,
                 );
                 return Ok(());
             }
-            let number = all.numbers.len();
+            let entity_index = converter.index_by_id.len();
             for alias in &entity.aliases {
-                if *owners.entry(alias_key(alias)).or_insert(number) != number {
-                    all.contested.insert(alias_key(alias));
+                if *owners.entry(alias_key(alias)).or_insert(entity_index) != entity_index {
+                    converter.duplicate_alias_keys.insert(alias_key(alias));
                 }
             }
-            match all.numbers.insert(entity.id, number) {
-                Some(_) => Err(Problem::new("two entities have the same ID")),
+            match converter.index_by_id.insert(entity.id, entity_index) {
+                Some(_) => Err(ConversionError::skipped("two entities have the same ID")),
                 None => Ok(()),
             }
         })?;
-        Ok(all)
+        Ok(converter)
     }
 
     pub(super) fn count(&self) -> usize {
-        self.numbers.len()
+        self.index_by_id.len()
     }
 
     /// Below [`Self::count`], if the entity exists.
-    pub(super) fn number(&self, id: &str) -> Option<usize> {
-        self.numbers.get(id).copied()
+    pub(super) fn index_of(&self, id: &str) -> Option<usize> {
+        self.index_by_id.get(id).copied()
     }
 
     /// An entity with its local aliases.
-    fn read(&self, message: &[u8]) -> Result<Entity, Problem> {
-        let mut entity = Entity::decode(message)?;
+    fn decode_entity(&self, message: &[u8]) -> Result<EntityProto, ConversionError> {
+        let mut entity = EntityProto::decode(message)?;
         if let Some(local) = self.local_aliases.get(&entity.id) {
-            let local = LocalAliases::decode(local.as_slice())?.aliases;
-            let is_local = |alias: &Alias| local.iter().any(|it| it.id == alias.id);
+            let local = LocalAliasesProto::decode(local.as_slice())?.aliases;
+            let is_local =
+                |alias: &AliasProto| local.iter().any(|local_alias| local_alias.id == alias.id);
             entity.aliases.retain(|alias| !is_local(alias));
             entity.aliases.extend(local);
         }
@@ -105,58 +106,62 @@ impl<'j, 'a> Entities<'j, 'a> {
     pub(super) fn convert(
         &self,
         groups_of: impl Fn(usize) -> BTreeSet<String>,
-        policies: &Restrictions,
-        mfa: &Mfa<'_, '_>,
-    ) -> Result<(), Error> {
+        restrictive_policies: &RestrictivePolicies,
+        mfa: &MfaConverter<'_, '_>,
+    ) -> Result<(), ImportError> {
         let job = self.job;
-        let mut taken = Taken::default();
-        buckets::each(job, &buckets::ENTITIES, |_, message| {
-            let mut entity = self.read(&message)?;
-            let Some(number) = self.number(&entity.id) else {
+        let mut used = UsedEntityIdentifiers::default();
+        buckets::for_each_item(job, &buckets::ENTITIES, |_, message| {
+            let mut entity = self.decode_entity(&message)?;
+            let Some(entity_index) = self.index_of(&entity.id) else {
                 return Ok(());
             };
-            let subject = subject(&entity);
-            self.resolve_names(&mut entity, &mut taken, policies);
-            self.resolve_aliases(&mut entity, &mut taken);
+            let subject = report_subject(&entity);
+            self.resolve_names(&mut entity, &mut used, restrictive_policies);
+            self.resolve_aliases(&mut entity, &mut used);
             mfa.convert_secrets(&entity)?;
-            let entity = import::Entity {
+            let entity = import::ImportedEntity {
                 id: entity.id,
                 name: entity.name,
                 metadata: entity.metadata,
-                policies: without_root(job, &subject, entity.policies),
+                policies: without_root_policy(job, &subject, entity.policies),
                 disabled: entity.disabled,
                 external_id: entity.external_id,
-                aliases: entity.aliases.into_iter().map(alias).collect(),
-                groups: groups_of(number),
+                aliases: entity.aliases.into_iter().map(convert_alias).collect(),
+                groups: groups_of(entity_index),
                 merged: entity.merged,
-                created: ms(entity.created),
-                updated: ms(entity.updated),
+                created: unix_ms_or_zero(entity.created),
+                updated: unix_ms_or_zero(entity.updated),
             };
-            store(job, |rows| import::entity(rows, entity))
+            run_in_transaction(job, |rows| import::entity(rows, entity))
         })
     }
 
-    fn resolve_names(&self, entity: &mut Entity, taken: &mut Taken, policies: &Restrictions) {
-        let (job, subject) = (self.job, subject(entity));
-        if make_unique(&mut taken.names, &mut entity.name, &entity.id) {
+    fn resolve_names(
+        &self,
+        entity: &mut EntityProto,
+        used: &mut UsedEntityIdentifiers,
+        restrictive_policies: &RestrictivePolicies,
+    ) {
+        let (job, subject) = (self.job, report_subject(entity));
+        if make_unique(&mut used.names, &mut entity.name, &entity.id) {
             let renamed = format!(
                 "renamed to {:?}, because another entity has the same name apart from case",
                 entity.name
             );
-            if policies.use_entity_names {
+            if restrictive_policies.use_entity_names {
                 entity.disabled = true;
                 let reason = format!(
                     "{renamed}, and disabled, because a restrictive policy uses identity.entity.name; check its rights, then enable it"
                 );
-                job.note(Effect::Disabled, &subject, reason);
+                job.add_finding(FindingEffect::Disabled, &subject, reason);
             } else {
-                job.changed(&subject, renamed);
+                job.report_change(&subject, renamed);
             }
         }
-        if !entity.external_id.is_empty() && !taken.external_ids.insert(entity.external_id.clone())
-        {
+        if !entity.external_id.is_empty() && !used.external_ids.insert(entity.external_id.clone()) {
             entity.external_id.clear();
-            job.changed(
+            job.report_change(
                 &subject,
                 "its external_id was removed, because another entity has the same",
             );
@@ -164,31 +169,35 @@ impl<'j, 'a> Entities<'j, 'a> {
     }
 
     /// Leaves each alias on one entity, once.
-    fn resolve_aliases(&self, entity: &mut Entity, taken: &mut Taken) {
-        let (job, subject) = (self.job, subject(entity));
-        let mut own = HashSet::new();
+    fn resolve_aliases(&self, entity: &mut EntityProto, used: &mut UsedEntityIdentifiers) {
+        let (job, subject) = (self.job, report_subject(entity));
+        let mut seen_keys = HashSet::new();
         for alias in std::mem::take(&mut entity.aliases) {
             let key = alias_key(&alias);
-            let what = format!("the alias {:?} of {}", alias.name, alias.mount_accessor);
-            let is_contested = self.contested.contains(&key);
-            let stays = own.insert(key.clone()) && (!is_contested || taken.aliases.insert(key));
-            if is_contested && is_in_use(job, &alias) {
+            let description = format!("the alias {:?} of {}", alias.name, alias.mount_accessor);
+            let is_shared = self.duplicate_alias_keys.contains(&key);
+            let keeps_alias =
+                seen_keys.insert(key.clone()) && (!is_shared || used.aliases.insert(key));
+            if is_shared && is_alias_mount_imported(job, &alias) {
                 entity.disabled = true;
-                let keeper = if stays { "this" } else { "the other" };
+                let owner = if keeps_alias { "this" } else { "the other" };
                 let reason = format!(
-                    "another entity also has {what}, apart from case, so both are disabled and {keeper} entity keeps it; merge them or correct the alias, then enable them"
+                    "another entity also has {description}, apart from case, so both are disabled and {owner} entity keeps it; merge them or correct the alias, then enable them"
                 );
-                job.note(Effect::Disabled, &subject, reason);
-            } else if !stays {
-                job.changed(&subject, format!("{what} is a duplicate, and was removed"));
+                job.add_finding(FindingEffect::Disabled, &subject, reason);
+            } else if !keeps_alias {
+                job.report_change(
+                    &subject,
+                    format!("{description} is a duplicate, and was removed"),
+                );
             }
-            if stays {
+            if keeps_alias {
                 entity.aliases.push(alias);
             }
         }
     }
 }
 
-fn subject(entity: &Entity) -> String {
+fn report_subject(entity: &EntityProto) -> String {
     format!("entity/id/{}", entity.id)
 }

@@ -7,22 +7,22 @@ use prost::Message;
 use crate::source::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Bucket {
+pub(super) struct IdentityBucketProto {
     #[prost(message, repeated, tag = "2")]
-    pub(super) items: Vec<BucketItem>,
+    pub(super) items: Vec<IdentityBucketItemProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct BucketItem {
+pub(super) struct IdentityBucketItemProto {
     #[prost(string, tag = "1")]
     pub(super) id: String,
     #[prost(message, optional, tag = "2")]
-    pub(super) message: Option<Any>,
+    pub(super) message: Option<AnyProto>,
 }
 
 /// `google.protobuf.Any`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Any {
+pub(super) struct AnyProto {
     #[prost(string, tag = "1")]
     pub(super) type_url: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -31,9 +31,9 @@ pub(super) struct Any {
 
 /// Also the `EntityStorageEntry` of Vault 0.8, which has the same tags.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Entity {
+pub(super) struct EntityProto {
     #[prost(message, repeated, tag = "1")]
-    pub(super) aliases: Vec<Alias>,
+    pub(super) aliases: Vec<AliasProto>,
     #[prost(string, tag = "2")]
     pub(super) id: String,
     #[prost(string, tag = "3")]
@@ -50,7 +50,7 @@ pub(super) struct Entity {
     pub(super) policies: Vec<String>,
     /// By the ID of the MFA method.
     #[prost(btree_map = "string, message", tag = "10")]
-    pub(super) enrollments: BTreeMap<String, Enrollment>,
+    pub(super) enrollments: BTreeMap<String, MfaEnrollmentProto>,
     #[prost(bool, tag = "11")]
     pub(super) disabled: bool,
     #[prost(string, tag = "12")]
@@ -60,13 +60,13 @@ pub(super) struct Entity {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LocalAliases {
+pub(super) struct LocalAliasesProto {
     #[prost(message, repeated, tag = "1")]
-    pub(super) aliases: Vec<Alias>,
+    pub(super) aliases: Vec<AliasProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Alias {
+pub(super) struct AliasProto {
     #[prost(string, tag = "1")]
     pub(super) id: String,
     #[prost(string, tag = "4")]
@@ -90,7 +90,7 @@ pub(super) struct Alias {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Group {
+pub(super) struct GroupProto {
     #[prost(string, tag = "1")]
     pub(super) id: String,
     #[prost(string, tag = "2")]
@@ -111,7 +111,7 @@ pub(super) struct Group {
     #[prost(uint64, tag = "9")]
     pub(super) modify_index: u64,
     #[prost(message, optional, tag = "11")]
-    pub(super) alias: Option<Alias>,
+    pub(super) alias: Option<AliasProto>,
     /// `internal`, `external`, or empty in old records.
     #[prost(string, tag = "12")]
     pub(super) kind: String,
@@ -120,13 +120,13 @@ pub(super) struct Group {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Enrollment {
+pub(super) struct MfaEnrollmentProto {
     #[prost(message, optional, tag = "2")]
-    pub(super) totp: Option<EnrolledTotp>,
+    pub(super) totp: Option<TotpEnrollmentProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct EnrolledTotp {
+pub(super) struct TotpEnrollmentProto {
     #[prost(uint32, tag = "2")]
     pub(super) period: u32,
     #[prost(uint32, tag = "3")]
@@ -138,7 +138,7 @@ pub(super) struct EnrolledTotp {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Method {
+pub(super) struct MfaMethodProto {
     #[prost(string, tag = "1")]
     pub(super) kind: String,
     #[prost(string, tag = "2")]
@@ -146,13 +146,13 @@ pub(super) struct Method {
     #[prost(string, tag = "3")]
     pub(super) id: String,
     #[prost(message, optional, tag = "6")]
-    pub(super) totp: Option<Totp>,
+    pub(super) totp: Option<TotpConfigProto>,
     #[prost(string, tag = "10")]
     pub(super) namespace_id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Totp {
+pub(super) struct TotpConfigProto {
     #[prost(string, tag = "1")]
     pub(super) issuer: String,
     #[prost(uint32, tag = "2")]
@@ -172,7 +172,7 @@ pub(super) struct Totp {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Enforcement {
+pub(super) struct MfaEnforcementProto {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(string, tag = "2")]

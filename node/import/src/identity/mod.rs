@@ -17,94 +17,101 @@ use std::collections::HashSet;
 use strongroom_identity::import;
 use strongroom_kit::{Cx, Failure, Transaction, case::Case as _};
 
-use self::{entities::Entities, groups::Groups};
+use self::{entities::EntityConverter, groups::GroupConverter};
 use crate::{
-    Error,
-    error::Problem,
-    job::{Job, SourceNamespace},
+    ImportError,
+    error::ConversionError,
+    job::{MountJob, SourceNamespace},
     source::time::Timestamp,
 };
 
-pub(crate) fn convert(job: &Job<'_, '_>, namespaces: &[SourceNamespace]) -> Result<(), Error> {
+pub(crate) fn convert(
+    job: &MountJob<'_, '_>,
+    namespaces: &[SourceNamespace],
+) -> Result<(), ImportError> {
     // Says how the source compared names when it last started.
-    job.source.unneeded(&["casesensitivity"]);
+    job.source.mark_unneeded(&["casesensitivity"]);
     let mfa = mfa::convert(job, namespaces)?;
-    let policies = Restrictions::find(job)?;
-    let entities = Entities::survey(job, namespaces)?;
-    let groups = Groups::survey(job, namespaces, &entities)?;
-    groups.convert(&entities, &policies, &mfa)?;
-    entities.convert(|number| groups.of_entity(number), &policies, &mfa)?;
+    let restrictive_policies = RestrictivePolicies::load(job)?;
+    let entities = EntityConverter::scan(job, namespaces)?;
+    let groups = GroupConverter::scan(job, namespaces, &entities)?;
+    groups.convert(&entities, &restrictive_policies, &mfa)?;
+    entities.convert(
+        |entity_index| groups.group_ids_of_entity(entity_index),
+        &restrictive_policies,
+        &mfa,
+    )?;
     mfa.finish();
     oidc::convert(job)
 }
 
 /// Which ACL policies of the namespace may take rights away. It errs towards yes.
 #[derive(Default)]
-struct Restrictions {
+struct RestrictivePolicies {
     /// Their names.
-    policies: HashSet<String>,
+    names: HashSet<String>,
     /// Whether one of them has a template with the name of an entity.
     use_entity_names: bool,
     /// Whether one of them has a template with the name of a group.
     use_group_names: bool,
 }
 
-impl Restrictions {
-    fn find(job: &Job<'_, '_>) -> Result<Self, Error> {
+impl RestrictivePolicies {
+    fn load(job: &MountJob<'_, '_>) -> Result<Self, ImportError> {
         let folder = job.context.source.folder(&job.namespace.folder);
-        let folder = folder.below("sys/policy/");
-        let mut found = Self::default();
+        let folder = folder.subfolder("sys/policy/");
+        let mut restrictive = Self::default();
         for name in folder.names("") {
             let stored = folder.get(name)?.unwrap_or_default();
             let text = String::from_utf8_lossy(&stored);
-            let words = ["deny", "_parameters", "_wrapping_ttl"];
-            if words.iter().any(|word| text.contains(*word)) {
-                found.policies.insert(name.fold_case());
-                found.use_entity_names |= text.contains("identity.entity.name");
-                found.use_group_names |= text.contains("identity.groups.");
+            let keywords = ["deny", "_parameters", "_wrapping_ttl"];
+            if keywords.iter().any(|keyword| text.contains(*keyword)) {
+                restrictive.names.insert(name.fold_case());
+                restrictive.use_entity_names |= text.contains("identity.entity.name");
+                restrictive.use_group_names |= text.contains("identity.groups.");
             }
         }
-        Ok(found)
+        Ok(restrictive)
     }
 }
 
 /// In an attempt: runs a function of [`import`]. What it stores does not stay in memory.
-fn store(
-    job: &Job<'_, '_>,
+fn run_in_transaction(
+    job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
-) -> Result<(), Problem> {
-    job.run_once(async move |cx: Cx<'_>| work(cx.store))
+) -> Result<(), ConversionError> {
+    job.run_in_engine_uncached(async move |cx: Cx<'_>| work(cx.store))
 }
 
 /// An attempt that stops the import if it fails.
-fn required(
-    job: &Job<'_, '_>,
+fn attempt_or_abort(
+    job: &MountJob<'_, '_>,
     subject: &str,
-    work: impl FnOnce() -> Result<(), Problem>,
-) -> Result<(), Error> {
+    work: impl FnOnce() -> Result<(), ConversionError>,
+) -> Result<(), ImportError> {
     let outcome = job.attempt(subject, || {
         work().map_err(|problem| match problem {
-            Problem::Record(reason) => Problem::Fatal(Error::Unsupported(format!(
+            ConversionError::Skipped(reason) => ConversionError::Fatal(ImportError::Unsupported(format!(
                 "{}: {subject} cannot be imported, and logins would lose restrictions without it: {reason}",
                 job.mount.target.path
             ))),
-            Problem::Fatal(error) => Problem::Fatal(error),
+            ConversionError::Fatal(error) => ConversionError::Fatal(error),
         })
     });
     outcome.map(|_| ())
 }
 
 /// The ID of a record's namespace. Records that are older than namespaces have none.
-fn namespace_id(stored: &str) -> &str {
+fn namespace_id_or_root(stored: &str) -> &str {
     if stored.is_empty() { "root" } else { stored }
 }
 
-fn ms(time: Option<Timestamp>) -> u64 {
-    time.map_or(0, Timestamp::ms)
+fn unix_ms_or_zero(time: Option<Timestamp>) -> u64 {
+    time.map_or(0, Timestamp::to_millis)
 }
 
-fn alias(alias: messages::Alias) -> import::Alias {
-    import::Alias {
+fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
+    import::ImportedAlias {
         id: alias.id,
         name: alias.name,
         mount_accessor: alias.mount_accessor,
@@ -113,36 +120,40 @@ fn alias(alias: messages::Alias) -> import::Alias {
         external_id: alias.external_id,
         issuer: alias.issuer,
         merged_from: alias.merged_from,
-        created: ms(alias.created),
-        updated: ms(alias.updated),
+        created: unix_ms_or_zero(alias.created),
+        updated: unix_ms_or_zero(alias.updated),
     }
 }
 
 /// What Strongroom finds an alias by.
-fn alias_key(alias: &messages::Alias) -> String {
+fn alias_key(alias: &messages::AliasProto) -> String {
     format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
 }
 
 /// Whether the mount of `alias` is imported, so that somebody can log in with it.
-fn is_in_use(job: &Job<'_, '_>, alias: &messages::Alias) -> bool {
+fn is_alias_mount_imported(job: &MountJob<'_, '_>, alias: &messages::AliasProto) -> bool {
     let mut mounts = job.namespace.mounts.iter();
     mounts.any(|mount| mount.target.accessor == alias.mount_accessor)
 }
 
 /// In an attempt: `names` without the root policy, which only a token can have.
-fn without_root(job: &Job<'_, '_>, subject: &str, mut names: Vec<String>) -> Vec<String> {
+fn without_root_policy(
+    job: &MountJob<'_, '_>,
+    subject: &str,
+    mut names: Vec<String>,
+) -> Vec<String> {
     let count = names.len();
     names.retain(|name| name.trim().fold_case() != "root");
     if names.len() < count {
-        job.changed(subject, "the root policy was removed from its policies");
+        job.report_change(subject, "the root policy was removed from its policies");
     }
     names
 }
 
 /// Adds `name` to `taken`. If it is there already, without regard to case, appends `id` to it and returns true.
-fn make_unique(taken: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
+fn make_unique(used_names: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
     let mut renamed = false;
-    while !taken.insert(name.legacy_case()) {
+    while !used_names.insert(name.legacy_case()) {
         *name = format!("{name}-{id}");
         renamed = true;
     }

@@ -3,222 +3,258 @@
 //! Invariant: the built-in `default` key and provider allow all clients, so one that cannot be converted is replaced by one that allows none.
 
 use serde::Deserialize;
-use strongroom_identity::import::{self, Jwk};
+use strongroom_identity::import::{self, JwkMembers};
 use strongroom_kit::{Cx, Secret};
 
-use super::store;
+use super::run_in_transaction;
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::Job,
-    source::{Fate, object::Object, time},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::{ConversionStatus, json_record::JsonRecord, time},
 };
 
 /// The path of a record, although it ends with a slash.
-const CONFIG: &str = "oidc_tokens/config/";
-const KEYS: &str = "oidc_tokens/named_keys/";
-const PUBLIC_KEYS: &str = "oidc_tokens/public_keys/";
-const ROLES: &str = "oidc_tokens/roles/";
-const ASSIGNMENTS: &str = "oidc_provider/assignment/";
-const CLIENTS: &str = "oidc_provider/client/";
-const PROVIDERS: &str = "oidc_provider/provider/";
-const SCOPES: &str = "oidc_provider/scope/";
-const DAY: u64 = 86_400;
+const CONFIG_PATH: &str = "oidc_tokens/config/";
+const KEYS_PREFIX: &str = "oidc_tokens/named_keys/";
+const PUBLIC_KEYS_PREFIX: &str = "oidc_tokens/public_keys/";
+const ROLES_PREFIX: &str = "oidc_tokens/roles/";
+const ASSIGNMENTS_PREFIX: &str = "oidc_provider/assignment/";
+const CLIENTS_PREFIX: &str = "oidc_provider/client/";
+const PROVIDERS_PREFIX: &str = "oidc_provider/provider/";
+const SCOPES_PREFIX: &str = "oidc_provider/scope/";
+const SECONDS_PER_DAY: u64 = 86_400;
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let has_issuer = job.record(CONFIG, |stored| config(job, stored))?;
-    if has_issuer != Some(true) && job.source.names(ROLES).next().is_some() {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let has_issuer = job.convert_record(CONFIG_PATH, |stored| convert_config(job, stored))?;
+    if has_issuer != Some(true) && job.source.names(ROLES_PREFIX).next().is_some() {
         let reason = "without an issuer, the source put its api_addr into the iss claim; set issuer to that address";
-        job.note(Effect::Changed, "oidc/config", reason);
+        job.add_finding(FindingEffect::Changed, "oidc/config", reason);
     }
-    job.each(KEYS, |name, stored| key(job, name, stored))?;
+    job.convert_each(KEYS_PREFIX, |name, stored| convert_key(job, name, stored))?;
     // The others have expired, or are copies of what the signing keys contain.
-    job.source.unneeded(&[PUBLIC_KEYS]);
-    job.each(ROLES, |name, stored| role(job, name, stored))?;
-    job.each(SCOPES, |name, stored| scope(job, name, stored))?;
-    job.each(ASSIGNMENTS, |name, stored| assignment(job, name, stored))?;
-    job.each(CLIENTS, |name, stored| client(job, name, stored))?;
-    job.each(PROVIDERS, |name, stored| provider(job, name, stored))?;
-    close_defaults(job)
+    job.source.mark_unneeded(&[PUBLIC_KEYS_PREFIX]);
+    job.convert_each(ROLES_PREFIX, |name, stored| convert_role(job, name, stored))?;
+    job.convert_each(SCOPES_PREFIX, |name, stored| {
+        convert_scope(job, name, stored)
+    })?;
+    job.convert_each(ASSIGNMENTS_PREFIX, |name, stored| {
+        convert_assignment(job, name, stored)
+    })?;
+    job.convert_each(CLIENTS_PREFIX, |name, stored| {
+        convert_client(job, name, stored)
+    })?;
+    job.convert_each(PROVIDERS_PREFIX, |name, stored| {
+        convert_provider(job, name, stored)
+    })?;
+    replace_failed_defaults(job)
 }
 
-fn close_defaults(job: &Job<'_, '_>) -> Result<(), Error> {
-    let failed =
-        |folder: &str| job.source.fate(&format!("{folder}default")) == Some(Fate::Reported);
+fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let failed = |folder: &str| {
+        job.source.status(&format!("{folder}default")) == Some(ConversionStatus::Reported)
+    };
     let reason = "it is not imported, and its replacement allows no client; set allowed_client_ids";
-    if failed(KEYS) {
+    if failed(KEYS_PREFIX) {
         let key = import::OidcKey {
             algorithm: "RS256".to_owned(),
-            rotation_period: DAY,
-            verification_ttl: DAY,
+            rotation_period: SECONDS_PER_DAY,
+            verification_ttl: SECONDS_PER_DAY,
             ..import::OidcKey::default()
         };
-        super::required(job, "oidc/key/default", || {
-            store(job, |rows| import::oidc_key(rows, "default", key))
+        super::attempt_or_abort(job, "oidc/key/default", || {
+            run_in_transaction(job, |rows| import::oidc_key(rows, "default", key))
         })?;
-        job.note(Effect::Disabled, "oidc/key/default", reason);
+        job.add_finding(FindingEffect::Disabled, "oidc/key/default", reason);
     }
-    if failed(PROVIDERS) {
-        super::required(job, "oidc/provider/default", || {
-            provider(job, "default", b"{}")
+    if failed(PROVIDERS_PREFIX) {
+        super::attempt_or_abort(job, "oidc/provider/default", || {
+            convert_provider(job, "default", b"{}")
         })?;
-        job.note(Effect::Disabled, "oidc/provider/default", reason);
+        job.add_finding(FindingEffect::Disabled, "oidc/provider/default", reason);
     }
     Ok(())
 }
 
 /// Returns whether there is an issuer.
-fn config(job: &Job<'_, '_>, stored: &[u8]) -> Result<bool, Problem> {
-    let mut config = Object::parse(stored)?;
-    config.copy_set(&["issuer"]);
+fn convert_config(job: &MountJob<'_, '_>, stored: &[u8]) -> Result<bool, ConversionError> {
+    let mut config = JsonRecord::parse(stored)?;
+    config.copy_nonzero(&["issuer"]);
     let fields = config.finish()?;
     let has_issuer = fields.contains_key("issuer");
     if has_issuer {
-        job.write("oidc/config", &fields)?;
+        job.write_endpoint("oidc/config", &fields)?;
     }
     Ok(has_issuer)
 }
 
 /// A public key that a named key has published.
 #[derive(Deserialize)]
-struct RingEntry {
+struct SourceOidcKeyRingEntry {
     key_id: String,
     #[serde(default)]
     expire_at: String,
 }
 
-fn key(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
-    let mut old = Object::parse(stored)?;
+fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
+    let mut record = JsonRecord::parse(stored)?;
     let mut key = import::OidcKey {
-        algorithm: old.take("signing_algorithm")?,
-        rotation_period: old.seconds("rotation_period")?,
-        verification_ttl: old.seconds("verification_ttl")?,
-        allowed_client_ids: old.take("allowed_client_ids")?,
-        next_rotation: old.ms("next_rotation")?,
+        algorithm: record.take("signing_algorithm")?,
+        rotation_period: record.take_seconds("rotation_period")?,
+        verification_ttl: record.take_seconds("verification_ttl")?,
+        allowed_client_ids: record.take("allowed_client_ids")?,
+        next_rotation: record.take_unix_ms("next_rotation")?,
         ..import::OidcKey::default()
     };
     for field in ["signing_key", "next_signing_key"] {
-        key.signing.extend(old.optional::<Jwk>(field)?);
+        key.signing
+            .extend(record.take_optional::<JwkMembers>(field)?);
     }
-    let now = job.context.now_ms;
-    for entry in old.take::<Vec<RingEntry>>("key_ring")? {
-        let until = match time::ms(&entry.expire_at)? {
+    let now_ms = job.context.now_ms;
+    for entry in record.take::<Vec<SourceOidcKeyRingEntry>>("key_ring")? {
+        let expires_at_ms = match time::parse_unix_ms(&entry.expire_at)? {
             // No token outlives this.
-            0 => now.saturating_add(key.verification_ttl.saturating_mul(1000)),
-            until => until,
+            0 => now_ms.saturating_add(key.verification_ttl.saturating_mul(1000)),
+            expires_at_ms => expires_at_ms,
         };
-        let has_id = |jwk: &Jwk| jwk.get("kid").is_some_and(|id| id.reveal() == entry.key_id);
-        if until > now
+        let has_id =
+            |jwk: &JwkMembers| jwk.get("kid").is_some_and(|id| id.reveal() == entry.key_id);
+        if expires_at_ms > now_ms
             && !key.signing.iter().any(has_id)
-            && let Some(public) = job.take(&format!("{PUBLIC_KEYS}{}", entry.key_id))?
+            && let Some(public_key) =
+                job.consume_record(&format!("{PUBLIC_KEYS_PREFIX}{}", entry.key_id))?
         {
-            key.retired.push((serde_json::from_slice(&public)?, until));
+            key.retired
+                .push((serde_json::from_slice(&public_key)?, expires_at_ms));
         }
     }
-    old.ignore(&["name"]);
-    old.finish()?;
-    store(job, |rows| import::oidc_key(rows, name, key))
+    record.ignore(&["name"]);
+    record.finish()?;
+    run_in_transaction(job, |rows| import::oidc_key(rows, name, key))
 }
 
 /// Reports a template that does not work here. It is stored all the same, for the operator to correct.
-fn check_template(job: &Job<'_, '_>, subject: &str, template: &str) {
-    if let Err(Problem::Record(reason)) = import::check_template(template).map_err(Problem::from) {
+fn check_template(job: &MountJob<'_, '_>, subject: &str, template: &str) {
+    if let Err(ConversionError::Skipped(reason)) =
+        import::check_template(template).map_err(ConversionError::from)
+    {
         let reason = format!("its template does not work here; correct it: {reason}");
-        job.note(Effect::Disabled, subject, reason);
+        job.add_finding(FindingEffect::Disabled, subject, reason);
     }
 }
 
-fn role(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
-    let mut old = Object::parse(stored)?;
+fn convert_role(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
+    let mut record = JsonRecord::parse(stored)?;
     let role = import::OidcRole {
-        client_id: old.take("client_id")?,
-        key: old.take("key")?,
-        template: old.take("template")?,
-        ttl: old.seconds("token_ttl")?,
+        client_id: record.take("client_id")?,
+        key: record.take("key")?,
+        template: record.take("template")?,
+        ttl: record.take_seconds("token_ttl")?,
     };
-    old.finish()?;
+    record.finish()?;
     check_template(job, &format!("oidc/role/{name}"), &role.template);
-    store(job, |rows| import::oidc_role(rows, name, role))
+    run_in_transaction(job, |rows| import::oidc_role(rows, name, role))
 }
 
-fn scope(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
-    let mut old = Object::parse(stored)?;
-    let description: String = old.take("description")?;
-    let template: String = old.take("template")?;
-    old.finish()?;
+fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
+    let mut record = JsonRecord::parse(stored)?;
+    let description: String = record.take("description")?;
+    let template: String = record.take("template")?;
+    record.finish()?;
     check_template(job, &format!("oidc/scope/{name}"), &template);
     // It stays in memory: a provider checks that its scopes exist.
-    job.run(async move |cx: Cx<'_>| import::oidc_scope(cx.store, name, description, template))
+    job.run_in_engine(async move |cx: Cx<'_>| {
+        import::oidc_scope(cx.store, name, description, template)
+    })
 }
 
-fn assignment(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
+fn convert_assignment(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    stored: &[u8],
+) -> Result<(), ConversionError> {
     // Built in, and not changeable in either product.
     if name == "allow_all" {
         return Ok(());
     }
     let path = format!("oidc/assignment/{name}");
-    let mut old = Object::parse(stored)?;
+    let mut record = JsonRecord::parse(stored)?;
     for field in ["entity_ids", "group_ids"] {
-        let mut ids: Vec<String> = old.take(field)?;
+        let mut ids: Vec<String> = record.take(field)?;
         if ids.iter().any(|id| id == "*") {
             ids.retain(|id| id != "*");
             let reason = format!(
                 "\"*\" was removed from {field}: it matched nobody in the source, and would match everybody here"
             );
-            job.changed(&path, reason);
+            job.report_change(&path, reason);
         }
-        old.set(field, ids);
+        record.set(field, ids);
     }
-    job.write_once(&path, &old.finish()?).map(|_| ())
+    job.write_endpoint_uncached(&path, &record.finish()?)
+        .map(|_| ())
 }
 
-fn client(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
-    let mut old = Object::parse(stored)?;
-    let secret: Secret = old.take("client_secret")?;
-    let client_secret = match old.take::<u32>("type")? {
+fn convert_client(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    stored: &[u8],
+) -> Result<(), ConversionError> {
+    let mut record = JsonRecord::parse(stored)?;
+    let secret: Secret = record.take("client_secret")?;
+    let client_secret = match record.take::<u32>("type")? {
         0 if !secret.reveal().is_empty() => Some(secret),
         1 => None,
-        _ => return Err(Problem::new("its type is unknown, or it has no secret")),
+        _ => {
+            return Err(ConversionError::skipped(
+                "its type is unknown, or it has no secret",
+            ));
+        }
     };
     let mut client = import::OidcClient {
-        client_id: old.take("client_id")?,
+        client_id: record.take("client_id")?,
         client_secret,
-        redirect_uris: old.take("redirect_uris")?,
-        assignments: old.take("assignments")?,
-        key: old.take("key")?,
-        id_token_ttl: old.seconds("id_token_ttl")?,
-        access_token_ttl: old.seconds("access_token_ttl")?,
+        redirect_uris: record.take("redirect_uris")?,
+        assignments: record.take("assignments")?,
+        key: record.take("key")?,
+        id_token_ttl: record.take_seconds("id_token_ttl")?,
+        access_token_ttl: record.take_seconds("access_token_ttl")?,
     };
     // Only OpenBao has these two.
-    let uses_code = old.optional::<bool>("authorization_code")?.unwrap_or(true);
-    let uses_credentials: bool = old.take("client_credentials")?;
-    old.ignore(&["name", "namespace_id"]);
-    old.finish()?;
+    let uses_code = record
+        .take_optional::<bool>("authorization_code")?
+        .unwrap_or(true);
+    let uses_credentials: bool = record.take("client_credentials")?;
+    record.ignore(&["name", "namespace_id"]);
+    record.finish()?;
     let subject = format!("oidc/client/{name}");
     if uses_credentials {
         let reason = "the client credentials flow is not supported; let the client log in and use an identity token role";
-        job.note(Effect::NotImported, &subject, reason);
+        job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
     if !uses_code {
         client.assignments.clear();
         let reason = "the authorization code flow cannot be turned off, so its assignments were removed instead";
-        job.note(Effect::Disabled, &subject, reason);
+        job.add_finding(FindingEffect::Disabled, &subject, reason);
     }
-    store(job, |rows| import::oidc_client(rows, name, client))
+    run_in_transaction(job, |rows| import::oidc_client(rows, name, client))
 }
 
-fn provider(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<(), Problem> {
+fn convert_provider(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    stored: &[u8],
+) -> Result<(), ConversionError> {
     let path = format!("oidc/provider/{name}");
-    let mut old = Object::parse(stored)?;
+    let mut record = JsonRecord::parse(stored)?;
     // Always sent: `default` allows all clients unless it is told otherwise.
-    let clients: Vec<String> = old.take("allowed_client_ids")?;
-    let is_used = !clients.is_empty() && job.source.names(CLIENTS).next().is_some();
-    old.set("allowed_client_ids", clients);
-    old.copy_set(&["issuer", "scopes_supported"]);
-    let fields = old.finish()?;
+    let clients: Vec<String> = record.take("allowed_client_ids")?;
+    let is_used = !clients.is_empty() && job.source.names(CLIENTS_PREFIX).next().is_some();
+    record.set("allowed_client_ids", clients);
+    record.copy_nonzero(&["issuer", "scopes_supported"]);
+    let fields = record.finish()?;
     if is_used && !fields.contains_key("issuer") {
         let reason = "without an issuer, the source put its api_addr into the iss claim; if clients use this provider, set issuer to that address";
-        job.changed(&path, reason);
+        job.report_change(&path, reason);
     }
-    job.write_once(&path, &fields).map(|_| ())
+    job.write_endpoint_uncached(&path, &fields).map(|_| ())
 }

@@ -3,60 +3,63 @@ use serde_json::{Value, json};
 use strongroom_api::mounts::Mount;
 use strongroom_kit::Operation;
 
-use super::messages::{Alias, Any, Bucket, BucketItem, Enforcement, Entity, Group, Method};
+use super::messages::{
+    AliasProto, AnyProto, EntityProto, GroupProto, IdentityBucketItemProto, IdentityBucketProto,
+    MfaEnforcementProto, MfaMethodProto,
+};
 use crate::{
-    Effect, Error, Product,
-    testing::{Converted, convert_mount, source},
+    FindingEffect, ImportError, SourceProduct,
+    testing::{ConvertedTestMount, convert_mount, source_snapshot},
 };
 
 const ACCESSOR: &str = "auth_userpass_1";
 
 fn bucket(kind: &str, messages: &[impl Message]) -> Vec<u8> {
-    let items = messages.iter().map(|message| BucketItem {
+    let items = messages.iter().map(|message| IdentityBucketItemProto {
         id: "id".to_owned(),
-        message: Some(Any {
+        message: Some(AnyProto {
             type_url: format!("type.googleapis.com/identity.{kind}"),
             value: message.encode_to_vec(),
         }),
     });
     let items = items.collect();
-    Bucket { items }.encode_to_vec()
+    IdentityBucketProto { items }.encode_to_vec()
 }
 
-fn alias(owner: &str, name: &str) -> Alias {
-    Alias {
+fn alias(owner: &str, name: &str) -> AliasProto {
+    AliasProto {
         id: format!("{owner}-{name}"),
         name: name.to_owned(),
         mount_accessor: ACCESSOR.to_owned(),
-        ..Alias::default()
+        ..AliasProto::default()
     }
 }
 
-fn entity(id: &str, name: &str, aliases: &[&str]) -> Entity {
-    Entity {
+fn entity(id: &str, name: &str, aliases: &[&str]) -> EntityProto {
+    EntityProto {
         id: id.to_owned(),
         name: name.to_owned(),
         aliases: aliases.iter().map(|name| alias(id, name)).collect(),
-        ..Entity::default()
+        ..EntityProto::default()
     }
 }
 
-fn group(id: &str, parents: &[&str], members: &[&str]) -> Group {
-    Group {
+fn group(id: &str, parents: &[&str], members: &[&str]) -> GroupProto {
+    GroupProto {
         id: id.to_owned(),
         name: id.to_owned(),
         parents: parents.iter().map(|id| (*id).to_owned()).collect(),
         members: members.iter().map(|id| (*id).to_owned()).collect(),
-        ..Group::default()
+        ..GroupProto::default()
     }
 }
 
-fn attempt(records: Vec<(&str, Vec<u8>)>) -> (Converted, Result<(), Error>) {
+fn attempt(records: Vec<(&str, Vec<u8>)>) -> (ConvertedTestMount, Result<(), ImportError>) {
     let mut userpass = Mount::new("auth/userpass/", "userpass", "");
     userpass.accessor = ACCESSOR.to_owned();
     let mut outcome = Ok(());
     let converted = convert_mount(
-        &source(Product::Vault, records),
+        &source_snapshot(SourceProduct::Vault, records),
         Mount::new("identity/", "identity", ""),
         vec![userpass],
         |job| {
@@ -67,17 +70,17 @@ fn attempt(records: Vec<(&str, Vec<u8>)>) -> (Converted, Result<(), Error>) {
     (converted, outcome)
 }
 
-fn converted(records: Vec<(&str, Vec<u8>)>) -> Converted {
+fn converted(records: Vec<(&str, Vec<u8>)>) -> ConvertedTestMount {
     let (converted, outcome) = attempt(records);
     outcome.unwrap();
     converted
 }
 
-fn read(converted: &Converted, path: &str) -> Value {
+fn read(converted: &ConvertedTestMount, path: &str) -> Value {
     converted.mount.data(Operation::Read, path, "{}").unwrap()
 }
 
-fn subjects(converted: &Converted, effect: Effect) -> Vec<&str> {
+fn subjects(converted: &ConvertedTestMount, effect: FindingEffect) -> Vec<&str> {
     let findings = converted.findings.iter().filter(|it| it.effect == effect);
     findings.map(|it| it.subject.as_str()).collect()
 }
@@ -95,7 +98,7 @@ fn entities_that_share_an_alias_are_all_disabled() {
     let several = read(&done, "entity/id/c");
     assert_eq!(several["disabled"], false);
     assert_eq!(several["aliases"].as_array().unwrap().len(), 2);
-    let disabled = subjects(&done, Effect::Disabled);
+    let disabled = subjects(&done, FindingEffect::Disabled);
     assert_eq!(disabled, ["entity/id/a", "entity/id/b"]);
 }
 
@@ -133,12 +136,12 @@ fn memberships_move_to_the_entity_and_dangling_ids_are_dropped() {
     assert_eq!(outer["member_group_ids"], json!(["inner"]));
     let entity = read(&done, "entity/id/a");
     assert_eq!(entity["inherited_group_ids"], json!(["outer"]));
-    assert!(done.findings.is_empty() && done.open.is_empty());
+    assert!(done.findings.is_empty() && done.pending_paths.is_empty());
 }
 
 #[test]
 fn what_may_hide_a_restriction_stops_the_import() {
-    let twins = [("a", "ops"), ("b", "Ops")].map(|(id, name)| Group {
+    let twins = [("a", "ops"), ("b", "Ops")].map(|(id, name)| GroupProto {
         alias: Some(alias(id, name)),
         ..group(id, &[], &[])
     });
@@ -152,22 +155,25 @@ fn what_may_hide_a_restriction_stops_the_import() {
         ("sys/login-mfa/enforcement/1", vec![0x0a, 0x7f]),
     ] {
         let (_, outcome) = attempt(vec![record]);
-        assert!(matches!(outcome, Err(Error::Unsupported(_))), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(ImportError::Unsupported(_))),
+            "{outcome:?}"
+        );
     }
 }
 
 #[test]
 fn an_enforcement_outlives_its_unsupported_method() {
-    let method = Method {
+    let method = MfaMethodProto {
         kind: "duo".to_owned(),
         id: "duo".to_owned(),
-        ..Method::default()
+        ..MfaMethodProto::default()
     };
-    let enforcement = Enforcement {
+    let enforcement = MfaEnforcementProto {
         name: "all".to_owned(),
         method_ids: vec!["duo".to_owned()],
         types: vec!["userpass".to_owned()],
-        ..Enforcement::default()
+        ..MfaEnforcementProto::default()
     };
     let done = converted(vec![
         ("sys/login-mfa/method/duo", method.encode_to_vec()),
@@ -175,9 +181,12 @@ fn an_enforcement_outlives_its_unsupported_method() {
     ]);
     let path = "mfa/login-enforcement/all";
     assert_eq!(read(&done, path)["auth_method_types"], json!(["userpass"]));
-    assert_eq!(subjects(&done, Effect::Disabled), [path]);
-    assert_eq!(subjects(&done, Effect::NotImported), ["mfa/method/duo"]);
-    assert!(done.open.is_empty());
+    assert_eq!(subjects(&done, FindingEffect::Disabled), [path]);
+    assert_eq!(
+        subjects(&done, FindingEffect::NotImported),
+        ["mfa/method/duo"]
+    );
+    assert!(done.pending_paths.is_empty());
 }
 
 #[test]
@@ -191,5 +200,5 @@ fn defaults_that_cannot_be_converted_allow_no_client() {
     for path in paths {
         assert_eq!(read(&done, path)["allowed_client_ids"], json!([]));
     }
-    assert_eq!(subjects(&done, Effect::Disabled), paths);
+    assert_eq!(subjects(&done, FindingEffect::Disabled), paths);
 }

@@ -5,73 +5,87 @@ use std::{cell::RefCell, collections::HashMap, net::Ipv4Addr};
 use serde_json::Value;
 use strongroom_api::import;
 use strongroom_kit::{
-    Answer, Cx, Failure, Fields, Operation, Renewal, Request, Rights, Row, Transaction,
-    managed::NoManagedKeys,
+    Capabilities, Cx, Failure, Operation, RenewalParams, Request, RequestFields, Response, Row,
+    Transaction, managed::NoManagedKeys,
 };
 
-use super::Job;
-use crate::error::Problem;
+use super::MountJob;
+use crate::error::ConversionError;
 
 /// Seconds. The source's server-wide limit is in its configuration file, not in the snapshot.
-const NO_LIMIT: u64 = 100 * 365 * 86_400;
+const UNLIMITED_TTL_SECONDS: u64 = 100 * 365 * 86_400;
 
 thread_local! {
     /// The fields that each endpoint has, by the address of its row.
-    static FIELDS: RefCell<HashMap<usize, Vec<String>>> = RefCell::default();
+    static FIELD_NAME_CACHE: RefCell<HashMap<usize, Vec<String>>> = RefCell::default();
 }
 
-impl Job<'_, '_> {
+impl MountJob<'_, '_> {
     /// In an attempt: writes to an endpoint of the mount that calls no other system. What it stores can be read by later calls.
-    pub(crate) fn write(&self, path: &str, fields: &Fields) -> Result<Answer, Problem> {
-        self.call(path, fields, true)
+    pub(crate) fn write_endpoint(
+        &self,
+        path: &str,
+        fields: &RequestFields,
+    ) -> Result<Response, ConversionError> {
+        self.call_endpoint(path, fields, true)
     }
 
-    /// As [`Job::write`], for objects that may be very many. What it stores does not stay in memory.
-    pub(crate) fn write_once(&self, path: &str, fields: &Fields) -> Result<Answer, Problem> {
-        self.call(path, fields, false)
+    /// As [`MountJob::write_endpoint`], for objects that may be very many. What it stores does not stay in memory.
+    pub(crate) fn write_endpoint_uncached(
+        &self,
+        path: &str,
+        fields: &RequestFields,
+    ) -> Result<Response, ConversionError> {
+        self.call_endpoint(path, fields, false)
     }
 
     /// In an attempt: runs a function of the mount's engine in a transaction. What it stores can be read by later calls.
-    pub(crate) fn run<T>(
+    pub(crate) fn run_in_engine<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
-    ) -> Result<T, Problem> {
-        self.transact("", &Fields::default(), true, work)
+    ) -> Result<T, ConversionError> {
+        self.transact("", &RequestFields::default(), true, work)
     }
 
-    /// As [`Job::run`], for objects that may be very many. What it stores does not stay in memory.
-    pub(crate) fn run_once<T>(
+    /// As [`MountJob::run_in_engine`], for objects that may be very many. What it stores does not stay in memory.
+    pub(crate) fn run_in_engine_uncached<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
-    ) -> Result<T, Problem> {
-        self.transact("", &Fields::default(), false, work)
+    ) -> Result<T, ConversionError> {
+        self.transact("", &RequestFields::default(), false, work)
     }
 
-    fn call(&self, path: &str, fields: &Fields, keeps: bool) -> Result<Answer, Problem> {
+    fn call_endpoint(
+        &self,
+        path: &str,
+        fields: &RequestFields,
+        cache_writes: bool,
+    ) -> Result<Response, ConversionError> {
         let table = import::engine(&self.mount.target);
-        let table = table.ok_or_else(|| Problem::new("the mount has no engine"))?;
+        let table = table.ok_or_else(|| ConversionError::skipped("the mount has no engine"))?;
         let row = table.row(Operation::Write, path);
-        let row = row.map_err(|_| Problem::new("its name is not valid in Strongroom"))?;
-        check_names(row, fields)?;
-        let mut answer = self.transact(path, fields, keeps, async |cx: Cx<'_>| {
-            table.answer(&(), cx.store, cx.request).await
+        let row =
+            row.map_err(|_| ConversionError::skipped("its name is not valid in Strongroom"))?;
+        check_field_names(row, fields)?;
+        let mut response = self.transact(path, fields, cache_writes, async |cx: Cx<'_>| {
+            table.handle_request(&(), cx.store, cx.request).await
         })?;
-        match answer.refusal.take() {
+        match response.refusal.take() {
             Some(refusal) => Err((*refusal).into()),
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 
     fn transact<T>(
         &self,
         path: &str,
-        fields: &Fields,
-        keeps: bool,
+        fields: &RequestFields,
+        cache_writes: bool,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ConversionError> {
         let mut mount = import::facts(&self.mount.target);
         if self.mount.target.config.max_lease_ttl == 0 {
-            mount.max_lease_ttl = NO_LIMIT;
+            mount.max_lease_ttl = UNLIMITED_TTL_SECONDS;
         }
         let request = Request {
             operation: Operation::Write,
@@ -80,18 +94,18 @@ impl Job<'_, '_> {
             body: &[],
             authorization: "",
             wants_help: false,
-            rights: Some(Rights::ROOT),
+            rights: Some(Capabilities::ROOT),
             caller: None,
             client: Ipv4Addr::UNSPECIFIED.into(),
             certificates: &[],
             now_ms: self.context.now_ms,
-            renewal: Renewal::default(),
+            renewal: RenewalParams::default(),
             mount,
             mounts: self.namespace,
             identities: &self.rows,
             managed_keys: &NoManagedKeys,
         };
-        self.rows.keep(keeps);
+        self.rows.set_cache_writes(cache_writes);
         let store = Transaction::new(&self.rows);
         let cx = Cx {
             engine: &(),
@@ -110,13 +124,13 @@ impl Job<'_, '_> {
 }
 
 /// Fails for a field that the endpoint would silently ignore.
-fn check_names(row: &'static Row, fields: &Fields) -> Result<(), Problem> {
-    FIELDS.with_borrow_mut(|all| {
+fn check_field_names(row: &'static Row, fields: &RequestFields) -> Result<(), ConversionError> {
+    FIELD_NAME_CACHE.with_borrow_mut(|cache| {
         let key = std::ptr::from_ref(row).addr();
-        let known = all.entry(key).or_insert_with(|| field_names(row));
-        match fields.keys().find(|name| !known.contains(name)) {
-            Some(name) if !known.is_empty() => {
-                Err(Problem::Record(format!("{name} is not supported")))
+        let supported_names = cache.entry(key).or_insert_with(|| field_names(row));
+        match fields.keys().find(|name| !supported_names.contains(name)) {
+            Some(name) if !supported_names.is_empty() => {
+                Err(ConversionError::Skipped(format!("{name} is not supported")))
             }
             Some(_) | None => Ok(()),
         }

@@ -15,7 +15,7 @@ pub(crate) struct SourceNamespace {
     /// The mounts that are imported, the four built-in ones included.
     pub(crate) mounts: Vec<SourceMount>,
     /// The full paths of its mounts that are not imported.
-    pub(crate) left_out: Vec<String>,
+    pub(crate) skipped_mount_paths: Vec<String>,
 }
 
 /// A mount that is imported.
@@ -31,8 +31,10 @@ pub(crate) struct SourceMount {
 
 impl SourceNamespace {
     /// The first mount of this type; for the built-in ones, which are `system`, `token`, `identity` and `cubbyhole`.
-    pub(crate) fn built_in(&self, kind: &str) -> Option<&SourceMount> {
-        self.mounts.iter().find(|mount| mount.target.kind == kind)
+    pub(crate) fn built_in_mount(&self, mount_type: &str) -> Option<&SourceMount> {
+        self.mounts
+            .iter()
+            .find(|mount| mount.target.kind == mount_type)
     }
 
     /// The path of `mount` inside this namespace.
@@ -42,7 +44,7 @@ impl SourceNamespace {
     }
 }
 
-impl strongroom_kit::Mounts for SourceNamespace {
+impl strongroom_kit::MountLookup for SourceNamespace {
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
         let mut mounts = self.mounts.iter();
         let mount = mounts.find(|mount| mount.target.accessor == accessor)?;

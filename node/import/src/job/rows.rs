@@ -8,56 +8,57 @@ use std::{
 
 use async_trait::async_trait;
 use strongroom_kit::{
-    Failure, Gathered, Identities, Lease, Rows, Stored, Text, Write, feature, password,
+    Failure, IdentityLookup, Lease, ReadWriteSet, StorageView, StorageWrite, StoredValue,
+    ZeroizingVec, feature, password,
 };
 
 #[derive(Default)]
-pub(super) struct MemoryRows(Mutex<State>);
+pub(super) struct ConversionRows(Mutex<ConversionRowsState>);
 
 #[derive(Default)]
-struct State {
-    values: BTreeMap<String, Text>,
+struct ConversionRowsState {
+    values: BTreeMap<String, ZeroizingVec>,
     /// What the current attempt has replaced, in order.
-    undo: Vec<(String, Option<Text>)>,
+    undo_log: Vec<(String, Option<ZeroizingVec>)>,
     /// Writes that have not been handed to the job.
-    unsent: Vec<Write>,
+    unsent: Vec<StorageWrite>,
     /// Whether writes can be read again.
-    keeps: bool,
+    cache_writes: bool,
 }
 
-impl MemoryRows {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl ConversionRows {
+    fn state(&self) -> MutexGuard<'_, ConversionRowsState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Says whether the following writes stay in memory.
-    pub(super) fn keep(&self, keeps: bool) {
-        self.state().keeps = keeps;
+    pub(super) fn set_cache_writes(&self, cache_writes: bool) {
+        self.state().cache_writes = cache_writes;
     }
 
-    pub(super) fn apply(&self, gathered: Gathered) {
+    pub(super) fn apply(&self, changes: ReadWriteSet) {
         let mut state = self.state();
-        for write in gathered.writes {
-            let before = match write.value.as_ref().filter(|_| state.keeps) {
+        for write in changes.writes {
+            let previous = match write.value.as_ref().filter(|_| state.cache_writes) {
                 Some(value) => state.values.insert(write.path.clone(), value.clone()),
                 None => state.values.remove(&write.path),
             };
-            if state.keeps || before.is_some() {
-                state.undo.push((write.path.clone(), before));
+            if state.cache_writes || previous.is_some() {
+                state.undo_log.push((write.path.clone(), previous));
             }
             state.unsent.push(write);
         }
     }
 
-    pub(super) fn take_unsent(&self) -> Vec<Write> {
+    pub(super) fn take_unsent(&self) -> Vec<StorageWrite> {
         std::mem::take(&mut self.state().unsent)
     }
 
     pub(super) fn end_attempt(&self, succeeded: bool) {
         let mut state = self.state();
-        let undo = std::mem::take(&mut state.undo);
-        for (path, before) in undo.into_iter().rev().filter(|_| !succeeded) {
-            match before {
+        let undo = std::mem::take(&mut state.undo_log);
+        for (path, previous) in undo.into_iter().rev().filter(|_| !succeeded) {
+            match previous {
                 Some(value) => state.values.insert(path, value),
                 None => state.values.remove(&path),
             };
@@ -66,10 +67,10 @@ impl MemoryRows {
 }
 
 #[async_trait]
-impl Rows for MemoryRows {
-    async fn get(&self, path: &str, _wrapped: bool) -> Result<Option<Stored>, Failure> {
+impl StorageView for ConversionRows {
+    async fn get(&self, path: &str, _wrapped: bool) -> Result<Option<StoredValue>, Failure> {
         let value = self.state().values.get(path).cloned();
-        Ok(value.map(|value| Stored {
+        Ok(value.map(|value| StoredValue {
             value,
             written_at: 1,
         }))
@@ -81,10 +82,10 @@ impl Rows for MemoryRows {
             folder => format!("{folder}/"),
         };
         let state = self.state();
-        let from = (Bound::Included(prefix.as_str()), Bound::Unbounded);
-        let paths = state.values.range::<str, _>(from);
-        let below = paths.map_while(|(path, _)| path.strip_prefix(&prefix));
-        let names = below.filter_map(|rest| rest.split_inclusive('/').next());
+        let range = (Bound::Included(prefix.as_str()), Bound::Unbounded);
+        let paths = state.values.range::<str, _>(range);
+        let suffixes = paths.map_while(|(path, _)| path.strip_prefix(&prefix));
+        let names = suffixes.filter_map(|rest| rest.split_inclusive('/').next());
         let mut names: Vec<_> = names.map(str::to_owned).collect();
         names.dedup();
         Ok(names)
@@ -92,7 +93,7 @@ impl Rows for MemoryRows {
 
     /// A setting may name any password policy, as it did in the source. No password is generated here.
     async fn password_policy(&self, _name: &str) -> Result<Option<String>, Failure> {
-        Ok(Some(password::USUAL.to_owned()))
+        Ok(Some(password::DEFAULT_POLICY.to_owned()))
     }
 
     fn feature_level(&self) -> u32 {
@@ -104,14 +105,14 @@ impl Rows for MemoryRows {
         false
     }
 
-    async fn commit(&self, gathered: Gathered, _lease: Option<&Lease>) -> Result<(), Failure> {
-        self.apply(gathered);
+    async fn commit(&self, changes: ReadWriteSet, _lease: Option<&Lease>) -> Result<(), Failure> {
+        self.apply(changes);
         Ok(())
     }
 }
 
 #[async_trait]
-impl Identities for MemoryRows {
+impl IdentityLookup for ConversionRows {
     async fn fill(&self, _entity_id: &str, _template: &str) -> Result<Option<String>, Failure> {
         Ok(None)
     }

@@ -3,127 +3,148 @@
 use std::collections::{HashMap, HashSet};
 
 use aws_lc_rs::{digest, hmac};
-use strongroom_kit::{Cx, Secret, Text, case::Case as _};
+use strongroom_kit::{Cx, Secret, ZeroizingVec, case::Case as _};
 use strongroom_methods::import::approle::{self, ImportedSecretId, RoleFolder};
 
-use super::{check_name, settings::with_token_settings};
-use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+use super::{check_name, settings::parse_with_token_settings};
+use crate::{
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    source::json_record::JsonRecord,
+};
 
-const SHARED: &str = "secret_id/";
-const LOCAL: &str = "secret_id_local/";
+const SECRET_ID_PREFIX: &str = "secret_id/";
+const LOCAL_SECRET_ID_PREFIX: &str = "secret_id_local/";
 
 /// An imported role.
-struct Role {
+struct ConvertedAppRole {
     target: RoleFolder,
     /// The prefix of its secret IDs.
-    secret_ids: String,
+    secret_id_prefix: String,
 }
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let spellings = spellings(job)?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let original_names = read_original_role_names(job)?;
     let salt = job.source.get("salt")?;
     let mut role_ids = HashSet::new();
     let mut has_all_roles = true;
     for name in job.source.names("role/") {
-        let spelling = spellings.get(name).map_or(name, String::as_str);
-        let imported = job.record(&format!("role/{name}"), |json| {
-            role(job, name, spelling, json, &mut role_ids)
+        let original_name = original_names.get(name).map_or(name, String::as_str);
+        let imported = job.convert_record(&format!("role/{name}"), |json| {
+            convert_role(job, name, original_name, json, &mut role_ids)
         })?;
         match imported {
-            Some(imported) => secret_ids(job, &imported, salt.as_ref())?,
+            Some(imported) => convert_secret_ids(job, &imported, salt.as_ref())?,
             None => has_all_roles = false,
         }
     }
     if !has_all_roles {
-        for prefix in [SHARED, LOCAL] {
-            job.leave_out(
+        for prefix in [SECRET_ID_PREFIX, LOCAL_SECRET_ID_PREFIX] {
+            job.report_remaining(
                 prefix,
-                Effect::NotImported,
+                FindingEffect::NotImported,
                 "the role of this secret ID was not imported",
             );
         }
     }
     // Indexes with their salt, and secret IDs of deleted roles.
-    job.source.unneeded(&[
+    job.source.mark_unneeded(&[
         "accessor/",
         "accessor_local/",
         "role_id/",
         "salt",
-        SHARED,
-        LOCAL,
+        SECRET_ID_PREFIX,
+        LOCAL_SECRET_ID_PREFIX,
     ]);
     Ok(())
 }
 
 /// The names of roles that were created with upper case, by their lower case. Old versions hashed that spelling.
-fn spellings(job: &Job<'_, '_>) -> Result<HashMap<String, String>, Error> {
-    let index = job.source.below("role_id/");
-    let mut spellings = HashMap::new();
+fn read_original_role_names(
+    job: &MountJob<'_, '_>,
+) -> Result<HashMap<String, String>, ImportError> {
+    let index = job.source.subfolder("role_id/");
+    let mut original_names = HashMap::new();
     for path in index.names("") {
-        let entry = index.get(path)?.and_then(|json| Object::parse(&json).ok());
+        let entry = index
+            .get(path)?
+            .and_then(|json| JsonRecord::parse(&json).ok());
         let name = entry.and_then(|mut entry| entry.take::<String>("name").ok());
         if let Some(name) = name.filter(|name| name.contains(char::is_uppercase)) {
-            spellings.insert(name.fold_case(), name);
+            original_names.insert(name.fold_case(), name);
         }
     }
-    Ok(spellings)
+    Ok(original_names)
 }
 
-fn role(
-    job: &Job<'_, '_>,
+fn convert_role(
+    job: &MountJob<'_, '_>,
     name: &str,
-    spelling: &str,
+    original_name: &str,
     json: &[u8],
     role_ids: &mut HashSet<String>,
-) -> Result<Role, Problem> {
+) -> Result<ConvertedAppRole, ConversionError> {
     check_name(name)?;
     let mut role =
-        with_token_settings(job, &format!("role/{name}"), json, &["period", "policies"])?;
+        parse_with_token_settings(job, &format!("role/{name}"), json, &["period", "policies"])?;
     let role_id: String = role.take("role_id")?;
     // Logins are trimmed, so in the source none could match.
     if role_id.trim() != role_id {
-        return Err(Problem::new(
+        return Err(ConversionError::skipped(
             "its role ID begins or ends with white space; set another one",
         ));
     }
     if !role_ids.insert(role_id.clone()) {
-        return Err(Problem::new("another role has the same role ID"));
+        return Err(ConversionError::skipped(
+            "another role has the same role ID",
+        ));
     }
     role.set("role_id", role_id);
-    let binds: bool = role.take("bind_secret_id")?;
-    role.set("bind_secret_id", binds);
+    let bind_secret_id: bool = role.take("bind_secret_id")?;
+    role.set("bind_secret_id", bind_secret_id);
     // Of the three generations of this field, the source prefers the second, then the first.
-    role.copy_set(&["secret_id_num_uses", "secret_id_bound_cidrs"]);
-    let oldest: String = role.take("bound_cidr_list")?;
-    if !oldest.is_empty() {
-        let blocks: Vec<_> = oldest.split(',').map(str::trim).collect();
+    role.copy_nonzero(&["secret_id_num_uses", "secret_id_bound_cidrs"]);
+    let legacy_cidrs: String = role.take("bound_cidr_list")?;
+    if !legacy_cidrs.is_empty() {
+        let blocks: Vec<_> = legacy_cidrs.split(',').map(str::trim).collect();
         role.set("secret_id_bound_cidrs", blocks);
     }
-    role.copy_set(&["bound_cidr_list_list=secret_id_bound_cidrs"]);
+    role.copy_nonzero(&["bound_cidr_list_list=secret_id_bound_cidrs"]);
     role.copy_durations(&["secret_id_ttl"])?;
     let prefix = match role.take::<String>("secret_id_prefix")?.as_str() {
-        "" | SHARED => SHARED,
-        LOCAL => LOCAL,
-        _ => return Err(Problem::new("its secret_id_prefix is not known")),
+        "" | SECRET_ID_PREFIX => SECRET_ID_PREFIX,
+        LOCAL_SECRET_ID_PREFIX => LOCAL_SECRET_ID_PREFIX,
+        _ => {
+            return Err(ConversionError::skipped(
+                "its secret_id_prefix is not known",
+            ));
+        }
     };
-    role.set("local_secret_ids", prefix == LOCAL);
+    role.set("local_secret_ids", prefix == LOCAL_SECRET_ID_PREFIX);
     let is_lower_case: bool = role.take("lower_case_role_name")?;
-    let hashed = if is_lower_case { name } else { spelling };
+    let hashed_name = if is_lower_case { name } else { original_name };
     let key: Secret = role.take("hmac_key")?;
     let signer = hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes());
-    let secret_ids = format!(
+    let secret_id_prefix = format!(
         "{prefix}{}/",
-        hex::encode(hmac::sign(&signer, hashed.as_bytes()))
+        hex::encode(hmac::sign(&signer, hashed_name.as_bytes()))
     );
-    let has_secret_ids = job.source.names(&secret_ids).next().is_some();
+    let has_secret_ids = job.source.names(&secret_id_prefix).next().is_some();
     let fields = role.finish()?;
-    let target = job
-        .run_once(async |cx: Cx<'_>| approle::role(cx, name, &fields, key, has_secret_ids).await)?;
-    Ok(Role { target, secret_ids })
+    let target = job.run_in_engine_uncached(async |cx: Cx<'_>| {
+        approle::role(cx, name, &fields, key, has_secret_ids).await
+    })?;
+    Ok(ConvertedAppRole {
+        target,
+        secret_id_prefix,
+    })
 }
 
-fn secret_ids(job: &Job<'_, '_>, role: &Role, salt: Option<&Text>) -> Result<(), Error> {
-    let index = if role.secret_ids.starts_with(LOCAL) {
+fn convert_secret_ids(
+    job: &MountJob<'_, '_>,
+    role: &ConvertedAppRole,
+    salt: Option<&ZeroizingVec>,
+) -> Result<(), ImportError> {
+    let index_prefix = if role.secret_id_prefix.starts_with(LOCAL_SECRET_ID_PREFIX) {
         "accessor_local/"
     } else {
         "accessor/"
@@ -135,49 +156,53 @@ fn secret_ids(job: &Job<'_, '_>, role: &Role, salt: Option<&Text>) -> Result<(),
                 &digest::SHA256,
                 &[salt.as_slice(), accessor.as_bytes()].concat(),
             );
-            job.source.has(&format!("{index}{}", hex::encode(hash)))
+            job.source
+                .contains(&format!("{index_prefix}{}", hex::encode(hash)))
         })
     };
-    let is_live = |it: &ImportedSecretId| {
-        (it.expires_ms == 0 || it.expires_ms > job.context.now_ms) && is_indexed(&it.accessor)
+    let is_live = |candidate: &ImportedSecretId| {
+        (candidate.expires_ms == 0 || candidate.expires_ms > job.context.now_ms)
+            && is_indexed(&candidate.accessor)
     };
-    for name in job.source.names(&role.secret_ids) {
-        let path = format!("{}{name}", role.secret_ids);
+    for name in job.source.names(&role.secret_id_prefix) {
+        let path = format!("{}{name}", role.secret_id_prefix);
         let Some(json) = job.source.get(&path)? else {
             continue;
         };
-        let parsed = secret_id(name, &json);
-        if parsed.as_ref().is_ok_and(|it| !is_live(it)) {
-            job.source.unneeded(&[path.as_str()]);
+        let parsed = parse_secret_id(name, &json);
+        if parsed.as_ref().is_ok_and(|candidate| !is_live(candidate)) {
+            job.source.mark_unneeded(&[path.as_str()]);
             continue;
         }
         job.attempt(&path, || {
-            job.used(&path);
+            job.mark_consumed(&path);
             let parsed = parsed?;
-            job.run_once(async |cx: Cx<'_>| approle::secret_id(cx, &role.target, parsed))
+            job.run_in_engine_uncached(async |cx: Cx<'_>| {
+                approle::secret_id(cx, &role.target, parsed)
+            })
         })?;
     }
     Ok(())
 }
 
-fn secret_id(name: &str, json: &[u8]) -> Result<ImportedSecretId, Problem> {
-    let mut entry = Object::parse(json)?;
-    let older_uses: u64 = entry.take("SecretIDNumUses")?;
+fn parse_secret_id(name: &str, json: &[u8]) -> Result<ImportedSecretId, ConversionError> {
+    let mut entry = JsonRecord::parse(json)?;
+    let legacy_uses: u64 = entry.take("SecretIDNumUses")?;
     let uses: u64 = entry.take("secret_id_num_uses")?;
     let secret_id = ImportedSecretId {
-        hmac: hex::decode(name).map_err(|_| Problem::new("its name is not an HMAC"))?,
+        hmac: hex::decode(name).map_err(|_| ConversionError::skipped("its name is not an HMAC"))?,
         accessor: entry.take("secret_id_accessor")?,
         cidr_list: entry.take("cidr_list")?,
         token_bound_cidrs: entry.take("token_cidr_list")?,
         metadata: entry.take("metadata")?,
-        num_uses: match (uses, older_uses) {
+        num_uses: match (uses, legacy_uses) {
             (0, uses) | (uses, 0) => uses,
-            _ => uses.min(older_uses),
+            _ => uses.min(legacy_uses),
         },
-        ttl: entry.seconds("secret_id_ttl")?,
-        created_ms: entry.ms("creation_time")?,
-        updated_ms: entry.ms("last_updated_time")?,
-        expires_ms: entry.ms("expiration_time")?,
+        ttl: entry.take_seconds("secret_id_ttl")?,
+        created_ms: entry.take_unix_ms("creation_time")?,
+        updated_ms: entry.take_unix_ms("last_updated_time")?,
+        expires_ms: entry.take_unix_ms("expiration_time")?,
     };
     entry.finish()?;
     Ok(secret_id)

@@ -1,24 +1,24 @@
 //! azure: `config` and `role/<name>`. Without `config` no role admits a login.
 
 use super::{
-    each_named, report_warnings,
-    settings::{drop_rotation, with_token_settings},
+    convert_each_lowercase_name, report_warnings,
+    settings::{drop_rotation_settings, parse_with_token_settings},
 };
 use crate::{
-    Error,
-    error::Problem,
-    job::Job,
-    source::object::{Object, is_zero},
+    ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::json_record::{JsonRecord, is_zero},
 };
 
-const TWINS: &[&str] = &["max_ttl", "num_uses", "period", "policies", "ttl"];
+const DEPRECATED_TOKEN_FIELDS: &[&str] = &["max_ttl", "num_uses", "period", "policies", "ttl"];
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.record("config", |json| config(job, json))?;
-    each_named(job, "role/", |name, json| {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_record("config", |json| convert_config(job, json))?;
+    convert_each_lowercase_name(job, "role/", |name, json| {
         let path = format!("role/{name}");
-        let mut role = with_token_settings(job, &path, json, TWINS)?;
-        role.copy_set(&[
+        let mut role = parse_with_token_settings(job, &path, json, DEPRECATED_TOKEN_FIELDS)?;
+        role.copy_nonzero(&[
             "bound_group_ids",
             "bound_locations",
             "bound_resource_groups",
@@ -26,26 +26,26 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
             "bound_service_principal_ids",
             "bound_subscription_ids",
         ]);
-        let response = job.write_once(&path, &role.finish()?)?;
+        let response = job.write_endpoint_uncached(&path, &role.finish()?)?;
         report_warnings(job, &path, &response);
         Ok(())
     })?;
     Ok(())
 }
 
-fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
-    let mut config = Object::parse(json)?;
-    drop_rotation(job, "config", &mut config);
+fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
+    let mut config = JsonRecord::parse(json)?;
+    drop_rotation_settings(job, "config", &mut config);
     if config
         .peek("new_client_secret")
-        .is_some_and(|new| !is_zero(new))
+        .is_some_and(|new_secret| !is_zero(new_secret))
     {
-        job.changed("config", "a rotation of client_secret was in progress, and the new secret is used; remove the old one in Entra ID");
+        job.report_change("config", "a rotation of client_secret was in progress, and the new secret is used; remove the old one in Entra ID");
     }
     if config.peek("client_secret").is_none_or(is_zero) {
-        job.changed("config", "without client_secret, bounds are checked against the client's token only; set use_server_credentials to ask Azure Resource Manager with the server's identity, as the source did");
+        job.report_change("config", "without client_secret, bounds are checked against the client's token only; set use_server_credentials to ask Azure Resource Manager with the server's identity, as the source did");
     }
-    config.copy_set(&[
+    config.copy_nonzero(&[
         "client_id",
         "client_secret",
         "environment",
@@ -63,5 +63,5 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
     ]);
     config.copy(&["max_retries"]);
     config.copy_durations(&["max_retry_delay", "retry_delay", "root_password_ttl"])?;
-    job.write("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.finish()?).map(drop)
 }

@@ -6,10 +6,13 @@ use serde::de::IgnoredAny;
 use strongroom_kit::Cx;
 use strongroom_methods::import;
 
-use super::{disable, each_named, optional, report_warnings, settings::with_token_settings};
-use crate::{Error, error::Problem, job::Job, source::object::Object};
+use super::{
+    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_warnings,
+    settings::parse_with_token_settings,
+};
+use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-const TWINS: &[&str] = &[
+const DEPRECATED_TOKEN_FIELDS: &[&str] = &[
     "BoundCIDRs=bound_cidrs",
     "MaxTTL=max_ttl",
     "Period=period",
@@ -17,20 +20,21 @@ const TWINS: &[&str] = &[
     "TTL=ttl",
 ];
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let has_config = optional(job, "config", |json| config(job, json))?;
-    let has_crls = each_named(job, "crls/", |name, json| crl(job, name, json))?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let has_config = convert_if_present(job, "config", |json| convert_config(job, json))?;
+    let has_crls =
+        convert_each_lowercase_name(job, "crls/", |name, json| convert_crl(job, name, json))?;
     if has_config && has_crls {
-        each_named(job, "cert/", |name, json| role(job, name, json))?;
+        convert_each_lowercase_name(job, "cert/", |name, json| convert_role(job, name, json))?;
     } else {
-        disable(job, "cert/");
+        report_as_disabled(job, "cert/");
     }
     Ok(())
 }
 
-fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
-    let mut config = Object::parse(json)?;
-    config.copy_set(&[
+fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
+    let mut config = JsonRecord::parse(json)?;
+    config.copy_nonzero(&[
         "disable_binding",
         "enable_identity_alias_metadata",
         "enable_metadata_on_failures",
@@ -40,22 +44,24 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
     if size != 0 {
         config.set("ocsp_cache_size", size.clamp(2, 100_000));
     }
-    job.write("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.finish()?).map(drop)
 }
 
-fn crl(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
-    let mut crl = Object::parse(json)?;
-    let url: String = crl.object("cdp")?.take("url")?;
+fn convert_crl(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), ConversionError> {
+    let mut crl = JsonRecord::parse(json)?;
+    let url: String = crl.take_object("cdp")?.take("url")?;
     let serials: BTreeMap<String, IgnoredAny> = crl.take("serials")?;
     crl.finish()?;
-    job.run_once(async |cx: Cx<'_>| import::cert_crl(cx, name, url, serials.into_keys().collect()))
+    job.run_in_engine_uncached(async |cx: Cx<'_>| {
+        import::cert_crl(cx, name, url, serials.into_keys().collect())
+    })
 }
 
-fn role(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
+fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), ConversionError> {
     let subject = format!("cert/{name}");
-    let mut role = with_token_settings(job, &subject, json, TWINS)?;
+    let mut role = parse_with_token_settings(job, &subject, json, DEPRECATED_TOKEN_FIELDS)?;
     role.ignore(&["Name"]);
-    role.copy_set(&[
+    role.copy_nonzero(&[
         "AllowedCommonNames=allowed_common_names",
         "AllowedDNSSANs=allowed_dns_sans",
         "AllowedEmailSANs=allowed_email_sans",
@@ -75,7 +81,7 @@ fn role(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
     ]);
     role.copy(&["OcspMaxRetries=ocsp_max_retries"]);
     role.copy_durations(&["OcspThisUpdateMaxAge=ocsp_this_update_max_age"])?;
-    let response = job.write_once(&format!("certs/{name}"), &role.finish()?)?;
+    let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.finish()?)?;
     report_warnings(job, &subject, &response);
     Ok(())
 }

@@ -3,36 +3,38 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Cx, Fields};
+use strongroom_kit::{Cx, RequestFields};
 use strongroom_methods::import;
 
 use super::{
-    disable, each_named, optional, report_warnings,
-    settings::{copy_flag, copy_metadata_choice, drop_rotation, with_token_settings},
+    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_warnings,
+    settings::{
+        copy_flag, copy_metadata_choice, drop_rotation_settings, parse_with_token_settings,
+    },
 };
-use crate::{Error, error::Problem, job::Job, source::object::Object};
+use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    if optional(job, "config", |json| config(job, json))? {
-        each_named(job, "role/", |name, json| role(job, name, json))?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    if convert_if_present(job, "config", |json| convert_config(job, json))? {
+        convert_each_lowercase_name(job, "role/", |name, json| convert_role(job, name, json))?;
     } else {
-        disable(job, "role/");
+        report_as_disabled(job, "role/");
     }
     Ok(())
 }
 
-fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
-    let mut config = Object::parse(json)?;
-    drop_rotation(job, "config", &mut config);
+fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
+    let mut config = JsonRecord::parse(json)?;
+    drop_rotation_settings(job, "config", &mut config);
     // It has no effect in the source either.
     config.ignore(&["google_certs_endpoint"]);
-    config.copy_set(&["gce_alias", "iam_alias"]);
+    config.copy_nonzero(&["gce_alias", "iam_alias"]);
     copy_metadata_choice(&mut config, "gce")?;
     copy_metadata_choice(&mut config, "iam")?;
-    if let Some(mut key) = config.optional::<Map<String, Value>>("credentials")? {
+    if let Some(mut key) = config.take_optional::<Map<String, Value>>("credentials")? {
         // The source keeps only some fields of the key file.
         key.entry("type").or_insert("service_account".into());
-        let key = Fields::from(key);
+        let key = RequestFields::from(key);
         config.set("credentials", serde_json::to_string(&*key)?);
     }
     let mut endpoints = Map::new();
@@ -45,12 +47,12 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
     if !endpoints.is_empty() {
         config.set("custom_endpoint", endpoints);
     }
-    job.write("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.finish()?).map(drop)
 }
 
-fn role(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
+fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), ConversionError> {
     let subject = format!("role/{name}");
-    let mut role = with_token_settings(
+    let mut role = parse_with_token_settings(
         job,
         &subject,
         json,
@@ -61,19 +63,19 @@ fn role(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
         copy_flag(&mut role, "allow_gce_inference", false)?;
     }
     // Old versions stored one value, which applies unless the list is set.
-    for (older, field) in [
+    for (legacy_field, field) in [
         ("bound_instance_group", "bound_instance_groups"),
         ("bound_region", "bound_regions"),
         ("bound_zone", "bound_zones"),
         ("project_id", "bound_projects"),
     ] {
-        let value: String = role.take(older)?;
+        let value: String = role.take(legacy_field)?;
         if !value.is_empty() {
             role.set(field, vec![value]);
         }
-        role.copy_set(&[field]);
+        role.copy_nonzero(&[field]);
     }
-    role.copy_set(&[
+    role.copy_nonzero(&[
         "add_group_aliases",
         "allow_gce_inference",
         "bound_service_accounts",
@@ -86,8 +88,9 @@ fn role(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
         role.set("bound_labels", labels.collect::<Vec<_>>());
     }
     let fields = role.finish()?;
-    let response =
-        job.run_once(async |cx: Cx<'_>| import::gcp_role(cx, name, &fields, role_id).await)?;
+    let response = job.run_in_engine_uncached(async |cx: Cx<'_>| {
+        import::gcp_role(cx, name, &fields, role_id).await
+    })?;
     report_warnings(job, &subject, &response);
     Ok(())
 }

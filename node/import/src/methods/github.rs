@@ -3,37 +3,38 @@
 use strongroom_kit::{Cx, case::Case as _};
 use strongroom_methods::import;
 
-use super::{disable, each_named, settings::with_token_settings};
-use crate::{Error, job::Job, source::object::Object};
+use super::{convert_each_lowercase_name, report_as_disabled, settings::parse_with_token_settings};
+use crate::{ImportError, job::MountJob, source::json_record::JsonRecord};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut has_mappings = true;
     for kind in ["teams", "users"] {
-        has_mappings &= each_named(job, &format!("struct/map/{kind}/"), |name, json| {
-            let mut mapping = Object::parse(json)?;
-            let key: String = mapping.take("key")?;
-            let name = if key.fold_case() == name {
-                key.as_str()
-            } else {
-                name
-            };
-            // The source stores whatever a request contains, and uses only `value`.
-            let mut request = Object::default();
-            request.set("value", mapping.take::<String>("value")?);
-            job.write_once(&format!("map/{kind}/{name}"), &request.finish()?)
-                .map(drop)
-        })?;
+        has_mappings &=
+            convert_each_lowercase_name(job, &format!("struct/map/{kind}/"), |name, json| {
+                let mut mapping = JsonRecord::parse(json)?;
+                let key: String = mapping.take("key")?;
+                let name = if key.fold_case() == name {
+                    key.as_str()
+                } else {
+                    name
+                };
+                // The source stores whatever a request contains, and uses only `value`.
+                let mut request = JsonRecord::default();
+                request.set("value", mapping.take::<String>("value")?);
+                job.write_endpoint_uncached(&format!("map/{kind}/{name}"), &request.finish()?)
+                    .map(drop)
+            })?;
     }
     // A missing mapping may have had a policy that denies.
     if !has_mappings {
-        disable(job, "config");
+        report_as_disabled(job, "config");
         return Ok(());
     }
-    job.record("config", |json| {
-        let mut config = with_token_settings(job, "config", json, &["max_ttl", "ttl"])?;
-        config.copy_set(&["base_url", "organization", "organization_id"]);
+    job.convert_record("config", |json| {
+        let mut config = parse_with_token_settings(job, "config", json, &["max_ttl", "ttl"])?;
+        config.copy_nonzero(&["base_url", "organization", "organization_id"]);
         let fields = config.finish()?;
-        job.run(async |cx: Cx<'_>| import::github_config(cx, &fields))
+        job.run_in_engine(async |cx: Cx<'_>| import::github_config(cx, &fields))
     })?;
     Ok(())
 }

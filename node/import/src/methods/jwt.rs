@@ -5,17 +5,17 @@ use strongroom_kit::Cx;
 use strongroom_methods::import;
 
 use super::{
-    each_named,
-    settings::{copy_flag, with_token_settings},
+    convert_each_lowercase_name,
+    settings::{copy_flag, parse_with_token_settings},
 };
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::Job,
-    source::{object::Object, time},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::{json_record::JsonRecord, time},
 };
 
-const TWINS: &[&str] = &[
+const DEPRECATED_TOKEN_FIELDS: &[&str] = &[
     "bound_cidrs",
     "max_ttl",
     "num_uses",
@@ -24,23 +24,23 @@ const TWINS: &[&str] = &[
     "ttl",
 ];
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.record("config", |json| config(job, json))?;
-    each_named(job, "role/", |name, json| {
-        role(job, &format!("role/{name}"), json)
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_record("config", |json| convert_config(job, json))?;
+    convert_each_lowercase_name(job, "role/", |name, json| {
+        convert_role(job, &format!("role/{name}"), json)
     })?;
-    job.leave_out(
+    job.report_remaining(
         "cel/",
-        Effect::NotImported,
+        FindingEffect::NotImported,
         "CEL roles are not supported; create a role with bound_claims",
     );
     Ok(())
 }
 
-fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
-    let mut config = Object::parse(json)?;
+fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
+    let mut config = JsonRecord::parse(json)?;
     copy_flag(&mut config, "namespace_in_state", false)?;
-    config.copy_set(&[
+    config.copy_nonzero(&[
         "bound_issuer",
         "default_role",
         "jwks_ca_pem",
@@ -59,20 +59,20 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
         "unsupported_critical_cert_extensions",
     ]);
     let fields = config.finish()?;
-    job.run(async |cx: Cx<'_>| import::jwt_config(cx, &fields).await)
+    job.run_in_engine(async |cx: Cx<'_>| import::jwt_config(cx, &fields).await)
 }
 
-fn role(job: &Job<'_, '_>, path: &str, json: &[u8]) -> Result<(), Problem> {
-    let mut role = with_token_settings(job, path, json, TWINS)?;
+fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), ConversionError> {
+    let mut role = parse_with_token_settings(job, path, json, DEPRECATED_TOKEN_FIELDS)?;
     // Roles that are older than OIDC logins have no type.
     role.set("role_type", "jwt");
     if role.peek("callback_mode").and_then(Value::as_str) == Some("direct") {
         role.ignore(&["callback_mode"]);
-        job.changed(path, "callback_mode direct is not supported and becomes client; add the client's address to allowed_redirect_uris");
+        job.report_change(path, "callback_mode direct is not supported and becomes client; add the client's address to allowed_redirect_uris");
     }
     // The provider's interval applies, and only the mode `direct` asks for confirmation.
     role.ignore(&["oidc_disable_confirmation", "poll_interval"]);
-    role.copy_set(&[
+    role.copy_nonzero(&[
         "allowed_redirect_uris",
         "bound_audiences",
         "bound_claims",
@@ -95,8 +95,9 @@ fn role(job: &Job<'_, '_>, path: &str, json: &[u8]) -> Result<(), Problem> {
         "not_before_leeway",
     ] {
         let leeway: i64 = role.take(field)?;
-        let seconds = i64::try_from(time::seconds(leeway.unsigned_abs())).unwrap_or(i64::MAX);
+        let seconds =
+            i64::try_from(time::nanos_to_seconds(leeway.unsigned_abs())).unwrap_or(i64::MAX);
         role.set(field, seconds * leeway.signum());
     }
-    job.write_once(path, &role.finish()?).map(drop)
+    job.write_endpoint_uncached(path, &role.finish()?).map(drop)
 }

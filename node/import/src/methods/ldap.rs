@@ -5,62 +5,65 @@ use strongroom_kit::Cx;
 use strongroom_methods::import;
 
 use super::{
-    disable, optional,
-    settings::{copy_flag, drop_rotation, with_token_settings},
+    convert_if_present, report_as_disabled,
+    settings::{copy_flag, drop_rotation_settings, parse_with_token_settings},
 };
-use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+use crate::{
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    source::json_record::JsonRecord,
+};
 
 /// A name that never resolves (RFC 6761). The default would be a directory on the server's own machine.
-const NO_DIRECTORY: &str = "ldaps://not-imported.invalid";
+const UNRESOLVABLE_URL: &str = "ldaps://not-imported.invalid";
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let has_groups = job.each("group/", |name, json| {
-        let mut group = Object::parse(json)?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let has_groups = job.convert_each("group/", |name, json| {
+        let mut group = JsonRecord::parse(json)?;
         let policies: Vec<String> = group.take("Policies")?;
         group.finish()?;
-        job.run_once(async |cx: Cx<'_>| import::ldap_group(cx, name, policies))
+        job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_group(cx, name, policies))
     })?;
-    let has_users = job.each("user/", |name, json| {
-        let mut user = Object::parse(json)?;
+    let has_users = job.convert_each("user/", |name, json| {
+        let mut user = JsonRecord::parse(json)?;
         let groups: Vec<String> = user.take("Groups")?;
         let policies: Vec<String> = user.take("Policies")?;
         user.finish()?;
-        job.run_once(async |cx: Cx<'_>| import::ldap_user(cx, name, groups, policies))
+        job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_user(cx, name, groups, policies))
     })?;
     // A missing mapping may have had a policy that denies.
     if !(has_groups && has_users) {
-        disable(job, "config");
-    } else if optional(job, "config", |json| config(job, json))? {
+        report_as_disabled(job, "config");
+    } else if convert_if_present(job, "config", |json| convert_config(job, json))? {
         return Ok(());
     } else {
-        job.note(
-            Effect::Disabled,
+        job.add_finding(
+            FindingEffect::Disabled,
             "login",
             "every login fails until you write the configuration",
         );
     }
     job.attempt("config", || {
-        let mut closed = Object::default();
-        closed.set("url", NO_DIRECTORY);
-        job.write("config", &closed.finish()?)
+        let mut placeholder_config = JsonRecord::default();
+        placeholder_config.set("url", UNRESOLVABLE_URL);
+        job.write_endpoint("config", &placeholder_config.finish()?)
     })?;
     Ok(())
 }
 
-fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
-    let mut config = with_token_settings(job, "config", json, &[])?;
-    drop_rotation(job, "config", &mut config);
+fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
+    let mut config = parse_with_token_settings(job, "config", json, &[])?;
+    drop_rotation_settings(job, "config", &mut config);
     copy_flag(&mut config, "CaseSensitiveNames=case_sensitive_names", true)?;
     copy_flag(&mut config, "use_pre111_group_cn_behavior", true)?;
     if config.peek("schema").and_then(Value::as_str) == Some("racf") {
         config.ignore(&["schema"]);
-        job.changed(
+        job.report_change(
             "config",
             "the schema racf is not supported; logins work, but do not call config/rotate-root",
         );
     }
     config.copy(&["deny_null_bind", "groupattr", "groupfilter", "url"]);
-    config.copy_set(&[
+    config.copy_nonzero(&[
         "ClientTLSCert=client_tls_cert",
         "ClientTLSKey=client_tls_key",
         "EnableSamaccountnameLogin=enable_samaccountname_login",
@@ -88,5 +91,5 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
         "userfilter",
         "username_as_alias",
     ]);
-    job.write("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.finish()?).map(drop)
 }

@@ -16,11 +16,11 @@ mod settings;
 mod tests;
 mod userpass;
 
-use strongroom_kit::Answer;
+use strongroom_kit::Response;
 
-use crate::{Effect, Error, error::Problem, job::Job};
+use crate::{FindingEffect, ImportError, error::ConversionError, job::MountJob};
 
-pub(crate) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     match job.mount.target.kind.as_str() {
         "approle" => approle::convert(job),
         "aws" => aws::convert(job),
@@ -33,54 +33,60 @@ pub(crate) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
         "ldap" => ldap::convert(job),
         "userpass" => userpass::convert(job),
         _ => {
-            job.leave_out("", Effect::NotImported, "this auth method is not supported");
+            job.report_remaining(
+                "",
+                FindingEffect::NotImported,
+                "this auth method is not supported",
+            );
             Ok(())
         }
     }
 }
 
 /// Converts the record at `path`. Returns whether that succeeded or there is none.
-fn optional(
-    job: &Job<'_, '_>,
+fn convert_if_present(
+    job: &MountJob<'_, '_>,
     path: &str,
-    work: impl FnOnce(&[u8]) -> Result<(), Problem>,
-) -> Result<bool, Error> {
-    Ok(job.record(path, work)?.is_some() || !job.source.has(path))
+    work: impl FnOnce(&[u8]) -> Result<(), ConversionError>,
+) -> Result<bool, ImportError> {
+    Ok(job.convert_record(path, work)?.is_some() || !job.source.contains(path))
 }
 
-/// As [`Job::each`], for objects that both servers look up in lower case.
-fn each_named(
-    job: &Job<'_, '_>,
+/// As [`MountJob::convert_each`], for objects that both servers look up in lower case.
+fn convert_each_lowercase_name(
+    job: &MountJob<'_, '_>,
     prefix: &str,
-    mut work: impl FnMut(&str, &[u8]) -> Result<(), Problem>,
-) -> Result<bool, Error> {
-    job.each(prefix, |name, value| {
+    mut work: impl FnMut(&str, &[u8]) -> Result<(), ConversionError>,
+) -> Result<bool, ImportError> {
+    job.convert_each(prefix, |name, value| {
         check_name(name)?;
         work(name, value)
     })
 }
 
 /// A name in upper case would replace another object, and one with a slash would reach another endpoint.
-fn check_name(name: &str) -> Result<(), Problem> {
+fn check_name(name: &str) -> Result<(), ConversionError> {
     if name.contains('/') || name.contains(char::is_uppercase) {
-        return Err(Problem::new("its name is not valid in Strongroom"));
+        return Err(ConversionError::skipped(
+            "its name is not valid in Strongroom",
+        ));
     }
     Ok(())
 }
 
 /// Leaves out the records below `prefix`, because a restriction on them is missing.
-fn disable(job: &Job<'_, '_>, prefix: &str) {
+fn report_as_disabled(job: &MountJob<'_, '_>, prefix: &str) {
     let reason = "it is left out, because a record of this mount that restricts logins was not imported; correct that record in the source and repeat the import";
-    job.leave_out(prefix, Effect::Disabled, reason);
+    job.report_remaining(prefix, FindingEffect::Disabled, reason);
 }
 
 /// Reports the warnings about a role that say that logins fail.
-fn report_warnings(job: &Job<'_, '_>, subject: &str, response: &Answer) {
+fn report_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
     for warning in &response.warnings {
         if warning.contains("rejects every login") {
-            job.note(Effect::Disabled, subject, warning.as_str());
+            job.add_finding(FindingEffect::Disabled, subject, warning.as_str());
         } else if warning.contains("logins fail") {
-            job.changed(subject, warning.as_str());
+            job.report_change(subject, warning.as_str());
         }
     }
 }

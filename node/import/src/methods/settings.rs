@@ -3,34 +3,39 @@
 use serde_json::{Map, Value};
 
 use crate::{
-    error::Problem,
-    job::Job,
-    source::object::{Object, is_zero},
+    error::ConversionError,
+    job::MountJob,
+    source::json_record::{JsonRecord, is_zero},
 };
 
-const NANOSECONDS: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Parses a record and moves its `token_*` fields to the request.
 ///
-/// `twins` are their deprecated names, as in [`Object`]. A twin applies if its `token_*` field is not set, and is returned by reads.
-pub(super) fn with_token_settings(
-    job: &Job<'_, '_>,
+/// `twins` are their deprecated names, as in [`JsonRecord`]. A twin applies if its `token_*` field is not set, and is returned by reads.
+pub(super) fn parse_with_token_settings(
+    job: &MountJob<'_, '_>,
     subject: &str,
     json: &[u8],
-    twins: &[&str],
-) -> Result<Object, Problem> {
+    deprecated_fields: &[&str],
+) -> Result<JsonRecord, ConversionError> {
     let mut stored: Map<String, Value> = serde_json::from_slice(json)?;
-    let mut used = Vec::new();
-    for &twin in twins {
-        let (name, field) = twin.split_once('=').unwrap_or((twin, twin));
-        if let Some(old) = stored.remove(name).filter(|old| !is_zero(old)) {
-            let new = stored
+    let mut used_deprecated_fields = Vec::new();
+    for &deprecated_field in deprecated_fields {
+        let (name, field) = deprecated_field
+            .split_once('=')
+            .unwrap_or((deprecated_field, deprecated_field));
+        if let Some(deprecated_value) = stored
+            .remove(name)
+            .filter(|deprecated_value| !is_zero(deprecated_value))
+        {
+            let token_value = stored
                 .entry(format!("token_{field}"))
                 .or_insert(Value::Null);
-            if is_zero(new) {
-                *new = old;
+            if is_zero(token_value) {
+                *token_value = deprecated_value;
             }
-            used.push(field);
+            used_deprecated_fields.push(field);
         }
     }
     // The source caps both at login. Here the endpoints refuse them.
@@ -38,23 +43,23 @@ pub(super) fn with_token_settings(
     let mut limits = vec![("token_ttl", max_ttl.unwrap_or(0), "token_max_ttl")];
     let mount = &job.mount.target;
     if matches!(mount.kind.as_str(), "jwt" | "oidc" | "kubernetes") {
-        let limit = mount.config.max_lease_ttl.saturating_mul(NANOSECONDS);
+        let limit = mount.config.max_lease_ttl.saturating_mul(NANOS_PER_SECOND);
         limits.push(("token_period", limit, "the mount's max_lease_ttl"));
     }
-    for (field, limit, what) in limits {
+    for (field, limit, limit_name) in limits {
         if let Some(value) = stored.get_mut(field)
             && limit != 0
             && value.as_u64().is_some_and(|value| value > limit)
         {
             *value = limit.into();
-            job.changed(
+            job.report_change(
                 subject,
-                format!("{field} is lowered to {what}, which capped it before"),
+                format!("{field} is lowered to {limit_name}, which capped it before"),
             );
         }
     }
-    let mut object = Object::from(stored);
-    for field in used {
+    let mut object = JsonRecord::from(stored);
+    for field in used_deprecated_fields {
         let entry = format!("token_{field}={field}");
         if matches!(field, "max_ttl" | "period" | "ttl") {
             object.copy_durations(&[entry.as_str()])?;
@@ -67,11 +72,15 @@ pub(super) fn with_token_settings(
 }
 
 /// Drops the schedule on which Vault Enterprise rotates the mount's own credentials.
-pub(super) fn drop_rotation(job: &Job<'_, '_>, subject: &str, config: &mut Object) {
+pub(super) fn drop_rotation_settings(
+    job: &MountJob<'_, '_>,
+    subject: &str,
+    config: &mut JsonRecord,
+) {
     let schedule = ["rotation_period", "rotation_policy", "rotation_schedule"];
     let mut values = schedule.iter().filter_map(|name| config.peek(name));
     if values.any(|value| !is_zero(value)) {
-        job.changed(subject, "the mount's credentials are not rotated automatically; schedule their rotation yourself");
+        job.report_change(subject, "the mount's credentials are not rotated automatically; schedule their rotation yourself");
     }
     config.ignore(&schedule);
     // `identity_token_ttl` means nothing without an audience, which is refused.
@@ -83,18 +92,25 @@ pub(super) fn drop_rotation(job: &Job<'_, '_>, subject: &str, config: &mut Objec
 }
 
 /// Moves the choice of alias metadata of `aws` and `gcp` to the request. `null` is the default, and an empty list is none.
-pub(super) fn copy_metadata_choice(config: &mut Object, kind: &str) -> Result<(), Problem> {
-    let mut handler = config.object(&format!("{kind}_auth_metadata_handler"))?;
-    if let Some(chosen) = handler.optional::<Vec<String>>("auth_metadata")? {
-        config.set(&format!("{kind}_metadata"), chosen);
+pub(super) fn copy_metadata_choice(
+    config: &mut JsonRecord,
+    kind: &str,
+) -> Result<(), ConversionError> {
+    let mut handler = config.take_object(&format!("{kind}_auth_metadata_handler"))?;
+    if let Some(metadata_fields) = handler.take_optional::<Vec<String>>("auth_metadata")? {
+        config.set(&format!("{kind}_metadata"), metadata_fields);
     }
     handler.finish().map(drop)
 }
 
 /// Moves a flag to the request. If old versions did not store it, it is `absent`.
-pub(super) fn copy_flag(object: &mut Object, entry: &str, absent: bool) -> Result<(), Problem> {
+pub(super) fn copy_flag(
+    object: &mut JsonRecord,
+    entry: &str,
+    default: bool,
+) -> Result<(), ConversionError> {
     let (name, field) = entry.split_once('=').unwrap_or((entry, entry));
-    let flag = object.optional::<bool>(name)?.unwrap_or(absent);
+    let flag = object.take_optional::<bool>(name)?.unwrap_or(default);
     object.set(field, flag);
     Ok(())
 }

@@ -3,16 +3,17 @@
 use serde_json::{Value, json};
 use strongroom_api::mounts::Mount;
 use strongroom_kit::{
-    Cx, Fields,
+    Cx,
     Operation::{List, Read, Write},
+    RequestFields,
 };
 
 use crate::{
-    Effect, Product,
-    testing::{Converted, NOW_MS, convert_mount, source},
+    FindingEffect, SourceProduct,
+    testing::{ConvertedTestMount, NOW_MS, convert_mount, source_snapshot},
 };
 
-fn converted(kind: &str, records: &[(&str, Value)]) -> Converted {
+fn converted(kind: &str, records: &[(&str, Value)]) -> ConvertedTestMount {
     let records = records.iter().map(|(path, value)| {
         let text = value
             .as_str()
@@ -21,16 +22,16 @@ fn converted(kind: &str, records: &[(&str, Value)]) -> Converted {
     });
     let mount = Mount::new(&format!("auth/{kind}/"), kind, "");
     let done = convert_mount(
-        &source(Product::Vault, records),
+        &source_snapshot(SourceProduct::Vault, records),
         mount,
         Vec::new(),
         super::convert,
     );
-    assert!(done.open.is_empty(), "{:?}", done.open);
+    assert!(done.pending_paths.is_empty(), "{:?}", done.pending_paths);
     done
 }
 
-fn subjects(done: &Converted, effect: Effect) -> Vec<&str> {
+fn subjects(done: &ConvertedTestMount, effect: FindingEffect) -> Vec<&str> {
     let findings = done.findings.iter().filter(|it| it.effect == effect);
     findings.map(|it| it.subject.as_str()).collect()
 }
@@ -38,7 +39,7 @@ fn subjects(done: &Converted, effect: Effect) -> Vec<&str> {
 const ACCESSOR: &str = "86df2b80-281b-fe03-2e06-da75d8520e46";
 
 /// A role with the secret ID `custom`, which expires an hour after the import, and with one whose accessor is not in the index.
-fn approle() -> Converted {
+fn approle() -> ConvertedTestMount {
     let folder = "secret_id/789121734bb8c302131fac913f66e0e08f16dd08f867c1dd6eda6cb9c421a254";
     let live = format!("{folder}/73cd0b667c8c80fc4e572fc80b4d52004feb9947ca8544171e2ce3f79db2d737");
     let destroyed =
@@ -77,7 +78,7 @@ fn a_secret_id_keeps_its_accessor_and_uses() {
     let listed = mount.data(List, "role/app/secret-id", "{}").unwrap();
     assert_eq!(listed["keys"], json!([ACCESSOR]));
     let log_in = || {
-        mount.ask(
+        mount.run_blocking(
             Write,
             "login",
             json!({"role_id": "id", "secret_id": "custom"}),
@@ -90,20 +91,22 @@ fn a_secret_id_keeps_its_accessor_and_uses() {
     log_in().unwrap();
     assert!(log_in().is_err());
     // The role, its name, and the mark for strict logins.
-    assert_eq!(mount.data.all().len(), 3);
+    assert_eq!(mount.data.paths().len(), 3);
 }
 
 #[test]
 fn an_expired_secret_id_leaves_nothing() {
     let mut mount = approle().mount;
-    assert_eq!(mount.data.all().len(), 7);
+    assert_eq!(mount.data.paths().len(), 7);
     mount.now_ms = NOW_MS + 2 * 3_600_000;
     let table = strongroom_methods::table("approle").unwrap();
-    let fields = Fields::default();
-    let work = mount.within(&fields, async |cx: Cx<'_>| table.work(cx).await);
+    let fields = RequestFields::default();
+    let work = mount.with_transaction(&fields, async |cx: Cx<'_>| {
+        table.run_periodic_task(cx).await
+    });
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.unwrap().block_on(work).unwrap();
-    assert_eq!(mount.data.all().len(), 3);
+    assert_eq!(mount.data.paths().len(), 3);
 }
 
 #[test]
@@ -125,7 +128,7 @@ fn a_costly_password_hash_disables_its_user() {
     // `$2a$31$…`
     let hash = "JDJhJDMxJHJad0xRYlVFSkFzb2RHak5EdU5FZ09Cd1cxTU5GTTJXdVlycndqdFE5N00zSm14UUVka2Ey";
     let done = converted("userpass", &[("user/bob", json!({"PasswordHash": hash}))]);
-    assert_eq!(subjects(&done, Effect::Disabled), ["user/bob"]);
+    assert_eq!(subjects(&done, FindingEffect::Disabled), ["user/bob"]);
     done.mount.data(Read, "users/bob", "{}").unwrap();
 }
 
@@ -150,8 +153,8 @@ fn a_missing_restriction_disables_the_mount() {
         ("ldap", "group/a", "config"),
     ] {
         let done = converted(kind, &[(broken, json!("{")), (guarded, json!({}))]);
-        assert_eq!(subjects(&done, Effect::NotImported), [broken]);
-        assert_eq!(subjects(&done, Effect::Disabled), [guarded]);
+        assert_eq!(subjects(&done, FindingEffect::NotImported), [broken]);
+        assert_eq!(subjects(&done, FindingEffect::Disabled), [guarded]);
     }
 }
 
@@ -190,7 +193,10 @@ fn no_other_system_is_called() {
         ("oidc", "config", json!({"oidc_discovery_url": url})),
     ] {
         let done = converted(kind, &[(path, record)]);
-        assert!(subjects(&done, Effect::NotImported).is_empty(), "{kind}");
-        assert!(!done.mount.data.all().is_empty(), "{kind}");
+        assert!(
+            subjects(&done, FindingEffect::NotImported).is_empty(),
+            "{kind}"
+        );
+        assert!(!done.mount.data.paths().is_empty(), "{kind}");
     }
 }

@@ -7,56 +7,56 @@ use flate2::bufread::MultiGzDecoder;
 use serde_json::Value;
 
 use super::{
-    errors::{damaged, unreadable},
-    state::{self, State},
+    errors::{damaged_snapshot, from_read_error},
+    state::{self, SpooledState},
 };
-use crate::Error;
+use crate::ImportError;
 
-pub(super) const META: &str = "meta.json";
-pub(super) const STATE: &str = "state.bin";
-pub(super) const SUMS: &str = "SHA256SUMS";
-pub(super) const SEALED_SUMS: &str = "SHA256SUMS.sealed";
+pub(super) const META_FILE: &str = "meta.json";
+pub(super) const STATE_FILE: &str = "state.bin";
+pub(super) const CHECKSUMS_FILE: &str = "SHA256SUMS";
+pub(super) const SEALED_CHECKSUMS_FILE: &str = "SHA256SUMS.sealed";
 /// What Vault and OpenBao call every snapshot. Consul and Nomad use the same container with other IDs.
 const SNAPSHOT_ID: &str = "bolt-snapshot";
 /// The first byte of a gzip file.
-const GZIP: u8 = 0x1f;
+const GZIP_MAGIC_BYTE: u8 = 0x1f;
 /// Bytes of a member other than `state.bin`.
-const MAX_SMALL: u64 = 1 << 20;
-const BUFFER: usize = 256 << 10;
+const MAX_METADATA_BYTES: u64 = 1 << 20;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// A file whose checksums match.
-pub(super) struct Archive {
-    pub(super) state: State,
-    pub(super) sealed_sums: Vec<u8>,
+pub(super) struct SourceArchive {
+    pub(super) state: SpooledState,
+    pub(super) sealed_checksums: Vec<u8>,
     /// Of the whole file.
     pub(super) sha256: String,
     /// The lines that `SHA256SUMS` must have.
-    sums: [String; 2],
+    checksum_lines: [String; 2],
 }
 
-impl Archive {
+impl SourceArchive {
     /// Whether `text` lists exactly the checksums of the members. Their order varies.
-    pub(super) fn has_sums(&self, text: &[u8]) -> bool {
+    pub(super) fn matches_checksums(&self, text: &[u8]) -> bool {
         let lines: Vec<_> = str::from_utf8(text).unwrap_or_default().lines().collect();
-        let mut sums = self.sums.iter();
-        lines.len() == self.sums.len() && sums.all(|sum| lines.contains(&sum.as_str()))
+        let mut sums = self.checksum_lines.iter();
+        lines.len() == self.checksum_lines.len() && sums.all(|sum| lines.contains(&sum.as_str()))
     }
 }
 
 /// Hashes and counts what is read through it.
-struct Hashed<'p, R> {
+struct ProgressHashReader<'p, R> {
     inner: R,
     hash: Context,
-    count: u64,
+    bytes_read: u64,
     progress: &'p mut dyn FnMut(u64),
 }
 
-impl<'p, R> Hashed<'p, R> {
+impl<'p, R> ProgressHashReader<'p, R> {
     fn new(inner: R, progress: &'p mut dyn FnMut(u64)) -> Self {
         Self {
             inner,
             hash: Context::new(&SHA256),
-            count: 0,
+            bytes_read: 0,
             progress,
         }
     }
@@ -66,31 +66,37 @@ impl<'p, R> Hashed<'p, R> {
     }
 }
 
-impl<R: Read> Read for Hashed<'_, R> {
+impl<R: Read> Read for ProgressHashReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.inner.read(buffer)?;
         self.hash.update(buffer.get(..len).unwrap_or_default());
-        self.count += len as u64;
-        (self.progress)(self.count);
+        self.bytes_read += len as u64;
+        (self.progress)(self.bytes_read);
         Ok(len)
     }
 }
 
-pub(super) fn read(file: &mut dyn Read, progress: &mut dyn FnMut(u64)) -> Result<Archive, Error> {
-    let mut file = BufReader::with_capacity(BUFFER, Hashed::new(file, progress));
-    if file.fill_buf().map_err(unreadable)?.first() != Some(&GZIP) {
-        return Err(no_snapshot("it is not a gzip file"));
+pub(super) fn read(
+    file: &mut dyn Read,
+    progress: &mut dyn FnMut(u64),
+) -> Result<SourceArchive, ImportError> {
+    let mut file =
+        BufReader::with_capacity(READ_BUFFER_BYTES, ProgressHashReader::new(file, progress));
+    if file.fill_buf().map_err(from_read_error)?.first() != Some(&GZIP_MAGIC_BYTE) {
+        return Err(not_a_snapshot("it is not a gzip file"));
     }
     let mut tar = MultiGzDecoder::new(file);
-    let archive = members(&mut tar);
-    if !matches!(archive, Err(Error::Io(_))) {
+    let archive = read_members(&mut tar);
+    if !matches!(archive, Err(ImportError::Io(_))) {
         // Verifies the gzip trailer. Damage explains any other error, so it is reported first.
-        let is_padding = is_only_zeros(&mut tar).map_err(unreadable)?;
+        let is_padding = is_only_zeros(&mut tar).map_err(from_read_error)?;
         if archive.is_ok() && !is_padding {
-            return Err(damaged("another snapshot or other data was appended to it"));
+            return Err(damaged_snapshot(
+                "another snapshot or other data was appended to it",
+            ));
         }
     }
-    Ok(Archive {
+    Ok(SourceArchive {
         sha256: tar.into_inner().into_inner().finish(),
         ..archive?
     })
@@ -110,63 +116,68 @@ fn is_only_zeros(rest: &mut dyn Read) -> io::Result<bool> {
     }
 }
 
-fn members(tar: &mut dyn Read) -> Result<Archive, Error> {
+fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
     let mut tar = tar::Archive::new(tar);
     // Raw, because extension headers would be read into memory whatever their size.
-    let mut members = tar.entries().map_err(unreadable)?.raw(true);
+    let mut members = tar.entries().map_err(from_read_error)?.raw(true);
 
     let first = members.next().and_then(Result::ok);
-    let first = first.filter(|member| *member.path_bytes() == *META.as_bytes());
-    let meta = small(first.ok_or_else(|| no_snapshot("it does not start with meta.json"))?)?;
-    require_known(&meta)?;
+    let first = first.filter(|member| *member.path_bytes() == *META_FILE.as_bytes());
+    let meta = read_metadata_member(
+        first.ok_or_else(|| not_a_snapshot("it does not start with meta.json"))?,
+    )?;
+    require_supported_meta(&meta)?;
 
-    let mut next = |name: &str| match members.next().transpose().map_err(unreadable)? {
+    let mut next_member = |name: &str| match members.next().transpose().map_err(from_read_error)? {
         Some(member) if *member.path_bytes() == *name.as_bytes() => Ok(member),
         Some(member) if member.header().entry_type().is_pax_local_extensions() => {
-            Err(Error::Unsupported(
+            Err(ImportError::Unsupported(
                 "the snapshot is larger than 8 GiB or was repacked, which is not supported"
                     .to_owned(),
             ))
         }
-        Some(_) | None => Err(damaged(&format!("{name} is missing"))),
+        Some(_) | None => Err(damaged_snapshot(&format!("{name} is missing"))),
     };
     let mut no_progress = |_: u64| {};
-    let mut records = Hashed::new(next(STATE)?, &mut no_progress);
-    let state = state::read(&mut BufReader::with_capacity(BUFFER, &mut records))?;
-    let sums = [
-        format!("{}  {META}", hex::encode(digest(&SHA256, &meta))),
-        format!("{}  {STATE}", records.finish()),
+    let mut records = ProgressHashReader::new(next_member(STATE_FILE)?, &mut no_progress);
+    let state = state::read(&mut BufReader::with_capacity(
+        READ_BUFFER_BYTES,
+        &mut records,
+    ))?;
+    let checksum_lines = [
+        format!("{}  {META_FILE}", hex::encode(digest(&SHA256, &meta))),
+        format!("{}  {STATE_FILE}", records.finish()),
     ];
-    let listed = small(next(SUMS)?)?;
-    let archive = Archive {
+    let stored_checksums = read_metadata_member(next_member(CHECKSUMS_FILE)?)?;
+    let archive = SourceArchive {
         state,
-        sealed_sums: small(next(SEALED_SUMS)?)?,
+        sealed_checksums: read_metadata_member(next_member(SEALED_CHECKSUMS_FILE)?)?,
         sha256: String::new(),
-        sums,
+        checksum_lines,
     };
-    if !archive.has_sums(&listed) {
-        return Err(damaged("its contents do not match SHA256SUMS"));
+    if !archive.matches_checksums(&stored_checksums) {
+        return Err(damaged_snapshot("its contents do not match SHA256SUMS"));
     }
     if members.next().is_some() {
-        return Err(damaged("it has data after SHA256SUMS.sealed"));
+        return Err(damaged_snapshot("it has data after SHA256SUMS.sealed"));
     }
     Ok(archive)
 }
 
-fn small(member: impl Read) -> Result<Vec<u8>, Error> {
+fn read_metadata_member(member: impl Read) -> Result<Vec<u8>, ImportError> {
     let mut bytes = Vec::new();
-    let len = member.take(MAX_SMALL + 1).read_to_end(&mut bytes);
-    if len.map_err(unreadable)? as u64 > MAX_SMALL {
-        return Err(damaged("its metadata is larger than 1 MiB"));
+    let len = member.take(MAX_METADATA_BYTES + 1).read_to_end(&mut bytes);
+    if len.map_err(from_read_error)? as u64 > MAX_METADATA_BYTES {
+        return Err(damaged_snapshot("its metadata is larger than 1 MiB"));
     }
     Ok(bytes)
 }
 
-fn require_known(meta: &[u8]) -> Result<(), Error> {
+fn require_supported_meta(meta: &[u8]) -> Result<(), ImportError> {
     let meta: Value =
-        serde_json::from_slice(meta).map_err(|_| no_snapshot("its meta.json is not JSON"))?;
+        serde_json::from_slice(meta).map_err(|_| not_a_snapshot("its meta.json is not JSON"))?;
     if meta.get("Strongroom").is_some() {
-        return Err(Error::Unsupported(
+        return Err(ImportError::Unsupported(
             "the file is a Strongroom snapshot: use `strongroom operator raft snapshot restore`"
                 .to_owned(),
         ));
@@ -174,14 +185,14 @@ fn require_known(meta: &[u8]) -> Result<(), Error> {
     match meta.get("Version").and_then(Value::as_u64) {
         Some(1) => {}
         Some(version) => {
-            return Err(Error::Unsupported(format!(
+            return Err(ImportError::Unsupported(format!(
                 "the snapshot has archive version {version}; only version 1 is supported"
             )));
         }
-        None => return Err(no_snapshot("its meta.json has no version")),
+        None => return Err(not_a_snapshot("its meta.json has no version")),
     }
     if meta.get("ID").and_then(Value::as_str) != Some(SNAPSHOT_ID) {
-        return Err(no_snapshot(
+        return Err(not_a_snapshot(
             "it looks like a Consul or Nomad snapshot. Move Consul storage to Raft with `vault operator migrate`, then run \
              `vault operator raft snapshot save`",
         ));
@@ -189,8 +200,8 @@ fn require_known(meta: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-fn no_snapshot(why: &str) -> Error {
-    Error::Damaged(format!(
-        "the file is not a Raft snapshot of Vault or OpenBao: {why}"
+fn not_a_snapshot(reason: &str) -> ImportError {
+    ImportError::Damaged(format!(
+        "the file is not a Raft snapshot of Vault or OpenBao: {reason}"
     ))
 }

@@ -4,37 +4,42 @@ use std::collections::HashMap;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::Deserialize;
-use strongroom_kit::{Text, encoding};
+use strongroom_kit::{ZeroizingVec, encoding};
 
-use super::{errors::damaged, spool::Spool};
+use super::{errors::damaged_snapshot, spool::Spool};
 use crate::{
-    Error,
-    source::{Place, Values},
+    ImportError,
+    source::{SourceValueReader, SpoolLocation},
 };
 
-pub(super) const KEYRING: &str = "core/keyring";
+pub(super) const KEYRING_PATH: &str = "core/keyring";
 /// The parts of a large write that was not committed: it was in progress, or a leader change interrupted it.
-const CHUNKS: &str = "raftchunking/";
+const RAFT_CHUNKS_PREFIX: &str = "raftchunking/";
 /// Bytes.
-pub(super) const NONCE: usize = 12;
+pub(super) const NONCE_LEN: usize = 12;
 
 /// An AES-256-GCM key. AWS-LC wipes it on drop.
-pub(super) struct Cipher(LessSafeKey);
+pub(super) struct SourceCipher(LessSafeKey);
 
-impl Cipher {
+impl SourceCipher {
     pub(super) fn new(key: &[u8]) -> Option<Self> {
         let key = UnboundKey::new(&AES_256_GCM, key).ok()?;
         Some(Self(LessSafeKey::new(key)))
     }
 
-    pub(super) fn open(&self, nonce: &[u8], associated: &[u8], ciphertext: &[u8]) -> Option<Text> {
+    pub(super) fn decrypt(
+        &self,
+        nonce: &[u8],
+        aad: &[u8],
+        ciphertext: &[u8],
+    ) -> Option<ZeroizingVec> {
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut text = Text::new(ciphertext.to_vec());
-        let associated = Aad::from(associated);
-        let plaintext = self.0.open_in_place(nonce, associated, text.as_mut_slice());
+        let mut buffer = ZeroizingVec::new(ciphertext.to_vec());
+        let aad = Aad::from(aad);
+        let plaintext = self.0.open_in_place(nonce, aad, buffer.as_mut_slice());
         let len = plaintext.ok()?.len();
-        text.truncate(len);
-        Some(text)
+        buffer.truncate(len);
+        Some(buffer)
     }
 }
 
@@ -45,85 +50,92 @@ pub(super) fn is_encrypted(value: &[u8]) -> bool {
 
 /// Borrows from the plaintext, so that no copy of a key outlives it.
 #[derive(Deserialize)]
-struct Keyring<'a> {
+struct SourceKeyring<'a> {
     #[serde(rename = "Keys", borrow)]
-    keys: Vec<TermKey<'a>>,
+    keys: Vec<SourceTermKey<'a>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct TermKey<'a> {
+struct SourceTermKey<'a> {
     term: u32,
     value: &'a str,
 }
 
 /// Decrypts the values in the spool.
-pub(super) struct Barrier {
-    root: Cipher,
-    terms: HashMap<u32, Cipher>,
+pub(super) struct SourceBarrier {
+    root_key: SourceCipher,
+    keys_by_term: HashMap<u32, SourceCipher>,
     spool: Spool,
 }
 
-impl Barrier {
-    /// `keyring` is the stored value of [`KEYRING`].
-    pub(super) fn new(root_key: &[u8], keyring: Vec<u8>, spool: Spool) -> Result<Self, Error> {
-        let malformed = || damaged("its keyring is malformed");
+impl SourceBarrier {
+    /// `keyring` is the stored value of [`KEYRING_PATH`].
+    pub(super) fn new(
+        root_key: &[u8],
+        keyring: Vec<u8>,
+        spool: Spool,
+    ) -> Result<Self, ImportError> {
+        let malformed = || damaged_snapshot("its keyring is malformed");
         let mut barrier = Self {
-            root: Cipher::new(root_key).ok_or_else(malformed)?,
-            terms: HashMap::new(),
+            root_key: SourceCipher::new(root_key).ok_or_else(malformed)?,
+            keys_by_term: HashMap::new(),
             spool,
         };
-        let json = barrier.decrypt(KEYRING, &keyring)?;
-        let keyring: Keyring<'_> = serde_json::from_slice(&json).map_err(|_| malformed())?;
-        for TermKey { term, value } in keyring.keys {
+        let json = barrier.decrypt(KEYRING_PATH, &keyring)?;
+        let keyring: SourceKeyring<'_> = serde_json::from_slice(&json).map_err(|_| malformed())?;
+        for SourceTermKey { term, value } in keyring.keys {
             let key = encoding::base64(value).map_err(|_| malformed())?;
-            let key = Cipher::new(&key).ok_or_else(malformed)?;
-            barrier.terms.insert(term, key);
+            let key = SourceCipher::new(&key).ok_or_else(malformed)?;
+            barrier.keys_by_term.insert(term, key);
         }
         Ok(barrier)
     }
 
-    fn decrypt(&self, path: &str, value: &[u8]) -> Result<Text, Error> {
-        let failed =
-            |why: &str| Error::Damaged(format!("the record {path:?} cannot be decrypted: {why}"));
+    fn decrypt(&self, path: &str, value: &[u8]) -> Result<ZeroizingVec, ImportError> {
+        let decryption_error = |reason: &str| {
+            ImportError::Damaged(format!("the record {path:?} cannot be decrypted: {reason}"))
+        };
         let parts = value.split_first_chunk::<4>().and_then(|(term, rest)| {
             let (version, rest) = rest.split_first()?;
             let term = u32::from_be_bytes(*term);
-            Some((term, *version, rest.split_at_checked(NONCE)?))
+            Some((term, *version, rest.split_at_checked(NONCE_LEN)?))
         });
         let parts = parts.filter(|_| is_encrypted(value));
         let (term, version, (nonce, ciphertext)) =
-            parts.ok_or_else(|| failed("its format is not known"))?;
-        let associated = match version {
+            parts.ok_or_else(|| decryption_error("its format is not known"))?;
+        let aad = match version {
             1 => "",
             2 => path,
             _ => {
-                return Err(Error::Unsupported(format!(
+                return Err(ImportError::Unsupported(format!(
                     "the record {path:?} has barrier version {version}; only versions 1 and 2 are supported"
                 )));
             }
         };
         let key = match path {
-            KEYRING => Some(&self.root),
-            _ => self.terms.get(&term),
+            KEYRING_PATH => Some(&self.root_key),
+            _ => self.keys_by_term.get(&term),
         };
-        let key = key.ok_or_else(|| failed(&format!("the keyring has no key of term {term}")))?;
-        let plaintext = key.open(nonce, associated.as_bytes(), ciphertext);
-        plaintext.ok_or_else(|| failed("it is damaged, or was encrypted with another key"))
+        let key =
+            key.ok_or_else(|| decryption_error(&format!("the keyring has no key of term {term}")))?;
+        let plaintext = key.decrypt(nonce, aad.as_bytes(), ciphertext);
+        plaintext
+            .ok_or_else(|| decryption_error("it is damaged, or was encrypted with another key"))
     }
 }
 
-impl Values for Barrier {
-    fn read(&self, path: &str, place: Place) -> Result<Text, Error> {
-        let value = self.spool.read(place)?;
+impl SourceValueReader for SourceBarrier {
+    fn read(&self, path: &str, location: SpoolLocation) -> Result<ZeroizingVec, ImportError> {
+        let value = self.spool.read(location)?;
         // What a sealed server needs is outside the barrier: seal configuration, locks, the cluster's name, backups of shares.
-        let may_be_outside = path.starts_with("core/") || path.starts_with(CHUNKS);
-        if may_be_outside && !is_encrypted(&value) {
-            return Ok(Text::new(value));
+        let may_be_unencrypted = path.starts_with("core/") || path.starts_with(RAFT_CHUNKS_PREFIX);
+        if may_be_unencrypted && !is_encrypted(&value) {
+            return Ok(ZeroizingVec::new(value));
         }
         // So is a copy of the UI's headers.
         if path == "sys/uiconfig_plaintext" {
-            return Ok(Text::new(value));
+            return Ok(ZeroizingVec::new(value));
         }
         self.decrypt(path, &value)
     }

@@ -2,19 +2,19 @@
 
 use std::io;
 
-use crate::Error;
+use crate::ImportError;
 
-pub(super) fn damaged(why: &str) -> Error {
-    Error::Damaged(format!("the snapshot is truncated or damaged: {why}"))
+pub(super) fn damaged_snapshot(reason: &str) -> ImportError {
+    ImportError::Damaged(format!("the snapshot is truncated or damaged: {reason}"))
 }
 
 /// Only the operating system's text is shown: a decoder's may quote the file.
-pub(super) fn unreadable(error: io::Error) -> Error {
+pub(super) fn from_read_error(error: io::Error) -> ImportError {
     if error.raw_os_error().is_some() {
-        Error::Io(format!("the snapshot cannot be read: {error}"))
+        ImportError::Io(format!("the snapshot cannot be read: {error}"))
     } else if error.kind() == io::ErrorKind::UnexpectedEof {
-        damaged("it ends too early")
+        damaged_snapshot("it ends too early")
     } else {
-        damaged("it cannot be unpacked, or a checksum does not match")
+        damaged_snapshot("it cannot be unpacked, or a checksum does not match")
     }
 }

@@ -13,43 +13,53 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::{
-    Key, Snapshot,
-    archive::{META, SEALED_SUMS, STATE, SUMS},
-    barrier::{KEYRING, NONCE},
-    seal::{Blob, CONFIG, STORED_KEYS},
-    state::StoredRecord,
+    EncryptedSourceSnapshot, SourceSealKey,
+    archive::{CHECKSUMS_FILE, META_FILE, SEALED_CHECKSUMS_FILE, STATE_FILE},
+    barrier::{KEYRING_PATH, NONCE_LEN},
+    seal::{SEAL_CONFIG_PATH, STORED_KEYS_PATH, SealBlobProto},
+    state::SourceRecordProto,
 };
-use crate::{Error, Source};
+use crate::{ImportError, SourceSnapshot};
 
 /// Returns valid inputs; checks one input, and returns whether the parser accepted it.
-pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+pub type SnapshotFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// The file, its tar, `meta.json` and `state.bin`.
-pub const PARSERS: &[Parser] = &[
-    (|| vec![file(&records())], opens),
+pub const PARSERS: &[SnapshotFuzzTarget] = &[
+    (|| vec![build_snapshot_file(&sample_records())], is_accepted),
     (
-        || vec![tar(&members(VALID_META, &state(&records())))],
-        |input| opens(&gzip(input)),
+        || {
+            vec![build_tar(&build_members(
+                VALID_META,
+                &encode_state(&sample_records()),
+            ))]
+        },
+        |input| is_accepted(&gzip(input)),
     ),
     (
         || vec![VALID_META.to_vec()],
-        |input| opens(&gzip(&tar(&members(input, &state(&records()))))),
+        |input| {
+            is_accepted(&gzip(&build_tar(&build_members(
+                input,
+                &encode_state(&sample_records()),
+            ))))
+        },
     ),
     (
-        || vec![state(&records())],
-        |input| opens(&gzip(&tar(&members(VALID_META, input)))),
+        || vec![encode_state(&sample_records())],
+        |input| is_accepted(&gzip(&build_tar(&build_members(VALID_META, input)))),
     ),
 ];
 
-pub(super) type Records = BTreeMap<String, Vec<u8>>;
-pub(super) type Members = [(&'static str, Vec<u8>); 4];
+pub(super) type FuzzSnapshotRecords = BTreeMap<String, Vec<u8>>;
+pub(super) type FuzzTarMembers = [(&'static str, Vec<u8>); 4];
 
 pub(super) const VALID_META: &[u8] = br#"{"Version":1,"ID":"bolt-snapshot"}"#;
 pub(super) const SEAL_KEY: [u8; 32] = [7; 32];
 const ROOT_KEY: [u8; 32] = [8; 32];
 
 /// Whatever opens can be read to its end.
-fn opens(file: &[u8]) -> bool {
+fn is_accepted(file: &[u8]) -> bool {
     let Ok(source) = open(file) else { return false };
     let folder = source.folder("");
     for path in folder.names("") {
@@ -58,77 +68,95 @@ fn opens(file: &[u8]) -> bool {
     true
 }
 
-pub(super) fn open(mut file: &[u8]) -> Result<Source, Error> {
-    Snapshot::read(&mut file, &mut |_| {})?.open(&Key::Shamir(&SEAL_KEY))
+pub(super) fn open(mut file: &[u8]) -> Result<SourceSnapshot, ImportError> {
+    EncryptedSourceSnapshot::read(&mut file, &mut |_| {})?.open(&SourceSealKey::Shamir(&SEAL_KEY))
 }
 
 /// The nonce, the ciphertext and the tag.
-fn encrypt(key: &[u8], associated: &str, plaintext: &[u8]) -> Vec<u8> {
+fn encrypt(key: &[u8], aad: &str, plaintext: &[u8]) -> Vec<u8> {
     let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).unwrap());
-    let (nonce, mut text) = (Nonce::assume_unique_for_key([1; NONCE]), plaintext.to_vec());
-    key.seal_in_place_append_tag(nonce, Aad::from(associated.as_bytes()), &mut text)
+    let (nonce, mut buffer) = (
+        Nonce::assume_unique_for_key([1; NONCE_LEN]),
+        plaintext.to_vec(),
+    );
+    key.seal_in_place_append_tag(nonce, Aad::from(aad.as_bytes()), &mut buffer)
         .unwrap();
-    [vec![1; NONCE], text].concat()
+    [vec![1; NONCE_LEN], buffer].concat()
 }
 
-fn blob(plaintext: &[u8]) -> Vec<u8> {
-    let blob = Blob {
+fn encrypt_blob(plaintext: &[u8]) -> Vec<u8> {
+    let blob = SealBlobProto {
         ciphertext: encrypt(&SEAL_KEY, "", plaintext),
-        ..Blob::default()
+        ..SealBlobProto::default()
     };
     blob.encode_to_vec()
 }
 
 /// Adds a barrier value. The key of a term is that byte, repeated.
-pub(super) fn put(records: &mut Records, path: &str, term: u8, version: u8, plaintext: &[u8]) {
-    let key = if path == KEYRING {
+pub(super) fn put_barrier_value(
+    records: &mut FuzzSnapshotRecords,
+    path: &str,
+    term: u8,
+    version: u8,
+    plaintext: &[u8],
+) {
+    let key = if path == KEYRING_PATH {
         ROOT_KEY
     } else {
         [term; 32]
     };
-    let text = encrypt(&key, if version == 1 { "" } else { path }, plaintext);
-    let value = [vec![0, 0, 0, term, version], text].concat();
+    let ciphertext = encrypt(&key, if version == 1 { "" } else { path }, plaintext);
+    let value = [vec![0, 0, 0, term, version], ciphertext].concat();
     records.insert(path.to_owned(), value);
 }
 
 /// A Vault with a Shamir seal and two key terms.
-pub(super) fn records() -> Records {
+pub(super) fn sample_records() -> FuzzSnapshotRecords {
     let config = br#"{"type":"shamir","secret_threshold":2}"#;
     let stored_keys = json!([BASE64.encode(ROOT_KEY)]).to_string();
-    let mut records = Records::from([
-        (CONFIG.to_owned(), config.to_vec()),
-        (STORED_KEYS.to_owned(), blob(stored_keys.as_bytes())),
+    let mut records = FuzzSnapshotRecords::from([
+        (SEAL_CONFIG_PATH.to_owned(), config.to_vec()),
+        (
+            STORED_KEYS_PATH.to_owned(),
+            encrypt_blob(stored_keys.as_bytes()),
+        ),
     ]);
     let keys = [1_u8, 2].map(|term| json!({ "Term": term, "Value": BASE64.encode([term; 32]) }));
     let keyring = json!({ "Keys": keys }).to_string();
-    put(&mut records, KEYRING, 1, 2, keyring.as_bytes());
-    put(&mut records, "core/versions/1.19.0", 1, 2, b"{}");
-    put(&mut records, "logical/a/old", 1, 1, b"one");
-    put(&mut records, "logical/a/new", 2, 2, b"two");
+    put_barrier_value(&mut records, KEYRING_PATH, 1, 2, keyring.as_bytes());
+    put_barrier_value(&mut records, "core/versions/1.19.0", 1, 2, b"{}");
+    put_barrier_value(&mut records, "logical/a/old", 1, 1, b"one");
+    put_barrier_value(&mut records, "logical/a/new", 2, 2, b"two");
     records
 }
 
-pub(super) fn state(records: &Records) -> Vec<u8> {
+pub(super) fn encode_state(records: &FuzzSnapshotRecords) -> Vec<u8> {
     let records = records.clone().into_iter();
-    let records = records.map(|(path, value)| StoredRecord { path, value });
+    let records = records.map(|(path, value)| SourceRecordProto { path, value });
     records
         .flat_map(|record| record.encode_length_delimited_to_vec())
         .collect()
 }
 
-pub(super) fn members(meta: &[u8], state: &[u8]) -> Members {
+pub(super) fn build_members(meta: &[u8], state: &[u8]) -> FuzzTarMembers {
     let line =
         |name: &str, data: &[u8]| format!("{}  {name}\n", hex::encode(digest(&SHA256, data)));
-    let (first, second) = (line(META, meta), line(STATE, state));
+    let (meta_line, state_line) = (line(META_FILE, meta), line(STATE_FILE, state));
     [
-        (META, meta.to_vec()),
-        (STATE, state.to_vec()),
-        (SUMS, format!("{first}{second}").into_bytes()),
-        (SEALED_SUMS, blob(format!("{second}{first}").as_bytes())),
+        (META_FILE, meta.to_vec()),
+        (STATE_FILE, state.to_vec()),
+        (
+            CHECKSUMS_FILE,
+            format!("{meta_line}{state_line}").into_bytes(),
+        ),
+        (
+            SEALED_CHECKSUMS_FILE,
+            encrypt_blob(format!("{state_line}{meta_line}").as_bytes()),
+        ),
     ]
 }
 
-pub(super) fn tar(members: &Members) -> Vec<u8> {
+pub(super) fn build_tar(members: &FuzzTarMembers) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     for (name, data) in members {
         let mut header = tar::Header::new_ustar();
@@ -144,6 +172,9 @@ pub(super) fn gzip(data: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-pub(super) fn file(records: &Records) -> Vec<u8> {
-    gzip(&tar(&members(VALID_META, &state(records))))
+pub(super) fn build_snapshot_file(records: &FuzzSnapshotRecords) -> Vec<u8> {
+    gzip(&build_tar(&build_members(
+        VALID_META,
+        &encode_state(records),
+    )))
 }

@@ -1,11 +1,11 @@
 //! Reads a snapshot file and opens it.
 //!
-//! In: the file, then the [`Key`] of its [`Seal`]. Out: a [`Source`].
+//! In: the file, then the [`SourceSealKey`] of its [`SourceSeal`]. Out: a [`SourceSnapshot`].
 //!
 //! Invariants
 //! - The file is read once, and its checksums are verified before a key is needed.
 //! - No record is decrypted before the seal has authenticated the checksums.
-//! - Every record of a [`Source`] has been decrypted once, so reading it does not fail later.
+//! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it does not fail later.
 //! - Only what the file itself contains is written to disk.
 
 mod archive;
@@ -23,57 +23,58 @@ mod version;
 
 use std::io::Read;
 
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 
-pub use self::seal::{Key, Seal};
+pub use self::seal::{SourceSeal, SourceSealKey};
 use self::{
-    archive::Archive,
-    barrier::{Barrier, KEYRING},
-    seal::{Blob, CONFIG, STORED_KEYS},
-    state::Entry,
+    archive::SourceArchive,
+    barrier::{KEYRING_PATH, SourceBarrier},
+    seal::{SEAL_CONFIG_PATH, STORED_KEYS_PATH, SealBlobProto},
+    state::SpoolIndexEntry,
 };
 use crate::{
-    Error, Source,
-    source::{Record, Values as _},
+    ImportError, SourceSnapshot,
+    source::{SourceRecord, SourceValueReader as _},
 };
 
 /// How many paths an error names.
-const NAMED_PATHS: usize = 5;
+const MAX_PATHS_IN_ERROR: usize = 5;
 
 /// A snapshot that is complete and still encrypted.
-pub struct Snapshot {
-    archive: Archive,
-    seal: Seal,
-    sealed_sums: Blob,
+pub struct EncryptedSourceSnapshot {
+    archive: SourceArchive,
+    seal: SourceSeal,
+    sealed_checksums: SealBlobProto,
     /// A Shamir seal from before Vault 1.3 has none: its shares combine to the root key.
-    stored_keys: Option<Blob>,
+    stored_keys: Option<SealBlobProto>,
 }
 
-impl Snapshot {
+impl EncryptedSourceSnapshot {
     /// Reads `file` to its end. `progress` gets the number of bytes read so far.
-    pub fn read(file: &mut dyn Read, progress: &mut dyn FnMut(u64)) -> Result<Self, Error> {
+    pub fn read(file: &mut dyn Read, progress: &mut dyn FnMut(u64)) -> Result<Self, ImportError> {
         let archive = archive::read(file, progress)?;
         archive.state.require_supported()?;
-        let config = archive.state.get(CONFIG)?;
-        let seal = Seal::parse(&config.ok_or_else(|| missing(CONFIG))?)?;
-        let stored_keys = archive.state.get(STORED_KEYS)?;
-        let stored_keys = stored_keys.map(|bytes| Blob::parse(&bytes, STORED_KEYS));
+        let config = archive.state.get(SEAL_CONFIG_PATH)?;
+        let seal = SourceSeal::parse(&config.ok_or_else(|| missing_record(SEAL_CONFIG_PATH))?)?;
+        let stored_keys = archive.state.get(STORED_KEYS_PATH)?;
+        let stored_keys = stored_keys.map(|bytes| SealBlobProto::parse(&bytes, STORED_KEYS_PATH));
         let stored_keys = stored_keys.transpose()?;
-        let sealed_sums = Blob::parse(&archive.sealed_sums, archive::SEALED_SUMS)?;
-        for blob in stored_keys.iter().chain([&sealed_sums]) {
-            seal.require_own(blob)?;
+        let sealed_checksums =
+            SealBlobProto::parse(&archive.sealed_checksums, archive::SEALED_CHECKSUMS_FILE)?;
+        for blob in stored_keys.iter().chain([&sealed_checksums]) {
+            seal.require_matching_blob(blob)?;
         }
         Ok(Self {
             archive,
             seal,
-            sealed_sums,
+            sealed_checksums,
             stored_keys,
         })
     }
 
     /// The seal that protects it.
     #[must_use]
-    pub fn seal(&self) -> Seal {
+    pub fn seal(&self) -> SourceSeal {
         self.seal
     }
 
@@ -84,43 +85,45 @@ impl Snapshot {
     }
 
     /// Authenticates the snapshot, and checks that every record can be decrypted.
-    pub fn open(self, key: &Key<'_>) -> Result<Source, Error> {
+    pub fn open(self, key: &SourceSealKey<'_>) -> Result<SourceSnapshot, ImportError> {
         let root_key = self.authenticate(key)?;
         let state = self.archive.state;
-        let keyring = state.get(KEYRING)?.ok_or_else(|| missing(KEYRING))?;
-        let barrier = Barrier::new(&root_key, keyring, state.spool)?;
+        let keyring = state
+            .get(KEYRING_PATH)?
+            .ok_or_else(|| missing_record(KEYRING_PATH))?;
+        let barrier = SourceBarrier::new(&root_key, keyring, state.spool)?;
         let mut entries = state.entries;
-        let all = entries.len();
+        let total_entries = entries.len();
         let mut findings = namespaces::remove_sealed(&mut entries, &barrier)?;
         // First, because another version is the likely cause of records that do not open.
         let version = version::identify(&entries, &barrier)?;
         require_readable(&entries, &barrier)?;
         findings.extend(version.finding);
-        let unreadable = (all - entries.len()) as u64;
+        let unreadable_count = (total_entries - entries.len()) as u64;
         let records = entries.into_iter();
-        let records = records.map(|entry| Record::new(entry.path, entry.place));
+        let records = records.map(|entry| SourceRecord::new(entry.path, entry.location));
         let (records, values) = (records.collect(), Box::new(barrier));
-        let mut source = Source::new(version.product, version.number, records, values);
+        let mut source = SourceSnapshot::new(version.product, version.number, records, values);
         source.findings = findings;
-        source.unreadable = unreadable;
+        source.unreadable_count = unreadable_count;
         Ok(source)
     }
 
     /// Returns the root key, if the seal vouches for the checksums.
-    fn authenticate(&self, key: &Key<'_>) -> Result<Text, Error> {
-        let wrong_key = || Error::WrongKey(key.mismatch().to_owned());
+    fn authenticate(&self, key: &SourceSealKey<'_>) -> Result<ZeroizingVec, ImportError> {
+        let wrong_key = || ImportError::WrongKey(key.mismatch_message().to_owned());
         let root_key = match (&self.stored_keys, key) {
-            (Some(blob), _) => seal::root_key(&blob.open(key)?.ok_or_else(wrong_key)?)?,
-            (None, Key::Shamir(root_key)) => Text::new(root_key.to_vec()),
-            (None, _) => return Err(missing(STORED_KEYS)),
+            (Some(blob), _) => seal::parse_root_key(&blob.decrypt(key)?.ok_or_else(wrong_key)?)?,
+            (None, SourceSealKey::Shamir(root_key)) => ZeroizingVec::new(root_key.to_vec()),
+            (None, _) => return Err(missing_record(STORED_KEYS_PATH)),
         };
-        match self.sealed_sums.open(key)? {
-            Some(sums) if self.archive.has_sums(&sums) => Ok(root_key),
-            Some(_) => Err(Error::Damaged(
+        match self.sealed_checksums.decrypt(key)? {
+            Some(checksums) if self.archive.matches_checksums(&checksums) => Ok(root_key),
+            Some(_) => Err(ImportError::Damaged(
                 "the snapshot was altered: its contents do not match SHA256SUMS.sealed".to_owned(),
             )),
             None if self.stored_keys.is_none() => Err(wrong_key()),
-            None => Err(Error::Damaged(
+            None => Err(ImportError::Damaged(
                 "the seal decrypts the root key but not SHA256SUMS.sealed: the snapshot was altered, or was taken during a rekey or a \
                  seal migration; take a new snapshot"
                     .to_owned(),
@@ -129,22 +132,33 @@ impl Snapshot {
     }
 }
 
-fn require_readable(entries: &[Entry], barrier: &Barrier) -> Result<(), Error> {
+fn require_readable(
+    entries: &[SpoolIndexEntry],
+    barrier: &SourceBarrier,
+) -> Result<(), ImportError> {
     let mut values = entries.iter();
-    values.try_for_each(|entry| barrier.read(&entry.path, entry.place).map(drop))
+    values.try_for_each(|entry| barrier.read(&entry.path, entry.location).map(drop))
 }
 
-fn missing(path: &str) -> Error {
-    Error::Damaged(format!(
+fn missing_record(path: &str) -> ImportError {
+    ImportError::Damaged(format!(
         "the snapshot has no record {path}: it is not from an initialized Vault or OpenBao server"
     ))
 }
 
 /// The number of `entries` and their first paths, for an error; `None` if there are none.
-fn summary<'e>(entries: impl Iterator<Item = &'e Entry> + Clone) -> Option<String> {
+fn summarize_paths<'e>(
+    entries: impl Iterator<Item = &'e SpoolIndexEntry> + Clone,
+) -> Option<String> {
     let count = entries.clone().count();
-    let first = entries.take(NAMED_PATHS);
-    let first: Vec<_> = first.map(|entry| format!("{:?}", entry.path)).collect();
-    let more = if count > NAMED_PATHS { ", ..." } else { "" };
-    (count > 0).then(|| format!("{count} in all: {}{more}", first.join(", ")))
+    let first_paths = entries.take(MAX_PATHS_IN_ERROR);
+    let first_paths: Vec<_> = first_paths
+        .map(|entry| format!("{:?}", entry.path))
+        .collect();
+    let ellipsis = if count > MAX_PATHS_IN_ERROR {
+        ", ..."
+    } else {
+        ""
+    };
+    (count > 0).then(|| format!("{count} in all: {}{ellipsis}", first_paths.join(", ")))
 }

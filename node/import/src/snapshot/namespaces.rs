@@ -5,46 +5,52 @@ use std::collections::{HashMap, HashSet};
 use serde::Deserialize;
 
 use super::{
-    barrier::{Barrier, KEYRING},
-    state::Entry,
+    barrier::{KEYRING_PATH, SourceBarrier},
+    state::SpoolIndexEntry,
 };
-use crate::{Effect, Error, Finding, source::Values as _};
+use crate::{FindingEffect, ImportError, ImportFinding, source::SourceValueReader as _};
 
-const REASON: &str = "the namespace has its own seal, so it and its child namespaces cannot be read: copy them with `strongroom migrate`";
+const OWN_SEAL_REASON: &str = "the namespace has its own seal, so it and its child namespaces cannot be read: copy them with `strongroom migrate`";
 
 #[derive(Deserialize)]
-struct Namespace {
+struct SourceNamespaceDeclaration {
     path: String,
 }
 
 /// The UUID of the namespace that stores `path`, and the path within it.
-fn split(path: &str) -> Option<(&str, &str)> {
+fn split_namespace_uuid(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix("namespaces/")?.split_once('/')
 }
 
 /// The UUID of the namespace that the record at `path` declares. That record is stored by the parent.
-fn declared(path: &str) -> Option<&str> {
-    let within = split(path).map_or(path, |(_, within)| within);
-    within.strip_prefix("core/namespaces/")
+fn declared_namespace_uuid(path: &str) -> Option<&str> {
+    let local_path = split_namespace_uuid(path).map_or(path, |(_, local_path)| local_path);
+    local_path.strip_prefix("core/namespaces/")
 }
 
 /// Removes these namespaces from `entries`, and reports the outermost ones.
 pub(super) fn remove_sealed(
-    entries: &mut Vec<Entry>,
-    barrier: &Barrier,
-) -> Result<Vec<Finding>, Error> {
-    let sealed = sealed(entries);
-    let is_inside = |path: &str| split(path).is_some_and(|(uuid, _)| sealed.contains(uuid));
-    let is_declaration = |path: &str| declared(path).is_some_and(|uuid| sealed.contains(uuid));
+    entries: &mut Vec<SpoolIndexEntry>,
+    barrier: &SourceBarrier,
+) -> Result<Vec<ImportFinding>, ImportError> {
+    let sealed_uuids = sealed_namespace_uuids(entries);
+    let is_inside = |path: &str| {
+        split_namespace_uuid(path).is_some_and(|(uuid, _)| sealed_uuids.contains(uuid))
+    };
+    let is_declaration =
+        |path: &str| declared_namespace_uuid(path).is_some_and(|uuid| sealed_uuids.contains(uuid));
     let mut findings = Vec::new();
-    for Entry { path, place, .. } in entries.iter() {
+    for SpoolIndexEntry { path, location, .. } in entries.iter() {
         if is_declaration(path) && !is_inside(path) {
-            let namespace = serde_json::from_slice::<Namespace>(&barrier.read(path, *place)?);
-            findings.push(Finding {
-                effect: Effect::NotImported,
+            let namespace = serde_json::from_slice::<SourceNamespaceDeclaration>(
+                &barrier.read(path, *location)?,
+            );
+            findings.push(ImportFinding {
+                effect: FindingEffect::NotImported,
                 mount: "sys/".to_owned(),
-                reason: REASON.to_owned(),
-                subject: namespace.map_or_else(|_| path.to_string(), |it| it.path),
+                reason: OWN_SEAL_REASON.to_owned(),
+                subject: namespace
+                    .map_or_else(|_| path.to_string(), |declaration| declaration.path),
             });
         }
     }
@@ -53,12 +59,15 @@ pub(super) fn remove_sealed(
 }
 
 /// The UUIDs of the namespaces with a keyring, and of their descendants.
-fn sealed(entries: &[Entry]) -> HashSet<String> {
+fn sealed_namespace_uuids(entries: &[SpoolIndexEntry]) -> HashSet<String> {
     let mut pending = Vec::new();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
     for entry in entries {
-        match (split(&entry.path), declared(&entry.path)) {
-            (Some((uuid, KEYRING)), _) => pending.push(uuid),
+        match (
+            split_namespace_uuid(&entry.path),
+            declared_namespace_uuid(&entry.path),
+        ) {
+            (Some((uuid, KEYRING_PATH)), _) => pending.push(uuid),
             (Some((uuid, _)), Some(child)) => children.entry(uuid).or_default().push(child),
             _ => {}
         }

@@ -4,23 +4,23 @@
 
 use prost::Message as _;
 use serde::Deserialize;
-use strongroom_kit::{Text, encoding};
+use strongroom_kit::{ZeroizingVec, encoding};
 
 use super::{
-    barrier::{Cipher, NONCE, is_encrypted},
-    errors::damaged,
+    barrier::{NONCE_LEN, SourceCipher, is_encrypted},
+    errors::damaged_snapshot,
 };
-use crate::Error;
+use crate::ImportError;
 
-pub(super) const CONFIG: &str = "core/seal-config";
-pub(super) const STORED_KEYS: &str = "core/hsm/barrier-unseal-keys";
-const RECOVERY_KEY: &str = "core/recovery-key";
+pub(super) const SEAL_CONFIG_PATH: &str = "core/seal-config";
+pub(super) const STORED_KEYS_PATH: &str = "core/hsm/barrier-unseal-keys";
+const RECOVERY_KEY_PATH: &str = "core/recovery-key";
 /// The auto-unseal types that can be opened.
-const AUTO: [&str; 5] = ["transit", "static", "awskms", "gcpckms", "azurekeyvault"];
+const AUTO_UNSEAL_TYPES: [&str; 5] = ["transit", "static", "awskms", "gcpckms", "azurekeyvault"];
 
 /// What protects a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seal {
+pub enum SourceSeal {
     /// Unseal key shares.
     Shamir {
         /// How many it takes.
@@ -31,23 +31,23 @@ pub enum Seal {
 }
 
 /// Has a cloud's key service decrypt a data key, given the recorded key ID and the wrapped key.
-type Unwrap<'a> = dyn Fn(&str, &[u8]) -> Result<Text, String> + 'a;
+type UnwrapDataKeyFn<'a> = dyn Fn(&str, &[u8]) -> Result<ZeroizingVec, String> + 'a;
 
-/// What opens a [`Seal`]. The errors of its functions are shown to the operator.
-pub enum Key<'a> {
+/// What opens a [`SourceSeal`]. The errors of its functions are shown to the operator.
+pub enum SourceSealKey<'a> {
     /// The combined shares.
     Shamir(&'a [u8]),
     /// The keys of a static seal, with their IDs.
     Static(&'a [(&'a str, &'a [u8])]),
     /// Decrypts a ciphertext of the transit engine.
-    Transit(&'a dyn Fn(&str) -> Result<Text, String>),
+    Transit(&'a dyn Fn(&str) -> Result<ZeroizingVec, String>),
     /// Decrypts a data key, given the recorded key ID and the wrapped key.
-    Cloud(&'a Unwrap<'a>),
+    Cloud(&'a UnwrapDataKeyFn<'a>),
 }
 
-impl Key<'_> {
+impl SourceSealKey<'_> {
     /// The error if it does not decrypt the root key.
-    pub(super) fn mismatch(&self) -> &'static str {
+    pub(super) fn mismatch_message(&self) -> &'static str {
         match self {
             Self::Shamir(_) => {
                 "the unseal keys do not open the snapshot: provide the keys that the source had when the snapshot was taken"
@@ -60,27 +60,29 @@ impl Key<'_> {
 }
 
 #[derive(Deserialize)]
-struct Config {
+struct SourceSealConfig {
     #[serde(default, rename = "type")]
     kind: String,
     #[serde(default)]
     secret_threshold: u8,
 }
 
-impl Seal {
-    pub(super) fn parse(config: &[u8]) -> Result<Self, Error> {
-        let malformed = || damaged("its seal configuration is malformed");
-        let config: Config = serde_json::from_slice(config).map_err(|_| malformed())?;
+impl SourceSeal {
+    pub(super) fn parse(config: &[u8]) -> Result<Self, ImportError> {
+        let malformed = || damaged_snapshot("its seal configuration is malformed");
+        let config: SourceSealConfig = serde_json::from_slice(config).map_err(|_| malformed())?;
         match (config.kind.as_str(), config.secret_threshold) {
             ("" | "shamir", 0) => Err(malformed()),
             ("" | "shamir", threshold) => Ok(Self::Shamir { threshold }),
-            (kind, _) => {
-                let known = AUTO.into_iter().find(|known| *known == kind);
-                known.map(Self::Auto).ok_or_else(|| {
-                    Error::Unsupported(format!(
-                        "the snapshot has a {kind:?} seal, which cannot be opened: migrate the source, or a restored copy of it, to one of \
+            (seal_type, _) => {
+                let supported_type = AUTO_UNSEAL_TYPES
+                    .into_iter()
+                    .find(|supported_type| *supported_type == seal_type);
+                supported_type.map(Self::Auto).ok_or_else(|| {
+                    ImportError::Unsupported(format!(
+                        "the snapshot has a {seal_type:?} seal, which cannot be opened: migrate the source, or a restored copy of it, to one of \
                          these seals and take a new snapshot: shamir, {}",
-                        AUTO.join(", ")
+                        AUTO_UNSEAL_TYPES.join(", ")
                     ))
                 })
             }
@@ -88,17 +90,17 @@ impl Seal {
     }
 
     /// A migration encrypts the root key with the new seal before it records the new type.
-    pub(super) fn require_own(self, blob: &Blob) -> Result<(), Error> {
+    pub(super) fn require_matching_blob(self, blob: &SealBlobProto) -> Result<(), ImportError> {
         let is_envelope = !blob.key_info().wrapped_key.is_empty();
         let is_transit = blob.ciphertext.starts_with(b"vault:");
-        let is_own = match self {
+        let is_matching = match self {
             Self::Shamir { .. } => blob.iv.is_empty() && !is_transit,
             Self::Auto("transit") => is_transit,
             Self::Auto("static") => !blob.iv.is_empty() && !is_envelope,
             Self::Auto(_) => is_envelope,
         };
-        is_own.then_some(()).ok_or_else(|| {
-            Error::Unsupported(
+        is_matching.then_some(()).ok_or_else(|| {
+            ImportError::Unsupported(
                 "the snapshot's keys are not encrypted by the seal that it names, as happens during a seal migration: complete the \
                  migration and take a new snapshot"
                     .to_owned(),
@@ -108,7 +110,7 @@ impl Seal {
 }
 
 #[derive(prost::Message)]
-pub(super) struct Blob {
+pub(super) struct SealBlobProto {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) ciphertext: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -116,89 +118,93 @@ pub(super) struct Blob {
     #[prost(bool, tag = "4")]
     pub(super) wrapped: bool,
     #[prost(message, optional, tag = "5")]
-    pub(super) key: Option<KeyInfo>,
+    pub(super) key: Option<SealKeyInfoProto>,
 }
 
 #[derive(Clone, prost::Message)]
-pub(super) struct KeyInfo {
+pub(super) struct SealKeyInfoProto {
     #[prost(string, tag = "3")]
     pub(super) id: String,
     #[prost(bytes = "vec", tag = "5")]
     pub(super) wrapped_key: Vec<u8>,
 }
 
-impl Blob {
-    pub(super) fn parse(bytes: &[u8], name: &str) -> Result<Self, Error> {
+impl SealBlobProto {
+    pub(super) fn parse(bytes: &[u8], name: &str) -> Result<Self, ImportError> {
         let blob = Self::decode(bytes).ok();
         blob.filter(|blob| !blob.ciphertext.is_empty()).ok_or_else(|| {
-            Error::Unsupported(format!(
+            ImportError::Unsupported(format!(
                 "{name} has an unknown format: the snapshot is damaged, or uses Seal HA of Vault Enterprise, which is not supported"
             ))
         })
     }
 
-    fn key_info(&self) -> KeyInfo {
+    fn key_info(&self) -> SealKeyInfoProto {
         self.key.clone().unwrap_or_default()
     }
 
     /// `None` if `key` did not encrypt it.
-    pub(super) fn open(&self, key: &Key<'_>) -> Result<Option<Text>, Error> {
-        let KeyInfo { id, wrapped_key } = self.key_info();
+    pub(super) fn decrypt(
+        &self,
+        key: &SourceSealKey<'_>,
+    ) -> Result<Option<ZeroizingVec>, ImportError> {
+        let SealKeyInfoProto { id, wrapped_key } = self.key_info();
         let decrypt = |key: &[u8], nonce: &[u8], ciphertext: &[u8]| {
-            Cipher::new(key)?.open(nonce, &[], ciphertext)
+            SourceCipher::new(key)?.decrypt(nonce, &[], ciphertext)
         };
         match key {
-            Key::Shamir(key) => {
-                let parts = self.ciphertext.split_at_checked(NONCE);
+            SourceSealKey::Shamir(key) => {
+                let parts = self.ciphertext.split_at_checked(NONCE_LEN);
                 Ok(parts.and_then(|(nonce, ciphertext)| decrypt(key, nonce, ciphertext)))
             }
-            Key::Static(keys) => {
+            SourceSealKey::Static(keys) => {
                 let (_, key) = keys.iter().find(|(name, _)| *name == id).ok_or_else(|| {
-                    Error::WrongKey(format!(
+                    ImportError::WrongKey(format!(
                         "the snapshot needs the static key {id:?}, which is neither current_key_id nor previous_key_id"
                     ))
                 })?;
                 Ok(decrypt(key, &self.iv, &self.ciphertext))
             }
-            Key::Transit(transit) => {
+            SourceSealKey::Transit(transit) => {
                 let plaintext = transit(&String::from_utf8_lossy(&self.ciphertext));
-                plaintext.map(Some).map_err(Error::WrongKey)
+                plaintext.map(Some).map_err(ImportError::WrongKey)
             }
-            Key::Cloud(unwrap) => {
-                let key = unwrap(&id, &wrapped_key).map_err(Error::WrongKey)?;
+            SourceSealKey::Cloud(unwrap) => {
+                let key = unwrap(&id, &wrapped_key).map_err(ImportError::WrongKey)?;
                 Ok(decrypt(&key, &self.iv, &self.ciphertext))
             }
         }
     }
 }
 
-/// The one key in the plaintext of [`STORED_KEYS`].
-pub(super) fn root_key(json: &[u8]) -> Result<Text, Error> {
+/// The one key in the plaintext of [`STORED_KEYS_PATH`].
+pub(super) fn parse_root_key(json: &[u8]) -> Result<ZeroizingVec, ImportError> {
     let keys = serde_json::from_slice::<[&str; 1]>(json).ok();
     let key = keys.and_then(|[key]| encoding::base64(key).ok());
-    key.ok_or_else(|| damaged("its root key is malformed"))
+    key.ok_or_else(|| damaged_snapshot("its root key is malformed"))
 }
 
 /// What Vault Enterprise has put around a value.
-pub(super) enum Wrap {
+pub(super) enum SourceSealWrap {
     None,
     /// A blob without encryption was around this value.
-    Removed(Vec<u8>),
-    Sealed,
+    Unwrapped(Vec<u8>),
+    SealWrapped,
 }
 
 /// A wrapped value is a blob followed by `s`, or starts with the marker of Seal HA.
-pub(super) fn wrap_of(path: &str, value: &[u8]) -> Wrap {
+pub(super) fn detect_seal_wrap(path: &str, value: &[u8]) -> SourceSealWrap {
     // A namespace with its own seal has these too.
-    if is_encrypted(value) || path.ends_with(STORED_KEYS) || path.ends_with(RECOVERY_KEY) {
-        return Wrap::None;
+    if is_encrypted(value) || path.ends_with(STORED_KEYS_PATH) || path.ends_with(RECOVERY_KEY_PATH)
+    {
+        return SourceSealWrap::None;
     }
     if value.starts_with(b"multiwrapvalue:") {
-        return Wrap::Sealed;
+        return SourceSealWrap::SealWrapped;
     }
-    match Blob::decode(value.strip_suffix(b"s").unwrap_or(value)) {
-        Ok(blob) if blob.wrapped || blob.key.is_some() => Wrap::Sealed,
-        Ok(blob) if is_encrypted(&blob.ciphertext) => Wrap::Removed(blob.ciphertext),
-        Ok(_) | Err(_) => Wrap::None,
+    match SealBlobProto::decode(value.strip_suffix(b"s").unwrap_or(value)) {
+        Ok(blob) if blob.wrapped || blob.key.is_some() => SourceSealWrap::SealWrapped,
+        Ok(blob) if is_encrypted(&blob.ciphertext) => SourceSealWrap::Unwrapped(blob.ciphertext),
+        Ok(_) | Err(_) => SourceSealWrap::None,
     }
 }

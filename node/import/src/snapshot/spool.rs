@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::FileExt as _,
 };
 
-use crate::{Error, source::Place};
+use crate::{ImportError, source::SpoolLocation};
 
 pub(super) struct SpoolWriter {
     file: BufWriter<File>,
@@ -14,40 +14,43 @@ pub(super) struct SpoolWriter {
 }
 
 impl SpoolWriter {
-    pub(super) fn new() -> Result<Self, Error> {
-        let file = tempfile::tempfile().map_err(unusable)?;
+    pub(super) fn new() -> Result<Self, ImportError> {
+        let file = tempfile::tempfile().map_err(temp_file_error)?;
         Ok(Self {
             file: BufWriter::with_capacity(256 << 10, file),
             len: 0,
         })
     }
 
-    pub(super) fn append(&mut self, value: &[u8]) -> Result<Place, Error> {
-        let len = u32::try_from(value.len()).map_err(|error| unusable(io::Error::other(error)))?;
-        self.file.write_all(value).map_err(unusable)?;
+    pub(super) fn append(&mut self, value: &[u8]) -> Result<SpoolLocation, ImportError> {
+        let len =
+            u32::try_from(value.len()).map_err(|error| temp_file_error(io::Error::other(error)))?;
+        self.file.write_all(value).map_err(temp_file_error)?;
         let offset = self.len;
         self.len += u64::from(len);
-        Ok(Place { offset, len })
+        Ok(SpoolLocation { offset, len })
     }
 
-    pub(super) fn finish(self) -> Result<Spool, Error> {
+    pub(super) fn finish(self) -> Result<Spool, ImportError> {
         let file = self.file.into_inner();
-        Ok(Spool(file.map_err(|error| unusable(error.into_error()))?))
+        Ok(Spool(
+            file.map_err(|error| temp_file_error(error.into_error()))?,
+        ))
     }
 }
 
 pub(super) struct Spool(File);
 
 impl Spool {
-    pub(super) fn read(&self, place: Place) -> Result<Vec<u8>, Error> {
-        let mut value = vec![0; place.len as usize];
-        let read = self.0.read_exact_at(&mut value, place.offset);
-        read.map(|()| value).map_err(unusable)
+    pub(super) fn read(&self, location: SpoolLocation) -> Result<Vec<u8>, ImportError> {
+        let mut value = vec![0; location.len as usize];
+        let read = self.0.read_exact_at(&mut value, location.offset);
+        read.map(|()| value).map_err(temp_file_error)
     }
 }
 
-fn unusable(error: io::Error) -> Error {
-    Error::Io(format!(
+fn temp_file_error(error: io::Error) -> ImportError {
+    ImportError::Io(format!(
         "the temporary file in {} cannot be used: {error}. Set TMPDIR to a directory with room for the uncompressed snapshot",
         std::env::temp_dir().display()
     ))

@@ -4,70 +4,75 @@
 
 use serde::Deserialize;
 
-use super::{barrier::Barrier, state::Entry};
-use crate::{Effect, Error, Finding, Product, source::Values as _};
+use super::{barrier::SourceBarrier, state::SpoolIndexEntry};
+use crate::{
+    FindingEffect, ImportError, ImportFinding, SourceProduct, source::SourceValueReader as _,
+};
 
-const VERSIONS: &str = "core/versions/";
-const SUPPORTED: &str = "Vault 1.19 to 2.0 and OpenBao 2.x are supported";
+const VERSIONS_PREFIX: &str = "core/versions/";
+const SUPPORTED_VERSIONS_MESSAGE: &str = "Vault 1.19 to 2.0 and OpenBao 2.x are supported";
 
-pub(super) struct Version {
-    pub(super) product: Product,
+pub(super) struct SourceVersion {
+    pub(super) product: SourceProduct,
     pub(super) number: String,
     /// For a minor version that is newer than those known.
-    pub(super) finding: Option<Finding>,
+    pub(super) finding: Option<ImportFinding>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Installed {
+struct SourceVersionRecord {
     build_date: String,
 }
 
 /// Major, minor and patch of a version such as `1.19.3+ent`.
-fn parse(number: &str) -> Option<[u32; 3]> {
+fn parse_version(number: &str) -> Option<[u32; 3]> {
     let mut parts = number.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
-pub(super) fn identify(entries: &[Entry], barrier: &Barrier) -> Result<Version, Error> {
+pub(super) fn identify(
+    entries: &[SpoolIndexEntry],
+    barrier: &SourceBarrier,
+) -> Result<SourceVersion, ImportError> {
     let versions = entries.iter().filter_map(|entry| {
-        let number = entry.path.strip_prefix(VERSIONS)?;
-        Some((parse(number)?, number, entry))
+        let number = entry.path.strip_prefix(VERSIONS_PREFIX)?;
+        Some((parse_version(number)?, number, entry))
     });
     let Some(([major, minor, _], number, entry)) = versions.max_by_key(|(parts, ..)| *parts) else {
-        return Err(Error::Unsupported(format!(
-            "the snapshot does not record the version of its server; {SUPPORTED}"
+        return Err(ImportError::Unsupported(format!(
+            "the snapshot does not record the version of its server; {SUPPORTED_VERSIONS_MESSAGE}"
         )));
     };
-    let installed = barrier.read(&entry.path, entry.place)?;
-    let installed: Installed = serde_json::from_slice(&installed).unwrap_or_default();
+    let installed = barrier.read(&entry.path, entry.location)?;
+    let installed: SourceVersionRecord = serde_json::from_slice(&installed).unwrap_or_default();
     let mut paths = entries.iter().map(|entry| &*entry.path);
     // OpenBao 2.0 has Vault's layout. It was built in 2024, before any Vault 2.
     let is_openbao = paths.any(|path| path == "core/root-key" || path.starts_with("core/mounts/"))
         || (major == 2 && installed.build_date.starts_with("2024-"));
     let (product, name, oldest, newest) = if is_openbao {
-        (Product::OpenBao, "OpenBao", (2, 0), (2, 7))
+        (SourceProduct::OpenBao, "OpenBao", (2, 0), (2, 7))
     } else {
-        (Product::Vault, "Vault", (1, 19), (2, 0))
+        (SourceProduct::Vault, "Vault", (1, 19), (2, 0))
     };
     let name = format!("{name} {}", number.escape_debug());
     if (major, minor) < oldest {
-        return Err(Error::Unsupported(format!(
-            "the snapshot is from {name}; {SUPPORTED}. Upgrade the source, or a restored copy of it, and take a new snapshot"
+        return Err(ImportError::Unsupported(format!(
+            "the snapshot is from {name}; {SUPPORTED_VERSIONS_MESSAGE}. Upgrade the source, or a restored copy of it, and take a new snapshot"
         )));
     }
     if major > newest.0 {
-        return Err(Error::Unsupported(format!(
-            "the snapshot is from {name}, whose storage format is not known; {SUPPORTED}"
+        return Err(ImportError::Unsupported(format!(
+            "the snapshot is from {name}, whose storage format is not known; {SUPPORTED_VERSIONS_MESSAGE}"
         )));
     }
-    let finding = ((major, minor) > newest).then(|| Finding {
-        effect: Effect::Changed,
+    let finding = ((major, minor) > newest).then(|| ImportFinding {
+        effect: FindingEffect::Changed,
         mount: "sys/".to_owned(),
         reason: "this version is newer than those that the import was tested with: test your applications before you activate it".to_owned(),
         subject: name,
     });
-    Ok(Version {
+    Ok(SourceVersion {
         product,
         number: number.to_owned(),
         finding,

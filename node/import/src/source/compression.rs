@@ -2,31 +2,38 @@
 
 use std::io::Read;
 
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 use zeroize::Zeroizing;
 
-use crate::error::Problem;
+use crate::error::ConversionError;
 
 /// Bytes of a decompressed value.
-const LARGEST: u64 = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: u64 = 256 << 20;
 
 /// Decompresses `value` if it starts with a marker. Neither JSON nor a bucket starts with one.
-pub(crate) fn decompress(value: &[u8]) -> Result<Text, Problem> {
+pub(crate) fn decompress(value: &[u8]) -> Result<ZeroizingVec, ConversionError> {
     match value.split_first() {
         Some((b'G', rest)) => read_all(flate2::read::GzDecoder::new(rest)),
         Some((b'S', rest)) => read_all(snap::read::FrameDecoder::new(rest)),
-        Some((b'L' | b'4', _)) => Err(Problem::new(
+        Some((b'L' | b'4', _)) => Err(ConversionError::skipped(
             "the record is compressed with LZW or LZ4, which is not supported",
         )),
         Some(_) | None => Ok(Zeroizing::new(value.to_vec())),
     }
 }
 
-fn read_all(decoder: impl Read) -> Result<Text, Problem> {
-    let mut plain = Zeroizing::new(Vec::new());
-    match decoder.take(LARGEST + 1).read_to_end(&mut plain) {
-        Ok(len) if len as u64 <= LARGEST => Ok(plain),
-        Ok(_) => Err(Problem::new("the record is larger than 256 MiB")),
-        Err(_) => Err(Problem::new("the record cannot be decompressed")),
+fn read_all(decoder: impl Read) -> Result<ZeroizingVec, ConversionError> {
+    let mut decompressed = Zeroizing::new(Vec::new());
+    match decoder
+        .take(MAX_DECOMPRESSED_BYTES + 1)
+        .read_to_end(&mut decompressed)
+    {
+        Ok(len) if len as u64 <= MAX_DECOMPRESSED_BYTES => Ok(decompressed),
+        Ok(_) => Err(ConversionError::skipped(
+            "the record is larger than 256 MiB",
+        )),
+        Err(_) => Err(ConversionError::skipped(
+            "the record cannot be decompressed",
+        )),
     }
 }

@@ -1,23 +1,23 @@
 //! The records below one prefix, by their relative paths.
 
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 
-use super::{Fate, Product, Record, Source};
-use crate::Error;
+use super::{ConversionStatus, SourceProduct, SourceRecord, SourceSnapshot};
+use crate::ImportError;
 
-/// A part of a [`Source`]. Reading a record does not mark it: [`Job`](crate::job::Job) does.
+/// A part of a [`SourceSnapshot`]. Reading a record does not mark it: [`MountJob`](crate::job::MountJob) does.
 #[derive(Clone)]
-pub(crate) struct Folder<'s> {
-    source: &'s Source,
+pub(crate) struct SourceFolder<'s> {
+    source: &'s SourceSnapshot,
     prefix: String,
 }
 
-impl<'s> Folder<'s> {
-    pub(super) fn new(source: &'s Source, prefix: String) -> Self {
+impl<'s> SourceFolder<'s> {
+    pub(super) fn new(source: &'s SourceSnapshot, prefix: String) -> Self {
         Self { source, prefix }
     }
 
-    pub(crate) fn product(&self) -> Product {
+    pub(crate) fn product(&self) -> SourceProduct {
         self.source.product
     }
 
@@ -27,56 +27,56 @@ impl<'s> Folder<'s> {
     }
 
     /// The part below `prefix`, which ends with a slash.
-    pub(crate) fn below(&self, prefix: &str) -> Self {
-        Self::new(self.source, self.full(prefix))
+    pub(crate) fn subfolder(&self, prefix: &str) -> Self {
+        Self::new(self.source, self.full_path(prefix))
     }
 
-    fn full(&self, path: &str) -> String {
+    fn full_path(&self, path: &str) -> String {
         [&self.prefix, path].concat()
     }
 
-    fn find(&self, path: &str) -> Option<&'s Record> {
-        self.source.find(&self.full(path))
+    fn find(&self, path: &str) -> Option<&'s SourceRecord> {
+        self.source.find(&self.full_path(path))
     }
 
-    pub(crate) fn has(&self, path: &str) -> bool {
+    pub(crate) fn contains(&self, path: &str) -> bool {
         self.find(path).is_some()
     }
 
     /// The plaintext at `path`.
-    pub(crate) fn get(&self, path: &str) -> Result<Option<Text>, Error> {
+    pub(crate) fn get(&self, path: &str) -> Result<Option<ZeroizingVec>, ImportError> {
         let record = self.find(path);
         record.map(|record| self.source.read(record)).transpose()
     }
 
     /// What follows `prefix` in the paths that start with it, at any depth and in order.
     pub(crate) fn names(&self, prefix: &str) -> impl Iterator<Item = &'s str> + use<'s> {
-        let prefix = self.full(prefix);
+        let prefix = self.full_path(prefix);
         let records = self.source.records(&prefix).iter();
         records.filter_map(move |record| record.path.get(prefix.len()..))
     }
 
     /// What has become of the record at `path`, if there is one.
-    pub(crate) fn fate(&self, path: &str) -> Option<Fate> {
-        self.find(path).map(Record::fate)
+    pub(crate) fn status(&self, path: &str) -> Option<ConversionStatus> {
+        self.find(path).map(SourceRecord::status)
     }
 
     /// Notes what has become of the record at `path`, if there is one.
-    pub(crate) fn mark(&self, path: &str, fate: Fate) {
+    pub(crate) fn mark(&self, path: &str, status: ConversionStatus) {
         if let Some(record) = self.find(path) {
-            self.source.mark(record, fate);
+            self.source.mark(record, status);
         }
     }
 
     /// Marks records as known to be unneeded. A path that ends with a slash stands for all below it.
-    pub(crate) fn unneeded(&self, paths: &[&str]) {
+    pub(crate) fn mark_unneeded(&self, paths: &[&str]) {
         for path in paths {
             if path.ends_with('/') {
-                for record in self.source.records(&self.full(path)) {
-                    self.source.mark(record, Fate::Unneeded);
+                for record in self.source.records(&self.full_path(path)) {
+                    self.source.mark(record, ConversionStatus::Unneeded);
                 }
             } else {
-                self.mark(path, Fate::Unneeded);
+                self.mark(path, ConversionStatus::Unneeded);
             }
         }
     }

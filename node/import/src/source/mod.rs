@@ -4,102 +4,102 @@
 
 pub(crate) mod compression;
 mod folder;
-pub(crate) mod object;
+pub(crate) mod json_record;
 pub(crate) mod time;
 
 use std::cell::Cell;
 
 use serde::Serialize;
-use strongroom_kit::Text;
+use strongroom_kit::ZeroizingVec;
 
-pub(crate) use self::folder::Folder;
-use crate::{Error, Finding};
+pub(crate) use self::folder::SourceFolder;
+use crate::{ImportError, ImportFinding};
 
 /// Which server wrote the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Product {
+pub enum SourceProduct {
     /// HashiCorp Vault.
     Vault,
     /// OpenBao.
     OpenBao,
 }
 
-/// Where [`Values`] keeps a value.
+/// Where [`SourceValueReader`] keeps a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SpoolLocation {
     pub(crate) offset: u64,
     pub(crate) len: u32,
 }
 
 /// The values of a snapshot.
-pub(crate) trait Values: Send {
+pub(crate) trait SourceValueReader: Send {
     /// The plaintext of the record at `path`.
-    fn read(&self, path: &str, place: Place) -> Result<Text, Error>;
+    fn read(&self, path: &str, location: SpoolLocation) -> Result<ZeroizingVec, ImportError>;
 }
 
 /// What has become of a record. It only moves towards the end of this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fate {
-    Open,
+pub(crate) enum ConversionStatus {
+    Pending,
     Unneeded,
     Converted,
     Reported,
 }
 
-pub(crate) struct Record {
+pub(crate) struct SourceRecord {
     pub(crate) path: Box<str>,
-    place: Place,
-    fate: Cell<Fate>,
+    location: SpoolLocation,
+    status: Cell<ConversionStatus>,
 }
 
-impl Record {
-    pub(crate) fn new(path: impl Into<Box<str>>, place: Place) -> Self {
+impl SourceRecord {
+    pub(crate) fn new(path: impl Into<Box<str>>, location: SpoolLocation) -> Self {
         Self {
             path: path.into(),
-            place,
-            fate: Cell::new(Fate::Open),
+            location,
+            status: Cell::new(ConversionStatus::Pending),
         }
     }
 
-    pub(crate) fn fate(&self) -> Fate {
-        self.fate.get()
+    pub(crate) fn status(&self) -> ConversionStatus {
+        self.status.get()
     }
 }
 
 /// An opened snapshot.
-pub struct Source {
+pub struct SourceSnapshot {
     /// Which server wrote it.
-    pub product: Product,
+    pub product: SourceProduct,
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
     /// What opening it has found.
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) findings: Vec<ImportFinding>,
     /// The number of further records, which its keys do not open. `findings` explains them.
-    pub(crate) unreadable: u64,
+    pub(crate) unreadable_count: u64,
     /// Sorted by path.
-    records: Vec<Record>,
-    values: Box<dyn Values>,
-    /// Records that are no longer [`Fate::Open`].
-    done: Cell<usize>,
+    records: Vec<SourceRecord>,
+    values: Box<dyn SourceValueReader>,
+    /// Records that are no longer [`ConversionStatus::Pending`].
+    processed_count: Cell<usize>,
 }
 
-impl Source {
+impl SourceSnapshot {
     /// `records` have different paths.
     pub(crate) fn new(
-        product: Product,
+        product: SourceProduct,
         version: String,
-        mut records: Vec<Record>,
-        values: Box<dyn Values>,
+        mut records: Vec<SourceRecord>,
+        values: Box<dyn SourceValueReader>,
     ) -> Self {
-        records.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        records.sort_unstable_by(|left, right| left.path.cmp(&right.path));
         Self {
             product,
             version,
             findings: Vec::new(),
-            unreadable: 0,
+            unreadable_count: 0,
             records,
             values,
-            done: Cell::new(0),
+            processed_count: Cell::new(0),
         }
     }
 
@@ -110,36 +110,40 @@ impl Source {
     }
 
     /// The number of records that have been dealt with.
-    pub(crate) fn done(&self) -> usize {
-        self.done.get()
+    pub(crate) fn processed_count(&self) -> usize {
+        self.processed_count.get()
     }
 
     /// The records whose path starts with `prefix`, which is empty or ends with a slash.
-    pub(crate) fn folder(&self, prefix: &str) -> Folder<'_> {
-        Folder::new(self, prefix.to_owned())
+    pub(crate) fn folder(&self, prefix: &str) -> SourceFolder<'_> {
+        SourceFolder::new(self, prefix.to_owned())
     }
 
     /// The records whose path starts with `prefix`, in order.
-    pub(crate) fn records(&self, prefix: &str) -> &[Record] {
-        let first = self.records.partition_point(|it| *it.path < *prefix);
+    pub(crate) fn records(&self, prefix: &str) -> &[SourceRecord] {
+        let first = self
+            .records
+            .partition_point(|record| *record.path < *prefix);
         let rest = self.records.get(first..).unwrap_or_default();
-        let count = rest.partition_point(|it| it.path.starts_with(prefix));
+        let count = rest.partition_point(|record| record.path.starts_with(prefix));
         rest.get(..count).unwrap_or_default()
     }
 
-    fn find(&self, path: &str) -> Option<&Record> {
-        let at = self.records.binary_search_by(|it| (*it.path).cmp(path));
-        self.records.get(at.ok()?)
+    fn find(&self, path: &str) -> Option<&SourceRecord> {
+        let index = self
+            .records
+            .binary_search_by(|record| (*record.path).cmp(path));
+        self.records.get(index.ok()?)
     }
 
-    fn read(&self, record: &Record) -> Result<Text, Error> {
-        self.values.read(&record.path, record.place)
+    fn read(&self, record: &SourceRecord) -> Result<ZeroizingVec, ImportError> {
+        self.values.read(&record.path, record.location)
     }
 
-    pub(crate) fn mark(&self, record: &Record, fate: Fate) {
-        let before = record.fate.replace(record.fate().max(fate));
-        if before == Fate::Open && fate != Fate::Open {
-            self.done.set(self.done.get() + 1);
+    pub(crate) fn mark(&self, record: &SourceRecord, status: ConversionStatus) {
+        let previous = record.status.replace(record.status().max(status));
+        if previous == ConversionStatus::Pending && status != ConversionStatus::Pending {
+            self.processed_count.set(self.processed_count.get() + 1);
         }
     }
 }

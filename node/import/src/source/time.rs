@@ -1,8 +1,8 @@
 //! Go's times and durations.
 
-use crate::error::Problem;
+use crate::error::ConversionError;
 
-const NANOSECONDS: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// `google.protobuf.Timestamp`, and `Duration`, which has the same fields.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -15,24 +15,24 @@ pub(crate) struct Timestamp {
 
 impl Timestamp {
     /// Milliseconds; 0 for a time before 1970, such as Go's zero time.
-    pub(crate) fn ms(self) -> u64 {
+    pub(crate) fn to_millis(self) -> u64 {
         let ms = self.seconds.saturating_mul(1000);
         u64::try_from(ms.saturating_add(i64::from(self.nanos / 1_000_000))).unwrap_or(0)
     }
 }
 
 /// Milliseconds since the Unix epoch of an RFC 3339 time; 0 for an empty text and for Go's zero time.
-pub(crate) fn ms(text: &str) -> Result<u64, Problem> {
+pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     if text.is_empty() {
         return Ok(0);
     }
     let time: jiff::Timestamp = text
         .parse()
-        .map_err(|_| Problem::new("a time is not in RFC 3339 format"))?;
+        .map_err(|_| ConversionError::skipped("a time is not in RFC 3339 format"))?;
     Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
 /// Seconds of a duration in nanoseconds. A fraction of one second becomes 1, because 0 means no limit.
-pub(crate) fn seconds(nanoseconds: u64) -> u64 {
-    (nanoseconds / NANOSECONDS).max(nanoseconds.min(1))
+pub(crate) fn nanos_to_seconds(nanoseconds: u64) -> u64 {
+    (nanoseconds / NANOS_PER_SECOND).max(nanoseconds.min(1))
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::Deserialize;
 use strongroom_api::import::settings::{MAX_AUDIT_DEVICES, MAX_AUDITED_HEADERS, audit_device};
-use strongroom_kit::{Failure, Secret, made};
+use strongroom_kit::{Failure, Secret, random};
 
-use super::{essential, mark_orphans, tables};
+use super::{into_fatal_error, mark_orphans, mount_tables};
 use crate::{
-    Effect, Error, Item, Product,
-    error::Problem,
-    job::Job,
-    source::{Fate, object::Object},
+    FindingEffect, ImportError, ImportItem, SourceProduct,
+    error::ConversionError,
+    job::MountJob,
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
 /// Vault adds these to its configuration by itself.
@@ -20,21 +20,21 @@ const DEFAULT_HEADERS: [&str; 3] = ["correlation-id", "user-agent", "x-correlati
 const SALT_LEN: usize = 43;
 
 #[derive(Deserialize)]
-struct Header {
+struct SourceAuditedHeader {
     #[serde(default)]
     hmac: bool,
 }
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    devices(job)?;
-    job.record("audited-headers-config/audited-headers", |value| {
-        let headers: Option<BTreeMap<String, Header>> = serde_json::from_slice(value)?;
-        let is_vault = job.source.product() == Product::Vault;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    convert_devices(job)?;
+    job.convert_record("audited-headers-config/audited-headers", |value| {
+        let headers: Option<BTreeMap<String, SourceAuditedHeader>> = serde_json::from_slice(value)?;
+        let is_vault = job.source.product() == SourceProduct::Vault;
         let mut count = 0;
-        for (name, Header { hmac }) in headers.unwrap_or_default() {
+        for (name, SourceAuditedHeader { hmac }) in headers.unwrap_or_default() {
             let name = name.to_ascii_lowercase();
             if hmac || !is_vault || !DEFAULT_HEADERS.contains(&name.as_str()) {
-                job.send(Item::AuditedHeader { name, hmac });
+                job.send(ImportItem::AuditedHeader { name, hmac });
                 count += 1;
             }
         }
@@ -42,77 +42,88 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
             let reason = format!(
                 "only the first {MAX_AUDITED_HEADERS} of {count} headers, in alphabetical order, are audited"
             );
-            job.note(Effect::NotImported, "audited headers", reason);
+            job.add_finding(FindingEffect::NotImported, "audited headers", reason);
         }
         Ok(())
     })?;
     Ok(())
 }
 
-fn devices(job: &Job<'_, '_>) -> Result<(), Error> {
-    let all = job.context.source.folder("");
-    let (mut uuids, mut supported) = (HashSet::new(), 0);
+fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let records = job.context.source.folder("");
+    let (mut uuids, mut supported_count) = (HashSet::new(), 0);
     for table in ["core/audit", "core/local-audit"] {
-        let Some(value) = all.get(table)? else {
+        let Some(value) = records.get(table)? else {
             continue;
         };
-        all.mark(table, Fate::Converted);
-        for mut entry in tables::entries(&value).map_err(|why| essential(table, why))? {
-            let uuid: String = entry.take("uuid").map_err(|why| essential(table, why))?;
-            let path: String = entry.take("path").map_err(|why| essential(table, why))?;
+        records.mark(table, ConversionStatus::Converted);
+        for mut entry in
+            mount_tables::parse_entries(&value).map_err(|error| into_fatal_error(table, error))?
+        {
+            let uuid: String = entry
+                .take("uuid")
+                .map_err(|error| into_fatal_error(table, error))?;
+            let path: String = entry
+                .take("path")
+                .map_err(|error| into_fatal_error(table, error))?;
             let (subject, salt_path) = (format!("audit/{path}"), format!("audit/{uuid}/salt"));
-            let salt = all.get(&salt_path)?;
+            let salt = records.get(&salt_path)?;
             let salt = salt.as_ref().map(|salt| salt.as_slice());
-            let done = job.attempt(&subject, || device(job, &subject, &path, entry, salt))?;
-            all.mark(&salt_path, done.map_or(Fate::Reported, |_| Fate::Converted));
-            supported += usize::from(done == Some(true));
+            let is_supported = job.attempt(&subject, || {
+                convert_device(job, &subject, &path, entry, salt)
+            })?;
+            records.mark(
+                &salt_path,
+                is_supported.map_or(ConversionStatus::Reported, |_| ConversionStatus::Converted),
+            );
+            supported_count += usize::from(is_supported == Some(true));
             uuids.insert(uuid);
         }
     }
-    if supported == 0 && !uuids.is_empty() {
+    if supported_count == 0 && !uuids.is_empty() {
         let reason = "none of the source's audit devices can be enabled; until the cluster has a device, REQUESTS ARE NOT AUDITED and the import cannot be activated";
-        job.note(Effect::NotImported, "audit", reason);
+        job.add_finding(FindingEffect::NotImported, "audit", reason);
     }
-    if supported > MAX_AUDIT_DEVICES {
+    if supported_count > MAX_AUDIT_DEVICES {
         let reason = format!(
-            "only the first {MAX_AUDIT_DEVICES} of {supported} devices, in alphabetical order, are enabled"
+            "only the first {MAX_AUDIT_DEVICES} of {supported_count} devices, in alphabetical order, are enabled"
         );
-        job.note(Effect::NotImported, "audit", reason);
+        job.add_finding(FindingEffect::NotImported, "audit", reason);
     }
     // The salts of disabled devices.
     mark_orphans(
         job.context,
         "audit/",
-        |it| uuids.contains(it),
-        Fate::Unneeded,
+        |folder_name| uuids.contains(folder_name),
+        ConversionStatus::Unneeded,
     );
     Ok(())
 }
 
 /// Returns whether it is supported. It is sent in any case: the server keeps its salt, and refuses activation while it has no device.
-fn device(
-    job: &Job<'_, '_>,
+fn convert_device(
+    job: &MountJob<'_, '_>,
     subject: &str,
     path: &str,
-    mut entry: Object,
+    mut entry: JsonRecord,
     salt: Option<&[u8]>,
-) -> Result<bool, Problem> {
+) -> Result<bool, ConversionError> {
     let salt = match salt.map(std::str::from_utf8) {
         Some(Ok(salt)) => Secret::from(salt.to_owned()),
-        Some(Err(_)) => return Err(Problem::new("its salt is not text")),
+        Some(Err(_)) => return Err(ConversionError::skipped("its salt is not text")),
         // The source creates it with the first record.
-        None => Secret::from(made::base62(SALT_LEN).map_err(Failure::from)?),
+        None => Secret::from(random::base62(SALT_LEN).map_err(Failure::from)?),
     };
     if entry.take::<String>("table")? == "audit-config" {
         let reason = "the device was declared in the source's configuration file; here it is managed through sys/audit";
-        job.changed(subject, reason);
+        job.report_change(subject, reason);
     }
     let mut options: BTreeMap<String, String> = entry.take("options")?;
     if let Some(format) = options.get_mut("format") {
         // As Vault reads it.
         *format = format.trim().to_ascii_lowercase();
         if format.as_str() == "jsonx" {
-            job.changed(
+            job.report_change(
                 subject,
                 "the device writes json, because jsonx is not supported",
             );
@@ -121,14 +132,15 @@ fn device(
             "json".clone_into(format);
         }
     }
-    let (kind, description) = (entry.take("type")?, entry.take("description")?);
+    let (device_type, description) = (entry.take("type")?, entry.take("description")?);
     let local = entry.take("local")?;
-    let (device, refusal) = audit_device(path, kind, description, local, options, salt);
-    job.send(Item::AuditDevice(Box::new(device)));
-    if let Some(reason) = &refusal {
+    let (device, unsupported_reason) =
+        audit_device(path, device_type, description, local, options, salt);
+    job.send(ImportItem::AuditDevice(Box::new(device)));
+    if let Some(reason) = &unsupported_reason {
         let reason =
             format!("{reason}; the next device that is enabled at this path gets its salt");
-        job.note(Effect::NotImported, subject, reason);
+        job.add_finding(FindingEffect::NotImported, subject, reason);
     }
-    Ok(refusal.is_none())
+    Ok(unsupported_reason.is_none())
 }

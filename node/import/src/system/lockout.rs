@@ -2,40 +2,46 @@
 
 use strongroom_kit::{Cx, lockout};
 
-use super::outside;
+use super::convert_record_outside_mount;
 use crate::{
-    Error,
-    job::Job,
-    source::{Fate, compression::decompress},
+    ImportError,
+    job::MountJob,
+    source::{ConversionStatus, compression::decompress},
 };
 
-const FOLDER: &str = "core/login/lockedUsers/";
+const LOCKED_USERS_PREFIX: &str = "core/login/lockedUsers/";
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let (context, namespace) = (job.context, job.namespace);
-    let all = context.source.folder("");
+    let records = context.source.folder("");
     // OpenBao's layout, and that of Vault and older versions of OpenBao.
     let folders = [
-        format!("{}{FOLDER}", namespace.folder),
-        format!("{FOLDER}{}/", namespace.id),
+        format!("{}{LOCKED_USERS_PREFIX}", namespace.folder),
+        format!("{LOCKED_USERS_PREFIX}{}/", namespace.id),
     ];
-    for mount in namespace.mounts.iter().filter(|it| it.target.is_auth()) {
-        let method = Job::new(context, namespace, mount);
+    for mount in namespace
+        .mounts
+        .iter()
+        .filter(|candidate| candidate.target.is_auth())
+    {
+        let method_job = MountJob::new(context, namespace, mount);
         for folder in &folders {
             let prefix = format!("{folder}{}/", mount.target.accessor);
-            for name in all.names(&prefix) {
+            for name in records.names(&prefix) {
                 let path = [prefix.as_str(), name].concat();
                 // The name is no subject: it may be a role ID, or a password in the wrong field.
-                outside(&method, &path, "locked users", |value| {
-                    let last: u64 = serde_json::from_slice(&decompress(value)?)?;
+                convert_record_outside_mount(&method_job, &path, "locked users", |value| {
+                    let last_failure_seconds: u64 = serde_json::from_slice(&decompress(value)?)?;
                     if !matches!(mount.target.kind.as_str(), "userpass" | "ldap") {
-                        method.changed(
+                        method_job.report_change(
                             "locked users",
                             "a lockout is lifted, because this auth method has none in Strongroom",
                         );
                     } else if !name.split('/').any(str::is_empty) {
-                        let last_ms = last.saturating_mul(1000);
-                        method.run_once(async |cx: Cx<'_>| lockout::lock(cx, name, last_ms))?;
+                        let last_failure_ms = last_failure_seconds.saturating_mul(1000);
+                        method_job.run_in_engine_uncached(async |cx: Cx<'_>| {
+                            lockout::lock(cx, name, last_failure_ms)
+                        })?;
                     }
                     Ok(())
                 })?;
@@ -45,9 +51,9 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
     // The others belong to auth methods that are gone or left out, or to a namespace whose turn is yet to come.
     for record in context
         .source
-        .records(&[namespace.folder.as_str(), FOLDER].concat())
+        .records(&[namespace.folder.as_str(), LOCKED_USERS_PREFIX].concat())
     {
-        context.source.mark(record, Fate::Unneeded);
+        context.source.mark(record, ConversionStatus::Unneeded);
     }
     Ok(())
 }

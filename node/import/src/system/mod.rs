@@ -1,53 +1,56 @@
 //! The server's own records: namespaces, mount tables, policies, quotas, settings and audit devices.
 
 mod audit;
-mod leftovers;
+mod http_settings;
 mod lockout;
 mod mount_entry;
+mod mount_tables;
 mod namespaces;
 mod policies;
 mod quotas;
-mod tables;
 #[cfg(test)]
 mod tests;
-mod web;
+mod unconverted;
 
 use crate::{
-    Effect, Error, Item,
-    error::Problem,
-    job::{Context, Job, SourceNamespace},
-    source::Fate,
+    FindingEffect, ImportError, ImportItem,
+    error::ConversionError,
+    job::{ConversionContext, MountJob, SourceNamespace},
+    source::ConversionStatus,
 };
 
 /// Reads the namespaces (parents first) and their mount tables, and sends the mounts.
-pub(crate) fn mounts(
-    context: &Context<'_>,
+pub(crate) fn convert_mounts(
+    context: &ConversionContext<'_>,
     seal_wrap: bool,
-) -> Result<Vec<SourceNamespace>, Error> {
+) -> Result<Vec<SourceNamespace>, ImportError> {
     let mut namespaces = namespaces::read(context)?;
     for namespace in &namespaces {
-        policies::refuse_endpoint_policies(context, namespace)?;
+        policies::reject_sentinel_endpoint_policies(context, namespace)?;
     }
-    tables::read(context, &mut namespaces, seal_wrap)?;
+    mount_tables::read(context, &mut namespaces, seal_wrap)?;
     for mount in namespaces.iter().flat_map(|namespace| &namespace.mounts) {
-        context.send(Item::Mount(Box::new(mount.target.clone())))?;
+        context.send(ImportItem::Mount(Box::new(mount.target.clone())))?;
     }
     Ok(namespaces)
 }
 
 /// Converts what a namespace keeps under `sys/`, but tokens and leases.
-pub(crate) fn settings(job: &Job<'_, '_>, namespaces: &[SourceNamespace]) -> Result<(), Error> {
+pub(crate) fn convert_settings(
+    job: &MountJob<'_, '_>,
+    namespaces: &[SourceNamespace],
+) -> Result<(), ImportError> {
     policies::convert(job)?;
     lockout::convert(job)?;
-    leftovers::account(job);
+    unconverted::mark_and_report(job);
     if !job.namespace.path.is_empty() {
         return Ok(());
     }
     quotas::convert(job, namespaces)?;
-    web::convert(job)?;
+    http_settings::convert(job)?;
     audit::convert(job)?;
-    job.note(
-        Effect::Changed,
+    job.add_finding(
+        FindingEffect::Changed,
         "server configuration",
         "the server-wide default_lease_ttl, max_lease_ttl and user_lockout are in the source's configuration file, not in the snapshot; \
          copy the TTLs to the configuration of every node, and the lockout settings to each auth method's user_lockout_config",
@@ -55,38 +58,48 @@ pub(crate) fn settings(job: &Job<'_, '_>, namespaces: &[SourceNamespace]) -> Res
     Ok(())
 }
 
-/// An [attempt](Job::attempt) on the record at a full `path`, which lies outside the job's mount.
-fn outside(
-    job: &Job<'_, '_>,
+/// An [attempt](MountJob::attempt) on the record at a full `path`, which lies outside the job's mount.
+fn convert_record_outside_mount(
+    job: &MountJob<'_, '_>,
     path: &str,
     subject: &str,
-    work: impl FnOnce(&[u8]) -> Result<(), Problem>,
-) -> Result<(), Error> {
-    let all = job.context.source.folder("");
-    if let Some(value) = all.get(path)? {
-        let done = job.attempt(subject, || work(&value))?;
-        all.mark(path, done.map_or(Fate::Reported, |()| Fate::Converted));
+    work: impl FnOnce(&[u8]) -> Result<(), ConversionError>,
+) -> Result<(), ImportError> {
+    let records = job.context.source.folder("");
+    if let Some(value) = records.get(path)? {
+        let converted = job.attempt(subject, || work(&value))?;
+        records.mark(
+            path,
+            converted.map_or(ConversionStatus::Reported, |()| ConversionStatus::Converted),
+        );
     }
     Ok(())
 }
 
 /// Stops the import for a record that nothing can be imported without.
-fn essential(path: &str, problem: Problem) -> Error {
-    match problem {
-        Problem::Record(reason) => Error::Unsupported(format!("cannot import {path}: {reason}")),
-        Problem::Fatal(error) => error,
+fn into_fatal_error(path: &str, cause: ConversionError) -> ImportError {
+    match cause {
+        ConversionError::Skipped(reason) => {
+            ImportError::Unsupported(format!("cannot import {path}: {reason}"))
+        }
+        ConversionError::Fatal(error) => error,
     }
 }
 
 /// Marks the records in each folder directly below `prefix` whose name is not `is_known`.
-fn mark_orphans(context: &Context<'_>, prefix: &str, is_known: impl Fn(&str) -> bool, fate: Fate) {
+fn mark_orphans(
+    context: &ConversionContext<'_>,
+    prefix: &str,
+    is_known: impl Fn(&str) -> bool,
+    status: ConversionStatus,
+) {
     for record in context.source.records(prefix) {
         let rest = record.path.strip_prefix(prefix).unwrap_or_default();
         if rest
             .split_once('/')
             .is_some_and(|(name, _)| !is_known(name))
         {
-            context.source.mark(record, fate);
+            context.source.mark(record, status);
         }
     }
 }

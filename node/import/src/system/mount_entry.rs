@@ -9,44 +9,50 @@ use strongroom_api::{
 };
 
 use crate::{
-    Source,
-    error::Problem,
-    source::object::{Object, TOKEN_TYPES},
+    SourceSnapshot,
+    error::ConversionError,
+    source::json_record::{JsonRecord, TOKEN_TYPES},
 };
 
 /// What places a mount, and its other fields.
-pub(super) struct Entry {
+pub(super) struct SourceMountEntry {
     /// The path of its record, if it has one to itself.
-    pub(super) record: Option<String>,
+    pub(super) record_path: Option<String>,
     pub(super) is_auth: bool,
     pub(super) uuid: String,
     pub(super) backend_aware_uuid: String,
     pub(super) namespace_id: String,
     /// The current name of its type.
-    pub(super) kind: String,
+    pub(super) mount_type: String,
     /// Inside its namespace, without `auth/`.
     path: String,
     options: Option<BTreeMap<String, String>>,
-    config: Object,
-    rest: Object,
+    config: JsonRecord,
+    remaining_fields: JsonRecord,
 }
 
-impl Entry {
+impl SourceMountEntry {
     pub(super) fn new(
-        mut rest: Object,
+        mut remaining_fields: JsonRecord,
         is_auth: bool,
-        record: Option<String>,
-    ) -> Result<Self, Problem> {
-        let mut config = rest.object("config")?;
-        let mut options: Option<BTreeMap<String, String>> = rest.optional("options")?;
-        let (stored, plugin): (String, String) = (rest.take("type")?, config.take("plugin_name")?);
-        let name = if stored == "plugin" { plugin } else { stored };
+        record_path: Option<String>,
+    ) -> Result<Self, ConversionError> {
+        let mut config = remaining_fields.take_object("config")?;
+        let mut options: Option<BTreeMap<String, String>> =
+            remaining_fields.take_optional("options")?;
+        let (stored_type, plugin): (String, String) =
+            (remaining_fields.take("type")?, config.take("plugin_name")?);
+        let name = if stored_type == "plugin" {
+            plugin
+        } else {
+            stored_type
+        };
         if let Some(version @ ("1" | "2")) = name.strip_prefix("kv-v") {
             let options = options.get_or_insert_default();
             options.insert("version".to_owned(), version.to_owned());
         }
         let version = options.as_ref().and_then(|options| options.get("version"));
-        let kind = match name.as_str() {
+        let mount_type = match name.as_str() {
             "kv-v1" | "kv-v2" => "kv",
             "generic" if version.is_some_and(|version| version == "2") => "kv",
             "aws-ec2" => "aws",
@@ -56,25 +62,25 @@ impl Entry {
             "ns_cubbyhole" => "cubbyhole",
             other => other,
         };
-        let uuid: String = rest.take("uuid")?;
+        let uuid: String = remaining_fields.take("uuid")?;
         if uuid.is_empty()
             || !uuid
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
-            return Err(Problem::new("a mount has no valid UUID"));
+            return Err(ConversionError::skipped("a mount has no valid UUID"));
         }
         Ok(Self {
-            record,
+            record_path,
             is_auth,
             uuid,
-            backend_aware_uuid: rest.take("backend_aware_uuid")?,
-            namespace_id: rest.take("namespace_id")?,
-            kind: kind.to_owned(),
-            path: rest.take("path")?,
+            backend_aware_uuid: remaining_fields.take("backend_aware_uuid")?,
+            namespace_id: remaining_fields.take("namespace_id")?,
+            mount_type: mount_type.to_owned(),
+            path: remaining_fields.take("path")?,
             options,
             config,
-            rest,
+            remaining_fields,
         })
     }
 
@@ -87,64 +93,65 @@ impl Entry {
     /// The mount that it becomes, unless it is one of the four built-in ones.
     pub(super) fn convert(
         mut self,
-        source: &Source,
+        source: &SourceSnapshot,
         namespace: &Namespace,
-    ) -> Result<Mount, Problem> {
-        if self.rest.take::<bool>("tainted")? {
-            return Err(Problem::new(
+    ) -> Result<Mount, ConversionError> {
+        if self.remaining_fields.take::<bool>("tainted")? {
+            return Err(ConversionError::skipped(
                 "it was being disabled or moved; let the source finish that, and take another snapshot",
             ));
         }
-        if self.is_external(source) {
-            return Err(Problem::Record(format!(
+        if self.is_external_plugin(source) {
+            return Err(ConversionError::Skipped(format!(
                 "it runs the external plugin {}, and Strongroom has only built-in ones",
-                self.kind
+                self.mount_type
             )));
         }
-        let blank = if self.is_auth {
-            layout::auth_method(namespace, &self.path, &self.kind)?
+        let new_mount = if self.is_auth {
+            layout::auth_method(namespace, &self.path, &self.mount_type)?
         } else {
-            layout::secrets_engine(namespace, &self.path, &self.kind)?
+            layout::secrets_engine(namespace, &self.path, &self.mount_type)?
         };
-        self.onto(blank)
+        self.apply_to(new_mount)
     }
 
     /// A plugin in the catalog takes the place of a built-in one of the same name, and may store anything.
-    fn is_external(&self, source: &Source) -> bool {
-        let text = |name: &str| {
-            self.rest
+    fn is_external_plugin(&self, source: &SourceSnapshot) -> bool {
+        let string_field = |name: &str| {
+            self.remaining_fields
                 .peek(name)
-                .and_then(|it| it.as_str())
+                .and_then(|value| value.as_str())
                 .unwrap_or_default()
         };
-        let is_foreign = |version: &str| !version.is_empty() && !version.contains("+builtin");
-        let (catalog, kind) = (source.folder("core/plugin-catalog/"), &self.kind);
-        let class = if self.is_auth { "auth" } else { "secret" };
-        let is_replaced = catalog.has(&format!("{class}/{kind}"))
-            || catalog.has(&format!("pinned/{class}/{kind}"));
-        !text("running_sha256").is_empty()
-            || is_foreign(text("plugin_version"))
-            || is_foreign(text("running_plugin_version"))
-            || (is_replaced && text("plugin_version").is_empty())
+        let is_external_version =
+            |version: &str| !version.is_empty() && !version.contains("+builtin");
+        let (catalog, mount_type) = (source.folder("core/plugin-catalog/"), &self.mount_type);
+        let plugin_type = if self.is_auth { "auth" } else { "secret" };
+        let is_replaced = catalog.contains(&format!("{plugin_type}/{mount_type}"))
+            || catalog.contains(&format!("pinned/{plugin_type}/{mount_type}"));
+        !string_field("running_sha256").is_empty()
+            || is_external_version(string_field("plugin_version"))
+            || is_external_version(string_field("running_plugin_version"))
+            || (is_replaced && string_field("plugin_version").is_empty())
     }
 
     /// Gives a new `mount` of its type and path the entry's identifiers and settings.
-    pub(super) fn onto(self, mut mount: Mount) -> Result<Mount, Problem> {
-        let mut rest = self.rest;
+    pub(super) fn apply_to(self, mut mount: Mount) -> Result<Mount, ConversionError> {
+        let mut remaining_fields = self.remaining_fields;
         mount.uuid = self.uuid;
         mount.options = self.options;
-        mount.config = config(self.config, self.is_auth)?;
-        let accessor: String = rest.take("accessor")?;
+        mount.config = parse_mount_config(self.config, self.is_auth)?;
+        let accessor: String = remaining_fields.take("accessor")?;
         if !accessor.is_empty() {
             mount.accessor = accessor;
         }
-        mount.description = rest.take("description")?;
-        mount.local = rest.take("local")?;
-        mount.external_entropy_access = rest.take("external_entropy_access")?;
-        if rest.take::<bool>("seal_wrap")? {
+        mount.description = remaining_fields.take("description")?;
+        mount.local = remaining_fields.take("local")?;
+        mount.external_entropy_access = remaining_fields.take("external_entropy_access")?;
+        if remaining_fields.take::<bool>("seal_wrap")? {
             layout::enable_seal_wrap(&mut mount);
         }
-        rest.ignore(&[
+        remaining_fields.ignore(&[
             // Vault leaves "unmounting" on an auth method that has been moved, and goes on serving it.
             "mount_state",
             "table",
@@ -152,12 +159,15 @@ impl Entry {
             "running_plugin_version",
             "running_sha256",
         ]);
-        rest.finish()?;
+        remaining_fields.finish()?;
         Ok(mount)
     }
 }
 
-fn config(mut stored: Object, is_auth: bool) -> Result<MountConfig, Problem> {
+fn parse_mount_config(
+    mut stored: JsonRecord,
+    is_auth: bool,
+) -> Result<MountConfig, ConversionError> {
     let token_type = match TOKEN_TYPES
         .get(stored.take::<usize>("token_type")?)
         .copied()
@@ -165,13 +175,13 @@ fn config(mut stored: Object, is_auth: bool) -> Result<MountConfig, Problem> {
         _ if !is_auth => "",
         Some("default") => "default-service",
         Some(name) => name,
-        None => return Err(Problem::new("its token_type is not known")),
+        None => return Err(ConversionError::skipped("its token_type is not known")),
     };
     let has_lockout = stored.peek("user_lockout_config").is_some();
-    let user_lockout = lockout(stored.object("user_lockout_config")?)?;
+    let user_lockout = parse_user_lockout(stored.take_object("user_lockout_config")?)?;
     let config = MountConfig {
-        default_lease_ttl: stored.seconds("default_lease_ttl")?,
-        max_lease_ttl: stored.seconds("max_lease_ttl")?,
+        default_lease_ttl: stored.take_seconds("default_lease_ttl")?,
+        max_lease_ttl: stored.take_seconds("max_lease_ttl")?,
         force_no_cache: stored.take("force_no_cache")?,
         listing_visibility: stored.take("listing_visibility")?,
         passthrough_request_headers: stored.take("passthrough_request_headers")?,
@@ -190,11 +200,11 @@ fn config(mut stored: Object, is_auth: bool) -> Result<MountConfig, Problem> {
     Ok(config)
 }
 
-fn lockout(mut stored: Object) -> Result<UserLockout, Problem> {
+fn parse_user_lockout(mut stored: JsonRecord) -> Result<UserLockout, ConversionError> {
     let lockout = UserLockout {
         lockout_threshold: stored.take("lockout_threshold")?,
-        lockout_duration: stored.seconds("lockout_duration")?,
-        lockout_counter_reset_duration: stored.seconds("lockout_counter_reset")?,
+        lockout_duration: stored.take_seconds("lockout_duration")?,
+        lockout_counter_reset_duration: stored.take_seconds("lockout_counter_reset")?,
         lockout_disable: stored.take("disable_lockout")?,
     };
     stored.finish()?;

@@ -5,130 +5,170 @@
 use std::collections::{HashMap, HashSet};
 
 use strongroom_api::{import::layout, namespaces::Namespace};
-use strongroom_kit::{Secret, fields::Texts};
+use strongroom_kit::{Secret, fields::StringMap};
 
-use super::{essential, mark_orphans};
+use super::{into_fatal_error, mark_orphans};
 use crate::{
-    Effect, Error, Product,
-    error::Problem,
-    job::{Context, SourceMount, SourceNamespace},
-    source::{Fate, object::Object},
+    FindingEffect, ImportError, SourceProduct,
+    error::ConversionError,
+    job::{ConversionContext, SourceMount, SourceNamespace},
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
-const ENTRIES: &str = "core/namespaces/";
-const FOLDERS: &str = "namespaces/";
+const NAMESPACE_ENTRIES_PREFIX: &str = "core/namespaces/";
+const NAMESPACE_DATA_PREFIX: &str = "namespaces/";
 
 /// The record of a namespace.
-struct Entry {
-    record: String,
+struct SourceNamespaceEntry {
+    record_path: String,
     path: String,
-    rest: Object,
+    remaining_fields: JsonRecord,
 }
 
 /// The namespaces, parents first, each with its built-in mounts as a new one has them.
-pub(super) fn read(context: &Context<'_>) -> Result<Vec<SourceNamespace>, Error> {
+pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespace>, ImportError> {
     let source = context.source;
-    if source.product == Product::Vault && !source.records(FOLDERS).is_empty() {
-        return Err(Error::Unsupported(
+    if source.product == SourceProduct::Vault && !source.records(NAMESPACE_DATA_PREFIX).is_empty() {
+        return Err(ImportError::Unsupported(
             "the snapshot has Vault Enterprise namespaces, which cannot be imported".to_owned(),
         ));
     }
-    let root = new("root", "", String::new(), Namespace::default());
+    let root = new_source_namespace("root", "", String::new(), Namespace::default());
     let mut by_path = HashMap::from([(String::new(), root.target.clone())]);
-    let mut taken = HashSet::new();
+    let mut used_ids = HashSet::new();
     let mut namespaces = vec![root];
     // Folders without an imported namespace are remains of deleted ones, unless one was left out.
-    let mut orphans = Fate::Unneeded;
-    let mut next = 0;
-    while let Some(folder) = namespaces.get(next).map(|it| it.folder.clone()) {
-        next += 1;
-        for entry in entries(context, &folder)? {
-            let fate = match convert(context, &entry.path, entry.rest, &by_path, &mut taken) {
+    let mut orphan_status = ConversionStatus::Unneeded;
+    let mut next_index = 0;
+    while let Some(folder) = namespaces
+        .get(next_index)
+        .map(|candidate| candidate.folder.clone())
+    {
+        next_index += 1;
+        for entry in read_entries(context, &folder)? {
+            let status = match convert_namespace(
+                context,
+                &entry.path,
+                entry.remaining_fields,
+                &by_path,
+                &mut used_ids,
+            ) {
                 Ok(Some(namespace)) => {
                     by_path.insert(entry.path, namespace.target.clone());
                     namespaces.push(namespace);
-                    Fate::Converted
+                    ConversionStatus::Converted
                 }
-                Ok(None) => Fate::Unneeded,
-                Err(Problem::Record(reason)) => {
+                Ok(None) => ConversionStatus::Unneeded,
+                Err(ConversionError::Skipped(reason)) => {
                     let reason = format!(
                         "the namespace is left out with its mounts, tokens and descendants: {reason}"
                     );
-                    context.note(Effect::NotImported, "sys/", &entry.path, reason);
-                    orphans = Fate::Reported;
-                    Fate::Reported
+                    context.add_finding(FindingEffect::NotImported, "sys/", &entry.path, reason);
+                    orphan_status = ConversionStatus::Reported;
+                    ConversionStatus::Reported
                 }
-                Err(Problem::Fatal(error)) => return Err(error),
+                Err(ConversionError::Fatal(error)) => return Err(error),
             };
-            source.folder("").mark(&entry.record, fate);
+            source.folder("").mark(&entry.record_path, status);
         }
     }
-    let folders = namespaces.iter().map(|it| it.folder.trim_end_matches('/'));
-    let uuids: HashSet<_> = folders.filter_map(|it| it.strip_prefix(FOLDERS)).collect();
-    mark_orphans(context, FOLDERS, |uuid| uuids.contains(uuid), orphans);
+    let folders = namespaces
+        .iter()
+        .map(|candidate| candidate.folder.trim_end_matches('/'));
+    let uuids: HashSet<_> = folders
+        .filter_map(|candidate| candidate.strip_prefix(NAMESPACE_DATA_PREFIX))
+        .collect();
+    mark_orphans(
+        context,
+        NAMESPACE_DATA_PREFIX,
+        |uuid| uuids.contains(uuid),
+        orphan_status,
+    );
     Ok(namespaces)
 }
 
 /// The entries in the namespace with this `folder`, sorted by path.
-fn entries(context: &Context<'_>, folder: &str) -> Result<Vec<Entry>, Error> {
-    let table = context.source.folder(&[folder, ENTRIES].concat());
+fn read_entries(
+    context: &ConversionContext<'_>,
+    folder: &str,
+) -> Result<Vec<SourceNamespaceEntry>, ImportError> {
+    let table = context
+        .source
+        .folder(&[folder, NAMESPACE_ENTRIES_PREFIX].concat());
     let mut entries = Vec::new();
     for name in table.names("") {
-        let record = [table.prefix(), name].concat();
+        let record_path = [table.prefix(), name].concat();
         let value = table.get(name)?.unwrap_or_default();
-        let mut rest = Object::parse(&value).map_err(|why| essential(&record, why))?;
-        let path = rest.take("path").map_err(|why| essential(&record, why))?;
-        entries.push(Entry { record, path, rest });
+        let mut remaining_fields =
+            JsonRecord::parse(&value).map_err(|error| into_fatal_error(&record_path, error))?;
+        let path = remaining_fields
+            .take("path")
+            .map_err(|error| into_fatal_error(&record_path, error))?;
+        entries.push(SourceNamespaceEntry {
+            record_path,
+            path,
+            remaining_fields,
+        });
     }
-    entries.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+    entries.sort_unstable_by(|left, right| left.path.cmp(&right.path));
     Ok(entries)
 }
 
 /// `None` for a namespace that is being deleted. `taken` has the IDs and UUIDs so far.
-fn convert(
-    context: &Context<'_>,
+fn convert_namespace(
+    context: &ConversionContext<'_>,
     path: &str,
-    mut entry: Object,
+    mut entry: JsonRecord,
     by_path: &HashMap<String, Namespace>,
-    taken: &mut HashSet<String>,
-) -> Result<Option<SourceNamespace>, Problem> {
+    used_ids: &mut HashSet<String>,
+) -> Result<Option<SourceNamespace>, ConversionError> {
     if entry.take::<bool>("tainted")? {
         return Ok(None);
     }
     let (id, uuid): (String, String) = (entry.take("id")?, entry.take("uuid")?);
-    let folder = format!("{FOLDERS}{uuid}/");
+    let folder = format!("{NAMESPACE_DATA_PREFIX}{uuid}/");
     let records = context.source.folder(&folder);
-    if entry.take::<bool>("manually_sealed")? || records.has("core/keyring") {
-        return Err(Problem::new(
+    if entry.take::<bool>("manually_sealed")? || records.contains("core/keyring") {
+        return Err(ConversionError::skipped(
             "it has a seal of its own; copy its data with strongroom migrate",
         ));
     }
-    let metadata: Texts = entry.take("custom_metadata")?;
+    let metadata: StringMap = entry.take("custom_metadata")?;
     let unlock_key = Secret::from(entry.take::<String>("unlock_key")?);
     // Older versions store this beside the key.
     if !unlock_key.reveal().is_empty() {
         entry.ignore(&["locked"]);
     }
     entry.finish()?;
-    let bare = path.strip_suffix('/');
-    let bare = bare.ok_or_else(|| Problem::new("its path is not valid"))?;
-    let name = bare.rsplit('/').next().unwrap_or(bare);
-    let parent = bare.strip_suffix(name).and_then(|above| by_path.get(above));
-    let parent = parent.ok_or_else(|| Problem::new("its parent is not imported"))?;
+    let trimmed_path = path.strip_suffix('/');
+    let trimmed_path =
+        trimmed_path.ok_or_else(|| ConversionError::skipped("its path is not valid"))?;
+    let name = trimmed_path.rsplit('/').next().unwrap_or(trimmed_path);
+    let parent = trimmed_path
+        .strip_suffix(name)
+        .and_then(|parent_path| by_path.get(parent_path));
+    let parent = parent.ok_or_else(|| ConversionError::skipped("its parent is not imported"))?;
     let target = layout::namespace(parent, name, &id)?;
-    if by_path.contains_key(path) || !taken.insert(id.clone()) || !taken.insert(uuid) {
-        return Err(Problem::new("another namespace has its path or ID"));
+    if by_path.contains_key(path) || !used_ids.insert(id.clone()) || !used_ids.insert(uuid) {
+        return Err(ConversionError::skipped(
+            "another namespace has its path or ID",
+        ));
     }
-    let mut namespace = new(&id, path, folder, target);
+    let mut namespace = new_source_namespace(&id, path, folder, target);
     if let Some(system) = namespace.mounts.first_mut() {
         layout::set_state(&mut system.target, metadata, unlock_key.reveal());
     }
     Ok(Some(namespace))
 }
 
-fn new(id: &str, path: &str, folder: String, target: Namespace) -> SourceNamespace {
+fn new_source_namespace(
+    id: &str,
+    path: &str,
+    folder: String,
+    target: Namespace,
+) -> SourceNamespace {
     let mounts = layout::built_in(&target).map(|target| SourceMount {
-        folder: super::tables::folder(&folder, &target),
+        folder: super::mount_tables::mount_folder(&folder, &target),
         target,
         backend_aware_uuid: String::new(),
     });
@@ -138,6 +178,6 @@ fn new(id: &str, path: &str, folder: String, target: Namespace) -> SourceNamespa
         folder,
         target,
         mounts: mounts.into(),
-        left_out: Vec::new(),
+        skipped_mount_paths: Vec::new(),
     }
 }

@@ -7,16 +7,16 @@ use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
 use strongroom_kit::{Cx, case::Case as _};
 
-use super::essential;
+use super::into_fatal_error;
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::{Context, Job, SourceNamespace},
-    source::{Fate, object::Object},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::{ConversionContext, MountJob, SourceNamespace},
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
 /// Vault's built-in policies for features that Strongroom lacks, with the SHA-256 of their unchanged text.
-const BUILT_IN: [(&str, &str); 2] = [
+const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
     (
         "control-group",
         "4919c18a44963c4ab25d7388e1513ed9c48eb8b03eac78bc1617a9334a26a103",
@@ -27,16 +27,16 @@ const BUILT_IN: [(&str, &str); 2] = [
     ),
 ];
 /// Bytes of a disabled policy's text that are kept, so that its row fits a Raft entry.
-const MAX_KEPT: usize = 512 << 10;
+const MAX_DISABLED_POLICY_BYTES: usize = 512 << 10;
 
 /// Sentinel's endpoint policies guard paths, not tokens, so there is nothing that could be disabled in their place.
-pub(super) fn refuse_endpoint_policies(
-    context: &Context<'_>,
+pub(super) fn reject_sentinel_endpoint_policies(
+    context: &ConversionContext<'_>,
     namespace: &SourceNamespace,
-) -> Result<(), Error> {
+) -> Result<(), ImportError> {
     let records = context.source.folder(&namespace.folder);
     match records.names("sys/policy-egp/").next() {
-        Some(name) => Err(Error::Unsupported(format!(
+        Some(name) => Err(ImportError::Unsupported(format!(
             "the snapshot has Sentinel endpoint governing policies, such as {name:?}, which Strongroom cannot enforce; \
              replace them with ACL policies in the source, and take another snapshot"
         ))),
@@ -44,87 +44,91 @@ pub(super) fn refuse_endpoint_policies(
     }
 }
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     // Both are built in here, and cannot be changed in the source.
     job.source
-        .unneeded(&["policy/response-wrapping", "policy/root"]);
+        .mark_unneeded(&["policy/response-wrapping", "policy/root"]);
     for folder in ["policy/", "policy-rgp/"] {
         for name in job.source.names(folder) {
             let path = [folder, name].concat();
-            if job.source.fate(&path) == Some(Fate::Open) {
+            if job.source.status(&path) == Some(ConversionStatus::Pending) {
                 convert_policy(job, &path, name)?;
             }
         }
     }
-    job.each("password_policy/", |name, value| {
-        let mut policy = Object::parse(value)?;
-        policy.copy_set(&["policy", "entropy_source"]);
-        job.write_once(&format!("policies/password/{name}"), &policy.finish()?)?;
+    job.convert_each("password_policy/", |name, value| {
+        let mut policy = JsonRecord::parse(value)?;
+        policy.copy_nonzero(&["policy", "entropy_source"]);
+        job.write_endpoint_uncached(&format!("policies/password/{name}"), &policy.finish()?)?;
         Ok(())
     })?;
     Ok(())
 }
 
-fn convert_policy(job: &Job<'_, '_>, path: &str, name: &str) -> Result<(), Error> {
+fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), ImportError> {
     if name != name.fold_case() {
-        job.source.mark(path, Fate::Reported);
+        job.source.mark(path, ConversionStatus::Reported);
         let reason = "the source never applies it, because its name is not in lowercase";
-        job.note(Effect::NotImported, path, reason);
+        job.add_finding(FindingEffect::NotImported, path, reason);
         return Ok(());
     }
     if name.split('/').any(str::is_empty) {
         let reason = "the policy's name has an empty path segment; delete it in the source";
-        return Err(essential(path, Problem::new(reason)));
+        return Err(into_fatal_error(path, ConversionError::skipped(reason)));
     }
     let value = job.source.get(path)?.unwrap_or_default();
     let mut policy = StoredPolicy::default();
-    match read(job, path, name, &value, &mut policy) {
+    match parse_policy(job, path, name, &value, &mut policy) {
         Ok(true) => {}
         Ok(false) => {
-            job.source.unneeded(&[path]);
+            job.source.mark_unneeded(&[path]);
             return Ok(());
         }
-        Err(Problem::Record(reason)) => disable(job, path, name, &mut policy, reason),
-        Err(Problem::Fatal(error)) => return Err(error),
+        Err(ConversionError::Skipped(reason)) => {
+            disable_policy(job, path, name, &mut policy, reason)
+        }
+        Err(ConversionError::Fatal(error)) => return Err(error),
     }
     job.attempt(path, || {
-        job.used(path);
-        job.run_once(async |cx: Cx<'_>| cx.store.put(name, &policy))
-            .map_err(|why| Problem::Fatal(essential(path, why)))
+        job.mark_consumed(path);
+        job.run_in_engine_uncached(async |cx: Cx<'_>| cx.store.put(name, &policy))
+            .map_err(|cause| ConversionError::Fatal(into_fatal_error(path, cause)))
     })?;
     Ok(())
 }
 
 /// Fills in `policy`, and returns whether it is needed. Fails if it cannot be enforced; its text is set even then.
-fn read(
-    job: &Job<'_, '_>,
+fn parse_policy(
+    job: &MountJob<'_, '_>,
     path: &str,
     name: &str,
     value: &[u8],
     policy: &mut StoredPolicy,
-) -> Result<bool, Problem> {
+) -> Result<bool, ConversionError> {
     policy.policy = String::from_utf8_lossy(value).into_owned();
-    let stored = Object::parse(value).ok();
+    let stored = JsonRecord::parse(value).ok();
     // Version 1 is the bare text.
-    let mut stored = stored.filter(|it| it.peek("Raw").is_some()).ok_or_else(|| {
-        Problem::new("it is damaged, or in the format of Vault 0.1, in which every path has an implicit trailing *")
+    let mut stored = stored.filter(|record| record.peek("Raw").is_some()).ok_or_else(|| {
+        ConversionError::skipped("it is damaged, or in the format of Vault 0.1, in which every path has an implicit trailing *")
     })?;
     policy.policy = stored.take("Raw")?;
     let digest = hex::encode(Sha256::digest(policy.policy.as_bytes()));
-    if BUILT_IN
+    if BUILT_IN_POLICY_DIGESTS
         .iter()
-        .any(|(known, text)| *known == name && *text == digest)
+        .any(|(built_in_name, built_in_digest)| {
+            *built_in_name == name && *built_in_digest == digest
+        })
     {
         return Ok(false);
     }
     if stored.take::<u32>("Type")? != 0 || path.starts_with("policy-rgp/") {
-        return Err(Problem::new("it is a Sentinel policy"));
+        return Err(ConversionError::skipped("it is a Sentinel policy"));
     }
-    match stored.ms("Expiration")? {
+    match stored.take_unix_ms("Expiration")? {
         0 => {}
-        end_ms if end_ms <= job.context.now_ms => return Ok(false),
+        expires_at_ms if expires_at_ms <= job.context.now_ms => return Ok(false),
         _ => {
-            return Err(Problem::new(
+            return Err(ConversionError::skipped(
                 "it has an expiration, and policies do not expire in Strongroom",
             ));
         }
@@ -132,9 +136,11 @@ fn read(
     policy.allow_slashes_in_identity_templates = stored.take("AllowSlashesInIdentityTemplates")?;
     let parsed = policy
         .parse(name)
-        .map_err(|error| Problem::Record(error.to_string()))?;
+        .map_err(|error| ConversionError::Skipped(error.to_string()))?;
     if stored.take::<bool>("AllowWildcardsInIdentityTemplates")? && parsed.is_templated() {
-        return Err(Problem::new("it allows wildcards in identity templates"));
+        return Err(ConversionError::skipped(
+            "it allows wildcards in identity templates",
+        ));
     }
     let cas_required: bool = stored.take("CASRequired")?;
     stored.ignore(&["Version", "DataVersion", "Modified", "Templated"]);
@@ -142,23 +148,29 @@ fn read(
     if cas_required {
         let reason =
             "policies are not versioned, so cas_required is dropped and writes must not send cas";
-        job.note(Effect::Changed, path, reason);
+        job.add_finding(FindingEffect::Changed, path, reason);
     }
     Ok(true)
 }
 
-fn disable(job: &Job<'_, '_>, path: &str, name: &str, policy: &mut StoredPolicy, reason: String) {
+fn disable_policy(
+    job: &MountJob<'_, '_>,
+    path: &str,
+    name: &str,
+    policy: &mut StoredPolicy,
+    reason: String,
+) {
     let consequence = if name == "default" {
         "THIS IS THE DEFAULT POLICY: every request of nearly every token in its namespace is denied until a root token rewrites it"
     } else {
         "every request of a token that has this policy is denied until you rewrite or delete the policy"
     };
     let mut finding = format!("{consequence}; it cannot be enforced: {reason}");
-    if policy.policy.len() > MAX_KEPT {
+    if policy.policy.len() > MAX_DISABLED_POLICY_BYTES {
         policy.policy.clear();
         finding.push_str("; its text is too long to keep, so read it from the source");
     }
-    job.source.mark(path, Fate::Reported);
-    job.note(Effect::Disabled, path, finding);
+    job.source.mark(path, ConversionStatus::Reported);
+    job.add_finding(FindingEffect::Disabled, path, finding);
     policy.disabled_reason = reason;
 }

@@ -1,44 +1,49 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use strongroom_api::policy::{Acl, Policy, StoredPolicy, Subject};
-use strongroom_kit::{Operation, Rights};
+use strongroom_api::policy::{Acl, AclPolicy, PolicySubject, StoredPolicy};
+use strongroom_kit::{Capabilities, Operation};
 
 use super::*;
 use crate::{
-    Finding, Product,
-    testing::{NOW_MS, source},
+    ImportFinding, SourceProduct,
+    testing::{NOW_MS, source_snapshot},
 };
 
 struct Outcome {
     namespaces: Vec<SourceNamespace>,
-    items: Vec<Item>,
-    findings: Vec<Finding>,
+    items: Vec<ImportItem>,
+    findings: Vec<ImportFinding>,
 }
 
 /// Also checks that every record is dealt with.
-fn run(product: Product, records: &[(&str, Value)]) -> Result<Outcome, Error> {
+fn run(product: SourceProduct, records: &[(&str, Value)]) -> Result<Outcome, ImportError> {
     let plain = |value: &Value| {
         value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned)
     };
-    let source = source(
+    let source = source_snapshot(
         product,
         records.iter().map(|(path, value)| (*path, plain(value))),
     );
-    let mut items = Vec::<Item>::new();
-    let context = Context::new(&source, &mut items, NOW_MS)?;
-    let namespaces = mounts(&context, false)?;
+    let mut items = Vec::<ImportItem>::new();
+    let context = ConversionContext::new(&source, &mut items, NOW_MS)?;
+    let namespaces = convert_mounts(&context, false)?;
     for namespace in &namespaces {
-        settings(
-            &Job::new(&context, namespace, &namespace.mounts[0]),
+        convert_settings(
+            &MountJob::new(&context, namespace, &namespace.mounts[0]),
             &namespaces,
         )?;
     }
     let findings = context.into_findings();
     for record in source.records("") {
-        assert_ne!(record.fate(), Fate::Open, "{}", record.path);
+        assert_ne!(
+            record.status(),
+            ConversionStatus::Pending,
+            "{}",
+            record.path
+        );
     }
     Ok(Outcome {
         namespaces,
@@ -48,14 +53,14 @@ fn run(product: Product, records: &[(&str, Value)]) -> Result<Outcome, Error> {
 }
 
 impl Outcome {
-    fn subjects(&self, effect: Effect) -> Vec<&str> {
+    fn subjects(&self, effect: FindingEffect) -> Vec<&str> {
         let found = self.findings.iter().filter(|it| it.effect == effect);
         found.map(|it| it.subject.as_str()).collect()
     }
 
-    fn policy(&self, name: &str) -> Option<Arc<Policy>> {
+    fn policy(&self, name: &str) -> Option<Arc<AclPolicy>> {
         self.items.iter().find_map(|item| match item {
-            Item::Row(row) if row.path == format!("policy/{name}") => {
+            ImportItem::Row(row) if row.path == format!("policy/{name}") => {
                 let stored: StoredPolicy = serde_json::from_slice(row.value.as_ref()?).unwrap();
                 Some(Arc::new(stored.parse(name).unwrap()))
             }
@@ -91,28 +96,29 @@ fn a_policy_that_cannot_be_enforced_denies_everything() {
             json!({ "Raw": "main = rule { true }", "Type": 1 }),
         ),
     ];
-    let outcome = run(Product::OpenBao, &records).unwrap();
+    let outcome = run(SourceProduct::OpenBao, &records).unwrap();
     let can_read = |names: &[&str]| {
         let policies: Vec<_> = names
             .iter()
             .map(|name| outcome.policy(name).unwrap())
             .collect();
-        let acl = Acl::new(&policies, &Subject::default());
-        acl.rights("kv/a", Operation::Read).has(Rights::READ)
+        let acl = Acl::new(&policies, &PolicySubject::default());
+        acl.capabilities_for("kv/a", Operation::Read)
+            .contains(Capabilities::READ)
     };
     assert!(can_read(&["reader"]));
     for name in ["mfa", "expiring", "newer", "version1", "sentinel"] {
         assert!(!can_read(&["reader", name]), "{name}");
     }
-    assert_eq!(outcome.subjects(Effect::Disabled).len(), 5);
+    assert_eq!(outcome.subjects(FindingEffect::Disabled).len(), 5);
     assert_eq!(outcome.policy("version1").unwrap().text(), READ);
     assert!(outcome.policy("expired").is_none());
 }
 
 #[test]
 fn an_endpoint_governing_policy_stops_the_import() {
-    let outcome = run(Product::Vault, &[("sys/policy-egp/hours", json!({}))]);
-    assert!(matches!(outcome, Err(Error::Unsupported(_))));
+    let outcome = run(SourceProduct::Vault, &[("sys/policy-egp/hours", json!({}))]);
+    assert!(matches!(outcome, Err(ImportError::Unsupported(_))));
 }
 
 #[test]
@@ -132,7 +138,7 @@ fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
         ("logical/2/role/a", json!({})),
         ("logical/removed/a", json!({})),
     ];
-    let outcome = run(Product::Vault, &records).unwrap();
+    let outcome = run(SourceProduct::Vault, &records).unwrap();
     let mounts = &outcome.namespaces[0].mounts;
     let kinds: Vec<_> = mounts.iter().map(|it| it.target.kind.as_str()).collect();
     assert_eq!(
@@ -142,7 +148,7 @@ fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
     assert_eq!(mounts[4].target.options.as_ref().unwrap()["version"], "2");
     assert_eq!(mounts[5].folder, "auth/6/");
     assert_eq!(
-        outcome.subjects(Effect::NotImported),
+        outcome.subjects(FindingEffect::NotImported),
         ["ldap/", "fork/", "going/"]
     );
 }
@@ -160,7 +166,7 @@ fn a_namespace_is_left_out_with_its_descendants() {
         ("namespaces/ub/core/namespaces/ud", entry("d", "a@b/inner/")),
         ("namespaces/ud/sys/policy/p", json!({ "Raw": "" })),
     ];
-    let outcome = run(Product::OpenBao, &records).unwrap();
+    let outcome = run(SourceProduct::OpenBao, &records).unwrap();
     let paths: Vec<_> = outcome
         .namespaces
         .iter()
@@ -171,7 +177,7 @@ fn a_namespace_is_left_out_with_its_descendants() {
         outcome.namespaces[2].mounts[0].target.path,
         "team/inner/sys/"
     );
-    assert_eq!(outcome.subjects(Effect::NotImported), ["a@b/"]);
+    assert_eq!(outcome.subjects(FindingEffect::NotImported), ["a@b/"]);
 }
 
 #[test]
@@ -179,12 +185,17 @@ fn a_quota_that_cannot_be_enforced_stops_the_import() {
     let quota = |grouping: &str| json!({ "rate": 1, "group_by": grouping });
     let of = |grouping: &str| {
         run(
-            Product::Vault,
+            SourceProduct::Vault,
             &[("sys/quotas/rate-limit/q", quota(grouping))],
         )
     };
-    assert!(of("ip").unwrap().subjects(Effect::NotImported).is_empty());
-    assert!(matches!(of("none"), Err(Error::Unsupported(_))));
+    assert!(
+        of("ip")
+            .unwrap()
+            .subjects(FindingEffect::NotImported)
+            .is_empty()
+    );
+    assert!(matches!(of("none"), Err(ImportError::Unsupported(_))));
 }
 
 #[test]
@@ -196,9 +207,9 @@ fn the_quota_of_a_moved_mount_is_reported() {
         ("sys/quotas/rate-limit/foreign", quota("ldap/")),
         ("sys/quotas/rate-limit/moved", quota("old/")),
     ];
-    let outcome = run(Product::Vault, &records).unwrap();
+    let outcome = run(SourceProduct::Vault, &records).unwrap();
     assert_eq!(
-        outcome.subjects(Effect::NotImported),
+        outcome.subjects(FindingEffect::NotImported),
         ["ldap/", "quotas/rate-limit/moved"]
     );
 }
@@ -217,19 +228,19 @@ fn too_many_audit_devices_and_headers_are_reported() {
             ("core/audit", json!({ "entries": devices })),
             ("sys/audited-headers-config/audited-headers", headers),
         ];
-        let outcome = run(Product::Vault, &records).unwrap();
-        assert_eq!(outcome.subjects(Effect::NotImported).len(), expected);
+        let outcome = run(SourceProduct::Vault, &records).unwrap();
+        assert_eq!(outcome.subjects(FindingEffect::NotImported).len(), expected);
     }
 }
 
 #[test]
 fn an_unsupported_audit_device_is_reported_and_sent() {
     let table = json!({ "entries": [{ "uuid": "1", "path": "web/", "type": "http" }] });
-    let outcome = run(Product::OpenBao, &[("core/audit", table)]).unwrap();
+    let outcome = run(SourceProduct::OpenBao, &[("core/audit", table)]).unwrap();
     assert_eq!(
-        outcome.subjects(Effect::NotImported),
+        outcome.subjects(FindingEffect::NotImported),
         ["audit/web/", "audit"]
     );
-    let is_device = |item: &Item| matches!(item, Item::AuditDevice(_));
+    let is_device = |item: &ImportItem| matches!(item, ImportItem::AuditDevice(_));
     assert!(outcome.items.iter().any(is_device));
 }

@@ -5,15 +5,15 @@
 use aws_lc_rs::digest;
 use strongroom_api::token::TokenEntry;
 
-use super::Store;
+use super::TokenConverter;
 use crate::{
-    error::Problem,
+    error::ConversionError,
     job::{SourceMount, SourceNamespace},
-    source::object::Object,
+    source::json_record::JsonRecord,
 };
 
 /// What `sys/wrapping/lookup` returns. Strongroom keeps that with the token.
-pub(super) const WRAP_INFO: &str = "wrapinfo";
+pub(super) const WRAP_INFO_NAME: &str = "wrapinfo";
 
 pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
     let text = [&mount.target.uuid, salted_id].concat();
@@ -23,31 +23,31 @@ pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
 
 /// Gives a wrapping token the path and time of its response. After a rewrap, that path is not the token's own.
 pub(super) fn apply_wrap_info(
-    store: &Store<'_, '_>,
+    converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
     name: &str,
     cubbyhole_id: &str,
     entry: &mut TokenEntry,
-) -> Result<(), Problem> {
-    let Some(mount) = namespace.built_in("cubbyhole") else {
+) -> Result<(), ConversionError> {
+    let Some(mount) = namespace.built_in_mount("cubbyhole") else {
         return Ok(());
     };
     let folder = match cubbyhole_id {
         "" => hashed_folder(mount, name),
         id => id.to_owned(),
     };
-    let records = store.context.source.folder(&mount.folder);
-    let Some(value) = records.get(&format!("{folder}/{WRAP_INFO}"))? else {
+    let records = converter.context.source.folder(&mount.folder);
+    let Some(value) = records.get(&format!("{folder}/{WRAP_INFO_NAME}"))? else {
         return Ok(());
     };
-    let mut info = Object::parse(&value)?;
+    let mut info = JsonRecord::parse(&value)?;
     let path: String = info.take("creation_path")?;
     if !path.is_empty() {
         entry.path = [namespace.path.as_str(), &path].concat();
     }
-    let created = info.ms("creation_time")?;
-    if created != 0 {
-        entry.issued_ms = created;
+    let created_ms = info.take_unix_ms("creation_time")?;
+    if created_ms != 0 {
+        entry.issued_ms = created_ms;
     }
     Ok(())
 }

@@ -6,15 +6,18 @@ use ipnet::IpNet;
 use strongroom_api::token::{ROOT_POLICY, TokenEntry};
 use strongroom_kit::{Secret, addresses};
 
-use super::{LEASES, Store, TOKENS, cubbyhole_folder::apply_wrap_info, is_storable, renewal};
-use crate::{error::Problem, job::SourceNamespace, source::object::Object};
+use super::{
+    LEASES_PREFIX, TOKENS_PREFIX, TokenConverter, cubbyhole_folder::apply_wrap_info,
+    is_storable_path, renewal,
+};
+use crate::{error::ConversionError, job::SourceNamespace, source::json_record::JsonRecord};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
 /// The stored number of the type.
-const SERVICE: u8 = 1;
+const SERVICE_TOKEN_TYPE: u8 = 1;
 
 /// What links a token to other records.
-pub(super) struct Header {
+pub(super) struct SourceTokenLinks {
     pub(super) id: Secret,
     /// The parent's ID; empty for an orphan.
     pub(super) parent: Secret,
@@ -22,12 +25,12 @@ pub(super) struct Header {
     /// Empty for a chosen ID and for a UUID.
     pub(super) cubbyhole_id: String,
     /// The ID that its lease has, if there is one.
-    pub(super) lease: String,
+    pub(super) lease_id: String,
     pub(super) is_wrapping: bool,
 }
 
 /// What a token's own records say of it.
-pub(super) enum Verdict<T> {
+pub(super) enum SourceTokenValidity<T> {
     Valid(T),
     /// Expired, used up, being revoked, or without its lease.
     Invalid,
@@ -35,33 +38,33 @@ pub(super) enum Verdict<T> {
     Unsupported(String),
 }
 
-impl<T> Verdict<T> {
-    pub(super) fn without_entry(self) -> Verdict<()> {
+impl<T> SourceTokenValidity<T> {
+    pub(super) fn without_entry(self) -> SourceTokenValidity<()> {
         match self {
-            Self::Valid(_) => Verdict::Valid(()),
-            Self::Invalid => Verdict::Invalid,
-            Self::Unsupported(reason) => Verdict::Unsupported(reason),
+            Self::Valid(_) => SourceTokenValidity::Valid(()),
+            Self::Invalid => SourceTokenValidity::Invalid,
+            Self::Unsupported(reason) => SourceTokenValidity::Unsupported(reason),
         }
     }
 }
 
-pub(super) struct Valid {
+pub(super) struct ValidSourceToken {
     pub(super) entry: TokenEntry,
     /// How its renewal differs from the source.
-    pub(super) change: Option<&'static str>,
+    pub(super) renewal_difference: Option<&'static str>,
 }
 
 /// Fails if not even the token's ID can be read.
 pub(super) fn read(
-    store: &Store<'_, '_>,
+    converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
     name: &str,
-) -> Result<(Header, Verdict<Valid>), Problem> {
-    let value = store.folder(namespace, TOKENS).get(name)?;
-    let mut stored = Object::parse(&value.unwrap_or_default())?;
+) -> Result<(SourceTokenLinks, SourceTokenValidity<ValidSourceToken>), ConversionError> {
+    let value = converter.folder(namespace, TOKENS_PREFIX).get(name)?;
+    let mut stored = JsonRecord::parse(&value.unwrap_or_default())?;
     let mut entry = TokenEntry::default();
     let path: String = stored.take("path")?;
-    let path = clean(&path);
+    let path = remove_empty_segments(&path);
     entry.namespace.clone_from(&namespace.target);
     entry.path = [namespace.path.as_str(), &path].concat();
     entry.policies = stored.take("policies")?;
@@ -71,132 +74,150 @@ pub(super) fn read(
         // Tokens from before Vault 0.5.2 have none, and a cubbyhole needs one.
         entry.accessor = name.chars().rev().take(24).collect();
     }
-    let mut lease = clean(&format!("{path}/{name}"));
+    let mut lease_id = remove_empty_segments(&format!("{path}/{name}"));
     if !namespace.path.is_empty() {
-        lease = format!("{lease}.{}", namespace.id);
+        lease_id = format!("{lease_id}.{}", namespace.id);
     }
-    let header = Header {
+    let links = SourceTokenLinks {
         id: stored.take("id")?,
         parent: stored.take("parent")?,
         accessor: entry.accessor.clone(),
         cubbyhole_id: stored.take("cubbyhole_id")?,
-        lease,
+        lease_id,
         is_wrapping: entry.policies == [WRAPPING_POLICY],
     };
-    if header.id.reveal().is_empty() {
-        return Err(Problem::new("the token has no ID"));
+    if links.id.reveal().is_empty() {
+        return Err(ConversionError::skipped("the token has no ID"));
     }
-    let verdict = match complete(store, namespace, (name, &header), stored, entry) {
-        Ok(Some(valid)) => Verdict::Valid(valid),
-        Ok(None) => Verdict::Invalid,
-        Err(Problem::Record(reason)) => Verdict::Unsupported(reason),
-        Err(fatal @ Problem::Fatal(_)) => return Err(fatal),
+    let validity = match validate_and_complete(converter, namespace, (name, &links), stored, entry)
+    {
+        Ok(Some(valid)) => SourceTokenValidity::Valid(valid),
+        Ok(None) => SourceTokenValidity::Invalid,
+        Err(ConversionError::Skipped(reason)) => SourceTokenValidity::Unsupported(reason),
+        Err(fatal @ ConversionError::Fatal(_)) => return Err(fatal),
     };
-    Ok((header, verdict))
+    Ok((links, validity))
 }
 
 /// Without empty segments.
-fn clean(path: &str) -> String {
-    let segments: Vec<_> = path.split('/').filter(|it| !it.is_empty()).collect();
+fn remove_empty_segments(path: &str) -> String {
+    let segments: Vec<_> = path
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .collect();
     segments.join("/")
 }
 
 /// `None`: the source refuses the token.
-fn complete(
-    store: &Store<'_, '_>,
+fn validate_and_complete(
+    converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
-    (name, header): (&str, &Header),
-    mut stored: Object,
+    (name, links): (&str, &SourceTokenLinks),
+    mut stored: JsonRecord,
     mut entry: TokenEntry,
-) -> Result<Option<Valid>, Problem> {
-    let lease = store.folder(namespace, LEASES).get(&header.lease)?;
-    let lease = lease.map(|value| Object::parse(&value)).transpose()?;
+) -> Result<Option<ValidSourceToken>, ConversionError> {
+    let lease = converter
+        .folder(namespace, LEASES_PREFIX)
+        .get(&links.lease_id)?;
+    let lease = lease.map(|value| JsonRecord::parse(&value)).transpose()?;
     let mut lease = lease.unwrap_or_default();
-    entry.creation_ttl = stored.seconds("ttl")?;
-    entry.expires_ms = lease.ms("expire_time")?;
-    let may_last = entry.is_root() && entry.creation_ttl == 0;
+    entry.creation_ttl = stored.take_seconds("ttl")?;
+    entry.expires_ms = lease.take_unix_ms("expire_time")?;
+    let may_never_expire = entry.is_root() && entry.creation_ttl == 0;
     let uses: [i64; 2] = [stored.take("num_uses")?, stored.take("NumUses")?];
     let uses = uses.into_iter().filter(|uses| *uses != 0).min();
     // A negative number marks a token that is being revoked.
     let Ok(uses) = u64::try_from(uses.unwrap_or(0)) else {
         return Ok(None);
     };
-    if entry.is_expired(store.context.now_ms) || (entry.expires_ms == 0 && !may_last) {
+    if entry.is_expired(converter.context.now_ms) || (entry.expires_ms == 0 && !may_never_expire) {
         return Ok(None);
     }
     entry.num_uses = uses;
     take_properties(&mut stored, &mut entry)?;
-    refuse_unsupported(stored, namespace, &entry)?;
+    reject_unsupported(stored, namespace, &entry)?;
 
-    let mut auth = lease.object("auth")?;
+    let mut auth = lease.take_object("auth")?;
     // The lease is written a moment after the token, whose creation time has whole seconds.
-    let latest = entry.issued_ms.saturating_add(999);
-    entry.issued_ms = lease.ms("issue_time")?.clamp(entry.issued_ms, latest);
-    entry.renewed_ms = lease.ms("last_renewal_time")?;
-    entry.ttl = or(auth.seconds("lease")?, entry.creation_ttl);
-    entry.max_ttl = auth.seconds("max_ttl")?;
+    let latest_issued_ms = entry.issued_ms.saturating_add(999);
+    entry.issued_ms = lease
+        .take_unix_ms("issue_time")?
+        .clamp(entry.issued_ms, latest_issued_ms);
+    entry.renewed_ms = lease.take_unix_ms("last_renewal_time")?;
+    entry.ttl = nonzero_or(auth.take_seconds("lease")?, entry.creation_ttl);
+    entry.max_ttl = auth.take_seconds("max_ttl")?;
     entry.renewable = auth.take("renewable")?;
     // A role decides these at each renewal.
     if entry.role.is_empty() {
-        entry.period = or(entry.period, auth.seconds("period")?);
-        entry.explicit_max_ttl = or(entry.explicit_max_ttl, auth.seconds("explicit_max_ttl")?);
+        entry.period = nonzero_or(entry.period, auth.take_seconds("period")?);
+        entry.explicit_max_ttl = nonzero_or(
+            entry.explicit_max_ttl,
+            auth.take_seconds("explicit_max_ttl")?,
+        );
     }
-    let mut change = None;
-    if header.is_wrapping {
-        apply_wrap_info(store, namespace, name, &header.cubbyhole_id, &mut entry)?;
+    let mut renewal_difference = None;
+    if links.is_wrapping {
+        apply_wrap_info(converter, namespace, name, &links.cubbyhole_id, &mut entry)?;
     } else {
-        let mount = store.mount(&entry.path);
-        let mount = mount.ok_or_else(|| Problem::new("its auth method is not imported"))?;
+        let mount = converter.mount_containing(&entry.path);
+        let mount =
+            mount.ok_or_else(|| ConversionError::skipped("its auth method is not imported"))?;
         if entry.renewable && mount.target.kind != "token" {
-            change = renewal::prepare(&mount.target.kind, auth, &mut entry)?;
+            renewal_difference =
+                renewal::prepare_for_renewal(&mount.target.kind, auth, &mut entry)?;
         }
     }
-    if !is_storable(entry.path.trim_end_matches('/')) {
-        return Err(Problem::new("its creation path is not valid in Strongroom"));
+    if !is_storable_path(entry.path.trim_end_matches('/')) {
+        return Err(ConversionError::skipped(
+            "its creation path is not valid in Strongroom",
+        ));
     }
-    Ok(Some(Valid { entry, change }))
+    Ok(Some(ValidSourceToken {
+        entry,
+        renewal_difference,
+    }))
 }
 
 /// `value`, unless it is 0.
-pub(super) fn or(value: u64, other: u64) -> u64 {
-    if value == 0 { other } else { value }
+pub(super) fn nonzero_or(value: u64, fallback: u64) -> u64 {
+    if value == 0 { fallback } else { value }
 }
 
 /// The names in camel case are those of early versions.
-fn take_properties(stored: &mut Object, entry: &mut TokenEntry) -> Result<(), Problem> {
+fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<(), ConversionError> {
     let names: [String; 2] = [stored.take("display_name")?, stored.take("DisplayName")?];
     let name = names.into_iter().find(|name| !name.is_empty());
     entry.display_name = name.unwrap_or_default();
-    let created = or(stored.take("creation_time")?, stored.take("CreationTime")?);
-    entry.issued_ms = created.saturating_mul(1000);
-    entry.explicit_max_ttl = or(
-        stored.seconds("explicit_max_ttl")?,
-        stored.seconds("ExplicitMaxTTL")?,
+    let created_seconds = nonzero_or(stored.take("creation_time")?, stored.take("CreationTime")?);
+    entry.issued_ms = created_seconds.saturating_mul(1000);
+    entry.explicit_max_ttl = nonzero_or(
+        stored.take_seconds("explicit_max_ttl")?,
+        stored.take_seconds("ExplicitMaxTTL")?,
     );
-    entry.period = stored.seconds("period")?;
+    entry.period = stored.take_seconds("period")?;
     entry.metadata = stored.take("meta")?;
     entry.role = stored.take("role")?;
     entry.entity_id = stored.take("entity_id")?;
-    entry.bound_cidrs = networks(stored, "bound_cidrs")?;
+    entry.bound_cidrs = take_bound_cidrs(stored, "bound_cidrs")?;
     Ok(())
 }
 
 /// Fails if what is left of `stored` restricts the token in a way that Strongroom cannot.
-fn refuse_unsupported(
-    mut stored: Object,
+fn reject_unsupported(
+    mut stored: JsonRecord,
     namespace: &SourceNamespace,
     entry: &TokenEntry,
-) -> Result<(), Problem> {
-    if stored.take::<u8>("type")? > SERVICE {
-        return Err(Problem::new("it is not a service token"));
+) -> Result<(), ConversionError> {
+    if stored.take::<u8>("type")? > SERVICE_TOKEN_TYPE {
+        return Err(ConversionError::skipped("it is not a service token"));
     }
     if stored.take::<bool>("no_identity_policies")? && !entry.entity_id.is_empty() {
-        return Err(Problem::new(
+        return Err(ConversionError::skipped(
             "it has an entity without that entity's policies, which is not supported",
         ));
     }
     if entry.is_root() && !namespace.path.is_empty() {
-        return Err(Problem::Record(format!(
+        return Err(ConversionError::Skipped(format!(
             "the {ROOT_POLICY} policy is supported only in the root namespace"
         )));
     }
@@ -205,12 +226,17 @@ fn refuse_unsupported(
 }
 
 /// Takes a list of bound CIDRs. The source ignores the port of an address.
-pub(super) fn networks(stored: &mut Object, field: &str) -> Result<Vec<IpNet>, Problem> {
+pub(super) fn take_bound_cidrs(
+    stored: &mut JsonRecord,
+    field: &str,
+) -> Result<Vec<IpNet>, ConversionError> {
     let texts: Vec<String> = stored.take(field)?;
     let networks = texts.iter().map(|text| {
         let with_port = || Some(IpNet::from(text.parse::<SocketAddr>().ok()?.ip()));
-        addresses::block(text).or_else(with_port)
+        addresses::parse_cidr(text).or_else(with_port)
     });
     let networks: Option<Vec<_>> = networks.collect();
-    networks.ok_or_else(|| Problem::new("it is bound to something other than an IP address"))
+    networks.ok_or_else(|| {
+        ConversionError::skipped("it is bound to something other than an IP address")
+    })
 }

@@ -3,158 +3,167 @@
 use std::collections::HashMap;
 
 use serde_json::{Map, Value};
-use strongroom_api::import::{Credential, ImportedLease};
+use strongroom_api::import::{ImportedCredential, ImportedLease};
 use strongroom_kit::Secret;
 
 use super::{
-    Changes, LEASES, LEASES_BY_TOKEN, Store, is_storable,
-    tree::{Status, Tree},
+    AggregatedFindings, LEASES_BY_TOKEN_PREFIX, LEASES_PREFIX, TokenConverter, is_storable_path,
+    tree::{SourceTokenTree, TokenImportStatus},
 };
 use crate::{
-    Effect, Error,
-    error::Problem,
+    FindingEffect, ImportError,
+    error::ConversionError,
     job::{SourceMount, SourceNamespace},
-    source::{Fate, object::Object},
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
 /// The stored number of the token type.
-const BATCH: u8 = 2;
+const BATCH_TOKEN_TYPE: u8 = 2;
 /// The system of an engine that has only one.
-const ONLY_SYSTEM: &str = "-";
+const SINGLE_SYSTEM_NAME: &str = "-";
 
 /// By lease ID, the token that the source's index revokes it with; `None` if that is gone.
-type Index = HashMap<String, Option<usize>>;
+type LeaseOwnerIndex = HashMap<String, Option<usize>>;
 
-struct Leases<'l, 'j, 'a> {
-    store: &'l Store<'j, 'a>,
-    tree: &'l Tree<'l>,
-    changes: &'l mut Changes,
+struct LeaseConverter<'l, 'j, 'a> {
+    token_converter: &'l TokenConverter<'j, 'a>,
+    tree: &'l SourceTokenTree<'l>,
+    changes: &'l mut AggregatedFindings,
     /// Read when it is first needed.
-    index: Option<Index>,
+    owner_index: Option<LeaseOwnerIndex>,
 }
 
 /// After the tokens, which have dealt with their own leases.
 pub(super) fn convert(
-    store: &Store<'_, '_>,
-    tree: &Tree<'_>,
-    changes: &mut Changes,
-) -> Result<(), Error> {
-    let mut leases = Leases {
-        store,
+    token_converter: &TokenConverter<'_, '_>,
+    tree: &SourceTokenTree<'_>,
+    changes: &mut AggregatedFindings,
+) -> Result<(), ImportError> {
+    let mut leases = LeaseConverter {
+        token_converter,
         tree,
         changes,
-        index: None,
+        owner_index: None,
     };
-    for namespace in store.namespaces {
-        let records = store.folder(namespace, LEASES);
+    for namespace in token_converter.namespaces {
+        let records = token_converter.folder(namespace, LEASES_PREFIX);
         for id in records.names("") {
-            if records.fate(id) != Some(Fate::Open) {
+            if records.status(id) != Some(ConversionStatus::Pending) {
                 continue;
             }
             let value = records.get(id)?.unwrap_or_default();
-            let fate = match leases.convert(namespace, id, &value) {
-                Ok(fate) => fate,
-                Err(Problem::Record(reason)) => {
-                    store.context.note(
-                        Effect::NotImported,
+            let status = match leases.convert(namespace, id, &value) {
+                Ok(status) => status,
+                Err(ConversionError::Skipped(reason)) => {
+                    token_converter.context.add_finding(
+                        FindingEffect::NotImported,
                         &format!("{}sys/", namespace.path),
                         &format!("lease {id}"),
                         format!("{reason}; revoke its credentials at the source"),
                     );
-                    Fate::Reported
+                    ConversionStatus::Reported
                 }
-                Err(Problem::Fatal(error)) => return Err(error),
+                Err(ConversionError::Fatal(error)) => return Err(error),
             };
-            records.mark(id, fate);
+            records.mark(id, status);
         }
     }
     Ok(())
 }
 
-impl Leases<'_, '_, '_> {
+impl LeaseConverter<'_, '_, '_> {
     fn convert(
         &mut self,
         namespace: &SourceNamespace,
         source_id: &str,
         value: &[u8],
-    ) -> Result<Fate, Problem> {
-        let mut stored = Object::parse(value)?;
+    ) -> Result<ConversionStatus, ConversionError> {
+        let mut stored = JsonRecord::parse(value)?;
         if stored.peek("secret").is_none() {
             // The lease of a token that is gone.
-            return Ok(Fate::Unneeded);
+            return Ok(ConversionStatus::Unneeded);
         }
-        let local = source_id.strip_suffix(&format!(".{}", namespace.id));
-        let id = [namespace.path.as_str(), local.unwrap_or(source_id)].concat();
-        let mount = self.store.mount(&id);
-        let mount = mount.ok_or_else(|| Problem::new("its secrets engine is not imported"))?;
+        let local_id = source_id.strip_suffix(&format!(".{}", namespace.id));
+        let id = [namespace.path.as_str(), local_id.unwrap_or(source_id)].concat();
+        let mount = self.token_converter.mount_containing(&id);
+        let mount =
+            mount.ok_or_else(|| ConversionError::skipped("its secrets engine is not imported"))?;
         if mount.target.kind == "ssh" {
             // OTPs are not imported, which their mount reports.
-            return Ok(Fate::Unneeded);
+            return Ok(ConversionStatus::Unneeded);
         }
-        let mut secret = stored.object("secret")?;
-        let (system, internal) = self.internal(mount, secret.object("internal_data")?)?;
+        let mut secret = stored.take_object("secret")?;
+        let (system, internal) =
+            self.convert_internal_data(mount, secret.take_object("internal_data")?)?;
         let mut lease = ImportedLease {
             id,
             mount: mount.target.uuid.clone(),
             system,
             token: None,
-            issued_ms: stored.ms("issue_time")?,
-            expires_ms: stored.ms("expire_time")?,
-            renewed_ms: stored.ms("last_renewal_time")?,
+            issued_ms: stored.take_unix_ms("issue_time")?,
+            expires_ms: stored.take_unix_ms("expire_time")?,
+            renewed_ms: stored.take_unix_ms("last_renewal_time")?,
             ended_ms: None,
-            ttl: secret.seconds("lease")?,
-            max_ttl: secret.seconds("max_ttl")?,
+            ttl: secret.take_seconds("lease")?,
+            max_ttl: secret.take_seconds("max_ttl")?,
             renewable: secret.take("renewable")?,
             internal,
         };
-        if !lease.has_valid_id() || !is_storable(&lease.id) || lease.expires_ms == 0 {
-            return Err(Problem::new("its ID or its expiry time is not supported"));
+        if !lease.has_valid_id() || !is_storable_path(&lease.id) || lease.expires_ms == 0 {
+            return Err(ConversionError::skipped(
+                "its ID or its expiry time is not supported",
+            ));
         }
-        let now_ms = self.store.context.now_ms;
+        let now_ms = self.token_converter.context.now_ms;
         let is_irrevocable = !stored.take::<String>("revokeErr")?.is_empty();
-        let has_ended = is_irrevocable
+        let is_pending_revocation = is_irrevocable
             || lease.expires_ms <= now_ms
-            || !self.bind(&mut lease, mount, source_id, stored)?;
-        if has_ended {
+            || !self.bind_to_token(&mut lease, mount, source_id, stored)?;
+        if is_pending_revocation {
             lease.ended_ms = Some(now_ms);
             let reason = "they have expired or lost their token; their credentials are revoked when the import is activated";
             self.changes.add(&mount.target.path, "leases", reason);
         }
-        self.store.send(Credential::Lease(Box::new(lease)))?;
-        Ok(Fate::Converted)
+        self.token_converter
+            .send(ImportedCredential::Lease(Box::new(lease)))?;
+        Ok(ConversionStatus::Converted)
     }
 
     /// Binds `lease` to its token. Returns `false` if that is gone.
-    fn bind(
+    fn bind_to_token(
         &mut self,
         lease: &mut ImportedLease,
         mount: &SourceMount,
         source_id: &str,
-        mut stored: Object,
-    ) -> Result<bool, Problem> {
+        mut stored: JsonRecord,
+    ) -> Result<bool, ConversionError> {
         let token: Secret = stored.take("client_token")?;
-        let is_batch = stored.take::<u8>("token_type")? == BATCH
+        let is_batch = stored.take::<u8>("token_type")? == BATCH_TOKEN_TYPE
             || ["hvb.", "b."]
                 .iter()
-                .any(|it| token.reveal().starts_with(*it));
+                .any(|prefix| token.reveal().starts_with(*prefix));
         // The lease of a batch token is revoked with that token's parent, which only the index names.
         let owner = match self.tree.find(token.reveal()) {
-            Some(at) => Some(at),
-            None => match self.indexed(source_id)? {
+            Some(token_index) => Some(token_index),
+            None => match self.indexed_owner(source_id)? {
                 Some(owner @ Some(_)) => owner,
                 None if is_batch || token.reveal().is_empty() => None,
                 Some(None) | None => return Ok(false),
             },
         };
-        let (owner, is_left_out) = match owner.map(|at| self.tree.status(at)) {
-            None | Some(Status::Imported { .. }) => (owner, is_batch),
-            Some(Status::LeftOut { ancestor, .. }) => (ancestor, true),
-            Some(Status::Invalid) => return Ok(false),
+        let (owner, is_token_skipped) = match owner.map(|token_index| self.tree.status(token_index))
+        {
+            None | Some(TokenImportStatus::Imported { .. }) => (owner, is_batch),
+            Some(TokenImportStatus::Skipped {
+                imported_ancestor: ancestor,
+                ..
+            }) => (ancestor, true),
+            Some(TokenImportStatus::Invalid) => return Ok(false),
         };
-        let owner = owner.and_then(|at| self.tree.tokens.get(at));
-        lease.token = owner.map(|token| token.header.id.clone());
+        let owner = owner.and_then(|token_index| self.tree.tokens.get(token_index));
+        lease.token = owner.map(|token| token.links.id.clone());
         // A renewal could outlast the token.
-        if is_left_out && lease.renewable {
+        if is_token_skipped && lease.renewable {
             lease.renewable = false;
             let reason = "their token is a batch token or is not imported; they stay valid until they expire, but cannot be renewed";
             self.changes.add(&mount.target.path, "leases", reason);
@@ -162,23 +171,28 @@ impl Leases<'_, '_, '_> {
         Ok(true)
     }
 
-    fn indexed(&mut self, source_id: &str) -> Result<Option<Option<usize>>, Error> {
-        if self.index.is_none() {
-            self.index = Some(self.read_index()?);
+    fn indexed_owner(&mut self, source_id: &str) -> Result<Option<Option<usize>>, ImportError> {
+        if self.owner_index.is_none() {
+            self.owner_index = Some(self.read_owner_index()?);
         }
-        let index = self.index.as_ref();
+        let index = self.owner_index.as_ref();
         Ok(index.and_then(|index| index.get(source_id).copied()))
     }
 
-    fn read_index(&self) -> Result<Index, Error> {
+    fn read_owner_index(&self) -> Result<LeaseOwnerIndex, ImportError> {
         let names = self.tree.tokens.iter().map(|token| token.name);
         let by_name: HashMap<&str, usize> = names.zip(0..).collect();
-        let mut index = Index::new();
-        for namespace in self.store.namespaces {
-            let records = self.store.folder(namespace, LEASES_BY_TOKEN);
+        let mut index = LeaseOwnerIndex::new();
+        for namespace in self.token_converter.namespaces {
+            let records = self
+                .token_converter
+                .folder(namespace, LEASES_BY_TOKEN_PREFIX);
             for name in records.names("") {
                 let id = records.get(name)?.unwrap_or_default();
-                let owner = name.split('/').next().and_then(|it| by_name.get(it));
+                let owner = name
+                    .split('/')
+                    .next()
+                    .and_then(|token_name| by_name.get(token_name));
                 index.insert(String::from_utf8_lossy(&id).into_owned(), owner.copied());
             }
         }
@@ -186,42 +200,43 @@ impl Leases<'_, '_, '_> {
     }
 
     /// The system that the lease is about, and what the mount's engine needs to renew and revoke it.
-    fn internal(
+    fn convert_internal_data(
         &self,
         mount: &SourceMount,
-        mut data: Object,
-    ) -> Result<(String, Map<String, Value>), Problem> {
+        mut data: JsonRecord,
+    ) -> Result<(String, Map<String, Value>), ConversionError> {
         let mut internal = Map::new();
-        let mut system = ONLY_SYSTEM.to_owned();
+        let mut system = SINGLE_SYSTEM_NAME.to_owned();
         match mount.target.kind.as_str() {
             "database" => {
-                let role = required(&mut data, "role")?;
+                let role = take_required(&mut data, "role")?;
                 system = data.take("db_name")?;
                 if system.is_empty() {
                     // Early versions kept it only in the role.
-                    let records = self.store.context.source.folder(&mount.folder);
+                    let records = self.token_converter.context.source.folder(&mount.folder);
                     let stored = records.get(&format!("role/{role}"))?;
-                    let stored = stored.ok_or_else(|| Problem::new("its role is gone"))?;
-                    system = required(&mut Object::parse(&stored)?, "db_name")?;
+                    let stored =
+                        stored.ok_or_else(|| ConversionError::skipped("its role is gone"))?;
+                    system = take_required(&mut JsonRecord::parse(&stored)?, "db_name")?;
                 }
                 let statements: Vec<String> = data.take("revocation_statements")?;
-                let username = required(&mut data, "username")?;
+                let username = take_required(&mut data, "username")?;
                 internal.insert("username".to_owned(), username.into());
                 internal.insert("role".to_owned(), role.into());
                 internal.insert("db_name".to_owned(), system.as_str().into());
                 internal.insert("revocation_statements".to_owned(), statements.into());
             }
             "rabbitmq" => {
-                let username = required(&mut data, "username")?;
+                let username = take_required(&mut data, "username")?;
                 internal.insert("username".to_owned(), username.into());
             }
             "pki" => {
-                let serial = required(&mut data, "serial_number")?;
+                let serial = take_required(&mut data, "serial_number")?;
                 let serial = serial.replace('-', ":").to_ascii_lowercase();
                 internal.insert("serial_number".to_owned(), serial.into());
             }
             _ => {
-                return Err(Problem::new(
+                return Err(ConversionError::skipped(
                     "its secrets engine has no leases in Strongroom",
                 ));
             }
@@ -230,7 +245,9 @@ impl Leases<'_, '_, '_> {
     }
 }
 
-fn required(data: &mut Object, name: &str) -> Result<String, Problem> {
-    let value = data.optional::<String>(name)?.filter(|it| !it.is_empty());
-    value.ok_or_else(|| Problem::Record(format!("its internal data have no {name}")))
+fn take_required(data: &mut JsonRecord, name: &str) -> Result<String, ConversionError> {
+    let value = data
+        .take_optional::<String>(name)?
+        .filter(|text| !text.is_empty());
+    value.ok_or_else(|| ConversionError::Skipped(format!("its internal data have no {name}")))
 }

@@ -5,116 +5,128 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strongroom_api::token::TokenEntry;
-use strongroom_kit::{case::Case as _, fields::Texts};
+use strongroom_kit::{case::Case as _, fields::StringMap};
 
-use crate::{error::Problem, source::object::Object};
+use crate::{error::ConversionError, source::json_record::JsonRecord};
 
-const NOT_RENEWABLE: &str = "they stay valid until they expire, but cannot be renewed; their clients must then log in again";
-const AZURE: &str =
+const NOT_RENEWABLE_REASON: &str = "they stay valid until they expire, but cannot be renewed; their clients must then log in again";
+const AZURE_RENEWAL_REASON: &str =
     "if a role has bound_locations, its tokens cannot be renewed; their clients must log in again";
-const GCP: &str = "a renewal does not check that the service account or instance still exists; if a role has bound_labels or bound_instance_groups, its tokens cannot be renewed, and their clients must log in again";
-const LDAP: &str =
+const GCP_RENEWAL_REASON: &str = "a renewal does not check that the service account or instance still exists; if a role has bound_labels or bound_instance_groups, its tokens cannot be renewed, and their clients must log in again";
+const LDAP_RENEWAL_REASON: &str =
     "passwords are not imported, so a renewal looks the user up, which needs binddn or discoverdn";
 
 #[derive(Deserialize)]
-struct GroupAlias {
+struct SourceGroupAlias {
     name: String,
 }
 
 /// What the source kept of a login.
-struct Login<'e> {
-    internal: Object,
+struct SourceLogin<'e> {
+    internal_data: JsonRecord,
     /// The name of its entity alias.
-    alias: String,
+    alias_name: String,
     entry: &'e TokenEntry,
 }
 
 /// Completes a renewable `entry` of an auth method of type `kind` from the `auth` of its lease. Returns how its renewal differs.
-pub(super) fn prepare(
-    kind: &str,
-    mut auth: Object,
+pub(super) fn prepare_for_renewal(
+    method_type: &str,
+    mut auth: JsonRecord,
     entry: &mut TokenEntry,
-) -> Result<Option<&'static str>, Problem> {
-    let aliases: Vec<Option<GroupAlias>> = auth.take("group_aliases")?;
-    entry.group_aliases = aliases.into_iter().flatten().map(|it| it.name).collect();
-    let login = Login {
-        internal: auth.object("internal_data")?,
-        alias: auth.object("alias")?.take("name")?,
+) -> Result<Option<&'static str>, ConversionError> {
+    let aliases: Vec<Option<SourceGroupAlias>> = auth.take("group_aliases")?;
+    entry.group_aliases = aliases
+        .into_iter()
+        .flatten()
+        .map(|group_alias| group_alias.name)
+        .collect();
+    let login = SourceLogin {
+        internal_data: auth.take_object("internal_data")?,
+        alias_name: auth.take_object("alias")?.take("name")?,
         entry: &*entry,
     };
-    let Some(internal) = login.internal_for(kind) else {
+    let Some(internal) = login.renewal_data(method_type) else {
         entry.renewable = false;
         entry.group_aliases.clear();
-        return Ok(Some(NOT_RENEWABLE));
+        return Ok(Some(NOT_RENEWABLE_REASON));
     };
     entry.internal = internal;
-    Ok(match kind {
-        "azure" => Some(AZURE),
-        "gcp" => Some(GCP),
-        "ldap" => Some(LDAP),
+    Ok(match method_type {
+        "azure" => Some(AZURE_RENEWAL_REASON),
+        "gcp" => Some(GCP_RENEWAL_REASON),
+        "ldap" => Some(LDAP_RENEWAL_REASON),
         _ => None,
     })
 }
 
-fn texts<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
+fn string_map<const N: usize>(pairs: [(&str, &str); N]) -> StringMap {
     let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    Texts::from(pairs)
+    StringMap::from(pairs)
 }
 
-impl Login<'_> {
+impl SourceLogin<'_> {
     fn metadata(&self, name: &str) -> Option<&str> {
         self.entry.metadata.get(name).map(String::as_str)
     }
 
     /// A field of the internal data, or of the metadata, where older versions kept it.
     fn field(&self, name: &str) -> Option<&str> {
-        let internal = self.internal.peek(name).and_then(Value::as_str);
+        let internal = self.internal_data.peek(name).and_then(Value::as_str);
         let value = internal.or_else(|| self.metadata(name));
         value.filter(|value| !value.is_empty())
     }
 
     /// As auth methods compare them.
-    fn policies(&self) -> String {
+    fn joined_policies(&self) -> String {
         let names = self.entry.policies.iter().map(String::as_str);
         let names: Vec<_> = names.filter(|name| *name != "default").collect();
         names.join(",")
     }
 
     /// `None` if something is missing, and for GitHub, whose tokens Strongroom never renews.
-    fn internal_for(&self, kind: &str) -> Option<Texts> {
-        let policies = self.policies();
+    fn renewal_data(&self, method_type: &str) -> Option<StringMap> {
+        let policies = self.joined_policies();
         let policies = policies.as_str();
-        match kind {
-            "approle" => Some(texts([("role_name", self.field("role_name")?)])),
-            "jwt" | "oidc" | "kubernetes" => Some(texts([("role", self.field("role")?)])),
+        match method_type {
+            "approle" => Some(string_map([("role_name", self.field("role_name")?)])),
+            "jwt" | "oidc" | "kubernetes" => Some(string_map([("role", self.field("role")?)])),
             "userpass" => {
                 let name = self.metadata("username")?.fold_case();
-                Some(texts([("name", name.as_str()), ("policies", policies)]))
+                Some(string_map([
+                    ("name", name.as_str()),
+                    ("policies", policies),
+                ]))
             }
-            "ldap" => Some(texts([
+            "ldap" => Some(string_map([
                 ("name", self.metadata("username")?),
                 ("standing", format!("policies:{policies}").as_str()),
             ])),
             "cert" => {
-                let subject = self.metadata("subject_key_id")?;
-                let authority = self.metadata("authority_key_id")?;
-                Some(texts([
+                let subject_key_id = self.metadata("subject_key_id")?;
+                let authority_key_id = self.metadata("authority_key_id")?;
+                Some(string_map([
                     ("name", self.metadata("cert_name")?),
                     ("common_name", self.metadata("common_name")?),
                     ("policies", policies),
-                    ("key_ids", format!("{subject} {authority}").as_str()),
+                    (
+                        "key_ids",
+                        format!("{subject_key_id} {authority_key_id}").as_str(),
+                    ),
                 ]))
             }
-            "aws" => self.aws(policies),
-            "azure" if !self.alias.is_empty() => self.cloud(&self.azure_principal(), policies),
-            "gcp" => self.cloud(&self.gcp_workload()?, policies),
+            "aws" => self.aws_renewal_data(policies),
+            "azure" if !self.alias_name.is_empty() => {
+                self.cloud_renewal_data(&self.azure_principal(), policies)
+            }
+            "gcp" => self.cloud_renewal_data(&self.gcp_workload()?, policies),
             _ => None,
         }
     }
 
     /// The role's bounds are checked against `client`. What the source did not keep is empty there, and fits no bound.
-    fn cloud(&self, client: &Value, policies: &str) -> Option<Texts> {
-        Some(texts([
+    fn cloud_renewal_data(&self, client: &Value, policies: &str) -> Option<StringMap> {
+        Some(string_map([
             ("role", self.field("role")?),
             ("client", client.to_string().as_str()),
             ("policies", policies),
@@ -122,49 +134,51 @@ impl Login<'_> {
     }
 
     fn azure_principal(&self) -> Value {
-        let text = |name: &str| self.metadata(name).unwrap_or_default();
+        let metadata_field = |name: &str| self.metadata(name).unwrap_or_default();
         json!({
-            "id": self.alias,
+            "id": self.alias_name,
             "groups": self.entry.group_aliases,
-            "subscription": text("subscription_id"),
-            "resource_group": text("resource_group_name"),
+            "subscription": metadata_field("subscription_id"),
+            "resource_group": metadata_field("resource_group_name"),
             "machine": "",
-            "scale_set": text("vmss_name"),
+            "scale_set": metadata_field("vmss_name"),
         })
     }
 
     /// `None` without the account's ID, which the source needs for a renewal too.
     fn gcp_workload(&self) -> Option<Value> {
-        let text = |name: &str| self.metadata(name).unwrap_or_default();
+        let metadata_field = |name: &str| self.metadata(name).unwrap_or_default();
         let account_id = self.metadata("service_account_id")?;
         // Strongroom takes an account ID to mean that Google has signed the login.
-        let is_instance = !text("instance_id").is_empty();
+        let is_instance = !metadata_field("instance_id").is_empty();
         let (account_id, project) = if is_instance {
-            (account_id, text("project_id"))
+            (account_id, metadata_field("project_id"))
         } else {
             ("", "")
         };
         Some(json!({
-            "email": text("service_account_email"),
+            "email": metadata_field("service_account_email"),
             "account_id": account_id,
-            "instance_id": text("instance_id"),
-            "zone": text("zone"),
-            "instance_name": text("instance_name"),
-            "instance_created": text("instance_creation_timestamp"),
+            "instance_id": metadata_field("instance_id"),
+            "zone": metadata_field("zone"),
+            "instance_name": metadata_field("instance_name"),
+            "instance_created": metadata_field("instance_creation_timestamp"),
             "instance_project": project,
-            "project_number": text("project_number"),
+            "project_number": metadata_field("project_number"),
         }))
     }
 
-    fn aws(&self, policies: &str) -> Option<Texts> {
+    fn aws_renewal_data(&self, policies: &str) -> Option<StringMap> {
         let role = self.field("role_name").or_else(|| self.field("role"))?;
-        let mut internal = texts([("role", role), ("policies", policies)]);
+        let mut internal = string_map([("role", role), ("policies", policies)]);
         let (instance, region) = match self.field("canonical_arn") {
-            Some(canonical) => {
+            Some(canonical_arn) => {
                 let id = self.field("client_user_id")?.split(':').next()?;
                 // The ARN of an assumed role lacks the role's path.
-                let full = self.field("client_arn").filter(|it| it.contains(":user/"));
-                let client = json!({"id": id, "canonical": canonical, "full": full});
+                let full_arn = self
+                    .field("client_arn")
+                    .filter(|arn| arn.contains(":user/"));
+                let client = json!({"id": id, "canonical": canonical_arn, "full": full_arn});
                 internal.insert("client".to_owned(), client.to_string());
                 match self.field("inferred_entity_id") {
                     Some(instance) => (instance, self.field("inferred_aws_region")?),
@@ -173,7 +187,7 @@ impl Login<'_> {
             }
             None => (self.field("instance_id")?, self.field("region")?),
         };
-        internal.extend(texts([
+        internal.extend(string_map([
             ("account_id", self.field("account_id")?),
             ("instance_id", instance),
             ("region", region),

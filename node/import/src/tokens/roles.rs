@@ -3,25 +3,25 @@
 use strongroom_api::import;
 use strongroom_kit::addresses;
 
-use super::entry::{networks, or};
-use crate::{Error, job::Job, source::object::Object};
+use super::entry::{nonzero_or, take_bound_cidrs};
+use crate::{ImportError, job::MountJob, source::json_record::JsonRecord};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.each("roles/", |name, value| {
-        let mut role = Object::parse(value)?;
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_each("roles/", |name, value| {
+        let mut role = JsonRecord::parse(value)?;
         // Each of these is stored under two names, and the newer one counts.
         for (old, new) in [
             ("period", "token_period"),
             ("explicit_max_ttl", "token_explicit_max_ttl"),
         ] {
-            let seconds = or(role.seconds(new)?, role.seconds(old)?);
+            let seconds = nonzero_or(role.take_seconds(new)?, role.take_seconds(old)?);
             role.set(new, seconds);
         }
-        let old = networks(&mut role, "bound_cidrs")?;
-        let new = networks(&mut role, "token_bound_cidrs")?;
-        let bound = if new.is_empty() { old } else { new };
-        let bound: Vec<_> = bound.iter().map(addresses::shown).collect();
-        role.set("token_bound_cidrs", bound);
+        let old = take_bound_cidrs(&mut role, "bound_cidrs")?;
+        let new = take_bound_cidrs(&mut role, "token_bound_cidrs")?;
+        let bound_cidrs = if new.is_empty() { old } else { new };
+        let bound_cidrs: Vec<_> = bound_cidrs.iter().map(addresses::format_cidr).collect();
+        role.set("token_bound_cidrs", bound_cidrs);
         let renewable: bool = role.take("renewable")?;
         role.set("renewable", renewable);
         role.copy(&[

@@ -1,15 +1,15 @@
 use serde_json::{Value, json};
 use strongroom_api::{
-    import::{Credential, ImportedLease, ImportedToken, MAX_TOKEN_ANCESTORS},
+    import::{ImportedCredential, ImportedLease, ImportedToken, MAX_TOKEN_ANCESTORS},
     mounts::Mount,
     namespaces::Namespace,
 };
 
 use crate::{
-    Effect, Finding, Item, Product,
-    job::{Context, SourceMount, SourceNamespace},
-    source::Fate,
-    testing::{NOW_MS, source},
+    FindingEffect, ImportFinding, ImportItem, SourceProduct,
+    job::{ConversionContext, SourceMount, SourceNamespace},
+    source::ConversionStatus,
+    testing::{NOW_MS, source_snapshot},
 };
 
 const FUTURE: &str = "2030-01-01T00:00:00Z";
@@ -21,11 +21,11 @@ type Records = Vec<(String, String)>;
 struct Converted {
     tokens: Vec<ImportedToken>,
     leases: Vec<ImportedLease>,
-    not_imported: Vec<Finding>,
+    not_imported: Vec<ImportFinding>,
 }
 
 fn convert(records: Records) -> Converted {
-    let source = source(Product::Vault, records);
+    let source = source_snapshot(SourceProduct::Vault, records);
     let mounts = [
         ("auth/token/", "token", "sys/token/"),
         ("auth/ldap/", "ldap", "auth/ldap/"),
@@ -44,10 +44,10 @@ fn convert(records: Records) -> Converted {
         folder: String::new(),
         target: Namespace::default(),
         mounts: mounts.into(),
-        left_out: Vec::new(),
+        skipped_mount_paths: Vec::new(),
     };
-    let mut items = Vec::<Item>::new();
-    let context = Context::new(&source, &mut items, NOW_MS).unwrap();
+    let mut items = Vec::<ImportItem>::new();
+    let context = ConversionContext::new(&source, &mut items, NOW_MS).unwrap();
     super::convert(&context, &[namespace]).unwrap();
     let mut converted = Converted {
         not_imported: context.into_findings(),
@@ -55,16 +55,21 @@ fn convert(records: Records) -> Converted {
     };
     converted
         .not_imported
-        .retain(|it| it.effect != Effect::Changed);
-    assert!(source.records("").iter().all(|it| it.fate() != Fate::Open));
+        .retain(|it| it.effect != FindingEffect::Changed);
+    assert!(
+        source
+            .records("")
+            .iter()
+            .all(|it| it.status() != ConversionStatus::Pending)
+    );
     for item in items {
-        let Item::Credential(credential) = item else {
+        let ImportItem::Credential(credential) = item else {
             continue;
         };
         match *credential {
-            Credential::Token(token) => converted.tokens.push(*token),
-            Credential::Lease(lease) => converted.leases.push(*lease),
-            Credential::Cubbyhole(_) => {}
+            ImportedCredential::Token(token) => converted.tokens.push(*token),
+            ImportedCredential::Lease(lease) => converted.leases.push(*lease),
+            ImportedCredential::Cubbyhole(_) => {}
         }
     }
     converted

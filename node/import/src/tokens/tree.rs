@@ -4,44 +4,44 @@ use std::collections::HashMap;
 
 use strongroom_api::import::MAX_TOKEN_ANCESTORS;
 
-use super::{Token, entry::Verdict};
+use super::{SourceToken, entry::SourceTokenValidity};
 
 /// What becomes of a token.
 #[derive(Clone, Copy)]
-pub(super) enum Status<'t> {
+pub(super) enum TokenImportStatus<'t> {
     Imported {
-        ancestors: usize,
+        ancestor_count: usize,
     },
     /// It or an ancestor has expired or is being revoked.
     Invalid,
     /// It is valid at the source.
-    LeftOut {
+    Skipped {
         reason: &'t str,
         /// Its nearest ancestor that is imported.
-        ancestor: Option<usize>,
+        imported_ancestor: Option<usize>,
     },
 }
 
 /// Tokens are named by their position.
-pub(super) struct Tree<'t> {
-    pub(super) tokens: &'t [Token<'t>],
+pub(super) struct SourceTokenTree<'t> {
+    pub(super) tokens: &'t [SourceToken<'t>],
     by_id: HashMap<&'t str, usize>,
-    nodes: Vec<Node<'t>>,
+    nodes: Vec<SourceTokenTreeNode<'t>>,
 }
 
-struct Node<'t> {
+struct SourceTokenTreeNode<'t> {
     parent: Option<usize>,
     /// `None`: not visited yet.
-    status: Option<Status<'t>>,
+    status: Option<TokenImportStatus<'t>>,
     has_children: bool,
 }
 
-impl<'t> Tree<'t> {
-    pub(super) fn new(tokens: &'t [Token<'t>]) -> Self {
-        let ids = tokens.iter().map(|token| token.header.id.reveal());
+impl<'t> SourceTokenTree<'t> {
+    pub(super) fn new(tokens: &'t [SourceToken<'t>]) -> Self {
+        let ids = tokens.iter().map(|token| token.links.id.reveal());
         let by_id: HashMap<&str, usize> = ids.zip(0..).collect();
-        let nodes = tokens.iter().map(|token| Node {
-            parent: by_id.get(token.header.parent.reveal()).copied(),
+        let nodes = tokens.iter().map(|token| SourceTokenTreeNode {
+            parent: by_id.get(token.links.parent.reveal()).copied(),
             status: None,
             has_children: false,
         });
@@ -51,60 +51,66 @@ impl<'t> Tree<'t> {
             by_id,
             nodes,
         };
-        for at in 0..tokens.len() {
-            tree.decide(at);
+        for index in 0..tokens.len() {
+            tree.resolve_status(index);
         }
         tree
     }
 
     /// Decides on a token and on its undecided ancestors.
-    fn decide(&mut self, start: usize) {
+    fn resolve_status(&mut self, start: usize) {
         let (mut chain, mut next) = (Vec::new(), Some(start));
-        while let Some(at) = next
-            && let Some(node) = self.nodes.get_mut(at)
+        while let Some(index) = next
+            && let Some(node) = self.nodes.get_mut(index)
             && node.status.is_none()
         {
             // Provisional: a cycle of parents ends here, and stays invalid.
-            node.status = Some(Status::Invalid);
-            chain.push(at);
+            node.status = Some(TokenImportStatus::Invalid);
+            chain.push(index);
             next = node.parent;
         }
         let mut parent = next;
-        for at in chain.into_iter().rev() {
-            let status = self.status_below(at, parent);
-            if let Some(node) = self.nodes.get_mut(at) {
+        for index in chain.into_iter().rev() {
+            let status = self.status_given_parent(index, parent);
+            if let Some(node) = self.nodes.get_mut(index) {
                 node.status = Some(status);
             }
             if let Some(node) = parent.and_then(|parent| self.nodes.get_mut(parent)) {
-                node.has_children |= matches!(status, Status::Imported { .. });
+                node.has_children |= matches!(status, TokenImportStatus::Imported { .. });
             }
-            parent = Some(at);
+            parent = Some(index);
         }
     }
 
-    fn status_below(&self, at: usize, parent: Option<usize>) -> Status<'t> {
+    fn status_given_parent(&self, index: usize, parent: Option<usize>) -> TokenImportStatus<'t> {
         let tokens = self.tokens;
-        let unsupported = match tokens.get(at).map(|token| &token.verdict) {
-            Some(Verdict::Valid(())) => None,
-            Some(Verdict::Unsupported(reason)) => Some(reason.as_str()),
-            Some(Verdict::Invalid) | None => return Status::Invalid,
+        let unsupported_reason = match tokens.get(index).map(|token| &token.validity) {
+            Some(SourceTokenValidity::Valid(())) => None,
+            Some(SourceTokenValidity::Unsupported(reason)) => Some(reason.as_str()),
+            Some(SourceTokenValidity::Invalid) | None => return TokenImportStatus::Invalid,
         };
-        let ancestors = match parent.map(|parent| self.status(parent)) {
+        let ancestor_count = match parent.map(|parent| self.status(parent)) {
             None => 0,
-            Some(Status::Imported { ancestors }) => ancestors + 1,
-            Some(Status::Invalid) => return Status::Invalid,
-            Some(Status::LeftOut { ancestor, .. }) => {
-                let reason = unsupported.unwrap_or("its parent is not imported");
-                return Status::LeftOut { reason, ancestor };
+            Some(TokenImportStatus::Imported { ancestor_count }) => ancestor_count + 1,
+            Some(TokenImportStatus::Invalid) => return TokenImportStatus::Invalid,
+            Some(TokenImportStatus::Skipped {
+                imported_ancestor, ..
+            }) => {
+                let reason = unsupported_reason.unwrap_or("its parent is not imported");
+                return TokenImportStatus::Skipped {
+                    reason,
+                    imported_ancestor,
+                };
             }
         };
-        let too_deep = (ancestors > MAX_TOKEN_ANCESTORS).then_some("it has too many ancestors");
-        match unsupported.or(too_deep) {
-            Some(reason) => Status::LeftOut {
+        let too_deep =
+            (ancestor_count > MAX_TOKEN_ANCESTORS).then_some("it has too many ancestors");
+        match unsupported_reason.or(too_deep) {
+            Some(reason) => TokenImportStatus::Skipped {
                 reason,
-                ancestor: parent,
+                imported_ancestor: parent,
             },
-            None => Status::Imported { ancestors },
+            None => TokenImportStatus::Imported { ancestor_count },
         }
     }
 
@@ -112,17 +118,17 @@ impl<'t> Tree<'t> {
         self.by_id.get(id).copied()
     }
 
-    pub(super) fn status(&self, at: usize) -> Status<'t> {
-        let status = self.nodes.get(at).and_then(|node| node.status);
-        status.unwrap_or(Status::Invalid)
+    pub(super) fn status(&self, index: usize) -> TokenImportStatus<'t> {
+        let status = self.nodes.get(index).and_then(|node| node.status);
+        status.unwrap_or(TokenImportStatus::Invalid)
     }
 
-    pub(super) fn parent(&self, at: usize) -> Option<&'t Token<'t>> {
-        self.tokens.get(self.nodes.get(at)?.parent?)
+    pub(super) fn parent(&self, index: usize) -> Option<&'t SourceToken<'t>> {
+        self.tokens.get(self.nodes.get(index)?.parent?)
     }
 
     /// Whether a child of it is imported.
-    pub(super) fn has_children(&self, at: usize) -> bool {
-        self.nodes.get(at).is_some_and(|node| node.has_children)
+    pub(super) fn has_children(&self, index: usize) -> bool {
+        self.nodes.get(index).is_some_and(|node| node.has_children)
     }
 }

@@ -1,6 +1,6 @@
 //! Each kind of change to a small workspace, and what the check makes of it.
 
-use strongroom_schema::{Sources, Workspace, check, extract, feature_levels};
+use strongroom_schema::{ParsedWorkspace, WorkspaceSources, check, extract, feature_levels};
 
 const FILES: &[(&str, &str)] = &[
     ("Cargo.toml", "[workspace]\nmembers = [\"api\", \"raft\"]"),
@@ -104,17 +104,17 @@ const FILES: &[(&str, &str)] = &[
 fn problems(edits: &[(&str, &str)], level_2: &str) -> String {
     let files = FILES.iter();
     let files = files.map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
-    let mut sources = Sources(files.collect());
-    let level_1 = extract(&Workspace::parse(&sources).unwrap()).unwrap();
+    let mut sources = WorkspaceSources(files.collect());
+    let level_1 = extract(&ParsedWorkspace::parse(&sources).unwrap()).unwrap();
     for (old, new) in edits {
         let edited = sources.0.iter();
         let edited = edited.map(|(path, text)| (path.replace(old, new), text.replace(old, new)));
-        let edited = Sources(edited.collect());
+        let edited = WorkspaceSources(edited.collect());
         assert_ne!(edited.0, sources.0, "nothing has `{old}`");
         sources = edited;
     }
     let levels = [level_1.to_string(), level_2.to_owned()];
-    let checked = Workspace::parse(&sources).and_then(|workspace| {
+    let checked = ParsedWorkspace::parse(&sources).and_then(|workspace| {
         let features = feature_levels(&workspace);
         Ok(check(&extract(&workspace)?, &levels, &features))
     });

@@ -12,7 +12,7 @@ mod checker;
 use std::{fs, path::Path};
 
 use sha2::{Digest as _, Sha256};
-use strongroom_schema::{HELP, Sources, Workspace, check, extract, feature_levels};
+use strongroom_schema::{HELP, ParsedWorkspace, WorkspaceSources, check, extract, feature_levels};
 
 /// SHA-256 of the file of each released level. A release adds an entry. No entry ever changes: data and nodes of that level exist.
 const RELEASED: &[&str] = &[
@@ -32,7 +32,7 @@ fn level_files() -> Vec<String> {
 #[test]
 fn every_format_change_is_declared() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let workspace = Workspace::parse(&Sources::read(&root).unwrap());
+    let workspace = ParsedWorkspace::parse(&WorkspaceSources::read(&root).unwrap());
     let workspace = workspace.unwrap_or_else(|error| panic!("{error}"));
     let schema = extract(&workspace).unwrap_or_else(|error| panic!("{error}"));
     let problems = check(&schema, &level_files(), &feature_levels(&workspace));

@@ -20,8 +20,8 @@ use strongroom_backup::snapshot::{
     archive::{self, Configuration, Meta, Own, PutRow, SUMS_PATH, SealKeyName, Server},
     rows,
 };
-use strongroom_base::{VERSION, clock, errors::chain};
-use strongroom_core::ports::{SnapshotError, Stream};
+use strongroom_base::{VERSION, clock, errors::format_chain};
+use strongroom_core::ports::{BodyStream, SnapshotError};
 use strongroom_raft::{Checkpoint, OfflineState, PeerInfo};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm};
 use tokio::{
@@ -68,7 +68,7 @@ impl Snapshot {
         let bundle = snapshots.key_store.bundle.load_full();
         let hsm = snapshots.host.hsm.bound_to(&bundle.config);
         let probe = hsm.wrap_core_by_any(SUMS_PATH, b"probe").await;
-        let probe = probe.map_err(|error| unavailable(chain(&error)))?;
+        let probe = probe.map_err(|error| unavailable(format_chain(&error)))?;
         let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
             .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
         let state = snapshots.cluster.raft.state();
@@ -81,7 +81,7 @@ impl Snapshot {
             ..Own::default()
         };
         let taken = tokio::task::spawn_blocking(move || {
-            let checkpoint = state.checkpoint().map_err(|error| chain(&error))?;
+            let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
             let meta = describe(&checkpoint, facts).map_err(|error| error.to_string())?;
             // The slot too: a client that goes away meanwhile makes no room before the checkpoint is gone.
             Ok((checkpoint, meta, slot))
@@ -130,7 +130,7 @@ impl Snapshot {
     }
 
     /// The file as it is written.
-    pub(crate) fn stream(self) -> Stream {
+    pub(crate) fn stream(self) -> BodyStream {
         let (pieces, mut taken) = mpsc::channel(PIECES);
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
@@ -146,7 +146,7 @@ impl Snapshot {
                 let _ = runtime.block_on(tokio::time::timeout(STALL, pieces.send(Err(error))));
             }
         });
-        Stream::from_stream(futures_util::stream::poll_fn(move |context| {
+        BodyStream::from_stream(futures_util::stream::poll_fn(move |context| {
             taken.poll_recv(context)
         }))
     }

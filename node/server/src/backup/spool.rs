@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::OpenOptionsExt as _,
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use tokio::runtime::Handle;
 
 use super::{
@@ -21,18 +21,18 @@ pub(super) async fn spool(
 ) -> Result<(File, u64, u64), String> {
     let snapshot = Snapshot::take(snapshots)
         .await
-        .map_err(|error| chain(&error))?
+        .map_err(|error| format_chain(&error))?
         .stamped(stamp);
     let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
     let storage = &snapshots.host.config.storage;
     let (data, reserve, runtime) = (
         storage.path.clone(),
-        storage.disk_reserve,
+        storage.disk_reserve_bytes,
         Handle::current(),
     );
     let write = move || -> io::Result<File> {
         check_room(
-            strongroom_raft::room_above_reserve(&data, reserve)?,
+            strongroom_raft::free_bytes_above_reserve(&data, reserve)?,
             snapshot.meta().size,
         )?;
         let path = data.join(format!("snapshot-upload-{:x}", rand::random::<u64>()));

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::retained::Retained;
-use crate::handles::{Cluster, Host, KeyStore, Serving};
+use crate::handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle};
 
 /// For saving a snapshot, whoever asks for it.
 pub(crate) struct Snapshots {
-    pub(crate) host: Arc<Host>,
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) host: Arc<HostHandle>,
+    pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
-    pub(crate) serving: Arc<Serving>,
+    pub(crate) serving: Arc<ServingHandle>,
     /// One permit for each snapshot that may be taken at the same time.
     pub(crate) slots: Arc<Semaphore>,
     /// The scheduled snapshots that this node has written.

@@ -19,13 +19,13 @@ use strongroom_backup::{
     snapshot::{archive, rows::Length},
 };
 use strongroom_base::clock;
-use strongroom_core::{ports::SnapshotError, restore::PointInTime};
-use strongroom_raft::Change;
+use strongroom_core::{ports::SnapshotError, restore::RestoredPointInTime};
+use strongroom_raft::AppliedChange;
 use strongroom_seal::{config::SealConfig, needs::Wrapping};
 
 use super::{
-    candidate::{Candidate, require_room, unnamed},
-    snapshot_error::{bad, spool_error},
+    candidate::{RestoreCandidate, create_unlinked_file, require_free_space},
+    snapshot_error::{bad_snapshot, spool_error},
 };
 
 /// Bytes of changes that are sorted in memory.
@@ -43,14 +43,14 @@ pub(crate) struct Disk {
 
 impl Disk {
     fn file(&self, bytes: u64) -> Result<File, SnapshotError> {
-        let room = strongroom_raft::room_above_reserve(&self.dir, self.reserve);
-        require_room(room.map_err(spool_error)?, bytes)?;
-        unnamed(&self.dir).map_err(spool_error)
+        let room = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
+        require_free_space(room.map_err(spool_error)?, bytes)?;
+        create_unlinked_file(&self.dir).map_err(spool_error)
     }
 }
 
 pub(crate) fn refused(what: &str, why: impl std::fmt::Display) -> SnapshotError {
-    bad(format!("{what}: {why}; nothing was changed"))
+    bad_snapshot(format!("{what}: {why}; nothing was changed"))
 }
 
 fn read_error(what: &str, error: io::Error) -> SnapshotError {
@@ -89,14 +89,14 @@ fn start(upload: &File) -> Result<Reader<BufReader<File>>, SnapshotError> {
 fn read_base(
     reader: &mut Reader<BufReader<File>>,
     mut file: File,
-) -> Result<(Candidate, String), SnapshotError> {
+) -> Result<(RestoreCandidate, String), SnapshotError> {
     let mut hash = Sha256::new();
     let copied = reader.file(u64::MAX, |piece| {
         hash.update(piece);
         file.write_all(piece)
     });
     copied.map_err(|error| read_error("the base snapshot", error))?;
-    match Candidate::verify(file) {
+    match RestoreCandidate::verify(file) {
         Ok(base) => Ok((base, hex::encode(hash.finalize()))),
         Err(SnapshotError::BadSnapshot(why)) => Err(refused("the base snapshot", why)),
         Err(error) => Err(error),
@@ -105,7 +105,7 @@ fn read_base(
 
 /// A verified base whose change files link up. They are not authenticated yet.
 pub(crate) struct Chain {
-    pub(crate) base: Candidate,
+    pub(crate) base: RestoreCandidate,
     /// The newest seal configuration. Keys stay on record, so it lists those of all files.
     pub(crate) seal: SealConfig,
     /// How the change files are wrapped.
@@ -116,7 +116,7 @@ pub(crate) struct Chain {
     disk: Disk,
     overlay: Overlay,
     /// The point that the overlay has reached.
-    point: PointInTime,
+    point: RestoredPointInTime,
     time_ms: u64,
     term: u64,
     puts: u64,
@@ -129,7 +129,7 @@ impl Chain {
         let mut reader = start(upload)?;
         let size = upload.metadata().map_err(spool_error)?.len();
         let (base, mut previous) = read_base(&mut reader, disk.file(size)?)?;
-        let meta = &base.whole.meta;
+        let meta = &base.verified.meta;
         let cluster = meta.strongroom.cluster_id.replace('-', "");
         let (mut last, mut wrappings) = (None::<Header>, BTreeSet::new());
         for at in 1..=reader.change_files {
@@ -156,7 +156,7 @@ impl Chain {
                     "the file before it is damaged or belongs to another chain (SHA-256 mismatch)",
                 ));
             }
-            let wrapping = Wrapping::of(file.sealed());
+            let wrapping = Wrapping::from_stored(file.sealed());
             wrappings.insert(wrapping.ok_or_else(|| refuse("it is damaged"))?);
             previous = sha256(&bytes);
             last = Some(file.header);
@@ -192,9 +192,9 @@ impl Chain {
             read: 0,
             disk,
             overlay: Overlay::default(),
-            point: PointInTime {
+            point: RestoredPointInTime {
                 index: meta.index,
-                ..PointInTime::default()
+                ..RestoredPointInTime::default()
             },
             time_ms,
             term: meta.term,
@@ -223,7 +223,7 @@ impl Chain {
     pub(crate) fn apply(
         &mut self,
         header: &Header,
-        changes: &[Change],
+        changes: &[AppliedChange],
     ) -> Result<(), SnapshotError> {
         // Counting too many uses of the barrier key is safe, and the later ones did happen.
         self.puts = self.puts.max(header.put_count);
@@ -273,7 +273,7 @@ impl Chain {
     }
 
     /// The snapshot as of the point reached. The caller has authenticated the base and all files, or the restore is forced.
-    pub(crate) fn into_candidate(mut self) -> Result<Candidate, SnapshotError> {
+    pub(crate) fn into_candidate(mut self) -> Result<RestoreCandidate, SnapshotError> {
         self.spill()?;
         let until = self.reader.until;
         // Frees the upload's disk space.
@@ -289,7 +289,7 @@ impl Chain {
 
         let mut point = self.point;
         point.time = clock::rfc3339(self.time_ms);
-        let mut meta = self.base.whole.meta.clone();
+        let mut meta = self.base.verified.meta.clone();
         meta.id = format!("{}-{}-{}", self.term, point.index, self.time_ms);
         (meta.index, meta.term, meta.size) = (point.index, self.term, length.0);
         (meta.strongroom.rows, meta.strongroom.puts) = (rows, self.puts);
@@ -304,7 +304,7 @@ impl Chain {
             |_| Ok(Vec::new()),
         );
         let file = written.and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error));
-        let mut candidate = match Candidate::verify(file.map_err(spool_error)?) {
+        let mut candidate = match RestoreCandidate::verify(file.map_err(spool_error)?) {
             Err(SnapshotError::BadSnapshot(why)) => {
                 return Err(refused(&format!("the data at index {}", point.index), why));
             }

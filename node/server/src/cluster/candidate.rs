@@ -16,12 +16,12 @@ use strongroom_backup::snapshot::{
     archive::{self, SUMS_PATH, Whole},
     needs::{Collector, SnapshotNeeds},
 };
-use strongroom_base::errors::chain;
-use strongroom_config::RaftStorage;
+use strongroom_base::errors::format_chain;
+use strongroom_config::RaftStorageConfig;
 use strongroom_core::{
     drain,
-    ports::{SnapshotError, Stream},
-    restore::PointInTime,
+    ports::{BodyStream, SnapshotError},
+    restore::RestoredPointInTime,
 };
 use strongroom_seal::{
     barrier::core_key,
@@ -31,73 +31,75 @@ use strongroom_seal::{
 };
 use tokio::io::AsyncWriteExt as _;
 
-use super::snapshot_error::{archive_error, bad, spool_error, unavailable};
+use super::snapshot_error::{archive_error, bad_snapshot, spool_error, unavailable};
 use crate::keys::bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle};
 
 /// Longest time an upload may stand still.
-const STALL: Duration = Duration::from_secs(60);
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of an upload between two checks of the free disk space.
-const LOOK_FOR_ROOM: u64 = 4 << 20;
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// A verified snapshot and what is needed of it before its rows.
-pub struct Candidate {
+pub struct RestoreCandidate {
     /// Has no name any more: it goes with the process.
     pub file: File,
-    pub whole: Whole,
-    pub(super) core: HashMap<&'static str, Bytes>,
+    pub verified: Whole,
+    pub(super) core_rows: HashMap<&'static str, Bytes>,
     pub bundle: SealBundle,
-    pub(crate) needs: SnapshotNeeds,
+    pub(crate) required_keys: SnapshotNeeds,
     /// Set if it was merged from a backup chain.
-    pub(crate) point_in_time: Option<PointInTime>,
+    pub(crate) point_in_time: Option<RestoredPointInTime>,
     /// For the report.
     pub warnings: Vec<String>,
 }
 
 /// Spools an upload in the data directory.
-pub(crate) async fn receive(
-    mut upload: Stream,
-    storage: &RaftStorage,
+pub(crate) async fn receive_upload(
+    mut upload: BodyStream,
+    storage: &RaftStorageConfig,
 ) -> Result<File, SnapshotError> {
-    let (dir, reserve) = (storage.path.clone(), storage.disk_reserve);
-    let room = move || strongroom_raft::room_above_reserve(&dir, reserve);
-    let spooled = spool(&mut upload, &storage.path, room).await;
+    let (dir, reserve) = (storage.path.clone(), storage.disk_reserve_bytes);
+    let free_space = move || strongroom_raft::free_bytes_above_reserve(&dir, reserve);
+    let spooled = spool_to_disk(&mut upload, &storage.path, free_space).await;
     if spooled.is_err() {
         drain(&mut upload).await;
     }
     spooled
 }
 
-impl Candidate {
+impl RestoreCandidate {
     pub fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
-        let names: HashMap<Vec<u8>, &'static str> = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING]
-            .into_iter()
-            .map(|name| (core_key(name), name))
-            .collect();
-        let mut core = HashMap::new();
+        let core_names: HashMap<Vec<u8>, &'static str> =
+            [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING]
+                .into_iter()
+                .map(|name| (core_key(name), name))
+                .collect();
+        let mut core_rows = HashMap::new();
         let mut collector = Collector::new();
         let copy = file.try_clone().map_err(spool_error)?;
-        let whole = archive::read(copy, |_, row| {
+        let verified = archive::read(copy, |_, row| {
             collector.add(&row.key, &row.value);
-            if let Some(name) = names.get(&row.key) {
-                core.insert(*name, Bytes::from(row.value));
+            if let Some(name) = core_names.get(&row.key) {
+                core_rows.insert(*name, Bytes::from(row.value));
             }
             Ok(())
         })
         .map_err(archive_error)?;
-        let part = |name: &'static str| {
-            core.get(name)
-                .ok_or_else(|| bad(format!("the snapshot contains no {name}")))
+        let core_row = |name: &'static str| {
+            core_rows
+                .get(name)
+                .ok_or_else(|| bad_snapshot(format!("the snapshot contains no {name}")))
         };
-        let needs = collector.finish().map_err(bad)?;
-        let config = needs.config.clone();
-        let bundle = SealBundle::new((0, 0), 0, config, part(ROOT_KEY)?, part(KEYRING)?);
+        let required_keys = collector.finish().map_err(bad_snapshot)?;
+        let config = required_keys.config.clone();
+        let bundle = SealBundle::new((0, 0), 0, config, core_row(ROOT_KEY)?, core_row(KEYRING)?);
         Ok(Self {
             file,
-            whole,
-            core,
+            verified,
+            core_rows,
             bundle,
-            needs,
+            required_keys,
             point_in_time: None,
             warnings: Vec::new(),
         })
@@ -105,25 +107,26 @@ impl Candidate {
 
     /// Each way in which its rows are wrapped.
     pub(crate) fn wrappings(&self) -> Vec<Wrapping> {
-        self.needs.needs.wrappings()
+        self.required_keys.needs.wrappings()
     }
 
     /// How its root key, recovery key and keyring are wrapped.
     pub(crate) fn core_wrappings(&self) -> Vec<Wrapping> {
-        let rows = self.core.values();
-        rows.filter_map(|stored| Wrapping::of(stored)).collect()
+        let rows = self.core_rows.values();
+        rows.filter_map(|stored| Wrapping::from_stored(stored))
+            .collect()
     }
 
     /// Its wrapped keys with another keyring.
-    pub(crate) fn bundle_with(&self, keyring: &[u8]) -> SealBundle {
-        let root_key = self.core.get(ROOT_KEY).cloned().unwrap_or_default();
+    pub(crate) fn bundle_with_keyring(&self, keyring: &[u8]) -> SealBundle {
+        let root_key = self.core_rows.get(ROOT_KEY).cloned().unwrap_or_default();
         SealBundle::new((0, 0), 0, self.bundle.config.clone(), &root_key, keyring)
     }
 
     /// Refuses a snapshot of format 0, which only its keys reveal.
     pub async fn check_format(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
-        let keyring = self.bundle.open(hsm).await.map_err(keys_error)?;
-        super::format0::refuse(&self.file, &self.whole.meta, keyring).await
+        let keyring = self.bundle.open(hsm).await.map_err(keyring_error)?;
+        super::format0::reject_format0(&self.file, &self.verified.meta, keyring).await
     }
 
     /// Whether the HSM, with the keys it is known to have now, opens the sealed checksums and they are the right ones.
@@ -132,11 +135,11 @@ impl Candidate {
             // This node has made it, of files that passed this check and their own.
             return Ok(());
         }
-        match hsm.unwrap_core(SUMS_PATH, &self.whole.sealed).await {
-            Ok(sums) if *sums.as_ref() == *self.whole.sums => Ok(()),
+        match hsm.unwrap_core(SUMS_PATH, &self.verified.sealed).await {
+            Ok(sums) if *sums.as_ref() == *self.verified.sums => Ok(()),
             Ok(_) | Err(HsmError::Rejected | HsmError::KeyUnknown { .. }) => {
                 let keys: Vec<String> = self
-                    .whole
+                    .verified
                     .meta
                     .strongroom
                     .seal_keys
@@ -149,7 +152,7 @@ impl Candidate {
                 );
                 Err(SnapshotError::OtherSeal)
             }
-            Err(error) => Err(unavailable(chain(&error))),
+            Err(error) => Err(unavailable(format_chain(&error))),
         }
     }
 
@@ -157,21 +160,25 @@ impl Candidate {
     pub(crate) async fn wrap_keyring(
         &self,
         hsm: &Hsm,
-        own: &Keyring,
+        cluster_keyring: &Keyring,
     ) -> Result<Vec<u8>, SnapshotError> {
-        let (root_key, keyring) = self.bundle.open_whole(hsm).await.map_err(keys_error)?;
-        let mut merged = keyring.with_ca_of(own);
+        let (root_key, keyring) = self
+            .bundle
+            .open_with_root_key(hsm)
+            .await
+            .map_err(keyring_error)?;
+        let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
             // At most a key for an activation that has not happened.
             merged.set_replication(zeroize::Zeroizing::default());
         }
         let encrypted = merged
             .encrypt(&root_key)
-            .map_err(|error| unavailable(chain(&error)))?;
+            .map_err(|error| unavailable(format_chain(&error)))?;
         // A backup is needed most when a seal is lost. The leader adds what is missing when it can.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await
-            .map_err(|error| keys_error(error.into()))
+            .map_err(|error| keyring_error(error.into()))
     }
 }
 
@@ -194,38 +201,46 @@ pub(crate) fn is_transient(error: &HsmError) -> bool {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn keys_error(error: OpenKeyringError) -> SnapshotError {
-    let why = chain(&error);
+fn keyring_error(error: OpenKeyringError) -> SnapshotError {
+    let reason = format_chain(&error);
     if matches!(&error, OpenKeyringError::Hsm(error) if is_transient(error)) {
-        return unavailable(why);
+        return unavailable(reason);
     }
-    bad(format!(
-        "the snapshot's keys cannot be opened with this HSM, so its data would be unreadable; nothing was changed: {why}"
+    bad_snapshot(format!(
+        "the snapshot's keys cannot be opened with this HSM, so its data would be unreadable; nothing was changed: {reason}"
     ))
 }
 
 /// Writes an upload to a file that has no name, so that nothing is left of it whatever happens. `room`: bytes that may
 /// still be written.
-async fn spool(
-    upload: &mut Stream,
+async fn spool_to_disk(
+    upload: &mut BodyStream,
     dir: &Path,
-    room: impl Fn() -> io::Result<u64> + Clone + Send + 'static,
+    free_space: impl Fn() -> io::Result<u64> + Clone + Send + 'static,
 ) -> Result<File, SnapshotError> {
     // What its sender says of its length, or nothing.
-    let said = upload.size_hint().lower();
-    look_for_room(room.clone(), said.max(LOOK_FOR_ROOM)).await?;
-    let file = unnamed(dir).map_err(spool_error)?;
-    let (mut written, mut looked_at) = (0, 0);
+    let declared_len = upload.size_hint().lower();
+    check_free_space(
+        free_space.clone(),
+        declared_len.max(SPACE_CHECK_INTERVAL_BYTES),
+    )
+    .await?;
+    let file = create_unlinked_file(dir).map_err(spool_error)?;
+    let (mut written, mut checked_at) = (0, 0);
     let mut out = tokio::fs::File::from_std(file.try_clone().map_err(spool_error)?);
     loop {
-        let frame = match tokio::time::timeout(STALL, upload.frame()).await {
+        let frame = match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, upload.frame()).await {
             Ok(None) => break,
             Ok(Some(Ok(frame))) => frame,
-            Ok(Some(Err(_))) => return Err(bad("the upload was interrupted; nothing was changed")),
+            Ok(Some(Err(_))) => {
+                return Err(bad_snapshot(
+                    "the upload was interrupted; nothing was changed",
+                ));
+            }
             Err(_elapsed) => {
-                return Err(bad(format!(
+                return Err(bad_snapshot(format!(
                     "no data was received for {} seconds; nothing was changed",
-                    STALL.as_secs()
+                    UPLOAD_IDLE_TIMEOUT.as_secs()
                 )));
             }
         };
@@ -234,10 +249,10 @@ async fn spool(
             out.write_all(&data).await.map_err(spool_error)?;
             written += data.len() as u64;
         }
-        if written - looked_at >= LOOK_FOR_ROOM {
+        if written - checked_at >= SPACE_CHECK_INTERVAL_BYTES {
             out.flush().await.map_err(spool_error)?;
-            look_for_room(room.clone(), LOOK_FOR_ROOM).await?;
-            looked_at = written;
+            check_free_space(free_space.clone(), SPACE_CHECK_INTERVAL_BYTES).await?;
+            checked_at = written;
         }
     }
     out.flush().await.map_err(spool_error)?;
@@ -245,38 +260,41 @@ async fn spool(
 }
 
 /// Refuses when fewer than `wanted` bytes may be written.
-async fn look_for_room(
-    room: impl Fn() -> io::Result<u64> + Send + 'static,
-    wanted: u64,
+async fn check_free_space(
+    free_space: impl Fn() -> io::Result<u64> + Send + 'static,
+    required_bytes: u64,
 ) -> Result<(), SnapshotError> {
     // A disk that hangs must not hold an async thread.
-    let found = tokio::task::spawn_blocking(room)
+    let free_bytes = tokio::task::spawn_blocking(free_space)
         .await
         .map_err(|error| unavailable(error.to_string()))?
         .map_err(spool_error)?;
-    require_room(found, wanted)
+    require_free_space(free_bytes, required_bytes)
 }
 
-pub(super) fn require_room(found: u64, wanted: u64) -> Result<(), SnapshotError> {
-    if found >= wanted {
+pub(super) fn require_free_space(
+    free_bytes: u64,
+    required_bytes: u64,
+) -> Result<(), SnapshotError> {
+    if free_bytes >= required_bytes {
         return Ok(());
     }
     tracing::warn!(
-        room_mib = found >> 20,
+        room_mib = free_bytes >> 20,
         "rejected a restore: free space in the data directory would fall below the reserve"
     );
     Err(SnapshotError::NoRoom(format!(
         "not enough disk space for the snapshot on the leader, which stores it in its data directory for verification: only {} MiB are \
          free above the reserve (`disk_reserve`); nothing was changed",
-        found >> 20
+        free_bytes >> 20
     )))
 }
 
-pub(super) fn unnamed(dir: &Path) -> io::Result<File> {
+pub(super) fn create_unlinked_file(dir: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
     // A restore and a verification may begin at once.
-    static NAME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _name = NAME.lock();
+    static FILE_NAME_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _guard = FILE_NAME_LOCK.lock();
     let path = dir.join("restore.upload");
     // One that a process left between these two lines.
     match std::fs::remove_file(&path) {
@@ -305,18 +323,18 @@ mod tests {
     use super::*;
 
     /// An upload of this many MiB, of which nobody has said how long it is.
-    fn upload(mib: usize) -> Stream {
+    fn upload(mib: usize) -> BodyStream {
         let pieces = (0..mib).map(|_| Ok::<_, io::Error>(Bytes::from(vec![7; 1 << 20])));
-        Stream::from_stream(futures_util::stream::iter(pieces))
+        BodyStream::from_stream(futures_util::stream::iter(pieces))
     }
 
-    /// A disk with this much room, of which every look takes [`LOOK_FOR_ROOM`]; and how often it was looked at.
+    /// A disk with this much room, of which every look takes [`SPACE_CHECK_INTERVAL_BYTES`]; and how often it was looked at.
     fn disk(bytes: u64) -> (Arc<AtomicU64>, impl Fn() -> io::Result<u64> + Clone + Send) {
         let looks = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&looks);
         let room = move || {
             let before = counted.fetch_add(1, Ordering::SeqCst);
-            Ok(bytes.saturating_sub(before * LOOK_FOR_ROOM))
+            Ok(bytes.saturating_sub(before * SPACE_CHECK_INTERVAL_BYTES))
         };
         (looks, room)
     }
@@ -325,21 +343,27 @@ mod tests {
     async fn an_upload_stops_where_the_reserve_begins() {
         let dir = tempfile::tempdir().unwrap();
         let (looks, room) = disk(12 << 20);
-        let refused = spool(&mut upload(64), dir.path(), room).await.unwrap_err();
+        let refused = spool_to_disk(&mut upload(64), dir.path(), room)
+            .await
+            .unwrap_err();
         assert!(matches!(refused, SnapshotError::NoRoom(_)), "{refused}");
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");
         assert_eq!(looks.load(Ordering::SeqCst), 4, "three times 4 MiB fit");
         // What says how long it is, is not taken at all.
-        let mut whole = Stream::new(Full::from(vec![7; 13 << 20]));
+        let mut whole = BodyStream::new(Full::from(vec![7; 13 << 20]));
         let (looks, room) = disk(12 << 20);
-        let refused = spool(&mut whole, dir.path(), room).await.unwrap_err();
+        let refused = spool_to_disk(&mut whole, dir.path(), room)
+            .await
+            .unwrap_err();
         assert!(matches!(refused, SnapshotError::NoRoom(_)), "{refused}");
         assert_eq!(looks.load(Ordering::SeqCst), 1);
         // Nothing is left of either.
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 
         let (_, room) = disk(64 << 20);
-        let file = spool(&mut upload(12), dir.path(), room).await.unwrap();
+        let file = spool_to_disk(&mut upload(12), dir.path(), room)
+            .await
+            .unwrap();
         assert_eq!(file.metadata().unwrap().len(), 12 << 20);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

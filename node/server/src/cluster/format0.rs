@@ -10,11 +10,11 @@ use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta};
 use strongroom_core::{format0, ports::SnapshotError};
 use strongroom_seal::{barrier::Barrier, keyring::Keyring};
 
-use super::snapshot_error::{archive_error, bad, spool_error, unavailable};
-use crate::keys::wire::BarrierPort;
+use super::snapshot_error::{archive_error, bad_snapshot, spool_error, unavailable};
+use crate::keys::adapters::BarrierPort;
 
 /// The version that all builds of format 0 report, and the first of format 1 too.
-const SOFTWARE: &str = "0.1.0";
+const FORMAT0_SOFTWARE_VERSION: &str = "0.1.0";
 
 /// Whether the snapshot in `file` has format 0. `barrier` has its keys. Blocks.
 pub fn is_format0(
@@ -22,32 +22,34 @@ pub fn is_format0(
     meta: &Meta,
     barrier: &BarrierPort,
 ) -> Result<bool, ArchiveError> {
-    if meta.strongroom.software != SOFTWARE {
+    if meta.strongroom.software != FORMAT0_SOFTWARE_VERSION {
         return Ok(false);
     }
-    let later = format0::later_key_prefixes(barrier)
+    let format1_prefixes = format0::later_key_prefixes(barrier)
         .map_err(|error| ArchiveError::Caller(io::Error::other(error)))?;
-    let mut is_later = false;
+    let mut is_format1 = false;
     file.rewind().map_err(ArchiveError::Caller)?;
     archive::read(file, |_, row| {
-        is_later |= later.iter().any(|prefix| row.key.starts_with(prefix));
+        is_format1 |= format1_prefixes
+            .iter()
+            .any(|prefix| row.key.starts_with(prefix));
         Ok(())
     })?;
-    Ok(!is_later)
+    Ok(!is_format1)
 }
 
 /// Refuses to restore a snapshot of format 0, whose root token would not work. `keyring` is the snapshot's.
-pub(crate) async fn refuse(
+pub(crate) async fn reject_format0(
     file: &File,
     meta: &Meta,
     keyring: Keyring,
 ) -> Result<(), SnapshotError> {
     let (file, meta) = (file.try_clone().map_err(spool_error)?, meta.clone());
     let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
-    let found = tokio::task::spawn_blocking(move || is_format0(&file, &meta, &barrier)).await;
-    let found = found.map_err(|error| unavailable(error.to_string()))?;
-    if found.map_err(archive_error)? {
-        return Err(bad(
+    let has_format0 = tokio::task::spawn_blocking(move || is_format0(&file, &meta, &barrier)).await;
+    let has_format0 = has_format0.map_err(|error| unavailable(error.to_string()))?;
+    if has_format0.map_err(archive_error)? {
+        return Err(bad_snapshot(
             "the snapshot has format 0, which this version must convert first; nothing was changed. Run `strongroom operator convert \
              -config=CONFIG -from=SNAPSHOT -to=NEW-SNAPSHOT`, and restore the new file",
         ));

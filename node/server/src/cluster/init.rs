@@ -17,16 +17,16 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::{clock, errors::chain};
-use strongroom_config::Config;
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_config::ServerConfig;
 use strongroom_core::ports::{
-    InitError, InitRequest, InitResult, RECOVERY_KEY_LEN, Sharing, SnapshotError, StoredBatch,
+    InitError, InitRequest, InitResult, RECOVERY_KEY_LEN, ShamirConfig, SnapshotError, StoredBatch,
 };
 use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
-use strongroom_raft::{Command, Expect, Identity, Op, Options, Raft, Stores};
+use strongroom_raft::{Command, KeyPrecondition, Op, Raft, RaftIdentity, RaftOptions, Stores};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
-    config::{Recovery, SealConfig, SealKey},
+    config::{SealConfig, SealKey, ShareConfig},
     hsm::Hsm,
     keyring::{Keyring, RootKey},
     secret::SecretBytes,
@@ -35,60 +35,60 @@ use strongroom_seal::{
 };
 use zeroize::Zeroizing;
 
-use super::{candidate::Candidate, open_stores, staging};
+use super::{candidate::RestoreCandidate, open_stores, staging};
 use crate::{
     keys::{
+        adapters::{self, BarrierPort, SealWrapPort},
         bundle::{self, SealBundle},
-        wire::{self, BarrierPort, SealWrapPort},
     },
     net::cluster_tls,
     process::options::raft_options,
 };
 
 /// How long one step of an init may take in Raft; a single node needs milliseconds.
-const STEP: Duration = Duration::from_secs(30);
+const RAFT_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an init waits for the HSM's entropy.
-const FIRST_SEED: Duration = Duration::from_secs(10);
+const ENTROPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The Raft id of a cluster's first node.
 pub(super) const FIRST_RAFT_ID: u64 = 1;
 
 /// Shares and threshold, checked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RecoveryShape {
+pub(crate) struct InitParameters {
     shares: u8,
     threshold: u8,
     /// The same of the break-glass key, if there is to be one.
-    break_glass: Option<Recovery>,
+    break_glass: Option<ShareConfig>,
     feature_level: u32,
 }
 
 /// Checks what the API could not: the numbers of shares of the recovery key, or, `by_hand`, of the unseal key.
-pub(crate) fn check_request(
+pub(crate) fn validate_request(
     request: &InitRequest,
-    by_hand: bool,
-) -> Result<RecoveryShape, InitError> {
-    let bad = |why: &str| InitError::BadRequest(why.to_owned());
-    let (shares, threshold) = if by_hand {
+    is_manual_unseal: bool,
+) -> Result<InitParameters, InitError> {
+    let bad_request = |reason: &str| InitError::BadRequest(reason.to_owned());
+    let (shares, threshold) = if is_manual_unseal {
         (request.secret_shares, request.secret_threshold)
     } else {
         (request.recovery_shares, request.recovery_threshold)
     };
     let (shares, threshold) = (shares.unwrap_or(0), threshold.unwrap_or(0));
     let (Ok(shares), Ok(threshold)) = (u8::try_from(shares), u8::try_from(threshold)) else {
-        return Err(bad(
+        return Err(bad_request(
             "recovery_shares and recovery_threshold must be at most 255",
         ));
     };
     let break_glass = request.break_glass().map_err(InitError::BadRequest)?;
     let break_glass =
-        break_glass.map(|Sharing { shares, threshold }| Recovery { shares, threshold });
+        break_glass.map(|ShamirConfig { shares, threshold }| ShareConfig { shares, threshold });
     let feature_level = request.feature_level.unwrap_or(MAX_LEVEL);
     if !(MIN_LEVEL..=MAX_LEVEL).contains(&feature_level) {
         return Err(InitError::BadRequest(format!(
             "feature_level must be {MIN_LEVEL} to {MAX_LEVEL}"
         )));
     }
-    let shape = RecoveryShape {
+    let params = InitParameters {
         shares,
         threshold,
         break_glass,
@@ -96,25 +96,25 @@ pub(crate) fn check_request(
     };
     match (shares, threshold) {
         // Asked for, not forgotten: they can be made later.
-        (0, 0) if request.recovery_shares.is_some() => Ok(shape),
-        (0, _) => Err(bad("recovery_shares must be at least 1")),
-        (_, 0) => Err(bad("recovery_threshold must be at least 1")),
-        (s, t) if t > s => Err(bad(
+        (0, 0) if request.recovery_shares.is_some() => Ok(params),
+        (0, _) => Err(bad_request("recovery_shares must be at least 1")),
+        (_, 0) => Err(bad_request("recovery_threshold must be at least 1")),
+        (s, t) if t > s => Err(bad_request(
             "recovery_threshold must not be greater than recovery_shares",
         )),
-        (s, 1) if s > 1 => Err(bad(
+        (s, 1) if s > 1 => Err(bad_request(
             "recovery_threshold must be greater than one for multiple recovery shares",
         )),
-        _ => Ok(shape),
+        _ => Ok(params),
     }
 }
 
 /// With entropy augmentation no key of a new cluster is made without it, and the first one is made before the HSM is asked anything.
-pub(crate) async fn await_entropy(config: &Config, hsm: &Hsm) -> Result<(), InitError> {
+pub(crate) async fn await_entropy(config: &ServerConfig, hsm: &Hsm) -> Result<(), InitError> {
     if !config.augments_entropy {
         return Ok(());
     }
-    let seeded = tokio::time::timeout(FIRST_SEED, strongroom_seal::entropy::seeded()).await;
+    let seeded = tokio::time::timeout(ENTROPY_TIMEOUT, strongroom_seal::entropy::seeded()).await;
     seeded.map_err(|_| {
         InitError::Hsm(format!(
             "the HSM has not provided entropy yet: {}",
@@ -124,15 +124,15 @@ pub(crate) async fn await_entropy(config: &Config, hsm: &Hsm) -> Result<(), Init
 }
 
 /// A bootstrapped but not initialized single node.
-pub struct HalfInit {
+pub struct BootstrapNode {
     raft: Raft,
-    pub identity: Identity,
+    pub identity: RaftIdentity,
 }
 
 /// Opens (or makes) the single-node Raft that an init works in. It has no network.
-pub async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, InitError> {
-    let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
-    let identity = match Identity::load(dir).map_err(|e| failed(&e))? {
+pub async fn bootstrap(config: &ServerConfig, dir: &Path) -> Result<BootstrapNode, InitError> {
+    let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
+    let identity = match RaftIdentity::load(dir).map_err(|e| failed(&e))? {
         Some(identity) => identity,
         None => {
             // What an interrupted join has left.
@@ -145,7 +145,7 @@ pub async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, InitErro
             SealBundle::remove(dir).map_err(|e| failed(&e))?;
             let mut cluster_id = [0; 16];
             getrandom::fill(&mut cluster_id).map_err(|e| failed(&e))?;
-            let identity = Identity {
+            let identity = RaftIdentity {
                 cluster_id,
                 raft_id: FIRST_RAFT_ID,
                 name: config.storage.node_id.clone(),
@@ -156,52 +156,52 @@ pub async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, InitErro
         }
     };
     let stores = open_stores(dir, &identity).await.map_err(|e| failed(&e))?;
-    solo(config, identity, stores).await
+    start_single_node(config, identity, stores).await
 }
 
 /// Starts Raft on `stores` without a network and waits until it leads and has applied its whole log.
-pub(crate) async fn solo(
-    config: &Config,
-    identity: Identity,
+pub(crate) async fn start_single_node(
+    config: &ServerConfig,
+    identity: RaftIdentity,
     stores: Stores,
-) -> Result<HalfInit, InitError> {
-    let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
-    let options: Options = raft_options(config, identity.clone());
+) -> Result<BootstrapNode, InitError> {
+    let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
+    let options: RaftOptions = raft_options(config, identity.clone());
     let raft = Raft::start(stores, options, None)
         .await
         .map_err(|e| failed(&e))?;
-    let half = HalfInit { raft, identity };
-    if let Err(error) = half.lead().await {
-        half.raft.shutdown().await;
+    let node = BootstrapNode { raft, identity };
+    if let Err(error) = node.become_leader().await {
+        node.raft.shutdown().await;
         return Err(error);
     }
-    Ok(half)
+    Ok(node)
 }
 
-impl HalfInit {
-    async fn lead(&self) -> Result<(), InitError> {
-        let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
+impl BootstrapNode {
+    async fn become_leader(&self) -> Result<(), InitError> {
+        let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         if self.raft.is_pristine() {
             self.raft.initialize().await.map_err(|e| failed(&e))?;
         }
-        let deadline = Instant::now() + STEP;
+        let deadline = Instant::now() + RAFT_STEP_TIMEOUT;
         let mut changes = self.raft.watch();
         while !self.raft.status().is_ready_leader {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(InitError::Failed(
                     "this node did not become the leader of its own cluster".to_owned(),
                 ));
             }
-            let step = left.min(Duration::from_millis(100));
+            let poll_interval = remaining.min(Duration::from_millis(100));
             // A time-out only means: look again.
-            let _ = tokio::time::timeout(step, changes.changed()).await;
+            let _ = tokio::time::timeout(poll_interval, changes.changed()).await;
         }
         Ok(())
     }
 
     /// The bundle, if an earlier init was cut off after its last step.
-    pub(crate) fn finished(&self) -> Result<Option<SealBundle>, bundle::BundleError> {
+    pub(crate) fn committed_bundle(&self) -> Result<Option<SealBundle>, bundle::BundleError> {
         SealBundle::from_state(&self.raft.state())
     }
 
@@ -214,27 +214,27 @@ impl HalfInit {
     pub async fn restore(
         &self,
         hsm: &Hsm,
-        candidate: &Candidate,
+        candidate: &RestoreCandidate,
         id: [u8; 16],
     ) -> Result<SealBundle, SnapshotError> {
         let failed =
-            |why: String| SnapshotError::Unavailable(format!("nothing was restored: {why}"));
-        match self.finished() {
+            |reason: String| SnapshotError::Unavailable(format!("nothing was restored: {reason}"));
+        match self.committed_bundle() {
             Ok(None) => {}
             Ok(Some(_)) => return Err(failed("the node is already initialized".to_owned())),
-            Err(error) => return Err(failed(chain(&error))),
+            Err(error) => return Err(failed(format_chain(&error))),
         }
         let ca = cluster_tls::generate_ca(&self.identity.cluster_id)
-            .map_err(|error| failed(chain(&error)))?;
+            .map_err(|error| failed(format_chain(&error)))?;
         // Only its CA is of use.
-        let own = Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key)
-            .map_err(|error| failed(chain(&error)))?;
-        let keyring = candidate.wrap_keyring(hsm, &own).await?;
-        staging::commit(&self.raft, id, candidate, &keyring).await?;
-        match self.finished() {
+        let new_keyring = Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key)
+            .map_err(|error| failed(format_chain(&error)))?;
+        let keyring = candidate.wrap_keyring(hsm, &new_keyring).await?;
+        staging::stage_and_commit(&self.raft, id, candidate, &keyring).await?;
+        match self.committed_bundle() {
             Ok(Some(bundle)) => Ok(bundle),
             Ok(None) => Err(failed("the seal data is missing from storage".to_owned())),
-            Err(error) => Err(failed(chain(&error))),
+            Err(error) => Err(failed(format_chain(&error))),
         }
     }
 
@@ -243,60 +243,62 @@ impl HalfInit {
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
-        shape: RecoveryShape,
+        params: InitParameters,
         root_token: Option<Zeroizing<String>>,
-        wanted: impl Fn() -> bool,
+        is_client_waiting: impl Fn() -> bool,
     ) -> Result<(InitResult, SealBundle), InitError> {
         let recovery_key = SecretBytes::random(RECOVERY_KEY_LEN)
-            .map_err(|error| InitError::Failed(chain(&error)))?;
-        hsm.take_shared_key(&recovery_key);
+            .map_err(|error| InitError::Failed(format_chain(&error)))?;
+        hsm.set_unseal_key(&recovery_key);
         let key = self.establish_key(hsm).await?;
         let seal_config = SealConfig::new(
-            Recovery {
-                shares: shape.shares,
-                threshold: shape.threshold,
+            ShareConfig {
+                shares: params.shares,
+                threshold: params.threshold,
             },
             vec![key],
         )
-        .at_level(shape.feature_level);
+        .at_level(params.feature_level);
         hsm.open(&seal_config).await.map_err(hsm_error)?;
-        let (seal_config, break_glass_keys) = match shape.break_glass {
+        let (seal_config, break_glass_keys) = match params.break_glass {
             Some(sharing) => add_break_glass(hsm, &seal_config, sharing).await?,
             None => (seal_config, Vec::new()),
         };
-        let new = NewKeys::make(self.identity.cluster_id, hsm, &recovery_key).await?;
-        let (mut batch, root_token) = self.first_entries(hsm, new.keyring, root_token).await?;
-        let recovery_keys = match shape.shares {
+        let new_keys = InitialKeys::generate(self.identity.cluster_id, hsm, &recovery_key).await?;
+        let (mut batch, root_token) = self
+            .initial_entries(hsm, new_keys.keyring, root_token)
+            .await?;
+        let recovery_keys = match params.shares {
             0 => Vec::new(),
-            _ => shares::split(&recovery_key, shape.shares, shape.threshold)
-                .map_err(|error| InitError::Failed(chain(&error)))?,
+            _ => shares::split(&recovery_key, params.shares, params.threshold)
+                .map_err(|error| InitError::Failed(format_chain(&error)))?,
         };
         let config_json = seal_config
             .to_json()
-            .map_err(|error| InitError::Failed(chain(&error)))?;
+            .map_err(|error| InitError::Failed(format_chain(&error)))?;
         batch.checks.push((
             core_key(SEAL_CONFIG),
-            strongroom_core::ports::Expect::Absent,
+            strongroom_core::ports::Precondition::Absent,
         ));
         for (name, value) in [
             (SEAL_CONFIG, config_json),
-            (bundle::ROOT_KEY, new.wrapped_root_key),
-            (bundle::RECOVERY_KEY, new.wrapped_recovery_key),
-            (bundle::KEYRING, new.wrapped_keyring),
+            (bundle::ROOT_KEY, new_keys.wrapped_root_key),
+            (bundle::RECOVERY_KEY, new_keys.wrapped_recovery_key),
+            (bundle::KEYRING, new_keys.wrapped_keyring),
         ] {
             batch.puts.push((core_key(name), Bytes::from(value)));
         }
         batch.deletes.push(core_key(bundle::SEAL_INTENT));
-        if !wanted() {
+        if !is_client_waiting() {
             return Err(InitError::Failed(
                 "the client disconnected before the keys were generated; nothing was initialized"
                     .to_owned(),
             ));
         }
-        self.commit(wire::command(batch)).await?;
+        self.commit(adapters::to_command(batch)).await?;
         let bundle = self
-            .finished()
-            .map_err(|error| InitError::Failed(chain(&error)))?
+            .committed_bundle()
+            .map_err(|error| InitError::Failed(format_chain(&error)))?
             .ok_or_else(|| InitError::Failed("the seal data is missing from storage".to_owned()))?;
         let result = InitResult {
             recovery_keys,
@@ -308,7 +310,7 @@ impl HalfInit {
 
     /// Records which HSM key will be used, then makes sure that it exists and works.
     async fn establish_key(&self, hsm: &Hsm) -> Result<SealKey, InitError> {
-        let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
+        let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let key = core_key(bundle::SEAL_INTENT);
         let recorded = self.raft.state().get(&key).map_err(|e| failed(&e))?;
         let intent = match recorded {
@@ -323,7 +325,7 @@ impl HalfInit {
                     ops: vec![
                         Op::Check {
                             key: key.clone().into(),
-                            expect: Expect::Absent,
+                            expect: KeyPrecondition::Absent,
                         },
                         Op::Put {
                             key: key.into(),
@@ -340,7 +342,7 @@ impl HalfInit {
     }
 
     /// The API's first entries (mounts, root token, cluster name), encrypted under the new keyring.
-    async fn first_entries(
+    async fn initial_entries(
         &self,
         hsm: &Hsm,
         keyring: Keyring,
@@ -351,15 +353,15 @@ impl HalfInit {
         let root_token = root_token.as_ref().map(|token| token.as_str());
         strongroom_core::initial_writes(&barrier, &wrap, clock::now_ms(), root_token)
             .await
-            .map_err(|error| InitError::Failed(chain(&error)))
+            .map_err(|error| InitError::Failed(format_chain(&error)))
     }
 
     async fn commit(&self, command: Command) -> Result<(), InitError> {
         let applied = self
             .raft
-            .propose(command, Instant::now() + STEP)
+            .propose(command, Instant::now() + RAFT_STEP_TIMEOUT)
             .await
-            .map_err(|error| InitError::Failed(chain(&error)))?;
+            .map_err(|error| InitError::Failed(format_chain(&error)))?;
         if applied.is_applied() {
             Ok(())
         } else {
@@ -372,9 +374,9 @@ impl HalfInit {
 async fn add_break_glass(
     hsm: &Hsm,
     config: &SealConfig,
-    sharing: Recovery,
+    sharing: ShareConfig,
 ) -> Result<(SealConfig, Vec<Zeroizing<Vec<u8>>>), InitError> {
-    let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
+    let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
     let key = SecretBytes::random(RECOVERY_KEY_LEN).map_err(|e| failed(&e))?;
     let shares = shares::split(&key, sharing.shares, sharing.threshold).map_err(|e| failed(&e))?;
     let config = hsm
@@ -382,24 +384,28 @@ async fn add_break_glass(
         .await
         .map_err(hsm_error)?;
     if hsm.awaits_break_glass(&config).is_some() {
-        let why = "break_glass is only for a cluster whose seal is lost: remove it from the configuration";
-        return Err(InitError::BadRequest(why.to_owned()));
+        let reason = "break_glass is only for a cluster whose seal is lost: remove it from the configuration";
+        return Err(InitError::BadRequest(reason.to_owned()));
     }
     hsm.open(&config).await.map_err(hsm_error)?;
     Ok((config, shares))
 }
 
 /// The key hierarchy of a new cluster, wrapped for storage.
-struct NewKeys {
+struct InitialKeys {
     keyring: Keyring,
     wrapped_root_key: Vec<u8>,
     wrapped_recovery_key: Vec<u8>,
     wrapped_keyring: Vec<u8>,
 }
 
-impl NewKeys {
-    async fn make(cluster_id: [u8; 16], hsm: &Hsm, recovery_key: &[u8]) -> Result<Self, InitError> {
-        let failed = |error: &dyn std::error::Error| InitError::Failed(chain(error));
+impl InitialKeys {
+    async fn generate(
+        cluster_id: [u8; 16],
+        hsm: &Hsm,
+        recovery_key: &[u8],
+    ) -> Result<Self, InitError> {
+        let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let ca = cluster_tls::generate_ca(&cluster_id).map_err(|e| failed(&e))?;
         let root_key = RootKey::generate().map_err(|e| failed(&e))?;
         let keyring =
@@ -423,7 +429,7 @@ impl NewKeys {
 }
 
 fn hsm_error(error: strongroom_seal::hsm::HsmError) -> InitError {
-    InitError::Hsm(chain(&error))
+    InitError::Hsm(format_chain(&error))
 }
 
 #[cfg(test)]
@@ -451,7 +457,7 @@ mod tests {
             (Some(256), Some(3), false),
         ] {
             assert_eq!(
-                check_request(&request(shares, threshold), false).is_ok(),
+                validate_request(&request(shares, threshold), false).is_ok(),
                 ok,
                 "{shares:?} {threshold:?}"
             );

@@ -13,51 +13,53 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use strongroom_base::{VERSION, clock, errors::chain};
-use strongroom_config::{Config, Peers, RetryJoin};
-use strongroom_core::ports::{AnswerRequest, Challenge, ChallengeRequest, JoinError, JoinGrant};
-use strongroom_raft::{Identity, PeerInfo, Raft, Status, create_log, fail_point};
+use strongroom_base::{VERSION, clock, errors::format_chain};
+use strongroom_config::{RetryJoin, RetryJoinTarget, ServerConfig};
+use strongroom_core::ports::{
+    ChallengeRequest, JoinAnswerRequest, JoinChallenge, JoinError, JoinGrant,
+};
+use strongroom_raft::{PeerInfo, Raft, RaftIdentity, RaftNodeStatus, create_log, fail_point};
 use strongroom_seal::{
     config::SealConfig,
     hsm::{Hsm, HsmError},
     secret::{SecretBytes, random_array},
 };
 
-use super::gate;
+use super::join_gate;
 use crate::{
     keys::bundle::SealBundle,
     process::{files, hostname},
 };
 
 /// A member of the same name that was heard within this time is alive: two nodes were given one name.
-const ALIVE: Duration = Duration::from_secs(60);
+const MEMBER_ALIVE_WINDOW: Duration = Duration::from_secs(60);
 /// A leader that has led for less knows nothing of members it has not heard of, milliseconds.
-const NEW_LEADER_MS: u64 = 60_000;
+const NEW_LEADER_GRACE_MS: u64 = 60_000;
 /// Written by `raft`; it makes a directory a member's.
 const IDENTITY_FILE: &str = "node.json";
 /// Longest `node_id`, bytes.
-const MAX_NAME: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// Adds the proven joiner as a learner; the leader promotes it when it has caught up. The grant has no proof yet.
-pub(crate) async fn admit(
+pub(crate) async fn admit_learner(
     raft: &Raft,
     bundle: &SealBundle,
     cluster_id: &[u8; 16],
-    request: &AnswerRequest,
+    request: &JoinAnswerRequest,
 ) -> Result<JoinGrant, JoinError> {
-    refuse_name_in_use(&raft.status(), request)?;
+    ensure_name_unused(&raft.status(), request)?;
     let longest = request
         .upgrade_version
         .len()
         .max(request.redundancy_zone.len());
-    if longest > MAX_NAME {
+    if longest > MAX_NAME_BYTES {
         return Err(JoinError::BadRequest(
             "the version or the redundancy zone is too long".to_owned(),
         ));
     }
     let info = PeerInfo {
         name: request.server_id.clone(),
-        cluster_addr: checked_address(&request.cluster_addr)?,
+        cluster_addr: validate_cluster_addr(&request.cluster_addr)?,
         api_addr: request.api_addr.clone(),
         hostname: request.hostname.clone(),
         version: request.version.clone(),
@@ -69,7 +71,7 @@ pub(crate) async fn admit(
     let raft_id = raft
         .add_node(info)
         .await
-        .map_err(|error| JoinError::Unavailable(chain(&error)))?;
+        .map_err(|error| JoinError::Unavailable(format_chain(&error)))?;
     tracing::info!(raft_id, name = %request.server_id, "a node joined; it becomes a voter when it has caught up");
     let seal_bundle =
         serde_json::to_string(bundle).map_err(|error| JoinError::Failed(error.to_string()))?;
@@ -81,14 +83,19 @@ pub(crate) async fn admit(
     })
 }
 
-fn refuse_name_in_use(status: &Status, request: &AnswerRequest) -> Result<(), JoinError> {
+fn ensure_name_unused(
+    status: &RaftNodeStatus,
+    request: &JoinAnswerRequest,
+) -> Result<(), JoinError> {
     let in_use = status.members.iter().find(|member| {
         // A new leader has heard of nobody yet: that is no sign of death.
         let just_elected = status
             .leader_since_ms
-            .is_none_or(|since| clock::now_ms() < since.saturating_add(NEW_LEADER_MS));
+            .is_none_or(|since| clock::now_ms() < since.saturating_add(NEW_LEADER_GRACE_MS));
         let alive = member.raft_id == status.raft_id
-            || member.last_ack.map_or(just_elected, |age| age < ALIVE);
+            || member
+                .last_ack
+                .map_or(just_elected, |age| age < MEMBER_ALIVE_WINDOW);
         // The same address cannot be held by two live nodes: that one was wiped and came back.
         alive
             && member.info.name == request.server_id
@@ -104,16 +111,16 @@ fn refuse_name_in_use(status: &Status, request: &AnswerRequest) -> Result<(), Jo
 }
 
 /// Whether a node can be named so.
-pub(crate) fn check_name(name: &str) -> Result<(), JoinError> {
-    if name.is_empty() || name.len() > MAX_NAME || name.chars().any(char::is_control) {
+pub(crate) fn validate_node_id(name: &str) -> Result<(), JoinError> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
         return Err(JoinError::BadRequest(format!(
-            "server_id must be 1 to {MAX_NAME} printable characters"
+            "server_id must be 1 to {MAX_NAME_BYTES} printable characters"
         )));
     }
     Ok(())
 }
 
-fn checked_address(address: &str) -> Result<String, JoinError> {
+fn validate_cluster_addr(address: &str) -> Result<String, JoinError> {
     let port = address
         .rsplit_once(':')
         .map(|(host, port)| (host, port.parse::<u16>()));
@@ -129,30 +136,30 @@ fn checked_address(address: &str) -> Result<String, JoinError> {
 
 /// How to reach one node of the cluster to join.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct JoinTarget {
     /// `https://host:port`, or `http://` for a listener without TLS.
     pub(crate) address: String,
-    pub(crate) tls: strongroom_client::TlsParameters,
+    pub(crate) tls: strongroom_client::ClientTlsSettings,
 }
 
-impl From<Target> for RetryJoin {
-    fn from(target: Target) -> Self {
+impl From<JoinTarget> for RetryJoin {
+    fn from(target: JoinTarget) -> Self {
         Self {
-            peers: Peers::Listed(target.address),
+            target: RetryJoinTarget::LeaderApiAddr(target.address),
             tls: target.tls,
         }
     }
 }
 
 /// The nodes that `stanza` stands for at this moment; an error is that of its `auto_join`.
-pub(crate) async fn targets(stanza: &RetryJoin) -> Result<Vec<Target>, String> {
-    let target = |address| Target {
+pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget>, String> {
+    let target = |address| JoinTarget {
         address,
         tls: stanza.tls.clone(),
     };
-    match &stanza.peers {
-        Peers::Listed(address) => Ok(vec![target(address.clone())]),
-        Peers::Discovered {
+    match &stanza.target {
+        RetryJoinTarget::LeaderApiAddr(address) => Ok(vec![target(address.clone())]),
+        RetryJoinTarget::AutoJoin {
             provider,
             scheme,
             port,
@@ -170,33 +177,33 @@ pub(crate) async fn targets(stanza: &RetryJoin) -> Result<Vec<Target>, String> {
 }
 
 /// What has come of asking for a challenge.
-pub(crate) enum Challenged {
-    Opened(Box<Opened>),
+pub(crate) enum ChallengeOutcome {
+    Decrypted(Box<DecryptedChallenge>),
     /// Operators of the cluster have to unseal this node first.
-    Locked(SealConfig),
+    NeedsUnsealKeys(SealConfig),
 }
 
 /// A challenge that this node's seal has opened.
-pub(crate) struct Opened {
-    target: Target,
-    answer: AnswerRequest,
+pub(crate) struct DecryptedChallenge {
+    target: JoinTarget,
+    answer: JoinAnswerRequest,
     /// What was in the challenge.
     secret: SecretBytes,
 }
 
 /// Step one, joiner's side: fetches a challenge from `target` and has the HSM open it. Changes nothing and may be
 /// dropped at any time.
-pub(crate) async fn open_challenge(
-    config: &Config,
+pub(crate) async fn fetch_challenge(
+    config: &ServerConfig,
     hsm: &Hsm,
-    target: Target,
+    target: JoinTarget,
     non_voter: bool,
-) -> Result<Challenged, JoinError> {
+) -> Result<ChallengeOutcome, JoinError> {
     let node_id = config.storage.node_id.clone();
     let request = ChallengeRequest {
         server_id: node_id.clone(),
     };
-    let challenge: Challenge = put(&target, "challenge", &request).await?;
+    let challenge: JoinChallenge = put_bootstrap_step(&target, "challenge", &request).await?;
     let seal_config =
         SealConfig::from_json(challenge.seal_config.to_string().as_bytes()).map_err(|error| {
             JoinError::Failed(format!(
@@ -206,18 +213,18 @@ pub(crate) async fn open_challenge(
         })?;
     match hsm.open(&seal_config).await {
         Ok(()) => {}
-        Err(HsmError::Locked) => return Ok(Challenged::Locked(seal_config)),
-        Err(error) => return Err(JoinError::Unavailable(chain(&error))),
+        Err(HsmError::Locked) => return Ok(ChallengeOutcome::NeedsUnsealKeys(seal_config)),
+        Err(error) => return Err(JoinError::Unavailable(format_chain(&error))),
     }
-    let blob = BASE64
+    let wrapped_secret = BASE64
         .decode(&challenge.challenge)
         .map_err(|_| JoinError::Failed(format!("{} sent an invalid challenge", target.address)))?;
     let secret = hsm
-        .unwrap_core(gate::CHALLENGE_PATH, &blob)
+        .unwrap_core(join_gate::CHALLENGE_PATH, &wrapped_secret)
         .await
-        .map_err(|error| JoinError::Unavailable(chain(&error)))?;
-    let salt = random_array::<16>().map_err(|error| JoinError::Failed(chain(&error)))?;
-    let mut answer = AnswerRequest {
+        .map_err(|error| JoinError::Unavailable(format_chain(&error)))?;
+    let salt = random_array::<16>().map_err(|error| JoinError::Failed(format_chain(&error)))?;
+    let mut answer = JoinAnswerRequest {
         server_id: node_id,
         answer: String::new(),
         nonce: challenge.nonce,
@@ -231,8 +238,8 @@ pub(crate) async fn open_challenge(
         upgrade_version: config.storage.autopilot_upgrade_version.clone(),
         redundancy_zone: config.storage.autopilot_redundancy_zone.clone(),
     };
-    answer.answer = BASE64.encode(gate::proof(&secret, &answer));
-    Ok(Challenged::Opened(Box::new(Opened {
+    answer.answer = BASE64.encode(join_gate::joiner_proof(&secret, &answer));
+    Ok(ChallengeOutcome::Decrypted(Box::new(DecryptedChallenge {
         target,
         answer,
         secret,
@@ -241,21 +248,21 @@ pub(crate) async fn open_challenge(
 
 /// Step two, joiner's side: answers, checks what comes back, and commits the identity to disk. Must not be dropped
 /// half-way; it is bounded by the client's time-outs.
-pub(crate) async fn finish(
-    opened: Opened,
+pub(crate) async fn complete_join(
+    challenge: DecryptedChallenge,
     hsm: &Hsm,
     dir: &Path,
-) -> Result<(Identity, SealBundle), JoinError> {
-    let Opened {
+) -> Result<(RaftIdentity, SealBundle), JoinError> {
+    let DecryptedChallenge {
         target,
         answer,
         secret,
-    } = opened;
-    let failed = |error: &dyn std::error::Error| JoinError::Failed(chain(error));
+    } = challenge;
+    let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
     // Before the leader gives out an id: what is left of an init would refuse the new identity afterwards.
-    discard_half_initialized(dir).map_err(|e| failed(&e))?;
-    let grant: JoinGrant = put(&target, "answer", &answer).await?;
-    if !gate::is_proved(&secret, &answer.answer, &grant) {
+    discard_incomplete_init(dir).map_err(|e| failed(&e))?;
+    let grant: JoinGrant = put_bootstrap_step(&target, "answer", &answer).await?;
+    if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
             "the response from {} is not from the leader that issued the challenge",
             target.address
@@ -266,7 +273,7 @@ pub(crate) async fn finish(
     let bundle = SealBundle::parse(grant.seal_bundle.as_bytes()).map_err(|e| failed(&e))?;
     // Proven before anything is kept: a bundle that this HSM cannot open would leave a node that never unseals.
     bundle.open(hsm).await.map_err(|e| failed(&e))?;
-    let identity = Identity {
+    let identity = RaftIdentity {
         cluster_id,
         raft_id: grant.raft_id,
         name: answer.server_id,
@@ -284,19 +291,19 @@ pub(crate) async fn finish(
 
 /// Removes what an init that was cut off left behind: nothing in it was ever acknowledged. The identity goes first, so
 /// that a crash in between leaves an empty node, not one with an identity and no data.
-fn discard_half_initialized(dir: &Path) -> std::io::Result<()> {
-    let gone = |removed: std::io::Result<()>| match removed {
+fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
+    let was_removed = |removed: std::io::Result<()>| match removed {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     };
-    let mut any = gone(std::fs::remove_file(dir.join(IDENTITY_FILE)))?;
+    let mut any_removed = was_removed(std::fs::remove_file(dir.join(IDENTITY_FILE)))?;
     files::sync_dir(dir)?;
     for name in ["raft", "state", "snapshots"] {
-        any |= gone(std::fs::remove_dir_all(dir.join(name)))?;
+        any_removed |= was_removed(std::fs::remove_dir_all(dir.join(name)))?;
     }
     files::sync_dir(dir)?;
-    if any {
+    if any_removed {
         tracing::info!("removed the data of an incomplete initialization");
     }
     Ok(())
@@ -304,26 +311,28 @@ fn discard_half_initialized(dir: &Path) -> std::io::Result<()> {
 
 /// What another node says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Other {
+pub(crate) enum PeerInitState {
     /// It does not answer, or says nothing that is understood.
-    Silent,
+    Unreachable,
     /// It has just started and does not know yet.
-    Undecided,
+    Starting,
     /// It belongs to no cluster.
-    Empty,
+    Uninitialized,
     /// It makes a cluster at this moment; the name of that attempt.
-    ClusterCreation(String),
+    Initializing(String),
     /// It belongs to a cluster.
     Initialized,
 }
 
 /// Asks `target` whether it belongs to a cluster.
-pub(crate) async fn ask(target: &Target) -> Other {
-    asked(target).await.unwrap_or(Other::Silent)
+pub(crate) async fn query_init_state(target: &JoinTarget) -> PeerInitState {
+    try_query_init_state(target)
+        .await
+        .unwrap_or(PeerInitState::Unreachable)
 }
 
-async fn asked(target: &Target) -> Option<Other> {
-    let response = strongroom_client::one_request(
+async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
+    let response = strongroom_client::send_once(
         http::Method::GET,
         &format!("{}/v1/sys/init", target.address),
         None,
@@ -335,25 +344,28 @@ async fn asked(target: &Target) -> Option<Other> {
     // What a load balancer says that finds no node is no JSON.
     let body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
     if response.status() == http::StatusCode::SERVICE_UNAVAILABLE && body.get("errors").is_some() {
-        return Some(Other::Undecided);
+        return Some(PeerInitState::Starting);
     }
     if body.get("initialized")?.as_bool()? {
-        return Some(Other::Initialized);
+        return Some(PeerInitState::Initialized);
     }
     let attempt = body.get("initializing").and_then(|id| id.as_str());
-    Some(attempt.map_or(Other::Empty, |id| Other::ClusterCreation(id.to_owned())))
+    Some(attempt.map_or(PeerInitState::Uninitialized, |id| {
+        PeerInitState::Initializing(id.to_owned())
+    }))
 }
 
 /// One step of the exchange; the answer's `data` is parsed, an error answer's text is passed on.
-async fn put<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
-    target: &Target,
+async fn put_bootstrap_step<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
+    target: &JoinTarget,
     step: &str,
     body: &Q,
 ) -> Result<A, JoinError> {
     let url = format!("{}/v1/sys/storage/raft/bootstrap/{step}", target.address);
-    let unusable = |why: String| JoinError::Unavailable(format!("{}: {why}", target.address));
-    let body = serde_json::to_vec(body).map_err(|error| unusable(error.to_string()))?;
-    let response = strongroom_client::one_request(
+    let unavailable =
+        |reason: String| JoinError::Unavailable(format!("{}: {reason}", target.address));
+    let body = serde_json::to_vec(body).map_err(|error| unavailable(error.to_string()))?;
+    let response = strongroom_client::send_once(
         http::Method::PUT,
         &url,
         Some(body.into()),
@@ -361,19 +373,20 @@ async fn put<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
         Duration::from_secs(10),
     )
     .await
-    .map_err(|error| unusable(chain(&error)))?;
+    .map_err(|error| unavailable(format_chain(&error)))?;
     let status = response.status();
     let parsed: serde_json::Value = serde_json::from_slice(response.body())
-        .map_err(|_| unusable(format!("returned {status} without a JSON body")))?;
+        .map_err(|_| unavailable(format!("returned {status} without a JSON body")))?;
     if !status.is_success() {
         let text = parsed
             .pointer("/errors/0")
             .and_then(serde_json::Value::as_str)
             .unwrap_or("no reason given");
-        return Err(unusable(format!("{status}: {text}")));
+        return Err(unavailable(format!("{status}: {text}")));
     }
     let data = parsed.get("data").cloned().unwrap_or_default();
-    serde_json::from_value(data).map_err(|error| unusable(format!("unexpected response: {error}")))
+    serde_json::from_value(data)
+        .map_err(|error| unavailable(format!("unexpected response: {error}")))
 }
 
 #[cfg(test)]
@@ -390,7 +403,7 @@ mod tests {
             ("h:0", false),
             ("h:70000", false),
         ] {
-            assert_eq!(checked_address(address).is_ok(), ok, "{address}");
+            assert_eq!(validate_cluster_addr(address).is_ok(), ok, "{address}");
         }
     }
 }

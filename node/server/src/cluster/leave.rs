@@ -12,15 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_raft::{MembershipError, Raft};
 
 use crate::process::files;
 
 /// Says that the cluster has let this node go.
-const MARK: &str = "left";
+const LEFT_MARKER_FILE: &str = "left";
 /// What belongs to a membership. The identity goes last: without it the rest is nobody's.
-const OLD: [&str; 7] = [
+const MEMBERSHIP_FILES: [&str; 7] = [
     "raft",
     "state",
     "snapshots",
@@ -30,12 +30,12 @@ const OLD: [&str; 7] = [
     "node.json",
 ];
 /// The leader may just be changing.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(100);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Has the cluster remove this node, which does not lead any more. `false`: it stays a member.
 pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + LEAVE_TIMEOUT;
     loop {
         match raft.leave().await {
             Ok(()) => break,
@@ -43,17 +43,17 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
                 MembershipError::NotLeader { .. }
                 | MembershipError::NoQuorum
                 | MembershipError::InProgress,
-            ) if Instant::now() < until => tokio::time::sleep(PAUSE).await,
+            ) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => {
                 tracing::warn!(
                     "this node is stopping without leaving the cluster: {}",
-                    chain(&error)
+                    format_chain(&error)
                 );
                 return false;
             }
         }
     }
-    if let Err(error) = files::write_atomically(dir, MARK, b"") {
+    if let Err(error) = files::write_atomically(dir, LEFT_MARKER_FILE, b"") {
         // The next start finds out that the node was removed, and says what to do.
         tracing::error!(%error, "the node has left the cluster, but could not record that on disk");
     }
@@ -63,26 +63,26 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
 
 /// Whether the last stop left the cluster.
 pub(crate) fn has_left(dir: &Path) -> io::Result<bool> {
-    dir.join(MARK).try_exists()
+    dir.join(LEFT_MARKER_FILE).try_exists()
 }
 
 /// Moves what is left of a former membership aside, so that the node can join anew.
-pub(crate) fn move_aside(dir: &Path) -> io::Result<()> {
-    let aside = dir.join(format!("removed-{}", clock::now_ms()));
-    std::fs::create_dir(&aside)?;
-    for name in OLD {
-        match std::fs::rename(dir.join(name), aside.join(name)) {
+pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
+    let archive_dir = dir.join(format!("removed-{}", clock::now_ms()));
+    std::fs::create_dir(&archive_dir)?;
+    for name in MEMBERSHIP_FILES {
+        match std::fs::rename(dir.join(name), archive_dir.join(name)) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-    files::sync_dir(&aside)?;
+    files::sync_dir(&archive_dir)?;
     files::sync_dir(dir)?;
-    std::fs::remove_file(dir.join(MARK))?;
+    std::fs::remove_file(dir.join(LEFT_MARKER_FILE))?;
     files::sync_dir(dir)?;
     tracing::info!(
-        path = %aside.display(),
+        path = %archive_dir.display(),
         "this node left the cluster at its last shutdown and is rejoining; its previous data is obsolete and was moved aside"
     );
     Ok(())
@@ -103,13 +103,13 @@ mod tests {
             "raft.lock",
             "node-id",
             "hsm-pin-guard",
-            MARK,
+            LEFT_MARKER_FILE,
         ] {
             std::fs::write(at(name), name).unwrap();
         }
         std::fs::create_dir_all(at("raft/log")).unwrap();
         assert!(has_left(dir.path()).unwrap());
-        move_aside(dir.path()).unwrap();
+        archive_old_data(dir.path()).unwrap();
         assert!(!has_left(dir.path()).unwrap());
         let mut names: Vec<String> = std::fs::read_dir(dir.path())
             .unwrap()

@@ -3,21 +3,21 @@
 pub(crate) mod backup_chain;
 pub(crate) mod candidate;
 pub(crate) mod format0;
-pub(crate) mod gate;
 pub(crate) mod init;
 pub(crate) mod join;
+pub(crate) mod join_gate;
 pub(crate) mod leave;
 pub(crate) mod snapshot_error;
 pub(crate) mod staging;
 
 use std::path::Path;
 
-use strongroom_raft::{Identity, OpenError, Stores};
+use strongroom_raft::{OpenError, RaftIdentity, Stores};
 
 use crate::keys::bundle::SealBundle;
 
 /// Opens log and state off the async threads: recovery waits for the disk. Only an init that has not finished may create the log.
-pub(crate) async fn open_stores(dir: &Path, identity: &Identity) -> Result<Stores, OpenError> {
+pub(crate) async fn open_stores(dir: &Path, identity: &RaftIdentity) -> Result<Stores, OpenError> {
     let (dir, identity) = (dir.to_owned(), identity.clone());
     let open = move || {
         if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::is_saved(&dir) {

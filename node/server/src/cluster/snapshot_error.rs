@@ -3,18 +3,18 @@
 use std::io;
 
 use strongroom_backup::snapshot::archive::ArchiveError;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::ports::SnapshotError;
 
-pub(crate) fn unavailable(why: String) -> SnapshotError {
-    SnapshotError::Unavailable(why)
+pub(crate) fn unavailable(reason: String) -> SnapshotError {
+    SnapshotError::Unavailable(reason)
 }
 
-pub(crate) fn bad(why: impl Into<String>) -> SnapshotError {
-    SnapshotError::BadSnapshot(why.into())
+pub(crate) fn bad_snapshot(reason: impl Into<String>) -> SnapshotError {
+    SnapshotError::BadSnapshot(reason.into())
 }
 
-pub(crate) fn lost() -> SnapshotError {
+pub(crate) fn leadership_lost() -> SnapshotError {
     unavailable("leadership changed during the restore; nothing was changed, try again".to_owned())
 }
 
@@ -22,8 +22,8 @@ pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {
     if let ArchiveError::Caller(error) = error {
         return spool_error(error);
     }
-    tracing::info!(error = %chain(&error), "rejected a snapshot file");
-    bad(error.to_string())
+    tracing::info!(error = %format_chain(&error), "rejected a snapshot file");
+    bad_snapshot(error.to_string())
 }
 
 pub(crate) fn spool_error(error: io::Error) -> SnapshotError {

@@ -10,122 +10,133 @@ use std::{
 use bytes::Bytes;
 use strongroom_backup::snapshot::archive::{self, ArchiveError, Whole};
 use strongroom_core::ports::SnapshotError;
-use strongroom_raft::{Command, Op, Outcome, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum};
+use strongroom_raft::{
+    ApplyOutcome, Command, Op, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum,
+};
 use strongroom_seal::barrier::core_key;
 use tokio::sync::mpsc;
 
 use super::{
-    candidate::Candidate,
-    snapshot_error::{archive_error, bad, lost, spool_error, unavailable},
+    candidate::RestoreCandidate,
+    snapshot_error::{archive_error, bad_snapshot, leadership_lost, spool_error, unavailable},
 };
 use crate::keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys};
 
 /// Bytes of rows in one log entry, about; and chunks read ahead.
-const CHUNK: usize = 512 << 10;
-const AHEAD: usize = 2;
+const CHUNK_BYTES: usize = 512 << 10;
+const READ_AHEAD_CHUNKS: usize = 2;
 /// For one step through the log, with all repetitions.
-pub(crate) const STEP: Duration = Duration::from_secs(60);
-pub(crate) const PAUSE: Duration = Duration::from_millis(50);
-pub(crate) type Id = [u8; 16];
+pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const RESTORE_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) type RestoreId = [u8; 16];
 
 /// Which restore this node carries out: one at a time.
 #[derive(Default)]
-pub(crate) struct Restorer {
-    current: Mutex<Option<Id>>,
+pub(crate) struct RestoreCoordinator {
+    current_restore: Mutex<Option<RestoreId>>,
     /// Apart from `current`, so that a drill never holds up a restore.
-    verification: Mutex<Option<Id>>,
+    current_verification: Mutex<Option<RestoreId>>,
     /// Held while this node proves that it opens a snapshot's keys.
-    pub(crate) proofs: tokio::sync::Mutex<()>,
+    pub(crate) proof_lock: tokio::sync::Mutex<()>,
     pub(crate) unseal_keys: SnapshotUnsealKeys,
 }
 
 /// Held while a restore is carried out.
-pub(crate) struct Turn {
-    restorer: Arc<Restorer>,
+pub(crate) struct RestorePermit {
+    restorer: Arc<RestoreCoordinator>,
     verify_only: bool,
-    pub(crate) id: Id,
+    pub(crate) id: RestoreId,
 }
 
-impl Restorer {
-    pub(crate) fn turn(self: &Arc<Self>, verify_only: bool) -> Result<Turn, SnapshotError> {
+impl RestoreCoordinator {
+    pub(crate) fn try_acquire(
+        self: &Arc<Self>,
+        verify_only: bool,
+    ) -> Result<RestorePermit, SnapshotError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| unavailable(error.to_string()))?;
-        let mut current = self.slot(verify_only);
+        let mut current = self.lock_slot(verify_only);
         if current.is_some() {
-            let what = if verify_only {
+            let operation = if verify_only {
                 "verification"
             } else {
                 "restore"
             };
-            return Err(unavailable(format!("another {what} is running")));
+            return Err(unavailable(format!("another {operation} is running")));
         }
         *current = Some(id);
         let restorer = Arc::clone(self);
-        Ok(Turn {
+        Ok(RestorePermit {
             restorer,
             verify_only,
             id,
         })
     }
 
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, Option<Id>> {
-        self.slot(false)
+    pub(crate) fn lock_current_restore(&self) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
+        self.lock_slot(false)
     }
 
-    fn slot(&self, verify_only: bool) -> std::sync::MutexGuard<'_, Option<Id>> {
+    fn lock_slot(&self, verify_only: bool) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
         let slot = if verify_only {
-            &self.verification
+            &self.current_verification
         } else {
-            &self.current
+            &self.current_restore
         };
         slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Turn {
+impl Drop for RestorePermit {
     fn drop(&mut self) {
-        *self.restorer.slot(self.verify_only) = None;
+        *self.restorer.lock_slot(self.verify_only) = None;
     }
 }
 
 /// Stages the rows and makes them the data of a new cluster.
-pub(crate) async fn commit(
+pub(crate) async fn stage_and_commit(
     raft: &Raft,
-    id: Id,
-    candidate: &Candidate,
+    id: RestoreId,
+    candidate: &RestoreCandidate,
     keyring: &[u8],
 ) -> Result<(), SnapshotError> {
     let steps = async {
         stage(raft, id, candidate).await?;
-        let is_applied = finish(raft, id, candidate, keyring, Vec::new(), || Ok(())).await?;
-        is_applied.then_some(()).ok_or_else(lost)
+        let is_applied = commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await?;
+        is_applied.then_some(()).ok_or_else(leadership_lost)
     };
-    or_abort(raft, id, steps).await
+    run_or_abort(raft, id, steps).await
 }
 
 /// Runs the `steps` of restore `id`. After a failure nothing of it is left, or whoever leads next clears up.
-pub(crate) async fn or_abort(
+pub(crate) async fn run_or_abort(
     raft: &Raft,
-    id: Id,
+    id: RestoreId,
     steps: impl Future<Output = Result<(), SnapshotError>>,
 ) -> Result<(), SnapshotError> {
-    let before = raft.state().restores();
+    let restores_before = raft.state().restores();
     let Err(error) = steps.await else {
         return Ok(());
     };
-    let end = raft.end_restore(id, before, Instant::now() + STEP).await;
+    let end = raft
+        .end_restore(id, restores_before, Instant::now() + RESTORE_STEP_TIMEOUT)
+        .await;
     match (end, error) {
         (RestoreEnd::Committed, _) => Ok(()),
-        (RestoreEnd::Aborted, SnapshotError::Unknown) => Err(lost()),
+        (RestoreEnd::Aborted, SnapshotError::Unknown) => Err(leadership_lost()),
         (RestoreEnd::Aborted | RestoreEnd::Unknown, error) => Err(error),
     }
 }
 
 /// Takes all rows through the log. Nothing of them is visible yet.
-pub(crate) async fn stage(raft: &Raft, id: Id, candidate: &Candidate) -> Result<(), SnapshotError> {
-    one_step(raft, RestoreStep::Begin { id }, Vec::new(), || Ok(())).await?;
+pub(crate) async fn stage(
+    raft: &Raft,
+    id: RestoreId,
+    candidate: &RestoreCandidate,
+) -> Result<(), SnapshotError> {
+    propose_step(raft, RestoreStep::Begin { id }, Vec::new(), || Ok(())).await?;
     tracing::info!("staging the rows of the snapshot");
-    if stage_chunks(raft, id, candidate).await? != candidate.whole.rows {
+    if stage_chunks(raft, id, candidate).await? != candidate.verified.rows {
         return Err(unavailable("the spooled snapshot has changed".to_owned()));
     }
     Ok(())
@@ -133,24 +144,24 @@ pub(crate) async fn stage(raft: &Raft, id: Id, candidate: &Candidate) -> Result<
 
 /// Makes the staged rows the data, if `conditions` hold for the data that they replace. `false`: one does not, and the rows stay staged.
 /// `may_commit` is asked right before each attempt.
-pub(crate) async fn finish(
+pub(crate) async fn commit_staged(
     raft: &Raft,
-    id: Id,
-    candidate: &Candidate,
+    id: RestoreId,
+    candidate: &RestoreCandidate,
     keyring: &[u8],
     conditions: Vec<Op>,
     may_commit: impl Fn() -> Result<(), SnapshotError>,
 ) -> Result<bool, SnapshotError> {
     let step = RestoreStep::Commit {
         id,
-        rows: candidate.whole.rows.rows,
-        checksum: candidate.whole.rows.checksum,
-        puts: candidate.whole.meta.strongroom.puts,
+        rows: candidate.verified.rows.rows,
+        checksum: candidate.verified.rows.checksum,
+        puts: candidate.verified.meta.strongroom.puts,
     };
     let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
     puts.extend(
         candidate
-            .core
+            .core_rows
             .iter()
             .filter(|(name, _)| **name != KEYRING)
             .map(|(name, value)| (*name, value.clone())),
@@ -160,81 +171,89 @@ pub(crate) async fn finish(
         key: core_key(name).into(),
         value,
     }));
-    one_step(raft, step, ops, may_commit).await
+    propose_step(raft, step, ops, may_commit).await
 }
 
-async fn stage_chunks(raft: &Raft, id: Id, candidate: &Candidate) -> Result<RowSum, SnapshotError> {
-    let (chunks, mut read) = mpsc::channel(AHEAD);
+async fn stage_chunks(
+    raft: &Raft,
+    id: RestoreId,
+    candidate: &RestoreCandidate,
+) -> Result<RowSum, SnapshotError> {
+    let (sender, mut receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let file = candidate.file.try_clone().map_err(spool_error)?;
-    let reading = tokio::task::spawn_blocking(move || read_chunks(file, &chunks));
+    let reader_task = tokio::task::spawn_blocking(move || read_chunks(file, &sender));
     let mut seq = 0;
-    while let Some(rows) = read.recv().await {
+    while let Some(rows) = receiver.recv().await {
         let step = RestoreStep::Chunk { id, seq, rows };
-        one_step(raft, step, Vec::new(), || Ok(())).await?;
+        propose_step(raft, step, Vec::new(), || Ok(())).await?;
         seq += 1;
     }
-    let whole = reading
+    let verified = reader_task
         .await
         .map_err(|error| unavailable(error.to_string()))?;
-    Ok(whole.map_err(archive_error)?.rows)
+    Ok(verified.map_err(archive_error)?.rows)
 }
 
-type Rows = Vec<(Bytes, Bytes)>;
+type RowChunk = Vec<(Bytes, Bytes)>;
 
-fn read_chunks(mut file: File, chunks: &mpsc::Sender<Rows>) -> Result<Whole, ArchiveError> {
+fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
-    let gone = || io::Error::other("the restore was aborted");
-    let (mut chunk, mut bytes) = (Rows::new(), 0);
-    let whole = archive::read(file, |_, row| {
-        let more = row.key.len() + row.value.len() + 16;
-        if !chunk.is_empty() && bytes + more > CHUNK {
+    let aborted = || io::Error::other("the restore was aborted");
+    let (mut chunk, mut bytes) = (RowChunk::new(), 0);
+    let verified = archive::read(file, |_, row| {
+        let row_bytes = row.key.len() + row.value.len() + 16;
+        if !chunk.is_empty() && bytes + row_bytes > CHUNK_BYTES {
             bytes = 0;
             chunks
                 .blocking_send(std::mem::take(&mut chunk))
-                .map_err(|_| gone())?;
+                .map_err(|_| aborted())?;
         }
-        bytes += more;
+        bytes += row_bytes;
         chunk.push((row.key.into(), row.value.into()));
         Ok(())
     })?;
     if !chunk.is_empty() {
         chunks
             .blocking_send(chunk)
-            .map_err(|_| ArchiveError::Caller(gone()))?;
+            .map_err(|_| ArchiveError::Caller(aborted()))?;
     }
-    Ok(whole)
+    Ok(verified)
 }
 
 /// One command through the log. `Unknown` only for a commit: of every other step nothing can be seen.
 /// `false`: a check among `more` has failed.
-pub(crate) async fn one_step(
+pub(crate) async fn propose_step(
     raft: &Raft,
     step: RestoreStep,
-    more: Vec<Op>,
+    extra_ops: Vec<Op>,
     may_propose: impl Fn() -> Result<(), SnapshotError>,
 ) -> Result<bool, SnapshotError> {
     let is_commit = matches!(step, RestoreStep::Commit { .. });
     let mut ops = vec![Op::Restore(step)];
-    ops.extend(more);
+    ops.extend(extra_ops);
     let command = Command {
         ops,
         ..Command::default()
     };
-    let deadline = Instant::now() + STEP;
+    let deadline = Instant::now() + RESTORE_STEP_TIMEOUT;
     loop {
         may_propose()?;
         match raft.propose(command.clone(), deadline).await {
             Ok(applied) if applied.is_applied() => return Ok(true),
-            Ok(applied) if matches!(applied.outcome, Outcome::CheckFailed { op: 1.. }) => {
+            Ok(applied) if matches!(applied.outcome, ApplyOutcome::CheckFailed { op: 1.. }) => {
                 return Ok(false);
             }
-            Ok(_) => return Err(lost()),
+            Ok(_) => return Err(leadership_lost()),
             Err(ProposeError::Busy | ProposeError::NoQuorum) if Instant::now() < deadline => {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RESTORE_RETRY_DELAY).await;
             }
             Err(ProposeError::Unknown) if is_commit => return Err(SnapshotError::Unknown),
-            Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => return Err(lost()),
-            Err(error @ ProposeError::TooLarge { .. }) => return Err(bad(error.to_string())),
+            Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
+                return Err(leadership_lost());
+            }
+            Err(error @ ProposeError::TooLarge { .. }) => {
+                return Err(bad_snapshot(error.to_string()));
+            }
             Err(
                 error @ (ProposeError::Busy
                 | ProposeError::NoQuorum

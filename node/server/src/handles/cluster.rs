@@ -8,7 +8,7 @@ use tokio::sync::RwLock;
 use crate::net::forward::Forwarder;
 
 /// Raft, and the connections to the other members.
-pub(crate) struct Cluster {
+pub(crate) struct NodeClusterHandle {
     pub(crate) raft: Raft,
     /// This node's.
     pub(crate) raft_id: u64,
@@ -16,5 +16,5 @@ pub(crate) struct Cluster {
     pub(crate) name: String,
     pub(crate) forwarder: Arc<Forwarder>,
     /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
-    pub(crate) admissions: RwLock<()>,
+    pub(crate) admission_lock: RwLock<()>,
 }

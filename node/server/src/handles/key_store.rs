@@ -4,10 +4,10 @@ use std::sync::{Arc, atomic::AtomicBool};
 
 use arc_swap::ArcSwap;
 use strongroom_raft::Raft;
-use strongroom_seal::hsm::{Health, Hsm};
+use strongroom_seal::hsm::{Hsm, SealHealth};
 use tokio::sync::Mutex;
 
-use crate::{keys::bundle::SealBundle, net::cluster_tls::NodeIdentity};
+use crate::{keys::bundle::SealBundle, net::cluster_tls::NodeTlsIdentity};
 
 /// The keys in use, where newer ones are stored, and the seal that opens them.
 pub(crate) struct KeyStore {
@@ -16,21 +16,21 @@ pub(crate) struct KeyStore {
     /// The keys in use, wrapped.
     pub(crate) bundle: ArcSwap<SealBundle>,
     /// This node's certificate and the CAs that it trusts. They follow the keyring.
-    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) identity: Arc<NodeTlsIdentity>,
     /// Held while the HSM opens keys, or while they are replaced.
-    pub(crate) turn: Mutex<()>,
+    pub(crate) update_lock: Mutex<()>,
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
-    pub(crate) are_old: AtomicBool,
+    pub(crate) are_stale: AtomicBool,
 }
 
 impl KeyStore {
     /// The health of the seal that the keys in use need.
-    pub(crate) fn seal_health(&self) -> Health {
+    pub(crate) fn seal_health(&self) -> SealHealth {
         self.hsm.health_for(Some(&self.bundle.load().config))
     }
 
     /// Why the seal key has failed its proof; `None`: it has not.
-    pub(crate) fn failed_proof(&self) -> Option<String> {
+    pub(crate) fn proof_failure(&self) -> Option<String> {
         self.hsm.failed_proof(&self.bundle.load().config)
     }
 }

@@ -6,8 +6,8 @@ mod key_store;
 mod serving;
 
 pub(crate) use self::{
-    cluster::Cluster,
-    host::Host,
+    cluster::NodeClusterHandle,
+    host::HostHandle,
     key_store::KeyStore,
-    serving::{Served, Serving},
+    serving::{ActiveCore, ServingHandle},
 };

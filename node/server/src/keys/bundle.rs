@@ -13,8 +13,8 @@ use std::path::Path;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::errors::chain;
-use strongroom_raft::{State, StateError};
+use strongroom_base::errors::format_chain;
+use strongroom_raft::{RaftState, StateError};
 use strongroom_seal::{
     barrier::core_key,
     config::SealConfig,
@@ -99,7 +99,7 @@ impl SealBundle {
     }
 
     /// The newer of the copies in the state and in `seal.json`; `None` before initialization.
-    pub fn newest(dir: &Path, state: &State) -> Result<Option<Self>, BundleError> {
+    pub fn load_newest(dir: &Path, state: &RaftState) -> Result<Option<Self>, BundleError> {
         let state = match Self::from_state(state) {
             // The file's keys open the cluster port, through which the state is repaired.
             Err(error @ BundleError::State(_)) if state.damage().is_some() => {
@@ -108,9 +108,9 @@ impl SealBundle {
             read => read?,
         };
         let file = match (Self::load(dir), &state) {
-            (Err(BundleError::Damaged(why)), Some(_)) => {
+            (Err(BundleError::Damaged(reason)), Some(_)) => {
                 tracing::warn!(
-                    "{FILE} in the data directory is damaged ({why}); replacing it with the copy in Raft storage"
+                    "{FILE} in the data directory is damaged ({reason}); replacing it with the copy in Raft storage"
                 );
                 None
             }
@@ -125,7 +125,7 @@ impl SealBundle {
                     .is_none_or(|file| file.index == state.index && *file != state) =>
             {
                 if let Err(error) = state.save(dir) {
-                    tracing::warn!(error = %chain(&error), "{FILE} could not be written; using the copy in Raft storage");
+                    tracing::warn!(error = %format_chain(&error), "{FILE} could not be written; using the copy in Raft storage");
                 }
                 Some(state)
             }
@@ -134,9 +134,9 @@ impl SealBundle {
     }
 
     /// The copy in the replicated state.
-    pub(crate) fn from_state(state: &State) -> Result<Option<Self>, BundleError> {
+    pub(crate) fn from_state(state: &RaftState) -> Result<Option<Self>, BundleError> {
         loop {
-            match Self::at(state, state.restores()) {
+            match Self::read_from_state(state, state.restores()) {
                 // Its parts must be of one piece: again.
                 Err(BundleError::State(StateError::Superseded)) => {}
                 read => return read,
@@ -144,11 +144,13 @@ impl SealBundle {
         }
     }
 
-    fn at(state: &State, restores: u64) -> Result<Option<Self>, BundleError> {
-        let part = |name| state.get_at(restores, &core_key(name));
-        let (Some(config), Some(root_key), Some(keyring)) =
-            (part(SEAL_CONFIG)?, part(ROOT_KEY)?, part(KEYRING)?)
-        else {
+    fn read_from_state(state: &RaftState, restores: u64) -> Result<Option<Self>, BundleError> {
+        let read_row = |name| state.get_at(restores, &core_key(name));
+        let (Some(config), Some(root_key), Some(keyring)) = (
+            read_row(SEAL_CONFIG)?,
+            read_row(ROOT_KEY)?,
+            read_row(KEYRING)?,
+        ) else {
             return Ok(None);
         };
         let parsed = SealConfig::from_json(&config.1)
@@ -178,7 +180,7 @@ impl SealBundle {
 
     /// The copy in `seal.json`.
     pub fn load(dir: &Path) -> Result<Option<Self>, BundleError> {
-        files::read_if_there(dir, FILE)?
+        files::read_if_exists(dir, FILE)?
             .map(|content| Self::parse(&content))
             .transpose()
     }
@@ -211,27 +213,27 @@ impl SealBundle {
     /// # Errors
     /// `Hsm` when the HSM is away, refuses, or does not hold the cluster's key.
     pub async fn open(&self, hsm: &Hsm) -> Result<Keyring, OpenKeyringError> {
-        Ok(self.open_whole(hsm).await?.1)
+        Ok(self.open_with_root_key(hsm).await?.1)
     }
 
     /// As [`SealBundle::open`], with the root key.
-    pub(crate) async fn open_whole(
+    pub(crate) async fn open_with_root_key(
         &self,
         hsm: &Hsm,
     ) -> Result<(RootKey, Keyring), OpenKeyringError> {
         hsm.open(&self.config).await?;
-        self.unwrap(hsm).await
+        self.decrypt_keys(hsm).await
     }
 
     /// Whether the HSM opens the keys, as it is.
     ///
     /// # Errors
     /// As [`SealBundle::open`].
-    pub async fn try_open(&self, hsm: &Hsm) -> Result<(), OpenKeyringError> {
-        self.unwrap(hsm).await.map(drop)
+    pub async fn verify_decrypts(&self, hsm: &Hsm) -> Result<(), OpenKeyringError> {
+        self.decrypt_keys(hsm).await.map(drop)
     }
 
-    async fn unwrap(&self, hsm: &Hsm) -> Result<(RootKey, Keyring), OpenKeyringError> {
+    async fn decrypt_keys(&self, hsm: &Hsm) -> Result<(RootKey, Keyring), OpenKeyringError> {
         let damaged = |_: base64::DecodeError| OpenKeyringError::Damaged("not base64");
         let root_key = BASE64.decode(&self.root_key).map_err(damaged)?;
         let keyring = BASE64.decode(&self.keyring).map_err(damaged)?;

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use strongroom_base::errors::chain;
-use strongroom_config::{Config, Seal, Seals};
+use strongroom_base::errors::format_chain;
+use strongroom_config::{SealSettings, SealStanzas, ServerConfig};
 use strongroom_core::ports::{Kms, KmsError, KmsKey, KmsKeyType, KmsPublicKey};
 use strongroom_raft::Raft;
 use strongroom_seal::hsm::{
     HsmError,
-    managed::{KeyName, KeyType, ManagedKeys, PublicKey, Token},
+    managed::{HsmKeyType, ManagedKeyLabel, ManagedKeyPool, ManagedKeyToken, ManagedPublicKey},
 };
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -21,35 +21,39 @@ use super::{bundle::SealBundle, seals::hsm_config};
 use crate::process::hsm_helper;
 
 pub(crate) struct KmsPort {
-    keys: Arc<ManagedKeys>,
+    keys: Arc<ManagedKeyPool>,
     raft: Raft,
     /// Ends the task that tells `keys` of reloaded seals.
-    _follows: DropGuard,
+    _reload_guard: DropGuard,
 }
 
 impl KmsPort {
-    pub(crate) fn new(config: &Arc<Config>, mut seals: watch::Receiver<Seals>, raft: Raft) -> Self {
-        let helper = hsm_helper::command(config, hsm_helper::DEFAULT_MEMORY);
+    pub(crate) fn new(
+        config: &Arc<ServerConfig>,
+        mut seals: watch::Receiver<SealStanzas>,
+        raft: Raft,
+    ) -> Self {
+        let helper = hsm_helper::command(config, hsm_helper::DEFAULT_MAX_MEMORY_BYTES);
         let (libraries, config) = (config.kms_libraries.clone(), Arc::clone(config));
-        let hsms = move |seals: &Seals| {
-            let hsms = seals.all().filter_map(Seal::hsm);
-            hsms.map(|seal| hsm_config(seal, &config)).collect()
+        let hsm_configs = move |seals: &SealStanzas| {
+            let hsm_configs = seals.iter().filter_map(SealSettings::hsm);
+            hsm_configs.map(|seal| hsm_config(seal, &config)).collect()
         };
-        let keys = Arc::new(ManagedKeys::new(
+        let keys = Arc::new(ManagedKeyPool::new(
             libraries,
-            hsms(&seals.borrow_and_update()),
+            hsm_configs(&seals.borrow_and_update()),
             helper,
         ));
-        let (told, stop) = (Arc::clone(&keys), CancellationToken::new());
+        let (reloaded_keys, stop) = (Arc::clone(&keys), CancellationToken::new());
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             while seals.changed().await.is_ok() {
-                told.reload(hsms(&seals.borrow_and_update()));
+                reloaded_keys.reload(hsm_configs(&seals.borrow_and_update()));
             }
         }));
         Self {
             keys,
             raft,
-            _follows: stop.drop_guard(),
+            _reload_guard: stop.drop_guard(),
         }
     }
 }
@@ -59,29 +63,29 @@ impl Kms for KmsPort {
     async fn register(
         &self,
         key: &KmsKey,
-        wanted: KmsKeyType,
+        requested_type: KmsKeyType,
         generate: bool,
     ) -> Result<KmsPublicKey, KmsError> {
         let bundle = SealBundle::from_state(&self.raft.state())
-            .map_err(|error| KmsError::Internal(chain(&error)))?;
+            .map_err(|error| KmsError::Internal(format_chain(&error)))?;
         let seal = bundle.ok_or(KmsError::Sealed)?.config;
-        let (token, name) = place(key);
-        let found = self.keys.register(
+        let (token, name) = token_and_key_name(key);
+        let public_key = self.keys.register(
             &token,
             key.pin.reveal(),
             name,
-            key_type(wanted),
+            hsm_key_type(requested_type),
             generate,
             &seal,
         );
-        let found = found.await.map_err(failure)?;
+        let public_key = public_key.await.map_err(kms_error)?;
         Ok(KmsPublicKey {
-            key_type: match found.key_type {
-                KeyType::Rsa(bits) => KmsKeyType::Rsa(bits),
-                KeyType::Ec(bits) => KmsKeyType::Ec(bits),
-                KeyType::Aes => KmsKeyType::Aes,
+            key_type: match public_key.key_type {
+                HsmKeyType::Rsa(bits) => KmsKeyType::Rsa(bits),
+                HsmKeyType::Ec(bits) => KmsKeyType::Ec(bits),
+                HsmKeyType::Aes => KmsKeyType::Aes,
             },
-            der: found.der,
+            der: public_key.der,
         })
     }
 
@@ -92,9 +96,11 @@ impl Kms for KmsPort {
         digest: &[u8],
         pss: bool,
     ) -> Result<Vec<u8>, KmsError> {
-        let (token, named) = registered(key, public);
-        let signed = self.keys.sign(&token, key.pin.reveal(), named, digest, pss);
-        signed.await.map_err(failure)
+        let (token, key_ref) = token_and_key(key, public);
+        let signed = self
+            .keys
+            .sign(&token, key.pin.reveal(), key_ref, digest, pss);
+        signed.await.map_err(kms_error)
     }
 
     async fn encrypt(
@@ -102,45 +108,56 @@ impl Kms for KmsPort {
         key: &KmsKey,
         public: &KmsPublicKey,
         plaintext: &[u8],
-        data: &[u8],
+        associated_data: &[u8],
     ) -> Result<Vec<u8>, KmsError> {
-        let (token, named) = registered(key, public);
-        let sealed = self
-            .keys
-            .encrypt(&token, key.pin.reveal(), named, plaintext, data);
-        sealed.await.map_err(failure)
+        let (token, key_ref) = token_and_key(key, public);
+        let ciphertext = self.keys.encrypt(
+            &token,
+            key.pin.reveal(),
+            key_ref,
+            plaintext,
+            associated_data,
+        );
+        ciphertext.await.map_err(kms_error)
     }
 
     async fn decrypt(
         &self,
         key: &KmsKey,
         public: &KmsPublicKey,
-        sealed: &[u8],
-        data: &[u8],
+        ciphertext: &[u8],
+        associated_data: &[u8],
     ) -> Result<Option<Zeroizing<Vec<u8>>>, KmsError> {
-        let (token, named) = registered(key, public);
-        let opened = self
-            .keys
-            .decrypt(&token, key.pin.reveal(), named, sealed, data);
-        match opened.await {
+        let (token, key_ref) = token_and_key(key, public);
+        let decrypted = self.keys.decrypt(
+            &token,
+            key.pin.reveal(),
+            key_ref,
+            ciphertext,
+            associated_data,
+        );
+        match decrypted.await {
             Ok(plaintext) => Ok(Some(plaintext.into_zeroizing())),
             Err(HsmError::Rejected) => Ok(None),
-            Err(error) => Err(failure(error)),
+            Err(error) => Err(kms_error(error)),
         }
     }
 }
 
-fn registered(key: &KmsKey, public: &KmsPublicKey) -> (Token, (KeyName, PublicKey)) {
-    let (token, name) = place(key);
-    let public = PublicKey {
-        key_type: key_type(public.key_type),
+fn token_and_key(
+    key: &KmsKey,
+    public: &KmsPublicKey,
+) -> (ManagedKeyToken, (ManagedKeyLabel, ManagedPublicKey)) {
+    let (token, name) = token_and_key_name(key);
+    let public = ManagedPublicKey {
+        key_type: hsm_key_type(public.key_type),
         der: public.der.clone(),
     };
     (token, (name, public))
 }
 
-fn place(key: &KmsKey) -> (Token, KeyName) {
-    let token = Token {
+fn token_and_key_name(key: &KmsKey) -> (ManagedKeyToken, ManagedKeyLabel) {
+    let token = ManagedKeyToken {
         library: key.library.to_ascii_lowercase(),
         slot: key.slot,
         label: key.token_label.clone(),
@@ -148,24 +165,26 @@ fn place(key: &KmsKey) -> (Token, KeyName) {
     };
     (
         token,
-        KeyName {
+        ManagedKeyLabel {
             label: key.key_label.clone(),
             id: key.key_id.clone(),
         },
     )
 }
 
-fn key_type(key_type: KmsKeyType) -> KeyType {
+fn hsm_key_type(key_type: KmsKeyType) -> HsmKeyType {
     match key_type {
-        KmsKeyType::Rsa(bits) => KeyType::Rsa(bits),
-        KmsKeyType::Ec(bits) => KeyType::Ec(bits),
-        KmsKeyType::Aes => KeyType::Aes,
+        KmsKeyType::Rsa(bits) => HsmKeyType::Rsa(bits),
+        KmsKeyType::Ec(bits) => HsmKeyType::Ec(bits),
+        KmsKeyType::Aes => HsmKeyType::Aes,
     }
 }
 
-fn failure(error: HsmError) -> KmsError {
+fn kms_error(error: HsmError) -> KmsError {
     match error {
-        HsmError::Misconfigured { why } | HsmError::PinRefused { why } => KmsError::BadRequest(why),
+        HsmError::Misconfigured { why: reason } | HsmError::PinRefused { why: reason } => {
+            KmsError::BadRequest(reason)
+        }
         HsmError::KeyMissing { .. } | HsmError::KeyDuplicate { .. } => {
             KmsError::BadRequest(error.to_string())
         }

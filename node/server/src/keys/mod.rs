@@ -8,23 +8,23 @@
 //! - A node never goes back to older keys, and never uses any that are not committed.
 //! - A node whose HSM does not open the newest keys has others answer its reads, and does not stay the leader.
 
-pub(crate) mod attempt;
+pub(crate) mod adapters;
 pub(crate) mod bundle;
 pub(crate) mod cloud;
-pub(crate) mod key_use;
+pub(crate) mod core_rows;
+pub(crate) mod encryption_counter;
 pub(crate) mod kms;
 pub(crate) mod replication;
-pub(crate) mod rows;
 pub(crate) mod seals;
 pub(crate) mod snapshot_keys;
 pub(crate) mod transit;
 pub(crate) mod trial;
-pub(crate) mod wire;
+pub(crate) mod unseal_attempt;
 
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{BarrierError, KeysInUse, replication::DrRole};
 use strongroom_raft::Raft;
 use strongroom_seal::{
@@ -41,9 +41,9 @@ use self::{
 };
 
 /// How long a request waits for newer keys.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// See the module's description.
-pub(crate) struct Keys {
+pub(crate) struct NodeKeys {
     pub(crate) barrier: Arc<Barrier>,
     pub(crate) wrapper: Arc<SealWrapper>,
     raft: Raft,
@@ -52,13 +52,13 @@ pub(crate) struct Keys {
     /// The keyring's replication state, and how many keyrings with such a state have come before.
     replication: ArcSwap<(Arc<ReplicationState>, u64)>,
     /// Somebody waits for newer ones.
-    pub(crate) wanted: Notify,
+    pub(crate) refresh_requested: Notify,
 }
 
-impl Keys {
+impl NodeKeys {
     /// `keyring` is that of `bundle`, whose seal keys `hsm` has open.
     pub(crate) fn new(raft: Raft, keyring: Keyring, hsm: &Hsm, bundle: &SealBundle) -> Self {
-        let in_use = in_use(&keyring, bundle);
+        let in_use = keys_in_use(&keyring, bundle);
         Self {
             replication: ArcSwap::from_pointee((
                 Arc::new(ReplicationState::or_fenced(&keyring)),
@@ -68,7 +68,7 @@ impl Keys {
             wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
             raft,
             in_use: watch::Sender::new(in_use),
-            wanted: Notify::new(),
+            refresh_requested: Notify::new(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Keys {
         *self.in_use.borrow()
     }
 
-    /// As of [`Keys::in_use`] or later.
+    /// As of [`NodeKeys::in_use`] or later.
     pub(crate) fn replication(&self) -> Arc<ReplicationState> {
         Arc::clone(&self.replication.load().0)
     }
@@ -93,22 +93,25 @@ impl Keys {
 
     /// See [`strongroom_core::ports::Barrier::catch_up`].
     pub(crate) async fn catch_up(&self) -> Result<(), BarrierError> {
-        let stored = self.raft.mod_index(&core_key(KEYRING)).await;
-        let stored = stored.map_err(|error| BarrierError::HsmUnavailable(chain(&error)))?;
-        let Some(stored) = stored.filter(|stored| *stored > self.in_use().since) else {
+        let stored_index = self.raft.mod_index(&core_key(KEYRING)).await;
+        let stored_index =
+            stored_index.map_err(|error| BarrierError::HsmUnavailable(format_chain(&error)))?;
+        let Some(stored_index) =
+            stored_index.filter(|stored_index| *stored_index > self.in_use().since)
+        else {
             return Ok(());
         };
-        let mut known = self.in_use.subscribe();
-        self.wanted.notify_one();
+        let mut in_use = self.in_use.subscribe();
+        self.refresh_requested.notify_one();
         let state = self.raft.state();
-        let newer = async {
+        let caught_up = async {
             tokio::select! {
-                _ = known.wait_for(|known| known.since >= stored) => {}
+                _ = in_use.wait_for(|in_use| in_use.since >= stored_index) => {}
                 // These keys are not followed any more, and whatever uses them is superseded.
-                _ = state.restored(self.in_use().restores) => {}
+                _ = state.wait_for_restore(self.in_use().restores) => {}
             }
         };
-        match tokio::time::timeout(PATIENCE, newer).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(()) => Ok(()),
             Err(_) => Err(BarrierError::HsmUnavailable(
                 "the cluster's keys were rotated, and this node's HSM has not decrypted the new keys yet"
@@ -119,7 +122,7 @@ impl Keys {
 
     /// Works by `keyring`, that of `bundle`, from now on.
     pub(crate) fn replace(&self, keyring: Keyring, bundle: &SealBundle) {
-        let in_use = in_use(&keyring, bundle);
+        let in_use = keys_in_use(&keyring, bundle);
         let state = Arc::new(ReplicationState::or_fenced(&keyring));
         let generation = self.dr_role().generation + u64::from(!keyring.replication().is_empty());
         self.barrier.replace_keyring(keyring);
@@ -129,7 +132,7 @@ impl Keys {
     }
 }
 
-fn in_use(keyring: &Keyring, bundle: &SealBundle) -> KeysInUse {
+fn keys_in_use(keyring: &Keyring, bundle: &SealBundle) -> KeysInUse {
     KeysInUse {
         term: keyring.active_term(),
         seal_key: bundle.config.active().map_or(0, |key| key.version),

@@ -10,24 +10,24 @@ use std::{
 use strongroom_seal::{config::SealConfig, hsm::Hsm, shares};
 use zeroize::Zeroizing;
 
-use super::attempt::Attempt;
+use super::unseal_attempt::UnsealAttempt;
 
 /// How long after the refusal the node accepts them.
-const ACCEPTED_FOR: Duration = Duration::from_secs(3600);
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// See the module's description.
 #[derive(Default)]
-pub(crate) struct SnapshotUnsealKeys(Mutex<Option<Awaited>>);
+pub(crate) struct SnapshotUnsealKeys(Mutex<Option<SnapshotUnsealAttempt>>);
 
-struct Awaited {
+struct SnapshotUnsealAttempt {
     config: SealConfig,
-    since: Instant,
-    attempt: Attempt,
+    requested_at: Instant,
+    attempt: UnsealAttempt,
 }
 
 /// What a share has led to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum SnapshotUnsealProgress {
     Incomplete,
     Accepted,
     /// Enough shares were given, and they do not open the snapshot.
@@ -37,52 +37,61 @@ pub(crate) enum Progress {
 impl SnapshotUnsealKeys {
     /// Accepts the unseal keys of `config` from now on. Shares that were given for it already are kept.
     pub(crate) fn request(&self, config: &SealConfig) {
-        let mut awaited = self.awaited();
-        let same = awaited.take().filter(|known| known.config == *config);
-        *awaited = Some(Awaited {
+        let mut pending = self.lock_pending();
+        let previous = pending.take().filter(|existing| existing.config == *config);
+        *pending = Some(SnapshotUnsealAttempt {
             config: config.clone(),
-            since: Instant::now(),
-            attempt: same.map(|same| same.attempt).unwrap_or_default(),
+            requested_at: Instant::now(),
+            attempt: previous
+                .map(|previous| previous.attempt)
+                .unwrap_or_default(),
         });
     }
 
     /// The number of shares that were given and that are needed; `None`: none are awaited.
     pub(crate) fn progress(&self) -> Option<(usize, u8)> {
-        let awaited = self.awaited();
-        let awaited = awaited.as_ref()?;
-        Some((awaited.attempt.given(), awaited.config.recovery().threshold))
+        let pending = self.lock_pending();
+        let pending = pending.as_ref()?;
+        Some((
+            pending.attempt.share_count(),
+            pending.config.recovery().threshold,
+        ))
     }
 
     /// Takes a share, and passes the complete key to `hsm`. `None`: none are awaited.
-    pub(crate) fn add(&self, hsm: &Hsm, share: &Zeroizing<Vec<u8>>) -> Option<Progress> {
-        let mut guard = self.awaited();
-        let awaited = guard.as_mut()?;
-        let threshold = awaited.config.recovery().threshold;
-        let Some(given) = awaited.attempt.add(share.clone(), threshold) else {
-            return Some(Progress::Incomplete);
+    pub(crate) fn add_share(
+        &self,
+        hsm: &Hsm,
+        share: &Zeroizing<Vec<u8>>,
+    ) -> Option<SnapshotUnsealProgress> {
+        let mut guard = self.lock_pending();
+        let pending = guard.as_mut()?;
+        let threshold = pending.config.recovery().threshold;
+        let Some(all_shares) = pending.attempt.add_share(share.clone(), threshold) else {
+            return Some(SnapshotUnsealProgress::Incomplete);
         };
-        let key = shares::combine(&given, threshold);
-        if !key.is_ok_and(|key| hsm.take_snapshot_key(&awaited.config, key)) {
-            return Some(Progress::Invalid);
+        let key = shares::combine(&all_shares, threshold);
+        if !key.is_ok_and(|key| hsm.set_snapshot_unseal_key(&pending.config, key)) {
+            return Some(SnapshotUnsealProgress::Invalid);
         }
         *guard = None;
-        Some(Progress::Accepted)
+        Some(SnapshotUnsealProgress::Accepted)
     }
 
     /// Forgets the shares that were given. `None`: none are awaited.
-    pub(crate) fn reset(&self) -> Option<Progress> {
-        self.awaited().as_mut()?.attempt = Attempt::default();
-        Some(Progress::Incomplete)
+    pub(crate) fn reset(&self) -> Option<SnapshotUnsealProgress> {
+        self.lock_pending().as_mut()?.attempt = UnsealAttempt::default();
+        Some(SnapshotUnsealProgress::Incomplete)
     }
 
     /// Stops accepting shares.
     pub(crate) fn cancel(&self) {
-        *self.awaited() = None;
+        *self.lock_pending() = None;
     }
 
-    fn awaited(&self) -> MutexGuard<'_, Option<Awaited>> {
-        let mut awaited = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        awaited.take_if(|awaited| awaited.since.elapsed() > ACCEPTED_FOR);
-        awaited
+    fn lock_pending(&self) -> MutexGuard<'_, Option<SnapshotUnsealAttempt>> {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.take_if(|pending| pending.requested_at.elapsed() > COLLECTION_TIMEOUT);
+        pending
     }
 }

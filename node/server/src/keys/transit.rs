@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - The other cluster is needed to unseal, and not while a node runs: its keys are in memory then.
-//! - Each request ends within [`TIMEOUT`]; who asks tries again.
+//! - Each request ends within [`REQUEST_TIMEOUT`]; who asks tries again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,9 +13,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde_json::{Value, json};
-use strongroom_base::errors::chain;
-use strongroom_client::{Client, ClientSettings, Proxies};
-use strongroom_config::TransitSeal;
+use strongroom_base::errors::format_chain;
+use strongroom_client::{HttpClient, HttpClientSettings, OutboundProxies};
+use strongroom_config::TransitSealConfig;
 use strongroom_seal::{
     hsm::{HsmError, RemoteKey},
     secret::SecretBytes,
@@ -25,59 +25,63 @@ use zeroize::Zeroizing;
 
 use crate::process::jittered;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between attempts to renew the token while that fails.
-const PAUSE: Duration = Duration::from_secs(30);
+const RENEW_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Longest wait before the token is looked at again.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// See the module's description.
-pub struct TransitKey(Arc<TransitSeal>, Option<JoinHandle<()>>);
+pub struct TransitSealKey(Arc<TransitSealConfig>, Option<JoinHandle<()>>);
 
-impl Drop for TransitKey {
+impl Drop for TransitSealKey {
     fn drop(&mut self) {
         self.1.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl TransitKey {
+impl TransitSealKey {
     /// Has the token renewed from now on, if that is wanted.
-    pub fn start(settings: &Arc<TransitSeal>) -> Self {
+    pub fn start(settings: &Arc<TransitSealConfig>) -> Self {
         let renewal = settings
-            .renews
-            .then(|| tokio::spawn(renew(Arc::clone(settings))));
+            .renews_token
+            .then(|| tokio::spawn(renew_token_loop(Arc::clone(settings))));
         Self(Arc::clone(settings), renewal)
     }
 
     /// For a few requests, which leave the token as it is.
-    pub fn without_renewal(settings: &Arc<TransitSeal>) -> Self {
+    pub fn without_renewal(settings: &Arc<TransitSealConfig>) -> Self {
         Self(Arc::clone(settings), None)
     }
 
-    async fn ask(&self, operation: &str, field: &str, text: &str) -> Result<Value, HsmError> {
-        let TransitSeal {
+    async fn call(&self, operation: &str, field: &str, text: &str) -> Result<Value, HsmError> {
+        let TransitSealConfig {
             mount_path,
             key_name,
             ..
         } = &*self.0;
         let body = Zeroizing::new(json!({ field: text }).to_string());
         let path = format!("{mount_path}/{operation}/{key_name}");
-        let answer = send(&self.0, Method::PUT, &path, body).await;
-        answer.map_err(|error| match error {
+        let response = send(&self.0, Method::PUT, &path, body).await;
+        response.map_err(|error| match error {
             // The server works, and its key of this name does not decrypt the cluster's ciphertext.
-            SendError::BadRequest(why) if operation == "decrypt" => HsmError::Misconfigured {
-                why: failure(&why).to_string(),
-            },
-            SendError::BadRequest(why) | SendError::Failed(why) => failure(&why),
+            TransitRequestError::BadRequest(reason) if operation == "decrypt" => {
+                HsmError::Misconfigured {
+                    why: key_server_error(&reason).to_string(),
+                }
+            }
+            TransitRequestError::BadRequest(reason) | TransitRequestError::Failed(reason) => {
+                key_server_error(&reason)
+            }
         })
     }
 }
 
 #[async_trait]
-impl RemoteKey for TransitKey {
+impl RemoteKey for TransitSealKey {
     /// Without the address: nodes may reach the other cluster in different ways.
     fn name(&self) -> String {
-        let TransitSeal {
+        let TransitSealConfig {
             namespace,
             mount_path,
             key_name,
@@ -90,37 +94,41 @@ impl RemoteKey for TransitKey {
 
     async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
         let plaintext = Zeroizing::new(BASE64.encode(plaintext));
-        let answer = self.ask("encrypt", "plaintext", &plaintext).await?;
-        text(&answer, "ciphertext").map(|text| text.to_string())
+        let response = self.call("encrypt", "plaintext", &plaintext).await?;
+        data_field(&response, "ciphertext").map(|text| text.to_string())
     }
 
     async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
-        let answer = self.ask("decrypt", "ciphertext", ciphertext).await?;
-        let plaintext = text(&answer, "plaintext")?;
+        let response = self.call("decrypt", "ciphertext", ciphertext).await?;
+        let plaintext = data_field(&response, "plaintext")?;
         let decoded = BASE64.decode(plaintext.as_bytes());
-        decoded.map(SecretBytes::from).map_err(|_| strange())
+        decoded
+            .map(SecretBytes::from)
+            .map_err(|_| unexpected_response())
     }
 }
 
-fn text(answer: &Value, field: &str) -> Result<Zeroizing<String>, HsmError> {
-    let data = answer.get("data").and_then(|data| data.get(field));
-    let text = data.and_then(Value::as_str).ok_or_else(strange)?;
+fn data_field(response: &Value, field: &str) -> Result<Zeroizing<String>, HsmError> {
+    let data = response.get("data").and_then(|data| data.get(field));
+    let text = data
+        .and_then(Value::as_str)
+        .ok_or_else(unexpected_response)?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-fn strange() -> HsmError {
-    failure("the response is not from a transit engine")
+fn unexpected_response() -> HsmError {
+    key_server_error("the response is not from a transit engine")
 }
 
-fn failure(why: &str) -> HsmError {
+fn key_server_error(reason: &str) -> HsmError {
     HsmError::KeyServer {
-        why: format!("the transit seal failed: {why}"),
+        why: format!("the transit seal failed: {reason}"),
     }
 }
 
 /// Why a request failed; the texts are for a person.
 #[derive(Debug, thiserror::Error)]
-enum SendError {
+enum TransitRequestError {
     /// Status 400.
     #[error("{0}")]
     BadRequest(String),
@@ -130,20 +138,21 @@ enum SendError {
 
 /// One request.
 async fn send(
-    settings: &TransitSeal,
+    settings: &TransitSealConfig,
     method: Method,
     path: &str,
     body: Zeroizing<String>,
-) -> Result<Value, SendError> {
-    let failed = |why: String| SendError::Failed(format!("{}: {why}", settings.address));
-    let mut client = Client::new(ClientSettings {
+) -> Result<Value, TransitRequestError> {
+    let failed =
+        |reason: String| TransitRequestError::Failed(format!("{}: {reason}", settings.address));
+    let mut client = HttpClient::new(HttpClientSettings {
         tls: settings.tls.clone(),
-        timeout: TIMEOUT,
+        timeout: REQUEST_TIMEOUT,
         max_retries: 1,
     });
-    client.set_proxies(Proxies::of_process());
+    client.set_proxies(OutboundProxies::from_process_env());
     let mut headers = HeaderMap::new();
-    let token = settings.token.get().map_err(failed)?;
+    let token = settings.token.read().map_err(failed)?;
     let mut token = HeaderValue::from_str(&token).map_err(|_| {
         failed("the token contains characters that are invalid in an HTTP header".to_owned())
     })?;
@@ -159,10 +168,10 @@ async fn send(
     }
     let url = format!("{}/v1/{path}", settings.address);
     let body = Bytes::from_owner(Zeroizing::new(body.as_bytes().to_vec()));
-    let answer = client.send(&method, &url, &headers, &body).await;
-    let answer = answer.map_err(|error| failed(chain(&error)))?;
-    let status = answer.status();
-    let parsed: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+    let response = client.send(&method, &url, &headers, &body).await;
+    let response = response.map_err(|error| failed(format_chain(&error)))?;
+    let status = response.status();
+    let parsed: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     if status.is_success() {
         return Ok(parsed);
     }
@@ -172,64 +181,64 @@ async fn send(
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    let why = format!(
+    let reason = format!(
         "{}: {path}: {status}: {}",
         settings.address,
         errors.join("; ")
     );
     Err(if status == http::StatusCode::BAD_REQUEST {
-        SendError::BadRequest(why)
+        TransitRequestError::BadRequest(reason)
     } else {
-        SendError::Failed(why)
+        TransitRequestError::Failed(reason)
     })
 }
 
 /// Renews the token when half of its time has passed. Runs as long as the seal is in use.
-async fn renew(settings: Arc<TransitSeal>) {
-    let mut last_why = String::new();
+async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
+    let mut last_reason = String::new();
     loop {
-        let pause = match renewed(&settings).await {
+        let delay = match renew_token(&settings).await {
             Ok(Some(seconds)) => {
-                last_why.clear();
-                Duration::from_secs(seconds.div_ceil(2)).min(LONGEST)
+                last_reason.clear();
+                Duration::from_secs(seconds.div_ceil(2)).min(MAX_RENEW_INTERVAL)
             }
             // It has no end, or cannot be renewed: that has been said.
             Ok(None) => return,
             Err(error) => {
-                let why = error.to_string();
+                let reason = error.to_string();
                 // Once per cause, or it fills the log.
-                if why != last_why {
-                    tracing::warn!("the token of seal \"transit\" was not renewed: {why}");
-                    last_why = why;
+                if reason != last_reason {
+                    tracing::warn!("the token of seal \"transit\" was not renewed: {reason}");
+                    last_reason = reason;
                 }
-                PAUSE
+                RENEW_RETRY_DELAY
             }
         };
-        tokio::time::sleep(jittered(pause)).await;
+        tokio::time::sleep(jittered(delay)).await;
     }
 }
 
 /// Gives the token's new time to live in seconds; `None` if there is nothing to renew.
-async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, SendError> {
-    let none = Zeroizing::default();
-    let known = send(settings, Method::GET, "auth/token/lookup-self", none).await?;
-    let fact = |name: &str| known.get("data").and_then(|data| data.get(name));
-    let ttl = fact("ttl").and_then(Value::as_u64).unwrap_or(0);
+async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, TransitRequestError> {
+    let no_body = Zeroizing::default();
+    let lookup = send(settings, Method::GET, "auth/token/lookup-self", no_body).await?;
+    let field = |name: &str| lookup.get("data").and_then(|data| data.get(name));
+    let ttl = field("ttl").and_then(Value::as_u64).unwrap_or(0);
     if ttl == 0 {
         return Ok(None);
     }
-    if fact("renewable") != Some(&Value::Bool(true)) {
+    if field("renewable") != Some(&Value::Bool(true)) {
         tracing::warn!(
             seconds = ttl,
             "the token of seal \"transit\" cannot be renewed: nodes cannot unseal after it expires"
         );
         return Ok(None);
     }
-    let empty = Zeroizing::new("{}".to_owned());
-    let answer = send(settings, Method::PUT, "auth/token/renew-self", empty).await?;
-    let lease = answer.pointer("/auth/lease_duration");
+    let empty_object = Zeroizing::new("{}".to_owned());
+    let response = send(settings, Method::PUT, "auth/token/renew-self", empty_object).await?;
+    let lease = response.pointer("/auth/lease_duration");
     let lease = lease.and_then(Value::as_u64).filter(|seconds| *seconds > 0);
     lease
         .map(Some)
-        .ok_or_else(|| SendError::Failed("the response contains no TTL".to_owned()))
+        .ok_or_else(|| TransitRequestError::Failed("the response contains no TTL".to_owned()))
 }

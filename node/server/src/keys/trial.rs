@@ -1,13 +1,13 @@
 //! One trial of whether this node could unseal itself now.
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_seal::hsm::{Hsm, HsmError};
 
 use super::bundle::{OpenKeyringError, SealBundle};
 
 /// Why a node could not unseal itself.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Obstacle {
+pub(crate) enum UnsealTrialError {
     /// The seal responds, and does not decrypt the keys.
     #[error("{0}")]
     FailedProof(String),
@@ -17,36 +17,41 @@ pub(crate) enum Obstacle {
 }
 
 /// Why this node could not unseal itself now; `None`: it could.
-pub(crate) async fn obstacle(hsm: &Hsm, bundle: &SealBundle) -> Option<String> {
-    let outcome = try_keys(hsm, bundle).await;
-    outcome.err().map(|obstacle| obstacle.to_string())
+pub(crate) async fn unseal_failure_reason(hsm: &Hsm, bundle: &SealBundle) -> Option<String> {
+    let outcome = try_unseal(hsm, bundle).await;
+    outcome.err().map(|error| error.to_string())
 }
 
 /// Has the seal open the wrapped keys, as at a start.
-pub(crate) async fn try_keys(hsm: &Hsm, bundle: &SealBundle) -> Result<(), Obstacle> {
+pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), UnsealTrialError> {
     let config = &bundle.config;
     if hsm.has_break_glass_key(config) {
-        return Err(Obstacle::Inconclusive("break_glass is set".to_owned()));
+        return Err(UnsealTrialError::Inconclusive(
+            "break_glass is set".to_owned(),
+        ));
     }
     if let Err(error) = hsm.try_any_seal(config).await {
         let has_hsm = config.active_parts().any(|part| part.kept.is_none());
         return Err(
             if matches!(error, HsmError::Misconfigured { .. }) && !has_hsm {
-                Obstacle::FailedProof(chain(&error))
+                UnsealTrialError::FailedProof(format_chain(&error))
             } else {
-                Obstacle::Inconclusive(chain(&error))
+                UnsealTrialError::Inconclusive(format_chain(&error))
             },
         );
     }
-    bundle.try_open(hsm).await.map_err(|error| match &error {
-        OpenKeyringError::Hsm(cause) if *cause != HsmError::Rejected => {
-            Obstacle::Inconclusive(chain(&error))
-        }
-        OpenKeyringError::Hsm(_) | OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_) => {
-            Obstacle::FailedProof(format!(
+    bundle
+        .verify_decrypts(hsm)
+        .await
+        .map_err(|error| match &error {
+            OpenKeyringError::Hsm(cause) if *cause != HsmError::Rejected => {
+                UnsealTrialError::Inconclusive(format_chain(&error))
+            }
+            OpenKeyringError::Hsm(_)
+            | OpenKeyringError::Keyring(_)
+            | OpenKeyringError::Damaged(_) => UnsealTrialError::FailedProof(format!(
                 "decrypting the root key and the keyring: {}",
-                chain(&error)
-            ))
-        }
-    })
+                format_chain(&error)
+            )),
+        })
 }

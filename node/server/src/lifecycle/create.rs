@@ -5,141 +5,143 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::{
     ports::{InitError, InitRequest, InitResult, SnapshotError},
     restore::{RestoreOptions, SnapshotReport},
 };
-use strongroom_seal::hsm::Health;
+use strongroom_seal::hsm::SealHealth;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
-use super::stage::{SealedNode, Stage};
+use super::stage::{LifecycleStage, SealedNode};
 use crate::{
     cluster::{
-        candidate::Candidate,
-        init::{self, HalfInit},
-        join::{self, Other},
+        candidate::RestoreCandidate,
+        init::{self, BootstrapNode},
+        join::{self, PeerInitState},
     },
     keys::bundle::SealBundle,
     restore::checks,
-    shared::{Phase, SNAPSHOT_WAITS, Shared},
+    shared::{NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
 };
 
 /// How long the answer to an init waits for the node to serve; the keys exist by then, so it is given in any case.
-pub(crate) const INIT_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Recovery keys and root token are given out once.
-pub(crate) const LOST_INIT: &str = "the client disconnected before it received the initialization response, so the recovery keys and root \
+pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it received the initialization response, so the recovery keys and root \
     token are lost; wipe the data directory and initialize again";
 
 /// Carries out an init.
 pub(crate) async fn initialize(
-    shared: &Shared,
-    configured: &[RetryJoin],
+    shared: &SharedNodeState,
+    retry_join: &[RetryJoin],
     request: InitRequest,
     root_token: Option<Zeroizing<String>>,
     reply: &oneshot::Sender<Result<InitResult, InitError>>,
 ) -> Result<(InitResult, SealedNode), InitError> {
-    let shape = init::check_request(&request, shared.config.seal.is_opened_by_hand())?;
+    let params = init::validate_request(&request, shared.config.seal.needs_unseal_keys())?;
     if let Some(level) = request.feature_level {
-        let allowed = shared.seals.borrow().require_level(level);
+        let allowed = shared.seals.borrow().require_feature_level(level);
         allowed.map_err(InitError::BadRequest)?;
     }
     init::await_entropy(&shared.config, &shared.hsm).await?;
-    let make = async |half: &HalfInit| {
-        let already = half
-            .finished()
-            .map_err(|error| InitError::Failed(chain(&error)))?;
-        if already.is_some() {
+    let populate = async |bootstrap_node: &BootstrapNode| {
+        let existing_bundle = bootstrap_node
+            .committed_bundle()
+            .map_err(|error| InitError::Failed(format_chain(&error)))?;
+        if existing_bundle.is_some() {
             return Err(InitError::AlreadyInitialized);
         }
-        half.initialize(&shared.hsm, shape, root_token, || !reply.is_closed())
+        bootstrap_node
+            .initialize(&shared.hsm, params, root_token, || !reply.is_closed())
             .await
     };
-    let made = create_cluster(shared, configured, make, |error| error).await;
-    match &made {
+    let created = create_cluster(shared, retry_join, populate, |error| error).await;
+    match &created {
         // Whoever has unseal keys shall show that they work.
         Ok((_, node)) => _ = shared.hsm.lock(&node.bundle.config),
-        Err(_) => shared.hsm.forget_shared_key(),
+        Err(_) => shared.hsm.clear_operator_keys(),
     }
-    made
+    created
 }
 
 /// The checks of [`restore`]. If the snapshot needs unseal keys, the node accepts them afterwards.
 pub(crate) async fn check_snapshot(
-    shared: &Shared,
-    candidate: &Candidate,
+    shared: &SharedNodeState,
+    candidate: &RestoreCandidate,
     options: RestoreOptions,
 ) -> Result<(strongroom_seal::hsm::Hsm, SnapshotReport), SnapshotError> {
     let seal_config = &candidate.bundle.config;
-    if shared.hsm.health_for(Some(seal_config)) == Health::Locked {
-        shared.set_phase(Phase::Joining {
+    if shared.hsm.health_for(Some(seal_config)) == SealHealth::Locked {
+        shared.set_phase(NodePhase::Joining {
             config: seal_config.clone(),
-            why: SNAPSHOT_WAITS.to_owned(),
+            reason: SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
         });
-        return Err(SnapshotError::Unavailable(SNAPSHOT_WAITS.to_owned()));
+        return Err(SnapshotError::Unavailable(
+            SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
+        ));
     }
-    let has_waited =
-        matches!(&**shared.phase.load(), Phase::Joining { why, .. } if why == SNAPSHOT_WAITS);
-    if has_waited && options.verify_only {
-        shared.set_phase(Phase::Uninitialized { why: None });
+    let was_waiting = matches!(&**shared.phase.load(), NodePhase::Joining { reason, .. } if reason == SNAPSHOT_NEEDS_UNSEAL_KEYS);
+    if was_waiting && options.verify_only {
+        shared.set_phase(NodePhase::Uninitialized { reason: None });
     }
-    checks::on_empty_node(&shared.prover(), candidate, options).await
+    checks::check_on_empty_node(&shared.prover(), candidate, options).await
 }
 
 /// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.
 pub(crate) async fn restore(
-    shared: &Shared,
-    configured: &[RetryJoin],
-    candidate: &Candidate,
+    shared: &SharedNodeState,
+    retry_join: &[RetryJoin],
+    candidate: &RestoreCandidate,
     id: [u8; 16],
     options: RestoreOptions,
 ) -> Result<(SnapshotReport, SealedNode), SnapshotError> {
     let (hsm, report) = check_snapshot(shared, candidate, options).await?;
-    let make = async |half: &HalfInit| {
-        let bundle = half.restore(&hsm, candidate, id).await?;
+    let populate = async |bootstrap_node: &BootstrapNode| {
+        let bundle = bootstrap_node.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
             // Unsealing tries again.
-            tracing::warn!(error = %chain(&error), "decrypting the keys of the restored data failed");
+            tracing::warn!(error = %format_chain(&error), "decrypting the keys of the restored data failed");
         }
         Ok((report, bundle))
     };
-    let failed = |error: InitError| {
-        let why = if matches!(error, InitError::AlreadyInitialized) {
+    let map_error = |error: InitError| {
+        let reason = if matches!(error, InitError::AlreadyInitialized) {
             "another node is already in a cluster; restore the snapshot there".to_owned()
         } else {
-            chain(&error)
+            format_chain(&error)
         };
-        SnapshotError::Unavailable(format!("nothing was restored: {why}"))
+        SnapshotError::Unavailable(format!("nothing was restored: {reason}"))
     };
-    create_cluster(shared, configured, make, failed).await
+    create_cluster(shared, retry_join, populate, map_error).await
 }
 
 /// Founds a cluster whose only member is this node and whose keys and data `make` puts in.
 async fn create_cluster<T, E>(
-    shared: &Shared,
-    configured: &[RetryJoin],
-    make: impl AsyncFnOnce(&HalfInit) -> Result<(T, SealBundle), E>,
-    failed: impl Fn(InitError) -> E,
+    shared: &SharedNodeState,
+    retry_join: &[RetryJoin],
+    populate: impl AsyncFnOnce(&BootstrapNode) -> Result<(T, SealBundle), E>,
+    map_error: impl Fn(InitError) -> E,
 ) -> Result<(T, SealedNode), E> {
-    let founding = ClusterCreation::announce(shared).map_err(&failed)?;
-    founding
-        .be_the_only_one(configured)
+    let creation = ClusterCreationGuard::announce(shared).map_err(&map_error)?;
+    creation
+        .ensure_no_other_cluster(retry_join)
         .await
-        .map_err(&failed)?;
+        .map_err(&map_error)?;
     let dir = &shared.config.storage.path;
-    let half = init::bootstrap(&shared.config, dir)
+    let bootstrap_node = init::bootstrap(&shared.config, dir)
         .await
-        .map_err(&failed)?;
-    let identity = half.identity.clone();
-    let made = make(&half).await;
-    half.close().await;
-    let (result, bundle) = made?;
+        .map_err(&map_error)?;
+    let identity = bootstrap_node.identity.clone();
+    let created = populate(&bootstrap_node).await;
+    bootstrap_node.close().await;
+    let (result, bundle) = created?;
     bundle
         .save(dir)
-        .map_err(|error| failed(InitError::Failed(chain(&error))))?;
-    founding.succeeded();
+        .map_err(|error| map_error(InitError::Failed(format_chain(&error))))?;
+    creation.succeeded();
     let node = SealedNode {
         identity,
         bundle,
@@ -152,49 +154,51 @@ async fn create_cluster<T, E>(
 ///
 /// Two nodes that know each other never both go on: each says so before it asks, so of two that ask at about the same
 /// time at least one hears of the other. It may be both, and then neither goes on.
-struct ClusterCreation<'a> {
-    shared: &'a Shared,
-    attempt: String,
+struct ClusterCreationGuard<'a> {
+    shared: &'a SharedNodeState,
+    attempt_id: String,
     succeeded: bool,
 }
 
-impl<'a> ClusterCreation<'a> {
-    fn announce(shared: &'a Shared) -> Result<Self, InitError> {
+impl<'a> ClusterCreationGuard<'a> {
+    fn announce(shared: &'a SharedNodeState) -> Result<Self, InitError> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| InitError::Failed(error.to_string()))?;
-        let attempt = hex::encode(random);
-        shared.founding.store(Some(Arc::new(attempt.clone())));
+        let attempt_id = hex::encode(random);
+        shared
+            .init_attempt_id
+            .store(Some(Arc::new(attempt_id.clone())));
         Ok(Self {
             shared,
-            attempt,
+            attempt_id,
             succeeded: false,
         })
     }
 
     /// Refuses when a node of `configured` belongs to a cluster, which this one is about to join, or makes one.
-    async fn be_the_only_one(&self, configured: &[RetryJoin]) -> Result<(), InitError> {
+    async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
         let mut targets = Vec::new();
-        for stanza in configured {
-            targets.extend(join::targets(stanza).await.map_err(|why| {
+        for stanza in retry_join {
+            targets.extend(join::resolve_targets(stanza).await.map_err(|reason| {
                 InitError::Failed(format!(
-                    "a cluster may already exist, so nothing was done: {why}"
+                    "a cluster may already exist, so nothing was done: {reason}"
                 ))
             })?);
         }
-        let asked = targets.iter().map(join::ask);
-        let answers = futures_util::future::join_all(asked).await;
-        if answers.contains(&Other::Initialized) {
+        let queries = targets.iter().map(join::query_init_state);
+        let states = futures_util::future::join_all(queries).await;
+        if states.contains(&PeerInitState::Initialized) {
             return Err(InitError::AlreadyInitialized);
         }
-        let mut asked = answers.iter().zip(&targets);
-        if let Some((_, target)) = asked.find(|(answer, _)| **answer == Other::Undecided) {
+        let mut queries = states.iter().zip(&targets);
+        if let Some((_, target)) = queries.find(|(state, _)| **state == PeerInitState::Starting) {
             return Err(InitError::Undecided(target.address.clone()));
         }
-        let another = answers.iter().zip(&targets).find(|(answer, _)| {
+        let competitor = states.iter().zip(&targets).find(|(state, _)| {
             // This node itself may be behind an address of the list, a load balancer's for one.
-            matches!(answer, Other::ClusterCreation(attempt) if *attempt != self.attempt)
+            matches!(state, PeerInitState::Initializing(attempt) if *attempt != self.attempt_id)
         });
-        match another {
+        match competitor {
             None => Ok(()),
             Some((_, target)) => Err(InitError::Elsewhere(target.address.clone())),
         }
@@ -205,39 +209,39 @@ impl<'a> ClusterCreation<'a> {
     }
 }
 
-impl Drop for ClusterCreation<'_> {
+impl Drop for ClusterCreationGuard<'_> {
     fn drop(&mut self) {
         if !self.succeeded {
-            self.shared.founding.store(None);
+            self.shared.init_attempt_id.store(None);
         }
     }
 }
 
-/// Replies to the init or restore request: as soon as it serves, or after [`INIT_GRACE`] whatever keeps it from serving,
+/// Replies to the init or restore request: as soon as it serves, or after [`READY_TIMEOUT`] whatever keeps it from serving,
 /// since what was made is there by then. `None`: none was made, and the caller has been told. `lost`: for the log, if
 /// nobody waits any more for what was made.
 pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 'static>(
-    shared: &Arc<Shared>,
-    made: Result<(T, SealedNode), E>,
+    shared: &Arc<SharedNodeState>,
+    created: Result<(T, SealedNode), E>,
     reply: oneshot::Sender<Result<T, E>>,
-    lost: Option<&'static str>,
-) -> Option<Stage> {
-    match made {
+    lost_message: Option<&'static str>,
+) -> Option<LifecycleStage> {
+    match created {
         Ok((result, node)) => {
             tracing::info!("the cluster is initialized");
             let shared = Arc::clone(shared);
             tokio::spawn(async move {
-                serves(&shared, Instant::now() + INIT_GRACE).await;
+                wait_until_serving(&shared, Instant::now() + READY_TIMEOUT).await;
                 if reply.send(Ok(result)).is_err()
-                    && let Some(lost) = lost
+                    && let Some(lost_message) = lost_message
                 {
-                    tracing::error!("{lost}");
+                    tracing::error!("{lost_message}");
                 }
             });
             Some(node.into())
         }
         Err(error) => {
-            tracing::warn!(error = %chain(&error), "initialization failed");
+            tracing::warn!(error = %format_chain(&error), "initialization failed");
             // Nobody to tell if the caller has gone away.
             let _ = reply.send(Err(error));
             None
@@ -246,21 +250,23 @@ pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 
 }
 
 /// Waits until this node leads and serves, or until `deadline`; not at all if operators have to unseal it first.
-async fn serves(shared: &Shared, deadline: Instant) {
-    let serves = || {
-        shared.running().is_some_and(|running| {
-            running.core().is_some() && running.raft.watch().borrow().is_ready_leader
+async fn wait_until_serving(shared: &SharedNodeState, deadline: Instant) {
+    let is_serving = || {
+        shared.unsealed().is_some_and(|unsealed| {
+            unsealed.core().is_some() && unsealed.raft.watch().borrow().is_ready_leader
         })
     };
-    let waits_for_operators = || match &**shared.phase.load() {
-        Phase::Sealed { config, .. } => shared.hsm.health_for(Some(config)) == Health::Locked,
-        Phase::Starting
-        | Phase::Uninitialized { .. }
-        | Phase::Joining { .. }
-        | Phase::Unsealed(_)
-        | Phase::Removed { .. } => false,
+    let needs_unseal_keys = || match &**shared.phase.load() {
+        NodePhase::Sealed { config, .. } => {
+            shared.hsm.health_for(Some(config)) == SealHealth::Locked
+        }
+        NodePhase::Starting
+        | NodePhase::Uninitialized { .. }
+        | NodePhase::Joining { .. }
+        | NodePhase::Unsealed(_)
+        | NodePhase::Removed { .. } => false,
     };
-    while Instant::now() < deadline && !waits_for_operators() && !serves() {
+    while Instant::now() < deadline && !needs_unseal_keys() && !is_serving() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

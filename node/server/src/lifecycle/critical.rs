@@ -10,18 +10,18 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct CriticalTasks {
     stop: CancellationToken,
     /// The task that has panicked.
-    died: watch::Sender<Option<&'static str>>,
+    panicked: watch::Sender<Option<&'static str>>,
 }
 
 impl CriticalTasks {
     pub(super) fn new(stop: CancellationToken) -> Self {
         Self {
             stop,
-            died: watch::Sender::default(),
+            panicked: watch::Sender::default(),
         }
     }
 
-    /// Runs `task`; its panic ends the node ([`CriticalTasks::died`]).
+    /// Runs `task`; its panic ends the node ([`CriticalTasks::panicked`]).
     pub(super) fn spawn(
         &self,
         name: &'static str,
@@ -32,24 +32,24 @@ impl CriticalTasks {
     }
 
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let (died, stop) = (self.died.clone(), self.stop.clone());
+        let (panicked, stop) = (self.panicked.clone(), self.stop.clone());
         tokio::spawn(async move {
             let guarded = AssertUnwindSafe(task).catch_unwind();
             // The panic's own text went to standard error.
             if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
-                died.send_replace(Some(name));
+                panicked.send_replace(Some(name));
             }
         });
     }
 
     /// Resolves when a task has panicked, with its name.
-    pub(super) async fn died(&self) -> &'static str {
-        let mut died = self.died.subscribe();
+    pub(super) async fn panicked(&self) -> &'static str {
+        let mut panicked = self.panicked.subscribe();
         loop {
-            if let Some(name) = *died.borrow_and_update() {
+            if let Some(name) = *panicked.borrow_and_update() {
                 return name;
             }
-            if died.changed().await.is_err() {
+            if panicked.changed().await.is_err() {
                 // The sender is in `self`.
                 std::future::pending().await
             }

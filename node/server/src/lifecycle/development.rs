@@ -9,61 +9,68 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::json;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
-    Connection, HttpSettings, Service,
+    ApiConnection, HttpSettings, Service,
     ports::{InitRequest, InitResult},
 };
 use zeroize::Zeroizing;
 
 use super::stage::FatalError;
-use crate::{port::NodePort, shared::Shared};
+use crate::{port::NodePort, shared::SharedNodeState};
 
 /// What is wanted of a development server.
-pub struct Development<'a> {
+pub struct DevServerOptions<'a> {
     /// The root token; one is generated when absent.
     pub root_token: Option<Zeroizing<String>>,
     /// Version of the key-value engine at `secret/`.
     pub kv_version: &'static str,
     /// Told the root token and the recovery key as soon as the server can be used.
-    pub ready: Box<dyn FnOnce(&InitResult) + 'a>,
+    pub on_ready: Box<dyn FnOnce(&InitResult) + 'a>,
 }
 
 /// Prepares a development server, if it is one. Ends only when that fails.
 pub(crate) async fn prepare(
-    shared: &Arc<Shared>,
-    development: Option<Development<'_>>,
+    shared: &Arc<SharedNodeState>,
+    development: Option<DevServerOptions<'_>>,
 ) -> FatalError {
     if let Some(development) = development
-        && let Err(why) = Box::pin(begin(shared, development)).await
+        && let Err(reason) = Box::pin(initialize_and_mount(shared, development)).await
     {
-        return FatalError::Development(why);
+        return FatalError::Development(reason);
     }
     std::future::pending().await
 }
 
-async fn begin(shared: &Arc<Shared>, development: Development<'_>) -> Result<(), String> {
-    let Development {
+async fn initialize_and_mount(
+    shared: &Arc<SharedNodeState>,
+    development: DevServerOptions<'_>,
+) -> Result<(), String> {
+    let DevServerOptions {
         root_token,
         kv_version,
-        ready,
+        on_ready,
     } = development;
     let request = InitRequest {
         recovery_shares: Some(1),
         recovery_threshold: Some(1),
         ..InitRequest::default()
     };
-    let made = shared.init(request, root_token).await;
-    let made = made.map_err(|error| chain(&error))?;
-    mount_secret(shared, &made.root_token, kv_version)
+    let init_result = shared.init(request, root_token).await;
+    let init_result = init_result.map_err(|error| format_chain(&error))?;
+    mount_secret(shared, &init_result.root_token, kv_version)
         .await
-        .map_err(|why| format!("mounting secret/: {why}"))?;
-    ready(&made);
+        .map_err(|reason| format!("mounting secret/: {reason}"))?;
+    on_ready(&init_result);
     Ok(())
 }
 
 /// As any client would.
-async fn mount_secret(shared: &Arc<Shared>, token: &str, version: &str) -> Result<(), String> {
+async fn mount_secret(
+    shared: &Arc<SharedNodeState>,
+    token: &str,
+    version: &str,
+) -> Result<(), String> {
     let settings = HttpSettings {
         limits: shared.limits.clone(),
         ..HttpSettings::default()
@@ -78,12 +85,12 @@ async fn mount_secret(shared: &Arc<Shared>, token: &str, version: &str) -> Resul
         .header("x-vault-token", token)
         .body(Full::new(Bytes::from(mount.to_string())))
         .map_err(|error| error.to_string())?;
-    let client = Connection::new(Ipv4Addr::LOCALHOST.into(), None);
-    let answer = api.answer(request, &client).await;
-    if answer.status().is_success() {
+    let client = ApiConnection::new(Ipv4Addr::LOCALHOST.into(), None);
+    let response = api.handle(request, &client).await;
+    if response.status().is_success() {
         return Ok(());
     }
-    let body = answer.into_body().collect().await;
+    let body = response.into_body().collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     Err(String::from_utf8_lossy(&body).trim().to_owned())
 }

@@ -1,145 +1,147 @@
 //! Tries the nodes that an uninitialized node may join.
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::ports::{JoinError, JoinRequest};
-use strongroom_raft::Identity;
+use strongroom_raft::RaftIdentity;
 use strongroom_seal::config::SealConfig;
 use tokio::sync::oneshot;
 
-use super::{JOIN_PAUSE, stage::FatalError};
+use super::{JOIN_RETRY_DELAY, stage::FatalError};
 use crate::{
-    cluster::join::{self, Challenged, Target},
+    cluster::join::{self, ChallengeOutcome, JoinTarget},
     keys::bundle::SealBundle,
     process::jittered,
-    shared::{Phase, Shared},
+    shared::{NodePhase, SharedNodeState},
 };
 
 /// Nodes to join that are tried in turn: each that does not answer costs seconds of a round.
 const MAX_TARGETS: usize = 16;
 /// For `seal-status`.
-pub(crate) const WAITS: &str = "the node is waiting for unseal keys (`operator unseal`)";
+pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =
+    "the node is waiting for unseal keys (`operator unseal`)";
 
 /// There is a cluster to join, and only its operators can let this node prove that it may.
-pub(crate) fn wait_for_unseal_keys(shared: &Shared, config: SealConfig) {
-    let why = WAITS.to_owned();
-    if !matches!(&**shared.phase.load(), Phase::Joining { config: known, .. } if *known == config) {
-        tracing::info!("found a cluster to join; {WAITS}");
+pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig) {
+    let reason = WAITING_FOR_UNSEAL_KEYS.to_owned();
+    if !matches!(&**shared.phase.load(), NodePhase::Joining { config: current, .. } if *current == config)
+    {
+        tracing::info!("found a cluster to join; {WAITING_FOR_UNSEAL_KEYS}");
     }
-    shared.set_phase(Phase::Joining { config, why });
+    shared.set_phase(NodePhase::Joining { config, reason });
 }
 
 /// The first target that gives a challenge; waits for ever when there is none to try.
 pub(crate) async fn join_round(
-    shared: &Shared,
+    shared: &SharedNodeState,
     targets: &[(RetryJoin, bool)],
-) -> Result<Challenged, JoinError> {
+) -> Result<ChallengeOutcome, JoinError> {
     if targets.is_empty() {
         return std::future::pending().await;
     }
-    tokio::time::sleep(jittered(JOIN_PAUSE)).await;
-    let mut last = None;
+    tokio::time::sleep(jittered(JOIN_RETRY_DELAY)).await;
+    let mut last_error = None;
     for (stanza, non_voter) in targets {
         match first_challenge(shared, stanza, *non_voter).await {
-            Ok(challenged) => return Ok(challenged),
-            Err(error) => last = Some(error),
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| JoinError::Failed("no node to join".to_owned())))
+    Err(last_error.unwrap_or_else(|| JoinError::Failed("no node to join".to_owned())))
 }
 
 /// Tries the nodes of one stanza. The error has every node's reason: the last alone may be this node's own.
 async fn first_challenge(
-    shared: &Shared,
+    shared: &SharedNodeState,
     stanza: &RetryJoin,
     non_voter: bool,
-) -> Result<Challenged, JoinError> {
-    let mut reasons = Vec::new();
-    for target in join::targets(stanza)
+) -> Result<ChallengeOutcome, JoinError> {
+    let mut errors = Vec::new();
+    for target in join::resolve_targets(stanza)
         .await
         .map_err(JoinError::Unavailable)?
     {
-        match join::open_challenge(&shared.config, &shared.hsm, target, non_voter).await {
-            Ok(challenged) => return Ok(challenged),
-            Err(error) => reasons.push(error),
+        match join::fetch_challenge(&shared.config, &shared.hsm, target, non_voter).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => errors.push(error),
         }
     }
-    let all = reasons
+    let combined = errors
         .into_iter()
-        .reduce(|all, next| JoinError::Unavailable(format!("{all}; {next}")));
-    Err(all.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
+        .reduce(|combined, next| JoinError::Unavailable(format!("{combined}; {next}")));
+    Err(combined.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
 }
 
 /// A join asked for through the API. With `retry` the target joins the list and the caller gets `false` at once. `None`: it joins as
 /// soon as operators have unsealed this node.
-pub(crate) async fn ordered_join(
-    shared: &Shared,
+pub(crate) async fn handle_join_request(
+    shared: &SharedNodeState,
     request: JoinRequest,
     reply: oneshot::Sender<Result<bool, JoinError>>,
-    retrying: &mut Vec<(RetryJoin, bool)>,
-) -> Option<Result<(Identity, SealBundle), JoinError>> {
+    retry_targets: &mut Vec<(RetryJoin, bool)>,
+) -> Option<Result<(RaftIdentity, SealBundle), JoinError>> {
     let retry = request.retry;
-    let answer = |reply: oneshot::Sender<_>, result| {
+    let respond = |reply: oneshot::Sender<_>, result| {
         // The caller may have gone away; the join stands all the same.
         let _ = reply.send(result);
     };
     let non_voter = request.non_voter;
-    let target = match target_of(request) {
+    let target = match target_from_request(request) {
         Ok(target) => target,
         Err(error) => {
-            let copy = JoinError::BadRequest(error.to_string());
-            answer(reply, Err(error));
-            return Some(Err(copy));
+            let error_copy = JoinError::BadRequest(error.to_string());
+            respond(reply, Err(error));
+            return Some(Err(error_copy));
         }
     };
     if retry {
-        let known = retrying
+        let is_listed = retry_targets
             .iter()
-            .any(|(other, _)| other.peers.is(&target.address));
-        if !known && retrying.len() >= MAX_TARGETS {
-            let why = format!("already trying to join {MAX_TARGETS} nodes, which is the limit");
-            answer(reply, Err(JoinError::BadRequest(why.clone())));
-            return Some(Err(JoinError::BadRequest(why)));
+            .any(|(other, _)| other.target.matches_url(&target.address));
+        if !is_listed && retry_targets.len() >= MAX_TARGETS {
+            let reason = format!("already trying to join {MAX_TARGETS} nodes, which is the limit");
+            respond(reply, Err(JoinError::BadRequest(reason.clone())));
+            return Some(Err(JoinError::BadRequest(reason)));
         }
-        if !known {
-            retrying.push((target.into(), non_voter));
+        if !is_listed {
+            retry_targets.push((target.into(), non_voter));
         }
-        answer(reply, Ok(false));
+        respond(reply, Ok(false));
         return Some(Err(JoinError::Unavailable(
             "the requested node has not been contacted yet".to_owned(),
         )));
     }
-    let challenged =
-        join::open_challenge(&shared.config, &shared.hsm, target.clone(), non_voter).await;
-    let joined = match challenged {
-        Ok(Challenged::Opened(opened)) => {
-            join::finish(*opened, &shared.hsm, &shared.config.storage.path).await
+    let outcome =
+        join::fetch_challenge(&shared.config, &shared.hsm, target.clone(), non_voter).await;
+    let joined = match outcome {
+        Ok(ChallengeOutcome::Decrypted(challenge)) => {
+            join::complete_join(*challenge, &shared.hsm, &shared.config.storage.path).await
         }
-        Ok(Challenged::Locked(config)) => {
+        Ok(ChallengeOutcome::NeedsUnsealKeys(config)) => {
             wait_for_unseal_keys(shared, config);
             // What the operator has named last is what he means.
-            retrying.retain(|(other, _)| !other.peers.is(&target.address));
-            retrying.insert(0, (target.into(), non_voter));
-            retrying.truncate(MAX_TARGETS);
-            answer(reply, Ok(true));
+            retry_targets.retain(|(other, _)| !other.target.matches_url(&target.address));
+            retry_targets.insert(0, (target.into(), non_voter));
+            retry_targets.truncate(MAX_TARGETS);
+            respond(reply, Ok(true));
             return None;
         }
         Err(error) => Err(error),
     };
     Some(match joined {
-        Ok(done) => {
-            answer(reply, Ok(true));
-            Ok(done)
+        Ok(membership) => {
+            respond(reply, Ok(true));
+            Ok(membership)
         }
         Err(error) => {
-            let copy = JoinError::Unavailable(error.to_string());
-            answer(reply, Err(error));
-            Err(copy)
+            let error_copy = JoinError::Unavailable(error.to_string());
+            respond(reply, Err(error));
+            Err(error_copy)
         }
     })
 }
 
-fn target_of(request: JoinRequest) -> Result<Target, JoinError> {
+fn target_from_request(request: JoinRequest) -> Result<JoinTarget, JoinError> {
     if !request.auto_join.is_empty() {
         return Err(JoinError::BadRequest(
             "auto_join is supported only in the configuration file; specify a node in leader_api_addr".to_owned(),
@@ -150,37 +152,38 @@ fn target_of(request: JoinRequest) -> Result<Target, JoinError> {
             "leader_api_addr must be set".to_owned(),
         ));
     }
-    let tls = strongroom_client::TlsParameters::from_pem(
+    let tls = strongroom_client::ClientTlsSettings::from_pem(
         &request.leader_ca_cert,
         &request.leader_client_cert,
         &request.leader_client_key,
         &request.leader_tls_servername,
     )
-    .map_err(|error| JoinError::BadRequest(chain(&error)))?;
-    Ok(Target {
+    .map_err(|error| JoinError::BadRequest(format_chain(&error)))?;
+    Ok(JoinTarget {
         address: request.leader_api_addr.trim_end_matches('/').to_owned(),
         tls,
     })
 }
 
-pub(crate) fn configured_targets(shared: &Shared) -> Result<Vec<RetryJoin>, FatalError> {
-    let own = &shared.config.api_addr;
+pub(crate) fn configured_targets(shared: &SharedNodeState) -> Result<Vec<RetryJoin>, FatalError> {
+    let api_addr = &shared.config.api_addr;
     shared
         .config
         .storage
         .retry_join
         .iter()
         // One configuration for all nodes names the node itself too.
-        .filter(|stanza| !stanza.peers.is(own))
+        .filter(|stanza| !stanza.target.matches_url(api_addr))
         .map(|stanza| {
-            let tls = stanza
-                .tls_parameters()
-                .map_err(|error| FatalError::DataDirectory {
-                    dir: shared.config.storage.path.clone(),
-                    why: format!("retry_join: {}", chain(&error)),
-                })?;
+            let tls =
+                stanza
+                    .validated_tls_settings()
+                    .map_err(|error| FatalError::DataDirectory {
+                        dir: shared.config.storage.path.clone(),
+                        reason: format!("retry_join: {}", format_chain(&error)),
+                    })?;
             Ok(RetryJoin {
-                peers: stanza.peers.clone(),
+                target: stanza.target.clone(),
                 tls,
             })
         })

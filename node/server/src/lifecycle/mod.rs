@@ -26,104 +26,115 @@ use std::{
     time::Duration,
 };
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{InitError, SnapshotError};
-use strongroom_raft::Identity;
-use strongroom_seal::{hsm::Health, keyring::Keyring};
+use strongroom_raft::RaftIdentity;
+use strongroom_seal::{hsm::SealHealth, keyring::Keyring};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    create::{LOST_INIT, initialize, reply_when_ready, restore},
-    joining::{WAITS, configured_targets, join_round, ordered_join, wait_for_unseal_keys},
-    stage::{FatalError, SealedNode, Stage, StartError},
-    startup::{announce, own_info, start},
+    create::{INIT_RESPONSE_LOST, initialize, reply_when_ready, restore},
+    joining::{
+        WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request, join_round,
+        wait_for_unseal_keys,
+    },
+    stage::{FatalError, LifecycleStage, NodeStartError, SealedNode},
+    startup::{announce, local_peer_info, start_unsealed_node},
 };
 use crate::{
     cluster::{
         init,
-        join::{self, Challenged},
+        join::{self, ChallengeOutcome},
         leave, open_stores,
     },
     keys::bundle::SealBundle,
     process::jittered,
-    shared::{HAS_CLUSTER, Order, Phase, Shared},
-    stop::{SEALED, shut_down},
+    shared::{ALREADY_IN_CLUSTER, LifecycleRequest, NodePhase, SharedNodeState},
+    stop::{SEALED_BY_REQUEST, shut_down_raft},
     tasks::feature_level,
 };
 
 /// First and longest pause between attempts to unseal or to join.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Pause between rounds over the `retry_join` targets.
-pub(crate) const JOIN_PAUSE: Duration = Duration::from_millis(1500);
+pub(crate) const JOIN_RETRY_DELAY: Duration = Duration::from_millis(1500);
 /// Runs the node until `stop`.
 pub(crate) async fn drive(
-    shared: Arc<Shared>,
-    mut orders: mpsc::Receiver<Order>,
+    shared: Arc<SharedNodeState>,
+    mut requests: mpsc::Receiver<LifecycleRequest>,
     stop: CancellationToken,
 ) -> Result<(), FatalError> {
-    let mut stage = on_disk(&shared).await?;
+    let mut stage = load_initial_stage(&shared).await?;
     loop {
         // Before unsealing, which may take operators days: an older version must not open this directory meanwhile.
-        if let Stage::Sealed(node) = &stage {
+        if let LifecycleStage::Sealed(node) = &stage {
             let dir = shared.config.storage.path.clone();
             let recorded = feature_level::record(&dir, node.bundle.config.level()).await;
-            recorded.map_err(|why| FatalError::DataDirectory { dir, why })?;
+            recorded.map_err(|reason| FatalError::DataDirectory { dir, reason })?;
         }
         stage = match stage {
-            Stage::Empty => uninitialized(&shared, &mut orders, &stop).await?,
-            Stage::Sealed(node) => match unseal(&shared, &node.bundle, &mut orders, &stop).await {
-                None => {
-                    if let Some(stores) = node.stores {
-                        stores.close().await;
-                    }
-                    Stage::Stopped
-                }
-                Some(keyring) => run(&shared, *node, keyring, &mut orders, &stop).await?,
-            },
-            Stage::Removed { bundle, why } => {
-                removed(&shared, &bundle, why, &mut orders, &stop).await
+            LifecycleStage::Uninitialized => {
+                run_uninitialized(&shared, &mut requests, &stop).await?
             }
-            Stage::Shut => until_stop(&mut orders, &stop).await,
-            Stage::Stopped => return Ok(()),
+            LifecycleStage::Sealed(node) => {
+                match unseal(&shared, &node.bundle, &mut requests, &stop).await {
+                    None => {
+                        if let Some(stores) = node.stores {
+                            stores.close().await;
+                        }
+                        LifecycleStage::Stopped
+                    }
+                    Some(keyring) => {
+                        run_unsealed(&shared, *node, keyring, &mut requests, &stop).await?
+                    }
+                }
+            }
+            LifecycleStage::Removed { bundle, reason } => {
+                run_removed(&shared, &bundle, reason, &mut requests, &stop).await
+            }
+            LifecycleStage::SealedUntilRestart => wait_for_stop(&mut requests, &stop).await,
+            LifecycleStage::Stopped => return Ok(()),
         };
     }
 }
 
 /// What the data directory says this node is.
-async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
+async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, FatalError> {
     let dir = &shared.config.storage.path;
-    let unusable = |why: String| FatalError::DataDirectory {
+    let data_dir_error = |reason: String| FatalError::DataDirectory {
         dir: dir.clone(),
-        why,
+        reason,
     };
-    std::fs::create_dir_all(dir).map_err(|error| unusable(error.to_string()))?;
-    if leave::has_left(dir).map_err(|error| unusable(error.to_string()))? {
+    std::fs::create_dir_all(dir).map_err(|error| data_dir_error(error.to_string()))?;
+    if leave::has_left(dir).map_err(|error| data_dir_error(error.to_string()))? {
         if shared.config.storage.leave_on_shutdown {
-            leave::move_aside(dir).map_err(|error| unusable(error.to_string()))?;
-            return Ok(Stage::Empty);
+            leave::archive_old_data(dir).map_err(|error| data_dir_error(error.to_string()))?;
+            return Ok(LifecycleStage::Uninitialized);
         }
         tracing::warn!(
             "this node left the cluster at its last shutdown, and `leave_on_shutdown` is not set: to rejoin, start it with an empty data \
              directory"
         );
     }
-    let Some(identity) = Identity::load(dir).map_err(|error| unusable(chain(&error)))? else {
-        recovery::refuse_without_data(dir).map_err(unusable)?;
-        return Ok(Stage::Empty);
+    let Some(identity) =
+        RaftIdentity::load(dir).map_err(|error| data_dir_error(format_chain(&error)))?
+    else {
+        recovery::ensure_no_peers_file(dir).map_err(data_dir_error)?;
+        return Ok(LifecycleStage::Uninitialized);
     };
     if identity.name != shared.config.storage.node_id {
-        return Err(unusable(format!(
+        return Err(data_dir_error(format!(
             "it belongs to node_id {:?}, but the configuration specifies {:?}; a data directory keeps its node_id, even on another host",
             identity.name, shared.config.storage.node_id
         )));
     }
     let stores = open_stores(dir, &identity)
         .await
-        .map_err(|error| unusable(chain(&error)))?;
-    let bundle =
-        SealBundle::newest(dir, &stores.state()).map_err(|error| unusable(chain(&error)))?;
+        .map_err(|error| data_dir_error(format_chain(&error)))?;
+    let bundle = SealBundle::load_newest(dir, &stores.state())
+        .map_err(|error| data_dir_error(format_chain(&error)))?;
     if let Some(bundle) = bundle {
         return Ok(SealedNode {
             identity,
@@ -133,18 +144,22 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
         .into());
     }
     // An identity without seal data: an init was cut off. Its log tells whether it had finished.
-    let half = init::solo(&shared.config, identity.clone(), stores)
+    let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores)
         .await
-        .map_err(|error| unusable(chain(&error)))?;
-    let finished = half.finished().map_err(|error| unusable(chain(&error)));
-    half.close().await;
-    match finished? {
+        .map_err(|error| data_dir_error(format_chain(&error)))?;
+    let committed = bootstrap_node
+        .committed_bundle()
+        .map_err(|error| data_dir_error(format_chain(&error)));
+    bootstrap_node.close().await;
+    match committed? {
         None => {
-            recovery::refuse_without_data(dir).map_err(unusable)?;
-            Ok(Stage::Empty)
+            recovery::ensure_no_peers_file(dir).map_err(data_dir_error)?;
+            Ok(LifecycleStage::Uninitialized)
         }
         Some(bundle) => {
-            bundle.save(dir).map_err(|error| unusable(chain(&error)))?;
+            bundle
+                .save(dir)
+                .map_err(|error| data_dir_error(format_chain(&error)))?;
             tracing::info!("completed an initialization that was interrupted after its last step");
             Ok(SealedNode {
                 identity,
@@ -157,39 +172,39 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
 }
 
 /// Waits for an init, or joins.
-async fn uninitialized(
-    shared: &Arc<Shared>,
-    orders: &mut mpsc::Receiver<Order>,
+async fn run_uninitialized(
+    shared: &Arc<SharedNodeState>,
+    requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,
-) -> Result<Stage, FatalError> {
-    shared.set_phase(Phase::Uninitialized { why: None });
+) -> Result<LifecycleStage, FatalError> {
+    shared.set_phase(NodePhase::Uninitialized { reason: None });
     tracing::info!("the node is not initialized; waiting for `operator init` or a cluster to join");
-    let configured = configured_targets(shared)?;
-    let mut retrying: Vec<_> = configured
+    let retry_join = configured_targets(shared)?;
+    let mut retry_targets: Vec<_> = retry_join
         .iter()
         .cloned()
         .map(|target| (target, shared.config.storage.retry_join_as_non_voter))
         .collect();
-    let mut last_why = String::new();
+    let mut last_reason = String::new();
     loop {
-        let round = join_round(shared, &retrying);
+        let round = join_round(shared, &retry_targets);
         let outcome = tokio::select! {
-                    () = stop.cancelled() => return Ok(Stage::Stopped),
-                    order = orders.recv() => match order {
-                        None => return Ok(Stage::Stopped),
-                        Some(Order::Init {
+                    () = stop.cancelled() => return Ok(LifecycleStage::Stopped),
+                    lifecycle_request = requests.recv() => match lifecycle_request {
+                        None => return Ok(LifecycleStage::Stopped),
+                        Some(LifecycleRequest::Init {
                             request,
                             root_token,
                             reply,
                         }) => {
-                            let made =
-                                initialize(shared, &configured, request, root_token, &reply).await;
-                            match reply_when_ready(shared, made, reply, Some(LOST_INIT)) {
+                            let created =
+                                initialize(shared, &retry_join, request, root_token, &reply).await;
+                            match reply_when_ready(shared, created, reply, Some(INIT_RESPONSE_LOST)) {
                                 Some(stage) => return Ok(stage),
                                 None => continue,
                             }
                         }
-                        Some(Order::Restore {
+                        Some(LifecycleRequest::Restore {
                             candidate,
                             id,
         options,
@@ -201,25 +216,25 @@ async fn uninitialized(
                                 drop(reply.send(checked.map(|(_, report)| report)));
                                 continue;
                             }
-                            let made = restore(shared, &configured, &candidate, id, options).await;
-                            match reply_when_ready(shared, made, reply, None) {
+                            let created = restore(shared, &retry_join, &candidate, id, options).await;
+                            match reply_when_ready(shared, created, reply, None) {
                                 Some(stage) => return Ok(stage),
                                 None => continue,
                             }
                         }
-                        Some(Order::Join { request, reply }) => {
-                            match ordered_join(shared, request, reply, &mut retrying).await {
+                        Some(LifecycleRequest::Join { request, reply }) => {
+                            match handle_join_request(shared, request, reply, &mut retry_targets).await {
                                 Some(outcome) => outcome,
                                 None => continue,
                             }
                         }
                     },
-                    challenged = round => match challenged {
-                        Err(why) => Err(why),
-                        Ok(Challenged::Opened(opened)) => {
-                            join::finish(*opened, &shared.hsm, &shared.config.storage.path).await
+                    challenge_result = round => match challenge_result {
+                        Err(reason) => Err(reason),
+                        Ok(ChallengeOutcome::Decrypted(challenge)) => {
+                            join::complete_join(*challenge, &shared.hsm, &shared.config.storage.path).await
                         }
-                        Ok(Challenged::Locked(config)) => {
+                        Ok(ChallengeOutcome::NeedsUnsealKeys(config)) => {
                             wait_for_unseal_keys(shared, config);
                             continue;
                         }
@@ -236,24 +251,26 @@ async fn uninitialized(
                 }
                 .into());
             }
-            Err(why) => {
-                let why = format!("joining: {}", chain(&why));
+            Err(reason) => {
+                let reason = format!("joining: {}", format_chain(&reason));
                 // Once per cause, or a waiting node fills the log.
-                if why != last_why {
-                    tracing::warn!("{why}");
-                    last_why.clone_from(&why);
+                if reason != last_reason {
+                    tracing::warn!("{reason}");
+                    last_reason.clone_from(&reason);
                 }
                 let joining = match &**shared.phase.load() {
-                    Phase::Joining { config, .. } => Some(config.clone()),
-                    Phase::Starting
-                    | Phase::Uninitialized { .. }
-                    | Phase::Sealed { .. }
-                    | Phase::Unsealed(_)
-                    | Phase::Removed { .. } => None,
+                    NodePhase::Joining { config, .. } => Some(config.clone()),
+                    NodePhase::Starting
+                    | NodePhase::Uninitialized { .. }
+                    | NodePhase::Sealed { .. }
+                    | NodePhase::Unsealed(_)
+                    | NodePhase::Removed { .. } => None,
                 };
                 shared.set_phase(match joining {
-                    Some(config) => Phase::Joining { config, why },
-                    None => Phase::Uninitialized { why: Some(why) },
+                    Some(config) => NodePhase::Joining { config, reason },
+                    None => NodePhase::Uninitialized {
+                        reason: Some(reason),
+                    },
                 });
             }
         }
@@ -262,25 +279,31 @@ async fn uninitialized(
 
 /// Waits for the HSM and opens the keyring; `None` when the node is told to stop.
 async fn unseal(
-    shared: &Shared,
+    shared: &SharedNodeState,
     bundle: &SealBundle,
-    orders: &mut mpsc::Receiver<Order>,
+    requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,
 ) -> Option<Keyring> {
-    let mut pause = FIRST_PAUSE;
-    let mut last_why = String::new();
+    let mut delay = MIN_RETRY_DELAY;
+    let mut last_reason = String::new();
     // Why an earlier attempt has failed is told until this one is through.
-    if !matches!(&**shared.phase.load(), Phase::Sealed { failed: true, .. }) {
-        let waits_for_operators = shared.hsm.health_for(Some(&bundle.config)) == Health::Locked;
-        let why = if waits_for_operators {
-            WAITS
+    if !matches!(
+        &**shared.phase.load(),
+        NodePhase::Sealed {
+            unseal_failed: true,
+            ..
+        }
+    ) {
+        let needs_unseal_keys = shared.hsm.health_for(Some(&bundle.config)) == SealHealth::Locked;
+        let reason = if needs_unseal_keys {
+            WAITING_FOR_UNSEAL_KEYS
         } else {
-            shared.seals.borrow().first.seal.awaited()
+            shared.seals.borrow().first.seal.waiting_message()
         };
-        shared.set_phase(Phase::Sealed {
+        shared.set_phase(NodePhase::Sealed {
             config: bundle.config.clone(),
-            why: why.to_owned(),
-            failed: false,
+            reason: reason.to_owned(),
+            unseal_failed: false,
         });
     }
     loop {
@@ -290,114 +313,119 @@ async fn unseal(
         };
         let opened = tokio::select! {
             () = stop.cancelled() => return None,
-            () = refuse(orders) => return None,
+            () = reject_requests(requests) => return None,
             opened = attempt => opened,
         };
-        let why = match opened {
+        let reason = match opened {
             Ok(keyring) => return Some(keyring),
-            Err(error) => format!("unsealing: {}", chain(&error)),
+            Err(error) => format!("unsealing: {}", format_chain(&error)),
         };
-        if why != last_why {
-            tracing::error!("{why}");
-            last_why.clone_from(&why);
+        if reason != last_reason {
+            tracing::error!("{reason}");
+            last_reason.clone_from(&reason);
         }
-        set_failed(shared, bundle, &why);
+        set_unseal_failed(shared, bundle, &reason);
         tokio::select! {
             () = stop.cancelled() => return None,
-            () = refuse(orders) => return None,
-            () = tokio::time::sleep(jittered(pause)) => {}
+            () = reject_requests(requests) => return None,
+            () = tokio::time::sleep(jittered(delay)) => {}
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
-fn set_failed(shared: &Shared, bundle: &SealBundle, why: &str) {
-    shared.set_phase(Phase::Sealed {
+fn set_unseal_failed(shared: &SharedNodeState, bundle: &SealBundle, reason: &str) {
+    shared.set_phase(NodePhase::Sealed {
         config: bundle.config.clone(),
-        why: why.to_owned(),
-        failed: true,
+        reason: reason.to_owned(),
+        unseal_failed: true,
     });
 }
 
 /// Answers orders that came too late; ends only when nobody can give any more.
-async fn refuse(orders: &mut mpsc::Receiver<Order>) {
-    while let Some(order) = orders.recv().await {
+async fn reject_requests(requests: &mut mpsc::Receiver<LifecycleRequest>) {
+    while let Some(lifecycle_request) = requests.recv().await {
         // The caller may have gone away.
-        let _ = match order {
-            Order::Init { reply, .. } => reply.send(Err(InitError::AlreadyInitialized)).is_ok(),
-            Order::Join { reply, .. } => reply.send(Ok(true)).is_ok(),
-            Order::Restore { reply, .. } => {
-                let why = HAS_CLUSTER.to_owned();
-                reply.send(Err(SnapshotError::Unavailable(why))).is_ok()
+        let _ = match lifecycle_request {
+            LifecycleRequest::Init { reply, .. } => {
+                reply.send(Err(InitError::AlreadyInitialized)).is_ok()
+            }
+            LifecycleRequest::Join { reply, .. } => reply.send(Ok(true)).is_ok(),
+            LifecycleRequest::Restore { reply, .. } => {
+                let reason = ALREADY_IN_CLUSTER.to_owned();
+                reply.send(Err(SnapshotError::Unavailable(reason))).is_ok()
             }
         };
     }
 }
 
 /// Runs Raft and serves until told to stop or until storage fails.
-async fn run(
-    shared: &Arc<Shared>,
+async fn run_unsealed(
+    shared: &Arc<SharedNodeState>,
     node: SealedNode,
     keyring: Keyring,
-    orders: &mut mpsc::Receiver<Order>,
+    requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,
-) -> Result<Stage, FatalError> {
+) -> Result<LifecycleStage, FatalError> {
     let SealedNode {
         identity,
         bundle,
         stores,
     } = node;
     // Its tasks end with it, whatever becomes of the node.
-    let life = stop.child_token();
-    let _ended = life.clone().drop_guard();
-    let (running, tasks) = match start(shared, &identity, &bundle, keyring, stores, &life).await {
-        Ok(started) => started,
-        Err(StartError::Fatal(error)) => return Err(error),
-        Err(StartError::Stopped) => return Ok(Stage::Stopped),
-        Err(StartError::Again { why, stores }) => {
-            tracing::error!("{why}");
-            set_failed(shared, &bundle, &why);
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = tokio::time::sleep(jittered(LONGEST_PAUSE)) => {}
+    let unsealed_scope = stop.child_token();
+    let _cancel_guard = unsealed_scope.clone().drop_guard();
+    let (running, tasks) =
+        match start_unsealed_node(shared, &identity, &bundle, keyring, stores, &unsealed_scope)
+            .await
+        {
+            Ok(started) => started,
+            Err(NodeStartError::Fatal(error)) => return Err(error),
+            Err(NodeStartError::Stopped) => return Ok(LifecycleStage::Stopped),
+            Err(NodeStartError::Retry { reason, stores }) => {
+                tracing::error!("{reason}");
+                set_unseal_failed(shared, &bundle, &reason);
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = tokio::time::sleep(jittered(MAX_RETRY_DELAY)) => {}
+                }
+                return Ok(SealedNode {
+                    identity,
+                    bundle,
+                    stores,
+                }
+                .into());
             }
-            return Ok(SealedNode {
-                identity,
-                bundle,
-                stores,
-            }
-            .into());
-        }
-    };
-    shared.set_phase(Phase::Unsealed(Arc::clone(&running)));
+        };
+    shared.set_phase(NodePhase::Unsealed(Arc::clone(&running)));
     tracing::info!(raft_id = identity.raft_id, "the node is unsealed");
     let background = CancellationToken::new();
     tokio::spawn(
         background
             .clone()
-            .run_until_cancelled_owned(announce(running.raft.clone(), own_info(shared))),
+            .run_until_cancelled_owned(announce(running.raft.clone(), local_peer_info(shared))),
     );
     let outcome = tokio::select! {
-        () = stop.cancelled() => Ok(Stage::Stopped),
-        () = refuse(orders) => Ok(Stage::Stopped),
-        why = running.raft.fatal() => Err(FatalError::Storage(why)),
-        why = feature_level::follow(&shared.config.storage.path, &identity, &running.key_store, &running.serving) => Err(FatalError::FeatureLevel(why)),
-        name = tasks.died() => Err(FatalError::Task(name)),
-        why = running.raft.removed() => {
-            shut_down(&running).await;
-            Ok(Stage::Removed { bundle: Box::new(bundle), why })
+        () = stop.cancelled() => Ok(LifecycleStage::Stopped),
+        () = reject_requests(requests) => Ok(LifecycleStage::Stopped),
+        reason = running.raft.wait_for_fatal_error() => Err(FatalError::Storage(reason)),
+        reason = feature_level::follow(&shared.config.storage.path, &identity, &running.key_store, &running.serving) => Err(FatalError::FeatureLevel(reason)),
+        name = tasks.panicked() => Err(FatalError::Task(name)),
+        reason = running.raft.wait_for_removal() => {
+            shut_down_raft(&running).await;
+            Ok(LifecycleStage::Removed { bundle: Box::new(bundle), reason })
         }
-        () = running.seal.cancelled() => {
+        () = running.seal_token.cancelled() => {
             // The newest that this node has opened.
             let bundle = SealBundle::clone(&running.key_store.bundle.load());
-            let can_be_opened = shared.hsm.lock(&bundle.config);
+            let can_unseal_again = shared.hsm.lock(&bundle.config);
             // Whoever has asked for it is answered now: nothing is served any more.
-            set_failed(shared, &bundle, if can_be_opened { WAITS } else { SEALED });
-            shut_down(&running).await;
-            if can_be_opened {
+            set_unseal_failed(shared, &bundle, if can_unseal_again { WAITING_FOR_UNSEAL_KEYS } else { SEALED_BY_REQUEST });
+            shut_down_raft(&running).await;
+            if can_unseal_again {
                 Ok(SealedNode { identity, bundle, stores: None }.into())
             } else {
-                Ok(Stage::Shut)
+                Ok(LifecycleStage::SealedUntilRestart)
             }
         }
     };
@@ -406,29 +434,32 @@ async fn run(
 }
 
 /// The cluster has removed this node: nothing is served but the news of it.
-async fn removed(
-    shared: &Shared,
+async fn run_removed(
+    shared: &SharedNodeState,
     bundle: &SealBundle,
-    why: String,
-    orders: &mut mpsc::Receiver<Order>,
+    reason: String,
+    requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,
-) -> Stage {
+) -> LifecycleStage {
     let dir = shared.config.storage.path.display();
     tracing::error!(
-        "this node was removed from the cluster and does not serve requests ({why}). To rejoin: stop it, move {dir} away, and start it \
+        "this node was removed from the cluster and does not serve requests ({reason}). To rejoin: stop it, move {dir} away, and start it \
          with an empty data directory; it joins under the same name and replicates the data from the other nodes"
     );
-    shared.set_phase(Phase::Removed {
+    shared.set_phase(NodePhase::Removed {
         config: bundle.config.clone(),
     });
-    until_stop(orders, stop).await
+    wait_for_stop(requests, stop).await
 }
 
 /// Nothing changes any more until somebody stops the node.
-async fn until_stop(orders: &mut mpsc::Receiver<Order>, stop: &CancellationToken) -> Stage {
+async fn wait_for_stop(
+    requests: &mut mpsc::Receiver<LifecycleRequest>,
+    stop: &CancellationToken,
+) -> LifecycleStage {
     tokio::select! {
         () = stop.cancelled() => {}
-        () = refuse(orders) => {}
+        () = reject_requests(requests) => {}
     }
-    Stage::Stopped
+    LifecycleStage::Stopped
 }

@@ -2,59 +2,59 @@
 
 use std::{path::Path, sync::Arc};
 
-use strongroom_raft::{Options, Stores, Transport, applied_peers_file, peers_file};
+use strongroom_raft::{RaftOptions, RaftTransport, Stores, applied_peers_file, peers_file};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    set_failed,
-    stage::{FatalError, StartError},
+    set_unseal_failed,
+    stage::{FatalError, NodeStartError},
 };
 use crate::{
-    handles::{Host, Serving},
+    handles::{HostHandle, ServingHandle},
     keys::bundle::SealBundle,
-    port::unseal::audit_start,
-    shared::Shared,
+    port::unseal::audit_startup_event,
+    shared::SharedNodeState,
 };
 
 /// Gives `stores` back once Raft may start on them. Until then the node is sealed, and `seal-status` says why.
 pub(super) async fn recover(
-    shared: &Shared,
+    shared: &SharedNodeState,
     bundle: &SealBundle,
     stores: Stores,
-    (options, transport): (&Options, &Transport),
+    (options, transport): (&RaftOptions, &RaftTransport),
     stop: &CancellationToken,
-) -> Result<Stores, StartError> {
-    let waiting = |why: &str| {
-        tracing::warn!("{why}");
-        set_failed(shared, bundle, why);
+) -> Result<Stores, NodeStartError> {
+    let report_waiting = |reason: &str| {
+        tracing::warn!("{reason}");
+        set_unseal_failed(shared, bundle, reason);
     };
-    let recovering = Box::pin(stores.recover(options, transport, waiting));
+    let recovering = Box::pin(stores.recover(options, transport, report_waiting));
     let error = match stop.run_until_cancelled(recovering).await {
         Some(Ok(())) => return Ok(stores),
-        Some(Err(error)) => StartError::Fatal(FatalError::DataDirectory {
+        Some(Err(error)) => NodeStartError::Fatal(FatalError::DataDirectory {
             dir: shared.config.storage.path.clone(),
-            why: format!("recovery with raft/peers.json: {error}"),
+            reason: format!("recovery with raft/peers.json: {error}"),
         }),
-        None => StartError::Stopped,
+        None => NodeStartError::Stopped,
     };
     stores.close().await;
     Err(error)
 }
 
 /// Writes a recovery to the audit log, also one from before a crash.
-pub(super) async fn audit(host: Arc<Host>, serving: Arc<Serving>) {
+pub(super) async fn audit_recovery(host: Arc<HostHandle>, serving: Arc<ServingHandle>) {
     let applied = applied_peers_file(&host.config.storage.path);
     if !applied.exists() {
         return;
     }
-    audit_start(serving, "sys/storage/raft/recover").await;
+    audit_startup_event(serving, "sys/storage/raft/recover").await;
     if let Err(error) = tokio::fs::remove_file(applied).await {
         tracing::warn!(%error, "the recovery will be audited again at the next start");
     }
 }
 
 /// For a data directory without a cluster's data, where a join or an init would hide the mistake.
-pub(super) fn refuse_without_data(dir: &Path) -> Result<(), String> {
+pub(super) fn ensure_no_peers_file(dir: &Path) -> Result<(), String> {
     if !peers_file(dir).exists() {
         return Ok(());
     }

@@ -10,10 +10,10 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use strongroom_base::errors::chain;
-use strongroom_config::Config;
+use strongroom_base::errors::format_chain;
+use strongroom_config::ServerConfig;
 use strongroom_core::Service;
-use strongroom_raft::{Identity, PeerInfo, Raft, Stores, Transport};
+use strongroom_raft::{PeerInfo, Raft, RaftIdentity, RaftTransport, Stores};
 use strongroom_seal::keyring::Keyring;
 use tokio::{
     net::TcpListener,
@@ -24,12 +24,12 @@ use tokio_util::sync::CancellationToken;
 use super::{
     critical::CriticalTasks,
     recovery::{self, recover},
-    stage::{FatalError, StartError},
+    stage::{FatalError, NodeStartError},
 };
 use crate::{
     backup::{continuous, scheduled},
     cluster::open_stores,
-    handles::{Cluster, Host, KeyStore},
+    handles::{HostHandle, KeyStore, NodeClusterHandle},
     keys::bundle::SealBundle,
     net::{
         cluster_tls::{self, ClusterTls},
@@ -43,24 +43,24 @@ use crate::{
     },
     replication, restore,
     rotation::{self, cluster_ca, seal_key},
-    running::Running,
-    shared::Shared,
+    shared::SharedNodeState,
     tasks::{
-        audit_failover, autopilot, feature_level, measure,
+        audit_failover, autopilot, feature_level,
         readiness::{self, Readiness},
         seal_failover,
-        serving::{self, Keeper},
-        sweep, unseal_trial,
+        serving::{self, CoreSupervisor},
+        sweep, unseal_trial, usage_metrics,
     },
+    unsealed_node::UnsealedNode,
 };
 
 /// How often this node re-announces its address and version.
-const ANNOUNCE: Duration = Duration::from_secs(60);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the cluster port needs besides Raft: its sockets and certificates.
-async fn cluster_port(
-    config: &Config,
-    identity: &Identity,
+async fn bind_cluster_port(
+    config: &ServerConfig,
+    identity: &RaftIdentity,
     keyring: &Keyring,
 ) -> Result<(Vec<TcpListener>, ClusterTls), String> {
     let tls = cluster_tls::node_tls(
@@ -69,9 +69,9 @@ async fn cluster_port(
         identity.raft_id,
         &[strongroom_raft::ALPN, forward::ALPN],
     )
-    .map_err(|error| format!("cluster certificates: {}", chain(&error)))?;
+    .map_err(|error| format!("cluster certificates: {}", format_chain(&error)))?;
     let mut listeners = Vec::new();
-    for address in config.cluster_listeners() {
+    for address in config.cluster_listen_addresses() {
         let listener = TcpListener::bind(address)
             .await
             .map_err(|error| format!("cluster address {address}: {error}"))?;
@@ -80,68 +80,68 @@ async fn cluster_port(
     Ok((listeners, tls))
 }
 
-pub(super) async fn start(
-    shared: &Arc<Shared>,
-    identity: &Identity,
+pub(super) async fn start_unsealed_node(
+    shared: &Arc<SharedNodeState>,
+    identity: &RaftIdentity,
     bundle: &SealBundle,
     keyring: Keyring,
     stores: Option<Stores>,
     stop: &CancellationToken,
-) -> Result<(Arc<Running>, CriticalTasks), StartError> {
+) -> Result<(Arc<UnsealedNode>, CriticalTasks), NodeStartError> {
     let config = &shared.config;
-    let (listeners, tls) = match cluster_port(config, identity, &keyring).await {
+    let (listeners, tls) = match bind_cluster_port(config, identity, &keyring).await {
         Ok(port) => port,
-        Err(why) => return Err(StartError::Again { why, stores }),
+        Err(reason) => return Err(NodeStartError::Retry { reason, stores }),
     };
-    let (forwarded, incoming) = mpsc::channel(64);
-    let transport = Transport {
+    let (stream_sender, incoming) = mpsc::channel(64);
+    let transport = RaftTransport {
         listeners,
         server_tls: tls.server,
         client_tls: tls.client,
-        streams: HashMap::from([(forward::ALPN, forwarded)]),
+        streams: HashMap::from([(forward::ALPN, stream_sender)]),
     };
     let dir = &config.storage.path;
-    let unusable = |why: String| {
-        StartError::Fatal(FatalError::DataDirectory {
+    let data_dir_error = |reason: String| {
+        NodeStartError::Fatal(FatalError::DataDirectory {
             dir: dir.clone(),
-            why,
+            reason,
         })
     };
     let stores = match stores {
         Some(stores) => stores,
         None => open_stores(dir, identity)
             .await
-            .map_err(|error| unusable(chain(&error)))?,
+            .map_err(|error| data_dir_error(format_chain(&error)))?,
     };
-    let recorded = feature_level::record(dir, bundle.config.level()).await;
-    let recorded = recorded.map_err(unusable)?;
+    let recorded_level = feature_level::record(dir, bundle.config.level()).await;
+    let recorded_level = recorded_level.map_err(data_dir_error)?;
     let options = raft_options(config, identity.clone());
     let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
-        .map_err(|error| unusable(chain(&error)))?;
-    raft.set_recorded_level(recorded);
+        .map_err(|error| data_dir_error(format_chain(&error)))?;
+    raft.set_recorded_level(recorded_level);
     raft.set_scrub_options(config.storage.scrub);
 
     let host = Arc::new(shared.host());
-    let cluster = Cluster {
+    let cluster = NodeClusterHandle {
         raft: raft.clone(),
         raft_id: identity.raft_id,
         id: identity.cluster_id,
         name: cluster_identity(config, &identity.cluster_id).name,
         forwarder: Arc::new(Forwarder::new(raft.clone())),
-        admissions: RwLock::default(),
+        admission_lock: RwLock::default(),
     };
     let key_store = KeyStore {
         raft,
         hsm: shared.hsm.clone(),
         bundle: ArcSwap::from_pointee(bundle.clone()),
         identity: tls.identity,
-        turn: Mutex::default(),
-        are_old: AtomicBool::new(false),
+        update_lock: Mutex::default(),
+        are_stale: AtomicBool::new(false),
     };
     let readiness = Readiness::new(shared.has_joined.load(Ordering::Relaxed));
-    let running = Arc::new(Running::new(
+    let unsealed = Arc::new(UnsealedNode::new(
         &host,
         cluster,
         key_store,
@@ -150,52 +150,52 @@ pub(super) async fn start(
     ));
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::follower_api(node, forwarded_settings(config, &shared.limits));
-    let calls = member_calls::handler(Arc::clone(shared));
-    tokio::spawn(forwarded::serve(incoming, service, calls));
+    let call_handler = member_calls::handler(Arc::clone(shared));
+    tokio::spawn(forwarded::serve(incoming, service, call_handler));
     let tasks = CriticalTasks::new(stop.clone());
-    spawn_tasks(&tasks, shared, &host, &running, bundle, keyring);
-    Ok((running, tasks))
+    spawn_tasks(&tasks, shared, &host, &unsealed, bundle, keyring);
+    Ok((unsealed, tasks))
 }
 
 /// Starts each task with the handles that it uses.
 fn spawn_tasks(
     tasks: &CriticalTasks,
-    shared: &Shared,
-    host: &Arc<Host>,
-    running: &Running,
+    shared: &SharedNodeState,
+    host: &Arc<HostHandle>,
+    unsealed: &UnsealedNode,
     bundle: &SealBundle,
     keyring: Keyring,
 ) {
     let host = || Arc::clone(host);
-    let cluster = || Arc::clone(&running.cluster);
-    let key_store = || Arc::clone(&running.key_store);
-    let serving = || Arc::clone(&running.serving);
-    let keeper = Keeper {
+    let cluster = || Arc::clone(&unsealed.cluster);
+    let key_store = || Arc::clone(&unsealed.key_store);
+    let serving = || Arc::clone(&unsealed.serving);
+    let supervisor = CoreSupervisor {
         host: host(),
         cluster: cluster(),
         key_store: key_store(),
         serving: serving(),
         restorer: Arc::clone(&shared.restorer),
-        changed: Arc::clone(&shared.changed),
-        seal_key_wanted: Arc::clone(&running.seal_key.wanted),
+        core_changed: Arc::clone(&shared.core_changed),
+        seal_key_wakeup: Arc::clone(&unsealed.seal_key_rotation.wakeup),
     };
-    tasks.spawn("serving", serving::keep(keeper, keyring));
+    tasks.spawn("serving", serving::supervise_core(supervisor, keyring));
     tasks.spawn(
         "restore cleanup",
-        restore::tidy(running.raft.clone(), Arc::clone(&shared.restorer)),
+        restore::clean_up_interrupted_restores(unsealed.raft.clone(), Arc::clone(&shared.restorer)),
     );
     tasks.spawn("expiration sweep", sweep::sweep(serving()));
     tasks.spawn(
         "scheduled snapshots",
-        scheduled::run(Arc::clone(&running.snapshots)),
+        scheduled::run(Arc::clone(&unsealed.snapshots)),
     );
     tasks.spawn(
         "continuous backup",
-        continuous::run(Arc::clone(&running.backup)),
+        continuous::run(Arc::clone(&unsealed.backup)),
     );
     tasks.spawn(
         "DR replication",
-        replication::run(Arc::clone(&running.replication)),
+        replication::run(Arc::clone(&unsealed.replication)),
     );
     tasks.spawn("audit failover", audit_failover::run(cluster(), serving()));
     tasks.spawn(
@@ -204,23 +204,32 @@ fn spawn_tasks(
             host(),
             key_store(),
             serving(),
-            Arc::clone(&running.unseal_trial),
+            Arc::clone(&unsealed.unseal_trial),
         ),
     );
     tasks.spawn(
         "seal failover",
-        seal_failover::run(cluster(), key_store(), Arc::clone(&running.seal_failover)),
+        seal_failover::run(cluster(), key_store(), Arc::clone(&unsealed.seal_failover)),
     );
-    tasks.spawn("seal recovery", unseal_trial::mend(shared.hsm.clone()));
+    tasks.spawn(
+        "seal recovery",
+        unseal_trial::recover_seals(shared.hsm.clone()),
+    );
     if shared.hsm.has_break_glass_key(&bundle.config) {
-        let audit = unseal::audit_start(serving(), "sys/unseal/break-glass");
+        let audit = unseal::audit_startup_event(serving(), "sys/unseal/break-glass");
         tasks.spawn("auditing break-glass", audit);
     }
-    tasks.spawn("auditing a recovery", recovery::audit(host(), serving()));
-    tasks.spawn("key rotation", rotation::run(key_store(), serving()));
+    tasks.spawn(
+        "auditing a recovery",
+        recovery::audit_recovery(host(), serving()),
+    );
+    tasks.spawn(
+        "key rotation",
+        rotation::run_auto_rotation(key_store(), serving()),
+    );
     tasks.spawn(
         "seal key rotation",
-        seal_key::run(Arc::clone(&running.seal_key)),
+        seal_key::run(Arc::clone(&unsealed.seal_key_rotation)),
     );
     tasks.spawn(
         "cluster CA rotation",
@@ -228,7 +237,7 @@ fn spawn_tasks(
     );
     tasks.spawn(
         "re-encryption",
-        rotation::renew(host(), key_store(), serving()),
+        rotation::run_rewrap(host(), key_store(), serving()),
     );
     tasks.spawn(
         "leadership tracking",
@@ -236,56 +245,62 @@ fn spawn_tasks(
     );
     tasks.spawn(
         "metrics",
-        measure::run(
+        usage_metrics::run(
             serving(),
-            Arc::clone(&running.counts),
+            Arc::clone(&unsealed.usage_counts),
             shared.config.telemetry.clone(),
         ),
     );
-    let (readiness, raft) = (Arc::clone(&running.readiness), running.raft.clone());
-    tasks.spawn("readiness", async move { readiness.settle(&raft).await });
+    let (readiness, raft) = (Arc::clone(&unsealed.readiness), unsealed.raft.clone());
+    tasks.spawn("readiness", async move {
+        readiness.wait_until_ready(&raft).await
+    });
 }
 
 /// Keeps this node's addresses and version on record: a leader of an older version drops what it does not know.
 pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
-    let (alias, aliases) = watch::channel(None);
+    let (version_sender, version_receiver) = watch::channel(None);
     tokio::join!(
-        announce_as(&raft, &info, aliases),
-        readiness::request_vote(&raft, &alias)
+        announce_loop(&raft, &info, version_receiver),
+        readiness::request_promotion(&raft, &version_sender)
     );
 }
 
-/// `alias`: an upgrade version that replaces the configured one; see [`readiness::request_vote`].
-async fn announce_as(raft: &Raft, info: &PeerInfo, mut alias: watch::Receiver<Option<String>>) {
-    let mut last_why = String::new();
+/// `alias`: an upgrade version that replaces the configured one; see [`readiness::request_promotion`].
+async fn announce_loop(
+    raft: &Raft,
+    info: &PeerInfo,
+    mut version_override: watch::Receiver<Option<String>>,
+) {
+    let mut last_reason = String::new();
     let mut role = raft.watch();
     loop {
         let mut info = info.clone();
-        if let Some(version) = &*alias.borrow_and_update() {
+        if let Some(version) = &*version_override.borrow_and_update() {
             info.upgrade_version.clone_from(version);
         }
-        let pause = match raft.announce(info).await {
-            Ok(()) => ANNOUNCE,
+        let delay = match raft.announce(info).await {
+            Ok(()) => ANNOUNCE_INTERVAL,
             Err(error) => {
-                let why = chain(&error);
-                if why != last_why {
-                    tracing::debug!("announcing this node's addresses: {why}");
-                    last_why = why;
+                let reason = format_chain(&error);
+                if reason != last_reason {
+                    tracing::debug!("announcing this node's addresses: {reason}");
+                    last_reason = reason;
                 }
                 Duration::from_secs(1)
             }
         };
         role.mark_unchanged();
         tokio::select! {
-            () = tokio::time::sleep(jittered(pause)) => {}
-            Ok(()) = alias.changed() => {}
-            changed = role.changed(), if pause == ANNOUNCE => if changed.is_err() {
+            () = tokio::time::sleep(jittered(delay)) => {}
+            Ok(()) = version_override.changed() => {}
+            changed = role.changed(), if delay == ANNOUNCE_INTERVAL => if changed.is_err() {
                 return;
             },
         }
     }
 }
 
-pub(crate) fn own_info(shared: &Shared) -> PeerInfo {
+pub(crate) fn local_peer_info(shared: &SharedNodeState) -> PeerInfo {
     peer_info(&shared.config)
 }

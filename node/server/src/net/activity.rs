@@ -15,14 +15,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The version of HTTP on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum HttpProtocol {
     Http1,
     Http2,
 }
 
 /// What a connection waits for while it has no request in flight. An HTTP/2 connection is always idle then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     /// The next request.
     Idle,
     /// The rest of a request's headers.
@@ -32,15 +32,15 @@ pub(super) enum Phase {
 }
 
 /// The activity of one connection.
-pub(super) struct Activity {
-    protocol: Protocol,
+pub(super) struct ConnectionActivity {
+    protocol: HttpProtocol,
     timeouts: HttpTimeouts,
-    state: Mutex<State>,
+    state: Mutex<ActivityState>,
 }
 
-struct State {
-    requests: usize,
-    phase: Phase,
+struct ActivityState {
+    requests_in_flight: usize,
+    phase: ConnectionPhase,
     /// When the phase began, or the client last accepted part of a response.
     since: Instant,
     /// Since when the client has accepted none of the bytes that wait for it.
@@ -49,14 +49,14 @@ struct State {
 }
 
 /// A request, until it is dropped with its response.
-pub(super) struct InFlight(Arc<Activity>);
+pub(super) struct ActiveRequestGuard(Arc<ConnectionActivity>);
 
-impl Activity {
+impl ConnectionActivity {
     /// For a connection whose first bytes have arrived.
-    pub(super) fn new(protocol: Protocol, timeouts: HttpTimeouts) -> Arc<Self> {
-        let state = State {
-            requests: 0,
-            phase: Phase::Idle,
+    pub(super) fn new(protocol: HttpProtocol, timeouts: HttpTimeouts) -> Arc<Self> {
+        let state = ActivityState {
+            requests_in_flight: 0,
+            phase: ConnectionPhase::Idle,
             since: Instant::now(),
             blocked_since: None,
             is_closing: false,
@@ -68,16 +68,19 @@ impl Activity {
         })
     }
 
-    pub(super) fn begin_request(self: &Arc<Self>) -> InFlight {
-        self.state().requests += 1;
-        InFlight(Arc::clone(self))
+    pub(super) fn begin_request(self: &Arc<Self>) -> ActiveRequestGuard {
+        self.state().requests_in_flight += 1;
+        ActiveRequestGuard(Arc::clone(self))
     }
 
     /// Bytes were read from the client.
     pub(super) fn on_read(&self) {
         let mut state = self.state();
-        if self.protocol == Protocol::Http1 && state.requests == 0 && state.phase == Phase::Idle {
-            state.enter(Phase::Headers);
+        if self.protocol == HttpProtocol::Http1
+            && state.requests_in_flight == 0
+            && state.phase == ConnectionPhase::Idle
+        {
+            state.enter(ConnectionPhase::Headers);
         }
     }
 
@@ -85,7 +88,7 @@ impl Activity {
     pub(super) fn on_write(&self) {
         let mut state = self.state();
         state.blocked_since = None;
-        if state.phase == Phase::Sending || state.is_closing {
+        if state.phase == ConnectionPhase::Sending || state.is_closing {
             state.since = Instant::now();
         }
     }
@@ -99,8 +102,8 @@ impl Activity {
     pub(super) fn on_flush(&self) {
         let mut state = self.state();
         state.blocked_since = None;
-        if state.phase == Phase::Sending {
-            state.enter(Phase::Idle);
+        if state.phase == ConnectionPhase::Sending {
+            state.enter(ConnectionPhase::Idle);
         }
     }
 
@@ -112,23 +115,25 @@ impl Activity {
     }
 
     /// Resolves when the connection has been in one phase for too long. While `is_crowded`, it may be idle only as long as headers may take.
-    pub(super) async fn timed_out(&self, is_crowded: impl Fn() -> bool) -> Phase {
+    pub(super) async fn timed_out(&self, is_crowded: impl Fn() -> bool) -> ConnectionPhase {
         let HttpTimeouts {
             read_header, idle, ..
         } = self.timeouts;
         loop {
-            let (phase, left, is_closing) = {
+            let (phase, remaining, is_closing) = {
                 let state = self.state();
                 let timeout = match state.phase {
-                    _ if state.requests > 0 => Duration::MAX,
-                    Phase::Headers => read_header,
-                    Phase::Idle if state.is_closing => CLOSE_TIMEOUT,
-                    Phase::Idle if is_crowded() => idle.min(read_header),
-                    Phase::Idle | Phase::Sending => idle,
+                    _ if state.requests_in_flight > 0 => Duration::MAX,
+                    ConnectionPhase::Headers => read_header,
+                    ConnectionPhase::Idle if state.is_closing => CLOSE_TIMEOUT,
+                    ConnectionPhase::Idle if is_crowded() => idle.min(read_header),
+                    ConnectionPhase::Idle | ConnectionPhase::Sending => idle,
                 };
                 // A pipelined request or a streamed response stays in flight while its client reads nothing.
                 let (phase, timeout, since) = match state.blocked_since {
-                    Some(since) if state.requests > 0 => (Phase::Sending, idle, since),
+                    Some(since) if state.requests_in_flight > 0 => {
+                        (ConnectionPhase::Sending, idle, since)
+                    }
                     Some(_) | None => (state.phase, timeout, state.since),
                 };
                 (
@@ -137,34 +142,34 @@ impl Activity {
                     state.is_closing,
                 )
             };
-            if left.is_zero() {
+            if remaining.is_zero() {
                 return phase;
             }
             // No phase that begins meanwhile times out before the next check, so requests never have to move a timer.
             let shortest = if is_closing { CLOSE_TIMEOUT } else { idle };
-            tokio::time::sleep(left.min(read_header).min(shortest)).await;
+            tokio::time::sleep(remaining.min(read_header).min(shortest)).await;
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ActivityState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn enter(&mut self, phase: Phase) {
+impl ActivityState {
+    fn enter(&mut self, phase: ConnectionPhase) {
         self.phase = phase;
         self.since = Instant::now();
     }
 }
 
-impl Drop for InFlight {
+impl Drop for ActiveRequestGuard {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        state.requests -= 1;
+        state.requests_in_flight -= 1;
         state.enter(match self.0.protocol {
-            Protocol::Http1 => Phase::Sending,
-            Protocol::Http2 => Phase::Idle,
+            HttpProtocol::Http1 => ConnectionPhase::Sending,
+            HttpProtocol::Http2 => ConnectionPhase::Idle,
         });
     }
 }
@@ -181,7 +186,7 @@ mod tests {
     };
 
     /// The phase that times out, and after how many seconds of the paused clock.
-    async fn outcome(activity: &Activity, is_crowded: bool) -> (Phase, u64) {
+    async fn outcome(activity: &ConnectionActivity, is_crowded: bool) -> (ConnectionPhase, u64) {
         let began = Instant::now();
         let phase = activity.timed_out(|| is_crowded).await;
         (phase, began.elapsed().as_secs())
@@ -189,27 +194,39 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_phase_has_its_timeout() {
-        let activity = Activity::new(Protocol::Http1, TIMEOUTS);
+        let activity = ConnectionActivity::new(HttpProtocol::Http1, TIMEOUTS);
         activity.on_read();
-        assert_eq!(outcome(&activity, false).await, (Phase::Headers, 10));
+        assert_eq!(
+            outcome(&activity, false).await,
+            (ConnectionPhase::Headers, 10)
+        );
         // Further bytes do not extend it.
         activity.on_read();
-        assert_eq!(outcome(&activity, false).await, (Phase::Headers, 0));
+        assert_eq!(
+            outcome(&activity, false).await,
+            (ConnectionPhase::Headers, 0)
+        );
 
         let request = activity.begin_request();
         let hour = Duration::from_secs(3600);
         let busy = tokio::time::timeout(hour, activity.timed_out(|| true));
         assert!(busy.await.is_err());
         drop(request);
-        assert_eq!(outcome(&activity, true).await, (Phase::Sending, 300));
+        assert_eq!(
+            outcome(&activity, true).await,
+            (ConnectionPhase::Sending, 300)
+        );
         activity.on_flush();
-        assert_eq!(outcome(&activity, true).await, (Phase::Idle, 10));
-        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 290));
+        assert_eq!(outcome(&activity, true).await, (ConnectionPhase::Idle, 10));
+        assert_eq!(
+            outcome(&activity, false).await,
+            (ConnectionPhase::Idle, 290)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_in_flight_times_out_if_its_client_reads_nothing() {
-        let activity = Activity::new(Protocol::Http1, TIMEOUTS);
+        let activity = ConnectionActivity::new(HttpProtocol::Http1, TIMEOUTS);
         let _request = activity.begin_request();
         activity.on_blocked();
         activity.on_write();
@@ -219,18 +236,24 @@ mod tests {
         activity.on_blocked();
         tokio::time::advance(Duration::from_secs(100)).await;
         activity.on_blocked();
-        assert_eq!(outcome(&activity, false).await, (Phase::Sending, 200));
+        assert_eq!(
+            outcome(&activity, false).await,
+            (ConnectionPhase::Sending, 200)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn pings_do_not_keep_an_http2_connection_open() {
-        let activity = Activity::new(Protocol::Http2, TIMEOUTS);
+        let activity = ConnectionActivity::new(HttpProtocol::Http2, TIMEOUTS);
         tokio::time::advance(Duration::from_secs(100)).await;
         activity.on_read();
         activity.on_write();
         activity.on_flush();
-        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 200));
+        assert_eq!(
+            outcome(&activity, false).await,
+            (ConnectionPhase::Idle, 200)
+        );
         activity.on_closing();
-        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 2));
+        assert_eq!(outcome(&activity, false).await, (ConnectionPhase::Idle, 2));
     }
 }

@@ -9,18 +9,18 @@ use std::{
 
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
-use super::activity::Activity;
+use super::activity::ConnectionActivity;
 
-/// Reports its reads and writes to an [`Activity`]. Clones are the same stream.
+/// Reports its reads and writes to an [`ConnectionActivity`]. Clones are the same stream.
 pub(super) struct ClientStream<S> {
     /// The buffer holds the one byte that [`ClientStream::poll_end`] may read ahead.
     stream: Arc<Mutex<BufReader<S>>>,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
 }
 
 /// How a client has stopped sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum StreamEnd {
     /// It has closed the connection, or only its sending side: TCP does not tell them apart.
     Eof,
     /// The connection is broken.
@@ -41,7 +41,7 @@ impl<S> ClientStream<S> {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn record_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.activity.on_write();
         } else {
@@ -52,7 +52,7 @@ impl<S> ClientStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> ClientStream<S> {
-    pub(super) fn new(stream: S, activity: Arc<Activity>) -> Self {
+    pub(super) fn new(stream: S, activity: Arc<ConnectionActivity>) -> Self {
         Self {
             stream: Arc::new(Mutex::new(BufReader::with_capacity(1, stream))),
             activity,
@@ -60,15 +60,15 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
     }
 
     /// Ready once everything that the client will send has been read. Only for the task that reads the stream, whose waker it replaces.
-    pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<End> {
+    pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<StreamEnd> {
         let mut stream = self.lock();
         match Pin::new(&mut *stream).poll_fill_buf(context) {
-            Poll::Ready(Ok([])) => Poll::Ready(End::Eof),
+            Poll::Ready(Ok([])) => Poll::Ready(StreamEnd::Eof),
             // TLS without `close_notify`.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Poll::Ready(End::Eof)
+                Poll::Ready(StreamEnd::Eof)
             }
-            Poll::Ready(Err(_)) => Poll::Ready(End::Reset),
+            Poll::Ready(Err(_)) => Poll::Ready(StreamEnd::Reset),
             Poll::Ready(Ok(_)) | Poll::Pending => Poll::Pending,
         }
     }
@@ -78,14 +78,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut stream = self.lock();
         let has_read_ahead = !stream.buffer().is_empty();
-        let read = Pin::new(&mut *stream).poll_read(context, into);
-        if has_read_ahead && into.remaining() > 0 {
+        let read = Pin::new(&mut *stream).poll_read(context, buffer);
+        if has_read_ahead && buffer.remaining() > 0 {
             // Or a body would arrive byte by byte. After a failure here, the next read ends the stream.
-            let _ = Pin::new(&mut *stream).poll_read(context, into);
+            let _ = Pin::new(&mut *stream).poll_read(context, buffer);
         }
         if read.is_ready() {
             self.activity.on_read();
@@ -101,7 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut *self.lock()).poll_write(context, bytes);
-        self.note_write(written)
+        self.record_write(written)
     }
 
     fn poll_write_vectored(
@@ -110,7 +110,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut *self.lock()).poll_write_vectored(context, bytes);
-        self.note_write(written)
+        self.record_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {

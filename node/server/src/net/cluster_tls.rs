@@ -2,7 +2,7 @@
 //! its own short chain from it at start, in memory only.
 //!
 //! In: the CAs in the decrypted keyring, the node's Raft id and the cluster id. Out: rustls configurations for mutual
-//! TLS 1.3, which go on with other CAs when the keyring has others ([`NodeIdentity::renew`]).
+//! TLS 1.3, which go on with other CAs when the keyring has others ([`NodeTlsIdentity::reload_cas`]).
 //!
 //! Invariants
 //! - No private key of the cluster port is ever on disk outside the keyring.
@@ -63,23 +63,23 @@ pub(crate) struct ClusterTls {
     /// For outgoing connections; the caller sets the ALPN name.
     pub(crate) client: Arc<ClientConfig>,
     /// What both show and trust.
-    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) identity: Arc<NodeTlsIdentity>,
 }
 
 /// What a node shows to others, and by what it knows them, in every handshake from now on.
-pub(crate) struct NodeIdentity {
+pub(crate) struct NodeTlsIdentity {
     name: String,
-    current: ArcSwap<Current>,
+    current: ArcSwap<ClusterTlsMaterial>,
 }
 
-struct Current {
+struct ClusterTlsMaterial {
     /// Digest of all CAs, the one in use first.
-    digest: String,
+    ca_digest: String,
     /// Whether there is more than one.
-    is_changing: bool,
-    own: Arc<CertifiedKey>,
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
+    is_rotating: bool,
+    certified_key: Arc<CertifiedKey>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
 }
 
 /// Makes the CA of a new cluster (ECDSA P-256).
@@ -108,8 +108,8 @@ pub(crate) fn node_tls(
     alpn: &[&str],
 ) -> Result<ClusterTls, ClusterTlsError> {
     let name = node_dns_name(cluster_id, raft_id);
-    let identity = Arc::new(NodeIdentity {
-        current: ArcSwap::from_pointee(Current::new(keyring, &name)?),
+    let identity = Arc::new(NodeTlsIdentity {
+        current: ArcSwap::from_pointee(ClusterTlsMaterial::new(keyring, &name)?),
         name,
     });
     let mut server = ServerConfig::builder_with_protocol_versions(&[&TLS13])
@@ -128,7 +128,7 @@ pub(crate) fn node_tls(
     })
 }
 
-impl Current {
+impl ClusterTlsMaterial {
     fn new(keyring: &Keyring, name: &str) -> Result<Self, ClusterTlsError> {
         let (mut roots, mut digest) = (RootCertStore::empty(), Sha256::new());
         let trusted = keyring.trusted_cas();
@@ -139,31 +139,34 @@ impl Current {
         }
         let roots = Arc::new(roots);
         Ok(Self {
-            digest: hex::encode(digest.finalize()),
-            is_changing: trusted.len() > 1,
-            own: Arc::new(mint(keyring, name)?),
-            clients: WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?,
-            servers: WebPkiServerVerifier::builder(roots).build()?,
+            ca_digest: hex::encode(digest.finalize()),
+            is_rotating: trusted.len() > 1,
+            certified_key: Arc::new(generate_node_certificate(keyring, name)?),
+            client_verifier: WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?,
+            server_verifier: WebPkiServerVerifier::builder(roots).build()?,
         })
     }
 }
 
 /// A certificate for `name` and its key.
-fn mint(keyring: &Keyring, name: &str) -> Result<CertifiedKey, ClusterTlsError> {
-    let own = KeyPair::generate()?;
+fn generate_node_certificate(
+    keyring: &Keyring,
+    name: &str,
+) -> Result<CertifiedKey, ClusterTlsError> {
+    let key_pair = KeyPair::generate()?;
     let purposes = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     let ca = (keyring.ca_certificate(), keyring.ca_key());
-    let chain = vec![issue(ca, name, purposes, &own)?];
-    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(own.serialize_der()));
+    let chain = vec![issue_certificate(ca, name, purposes, &key_pair)?];
+    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key_pair.serialize_der()));
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key);
     Ok(CertifiedKey::new(chain, key.map_err(ClusterTlsError::Ca)?))
 }
 
 /// Issues a certificate for the DNS name `name`. `ca`: its certificate and its key, DER.
-pub(crate) fn issue(
+pub(crate) fn issue_certificate(
     ca: (&[u8], &[u8]),
     name: &str,
     purposes: Vec<ExtendedKeyUsagePurpose>,
@@ -180,25 +183,25 @@ pub(crate) fn issue(
     Ok(params.signed_by(subject, &issuer)?.der().clone())
 }
 
-impl NodeIdentity {
+impl NodeTlsIdentity {
     /// Goes on with the CAs of `keyring`, if they are others. Connections that are open stay so.
-    pub(crate) fn renew(&self, keyring: &Keyring) -> Result<(), ClusterTlsError> {
-        let new = Current::new(keyring, &self.name)?;
-        if new.digest != self.current.load().digest {
-            self.current.store(Arc::new(new));
+    pub(crate) fn reload_cas(&self, keyring: &Keyring) -> Result<(), ClusterTlsError> {
+        let material = ClusterTlsMaterial::new(keyring, &self.name)?;
+        if material.ca_digest != self.current.load().ca_digest {
+            self.current.store(Arc::new(material));
             tracing::info!("updated the set of trusted cluster CAs");
         }
         Ok(())
     }
 
     /// What tells one set of CAs from another, and whether it is on its way to the next.
-    pub(crate) fn cas(&self) -> (String, bool) {
+    pub(crate) fn ca_state(&self) -> (String, bool) {
         let current = self.current.load();
-        (current.digest.clone(), current.is_changing)
+        (current.ca_digest.clone(), current.is_rotating)
     }
 }
 
-impl fmt::Debug for NodeIdentity {
+impl fmt::Debug for NodeTlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeIdentity")
             .field("name", &self.name)
@@ -206,15 +209,15 @@ impl fmt::Debug for NodeIdentity {
     }
 }
 
-impl ResolvesServerCert for NodeIdentity {
+impl ResolvesServerCert for NodeTlsIdentity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.current.load().own))
+        Some(Arc::clone(&self.current.load().certified_key))
     }
 }
 
-impl ResolvesClientCert for NodeIdentity {
+impl ResolvesClientCert for NodeTlsIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.current.load().own))
+        Some(Arc::clone(&self.current.load().certified_key))
     }
 
     fn has_certs(&self) -> bool {
@@ -222,7 +225,7 @@ impl ResolvesClientCert for NodeIdentity {
     }
 }
 
-impl ClientCertVerifier for NodeIdentity {
+impl ClientCertVerifier for NodeTlsIdentity {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // Nodes have one certificate each.
         &[]
@@ -236,7 +239,7 @@ impl ClientCertVerifier for NodeIdentity {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let current = self.current.load();
         current
-            .clients
+            .client_verifier
             .verify_client_cert(end_entity, intermediates, now)
     }
 
@@ -248,7 +251,7 @@ impl ClientCertVerifier for NodeIdentity {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let current = self.current.load();
         current
-            .clients
+            .client_verifier
             .verify_tls12_signature(message, cert, signed)
     }
 
@@ -260,16 +263,19 @@ impl ClientCertVerifier for NodeIdentity {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let current = self.current.load();
         current
-            .clients
+            .client_verifier
             .verify_tls13_signature(message, cert, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current.load().clients.supported_verify_schemes()
+        self.current
+            .load()
+            .client_verifier
+            .supported_verify_schemes()
     }
 }
 
-impl ServerCertVerifier for NodeIdentity {
+impl ServerCertVerifier for NodeTlsIdentity {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -279,9 +285,13 @@ impl ServerCertVerifier for NodeIdentity {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let current = self.current.load();
-        current
-            .servers
-            .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        current.server_verifier.verify_server_cert(
+            end_entity,
+            intermediates,
+            name,
+            ocsp_response,
+            now,
+        )
     }
 
     fn verify_tls12_signature(
@@ -292,7 +302,7 @@ impl ServerCertVerifier for NodeIdentity {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let current = self.current.load();
         current
-            .servers
+            .server_verifier
             .verify_tls12_signature(message, cert, signed)
     }
 
@@ -304,12 +314,15 @@ impl ServerCertVerifier for NodeIdentity {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let current = self.current.load();
         current
-            .servers
+            .server_verifier
             .verify_tls13_signature(message, cert, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current.load().servers.supported_verify_schemes()
+        self.current
+            .load()
+            .server_verifier
+            .supported_verify_schemes()
     }
 }
 
@@ -368,20 +381,20 @@ mod tests {
         let other = node_tls(&keyring, &ID, 2, &["x/1"]).unwrap();
         assert_eq!(one.server.alpn_protocols, vec![b"x/1".to_vec()]);
         assert!(meet(&one, &other));
-        let (before, _) = one.identity.cas();
+        let (before, _) = one.identity.ca_state();
         let new = generate_ca(&ID).unwrap();
         keyring.prepare_ca(&new.certificate, &new.key);
         for still_changing in [true, true, false] {
             // One node is a step ahead of the other.
-            one.identity.renew(&keyring).unwrap();
+            one.identity.reload_cas(&keyring).unwrap();
             assert!(meet(&one, &other));
-            other.identity.renew(&keyring).unwrap();
+            other.identity.reload_cas(&keyring).unwrap();
             assert!(meet(&one, &other));
-            assert_eq!(one.identity.cas(), other.identity.cas());
-            assert_eq!(one.identity.cas().1, still_changing);
+            assert_eq!(one.identity.ca_state(), other.identity.ca_state());
+            assert_eq!(one.identity.ca_state().1, still_changing);
             keyring.advance_ca();
         }
-        assert_ne!(one.identity.cas().0, before);
+        assert_ne!(one.identity.ca_state().0, before);
         let foreign = node_tls(&super::tests::keyring(), &ID, 1, &["x/1"]).unwrap();
         assert!(!meet(&foreign, &other) && !meet(&other, &foreign));
     }

@@ -22,7 +22,7 @@ use hyper_util::{
     server::conn::auto,
 };
 use strongroom_config::HttpTimeouts;
-use strongroom_core::{Connection, Payload, Service};
+use strongroom_core::{ApiConnection, HttpResponseBody, Service};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -30,31 +30,31 @@ use tokio::{
 };
 
 use super::{
-    activity::{Activity, InFlight, Phase, Protocol},
-    client_stream::{ClientStream, End},
+    activity::{ActiveRequestGuard, ConnectionActivity, ConnectionPhase, HttpProtocol},
+    client_stream::{ClientStream, StreamEnd},
 };
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// What the connections of one listener share.
-pub(super) struct Http {
+pub(super) struct ListenerContext {
     pub(super) service: Service,
     pub(super) timeouts: HttpTimeouts,
     /// Every connection holds a receiver, on which it learns of the shutdown.
     pub(super) connections: watch::Sender<()>,
     /// Returns the number of connections above which idle ones are closed early.
-    pub(super) crowded_above: fn() -> usize,
+    pub(super) crowding_threshold: fn() -> usize,
 }
 
 /// An accepted connection.
-pub(super) struct Accepted {
-    pub(super) client: Connection,
+pub(super) struct AcceptedConnection {
+    pub(super) client: ApiConnection,
     pub(super) shutdown: watch::Receiver<()>,
 }
 
 /// Why a request or its response is cut short.
 #[derive(Debug, thiserror::Error)]
-enum Aborted {
+enum RequestAbortedError {
     #[error(transparent)]
     Body(hyper::Error),
     #[error("the client disconnected")]
@@ -66,58 +66,62 @@ enum Aborted {
 }
 
 /// Serves `stream` until either side closes it.
-pub(super) async fn serve<S>(stream: S, protocol: Protocol, accepted: Accepted, http: Arc<Http>)
-where
+pub(super) async fn serve<S>(
+    stream: S,
+    protocol: HttpProtocol,
+    accepted: AcceptedConnection,
+    http: Arc<ListenerContext>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // `Activity` and `Watch` take over both.
+    // `ConnectionActivity` and `RequestMonitor` take over both.
     builder.http1().header_read_timeout(None).half_close(true);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(Duration::from_secs(60)))
         .max_concurrent_streams(256);
-    let activity = Activity::new(protocol, http.timeouts);
+    let activity = ConnectionActivity::new(protocol, http.timeouts);
     let stream = ClientStream::new(stream, Arc::clone(&activity));
     let mut shutdown = accepted.shutdown;
-    let own = Arc::new((Arc::clone(&http), accepted.client));
-    let (watched, requests) = (stream.clone(), Arc::clone(&activity));
+    let connection_context = Arc::new((Arc::clone(&http), accepted.client));
+    let (monitored_stream, request_activity) = (stream.clone(), Arc::clone(&activity));
     let service = service_fn(move |request: Request<Incoming>| {
-        let timeouts = own.0.timeouts;
+        let timeouts = connection_context.0.timeouts;
         // These have limits of their own, and take long.
         let path = request.uri().path();
-        let is_streamed = path.contains("/sys/storage/raft/snapshot") || is_monitor(path);
+        let is_streamed = path.contains("/sys/storage/raft/snapshot") || is_log_monitor_path(path);
         let timer = |timeout: Option<Duration>| {
             let timeout = timeout.filter(|_| !is_streamed);
             timeout.map(|timeout| Box::pin(sleep(timeout)))
         };
-        let watch = Watch {
-            _in_flight: requests.begin_request(),
+        let monitor = RequestMonitor {
+            _in_flight: request_activity.begin_request(),
             // HTTP/2 cancels a request explicitly.
-            stream: (protocol == Protocol::Http1).then(|| watched.clone()),
+            stream: (protocol == HttpProtocol::Http1).then(|| monitored_stream.clone()),
             survives_eof: survives_eof(&request),
             write_timer: timer(timeouts.write),
         };
         let timer = timer(timeouts.read);
-        let request = request.map(|body| RequestBody { body, timer });
-        respond(Arc::clone(&own), request, watch)
+        let request = request.map(|body| TimedRequestBody { body, timer });
+        respond(Arc::clone(&connection_context), request, monitor)
     });
-    let serving = builder.serve_connection(TokioIo::new(stream), service);
-    let mut serving = pin!(serving.into_owned());
-    let is_crowded = || http.connections.receiver_count() > (http.crowded_above)();
+    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    let mut connection = pin!(connection.into_owned());
+    let is_crowded = || http.connections.receiver_count() > (http.crowding_threshold)();
     let mut is_closing = false;
     loop {
         tokio::select! {
             biased;
-            served = &mut serving => {
-                if let Err(error) = served {
+            result = &mut connection => {
+                if let Err(error) = result {
                     tracing::debug!(%error, "a client connection closed");
                 }
                 return;
             }
             phase = activity.timed_out(is_crowded) => {
-                if is_closing || phase != Phase::Idle {
+                if is_closing || phase != ConnectionPhase::Idle {
                     tracing::debug!(?phase, "a client connection timed out");
                     return;
                 }
@@ -126,28 +130,28 @@ where
         }
         is_closing = true;
         activity.on_closing();
-        serving.as_mut().graceful_shutdown();
+        connection.as_mut().graceful_shutdown();
     }
 }
 
 async fn respond<S: AsyncRead + Unpin>(
-    own: Arc<(Arc<Http>, Connection)>,
-    request: Request<RequestBody>,
-    mut watch: Watch<S>,
-) -> Result<Response<ResponseBody<S>>, Aborted> {
-    let (http, client) = &*own;
+    connection_context: Arc<(Arc<ListenerContext>, ApiConnection)>,
+    request: Request<TimedRequestBody>,
+    mut monitor: RequestMonitor<S>,
+) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
+    let (http, client) = &*connection_context;
     let response = tokio::select! {
         biased;
-        aborted = poll_fn(|context| watch.poll_aborted(context)) => return Err(aborted),
-        response = http.service.answer(request, client) => response,
+        aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
+        response = http.service.handle(request, client) => response,
     };
     // Requests become ready in groups, after a read index or a commit. All of a group are answered before any is sent: each
     // stage finds its code in the processor's caches, and a peer on this machine is woken less often.
     tokio::task::yield_now().await;
-    Ok(response.map(|body| ResponseBody { body, watch }))
+    Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
 }
 
-fn is_monitor(path: &str) -> bool {
+fn is_log_monitor_path(path: &str) -> bool {
     path.trim_end_matches('/').ends_with("/sys/monitor")
 }
 
@@ -158,27 +162,28 @@ fn survives_eof<B>(request: &Request<B>) -> bool {
         request.method().as_str(),
         "GET" | "HEAD" | "LIST" | "OPTIONS"
     );
-    is_read && !is_monitor(request.uri().path())
+    is_read && !is_log_monitor_path(request.uri().path())
 }
 
 /// Accompanies a request to the end of its response.
-struct Watch<S> {
-    _in_flight: InFlight,
+struct RequestMonitor<S> {
+    _in_flight: ActiveRequestGuard,
     /// `None` once there is nothing more to learn from it.
     stream: Option<ClientStream<S>>,
     survives_eof: bool,
     write_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: AsyncRead + Unpin> Watch<S> {
-    fn poll_aborted(&mut self, context: &mut Context<'_>) -> Poll<Aborted> {
-        if let Some(Poll::Ready(end)) = self.stream.as_ref().map(|it| it.poll_end(context)) {
-            if end == End::Reset || !self.survives_eof {
-                return Poll::Ready(Aborted::Disconnected);
+impl<S: AsyncRead + Unpin> RequestMonitor<S> {
+    fn poll_aborted(&mut self, context: &mut Context<'_>) -> Poll<RequestAbortedError> {
+        if let Some(Poll::Ready(end)) = self.stream.as_ref().map(|stream| stream.poll_end(context))
+        {
+            if end == StreamEnd::Reset || !self.survives_eof {
+                return Poll::Ready(RequestAbortedError::Disconnected);
             }
             self.stream = None;
         }
-        poll_timer(&mut self.write_timer, context).map(|()| Aborted::WriteTimeout)
+        poll_timer(&mut self.write_timer, context).map(|()| RequestAbortedError::WriteTimeout)
     }
 }
 
@@ -190,24 +195,25 @@ fn poll_timer(timer: &mut Option<Pin<Box<Sleep>>>, context: &mut Context<'_>) ->
 }
 
 /// Fails if it has not arrived by `http_read_timeout`.
-struct RequestBody {
+struct TimedRequestBody {
     body: Incoming,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Body for RequestBody {
+impl Body for TimedRequestBody {
     type Data = bytes::Bytes;
-    type Error = Aborted;
+    type Error = RequestAbortedError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Self::Data>, Aborted>>> {
+    ) -> Poll<Option<Result<Frame<Self::Data>, RequestAbortedError>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending => {
-                poll_timer(&mut self.timer, context).map(|()| Some(Err(Aborted::ReadTimeout)))
+            Poll::Pending => poll_timer(&mut self.timer, context)
+                .map(|()| Some(Err(RequestAbortedError::ReadTimeout))),
+            Poll::Ready(frame) => {
+                Poll::Ready(frame.map(|frame| frame.map_err(RequestAbortedError::Body)))
             }
-            Poll::Ready(frame) => Poll::Ready(frame.map(|frame| frame.map_err(Aborted::Body))),
         }
     }
 
@@ -221,12 +227,12 @@ impl Body for RequestBody {
 }
 
 /// Keeps its request in flight, and fails if that is aborted while the next part is awaited.
-struct ResponseBody<S> {
-    body: Payload,
-    watch: Watch<S>,
+struct MonitoredResponseBody<S> {
+    body: HttpResponseBody,
+    monitor: RequestMonitor<S>,
 }
 
-impl<S: AsyncRead + Unpin> Body for ResponseBody<S> {
+impl<S: AsyncRead + Unpin> Body for MonitoredResponseBody<S> {
     type Data = bytes::Bytes;
     type Error = BoxError;
 
@@ -236,7 +242,7 @@ impl<S: AsyncRead + Unpin> Body for ResponseBody<S> {
     ) -> Poll<Option<Result<Frame<Self::Data>, BoxError>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Pending => {
-                let aborted = self.watch.poll_aborted(context);
+                let aborted = self.monitor.poll_aborted(context);
                 aborted.map(|aborted| Some(Err(aborted.into())))
             }
             Poll::Ready(frame) => Poll::Ready(frame),

@@ -6,7 +6,7 @@
 //! - Requests arriving here are never forwarded again (see `forwarded_router`).
 //! - Answers and waiting are bounded.
 //! - No request waits for a former leader once another node leads: not at all for a connection to it, and for an answer in
-//!   flight no longer than [`GRACE`].
+//!   flight no longer than [`FORMER_LEADER_GRACE`].
 
 use std::{
     collections::HashMap,
@@ -29,87 +29,89 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use strongroom_base::errors::chain;
-use strongroom_core::ports::{ForwardError, Stream};
-use strongroom_raft::{PeerStream, Raft, Role};
+use strongroom_base::errors::format_chain;
+use strongroom_core::ports::{BodyStream, ForwardError};
+use strongroom_raft::{PeerStream, Raft, RaftRole};
 use tokio::sync::watch;
 
 /// ALPN name of forwarded requests; the number is the version of what is spoken inside.
 pub(crate) const ALPN: &str = "strongroom-forward/1";
 
 /// Connections to one leader: HTTP/2 multiplexes, more than one spreads the encryption over cores.
-const CONNECTIONS: usize = 2;
+const CONNECTIONS_PER_LEADER: usize = 2;
 /// A forwarded answer larger than this is an error; no API answer comes near.
-const MAX_ANSWER: usize = 64 << 20;
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Longest a request waits that has not been sent: for a leader, and for a connection to it.
-const HOLD: Duration = Duration::from_secs(15);
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// A leader that has handed over, and one that was deposed, still answers what it had been asked. One that has vanished does not.
-const GRACE: Duration = Duration::from_millis(500);
+const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 /// Longest wait for the answer to a request with a body of any length; one that stands still is cut off long before.
-const LONGEST_STREAM: Duration = Duration::from_secs(24 * 3600);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-type Sender = SendRequest<Full<Bytes>>;
+type RequestSender = SendRequest<Full<Bytes>>;
 
 /// A connection, from its first packet on.
-type Connecting = Shared<BoxFuture<'static, Result<Sender, String>>>;
+type SharedConnection = Shared<BoxFuture<'static, Result<RequestSender, String>>>;
 
 /// Sends requests to whoever leads.
 pub(crate) struct Forwarder {
     raft: Raft,
-    own_id: u64,
-    pool: Pool,
-    next: AtomicUsize,
-    metrics: Metrics,
+    local_raft_id: u64,
+    pool: ForwardConnectionPool,
+    next_slot: AtomicUsize,
+    metrics: ForwardMetrics,
 }
 
 impl Forwarder {
     pub(crate) fn new(raft: Raft) -> Self {
         Self {
-            own_id: raft.status().raft_id,
+            local_raft_id: raft.status().raft_id,
             raft,
-            pool: Pool::default(),
-            next: AtomicUsize::new(0),
-            metrics: Metrics::register(),
+            pool: ForwardConnectionPool::default(),
+            next_slot: AtomicUsize::new(0),
+            metrics: ForwardMetrics::register(),
         }
     }
 
-    /// Sends `request` to the leader, waiting for one for [`HOLD`], and for its answer until `deadline`.
+    /// Sends `request` to the leader, waiting for one for [`SEND_TIMEOUT`], and for its answer until `deadline`.
     pub(crate) async fn forward(
         &self,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
-        let _waiting = self.metrics.enter();
-        let began = Instant::now();
-        let outcome = self.until_sent(request, deadline).await;
-        self.metrics.ended(&outcome, began.elapsed());
+        let _in_flight = self.metrics.track_in_flight();
+        let started = Instant::now();
+        let outcome = self.send_with_retry(request, deadline).await;
+        self.metrics.record_outcome(&outcome, started.elapsed());
         outcome
     }
 
-    async fn until_sent(
+    async fn send_with_retry(
         &self,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
-        let mut request = http::Request::from_parts(prepare(head)?, Full::new(body));
-        let held_until = deadline.min(Instant::now() + HOLD);
+        let mut request = http::Request::from_parts(to_http2_head(head)?, Full::new(body));
+        let send_deadline = deadline.min(Instant::now() + SEND_TIMEOUT);
         loop {
-            let leader = self.wait_for_leader(held_until).await?;
-            let error = match self.send(leader, request, held_until, deadline).await {
+            let leader = self.wait_for_leader(send_deadline).await?;
+            let error = match self.send(leader, request, send_deadline, deadline).await {
                 Ok(response) => return Ok(response),
-                Err(Attempt::Unknown(why)) => return Err(ForwardError::Unknown(why)),
-                Err(Attempt::NotSent(back, why)) => {
-                    request = *back;
-                    why
+                Err(ForwardAttemptError::OutcomeUnknown(reason)) => {
+                    return Err(ForwardError::Unknown(reason));
+                }
+                Err(ForwardAttemptError::NotSent(unsent, reason)) => {
+                    request = *unsent;
+                    reason
                 }
             };
-            if Instant::now() + RETRY_PAUSE >= held_until {
+            if Instant::now() + RETRY_DELAY >= send_deadline {
                 return Err(ForwardError::NotSent(error));
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -117,34 +119,34 @@ impl Forwarder {
     /// hold up others, and is sent once. `until` bounds everything before that.
     pub(crate) async fn forward_stream(
         &self,
-        request: http::Request<Stream>,
-        until: Instant,
+        request: http::Request<BodyStream>,
+        send_deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
-        let head = prepare(head)?;
+        let head = to_http2_head(head)?;
         let mut sender = loop {
-            let leader = self.wait_for_leader(until).await?;
-            match connect(&self.raft, leader).await {
+            let leader = self.wait_for_leader(send_deadline).await?;
+            match connect_to_leader(&self.raft, leader).await {
                 Ok(sender) => break sender,
-                Err(why) if Instant::now() + RETRY_PAUSE >= until => {
-                    return Err(ForwardError::NotSent(why));
+                Err(reason) if Instant::now() + RETRY_DELAY >= send_deadline => {
+                    return Err(ForwardError::NotSent(reason));
                 }
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
-        let answer = async {
+        let exchange = async {
             let request = http::Request::from_parts(head, body);
             let response = sender.send_request(request).await;
             let (head, body) = response
-                .map_err(|error| ForwardError::Unknown(chain(&error)))?
+                .map_err(|error| ForwardError::Unknown(format_chain(&error)))?
                 .into_parts();
-            let body = Limited::new(body, MAX_ANSWER)
+            let body = Limited::new(body, MAX_RESPONSE_BYTES)
                 .collect()
                 .await
-                .map_err(|error| ForwardError::Unknown(chain(error.as_ref())))?;
+                .map_err(|error| ForwardError::Unknown(format_chain(error.as_ref())))?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
-        tokio::time::timeout(LONGEST_STREAM, answer)
+        tokio::time::timeout(STREAM_TIMEOUT, exchange)
             .await
             .unwrap_or_else(|_elapsed| {
                 Err(ForwardError::Unknown("the request timed out".to_owned()))
@@ -152,30 +154,32 @@ impl Forwarder {
     }
 
     /// Sends `request` to the member with this Raft id, and to no other.
-    pub(crate) async fn ask_member(
+    pub(crate) async fn send_to_member(
         &self,
         member: u64,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
-        let request = http::Request::from_parts(prepare(head)?, Full::new(body));
+        let request = http::Request::from_parts(to_http2_head(head)?, Full::new(body));
         let raft = self.raft.clone();
         // Beside the connections to it as the leader, which end with its leadership.
-        let connecting = self.pool.connection((member, CONNECTIONS), async move {
-            let stream = raft.dial_member(member, ALPN).await;
-            speak(stream.map_err(|error| chain(&error))?).await
-        });
-        let answer = async {
+        let connecting = self
+            .pool
+            .get_or_connect((member, CONNECTIONS_PER_LEADER), async move {
+                let stream = raft.dial_member(member, ALPN).await;
+                http2_handshake(stream.map_err(|error| format_chain(&error))?).await
+            });
+        let exchange = async {
             let mut sender = connecting.await.map_err(ForwardError::NotSent)?;
             let response = sender.send_request(request).await;
-            let response = response.map_err(|error| ForwardError::Unknown(chain(&error)))?;
+            let response = response.map_err(|error| ForwardError::Unknown(format_chain(&error)))?;
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_ANSWER).collect().await;
-            let body = body.map_err(|error| ForwardError::Unknown(chain(error.as_ref())))?;
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            let body = body.map_err(|error| ForwardError::Unknown(format_chain(error.as_ref())))?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
-        tokio::time::timeout_at(deadline.into(), answer)
+        tokio::time::timeout_at(deadline.into(), exchange)
             .await
             .unwrap_or_else(|_elapsed| {
                 Err(ForwardError::Unknown("the request timed out".to_owned()))
@@ -184,11 +188,11 @@ impl Forwarder {
 
     async fn wait_for_leader(&self, deadline: Instant) -> Result<u64, ForwardError> {
         let mut changes = self.raft.watch();
-        let mut held = false;
+        let mut has_waited = false;
         loop {
             let role = *changes.borrow_and_update();
             match role.leader {
-                Some(leader) if leader != self.own_id => return Ok(leader),
+                Some(leader) if leader != self.local_raft_id => return Ok(leader),
                 Some(_) if role.is_ready_leader => {
                     return Err(ForwardError::NotSent(
                         "this node became the leader".to_owned(),
@@ -196,16 +200,16 @@ impl Forwarder {
                 }
                 Some(_) | None => {}
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(ForwardError::NoLeader);
             }
-            if !held {
-                held = true;
+            if !has_waited {
+                has_waited = true;
                 self.metrics.held.increment(1);
             }
             // A time-out only means: look again.
-            let _ = tokio::time::timeout(left.min(RETRY_PAUSE), changes.changed()).await;
+            let _ = tokio::time::timeout(remaining.min(RETRY_DELAY), changes.changed()).await;
         }
     }
 
@@ -213,54 +217,56 @@ impl Forwarder {
         &self,
         leader: u64,
         request: http::Request<Full<Bytes>>,
-        connect_until: Instant,
+        connect_deadline: Instant,
         deadline: Instant,
-    ) -> Result<http::Response<Bytes>, Attempt> {
+    ) -> Result<http::Response<Bytes>, ForwardAttemptError> {
         let slot = (
             leader,
-            self.next.fetch_add(1, Ordering::Relaxed) % CONNECTIONS,
+            self.next_slot.fetch_add(1, Ordering::Relaxed) % CONNECTIONS_PER_LEADER,
         );
         // A leader that cannot be reached must not take the time in which the caller still learns that nothing was sent.
         let raft = self.raft.clone();
         let connecting = self
             .pool
-            .connection(slot, async move { connect(&raft, leader).await });
-        let connected = tokio::time::timeout_at(connect_until.into(), connecting).await;
+            .get_or_connect(slot, async move { connect_to_leader(&raft, leader).await });
+        let connected = tokio::time::timeout_at(connect_deadline.into(), connecting).await;
         let mut sender = match connected {
             Ok(Ok(sender)) => sender,
-            Ok(Err(why)) => return Err(Attempt::NotSent(Box::new(request), why)),
+            Ok(Err(reason)) => return Err(ForwardAttemptError::NotSent(Box::new(request), reason)),
             Err(_elapsed) => {
-                let why = "connecting to the leader timed out".to_owned();
-                return Err(Attempt::NotSent(Box::new(request), why));
+                let reason = "connecting to the leader timed out".to_owned();
+                return Err(ForwardAttemptError::NotSent(Box::new(request), reason));
             }
         };
-        let answer = async {
+        let exchange = async {
             let response = match sender.try_send_request(request).await {
                 Ok(response) => response,
                 Err(mut error) => {
-                    let back = error.take_message();
-                    let why = chain(error.error());
-                    return Err(match back {
-                        Some(request) => Attempt::NotSent(Box::new(request), why),
-                        None => Attempt::Unknown(why),
+                    let unsent = error.take_message();
+                    let reason = format_chain(error.error());
+                    return Err(match unsent {
+                        Some(request) => ForwardAttemptError::NotSent(Box::new(request), reason),
+                        None => ForwardAttemptError::OutcomeUnknown(reason),
                     });
                 }
             };
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_ANSWER)
+            let body = Limited::new(body, MAX_RESPONSE_BYTES)
                 .collect()
                 .await
-                .map_err(|error| Attempt::Unknown(chain(error.as_ref())))?;
+                .map_err(|error| {
+                    ForwardAttemptError::OutcomeUnknown(format_chain(error.as_ref()))
+                })?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
         tokio::select! {
             // A connection that broke says so itself and is replaced by the next request.
-            answer = answer => answer,
-            () = succeeded(self.raft.watch(), leader) => {
-                Err(Attempt::Unknown("leadership changed, and the previous leader does not respond".to_owned()))
+            exchange = exchange => exchange,
+            () = wait_for_successor(self.raft.watch(), leader) => {
+                Err(ForwardAttemptError::OutcomeUnknown("leadership changed, and the previous leader does not respond".to_owned()))
             }
             () = tokio::time::sleep_until(deadline.into()) => {
-                Err(Attempt::Unknown("the request timed out".to_owned()))
+                Err(ForwardAttemptError::OutcomeUnknown("the request timed out".to_owned()))
             }
         }
     }
@@ -268,23 +274,23 @@ impl Forwarder {
 
 /// The connections to leaders, by Raft id and number.
 #[derive(Default)]
-struct Pool(Mutex<HashMap<(u64, usize), Connecting>>);
+struct ForwardConnectionPool(Mutex<HashMap<(u64, usize), SharedConnection>>);
 
-impl Pool {
+impl ForwardConnectionPool {
     /// The connection in `slot`. If there is none, one attempt is made for all who ask, by `connect`: after a fail-over a
     /// thousand waiting requests need one connection, and if it fails, they all learn it then.
-    fn connection(
+    fn get_or_connect(
         &self,
         slot: (u64, usize),
-        connect: impl Future<Output = Result<Sender, String>> + Send + 'static,
-    ) -> Connecting {
+        connect: impl Future<Output = Result<RequestSender, String>> + Send + 'static,
+    ) -> SharedConnection {
         let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let usable = |existing: &&Connecting| match existing.peek() {
+        let is_usable = |existing: &&SharedConnection| match existing.peek() {
             None => true,
             Some(Ok(sender)) => !sender.is_closed(),
             Some(Err(_)) => false,
         };
-        if let Some(existing) = pool.get(&slot).filter(usable) {
+        if let Some(existing) = pool.get(&slot).filter(is_usable) {
             return existing.clone();
         }
         let connecting = connect.boxed().shared();
@@ -293,18 +299,18 @@ impl Pool {
     }
 }
 
-/// Resolves when another node has led in `leader`'s place for [`GRACE`].
-async fn succeeded(mut role: watch::Receiver<Role>, leader: u64) {
-    let another = |role: &Role| role.leader.is_some_and(|id| id != leader);
-    if role.wait_for(another).await.is_err() {
+/// Resolves when another node has led in `leader`'s place for [`FORMER_LEADER_GRACE`].
+async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: u64) {
+    let has_other_leader = |role: &RaftRole| role.leader.is_some_and(|id| id != leader);
+    if role.wait_for(has_other_leader).await.is_err() {
         // This node stops, and nobody leads any more as far as it will know.
         std::future::pending().await
     }
-    tokio::time::sleep(GRACE).await;
+    tokio::time::sleep(FORMER_LEADER_GRACE).await;
 }
 
 /// Connects to `leader`, for as long as it leads.
-async fn connect<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, String>
+async fn connect_to_leader<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, String>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
@@ -314,12 +320,12 @@ where
     let stream = raft
         .dial_leader(leader, ALPN)
         .await
-        .map_err(|error| chain(&error))?;
-    speak(stream).await
+        .map_err(|error| format_chain(&error))?;
+    http2_handshake(stream).await
 }
 
 /// HTTP/2 over a connection between nodes.
-async fn speak<B>(stream: PeerStream) -> Result<SendRequest<B>, String>
+async fn http2_handshake<B>(stream: PeerStream) -> Result<SendRequest<B>, String>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
@@ -335,7 +341,7 @@ where
         .initial_connection_window_size(16 << 20)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| chain(&error))?;
+        .map_err(|error| format_chain(&error))?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a forwarding connection closed");
@@ -345,9 +351,9 @@ where
 }
 
 /// What is counted of forwarded requests.
-struct Metrics {
-    time: Histogram,
-    answered: Counter,
+struct ForwardMetrics {
+    duration: Histogram,
+    completed: Counter,
     not_sent: Counter,
     unknown: Counter,
     /// Waited because there was no leader.
@@ -356,15 +362,15 @@ struct Metrics {
 }
 
 /// One request in flight; counted out when dropped, however that comes.
-struct InFlight<'a>(&'a Gauge);
+struct InFlightGaugeGuard<'a>(&'a Gauge);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlightGaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }
 }
 
-impl Metrics {
+impl ForwardMetrics {
     fn register() -> Self {
         describe_histogram!(
             "strongroom.forward_seconds",
@@ -384,8 +390,8 @@ impl Metrics {
         );
         let outcome = |name: &'static str| counter!("strongroom.forwards_total", "outcome" => name);
         Self {
-            time: histogram!("strongroom.forward_seconds"),
-            answered: outcome("answered"),
+            duration: histogram!("strongroom.forward_seconds"),
+            completed: outcome("answered"),
             not_sent: outcome("not_sent"),
             unknown: outcome("unknown"),
             held: counter!("strongroom.forwards_held_total"),
@@ -393,16 +399,20 @@ impl Metrics {
         }
     }
 
-    fn enter(&self) -> InFlight<'_> {
+    fn track_in_flight(&self) -> InFlightGaugeGuard<'_> {
         self.in_flight.increment(1.0);
-        InFlight(&self.in_flight)
+        InFlightGaugeGuard(&self.in_flight)
     }
 
-    fn ended(&self, outcome: &Result<http::Response<Bytes>, ForwardError>, took: Duration) {
+    fn record_outcome(
+        &self,
+        outcome: &Result<http::Response<Bytes>, ForwardError>,
+        elapsed: Duration,
+    ) {
         match outcome {
             Ok(_) => {
-                self.answered.increment(1);
-                self.time.record(took.as_secs_f64());
+                self.completed.increment(1);
+                self.duration.record(elapsed.as_secs_f64());
             }
             Err(ForwardError::NotSent(_) | ForwardError::NoLeader) => self.not_sent.increment(1),
             Err(ForwardError::Unknown(_)) => self.unknown.increment(1),
@@ -410,13 +420,13 @@ impl Metrics {
     }
 }
 
-enum Attempt {
+enum ForwardAttemptError {
     NotSent(Box<http::Request<Full<Bytes>>>, String),
-    Unknown(String),
+    OutcomeUnknown(String),
 }
 
 /// Makes the request fit for HTTP/2: absolute URI, no connection headers.
-fn prepare(mut head: http::request::Parts) -> Result<http::request::Parts, ForwardError> {
+fn to_http2_head(mut head: http::request::Parts) -> Result<http::request::Parts, ForwardError> {
     let path = head
         .uri
         .path_and_query()
@@ -449,11 +459,14 @@ mod tests {
 
     #[tokio::test]
     async fn all_who_wait_share_one_attempt_to_connect_and_learn_of_its_failure_together() {
-        let (pool, attempts) = (Pool::default(), Arc::new(AtomicU32::new(0)));
+        let (pool, attempts) = (
+            ForwardConnectionPool::default(),
+            Arc::new(AtomicU32::new(0)),
+        );
         let (fail, _) = watch::channel(false);
         let connection = || {
             let (attempts, mut fail) = (Arc::clone(&attempts), fail.subscribe());
-            pool.connection((1, 0), async move {
+            pool.get_or_connect((1, 0), async move {
                 attempts.fetch_add(1, Ordering::Relaxed);
                 let failed = fail.wait_for(|fail| *fail).await;
                 Err(format!("no answer, {}", failed.is_ok()))
@@ -471,12 +484,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_is_waited_for_until_another_node_has_led_for_a_moment() {
-        let role = |leader| Role {
+        let role = |leader| RaftRole {
             leader,
-            ..Role::default()
+            ..RaftRole::default()
         };
         let (sender, receiver) = watch::channel(role(Some(1)));
-        let mut waiting = std::pin::pin!(succeeded(receiver, 1));
+        let mut waiting = std::pin::pin!(wait_for_successor(receiver, 1));
         assert!((&mut waiting).now_or_never().is_none());
         // An election is in progress.
         sender.send_replace(role(None));
@@ -484,7 +497,7 @@ mod tests {
         sender.send_replace(role(Some(2)));
         let began = Instant::now();
         waiting.await;
-        assert!(began.elapsed() >= GRACE);
+        assert!(began.elapsed() >= FORMER_LEADER_GRACE);
     }
 
     #[test]
@@ -495,7 +508,7 @@ mod tests {
             .header("x-vault-token", "t")
             .body(Bytes::from_static(b"{}"))
             .unwrap();
-        let prepared = prepare(request.into_parts().0).unwrap();
+        let prepared = to_http2_head(request.into_parts().0).unwrap();
         assert_eq!(
             prepared.uri.path_and_query().unwrap().as_str(),
             "/v1/kv/a%20b?list=true"

@@ -4,7 +4,7 @@ use std::{convert::Infallible, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use strongroom_core::{Connection, Service};
+use strongroom_core::{ApiConnection, Service};
 use strongroom_raft::IncomingStream;
 use tokio::sync::mpsc;
 
@@ -14,23 +14,24 @@ use super::member_call;
 pub(crate) async fn serve(
     mut streams: mpsc::Receiver<IncomingStream>,
     service: Service,
-    calls: member_call::Handler,
+    call_handler: member_call::MemberCallHandler,
 ) {
     while let Some(incoming) = streams.recv().await {
-        let (service, calls) = (service.clone(), Arc::clone(&calls));
+        let (service, call_handler) = (service.clone(), Arc::clone(&call_handler));
         tokio::spawn(async move {
             let from = incoming.from;
             // The other node says with every request where it came from.
-            let connection = Connection::new(Ipv4Addr::UNSPECIFIED.into(), None);
+            let connection = ApiConnection::new(Ipv4Addr::UNSPECIFIED.into(), None);
             let service = service_fn(move |request| {
                 let (service, connection) = (service.clone(), connection.clone());
-                let call = member_call::name_of(&request).map(|name| (name, Arc::clone(&calls)));
+                let call =
+                    member_call::call_name(&request).map(|name| (name, Arc::clone(&call_handler)));
                 async move {
                     Ok::<_, Infallible>(match call {
-                        Some((name, calls)) => {
-                            member_call::respond(&calls, name, request.into_body()).await
+                        Some((name, call_handler)) => {
+                            member_call::respond(&call_handler, name, request.into_body()).await
                         }
-                        None => service.answer(request, &connection).await,
+                        None => service.handle(request, &connection).await,
                     })
                 }
             });

@@ -15,8 +15,10 @@ use rustls::{
     sign::CertifiedKey,
     version::{TLS12, TLS13},
 };
-use strongroom_config::{ClientAuth, HttpTimeouts, ListenerTls, Proxies, TlsVersion, pem};
-use strongroom_core::{Certificates, Connection, Service, places::Places};
+use strongroom_config::{
+    HttpTimeouts, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion, pem,
+};
+use strongroom_core::{ApiConnection, Certificates, Service, slots::FairSlotPool};
 use strongroom_kit::tls::ClientVerifier;
 use strongroom_raft::ReadAhead;
 use tokio::{
@@ -28,13 +30,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    activity::Protocol,
-    begun::Begun,
-    connection::{self, Accepted, Http},
+    activity::HttpProtocol,
+    connection::{self, AcceptedConnection, ListenerContext},
+    prefixed_stream::PrefixedStream,
     proxy,
 };
 
-/// Open connections per listener. See [`Places`] for who gets them.
+/// Open connections per listener. See [`FairSlotPool`] for who gets them.
 const MAX_CONNECTIONS: usize = 8192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,13 +55,14 @@ pub(crate) struct ReloadableCert {
 impl ReloadableCert {
     /// Reads the pair named by `settings`.
     pub(crate) fn load(settings: ListenerTls) -> Result<Arc<Self>, ListenTlsError> {
-        let current = ArcSwap::from_pointee(read_pair(&settings)?);
+        let current = ArcSwap::from_pointee(read_certified_key(&settings)?);
         Ok(Arc::new(Self { settings, current }))
     }
 
     /// Reads the pair again; new connections get it.
     pub(crate) fn reload(&self) -> Result<(), ListenTlsError> {
-        self.current.store(Arc::new(read_pair(&self.settings)?));
+        self.current
+            .store(Arc::new(read_certified_key(&self.settings)?));
         Ok(())
     }
 
@@ -72,12 +75,12 @@ impl ReloadableCert {
                 (TlsVersion::Tls12, TlsVersion::Tls12) => &[&TLS12],
             };
         let builder = ServerConfig::builder_with_protocol_versions(versions);
-        let verifier = |ca_file| pem::client_verifier(ca_file).map_err(ListenTlsError);
+        let verifier = |ca_file| pem::load_client_verifier(ca_file).map_err(ListenTlsError);
         let verifier = match &self.settings.client_auth {
-            ClientAuth::Off => None,
-            ClientAuth::Asked => Some(ClientVerifier::any()),
-            ClientAuth::Optional { ca_file } => Some(verifier(ca_file)?.optional()),
-            ClientAuth::Required { ca_file } => Some(verifier(ca_file)?),
+            TlsClientAuth::Off => None,
+            TlsClientAuth::Requested => Some(ClientVerifier::any()),
+            TlsClientAuth::VerifiedIfGiven { ca_file } => Some(verifier(ca_file)?.optional()),
+            TlsClientAuth::Required { ca_file } => Some(verifier(ca_file)?),
         };
         let builder = match verifier {
             Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
@@ -96,13 +99,13 @@ impl ResolvesServerCert for ReloadableCert {
     }
 }
 
-fn read_pair(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
-    pem::pair(&settings.cert_file, &settings.key_file)
+fn read_certified_key(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
+    pem::load_key_pair(&settings.cert_file, &settings.key_file)
         .map_err(|problems| ListenTlsError(problems.cert.or(problems.key).unwrap_or_default()))
 }
 
 /// A listening socket.
-pub(crate) trait Accept: Send + Sync {
+pub(crate) trait ClientListener: Send + Sync {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
     /// The next connection, and the address of its other end.
@@ -111,71 +114,77 @@ pub(crate) trait Accept: Send + Sync {
 
 /// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket becomes writable only after
 /// megabytes have drained, and a client that reads slowly looks like one that reads nothing.
-const MAX_UNSENT: u32 = 128 << 10;
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 
-impl Accept for TcpListener {
+impl ClientListener for TcpListener {
     type Stream = TcpStream;
 
     async fn next_client(&self) -> io::Result<(TcpStream, IpAddr)> {
-        let (stream, from) = self.accept().await?;
+        let (stream, peer_addr) = self.accept().await?;
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "TCP_NODELAY could not be set");
         }
-        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT) {
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
+        {
             tracing::debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
         }
-        Ok((stream, from.ip()))
+        Ok((stream, peer_addr.ip()))
     }
 }
 
 /// Serves `service` on `listener` until `stop`, then closes idle connections and lets open requests end (the caller bounds the wait).
 pub(crate) async fn serve(
-    listener: impl Accept,
+    listener: impl ClientListener,
     timeouts: HttpTimeouts,
-    proxies: Option<Proxies>,
+    proxies: Option<ProxyProtocolPolicy>,
     tls: Option<Arc<ServerConfig>>,
     service: Service,
     stop: CancellationToken,
 ) {
     let acceptor = tls.map(TlsAcceptor::from);
     let proxies = Arc::new(proxies);
-    let places = Places::new(MAX_CONNECTIONS, "connections");
-    let http = Arc::new(Http {
+    let slots = FairSlotPool::new(MAX_CONNECTIONS, "connections");
+    let http = Arc::new(ListenerContext {
         service,
         timeouts,
         connections: watch::Sender::new(()),
-        crowded_above,
+        crowding_threshold,
     });
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
             accepted = accept(&listener) => accepted,
         };
-        let Some((stream, from)) = accepted else {
+        let Some((stream, peer_ip)) = accepted else {
             continue;
         };
         let shutdown = http.connections.subscribe();
         let (acceptor, http, stop) = (acceptor.clone(), Arc::clone(&http), stop.clone());
-        let (places, proxies) = (places.clone(), Arc::clone(&proxies));
+        let (slots, proxies) = (slots.clone(), Arc::clone(&proxies));
         tokio::spawn(async move {
-            let Some((stream, client)) = identify(stream, from, &proxies, &places).await else {
+            let Some((stream, client)) = admit_connection(stream, peer_ip, &proxies, &slots).await
+            else {
                 return;
             };
-            let mut accepted = Accepted {
+            let mut accepted = AcceptedConnection {
                 client: client.clone(),
                 shutdown,
             };
             let serving = Box::pin(async move {
                 match handshake(stream, acceptor).await {
-                    Some(Either::Plain(stream)) => speak(stream, accepted, http, &stop).await,
-                    Some(Either::Tls(stream)) => {
-                        accepted.client = accepted.client.showing(shown(&stream));
-                        speak(*stream, accepted, http, &stop).await;
+                    Some(MaybeTlsStream::Plain(stream)) => {
+                        serve_http(stream, accepted, http, &stop).await
+                    }
+                    Some(MaybeTlsStream::Tls(stream)) => {
+                        accepted.client = accepted
+                            .client
+                            .with_certificates(client_certificates(&stream));
+                        serve_http(*stream, accepted, http, &stop).await;
                     }
                     None => {}
                 }
             });
-            if client.hold(serving).await.is_err() {
+            if client.run_until_evicted(serving).await.is_err() {
                 tracing::debug!("closed an unauthenticated connection to admit a new one");
             }
         });
@@ -187,83 +196,87 @@ pub(crate) async fn serve(
 
 /// Half of the connections that a listener can have. A connection that has shown a valid token is never evicted, so beyond this number
 /// idle ones must not keep their slots and descriptors for `http_idle_timeout`.
-fn crowded_above() -> usize {
+fn crowding_threshold() -> usize {
     let descriptors = getrlimit(Resource::Nofile).current;
     let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
     MAX_CONNECTIONS.min(descriptors.unwrap_or(usize::MAX)) / 2
 }
 
 /// Serves the version of HTTP that the client begins with.
-async fn speak<S>(stream: S, accepted: Accepted, http: Arc<Http>, stop: &CancellationToken)
-where
+async fn serve_http<S>(
+    stream: S,
+    accepted: AcceptedConnection,
+    http: Arc<ListenerContext>,
+    stop: &CancellationToken,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Some(stream) = first_bytes(stream, http.timeouts.read_header, stop).await else {
+    let Some(stream) = read_preface(stream, http.timeouts.read_header, stop).await else {
         return;
     };
-    let protocol = if stream.head == PREFACE {
-        Protocol::Http2
+    let protocol = if stream.prefix == HTTP2_PREFACE {
+        HttpProtocol::Http2
     } else {
-        Protocol::Http1
+        HttpProtocol::Http1
     };
     Box::pin(connection::serve(stream, protocol, accepted, http)).await;
 }
 
 /// Who connects, and a place for it; `None`: it is closed.
-async fn identify<S: AsyncRead + Unpin>(
+async fn admit_connection<S: AsyncRead + Unpin>(
     stream: S,
-    from: IpAddr,
-    proxies: &Option<Proxies>,
-    places: &Places,
-) -> Option<(Begun<S>, Connection)> {
-    let place = places.enter(from)?;
-    let named = proxy::client(stream, from, proxies.as_ref());
-    let named = place.hold(tokio::time::timeout(HANDSHAKE_TIMEOUT, named));
-    let (client, stream) = match named.await {
-        Ok(Ok(Ok(named))) => named,
+    peer_ip: IpAddr,
+    proxies: &Option<ProxyProtocolPolicy>,
+    slots: &FairSlotPool,
+) -> Option<(PrefixedStream<S>, ApiConnection)> {
+    let slot = slots.acquire(peer_ip)?;
+    let resolved = proxy::read_client_address(stream, peer_ip, proxies.as_ref());
+    let resolved = slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, resolved));
+    let (client, stream) = match resolved.await {
+        Ok(Ok(Ok(resolved))) => resolved,
         Ok(Ok(Err(error))) => {
             tracing::debug!(%error, "rejected a connection: PROXY protocol");
             return None;
         }
         Ok(Err(_)) | Err(_) => return None,
     };
-    let place = if client == from {
-        place
+    let slot = if client == peer_ip {
+        slot
     } else {
         // It was the load balancer's until now.
-        drop(place);
-        places.enter(client)?
+        drop(slot);
+        slots.acquire(client)?
     };
-    Some((stream, Connection::new(client, Some(place))))
+    Some((stream, ApiConnection::new(client, Some(slot))))
 }
 
 /// What an HTTP/2 client sends first. Source: RFC 9113, section 3.4.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The stream once it is clear which version of HTTP is spoken on it; the connection's timeouts start only then, so a client that
 /// says nothing, or stops within the preface, would hold its place for ever. A silent one is also let go at `stop`.
-async fn first_bytes<S>(
+async fn read_preface<S>(
     mut stream: S,
     head_timeout: Duration,
     stop: &CancellationToken,
-) -> Option<Begun<S>>
+) -> Option<PrefixedStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut head = Vec::with_capacity(PREFACE.len());
-    let spoke = tokio::select! {
+    let mut head = Vec::with_capacity(HTTP2_PREFACE.len());
+    let has_data = tokio::select! {
         () = stop.cancelled() => false,
         read = tokio::time::timeout(head_timeout, read_version(&mut stream, &mut head)) => {
             matches!(read, Ok(Ok(())))
         }
     };
-    spoke.then(|| Begun::new(head, stream))
+    has_data.then(|| PrefixedStream::new(head, stream))
 }
 
 /// Reads until `head` is the preface, or something else.
 async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> io::Result<()> {
-    while PREFACE.starts_with(head) && head.len() < PREFACE.len() {
-        let missing = (PREFACE.len() - head.len()) as u64;
+    while HTTP2_PREFACE.starts_with(head) && head.len() < HTTP2_PREFACE.len() {
+        let missing = (HTTP2_PREFACE.len() - head.len()) as u64;
         if stream.take(missing).read_buf(head).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -272,17 +285,20 @@ async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>)
 }
 
 /// The certificates that a client has shown.
-fn shown<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
+fn client_certificates<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    chain.iter().map(|one| one.to_vec()).collect()
+    chain
+        .iter()
+        .map(|certificate| certificate.to_vec())
+        .collect()
 }
 
-enum Either<S> {
-    Plain(Begun<S>),
-    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<Begun<S>>>>),
+enum MaybeTlsStream<S> {
+    Plain(PrefixedStream<S>),
+    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<PrefixedStream<S>>>>),
 }
 
-async fn accept<L: Accept>(listener: &L) -> Option<(L::Stream, IpAddr)> {
+async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> {
     match listener.next_client().await {
         Ok(accepted) => Some(accepted),
         Err(error) => {
@@ -294,15 +310,18 @@ async fn accept<L: Accept>(listener: &L) -> Option<(L::Stream, IpAddr)> {
     }
 }
 
-async fn handshake<S>(stream: Begun<S>, acceptor: Option<TlsAcceptor>) -> Option<Either<S>>
+async fn handshake<S>(
+    stream: PrefixedStream<S>,
+    acceptor: Option<TlsAcceptor>,
+) -> Option<MaybeTlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let Some(acceptor) = acceptor else {
-        return Some(Either::Plain(stream));
+        return Some(MaybeTlsStream::Plain(stream));
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(ReadAhead::new(stream))).await {
-        Ok(Ok(stream)) => Some(Either::Tls(Box::new(stream))),
+        Ok(Ok(stream)) => Some(MaybeTlsStream::Tls(Box::new(stream))),
         Ok(Err(error)) => {
             tracing::debug!(%error, "a client's TLS handshake failed");
             None
@@ -324,25 +343,25 @@ mod tests {
     async fn a_silent_client_is_let_go_and_a_speaking_one_loses_nothing() {
         let (soon, stop) = (Duration::from_millis(50), CancellationToken::new());
         let (silent, server) = tokio::io::duplex(64);
-        assert!(first_bytes(server, soon, &stop).await.is_none());
+        assert!(read_preface(server, soon, &stop).await.is_none());
         drop(silent);
 
         // One that stops where it could still become HTTP/2.
         for start in [&b"P"[..], b"PRI * HT"] {
             let (mut stopping, server) = tokio::io::duplex(64);
             stopping.write_all(start).await.unwrap();
-            assert!(first_bytes(server, soon, &stop).await.is_none());
+            assert!(read_preface(server, soon, &stop).await.is_none());
             drop(stopping);
         }
 
-        let longer = [PREFACE, b"and more"].concat();
-        for whole in [&b"GET"[..], b"PUT /v1/a", PREFACE, &longer] {
+        let longer = [HTTP2_PREFACE, b"and more"].concat();
+        for whole in [&b"GET"[..], b"PUT /v1/a", HTTP2_PREFACE, &longer] {
             let (mut speaking, server) = tokio::io::duplex(64);
             // In pieces: the version shows only with the last of them.
             let (first, rest) = whole.split_at(1);
             speaking.write_all(first).await.unwrap();
             let begun = tokio::spawn(async move {
-                first_bytes(server, Duration::from_secs(60), &CancellationToken::new()).await
+                read_preface(server, Duration::from_secs(60), &CancellationToken::new()).await
             });
             speaking.write_all(rest).await.unwrap();
             let mut stream = begun.await.unwrap().unwrap();
@@ -354,7 +373,7 @@ mod tests {
         let (silent, server) = tokio::io::duplex(64);
         stop.cancel();
         let long = Duration::from_secs(3600);
-        assert!(first_bytes(server, long, &stop).await.is_none());
+        assert!(read_preface(server, long, &stop).await.is_none());
         drop(silent);
     }
 

@@ -12,18 +12,18 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use serde::{Serialize, de::DeserializeOwned};
-use strongroom_base::errors::chain;
-use strongroom_core::Payload;
+use strongroom_base::errors::format_chain;
+use strongroom_core::HttpResponseBody;
 
 use super::forward::Forwarder;
 
-const PREFIX: &str = "/member/";
+const PATH_PREFIX: &str = "/member/";
 /// Largest request body, bytes.
-const MAX_REQUEST: usize = 8 << 20;
+const MAX_REQUEST_BYTES: usize = 8 << 20;
 
 /// Why a call has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CallError {
+pub(crate) enum MemberCallError {
     /// The member does not know this call.
     #[error("it runs an older version")]
     Unsupported,
@@ -33,8 +33,9 @@ pub(crate) enum CallError {
 }
 
 /// Takes the name and the JSON body of a call, and returns the JSON response.
-pub(crate) type Handler =
-    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, CallError>> + Send + Sync>;
+pub(crate) type MemberCallHandler = Arc<
+    dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, MemberCallError>> + Send + Sync,
+>;
 
 /// Calls `name` on the member with this Raft ID.
 pub(crate) async fn call<Q: Serialize, R: DeserializeOwned>(
@@ -43,55 +44,61 @@ pub(crate) async fn call<Q: Serialize, R: DeserializeOwned>(
     name: &str,
     request: &Q,
     deadline: Instant,
-) -> Result<R, CallError> {
-    let body = serde_json::to_vec(request).map_err(failed)?;
-    let request = Request::post(format!("{PREFIX}{name}")).body(Bytes::from(body));
-    let response = forwarder.ask_member(member, request.map_err(failed)?, deadline);
-    let response = response.await.map_err(failed)?;
+) -> Result<R, MemberCallError> {
+    let body = serde_json::to_vec(request).map_err(call_error)?;
+    let request = Request::post(format!("{PATH_PREFIX}{name}")).body(Bytes::from(body));
+    let response = forwarder.send_to_member(member, request.map_err(call_error)?, deadline);
+    let response = response.await.map_err(call_error)?;
     match response.status() {
-        StatusCode::OK => serde_json::from_slice(response.body()).map_err(failed),
-        StatusCode::NOT_FOUND => Err(CallError::Unsupported),
-        _ => Err(CallError::Failed(
+        StatusCode::OK => serde_json::from_slice(response.body()).map_err(call_error),
+        StatusCode::NOT_FOUND => Err(MemberCallError::Unsupported),
+        _ => Err(MemberCallError::Failed(
             String::from_utf8_lossy(response.body()).trim().to_owned(),
         )),
     }
 }
 
 /// Decodes `body`, runs `handle`, and encodes its result.
-pub(crate) async fn json<Q: DeserializeOwned, R: Serialize, F>(
+pub(crate) async fn handle_json<Q: DeserializeOwned, R: Serialize, F>(
     body: &[u8],
     handle: impl FnOnce(Q) -> F,
-) -> Result<Vec<u8>, CallError>
+) -> Result<Vec<u8>, MemberCallError>
 where
     F: Future<Output = Result<R, String>>,
 {
-    let request = serde_json::from_slice(body).map_err(failed)?;
-    let response = handle(request).await.map_err(CallError::Failed)?;
-    serde_json::to_vec(&response).map_err(failed)
+    let request = serde_json::from_slice(body).map_err(call_error)?;
+    let response = handle(request).await.map_err(MemberCallError::Failed)?;
+    serde_json::to_vec(&response).map_err(call_error)
 }
 
 /// The name of the call, if `request` is one.
-pub(super) fn name_of<B>(request: &Request<B>) -> Option<String> {
-    let name = request.uri().path().strip_prefix(PREFIX)?;
+pub(super) fn call_name<B>(request: &Request<B>) -> Option<String> {
+    let name = request.uri().path().strip_prefix(PATH_PREFIX)?;
     Some(name.to_owned())
 }
 
 /// Has `handler` respond to the call `name`.
-pub(super) async fn respond(handler: &Handler, name: String, body: Incoming) -> Response<Payload> {
-    let outcome = match Limited::new(body, MAX_REQUEST).collect().await {
+pub(super) async fn respond(
+    handler: &MemberCallHandler,
+    name: String,
+    body: Incoming,
+) -> Response<HttpResponseBody> {
+    let outcome = match Limited::new(body, MAX_REQUEST_BYTES).collect().await {
         Ok(body) => handler(name, body.to_bytes()).await,
-        Err(error) => Err(CallError::Failed(error.to_string())),
+        Err(error) => Err(MemberCallError::Failed(error.to_string())),
     };
     let (status, body) = match outcome {
         Ok(json) => (StatusCode::OK, json),
-        Err(CallError::Unsupported) => (StatusCode::NOT_FOUND, Vec::new()),
-        Err(CallError::Failed(why)) => (StatusCode::SERVICE_UNAVAILABLE, why.into_bytes()),
+        Err(MemberCallError::Unsupported) => (StatusCode::NOT_FOUND, Vec::new()),
+        Err(MemberCallError::Failed(reason)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, reason.into_bytes())
+        }
     };
-    let mut response = Response::new(Payload::Whole(Full::new(body.into())));
+    let mut response = Response::new(HttpResponseBody::Whole(Full::new(body.into())));
     *response.status_mut() = status;
     response
 }
 
-fn failed(error: impl std::error::Error + 'static) -> CallError {
-    CallError::Failed(chain(&error))
+fn call_error(error: impl std::error::Error + 'static) -> MemberCallError {
+    MemberCallError::Failed(format_chain(&error))
 }

@@ -1,7 +1,6 @@
 //! Listeners, TLS, and forwarding to the leader.
 
 mod activity;
-mod begun;
 mod client_stream;
 pub(crate) mod cluster_tls;
 mod connection;
@@ -9,5 +8,6 @@ pub(crate) mod forward;
 pub(crate) mod forwarded;
 pub(crate) mod listen;
 pub(crate) mod member_call;
+mod prefixed_stream;
 pub(crate) mod proxy;
 pub(crate) mod unix;

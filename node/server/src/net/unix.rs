@@ -13,12 +13,12 @@ use std::{
 use strongroom_config::{self as config, SocketFile};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
-use super::listen::Accept;
+use super::listen::ClientListener;
 
 const BACKLOG: u32 = 1024;
 
 /// A listening socket, whose file is removed on drop.
-pub(crate) struct Socket {
+pub(crate) struct UnixSocketListener {
     listener: UnixListener,
     _file: RemoveOnDrop,
 }
@@ -33,7 +33,7 @@ impl Drop for RemoveOnDrop {
     }
 }
 
-pub(crate) async fn bind(settings: &SocketFile) -> io::Result<Socket> {
+pub(crate) async fn bind(settings: &SocketFile) -> io::Result<UnixSocketListener> {
     let path = &settings.path;
     remove_stale(path).await?;
     let socket = UnixSocket::new_stream()?;
@@ -47,7 +47,7 @@ pub(crate) async fn bind(settings: &SocketFile) -> io::Result<Socket> {
             io::Error::other(format!("setting socket_user and socket_group: {error}"))
         })?;
     }
-    Ok(Socket {
+    Ok(UnixSocketListener {
         listener: socket.listen(BACKLOG)?,
         _file: file,
     })
@@ -68,12 +68,12 @@ async fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-impl Accept for Socket {
+impl ClientListener for UnixSocketListener {
     type Stream = UnixStream;
 
     async fn next_client(&self) -> io::Result<(UnixStream, std::net::IpAddr)> {
         let (stream, _) = self.listener.accept().await?;
-        Ok((stream, config::UnixListener::CLIENT))
+        Ok((stream, config::UnixListenerConfig::CLIENT_IP))
     }
 }
 

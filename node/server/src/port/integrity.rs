@@ -2,10 +2,14 @@
 
 use std::time::Instant;
 
-use strongroom_core::integrity::{NodeVerification, Verification};
+use strongroom_core::integrity::{ClusterIntegrityReport, NodeVerification};
 use strongroom_raft::{Raft, VerifySpeed};
 
-pub(super) async fn verify(raft: &Raft, throttle: bool, deadline: Instant) -> Verification {
+pub(super) async fn verify(
+    raft: &Raft,
+    throttle: bool,
+    deadline: Instant,
+) -> ClusterIntegrityReport {
     let speed = if throttle {
         VerifySpeed::Throttled
     } else {
@@ -20,7 +24,7 @@ pub(super) async fn verify(raft: &Raft, throttle: bool, deadline: Instant) -> Ve
         digest: member.digest.map(hex::encode),
         scrubbed_bytes: member.scrubbed_bytes,
     });
-    Verification {
+    ClusterIntegrityReport {
         healthy: result.is_healthy(),
         index: result.index,
         nodes: nodes.collect(),

@@ -1,6 +1,6 @@
 //! The node as the API sees it: its phase, the leader, and passing init and join to the lifecycle.
 
-mod gather;
+mod gauges;
 mod integrity;
 pub(crate) mod member_calls;
 mod replication;
@@ -17,18 +17,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use serde_json::{Map, Value};
-use strongroom_base::{VERSION, clock, errors::chain};
+use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_core::{
     autopilot::AutopilotConfig,
     core::Core,
-    integrity::Verification,
+    integrity::ClusterIntegrityReport,
     ports::{
-        AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
-        ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, LocalNode, Member, MetricsFormat, MonitorFormat, NewShares, NodeCluster,
-        NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle, NodeShares, NodeSnapshots,
-        PeerChange, Role, SealFailover, SealStatus, Sharing, SnapshotError, StoreError,
-        StoredBatch, Stream, UnsealError, UnsealStep, UnsealTrial, Vitals,
+        AutopilotState, BodyStream, ChallengeRequest, ClusterError, ClusterKeys, ClusterMember,
+        ForwardError, InitError, InitRequest, InitResult, JoinAnswerRequest, JoinChallenge,
+        JoinError, JoinGrant, JoinRequest, LeaderStatus, LocalNode, MetricsFormat, MonitorFormat,
+        NewShares, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
+        NodeRole, NodeShares, NodeSnapshots, NodeVitals, PeerChange, SealFailover, SealStatus,
+        ShamirConfig, SnapshotError, StoreError, StoredBatch, UnsealCheck, UnsealError, UnsealStep,
     },
     request_id::RequestId,
     restore::{RestoreOptions, SnapshotReport},
@@ -45,46 +45,46 @@ use zeroize::Zeroizing;
 use crate::{
     backup::save::Snapshot,
     cluster::join,
-    keys::{rows::Rows, trial},
+    keys::{core_rows::CoreRows, trial},
     process::{BUILD_DATE, hostname, options::cluster_uuid},
     restore,
     rotation::{
-        self, cluster_ca, feature_level, inventory, key_agreement, key_status, recovery, seal_key,
+        self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, seal_key,
     },
-    running::Running,
-    shared::{self, Order, Phase, REMOVED, Shared},
+    shared::{self, LifecycleRequest, NodePhase, REMOVED_MESSAGE, SharedNodeState},
     stop,
     tasks::autopilot,
+    unsealed_node::UnsealedNode,
 };
 
 /// [`LocalNode`] and its parts on the shared state.
-pub(crate) struct NodePort(pub(crate) Arc<Shared>);
+pub(crate) struct NodePort(pub(crate) Arc<SharedNodeState>);
 
 #[async_trait]
 impl LocalNode for NodePort {
     fn core(&self) -> Option<Arc<Core>> {
-        self.0.running().and_then(|running| running.core())
+        self.0.unsealed().and_then(|unsealed| unsealed.core())
     }
 
-    async fn core_soon(&self, until: Instant) -> Option<Arc<Core>> {
-        let mut held = false;
+    async fn core_soon(&self, deadline: Instant) -> Option<Arc<Core>> {
+        let mut has_waited = false;
         loop {
-            let changed = self.0.changed.notified();
+            let changed = self.0.core_changed.notified();
             if let Some(core) = self.core() {
                 return Some(core);
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || !self.0.core_is_coming() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() || !self.0.expects_core_soon() {
                 return None;
             }
-            if !std::mem::replace(&mut held, true) {
-                held_requests().increment(1);
+            if !std::mem::replace(&mut has_waited, true) {
+                held_requests_counter().increment(1);
             }
             tokio::select! {
                 () = changed => {}
                 () = self.0.stop.cancelled() => {}
                 // Poll as well: not all of these conditions notify `changed`.
-                () = tokio::time::sleep(left.min(LOOK)) => {}
+                () = tokio::time::sleep(remaining.min(CORE_POLL_INTERVAL)) => {}
             }
         }
     }
@@ -93,45 +93,47 @@ impl LocalNode for NodePort {
         Some(self)
     }
 
-    fn role(&self) -> Role {
-        let Some(running) = self.0.running() else {
-            return Role::NoLeader;
+    fn role(&self) -> NodeRole {
+        let Some(unsealed) = self.0.unsealed() else {
+            return NodeRole::NoLeader;
         };
         // Asked for every write: the role alone is cheap, the whole status is not.
-        let role = running.raft.role();
+        let role = unsealed.raft.role();
         if role.is_ready_leader {
-            return Role::Leader;
+            return NodeRole::Leader;
         }
         let leader = role
             .leader
-            .filter(|leader| *leader != running.cluster.raft_id);
-        match leader.and_then(|leader| running.raft.api_addr(leader)) {
+            .filter(|leader| *leader != unsealed.cluster.raft_id);
+        match leader.and_then(|leader| unsealed.raft.api_addr(leader)) {
             // As in Vault, a redirect leaves the path of `api_addr` out.
-            Some(url) => Role::Follower {
+            Some(url) => NodeRole::Follower {
                 leader_api_addr: strongroom_config::without_path(&url).to_owned(),
             },
-            None => Role::NoLeader,
+            None => NodeRole::NoLeader,
         }
     }
 
     fn seal_status(&self) -> SealStatus {
         let phase = self.0.phase.load();
         let recovery = match &**phase {
-            Phase::Starting | Phase::Uninitialized { .. } => None,
-            Phase::Joining { config, .. }
-            | Phase::Sealed { config, .. }
-            | Phase::Removed { config } => self
+            NodePhase::Starting | NodePhase::Uninitialized { .. } => None,
+            NodePhase::Joining { config, .. }
+            | NodePhase::Sealed { config, .. }
+            | NodePhase::Removed { config } => self
                 .0
                 .hsm
                 .awaits_break_glass(config)
                 .or(Some(config.recovery())),
-            Phase::Unsealed(running) => Some(running.key_store.bundle.load().config.recovery()),
+            NodePhase::Unsealed(unsealed) => {
+                Some(unsealed.key_store.bundle.load().config.recovery())
+            }
         };
-        let running = self.0.running();
+        let unsealed = self.0.unsealed();
         let sealed = self.core().is_none();
-        let open = running.as_ref().filter(|_| !sealed);
-        let (progress, nonce) = self.0.unsealing.progress();
-        let by_hand = self.0.config.seal.is_opened_by_hand();
+        let serving_node = unsealed.as_ref().filter(|_| !sealed);
+        let (progress, nonce) = self.0.unseal_attempt.progress();
+        let is_manual_unseal = self.0.config.seal.needs_unseal_keys();
         SealStatus {
             seal_type: self.0.host().seal_kind().to_owned(),
             initialized: recovery.is_some(),
@@ -142,19 +144,19 @@ impl LocalNode for NodePort {
             nonce,
             version: VERSION.to_owned(),
             build_date: BUILD_DATE.to_owned(),
-            migration: self.0.is_migrating().is_some(),
-            cluster_name: open.map(|r| r.cluster.name.clone()),
-            cluster_id: open.map(|r| cluster_uuid(&r.cluster.id)),
-            recovery_seal: !by_hand,
-            recovery_seal_type: if by_hand { "" } else { "shamir" }.to_owned(),
+            migration: self.0.migration_state().is_some(),
+            cluster_name: serving_node.map(|r| r.cluster.name.clone()),
+            cluster_id: serving_node.map(|r| cluster_uuid(&r.cluster.id)),
+            recovery_seal: !is_manual_unseal,
+            recovery_seal_type: if is_manual_unseal { "" } else { "shamir" }.to_owned(),
             storage_type: "raft".to_owned(),
-            removed_from_cluster: matches!(&**phase, Phase::Removed { .. }),
+            removed_from_cluster: matches!(&**phase, NodePhase::Removed { .. }),
             opens_without_hsm: self
                 .0
                 .config
                 .other_seals
                 .iter()
-                .any(|other| !other.disabled && other.seal.kind() != "pkcs11"),
+                .any(|other| !other.disabled && other.seal.seal_type() != "pkcs11"),
             fips_mode: strongroom_kit::fips::ENABLED,
             fips_module: strongroom_kit::fips::module(),
             warnings: self.0.warnings(&phase),
@@ -164,7 +166,7 @@ impl LocalNode for NodePort {
     fn strict_policies(&self) -> Option<bool> {
         // Unlike the active level, the recorded one does not fall when an older snapshot is restored.
         let was_finalized = || {
-            let level = self.0.running()?.raft.recorded_level();
+            let level = self.0.unsealed()?.raft.recorded_level();
             (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
         };
         self.0.config.strict_policies.or_else(was_finalized)
@@ -175,23 +177,23 @@ impl LocalNode for NodePort {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
-        match self.0.running() {
-            Some(running) => running.cluster.forwarder.forward(request, deadline).await,
+        match self.0.unsealed() {
+            Some(unsealed) => unsealed.cluster.forwarder.forward(request, deadline).await,
             None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
         }
     }
 
     async fn forward_stream(
         &self,
-        request: http::Request<Stream>,
-        until: Instant,
+        request: http::Request<BodyStream>,
+        send_deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
-        match self.0.running() {
-            Some(running) => {
-                running
+        match self.0.unsealed() {
+            Some(unsealed) => {
+                unsealed
                     .cluster
                     .forwarder
-                    .forward_stream(request, until)
+                    .forward_stream(request, send_deadline)
                     .await
             }
             None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
@@ -199,19 +201,20 @@ impl LocalNode for NodePort {
     }
 
     fn falls_behind(&self) -> bool {
-        self.0.running().is_some_and(|running| {
-            running.raft.falls_behind() || running.key_store.are_old.load(Ordering::Relaxed)
+        self.0.unsealed().is_some_and(|unsealed| {
+            unsealed.raft.is_falling_behind()
+                || unsealed.key_store.are_stale.load(Ordering::Relaxed)
         })
     }
 
     fn has_lost_seal(&self) -> bool {
-        let running = self.0.running();
-        running.is_some_and(|running| running.seal_failover.is_lost())
+        let unsealed = self.0.unsealed();
+        unsealed.is_some_and(|unsealed| unsealed.seal_failover.is_lost())
     }
 
     async fn fail_over_seal(&self, deadline: Instant) -> SealFailover {
-        match self.0.running() {
-            Some(running) => running.seal_failover.request(deadline).await,
+        match self.0.unsealed() {
+            Some(unsealed) => unsealed.seal_failover.request(deadline).await,
             None => SealFailover::OtherLeader,
         }
     }
@@ -223,13 +226,13 @@ impl LocalNode for NodePort {
 
 #[async_trait]
 impl NodeCluster for NodePort {
-    fn members(&self) -> (Vec<Member>, u64) {
-        let Some(running) = self.0.running() else {
+    fn members(&self) -> (Vec<ClusterMember>, u64) {
+        let Some(unsealed) = self.0.unsealed() else {
             return (Vec::new(), 0);
         };
-        let status = running.raft.status();
+        let status = unsealed.raft.status();
         let now = clock::now_ms();
-        let members = status.members.iter().map(|member| Member {
+        let members = status.members.iter().map(|member| ClusterMember {
             name: member.info.name.clone(),
             hostname: member.info.hostname.clone(),
             api_addr: member.info.api_addr.clone(),
@@ -248,8 +251,8 @@ impl NodeCluster for NodePort {
     }
 
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        feature_level::status(&running.raft).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        feature_level::status(&unsealed.raft).await
     }
 
     async fn raise_feature_level(
@@ -257,20 +260,20 @@ impl NodeCluster for NodePort {
         level: u32,
         deadline: Instant,
     ) -> Result<FeatureLevels, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         // In a task of its own: a client that disconnects must not end the hold on admissions early.
-        let raise = async move { feature_level::raise(&running.cluster, level, deadline).await };
+        let raise = async move { feature_level::raise(&unsealed.cluster, level, deadline).await };
         let raised = tokio::spawn(raise).await;
-        raised.map_err(|error| ClusterError::Failed(chain(&error)))?
+        raised.map_err(|error| ClusterError::Failed(format_chain(&error)))?
     }
 
     async fn verify_storage(
         &self,
         throttle: bool,
         deadline: Instant,
-    ) -> Result<Verification, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        Ok(integrity::verify(&running.raft, throttle, deadline).await)
+    ) -> Result<ClusterIntegrityReport, ClusterError> {
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        Ok(integrity::verify(&unsealed.raft, throttle, deadline).await)
     }
 
     async fn ask_member(
@@ -279,23 +282,23 @@ impl NodeCluster for NodePort {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
-        let not_sent = |why: &str| ForwardError::NotSent(why.to_owned());
-        let running = self.0.running();
-        let running = running.ok_or_else(|| not_sent("this node is sealed"))?;
-        let status = running.raft.status();
+        let not_sent = |reason: &str| ForwardError::NotSent(reason.to_owned());
+        let unsealed = self.0.unsealed();
+        let unsealed = unsealed.ok_or_else(|| not_sent("this node is sealed"))?;
+        let status = unsealed.raft.status();
         // Of two of one name, the newer one is meant.
-        let mut named = status.members.iter().rev();
-        let member = named.find(|member| member.info.name == name);
+        let mut newest_first = status.members.iter().rev();
+        let member = newest_first.find(|member| member.info.name == name);
         let member = member.ok_or_else(|| not_sent("there is no such node"))?;
-        let forwarder = &running.cluster.forwarder;
+        let forwarder = &unsealed.cluster.forwarder;
         forwarder
-            .ask_member(member.raft_id, request, deadline)
+            .send_to_member(member.raft_id, request, deadline)
             .await
     }
 
     async fn step_down(&self, to: Option<String>, deadline: Instant) -> Result<(), ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        autopilot::step_down(&running.raft, to, deadline).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        autopilot::step_down(&unsealed.raft, to, deadline).await
     }
 
     async fn change_peer(
@@ -304,61 +307,67 @@ impl NodeCluster for NodePort {
         name: &str,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        autopilot::change_peer(&running.raft, change, name, deadline).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        autopilot::change_peer(&unsealed.raft, change, name, deadline).await
     }
 
     fn autopilot(&self) -> Option<AutopilotState> {
-        let status = self.0.running()?.raft.autopilot()?;
-        Some(autopilot::state(status, clock::now_ms()))
+        let status = self.0.unsealed()?.raft.autopilot()?;
+        Some(autopilot::to_api_state(status, clock::now_ms()))
     }
 
     fn autopilot_changed(&self, config: &AutopilotConfig) {
-        if let Some(running) = self.0.running() {
-            running.raft.set_autopilot(autopilot::settings(config));
+        if let Some(unsealed) = self.0.unsealed() {
+            unsealed
+                .raft
+                .set_autopilot(autopilot::to_raft_settings(config));
         }
     }
 
-    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
-        let running = self.leading()?;
-        join::check_name(&request.server_id)?;
+    async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError> {
+        let unsealed = self.require_leader()?;
+        join::validate_node_id(&request.server_id)?;
         let (term, bundle) = (
-            running.raft.role().term,
-            running.key_store.bundle.load_full(),
+            unsealed.raft.role().term,
+            unsealed.key_store.bundle.load_full(),
         );
         // After a restore of a lower level, the log still holds commands of the recorded one.
-        let level = bundle.config.level().max(running.raft.recorded_level());
+        let level = bundle.config.level().max(unsealed.raft.recorded_level());
         let config = bundle.config.at_level(level);
-        let challenge = running
-            .gate
-            .challenge(&self.0.hsm, &config, term, &request.server_id);
+        let challenge =
+            unsealed
+                .join_gate
+                .issue_challenge(&self.0.hsm, &config, term, &request.server_id);
         challenge.await
     }
 
-    async fn join_answer(&self, request: AnswerRequest) -> Result<JoinGrant, JoinError> {
-        let running = self.leading()?;
-        join::check_name(&request.server_id)?;
-        let proved = running.gate.verify(running.raft.role().term, &request)?;
-        let _admitting = running.cluster.admissions.try_read().map_err(|_| {
+    async fn join_answer(&self, request: JoinAnswerRequest) -> Result<JoinGrant, JoinError> {
+        let unsealed = self.require_leader()?;
+        join::validate_node_id(&request.server_id)?;
+        let secret = unsealed
+            .join_gate
+            .verify(unsealed.raft.role().term, &request)?;
+        let _admission_guard = unsealed.cluster.admission_lock.try_read().map_err(|_| {
             JoinError::Unavailable(
                 "the feature level is being raised, or a snapshot is being restored; try again"
                     .to_owned(),
             )
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.
-        let check_level = || match Rows::read(&running.raft).and_then(|rows| rows.config()) {
-            Ok(config) if config.level() <= proved.feature_level() => Ok(()),
+        let check_level = || match CoreRows::read(&unsealed.raft).and_then(|rows| rows.config()) {
+            Ok(config) if config.level() <= secret.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
                 "the feature level has changed; request a new challenge".to_owned(),
             )),
-            Err(why) => Err(JoinError::Unavailable(why)),
+            Err(reason) => Err(JoinError::Unavailable(reason)),
         };
         check_level()?;
-        let bundle = running.key_store.bundle.load_full();
-        let mut grant = join::admit(&running.raft, &bundle, &running.cluster.id, &request).await?;
+        let bundle = unsealed.key_store.bundle.load_full();
+        let mut grant =
+            join::admit_learner(&unsealed.raft, &bundle, &unsealed.cluster.id, &request).await?;
         // A change of the level that had timed out may have been committed first.
         check_level()?;
-        proved.prove(&request.answer, &mut grant);
+        secret.sign_grant(&request.answer, &mut grant);
         Ok(grant)
     }
 }
@@ -366,37 +375,41 @@ impl NodeCluster for NodePort {
 #[async_trait]
 impl NodeShares for NodePort {
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::is_key(&running.key_store, shares).await
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        recovery::verify_shares(&unsealed.key_store, shares).await
     }
 
-    async fn sharing(&self) -> Result<Sharing, StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::sharing(&running.key_store).await
+    async fn sharing(&self) -> Result<ShamirConfig, StorageError> {
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        recovery::sharing(&unsealed.key_store).await
     }
 
-    fn new_shares(&self, sharing: Sharing) -> Result<NewShares, StorageError> {
+    fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError> {
         recovery::new_shares(sharing)
     }
 
     fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
-        recovery::add_up_to(shares, key)
+        recovery::shares_match_key(shares, key)
     }
 
     async fn recovery_key_rows(
         &self,
         key: &[u8],
-        sharing: Sharing,
+        sharing: ShamirConfig,
     ) -> Result<StoredBatch, StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rows(&running.key_store, key, sharing).await
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        recovery::replacement_batch(&unsealed.key_store, key, sharing).await
     }
 
     async fn nodes_with_old_unseal_keys(&self, deadline: Instant) -> Vec<String> {
-        match self.0.running() {
-            Some(running) if self.0.config.seal.is_opened_by_hand() => {
-                key_status::with_old_unseal_keys(&running.key_store, &running.serving, deadline)
-                    .await
+        match self.0.unsealed() {
+            Some(unsealed) if self.0.config.seal.needs_unseal_keys() => {
+                key_status::nodes_with_old_unseal_keys(
+                    &unsealed.key_store,
+                    &unsealed.serving,
+                    deadline,
+                )
+                .await
             }
             Some(_) | None => Vec::new(),
         }
@@ -407,8 +420,8 @@ impl NodeShares for NodePort {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rotate_root_key(&running.key_store, request, deadline).await
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        recovery::rotate_root_key(&unsealed.key_store, request, deadline).await
     }
 }
 
@@ -419,8 +432,9 @@ impl NodeKeyManagement for NodePort {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        rotation::rotate(&running.key_store, &running.serving, request, deadline).await
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        rotation::rotate_barrier_key(&unsealed.key_store, &unsealed.serving, request, deadline)
+            .await
     }
 
     async fn rotate_seal_key(
@@ -428,8 +442,8 @@ impl NodeKeyManagement for NodePort {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<Option<String>, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        seal_key::replace(&running.seal_key, request, deadline).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        seal_key::request_rotation(&unsealed.seal_key_rotation, request, deadline).await
     }
 
     async fn rotate_cluster_ca(
@@ -437,11 +451,11 @@ impl NodeKeyManagement for NodePort {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        cluster_ca::replace(
-            &running.cluster,
-            &running.key_store,
-            &running.serving,
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        cluster_ca::begin_rotation(
+            &unsealed.cluster,
+            &unsealed.key_store,
+            &unsealed.serving,
             request,
             deadline,
         )
@@ -449,8 +463,8 @@ impl NodeKeyManagement for NodePort {
     }
 
     async fn keys(&self) -> Result<ClusterKeys, StorageError> {
-        match self.0.running() {
-            Some(running) => key_status::keys(&running.seal_key).await,
+        match self.0.unsealed() {
+            Some(unsealed) => key_status::cluster_keys(&unsealed.seal_key_rotation).await,
             None => Err(StoreError::Superseded.into()),
         }
     }
@@ -460,12 +474,12 @@ impl NodeKeyManagement for NodePort {
         counts: &ValueCounts,
         deadline: Instant,
     ) -> Result<Vec<PhysicalKey>, StorageError> {
-        let running = self.0.running().ok_or(StoreError::Superseded)?;
-        inventory::physical_keys(&running.reporter, counts, deadline).await
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        inventory::physical_keys(&unsealed.key_reporter, counts, deadline).await
     }
 
     fn value_header(&self, stored: &[u8]) -> strongroom_core::ports::ValueHeader {
-        seal_report::header(stored)
+        seal_report::value_header(stored)
     }
 
     async fn seal_inventory(
@@ -476,31 +490,31 @@ impl NodeKeyManagement for NodePort {
     }
 
     async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         let confirmed =
-            rotation::discard::confirm_unreadable(&self.0.hsm, &running.cluster, key, deadline);
+            rotation::discard::confirm_unreadable(&self.0.hsm, &unsealed.cluster, key, deadline);
         confirmed.await.map_err(ClusterError::Refused)
     }
 
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        key_agreement::cancel(&running.seal_key).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        key_change::cancel(&unsealed.seal_key_rotation).await
     }
 }
 
 #[async_trait]
 impl NodeLifecycle for NodePort {
     async fn is_initialized(&self) -> Option<bool> {
-        let known = async {
+        let initialized = async {
             loop {
-                let changed = self.0.changed.notified();
+                let changed = self.0.core_changed.notified();
                 match &**self.0.phase.load() {
-                    Phase::Starting => {}
-                    Phase::Uninitialized { .. } => return false,
-                    Phase::Joining { .. }
-                    | Phase::Sealed { .. }
-                    | Phase::Unsealed(_)
-                    | Phase::Removed { .. } => {
+                    NodePhase::Starting => {}
+                    NodePhase::Uninitialized { .. } => return false,
+                    NodePhase::Joining { .. }
+                    | NodePhase::Sealed { .. }
+                    | NodePhase::Unsealed(_)
+                    | NodePhase::Removed { .. } => {
                         return true;
                     }
                 }
@@ -509,7 +523,7 @@ impl NodeLifecycle for NodePort {
         };
         tokio::select! {
             biased;
-            known = tokio::time::timeout(KNOWN_WITHIN, known) => known.ok(),
+            initialized = tokio::time::timeout(INIT_STATE_TIMEOUT, initialized) => initialized.ok(),
             () = self.0.stop.cancelled() => None,
         }
     }
@@ -519,45 +533,45 @@ impl NodeLifecycle for NodePort {
     }
 
     fn lacks_unseal_keys(&self) -> bool {
-        unseal::lacks_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
+        unseal::lacks_unseal_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
     }
 
     async fn unseal(&self, step: UnsealStep) -> Result<(), UnsealError> {
-        unseal::step(&self.0, step).await
+        unseal::handle_unseal_step(&self.0, step).await
     }
 
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError> {
-        if matches!(&**self.0.phase.load(), Phase::Removed { .. }) {
-            return Err(JoinError::BadRequest(REMOVED.to_owned()));
+        if matches!(&**self.0.phase.load(), NodePhase::Removed { .. }) {
+            return Err(JoinError::BadRequest(REMOVED_MESSAGE.to_owned()));
         }
-        if !self.0.may_be_empty() {
+        if !self.0.may_be_uninitialized() {
             // As Vault does: a node that is in a cluster says so and changes nothing.
             return Ok(true);
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0
-            .orders
-            .try_send(Order::Join { request, reply })
+            .lifecycle_requests
+            .try_send(LifecycleRequest::Join { request, reply })
             .map_err(|_| {
                 JoinError::Unavailable("an initialization or a join is in progress".to_owned())
             })?;
-        answer
+        response
             .await
             .unwrap_or_else(|_| Err(JoinError::Failed("the node is shutting down".to_owned())))
     }
 
     fn initializing(&self) -> Option<String> {
-        self.0.founding.load().as_deref().cloned()
+        self.0.init_attempt_id.load().as_deref().cloned()
     }
 
     async fn seal(&self) -> Result<(), ClusterError> {
         // Who comes second finds it done.
-        if let Some(running) = self.0.running() {
+        if let Some(unsealed) = self.0.unsealed() {
             let shared = Arc::clone(&self.0);
             // In a task of its own: a client that goes away must not stop it half way.
-            let work = tokio::spawn(async move { stop::seal(&shared, &running).await });
-            work.await
-                .map_err(|error| ClusterError::Failed(chain(&error)))?;
+            let task = tokio::spawn(async move { stop::seal(&shared, &unsealed).await });
+            task.await
+                .map_err(|error| ClusterError::Failed(format_chain(&error)))?;
         }
         Ok(())
     }
@@ -566,55 +580,61 @@ impl NodeLifecycle for NodePort {
 #[async_trait]
 impl NodeSnapshots for NodePort {
     fn backup_health(&self) -> Option<strongroom_core::backup::Health> {
-        self.0.running()?.backup.health.load().as_deref().copied()
+        self.0.unsealed()?.backup.health.load().as_deref().copied()
     }
 
     fn timeline(&self) -> Option<String> {
-        Some(hex::encode(self.0.running()?.raft.state().timeline()))
+        Some(hex::encode(self.0.unsealed()?.raft.state().timeline()))
     }
 
     fn schedule_timeline(&self) -> Option<String> {
-        let running = self.0.running()?;
-        Some(crate::backup::scheduled::timeline(&running.cluster))
+        let unsealed = self.0.unsealed()?;
+        Some(crate::backup::scheduled::timeline(&unsealed.cluster))
     }
 
-    async fn snapshot(&self) -> Result<Stream, SnapshotError> {
-        let running = self.0.running().ok_or_else(sealed)?;
-        Ok(Snapshot::take(&running.snapshots).await?.stream())
+    async fn snapshot(&self) -> Result<BodyStream, SnapshotError> {
+        let unsealed = self.0.unsealed().ok_or_else(sealed_error)?;
+        Ok(Snapshot::take(&unsealed.snapshots).await?.stream())
     }
 
     async fn restore_with(
         &self,
-        file: Stream,
+        file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError> {
         let shared = Arc::clone(&self.0);
         // In a task of its own: a client that goes away must not stop it half way.
-        let work = if options.creates_cluster {
+        let task = if options.creates_cluster {
             if !self.is_empty() {
-                return Err(SnapshotError::Unavailable(shared::HAS_CLUSTER.to_owned()));
+                return Err(SnapshotError::Unavailable(
+                    shared::ALREADY_IN_CLUSTER.to_owned(),
+                ));
             }
-            tokio::spawn(async move { shared::create_cluster(&shared, file, options).await })
+            tokio::spawn(async move {
+                shared::create_cluster_from_snapshot(&shared, file, options).await
+            })
         } else {
-            let running = shared.running().ok_or_else(sealed)?;
-            if !running.raft.role().is_ready_leader {
+            let unsealed = shared.unsealed().ok_or_else(sealed_error)?;
+            if !unsealed.raft.role().is_ready_leader {
                 return Err(SnapshotError::NotLeader);
             }
-            tokio::spawn(async move { restore::restore(&running.restores, file, options).await })
+            tokio::spawn(
+                async move { restore::restore(&unsealed.restore_context, file, options).await },
+            )
         };
-        work.await.unwrap_or(Err(SnapshotError::Unknown))
+        task.await.unwrap_or(Err(SnapshotError::Unknown))
     }
 
     fn is_empty(&self) -> bool {
         let phase = self.0.phase.load();
-        self.0.may_be_empty() || matches!(&**phase, Phase::Joining { .. })
+        self.0.may_be_uninitialized() || matches!(&**phase, NodePhase::Joining { .. })
     }
 }
 
 #[async_trait]
 impl NodeHealth for NodePort {
     fn leader_status(&self) -> LeaderStatus {
-        let status = self.0.running().map(|running| running.raft.status());
+        let status = self.0.unsealed().map(|unsealed| unsealed.raft.status());
         let leader = status.as_ref().and_then(|status| {
             let id = status.leader?;
             status.members.iter().find(|member| member.raft_id == id)
@@ -638,76 +658,77 @@ impl NodeHealth for NodePort {
         }
     }
 
-    fn vitals(&self) -> Vitals {
-        vitals::vitals(&self.0)
+    fn vitals(&self) -> NodeVitals {
+        vitals::collect_vitals(&self.0)
     }
 
     fn storage_damage(&self) -> Option<String> {
-        Some(self.0.running()?.raft.damage()?.to_string())
+        Some(self.0.unsealed()?.raft.damage()?.to_string())
     }
 
     async fn awaits_promotion(&self) -> bool {
-        match self.0.running() {
-            Some(running) => !running.readiness.check(&running.raft).await,
+        match self.0.unsealed() {
+            Some(unsealed) => !unsealed.readiness.check(&unsealed.raft).await,
             None => false,
         }
     }
 
-    fn unseal_trial(&self) -> Option<UnsealTrial> {
-        let running = self.0.running()?;
-        running.unseal_trial.load().as_deref().cloned()
+    fn unseal_trial(&self) -> Option<UnsealCheck> {
+        let unsealed = self.0.unsealed()?;
+        unsealed.unseal_trial.load().as_deref().cloned()
     }
 
     fn has_failed_seal_proof(&self) -> bool {
-        self.0.failed_proof().is_some()
+        self.0.proof_failure().is_some()
     }
 
     async fn try_unseal(&self) -> Option<String> {
-        match self.0.running() {
-            Some(running) => {
-                trial::obstacle(&self.0.hsm, &running.key_store.bundle.load_full()).await
+        match self.0.unsealed() {
+            Some(unsealed) => {
+                trial::unseal_failure_reason(&self.0.hsm, &unsealed.key_store.bundle.load_full())
+                    .await
             }
             None => Some("it is sealed".to_owned()),
         }
     }
 
     fn is_leaving(&self) -> bool {
-        self.0.leaving.load(Ordering::Relaxed)
+        self.0.shutting_down.load(Ordering::Relaxed)
     }
 
     fn has_leader(&self) -> bool {
-        let running = self.0.running();
-        running.is_none_or(|running| running.raft.has_leader())
+        let unsealed = self.0.unsealed();
+        unsealed.is_none_or(|unsealed| unsealed.raft.has_leader())
     }
 }
 
 impl NodeDiagnostics for NodePort {
     fn metrics(&self, format: MetricsFormat) -> Option<String> {
         let settings = &self.0.config.telemetry;
-        let naming = telemetry::Naming {
+        let naming = telemetry::MetricNaming {
             prefix: settings.metrics_prefix.clone(),
             host: settings.enable_hostname_label.then(hostname),
             cluster: self
                 .0
-                .running()
-                .map(|running| running.cluster.name.clone())
+                .unsealed()
+                .map(|unsealed| unsealed.cluster.name.clone())
                 .unwrap_or_default(),
         };
-        let (gauges, now) = (gather::gather(&self.0), clock::now_ms());
+        let (gauges, now) = (gauges::collect_gauges(&self.0), clock::now_ms());
         match format {
-            MetricsFormat::Json => Some(telemetry::json(&gauges, &naming, now).to_string()),
+            MetricsFormat::Json => Some(telemetry::render_json(&gauges, &naming, now).to_string()),
             MetricsFormat::Prometheus => settings
-                .prometheus
-                .then(|| telemetry::prometheus(&gauges, &naming, now)),
+                .prometheus_enabled
+                .then(|| telemetry::render_prometheus(&gauges, &naming, now)),
         }
     }
 
     fn configuration(&self) -> Map<String, Value> {
-        self.0.config.public()
+        self.0.config.sanitized()
     }
 
     fn log_levels(&self) -> Vec<(&'static str, Level)> {
-        telemetry::levels::all()
+        telemetry::levels::current_levels()
     }
 
     fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {
@@ -724,16 +745,16 @@ impl NodeDiagnostics for NodePort {
 }
 
 impl NodePort {
-    fn leading(&self) -> Result<Arc<Running>, JoinError> {
+    fn require_leader(&self) -> Result<Arc<UnsealedNode>, JoinError> {
         self.0
-            .running()
-            .filter(|running| running.raft.watch().borrow().is_ready_leader)
+            .unsealed()
+            .filter(|unsealed| unsealed.raft.watch().borrow().is_ready_leader)
             .ok_or_else(|| JoinError::Unavailable("this node is not the leader".to_owned()))
     }
 }
 
 /// Requests that waited for a core. Registered at start-up, so that the first increment shows in a rate.
-pub(crate) fn held_requests() -> &'static Counter {
+pub(crate) fn held_requests_counter() -> &'static Counter {
     static HELD: LazyLock<Counter> = LazyLock::new(|| {
         describe_counter!(
             "strongroom.requests_held_total",
@@ -745,11 +766,11 @@ pub(crate) fn held_requests() -> &'static Counter {
 }
 
 /// How long one who asks waits while the node does not know whether there is a cluster. Other nodes that ask give up after two seconds.
-const KNOWN_WITHIN: Duration = Duration::from_millis(1500);
+const INIT_STATE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Longest pause before looking again for a core.
-const LOOK: Duration = Duration::from_millis(100);
+const CORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn sealed() -> SnapshotError {
+fn sealed_error() -> SnapshotError {
     SnapshotError::Unavailable("Vault is sealed".to_owned())
 }

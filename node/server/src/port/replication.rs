@@ -17,7 +17,7 @@ use crate::replication::{
 
 impl NodePort {
     async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
-        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        let running = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         Operation::begin(&running.replication, deadline).await
     }
 }
@@ -25,7 +25,7 @@ impl NodePort {
 #[async_trait]
 impl DrReplication for NodePort {
     async fn status(&self) -> Option<DrStatus> {
-        status::current(&self.0.running()?.replication).await
+        status::current(&self.0.unsealed()?.replication).await
     }
 
     async fn enable_primary(
@@ -130,8 +130,8 @@ impl DrReplication for NodePort {
     fn is_operation_token(&self, token: &str) -> bool {
         let served = self
             .0
-            .running()
-            .and_then(|running| running.serving.served());
+            .unsealed()
+            .and_then(|running| running.serving.active_core());
         served.is_some_and(|served| operations::is_operation_token(&served, token))
     }
 }

@@ -3,38 +3,38 @@
 use std::time::Instant;
 
 use futures_util::{StreamExt as _, stream};
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
-    ports::{KeyAttributes, Outer, ReportedKey, SealInventory, StoreError, ValueHeader},
+    ports::{KeyAttributes, OuterEncryption, ReportedKey, SealInventory, StoreError, ValueHeader},
     storage::StorageError,
 };
 use strongroom_seal::{
-    config::{KeyState, SealKey},
+    config::{SealKey, SealKeyState},
     hsm::{Hsm, HsmError},
-    report::{self, Attributes},
+    report::{self, KeyObjectAttributes},
 };
 
 use crate::{
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY},
-        rows::Rows,
+        core_rows::CoreRows,
     },
-    shared::Shared,
+    shared::SharedNodeState,
 };
 
 /// Keys whose attributes are requested at once, so that a report does not fill the HSM's queue.
-const KEYS_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_KEY_QUERIES: usize = 4;
 
-pub(super) fn header(stored: &[u8]) -> ValueHeader {
+pub(super) fn value_header(stored: &[u8]) -> ValueHeader {
     let header = report::header(stored);
     ValueHeader {
         outer: match header.outer {
-            report::Outer::Unrecognized => Outer::Unrecognized,
-            report::Outer::Barrier => Outer::Barrier,
-            report::Outer::Envelope => Outer::Envelope,
-            report::Outer::EnvelopeOnly => Outer::EnvelopeOnly,
-            report::Outer::Whole => Outer::Whole,
-            report::Outer::Direct => Outer::Direct,
+            report::OutermostLayer::Unrecognized => OuterEncryption::Unrecognized,
+            report::OutermostLayer::Barrier => OuterEncryption::Barrier,
+            report::OutermostLayer::Envelope => OuterEncryption::Envelope,
+            report::OutermostLayer::EnvelopeOnly => OuterEncryption::EnvelopeOnly,
+            report::OutermostLayer::Whole => OuterEncryption::Whole,
+            report::OutermostLayer::Direct => OuterEncryption::Direct,
         },
         version: header.version,
         parts: header.parts,
@@ -42,57 +42,67 @@ pub(super) fn header(stored: &[u8]) -> ValueHeader {
 }
 
 pub(super) async fn inventory(
-    shared: &Shared,
-    attributes_until: Option<Instant>,
+    shared: &SharedNodeState,
+    attributes_deadline: Option<Instant>,
 ) -> Result<SealInventory, StorageError> {
-    let running = shared.running().ok_or(StoreError::Superseded)?;
-    let served = running.serving.served().ok_or(StoreError::Superseded)?;
-    let rows = Rows::read(&running.raft).map_err(StoreError::Fatal)?;
+    let unsealed = shared.unsealed().ok_or(StoreError::Superseded)?;
+    let active_core = unsealed
+        .serving
+        .active_core()
+        .ok_or(StoreError::Superseded)?;
+    let rows = CoreRows::read(&unsealed.raft).map_err(StoreError::Fatal)?;
     let config = rows.config().map_err(StoreError::Fatal)?;
-    let stored = |name| rows.part(name).map(header).map_err(StoreError::Fatal);
+    let stored_header = |name| {
+        rows.require(name)
+            .map(value_header)
+            .map_err(StoreError::Fatal)
+    };
     let parts = config.parts();
     let keys: Vec<_> = parts
-        .map(|part| keys_of(&shared.hsm, part, attributes_until))
+        .map(|part| report_keys(&shared.hsm, part, attributes_deadline))
         .collect();
     Ok(SealInventory {
-        keys: stream::iter(keys).buffered(KEYS_AT_ONCE).concat().await,
-        root_key: stored(ROOT_KEY)?,
-        keyring: stored(KEYRING)?,
-        recovery_key: stored(RECOVERY_KEY)?,
-        barrier_keys: served.keys.barrier.terms().len() as u64,
+        keys: stream::iter(keys)
+            .buffered(MAX_CONCURRENT_KEY_QUERIES)
+            .concat()
+            .await,
+        root_key: stored_header(ROOT_KEY)?,
+        keyring: stored_header(KEYRING)?,
+        recovery_key: stored_header(RECOVERY_KEY)?,
+        barrier_keys: active_core.keys.barrier.terms().len() as u64,
         has_break_glass_key: config.break_glass().is_some(),
     })
 }
 
 /// The key of one seal, and its HMAC key if it has one.
-async fn keys_of(hsm: &Hsm, part: &SealKey, until: Option<Instant>) -> Vec<ReportedKey> {
+async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
     let in_hsm = part.kept.is_none();
-    let asked = match until.filter(|_| in_hsm) {
-        Some(until) => tokio::time::timeout_at(until.into(), hsm.attributes(part))
+    let queried = match deadline.filter(|_| in_hsm) {
+        Some(deadline) => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))
             .await
             .unwrap_or(Err(HsmError::Timeout)),
         None => Ok(Default::default()),
     };
-    let error = asked.as_ref().err().map(|error| chain(error));
-    let (own, of_hmac_key) = asked.unwrap_or_default();
+    let error = queried.as_ref().err().map(|error| format_chain(error));
+    let (key_attributes, hmac_attributes) = queried.unwrap_or_default();
     let key = ReportedKey {
         seal: part.seal_name().to_owned(),
         seal_type: report::seal_type(part),
         label: part.label.clone(),
         id: match &part.kept {
-            Some(kept) => kept.id.clone(),
+            Some(wrapped_key) => wrapped_key.id.clone(),
             None => part.cka_id.clone(),
         },
         version: part.version,
         state: match part.state {
-            KeyState::Intent | KeyState::Prepared => "prepared",
-            KeyState::Active => "active",
-            KeyState::DecryptOnly => "decrypt-only",
+            SealKeyState::Intent | SealKeyState::Prepared => "prepared",
+            SealKeyState::Active => "active",
+            SealKeyState::DecryptOnly => "decrypt-only",
         },
         usage: ReportedKey::ENCRYPTION,
         mechanism: report::mechanism(part),
         in_hsm,
-        attributes: in_hsm.then(|| attributes(own)),
+        attributes: in_hsm.then(|| to_key_attributes(key_attributes)),
         error,
     };
     let hmac_key = part.hmac_label.clone().map(|label| ReportedKey {
@@ -100,13 +110,13 @@ async fn keys_of(hsm: &Hsm, part: &SealKey, until: Option<Instant>) -> Vec<Repor
         id: part.hmac_id.clone().unwrap_or_default(),
         usage: ReportedKey::HMAC,
         mechanism: "CKM_SHA256_HMAC",
-        attributes: Some(attributes(of_hmac_key.unwrap_or_default())),
+        attributes: Some(to_key_attributes(hmac_attributes.unwrap_or_default())),
         ..key.clone()
     });
     [key].into_iter().chain(hmac_key).collect()
 }
 
-fn attributes(reported: Attributes) -> KeyAttributes {
+fn to_key_attributes(reported: KeyObjectAttributes) -> KeyAttributes {
     KeyAttributes {
         sensitive: reported.sensitive,
         always_sensitive: reported.always_sensitive,

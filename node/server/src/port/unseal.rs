@@ -12,67 +12,71 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::{UnsealError, UnsealStep};
-use strongroom_seal::{config::SealConfig, hsm::Health, shares};
+use strongroom_seal::{config::SealConfig, hsm::SealHealth, shares};
 
 use crate::{
-    handles::Serving,
+    handles::ServingHandle,
     keys::{
-        attempt::Attempt,
         bundle::{BundleError, SealBundle},
-        snapshot_keys::Progress,
+        snapshot_keys::SnapshotUnsealProgress,
+        unseal_attempt::UnsealAttempt,
     },
     rotation::recovery,
-    running::Running,
-    shared::{Phase, REMOVED, SNAPSHOT_WAITS, STARTING, Shared},
+    shared::{
+        NodePhase, REMOVED_MESSAGE, SNAPSHOT_NEEDS_UNSEAL_KEYS, STARTING_MESSAGE, SharedNodeState,
+    },
+    unsealed_node::UnsealedNode,
 };
 
 /// How long the answer to the last share waits for the node to serve. A node that is about to join may need longer.
-const GRACE: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before looking again whether it does.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Carries out `sys/unseal`.
-pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), UnsealError> {
-    let refused = |why: &str| Err(UnsealError::Refused(why.to_owned()));
-    if let Some(outcome) = for_snapshot(shared, &step).await {
+pub(crate) async fn handle_unseal_step(
+    shared: &SharedNodeState,
+    step: UnsealStep,
+) -> Result<(), UnsealError> {
+    let reject = |reason: &str| Err(UnsealError::Refused(reason.to_owned()));
+    if let Some(outcome) = handle_snapshot_unseal_step(shared, &step).await {
         return outcome;
     }
-    let migrates = matches!(step, UnsealStep::Share { migrate: true, .. });
-    if migrates
-        && matches!(&**shared.phase.load(), Phase::Sealed { config, .. } if shared.hsm.health_for(Some(config)) != Health::Locked)
+    let is_migration = matches!(step, UnsealStep::Share { migrate: true, .. });
+    if is_migration
+        && matches!(&**shared.phase.load(), NodePhase::Sealed { config, .. } if shared.hsm.health_for(Some(config)) != SealHealth::Locked)
     {
         // It unseals itself by the seal that it has still.
-        serves(shared).await;
+        wait_until_serving(shared).await;
     }
     let config = match &**shared.phase.load() {
-        Phase::Starting => return Err(UnsealError::Unavailable(STARTING.to_owned())),
-        Phase::Uninitialized { .. } => return refused("Vault is not initialized"),
-        Phase::Removed { .. } => return refused(REMOVED),
-        Phase::Unsealed(_)
+        NodePhase::Starting => return Err(UnsealError::Unavailable(STARTING_MESSAGE.to_owned())),
+        NodePhase::Uninitialized { .. } => return reject("Vault is not initialized"),
+        NodePhase::Removed { .. } => return reject(REMOVED_MESSAGE),
+        NodePhase::Unsealed(_)
             if matches!(step, UnsealStep::Reset)
-                && shared.is_migrating().is_none()
-                && !lacks_keys(shared) =>
+                && shared.migration_state().is_none()
+                && !lacks_unseal_keys(shared) =>
         {
-            return refused("vault is unsealed");
+            return reject("vault is unsealed");
         }
-        Phase::Unsealed(running) => {
-            newest_config(running).map_err(|error| UnsealError::Unavailable(chain(&error)))?
-        }
-        Phase::Sealed { config, .. } | Phase::Joining { config, .. } => config.clone(),
+        NodePhase::Unsealed(unsealed) => newest_config(unsealed)
+            .map_err(|error| UnsealError::Unavailable(format_chain(&error)))?,
+        NodePhase::Sealed { config, .. } | NodePhase::Joining { config, .. } => config.clone(),
     };
-    if migrates {
-        let allowed = shared.seals.borrow().require_level(config.level());
-        allowed.map_err(|why| {
-            UnsealError::Refused(format!("{why} with the previous seal configured"))
+    if is_migration {
+        let allowed = shared.seals.borrow().require_feature_level(config.level());
+        allowed.map_err(|reason| {
+            UnsealError::Refused(format!("{reason} with the previous seal configured"))
         })?;
     }
-    let running = shared.running();
-    let is_locked = shared.hsm.health_for(Some(&config)) == Health::Locked;
-    if running.is_none() && !is_locked {
+    let unsealed = shared.unsealed();
+    let is_locked = shared.hsm.health_for(Some(&config)) == SealHealth::Locked;
+    if unsealed.is_none() && !is_locked {
         // It has its keys, and the status says what else it waits for.
-        if shared.config.seal.is_opened_by_hand() && !shared.hsm.moves(&config) {
+        if shared.config.seal.needs_unseal_keys() && !shared.hsm.is_migration(&config) {
             return Ok(());
         }
         return Err(UnsealError::Refused(format!(
@@ -80,36 +84,36 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
             shared.warnings(&shared.phase.load()).join("; ")
         )));
     }
-    let mut attempt = shared.unsealing.0.lock().await;
+    let mut attempt = shared.unseal_attempt.0.lock().await;
     let UnsealStep::Share { share, migrate } = step else {
-        *attempt = Attempt::default();
+        *attempt = UnsealAttempt::default();
         return Ok(());
     };
     let break_glass = shared.hsm.awaits_break_glass(&config);
     let threshold = break_glass.unwrap_or(config.recovery()).threshold;
-    let shares = match attempt.add(share, threshold) {
+    let shares = match attempt.add_share(share, threshold) {
         Some(shares) => shares,
         None => return Ok(()),
     };
-    let is_right = match running.as_ref().filter(|_| !is_locked) {
-        Some(running) => recovery::is_key(&running.key_store, &shares)
+    let is_valid = match unsealed.as_ref().filter(|_| !is_locked) {
+        Some(unsealed) => recovery::verify_shares(&unsealed.key_store, &shares)
             .await
-            .map_err(|error| UnsealError::Unavailable(chain(&error)))?,
+            .map_err(|error| UnsealError::Unavailable(format_chain(&error)))?,
         None => {
             let key = shares::combine(&shares, threshold);
             key.is_ok_and(|key| shared.hsm.unlock(&config, &key).is_ok())
         }
     };
-    if !is_right {
+    if !is_valid {
         // They may be the first of a snapshot's, whose threshold is higher.
         if matches!(shared.restorer.unseal_keys.progress(), Some((1.., _)))
             && !migrate
-            && running.is_some()
+            && unsealed.is_some()
         {
             return Ok(());
         }
         tracing::warn!("the unseal keys provided do not belong to this cluster");
-        return refused(
+        return reject(
             "invalid key: the keys provided do not reconstruct this cluster's key; at least one is wrong, and all must be provided again \
              (a node that was offline during a rekey needs the old keys once more)",
         );
@@ -122,111 +126,117 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         tracing::info!("the unseal key was provided");
     }
     // A new seal key is kept by it.
-    if shared.config.seal.is_opened_by_hand()
+    if shared.config.seal.needs_unseal_keys()
         && let Ok(key) = shares::combine(&shares, threshold)
     {
-        shared.hsm.take_shared_key(&key);
+        shared.hsm.set_unseal_key(&key);
     }
     if migrate {
-        shared.hsm.allow_move();
+        shared.hsm.allow_migration();
     }
     drop(attempt);
-    serves(shared).await;
-    if let Some(running) = shared.running().filter(|_| migrate) {
-        running.seal_key.wanted.notify_one();
+    wait_until_serving(shared).await;
+    if let Some(unsealed) = shared.unsealed().filter(|_| migrate) {
+        unsealed.seal_key_rotation.wakeup.notify_one();
         // Of several nodes, the others may not even have been restarted yet.
-        if running.raft.status().members.len() < 2 {
-            migrated(shared).await;
+        if unsealed.raft.status().members.len() < 2 {
+            wait_for_migration(shared).await;
         }
     }
     Ok(())
 }
 
 /// Takes a step with the unseal keys of a snapshot. `None`: none are awaited, or it may be meant for the cluster's current ones.
-async fn for_snapshot(shared: &Shared, step: &UnsealStep) -> Option<Result<(), UnsealError>> {
-    shared.running()?;
-    let awaited = &shared.restorer.unseal_keys;
+async fn handle_snapshot_unseal_step(
+    shared: &SharedNodeState,
+    step: &UnsealStep,
+) -> Option<Result<(), UnsealError>> {
+    shared.unsealed()?;
+    let snapshot_keys = &shared.restorer.unseal_keys;
     let progress = match step {
         UnsealStep::Share { migrate: true, .. } => return None,
-        UnsealStep::Share { share, .. } => awaited.add(&shared.hsm, share)?,
-        UnsealStep::Reset => awaited.reset()?,
+        UnsealStep::Share { share, .. } => snapshot_keys.add_share(&shared.hsm, share)?,
+        UnsealStep::Reset => snapshot_keys.reset()?,
     };
     match progress {
-        Progress::Accepted => {
+        SnapshotUnsealProgress::Accepted => {
             tracing::info!("the unseal key of a snapshot was provided");
-            *shared.unsealing.0.lock().await = Attempt::default();
+            *shared.unseal_attempt.0.lock().await = UnsealAttempt::default();
             Some(Ok(()))
         }
-        Progress::Incomplete | Progress::Invalid
-            if lacks_keys(shared) || shared.is_migrating().is_some() =>
+        SnapshotUnsealProgress::Incomplete | SnapshotUnsealProgress::Invalid
+            if lacks_unseal_keys(shared) || shared.migration_state().is_some() =>
         {
             None
         }
-        Progress::Incomplete => Some(Ok(())),
-        Progress::Invalid => Some(Err(UnsealError::Refused(
+        SnapshotUnsealProgress::Incomplete => Some(Ok(())),
+        SnapshotUnsealProgress::Invalid => Some(Err(UnsealError::Refused(
             "invalid key: the keys provided do not decrypt the snapshot; all must be provided again".to_owned(),
         ))),
     }
 }
 
 /// See [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
-pub(crate) fn lacks_keys(shared: &Shared) -> bool {
-    shared.config.seal.is_opened_by_hand()
-        && shared.running().is_some_and(|running| {
-            newest_config(&running).is_ok_and(|config| shared.hsm.lacks_shared_key(&config))
+pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
+    shared.config.seal.needs_unseal_keys()
+        && shared.unsealed().is_some_and(|unsealed| {
+            newest_config(&unsealed).is_ok_and(|config| shared.hsm.lacks_unseal_key(&config))
         })
 }
 
 /// A node that has died before it stored new keys starts by the old ones, and finds in its log those that it needs unseal keys for.
-fn newest_config(running: &Running) -> Result<SealConfig, BundleError> {
-    let known = running.key_store.bundle.load_full();
-    let stored = SealBundle::from_state(&running.raft.state())?;
+fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
+    let in_use = unsealed.key_store.bundle.load_full();
+    let stored = SealBundle::from_state(&unsealed.raft.state())?;
     Ok(match stored {
-        Some(stored) if stored.index > known.index => stored.config,
-        Some(_) | None => known.config.clone(),
+        Some(stored) if stored.index > in_use.index => stored.config,
+        Some(_) | None => in_use.config.clone(),
     })
 }
 
 /// Tells the audit devices of an `event` from before this node served, as soon as they can be known: their table is encrypted.
-pub(crate) async fn audit_start(serving: Arc<Serving>, event: &'static str) {
-    let given_ms = clock::now_ms();
+pub(crate) async fn audit_startup_event(serving: Arc<ServingHandle>, event: &'static str) {
+    let event_time_ms = clock::now_ms();
     loop {
         let Some(core) = serving.core() else {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
-        let deadline = Instant::now() + GRACE;
-        match core.audit_event(event, given_ms, deadline).await {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        match core.audit_event(event, event_time_ms, deadline).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(event, error = %chain(&error), "writing an event to the audit log failed; retrying")
+                tracing::warn!(event, error = %format_chain(&error), "writing an event to the audit log failed; retrying")
             }
         }
         tokio::time::sleep_until(deadline.into()).await;
     }
 }
 
-/// Waits until the cluster has changed its seal, or for [`GRACE`].
-async fn migrated(shared: &Shared) {
-    let until = Instant::now() + GRACE;
-    while Instant::now() < until && shared.is_migrating().is_some() && !shared.stop.is_cancelled() {
-        tokio::time::sleep(LOOK).await;
+/// Waits until the cluster has changed its seal, or for [`READY_TIMEOUT`].
+async fn wait_for_migration(shared: &SharedNodeState) {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while Instant::now() < deadline
+        && shared.migration_state().is_some()
+        && !shared.stop.is_cancelled()
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until the node serves, or for [`GRACE`].
-async fn serves(shared: &Shared) {
-    let until = Instant::now() + GRACE;
-    let is_served = || match &**shared.phase.load() {
-        Phase::Unsealed(running) => running.core().is_some(),
+/// Waits until the node serves, or for [`READY_TIMEOUT`].
+async fn wait_until_serving(shared: &SharedNodeState) {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    let is_serving = || match &**shared.phase.load() {
+        NodePhase::Unsealed(unsealed) => unsealed.core().is_some(),
         // It is for the operators to go on.
-        Phase::Joining { why, .. } => why == SNAPSHOT_WAITS,
-        Phase::Starting
-        | Phase::Uninitialized { .. }
-        | Phase::Sealed { .. }
-        | Phase::Removed { .. } => false,
+        NodePhase::Joining { reason, .. } => reason == SNAPSHOT_NEEDS_UNSEAL_KEYS,
+        NodePhase::Starting
+        | NodePhase::Uninitialized { .. }
+        | NodePhase::Sealed { .. }
+        | NodePhase::Removed { .. } => false,
     };
-    while Instant::now() < until && !is_served() && !shared.stop.is_cancelled() {
-        tokio::time::sleep(LOOK).await;
+    while Instant::now() < deadline && !is_serving() && !shared.stop.is_cancelled() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -28,7 +28,7 @@ pub fn sync_dir(dir: &Path) -> std::io::Result<()> {
 }
 
 /// The content of `dir/name`, `None` if there is no such file.
-pub(crate) fn read_if_there(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_if_exists(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
     match std::fs::read(dir.join(name)) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),

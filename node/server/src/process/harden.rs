@@ -20,7 +20,7 @@ pub enum HardenError {
 }
 
 /// Connections and database files need more descriptors than the 1,024 that most systems start with.
-fn raise_open_files() {
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -33,14 +33,14 @@ fn raise_open_files() {
 
 /// Turns core dumps off and, if asked, locks all present and future memory.
 pub fn harden(lock_memory: bool) -> Result<(), HardenError> {
-    let none = Rlimit {
+    let zero_limit = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
-    setrlimit(Resource::Core, none).map_err(|e| HardenError::CoreDumps(e.into()))?;
+    setrlimit(Resource::Core, zero_limit).map_err(|e| HardenError::CoreDumps(e.into()))?;
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .map_err(|e| HardenError::CoreDumps(e.into()))?;
-    raise_open_files();
+    raise_open_file_limit();
     if lock_memory {
         // ONFAULT: only pages that are used are locked, so reserved thread stacks cost nothing.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;

@@ -3,9 +3,9 @@
 //! Invariant: it sees the PIN and keys, so it is hardened like the node before it reads anything.
 
 use rustix::process::{Signal, set_parent_process_death_signal};
-use strongroom_base::{environment::parse_bool, errors::chain};
-use strongroom_config::{Config, LogFormat, LogLevel};
-use strongroom_seal::hsm::helper::{self, Helper};
+use strongroom_base::{environment::parse_bool, errors::format_chain};
+use strongroom_config::{LogFormat, LogLevel, ServerConfig};
+use strongroom_seal::hsm::helper::{self, HsmHelperConfig};
 
 use super::harden::harden;
 
@@ -13,11 +13,11 @@ use super::harden::harden;
 pub const COMMAND: &str = "hsm-helper";
 
 /// Bytes beyond which a helper is replaced, where no setting says it.
-pub(crate) const DEFAULT_MEMORY: u64 = 512 << 20;
+pub(crate) const DEFAULT_MAX_MEMORY_BYTES: u64 = 512 << 20;
 
 /// How the node of `config` starts a helper.
-pub(crate) fn command(config: &Config, max_memory: u64) -> Helper {
-    Helper {
+pub(crate) fn command(config: &ServerConfig, max_memory: u64) -> HsmHelperConfig {
+    HsmHelperConfig {
         // The program that runs, even if an upgrade has replaced its file.
         program: "/proc/self/exe".into(),
         arguments: vec![
@@ -31,12 +31,12 @@ pub(crate) fn command(config: &Config, max_memory: u64) -> Helper {
 }
 
 /// Runs a helper with the `arguments` after [`COMMAND`]; the exit code.
-pub fn main(arguments: &[String], start_log: fn(LogLevel, LogFormat)) -> u8 {
+pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
     let Some((level, format, lock_memory)) = parse(arguments) else {
         eprintln!("{COMMAND} is started by the server and cannot be run directly");
         return 1;
     };
-    start_log(level, format);
+    init_logging(level, format);
     // When memory runs out, the kernel should take the helper. First: a hardened process may not write there.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::info!(%error, "the HSM helper process could not raise its OOM score");
@@ -44,7 +44,10 @@ pub fn main(arguments: &[String], start_log: fn(LogLevel, LogFormat)) -> u8 {
     match serve(lock_memory) {
         Ok(()) => 0,
         Err(error) => {
-            tracing::error!(error = chain(&*error), "the HSM helper process failed");
+            tracing::error!(
+                error = format_chain(&*error),
+                "the HSM helper process failed"
+            );
             1
         }
     }

@@ -23,34 +23,34 @@ use thread_priority::{
     thread_native_id, thread_schedule_policy,
 };
 
-use super::scheduling::keeping;
+use super::scheduling::priority_for_nice;
 
 /// Added to the nice value: against one busy thread of the server, a pool thread gets a quarter of a processor.
-const NICER: i32 = 5;
+const NICE_INCREMENT: i32 = 5;
 const MAX_NICE: i32 = 19;
 /// A runnable thread that gains no clock tick (10 ms) of CPU time in this period is starved.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls for which a starved thread stays out of `SCHED_IDLE`.
-const RELIEF: u32 = 20;
+const RELIEF_POLLS: u32 = 20;
 
 /// Starts the watchdog, which inherits its priority from the first thread that uses this.
-static WATCHDOG: LazyLock<io::Result<mpsc::Sender<Watched>>> = LazyLock::new(|| {
+static WATCHDOG: LazyLock<io::Result<mpsc::Sender<WatchedThread>>> = LazyLock::new(|| {
     let (sender, threads) = mpsc::channel();
     let thread = std::thread::Builder::new().name("cpu-watchdog".to_owned());
-    thread.spawn(move || watch(&threads)).map(|_| sender)
+    thread.spawn(move || run_watchdog(&threads)).map(|_| sender)
 });
 
 /// Lowers the priority of the calling thread, which must never end.
-pub(crate) fn lower() {
-    if let Err(reason) = try_lower() {
+pub(crate) fn lower_thread_priority() {
+    if let Err(reason) = try_lower_thread_priority() {
         static LOGGED: std::sync::Once = std::sync::Once::new();
         LOGGED.call_once(|| tracing::info!(%reason, "the CPU pool does not use SCHED_IDLE"));
     }
 }
 
-fn try_lower() -> io::Result<()> {
+fn try_lower_thread_priority() -> io::Result<()> {
     let watchdog = WATCHDOG.as_ref();
-    let nice = (getpriority_process(None)? + NICER).min(MAX_NICE);
+    let nice = (getpriority_process(None)? + NICE_INCREMENT).min(MAX_NICE);
     // Leaving `SCHED_IDLE` needs the same permission as this step back.
     setpriority_process(None, (nice + 1).min(MAX_NICE))?;
     if nice == MAX_NICE || setpriority_process(None, nice).is_err() {
@@ -61,52 +61,56 @@ fn try_lower() -> io::Result<()> {
     let Ok(policy @ ThreadSchedulePolicy::Normal(Batch | Other)) = thread_schedule_policy() else {
         return Err(io::Error::other("another scheduling policy is set"));
     };
-    let thread = Watched {
+    let thread = WatchedThread {
         id: thread_native_id(),
         policy,
         stat: File::open("/proc/thread-self/stat")?,
-        progress: Progress::default(),
+        starvation: StarvationTracker::default(),
     };
     let watchdog = watchdog.map_err(|error| io::Error::other(error.to_string()))?;
     let sent = watchdog.send(thread);
     sent.map_err(|_| io::Error::other("the watchdog has ended"))
 }
 
-struct Watched {
+struct WatchedThread {
     id: ThreadId,
     /// Its policy outside `SCHED_IDLE`.
     policy: ThreadSchedulePolicy,
     stat: File,
-    progress: Progress,
+    starvation: StarvationTracker,
 }
 
-fn watch(new: &mpsc::Receiver<Watched>) {
+fn run_watchdog(new_threads: &mpsc::Receiver<WatchedThread>) {
     // The crate sets the policy of the given thread, and then the nice value of the calling one. Its result does not tell which step
     // failed, so nothing depends on it: a thread that could not enter `SCHED_IDLE` just stays as it is.
-    let Ok(own) = keeping(getpriority_process(None).unwrap_or_default()) else {
+    let Ok(watchdog_priority) = priority_for_nice(getpriority_process(None).unwrap_or_default())
+    else {
         return;
     };
-    let set = |thread: &Watched, is_idle: bool| {
+    let set_policy = |thread: &WatchedThread, is_idle: bool| {
         let (priority, policy) = if is_idle {
             (ThreadPriority::Min, ThreadSchedulePolicy::Normal(Idle))
         } else {
-            (own, thread.policy)
+            (watchdog_priority, thread.policy)
         };
         let _ = set_thread_priority_and_policy(thread.id, priority, policy);
     };
     // No polling before there is a thread.
-    let mut threads: Vec<Watched> = new.recv().into_iter().collect();
-    threads.iter().for_each(|thread| set(thread, true));
+    let mut threads: Vec<WatchedThread> = new_threads.recv().into_iter().collect();
+    threads.iter().for_each(|thread| set_policy(thread, true));
     loop {
-        match new.recv_timeout(POLL) {
+        match new_threads.recv_timeout(POLL_INTERVAL) {
             Ok(thread) => {
-                set(&thread, true);
+                set_policy(&thread, true);
                 threads.push(thread);
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 for thread in &mut threads {
-                    if let Some(is_idle) = thread.progress.observe(Sample::read(&thread.stat)) {
-                        set(thread, is_idle);
+                    if let Some(is_idle) = thread
+                        .starvation
+                        .observe(ThreadCpuSample::read(&thread.stat))
+                    {
+                        set_policy(thread, is_idle);
                     }
                 }
             }
@@ -116,13 +120,13 @@ fn watch(new: &mpsc::Receiver<Watched>) {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Sample {
+struct ThreadCpuSample {
     is_runnable: bool,
     /// CPU time in clock ticks.
     ticks: u64,
 }
 
-impl Sample {
+impl ThreadCpuSample {
     fn read(stat: &File) -> Option<Self> {
         let mut line = [0; 512];
         let len = stat.read_at(&mut line, 0).ok()?;
@@ -140,23 +144,24 @@ impl Sample {
 }
 
 #[derive(Default)]
-struct Progress {
-    last: Sample,
+struct StarvationTracker {
+    last_sample: ThreadCpuSample,
     /// Polls until the thread returns to `SCHED_IDLE`; 0 while it is there.
-    relief: u32,
+    relief_polls_left: u32,
 }
 
-impl Progress {
+impl StarvationTracker {
     /// Whether the thread should enter (`true`) or leave `SCHED_IDLE`, if either. One that cannot be sampled counts as starved.
-    fn observe(&mut self, sample: Option<Sample>) -> Option<bool> {
-        let is_starved = sample.is_none_or(|now| now.is_runnable && now == self.last);
-        self.last = sample.unwrap_or_default();
+    fn observe(&mut self, sample: Option<ThreadCpuSample>) -> Option<bool> {
+        let is_starved =
+            sample.is_none_or(|current| current.is_runnable && current == self.last_sample);
+        self.last_sample = sample.unwrap_or_default();
         if is_starved {
-            self.relief = RELIEF;
+            self.relief_polls_left = RELIEF_POLLS;
             return Some(false);
         }
-        self.relief = self.relief.checked_sub(1)?;
-        (self.relief == 0).then_some(true)
+        self.relief_polls_left = self.relief_polls_left.checked_sub(1)?;
+        (self.relief_polls_left == 0).then_some(true)
     }
 }
 
@@ -166,14 +171,14 @@ mod tests {
 
     #[test]
     fn only_a_starved_thread_leaves_sched_idle_and_it_returns() {
-        let mut progress = Progress::default();
+        let mut progress = StarvationTracker::default();
         let mut observe =
-            |is_runnable, ticks| progress.observe(Some(Sample { is_runnable, ticks }));
+            |is_runnable, ticks| progress.observe(Some(ThreadCpuSample { is_runnable, ticks }));
         for (is_runnable, ticks) in [(false, 0), (false, 0), (true, 0), (true, 9), (true, 10)] {
             assert_eq!(observe(is_runnable, ticks), None);
         }
         assert_eq!(observe(true, 10), Some(false));
-        assert!((1..RELIEF).all(|_| observe(false, 11).is_none()));
+        assert!((1..RELIEF_POLLS).all(|_| observe(false, 11).is_none()));
         assert_eq!(observe(false, 11), Some(true));
         assert_eq!(observe(false, 11), None);
         assert_eq!(progress.observe(None), Some(false));
@@ -183,13 +188,13 @@ mod tests {
     fn a_sample_has_the_state_and_the_cpu_time() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "7 (a) S b) S 1 7 7 0 -1 64 90 0 3 0 20 3 500 600\n").unwrap();
-        let sleeping = Sample {
+        let sleeping = ThreadCpuSample {
             is_runnable: false,
             ticks: 23,
         };
-        assert_eq!(Sample::read(file.as_file()), Some(sleeping));
+        assert_eq!(ThreadCpuSample::read(file.as_file()), Some(sleeping));
         let own = File::open("/proc/thread-self/stat").unwrap();
-        assert!(Sample::read(&own).unwrap().is_runnable);
+        assert!(ThreadCpuSample::read(&own).unwrap().is_runnable);
     }
 
     #[test]
@@ -197,13 +202,13 @@ mod tests {
         let before = getpriority_process(None).unwrap();
         let (sender, lowered) = mpsc::channel();
         std::thread::spawn(move || {
-            lower();
+            lower_thread_priority();
             sender.send(getpriority_process(None).unwrap()).unwrap();
             loop {
                 std::thread::park();
             }
         });
-        assert!(lowered.recv().unwrap() >= (before + NICER).min(MAX_NICE));
+        assert!(lowered.recv().unwrap() >= (before + NICE_INCREMENT).min(MAX_NICE));
         assert_eq!(getpriority_process(None).unwrap(), before);
     }
 }

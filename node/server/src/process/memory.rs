@@ -3,20 +3,22 @@
 use std::path::Path;
 
 /// Vault's `cache_size` counts entries; one counts as so many bytes, which makes Vault's default 64 MiB.
-const ENTRY: u64 = 512;
+const BYTES_PER_ENTRY: u64 = 512;
 /// Without a `cache_size` the cache gets one part in so many of the memory.
-const SHARE: u64 = 20;
+const MEMORY_DIVISOR: u64 = 20;
 
 /// Bytes for the cache: by the configured number of `entries`, else a share of the machine's memory or of the cgroup's limit.
 pub(crate) fn cache_bytes(entries: Option<u64>) -> u64 {
     if let Some(entries) = entries {
-        return entries.saturating_mul(ENTRY);
+        return entries.saturating_mul(BYTES_PER_ENTRY);
     }
-    let machine = rustix::system::sysinfo();
-    let machine = machine.totalram.saturating_mul(machine.mem_unit.into());
+    let total_memory = rustix::system::sysinfo();
+    let total_memory = total_memory
+        .totalram
+        .saturating_mul(total_memory.mem_unit.into());
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok();
     let limit = groups.and_then(|groups| cgroup_limit(Path::new("/sys/fs/cgroup"), &groups));
-    limit.map_or(machine, |limit| limit.min(machine)) / SHARE
+    limit.map_or(total_memory, |limit| limit.min(total_memory)) / MEMORY_DIVISOR
 }
 
 /// The lowest memory limit of the process's `groups` and those above them. Source: cgroups(7), versions 1 and 2.

@@ -16,8 +16,8 @@ use std::time::Duration;
 pub(crate) const BUILD_DATE: &str = "2026-11-23T00:00:00Z";
 
 /// `pause` ± 25 %, so that nodes started together do not act in step.
-pub(crate) fn jittered(pause: Duration) -> Duration {
-    pause.mul_f64(rand::random_range(0.75..1.25))
+pub(crate) fn jittered(delay: Duration) -> Duration {
+    delay.mul_f64(rand::random_range(0.75..1.25))
 }
 
 /// This machine's name, empty if it has none that can be printed.

@@ -1,67 +1,69 @@
 //! Converts the configuration into the options of the other crates.
 
 use strongroom_base::VERSION;
-use strongroom_config::{Config, Listener};
-use strongroom_core::{HttpSettings, Limits, core::ClusterIdentity};
-use strongroom_raft::{Identity, Options, Pace, PeerInfo};
+use strongroom_config::{ListenerConfig, ServerConfig};
+use strongroom_core::{HttpSettings, RequestLimits, core::ClusterIdentity};
+use strongroom_raft::{AutopilotIntervals, PeerInfo, RaftIdentity, RaftOptions};
 
 use super::hostname;
 
 /// Bodies are bounded even where the configuration lifts the limit.
-pub(crate) const LARGEST_BODY: usize = 1 << 30;
+pub(crate) const MAX_BODY_BYTES: usize = 1 << 30;
 /// Limits of one client listener.
 pub(crate) fn listener_settings(
-    config: &Config,
-    listener: &Listener,
-    limits: &Limits,
+    config: &ServerConfig,
+    listener: &ListenerConfig,
+    limits: &RequestLimits,
 ) -> HttpSettings {
     HttpSettings {
         has_console: config.ui,
-        max_request_size: listener.max_request_size.unwrap_or(LARGEST_BODY),
+        max_request_size: listener.max_request_size.unwrap_or(MAX_BODY_BYTES),
         json: listener.json_limits,
         max_request_duration: listener.max_request_duration,
-        metrics: listener.metrics,
+        metrics: listener.metrics_access,
         hides_replication_status: listener.hides_replication_status,
-        shares_suffice: listener.shares_suffice,
+        shares_suffice: listener.unauthenticated_recovery,
         forwarded_for: listener.forwarded_for.clone(),
         limits: limits.clone(),
     }
 }
 
 /// What all listeners together take: the largest body any of them takes must find room.
-pub(crate) fn limits(config: &Config) -> Limits {
-    let bodies = config.all_listeners();
-    let largest = bodies.map(|listener| listener.max_request_size.unwrap_or(LARGEST_BODY));
-    Limits::for_bodies(largest.max().unwrap_or(0))
+pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
+    let listeners = config.all_listeners();
+    let max_sizes = listeners.map(|listener| listener.max_request_size.unwrap_or(MAX_BODY_BYTES));
+    RequestLimits::for_bodies(max_sizes.max().unwrap_or(0))
 }
 
 /// Limits for requests that came in on any node: the widest of this node's listeners.
-pub(crate) fn forwarded_settings(config: &Config, limits: &Limits) -> HttpSettings {
+pub(crate) fn forwarded_settings(config: &ServerConfig, limits: &RequestLimits) -> HttpSettings {
     let narrowest = HttpSettings {
         limits: limits.clone(),
         ..HttpSettings::default()
     };
     let listeners = config.all_listeners();
     listeners.fold(narrowest, |widest, listener| {
-        let one = listener_settings(config, listener, limits);
+        let settings = listener_settings(config, listener, limits);
         HttpSettings {
-            max_request_size: widest.max_request_size.max(one.max_request_size),
-            json: widest.json.widest(one.json),
-            max_request_duration: widest.max_request_duration.max(one.max_request_duration),
+            max_request_size: widest.max_request_size.max(settings.max_request_size),
+            json: widest.json.widest(settings.json),
+            max_request_duration: widest
+                .max_request_duration
+                .max(settings.max_request_duration),
             ..widest
         }
     })
 }
 
-pub(crate) fn raft_options(config: &Config, identity: Identity) -> Options {
-    Options {
+pub(crate) fn raft_options(config: &ServerConfig, identity: RaftIdentity) -> RaftOptions {
+    RaftOptions {
         identity,
         me: peer_info(config),
         multiplier: config.storage.performance_multiplier,
         max_entry_size: config.storage.max_entry_size,
-        min_free_disk: config.storage.disk_reserve,
+        min_free_disk: config.storage.disk_reserve_bytes,
         snapshots: config.storage.snapshots,
-        pace: Pace {
+        pace: AutopilotIntervals {
             update: config.storage.autopilot_update_interval,
             reconcile: config.storage.autopilot_reconcile_interval,
         },
@@ -69,7 +71,7 @@ pub(crate) fn raft_options(config: &Config, identity: Identity) -> Options {
 }
 
 /// What the cluster keeps on record about this node.
-pub(crate) fn peer_info(config: &Config) -> PeerInfo {
+pub(crate) fn peer_info(config: &ServerConfig) -> PeerInfo {
     PeerInfo {
         name: config.storage.node_id.clone(),
         cluster_addr: config.cluster_host_port(),
@@ -89,7 +91,7 @@ pub fn cluster_uuid(cluster_id: &[u8; 16]) -> String {
 }
 
 /// The name in the configuration, or one made from the id, the same on every node.
-pub(crate) fn cluster_identity(config: &Config, cluster_id: &[u8; 16]) -> ClusterIdentity {
+pub(crate) fn cluster_identity(config: &ServerConfig, cluster_id: &[u8; 16]) -> ClusterIdentity {
     let id = cluster_uuid(cluster_id);
     let short = id.split('-').next().unwrap_or_default();
     let name = config

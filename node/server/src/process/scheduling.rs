@@ -13,7 +13,7 @@ use thread_priority::{
 };
 
 /// Sets the policy of the calling thread and of all that it will start, unless the operator chose another one.
-pub(crate) fn no_interrupting() {
+pub(crate) fn use_batch_scheduling() {
     if !matches!(
         thread_schedule_policy(),
         Ok(ThreadSchedulePolicy::Normal(Other))
@@ -21,12 +21,12 @@ pub(crate) fn no_interrupting() {
         return;
     }
     let nice = getpriority_process(None).map_err(|error| error.to_string());
-    let set = nice.and_then(keeping).and_then(|priority| {
+    let result = nice.and_then(priority_for_nice).and_then(|priority| {
         let batch = ThreadSchedulePolicy::Normal(Batch);
         set_thread_priority_and_policy(thread_native_id(), priority, batch)
             .map_err(|error| format!("{error:?}"))
     });
-    if let Err(error) = set {
+    if let Err(error) = result {
         // A sandbox may forbid it. The server is slower without and no less right.
         tracing::info!(%error, "SCHED_BATCH could not be set");
     }
@@ -34,7 +34,7 @@ pub(crate) fn no_interrupting() {
 
 /// The priority that leaves a nice value (-20 to 19) as it is: the crate maps 0 to 99 onto those and sets one together with the
 /// policy.
-pub(super) fn keeping(nice: i32) -> Result<ThreadPriority, String> {
+pub(super) fn priority_for_nice(nice: i32) -> Result<ThreadPriority, String> {
     // The middle of the values that are mapped there: it calculates with floats.
     let from_top = ((nice + 20) * 99 + 49) / 39;
     let value = u8::try_from(99 - from_top.min(99)).map_err(|error| error.to_string())?;
@@ -56,7 +56,7 @@ mod tests {
         let changing = move || {
             rustix::process::nice(nice).unwrap();
             let before = now();
-            no_interrupting();
+            use_batch_scheduling();
             let inherited = std::thread::spawn(now).join().unwrap();
             assert_eq!(now(), inherited);
             [before, inherited]
@@ -81,7 +81,10 @@ mod tests {
     fn every_nice_value_can_be_kept() {
         for nice in -20..=19 {
             let policy = ThreadSchedulePolicy::Normal(Batch);
-            assert_eq!(keeping(nice).unwrap().to_posix(policy).unwrap(), nice);
+            assert_eq!(
+                priority_for_nice(nice).unwrap().to_posix(policy).unwrap(),
+                nice
+            );
         }
     }
 }

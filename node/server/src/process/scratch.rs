@@ -1,7 +1,7 @@
 //! A directory for data that are not to be kept: `storage "inmem"`, development servers.
 //!
 //! In: nothing. Out: an empty directory in memory (`/dev/shm`) or, if there is no room, among the temporary files. It goes with
-//! its [`Scratch`].
+//! its [`ScratchDir`].
 //!
 //! Invariant: a process that uses such a directory holds a lock on it. So the next server can clear away what a killed one has left.
 
@@ -13,30 +13,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const MEMORY: &str = "/dev/shm";
+const SHM_DIR: &str = "/dev/shm";
 /// Containers have 64 MiB there, as a rule, which a server would soon call a full disk.
-const ENOUGH: u64 = 1 << 30;
+const MIN_SHM_FREE_BYTES: u64 = 1 << 30;
 const PREFIX: &str = "strongroom-";
 /// How often another server may take the new directory for one that was left behind.
-const ATTEMPTS: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// See the module's description.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Makes a directory for this user alone.
-    pub fn make() -> io::Result<Self> {
-        Self::below(&place())
+    pub fn create() -> io::Result<Self> {
+        Self::create_in(&choose_parent_dir())
     }
 
-    fn below(place: &Path) -> io::Result<Self> {
-        clear_up(place);
-        for _ in 0..ATTEMPTS {
-            let path = place.join(format!("{PREFIX}{}", uuid::Uuid::new_v4()));
+    fn create_in(parent: &Path) -> io::Result<Self> {
+        remove_abandoned(parent);
+        for _ in 0..MAX_ATTEMPTS {
+            let path = parent.join(format!("{PREFIX}{}", uuid::Uuid::new_v4()));
             DirBuilder::new().mode(0o700).create(&path)?;
             let lock = File::open(&path).and_then(|lock| Ok(lock.try_lock().map(|()| lock)?));
             if let Ok(lock) = lock
@@ -45,11 +45,11 @@ impl Scratch {
                 return Ok(Self { path, _lock: lock });
             }
         }
-        let why = format!(
+        let reason = format!(
             "could not create and lock a temporary directory in {}",
-            place.display()
+            parent.display()
         );
-        Err(io::Error::other(why))
+        Err(io::Error::other(reason))
     }
 
     /// Where it is.
@@ -58,7 +58,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(%error, "{} could not be removed", self.path.display());
@@ -66,23 +66,23 @@ impl Drop for Scratch {
     }
 }
 
-fn place() -> PathBuf {
-    let free = rustix::fs::statvfs(MEMORY).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    if free.is_ok_and(|free| free >= ENOUGH) {
-        MEMORY.into()
+fn choose_parent_dir() -> PathBuf {
+    let free = rustix::fs::statvfs(SHM_DIR).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    if free.is_ok_and(|free| free >= MIN_SHM_FREE_BYTES) {
+        SHM_DIR.into()
     } else {
         std::env::temp_dir()
     }
 }
 
 /// Removes the directories of servers that were killed. What cannot be removed is none of our business.
-fn clear_up(place: &Path) {
-    let own = rustix::process::geteuid().as_raw();
-    for entry in fs::read_dir(place).into_iter().flatten().flatten() {
+fn remove_abandoned(parent: &Path) {
+    let uid = rustix::process::geteuid().as_raw();
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX)
             && entry
                 .metadata()
-                .is_ok_and(|found| found.is_dir() && found.uid() == own);
+                .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid);
         if is_ours
             && let Ok(lock) = File::open(entry.path())
             && lock.try_lock().is_ok()
@@ -98,17 +98,17 @@ mod tests {
 
     #[test]
     fn it_goes_with_its_user_and_what_was_left_behind_with_the_next() {
-        let place = tempfile::tempdir().unwrap();
-        let used = Scratch::below(place.path()).unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let used = ScratchDir::create_in(parent.path()).unwrap();
         fs::write(used.path().join("file"), "x").unwrap();
         for name in ["strongroom-left", "another"] {
-            fs::create_dir_all(place.path().join(name).join("inside")).unwrap();
+            fs::create_dir_all(parent.path().join(name).join("inside")).unwrap();
         }
-        let next = Scratch::below(place.path()).unwrap();
+        let next = ScratchDir::create_in(parent.path()).unwrap();
         assert!(used.path().join("file").exists(), "in use");
-        assert!(!place.path().join("strongroom-left").exists());
-        assert!(place.path().join("another").exists());
+        assert!(!parent.path().join("strongroom-left").exists());
+        assert!(parent.path().join("another").exists());
         drop((used, next));
-        assert_eq!(fs::read_dir(place.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
     }
 }

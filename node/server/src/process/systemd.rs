@@ -19,17 +19,17 @@ use sd_notify::NotifyState;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// After the start, and after a reload.
-pub(crate) async fn ready() {
+pub(crate) async fn notify_ready() {
     notify(vec![NotifyState::Ready]).await;
 }
 
-pub(crate) async fn reloading() {
+pub(crate) async fn notify_reloading() {
     let mut states = vec![NotifyState::Reloading];
     states.extend(NotifyState::monotonic_usec_now());
     notify(states).await;
 }
 
-pub(crate) async fn stopping() {
+pub(crate) async fn notify_stopping() {
     notify(vec![NotifyState::Stopping]).await;
 }
 

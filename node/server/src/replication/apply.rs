@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Instant};
 
 use strongroom_core::{ports::ClusterError, rewrap};
-use strongroom_raft::{Command, Effect, Expect, Op, ProposeError, fail_point};
+use strongroom_raft::{Command, KeyEffect, KeyPrecondition, Op, ProposeError, fail_point};
 use strongroom_seal::barrier::core_key;
 
 use super::{
@@ -19,11 +19,11 @@ use super::{
     wire::{BATCH_BYTES, Changes, Form, Point, Stop},
 };
 use crate::{
-    handles::Served,
+    handles::ActiveCore,
     keys::{
         bundle::KEYRING,
+        core_rows::{COMMIT_TIMEOUT, error_text},
         replication::Upstream,
-        rows::{STEP, failed},
     },
     rotation,
 };
@@ -34,7 +34,7 @@ const KEYS_DIFFER: &str = "the barrier keys of the two clusters have diverged";
 /// One session's changes.
 pub(super) struct Applier<'a> {
     dr: &'a Replication,
-    served: Arc<Served>,
+    served: Arc<ActiveCore>,
     upstream: &'a Upstream,
     local: LocalKeys,
     position: Position,
@@ -44,7 +44,7 @@ pub(super) struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub(super) fn new(
         dr: &'a Replication,
-        served: Arc<Served>,
+        served: Arc<ActiveCore>,
         upstream: &'a Upstream,
         position: Position,
     ) -> Result<Self, String> {
@@ -62,10 +62,10 @@ impl<'a> Applier<'a> {
     pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), Stop> {
         let dr = self.dr;
         let opened = {
-            let _turn = dr.key_store.turn.lock().await;
-            rotation::open_stored(&dr.cluster.raft, &dr.host.hsm).await
+            let _turn = dr.key_store.update_lock.lock().await;
+            rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm).await
         };
-        let (_, _, mut own) = opened.map_err(failed)?;
+        let (_, _, mut own) = opened.map_err(error_text)?;
         let before = terms(&own);
         if !own.adopt_terms(keys.keyring()?) {
             return Err(Stop::NeedsFullCopy(KEYS_DIFFER.to_owned()));
@@ -73,7 +73,7 @@ impl<'a> Applier<'a> {
         let recovery = keys.recovery_ops(&dr.key_store).await?;
         let mut state = (*self.served.keys.replication()).clone();
         if keys.note(&mut state) || terms(&own) != before || !recovery.is_empty() {
-            let changed = change(dr, Instant::now() + STEP, |state, keyring| {
+            let changed = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, keyring| {
                 if !state.follows(self.upstream) {
                     return Err(NOT_FOLLOWING.into());
                 } else if !keyring.adopt_terms(keys.keyring()?) {
@@ -82,7 +82,7 @@ impl<'a> Applier<'a> {
                 keys.note(state);
                 Ok(recovery.clone())
             });
-            changed.await.map_err(failed)?;
+            changed.await.map_err(error_text)?;
         }
         self.keys = Some(keys);
         Ok(())
@@ -93,7 +93,7 @@ impl<'a> Applier<'a> {
         let through = changes.through.filter(|_| self.keys.is_some());
         let through = through.ok_or("the primary sent changes without keys or a position")?;
         let served = Arc::clone(&self.served);
-        served.keys.catch_up().await.map_err(failed)?;
+        served.keys.catch_up().await.map_err(error_text)?;
         // Before the state is read and anything is wrapped.
         let in_use = served.keys.in_use();
         if !served.keys.replication().follows(self.upstream) {
@@ -153,7 +153,7 @@ impl<'a> Applier<'a> {
     async fn commit(
         &mut self,
         layers: Layers<'_>,
-        effects: Vec<Effect>,
+        effects: Vec<KeyEffect>,
         point: Point,
         keyring_at: u64,
     ) -> Result<(), Stop> {
@@ -162,7 +162,7 @@ impl<'a> Applier<'a> {
             self.position.unchanged(),
             Op::Check {
                 key: core_key(KEYRING).into(),
-                expect: Expect::ModIndex(keyring_at),
+                expect: KeyPrecondition::ModIndex(keyring_at),
             },
             position::put(&point, raft.state().last_restore())?,
         ];
@@ -176,7 +176,7 @@ impl<'a> Applier<'a> {
             ..Command::default()
         };
         let applied = match raft
-            .propose_maintenance(command, Instant::now() + STEP)
+            .propose_maintenance(command, Instant::now() + COMMIT_TIMEOUT)
             .await
         {
             Ok(applied) if applied.is_applied() => applied,
@@ -185,7 +185,7 @@ impl<'a> Applier<'a> {
                 let why = "a change is too large for one Raft entry with this cluster's seal wrap";
                 return Err(Stop::NeedsFullCopy(why.to_owned()));
             }
-            Err(error) => return Err(failed(error).into()),
+            Err(error) => return Err(error_text(error).into()),
         };
         fail_point("dr-applied");
         self.position = Position {
@@ -216,18 +216,24 @@ impl<'a> Applier<'a> {
         }
         let rewrap = rewrap::status(self.served.core.storage())
             .await
-            .map_err(failed)?;
+            .map_err(error_text)?;
         if !rewrap.is_complete {
             return Ok(());
         }
-        let changed = change(self.dr, Instant::now() + STEP, |state, keyring| {
-            if !state.follows(self.upstream) {
-                return Err(ChangeError::from(NOT_FOLLOWING));
-            }
-            keyring.retire(&retired);
-            Ok(Vec::new())
-        });
-        changed.await.map_err(|error: ClusterError| failed(error))?;
+        let changed = change(
+            self.dr,
+            Instant::now() + COMMIT_TIMEOUT,
+            |state, keyring| {
+                if !state.follows(self.upstream) {
+                    return Err(ChangeError::from(NOT_FOLLOWING));
+                }
+                keyring.retire(&retired);
+                Ok(Vec::new())
+            },
+        );
+        changed
+            .await
+            .map_err(|error: ClusterError| error_text(error))?;
         tracing::info!(terms = ?retired, "removed the barrier keys that the primary has retired");
         Ok(())
     }

@@ -17,14 +17,14 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Secret, encoding, made};
+use strongroom_kit::{Secret, encoding, random};
 use zeroize::Zeroizing;
 
 use super::wire::{ALPN, Stop};
 use crate::{
     keys::{
+        core_rows::error_text,
         replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-        rows::failed,
     },
     net::cluster_tls,
 };
@@ -46,7 +46,7 @@ pub(super) struct ActivationToken {
 
 impl ActivationToken {
     pub(super) fn encode(&self) -> Result<Zeroizing<String>, String> {
-        let json = Zeroizing::new(serde_json::to_vec(self).map_err(failed)?);
+        let json = Zeroizing::new(serde_json::to_vec(self).map_err(error_text)?);
         let text = Zeroizing::new(URL_SAFE_NO_PAD.encode(&*json));
         Ok(Zeroizing::new([TOKEN_PREFIX, &text].concat()))
     }
@@ -66,12 +66,12 @@ pub(super) fn fingerprint(bytes: impl AsRef<[u8]>) -> String {
 }
 
 pub(super) fn generate_secret() -> Result<Secret, String> {
-    Ok(made::base62(SECRET_LEN).map_err(failed)?.into())
+    Ok(random::base62(SECRET_LEN).map_err(error_text)?.into())
 }
 
 /// A new CA without secondaries.
 pub(super) fn generate_authority() -> Result<Authority, String> {
-    let ca = cluster_tls::generate_named_ca("strongroom DR replication").map_err(failed)?;
+    let ca = cluster_tls::generate_named_ca("strongroom DR replication").map_err(error_text)?;
     Ok(Authority {
         ca_certificate: BASE64.encode(&ca.certificate),
         ca_key: BASE64.encode(&*ca.key).into(),
@@ -82,7 +82,7 @@ pub(super) fn generate_authority() -> Result<Authority, String> {
 
 /// A new private key and its public key, both in base64.
 pub(super) fn generate_key() -> Result<(Secret, String), String> {
-    let pair = KeyPair::generate().map_err(failed)?;
+    let pair = KeyPair::generate().map_err(error_text)?;
     let private = BASE64.encode(pair.serialized_der()).into();
     Ok((private, BASE64.encode(pair.subject_public_key_info())))
 }
@@ -116,7 +116,8 @@ fn issue(
         der(&authority.ca_certificate)?,
         der(authority.ca_key.reveal())?,
     );
-    cluster_tls::issue((&certificate, &key), name, vec![purpose], subject).map_err(failed)
+    cluster_tls::issue_certificate((&certificate, &key), name, vec![purpose], subject)
+        .map_err(error_text)
 }
 
 fn der(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
@@ -127,7 +128,7 @@ fn roots(ca_certificate: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots
         .add(der(ca_certificate)?.to_vec().into())
-        .map_err(failed)?;
+        .map_err(error_text)?;
     Ok(roots)
 }
 
@@ -137,7 +138,7 @@ fn private_key(der: &[u8]) -> PrivateKeyDer<'static> {
 
 /// The primary's side, with a certificate that exists only in memory.
 pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, String> {
-    let own = KeyPair::generate().map_err(failed)?;
+    let own = KeyPair::generate().map_err(error_text)?;
     let certificate = issue(
         authority,
         PRIMARY_NAME,
@@ -146,9 +147,9 @@ pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Str
     )?;
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(&authority.ca_certificate)?));
     let mut config = ServerConfig::builder_with_protocol_versions(&[&TLS13])
-        .with_client_cert_verifier(verifier.build().map_err(failed)?)
+        .with_client_cert_verifier(verifier.build().map_err(error_text)?)
         .with_single_cert(vec![certificate], private_key(own.serialized_der()))
-        .map_err(failed)?;
+        .map_err(error_text)?;
     config.alpn_protocols = vec![ALPN.into()];
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -160,7 +161,7 @@ pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, Strin
     let mut config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
         .with_root_certificates(roots(&upstream.ca_certificate)?)
         .with_client_auth_cert(chain, private_key(&der(upstream.key.reveal())?))
-        .map_err(failed)?;
+        .map_err(error_text)?;
     config.alpn_protocols = vec![ALPN.into()];
     Ok(Arc::new(config))
 }

@@ -21,8 +21,8 @@ use super::{
     wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
 };
 use crate::{
-    handles::{Host, KeyStore},
-    keys::{replication::Upstream, rows::failed},
+    handles::{HostHandle, KeyStore},
+    keys::{core_rows::error_text, replication::Upstream},
     process::options::{cluster_uuid, peer_info},
 };
 
@@ -41,7 +41,7 @@ pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), &'st
     Err("the cluster has migrated to another type of seal")
 }
 
-pub(super) fn own_addresses(host: &Host) -> Addresses {
+pub(super) fn own_addresses(host: &HostHandle) -> Addresses {
     let info = peer_info(&host.config);
     Addresses {
         api: info.api_addr,
@@ -107,9 +107,9 @@ async fn greet(
     has_connected: &AtomicBool,
 ) -> Result<(Connection, Welcome), Stop> {
     let connect = async {
-        let tcp = TcpStream::connect(address).await.map_err(failed)?;
-        tcp.set_nodelay(true).map_err(failed)?;
-        let name = PRIMARY_NAME.try_into().map_err(failed)?;
+        let tcp = TcpStream::connect(address).await.map_err(error_text)?;
+        tcp.set_nodelay(true).map_err(error_text)?;
+        let name = PRIMARY_NAME.try_into().map_err(error_text)?;
         let stream = TlsConnector::from(tls).connect(name, tcp).await;
         stream.map_err(|error| {
             format!("it is not the cluster port of a node of this primary ({error})")

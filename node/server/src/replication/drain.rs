@@ -19,7 +19,7 @@ use super::{
     verdict::{Obstacle, Situation, Step},
     wire::{Point, Purpose},
 };
-use crate::keys::{replication::ReplicationState, rows::failed};
+use crate::keys::{core_rows::error_text, replication::ReplicationState};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build up.
@@ -145,7 +145,7 @@ impl Operation {
     /// The current state, while this node leads a secondary. Waits `until` then for the keys of a full copy that has just ended.
     async fn state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
         let leads = || self.dr.cluster.raft.role().is_ready_leader;
-        while leads() && self.dr.serving.served().is_none() && Instant::now() < until {
+        while leads() && self.dr.serving.active_core().is_none() && Instant::now() < until {
             tokio::time::sleep(PAUSE).await;
         }
         if !leads() {
@@ -153,7 +153,7 @@ impl Operation {
         }
         let served = served(&self.dr.serving).map_err(ClusterError::Unavailable)?;
         let caught_up = served.keys.catch_up().await;
-        caught_up.map_err(|error| ClusterError::Unavailable(failed(error)))?;
+        caught_up.map_err(|error| ClusterError::Unavailable(error_text(error)))?;
         let state = served.keys.replication();
         require(&state, DrMode::Secondary).map_err(ClusterError::Refused)?;
         Ok(state)

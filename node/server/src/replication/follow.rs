@@ -19,7 +19,7 @@ use super::{
     wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
 use crate::{
-    keys::{replication::Upstream, rows::failed},
+    keys::{core_rows::error_text, replication::Upstream},
     process::jittered,
 };
 
@@ -84,7 +84,7 @@ impl Following<'_> {
                 self.wants_full_copy = true;
             }
             // The keys of a full copy are being opened.
-            Err(_) if self.dr.serving.served().is_none() => {}
+            Err(_) if self.dr.serving.active_core().is_none() => {}
             Err(Stop::Failed(why) | Stop::Refused(why)) => {
                 if link.error != *why {
                     tracing::warn!("DR replication is interrupted: {why}");
@@ -103,7 +103,7 @@ impl Following<'_> {
     async fn session(&mut self) -> Result<(), Stop> {
         let dr = self.dr;
         let served = served(&dr.serving)?;
-        served.keys.catch_up().await.map_err(failed)?;
+        served.keys.catch_up().await.map_err(error_text)?;
         let state = served.keys.replication();
         let upstream = state
             .upstream

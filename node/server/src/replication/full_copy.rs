@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
-use strongroom_raft::{Effect, Expect, Op, RestoreStep, RowSum, fail_point};
+use strongroom_raft::{KeyEffect, KeyPrecondition, Op, RestoreStep, RowSum, fail_point};
 use strongroom_seal::barrier::Barrier;
 
 use super::{
@@ -25,14 +25,14 @@ use super::{
 };
 use crate::{
     backup::continuous,
-    cluster::staging::{Turn, one_step},
-    handles::Served,
+    cluster::staging::{RestorePermit, propose_step},
+    handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
+        core_rows::{CoreRowChange, CoreRows, error_text},
         replication::{ReplicationState, Upstream},
-        rows::{Change, Rows, failed},
     },
-    rotation::{self, WrappedBy},
+    rotation::{self, RequiredSeals},
 };
 
 /// Local values that describe the replaced data.
@@ -49,7 +49,7 @@ const COMMIT_ATTEMPTS: usize = 8;
 /// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
 pub(super) struct FullCopy<'c> {
     dr: &'c Replication,
-    served: Arc<Served>,
+    served: Arc<ActiveCore>,
     upstream: &'c Upstream,
     keys: PrimaryKeys,
     /// By the primary's keys.
@@ -57,7 +57,7 @@ pub(super) struct FullCopy<'c> {
     local: LocalKeys,
     /// Version of the seal key that was active at the beginning.
     seal_key: u32,
-    turn: Turn,
+    turn: RestorePermit,
     chunks: u64,
     sum: RowSum,
     has_partial: bool,
@@ -75,7 +75,7 @@ impl<'c> FullCopy<'c> {
             seal_key: served.keys.in_use().seal_key,
             served,
             local: LocalKeys::new(&barrier)?,
-            turn: dr.restorer.turn(false).map_err(failed)?,
+            turn: dr.restorer.try_acquire(false).map_err(error_text)?,
             dr,
             upstream,
             keys,
@@ -105,7 +105,7 @@ impl<'c> FullCopy<'c> {
     }
 
     async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<bool, String> {
-        let stepped = one_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
+        let stepped = propose_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
         stepped.map_err(|error| format!("storing a full copy failed: {error}"))
     }
 
@@ -120,7 +120,7 @@ impl<'c> FullCopy<'c> {
         for effect in effects {
             self.has_partial |= is_partial(&effect);
             let more = size_of(&effect);
-            let Effect::Put { key, value } = effect else {
+            let KeyEffect::Put { key, value } = effect else {
                 return Err("the primary sent a deletion in a full copy".to_owned());
             };
             if !chunk.is_empty() && bytes + more > 2 * BATCH_BYTES {
@@ -176,22 +176,22 @@ impl<'c> FullCopy<'c> {
     async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
         let dr = self.dr;
         // First: whatever is read later is as old, or the command fails.
-        let rows = Rows::read(&dr.cluster.raft)?;
-        self.served.keys.catch_up().await.map_err(failed)?;
+        let rows = CoreRows::read(&dr.cluster.raft)?;
+        self.served.keys.catch_up().await.map_err(error_text)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();
         let mut puts = Vec::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
-            puts.extend(rows.part(name).ok().map(|value| (name, value.to_vec())));
+            puts.extend(rows.require(name).ok().map(|value| (name, value.to_vec())));
         }
         // A later put replaces an earlier one.
         puts.extend(self.keys.recovery_rows(&dr.key_store, &rows).await?);
-        let _turn = dr.key_store.turn.lock().await;
-        let (_, root_key, own) = rotation::open_stored(&dr.cluster.raft, &dr.host.hsm)
+        let _turn = dr.key_store.update_lock.lock().await;
+        let (_, root_key, own) = rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm)
             .await
-            .map_err(failed)?;
-        let mut state = ReplicationState::of(&own).map_err(failed)?;
-        if !state.follows(self.upstream) || !self.served.is_on(&dr.cluster.raft.state()) {
+            .map_err(error_text)?;
+        let mut state = ReplicationState::of(&own).map_err(error_text)?;
+        if !state.follows(self.upstream) || !self.served.matches_state(&dr.cluster.raft.state()) {
             return Err(NOT_FOLLOWING.to_owned());
         }
         self.keys.note(&mut state);
@@ -201,14 +201,19 @@ impl<'c> FullCopy<'c> {
             state.operation_tokens.clear();
         }
         let mut keyring = keyring.with_ca_of(&own);
-        state.store(&mut keyring).map_err(failed)?;
+        state.store(&mut keyring).map_err(error_text)?;
         puts.push((
             KEYRING,
-            rotation::wrap(&dr.host.hsm, &root_key, &keyring, WrappedBy::AvailableSeals)
-                .await
-                .map_err(failed)?,
+            rotation::wrap_keyring(
+                &dr.host.hsm,
+                &root_key,
+                &keyring,
+                RequiredSeals::AvailableSeals,
+            )
+            .await
+            .map_err(error_text)?,
         ));
-        let mut ops = rows.ops(Change {
+        let mut ops = rows.ops(CoreRowChange {
             checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts,
             deletes: Vec::new(),
@@ -229,12 +234,12 @@ impl<'c> FullCopy<'c> {
             .into_iter()
             .filter(|path| !NOT_CARRIED.contains(path))
         {
-            keys.push(old.barrier.key(path).map_err(failed)?.into());
-            let prefix = old.barrier.prefix(path).map_err(failed)?;
+            keys.push(old.barrier.key(path).map_err(error_text)?.into());
+            let prefix = old.barrier.prefix(path).map_err(error_text)?;
             keys.extend(
                 raft.keys_at(restores, &prefix, None, MAX_LOCAL_VALUES)
                     .await
-                    .map_err(failed)?,
+                    .map_err(error_text)?,
             );
         }
         if keys.len() >= MAX_LOCAL_VALUES {
@@ -244,25 +249,26 @@ impl<'c> FullCopy<'c> {
         }
         let (mut ops, mut rows) = (Vec::new(), Vec::new());
         for key in keys {
-            let Some((index, value)) = raft.get_at(restores, &key).await.map_err(failed)? else {
+            let Some((index, value)) = raft.get_at(restores, &key).await.map_err(error_text)?
+            else {
                 continue;
             };
             let path = old.path(&key)?;
             ops.push(Op::Check {
                 key: key.clone(),
-                expect: Expect::ModIndex(index),
+                expect: KeyPrecondition::ModIndex(index),
             });
             let row = old
-                .open(Effect::Put { key, value })
+                .open(KeyEffect::Put { key, value })
                 .await
                 .map_err(|error| error.why)?;
-            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(failed)?;
+            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(error_text)?;
             rows.push(Row {
-                key: self.barrier.key(&path).map_err(failed)?.into(),
+                key: self.barrier.key(&path).map_err(error_text)?.into(),
                 value: self
                     .barrier
                     .encrypt(&path, &plaintext, 0)
-                    .map_err(failed)?
+                    .map_err(error_text)?
                     .into(),
                 form: row.form,
             });

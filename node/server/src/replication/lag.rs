@@ -14,8 +14,8 @@ use strongroom_raft::Raft;
 
 use super::{position::Position, state::Replication};
 use crate::{
-    handles::Served,
-    keys::rows::{STEP, failed},
+    handles::ActiveCore,
+    keys::core_rows::{COMMIT_TIMEOUT, error_text},
 };
 
 const PATH: &str = "core/replication/confirmed";
@@ -34,17 +34,21 @@ struct Confirmed {
 }
 
 async fn load(storage: &Storage, timeline: &str) -> Result<BTreeMap<String, u64>, String> {
-    let Some(stored) = storage.get(PATH, Layer::Barrier).await.map_err(failed)? else {
+    let Some(stored) = storage
+        .get(PATH, Layer::Barrier)
+        .await
+        .map_err(error_text)?
+    else {
         return Ok(BTreeMap::new());
     };
-    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(failed)?;
+    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(error_text)?;
     Ok(Some(confirmed.indexes)
         .filter(|_| confirmed.timeline == timeline)
         .unwrap_or_default())
 }
 
 /// Updates the links to the secondaries. Returns the index after which they need the log.
-pub(super) async fn update(dr: &Replication, served: &Served) -> Result<Option<u64>, String> {
+pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Option<u64>, String> {
     let (raft, state) = (&dr.cluster.raft, served.keys.replication());
     let all = state
         .authority
@@ -108,13 +112,13 @@ pub(super) async fn update(dr: &Replication, served: &Served) -> Result<Option<u
         let mut batch = Batch::default();
         batch.put(
             PATH,
-            serde_json::to_vec(&confirmed).map_err(failed)?,
+            serde_json::to_vec(&confirmed).map_err(error_text)?,
             Layer::Barrier,
         );
         storage
-            .commit(batch, &RequestId::random(), Instant::now() + STEP)
+            .commit(batch, &RequestId::random(), Instant::now() + COMMIT_TIMEOUT)
             .await
-            .map_err(failed)?;
+            .map_err(error_text)?;
     }
     Ok(held)
 }

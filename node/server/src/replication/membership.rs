@@ -12,8 +12,8 @@ use super::{
     wire::{self, Ack, Down, Hello, Stop},
 };
 use crate::keys::{
+    core_rows::{COMMIT_TIMEOUT, error_text},
     replication::{ReplicationState, Upstream},
-    rows::{STEP, failed},
 };
 
 /// What a primary has sent on one TLS session.
@@ -53,17 +53,17 @@ impl Proof {
     /// Starts a replication session, and closes it after the keys. Nothing is stored.
     pub(super) async fn request(upstream: &Upstream, hello: &Hello) -> Result<Self, Stop> {
         let (mut connection, _) = dial::dial(upstream, hello).await?;
-        wire::send(&mut connection, Ack { index: 0 }, STEP).await?;
+        wire::send(&mut connection, Ack { index: 0 }, COMMIT_TIMEOUT).await?;
         let mut message = Down::Busy(true);
         while matches!(message, Down::Busy(_)) {
-            message = dial::receive(&mut connection, STEP).await?;
+            message = dial::receive(&mut connection, COMMIT_TIMEOUT).await?;
         }
         let Down::Keys(keys) = message else {
             return Err("the primary did not send its keys".into());
         };
         let transit_key = wire::transit_key(connection.get_ref().get_ref().1)?;
         Ok(Self {
-            keyring: Keyring::decrypt(&transit_key, &keys.keyring).map_err(failed)?,
+            keyring: Keyring::decrypt(&transit_key, &keys.keyring).map_err(error_text)?,
             set_id: keys.set_id,
         })
     }

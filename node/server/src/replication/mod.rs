@@ -45,7 +45,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 use self::state::Replication;
 use crate::{
     keys::replication::{ReplicationState, Upstream},
-    log_hold::Consumer,
+    log_hold::ChangeStreamConsumer,
 };
 
 const POLL: Duration = Duration::from_millis(250);
@@ -110,7 +110,7 @@ async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
         // Whichever comes first.
         let _ = tokio::time::timeout(POLL, dr.links.changed.notified()).await;
         let leads = dr.cluster.raft.role().is_ready_leader;
-        let state = match dr.serving.served() {
+        let state = match dr.serving.active_core() {
             Some(served) => served.keys.replication(),
             // A full copy has just replaced the data; the tasks wait for its keys.
             None if leads => continue,
@@ -153,13 +153,13 @@ fn listen(
 async fn observe(dr: &Replication) {
     loop {
         tokio::time::sleep(POLL).await;
-        let Some(served) = dr.serving.served() else {
+        let Some(served) = dr.serving.active_core() else {
             continue;
         };
         match Box::pin(lag::update(dr, &served)).await {
             Ok(held) => dr
                 .log_hold
-                .set(&dr.cluster.raft, Consumer::Replication, held),
+                .set(&dr.cluster.raft, ChangeStreamConsumer::Replication, held),
             Err(error) => tracing::debug!(%error, "reading the secondaries' positions failed"),
         }
         if let Ok(status) = status::of(dr, &served).await {

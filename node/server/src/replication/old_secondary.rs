@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::{operations::Operation, position, probe::PAUSE, wire::Point};
-use crate::keys::rows::failed;
+use crate::keys::core_rows::error_text;
 
 /// Half of the time that the secondary waits for the response.
 const CATCH_UP: Duration = Duration::from_millis(1500);
@@ -30,7 +30,7 @@ impl Operation {
         if let Err(error) = self.demote().await {
             tracing::warn!(%error, "stepping aside for a DR secondary failed");
         }
-        self.served.keys.catch_up().await.map_err(failed)?;
+        self.served.keys.catch_up().await.map_err(error_text)?;
         let demotion = position::demotion(raft, &self.served.keys.replication()).await?;
         Ok(demotion.map(|position| position.point).unwrap_or_default())
     }

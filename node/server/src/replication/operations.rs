@@ -10,7 +10,7 @@ use strongroom_core::ports::{
     ClusterError,
     replication::{DrMode, SecondaryTokenRequest},
 };
-use strongroom_kit::{Feature, Secret, made};
+use strongroom_kit::{Feature, Secret, random};
 use strongroom_raft::Op;
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
@@ -22,10 +22,10 @@ use super::{
     state_change::{self, ChangeError},
 };
 use crate::{
-    handles::Served,
+    handles::ActiveCore,
     keys::{
+        core_rows::error_text,
         replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-        rows::failed,
     },
     process::options::cluster_uuid,
 };
@@ -38,7 +38,7 @@ const MAX_ID: usize = 128;
 /// One request on the leader.
 pub(crate) struct Operation {
     pub(super) dr: Arc<Replication>,
-    pub(super) served: Arc<Served>,
+    pub(super) served: Arc<ActiveCore>,
     pub(super) deadline: Instant,
 }
 
@@ -98,7 +98,7 @@ impl Operation {
             .keys
             .catch_up()
             .await
-            .map_err(|error| ClusterError::Unavailable(failed(error)))?;
+            .map_err(|error| ClusterError::Unavailable(error_text(error)))?;
         Ok(Self {
             dr: Arc::clone(dr),
             served,
@@ -128,7 +128,7 @@ impl Operation {
             }
             *state = ReplicationState {
                 mode: DrMode::Primary,
-                set_id: made::uuid().map_err(failed)?,
+                set_id: random::uuid().map_err(error_text)?,
                 epoch: 1,
                 authority: Some(authority_at(state, cluster_addr)?),
                 ..ReplicationState::default()
@@ -256,7 +256,7 @@ impl Operation {
 }
 
 /// See [`strongroom_core::ports::replication::DrReplication::is_operation_token`].
-pub(crate) fn is_operation_token(served: &Served, token: &str) -> bool {
+pub(crate) fn is_operation_token(served: &ActiveCore, token: &str) -> bool {
     let state = served.keys.replication();
     state.is_secondary() && state.operation_tokens.contains(&fingerprint(token))
 }

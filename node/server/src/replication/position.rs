@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use strongroom_base::clock;
-use strongroom_raft::{Expect, Op, Raft};
+use strongroom_raft::{KeyPrecondition, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
 use super::wire::Point;
-use crate::keys::{replication::ReplicationState, rows::failed};
+use crate::keys::{core_rows::error_text, replication::ReplicationState};
 
 const PATH: &str = "core/replication-position";
 /// How many log entries are searched for the last change before a point.
@@ -51,7 +51,8 @@ impl Position {
     pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, String> {
         let state = raft.state();
         let (restores, restore) = (state.restores(), restore_name(state.last_restore()));
-        let Some((written_at, json)) = raft.get_at(restores, &key()).await.map_err(failed)? else {
+        let Some((written_at, json)) = raft.get_at(restores, &key()).await.map_err(error_text)?
+        else {
             return Ok(None);
         };
         let stored: StoredPosition =
@@ -72,7 +73,7 @@ impl Position {
     pub(super) fn unchanged(&self) -> Op {
         Op::Check {
             key: key(),
-            expect: Expect::ModIndex(self.written_at),
+            expect: KeyPrecondition::ModIndex(self.written_at),
         }
     }
 }
@@ -129,7 +130,7 @@ pub(super) fn put_demotion(raft: &Raft) -> Result<Op, String> {
 }
 
 fn put_stored(stored: &StoredPosition) -> Result<Op, String> {
-    let value = serde_json::to_vec(stored).map_err(failed)?.into();
+    let value = serde_json::to_vec(stored).map_err(error_text)?.into();
     Ok(Op::Put { key: key(), value })
 }
 

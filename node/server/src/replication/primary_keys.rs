@@ -7,7 +7,7 @@ use strongroom_client::address::host_and_port;
 use strongroom_core::ports::RECOVERY_KEY_LEN;
 use strongroom_raft::{Op, Raft};
 use strongroom_seal::{
-    config::{KeptBy, Recovery, SealConfig, SealKey},
+    config::{KeyProtectorKind, SealConfig, SealKey, ShareConfig},
     constant_time_eq,
     hsm::shared_key,
     keyring::{Keyring, RootKey},
@@ -19,8 +19,8 @@ use crate::{
     handles::KeyStore,
     keys::{
         bundle::RECOVERY_KEY,
+        core_rows::{CoreRowChange, CoreRows, error_text},
         replication::{Authority, ReplicationState},
-        rows::{Change, Rows, failed},
     },
     rotation,
 };
@@ -42,18 +42,18 @@ pub(super) async fn export(
     transit_key: &RootKey,
     addresses: &[String],
 ) -> Result<(Keys, Vec<u32>), String> {
-    let _turn = key_store.turn.lock().await;
-    let (bundle, _, keyring) = rotation::open_stored(&key_store.raft, &key_store.hsm)
+    let _turn = key_store.update_lock.lock().await;
+    let (bundle, _, keyring) = rotation::decrypt_stored_keys(&key_store.raft, &key_store.hsm)
         .await
-        .map_err(failed)?;
-    let state = ReplicationState::of(&keyring).map_err(failed)?;
-    let rows = Rows::read(&key_store.raft)?;
+        .map_err(error_text)?;
+    let state = ReplicationState::of(&keyring).map_err(error_text)?;
+    let rows = CoreRows::read(&key_store.raft)?;
     let config = rows.config()?;
     let record = key_store
         .hsm
-        .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
+        .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY)?)
         .await;
-    let mut record = record.map_err(failed)?;
+    let mut record = record.map_err(error_text)?;
     if record.len() == RECOVERY_KEY_LEN {
         record = shared_key::record(&config, &record);
     }
@@ -62,7 +62,7 @@ pub(super) async fn export(
         keyring: keyring
             .for_secondary()
             .encrypt(transit_key)
-            .map_err(failed)?,
+            .map_err(error_text)?,
         recovery_key: record.to_vec(),
         shares: config.recovery().shares.into(),
         threshold: config.recovery().threshold.into(),
@@ -86,7 +86,7 @@ fn needs_own_shares(config: &SealConfig) -> bool {
     let keys = config.active().into_iter().chain(config.prepared());
     keys.flat_map(SealKey::parts)
         .filter_map(|part| part.kept.as_ref())
-        .any(|kept| kept.by == KeptBy::Shares)
+        .any(|kept| kept.by == KeyProtectorKind::Shares)
 }
 
 /// The keys of a primary, on a secondary.
@@ -118,7 +118,7 @@ impl PrimaryKeys {
             ));
         }
         Ok(Self {
-            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(failed)?),
+            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(error_text)?),
             recovery_key: Zeroizing::new(std::mem::take(&mut message.recovery_key)),
             transit_key,
             message,
@@ -126,7 +126,7 @@ impl PrimaryKeys {
     }
 
     pub(super) fn keyring(&self) -> Result<Keyring, String> {
-        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(failed)
+        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(error_text)
     }
 
     /// See [`Keys::index`].
@@ -166,28 +166,28 @@ impl PrimaryKeys {
     pub(super) async fn recovery_rows(
         &self,
         key_store: &KeyStore,
-        rows: &Rows,
+        rows: &CoreRows,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
         let config = rows.config()?;
         if self.message.shares == 0 || needs_own_shares(&config) {
             return Ok(Vec::new());
         }
-        let recovery = Recovery {
-            shares: self.message.shares.try_into().map_err(failed)?,
-            threshold: self.message.threshold.try_into().map_err(failed)?,
+        let recovery = ShareConfig {
+            shares: self.message.shares.try_into().map_err(error_text)?,
+            threshold: self.message.threshold.try_into().map_err(error_text)?,
         };
-        let _turn = key_store.turn.lock().await;
+        let _turn = key_store.update_lock.lock().await;
         let own = key_store
             .hsm
-            .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
+            .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY)?)
             .await;
-        if constant_time_eq(&own.map_err(failed)?, &self.recovery_key)
+        if constant_time_eq(&own.map_err(error_text)?, &self.recovery_key)
             && config.recovery() == recovery
         {
             return Ok(Vec::new());
         }
-        let json = config.shared_as(recovery).to_json().map_err(failed)?;
-        SealConfig::from_json(&json).map_err(failed)?;
+        let json = config.after_rekey(recovery).to_json().map_err(error_text)?;
+        SealConfig::from_json(&json).map_err(error_text)?;
         let version = config.active().map_or(0, |key| key.version);
         let wrapped = key_store
             .hsm
@@ -195,16 +195,16 @@ impl PrimaryKeys {
             .await;
         Ok(vec![
             (SEAL_CONFIG, json),
-            (RECOVERY_KEY, wrapped.map_err(failed)?),
+            (RECOVERY_KEY, wrapped.map_err(error_text)?),
         ])
     }
 
     /// [`PrimaryKeys::recovery_rows`] as conditional operations.
     pub(super) async fn recovery_ops(&self, key_store: &KeyStore) -> Result<Vec<Op>, String> {
-        let rows = Rows::read(&key_store.raft)?;
+        let rows = CoreRows::read(&key_store.raft)?;
         let puts = self.recovery_rows(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
-        Ok(rows.ops(Change {
+        Ok(rows.ops(CoreRowChange {
             checks,
             puts,
             deletes: Vec::new(),

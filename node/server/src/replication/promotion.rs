@@ -102,9 +102,9 @@ impl Operation {
 
     /// Promotes a copy of the keyring, so that invalid input or an unavailable seal fails before the primary has stopped.
     async fn rehearse(&self, cluster_addr: &str) -> Result<(), ChangeError> {
-        let _turn = self.dr.key_store.turn.lock().await;
+        let _turn = self.dr.key_store.update_lock.lock().await;
         let (_, _, mut keyring) =
-            rotation::open_stored(&self.dr.cluster.raft, &self.dr.host.hsm).await?;
+            rotation::decrypt_stored_keys(&self.dr.cluster.raft, &self.dr.host.hsm).await?;
         let mut state = ReplicationState::of(&keyring)?;
         self.make_primary(&mut state, &mut keyring, cluster_addr)
             .map(drop)

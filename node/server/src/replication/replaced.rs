@@ -6,14 +6,14 @@
 
 use std::os::unix::fs::DirBuilderExt as _;
 
-use strongroom_base::errors::chain;
-use strongroom_core::snapshot_auto::Schedule;
+use strongroom_base::errors::format_chain;
+use strongroom_core::snapshot_auto::SnapshotSchedule;
 
 use super::{credentials::fingerprint, position::Position};
 use crate::{
     backup::{retained::REPLACED, scheduled, state::Snapshots},
-    handles::Host,
-    keys::{replication::Upstream, rows::failed},
+    handles::HostHandle,
+    keys::{core_rows::error_text, replication::Upstream},
     process::files,
 };
 
@@ -28,8 +28,8 @@ pub(super) fn name_of(position: Option<&Position>, upstream: &Upstream) -> Strin
     }
 }
 
-pub(super) fn is_saved(host: &Host, name: &str) -> Result<bool, String> {
-    let last = files::read_if_there(&host.config.storage.path, LAST_SAVED);
+pub(super) fn is_saved(host: &HostHandle, name: &str) -> Result<bool, String> {
+    let last = files::read_if_exists(&host.config.storage.path, LAST_SAVED);
     let last = last.map_err(|error| format!("reading {LAST_SAVED} failed: {error}"))?;
     Ok(last.is_some_and(|last| last == name.as_bytes()))
 }
@@ -37,7 +37,7 @@ pub(super) fn is_saved(host: &Host, name: &str) -> Result<bool, String> {
 /// Saves this cluster's data in a snapshot on this node, and records its [name](name_of).
 pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), String> {
     let dir = snapshots.host.config.storage.path.join(REPLACED);
-    let schedule = Schedule {
+    let schedule = SnapshotSchedule {
         path_prefix: dir.display().to_string(),
         file_prefix: REPLACED.to_owned(),
         retain: u32::MAX,
@@ -51,15 +51,15 @@ pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), String
             .recursive(true)
             .mode(0o700)
             .create(&dir)
-            .map_err(failed)?;
+            .map_err(error_text)?;
         let file = Box::pin(scheduled::save_once(snapshots, &schedule)).await;
-        let file = file.map_err(|error| format!("{}: {}", dir.display(), chain(&error)))?;
+        let file = file.map_err(|error| format!("{}: {}", dir.display(), format_chain(&error)))?;
         files::write_atomically(
             &snapshots.host.config.storage.path,
             LAST_SAVED,
             name.as_bytes(),
         )
-        .map_err(failed)?;
+        .map_err(error_text)?;
         Ok::<_, String>(file)
     };
     let file = saved

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
-use strongroom_raft::{Effect, Op};
+use strongroom_raft::{KeyEffect, Op};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
     hsm::HsmError,
@@ -14,7 +14,7 @@ use strongroom_seal::{
 };
 
 use super::wire::{Form, Row};
-use crate::{cluster::candidate::is_transient, keys::rows::failed};
+use crate::{cluster::candidate::is_transient, keys::core_rows::error_text};
 
 /// Values that the HSM is given at a time.
 const AT_ONCE: usize = 16;
@@ -26,8 +26,8 @@ impl LocalKeys {
     pub(super) fn new(barrier: &Barrier) -> Result<Self, String> {
         let mut prefixes = vec![core_key("")];
         for path in LOCAL_PATHS {
-            prefixes.push(barrier.key(path).map_err(failed)?);
-            prefixes.push(barrier.prefix(path).map_err(failed)?);
+            prefixes.push(barrier.key(path).map_err(error_text)?);
+            prefixes.push(barrier.prefix(path).map_err(error_text)?);
         }
         Ok(Self(prefixes))
     }
@@ -53,12 +53,12 @@ pub(super) struct Layers<'k> {
 
 impl Layers<'_> {
     pub(super) fn path(self, key: &[u8]) -> Result<String, String> {
-        let path = self.barrier.path(key).map_err(failed)?;
+        let path = self.barrier.path(key).map_err(error_text)?;
         path.ok_or_else(|| "a core parameter is never replicated".to_owned())
     }
 
     /// The rows to send for `effects`, in order.
-    pub(super) async fn open_all(self, effects: Vec<Effect>) -> Result<Vec<Row>, OpenError> {
+    pub(super) async fn open_all(self, effects: Vec<KeyEffect>) -> Result<Vec<Row>, OpenError> {
         let each: Vec<_> = effects
             .into_iter()
             .map(|effect| self.open(effect))
@@ -66,13 +66,13 @@ impl Layers<'_> {
         stream::iter(each).buffered(AT_ONCE).try_collect().await
     }
 
-    pub(super) async fn open(self, effect: Effect) -> Result<Row, OpenError> {
+    pub(super) async fn open(self, effect: KeyEffect) -> Result<Row, OpenError> {
         let (key, form, value) = match effect {
-            Effect::Delete { key } => (key, Form::Deleted, Bytes::new()),
-            Effect::Put { key, value } if wrap::wrapped_by(&value).is_none() => {
+            KeyEffect::Delete { key } => (key, Form::Deleted, Bytes::new()),
+            KeyEffect::Put { key, value } if wrap::wrapped_by(&value).is_none() => {
                 (key, Form::Barrier, value)
             }
-            Effect::Put { key, value } => {
+            KeyEffect::Put { key, value } => {
                 let lasting = |why| OpenError {
                     why,
                     is_lasting: true,
@@ -80,7 +80,7 @@ impl Layers<'_> {
                 let path = self.path(&key).map_err(lasting)?;
                 let opened = Box::pin(self.unwrap(&path, &value)).await;
                 let (form, value) = opened.map_err(|error| OpenError {
-                    why: chain(&error),
+                    why: format_chain(&error),
                     is_lasting: !is_transient(&error),
                 })?;
                 (key, form, value)
@@ -113,7 +113,7 @@ impl Layers<'_> {
         self,
         rows: Vec<Row>,
         seal_key: u32,
-    ) -> Result<Vec<Effect>, String> {
+    ) -> Result<Vec<KeyEffect>, String> {
         let each: Vec<_> = rows
             .into_iter()
             .map(|row| self.wrap(row, seal_key))
@@ -121,24 +121,24 @@ impl Layers<'_> {
         stream::iter(each).buffered(AT_ONCE).try_collect().await
     }
 
-    async fn wrap(self, row: Row, seal_key: u32) -> Result<Effect, String> {
+    async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, String> {
         let Row { key, value, form } = row;
         let form = Form::try_from(form)
             .map_err(|_| "the primary sent an unknown layer; upgrade this cluster")?;
         let wrapper = self.wrapper;
         let wrapped = match form {
-            Form::Deleted => return Ok(Effect::Delete { key }),
-            Form::Barrier => return Ok(Effect::Put { key, value }),
+            Form::Deleted => return Ok(KeyEffect::Delete { key }),
+            Form::Barrier => return Ok(KeyEffect::Put { key, value }),
             Form::SealWrapped => Box::pin(wrapper.wrap(&self.path(&key)?, &value)).await,
             Form::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
             Form::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
         };
-        let value =
-            wrapped.map_err(|error| format!("seal-wrapping a value failed: {}", chain(&error)))?;
+        let value = wrapped
+            .map_err(|error| format!("seal-wrapping a value failed: {}", format_chain(&error)))?;
         if wrap::wrapped_by(&value).is_some_and(|version| version < seal_key) {
             return Err("the HSM is temporarily using an older seal key".to_owned());
         }
-        Ok(Effect::Put {
+        Ok(KeyEffect::Put {
             key,
             value: value.into(),
         })
@@ -147,38 +147,38 @@ impl Layers<'_> {
     /// The note that has a later rewrap complete the values that only some seals have wrapped.
     pub(super) fn partly_wrapped(self) -> Result<Op, String> {
         Ok(Op::Put {
-            key: self.barrier.key(PARTLY_WRAPPED).map_err(failed)?.into(),
+            key: self.barrier.key(PARTLY_WRAPPED).map_err(error_text)?.into(),
             value: self
                 .barrier
                 .encrypt(PARTLY_WRAPPED, &[], 0)
-                .map_err(failed)?
+                .map_err(error_text)?
                 .into(),
         })
     }
 }
 
-pub(super) fn key_of(effect: &Effect) -> &[u8] {
-    let (Effect::Put { key, .. } | Effect::Delete { key }) = effect;
+pub(super) fn key_of(effect: &KeyEffect) -> &[u8] {
+    let (KeyEffect::Put { key, .. } | KeyEffect::Delete { key }) = effect;
     key
 }
 
 /// Bytes that it adds to a command, about.
-pub(super) fn size_of(effect: &Effect) -> usize {
+pub(super) fn size_of(effect: &KeyEffect) -> usize {
     const FRAMING: usize = 16;
     match effect {
-        Effect::Put { key, value } => key.len() + value.len() + FRAMING,
-        Effect::Delete { key } => key.len() + FRAMING,
+        KeyEffect::Put { key, value } => key.len() + value.len() + FRAMING,
+        KeyEffect::Delete { key } => key.len() + FRAMING,
     }
 }
 
-pub(super) fn is_partial(effect: &Effect) -> bool {
-    matches!(effect, Effect::Put { value, .. } if wrap::is_partial(value))
+pub(super) fn is_partial(effect: &KeyEffect) -> bool {
+    matches!(effect, KeyEffect::Put { value, .. } if wrap::is_partial(value))
 }
 
-pub(super) fn into_op(effect: Effect) -> Op {
+pub(super) fn into_op(effect: KeyEffect) -> Op {
     match effect {
-        Effect::Put { key, value } => Op::Put { key, value },
-        Effect::Delete { key } => Op::Delete { key },
+        KeyEffect::Put { key, value } => Op::Put { key, value },
+        KeyEffect::Delete { key } => Op::Delete { key },
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::clock;
-use strongroom_raft::{Change, ChangesError, Checkpoint, Effect};
+use strongroom_raft::{AppliedChange, ChangesError, Checkpoint, KeyEffect};
 use strongroom_seal::{
     barrier::{core_key, term_of},
     keyring::RootKey,
@@ -31,10 +31,10 @@ use super::{
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
 };
 use crate::{
-    handles::Served,
+    handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY},
-        rows::failed,
+        core_rows::error_text,
     },
 };
 
@@ -65,7 +65,7 @@ struct Sent {
 /// See the module's description.
 pub(super) struct Sender<'s> {
     dr: &'s Replication,
-    served: Arc<Served>,
+    served: Arc<ActiveCore>,
     certificate: &'s str,
     timeline: [u8; 16],
     transit_key: RootKey,
@@ -81,7 +81,7 @@ pub(super) struct Sender<'s> {
 impl<'s> Sender<'s> {
     pub(super) fn new(
         dr: &'s Replication,
-        served: Arc<Served>,
+        served: Arc<ActiveCore>,
         (certificate, timeline): (&'s str, [u8; 16]),
         transit_key: RootKey,
         queue: mpsc::Sender<Down>,
@@ -129,12 +129,12 @@ impl<'s> Sender<'s> {
         if !raft.role().is_ready_leader {
             return Err("the leader has changed".into());
         }
-        self.served.keys.catch_up().await.map_err(failed)?;
+        self.served.keys.catch_up().await.map_err(error_text)?;
         let state = self.served.keys.replication();
         known(&state, self.certificate)?;
         dial::check_seal(&self.dr.key_store, self.has_hsm)?;
         let demotion = position::demotion(raft, &state).await;
-        if !self.served.is_on(&raft.state()) || raft.state().timeline() != self.timeline {
+        if !self.served.matches_state(&raft.state()) || raft.state().timeline() != self.timeline {
             return Err("a restore has replaced the data".into());
         }
         Ok(demotion?)
@@ -144,15 +144,18 @@ impl<'s> Sender<'s> {
         let raft = &self.dr.cluster.raft;
         let state = self.served.keys.replication();
         Ok(Sent {
-            keyring_at: raft.mod_index(&core_key(KEYRING)).await.map_err(failed)?,
+            keyring_at: raft
+                .mod_index(&core_key(KEYRING))
+                .await
+                .map_err(error_text)?,
             recovery_key_at: raft
                 .mod_index(&core_key(RECOVERY_KEY))
                 .await
-                .map_err(failed)?,
+                .map_err(error_text)?,
             seal_config_at: raft
                 .mod_index(&core_key(SEAL_CONFIG))
                 .await
-                .map_err(failed)?,
+                .map_err(error_text)?,
             addresses: primary_keys::addresses(&self.dr.cluster.raft, state.authority.as_ref())?,
         })
     }
@@ -226,7 +229,11 @@ impl<'s> Sender<'s> {
         }
     }
 
-    async fn send_changes(&self, mut changes: Vec<Change>, through: Point) -> Result<(), Stop> {
+    async fn send_changes(
+        &self,
+        mut changes: Vec<AppliedChange>,
+        through: Point,
+    ) -> Result<(), Stop> {
         let (mut effects, mut counts) = (Vec::new(), Vec::new());
         for change in &mut changes {
             change
@@ -276,7 +283,7 @@ impl<'s> Sender<'s> {
         let (applied, links) = (state.applied(), &self.dr.links);
         links.secondary(self.certificate, |link| link.copied_at = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
-        let checkpoint = checkpoint.map_err(failed)?.map_err(failed)?;
+        let checkpoint = checkpoint.map_err(error_text)?.map_err(error_text)?;
         let mut at = head(self.timeline, checkpoint.index());
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
@@ -306,7 +313,7 @@ impl<'s> Sender<'s> {
             }))
             .await?;
         }
-        reading.await.map_err(failed)??;
+        reading.await.map_err(error_text)??;
         let copied = Copied {
             at: Some(at),
             rows: count,
@@ -327,15 +334,15 @@ fn final_point(demotion: &Position, now_ms: u64) -> Point {
 fn read_batches(
     checkpoint: &Checkpoint,
     local: &LocalKeys,
-    batches: &mpsc::Sender<Vec<Effect>>,
+    batches: &mpsc::Sender<Vec<KeyEffect>>,
 ) -> Result<(), String> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    for row in checkpoint.rows().map_err(failed)? {
-        let (key, _, value) = row.map_err(failed)?;
+    for row in checkpoint.rows().map_err(error_text)? {
+        let (key, _, value) = row.map_err(error_text)?;
         if local.contains(&key) {
             continue;
         }
-        let effect = Effect::Put {
+        let effect = KeyEffect::Put {
             key: Bytes::from(key),
             value: value.into(),
         };

@@ -26,7 +26,7 @@ use super::{
     takeover,
     wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
 };
-use crate::keys::rows::failed;
+use crate::keys::core_rows::error_text;
 
 /// For each step before the data flows.
 const STEP: Duration = Duration::from_secs(10);
@@ -82,8 +82,8 @@ async fn respond(
 ) -> Result<Option<Welcome>, Stop> {
     let served = served(&dr.serving)?;
     let current = served.core.storage().linearize(Instant::now() + STEP).await;
-    current.map_err(failed)?;
-    served.keys.catch_up().await.map_err(failed)?;
+    current.map_err(error_text)?;
+    served.keys.catch_up().await.map_err(error_text)?;
     let state = served.keys.replication();
     let (id, known) = known(&state, certificate)?;
     let purpose = Purpose::try_from(hello.purpose)
@@ -130,7 +130,7 @@ async fn respond(
         Purpose::Probe => {
             let demotion = match position::demotion(&dr.cluster.raft, &state).await? {
                 None if hello.position.is_none() => {
-                    let operation = Operation::begin(dr, deadline).await.map_err(failed)?;
+                    let operation = Operation::begin(dr, deadline).await.map_err(error_text)?;
                     Some(operation.end_for_old_secondary(certificate).await?)
                 }
                 demotion => demotion.map(|position| position.point),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{ClusterError, StoreError},
     request_id::RequestId,
@@ -13,9 +13,9 @@ use strongroom_seal::keyring::Keyring;
 
 use super::state::Replication;
 use crate::{
-    handles::{Served, Serving},
+    handles::{ActiveCore, ServingHandle},
     keys::replication::ReplicationState,
-    rotation::{self, WrappedBy},
+    rotation::{self, RequiredSeals},
 };
 
 /// Attempts while others keep changing the keyring.
@@ -54,14 +54,14 @@ impl From<ChangeError> for ClusterError {
                 "the change may or may not have been made; see sys/replication/dr/status"
                     .to_owned(),
             ),
-            ChangeError::Storage(error) => Self::Unavailable(chain(&error)),
+            ChangeError::Storage(error) => Self::Unavailable(format_chain(&error)),
         }
     }
 }
 
 /// This node's core and keys.
-pub(super) fn served(serving: &Serving) -> Result<Arc<Served>, String> {
-    let served = serving.served();
+pub(super) fn served(serving: &ServingHandle) -> Result<Arc<ActiveCore>, String> {
+    let served = serving.active_core();
     served.ok_or_else(|| "the data has just been replaced; try again".to_owned())
 }
 
@@ -72,15 +72,15 @@ pub(super) async fn change(
     deadline: Instant,
     mut decide: impl FnMut(&mut ReplicationState, &mut Keyring) -> Result<Vec<Op>, ChangeError> + Send,
 ) -> Result<(), ClusterError> {
-    let mut edit = |keyring: &mut Keyring| -> Result<(Vec<Op>, WrappedBy), ChangeError> {
+    let mut edit = |keyring: &mut Keyring| -> Result<(Vec<Op>, RequiredSeals), ChangeError> {
         let mut state = ReplicationState::of(keyring)?;
         let was_secondary = state.is_secondary();
         let ops = decide(&mut state, keyring)?;
         // A failover must not wait for a seal, which may have been at the lost site.
         let by = if was_secondary || state.is_secondary() {
-            WrappedBy::AvailableSeals
+            RequiredSeals::AvailableSeals
         } else {
-            WrappedBy::AllSeals
+            RequiredSeals::AllSeals
         };
         state.store(keyring)?;
         Ok((ops, by))
@@ -88,7 +88,7 @@ pub(super) async fn change(
     for _ in 0..ATTEMPTS {
         let served = served(&dr.serving).map_err(ClusterError::Unavailable)?;
         let id = RequestId::random();
-        match Box::pin(rotation::change_keyring_with(
+        match Box::pin(rotation::change_keyring_with_ops(
             &dr.key_store,
             &id,
             deadline,

@@ -14,10 +14,10 @@ use super::{
     wire::{Addresses, HEARTBEAT},
 };
 use crate::{
-    handles::Served,
+    handles::ActiveCore,
     keys::{
+        core_rows::error_text,
         replication::{Authority, Upstream},
-        rows::failed,
     },
     net::member_call,
 };
@@ -54,7 +54,7 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
         Ok(status) => status,
         Err(why) => {
             let mut status = DrStatus::default();
-            (status.mode, status.last_error) = (dr.serving.served()?.keys.dr_role().mode, why);
+            (status.mode, status.last_error) = (dr.serving.active_core()?.keys.dr_role().mode, why);
             status
         }
     };
@@ -65,11 +65,11 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
 /// This node's status.
 pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, String> {
     let served = served(&dr.serving)?;
-    served.keys.catch_up().await.map_err(failed)?;
+    served.keys.catch_up().await.map_err(error_text)?;
     of(dr, &served).await
 }
 
-pub(super) async fn of(dr: &Replication, served: &Served) -> Result<DrStatus, String> {
+pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus, String> {
     let state = served.keys.replication();
     let mut status = DrStatus::default();
     if state.mode == DrMode::Disabled {

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     keys::{
+        core_rows::{COMMIT_TIMEOUT, error_text},
         replication::Upstream,
-        rows::{STEP, failed},
     },
     net::member_call,
 };
@@ -54,7 +54,7 @@ async fn attempt(dr: &Replication, upstream: &Upstream) -> Result<(), String> {
             stop.why()
         ),
     }
-    let forgotten = change(dr, Instant::now() + STEP, |state, _| {
+    let forgotten = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
         drop(
             state
                 .former
@@ -62,7 +62,7 @@ async fn attempt(dr: &Replication, upstream: &Upstream) -> Result<(), String> {
         );
         Ok(Vec::new())
     });
-    forgotten.await.map_err(failed)
+    forgotten.await.map_err(error_text)
 }
 
 /// On any node of the former primary: has its leader [`step_aside`].
@@ -76,7 +76,7 @@ pub(super) async fn report(dr: &Replication, epoch: u64, deadline: Instant) -> R
     {
         Some(leader) => member_call::call(&dr.cluster.forwarder, leader, CALL, &epoch, deadline)
             .await
-            .map_err(failed),
+            .map_err(error_text),
         None => step_aside(dr, epoch).await,
     }
 }
@@ -84,7 +84,7 @@ pub(super) async fn report(dr: &Replication, epoch: u64, deadline: Instant) -> R
 /// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
 pub(crate) async fn step_aside(dr: &Replication, epoch: u64) -> Result<(), String> {
     let mut was_primary = false;
-    change(dr, Instant::now() + STEP, |state, _| {
+    change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
         if state.authority.is_none() {
             return Ok(Vec::new());
         } else if epoch < state.epoch && !state.is_secondary() {
@@ -103,7 +103,7 @@ pub(crate) async fn step_aside(dr: &Replication, epoch: u64) -> Result<(), Strin
         ))
     })
     .await
-    .map_err(failed)?;
+    .map_err(error_text)?;
     if was_primary {
         tracing::error!(
             epoch,

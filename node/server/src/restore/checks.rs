@@ -1,26 +1,26 @@
 //! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{SnapshotError, replication::DrMode},
     restore::{RestoreOptions, SnapshotReport},
 };
 use strongroom_kit::Feature;
-use strongroom_raft::{Expect, Op};
+use strongroom_raft::{KeyPrecondition, Op};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
 
 use super::{
-    key_proof::{self, ProofRequest, Prover},
-    member_proofs::{self, Allowance, MemberProof},
-    state::Restores,
+    key_proof::{self, KeyProofRequest, KeyProver},
+    member_proofs::{self, MemberProof, MissingProofPolicy},
+    state::RestoreContext,
 };
 use crate::{
     cluster::{
-        candidate::Candidate,
-        snapshot_error::{bad, unavailable},
+        candidate::RestoreCandidate,
+        snapshot_error::{bad_snapshot, unavailable},
     },
-    handles::{Host, KeyStore},
+    handles::{HostHandle, KeyStore},
     keys::{
         bundle::{KEYRING, SealBundle},
         replication::ReplicationState,
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// A snapshot that the members can open.
-pub(crate) struct Checked {
+pub(crate) struct CheckedRestore {
     /// Works by the snapshot's keys.
     pub(crate) hsm: Hsm,
     /// The snapshot's keyring with the cluster's CA, wrapped.
@@ -41,80 +41,84 @@ pub(crate) struct Checked {
 }
 
 /// Has every member prove that it opens the snapshot as it would be committed now. Only on the leader.
-pub(crate) async fn in_cluster(
-    restores: &Restores,
-    candidate: &Candidate,
+pub(crate) async fn check_in_cluster(
+    context: &RestoreContext,
+    candidate: &RestoreCandidate,
     force: bool,
-) -> Result<Checked, SnapshotError> {
-    let (conditions, current, mut own_keyring) =
-        current_keys(&restores.prover.host, &restores.key_store).await?;
-    check_replication(&own_keyring, candidate)?;
-    let needs = candidate.wrappings();
-    let hsm = match key_proof::prove(&restores.prover, &candidate.bundle, &needs).await {
+) -> Result<CheckedRestore, SnapshotError> {
+    let (conditions, current_config, mut cluster_keyring) =
+        current_keys(&context.prover.host, &context.key_store).await?;
+    check_replication(&cluster_keyring, candidate)?;
+    let wrappings = candidate.wrappings();
+    let hsm = match key_proof::prove(&context.prover, &candidate.bundle, &wrappings).await {
         Ok(hsm) => hsm,
         Err(failures) => {
             // The others are asked all the same: the operator learns of every node at once.
-            let request = request(&candidate.bundle, candidate)?;
-            let mut members = member_proofs::ask(&restores.cluster, &request, &failures).await;
+            let request = proof_request(&candidate.bundle, candidate)?;
+            let mut members =
+                member_proofs::collect_proofs(&context.cluster, &request, &failures).await;
             if members
                 .iter()
-                .all(|one| one.raft_id != restores.cluster.raft_id)
+                .all(|member_proof| member_proof.raft_id != context.cluster.raft_id)
             {
-                members.push(MemberProof::alone(
-                    &restores.prover.host.config.storage.node_id,
+                members.push(MemberProof::standalone(
+                    &context.prover.host.config.storage.node_id,
                     failures,
                 ));
             }
-            let refusal = member_proofs::refusal(&members);
+            let rejection = member_proofs::rejection_error(&members);
             return Err(mention_other_seal(
-                &restores.prover.host,
+                &context.prover.host,
                 candidate,
                 force,
-                refusal,
+                rejection,
             ));
         }
     };
     if !force {
-        let is_own_key = restores
+        let is_cluster_key = context
             .key_store
             .hsm
-            .shares_keys_of(&hsm, &candidate.whole.sealed);
-        let verifier = if is_own_key {
+            .shares_keys_of(&hsm, &candidate.verified.sealed);
+        let verifier = if is_cluster_key {
             &hsm
         } else {
-            &restores.key_store.hsm
+            &context.key_store.hsm
         };
         candidate.check_seal(verifier).await?;
     }
-    let revocation = revoke_foreign_secondaries(&mut own_keyring, candidate, &hsm).await?;
-    let keyring = candidate.wrap_keyring(&hsm, &own_keyring).await?;
-    let request = request(&candidate.bundle_with(&keyring), candidate)?;
-    let members = member_proofs::ask(&restores.cluster, &request, &[]).await;
-    let allowance = Allowance {
+    let revocation = revoke_foreign_secondaries(&mut cluster_keyring, candidate, &hsm).await?;
+    let keyring = candidate.wrap_keyring(&hsm, &cluster_keyring).await?;
+    let request = proof_request(&candidate.bundle_with_keyring(&keyring), candidate)?;
+    let members = member_proofs::collect_proofs(&context.cluster, &request, &[]).await;
+    let policy = MissingProofPolicy {
         force,
-        needs_only_active_key: needs_only_active_key(candidate, &current),
+        needs_only_active_key: needs_only_active_key(candidate, &current_config),
     };
-    let mut warnings = member_proofs::decide(&members, allowance)?;
+    let mut warnings = member_proofs::evaluate_proofs(&members, policy)?;
     warnings.extend(revocation);
-    warnings.extend(key_warning(&candidate.bundle.config, &current));
+    warnings.extend(key_warning(&candidate.bundle.config, &current_config));
     warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
-    Ok(Checked {
+    Ok(CheckedRestore {
         hsm,
         keyring,
         conditions,
         members: members.iter().map(|member| member.raft_id).collect(),
-        report: report(candidate, &members, warnings),
+        report: build_report(candidate, &members, warnings),
     })
 }
 
 /// The replication state stays with the cluster, so the snapshot must fit it.
-fn check_replication(own: &Keyring, candidate: &Candidate) -> Result<(), SnapshotError> {
-    match ReplicationState::or_fenced(own).mode {
-        DrMode::Secondary => Err(bad(
+fn check_replication(
+    cluster_keyring: &Keyring,
+    candidate: &RestoreCandidate,
+) -> Result<(), SnapshotError> {
+    match ReplicationState::or_fenced(cluster_keyring).mode {
+        DrMode::Secondary => Err(bad_snapshot(
             "the cluster is a DR secondary, whose data comes from its primary; nothing was changed",
         )),
         DrMode::Primary if candidate.bundle.config.level() < Feature::Replication.level() => {
-            Err(bad(
+            Err(bad_snapshot(
                 "the snapshot's feature level has no DR replication; disable replication first; nothing was changed",
             ))
         }
@@ -125,26 +129,28 @@ fn check_replication(own: &Keyring, candidate: &Candidate) -> Result<(), Snapsho
 /// A secondary was admitted to the cluster's own data. If the snapshot has another cluster's, removes all secondaries and activation tokens
 /// from `own`, and returns a warning.
 async fn revoke_foreign_secondaries(
-    own: &mut Keyring,
-    candidate: &Candidate,
+    cluster_keyring: &mut Keyring,
+    candidate: &RestoreCandidate,
     hsm: &Hsm,
 ) -> Result<Option<String>, SnapshotError> {
-    let mut state = ReplicationState::or_fenced(own);
+    let mut state = ReplicationState::or_fenced(cluster_keyring);
     let authority = state.authority.as_mut();
-    let Some(authority) = authority.filter(|it| !it.secondaries.is_empty()) else {
+    let Some(authority) =
+        authority.filter(|candidate_authority| !candidate_authority.secondaries.is_empty())
+    else {
         return Ok(None);
     };
     let restored = candidate.bundle.open(hsm).await;
-    let restored = restored.map_err(|error| unavailable(chain(&error)))?;
-    if restored.has_same_origin(own) {
+    let restored = restored.map_err(|error| unavailable(format_chain(&error)))?;
+    if restored.has_same_origin(cluster_keyring) {
         return Ok(None);
     }
     let revoked: Vec<_> = std::mem::take(&mut authority.secondaries)
         .into_keys()
         .collect();
     state
-        .store(own)
-        .map_err(|error| unavailable(chain(&error)))?;
+        .store(cluster_keyring)
+        .map_err(|error| unavailable(format_chain(&error)))?;
     Ok(Some(format!(
         "the snapshot has the data of another cluster, so the restore revokes these DR secondaries: {}",
         revoked.join(", ")
@@ -152,13 +158,13 @@ async fn revoke_foreign_secondaries(
 }
 
 /// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.
-pub(crate) async fn on_empty_node(
-    prover: &Prover,
-    candidate: &Candidate,
+pub(crate) async fn check_on_empty_node(
+    prover: &KeyProver,
+    candidate: &RestoreCandidate,
     options: RestoreOptions,
 ) -> Result<(Hsm, SnapshotReport), SnapshotError> {
-    let alone = |failures| {
-        [MemberProof::alone(
+    let local_proof = |failures| {
+        [MemberProof::standalone(
             &prover.host.config.storage.node_id,
             failures,
         )]
@@ -167,22 +173,23 @@ pub(crate) async fn on_empty_node(
     let hsm = match key_proof::prove(prover, bundle, &candidate.wrappings()).await {
         Ok(hsm) => hsm,
         Err(failures) => {
-            let refusal = member_proofs::refusal(&alone(failures));
+            let rejection = member_proofs::rejection_error(&local_proof(failures));
             let Ok(hsm) = key_proof::prove(prover, bundle, &candidate.core_wrappings()).await
             else {
-                return Err(refusal);
+                return Err(rejection);
             };
-            hsm.mend().await;
-            let lost = hsm.count_unreadable(&bundle.config, &candidate.needs.needs);
+            hsm.open_missing_parts().await;
+            let unreadable_count =
+                hsm.count_unreadable(&bundle.config, &candidate.required_keys.needs);
             if !options.allow_data_loss {
-                let SnapshotError::BadSnapshot(why) = refusal else {
-                    return Err(refusal);
+                let SnapshotError::BadSnapshot(reason) = rejection else {
+                    return Err(rejection);
                 };
-                return Err(bad(format!(
-                    "{why}; if that key is lost, -allow-data-loss restores the snapshot with {lost} unreadable value(s)"
+                return Err(bad_snapshot(format!(
+                    "{reason}; if that key is lost, -allow-data-loss restores the snapshot with {unreadable_count} unreadable value(s)"
                 )));
             }
-            warnings.push(format!("{lost} value(s) are unreadable until their seal key is available again; sys/sealwrap/rewrap lists them"));
+            warnings.push(format!("{unreadable_count} value(s) are unreadable until their seal key is available again; sys/sealwrap/rewrap lists them"));
             hsm
         }
     };
@@ -191,71 +198,80 @@ pub(crate) async fn on_empty_node(
         candidate.check_seal(&hsm).await?;
     }
     warnings.extend(seal_warning(&hsm, &bundle.config));
-    Ok((hsm, report(candidate, &alone(Vec::new()), warnings)))
+    Ok((
+        hsm,
+        build_report(candidate, &local_proof(Vec::new()), warnings),
+    ))
 }
 
 /// Names those of several seals that have not opened their part of the snapshot's active key.
 fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
-    let seals = hsm.seals_away(config).join(", ");
+    let seals = hsm.unavailable_seals(config).join(", ");
     (!seals.is_empty()).then(|| format!("these seals did not open the snapshot, so the data depends on the others until `fully_wrapped`: {seals}"))
 }
 
 /// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
 async fn current_keys(
-    host: &Host,
+    host: &HostHandle,
     key_store: &KeyStore,
 ) -> Result<(Vec<Op>, SealConfig, Keyring), SnapshotError> {
-    let _turn = key_store.turn.lock().await;
+    let _guard = key_store.update_lock.lock().await;
     let state = key_store.raft.state();
     // Before the keys are read: a change in between fails the conditions.
     let mut conditions = Vec::new();
     for name in [SEAL_CONFIG, KEYRING] {
         let stored = state.get_at(state.restores(), &core_key(name));
-        let stored = stored.map_err(|error| unavailable(chain(&error)))?;
+        let stored = stored.map_err(|error| unavailable(format_chain(&error)))?;
         conditions.push(Op::Check {
             key: core_key(name).into(),
-            expect: stored.map_or(Expect::Absent, |(index, _)| Expect::ModIndex(index)),
+            expect: stored.map_or(KeyPrecondition::Absent, |(index, _)| {
+                KeyPrecondition::ModIndex(index)
+            }),
         });
     }
-    let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
+    let bundle =
+        SealBundle::from_state(&state).map_err(|error| unavailable(format_chain(&error)))?;
     let bundle =
         bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
     let keyring = bundle.open(&host.hsm).await.map_err(|error| {
         unavailable(format!(
             "node {} cannot open the cluster's current keys, so nothing was changed: {}",
             host.config.storage.node_id,
-            chain(&error)
+            format_chain(&error)
         ))
     })?;
     Ok((conditions, bundle.config, keyring))
 }
 
-fn request(bundle: &SealBundle, candidate: &Candidate) -> Result<ProofRequest, SnapshotError> {
-    Ok(ProofRequest {
-        bundle: serde_json::to_string(bundle).map_err(|error| unavailable(chain(&error)))?,
+fn proof_request(
+    bundle: &SealBundle,
+    candidate: &RestoreCandidate,
+) -> Result<KeyProofRequest, SnapshotError> {
+    Ok(KeyProofRequest {
+        bundle: serde_json::to_string(bundle).map_err(|error| unavailable(format_chain(&error)))?,
         needs: candidate.wrappings(),
     })
 }
 
 /// Vault's clients recognize a snapshot of another cluster by these words.
 fn mention_other_seal(
-    host: &Host,
-    candidate: &Candidate,
+    host: &HostHandle,
+    candidate: &RestoreCandidate,
     force: bool,
-    refusal: SnapshotError,
+    rejection: SnapshotError,
 ) -> SnapshotError {
     let mut parts = candidate.bundle.config.active_parts();
     let is_foreign = !parts.any(|part| host.hsm.has_on_record(part));
-    if force || !is_foreign || !matches!(refusal, SnapshotError::BadSnapshot(_)) {
-        return refusal;
+    if force || !is_foreign || !matches!(rejection, SnapshotError::BadSnapshot(_)) {
+        return rejection;
     }
-    bad(format!(
-        "could not verify hash file: the snapshot may be protected by another seal key; {refusal}"
+    bad_snapshot(format!(
+        "could not verify hash file: the snapshot may be protected by another seal key; {rejection}"
     ))
 }
 
 /// Whether each part of the cluster's active key opens every value of the snapshot.
-fn needs_only_active_key(candidate: &Candidate, current: &SealConfig) -> bool {
+fn needs_only_active_key(candidate: &RestoreCandidate, current: &SealConfig) -> bool {
     let config = &candidate.bundle.config;
     config.active() == current.active()
         && candidate.wrappings().iter().all(|wrapping| {
@@ -265,12 +281,12 @@ fn needs_only_active_key(candidate: &Candidate, current: &SealConfig) -> bool {
 }
 
 fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
-    let is_by_hand = restored
+    let is_shamir = restored
         .active()
         .is_some_and(|key| key.seals() == ["shamir/shamir"]);
     let warning = if restored.active() == current.active() {
         return None;
-    } else if is_by_hand {
+    } else if is_shamir {
         "after the restore, nodes need the unseal keys that were valid when the snapshot was taken"
     } else {
         "after the restore, the cluster depends on the snapshot's seal keys again: repeat any later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
@@ -278,10 +294,14 @@ fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     Some(warning.to_owned())
 }
 
-fn report(candidate: &Candidate, members: &[MemberProof], warnings: Vec<String>) -> SnapshotReport {
+fn build_report(
+    candidate: &RestoreCandidate,
+    members: &[MemberProof],
+    warnings: Vec<String>,
+) -> SnapshotReport {
     SnapshotReport {
-        snapshot_id: candidate.whole.meta.id.clone(),
-        keys: candidate.needs.report(),
+        snapshot_id: candidate.verified.meta.id.clone(),
+        keys: candidate.required_keys.report(),
         nodes: members.iter().map(MemberProof::report).collect(),
         point_in_time: candidate.point_in_time.clone(),
         warnings: [candidate.warnings.clone(), warnings].concat(),

@@ -9,19 +9,19 @@
 use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use strongroom_base::errors::chain;
-use strongroom_config::Seal;
+use strongroom_base::errors::format_chain;
+use strongroom_config::SealSettings;
 use strongroom_raft::is_safeguard_disabled;
 use strongroom_seal::{
     config::SealConfig,
-    hsm::{Hsm, HsmConfig, HsmError, KeyFailure},
+    hsm::{Hsm, HsmConfig, HsmError, SealKeyFailure},
     needs::Wrapping,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    cluster::{candidate::is_transient, staging::Restorer},
-    handles::Host,
+    cluster::{candidate::is_transient, staging::RestoreCoordinator},
+    handles::HostHandle,
     keys::{
         bundle::{OpenKeyringError, SealBundle},
         seals::hsm_config,
@@ -30,26 +30,26 @@ use crate::{
 };
 
 /// Name of the call between members.
-pub(crate) const CALL: &str = "restore-proof";
+pub(crate) const CALL_NAME: &str = "restore-proof";
 /// How long a proof may take on one node, waiting for an earlier one included.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
 
-const GIVE_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid when the snapshot was taken; provide them with \
+const NEEDS_SNAPSHOT_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid when the snapshot was taken; provide them with \
     `operator unseal` within an hour, and restore again";
-const NEEDS_OPERATORS: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
+const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
     restore into an empty node, which asks for them";
 
 /// What a node needs for a proof, with or without a cluster.
-pub(crate) struct Prover {
-    pub(crate) host: Arc<Host>,
-    pub(crate) restorer: Arc<Restorer>,
+pub(crate) struct KeyProver {
+    pub(crate) host: Arc<HostHandle>,
+    pub(crate) restorer: Arc<RestoreCoordinator>,
     /// Cancelled when the node is sealed; `None` if it is sealed already. Only an unsealed node takes a snapshot's unseal keys beside its own.
-    pub(crate) sealed: Option<CancellationToken>,
+    pub(crate) seal_token: Option<CancellationToken>,
 }
 
 /// What the leader sends.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ProofRequest {
+pub(crate) struct KeyProofRequest {
     /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can report one that it cannot read.
     pub(crate) bundle: String,
     pub(crate) needs: Vec<Wrapping>,
@@ -57,14 +57,14 @@ pub(crate) struct ProofRequest {
 
 /// What a member responds.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ProofResponse {
+pub(crate) struct KeyProofResponse {
     /// Empty: it opens everything.
-    pub(crate) failures: Vec<ProofFailure>,
+    pub(crate) failures: Vec<KeyProofFailure>,
 }
 
 /// Something that a node needs and cannot open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ProofFailure {
+pub(crate) struct KeyProofFailure {
     /// Names the key and the cause.
     pub(crate) message: String,
     /// Whether it is an outage.
@@ -78,81 +78,86 @@ pub(crate) fn is_disabled() -> bool {
 
 /// Handles the leader's call.
 pub(crate) async fn respond(
-    prover: &Prover,
-    request: ProofRequest,
-) -> Result<ProofResponse, String> {
+    prover: &KeyProver,
+    request: KeyProofRequest,
+) -> Result<KeyProofResponse, String> {
     let failures = match SealBundle::parse(request.bundle.as_bytes()) {
         Ok(bundle) => prove(prover, &bundle, &request.needs).await.err(),
-        Err(error) => Some(vec![ProofFailure {
-            message: format!("the snapshot's seal data: {}", chain(&error)),
+        Err(error) => Some(vec![KeyProofFailure {
+            message: format!("the snapshot's seal data: {}", format_chain(&error)),
             is_transient: false,
         }]),
     };
-    Ok(ProofResponse {
+    Ok(KeyProofResponse {
         failures: failures.unwrap_or_default(),
     })
 }
 
 /// Opens `bundle` and the keys of `needs` as at a cold start. Returns a handle that works by the snapshot's keys.
 pub(crate) async fn prove(
-    prover: &Prover,
+    prover: &KeyProver,
     bundle: &SealBundle,
-    needs: &[Wrapping],
-) -> Result<Hsm, Vec<ProofFailure>> {
+    wrappings: &[Wrapping],
+) -> Result<Hsm, Vec<KeyProofFailure>> {
     let proof = async {
-        let _alone = prover.restorer.proofs.lock().await;
-        let hsm = open(prover, &bundle.config, needs).await?;
-        match bundle.try_open(&hsm).await {
+        let _guard = prover.restorer.proof_lock.lock().await;
+        let hsm = open_cold(prover, &bundle.config, wrappings).await?;
+        match bundle.verify_decrypts(&hsm).await {
             Ok(()) => Ok(hsm),
             Err(error) => Err(vec![keyring_failure(&error)]),
         }
     };
-    let proof = tokio::time::timeout(TIMEOUT, Box::pin(proof)).await;
+    let proof = tokio::time::timeout(PROOF_TIMEOUT, Box::pin(proof)).await;
     proof.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
 /// As [`prove`], without a keyring.
 pub(crate) async fn open_keys(
-    prover: &Prover,
+    prover: &KeyProver,
     config: &SealConfig,
-    needs: &[Wrapping],
-) -> Result<Hsm, Vec<ProofFailure>> {
+    wrappings: &[Wrapping],
+) -> Result<Hsm, Vec<KeyProofFailure>> {
     let opened = async {
-        let _alone = prover.restorer.proofs.lock().await;
-        open(prover, config, needs).await
+        let _guard = prover.restorer.proof_lock.lock().await;
+        open_cold(prover, config, wrappings).await
     };
-    let opened = tokio::time::timeout(TIMEOUT, Box::pin(opened)).await;
+    let opened = tokio::time::timeout(PROOF_TIMEOUT, Box::pin(opened)).await;
     opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
-async fn open(
-    prover: &Prover,
+async fn open_cold(
+    prover: &KeyProver,
     config: &SealConfig,
-    needs: &[Wrapping],
-) -> Result<Hsm, Vec<ProofFailure>> {
+    wrappings: &[Wrapping],
+) -> Result<Hsm, Vec<KeyProofFailure>> {
     if is_disabled() {
         let opened = prover.host.hsm.open_warm(config).await;
         return opened.map_err(|error| vec![keyring_failure(&error.into())]);
     }
-    let reconnect = |name: &str| isolated(&prover.host, name);
-    let failures = match prover.host.hsm.open_cold(config, needs, &reconnect).await {
+    let reconnect = |name: &str| isolated_hsm_config(&prover.host, name);
+    let failures = match prover
+        .host
+        .hsm
+        .open_cold(config, wrappings, &reconnect)
+        .await
+    {
         Ok(hsm) => return Ok(hsm),
         Err(failures) => failures,
     };
-    let is_locked = |failure: &KeyFailure| failure.error == HsmError::Locked;
-    let takes_unseal_keys = prover.host.config.seal.is_opened_by_hand()
+    let is_locked = |failure: &SealKeyFailure| failure.error == HsmError::Locked;
+    let accepts_unseal_keys = prover.host.config.seal.needs_unseal_keys()
         && prover
-            .sealed
+            .seal_token
             .as_ref()
             .is_some_and(|sealed| !sealed.is_cancelled())
         && prover.host.hsm.awaits_break_glass(config).is_none();
-    if takes_unseal_keys && failures.iter().any(is_locked) {
+    if accepts_unseal_keys && failures.iter().any(is_locked) {
         prover.restorer.unseal_keys.request(config);
     }
-    let describe = |failure: &KeyFailure| ProofFailure {
-        message: match (is_locked(failure), takes_unseal_keys) {
-            (true, true) => format!("{}: {GIVE_UNSEAL_KEYS}", failure.key_name()),
-            (true, false) => format!("{}: {NEEDS_OPERATORS}", failure.key_name()),
+    let describe = |failure: &SealKeyFailure| KeyProofFailure {
+        message: match (is_locked(failure), accepts_unseal_keys) {
+            (true, true) => format!("{}: {NEEDS_SNAPSHOT_UNSEAL_KEYS}", failure.key_name()),
+            (true, false) => format!("{}: {NEEDS_MANUAL_UNSEAL}", failure.key_name()),
             (false, _) => format!("{}: {}", failure.key_name(), failure.error),
         },
         is_transient: !is_locked(failure) && is_transient(&failure.error),
@@ -161,22 +166,24 @@ async fn open(
 }
 
 /// The configuration of the HSM with this seal name, for a short-lived helper process.
-fn isolated(host: &Host, name: &str) -> Option<HsmConfig> {
+fn isolated_hsm_config(host: &HostHandle, name: &str) -> Option<HsmConfig> {
     let seals = host.seals.borrow();
-    let Seal::Pkcs11(seal) = &seals.named().find(|named| named.name == name)?.seal else {
+    let SealSettings::Pkcs11(seal) = &seals.iter_named().find(|named| named.name == name)?.seal
+    else {
         return None;
     };
     let mut hsm = hsm_config(seal, &host.config);
     hsm.max_parallel = 1;
     hsm.gives_entropy = false;
-    hsm.helper
-        .get_or_insert_with(|| hsm_helper::command(&host.config, hsm_helper::DEFAULT_MEMORY));
+    hsm.helper.get_or_insert_with(|| {
+        hsm_helper::command(&host.config, hsm_helper::DEFAULT_MAX_MEMORY_BYTES)
+    });
     Some(hsm)
 }
 
-fn keyring_failure(error: &OpenKeyringError) -> ProofFailure {
-    ProofFailure {
-        message: format!("the snapshot's keyring: {}", chain(error)),
+fn keyring_failure(error: &OpenKeyringError) -> KeyProofFailure {
+    KeyProofFailure {
+        message: format!("the snapshot's keyring: {}", format_chain(error)),
         is_transient: matches!(error, OpenKeyringError::Hsm(error) if is_transient(error)),
     }
 }

@@ -14,19 +14,19 @@ use strongroom_core::{
     ports::SnapshotError,
     restore::{NodeProof, ProofStatus},
 };
-use strongroom_raft::MemberStatus;
+use strongroom_raft::RaftMemberStatus;
 
-use super::key_proof::{self, ProofFailure, ProofRequest, ProofResponse};
+use super::key_proof::{self, KeyProofFailure, KeyProofRequest, KeyProofResponse};
 use crate::{
-    cluster::snapshot_error::{bad, unavailable},
-    handles::Cluster,
-    net::member_call::{self, CallError},
+    cluster::snapshot_error::{bad_snapshot, unavailable},
+    handles::NodeClusterHandle,
+    net::member_call::{self, MemberCallError},
 };
 
 /// Added to a member's own timeout, so that its response arrives first.
-const NETWORK: Duration = Duration::from_secs(5);
+const NETWORK_MARGIN: Duration = Duration::from_secs(5);
 /// Failures of one node that an error lists.
-const MAX_LISTED: usize = 8;
+const MAX_LISTED_FAILURES: usize = 8;
 
 /// The result of one member.
 pub(crate) struct MemberProof {
@@ -34,12 +34,12 @@ pub(crate) struct MemberProof {
     name: String,
     voter: bool,
     /// The keys that it cannot open.
-    outcome: Result<Vec<ProofFailure>, CallError>,
+    outcome: Result<Vec<KeyProofFailure>, MemberCallError>,
 }
 
 /// What may stand in for a missing proof.
 #[derive(Clone, Copy)]
-pub(crate) struct Allowance {
+pub(crate) struct MissingProofPolicy {
     pub(crate) force: bool,
     /// Every value opens by the key that each member needs to start anyway.
     pub(crate) needs_only_active_key: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Allowance {
 
 impl MemberProof {
     /// Of a node that is in no cluster.
-    pub(crate) fn alone(name: &str, failures: Vec<ProofFailure>) -> Self {
+    pub(crate) fn standalone(name: &str, failures: Vec<KeyProofFailure>) -> Self {
         Self {
             raft_id: 0,
             name: name.to_owned(),
@@ -61,46 +61,46 @@ impl MemberProof {
             node_id: self.name.clone(),
             status: match &self.outcome {
                 Ok(_) => ProofStatus::Verified,
-                Err(CallError::Unsupported) => ProofStatus::Unsupported,
-                Err(CallError::Failed(_)) => ProofStatus::Unreachable,
+                Err(MemberCallError::Unsupported) => ProofStatus::Unsupported,
+                Err(MemberCallError::Failed(_)) => ProofStatus::Unreachable,
             },
         }
     }
 
-    fn failures(&self) -> &[ProofFailure] {
+    fn failures(&self) -> &[KeyProofFailure] {
         self.outcome.as_deref().unwrap_or_default()
     }
 
     /// Why it has given no proof.
-    fn gap(&self) -> Option<String> {
+    fn missing_proof_reason(&self) -> Option<String> {
         let name = &self.name;
         Some(match self.outcome.as_ref().err()? {
-            CallError::Unsupported => {
+            MemberCallError::Unsupported => {
                 format!("node {name} runs version 0.1.0, which cannot prove that it opens the keys")
             }
-            CallError::Failed(why) => format!("node {name} does not respond ({why})"),
+            MemberCallError::Failed(reason) => format!("node {name} does not respond ({reason})"),
         })
     }
 }
 
 /// Asks all other members, learners included, in parallel. `own`: the failures of this node.
-pub(crate) async fn ask(
-    cluster: &Cluster,
-    request: &ProofRequest,
-    own: &[ProofFailure],
+pub(crate) async fn collect_proofs(
+    cluster: &NodeClusterHandle,
+    request: &KeyProofRequest,
+    local_failures: &[KeyProofFailure],
 ) -> Vec<MemberProof> {
     tracing::info!("asking the members whether they can open a snapshot's keys");
-    let deadline = Instant::now() + key_proof::TIMEOUT + NETWORK;
-    let ask = |member: MemberStatus| async move {
+    let deadline = Instant::now() + key_proof::PROOF_TIMEOUT + NETWORK_MARGIN;
+    let request_proof = |member: RaftMemberStatus| async move {
         let (forwarder, raft_id) = (&cluster.forwarder, member.raft_id);
         let outcome = if raft_id == cluster.raft_id {
-            Ok(own.to_vec())
+            Ok(local_failures.to_vec())
         } else if key_proof::is_disabled() {
             Ok(Vec::new())
         } else {
             let response =
-                member_call::call(forwarder, raft_id, key_proof::CALL, request, deadline);
-            response.await.map(|ProofResponse { failures }| failures)
+                member_call::call(forwarder, raft_id, key_proof::CALL_NAME, request, deadline);
+            response.await.map(|KeyProofResponse { failures }| failures)
         };
         MemberProof {
             raft_id,
@@ -109,24 +109,27 @@ pub(crate) async fn ask(
             outcome,
         }
     };
-    join_all(cluster.raft.status().members.into_iter().map(ask)).await
+    join_all(cluster.raft.status().members.into_iter().map(request_proof)).await
 }
 
 /// Refuses the restore, or returns a warning for each member that has given no proof.
-pub(crate) fn decide(
+pub(crate) fn evaluate_proofs(
     members: &[MemberProof],
-    allowance: Allowance,
+    policy: MissingProofPolicy,
 ) -> Result<Vec<String>, SnapshotError> {
-    if members.iter().any(|one| !one.failures().is_empty()) {
-        return Err(refusal(members));
+    if members.iter().any(|proof| !proof.failures().is_empty()) {
+        return Err(rejection_error(members));
     }
-    let is_unreachable = |one: &&MemberProof| matches!(one.outcome, Err(CallError::Failed(_)));
+    let is_unreachable =
+        |proof: &&MemberProof| matches!(proof.outcome, Err(MemberCallError::Failed(_)));
     let unreachable = || members.iter().filter(is_unreachable);
-    let voters = members.iter().filter(|one| one.voter).count();
-    let has_majority = 2 * unreachable().filter(|one| one.voter).count() < voters;
-    let may_skip = allowance.force || allowance.needs_only_active_key;
+    let voters = members.iter().filter(|proof| proof.voter).count();
+    let has_majority = 2 * unreachable().filter(|proof| proof.voter).count() < voters;
+    let may_skip = policy.force || policy.needs_only_active_key;
     if unreachable().next().is_some() && !(may_skip && has_majority) {
-        let gaps: Vec<_> = unreachable().filter_map(MemberProof::gap).collect();
+        let missing_proofs: Vec<_> = unreachable()
+            .filter_map(MemberProof::missing_proof_reason)
+            .collect();
         let remedy = if has_majority {
             "the snapshot needs keys other than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, or \
              use -force to restore without its proof"
@@ -135,38 +138,42 @@ pub(crate) fn decide(
         };
         return Err(unavailable(format!(
             "every member must prove that it can open the snapshot's keys, so nothing was changed: {}; {remedy}",
-            gaps.join("; ")
+            missing_proofs.join("; ")
         )));
     }
-    let gaps: Vec<_> = members.iter().filter_map(MemberProof::gap).collect();
-    if !(gaps.is_empty() || may_skip) {
-        return Err(bad(format!(
+    let missing_proofs: Vec<_> = members
+        .iter()
+        .filter_map(MemberProof::missing_proof_reason)
+        .collect();
+    if !(missing_proofs.is_empty() || may_skip) {
+        return Err(bad_snapshot(format!(
             "the snapshot needs keys other than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make sure \
              that it has the keys that `snapshot inspect` lists and use -force",
-            gaps.join("; ")
+            missing_proofs.join("; ")
         )));
     }
-    Ok(gaps)
+    Ok(missing_proofs)
 }
 
 /// Names each node that cannot open a key, and the key.
-pub(crate) fn refusal(members: &[MemberProof]) -> SnapshotError {
-    let failed = || members.iter().filter(|one| !one.failures().is_empty());
+pub(crate) fn rejection_error(members: &[MemberProof]) -> SnapshotError {
+    let failed = || members.iter().filter(|proof| !proof.failures().is_empty());
     let describe = |member: &MemberProof| {
-        let listed = member.failures().iter().take(MAX_LISTED);
+        let listed = member.failures().iter().take(MAX_LISTED_FAILURES);
         let name = &member.name;
         let listed = listed.map(|failure| format!("node {name} cannot open {}", failure.message));
         listed.collect::<Vec<_>>().join("; ")
     };
-    let why = format!(
+    let reason = format!(
         "the snapshot's keys cannot be opened with this HSM or seal configuration, so nothing was changed: {}",
         failed().map(describe).collect::<Vec<_>>().join("; ")
     );
-    let may_pass = |one: &MemberProof| one.failures().iter().any(|failure| failure.is_transient);
-    if failed().all(may_pass) {
-        unavailable(why)
+    let has_transient_failure =
+        |proof: &MemberProof| proof.failures().iter().any(|failure| failure.is_transient);
+    if failed().all(has_transient_failure) {
+        unavailable(reason)
     } else {
-        bad(why)
+        bad_snapshot(reason)
     }
 }
 
@@ -176,7 +183,7 @@ mod tests {
 
     /// `v`: verified, `m`: a key is missing, `o`: the HSM has an outage, `u`: unreachable, `l`: an unreachable learner, `x`: 0.1.0.
     fn member(code: char) -> MemberProof {
-        let failure = |is_transient| ProofFailure {
+        let failure = |is_transient| KeyProofFailure {
             message: "key `a`".to_owned(),
             is_transient,
         };
@@ -187,8 +194,8 @@ mod tests {
             outcome: match code {
                 'v' => Ok(Vec::new()),
                 'm' | 'o' => Ok(vec![failure(code == 'o')]),
-                'x' => Err(CallError::Unsupported),
-                _ => Err(CallError::Failed("timeout".to_owned())),
+                'x' => Err(MemberCallError::Unsupported),
+                _ => Err(MemberCallError::Failed("timeout".to_owned())),
             },
         }
     }
@@ -212,11 +219,11 @@ mod tests {
             ("vxu", true, false, Ok(2)),
         ] {
             let proofs: Vec<_> = members.chars().map(member).collect();
-            let allowance = Allowance {
+            let allowance = MissingProofPolicy {
                 force,
                 needs_only_active_key,
             };
-            let decided = decide(&proofs, allowance).map(|warnings| warnings.len());
+            let decided = evaluate_proofs(&proofs, allowance).map(|warnings| warnings.len());
             let is_bad = |error| matches!(error, SnapshotError::BadSnapshot(_));
             let decided = decided.map_err(|error| if is_bad(error) { 400 } else { 503 });
             assert_eq!(decided, want, "{members}, force: {force}");

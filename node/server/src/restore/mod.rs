@@ -25,126 +25,127 @@ use std::{
 };
 
 use strongroom_core::{
-    ports::{ClusterError, SnapshotError, Stream},
+    ports::{BodyStream, ClusterError, SnapshotError},
     restore::{RestoreOptions, SnapshotReport},
 };
 use strongroom_raft::{Raft, RestoreEnd};
 
-use self::{state::Restores, upload::Received};
+use self::{state::RestoreContext, upload::ReceivedUpload};
 use crate::{
     backup::continuous,
     cluster::{
-        candidate::Candidate,
-        snapshot_error::{bad, lost, unavailable},
-        staging::{self, Id, PAUSE, Restorer, STEP},
+        candidate::RestoreCandidate,
+        snapshot_error::{bad_snapshot, leadership_lost, unavailable},
+        staging::{self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId},
     },
-    handles::{Cluster, Serving},
-    keys::rows::Rows,
+    handles::{NodeClusterHandle, ServingHandle},
+    keys::core_rows::CoreRows,
     process::jittered,
-    rotation::feature_level::Agreement,
+    rotation::feature_level::FeatureLevelAgreement,
 };
 
 /// How long the answer waits for this node to serve the new data.
-const SERVES: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between looks for a restore that was left unfinished.
-const TIDY: Duration = Duration::from_secs(5);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long joins that are in progress are waited for.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts to commit while the cluster's keys change; a CA rotation has three steps.
-const COMMIT_ATTEMPTS: usize = 5;
+const MAX_COMMIT_ATTEMPTS: usize = 5;
 
 /// Carries out a restore on the leader of a running cluster. To be run to its end, whether somebody waits or not.
 pub(crate) async fn restore(
-    restores: &Restores,
-    upload: Stream,
+    context: &RestoreContext,
+    upload: BodyStream,
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
     let force = options.force;
-    let turn = restores.prover.restorer.turn(options.verify_only)?;
+    let permit = context.prover.restorer.try_acquire(options.verify_only)?;
     let options = RestoreOptions {
         creates_cluster: false,
         ..options
     };
-    let received = Box::pin(upload::receive(&restores.prover, upload, options)).await?;
-    let Received::Ready(candidate) = received else {
-        return Err(changed("the backup needs unseal keys"));
+    let received = Box::pin(upload::receive(&context.prover, upload, options)).await?;
+    let ReceivedUpload::Ready(candidate) = received else {
+        return Err(retryable_error("the backup needs unseal keys"));
     };
-    let checked = check(restores, &candidate, force).await;
+    let checked = check(context, &candidate, force).await;
     if options.verify_only {
         return checked;
     }
     let mut report = checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
     tracing::warn!(
-        snapshot = %candidate.whole.meta.id,
-        cluster = %candidate.whole.meta.strongroom.cluster_id,
+        snapshot = %candidate.verified.meta.id,
+        cluster = %candidate.verified.meta.strongroom.cluster_id,
         force,
         "restoring a snapshot: all data will be replaced"
     );
-    let raft = &restores.cluster.raft;
-    let before = raft.state().restores();
+    let raft = &context.cluster.raft;
+    let restores_before = raft.state().restores();
     let steps = Box::pin(async {
-        staging::stage(raft, turn.id, &candidate).await?;
-        Box::pin(continuous::flush(&restores.backup)).await;
-        report = commit(restores, turn.id, &candidate, force).await?;
+        staging::stage(raft, permit.id, &candidate).await?;
+        Box::pin(continuous::flush(&context.backup)).await;
+        report = commit(context, permit.id, &candidate, force).await?;
         Ok(())
     });
-    let carried_out = staging::or_abort(raft, turn.id, steps).await;
-    carried_out.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
-    tracing::warn!(snapshot = %candidate.whole.meta.id, "the snapshot is restored");
-    let deadline = Instant::now() + SERVES;
-    while Instant::now() < deadline && !serves_after(&restores.serving, before) {
-        tokio::time::sleep(PAUSE).await;
+    let result = staging::run_or_abort(raft, permit.id, steps).await;
+    result.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
+    tracing::warn!(snapshot = %candidate.verified.meta.id, "the snapshot is restored");
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while Instant::now() < deadline && !serves_restored_data(&context.serving, restores_before) {
+        tokio::time::sleep(RESTORE_RETRY_DELAY).await;
     }
     Ok(report)
 }
 
 /// Step 3.
 async fn check(
-    restores: &Restores,
-    candidate: &Candidate,
+    context: &RestoreContext,
+    candidate: &RestoreCandidate,
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
-    drop(agree_on_level(&restores.cluster, candidate).await?);
-    let checked = Box::pin(checks::in_cluster(restores, candidate, force)).await?;
+    drop(agree_on_level(&context.cluster, candidate).await?);
+    let checked = Box::pin(checks::check_in_cluster(context, candidate, force)).await?;
     candidate.check_format(&checked.hsm).await?;
     Ok(checked.report)
 }
 
 /// Steps 5 and 6.
 async fn commit(
-    restores: &Restores,
-    id: Id,
-    candidate: &Candidate,
+    context: &RestoreContext,
+    id: RestoreId,
+    candidate: &RestoreCandidate,
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
-    let raft = &restores.cluster.raft;
+    let raft = &context.cluster.raft;
     let term = raft.role().term;
-    for _ in 0..COMMIT_ATTEMPTS {
+    for _ in 0..MAX_COMMIT_ATTEMPTS {
         // An agreement holds the admissions itself.
-        let agreement = agree_on_level(&restores.cluster, candidate).await?;
-        let _admissions = match &agreement {
+        let agreement = agree_on_level(&context.cluster, candidate).await?;
+        let _admission_guard = match &agreement {
             Some(_) => None,
             None => Some(
-                tokio::time::timeout(ADMISSION_TIMEOUT, restores.cluster.admissions.write())
+                tokio::time::timeout(ADMISSION_TIMEOUT, context.cluster.admission_lock.write())
                     .await
-                    .map_err(|_| changed("a join is in progress"))?,
+                    .map_err(|_| retryable_error("a join is in progress"))?,
             ),
         };
-        let checked = checks::in_cluster(restores, candidate, force).await?;
-        let (keyring, asked) = (checked.keyring, checked.members);
+        let checked = checks::check_in_cluster(context, candidate, force).await?;
+        let (keyring, proven_members) = (checked.keyring, checked.members);
         let may_commit = || {
             let status = raft.status();
             if !status.is_ready_leader || status.term != term {
-                return Err(lost());
+                return Err(leadership_lost());
             }
-            let was_asked =
-                |member: &strongroom_raft::MemberStatus| asked.contains(&member.raft_id);
-            let are_all_asked = status.members.iter().all(was_asked);
-            are_all_asked
+            let has_proven = |member: &strongroom_raft::RaftMemberStatus| {
+                proven_members.contains(&member.raft_id)
+            };
+            let have_all_proven = status.members.iter().all(has_proven);
+            have_all_proven
                 .then_some(())
-                .ok_or_else(|| changed("a node has joined during the restore"))
+                .ok_or_else(|| retryable_error("a node has joined during the restore"))
         };
-        if staging::finish(
+        if staging::commit_staged(
             raft,
             id,
             candidate,
@@ -158,53 +159,61 @@ async fn commit(
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
     }
-    Err(changed("the cluster's keys keep changing"))
+    Err(retryable_error("the cluster's keys keep changing"))
 }
 
-pub(crate) fn changed(what: &str) -> SnapshotError {
-    unavailable(format!("{what}; nothing was changed, try again"))
+pub(crate) fn retryable_error(reason: &str) -> SnapshotError {
+    unavailable(format!("{reason}; nothing was changed, try again"))
 }
 
 /// A restore brings the snapshot's feature level. If that is higher, every member must support it, as for finalizing an upgrade.
 async fn agree_on_level<'r>(
-    cluster: &'r Cluster,
-    candidate: &Candidate,
-) -> Result<Option<Agreement<'r>>, SnapshotError> {
+    cluster: &'r NodeClusterHandle,
+    candidate: &RestoreCandidate,
+) -> Result<Option<FeatureLevelAgreement<'r>>, SnapshotError> {
     let level = candidate.bundle.config.level();
-    let active = Rows::read(&cluster.raft).and_then(|rows| rows.config());
+    let active = CoreRows::read(&cluster.raft).and_then(|rows| rows.config());
     if level <= active.map_err(unavailable)?.level() {
         return Ok(None);
     }
-    match Agreement::reach(cluster, level).await {
+    match FeatureLevelAgreement::reach(cluster, level).await {
         Ok(agreement) => Ok(Some(agreement)),
-        Err(ClusterError::Refused(why)) => Err(bad(format!(
-            "the snapshot is at feature level {level}, and nothing was changed; {why}"
+        Err(ClusterError::Refused(reason)) => Err(bad_snapshot(format!(
+            "the snapshot is at feature level {level}, and nothing was changed; {reason}"
         ))),
-        Err(ClusterError::NotLeader) => Err(lost()),
-        Err(ClusterError::Unavailable(why) | ClusterError::Failed(why)) => Err(unavailable(why)),
+        Err(ClusterError::NotLeader) => Err(leadership_lost()),
+        Err(ClusterError::Unavailable(reason) | ClusterError::Failed(reason)) => {
+            Err(unavailable(reason))
+        }
     }
 }
 
-fn serves_after(serving: &Serving, restores: u64) -> bool {
+fn serves_restored_data(serving: &ServingHandle, restores_before: u64) -> bool {
     let state = serving.raft.state();
-    let served = serving.current.load();
-    state.restores() > restores && served.as_ref().is_some_and(|s| s.is_on(&state))
+    let active_core = serving.current.load();
+    state.restores() > restores_before
+        && active_core
+            .as_ref()
+            .is_some_and(|s| s.matches_state(&state))
 }
 
 /// Clears up after a leader that went away in the middle of a restore. Runs as long as the node.
-pub(crate) async fn tidy(raft: Raft, restorer: Arc<Restorer>) {
+pub(crate) async fn clean_up_interrupted_restores(raft: Raft, restorer: Arc<RestoreCoordinator>) {
     loop {
-        tokio::time::sleep(jittered(TIDY)).await;
-        let leads = raft.watch().borrow().is_ready_leader;
-        let before = raft.state().restores();
-        let Some(id) = raft.state().staged_restore().filter(|_| leads) else {
+        tokio::time::sleep(jittered(CLEANUP_INTERVAL)).await;
+        let is_leader = raft.watch().borrow().is_ready_leader;
+        let restores_before = raft.state().restores();
+        let Some(id) = raft.state().staged_restore().filter(|_| is_leader) else {
             continue;
         };
-        let own = *restorer.lock();
-        if own == Some(id) {
+        let local_restore = *restorer.lock_current_restore();
+        if local_restore == Some(id) {
             continue;
         }
-        match raft.end_restore(id, before, Instant::now() + STEP).await {
+        match raft
+            .end_restore(id, restores_before, Instant::now() + RESTORE_STEP_TIMEOUT)
+            .await
+        {
             RestoreEnd::Aborted => {
                 tracing::warn!("cleaned up an interrupted restore; it had changed nothing");
             }

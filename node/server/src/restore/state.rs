@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::key_proof::Prover;
+use super::key_proof::KeyProver;
 use crate::{
     backup::continuous::state::ContinuousBackup,
-    handles::{Cluster, KeyStore, Serving},
+    handles::{KeyStore, NodeClusterHandle, ServingHandle},
 };
 
 /// The handles of a restore on the leader.
-pub(crate) struct Restores {
-    pub(crate) cluster: Arc<Cluster>,
+pub(crate) struct RestoreContext {
+    pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
-    pub(crate) serving: Arc<Serving>,
-    pub(crate) prover: Prover,
+    pub(crate) serving: Arc<ServingHandle>,
+    pub(crate) prover: KeyProver,
     pub(crate) backup: Arc<ContinuousBackup>,
 }

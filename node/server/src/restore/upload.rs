@@ -1,47 +1,47 @@
 //! Turns an upload into the candidate of a restore. A snapshot is one already; a backup chain is authenticated and merged.
 //!
 //! Invariants
-//! - Unless forced, no change is applied whose seal key only its own file vouches for; see [`Trust`].
+//! - Unless forced, no change is applied whose seal key only its own file vouches for; see [`TrustedSealKeys`].
 //! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure ends the restore.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
 use strongroom_backup::chain::bundle::MAGIC;
 use strongroom_core::{
-    ports::{SnapshotError, Stream},
+    ports::{BodyStream, SnapshotError},
     restore::RestoreOptions,
 };
 use strongroom_seal::{
     config::{SealConfig, SealKey},
-    hsm::{Health, Hsm, HsmError, Mechanism},
+    hsm::{Hsm, HsmError, Mechanism, SealHealth},
     needs::Wrapping,
     wrap::{SealWrapper, wrapped_by},
 };
 
-use super::key_proof::{self, Prover};
+use super::key_proof::{self, KeyProver};
 use crate::cluster::{
     backup_chain::{Chain, Disk, position, refused},
-    candidate::{self, Candidate, is_transient},
+    candidate::{self, RestoreCandidate, is_transient},
     snapshot_error::unavailable,
 };
 
 /// The result of [`receive`].
-pub(crate) enum Received {
-    Ready(Box<Candidate>),
+pub(crate) enum ReceivedUpload {
+    Ready(Box<RestoreCandidate>),
     /// An empty node needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration: not to be restored.
-    Locked(Box<Candidate>),
+    NeedsUnsealKeys(Box<RestoreCandidate>),
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, SnapshotError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| unavailable(error.to_string()))?
+    let joined = tokio::task::spawn_blocking(work).await;
+    joined.map_err(|error| unavailable(error.to_string()))?
 }
 
 fn is_chain(file: &File) -> bool {
-    let mut start = [0; MAGIC.len()];
-    file.read_exact_at(&mut start, 0).is_ok() && start == MAGIC
+    let mut magic = [0; MAGIC.len()];
+    file.read_exact_at(&mut magic, 0).is_ok() && magic == MAGIC
 }
 
 /// Whether the unseal keys of `old` open all seal keys of `new`.
@@ -51,31 +51,31 @@ fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
         .is_some_and(|key| key.seals() == ["shamir/shamir"]);
     is_shamir
         && new.keys().iter().all(|key| {
-            let mut known = old.keys().iter();
-            known.any(|known| known.version == key.version && is_same(known, key))
+            let mut old_key = old.keys().iter();
+            old_key.any(|old_key| old_key.version == key.version && is_same_key(old_key, key))
         })
 }
 
 /// Spools an upload in the data directory and verifies it.
 pub(crate) async fn receive(
-    prover: &Prover,
-    upload: Stream,
+    prover: &KeyProver,
+    upload: BodyStream,
     options: RestoreOptions,
-) -> Result<Received, SnapshotError> {
+) -> Result<ReceivedUpload, SnapshotError> {
     let storage = &prover.host.config.storage;
-    let file = candidate::receive(upload, storage).await?;
-    let (is_chain, file) = blocking(move || Ok((is_chain(&file), file))).await?;
+    let file = candidate::receive_upload(upload, storage).await?;
+    let (is_chain, file) = run_blocking(move || Ok((is_chain(&file), file))).await?;
     if !is_chain {
-        let verified = blocking(move || Candidate::verify(file).map(Box::new));
-        return verified.await.map(Received::Ready);
+        let verified = run_blocking(move || RestoreCandidate::verify(file).map(Box::new));
+        return verified.await.map(ReceivedUpload::Ready);
     }
     let disk = Disk {
         dir: storage.path.clone(),
-        reserve: storage.disk_reserve,
+        reserve: storage.disk_reserve_bytes,
     };
-    let mut chain = blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
+    let mut chain = run_blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
     let is_locked = |config: &SealConfig| {
-        options.creates_cluster && prover.host.hsm.health_for(Some(config)) == Health::Locked
+        options.creates_cluster && prover.host.hsm.health_for(Some(config)) == SealHealth::Locked
     };
     // A point before a rekey needs the old unseal keys, and the node holds one set at a time.
     let old = &chain.base.bundle.config;
@@ -85,30 +85,30 @@ pub(crate) async fn receive(
     if is_locked(&chain.seal) {
         let Chain { mut base, seal, .. } = *chain;
         base.bundle.config = seal;
-        return Ok(Received::Locked(Box::new(base)));
+        return Ok(ReceivedUpload::NeedsUnsealKeys(Box::new(base)));
     }
-    let replayed = Box::pin(replay(prover, chain, options)).await;
-    replayed.map(Received::Ready)
+    let replayed = Box::pin(replay_chain(prover, chain, options)).await;
+    replayed.map(ReceivedUpload::Ready)
 }
 
-async fn replay(
-    prover: &Prover,
+async fn replay_chain(
+    prover: &KeyProver,
     mut chain: Box<Chain>,
     options: RestoreOptions,
-) -> Result<Box<Candidate>, SnapshotError> {
+) -> Result<Box<RestoreCandidate>, SnapshotError> {
     let hsm = Box::pin(open_keys(prover, &chain, options.force)).await?;
-    let mut trust = Trust {
-        cluster: (!options.creates_cluster).then_some(&prover.host.hsm),
+    let mut trust = TrustedSealKeys {
+        cluster_hsm: (!options.creates_cluster).then_some(&prover.host.hsm),
         hsm: &hsm,
         config: chain.seal.clone(),
-        known: Vec::new(),
+        trusted_keys: Vec::new(),
     };
-    trust.learn(&chain.base.bundle.config);
+    trust.add_keys_of(&chain.base.bundle.config);
     if !options.force {
-        let sealed = &chain.base.whole.sealed;
+        let sealed = &chain.base.verified.sealed;
         // Not by `trust` alone: the base's own configuration must not vouch for it in a running cluster.
-        let verifier = match trust.cluster {
-            Some(own) if !own.shares_keys_of(&hsm, sealed) => own,
+        let verifier = match trust.cluster_hsm {
+            Some(cluster_hsm) if !cluster_hsm.shares_keys_of(&hsm, sealed) => cluster_hsm,
             None if !trust.accepts(sealed) => return Err(SnapshotError::OtherSeal),
             Some(_) | None => &hsm,
         };
@@ -117,29 +117,29 @@ async fn replay(
     let wrapper = SealWrapper::new(hsm.clone());
     loop {
         let batch;
-        (batch, chain) = blocking(move || Ok((chain.next_batch()?, chain))).await?;
+        (batch, chain) = run_blocking(move || Ok((chain.next_batch()?, chain))).await?;
         if batch.is_empty() {
             break;
         }
-        let mut opening = Vec::new();
+        let mut decryptions = Vec::new();
         for (_, file) in &batch {
-            opening.push(file.open(&wrapper));
+            decryptions.push(file.open(&wrapper));
         }
-        let opened = futures_util::future::join_all(opening).await;
+        let decrypted = futures_util::future::join_all(decryptions).await;
         let mut files = Vec::new();
-        for ((at, file), changes) in batch.into_iter().zip(opened) {
-            let what = position(at, &file.header);
-            let changes = changes.map_err(|error| open_error(&what, &error))?;
+        for ((file_number, file), changes) in batch.into_iter().zip(decrypted) {
+            let subject = position(file_number, &file.header);
+            let changes = changes.map_err(|error| decrypt_error(&subject, &error))?;
             if !options.force && !trust.accepts(file.sealed()) {
                 return Err(refused(
-                    &what,
+                    &subject,
                     "neither this cluster, the base nor an earlier file lists its seal key, so it may be forged; if you trust the backup's storage, use -force",
                 ));
             }
-            trust.learn(&file.header.seal);
+            trust.add_keys_of(&file.header.seal);
             files.push((file.header, changes));
         }
-        chain = blocking(move || {
+        chain = run_blocking(move || {
             for (header, changes) in &files {
                 chain.apply(header, changes)?;
             }
@@ -147,60 +147,63 @@ async fn replay(
         })
         .await?;
     }
-    blocking(move || chain.into_candidate().map(Box::new)).await
+    run_blocking(move || chain.into_candidate().map(Box::new)).await
 }
 
 /// A handle that opens all change files, and the base's checksums unless the restore is forced.
-async fn open_keys(prover: &Prover, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
-    let mut needs: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
+async fn open_keys(prover: &KeyProver, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
+    let mut wrappings: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
     if !force {
-        needs.extend(Wrapping::of(&chain.base.whole.sealed));
+        wrappings.extend(Wrapping::from_stored(&chain.base.verified.sealed));
     }
-    let opened = key_proof::open_keys(prover, &chain.seal, &needs).await;
+    let opened = key_proof::open_keys(prover, &chain.seal, &wrappings).await;
     opened.map_err(|failures| {
-        let what = format!(
+        let subject = format!(
             "node {} cannot open the seal keys of the backup's files",
             prover.host.config.storage.node_id
         );
-        let messages: Vec<_> = failures.iter().map(|one| one.message.as_str()).collect();
-        let why = messages.join("; ");
-        if failures.iter().all(|one| one.is_transient) {
-            return unavailable(format!("{what}: {why}; nothing was changed"));
+        let messages: Vec<_> = failures
+            .iter()
+            .map(|failure| failure.message.as_str())
+            .collect();
+        let reason = messages.join("; ");
+        if failures.iter().all(|failure| failure.is_transient) {
+            return unavailable(format!("{subject}: {reason}; nothing was changed"));
         }
-        refused(&what, why)
+        refused(&subject, reason)
     })
 }
 
-fn open_error(what: &str, error: &io::Error) -> SnapshotError {
+fn decrypt_error(subject: &str, error: &io::Error) -> SnapshotError {
     let cause = error.get_ref();
     match cause.and_then(|cause| cause.downcast_ref::<HsmError>()) {
         Some(cause) if is_transient(cause) => unavailable(format!(
-            "{what}: decryption failed: {cause}; nothing was changed"
+            "{subject}: decryption failed: {cause}; nothing was changed"
         )),
         Some(cause) => refused(
-            what,
+            subject,
             format!("it is damaged, or its seal key is missing: {cause}"),
         ),
-        None => refused(what, error),
+        None => refused(subject, error),
     }
 }
 
 /// Which seal keys may authenticate a file. Whoever can write to the backup's storage can choose `config`.
-struct Trust<'a> {
+struct TrustedSealKeys<'a> {
     /// The running cluster's handle.
-    cluster: Option<&'a Hsm>,
+    cluster_hsm: Option<&'a Hsm>,
     /// Works by `config`.
     hsm: &'a Hsm,
     config: SealConfig,
     /// The keys that the base and the authenticated headers list.
-    known: Vec<SealKey>,
+    trusted_keys: Vec<SealKey>,
 }
 
-impl Trust<'_> {
-    fn learn(&mut self, config: &SealConfig) {
+impl TrustedSealKeys<'_> {
+    fn add_keys_of(&mut self, config: &SealConfig) {
         for part in config.parts() {
-            if !self.known.contains(part) {
-                self.known.push(part.clone());
+            if !self.trusted_keys.contains(part) {
+                self.trusted_keys.push(part.clone());
             }
         }
     }
@@ -211,13 +214,17 @@ impl Trust<'_> {
         let Some(key) = keys.find(|key| Some(key.version) == version) else {
             return false;
         };
-        let is_known = |part: &SealKey| self.known.iter().any(|known| is_same(known, part));
-        if key.parts().all(is_known) {
+        let is_trusted = |part: &SealKey| {
+            self.trusted_keys
+                .iter()
+                .any(|trusted| is_same_key(trusted, part))
+        };
+        if key.parts().all(is_trusted) {
             return true;
         }
         // A key can be prepared and activated within one file, which it then wraps.
-        match self.cluster {
-            Some(own) => own.shares_keys_of(self.hsm, sealed),
+        match self.cluster_hsm {
+            Some(cluster_hsm) => cluster_hsm.shares_keys_of(self.hsm, sealed),
             // As for a snapshot, the node's configured seal is the authority, unless a public key is enough to encrypt for it.
             None => key
                 .parts()
@@ -227,15 +234,15 @@ impl Trust<'_> {
 }
 
 /// A rekey or a migration changes how a key outside an HSM is stored, but not its fingerprint.
-fn is_same(known: &SealKey, part: &SealKey) -> bool {
-    let is_same_object = known.kept.is_none()
-        && known.seal_name() == part.seal_name()
-        && (&known.label, &known.cka_id) == (&part.label, &part.cka_id)
-        && (&known.hmac_label, &known.hmac_id) == (&part.hmac_label, &part.hmac_id);
-    known.fingerprint == part.fingerprint
-        && known.mechanism == part.mechanism
+fn is_same_key(trusted: &SealKey, part: &SealKey) -> bool {
+    let is_same_object = trusted.kept.is_none()
+        && trusted.seal_name() == part.seal_name()
+        && (&trusted.label, &trusted.cka_id) == (&part.label, &part.cka_id)
+        && (&trusted.hmac_label, &trusted.hmac_id) == (&part.hmac_label, &part.hmac_id);
+    trusted.fingerprint == part.fingerprint
+        && trusted.mechanism == part.mechanism
         && if part.kept.is_some() {
-            known.kept.is_some()
+            trusted.kept.is_some()
         } else {
             is_same_object
         }

@@ -4,38 +4,42 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{MemberStatus, Raft};
+use strongroom_raft::{Raft, RaftMemberStatus};
 use strongroom_seal::hsm::Hsm;
 
-use crate::{handles::Cluster, keys::rows::failed, net::member_call};
+use crate::{handles::NodeClusterHandle, keys::core_rows::error_text, net::member_call};
 
 /// The name of the call between members.
-pub(crate) const CALL: &str = "stored-value";
+pub(crate) const CALL_NAME: &str = "stored-value";
 
 /// SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key.
-type ValueReport = (Vec<u8>, bool);
+type StoredValueReport = (Vec<u8>, bool);
 
 /// This node's report on the value under the stored `key`.
-pub(crate) async fn local(raft: &Raft, hsm: &Hsm, key: Vec<u8>) -> Result<ValueReport, String> {
+pub(crate) async fn local_report(
+    raft: &Raft,
+    hsm: &Hsm,
+    key: Vec<u8>,
+) -> Result<StoredValueReport, String> {
     let stored = raft.get_at(raft.state().restores(), &key).await;
-    let (_, value) = stored.map_err(failed)?.ok_or("it has no such value")?;
+    let (_, value) = stored.map_err(error_text)?.ok_or("it has no such value")?;
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
 /// See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
     hsm: &Hsm,
-    cluster: &Cluster,
+    cluster: &NodeClusterHandle,
     key: &[u8],
     deadline: Instant,
 ) -> Result<(), String> {
-    let (digest, lacks_key) = &local(&cluster.raft, hsm, key.to_vec()).await?;
-    let ask = |member: MemberStatus| async move {
+    let (digest, lacks_key) = &local_report(&cluster.raft, hsm, key.to_vec()).await?;
+    let check_member = |member: RaftMemberStatus| async move {
         let name = member.info.name;
-        let report = member_call::call::<_, ValueReport>(
+        let report = member_call::call::<_, StoredValueReport>(
             &cluster.forwarder,
             member.raft_id,
-            CALL,
+            CALL_NAME,
             &key,
             deadline,
         );
@@ -43,7 +47,7 @@ pub(crate) async fn confirm_unreadable(
             Err(error) => Err(format!(
                 "checking whether {name} can read the value failed: {error}"
             )),
-            Ok((theirs, _)) if theirs != *digest => Err(format!(
+            Ok((member_digest, _)) if member_digest != *digest => Err(format!(
                 "{name} has a different copy of the value; run `operator raft verify`"
             )),
             Ok((_, false)) if *lacks_key => Err(format!(
@@ -54,5 +58,8 @@ pub(crate) async fn confirm_unreadable(
     };
     let members = cluster.raft.status().members.into_iter();
     let others = members.filter(|member| member.raft_id != cluster.raft_id);
-    join_all(others.map(ask)).await.into_iter().collect()
+    join_all(others.map(check_member))
+        .await
+        .into_iter()
+        .collect()
 }

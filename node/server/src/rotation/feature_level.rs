@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - It rises only if every member, learners included, has just reported that it supports the new level.
-//! - No node is admitted between that report and the commit ([`Cluster::admissions`]).
+//! - No node is admitted between that report and the commit ([`NodeClusterHandle::admission_lock`]).
 
 use std::time::{Duration, Instant};
 
@@ -12,25 +12,25 @@ use strongroom_core::{
     ports::ClusterError,
     upgrade::{FeatureLevels, MemberLevels, ReportedLevels},
 };
-use strongroom_raft::{MemberStatus, Raft, fail_point};
+use strongroom_raft::{Raft, RaftMemberStatus, fail_point};
 use tokio::sync::RwLockWriteGuard;
 
-use crate::{handles::Cluster, keys::rows::Rows};
+use crate::{handles::NodeClusterHandle, keys::core_rows::CoreRows};
 
 /// How long the response waits for every member to record the new level, and how often they are asked.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
-const CONFIRMATION_POLL: Duration = Duration::from_millis(50);
+const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long joins that are in progress are waited for.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The active level, and what every member reports now. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
-    let config = Rows::read(raft).and_then(|rows| rows.config());
+    let config = CoreRows::read(raft).and_then(|rows| rows.config());
     let active = config.map_err(ClusterError::Unavailable)?.level();
-    Ok(survey(raft, active, raft.status().members).await)
+    Ok(query_members(raft, active, raft.status().members).await)
 }
 
-async fn survey(raft: &Raft, active: u32, members: Vec<MemberStatus>) -> FeatureLevels {
+async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>) -> FeatureLevels {
     let reports = raft.survey(&members).await;
     let members = members.into_iter().zip(reports);
     let members = members.map(|(member, report)| MemberLevels {
@@ -49,34 +49,38 @@ async fn survey(raft: &Raft, active: u32, members: Vec<MemberStatus>) -> Feature
 }
 
 /// Proof that every member supports a level. No node is admitted by this leader while it exists.
-pub(crate) struct Agreement<'r> {
+pub(crate) struct FeatureLevelAgreement<'r> {
     raft: &'r Raft,
     term: u64,
-    _admissions: RwLockWriteGuard<'r, ()>,
+    _admission_guard: RwLockWriteGuard<'r, ()>,
 }
 
-impl<'r> Agreement<'r> {
+impl<'r> FeatureLevelAgreement<'r> {
     /// Asks every member whether it supports `level`. Only on the leader.
-    pub(crate) async fn reach(cluster: &'r Cluster, level: u32) -> Result<Self, ClusterError> {
-        let admissions = tokio::time::timeout(ADMISSION_TIMEOUT, cluster.admissions.write()).await;
-        let admissions = admissions.map_err(|_| {
+    pub(crate) async fn reach(
+        cluster: &'r NodeClusterHandle,
+        level: u32,
+    ) -> Result<Self, ClusterError> {
+        let admission_guard =
+            tokio::time::timeout(ADMISSION_TIMEOUT, cluster.admission_lock.write()).await;
+        let admission_guard = admission_guard.map_err(|_| {
             ClusterError::Unavailable("a join or a restore is in progress; try again".to_owned())
         })?;
         let status = cluster.raft.status();
         let agreement = Self {
             raft: &cluster.raft,
             term: status.term,
-            _admissions: admissions,
+            _admission_guard: admission_guard,
         };
-        agreement.check()?;
-        let levels = survey(&cluster.raft, level, status.members).await;
+        agreement.ensure_still_leader()?;
+        let levels = query_members(&cluster.raft, level, status.members).await;
         levels.check_support(level).map_err(ClusterError::Refused)?;
-        agreement.check()?;
+        agreement.ensure_still_leader()?;
         Ok(agreement)
     }
 
     /// Fails if another node has led since: it may have admitted any version.
-    pub(crate) fn check(&self) -> Result<(), ClusterError> {
+    pub(crate) fn ensure_still_leader(&self) -> Result<(), ClusterError> {
         let role = self.raft.role();
         let still_leads = role.is_ready_leader && role.term == self.term;
         still_leads.then_some(()).ok_or(ClusterError::NotLeader)
@@ -85,11 +89,11 @@ impl<'r> Agreement<'r> {
 
 /// Raises the level to `level`; succeeds without a change if it is there already.
 pub(crate) async fn raise(
-    cluster: &Cluster,
+    cluster: &NodeClusterHandle,
     level: u32,
     deadline: Instant,
 ) -> Result<FeatureLevels, ClusterError> {
-    let rows = Rows::read(&cluster.raft).map_err(ClusterError::Unavailable)?;
+    let rows = CoreRows::read(&cluster.raft).map_err(ClusterError::Unavailable)?;
     let config = rows.config().map_err(ClusterError::Unavailable)?;
     let active = config.level();
     if level < active {
@@ -100,25 +104,25 @@ pub(crate) async fn raise(
     if level == active {
         return status(&cluster.raft).await;
     }
-    let agreement = Agreement::reach(cluster, level).await?;
-    if let Err(why) = rows
+    let agreement = FeatureLevelAgreement::reach(cluster, level).await?;
+    if let Err(reason) = rows
         .put_config(&cluster.raft, &config.at_level(level))
         .await
     {
         // The new leader finds the level raised, or raises it.
-        agreement.check()?;
-        return Err(ClusterError::Unavailable(why));
+        agreement.ensure_still_leader()?;
+        return Err(ClusterError::Unavailable(reason));
     }
     drop(agreement);
     fail_point("feature-level-raised");
     tracing::info!(from = active, to = level, "the feature level was raised");
     let timeout = CONFIRMATION_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
-    let until = Instant::now() + timeout;
+    let confirm_deadline = Instant::now() + timeout;
     loop {
-        let levels = survey(&cluster.raft, level, cluster.raft.status().members).await;
-        if levels.unconfirmed().is_empty() || Instant::now() >= until {
+        let levels = query_members(&cluster.raft, level, cluster.raft.status().members).await;
+        if levels.unconfirmed().is_empty() || Instant::now() >= confirm_deadline {
             return Ok(levels);
         }
-        tokio::time::sleep(CONFIRMATION_POLL).await;
+        tokio::time::sleep(CONFIRMATION_POLL_INTERVAL).await;
     }
 }

@@ -6,41 +6,41 @@ use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Layer, Storage, StorageError},
 };
-use strongroom_seal::{config::SealConfig, physical::KeyName};
+use strongroom_seal::{config::SealConfig, physical::PhysicalKeyName};
 
-use crate::keys::rows::STEP;
+use crate::keys::core_rows::COMMIT_TIMEOUT;
 
-const PATH: &str = "sys/seal-key-history";
+const HISTORY_PATH: &str = "sys/seal-key-history";
 /// Older keys are forgotten.
 const MAX_KEYS: usize = 64;
 
 /// The oldest first.
-pub(super) async fn load(storage: &Storage) -> Result<Vec<KeyName>, StorageError> {
-    let Some(stored) = storage.get(PATH, Layer::Barrier).await? else {
+pub(super) async fn load(storage: &Storage) -> Result<Vec<PhysicalKeyName>, StorageError> {
+    let Some(stored) = storage.get(HISTORY_PATH, Layer::Barrier).await? else {
         return Ok(Vec::new());
     };
-    serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(PATH))
+    serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(HISTORY_PATH))
 }
 
 /// Adds the active keys that `config` would forget at the next change. Only the leader can.
 pub(super) async fn record(storage: &Storage, config: &SealConfig) -> Result<(), StorageError> {
-    let mut new = config.active_keys();
-    new.retain(|key| !key.is_in_hsm() && config.parts().all(|part| part.label != key.label));
-    if new.is_empty() {
+    let mut new_keys = config.active_keys();
+    new_keys.retain(|key| !key.is_in_hsm() && config.parts().all(|part| part.label != key.label));
+    if new_keys.is_empty() {
         return Ok(());
     }
     let mut keys = load(storage).await?;
-    new.retain(|key| !keys.contains(key));
-    if new.is_empty() {
+    new_keys.retain(|key| !keys.contains(key));
+    if new_keys.is_empty() {
         return Ok(());
     }
-    keys.append(&mut new);
+    keys.append(&mut new_keys);
     keys.drain(..keys.len().saturating_sub(MAX_KEYS));
-    let json = serde_json::to_vec(&keys).map_err(|_| StorageError::Malformed(PATH))?;
+    let json = serde_json::to_vec(&keys).map_err(|_| StorageError::Malformed(HISTORY_PATH))?;
     let mut batch = Batch::default();
-    batch.put(PATH, json, Layer::Barrier);
+    batch.put(HISTORY_PATH, json, Layer::Barrier);
     storage
-        .commit(batch, &RequestId::random(), Instant::now() + STEP)
+        .commit(batch, &RequestId::random(), Instant::now() + COMMIT_TIMEOUT)
         .await?;
     Ok(())
 }

@@ -8,16 +8,16 @@
 use std::time::Instant;
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
-    ports::{Expect, NewShares, RECOVERY_KEY_LEN, Sharing, StoreError, StoredBatch},
+    ports::{NewShares, Precondition, RECOVERY_KEY_LEN, ShamirConfig, StoreError, StoredBatch},
     request_id::RequestId,
     storage::StorageError,
 };
 use strongroom_raft::fail_point;
 use strongroom_seal::{
     barrier::core_key,
-    config::{Recovery, SealConfig},
+    config::{SealConfig, ShareConfig},
     constant_time_eq,
     hsm::shared_key,
     keyring::{KeyringError, RootKey},
@@ -29,37 +29,37 @@ use zeroize::Zeroizing;
 use crate::{
     handles::KeyStore,
     keys::{
+        adapters,
         bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
-        wire,
     },
 };
 
 /// `false`: at least one share is wrong. Asks the HSM, whatever the shares are.
-pub(crate) async fn is_key(
+pub(crate) async fn verify_shares(
     key_store: &KeyStore,
-    given: &[Zeroizing<Vec<u8>>],
+    provided_shares: &[Zeroizing<Vec<u8>>],
 ) -> Result<bool, StorageError> {
-    let (_, wrapped) = row(key_store, RECOVERY_KEY).await?;
+    let (_, wrapped) = read_core_row(key_store, RECOVERY_KEY).await?;
     let threshold = sharing(key_store).await?.threshold;
     let record = key_store
         .hsm
         .unwrap_core(RECOVERY_KEY, &wrapped)
         .await
-        .map_err(wire::hsm_error)?;
-    let made = shares::combine(given, threshold);
-    Ok(made.is_ok_and(|made| shared_key::matches(&record, &made)))
+        .map_err(adapters::hsm_error)?;
+    let combined = shares::combine(provided_shares, threshold);
+    Ok(combined.is_ok_and(|combined| shared_key::matches(&record, &combined)))
 }
 
 /// How the key is shared now: nodes that have just heard of new shares may have older ones in mind.
-pub(crate) async fn sharing(key_store: &KeyStore) -> Result<Sharing, StorageError> {
-    let (_, config) = seal_config(key_store).await?;
-    let Recovery { shares, threshold } = config.recovery();
-    Ok(Sharing { shares, threshold })
+pub(crate) async fn sharing(key_store: &KeyStore) -> Result<ShamirConfig, StorageError> {
+    let (_, config) = read_seal_config(key_store).await?;
+    let ShareConfig { shares, threshold } = config.recovery();
+    Ok(ShamirConfig { shares, threshold })
 }
 
 /// A new key, which counts for nothing yet.
-pub(crate) fn new_shares(sharing: Sharing) -> Result<NewShares, StorageError> {
-    let failed = |error: &dyn std::error::Error| StoreError::Fatal(chain(error));
+pub(crate) fn new_shares(sharing: ShamirConfig) -> Result<NewShares, StorageError> {
+    let failed = |error: &dyn std::error::Error| StoreError::Fatal(format_chain(error));
     let key = SecretBytes::random(RECOVERY_KEY_LEN).map_err(|error| failed(&error))?;
     let shares = shares::split(key.as_ref(), sharing.shares, sharing.threshold)
         .map_err(|error| failed(&error))?;
@@ -70,46 +70,47 @@ pub(crate) fn new_shares(sharing: Sharing) -> Result<NewShares, StorageError> {
 }
 
 /// Whether `given` are shares of `key`.
-pub(crate) fn add_up_to(given: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
-    let threshold = u8::try_from(given.len()).unwrap_or_default();
-    shares::combine(given, threshold).is_ok_and(|made| constant_time_eq(&made, key))
+pub(crate) fn shares_match_key(provided_shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
+    let threshold = u8::try_from(provided_shares.len()).unwrap_or_default();
+    shares::combine(provided_shares, threshold)
+        .is_ok_and(|combined| constant_time_eq(&combined, key))
 }
 
 /// What puts `key` in the place of the cluster's.
-pub(crate) async fn rows(
+pub(crate) async fn replacement_batch(
     key_store: &KeyStore,
     key: &[u8],
-    sharing: Sharing,
+    sharing: ShamirConfig,
 ) -> Result<StoredBatch, StorageError> {
-    let (config_at, config) = seal_config(key_store).await?;
-    let (key_at, _) = row(key_store, RECOVERY_KEY).await?;
-    let recovery = Recovery {
+    let (config_index, config) = read_seal_config(key_store).await?;
+    let (key_index, _) = read_core_row(key_store, RECOVERY_KEY).await?;
+    let recovery = ShareConfig {
         shares: sharing.shares,
         threshold: sharing.threshold,
     };
-    let config = config.shared_as(recovery);
+    let config = config.after_rekey(recovery);
     // This node may not have heard yet that another seal key has taken over.
     let version = config.active().map_or(0, |key| key.version);
     let record = shared_key::record(&config, key);
     // If it is the operators who open the seal, the new key has to do that.
     let config = key_store
         .hsm
-        .with_shared_key(&config, key)
-        .map_err(wire::hsm_error)?;
+        .with_unseal_key(&config, key)
+        .map_err(adapters::hsm_error)?;
     let config = config
         .to_json()
-        .map_err(|error| StoreError::Fatal(chain(&error)))?;
-    let _turn = key_store.turn.lock().await;
+        .map_err(|error| StoreError::Fatal(format_chain(&error)))?;
+    let _guard = key_store.update_lock.lock().await;
     let wrapped = key_store
         .hsm
         .wrap_core_by(version, RECOVERY_KEY, &record)
         .await
-        .map_err(wire::hsm_error)?;
+        .map_err(adapters::hsm_error)?;
     fail_point("shares-wrapped");
     Ok(StoredBatch {
         checks: vec![
-            (core_key(SEAL_CONFIG), Expect::ModIndex(config_at)),
-            (core_key(RECOVERY_KEY), Expect::ModIndex(key_at)),
+            (core_key(SEAL_CONFIG), Precondition::ModIndex(config_index)),
+            (core_key(RECOVERY_KEY), Precondition::ModIndex(key_index)),
         ],
         puts: vec![
             (core_key(SEAL_CONFIG), config.into()),
@@ -122,20 +123,20 @@ pub(crate) async fn rows(
 /// Encrypts the keyring by a new root key. The keys in it stay.
 pub(crate) async fn rotate_root_key(
     key_store: &KeyStore,
-    request: &RequestId,
+    request_id: &RequestId,
     deadline: Instant,
 ) -> Result<(), StorageError> {
-    let mut id = request.step("root key");
+    let mut id = request_id.derive_step("root key");
     loop {
-        let turn = key_store.turn.lock().await;
+        let guard = key_store.update_lock.lock().await;
         // Before the keys are read: whoever replaces them meanwhile is noticed.
-        let (keyring_at, _) = row(key_store, KEYRING).await?;
-        let (root_key_at, _) = row(key_store, ROOT_KEY).await?;
+        let (keyring_index, _) = read_core_row(key_store, KEYRING).await?;
+        let (root_key_index, _) = read_core_row(key_store, ROOT_KEY).await?;
         let stored = SealBundle::from_state(&key_store.raft.state())
-            .map_err(|error| StoreError::Fatal(chain(&error)))?
-            .ok_or_else(|| missing(KEYRING))?;
+            .map_err(|error| StoreError::Fatal(format_chain(&error)))?
+            .ok_or_else(|| missing_row_error(KEYRING))?;
         let (_, keyring) = stored
-            .open_whole(&key_store.hsm)
+            .open_with_root_key(&key_store.hsm)
             .await
             .map_err(open_error)?;
         let root_key = RootKey::generate().map_err(|error| keyring_error(error.into()))?;
@@ -143,31 +144,31 @@ pub(crate) async fn rotate_root_key(
         let wrap = |name, plaintext| key_store.hsm.wrap_core(name, plaintext);
         let wrapped_root_key = wrap(ROOT_KEY, root_key.as_ref()).await;
         let wrapped_keyring = wrap(KEYRING, &encrypted).await;
-        drop(turn);
-        let mut command = wire::command(StoredBatch {
+        drop(guard);
+        let mut command = adapters::to_command(StoredBatch {
             request_id: id.bytes(),
-            seen_at: id.seen_at(),
+            seen_at: id.first_seen_index(),
             checks: vec![
-                (core_key(KEYRING), Expect::ModIndex(keyring_at)),
-                (core_key(ROOT_KEY), Expect::ModIndex(root_key_at)),
+                (core_key(KEYRING), Precondition::ModIndex(keyring_index)),
+                (core_key(ROOT_KEY), Precondition::ModIndex(root_key_index)),
             ],
             puts: vec![
                 (
                     core_key(ROOT_KEY),
-                    wrapped_root_key.map_err(wire::hsm_error)?.into(),
+                    wrapped_root_key.map_err(adapters::hsm_error)?.into(),
                 ),
                 (
                     core_key(KEYRING),
-                    wrapped_keyring.map_err(wire::hsm_error)?.into(),
+                    wrapped_keyring.map_err(adapters::hsm_error)?.into(),
                 ),
             ],
             ..StoredBatch::default()
         });
         command.restores = stored.restores;
         let applied = key_store.raft.propose_maintenance(command, deadline).await;
-        match wire::committed(applied.map_err(wire::propose_error)?) {
+        match adapters::to_committed(applied.map_err(adapters::propose_error)?) {
             // Somebody else has changed it, or an earlier copy of this request had to decide again.
-            Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.again(),
+            Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.derive_retry(),
             Err(error) => return Err(error.into()),
             Ok(_) => {
                 fail_point("root-key-replaced");
@@ -178,34 +179,38 @@ pub(crate) async fn rotate_root_key(
     }
 }
 
-async fn seal_config(key_store: &KeyStore) -> Result<(u64, SealConfig), StorageError> {
-    let (index, json) = row(key_store, SEAL_CONFIG).await?;
-    let config = SealConfig::from_json(&json).map_err(|error| StoreError::Fatal(chain(&error)))?;
+async fn read_seal_config(key_store: &KeyStore) -> Result<(u64, SealConfig), StorageError> {
+    let (index, json) = read_core_row(key_store, SEAL_CONFIG).await?;
+    let config =
+        SealConfig::from_json(&json).map_err(|error| StoreError::Fatal(format_chain(&error)))?;
     Ok((index, config))
 }
 
-async fn row(key_store: &KeyStore, name: &'static str) -> Result<(u64, Vec<u8>), StorageError> {
+async fn read_core_row(
+    key_store: &KeyStore,
+    name: &'static str,
+) -> Result<(u64, Vec<u8>), StorageError> {
     let restores = key_store.bundle.load().restores;
     let stored = key_store.raft.get_at(restores, &core_key(name)).await;
-    let stored = stored.map_err(wire::state_error)?;
-    let (index, value) = stored.ok_or_else(|| missing(name))?;
+    let stored = stored.map_err(adapters::state_error)?;
+    let (index, value) = stored.ok_or_else(|| missing_row_error(name))?;
     Ok((index, value.to_vec()))
 }
 
-fn missing(name: &str) -> StoreError {
+fn missing_row_error(name: &str) -> StoreError {
     StoreError::Fatal(format!("{name} is missing from storage"))
 }
 
 fn open_error(error: OpenKeyringError) -> StorageError {
     match error {
-        OpenKeyringError::Hsm(error) => wire::hsm_error(error).into(),
+        OpenKeyringError::Hsm(error) => adapters::hsm_error(error).into(),
         error @ (OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_)) => {
-            StoreError::Fatal(chain(&error)).into()
+            StoreError::Fatal(format_chain(&error)).into()
         }
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn keyring_error(error: KeyringError) -> StorageError {
-    StoreError::Fatal(chain(&error)).into()
+    StoreError::Fatal(format_chain(&error)).into()
 }

@@ -8,7 +8,7 @@
 //!    key and a new CA, so that the old HSM key and an old disk together tell nothing of what is written from now on, and make no node;
 //! 5. what the old key wraps is wrapped by the new one, in the background ([`rotation`]).
 //!
-//! Until step 4 the change can be cancelled or given up ([`key_agreement`](super::key_agreement)).
+//! Until step 4 the change can be cancelled or given up ([`key_change`](super::key_change)).
 //!
 //! A cluster gains, loses and changes seals by the same steps: the new key has a part in each seal that it is to have.
 //!
@@ -23,7 +23,7 @@ use std::{
 };
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{ports::ClusterError, request_id::RequestId, seal_wrap};
 use strongroom_raft::{Raft, fail_point};
 use strongroom_seal::{
@@ -36,101 +36,109 @@ use strongroom_seal::{
 
 use super::{
     self as rotation,
-    found::{members_without, say_what_is_there, take_operators_key},
-    key_agreement::{Step, follow_configuration, give_up, is_abandoned, members_that_lost},
+    failure_log::FailureLog,
+    key_change::{
+        KeyChangeStep, drop_pending_key, is_abandoned, members_failing_proof, plan_next_step,
+    },
     key_history,
-    setback::Setback,
+    member_keys::{load_recovery_key_as_unseal_key, members_not_matching, publish_key_record},
     state::SealKeyRotation,
 };
 use crate::{
-    handles::{Cluster, KeyStore, Served},
+    handles::{ActiveCore, KeyStore, NodeClusterHandle},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
+        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRows, error_text},
         replication::ReplicationState,
-        rows::{Change, Rows, STEP, failed},
     },
     net::cluster_tls,
     process::jittered,
 };
 
 /// How often the seal key's state is polled; a request for a new key ends the wait early.
-const POLL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long who has asked for a new key waits for it to take over.
-const WAITS: Duration = Duration::from_secs(10);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a rekey.
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the current unseal keys (`operator unseal`, \
     even if the node is unsealed)";
 
 /// Takes part in the replacement of the seal key, and leads it while this node leads. Runs as long as the node.
 pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
-    let mut last_why = String::new();
-    let mut setback = Setback::default();
-    let mut looked = Instant::now();
-    let mut inherits = true;
+    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
+    let mut last_key_search = Instant::now();
+    let mut may_inherit_key = true;
     loop {
         tokio::select! {
-            () = rotation.wanted.notified() => {}
-            () = tokio::time::sleep(jittered(POLL)) => {}
+            () = rotation.wakeup.notified() => {}
+            () = tokio::time::sleep(jittered(POLL_INTERVAL)) => {}
         }
-        let Some(served) = rotation.serving.served() else {
+        let Some(active_core) = rotation.serving.active_core() else {
             continue;
         };
-        let said = say_what_is_there(
+        let published = publish_key_record(
             &rotation.host,
             &rotation.cluster,
             &rotation.key_store,
-            &served,
-            &mut looked,
+            &active_core,
+            &mut last_key_search,
         )
         .await;
-        let leads = rotation.cluster.raft.watch().borrow().is_ready_leader;
-        let outcome = match said {
-            Ok(()) if leads => advance(&rotation, &served, &mut inherits).await,
-            said => said.map(|()| None),
+        let is_leader = rotation.cluster.raft.watch().borrow().is_ready_leader;
+        let outcome = match published {
+            Ok(()) if is_leader => advance(&rotation, &active_core, &mut may_inherit_key).await,
+            published => published.map(|()| None),
         };
-        let (why, is_trouble) = match outcome {
+        let (reason, is_error) = match outcome {
             Ok(waits_for) => (waits_for, false),
             // A restore has come in between.
-            Err(_) if !served.is_on(&rotation.cluster.raft.state()) => continue,
-            Err(why) => (Some(why), true),
+            Err(_) if !active_core.matches_state(&rotation.cluster.raft.state()) => continue,
+            Err(reason) => (Some(reason), true),
         };
-        rotation.trouble.store(why.clone().map(Arc::new));
-        let why = why.unwrap_or_default();
+        rotation.blocked_reason.store(reason.clone().map(Arc::new));
+        let reason = reason.unwrap_or_default();
         // Once per cause, or it fills the log.
-        if let Some(why) = setback.lasting(is_trouble.then(|| why.clone()), Instant::now()) {
-            tracing::warn!("rotating the seal key: {why}");
-        } else if why != last_why && !why.is_empty() {
-            tracing::info!("rotating the seal key: {why}");
+        if let Some(reason) =
+            failure_log.failure_to_report(is_error.then(|| reason.clone()), Instant::now())
+        {
+            tracing::warn!("rotating the seal key: {reason}");
+        } else if reason != last_reason && !reason.is_empty() {
+            tracing::info!("rotating the seal key: {reason}");
         }
-        last_why = why;
+        last_reason = reason;
     }
 }
 
 /// Takes the next step, if there is one; `Some`: what it waits for. `inherits`: this process has not prepared a key yet.
 async fn advance(
     rotation: &SealKeyRotation,
-    served: &Served,
-    inherits: &mut bool,
+    active_core: &ActiveCore,
+    may_inherit_key: &mut bool,
 ) -> Result<Option<String>, String> {
-    let rows = Rows::read(&rotation.cluster.raft)?;
+    let rows = CoreRows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
-    let recorded = key_history::record(served.core.storage(), &config).await;
-    recorded.map_err(failed)?;
+    let recorded = key_history::record(active_core.core.storage(), &config).await;
+    recorded.map_err(error_text)?;
     let seals = rotation.host.hsm.seals();
-    let unlike = || members_without(&rotation.key_store, served, |found| found.seals == seals);
+    let differing_members = || {
+        members_not_matching(&rotation.key_store, active_core, |member_record| {
+            member_record.seals == seals
+        })
+    };
     if let Some(key) = config.prepared() {
         // After break-glass, a new seal may have the name of the one that the key was lost with.
-        let is_lost = *inherits
+        let is_lost = *may_inherit_key
             && rotation.host.hsm.has_break_glass_key(&config)
             && rotation.key_store.bundle.load().config == config
             && !rotation.host.hsm.has_key(key.version);
         if is_lost
-            || (key.seals() != seals && unlike().await.map_err(failed)?.is_empty())
+            || (key.seals() != seals && differing_members().await.map_err(error_text)?.is_empty())
             || is_abandoned(&rotation.reporter, &config, key).await
         {
             return abandon(&rotation.cluster.raft, &rows, &config, key).await;
         }
-        return activate(rotation, served, &rows, &config, key).await;
+        return activate(rotation, active_core, &rows, &config, key).await;
     }
     let intent = rows.intent()?;
     if let Some(intent) = &intent
@@ -138,17 +146,21 @@ async fn advance(
     {
         return abandon(&rotation.cluster.raft, &rows, &config, intent).await;
     }
-    let allowed = rotation.host.seals.borrow().require_level(config.level());
-    if let Err(why) = allowed {
-        return Ok(Some(why));
+    let allowed = rotation
+        .host
+        .seals
+        .borrow()
+        .require_feature_level(config.level());
+    if let Err(reason) = allowed {
+        return Ok(Some(reason));
     }
-    if rotation.host.hsm.has_other_seals(&config) && !rotation.host.hsm.moves(&config) {
-        let unlike = unlike().await.map_err(failed)?;
-        if !unlike.is_empty() {
+    if rotation.host.hsm.has_other_seals(&config) && !rotation.host.hsm.is_migration(&config) {
+        let differing_members = differing_members().await.map_err(error_text)?;
+        if !differing_members.is_empty() {
             return Ok(Some(format!(
                 "the cluster changes to the seals {} when every node is configured for them; waiting for {}",
                 seals.join(", "),
-                unlike.join(", ")
+                differing_members.join(", ")
             )));
         }
     }
@@ -158,40 +170,40 @@ async fn advance(
             .hsm
             .plan_next(&config, false)
             .await
-            .map_err(failed)?
+            .map_err(error_text)?
         {
-            Some(intent) => Some(Step::Intent(Box::new(intent))),
-            None => follow_configuration(&rotation.reporter, &rows, &config).await?,
+            Some(intent) => Some(KeyChangeStep::Intent(Box::new(intent))),
+            None => plan_next_step(&rotation.reporter, &rows, &config).await?,
         };
         return match step {
-            Some(Step::Intent(intent)) => {
-                record(
+            Some(KeyChangeStep::Intent(intent)) => {
+                record_intent(
                     &rotation.cluster.raft,
                     &rows,
                     &intent,
                     &RequestId::random(),
-                    STEP,
+                    COMMIT_TIMEOUT,
                 )
                 .await?;
                 // Its row has a log index now.
-                Box::pin(advance(rotation, served, inherits)).await
+                Box::pin(advance(rotation, active_core, may_inherit_key)).await
             }
-            Some(Step::Done) => Ok(None),
-            Some(Step::Waits(why)) => complete_keyring(&rotation.key_store, &rows)
+            Some(KeyChangeStep::Rewrapped) => Ok(None),
+            Some(KeyChangeStep::Waiting(reason)) => complete_keyring(&rotation.key_store, &rows)
                 .await
-                .map(|()| Some(why)),
+                .map(|()| Some(reason)),
             None => complete_keyring(&rotation.key_store, &rows)
                 .await
                 .map(|()| None),
         };
     };
-    if !take_operators_key(&rotation.cluster.raft, &rotation.host).await? {
+    if !load_recovery_key_as_unseal_key(&rotation.cluster.raft, &rotation.host).await? {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {} first",
             rotation.host.config.storage.node_id
         )));
     }
-    prepare(
+    prepare_key(
         &rotation.cluster.raft,
         &rotation.host.hsm,
         &rows,
@@ -200,20 +212,20 @@ async fn advance(
     )
     .await?;
     fail_point("seal-prepared");
-    *inherits = false;
+    *may_inherit_key = false;
     // This node finds it now, too.
-    rotation.wanted.notify_one();
+    rotation.wakeup.notify_one();
     Ok(None)
 }
 
 /// Gives up `key`, which is prepared or the intent.
 async fn abandon(
     raft: &Raft,
-    rows: &Rows,
+    rows: &CoreRows,
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, String> {
-    give_up(raft, rows, config).await?;
+    drop_pending_key(raft, rows, config).await?;
     tracing::info!(
         version = key.version,
         label = key.label,
@@ -225,85 +237,97 @@ async fn abandon(
 /// Steps 3 and 4, for the prepared `key`; `Some`: what they wait for.
 async fn activate(
     rotation: &SealKeyRotation,
-    served: &Served,
-    rows: &Rows,
+    active_core: &ActiveCore,
+    rows: &CoreRows,
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, String> {
-    if let Some(why) = key.direct_refusal()
-        && let Some(user) = seal_wrap::direct_user(&served.core).await.map_err(failed)?
+    if let Some(reason) = key.direct_unsupported_reason()
+        && let Some(user) = seal_wrap::direct_wrap_blocker(&active_core.core)
+            .await
+            .map_err(error_text)?
     {
         return Ok(Some(format!(
-            "the new seal key cannot be used for direct seal wrap: {why}; it becomes active when {user}"
+            "the new seal key cannot be used for direct seal wrap: {reason}; it becomes active when {user}"
         )));
     }
-    let lacking = members_without(&rotation.key_store, served, |found| {
-        found.prepared == key.version
+    let pending_members = members_not_matching(&rotation.key_store, active_core, |member_record| {
+        member_record.prepared == key.version
     })
     .await;
-    let mut lacking = lacking.map_err(failed)?;
-    if !lacking.is_empty() && rotation.host.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
+    let mut pending_members = pending_members.map_err(error_text)?;
+    if !pending_members.is_empty()
+        && rotation.host.config.seal.needs_unseal_keys()
+        && config.rekeys() > 0
+    {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {}",
-            lacking.join(", ")
+            pending_members.join(", ")
         )));
     }
-    if lacking.is_empty() {
-        lacking = members_that_lost(&rotation.reporter, key).await;
+    if pending_members.is_empty() {
+        pending_members = members_failing_proof(&rotation.reporter, key).await;
     }
-    if !lacking.is_empty() {
+    if !pending_members.is_empty() {
         return Ok(Some(format!(
             "the new key `{}` becomes active when every node has found it in its HSM; waiting for {}",
             key.label,
-            lacking.join(", ")
+            pending_members.join(", ")
         )));
     }
     // Who sees the commit before this returns must not take the waiting for the reason of a failure.
-    rotation.trouble.store(None);
+    rotation.blocked_reason.store(None);
     fail_point("seal-found");
-    take_over(&rotation.cluster, &rotation.key_store, served, rows, config).await?;
+    commit_activation(
+        &rotation.cluster,
+        &rotation.key_store,
+        active_core,
+        rows,
+        config,
+    )
+    .await?;
     Ok(None)
 }
 
 /// Has all seals wrap a keyring that a restore or DR replication stored while one was away.
-async fn complete_keyring(key_store: &KeyStore, rows: &Rows) -> Result<(), String> {
-    if !is_partial(rows.part(KEYRING)?) {
+async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), String> {
+    if !is_partial(rows.require(KEYRING)?) {
         return Ok(());
     }
-    let (id, deadline) = (RequestId::random(), Instant::now() + STEP);
+    let (id, deadline) = (RequestId::random(), Instant::now() + COMMIT_TIMEOUT);
     rotation::change_keyring(key_store, &id, deadline, |_| Ok(()))
         .await
-        .map_err(failed)
+        .map_err(error_text)
 }
 
 /// Step 1.
-async fn record(
+async fn record_intent(
     raft: &Raft,
-    rows: &Rows,
+    rows: &CoreRows,
     intent: &SealKey,
     id: &RequestId,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
-    let json = serde_json::to_vec(intent).map_err(failed)?;
-    let change = Change {
+    let json = serde_json::to_vec(intent).map_err(error_text)?;
+    let change = CoreRowChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: vec![(SEAL_INTENT, json)],
         deletes: Vec::new(),
     };
-    rows.commit(raft, change, id, patience).await?;
+    rows.commit(raft, change, id, timeout).await?;
     fail_point("seal-intent");
     Ok(())
 }
 
 /// Step 2.
-async fn prepare(
+async fn prepare_key(
     raft: &Raft,
     hsm: &Hsm,
-    rows: &Rows,
+    rows: &CoreRows,
     config: &SealConfig,
     intent: &SealKey,
 ) -> Result<(), String> {
-    let mut change = Change {
+    let mut change = CoreRowChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
@@ -321,20 +345,25 @@ async fn prepare(
                 created_ms: Some(clock::now_ms()),
                 ..key
             };
-            let config = config.preparing(key).to_json().map_err(failed)?;
+            let config = config
+                .with_prepared_key(key)
+                .to_json()
+                .map_err(error_text)?;
             change.puts.push((SEAL_CONFIG, config));
             Ok(())
         }
         // It may have been made, and is found by the next attempt.
-        Err(error) if may_pass(&error) => return Err(failed(error)),
-        Err(error) => Err(failed(error)),
+        Err(error) if is_retryable(&error) => return Err(error_text(error)),
+        Err(error) => Err(error_text(error)),
     };
-    let committed = rows.commit(raft, change, &RequestId::random(), STEP).await;
+    let committed = rows
+        .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
+        .await;
     outcome.and(committed)
 }
 
 /// Whether an HSM that says so today may do what it is asked tomorrow.
-fn may_pass(error: &HsmError) -> bool {
+fn is_retryable(error: &HsmError) -> bool {
     !matches!(
         error,
         HsmError::Misconfigured { .. }
@@ -345,63 +374,69 @@ fn may_pass(error: &HsmError) -> bool {
 }
 
 /// Step 4.
-async fn take_over(
-    cluster: &Cluster,
+async fn commit_activation(
+    cluster: &NodeClusterHandle,
     key_store: &KeyStore,
-    served: &Served,
-    rows: &Rows,
+    active_core: &ActiveCore,
+    rows: &CoreRows,
     config: &SealConfig,
 ) -> Result<(), String> {
-    let (Some(next), Some(after)) = (config.prepared(), config.taken_over()) else {
+    let (Some(next_key), Some(new_config)) =
+        (config.prepared(), config.with_prepared_key_activated())
+    else {
         return Ok(());
     };
     let hsm = &key_store.hsm;
     let change = {
-        let _turn = key_store.turn.lock().await;
+        let _guard = key_store.update_lock.lock().await;
         // Opening the keys in `rows` would put them in the place of the restored ones.
-        if !served.is_on(&cluster.raft.state()) {
+        if !active_core.matches_state(&cluster.raft.state()) {
             return Err("a restore has replaced the data".to_owned());
         }
-        let after = hsm
-            .keep_older(&after, clock::now_ms())
+        let new_config = hsm
+            .rewrap_older_keys(&new_config, clock::now_ms())
             .await
-            .map_err(failed)?;
-        let (_, mut keyring) = rows.bundle()?.open_whole(hsm).await.map_err(failed)?;
-        let recovery_key = rows.part(RECOVERY_KEY)?;
+            .map_err(error_text)?;
+        let (_, mut keyring) = rows
+            .bundle()?
+            .open_with_root_key(hsm)
+            .await
+            .map_err(error_text)?;
+        let recovery_key = rows.require(RECOVERY_KEY)?;
         let recovery_key = hsm.unwrap_core(RECOVERY_KEY, recovery_key).await;
-        let recovery_key = recovery_key.map_err(failed)?;
-        let root_key = RootKey::generate().map_err(failed)?;
+        let recovery_key = recovery_key.map_err(error_text)?;
+        let root_key = RootKey::generate().map_err(error_text)?;
         if !ReplicationState::of(&keyring)
-            .map_err(failed)?
+            .map_err(error_text)?
             .is_secondary()
         {
-            rotation::add_term(served, &mut keyring).map_err(failed)?;
+            rotation::add_term(active_core, &mut keyring).map_err(error_text)?;
         }
-        let ca = cluster_tls::generate_ca(&cluster.id).map_err(failed)?;
+        let ca = cluster_tls::generate_ca(&cluster.id).map_err(error_text)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
-        let keyring = keyring.encrypt(&root_key).map_err(failed)?;
-        let mut wrapped = vec![(SEAL_CONFIG, after.to_json().map_err(failed)?)];
+        let keyring = keyring.encrypt(&root_key).map_err(error_text)?;
+        let mut wrapped = vec![(SEAL_CONFIG, new_config.to_json().map_err(error_text)?)];
         for (name, plaintext) in [
             (ROOT_KEY, root_key.as_ref()),
             (RECOVERY_KEY, &*recovery_key),
             (KEYRING, &keyring),
         ] {
-            let blob = hsm.wrap_core_by(next.version, name, plaintext).await;
-            wrapped.push((name, blob.map_err(failed)?));
+            let blob = hsm.wrap_core_by(next_key.version, name, plaintext).await;
+            wrapped.push((name, blob.map_err(error_text)?));
         }
-        Change {
+        CoreRowChange {
             checks: vec![SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts: wrapped,
             deletes: Vec::new(),
         }
     };
-    rows.commit(&cluster.raft, change, &RequestId::random(), STEP)
+    rows.commit(&cluster.raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await?;
     fail_point("seal-taken-over");
-    served.keys.catch_up().await.map_err(failed)?;
+    active_core.keys.catch_up().await.map_err(error_text)?;
     tracing::info!(
-        version = next.version,
-        label = next.label,
+        version = next_key.version,
+        label = next_key.label,
         "the new seal key is active"
     );
     Ok(())
@@ -414,70 +449,76 @@ fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
         config.parts().any(|part| part.label == stanza.key.label)
             && !config
                 .active_parts()
-                .any(|part| stanza.is_met_by(part, config))
+                .any(|part| stanza.is_satisfied_by(part, config))
     })
 }
 
 /// Has the seal key replaced by a new one; `Some`: what that waits for. Once for each `request`, however often it comes.
-pub(crate) async fn replace(
+pub(crate) async fn request_rotation(
     rotation: &SealKeyRotation,
-    request: &RequestId,
+    request_id: &RequestId,
     deadline: Instant,
 ) -> Result<Option<String>, ClusterError> {
-    let unavailable = |why: String| ClusterError::Unavailable(why);
+    let unavailable = |reason: String| ClusterError::Unavailable(reason);
     if !rotation.cluster.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
     let mut version = 0;
-    let earlier = rotation.cluster.raft.outcome(request.bytes()).await;
-    if earlier
-        .map_err(|error| unavailable(chain(&error)))?
+    let earlier_outcome = rotation.cluster.raft.outcome(request_id.bytes()).await;
+    if earlier_outcome
+        .map_err(|error| unavailable(format_chain(&error)))?
         .is_none()
     {
-        let rows = Rows::read(&rotation.cluster.raft).map_err(unavailable)?;
+        let rows = CoreRows::read(&rotation.cluster.raft).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
-            let why = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows its progress, and DELETE sys/rotate/seal \
+            let reason = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows its progress, and DELETE sys/rotate/seal \
                 cancels it";
-            return Err(ClusterError::Refused(why.to_owned()));
+            return Err(ClusterError::Refused(reason.to_owned()));
         }
         if rotation.host.hsm.has_other_seals(&config) {
-            let why = "the leader is configured with different seals than the cluster uses; that migration already creates a new seal key";
-            return Err(ClusterError::Refused(why.to_owned()));
+            let reason = "the leader is configured with different seals than the cluster uses; that migration already creates a new seal key";
+            return Err(ClusterError::Refused(reason.to_owned()));
         }
         if names_former_key(&config, &rotation.host.hsm.configured_keys()) {
-            let why = "the leader is configured with a previous seal key; configure the active one, or wait until the cluster has changed \
+            let reason = "the leader is configured with a previous seal key; configure the active one, or wait until the cluster has changed \
                 back";
-            return Err(ClusterError::Refused(why.to_owned()));
+            return Err(ClusterError::Refused(reason.to_owned()));
         }
         let planned = rotation.host.hsm.plan_next(&config, true).await;
         let planned = planned.map_err(|error| {
-            let why = chain(&error);
-            if may_pass(&error) {
-                unavailable(why)
+            let reason = format_chain(&error);
+            if is_retryable(&error) {
+                unavailable(reason)
             } else {
-                ClusterError::Refused(why)
+                ClusterError::Refused(reason)
             }
         })?;
         if let Some(intent) = planned {
             version = intent.version;
-            record(&rotation.cluster.raft, &rows, &intent, request, STEP)
-                .await
-                .map_err(unavailable)?;
+            record_intent(
+                &rotation.cluster.raft,
+                &rows,
+                &intent,
+                request_id,
+                COMMIT_TIMEOUT,
+            )
+            .await
+            .map_err(unavailable)?;
         }
     }
-    let until = deadline.min(Instant::now() + WAITS);
+    let wait_deadline = deadline.min(Instant::now() + ACTIVATION_TIMEOUT);
     let mut is_dropped = false;
     loop {
-        rotation.wanted.notify_one();
+        rotation.wakeup.notify_one();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let rows = Rows::read(&rotation.cluster.raft).map_err(unavailable)?;
+        let rows = CoreRows::read(&rotation.cluster.raft).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         let is_prepared = config.prepared().is_some();
-        let trouble = rotation.trouble.load_full();
+        let blocked_reason = rotation.blocked_reason.load_full();
         match (
             is_prepared || rows.intent().map_err(unavailable)?.is_some(),
-            trouble,
+            blocked_reason,
         ) {
             (false, _)
                 if version > 0 && config.active().is_some_and(|key| key.version >= version) =>
@@ -488,17 +529,17 @@ pub(crate) async fn replace(
             // The reason is stored right after the intent is dropped.
             (false, None) if !std::mem::replace(&mut is_dropped, true) => {}
             (false, None) => {
-                let why = "the seal key rotation was canceled";
-                return Err(ClusterError::Refused(why.to_owned()));
+                let reason = "the seal key rotation was canceled";
+                return Err(ClusterError::Refused(reason.to_owned()));
             }
             // The intent was given up.
-            (false, Some(why)) => return Err(ClusterError::Refused(why.to_string())),
-            (true, trouble) if Instant::now() >= until => {
-                let why = trouble.map_or_else(
+            (false, Some(reason)) => return Err(ClusterError::Refused(reason.to_string())),
+            (true, blocked_reason) if Instant::now() >= wait_deadline => {
+                let reason = blocked_reason.map_or_else(
                     || "the HSM has not finished yet".to_owned(),
-                    |why| why.to_string(),
+                    |reason| reason.to_string(),
                 );
-                return Ok(Some(why));
+                return Ok(Some(reason));
             }
             (true, _) => {}
         }

@@ -6,17 +6,17 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
 
 use super::key_report::KeyReporter;
-use crate::handles::{Cluster, Host, KeyStore, Serving};
+use crate::handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle};
 
 /// The state of a seal key change on this node, and the handles that it uses.
 pub(crate) struct SealKeyRotation {
-    pub(crate) host: Arc<Host>,
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) host: Arc<HostHandle>,
+    pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
-    pub(crate) serving: Arc<Serving>,
+    pub(crate) serving: Arc<ServingHandle>,
     pub(crate) reporter: Arc<KeyReporter>,
     /// Wakes the task: a request waits for a new seal key, or the keys have changed.
-    pub(crate) wanted: Arc<Notify>,
+    pub(crate) wakeup: Arc<Notify>,
     /// What the change waits for.
-    pub(crate) trouble: ArcSwapOption<String>,
+    pub(crate) blocked_reason: ArcSwapOption<String>,
 }

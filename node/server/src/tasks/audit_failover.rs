@@ -8,24 +8,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_raft::TransferError;
 
 use super::transfer;
-use crate::handles::{Cluster, Serving};
+use crate::handles::{NodeClusterHandle, ServingHandle};
 
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that another node's health check may take.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between attempts to transfer leadership.
-const PAUSE: Duration = Duration::from_secs(10);
-const HEALTH: &str = "/v1/sys/health?standbyok=true";
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(10);
+const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true";
 
 /// Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>, serving: Arc<Serving>) {
+pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHandle>) {
     let mut next_attempt = Instant::now();
     loop {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(core) = serving.core().filter(|core| core.audit().is_failing()) else {
             continue;
         };
@@ -33,19 +33,28 @@ pub(crate) async fn run(cluster: Arc<Cluster>, serving: Arc<Serving>) {
         let is_due = Instant::now() >= next_attempt;
         if is_due && core.audit().is_failing() && cluster.raft.role().is_ready_leader {
             fail_over(&cluster).await;
-            next_attempt = Instant::now() + PAUSE;
+            next_attempt = Instant::now() + TRANSFER_RETRY_DELAY;
         }
     }
 }
 
 /// Leadership stays here if no other node is healthy, so that it does not circle in a cluster that cannot audit anywhere.
-async fn fail_over(cluster: &Cluster) {
-    let check = |member| transfer::is_healthy(cluster, member, HEALTH, Instant::now() + TIMEOUT);
-    let failed = |to: String, error: TransferError| {
-        tracing::warn!(to, error = %chain(&error), "no audit device works, and transferring leadership failed");
+async fn fail_over(cluster: &NodeClusterHandle) {
+    let check = |member| {
+        transfer::is_healthy(
+            cluster,
+            member,
+            HEALTH_PATH,
+            Instant::now() + HEALTH_CHECK_TIMEOUT,
+        )
+    };
+    let on_failure = |to: String, error: TransferError| {
+        tracing::warn!(to, error = %format_chain(&error), "no audit device works, and transferring leadership failed");
     };
     let candidates = transfer::candidates(cluster);
-    if let Some(to) = transfer::to_first(&cluster.raft, candidates, 1, check, failed).await {
+    if let Some(to) =
+        transfer::to_first_eligible(&cluster.raft, candidates, 1, check, on_failure).await
+    {
         tracing::info!(to, "no audit device works; transferred leadership");
     }
 }

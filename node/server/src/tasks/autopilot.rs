@@ -5,19 +5,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     autopilot::AutopilotConfig,
     ports::{AutopilotServer, AutopilotState, AutopilotUpgrade, ClusterError, PeerChange},
 };
 use strongroom_raft::{
-    Autopilot, AutopilotStatus, MembershipError, Next, PeerInfo, Raft, ServerHealth, TransferError,
+    AutopilotStatus, MembershipError, NextLeader, PeerInfo, Raft, RaftAutopilotSettings,
+    ServerHealth, TransferError,
 };
 
-use crate::handles::{Cluster, Serving};
+use crate::handles::{NodeClusterHandle, ServingHandle};
 
 /// The leader looks this often whether the settings are still those it goes by.
-const LOOK: Duration = Duration::from_secs(10);
+const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `sys/step-down`.
 pub(crate) async fn step_down(
@@ -25,8 +26,8 @@ pub(crate) async fn step_down(
     to: Option<String>,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
-    let _timing = super::measure::STEP_DOWN.start();
-    let next = to.map_or(Next::Best, Next::Named);
+    let _timing = super::usage_metrics::STEP_DOWN_TIMER.start();
+    let next = to.map_or(NextLeader::Best, NextLeader::Named);
     raft.transfer_leader(next, deadline)
         .await
         .map_err(transfer_error)
@@ -51,7 +52,7 @@ pub(crate) async fn change_peer(
                 ?change,
                 "the membership change targets the leader; transferring leadership first"
             );
-            raft.transfer_leader(Next::Best, deadline)
+            raft.transfer_leader(NextLeader::Best, deadline)
                 .await
                 .map_err(transfer_error)?;
             Err(ClusterError::NotLeader)
@@ -75,7 +76,7 @@ fn transfer_error(error: TransferError) -> ClusterError {
         error @ (TransferError::TimedOut | TransferError::Another { .. }) => {
             ClusterError::Unavailable(error.to_string())
         }
-        error @ TransferError::Fatal(_) => ClusterError::Failed(chain(&error)),
+        error @ TransferError::Fatal(_) => ClusterError::Failed(format_chain(&error)),
     }
 }
 
@@ -89,13 +90,13 @@ fn membership_error(error: MembershipError) -> ClusterError {
         | MembershipError::Unknown(_)
         | MembershipError::Quorum(_)
         | MembershipError::Refused(_)) => ClusterError::Refused(error.to_string()),
-        error @ MembershipError::Fatal(_) => ClusterError::Failed(chain(&error)),
+        error @ MembershipError::Fatal(_) => ClusterError::Failed(format_chain(&error)),
     }
 }
 
 /// The operator's settings in Raft's terms.
-pub(crate) fn settings(config: &AutopilotConfig) -> Autopilot {
-    Autopilot {
+pub(crate) fn to_raft_settings(config: &AutopilotConfig) -> RaftAutopilotSettings {
+    RaftAutopilotSettings {
         cleanup_dead_servers: config.cleanup_dead_servers,
         dead_server_last_contact_threshold: Duration::from_secs(
             config.dead_server_last_contact_threshold,
@@ -110,33 +111,39 @@ pub(crate) fn settings(config: &AutopilotConfig) -> Autopilot {
 
 /// Keeps Raft's autopilot at the stored settings whenever this node leads, and ends what only a leader may have in progress once
 /// another one does.
-pub(crate) async fn follow_leadership(cluster: Arc<Cluster>, serving: Arc<Serving>) {
+pub(crate) async fn follow_leadership(
+    cluster: Arc<NodeClusterHandle>,
+    serving: Arc<ServingHandle>,
+) {
     let mut role = cluster.raft.watch();
-    let mut last_why = String::new();
+    let mut last_reason = String::new();
     loop {
-        let now = *role.borrow_and_update();
-        let another = now.leader.is_some_and(|leader| leader != cluster.raft_id);
-        if let Some(core) = serving.core().filter(|_| another) {
-            core.attempts().forget().await;
+        let current_role = *role.borrow_and_update();
+        let has_other_leader = current_role
+            .leader
+            .is_some_and(|leader| leader != cluster.raft_id);
+        if let Some(core) = serving.core().filter(|_| has_other_leader) {
+            core.attempts().cancel_all().await;
         }
-        let leads = now.is_ready_leader;
-        if let Some(core) = serving.core().filter(|_| leads) {
+        let is_leader = current_role.is_ready_leader;
+        if let Some(core) = serving.core().filter(|_| is_leader) {
             match AutopilotConfig::load(core.storage()).await {
                 Ok((config, _)) => {
-                    cluster.raft.set_autopilot(settings(&config));
-                    last_why.clear();
+                    cluster.raft.set_autopilot(to_raft_settings(&config));
+                    last_reason.clear();
                 }
                 Err(error) => {
-                    let why = chain(&error);
-                    if why != last_why {
-                        tracing::error!("autopilot continues without its configuration: {why}");
-                        last_why = why;
+                    let reason = format_chain(&error);
+                    if reason != last_reason {
+                        tracing::error!("autopilot continues without its configuration: {reason}");
+                        last_reason = reason;
                     }
                 }
             }
         }
         // A time-out only means: look again.
-        if let Ok(Err(_stopped)) = tokio::time::timeout(LOOK, role.changed()).await {
+        if let Ok(Err(_stopped)) = tokio::time::timeout(CONFIG_POLL_INTERVAL, role.changed()).await
+        {
             return;
         }
     }
@@ -152,13 +159,13 @@ pub(crate) fn upgrade_version(info: &PeerInfo) -> String {
 }
 
 /// The leader's view in the API's terms.
-pub(crate) fn state(status: AutopilotStatus, now_ms: u64) -> AutopilotState {
+pub(crate) fn to_api_state(status: AutopilotStatus, now_ms: u64) -> AutopilotState {
     let names = |ids: &[u64]| -> Vec<String> {
-        let named = |id: &u64| {
+        let name_of = |id: &u64| {
             let server = status.servers.iter().find(|server| server.raft_id == *id);
             server.map(|server| server.info.name.clone())
         };
-        ids.iter().filter_map(named).collect()
+        ids.iter().filter_map(name_of).collect()
     };
     let upgrade = &status.upgrade;
     AutopilotState {
@@ -173,14 +180,14 @@ pub(crate) fn state(status: AutopilotStatus, now_ms: u64) -> AutopilotState {
         servers: status
             .servers
             .iter()
-            .map(|one| server(one, now_ms))
+            .map(|health| to_api_server(health, now_ms))
             .collect(),
         failure_tolerance: status.failure_tolerance,
     }
 }
 
-fn server(server: &ServerHealth, now_ms: u64) -> AutopilotServer {
-    let stable = u64::try_from(server.stable_for.as_millis()).unwrap_or(u64::MAX);
+fn to_api_server(server: &ServerHealth, now_ms: u64) -> AutopilotServer {
+    let stable_ms = u64::try_from(server.stable_for.as_millis()).unwrap_or(u64::MAX);
     AutopilotServer {
         name: server.info.name.clone(),
         cluster_addr: server.info.cluster_addr.clone(),
@@ -195,6 +202,6 @@ fn server(server: &ServerHealth, now_ms: u64) -> AutopilotServer {
         last_contact: server.last_contact,
         last_term: server.last_term,
         last_index: server.last_index,
-        stable_since: clock::rfc3339(now_ms.saturating_sub(stable)),
+        stable_since: clock::rfc3339(now_ms.saturating_sub(stable_ms)),
     }
 }

@@ -9,17 +9,17 @@
 use std::{path::Path, time::Duration};
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
 use strongroom_seal::{
     barrier::core_key,
-    config::{ConfigError, SealConfig},
+    config::{SealConfig, SealConfigError},
 };
 
 use super::startup_files;
-use crate::handles::{KeyStore, Serving};
+use crate::handles::{KeyStore, ServingHandle};
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 // The crates do not know each other, so each states the levels that it supports.
 const _: () = {
@@ -37,25 +37,26 @@ pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
     let write = move || strongroom_raft::record_feature_level(&dir, level);
     let recorded = tokio::task::spawn_blocking(write).await;
     recorded
-        .map_err(|error| chain(&error))?
-        .map_err(|error| chain(&error))
+        .map_err(|error| format_chain(&error))?
+        .map_err(|error| format_chain(&error))
 }
 
 /// Returns only when the node must exit, with the reason.
 pub(crate) async fn follow(
     dir: &Path,
-    identity: &strongroom_raft::Identity,
+    identity: &strongroom_raft::RaftIdentity,
     key_store: &KeyStore,
-    serving: &Serving,
+    serving: &ServingHandle,
 ) -> String {
     let key = core_key(SEAL_CONFIG);
     // The count of restores and the log index of the row that `level` is from.
-    let (mut seen, mut level) = (None, MIN_LEVEL);
+    let (mut last_seen, mut level) = (None, MIN_LEVEL);
     let mut last_error = String::new();
     let mut scrubs = 0;
     loop {
-        let before = std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
-        if before != scrubs
+        let previous_scrubs =
+            std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
+        if previous_scrubs != scrubs
             && let Err(error) = startup_files::rewrite(dir, identity, key_store, serving).await
         {
             tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
@@ -63,29 +64,29 @@ pub(crate) async fn follow(
         let restores = key_store.raft.state().restores();
         // A failed read means a restore or a shutdown; storage failures are reported by Raft.
         if let Ok(Some((index, json))) = key_store.raft.get_at(restores, &key).await
-            && seen != Some((restores, index))
+            && last_seen != Some((restores, index))
         {
             match SealConfig::from_json(&json) {
-                Ok(config) => (seen, level) = (Some((restores, index)), config.level()),
-                Err(error @ (ConfigError::Level { .. } | ConfigError::Format { .. })) => {
+                Ok(config) => (last_seen, level) = (Some((restores, index)), config.level()),
+                Err(error @ (SealConfigError::Level { .. } | SealConfigError::Format { .. })) => {
                     return error.to_string();
                 }
                 // Reported by the task that follows the keys.
-                Err(ConfigError::Parse(_) | ConfigError::Content(_)) => {}
+                Err(SealConfigError::Parse(_) | SealConfigError::Content(_)) => {}
             }
         }
-        let known = key_store.raft.recorded_level();
-        let recorded = if level > known {
+        let recorded_level = key_store.raft.recorded_level();
+        let recorded = if level > recorded_level {
             record(dir, level).await
         } else {
-            Ok(known)
+            Ok(recorded_level)
         };
         match recorded {
             Ok(recorded) => {
-                if let Some(served) = serving.current.load_full()
-                    && seen.is_some_and(|(restores, _)| restores == served.restores)
+                if let Some(active_core) = serving.current.load_full()
+                    && last_seen.is_some_and(|(restores, _)| restores == active_core.restores)
                 {
-                    served.core.storage().raise_feature_level(level);
+                    active_core.core.storage().raise_feature_level(level);
                 }
                 key_store.raft.set_recorded_level(recorded);
             }
@@ -95,6 +96,6 @@ pub(crate) async fn follow(
                 last_error = error;
             }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

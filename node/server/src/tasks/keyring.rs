@@ -5,97 +5,100 @@ use std::{
     time::Duration,
 };
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_raft::{StateError, fail_point};
 use tokio::sync::Notify;
 
 use crate::{
-    handles::{Host, KeyStore, Serving},
+    handles::{HostHandle, KeyStore, ServingHandle},
     keys::{
-        Keys,
+        NodeKeys,
         bundle::{BundleError, SealBundle},
     },
 };
 
-/// How often the state is polled for new keys; `Keys::wanted` ends the wait early.
-const POLL: Duration = Duration::from_millis(250);
+/// How often the state is polled for new keys; `NodeKeys::wanted` ends the wait early.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Follows the keys in the state until a restore replaces all data. Never returns.
 pub(crate) async fn follow(
-    host: &Host,
+    host: &HostHandle,
     key_store: &KeyStore,
-    serving: &Serving,
-    seal_key_wanted: &Notify,
-    keys: &Keys,
+    serving: &ServingHandle,
+    seal_key_wakeup: &Notify,
+    keys: &NodeKeys,
 ) {
     // Why the newest keys do not open.
-    let mut trouble: Option<String> = None;
+    let mut last_error: Option<String> = None;
     loop {
         tokio::select! {
-            () = keys.wanted.notified() => {}
-            () = tokio::time::sleep(POLL) => {}
+            () = keys.refresh_requested.notified() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        let Err(why) = learn(host, key_store, seal_key_wanted, keys).await else {
-            if trouble.take().is_some() {
-                serving.trouble.store(None);
-                key_store.are_old.store(false, Ordering::Relaxed);
+        let Err(reason) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
+            if last_error.take().is_some() {
+                serving.unavailable_reason.store(None);
+                key_store.are_stale.store(false, Ordering::Relaxed);
                 tracing::info!("decrypted the newest keys");
             }
             continue;
         };
-        key_store.are_old.store(true, Ordering::Relaxed);
-        if trouble.as_ref() != Some(&why) {
-            tracing::error!("{why}");
-            serving.trouble.store(Some(Arc::new(why.clone())));
-            trouble = Some(why);
+        key_store.are_stale.store(true, Ordering::Relaxed);
+        if last_error.as_ref() != Some(&reason) {
+            tracing::error!("{reason}");
+            serving
+                .unavailable_reason
+                .store(Some(Arc::new(reason.clone())));
+            last_error = Some(reason);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Takes over what is newer in the state than the keys in use.
-async fn learn(
-    host: &Host,
+async fn load_newer_keys(
+    host: &HostHandle,
     key_store: &KeyStore,
-    seal_key_wanted: &Notify,
-    keys: &Keys,
+    seal_key_wakeup: &Notify,
+    keys: &NodeKeys,
 ) -> Result<(), String> {
-    let failed =
-        |why: String| format!("the cluster's keys were rotated; decrypting the new keys: {why}");
-    let _turn = key_store.turn.lock().await;
-    let known = key_store.bundle.load_full();
+    let describe_failure = |reason: String| {
+        format!("the cluster's keys were rotated; decrypting the new keys: {reason}")
+    };
+    let _guard = key_store.update_lock.lock().await;
+    let current = key_store.bundle.load_full();
     let stored = match SealBundle::from_state(&key_store.raft.state()) {
         // The node stops.
         Err(BundleError::State(StateError::Closed)) => return Ok(()),
-        Err(error @ BundleError::State(_)) => return Err(chain(&error)),
-        stored => stored.map_err(|error| failed(chain(&error)))?,
+        Err(error @ BundleError::State(_)) => return Err(format_chain(&error)),
+        stored => stored.map_err(|error| describe_failure(format_chain(&error)))?,
     };
     let is_newer = |stored: &SealBundle| {
-        stored.restores == known.restores
-            && (stored.index > known.index || stored.keyring_at > keys.in_use().since)
+        stored.restores == current.restores
+            && (stored.index > current.index || stored.keyring_at > keys.in_use().since)
     };
     let Some(newer) = stored.filter(is_newer) else {
         return Ok(());
     };
     let keyring = newer.open(&host.hsm).await;
-    let keyring = keyring.map_err(|error| failed(chain(&error)))?;
-    if newer.config != known.config {
+    let keyring = keyring.map_err(|error| describe_failure(format_chain(&error)))?;
+    if newer.config != current.config {
         // Whatever was wrapped before was wrapped by another key.
         keys.wrapper.clear().await;
     }
     key_store
         .identity
-        .renew(&keyring)
-        .map_err(|error| failed(chain(&error)))?;
+        .reload_cas(&keyring)
+        .map_err(|error| describe_failure(format_chain(&error)))?;
     let term = keyring.active_term();
     keys.replace(keyring, &newer);
     fail_point("keys-opened");
     if let Err(error) = newer.save(&host.config.storage.path) {
         // The copy in the state is newer, so that the next start does without.
-        tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
+        tracing::error!(error = %format_chain(&error), "the new seal data could not be written to disk");
     }
     key_store.bundle.store(Arc::new(newer));
-    seal_key_wanted.notify_one();
+    seal_key_wakeup.notify_one();
     tracing::info!(term, "this node switched to the new keys");
     Ok(())
 }

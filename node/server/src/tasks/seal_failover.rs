@@ -17,9 +17,9 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::ports::SealFailover;
-use strongroom_seal::hsm::{Health, HsmError};
+use strongroom_seal::hsm::{HsmError, SealHealth};
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
@@ -27,38 +27,38 @@ use tokio::{
 
 use super::transfer::{self, TRANSFER_TIMEOUT};
 use crate::{
-    handles::{Cluster, KeyStore},
+    handles::{KeyStore, NodeClusterHandle},
     keys::bundle::SealBundle,
     rotation::key_report,
 };
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a loss lasts before a transfer starts without a request, since reconnecting may cure it. Also the pause between such attempts.
-const GRACE: Duration = Duration::from_secs(1);
+const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 /// For a node to prove its seal key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that a request waits for the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
-const HEALTH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
+const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
 
 /// What requests share with the task.
-pub(crate) struct Failover {
+pub(crate) struct SealFailoverState {
     is_lost: AtomicBool,
     /// This leader has lost its seal, and the last attempt has found no successor.
-    is_stranded: AtomicBool,
+    has_no_successor: AtomicBool,
     requested: Notify,
     /// Of the last attempt.
-    outcome: watch::Sender<SealFailover>,
+    last_outcome: watch::Sender<SealFailover>,
 }
 
-impl Failover {
+impl SealFailoverState {
     pub(crate) fn new() -> Self {
         Self {
             is_lost: AtomicBool::new(false),
-            is_stranded: AtomicBool::new(false),
+            has_no_successor: AtomicBool::new(false),
             requested: Notify::new(),
-            outcome: watch::Sender::new(SealFailover::Impossible),
+            last_outcome: watch::Sender::new(SealFailover::Impossible),
         }
     }
 
@@ -69,14 +69,14 @@ impl Failover {
 
     /// Waits for the next attempt to end. Concurrent requests share it.
     pub(crate) async fn request(&self, deadline: Instant) -> SealFailover {
-        let mut outcome = self.outcome.subscribe();
-        if self.is_stranded.load(Ordering::Relaxed) {
+        let mut outcome = self.last_outcome.subscribe();
+        if self.has_no_successor.load(Ordering::Relaxed) {
             return SealFailover::Impossible;
         }
         self.requested.notify_one();
         // The rest of the request's time is for executing it elsewhere.
-        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
-        match timeout(patience.min(REQUEST_TIMEOUT), outcome.changed()).await {
+        let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
+        match timeout(max_wait.min(REQUEST_TIMEOUT), outcome.changed()).await {
             Ok(Ok(())) => *outcome.borrow(),
             Ok(Err(_)) | Err(_) => SealFailover::Impossible,
         }
@@ -84,34 +84,43 @@ impl Failover {
 }
 
 /// Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>, key_store: Arc<KeyStore>, state: Arc<Failover>) {
-    let mut due = Instant::now() + GRACE;
+pub(crate) async fn run(
+    cluster: Arc<NodeClusterHandle>,
+    key_store: Arc<KeyStore>,
+    state: Arc<SealFailoverState>,
+) {
+    let mut next_attempt = Instant::now() + FAILOVER_DELAY;
     loop {
-        let is_requested = timeout(POLL, state.requested.notified()).await.is_ok();
+        let is_requested = timeout(POLL_INTERVAL, state.requested.notified())
+            .await
+            .is_ok();
         let health = key_store.seal_health();
-        let is_lost = !matches!(health, Health::Ok | Health::Locked) || has_wrong_keys(&key_store);
+        let is_lost =
+            !matches!(health, SealHealth::Ok | SealHealth::Locked) || has_wrong_keys(&key_store);
         state.is_lost.store(is_lost, Ordering::Relaxed);
         if !is_lost || !cluster.raft.role().is_ready_leader {
-            state.is_stranded.store(false, Ordering::Relaxed);
-            due = Instant::now() + GRACE;
+            state.has_no_successor.store(false, Ordering::Relaxed);
+            next_attempt = Instant::now() + FAILOVER_DELAY;
         }
-        if is_requested || Instant::now() >= due {
-            let outcome = attempt(&cluster, &key_store).await;
-            let is_stranded = outcome == SealFailover::Impossible;
-            state.is_stranded.store(is_stranded, Ordering::Relaxed);
-            state.outcome.send_replace(outcome);
-            due = Instant::now() + GRACE;
+        if is_requested || Instant::now() >= next_attempt {
+            let outcome = try_failover(&cluster, &key_store).await;
+            let has_no_successor = outcome == SealFailover::Impossible;
+            state
+                .has_no_successor
+                .store(has_no_successor, Ordering::Relaxed);
+            state.last_outcome.send_replace(outcome);
+            next_attempt = Instant::now() + FAILOVER_DELAY;
         }
     }
 }
 
 fn has_wrong_keys(key_store: &KeyStore) -> bool {
-    key_store.are_old.load(Ordering::Relaxed) || key_store.failed_proof().is_some()
+    key_store.are_stale.load(Ordering::Relaxed) || key_store.proof_failure().is_some()
 }
 
-async fn attempt(cluster: &Cluster, key_store: &KeyStore) -> SealFailover {
-    let leads = || cluster.raft.role().is_ready_leader;
-    if !leads() {
+async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> SealFailover {
+    let is_leader = || cluster.raft.role().is_ready_leader;
+    if !is_leader() {
         return SealFailover::OtherLeader;
     }
     let candidates = transfer::candidates(cluster);
@@ -122,26 +131,33 @@ async fn attempt(cluster: &Cluster, key_store: &KeyStore) -> SealFailover {
         return SealFailover::SealWorks;
     }
     // Until then, a failed transfer is tried again.
-    let until = Instant::now() + TRANSFER_TIMEOUT;
+    let retry_deadline = Instant::now() + TRANSFER_TIMEOUT;
     loop {
         let mut failure = None;
         let check = |member| can_lead(cluster, key_store, member);
-        let failed = |_, error| failure = Some(error);
+        let on_failure = |_, error| failure = Some(error);
         // All are checked at once, so a member that is down delays nothing.
-        let (all, at_once) = (candidates.clone(), candidates.len());
-        let successor = transfer::to_first(&cluster.raft, all, at_once, check, failed).await;
+        let (all_candidates, concurrency) = (candidates.clone(), candidates.len());
+        let successor = transfer::to_first_eligible(
+            &cluster.raft,
+            all_candidates,
+            concurrency,
+            check,
+            on_failure,
+        )
+        .await;
         if successor.is_some() {
             tracing::info!("this node cannot use its HSM or seal; transferred leadership");
             return SealFailover::OtherLeader;
         }
         match failure {
-            _ if !leads() => return SealFailover::OtherLeader,
+            _ if !is_leader() => return SealFailover::OtherLeader,
             None => return SealFailover::Impossible,
-            Some(error) if Instant::now() >= until => {
-                tracing::warn!(error = %chain(&error), "this node cannot use its HSM or seal, and transferring leadership failed");
+            Some(error) if Instant::now() >= retry_deadline => {
+                tracing::warn!(error = %format_chain(&error), "this node cannot use its HSM or seal, and transferring leadership failed");
                 return SealFailover::Impossible;
             }
-            Some(_) => tokio::time::sleep(POLL).await,
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -163,20 +179,20 @@ async fn seal_works(key_store: &KeyStore) -> bool {
 }
 
 /// Whether the member is healthy, and one of its seals proves the active key now.
-async fn can_lead(cluster: &Cluster, key_store: &KeyStore, member: u64) -> bool {
+async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64) -> bool {
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    let keys_are_old = key_store.are_old.load(Ordering::Relaxed);
+    let keys_are_stale = key_store.are_stale.load(Ordering::Relaxed);
     let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
         return false;
     };
     // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
-    let min_index = if keys_are_old { newest.index } else { 0 };
-    if !transfer::is_healthy(cluster, member, HEALTH, deadline).await {
+    let min_index = if keys_are_stale { newest.index } else { 0 };
+    if !transfer::is_healthy(cluster, member, HEALTH_PATH, deadline).await {
         return false;
     }
     let mut proofs = FuturesUnordered::new();
     for part in newest.config.active_parts() {
-        proofs.push(key_report::prove_on(cluster, member, part, deadline));
+        proofs.push(key_report::prove_on_member(cluster, member, part, deadline));
     }
     while let Some(proved) = proofs.next().await {
         if proved.is_some_and(|index| index >= min_index) {

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{core::Core, ports::Timer};
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
@@ -23,202 +23,248 @@ use tokio::sync::Notify;
 use super::keyring;
 use crate::{
     backup::continuous,
-    cluster::staging::Restorer,
-    handles::{Cluster, Host, KeyStore, Served, Serving},
+    cluster::staging::RestoreCoordinator,
+    handles::{ActiveCore, HostHandle, KeyStore, NodeClusterHandle, ServingHandle},
     keys::{
-        Keys,
+        NodeKeys,
+        adapters::{BarrierPort, SealWrapPort, StorePort},
         bundle::SealBundle,
-        key_use::KeyUse,
+        core_rows::error_text,
+        encryption_counter::EncryptionCounter,
         kms,
-        rows::failed,
-        wire::{BarrierPort, SealWrapPort, StorePort},
     },
     process::{jittered, options::cluster_identity},
 };
 
 /// First and longest pause between attempts to open new keys.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Pause before looking again whether the state has caught up.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A joiner to which nothing has been sent for so long says so.
-const NOTHING_CAME: Duration = Duration::from_secs(10);
-const NOTHING_SENT: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node was removed \
+const NO_DATA_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_DATA_WARNING: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node was removed \
     from the cluster after it joined (check `operator raft list-peers` on another node). If it was removed, start it with an empty \
     data directory";
 
-static POST_UNSEAL: Timer = Timer::new(
+static POST_UNSEAL_TIMER: Timer = Timer::new(
     "vault.core.post_unseal",
     "Time from the start of Raft after unsealing until the node serves requests, in milliseconds",
 );
 
-/// What [`keep`] works with.
-pub(crate) struct Keeper {
-    pub(crate) host: Arc<Host>,
-    pub(crate) cluster: Arc<Cluster>,
+/// What [`supervise_core`] works with.
+pub(crate) struct CoreSupervisor {
+    pub(crate) host: Arc<HostHandle>,
+    pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
-    pub(crate) serving: Arc<Serving>,
-    pub(crate) restorer: Arc<Restorer>,
+    pub(crate) serving: Arc<ServingHandle>,
+    pub(crate) restorer: Arc<RestoreCoordinator>,
     /// Notified when there is a new core.
-    pub(crate) changed: Arc<Notify>,
+    pub(crate) core_changed: Arc<Notify>,
     /// Notified when this node has switched to new keys.
-    pub(crate) seal_key_wanted: Arc<Notify>,
+    pub(crate) seal_key_wakeup: Arc<Notify>,
 }
 
 /// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
 /// as the node.
-pub(crate) async fn keep(keeper: Keeper, keyring: Keyring) {
-    let mut bundle = keeper.key_store.bundle.load_full();
+pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring) {
+    let mut bundle = supervisor.key_store.bundle.load_full();
     let mut keyring = Some(keyring);
-    let mut timing = Some(POST_UNSEAL.start());
-    let mut former = std::sync::Weak::<Core>::new();
+    let mut timing = Some(POST_UNSEAL_TIMER.start());
+    let mut previous_core = std::sync::Weak::<Core>::new();
     loop {
-        let opened = match keyring.take() {
+        let decrypted_keyring = match keyring.take() {
             Some(keyring) => keyring,
             None => {
-                let (newer, opened) = open_newest(&keeper).await;
-                if let Err(error) = newer.save(&keeper.host.config.storage.path) {
+                let (newer, decrypted_keyring) = decrypt_newest_keys(&supervisor).await;
+                if let Err(error) = newer.save(&supervisor.host.config.storage.path) {
                     // The copy in the state is newer, so that the next start does without.
-                    tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
+                    tracing::error!(error = %format_chain(&error), "the new seal data could not be written to disk");
                 }
                 bundle = newer;
-                keeper.key_store.are_old.store(false, Ordering::Relaxed);
-                opened
+                supervisor
+                    .key_store
+                    .are_stale
+                    .store(false, Ordering::Relaxed);
+                decrypted_keyring
             }
         };
-        if caught_up(&keeper.serving, bundle.restores).await {
-            let mismatches = keeper.cluster.raft.integrity_stats().digest_mismatches;
-            let served = make_core(&keeper.host, &keeper.cluster, opened, &bundle);
-            if let Some(former) = former.upgrade() {
-                served.core.audit().take_over(former.audit());
+        if wait_for_catch_up(&supervisor.serving, bundle.restores).await {
+            let mismatches = supervisor.cluster.raft.integrity_stats().digest_mismatches;
+            let active_core = build_core(
+                &supervisor.host,
+                &supervisor.cluster,
+                decrypted_keyring,
+                &bundle,
+            );
+            if let Some(previous_core) = previous_core.upgrade() {
+                active_core
+                    .core
+                    .audit()
+                    .inherit_devices(previous_core.audit());
             }
-            former = Arc::downgrade(&served.core);
-            let keys = Arc::clone(&served.keys);
+            previous_core = Arc::downgrade(&active_core.core);
+            let keys = Arc::clone(&active_core.keys);
             // Before the first write: backups and DR replication rely on its time.
-            continuous::stamp_commands(&keeper.cluster.raft, bundle.config.level());
-            keeper.serving.current.store(Some(Arc::new(served)));
-            keeper.serving.between.store(false, Ordering::Release);
+            continuous::stamp_commands(&supervisor.cluster.raft, bundle.config.level());
+            supervisor
+                .serving
+                .current
+                .store(Some(Arc::new(active_core)));
+            supervisor
+                .serving
+                .rebuilding
+                .store(false, Ordering::Release);
             drop(timing.take());
-            keeper.changed.notify_waiters();
+            supervisor.core_changed.notify_waiters();
             tracing::info!("the node is serving requests");
-            let state = keeper.cluster.raft.state();
+            let state = supervisor.cluster.raft.state();
             tokio::select! {
-                _ = state.restored(bundle.restores) => {}
-                () = keyring::follow(&keeper.host, &keeper.key_store, &keeper.serving, &keeper.seal_key_wanted, &keys) => {}
-                () = divergence_repaired(&keeper.cluster.raft, mismatches) => {
+                _ = state.wait_for_restore(bundle.restores) => {}
+                () = keyring::follow(&supervisor.host, &supervisor.key_store, &supervisor.serving, &supervisor.seal_key_wakeup, &keys) => {}
+                () = wait_for_divergence_repair(&supervisor.cluster.raft, mismatches) => {
                     // Its caches may hold rows of the replaced state under a current log index.
-                    keeper.serving.between.store(true, Ordering::Release);
-                    keeper.serving.current.store(None);
+                    supervisor.serving.rebuilding.store(true, Ordering::Release);
+                    supervisor.serving.current.store(None);
                     continue;
                 }
             }
         }
-        keeper.cluster.raft.state().restored(bundle.restores).await;
-        keeper.serving.between.store(true, Ordering::Release);
-        keeper.serving.current.store(None);
+        supervisor
+            .cluster
+            .raft
+            .state()
+            .wait_for_restore(bundle.restores)
+            .await;
+        supervisor.serving.rebuilding.store(true, Ordering::Release);
+        supervisor.serving.current.store(None);
         tracing::info!("a restore has replaced the data; decrypting its keys");
     }
 }
 
 /// Resolves when the state has diverged more often than `known` times, and has been replaced.
-async fn divergence_repaired(raft: &Raft, known: u64) {
-    while raft.integrity_stats().digest_mismatches == known || raft.state().is_withheld() {
-        tokio::time::sleep(LOOK).await;
+async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
+    while raft.integrity_stats().digest_mismatches == known_mismatches || raft.state().is_withheld()
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until this node's state holds the data of that many restores, with the cluster's first entries (a fresh
 /// joiner's does not yet). `false`: it has gone past them.
-async fn caught_up(serving: &Serving, restores: u64) -> bool {
+async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> bool {
     let state = serving.raft.state();
     let mut changes = serving.raft.watch();
-    let began = Instant::now();
-    let mut told = false;
+    let started = Instant::now();
+    let mut has_warned = false;
     loop {
         let reached = match SealBundle::from_state(&state) {
-            Ok(Some(found)) if found.restores == restores => Some(true),
-            Ok(Some(found)) if found.restores > restores => Some(false),
+            Ok(Some(stored)) if stored.restores == restores => Some(true),
+            Ok(Some(stored)) if stored.restores > restores => Some(false),
             Ok(_) => None,
             // Raft has reported it, and repairs it.
             Err(_) if state.damage().is_some() => None,
             Err(error) => {
-                tracing::error!(error = %chain(&error), "reading the seal data failed");
+                tracing::error!(error = %format_chain(&error), "reading the seal data failed");
                 None
             }
         };
         if let Some(reached) = reached {
-            if told {
-                serving.trouble.store(None);
+            if has_warned {
+                serving.unavailable_reason.store(None);
             }
             return reached;
         }
-        if !told && state.applied() == 0 && began.elapsed() > NOTHING_CAME {
-            told = true;
-            tracing::warn!("{NOTHING_SENT}");
+        if !has_warned && state.applied() == 0 && started.elapsed() > NO_DATA_TIMEOUT {
+            has_warned = true;
+            tracing::warn!("{NO_DATA_WARNING}");
             serving
-                .trouble
-                .store(Some(Arc::new(NOTHING_SENT.to_owned())));
+                .unavailable_reason
+                .store(Some(Arc::new(NO_DATA_WARNING.to_owned())));
         }
         // A time-out only means: look again.
-        let _ = tokio::time::timeout(LOOK, changes.changed()).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
     }
 }
 
 /// The keys in the state, opened by the HSM; waits for as long as that takes.
-async fn open_newest(keeper: &Keeper) -> (Arc<SealBundle>, Keyring) {
-    let state = keeper.cluster.raft.state();
-    let mut pause = FIRST_PAUSE;
+async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, Keyring) {
+    let state = supervisor.cluster.raft.state();
+    let mut delay = MIN_RETRY_DELAY;
     loop {
-        let why = match SealBundle::from_state(&state).map(|found| found.map(Arc::new)) {
+        let reason = match SealBundle::from_state(&state).map(|stored| stored.map(Arc::new)) {
             Ok(Some(bundle)) => {
-                match open_restored(&keeper.key_store, &keeper.restorer, &bundle).await {
+                match decrypt_restored_keys(&supervisor.key_store, &supervisor.restorer, &bundle)
+                    .await
+                {
                     Ok(keyring) => {
-                        keeper.serving.trouble.store(None);
+                        supervisor.serving.unavailable_reason.store(None);
                         return (bundle, keyring);
                     }
-                    Err(why) => why,
+                    Err(reason) => reason,
                 }
             }
             Ok(None) => "the restored data contains no keys".to_owned(),
-            Err(error) => chain(&error),
+            Err(error) => format_chain(&error),
         };
         // From here on it may take long: requests are refused instead of held.
-        keeper.serving.between.store(false, Ordering::Release);
-        let why = format!("decrypting the keys of the restored data: {why}");
-        let known = keeper.serving.trouble.swap(Some(Arc::new(why.clone())));
+        supervisor
+            .serving
+            .rebuilding
+            .store(false, Ordering::Release);
+        let reason = format!("decrypting the keys of the restored data: {reason}");
+        let previous = supervisor
+            .serving
+            .unavailable_reason
+            .swap(Some(Arc::new(reason.clone())));
         // Once per cause, or a waiting node fills the log.
-        if known.is_none_or(|known| *known != why) {
-            tracing::error!("{why}");
+        if previous.is_none_or(|previous| *previous != reason) {
+            tracing::error!("{reason}");
         }
-        tokio::time::sleep(jittered(pause)).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(jittered(delay)).await;
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
 /// Opens the keys that a restore has brought, and takes over their CAs: this node may have missed a step of a CA rotation before it.
-async fn open_restored(
+async fn decrypt_restored_keys(
     key_store: &KeyStore,
-    restorer: &Restorer,
+    restorer: &RestoreCoordinator,
     bundle: &Arc<SealBundle>,
 ) -> Result<Keyring, String> {
-    let _turn = key_store.turn.lock().await;
+    let _guard = key_store.update_lock.lock().await;
     let opened = key_store.hsm.open_restored(&bundle.config).await;
-    opened.map_err(failed)?;
-    let keyring = bundle.open(&key_store.hsm).await.map_err(failed)?;
-    key_store.identity.renew(&keyring).map_err(failed)?;
+    opened.map_err(error_text)?;
+    let keyring = bundle.open(&key_store.hsm).await.map_err(error_text)?;
+    key_store
+        .identity
+        .reload_cas(&keyring)
+        .map_err(error_text)?;
     restorer.unseal_keys.cancel();
     // During the turn: whoever has the next one may open the keys of `running.bundle`.
     key_store.bundle.store(Arc::clone(bundle));
     Ok(keyring)
 }
 
-fn make_core(host: &Host, cluster: &Cluster, keyring: Keyring, bundle: &SealBundle) -> Served {
+fn build_core(
+    host: &HostHandle,
+    cluster: &NodeClusterHandle,
+    keyring: Keyring,
+    bundle: &SealBundle,
+) -> ActiveCore {
     let raft = cluster.raft.clone();
-    let key_use = Arc::new(KeyUse::new(raft.state()));
-    let keys = Arc::new(Keys::new(raft.clone(), keyring, &host.hsm, bundle));
+    let encryption_counter = Arc::new(EncryptionCounter::new(raft.state()));
+    let keys = Arc::new(NodeKeys::new(raft.clone(), keyring, &host.hsm, bundle));
     let core = Core::new(
-        Arc::new(StorePort::new(raft, bundle.restores, Arc::clone(&key_use))),
-        Arc::new(BarrierPort::following(Arc::clone(&keys), key_use)),
+        Arc::new(StorePort::new(
+            raft,
+            bundle.restores,
+            Arc::clone(&encryption_counter),
+        )),
+        Arc::new(BarrierPort::with_node_keys(
+            Arc::clone(&keys),
+            encryption_counter,
+        )),
         Arc::new(SealWrapPort::new(Arc::clone(&keys.wrapper))),
         cluster_identity(&host.config, &cluster.id),
     );
@@ -233,7 +279,7 @@ fn make_core(host: &Host, cluster: &Cluster, keyring: Keyring, bundle: &SealBund
             cluster.raft.clone(),
         )))
     };
-    Served {
+    ActiveCore {
         restores: bundle.restores,
         core: Arc::new(core.with_lease_limits(host.config.lease_limits)),
         keys,

@@ -3,33 +3,36 @@
 use std::{sync::Arc, time::Duration};
 
 use strongroom_base::clock;
-use strongroom_core::{Broom, core::Core};
+use strongroom_core::{ExpirySweeper, core::Core};
 
-use crate::handles::Serving;
+use crate::handles::ServingHandle;
 
 /// Between two rounds, unless somebody wants one sooner.
-const EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs as long as the node.
-pub(crate) async fn sweep(serving: Arc<Serving>) {
+pub(crate) async fn sweep(serving: Arc<ServingHandle>) {
     // What was swept with, and for which data.
-    let mut broom: Option<(Arc<Core>, Broom)> = None;
+    let mut sweeper: Option<(Arc<Core>, ExpirySweeper)> = None;
     loop {
-        match &broom {
+        match &sweeper {
             Some((core, _)) => {
                 // Whichever comes first.
-                let _ = tokio::time::timeout(EVERY, core.sweep_wanted()).await;
+                let _ = tokio::time::timeout(SWEEP_INTERVAL, core.wait_for_sweep_request()).await;
             }
-            None => tokio::time::sleep(EVERY).await,
+            None => tokio::time::sleep(SWEEP_INTERVAL).await,
         }
-        let leads = serving.raft.watch().borrow().is_ready_leader;
-        let Some(core) = serving.core().filter(|_| leads) else {
-            broom = None;
+        let is_leader = serving.raft.watch().borrow().is_ready_leader;
+        let Some(core) = serving.core().filter(|_| is_leader) else {
+            sweeper = None;
             continue;
         };
-        let known = broom.take().filter(|(known, _)| Arc::ptr_eq(known, &core));
-        let (core, broom) = broom.insert(known.unwrap_or_else(|| (core, Broom::default())));
-        if let Err(error) = broom.sweep(core, clock::now_ms()).await {
+        let existing = sweeper
+            .take()
+            .filter(|(existing, _)| Arc::ptr_eq(existing, &core));
+        let (core, sweeper) =
+            sweeper.insert(existing.unwrap_or_else(|| (core, ExpirySweeper::default())));
+        if let Err(error) = sweeper.sweep(core, clock::now_ms()).await {
             // The next round goes on, here or on the next leader.
             tracing::debug!(%error, "the expiration sweep was interrupted");
         }

@@ -5,42 +5,47 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
-use strongroom_raft::{Next, Raft, TransferError};
+use strongroom_raft::{NextLeader, Raft, TransferError};
 
-use crate::handles::Cluster;
+use crate::handles::NodeClusterHandle;
 
 /// For one transfer.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The Raft IDs and names of the other members that may lead.
-pub(super) fn candidates(cluster: &Cluster) -> Vec<(u64, String)> {
+pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<(u64, String)> {
     let members = cluster.raft.status().members.into_iter();
     members
-        .filter(|it| it.voter && it.raft_id != cluster.raft_id && !it.info.leader_ineligible)
-        .map(|it| (it.raft_id, it.info.name))
+        .filter(|member| {
+            member.voter && member.raft_id != cluster.raft_id && !member.info.leader_ineligible
+        })
+        .map(|member| (member.raft_id, member.info.name))
         .collect()
 }
 
 /// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `at_once` candidates at
 /// a time, and gives up when this node no longer leads. `failed` is called for each transfer that fails.
-pub(super) async fn to_first<F: Future<Output = bool>>(
+pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
     candidates: Vec<(u64, String)>,
-    at_once: usize,
+    concurrency: usize,
     check: impl Fn(u64) -> F,
-    mut failed: impl FnMut(String, TransferError),
+    mut on_failure: impl FnMut(String, TransferError),
 ) -> Option<String> {
     let checks = stream::iter(candidates).map(|(member, name)| {
         let passes = check(member);
         async move { passes.await.then_some(name) }
     });
-    let mut checks = checks.buffer_unordered(at_once);
+    let mut checks = checks.buffer_unordered(concurrency);
     while let Some(checked) = checks.next().await {
         let Some(name) = checked else { continue };
-        let (next, deadline) = (Next::Named(name.clone()), Instant::now() + TRANSFER_TIMEOUT);
+        let (next, deadline) = (
+            NextLeader::Named(name.clone()),
+            Instant::now() + TRANSFER_TIMEOUT,
+        );
         match raft.transfer_leader(next, deadline).await {
             Ok(()) => return Some(name),
-            Err(error) => failed(name, error),
+            Err(error) => on_failure(name, error),
         }
         if !raft.role().is_ready_leader {
             break;
@@ -51,7 +56,7 @@ pub(super) async fn to_first<F: Future<Output = bool>>(
 
 /// Whether `member` responds with 200 to the health check at `path`.
 pub(super) async fn is_healthy(
-    cluster: &Cluster,
+    cluster: &NodeClusterHandle,
     member: u64,
     path: &str,
     deadline: Instant,
@@ -59,6 +64,8 @@ pub(super) async fn is_healthy(
     let Ok(request) = Request::get(path).body(Bytes::new()) else {
         return false;
     };
-    let response = cluster.forwarder.ask_member(member, request, deadline);
-    response.await.is_ok_and(|it| it.status() == StatusCode::OK)
+    let response = cluster.forwarder.send_to_member(member, request, deadline);
+    response
+        .await
+        .is_ok_and(|health_response| health_response.status() == StatusCode::OK)
 }

@@ -19,25 +19,25 @@ use crate::{
 };
 
 /// Size of a block in a write-ahead log, and of a record's header: `crc u32 | length u16 LE | kind u8`.
-const WAL_BLOCK: usize = 32 << 10;
-const WAL_HEADER: usize = 7;
+const WAL_BLOCK_BYTES: usize = 32 << 10;
+const WAL_HEADER_BYTES: usize = 7;
 
 /// An error for data that fails a check.
-pub(super) fn invalid(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+pub(super) fn invalid_data(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 /// The cause of `error`, without the advice that is meant for a starting node.
-pub(super) fn cause(error: OpenError) -> io::Error {
-    if let OpenError::Damaged { path, why } = &error {
-        return invalid(format!("{}: {why}", path.display()));
+pub(super) fn to_io_error(error: OpenError) -> io::Error {
+    if let OpenError::Damaged { path, why: reason } = &error {
+        return invalid_data(format!("{}: {reason}", path.display()));
     }
     io::Error::other(error)
 }
 
 /// Opens the database at `path`, which may have the column families `known`. Its write-ahead log is replayed in memory.
-pub(super) fn open(path: &Path, known: &[&str]) -> io::Result<DB> {
-    manifest::check(path, false).map_err(cause)?;
+pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
+    manifest::check(path, false).map_err(to_io_error)?;
     let mut options = Options::default();
     options.set_paranoid_checks(true);
     options.set_max_open_files(512);
@@ -46,13 +46,14 @@ pub(super) fn open(path: &Path, known: &[&str]) -> io::Result<DB> {
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     let families = DB::list_cf(&options, path).map_err(io::Error::other)?;
-    let is_unknown = |name: &&String| *name != "default" && !known.contains(&name.as_str());
+    let is_unknown =
+        |name: &&String| *name != "default" && !known_families.contains(&name.as_str());
     if let Some(name) = families.iter().find(is_unknown) {
-        return Err(invalid(format!("column family `{name}` is unknown")));
+        return Err(invalid_data(format!("column family `{name}` is unknown")));
     }
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
-        if file.extension().is_some_and(|ending| ending == "log") {
+        if file.extension().is_some_and(|extension| extension == "log") {
             check_record_kinds(&file)?;
         }
     }
@@ -61,14 +62,20 @@ pub(super) fn open(path: &Path, known: &[&str]) -> io::Result<DB> {
 
 /// Refuses a write-ahead log with a record of a recycled log: none was ever written, and RocksDB would read it in an endless loop.
 fn check_record_kinds(path: &Path) -> io::Result<()> {
-    let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK));
-    while (&file).take(WAL_BLOCK as u64).read_to_end(&mut block)? > 0 {
+    let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
+    while (&file)
+        .take(WAL_BLOCK_BYTES as u64)
+        .read_to_end(&mut block)?
+        > 0
+    {
         let mut rest = block.as_slice();
-        while let Some((&[.., low, high, kind], body)) = rest.split_first_chunk::<WAL_HEADER>() {
+        while let Some((&[.., low, high, kind], body)) =
+            rest.split_first_chunk::<WAL_HEADER_BYTES>()
+        {
             match (kind, u16::from_le_bytes([low, high])) {
                 (5..=8 | 11 | 131, _) => {
-                    let why = format!("{} contains a record of an invalid type", path.display());
-                    return Err(invalid(why));
+                    let reason = format!("{} contains a record of an invalid type", path.display());
+                    return Err(invalid_data(reason));
                 }
                 (0, 0) => break,
                 (_, length) => rest = body.get(usize::from(length)..).unwrap_or_default(),
@@ -80,24 +87,24 @@ fn check_record_kinds(path: &Path) -> io::Result<()> {
 }
 
 /// The row `key` of `meta`, parsed by `parse`.
-pub(super) fn meta<T>(
+pub(super) fn read_meta<T>(
     db: &DB,
     key: &[u8],
     parse: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
     let row = db.get_cf(cf(db, CF_META)?, key).map_err(io::Error::other)?;
-    let malformed = || invalid(format!("row `{}` is malformed", key.escape_ascii()));
+    let malformed = || invalid_data(format!("row `{}` is malformed", key.escape_ascii()));
     row.map(|row| parse(&row).ok_or_else(malformed)).transpose()
 }
 
 /// A counter in `meta`; 0 if it is absent.
-pub(super) fn counter(db: &DB, key: &[u8]) -> io::Result<u64> {
-    Ok(meta(db, key, be_u64)?.unwrap_or(0))
+pub(super) fn read_counter(db: &DB, key: &[u8]) -> io::Result<u64> {
+    Ok(read_meta(db, key, be_u64)?.unwrap_or(0))
 }
 
 /// A log id in `meta`.
-pub(super) fn log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
-    meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
+pub(super) fn read_log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
+    read_meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
 }
 
 /// Checks that the row `layout u32 BE | cluster id 16 | raft id u64 BE` has one of `layouts`, and then begins with `owner`.
@@ -107,7 +114,7 @@ pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<
         Some((u32::from_be_bytes(*layout), rest.starts_with(owner)))
     };
     let path = db.path().display();
-    Err(invalid(match meta(db, META_FORMAT, parse)? {
+    Err(invalid_data(match read_meta(db, META_FORMAT, parse)? {
         None => format!("{path} has no format row"),
         Some((layout, _)) if !layouts.contains(&layout) => {
             format!("{path} has the unknown layout {layout}")

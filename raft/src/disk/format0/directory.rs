@@ -10,43 +10,43 @@ use openraft::EntryPayload;
 use rocksdb::DB;
 
 use super::{
-    Error,
-    database::{self, cause, invalid},
+    Format0DirectoryError,
+    database::{self, invalid_data, to_io_error},
     is_format0,
-    log::{self, Log},
+    log::{self, Format0Log},
 };
 use crate::{
     disk::{
-        identity::Identity,
+        identity::RaftIdentity,
         keys::{
             CF_KV, CF_KV_B, CF_META, FIRST_GENERATION, LOCK_FILE, LOG_DIR, META_INSTALLED,
             SNAPSHOT_DIR, STATE_DIR,
         },
-        state::{Position, current_generation, generation_dir, read_position},
+        state::{StatePosition, current_generation, generation_dir, read_position},
     },
-    types::{Entry, LogId, Membership, log_id},
+    types::{LogId, Membership, RaftEntry, log_id},
 };
 
 /// Layouts of the state: 2 once requests are remembered by time.
 const STATE_LAYOUTS: [u32; 2] = [1, 2];
 
 /// An open, checked directory.
-pub(super) struct Directory {
+pub(super) struct Format0Directory {
     pub(super) path: PathBuf,
-    pub(super) identity: Identity,
+    pub(super) identity: RaftIdentity,
     pub(super) state: DB,
-    pub(super) position: Position,
+    pub(super) position: StatePosition,
     /// The entries that `state` has not applied.
-    pub(super) tail: Vec<Entry>,
+    pub(super) tail: Vec<RaftEntry>,
     _lock: Option<File>,
 }
 
-impl Directory {
-    pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let unreadable = |source| Error::Unreadable(path.to_owned(), source);
+impl Format0Directory {
+    pub(super) fn open(path: &Path) -> Result<Self, Format0DirectoryError> {
+        let unreadable = |source| Format0DirectoryError::Unreadable(path.to_owned(), source);
         fs::read_dir(path).map_err(unreadable)?;
         if !is_format0(path) {
-            return Err(Error::OtherFormat(path.to_owned()));
+            return Err(Format0DirectoryError::OtherFormat(path.to_owned()));
         }
         // A server creates the file before it opens anything; a copy of the directory may lack it.
         let lock = match File::open(path.join(LOCK_FILE)) {
@@ -55,30 +55,30 @@ impl Directory {
         };
         match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
             Ok(()) => Self::read(path, lock).map_err(unreadable),
-            Err(TryLockError::WouldBlock) => Err(Error::Locked(path.to_owned())),
+            Err(TryLockError::WouldBlock) => Err(Format0DirectoryError::Locked(path.to_owned())),
             Err(TryLockError::Error(source)) => Err(unreadable(source)),
         }
     }
 
     fn read(path: &Path, lock: Option<File>) -> io::Result<Self> {
-        let identity = Identity::load(path).map_err(io::Error::other)?;
-        let identity = identity.ok_or_else(|| invalid("node.json is missing"))?;
+        let identity = RaftIdentity::load(path).map_err(io::Error::other)?;
+        let identity = identity.ok_or_else(|| invalid_data("node.json is missing"))?;
         let owner = [&identity.cluster_id[..], &identity.raft_id.to_be_bytes()].concat();
-        let states = path.join(STATE_DIR);
-        let generation = current_generation(&states).map_err(cause)?;
-        let live = generation_dir(&states, generation.unwrap_or(FIRST_GENERATION));
-        let (mut state, mut position) = open_state(&live, &owner)?;
-        let mut installed = database::log_id(&state, META_INSTALLED)?;
+        let state_dir = path.join(STATE_DIR);
+        let generation = current_generation(&state_dir).map_err(to_io_error)?;
+        let live_dir = generation_dir(&state_dir, generation.unwrap_or(FIRST_GENERATION));
+        let (mut state, mut position) = open_state(&live_dir, &owner)?;
+        let mut installed = database::read_log_id(&state, META_INSTALLED)?;
         // A crash has interrupted the installation of a snapshot from the leader.
-        if let Some((covers, snapshot)) = newest_snapshot(path)?
-            && Some(covers) > position.applied
+        if let Some((snapshot_log_id, snapshot)) = newest_snapshot(path)?
+            && Some(snapshot_log_id) > position.applied
         {
             (state, position) = open_state(&snapshot, &identity.cluster_id)?;
-            if position.applied != Some(covers) {
-                let why = format!("{} does not match its name", snapshot.display());
-                return Err(invalid(why));
+            if position.applied != Some(snapshot_log_id) {
+                let reason = format!("{} does not match its name", snapshot.display());
+                return Err(invalid_data(reason));
             }
-            installed = Some(covers);
+            installed = Some(snapshot_log_id);
         }
         let applied = position.applied;
         let from = applied.map_or(0, |id| id.index);
@@ -88,13 +88,13 @@ impl Directory {
             identity,
             state,
             position,
-            tail: tail(log, applied, installed)?,
+            tail: unapplied_entries(log, applied, installed)?,
             _lock: lock,
         })
     }
 
     /// Id of the last entry, in the log or in the state.
-    pub(super) fn last(&self) -> Option<LogId> {
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
         let last = self.tail.last().map(|entry| entry.log_id);
         last.or(self.position.applied)
     }
@@ -110,7 +110,7 @@ impl Directory {
     }
 }
 
-fn open_state(path: &Path, owner: &[u8]) -> io::Result<(DB, Position)> {
+fn open_state(path: &Path, owner: &[u8]) -> io::Result<(DB, StatePosition)> {
     let state = database::open(path, &[CF_KV, CF_KV_B, CF_META])?;
     database::check_owner(&state, &STATE_LAYOUTS, owner)?;
     let position = read_position(&state)?;
@@ -137,15 +137,19 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
 }
 
 /// The entries behind `applied`, if log and state agree. `log` was read from the index of `applied` on.
-fn tail(log: Log, applied: Option<LogId>, installed: Option<LogId>) -> io::Result<Vec<Entry>> {
-    let Log {
+fn unapplied_entries(
+    log: Format0Log,
+    applied: Option<LogId>,
+    installed: Option<LogId>,
+) -> io::Result<Vec<RaftEntry>> {
+    let Format0Log {
         purged,
         mut entries,
     } = log;
     let index = applied.map_or(0, |id| id.index);
     if purged > applied {
-        let why = format!("the state ends at entry {index}, and the log begins later");
-        return Err(invalid(why));
+        let reason = format!("the state ends at entry {index}, and the log begins later");
+        return Err(invalid_data(reason));
     }
     if purged == applied {
         return Ok(entries);
@@ -154,7 +158,7 @@ fn tail(log: Log, applied: Option<LogId>, installed: Option<LogId>) -> io::Resul
         Some(first) if Some(first.log_id) == applied => Ok(entries.split_off(1)),
         // The log is purged only after the installation.
         None if installed == applied => Ok(entries),
-        Some(_) | None => Err(invalid(format!(
+        Some(_) | None => Err(invalid_data(format!(
             "the log does not contain entry {index}, which the state has applied"
         ))),
     }

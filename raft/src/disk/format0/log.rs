@@ -8,15 +8,15 @@ use std::{fs, io, path::Path};
 use prost::Message as _;
 use rocksdb::{DB, Direction, IteratorMode};
 
-use super::database::{self, counter, invalid, meta};
+use super::database::{self, invalid_data, read_counter, read_meta};
 use crate::{
     disk::{
-        keys::{CF_META, SET_BACK_FILE, WITNESS_FILE, be_u64},
+        keys::{CF_META, ROLLED_BACK_FILE, WITNESS_FILE, be_u64},
         rocks::cf,
     },
     types::{
-        Entry, LogId,
-        proto::{EntryProto, entry_of},
+        LogId, RaftEntry,
+        proto::{EntryProto, entry_from_proto},
     },
 };
 
@@ -25,54 +25,56 @@ const RECORD_VERSION: u8 = 1;
 const WITNESS_MAGIC: &[u8] = b"SRDURBL1";
 
 /// The end of a log.
-pub(super) struct Log {
+pub(super) struct Format0Log {
     /// The last entry that a snapshot has replaced.
     pub(super) purged: Option<LogId>,
     /// Contiguous, up to the last entry.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<RaftEntry>,
 }
 
 /// Reads and checks the log of `owner` in `path`, from index `from` on as far as it is not purged.
-pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Log> {
-    if let Some(why) = read_optional(&path.join(SET_BACK_FILE))? {
-        return Err(invalid(String::from_utf8_lossy(&why)));
+pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Log> {
+    if let Some(reason) = read_optional(&path.join(ROLLED_BACK_FILE))? {
+        return Err(invalid_data(String::from_utf8_lossy(&reason)));
     }
     let db = database::open(path, &[CF_LOG, CF_META])?;
-    let batches = counter(&db, b"batches")?;
+    let batches = read_counter(&db, b"batches")?;
     check_witness(path, batches)?;
     database::check_owner(&db, &[1], owner)?;
-    let purged = database::log_id(&db, b"purged")?;
+    let purged = database::read_log_id(&db, b"purged")?;
     let first = purged.map_or(0, |id| id.index.saturating_add(1));
     check_trailer(&db, batches, first)?;
     check_truncations(&db)?;
-    let entries = entries(&db, first.max(from))?;
-    Ok(Log { purged, entries })
+    let entries = read_entries(&db, first.max(from))?;
+    Ok(Format0Log { purged, entries })
 }
 
-fn entries(db: &DB, from: u64) -> io::Result<Vec<Entry>> {
+fn read_entries(db: &DB, from: u64) -> io::Result<Vec<RaftEntry>> {
     let start = from.to_be_bytes();
     let rows = db.iterator_cf(
         cf(db, CF_LOG)?,
         IteratorMode::From(&start, Direction::Forward),
     );
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries: Vec<RaftEntry> = Vec::new();
     for (row, index) in rows.zip(from..=u64::MAX) {
         let (key, record) = row.map_err(io::Error::other)?;
-        let failed = |why| invalid(format!("log entry {index} {why}"));
+        let entry_error = |reason| invalid_data(format!("log entry {index} {reason}"));
         if be_u64(&key) != Some(index) {
-            return Err(failed("is missing"));
+            return Err(entry_error("is missing"));
         }
-        let entry = decode(index, &record).map_err(failed)?;
+        let entry = decode_entry(index, &record).map_err(entry_error)?;
         let previous = entries.last().map(|entry| entry.log_id);
         if previous > Some(entry.log_id) {
-            return Err(failed("is from an older leader than the entry before it"));
+            return Err(entry_error(
+                "is from an older leader than the entry before it",
+            ));
         }
         entries.push(entry);
     }
     Ok(entries)
 }
 
-fn decode(index: u64, record: &[u8]) -> Result<Entry, &'static str> {
+fn decode_entry(index: u64, record: &[u8]) -> Result<RaftEntry, &'static str> {
     let Some((&[RECORD_VERSION, crc @ ..], body)) = record.split_first_chunk::<5>() else {
         return Err("has an unknown record version");
     };
@@ -81,7 +83,7 @@ fn decode(index: u64, record: &[u8]) -> Result<Entry, &'static str> {
         return Err("has a wrong checksum");
     }
     let proto = EntryProto::decode(body).ok();
-    let entry = proto.and_then(|proto| entry_of(proto).ok());
+    let entry = proto.and_then(|proto| entry_from_proto(proto).ok());
     entry
         .filter(|entry| entry.log_id.index == index)
         .ok_or("is malformed")
@@ -96,14 +98,17 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     });
     match synced.and_then(|synced| synced.checked_sub(batches)) {
         None | Some(0) => Ok(()),
-        Some(lost) => Err(invalid(format!("{lost} synced log writes are missing"))),
+        Some(lost) => Err(invalid_data(format!(
+            "{lost} synced log writes are missing"
+        ))),
     }
 }
 
 /// Row `trailer` begins with four `u64 BE`: number of its batch, index behind the last entry, first index, truncations. The earliest
 /// builds wrote none.
 fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
-    let Some([number, next, begins, truncations]) = meta(db, b"trailer", numbers)? else {
+    let Some([number, next, trailer_first, truncations]) = read_meta(db, b"trailer", parse_u64s)?
+    else {
         return Ok(());
     };
     if number < batches {
@@ -112,19 +117,19 @@ fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
     let last = db.iterator_cf(cf(db, CF_LOG)?, IteratorMode::End).next();
     let last = last.transpose().map_err(io::Error::other)?;
     let end = last.and_then(|(key, _)| be_u64(&key)?.checked_add(1));
-    for (what, found, written) in [
+    for (field, actual, expected) in [
         ("number of batches", batches, number),
         ("next index", end.unwrap_or(0).max(first), next),
-        ("first index", first, begins),
+        ("first index", first, trailer_first),
         (
             "number of truncations",
-            counter(db, b"truncations")?,
+            read_counter(db, b"truncations")?,
             truncations,
         ),
     ] {
-        if found != written {
-            return Err(invalid(format!(
-                "the log's {what} is {found}, but was {written} after its last write"
+        if actual != expected {
+            return Err(invalid_data(format!(
+                "the log's {field} is {actual}, but was {expected} after its last write"
             )));
         }
     }
@@ -133,22 +138,24 @@ fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
 
 /// Row `truncated`, `from u64 BE | up to u64 BE`, says which truncations have a row `truncation<number u64 BE>`.
 fn check_truncations(db: &DB) -> io::Result<()> {
-    let count = counter(db, b"truncations")?;
-    let range = meta(db, b"truncated", numbers)?;
+    let count = read_counter(db, b"truncations")?;
+    let range = read_meta(db, b"truncated", parse_u64s)?;
     let Some([from, _]) = range.filter(|[_, up_to]| *up_to == count) else {
         return Ok(());
     };
     for number in from.saturating_add(1)..=count {
         let key = [b"truncation".as_slice(), &number.to_be_bytes()].concat();
-        if meta(db, &key, |_| Some(()))?.is_none() {
-            return Err(invalid(format!("the log's truncation {number} is missing")));
+        if read_meta(db, &key, |_| Some(()))?.is_none() {
+            return Err(invalid_data(format!(
+                "the log's truncation {number} is missing"
+            )));
         }
     }
     Ok(())
 }
 
 /// The `N` numbers (`u64 BE`) that `row` begins with.
-fn numbers<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
+fn parse_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
     let (chunks, _) = row.as_chunks::<8>();
     Some(chunks.first_chunk::<N>()?.map(u64::from_be_bytes))
 }

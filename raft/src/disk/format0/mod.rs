@@ -17,16 +17,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::directory::Directory;
-pub(super) use self::{directory::newest_snapshot, replay::Replayed};
+use self::directory::Format0Directory;
+pub(super) use self::{directory::newest_snapshot, replay::ReplayedChanges};
 use crate::{
-    disk::{identity::Identity, keys::LOG_DIR},
+    disk::{identity::RaftIdentity, keys::LOG_DIR},
     types::error::OpenError,
 };
 
 /// Why directories of format 0 cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum Format0DirectoryError {
     /// No directory was named.
     #[error("no data directory was given")]
     NoDirectory,
@@ -48,7 +48,7 @@ pub enum Error {
 ///
 /// # Errors
 /// `Format0`, whose text names the command that converts it.
-pub fn refuse(dir: &Path) -> Result<(), OpenError> {
+pub fn reject_if_format0(dir: &Path) -> Result<(), OpenError> {
     if is_format0(dir) {
         return Err(OpenError::Format0 {
             path: dir.to_owned(),
@@ -63,32 +63,37 @@ fn is_format0(dir: &Path) -> bool {
 }
 
 /// The data of a stopped cluster. Holds the locks of its directories.
-pub struct Cluster {
-    newest: Directory,
-    others: Vec<Directory>,
-    replayed: Replayed,
+pub struct Format0Cluster {
+    newest: Format0Directory,
+    others: Vec<Format0Directory>,
+    replayed: ReplayedChanges,
 }
 
-impl Cluster {
+impl Format0Cluster {
     /// Opens and checks all `dirs`, and replays the newest log among them in memory. Blocks.
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn open(dirs: &[PathBuf]) -> Result<Self, Error> {
-        let (first, rest) = dirs.split_first().ok_or(Error::NoDirectory)?;
-        let (mut newest, mut others) = (Directory::open(first)?, Vec::new());
+    pub fn open(dirs: &[PathBuf]) -> Result<Self, Format0DirectoryError> {
+        let (first, rest) = dirs
+            .split_first()
+            .ok_or(Format0DirectoryError::NoDirectory)?;
+        let (mut newest, mut others) = (Format0Directory::open(first)?, Vec::new());
         for dir in rest {
-            let mut other = Directory::open(dir)?;
+            let mut other = Format0Directory::open(dir)?;
             if other.identity.cluster_id != newest.identity.cluster_id {
-                return Err(Error::DifferentClusters(newest.path, other.path));
+                return Err(Format0DirectoryError::DifferentClusters(
+                    newest.path,
+                    other.path,
+                ));
             }
-            if other.last() > newest.last() {
+            if other.last_log_id() > newest.last_log_id() {
                 std::mem::swap(&mut newest, &mut other);
             }
             others.push(other);
         }
         let replayed = replay::replay(&newest)
-            .map_err(|source| Error::Unreadable(newest.path.clone(), source))?;
+            .map_err(|source| Format0DirectoryError::Unreadable(newest.path.clone(), source))?;
         Ok(Self {
             newest,
             others,
@@ -98,7 +103,7 @@ impl Cluster {
 
     /// The directory with the newest log, and its identity.
     #[must_use]
-    pub fn source(&self) -> (&Path, &Identity) {
+    pub fn source(&self) -> (&Path, &RaftIdentity) {
         (&self.newest.path, &self.newest.identity)
     }
 
@@ -119,8 +124,8 @@ impl Cluster {
     /// voters whose directories were not opened.
     #[must_use]
     pub fn missing_voters(&self) -> Option<Vec<String>> {
-        let all = self.others.iter().chain([&self.newest]);
-        let present: BTreeSet<u64> = all.map(|dir| dir.identity.raft_id).collect();
+        let directories = self.others.iter().chain([&self.newest]);
+        let present: BTreeSet<u64> = directories.map(|dir| dir.identity.raft_id).collect();
         let membership = self.newest.membership();
         let has_majority =
             |voters: &BTreeSet<u64>| 2 * voters.intersection(&present).count() > voters.len();
@@ -145,7 +150,7 @@ impl Cluster {
     }
 }
 
-impl std::fmt::Debug for Cluster {
+impl std::fmt::Debug for Format0Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "format0::Cluster({})", self.newest.path.display())
     }

@@ -16,36 +16,36 @@ use prost::Message;
 use rocksdb::{DB, Direction, IteratorMode};
 
 use super::{
-    database::{counter, invalid, meta},
-    directory::Directory,
+    database::{invalid_data, read_counter, read_meta},
+    directory::Format0Directory,
 };
 use crate::{
     disk::{
         keys::{self, CF_META, be_u64},
         rocks::cf,
         state::{
-            Position,
-            apply::{Change, Changes, View},
+            StatePosition,
+            apply::{ApplyView, BatchChanges, StateChange},
             read_staging, split_value,
         },
     },
     types::{
-        command::{Applied, Command, Encoded, Outcome},
-        restore::Staging,
+        command::{Applied, ApplyOutcome, Command, EncodedCommand},
+        restore::StagedRestore,
     },
 };
 
 /// Format number of the window command, which has no operations.
 const WINDOW_COMMAND: u32 = 2;
 /// Entries for which a request is remembered before the window command.
-const EARLY_ENTRIES: u64 = 65_536;
+const PRE_WINDOW_ENTRIES: u64 = 65_536;
 /// Entries and milliseconds for which it is remembered after that command.
 const WINDOW_ENTRIES: u64 = 900_000;
 const WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The fields of a command that today's decoder rejects or reads differently.
 #[derive(Clone, PartialEq, Message)]
-struct Header {
+struct Format0CommandHeader {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(uint64, tag = "3")]
@@ -54,20 +54,22 @@ struct Header {
 
 /// When a request was applied: log index, and the cluster's clock if the window command had come.
 #[derive(Clone, Copy)]
-struct Seen(u64, Option<u64>);
+struct RequestAppliedAt(u64, Option<u64>);
 
-impl Seen {
-    fn is_remembered(self, index: u64, clock_ms: u64) -> bool {
+impl RequestAppliedAt {
+    fn is_in_idempotency_window(self, index: u64, clock_ms: u64) -> bool {
         let distance = index.saturating_sub(self.0);
         match self.1 {
-            None => distance < EARLY_ENTRIES,
-            Some(at) => distance < WINDOW_ENTRIES && clock_ms.saturating_sub(at) <= WINDOW_MS,
+            None => distance < PRE_WINDOW_ENTRIES,
+            Some(applied_at_ms) => {
+                distance < WINDOW_ENTRIES && clock_ms.saturating_sub(applied_at_ms) <= WINDOW_MS
+            }
         }
     }
 }
 
 /// What the end of the log changes in the state.
-pub(crate) struct Replayed {
+pub(crate) struct ReplayedChanges {
     /// The column family that is live at the end.
     family: &'static str,
     /// None of the family's stored rows is left.
@@ -78,40 +80,45 @@ pub(crate) struct Replayed {
 }
 
 /// Applies every entry that the directory's state has not.
-pub(super) fn replay(directory: &Directory) -> io::Result<Replayed> {
+pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges> {
     let (state, mut commands) = (&directory.state, Vec::new());
     for entry in &directory.tail {
         if let EntryPayload::Normal(encoded) = &entry.payload {
             let index = entry.log_id.index;
-            let failed = |why| invalid(format!("log entry {index}: {why}"));
-            commands.push((index, decode(encoded).map_err(failed)?));
+            let entry_error = |reason| invalid_data(format!("log entry {index}: {reason}"));
+            commands.push((index, decode_command(encoded).map_err(entry_error)?));
         }
     }
     let ids = commands.iter().map(|(_, (_, command))| command.request_id);
     let mut requests = applied_requests(directory, ids)?;
-    let mut has_window = meta(state, b"window", |_| Some(()))?.is_some();
-    let mut clock_ms = counter(state, b"clock")?;
-    let mut changes = Changes::default();
+    let mut has_window = read_meta(state, b"window", |_| Some(()))?.is_some();
+    let mut clock_ms = read_counter(state, b"clock")?;
+    let mut changes = BatchChanges::default();
     for (index, (header, mut command)) in commands {
         has_window |= header.format == WINDOW_COMMAND;
         if has_window {
             clock_ms = clock_ms.max(header.proposed_at_ms);
         }
         let id = std::mem::take(&mut command.request_id);
-        let seen = requests.get(&id).copied().flatten();
-        if seen.is_some_and(|seen| seen.is_remembered(index, clock_ms)) {
+        let applied_at = requests.get(&id).copied().flatten();
+        if applied_at.is_some_and(|applied_at| applied_at.is_in_idempotency_window(index, clock_ms))
+        {
             continue;
         }
         let applied = changes.apply(directory, index, command)?;
-        if id != [0; 16] && applied.outcome != Outcome::Superseded {
-            requests.insert(id, Some(Seen(index, has_window.then_some(clock_ms))));
+        if id != [0; 16] && applied.outcome != ApplyOutcome::Superseded {
+            requests.insert(
+                id,
+                Some(RequestAppliedAt(index, has_window.then_some(clock_ms))),
+            );
         }
     }
-    Ok(Replayed::new(&directory.position, changes))
+    Ok(ReplayedChanges::new(&directory.position, changes))
 }
 
-fn decode(encoded: &Encoded) -> Result<(Header, Command), String> {
-    let header = Header::decode(encoded.0.clone()).map_err(|error| error.to_string())?;
+fn decode_command(encoded: &EncodedCommand) -> Result<(Format0CommandHeader, Command), String> {
+    let header =
+        Format0CommandHeader::decode(encoded.0.clone()).map_err(|error| error.to_string())?;
     if header.format == WINDOW_COMMAND {
         return Ok((header, Command::default()));
     }
@@ -124,12 +131,12 @@ fn decode(encoded: &Encoded) -> Result<(Header, Command), String> {
 
 /// When the state has last applied each of `ids`. Its rows map `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
 fn applied_requests(
-    directory: &Directory,
+    directory: &Format0Directory,
     ids: impl Iterator<Item = [u8; 16]>,
-) -> io::Result<HashMap<[u8; 16], Option<Seen>>> {
+) -> io::Result<HashMap<[u8; 16], Option<RequestAppliedAt>>> {
     let mut requests: HashMap<_, _> = ids.map(|id| (id, None)).collect();
     let applied = directory.position.applied.map_or(0, |id| id.index);
-    let (state, start) = (&directory.state, keys::request_at(0));
+    let (state, start) = (&directory.state, keys::request_key(0));
     let from = IteratorMode::From(&start, Direction::Forward);
     for row in state.iterator_cf(cf(state, CF_META)?, from) {
         let (key, value) = row.map_err(io::Error::other)?;
@@ -141,70 +148,75 @@ fn applied_requests(
                 (id, rest.get(5..).and_then(be_u64))
             }
             _ => {
-                return Err(invalid(format!(
+                return Err(invalid_data(format!(
                     "the request of entry {index} is malformed"
                 )));
             }
         };
-        if let Some(seen) = requests.get_mut(id) {
-            *seen = Some(Seen(index, clock_ms));
+        if let Some(applied_at) = requests.get_mut(id) {
+            *applied_at = Some(RequestAppliedAt(index, clock_ms));
         }
     }
     Ok(requests)
 }
 
-impl View for Directory {
+impl ApplyView for Format0Directory {
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
         let row = self.state.get_pinned_cf(cf(&self.state, family)?, key);
         let row = row.map_err(io::Error::other)?;
         row.map(|row| Ok(split_value(&row)?.0)).transpose()
     }
 
-    fn restores(&self) -> u64 {
-        self.position.restored.0
+    fn restore_count(&self) -> u64 {
+        self.position.last_restore.0
     }
 
-    fn staging(&self) -> io::Result<Option<Staging>> {
+    fn staging(&self) -> io::Result<Option<StagedRestore>> {
         read_staging(&self.state)
     }
 
     /// Never called: [`replay`] removes the request ids.
-    fn remembered(&self, _: &[u8; 16]) -> io::Result<Option<Applied>> {
+    fn idempotency_record(&self, _: &[u8; 16]) -> io::Result<Option<Applied>> {
         Ok(None)
     }
 }
 
-impl Replayed {
+impl ReplayedChanges {
     /// `changes` on top of a state that stands at `base`.
-    pub(crate) fn new(base: &Position, changes: Changes) -> Self {
-        let mut restores = base.restored.0;
+    pub(crate) fn new(base: &StatePosition, changes: BatchChanges) -> Self {
+        let mut restores = base.last_restore.0;
         for change in &changes.list {
-            if let Change::Restored { restores: now, .. } = change {
-                restores = *now;
+            if let StateChange::Restored {
+                restores: new_restores,
+                ..
+            } = change
+            {
+                restores = *new_restores;
             }
         }
-        let puts = base.puts.saturating_add(changes.puts);
-        let puts = puts.max(changes.puts_floor);
-        let (live, mut cleared, mut rows) = (keys::live(restores), false, BTreeMap::new());
+        let puts = base.put_count.saturating_add(changes.puts);
+        let puts = puts.max(changes.min_put_count);
+        let (live, mut cleared, mut rows) =
+            (keys::live_family_after(restores), false, BTreeMap::new());
         for change in changes.list {
             match change {
-                Change::Put {
+                StateChange::Put {
                     family,
                     key,
                     mod_index,
                     value,
                 } if family == live => _ = rows.insert(key, Some((mod_index, value))),
-                Change::Delete { family, key } if family == live => _ = rows.insert(key, None),
-                Change::Clear { family } if family == live => {
+                StateChange::Delete { family, key } if family == live => _ = rows.insert(key, None),
+                StateChange::Clear { family } if family == live => {
                     cleared = true;
                     rows.clear();
                 }
-                Change::Put { .. }
-                | Change::Delete { .. }
-                | Change::Clear { .. }
-                | Change::Staging(_)
-                | Change::Restored { .. }
-                | Change::Remember { .. } => {}
+                StateChange::Put { .. }
+                | StateChange::Delete { .. }
+                | StateChange::Clear { .. }
+                | StateChange::Staging(_)
+                | StateChange::Restored { .. }
+                | StateChange::RecordIdempotency { .. } => {}
             }
         }
         Self {

@@ -7,17 +7,17 @@
 
 use std::{fs, io, path::Path};
 
-use super::{LogStore, record::Head, recover::recover};
+use super::{LogStore, record::LogRecordHeader, recover::recover};
 use crate::{
     disk::{
-        identity::Identity,
+        identity::RaftIdentity,
         keys::{LOG_DIR, STATE_DIR, segment_number},
     },
     types::{Vote, error::OpenError},
 };
 
 /// The error for a member whose log in `path` is gone.
-pub(crate) fn lost(path: &Path) -> OpenError {
+pub(crate) fn missing_log_error(path: &Path) -> OpenError {
     OpenError::Damaged {
         path: path.to_owned(),
         why: "the Raft log is missing, and with it this node's vote and the entries that it has acknowledged; if it is on a volume \
@@ -33,29 +33,33 @@ pub(crate) fn has_segments(path: &Path) -> bool {
 }
 
 /// Refuses the log in `path`, whose last record is `last`, unless it holds a vote.
-pub(super) fn require_vote(path: &Path, last: Option<&Head>) -> Result<(), OpenError> {
+pub(super) fn require_vote(path: &Path, last: Option<&LogRecordHeader>) -> Result<(), OpenError> {
     let vote = last.and_then(|last| last.summary().vote);
-    vote.map(drop).ok_or_else(|| lost(path))
+    vote.map(drop).ok_or_else(|| missing_log_error(path))
 }
 
-/// Durably creates the log of a node that is joining a cluster, in data directory `dir`. Call it before [`Identity::save`]. Blocks.
+/// Durably creates the log of a node that is joining a cluster, in data directory `dir`. Call it before [`RaftIdentity::save`]. Blocks.
 ///
 /// # Errors
 /// `Foreign` if `dir` has another node's log; `Read` if it cannot be written.
-pub fn create_log(dir: &Path, identity: &Identity) -> Result<(), OpenError> {
+pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> {
     let path = dir.join(LOG_DIR);
-    let failed = |source| OpenError::Read {
+    let io_error = |source| OpenError::Read {
         path: path.clone(),
         source,
     };
-    fs::create_dir_all(&path).map_err(failed)?;
+    fs::create_dir_all(&path).map_err(io_error)?;
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(failed)?;
+    synced.map_err(io_error)?;
     let log = LogStore::open(&path, identity)?;
-    let first = Vote::new(0, identity.raft_id);
-    let queued = log.update(None, |then| then.vote = then.vote.or(Some(first)));
+    let first_vote = Vote::new(0, identity.raft_id);
+    let queued = log.update_summary(None, |summary| {
+        summary.vote = summary.vote.or(Some(first_vote))
+    });
     log.close();
-    queued.and_then(|()| log.0.flusher.check()).map_err(failed)
+    queued
+        .and_then(|()| log.0.flusher.check_not_failed())
+        .map_err(io_error)
 }
 
 /// Removes what [`create_log`] has left in `dir` when the join was interrupted. Returns `false`, and removes nothing, if `dir` holds
@@ -65,21 +69,21 @@ pub fn create_log(dir: &Path, identity: &Identity) -> Result<(), OpenError> {
 /// When the log cannot be read or removed.
 pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
     let path = dir.join(LOG_DIR);
-    let failed = |source| OpenError::Read {
+    let io_error = |source| OpenError::Read {
         path: path.clone(),
         source,
     };
-    if dir.join(STATE_DIR).try_exists().map_err(failed)? {
+    if dir.join(STATE_DIR).try_exists().map_err(io_error)? {
         return Ok(false);
     }
-    if !path.try_exists().map_err(failed)? {
+    if !path.try_exists().map_err(io_error)? {
         return Ok(true);
     }
-    let last = recover(&path)?.last;
+    let last = recover(&path)?.last_header;
     if last.is_some_and(|head| head.summary().last.is_some()) {
         return Ok(false);
     }
-    remove_files(&path).map_err(failed)?;
+    remove_files(&path).map_err(io_error)?;
     Ok(true)
 }
 

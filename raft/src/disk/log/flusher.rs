@@ -8,7 +8,7 @@
 //! - Nothing is written before the record before it is synced. So a power failure can tear the last record only, and another one
 //!   behind a damaged record is proof that this one was synced (`recover.rs`).
 //! - A callback taken before the sync began is completed by that sync, never earlier.
-//! - A change that no caller waits for is written with the next round, [`IDLE`] later at the latest.
+//! - A change that no caller waits for is written with the next round, [`IDLE_FLUSH_INTERVAL`] later at the latest.
 //! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves
 //!   nothing. Everything waiting fails, everything later fails, and the node must stop.
 
@@ -25,38 +25,38 @@ use std::{
 use openraft::storage::IOFlushed;
 use tokio::sync::{oneshot, watch};
 
-use super::{record::Summary, tail::Tail, witness::Witness};
+use super::{record::LogSummary, tail::LogTail, witness::Witness};
 use crate::{
-    disk::log::times::SyncTimes,
+    disk::log::sync_times::SyncTimes,
     process::{
         lock,
-        metrics::{count, instruments, seconds},
+        metrics::{count_as_f64, instruments, seconds},
         runtime::Instant,
     },
-    types::{Entry, TypeConfig},
+    types::{RaftEntry, TypeConfig},
 };
 
 /// Longest time that changes which nobody waits for stay in memory.
-const IDLE: Duration = Duration::from_millis(250);
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes entries durable, and what the log is like after them; or says why not.
-pub(super) type Persist = Box<dyn FnMut(&[Entry], &Summary) -> Result<(), String> + Send>;
+pub(super) type PersistFn = Box<dyn FnMut(&[RaftEntry], &LogSummary) -> Result<(), String> + Send>;
 
 /// How far the log is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct FlushProgress {
     /// Every change up to this number is on disk.
-    pub(crate) durable: u64,
+    pub(crate) durable_change: u64,
     /// Set once, for ever, when a write or a sync failed.
-    pub(crate) failed: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
-pub(super) enum Waiter {
+pub(super) enum FlushWaiter {
     Append(IOFlushed<TypeConfig>),
     Sync(oneshot::Sender<io::Result<()>>),
 }
 
-impl Waiter {
+impl FlushWaiter {
     fn complete(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
@@ -67,88 +67,90 @@ impl Waiter {
 }
 
 #[derive(Default)]
-struct Queue {
+struct FlushQueue {
     /// Entries that are not written yet.
-    entries: Tail,
-    waiters: Vec<Waiter>,
+    entries: LogTail,
+    waiters: Vec<FlushWaiter>,
     /// The log after the last change.
-    after: Summary,
-    stop: bool,
+    summary: LogSummary,
+    is_stopped: bool,
 }
 
-impl Queue {
+impl FlushQueue {
     /// Takes all that is queued; `None` if there is no waiter and no change after `written`.
-    fn take(&mut self, written: u64) -> Option<Round> {
-        (!self.waiters.is_empty() || self.after.number != written).then(|| Round {
-            entries: std::mem::take(&mut self.entries),
-            waiters: std::mem::take(&mut self.waiters),
-            after: self.after,
+    fn take_round(&mut self, durable_change: u64) -> Option<FlushRound> {
+        (!self.waiters.is_empty() || self.summary.change_number != durable_change).then(|| {
+            FlushRound {
+                entries: std::mem::take(&mut self.entries),
+                waiters: std::mem::take(&mut self.waiters),
+                summary: self.summary,
+            }
         })
     }
 }
 
 /// What is done at once.
-struct Round {
-    entries: Tail,
-    waiters: Vec<Waiter>,
-    after: Summary,
+struct FlushRound {
+    entries: LogTail,
+    waiters: Vec<FlushWaiter>,
+    summary: LogSummary,
 }
 
-struct Shared {
-    queue: Mutex<Queue>,
+struct FlusherShared {
+    queue: Mutex<FlushQueue>,
     wake: driver::Wake,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<FlushProgress>,
 }
 
-impl Shared {
+impl FlusherShared {
     /// From here on nothing is durable any more. These `waiters` and all others are told.
-    fn fail(&self, why: &str, waiters: Vec<Waiter>) {
-        tracing::error!("{why}");
+    fn fail(&self, reason: &str, waiters: Vec<FlushWaiter>) {
+        tracing::error!("{reason}");
         self.progress
-            .send_modify(|progress| progress.failed = Some(why.to_owned()));
-        let later = {
+            .send_modify(|progress| progress.failure = Some(reason.to_owned()));
+        let queued_waiters = {
             let mut queue = lock(&self.queue);
-            queue.stop = true;
-            queue.entries = Tail::default();
+            queue.is_stopped = true;
+            queue.entries = LogTail::default();
             std::mem::take(&mut queue.waiters)
         };
-        complete_all(waiters, Some(why));
-        complete_all(later, Some(why));
+        complete_all(waiters, Some(reason));
+        complete_all(queued_waiters, Some(reason));
     }
 }
 
 /// Handle of the flusher thread.
 pub(crate) struct Flusher {
-    shared: Arc<Shared>,
+    shared: Arc<FlusherShared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Flusher {
     /// Starts the thread. What is up to `durable` is already durable.
     pub(super) fn start(
-        persist: Persist,
+        persist: PersistFn,
         witness: Witness,
-        durable: Summary,
+        durable: LogSummary,
         times: Arc<SyncTimes>,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
-            queue: Mutex::new(Queue {
-                after: durable,
-                ..Queue::default()
+        let shared = Arc::new(FlusherShared {
+            queue: Mutex::new(FlushQueue {
+                summary: durable,
+                ..FlushQueue::default()
             }),
             wake: driver::Wake::new(),
-            progress: watch::Sender::new(Progress {
-                durable: durable.number,
-                failed: None,
+            progress: watch::Sender::new(FlushProgress {
+                durable_change: durable.change_number,
+                failure: None,
             }),
         });
-        let thread = driver::start(Worker {
+        let thread = driver::start(FlushWorker {
             shared: Arc::clone(&shared),
             persist,
             witness,
             witness_works: true,
-            times,
-            written: durable.number,
+            sync_times: times,
+            durable_change: durable.change_number,
         })?;
         Ok(Self {
             shared,
@@ -160,63 +162,73 @@ impl Flusher {
     ///
     /// # Errors
     /// When nothing is written any more; `waiter` is not told then.
-    pub(super) fn write(
+    pub(super) fn enqueue(
         &self,
-        after: Summary,
-        waiter: Option<Waiter>,
-        entries: &[Entry],
+        summary: LogSummary,
+        waiter: Option<FlushWaiter>,
+        entries: &[RaftEntry],
     ) -> io::Result<()> {
         let mut queue = lock(&self.shared.queue);
-        if queue.stop {
+        if queue.is_stopped {
             drop(queue);
-            return Err(self.stopped());
+            return Err(self.stopped_error());
         }
-        queue.entries.update(entries, after.indexes());
-        queue.after = after;
-        let waits = waiter.is_some();
+        queue.entries.update(entries, summary.indexes());
+        queue.summary = summary;
+        let has_waiter = waiter.is_some();
         queue.waiters.extend(waiter);
         drop(queue);
         // A change that no caller waits for is not worth waking the thread.
-        if waits {
+        if has_waiter {
             self.shared.wake.notify_one();
         }
         Ok(())
     }
 
-    fn stopped(&self) -> io::Error {
-        self.check().err().unwrap_or_else(closed)
+    fn stopped_error(&self) -> io::Error {
+        self.check_not_failed().err().unwrap_or_else(closed_error)
     }
 
     /// Fails if a write or a sync has.
-    pub(super) fn check(&self) -> io::Result<()> {
-        outcome(self.shared.progress.borrow().failed.as_deref())
+    pub(super) fn check_not_failed(&self) -> io::Result<()> {
+        to_io_result(self.shared.progress.borrow().failure.as_deref())
     }
 
-    /// Returns once `is_reached`, which is asked again after every round; or fails as [`Flusher::check`].
-    pub(super) async fn wait(&self, is_reached: impl Fn(&Progress) -> bool) -> io::Result<()> {
+    /// Returns once `is_reached`, which is asked again after every round; or fails as [`Flusher::check_not_failed`].
+    pub(super) async fn wait_until(
+        &self,
+        is_reached: impl Fn(&FlushProgress) -> bool,
+    ) -> io::Result<()> {
         let mut progress = self.progress();
-        let progress = progress.wait_for(|now| now.failed.is_some() || is_reached(now));
-        outcome(progress.await.map_err(|_| closed())?.failed.as_deref())
+        let progress =
+            progress.wait_for(|current| current.failure.is_some() || is_reached(current));
+        to_io_result(
+            progress
+                .await
+                .map_err(|_| closed_error())?
+                .failure
+                .as_deref(),
+        )
     }
 
     /// Bytes that are not being written yet.
-    pub(super) fn queued(&self) -> usize {
+    pub(super) fn queued_bytes(&self) -> usize {
         lock(&self.shared.queue).entries.bytes()
     }
 
     /// Nothing is durable any more, for a reason that was found elsewhere.
-    pub(crate) fn fail(&self, why: &str) {
-        self.shared.fail(why, Vec::new());
+    pub(crate) fn fail(&self, reason: &str) {
+        self.shared.fail(reason, Vec::new());
     }
 
     /// How far the log is durable, now and later.
-    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+    pub(crate) fn progress(&self) -> watch::Receiver<FlushProgress> {
         self.shared.progress.subscribe()
     }
 
     /// Writes and syncs what is waiting and ends the thread. Blocks; calling it again does nothing.
     pub(crate) fn stop(&self) {
-        lock(&self.shared.queue).stop = true;
+        lock(&self.shared.queue).is_stopped = true;
         self.shared.wake.notify_one();
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread
@@ -234,74 +246,76 @@ impl Drop for Flusher {
 }
 
 /// Writes rounds to the disk; the [`driver`] says when.
-struct Worker {
-    shared: Arc<Shared>,
-    persist: Persist,
+struct FlushWorker {
+    shared: Arc<FlusherShared>,
+    persist: PersistFn,
     witness: Witness,
     witness_works: bool,
-    times: Arc<SyncTimes>,
+    sync_times: Arc<SyncTimes>,
     /// Number of the last durable change.
-    written: u64,
+    durable_change: u64,
 }
 
-impl Worker {
+impl FlushWorker {
     /// Makes `round` durable and completes its waiters. Returns `false` if the log has failed. Blocks.
-    fn flush(&mut self, round: Round, began: Instant) -> bool {
+    fn flush(&mut self, round: FlushRound, started_at: Instant) -> bool {
         let shared = &self.shared;
-        let Round {
+        let FlushRound {
             mut entries,
             waiters,
-            after,
+            summary,
         } = round;
-        let failed = shared.progress.borrow().failed.clone();
-        if let Some(why) = failed {
-            complete_all(waiters, Some(&why));
+        let failure = shared.progress.borrow().failure.clone();
+        if let Some(reason) = failure {
+            complete_all(waiters, Some(&reason));
             return false;
         }
-        if after.number == self.written {
+        if summary.change_number == self.durable_change {
             complete_all(waiters, None);
             return true;
         }
-        self.times.begin();
-        let persisted = (self.persist)(entries.as_slice(), &after);
-        let took = began.elapsed();
-        self.times.end(took);
-        if let Err(why) = persisted {
-            shared.fail(&why, waiters);
+        self.sync_times.begin();
+        let persisted = (self.persist)(entries.as_slice(), &summary);
+        let elapsed = started_at.elapsed();
+        self.sync_times.end(elapsed);
+        if let Err(reason) = persisted {
+            shared.fail(&reason, waiters);
             return false;
         }
-        self.written = after.number;
-        instruments().log_sync.record(seconds(took));
-        instruments().log_sync_appends.record(count(waiters.len()));
-        if let Err(error) = self.witness.record(after.number)
+        self.durable_change = summary.change_number;
+        instruments().log_sync.record(seconds(elapsed));
+        instruments()
+            .log_sync_appends
+            .record(count_as_f64(waiters.len()));
+        if let Err(error) = self.witness.record(summary.change_number)
             && std::mem::take(&mut self.witness_works)
         {
             tracing::warn!(%error, "failed to write the log's witness file; damage at the end of the log may go undetected");
         }
         // It may have been failed from elsewhere meanwhile.
-        let mut failed = None;
-        shared.progress.send_modify(|p| {
-            failed.clone_from(&p.failed);
-            if failed.is_none() {
-                p.durable = p.durable.max(after.number);
+        let mut failure = None;
+        shared.progress.send_modify(|progress| {
+            failure.clone_from(&progress.failure);
+            if failure.is_none() {
+                progress.durable_change = progress.durable_change.max(summary.change_number);
             }
         });
-        complete_all(waiters, failed.as_deref());
+        complete_all(waiters, failure.as_deref());
         true
     }
 }
 
-fn complete_all(waiters: Vec<Waiter>, failed: Option<&str>) {
+fn complete_all(waiters: Vec<FlushWaiter>, failure: Option<&str>) {
     for waiter in waiters {
-        waiter.complete(outcome(failed));
+        waiter.complete(to_io_result(failure));
     }
 }
 
-fn outcome(failed: Option<&str>) -> io::Result<()> {
-    failed.map_or(Ok(()), |why| Err(io::Error::other(why)))
+fn to_io_result(failure: Option<&str>) -> io::Result<()> {
+    failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
 }
 
-pub(super) fn closed() -> io::Error {
+pub(super) fn closed_error() -> io::Error {
     io::Error::other("the log is closed")
 }
 
@@ -311,31 +325,31 @@ mod tests {
 
     use super::*;
 
-    fn start(dir: &std::path::Path, persist: Persist) -> Flusher {
+    fn start(dir: &std::path::Path, persist: PersistFn) -> Flusher {
         let witness = Witness::open(dir, 0).unwrap();
-        Flusher::start(persist, witness, Summary::default(), Arc::default()).unwrap()
+        Flusher::start(persist, witness, LogSummary::default(), Arc::default()).unwrap()
     }
 
     /// A flusher whose syncs wait for permission and then give this result.
     fn flusher(dir: &std::path::Path) -> (Flusher, mpsc::Sender<Result<(), String>>) {
         let (tx, rx) = mpsc::channel();
-        let sync = Box::new(move |_: &[Entry], _: &Summary| rx.recv().unwrap_or(Ok(())));
+        let sync = Box::new(move |_: &[RaftEntry], _: &LogSummary| rx.recv().unwrap_or(Ok(())));
         (start(dir, sync), tx)
     }
 
-    fn numbered(number: u64) -> Summary {
-        Summary {
-            number,
-            ..Summary::default()
+    fn numbered(number: u64) -> LogSummary {
+        LogSummary {
+            change_number: number,
+            ..LogSummary::default()
         }
     }
 
     /// Change number `number`, and what comes of it.
     fn change(flusher: &Flusher, number: u64) -> oneshot::Receiver<io::Result<()>> {
         let (tx, rx) = oneshot::channel();
-        let waiter = Some(Waiter::Sync(tx));
+        let waiter = Some(FlushWaiter::Sync(tx));
         // The receiver shows a refusal: its sender is gone.
-        drop(flusher.write(numbered(number), waiter, &[]));
+        drop(flusher.enqueue(numbered(number), waiter, &[]));
         rx
     }
 
@@ -353,13 +367,13 @@ mod tests {
         later.push(change(&flusher, 9));
         syncs.send(Ok(())).unwrap();
         first.await.unwrap().unwrap();
-        assert_eq!(flusher.progress().borrow().durable, 1);
+        assert_eq!(flusher.progress().borrow().durable_change, 1);
         assert!(later.iter_mut().all(|waiter| waiter.try_recv().is_err()));
         syncs.send(Ok(())).unwrap();
         for waiter in later {
             waiter.await.unwrap().unwrap();
         }
-        assert_eq!(flusher.progress().borrow().durable, 9);
+        assert_eq!(flusher.progress().borrow().durable_change, 9);
         assert!(Witness::open(dir.path(), 9).is_ok() && Witness::open(dir.path(), 8).is_err());
         drop(syncs);
     }
@@ -368,26 +382,26 @@ mod tests {
     async fn what_nobody_waits_for_is_durable_soon() {
         let dir = tempfile::tempdir().unwrap();
         let flusher = start(dir.path(), Box::new(|_, _| Ok(())));
-        flusher.write(numbered(1), None, &[]).unwrap();
+        flusher.enqueue(numbered(1), None, &[]).unwrap();
         let mut progress = flusher.progress();
-        progress.wait_for(|p| p.durable == 1).await.unwrap();
-        flusher.write(numbered(2), None, &[]).unwrap();
+        progress.wait_for(|p| p.durable_change == 1).await.unwrap();
+        flusher.enqueue(numbered(2), None, &[]).unwrap();
         flusher.stop();
-        assert_eq!(progress.borrow().durable, 2);
+        assert_eq!(progress.borrow().durable_change, 2);
     }
 
     #[tokio::test]
     async fn a_panic_while_syncing_is_told_and_nobody_waits_for_ever() {
         let dir = tempfile::tempdir().unwrap();
-        let sync = Box::new(|_: &[Entry], _: &Summary| panic!("ordered by the test"));
+        let sync = Box::new(|_: &[RaftEntry], _: &LogSummary| panic!("ordered by the test"));
         let flusher = start(dir.path(), sync);
         let (mut progress, waiting) = (flusher.progress(), change(&flusher, 1));
-        let failed = progress.wait_for(|p| p.failed.is_some()).await;
-        let failed = failed.unwrap().failed.clone().unwrap();
-        assert!(failed.contains("panicked"), "{failed}");
+        let failure = progress.wait_for(|p| p.failure.is_some()).await;
+        let failure = failure.unwrap().failure.clone().unwrap();
+        assert!(failure.contains("panicked"), "{failure}");
         // Taken by the thread or not, whoever waits is told.
         assert!(!matches!(waiting.await, Ok(Ok(()))));
-        assert!(flusher.wait(|_| false).await.is_err());
+        assert!(flusher.wait_until(|_| false).await.is_err());
         assert!(!matches!(change(&flusher, 2).await, Ok(Ok(()))));
         flusher.stop();
     }
@@ -401,18 +415,18 @@ mod tests {
             dir.path(),
             Box::new(move |_, _| outcome.take().unwrap_or(Ok(()))),
         );
-        let (failed, mut progress) = (change(&flusher, 1), flusher.progress());
-        assert!(failed.await.unwrap().is_err());
+        let (failure, mut progress) = (change(&flusher, 1), flusher.progress());
+        assert!(failure.await.unwrap().is_err());
         let seen = progress
-            .wait_for(|p| p.failed.is_some())
+            .wait_for(|p| p.failure.is_some())
             .await
             .unwrap()
             .clone();
-        assert_eq!(seen.durable, 0);
-        assert!(seen.failed.unwrap().contains("no such luck"));
-        assert!(flusher.check().is_err() && flusher.wait(|_| true).await.is_err());
+        assert_eq!(seen.durable_change, 0);
+        assert!(seen.failure.unwrap().contains("no such luck"));
+        assert!(flusher.check_not_failed().is_err() && flusher.wait_until(|_| true).await.is_err());
         assert!(change(&flusher, 2).await.is_err());
-        assert_eq!(flusher.progress().borrow().durable, 0);
+        assert_eq!(flusher.progress().borrow().durable_change, 0);
         assert!(Witness::open(dir.path(), 0).is_ok());
         flusher.stop();
         assert!(change(&flusher, 0).await.is_err());

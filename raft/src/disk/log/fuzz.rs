@@ -10,88 +10,88 @@ use prost::Message;
 
 use super::{
     ReadOnlyLog,
-    record::{HEAD, Head, MAGIC, PAGE, Record, Summary},
+    record::{HEADER_BYTES, LogRecord, LogRecordHeader, LogSummary, MAGIC, PAGE_BYTES},
 };
 use crate::{
     disk::keys::segment_file,
     types::{
-        Entry, Vote,
-        fuzz::{Parser, check_entry, entries},
+        RaftEntry, Vote,
+        fuzz::{RaftFuzzTarget, check_entry, sample_entries},
     },
 };
 
 const MAX_RECORDS: usize = 8;
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (|| vec![valid_log().encode_to_vec()], any_records),
-    (|| vec![vec![0, 3, 0, 0]], damaged_log),
+pub(crate) const PARSERS: &[RaftFuzzTarget] = &[
+    (|| vec![valid_log().encode_to_vec()], fuzz_arbitrary_records),
+    (|| vec![vec![0, 3, 0, 0]], fuzz_damaged_log),
 ];
 
 #[derive(Clone, PartialEq, Message)]
-struct Log {
+struct FuzzedLog {
     #[prost(message, repeated, tag = "1")]
-    records: Vec<Unpadded>,
+    records: Vec<UnpaddedRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Unpadded {
+struct UnpaddedRecord {
     #[prost(message, required, tag = "1")]
-    head: Head,
+    head: LogRecordHeader,
     #[prost(bytes = "vec", tag = "2")]
     body: Vec<u8>,
 }
 
 /// One record for each of [`entries`]: the first in segment 1, the others in segment 2.
-fn valid_log() -> Log {
-    let mut before = Head::origin(vec![1; 28]);
+fn valid_log() -> FuzzedLog {
+    let mut previous_head = LogRecordHeader::origin(vec![1; 28]);
     let mut records = Vec::new();
-    for (number, entry) in (1..).zip(entries()) {
-        let after = Summary {
-            number,
+    for (number, entry) in (1..).zip(sample_entries()) {
+        let summary = LogSummary {
+            change_number: number,
             vote: Some(Vote::new_committed(1, 1)),
             purged: None,
             committed: Some(entry.log_id),
             last: Some(entry.log_id),
         };
-        let mut record = Record::new(&before, &[entry], &after).unwrap();
-        record.head.segment = number.min(2);
+        let mut record = LogRecord::new(&previous_head, &[entry], &summary).unwrap();
+        record.header.segment = number.min(2);
         let mut buffer = Vec::new();
-        let (_, body) = record.encode(&mut buffer).unwrap().split_at(HEAD);
-        let body = body.split_at(record.head.length as usize).0.to_vec();
-        before = record.head.clone();
-        records.push(Unpadded {
-            head: record.head,
+        let (_, body) = record.encode(&mut buffer).unwrap().split_at(HEADER_BYTES);
+        let body = body.split_at(record.header.length as usize).0.to_vec();
+        previous_head = record.header.clone();
+        records.push(UnpaddedRecord {
+            head: record.header,
             body,
         });
     }
-    Log { records }
+    FuzzedLog { records }
 }
 
 /// The contents of segments 1 to 3.
-fn files(log: Log) -> [Vec<u8>; 3] {
+fn encode_segments(log: FuzzedLog) -> [Vec<u8>; 3] {
     let mut files = [const { Vec::new() }; 3];
-    for Unpadded { mut head, body } in log.records.into_iter().take(MAX_RECORDS) {
+    for UnpaddedRecord { mut head, body } in log.records.into_iter().take(MAX_RECORDS) {
         let mut numbered = (1..).zip(&mut files);
         let Some((_, file)) = numbered.find(|(number, _)| *number == head.segment) else {
             continue;
         };
         head.offset = file.len() as u64;
         // A length of more than a page stays as it is, and may point past the file.
-        if head.length as usize <= PAGE {
+        if head.length as usize <= PAGE_BYTES {
             head.length = body.len().try_into().unwrap();
         }
         head.checksum = crc32c::crc32c(&body);
         let mut encoded = head.encode_length_delimited_to_vec();
-        encoded.resize(HEAD - 8, 0);
+        encoded.resize(HEADER_BYTES - 8, 0);
         let checksum = crc32c::crc32c(&encoded).to_be_bytes();
         file.extend_from_slice(&[&MAGIC[..], &checksum, &encoded, &body].concat());
-        file.extend_from_slice(&vec![0; file.len().wrapping_neg() % PAGE]);
+        file.extend_from_slice(&vec![0; file.len().wrapping_neg() % PAGE_BYTES]);
     }
     files
 }
 
 /// The entries up to the first error, and whether there was none. They are contiguous.
-fn read(files: &[Vec<u8>]) -> (Vec<Entry>, bool) {
+fn read_entries(files: &[Vec<u8>]) -> (Vec<RaftEntry>, bool) {
     let dir = tempfile::tempdir().unwrap();
     for (number, file) in (1..).zip(files).filter(|(_, file)| !file.is_empty()) {
         fs::write(dir.path().join(segment_file(number)), file).unwrap();
@@ -107,19 +107,19 @@ fn read(files: &[Vec<u8>]) -> (Vec<Entry>, bool) {
     (entries, indexes.is_empty())
 }
 
-fn any_records(input: &[u8]) -> bool {
-    let Ok(log) = Log::decode(input) else {
+fn fuzz_arbitrary_records(input: &[u8]) -> bool {
+    let Ok(log) = FuzzedLog::decode(input) else {
         return false;
     };
-    let (entries, is_complete) = read(&files(log));
+    let (entries, is_complete) = read_entries(&encode_segments(log));
     entries.iter().for_each(check_entry);
     is_complete && !entries.is_empty()
 }
 
 /// Input: `file | offset u16 BE | bits to flip`, repeated; a file number with its high bit set truncates instead. What is still read is
 /// what was written.
-fn damaged_log(input: &[u8]) -> bool {
-    let mut files = files(valid_log());
+fn fuzz_damaged_log(input: &[u8]) -> bool {
+    let mut files = encode_segments(valid_log());
     for &[file, high, low, bits] in input.as_chunks().0 {
         let offset = usize::from(u16::from_be_bytes([high, low]));
         let content = files.get_mut(usize::from(file & 1)).unwrap();
@@ -129,7 +129,7 @@ fn damaged_log(input: &[u8]) -> bool {
             *byte ^= bits;
         }
     }
-    let (found, written) = (read(&files).0, entries());
-    assert!(written.starts_with(&found));
-    found == written
+    let (recovered, written) = (read_entries(&files).0, sample_entries());
+    assert!(written.starts_with(&recovered));
+    recovered == written
 }

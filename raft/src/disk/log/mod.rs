@@ -28,8 +28,8 @@ mod scrub;
 mod segments;
 mod sizes;
 mod storage;
+pub(crate) mod sync_times;
 mod tail;
-pub(crate) mod times;
 mod witness;
 
 use std::{
@@ -42,73 +42,75 @@ use std::{
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
-pub(crate) use self::flusher::Progress;
+pub(crate) use self::flusher::FlushProgress;
 use self::{
-    flusher::{Flusher, Waiter, closed},
-    record::{Head, Summary},
-    recover::{Recovered, recover},
+    flusher::{FlushWaiter, Flusher, closed_error},
+    record::{LogRecordHeader, LogSummary},
+    recover::{RecoveredLog, recover},
     segments::{Appender, Segments},
-    sizes::Sizes,
-    tail::{QUIET_TAIL_BYTES, TAIL_BYTES, Tail, cost},
+    sizes::LogSizeIndex,
+    tail::{LogTail, QUIET_TAIL_BYTES, TAIL_BYTES, approximate_size},
     witness::Witness,
 };
 use crate::{
     disk::{
-        identity::{Identity, write_atomically},
+        identity::{RaftIdentity, write_atomically},
         keys,
-        keys::SET_BACK_FILE,
-        log::times::SyncTimes,
+        keys::ROLLED_BACK_FILE,
+        log::sync_times::SyncTimes,
     },
     process::{fail, lock, metrics::instruments, runtime::spawn_blocking},
     types::{
-        Entry, LogId, Vote,
-        error::{OpenError, REJOIN, advice},
+        LogId, RaftEntry, Vote,
+        error::{OpenError, REJOIN_ADVICE, disk_full_advice},
     },
 };
 
 /// Bytes that may wait to be written; the next append waits then.
-const QUEUED_BYTES: usize = 32 << 20;
+const MAX_QUEUED_BYTES: usize = 32 << 20;
 /// Bytes of entries given out at once; one entry is always given.
-pub(crate) const CHUNK_BYTES: usize = 2 << 20;
+pub(crate) const MAX_READ_BYTES: usize = 2 << 20;
 
 /// The Raft log. Clones share it.
 #[derive(Clone)]
-pub(crate) struct LogStore(Arc<Shared>);
+pub(crate) struct LogStore(Arc<LogShared>);
 
-struct Shared {
+struct LogShared {
     segments: Arc<Segments>,
     flusher: Flusher,
-    times: Arc<SyncTimes>,
-    writer: Mutex<Writer>,
+    sync_times: Arc<SyncTimes>,
+    writer: Mutex<LogWriter>,
 }
 
 /// Everything that changes with a write.
-struct Writer {
-    now: Summary,
+struct LogWriter {
+    summary: LogSummary,
     /// Index of the first entry there is or may be. openraft's log starts at 0; its storage suite starts elsewhere.
-    first: u64,
+    first_index: u64,
     /// Truncations and purges in this run.
     removals: u64,
-    tail: Tail,
-    sizes: Sizes,
+    tail: LogTail,
+    sizes: LogSizeIndex,
     /// Appends that may not be durable yet: (last index, number of the change), both ascending.
-    pending: VecDeque<(u64, u64)>,
+    pending_appends: VecDeque<(u64, u64)>,
     /// Every entry up to here is durable.
-    durable: Option<u64>,
+    durable_index: Option<u64>,
 }
 
-impl Writer {
+impl LogWriter {
     /// `stored`: bytes of the entries on disk, roughly.
-    fn new(now: Summary, stored: u64) -> Self {
-        let (first, durable) = (now.indexes().start, now.last.map(|last| last.index));
+    fn new(summary: LogSummary, stored_bytes: u64) -> Self {
+        let (first, durable) = (summary.indexes().start, summary.last.map(|last| last.index));
         Self {
-            now,
-            first,
+            summary,
+            first_index: first,
             removals: 0,
-            tail: Tail::default(),
-            sizes: durable.map_or_else(Sizes::default, |last| Sizes::new(first, last, stored)),
-            pending: VecDeque::new(),
-            durable,
+            tail: LogTail::default(),
+            sizes: durable.map_or_else(LogSizeIndex::default, |last| {
+                LogSizeIndex::new(first, last, stored_bytes)
+            }),
+            pending_appends: VecDeque::new(),
+            durable_index: durable,
         }
     }
 
@@ -116,37 +118,37 @@ impl Writer {
     fn write(
         &mut self,
         flusher: &Flusher,
-        waiter: Option<Waiter>,
-        mut then: Summary,
-        entries: &[Entry],
+        waiter: Option<FlushWaiter>,
+        mut new_summary: LogSummary,
+        entries: &[RaftEntry],
     ) -> io::Result<()> {
-        then.number += 1;
-        flusher.write(then, waiter, entries)?;
-        self.tail.update(entries, then.indexes());
-        self.now = then;
+        new_summary.change_number += 1;
+        flusher.enqueue(new_summary, waiter, entries)?;
+        self.tail.update(entries, new_summary.indexes());
+        self.summary = new_summary;
         Ok(())
     }
 
     /// Takes note of what has become durable, and keeps at most `tail_bytes` of that in memory.
-    fn settle(&mut self, durable: u64, tail_bytes: usize) {
+    fn advance_durable(&mut self, durable_change: u64, tail_bytes: usize) {
         while let Some((index, _)) = self
-            .pending
+            .pending_appends
             .front()
-            .filter(|(_, number)| *number <= durable)
+            .filter(|(_, number)| *number <= durable_change)
         {
-            self.durable = self.durable.max(Some(*index));
-            self.pending.pop_front();
+            self.durable_index = self.durable_index.max(Some(*index));
+            self.pending_appends.pop_front();
         }
-        self.tail.shrink(tail_bytes, self.durable);
+        self.tail.shrink(tail_bytes, self.durable_index);
     }
 }
 
-/// See [`LogStore::set_back`].
-fn check_not_set_back(path: &Path) -> Result<(), OpenError> {
-    match std::fs::read_to_string(path.join(SET_BACK_FILE)) {
-        Ok(why) => Err(OpenError::Damaged {
+/// See [`LogStore::mark_rolled_back`].
+fn check_not_rolled_back(path: &Path) -> Result<(), OpenError> {
+    match std::fs::read_to_string(path.join(ROLLED_BACK_FILE)) {
+        Ok(reason) => Err(OpenError::Damaged {
             path: path.to_owned(),
-            why,
+            why: reason,
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(source) => Err(OpenError::Read {
@@ -158,88 +160,92 @@ fn check_not_set_back(path: &Path) -> Result<(), OpenError> {
 
 impl LogStore {
     /// Opens the log of `identity` in `path`, creating it when there is none.
-    pub(crate) fn open(path: &Path, identity: &Identity) -> Result<Self, OpenError> {
+    pub(crate) fn open(path: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         Self::open_with(path, identity, || Ok(()))
     }
 
     /// Opens the log of a member, which must be there; see [`existence`].
-    pub(crate) fn reopen(path: &Path, identity: &Identity) -> Result<Self, OpenError> {
-        check_not_set_back(path)?;
+    pub(crate) fn reopen(path: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
+        check_not_rolled_back(path)?;
         let recovered = recover(path)?;
-        existence::require_vote(path, recovered.last.as_ref())?;
+        existence::require_vote(path, recovered.last_header.as_ref())?;
         Self::resume(path, identity, recovered, || Ok(()))
     }
 
     /// Like [`LogStore::open`]; `before_sync` lets tests make the flusher's syncs slow or fail.
     pub(crate) fn open_with(
         path: &Path,
-        identity: &Identity,
+        identity: &RaftIdentity,
         before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
     ) -> Result<Self, OpenError> {
-        check_not_set_back(path)?;
+        check_not_rolled_back(path)?;
         Self::resume(path, identity, recover(path)?, before_sync)
     }
 
     /// Continues the log that was `recovered` from `path`.
     fn resume(
         path: &Path,
-        identity: &Identity,
-        recovered: Recovered,
+        identity: &RaftIdentity,
+        recovered: RecoveredLog,
         mut before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
     ) -> Result<Self, OpenError> {
-        let read = |source| OpenError::Read {
+        let io_error = |source| OpenError::Read {
             path: path.to_owned(),
             source,
         };
-        let Recovered {
+        let RecoveredLog {
             segments,
-            last,
-            unused,
+            last_header: last,
+            unused_segment: unused,
         } = recovered;
         let is_new = last.is_none();
         let last = last.unwrap_or_else(|| {
-            Head::origin(keys::format_value(&identity.cluster_id, identity.raft_id))
+            LogRecordHeader::origin(keys::format_value(&identity.cluster_id, identity.raft_id))
         });
         identity.check_owns(path, &last.owner)?;
-        let now = last.summary();
-        let witness = Witness::open(path, now.number)?;
+        let summary = last.summary();
+        let witness = Witness::open(path, summary.change_number)?;
         if let Some(unused) = unused {
-            std::fs::remove_file(segments.path(unused)).map_err(read)?;
+            std::fs::remove_file(segments.path(unused)).map_err(io_error)?;
         }
-        let stored = lock(&segments.files)
+        let stored_bytes = lock(&segments.files)
             .live
             .iter()
-            .map(|segment| segment.end)
+            .map(|segment| segment.end_offset)
             .sum();
         let segments = Arc::new(segments);
-        let mut appender = Appender::open(Arc::clone(&segments), last).map_err(read)?;
+        let mut appender = Appender::open(Arc::clone(&segments), last).map_err(io_error)?;
         if is_new {
-            appender.write(&[], &now).map_err(read)?;
+            appender.write(&[], &summary).map_err(io_error)?;
         }
         // What was recovered must be durable before it is counted on: the last run may have died before its sync.
-        appender.sync().map_err(read)?;
+        appender.sync().map_err(io_error)?;
         // The state may need their room to open.
-        segments.remove_spares(0).map_err(read)?;
-        witness.record(now.number).map_err(read)?;
-        let failed = |doing, error: io::Error| {
-            format!("{doing} the Raft log failed: {error}{}", advice(&error))
+        segments.remove_spares(0).map_err(io_error)?;
+        witness.record(summary.change_number).map_err(io_error)?;
+        let describe_failure = |action, error: io::Error| {
+            format!(
+                "{action} the Raft log failed: {error}{}",
+                disk_full_advice(&error)
+            )
         };
-        let persist = Box::new(move |entries: &[Entry], after: &Summary| {
+        let persist = Box::new(move |entries: &[RaftEntry], new_summary: &LogSummary| {
             appender
-                .write(entries, after)
-                .map_err(|error| failed("writing", error))?;
+                .write(entries, new_summary)
+                .map_err(|error| describe_failure("writing", error))?;
             let synced = before_sync()
                 .map_err(io::Error::other)
                 .and_then(|()| appender.sync());
-            synced.map_err(|error| failed("syncing", error))
+            synced.map_err(|error| describe_failure("syncing", error))
         });
         let times = Arc::<SyncTimes>::default();
-        let flusher = Flusher::start(persist, witness, now, Arc::clone(&times)).map_err(read)?;
-        Ok(Self(Arc::new(Shared {
+        let flusher =
+            Flusher::start(persist, witness, summary, Arc::clone(&times)).map_err(io_error)?;
+        Ok(Self(Arc::new(LogShared {
             segments,
             flusher,
-            times,
-            writer: Mutex::new(Writer::new(now, stored)),
+            sync_times: times,
+            writer: Mutex::new(LogWriter::new(summary, stored_bytes)),
         })))
     }
 
@@ -250,53 +256,54 @@ impl LogStore {
 
     /// The leader has shown that entry `index`, which this node had acknowledged to it, is not there any more. Nothing is
     /// written behind that, the node ends, and does not start on these data again: its vote would count for what it has lost.
-    pub(crate) fn set_back(&self, index: u64) {
-        if self.0.flusher.check().is_err() {
+    pub(crate) fn mark_rolled_back(&self, index: u64) {
+        if self.0.flusher.check_not_failed().is_err() {
             return;
         }
-        let why = format!(
+        let reason = format!(
             "this node acknowledged entry {index} to the leader but no longer has it: its disk was rolled back to an older \
              state, or loses synced writes"
         );
         // Without the mark the next start finds it out anew, as long as that leader leads.
-        if let Err(error) = write_atomically(&self.path().join(SET_BACK_FILE), why.as_bytes()) {
+        if let Err(error) = write_atomically(&self.path().join(ROLLED_BACK_FILE), reason.as_bytes())
+        {
             tracing::error!(%error, "failed to mark the log as rolled back");
         }
-        self.0.flusher.fail(&format!("{why}. {REJOIN}"));
+        self.0.flusher.fail(&format!("{reason}. {REJOIN_ADVICE}"));
     }
 
     /// The last entry's id, or the last purged one's.
-    pub(crate) fn last(&self) -> Option<LogId> {
-        lock(&self.0.writer).now.last
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        lock(&self.0.writer).summary.last
     }
 
     /// The last entry that is not in the log any more because a snapshot covers it.
-    pub(crate) fn purged(&self) -> Option<LogId> {
-        lock(&self.0.writer).now.purged
+    pub(crate) fn last_purged(&self) -> Option<LogId> {
+        lock(&self.0.writer).summary.purged
     }
 
     /// Returns once everything that was written before is durable.
     ///
     /// # Errors
     /// When a sync has failed.
-    pub(crate) async fn barrier(&self) -> io::Result<()> {
+    pub(crate) async fn wait_all_durable(&self) -> io::Result<()> {
         let (tx, synced) = oneshot::channel();
         {
             let writer = self.writer()?;
-            if self.progress().borrow().durable >= writer.now.number {
+            if self.progress().borrow().durable_change >= writer.summary.change_number {
                 return Ok(());
             }
-            let waiter = Some(Waiter::Sync(tx));
-            self.0.flusher.write(writer.now, waiter, &[])?;
+            let waiter = Some(FlushWaiter::Sync(tx));
+            self.0.flusher.enqueue(writer.summary, waiter, &[])?;
         }
-        synced.await.map_err(|_| closed())?
+        synced.await.map_err(|_| closed_error())?
     }
 
     /// Id of the entry at `index`, if the log has it. Blocks.
-    pub(crate) fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+    pub(crate) fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
         let in_memory = {
             let writer = lock(&self.0.writer);
-            if !(writer.first..writer.now.indexes().end).contains(&index) {
+            if !(writer.first_index..writer.summary.indexes().end).contains(&index) {
                 return Ok(None);
             }
             writer.tail.read(index, index + 1, 0)
@@ -307,113 +314,128 @@ impl LogStore {
 
     /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection. Blocks.
     fn last_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
-        let (mut found, mut spans) = (Vec::new(), vec![(first, last)]);
+        let (mut last_ids, mut spans) = (Vec::new(), vec![(first, last)]);
         while let Some((low, high)) = spans.pop() {
             if low.leader_id == high.leader_id {
                 continue;
             }
             let index = low.index.midpoint(high.index);
             if index == low.index {
-                found.push(low);
+                last_ids.push(low);
                 continue;
             }
-            let gone = || io::Error::other(format!("log entry {index} is missing"));
-            let middle = self.id_at(index)?.ok_or_else(gone)?;
+            let missing_error = || io::Error::other(format!("log entry {index} is missing"));
+            let middle = self.log_id_at(index)?.ok_or_else(missing_error)?;
             spans.extend([(middle, high), (low, middle)]);
         }
-        found.push(last);
-        Ok(found)
+        last_ids.push(last);
+        Ok(last_ids)
     }
 
     /// Whether there is neither an entry nor a vote.
     pub(crate) fn is_pristine(&self) -> bool {
         let writer = lock(&self.0.writer);
-        writer.now.last.is_none() && writer.now.vote.is_none()
+        writer.summary.last.is_none() && writer.summary.vote.is_none()
     }
 
     /// The newest vote, durable or about to be. Nobody is told of one before it is here.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        lock(&self.0.writer).now.vote
+        lock(&self.0.writer).summary.vote
     }
 
     /// The writer, unless a write or a sync has failed: what is written behind that could only mislead.
-    fn writer(&self) -> io::Result<MutexGuard<'_, Writer>> {
-        self.0.flusher.check()?;
+    fn writer(&self) -> io::Result<MutexGuard<'_, LogWriter>> {
+        self.0.flusher.check_not_failed()?;
         Ok(lock(&self.0.writer))
     }
 
     /// Returns once there is room for more that is to be written.
-    async fn room(&self) -> io::Result<()> {
+    async fn wait_for_queue_space(&self) -> io::Result<()> {
         let flusher = &self.0.flusher;
-        if flusher.queued() <= QUEUED_BYTES {
+        if flusher.queued_bytes() <= MAX_QUEUED_BYTES {
             return Ok(());
         }
-        flusher.wait(|_| flusher.queued() <= QUEUED_BYTES).await
+        flusher
+            .wait_until(|_| flusher.queued_bytes() <= MAX_QUEUED_BYTES)
+            .await
     }
 
     fn append(
         &self,
-        entries: Vec<Entry>,
+        entries: Vec<RaftEntry>,
         callback: IOFlushed<crate::types::TypeConfig>,
     ) -> io::Result<()> {
         // The log's size is what it takes of the disk.
-        let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead);
-        let durable = self.0.flusher.progress().borrow().durable;
+        let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead_bytes);
+        let durable_change = self.0.flusher.progress().borrow().durable_change;
         let mut writer = self.writer()?;
-        let waiter = Some(Waiter::Append(callback));
-        let was_empty = writer.now.last == writer.now.purged;
-        let mut then = writer.now;
-        then.last = entries.last().map(|entry| entry.log_id).or(then.last);
-        writer.write(&self.0.flusher, waiter, then, &entries)?;
-        let number = writer.now.number;
+        let waiter = Some(FlushWaiter::Append(callback));
+        let was_empty = writer.summary.last == writer.summary.purged;
+        let mut new_summary = writer.summary;
+        new_summary.last = entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(new_summary.last);
+        writer.write(&self.0.flusher, waiter, new_summary, &entries)?;
+        let number = writer.summary.change_number;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             if was_empty {
-                writer.first = first.log_id.index;
+                writer.first_index = first.log_id.index;
             }
-            writer.pending.push_back((last.log_id.index, number));
+            writer
+                .pending_appends
+                .push_back((last.log_id.index, number));
         }
         instruments().log_entries.increment(entries.len() as u64);
         for entry in entries {
-            let bytes = cost(&entry) as u64 + std::mem::take(&mut overhead);
+            let bytes = approximate_size(&entry) as u64 + std::mem::take(&mut overhead);
             writer.sizes.append(entry.log_id.index, bytes);
         }
-        writer.settle(durable, TAIL_BYTES);
+        writer.advance_durable(durable_change, TAIL_BYTES);
         Ok(())
     }
 
     /// Keeps few entries in memory until more are appended; who needs others reads them from the disk.
     pub(crate) fn release_memory(&self) {
-        let durable = self.0.flusher.progress().borrow().durable;
-        lock(&self.0.writer).settle(durable, QUIET_TAIL_BYTES);
+        let durable_change = self.0.flusher.progress().borrow().durable_change;
+        lock(&self.0.writer).advance_durable(durable_change, QUIET_TAIL_BYTES);
     }
 
     /// Queues a change that appends and removes nothing.
-    fn update(&self, waiter: Option<Waiter>, change: impl FnOnce(&mut Summary)) -> io::Result<()> {
+    fn update_summary(
+        &self,
+        waiter: Option<FlushWaiter>,
+        change: impl FnOnce(&mut LogSummary),
+    ) -> io::Result<()> {
         let mut writer = self.writer()?;
-        let mut then = writer.now;
-        change(&mut then);
-        writer.write(&self.0.flusher, waiter, then, &[])
+        let mut new_summary = writer.summary;
+        change(&mut new_summary);
+        writer.write(&self.0.flusher, waiter, new_summary, &[])
     }
 
     fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
         let mut writer = self.writer()?;
         let next = last.map_or(0, |id| id.index + 1);
-        if next >= writer.now.indexes().end {
+        if next >= writer.summary.indexes().end {
             return Ok(());
         }
-        let mut then = writer.now;
-        let behind = |last: &LogId| then.purged.is_none_or(|purged| last.index > purged.index);
-        then.last = last.filter(behind).or(then.purged);
-        writer.write(&self.0.flusher, None, then, &[])?;
+        let mut new_summary = writer.summary;
+        let is_after_purged = |last: &LogId| {
+            new_summary
+                .purged
+                .is_none_or(|purged| last.index > purged.index)
+        };
+        new_summary.last = last.filter(is_after_purged).or(new_summary.purged);
+        writer.write(&self.0.flusher, None, new_summary, &[])?;
         writer.removals += 1;
         writer.sizes.truncate_after(next.saturating_sub(1));
-        let kept = next.checked_sub(1);
-        writer.durable = writer.durable.min(kept);
-        match kept {
-            None => writer.pending.clear(),
-            Some(kept) => {
-                let appended = writer.pending.iter_mut();
-                appended.for_each(|(index, _)| *index = (*index).min(kept));
+        let last_retained = next.checked_sub(1);
+        writer.durable_index = writer.durable_index.min(last_retained);
+        match last_retained {
+            None => writer.pending_appends.clear(),
+            Some(last_retained) => {
+                let appended = writer.pending_appends.iter_mut();
+                appended.for_each(|(index, _)| *index = (*index).min(last_retained));
             }
         }
         Ok(())
@@ -421,15 +443,15 @@ impl LogStore {
 
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut writer = self.writer()?;
-        if upto.index < writer.now.indexes().start {
+        if upto.index < writer.summary.indexes().start {
             return Ok(());
         }
-        let mut then = writer.now;
-        let kept = then.last.filter(|last| last.index > upto.index);
-        then.last = kept.or(Some(upto));
-        then.purged = Some(upto);
-        writer.write(&self.0.flusher, None, then, &[])?;
-        writer.first = upto.index + 1;
+        let mut new_summary = writer.summary;
+        let last_retained = new_summary.last.filter(|last| last.index > upto.index);
+        new_summary.last = last_retained.or(Some(upto));
+        new_summary.purged = Some(upto);
+        writer.write(&self.0.flusher, None, new_summary, &[])?;
+        writer.first_index = upto.index + 1;
         writer.removals += 1;
         writer.sizes.purge(upto.index);
         drop(writer);
@@ -438,15 +460,15 @@ impl LogStore {
     }
 
     /// Removes the files of purged entries; if the disk `has_room`, only those that are not worth recycling.
-    pub(crate) async fn reclaim(&self, has_room: bool) -> io::Result<()> {
+    pub(crate) async fn reclaim(&self, has_free_space: bool) -> io::Result<()> {
         let segments = Arc::clone(&self.0.segments);
         spawn_blocking(move || {
-            let keep = if has_room {
-                segments.affordable_spares()?
+            let max_spares = if has_free_space {
+                segments.max_spares()?
             } else {
                 0
             };
-            segments.remove_spares(keep)
+            segments.remove_spares(max_spares)
         })
         .await
         .map_err(io::Error::other)?
@@ -454,12 +476,12 @@ impl LogStore {
 
     /// Bytes of the entries after `index`, roughly.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        lock(&self.0.writer).sizes.after(index)
+        lock(&self.0.writer).sizes.bytes_after(index)
     }
 
     /// The lowest index after which the log has at most `bytes`, roughly.
-    pub(crate) fn index_keeping(&self, bytes: u64) -> u64 {
-        lock(&self.0.writer).sizes.keeping(bytes)
+    pub(crate) fn purge_index_for_size(&self, bytes: u64) -> u64 {
+        lock(&self.0.writer).sizes.purge_index_for_size(bytes)
     }
 
     /// Entries from `start` on and before `end` that the log has: as many as fit in `max_bytes` and lie in one place, memory or
@@ -472,12 +494,12 @@ impl LogStore {
         start: u64,
         end: u64,
         max_bytes: usize,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftEntry>> {
         loop {
             let (indexes, removals) = {
                 let writer = lock(&self.0.writer);
-                let start = start.max(writer.first);
-                let end = end.min(writer.now.indexes().end);
+                let start = start.max(writer.first_index);
+                let end = end.min(writer.summary.indexes().end);
                 if start >= end {
                     return Ok(Vec::new());
                 }
@@ -485,7 +507,10 @@ impl LogStore {
                     return Ok(entries);
                 }
                 // What the tail has may be newer than what is written.
-                let end = writer.tail.first().map_or(end, |first| end.min(first));
+                let end = writer
+                    .tail
+                    .first_index()
+                    .map_or(end, |first| end.min(first));
                 (start..end, writer.removals)
             };
             let segments = Arc::clone(&self.0.segments);
@@ -503,26 +528,32 @@ impl LogStore {
     /// # Errors
     /// When a sync has failed.
     pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
-        let wanted = {
+        let required_change = {
             let writer = lock(&self.0.writer);
-            let append = writer.pending.iter().find(|(last, _)| *last >= index);
+            let append = writer
+                .pending_appends
+                .iter()
+                .find(|(last, _)| *last >= index);
             append.map_or(0, |(_, number)| *number)
         };
-        self.0.flusher.wait(|now| now.durable >= wanted).await
+        self.0
+            .flusher
+            .wait_until(|progress| progress.durable_change >= required_change)
+            .await
     }
 
     /// How long syncs take.
     pub(crate) fn sync_times(&self) -> &SyncTimes {
-        &self.0.times
+        &self.0.sync_times
     }
 
     /// Bytes of the log's files.
-    pub(crate) fn size(&self) -> u64 {
-        self.0.segments.size()
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.0.segments.size_bytes()
     }
 
     /// How far the log is durable, and whether a sync has failed.
-    pub(crate) fn progress(&self) -> tokio::sync::watch::Receiver<Progress> {
+    pub(crate) fn progress(&self) -> tokio::sync::watch::Receiver<FlushProgress> {
         self.0.flusher.progress()
     }
 
@@ -538,27 +569,31 @@ pub(crate) struct ReadOnlyLog {
     /// Of its entries.
     indexes: std::ops::Range<u64>,
     /// Running number of its last change.
-    changes: u64,
+    last_change: u64,
 }
 
 impl ReadOnlyLog {
     /// Opens the log in `path` without changing it.
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
-        let Recovered { segments, last, .. } = recover(path)?;
+        let RecoveredLog {
+            segments,
+            last_header: last,
+            ..
+        } = recover(path)?;
         let summary = last.map(|last| last.summary()).unwrap_or_default();
         Ok(Self {
             segments,
             indexes: summary.indexes(),
-            changes: summary.number,
+            last_change: summary.change_number,
         })
     }
 
     /// All entries in order, up to the first error.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = io::Result<Entry>> + '_ {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = io::Result<RaftEntry>> + '_ {
         let mut rest = self.indexes.clone();
         let chunks = std::iter::from_fn(move || {
             let chunk =
-                (!rest.is_empty()).then(|| self.segments.read(rest.clone(), CHUNK_BYTES))?;
+                (!rest.is_empty()).then(|| self.segments.read(rest.clone(), MAX_READ_BYTES))?;
             rest.start = chunk
                 .as_ref()
                 .map_or(rest.end, |chunk| rest.start + chunk.len() as u64);

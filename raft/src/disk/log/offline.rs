@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::{ReadOnlyLog, check_not_set_back, existence, recover::recover, witness};
+use super::{ReadOnlyLog, check_not_rolled_back, existence, recover::recover, witness};
 use crate::{
-    disk::identity::Identity,
+    disk::identity::RaftIdentity,
     types::{LogId, error::OpenError},
 };
 
@@ -12,27 +12,27 @@ impl ReadOnlyLog {
     /// The entries of `identity`'s log in `path` that follow a state which has `applied` so far.
     pub(crate) fn open_after(
         path: &Path,
-        identity: &Identity,
+        identity: &RaftIdentity,
         applied: Option<LogId>,
     ) -> Result<Self, OpenError> {
-        let damaged = |why: &str| OpenError::Damaged {
+        let damaged = |reason: &str| OpenError::Damaged {
             path: path.to_owned(),
-            why: why.to_owned(),
+            why: reason.to_owned(),
         };
-        let found = path.is_dir().then(|| recover(path)).transpose()?;
-        let found = found.and_then(|it| Some((it.segments, it.last?)));
-        let Some((segments, head)) = found else {
-            return Err(existence::lost(path));
+        let recovered = path.is_dir().then(|| recover(path)).transpose()?;
+        let recovered = recovered.and_then(|log| Some((log.segments, log.last_header?)));
+        let Some((segments, head)) = recovered else {
+            return Err(existence::missing_log_error(path));
         };
         existence::require_vote(path, Some(&head))?;
         identity.check_owns(path, &head.owner)?;
         let summary = head.summary();
-        let (held, next) = (summary.indexes(), applied.map_or(0, |id| id.index + 1));
-        if held.start > next {
+        let (log_indexes, next) = (summary.indexes(), applied.map_or(0, |id| id.index + 1));
+        if log_indexes.start > next {
             return Err(damaged("the log begins after the end of the state"));
         }
         // A log that ends earlier is one whose snapshot was just installed; lost writes are the witness's to tell.
-        if let Some(applied) = applied.filter(|id| held.contains(&id.index)) {
+        if let Some(applied) = applied.filter(|id| log_indexes.contains(&id.index)) {
             let logged = segments.read(applied.index..next, 0).unwrap_or_default();
             if logged.first().is_some_and(|entry| entry.log_id != applied) {
                 return Err(damaged("the log and the state disagree"));
@@ -40,14 +40,14 @@ impl ReadOnlyLog {
         }
         Ok(Self {
             segments,
-            indexes: next..held.end.max(next),
-            changes: summary.number,
+            indexes: next..log_indexes.end.max(next),
+            last_change: summary.change_number,
         })
     }
 
     /// Refuses a log whose end is known to be missing.
     pub(crate) fn check_complete(&self) -> Result<(), OpenError> {
-        check_not_set_back(&self.segments.dir)?;
-        witness::check(&self.segments.dir, self.changes)
+        check_not_rolled_back(&self.segments.dir)?;
+        witness::check(&self.segments.dir, self.last_change)
     }
 }

@@ -6,24 +6,24 @@
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
 
-use super::record::{self, HEAD, Head, PAGE};
-use crate::{disk::keys, types::Entry};
+use super::record::{self, HEADER_BYTES, LogRecordHeader, PAGE_BYTES};
+use crate::{disk::keys, types::RaftEntry};
 
 /// Bytes read at once while searching, and at most while reading on.
-const PROBE: usize = 4 * PAGE;
-const READ_AHEAD: usize = 1 << 20;
+const PROBE_BYTES: usize = 4 * PAGE_BYTES;
+const MAX_READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// An open segment.
-pub(super) struct Reader {
+pub(super) struct SegmentReader {
     file: File,
     segment: u64,
     pub(super) end: u64,
     /// What was read last, and its offset.
     window: Vec<u8>,
-    window_at: u64,
+    window_offset: u64,
 }
 
-impl Reader {
+impl SegmentReader {
     /// Opens `segment` to be read up to byte `end`, or to the end of its file.
     pub(super) fn open(dir: &Path, segment: u64, end: u64) -> io::Result<Self> {
         let file = File::open(dir.join(keys::segment_file(segment)))?;
@@ -34,56 +34,73 @@ impl Reader {
             segment,
             end,
             window: Vec::new(),
-            window_at: 0,
+            window_offset: 0,
         })
     }
 
     /// `length` bytes from `offset` on; fewer at the end.
-    fn bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
-        let left = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let length = length.min(left);
-        let held = self.window_at..=self.window_at + self.window.len() as u64;
-        if !held.contains(&offset) || !held.contains(&(offset + length as u64)) {
-            let reads_on = held.contains(&offset.saturating_sub(PAGE as u64));
-            let ahead = if reads_on { 2 * self.window.len() } else { 0 };
-            self.window = vec![0; ahead.clamp(PROBE, READ_AHEAD).max(length).min(left)];
-            self.window_at = offset;
+    fn read_bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
+        let remaining = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let length = length.min(remaining);
+        let buffered = self.window_offset..=self.window_offset + self.window.len() as u64;
+        if !buffered.contains(&offset) || !buffered.contains(&(offset + length as u64)) {
+            let is_sequential = buffered.contains(&offset.saturating_sub(PAGE_BYTES as u64));
+            let read_ahead = if is_sequential {
+                2 * self.window.len()
+            } else {
+                0
+            };
+            self.window = vec![
+                0;
+                read_ahead
+                    .clamp(PROBE_BYTES, MAX_READ_AHEAD_BYTES)
+                    .max(length)
+                    .min(remaining)
+            ];
+            self.window_offset = offset;
             self.file.read_exact_at(&mut self.window, offset)?;
         }
-        let skip = usize::try_from(offset - self.window_at).map_err(io::Error::other)?;
+        let skip = usize::try_from(offset - self.window_offset).map_err(io::Error::other)?;
         self.window
             .get(skip..skip + length)
             .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     /// The head at `offset`, if there is a whole one.
-    pub(super) fn head(&mut self, offset: u64) -> io::Result<Option<Head>> {
+    pub(super) fn read_header(&mut self, offset: u64) -> io::Result<Option<LogRecordHeader>> {
         let segment = self.segment;
-        Ok(Head::decode_at(self.bytes(offset, HEAD)?, segment, offset))
+        Ok(LogRecordHeader::decode_at(
+            self.read_bytes(offset, HEADER_BYTES)?,
+            segment,
+            offset,
+        ))
     }
 
     /// The first whole head in `offsets`, which begin at a page.
-    pub(super) fn first_head(&mut self, offsets: Range<u64>) -> io::Result<Option<Head>> {
+    pub(super) fn find_first_header(
+        &mut self,
+        offsets: Range<u64>,
+    ) -> io::Result<Option<LogRecordHeader>> {
         offsets
-            .step_by(PAGE)
-            .find_map(|offset| self.head(offset).transpose())
+            .step_by(PAGE_BYTES)
+            .find_map(|offset| self.read_header(offset).transpose())
             .transpose()
     }
 
     /// The encoded entries behind `head`, if they are whole.
-    pub(super) fn body(&mut self, head: &Head) -> io::Result<Option<&[u8]>> {
-        let body = self.bytes(head.offset + HEAD as u64, head.length as usize)?;
-        Ok(head.covers(body).then_some(body))
+    pub(super) fn read_body(&mut self, header: &LogRecordHeader) -> io::Result<Option<&[u8]>> {
+        let body = self.read_bytes(header.offset + HEADER_BYTES as u64, header.length as usize)?;
+        Ok(header.matches_body(body).then_some(body))
     }
 
     /// Head of the record that holds entry `index`.
-    fn find(&mut self, index: u64) -> io::Result<Option<Head>> {
+    fn find_record(&mut self, index: u64) -> io::Result<Option<LogRecordHeader>> {
         let (mut low, mut high) = (0, self.end);
         while low < high {
-            let middle = low.midpoint(high) / PAGE as u64 * PAGE as u64;
-            match self.first_head(middle..high)? {
-                Some(head) if head.next <= index => low = head.end(),
-                Some(head) if head.first <= index => return Ok(Some(head)),
+            let middle = low.midpoint(high) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+            match self.find_first_header(middle..high)? {
+                Some(header) if header.next <= index => low = header.end_offset(),
+                Some(header) if header.first <= index => return Ok(Some(header)),
                 Some(_) | None => high = middle,
             }
         }
@@ -94,38 +111,38 @@ impl Reader {
     ///
     /// # Errors
     /// `InvalidData` when one of them is missing or damaged.
-    pub(super) fn entries(
+    pub(super) fn read_entries(
         &mut self,
         indexes: Range<u64>,
         max_bytes: usize,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftEntry>> {
         let segment = self.segment;
         let damaged = |index: u64| {
             let file = keys::segment_file(segment);
-            let why = format!(
+            let reason = format!(
                 "log entry {index} in {file} is missing or damaged. {}",
-                crate::types::error::REJOIN
+                crate::types::error::REJOIN_ADVICE
             );
-            io::Error::new(io::ErrorKind::InvalidData, why)
+            io::Error::new(io::ErrorKind::InvalidData, reason)
         };
         let (mut entries, mut bytes, mut next) = (Vec::new(), 0, indexes.start);
-        let mut found = self.find(next)?;
+        let mut next_header = self.find_record(next)?;
         loop {
-            let head = found.ok_or_else(|| damaged(next))?;
-            let body = self.body(&head)?.ok_or_else(|| damaged(next))?;
-            let held = (head.first..head.next).zip(record::split(body));
-            for (_, encoded) in held.filter(|(index, _)| indexes.contains(index)) {
+            let header = next_header.ok_or_else(|| damaged(next))?;
+            let body = self.read_body(&header)?.ok_or_else(|| damaged(next))?;
+            let record_entries = (header.first..header.next).zip(record::split_entries(body));
+            for (_, encoded) in record_entries.filter(|(index, _)| indexes.contains(index)) {
                 bytes += encoded.len();
                 if bytes > max_bytes && !entries.is_empty() {
                     return Ok(entries);
                 }
-                entries.push(record::entry(next, encoded).ok_or_else(|| damaged(next))?);
+                entries.push(record::decode_entry(next, encoded).ok_or_else(|| damaged(next))?);
                 next += 1;
             }
             if next >= indexes.end {
                 return Ok(entries);
             }
-            found = self.head(head.end())?;
+            next_header = self.read_header(header.end_offset())?;
         }
     }
 }

@@ -8,28 +8,30 @@
 //! Invariants
 //! - A record begins at a page and has its pages to itself: no write touches a page that was synced.
 //! - A head names its own segment and offset, so what a recycled file held before is no record.
-//! - A head holds the whole [`Summary`]: votes, truncations and purges need no replay.
+//! - A head holds the whole [`LogSummary`]: votes, truncations and purges need no replay.
 
 use std::io;
 
 use prost::Message;
 
 use crate::types::{
-    Entry, LogId, Vote,
-    proto::{EntryProto, LogIdProto, VoteProto, entry_of, log_id_of, log_id_proto},
+    LogId, RaftEntry, Vote,
+    proto::{
+        EntryProto, LogIdProto, VoteProto, entry_from_proto, log_id_from_proto, log_id_to_proto,
+    },
 };
 
 /// Unit of writing, bytes; also the alignment that direct I/O asks for.
-pub(super) const PAGE: usize = 4096;
+pub(super) const PAGE_BYTES: usize = 4096;
 /// Bytes of a record before its entries.
-pub(super) const HEAD: usize = 320;
+pub(super) const HEADER_BYTES: usize = 320;
 pub(super) const MAGIC: &[u8; 4] = b"SRLG";
 
 /// Everything about the log but its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Summary {
+pub(super) struct LogSummary {
     /// Running number of the last change.
-    pub(super) number: u64,
+    pub(super) change_number: u64,
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
     /// May lag.
@@ -38,17 +40,17 @@ pub(super) struct Summary {
     pub(super) last: Option<LogId>,
 }
 
-impl Summary {
+impl LogSummary {
     /// Indexes of the entries that the log has.
     pub(super) fn indexes(&self) -> std::ops::Range<u64> {
-        let after = |id: Option<LogId>| id.map_or(0, |id| id.index.saturating_add(1));
-        after(self.purged)..after(self.last)
+        let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index.saturating_add(1));
+        next_index(self.purged)..next_index(self.last)
     }
 }
 
 /// What a record says of itself and of the log.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Head {
+pub(super) struct LogRecordHeader {
     /// Layout version, cluster and node.
     #[prost(bytes = "vec", tag = "1")]
     pub(super) owner: Vec<u8>,
@@ -78,7 +80,7 @@ pub(super) struct Head {
     last: Option<LogIdProto>,
 }
 
-impl Head {
+impl LogRecordHeader {
     /// What comes before the first record of `owner`'s log.
     pub(super) fn origin(owner: Vec<u8>) -> Self {
         Self {
@@ -90,100 +92,104 @@ impl Head {
     /// The head that `bytes` begin with, if it is whole and was written to this place.
     pub(super) fn decode_at(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
         let (checksum, rest) = bytes
-            .get(..HEAD)?
+            .get(..HEADER_BYTES)?
             .strip_prefix(MAGIC)?
             .split_first_chunk()?;
         if u32::from_be_bytes(*checksum) != crc32c::crc32c(rest) {
             return None;
         }
-        let head = Self::decode_length_delimited(rest).ok()?;
-        ((head.segment, head.offset) == (segment, offset)).then_some(head)
+        let header = Self::decode_length_delimited(rest).ok()?;
+        ((header.segment, header.offset) == (segment, offset)).then_some(header)
     }
 
     /// The log after this record.
-    pub(super) fn summary(&self) -> Summary {
-        Summary {
-            number: self.number,
+    pub(super) fn summary(&self) -> LogSummary {
+        LogSummary {
+            change_number: self.number,
             vote: self.vote.map(Vote::from),
-            purged: log_id_of(self.purged),
-            committed: log_id_of(self.committed),
-            last: log_id_of(self.last),
+            purged: log_id_from_proto(self.purged),
+            committed: log_id_from_proto(self.committed),
+            last: log_id_from_proto(self.last),
         }
     }
 
     /// Bytes of the whole record.
     pub(super) fn size(&self) -> usize {
-        (HEAD + self.length as usize).next_multiple_of(PAGE)
+        (HEADER_BYTES + self.length as usize).next_multiple_of(PAGE_BYTES)
     }
 
     /// Offset of the record after this one.
-    pub(super) fn end(&self) -> u64 {
+    pub(super) fn end_offset(&self) -> u64 {
         self.offset + self.size() as u64
     }
 
     /// Whether `body` is what was written behind this head.
-    pub(super) fn covers(&self, body: &[u8]) -> bool {
+    pub(super) fn matches_body(&self, body: &[u8]) -> bool {
         body.len() == self.length as usize && crc32c::crc32c(body) == self.checksum
     }
 }
 
 /// A record that is about to be written.
-pub(super) struct Record {
-    pub(super) head: Head,
+pub(super) struct LogRecord {
+    pub(super) header: LogRecordHeader,
     entries: Vec<EntryProto>,
 }
 
-impl Record {
+impl LogRecord {
     /// A record of contiguous `entries`, placed directly behind `before`.
-    pub(super) fn new(before: &Head, entries: &[Entry], after: &Summary) -> io::Result<Self> {
+    pub(super) fn new(
+        previous: &LogRecordHeader,
+        entries: &[RaftEntry],
+        summary: &LogSummary,
+    ) -> io::Result<Self> {
         let first = entries
             .first()
-            .map_or(before.next, |entry| entry.log_id.index);
+            .map_or(previous.next, |entry| entry.log_id.index);
         let entries: Vec<_> = entries.iter().map(EntryProto::from).collect();
         let lengths = entries.iter().map(Message::encoded_len);
         let length: usize = lengths
             .map(|length| prost::length_delimiter_len(length) + length)
             .sum();
-        let head = Head {
-            owner: before.owner.clone(),
-            segment: before.segment,
-            offset: before.end(),
+        let header = LogRecordHeader {
+            owner: previous.owner.clone(),
+            segment: previous.segment,
+            offset: previous.end_offset(),
             first,
             next: first + entries.len() as u64,
             length: length.try_into().map_err(io::Error::other)?,
             checksum: 0,
-            number: after.number,
-            vote: after.vote.as_ref().map(VoteProto::from),
-            purged: log_id_proto(after.purged.as_ref()),
-            committed: log_id_proto(after.committed.as_ref()),
-            last: log_id_proto(after.last.as_ref()),
+            number: summary.change_number,
+            vote: summary.vote.as_ref().map(VoteProto::from),
+            purged: log_id_to_proto(summary.purged.as_ref()),
+            committed: log_id_to_proto(summary.committed.as_ref()),
+            last: log_id_to_proto(summary.last.as_ref()),
         };
-        Ok(Self { head, entries })
+        Ok(Self { header, entries })
     }
 
-    /// Encodes it somewhere in `buffer`, at an address that is a multiple of [`PAGE`].
+    /// Encodes it somewhere in `buffer`, at an address that is a multiple of [`PAGE_BYTES`].
     pub(super) fn encode<'a>(&mut self, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-        let size = self.head.size();
-        if buffer.len() < size + PAGE {
-            *buffer = vec![0; size + PAGE];
+        let size = self.header.size();
+        if buffer.len() < size + PAGE_BYTES {
+            *buffer = vec![0; size + PAGE_BYTES];
         }
-        let skip = buffer.as_ptr().addr().wrapping_neg() % PAGE;
+        let skip = buffer.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
         let record = buffer.split_at_mut(skip).1.split_at_mut(size).0;
-        let (head, rest) = record.split_at_mut(HEAD);
-        let (body, padding) = rest.split_at_mut(self.head.length as usize);
+        let (header, rest) = record.split_at_mut(HEADER_BYTES);
+        let (body, padding) = rest.split_at_mut(self.header.length as usize);
         padding.fill(0);
-        let mut free = &mut *body;
+        let mut unwritten = &mut *body;
         for entry in &self.entries {
             entry
-                .encode_length_delimited(&mut free)
+                .encode_length_delimited(&mut unwritten)
                 .map_err(io::Error::other)?;
         }
-        self.head.checksum = crc32c::crc32c(body);
-        let (magic, rest) = head.split_at_mut(MAGIC.len());
+        self.header.checksum = crc32c::crc32c(body);
+        let (magic, rest) = header.split_at_mut(MAGIC.len());
         let (checksum, rest) = rest.split_at_mut(size_of::<u32>());
         magic.copy_from_slice(MAGIC);
         rest.fill(0);
-        self.head
+        self.header
             .encode_length_delimited(&mut &mut *rest)
             .map_err(io::Error::other)?;
         checksum.copy_from_slice(&crc32c::crc32c(rest).to_be_bytes());
@@ -192,7 +198,7 @@ impl Record {
 }
 
 /// The encoded entries in a record's body.
-pub(super) fn split(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn split_entries(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let length = prost::decode_length_delimiter(&mut body).ok()?;
         body.split_off(..length)
@@ -200,8 +206,8 @@ pub(super) fn split(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Decodes what must be entry `index`.
-pub(super) fn entry(index: u64, encoded: &[u8]) -> Option<Entry> {
-    let entry = entry_of(EntryProto::decode(encoded).ok()?).ok()?;
+pub(super) fn decode_entry(index: u64, encoded: &[u8]) -> Option<RaftEntry> {
+    let entry = entry_from_proto(EntryProto::decode(encoded).ok()?).ok()?;
     (entry.log_id.index == index).then_some(entry)
 }
 
@@ -212,12 +218,15 @@ mod tests {
     use super::*;
     use crate::types::{log_id, proto::tests::any_entry};
 
-    fn decode(bytes: &[u8]) -> Option<(Summary, Entry)> {
-        let head = Head::decode_at(bytes, u64::MAX, PAGE as u64)?;
+    fn decode(bytes: &[u8]) -> Option<(LogSummary, RaftEntry)> {
+        let header = LogRecordHeader::decode_at(bytes, u64::MAX, PAGE_BYTES as u64)?;
         let body = bytes
-            .get(HEAD..HEAD + head.length as usize)
-            .filter(|body| head.covers(body))?;
-        Some((head.summary(), entry(head.first, split(body).next()?)?))
+            .get(HEADER_BYTES..HEADER_BYTES + header.length as usize)
+            .filter(|body| header.matches_body(body))?;
+        Some((
+            header.summary(),
+            decode_entry(header.first, split_entries(body).next()?)?,
+        ))
     }
 
     proptest! {
@@ -225,14 +234,14 @@ mod tests {
         fn the_largest_head_fits_and_any_flipped_bit_is_noticed(entry in any_entry(), bit: usize) {
             let id = Some(log_id(u64::MAX, u64::MAX, u64::MAX));
             let vote = Some(Vote::new_committed(u64::MAX, u64::MAX));
-            let summary = Summary { number: u64::MAX, vote, purged: id, committed: id, last: id };
-            let before = Head { segment: u64::MAX, ..Head::origin(vec![1; 28]) };
-            let mut record = Record::new(&before, std::slice::from_ref(&entry), &summary).unwrap();
+            let summary = LogSummary { change_number: u64::MAX, vote, purged: id, committed: id, last: id };
+            let before = LogRecordHeader { segment: u64::MAX, ..LogRecordHeader::origin(vec![1; 28]) };
+            let mut record = LogRecord::new(&before, std::slice::from_ref(&entry), &summary).unwrap();
             let mut bytes = record.encode(&mut Vec::new()).unwrap().to_vec();
             prop_assert_eq!(decode(&bytes), Some((summary, entry)));
-            prop_assert!(Head::decode_at(&bytes, 1, PAGE as u64).is_none());
-            prop_assert!(Head::decode_at(&bytes, u64::MAX, 0).is_none());
-            let bit = bit % ((HEAD + record.head.length as usize) * 8);
+            prop_assert!(LogRecordHeader::decode_at(&bytes, 1, PAGE_BYTES as u64).is_none());
+            prop_assert!(LogRecordHeader::decode_at(&bytes, u64::MAX, 0).is_none());
+            let bit = bit % ((HEADER_BYTES + record.header.length as usize) * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(decode(&bytes).is_none());
         }
@@ -240,7 +249,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..500)) {
             prop_assert!(decode(&bytes).is_none());
-            prop_assert!(split(&bytes).all(|encoded| entry(u64::MAX, encoded).is_none()));
+            prop_assert!(split_entries(&bytes).all(|encoded| decode_entry(u64::MAX, encoded).is_none()));
         }
     }
 }

@@ -11,23 +11,23 @@
 use std::{fs, io, path::Path, sync::Mutex};
 
 use super::{
-    reader::Reader,
-    record::{Head, PAGE},
-    segments::{Files, Segment, Segments},
+    reader::SegmentReader,
+    record::{LogRecordHeader, PAGE_BYTES},
+    segments::{Segment, SegmentFiles, Segments},
 };
 use crate::{disk::keys, process::runtime::Instant, types::error::OpenError};
 
 /// What a log's directory holds.
-pub(super) struct Recovered {
+pub(super) struct RecoveredLog {
     pub(super) segments: Segments,
     /// `None`: a new log.
-    pub(super) last: Option<Head>,
+    pub(super) last_header: Option<LogRecordHeader>,
     /// A segment behind `last` that was made and got no whole record.
-    pub(super) unused: Option<u64>,
+    pub(super) unused_segment: Option<u64>,
 }
 
 /// Reads and checks the log in `dir`.
-pub(super) fn recover(dir: &Path) -> Result<Recovered, OpenError> {
+pub(super) fn recover(dir: &Path) -> Result<RecoveredLog, OpenError> {
     scan(dir).map_err(|source| {
         let path = dir.to_owned();
         if source.kind() == io::ErrorKind::InvalidData {
@@ -41,21 +41,21 @@ pub(super) fn recover(dir: &Path) -> Result<Recovered, OpenError> {
     })
 }
 
-fn damaged(segment: u64, what: &str) -> io::Error {
+fn damaged_error(segment: u64, problem: &str) -> io::Error {
     let file = keys::segment_file(segment);
-    io::Error::new(io::ErrorKind::InvalidData, format!("{file}: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("{file}: {problem}"))
 }
 
-fn scan(dir: &Path) -> io::Result<Recovered> {
+fn scan(dir: &Path) -> io::Result<RecoveredLog> {
     let mut numbers = Vec::new();
     for file in fs::read_dir(dir)? {
         numbers.extend(file?.file_name().to_str().and_then(keys::segment_number));
     }
     let open = |number| {
         if !numbers.contains(&number) {
-            return Err(damaged(number, "the file is missing"));
+            return Err(damaged_error(number, "the file is missing"));
         }
-        Reader::open(dir, number, u64::MAX)
+        SegmentReader::open(dir, number, u64::MAX)
     };
     let (mut last, mut unused) = (None, None);
     if let Some(&newest) = numbers.iter().max() {
@@ -63,24 +63,31 @@ fn scan(dir: &Path) -> io::Result<Recovered> {
         unused = last.is_none().then_some(newest);
     }
     if let Some(unused @ 2..) = unused {
-        let before = last_record(open(unused - 1)?)?;
-        last = Some(before.ok_or_else(|| damaged(unused - 1, "the file contains no record"))?);
+        let previous = last_record(open(unused - 1)?)?;
+        last =
+            Some(previous.ok_or_else(|| damaged_error(unused - 1, "the file contains no record"))?);
     }
-    let mut files = Files::default();
+    let mut files = SegmentFiles::default();
     if let Some(last) = &last {
         let indexes = last.summary().indexes();
         for number in (0..=last.segment).rev() {
             let mut reader = open(number)?;
-            let head = reader.head(0)?.filter(|head| head.owner == last.owner);
-            let first = head
-                .ok_or_else(|| damaged(number, "its first record is damaged"))?
+            let header = reader
+                .read_header(0)?
+                .filter(|header| header.owner == last.owner);
+            let first = header
+                .ok_or_else(|| damaged_error(number, "its first record is damaged"))?
                 .first;
             let end = if number == last.segment {
-                last.end()
+                last.end_offset()
             } else {
                 reader.end
             };
-            files.live.push(Segment { number, first, end });
+            files.live.push(Segment {
+                number,
+                first_index: first,
+                end_offset: end,
+            });
             if first <= indexes.start || indexes.is_empty() {
                 let older = numbers.iter().filter(|older| **older < number);
                 files.spare = older.map(|older| (*older, Instant::now())).collect();
@@ -93,27 +100,27 @@ fn scan(dir: &Path) -> io::Result<Recovered> {
         dir: dir.to_owned(),
         files: Mutex::new(files),
     };
-    Ok(Recovered {
+    Ok(RecoveredLog {
         segments,
-        last,
-        unused,
+        last_header: last,
+        unused_segment: unused,
     })
 }
 
 /// The last whole record of a segment.
-fn last_record(mut reader: Reader) -> io::Result<Option<Head>> {
+fn last_record(mut reader: SegmentReader) -> io::Result<Option<LogRecordHeader>> {
     let (mut last, mut offset, mut torn) = (None, 0, false);
-    while let Some(head) = reader.head(offset)? {
-        torn = reader.body(&head)?.is_none();
+    while let Some(header) = reader.read_header(offset)? {
+        torn = reader.read_body(&header)?.is_none();
         if torn {
             break;
         }
-        offset = head.end();
-        last = Some(head);
+        offset = header.end_offset();
+        last = Some(header);
     }
-    if let Some(later) = reader.first_head(offset + PAGE as u64..reader.end)? {
-        let what = format!("the record at byte {offset} is damaged, and it is not the last");
-        return Err(damaged(later.segment, &what));
+    if let Some(later) = reader.find_first_header(offset + PAGE_BYTES as u64..reader.end)? {
+        let problem = format!("the record at byte {offset} is damaged, and it is not the last");
+        return Err(damaged_error(later.segment, &problem));
     }
     if torn {
         tracing::info!(

@@ -1,22 +1,22 @@
 //! How many bytes of log lie between two entries, roughly: for deciding when to take a snapshot and how much log to keep.
 //!
-//! In: the size of every entry appended. Out: sums, exact to about [`STEP`]. What was there before this start is spread
+//! In: the size of every entry appended. Out: sums, exact to about [`MARK_INTERVAL_BYTES`]. What was there before this start is spread
 //! evenly over its entries.
 
 use std::collections::VecDeque;
 
 /// A mark is kept for every so many bytes.
-const STEP: u64 = 1 << 20;
+const MARK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// Running total of bytes, with marks to find the total at an earlier entry.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
-    total: u64,
+pub(super) struct LogSizeIndex {
+    total_bytes: u64,
     /// (index, total up to and including it), both ascending.
     marks: VecDeque<(u64, u64)>,
 }
 
-impl Sizes {
+impl LogSizeIndex {
     /// A log whose entries `first..=last` hold `bytes`.
     pub(super) fn new(first: u64, last: u64, bytes: u64) -> Self {
         let before = first.saturating_sub(1);
@@ -26,19 +26,20 @@ impl Sizes {
             VecDeque::new()
         };
         Self {
-            total: bytes,
+            total_bytes: bytes,
             marks,
         }
     }
 
     pub(super) fn append(&mut self, index: u64, bytes: u64) {
         if self.marks.is_empty() {
-            self.marks.push_back((index.saturating_sub(1), self.total));
+            self.marks
+                .push_back((index.saturating_sub(1), self.total_bytes));
         }
-        self.total += bytes;
+        self.total_bytes += bytes;
         let marked = self.marks.back().map_or(0, |(_, total)| *total);
-        if self.total - marked >= STEP {
-            self.marks.push_back((index, self.total));
+        if self.total_bytes - marked >= MARK_INTERVAL_BYTES {
+            self.marks.push_back((index, self.total_bytes));
         }
     }
 
@@ -47,7 +48,7 @@ impl Sizes {
         while self.marks.back().is_some_and(|(index, _)| *index > last) {
             self.marks.pop_back();
         }
-        self.total = total;
+        self.total_bytes = total;
         if self.marks.back().is_some_and(|(_, marked)| *marked < total) {
             self.marks.push_back((last, total));
         }
@@ -64,38 +65,57 @@ impl Sizes {
     /// Total up to and including entry `index`.
     fn total_at(&self, index: u64) -> u64 {
         let after = self.marks.partition_point(|(marked, _)| *marked <= index);
-        let before = after.checked_sub(1).and_then(|at| self.marks.get(at));
+        let before = after
+            .checked_sub(1)
+            .and_then(|position| self.marks.get(position));
         match (before, self.marks.get(after)) {
-            (None, first) => first.map_or(self.total, |(_, total)| *total),
+            (None, first) => first.map_or(self.total_bytes, |(_, total)| *total),
             // Behind the last mark there is less than a step.
             (Some((_, total)), None) => *total,
-            (Some((i, a)), Some((j, b))) => a + share(b - a, index - i, j - i),
+            (Some((low_index, low_total)), Some((high_index, high_total))) => {
+                low_total
+                    + mul_div_ceil(
+                        high_total - low_total,
+                        index - low_index,
+                        high_index - low_index,
+                    )
+            }
         }
     }
 
     /// Bytes of the entries after `index`.
-    pub(super) fn after(&self, index: u64) -> u64 {
-        self.total.saturating_sub(self.total_at(index))
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        self.total_bytes.saturating_sub(self.total_at(index))
     }
 
     /// The lowest index after which there are at most `bytes`, rounded up to a mark.
-    pub(super) fn keeping(&self, bytes: u64) -> u64 {
-        let from = self.total.saturating_sub(bytes);
-        let at = self.marks.partition_point(|(_, total)| *total < from);
+    pub(super) fn purge_index_for_size(&self, bytes: u64) -> u64 {
+        let from = self.total_bytes.saturating_sub(bytes);
+        let position = self.marks.partition_point(|(_, total)| *total < from);
         match (
-            at.checked_sub(1).and_then(|at| self.marks.get(at)),
-            self.marks.get(at),
+            position
+                .checked_sub(1)
+                .and_then(|position| self.marks.get(position)),
+            self.marks.get(position),
         ) {
             (_, None) => self.marks.back().map_or(0, |(index, _)| *index),
             (None, Some(_)) => 0,
-            (Some((i, a)), Some((j, b))) => i + share(j - i, from - a, b - a),
+            (Some((low_index, low_total)), Some((high_index, high_total))) => {
+                low_index
+                    + mul_div_ceil(
+                        high_index - low_index,
+                        from - low_total,
+                        high_total - low_total,
+                    )
+            }
         }
     }
 }
 
 /// `whole × part / of`, rounded up.
-fn share(whole: u64, part: u64, of: u64) -> u64 {
-    let exact = (u128::from(whole) * u128::from(part)).div_ceil(u128::from(of.max(1)));
+fn mul_div_ceil(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let exact =
+        (u128::from(value) * u128::from(numerator)).div_ceil(u128::from(denominator.max(1)));
     u64::try_from(exact).unwrap_or(u64::MAX)
 }
 
@@ -107,14 +127,14 @@ mod tests {
 
     #[test]
     fn what_was_there_is_spread_evenly() {
-        let sizes = Sizes::new(101, 200, 1000);
-        assert_eq!(sizes.after(100), 1000);
-        assert_eq!(sizes.after(150), 500);
-        assert_eq!(sizes.after(200), 0);
-        assert_eq!(sizes.keeping(250), 175);
-        assert_eq!(sizes.keeping(5000), 0);
-        assert_eq!(Sizes::default().after(7), 0);
-        assert_eq!(Sizes::default().keeping(7), 0);
+        let sizes = LogSizeIndex::new(101, 200, 1000);
+        assert_eq!(sizes.bytes_after(100), 1000);
+        assert_eq!(sizes.bytes_after(150), 500);
+        assert_eq!(sizes.bytes_after(200), 0);
+        assert_eq!(sizes.purge_index_for_size(250), 175);
+        assert_eq!(sizes.purge_index_for_size(5000), 0);
+        assert_eq!(LogSizeIndex::default().bytes_after(7), 0);
+        assert_eq!(LogSizeIndex::default().purge_index_for_size(7), 0);
     }
 
     proptest! {
@@ -124,10 +144,10 @@ mod tests {
             entries in proptest::collection::vec(0u64..3 << 20, 1..60),
             purged in 0u64..20,
             cut in 0u64..20,
-            at in 0u64..80,
+            position in 0u64..80,
             keep in 0u64..40 << 20,
         ) {
-            let mut sizes = Sizes::default();
+            let mut sizes = LogSizeIndex::default();
             let mut all: Vec<(u64, u64)> = (1..).zip(entries.iter().copied()).collect();
             for (index, bytes) in &all {
                 sizes.append(*index, *bytes);
@@ -144,11 +164,11 @@ mod tests {
                 return Ok(());
             }
             let after = |index: u64| -> u64 {
-                all.iter().filter(|(i, _)| *i > index).map(|(_, bytes)| bytes).sum()
+                all.iter().filter(|(low_index, _)| *low_index > index).map(|(_, bytes)| bytes).sum()
             };
             let slack = 4 << 20;
-            prop_assert!(sizes.after(at.max(purged)).abs_diff(after(at.max(purged))) <= slack);
-            let index = sizes.keeping(keep);
+            prop_assert!(sizes.bytes_after(position.max(purged)).abs_diff(after(position.max(purged))) <= slack);
+            let index = sizes.purge_index_for_size(keep);
             prop_assert!(after(index.max(purged)) <= keep + slack);
         }
     }

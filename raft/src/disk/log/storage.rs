@@ -14,12 +14,12 @@ use openraft::{
 use tokio::sync::oneshot;
 
 use super::{
-    CHUNK_BYTES, LogStore,
-    flusher::{Waiter, closed},
+    LogStore, MAX_READ_BYTES,
+    flusher::{FlushWaiter, closed_error},
 };
 use crate::{
     process::{lock, runtime::spawn_blocking},
-    types::{Entry, LogId, TypeConfig, Vote},
+    types::{LogId, RaftEntry, TypeConfig, Vote},
 };
 
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
@@ -37,7 +37,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -47,11 +47,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         while let Some(next) = entries.last().map(|last| last.log_id.index + 1)
             && next < end
         {
-            let more = self.read(next, end, usize::MAX).await?;
-            if more.is_empty() {
+            let next_entries = self.read(next, end, usize::MAX).await?;
+            if next_entries.is_empty() {
                 break;
             }
-            entries.extend(more);
+            entries.extend(next_entries);
         }
         Ok(entries)
     }
@@ -62,9 +62,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     /// For replication. An error would stop the node; without entries openraft sends a heartbeat and asks again, until the damaged
     /// segment is purged or another node leads.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        match self.read(start, end, CHUNK_BYTES).await {
-            Err(error) if self.observe_at(start, &error) => Ok(Vec::new()),
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<RaftEntry>> {
+        match self.read(start, end, MAX_READ_BYTES).await {
+            Err(error) if self.record_damage_at(start, &error) => Ok(Vec::new()),
             read => read,
         }
     }
@@ -72,21 +76,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// At a start. openraft's own search would hand each of a hundred reads to another thread, and wait for its turn each time.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let (log, (first, last)) = (self.clone(), range.into_inner());
-        let found = spawn_blocking(move || log.last_of_each_leader(first, last));
-        found.await.map_err(io::Error::other)?
+        let search = spawn_blocking(move || log.last_of_each_leader(first, last));
+        search.await.map_err(io::Error::other)?
     }
 
     /// In chunks, so that applying a long range does not hold all of it in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    ) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
         let chunks = stream::try_unfold((self.clone(), start), move |(log, next)| async move {
-            let entries = log.read(next, end, CHUNK_BYTES).await?;
+            let entries = log.read(next, end, MAX_READ_BYTES).await?;
             let rest = entries.last().map(|last| (log, last.log_id.index + 1));
             io::Result::Ok(rest.map(|rest| (stream::iter(entries.into_iter().map(Ok)), rest)))
         });
@@ -98,10 +102,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let now = lock(&self.0.writer).now;
+        let summary = lock(&self.0.writer).summary;
         Ok(LogState {
-            last_purged_log_id: now.purged,
-            last_log_id: now.last,
+            last_purged_log_id: summary.purged,
+            last_log_id: summary.last,
         })
     }
 
@@ -111,24 +115,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (tx, synced) = oneshot::channel();
-        self.update(Some(Waiter::Sync(tx)), |then| then.vote = Some(*vote))?;
-        synced.await.map_err(|_| closed())?
+        self.update_summary(Some(FlushWaiter::Sync(tx)), |summary| {
+            summary.vote = Some(*vote)
+        })?;
+        synced.await.map_err(|_| closed_error())?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.update(None, |then| then.committed = committed)
+        self.update_summary(None, |summary| summary.committed = committed)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(lock(&self.0.writer).now.committed)
+        Ok(lock(&self.0.writer).summary.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.room().await?;
+        self.wait_for_queue_space().await?;
         Self::append(self, entries.into_iter().collect(), callback)
     }
 

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use openraft::EntryPayload;
 
-use crate::types::Entry;
+use crate::types::RaftEntry;
 
 /// Bytes of recent entries kept in memory: replication and apply normally never touch the disk.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
@@ -13,18 +13,21 @@ pub(super) const QUIET_TAIL_BYTES: usize = 256 << 10;
 
 /// The newest entries, contiguous up to the last.
 #[derive(Default)]
-pub(super) struct Tail {
-    entries: VecDeque<Entry>,
+pub(super) struct LogTail {
+    entries: VecDeque<RaftEntry>,
     bytes: usize,
 }
 
-impl Tail {
+impl LogTail {
     /// Appends `entries`, and drops those that are not among `indexes`.
-    pub(super) fn update(&mut self, entries: &[Entry], indexes: Range<u64>) {
-        self.bytes += entries.iter().map(cost).sum::<usize>();
+    pub(super) fn update(&mut self, entries: &[RaftEntry], indexes: Range<u64>) {
+        self.bytes += entries.iter().map(approximate_size).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
-        self.truncate_after(indexes.end);
-        while self.first().is_some_and(|first| first < indexes.start) {
+        self.truncate_from(indexes.end);
+        while self
+            .first_index()
+            .is_some_and(|first| first < indexes.start)
+        {
             self.pop_front();
         }
     }
@@ -34,7 +37,7 @@ impl Tail {
         self.bytes
     }
 
-    pub(super) fn as_slice(&mut self) -> &[Entry] {
+    pub(super) fn as_slice(&mut self) -> &[RaftEntry] {
         self.entries.make_contiguous()
     }
 
@@ -42,49 +45,51 @@ impl Tail {
     pub(super) fn shrink(&mut self, bytes: usize, durable: Option<u64>) {
         while self.bytes > bytes
             && self.entries.len() > 1
-            && self.first().is_some_and(|first| Some(first) <= durable)
+            && self
+                .first_index()
+                .is_some_and(|first| Some(first) <= durable)
         {
             self.pop_front();
         }
     }
 
     /// Index of the first entry.
-    pub(super) fn first(&self) -> Option<u64> {
+    pub(super) fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.log_id.index)
     }
 
     fn pop_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
-            self.bytes = self.bytes.saturating_sub(cost(&entry));
+            self.bytes = self.bytes.saturating_sub(approximate_size(&entry));
         }
     }
 
-    fn truncate_after(&mut self, next: u64) {
+    fn truncate_from(&mut self, next: u64) {
         while self
             .entries
             .back()
             .is_some_and(|entry| entry.log_id.index >= next)
         {
             if let Some(entry) = self.entries.pop_back() {
-                self.bytes = self.bytes.saturating_sub(cost(&entry));
+                self.bytes = self.bytes.saturating_sub(approximate_size(&entry));
             }
         }
     }
 
     /// Entries `start..end`, as many as fit in `max_bytes`; `None` if the tail does not reach back to `start`.
-    pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<Entry>> {
-        let first = self.first()?;
+    pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<RaftEntry>> {
+        let first = self.first_index()?;
         let skip = usize::try_from(start.checked_sub(first)?).ok()?;
-        let wanted = usize::try_from(end.saturating_sub(start)).ok()?;
+        let count = usize::try_from(end.saturating_sub(start)).ok()?;
         let mut bytes = 0;
         let entries = self
             .entries
             .iter()
             .skip(skip)
-            .take(wanted)
+            .take(count)
             .take_while(|entry| {
-                let fits = bytes == 0 || bytes + cost(entry) <= max_bytes;
-                bytes += cost(entry);
+                let fits = bytes == 0 || bytes + approximate_size(entry) <= max_bytes;
+                bytes += approximate_size(entry);
                 fits
             });
         Some(entries.cloned().collect())
@@ -92,11 +97,11 @@ impl Tail {
 }
 
 /// Approximate memory of an entry.
-pub(super) fn cost(entry: &Entry) -> usize {
+pub(super) fn approximate_size(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Blank => 0,
         EntryPayload::Normal(command) => command.0.len(),
         EntryPayload::Membership(membership) => 256 * membership.nodes().count(),
     };
-    payload + size_of::<Entry>()
+    payload + size_of::<RaftEntry>()
 }

@@ -11,16 +11,16 @@ use openraft::EntryPayload;
 use proptest::prelude::*;
 
 use super::{
-    record::{HEAD, PAGE},
-    segments::SEGMENT,
+    record::{HEADER_BYTES, PAGE_BYTES},
+    segments::SEGMENT_BYTES,
     *,
 };
-use crate::types::{LeaderId, command::Encoded, log_id};
+use crate::types::{LeaderId, command::EncodedCommand, log_id};
 
 const TERM: u64 = 3;
 
-fn identity() -> Identity {
-    Identity {
+fn identity() -> RaftIdentity {
+    RaftIdentity {
         cluster_id: [9; 16],
         raft_id: 4,
         name: "n".to_owned(),
@@ -31,10 +31,10 @@ fn open(dir: &Path) -> Result<LogStore, OpenError> {
     LogStore::open(dir, &identity())
 }
 
-fn entry(index: u64) -> Entry {
-    Entry {
+fn entry(index: u64) -> RaftEntry {
+    RaftEntry {
         log_id: log_id(TERM, 1, index),
-        payload: EntryPayload::Normal(Encoded(vec![index as u8; 200].into())),
+        payload: EntryPayload::Normal(EncodedCommand(vec![index as u8; 200].into())),
     }
 }
 
@@ -82,7 +82,7 @@ async fn what_was_synced_is_there_after_a_kill() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     killed(dir.path(), copy.path(), 50).await;
     let mut log = open(copy.path()).unwrap();
-    assert_eq!(log.last(), Some(log_id(TERM, 1, 49)));
+    assert_eq!(log.last_log_id(), Some(log_id(TERM, 1, 49)));
     assert_eq!(log.read_vote().await.unwrap(), Some(vote()));
     let entries = log.try_get_log_entries(0..100).await.unwrap();
     assert_eq!(entries, (0..50).map(entry).collect::<Vec<_>>());
@@ -108,7 +108,7 @@ async fn reads_are_the_same_from_memory_and_from_disk() {
         (7, 7),
     ] {
         let found = log.try_get_log_entries(start..end).await.unwrap();
-        let want: Vec<Entry> = (start..end.min(40)).map(entry).collect();
+        let want: Vec<RaftEntry> = (start..end.min(40)).map(entry).collect();
         assert_eq!(found, want, "{start}..{end}");
         let one = log.read(start, end, 1).await.unwrap();
         assert_eq!(one, want[..want.len().min(1)], "one of {start}..{end}");
@@ -124,12 +124,12 @@ async fn an_entry_is_durable_when_its_own_change_is() {
     log.wait_durable(5).await.unwrap();
     log.blocking_append([entry(0), entry(1)]).await.unwrap();
     log.wait_durable(1).await.unwrap();
-    let before = log.progress().borrow().durable;
+    let before = log.progress().borrow().durable_change;
     RaftLogStorage::append(&mut log, [entry(2)], IOFlushed::noop())
         .await
         .unwrap();
     log.wait_durable(2).await.unwrap();
-    assert!(log.progress().borrow().durable > before);
+    assert!(log.progress().borrow().durable_change > before);
     log.close();
     assert!(
         RaftLogStorage::append(&mut log, [entry(3)], IOFlushed::noop())
@@ -146,7 +146,7 @@ async fn purged(copy: &Path) {
     RaftLogStorage::save_vote(&mut log, &vote()).await.unwrap();
     log.blocking_append((0..50).map(entry)).await.unwrap();
     log.purge(log_id(TERM, 1, 19)).unwrap();
-    log.barrier().await.unwrap();
+    log.wait_all_durable().await.unwrap();
     copy_dir(dir.path(), copy);
     log.close();
 }
@@ -157,8 +157,8 @@ async fn a_purged_log_begins_behind_what_was_purged() {
     purged(copy.path()).await;
     let mut log = open(copy.path()).unwrap();
     for _ in 0..2 {
-        assert_eq!(log.purged(), Some(log_id(TERM, 1, 19)));
-        assert_eq!(log.last(), Some(log_id(TERM, 1, 49)));
+        assert_eq!(log.last_purged(), Some(log_id(TERM, 1, 19)));
+        assert_eq!(log.last_log_id(), Some(log_id(TERM, 1, 49)));
         let entries = log.try_get_log_entries(0..100).await.unwrap();
         assert_eq!(entries, (20..50).map(entry).collect::<Vec<_>>());
         assert_eq!(log.try_get_log_entries(3..20).await.unwrap(), []);
@@ -170,13 +170,13 @@ async fn a_purged_log_begins_behind_what_was_purged() {
     log.purge(log_id(TERM, 1, 49)).unwrap();
     log.close();
     let mut log = open(copy.path()).unwrap();
-    assert_eq!(log.last(), Some(log_id(TERM, 1, 49)));
+    assert_eq!(log.last_log_id(), Some(log_id(TERM, 1, 49)));
     assert_eq!(log.bytes_after(49), 0);
     log.blocking_append([entry(50)]).await.unwrap();
     log.close();
     let log = open(copy.path()).unwrap();
-    assert_eq!(log.last(), Some(log_id(TERM, 1, 50)));
-    assert_eq!(log.id_at(50).unwrap(), log.last());
+    assert_eq!(log.last_log_id(), Some(log_id(TERM, 1, 50)));
+    assert_eq!(log.log_id_at(50).unwrap(), log.last_log_id());
     log.close();
 }
 
@@ -191,8 +191,8 @@ fn stuck(dir: &Path) -> (LogStore, std::sync::mpsc::Sender<()>) {
     (log.unwrap(), permit)
 }
 
-fn entry_of(term: u64, index: u64) -> Entry {
-    Entry {
+fn entry_of(term: u64, index: u64) -> RaftEntry {
+    RaftEntry {
         log_id: log_id(term, 1, index),
         ..entry(index)
     }
@@ -218,7 +218,7 @@ async fn what_is_not_written_yet_is_read_as_if_it_were() {
             .await
             .unwrap();
         append(log.clone(), term, kept + 1..kept + 4).await.unwrap();
-        let want: Vec<Entry> = (0..=kept)
+        let want: Vec<RaftEntry> = (0..=kept)
             .map(entry)
             .chain((kept + 1..kept + 4).map(|index| entry_of(term, index)))
             .collect();
@@ -229,9 +229,9 @@ async fn what_is_not_written_yet_is_read_as_if_it_were() {
             assert!(!found.is_empty() && all.starts_with(&found), "{start}");
         }
         for (index, entry) in (0..).zip(&want) {
-            assert_eq!(log.id_at(index).unwrap(), Some(entry.log_id));
+            assert_eq!(log.log_id_at(index).unwrap(), Some(entry.log_id));
         }
-        assert_eq!(log.id_at(kept + 4).unwrap(), None);
+        assert_eq!(log.log_id_at(kept + 4).unwrap(), None);
     }
     RaftLogStorage::save_committed(&mut log, Some(log_id(TERM, 1, 3)))
         .await
@@ -266,9 +266,9 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
         let mut log = log.clone();
         async move {
             for index in 0..60 {
-                let entry = Entry {
+                let entry = RaftEntry {
                     log_id: log_id(TERM, 1, index),
-                    payload: EntryPayload::Normal(Encoded(vec![7; 1 << 20].into())),
+                    payload: EntryPayload::Normal(EncodedCommand(vec![7; 1 << 20].into())),
                 };
                 RaftLogStorage::append(&mut log, [entry], IOFlushed::noop())
                     .await
@@ -276,19 +276,22 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
             }
         }
     });
-    while log.0.flusher.queued() <= QUEUED_BYTES {
+    while log.0.flusher.queued_bytes() <= MAX_QUEUED_BYTES {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(!filling.is_finished());
-    assert!(log.room().now_or_never().is_none(), "more is taken");
-    let held = log.0.flusher.queued();
-    assert!(held < QUEUED_BYTES + (2 << 20), "{held}");
+    assert!(
+        log.wait_for_queue_space().now_or_never().is_none(),
+        "more is taken"
+    );
+    let held = log.0.flusher.queued_bytes();
+    assert!(held < MAX_QUEUED_BYTES + (2 << 20), "{held}");
     // More than the tail keeps otherwise: it is nowhere else.
     let entries = log.read(1, 20, usize::MAX).await.unwrap();
     assert_eq!(entries.len(), 19);
     drop(permit);
     filling.await.unwrap();
-    log.barrier().await.unwrap();
+    log.wait_all_durable().await.unwrap();
     let mut log = log;
     log.blocking_append([entry(60)]).await.unwrap();
     let kept = lock(&log.0.writer).tail.bytes();
@@ -310,7 +313,7 @@ async fn entries_that_have_left_memory_are_read_from_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     log.blocking_append((0..5000).map(entry)).await.unwrap();
-    log.barrier().await.unwrap();
+    log.wait_all_durable().await.unwrap();
     let kept = |log: &LogStore| lock(&log.0.writer).tail.bytes();
     assert!(kept(&log) > QUIET_TAIL_BYTES);
     log.release_memory();
@@ -334,15 +337,15 @@ async fn a_start_finds_the_last_entry_of_each_leader() {
         let mut log = open(dir.path()).unwrap();
         let (mut next, mut want) = (0, Vec::new());
         for (term, length) in (1..).zip(lengths) {
-            let entries = (next..next + length).map(|index| Entry {
+            let entries = (next..next + length).map(|index| RaftEntry {
                 log_id: log_id(term, 1, index),
                 ..entry(index)
             });
             log.blocking_append(entries).await.unwrap();
             next += length;
-            want.extend(log.last());
+            want.extend(log.last_log_id());
         }
-        let all = log_id(1, 1, 0)..=log.last().unwrap();
+        let all = log_id(1, 1, 0)..=log.last_log_id().unwrap();
         log.close();
         let mut log = open(dir.path()).unwrap();
         assert_eq!(log.get_key_log_ids(all).await.unwrap(), want, "{lengths:?}");
@@ -378,7 +381,7 @@ async fn is_noticed(dir: &Path, count: u64, what: &str) -> bool {
         opened => opened.unwrap(),
     };
     assert_eq!(
-        (log.last(), log.vote()),
+        (log.last_log_id(), log.vote()),
         (Some(log_id(TERM, 1, count - 1)), Some(vote())),
         "{what}"
     );
@@ -399,8 +402,8 @@ async fn a_damaged_log_is_refused_and_never_shortened_silently() {
     for file in &files {
         assert!(is_noticed(changed(dir.path(), file, None).path(), COUNT, "gone").await);
         let good = fs::read(file).unwrap();
-        for page in (0..good.len()).step_by(PAGE) {
-            let has_entry = good[page + HEAD] != 0;
+        for page in (0..good.len()).step_by(PAGE_BYTES) {
+            let has_entry = good[page + HEADER_BYTES] != 0;
             let mut cases = [
                 good.clone(),
                 good.clone(),
@@ -408,7 +411,7 @@ async fn a_damaged_log_is_refused_and_never_shortened_silently() {
                 good[..page + 9].to_vec(),
             ];
             cases[0][page + 20] ^= 1;
-            cases[1][page + HEAD + 20] ^= 1;
+            cases[1][page + HEADER_BYTES + 20] ^= 1;
             cases[2][page..].fill(0);
             for (case, bytes) in cases.iter().enumerate() {
                 let what = format!("{file:?}, page at {page}, case {case}");
@@ -430,7 +433,7 @@ async fn a_damaged_write_with_others_behind_it_is_refused() {
     // The first record, the vote, and all entries but the last.
     for page in 0..11 {
         let mut bytes = fs::read(file).unwrap();
-        bytes[page * PAGE..][..PAGE].fill(0);
+        bytes[page * PAGE_BYTES..][..PAGE_BYTES].fill(0);
         let why = open(changed(dir.path(), file, Some(&bytes)).path())
             .map(drop)
             .unwrap_err()
@@ -454,12 +457,12 @@ async fn a_power_failure_may_tear_the_last_write_anywhere() {
             .await
             .unwrap();
         fs::write(witness, synced).unwrap();
-        let last = recover(dir.path()).unwrap().last.unwrap();
+        let last = recover(dir.path()).unwrap().last_header.unwrap();
         assert_eq!(last.offset == 0, begins_segment);
         let file = segment_files(dir.path()).pop().unwrap();
-        for page in (last.offset..last.end()).step_by(PAGE) {
+        for page in (last.offset..last.end_offset()).step_by(PAGE_BYTES) {
             let mut bytes = fs::read(&file).unwrap();
-            bytes[page as usize..][..PAGE].fill(0);
+            bytes[page as usize..][..PAGE_BYTES].fill(0);
             let torn = changed(dir.path(), &file, Some(&bytes));
             assert!(!is_noticed(torn.path(), count, "torn").await);
             // What is left of it is not in the way.
@@ -483,10 +486,10 @@ async fn purged_segments_are_recycled_unless_the_disk_is_full() {
     for index in 200..270 {
         log.blocking_append([entry(index)]).await.unwrap();
     }
-    log.0.segments.remove_spares(segments::SPARES).unwrap();
+    log.0.segments.remove_spares(segments::MAX_SPARES).unwrap();
     assert_eq!(
-        (segment_files(dir.path()).len(), log.size()),
-        (before, before as u64 * SEGMENT)
+        (segment_files(dir.path()).len(), log.size_bytes()),
+        (before, before as u64 * SEGMENT_BYTES)
     );
     log.reclaim(false).await.unwrap();
     assert_eq!(segment_files(dir.path()).len(), 3);
@@ -515,7 +518,7 @@ fn a_read_that_a_truncation_overtakes_finds_no_damage() {
             assert!((&mut read).now_or_never().is_none());
             LogStore::truncate_after(&log, Some(log_id(TERM, 1, 9))).unwrap();
             append(log.clone(), 4, 10..11).await.unwrap();
-            log.barrier().await.unwrap();
+            log.wait_all_durable().await.unwrap();
             drop(go);
             assert_eq!(read.await.unwrap(), [entry_of(4, 10)]);
         });
@@ -525,7 +528,7 @@ fn a_read_that_a_truncation_overtakes_finds_no_damage() {
 async fn compare_with_a_list(steps: Vec<(u8, u64)>) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
-    let (mut list, mut first, mut term) = (Vec::<Entry>::new(), 0, 1);
+    let (mut list, mut first, mut term) = (Vec::<RaftEntry>::new(), 0, 1);
     for (step, amount) in steps.into_iter().chain([(u8::MAX, 7)]) {
         let next = first + list.len() as u64;
         match step {
@@ -537,7 +540,7 @@ async fn compare_with_a_list(steps: Vec<(u8, u64)>) {
             }
             4 => {
                 list.truncate(list.len().saturating_sub(amount as usize));
-                let last = list.last().map(|entry| entry.log_id).or(log.purged());
+                let last = list.last().map(|entry| entry.log_id).or(log.last_purged());
                 LogStore::truncate_after(&log, last).unwrap();
                 term += 1;
             }
@@ -547,15 +550,15 @@ async fn compare_with_a_list(steps: Vec<(u8, u64)>) {
                 first += amount + 1;
                 list.retain(|entry| entry.log_id.index >= first);
             }
-            6 | 7 => log.barrier().await.unwrap(),
+            6 | 7 => log.wait_all_durable().await.unwrap(),
             _ => {
-                let bounds = (log.purged(), log.last());
+                let bounds = (log.last_purged(), log.last_log_id());
                 log.close();
                 let inspected: io::Result<Vec<_>> =
                     ReadOnlyLog::open(dir.path()).unwrap().entries().collect();
                 assert_eq!(inspected.unwrap(), list);
                 log = open(dir.path()).unwrap();
-                assert_eq!((log.purged(), log.last()), bounds);
+                assert_eq!((log.last_purged(), log.last_log_id()), bounds);
             }
         }
         let found = log.try_get_log_entries(first + amount..).await.unwrap();

@@ -20,7 +20,7 @@ use crate::{disk::keys::WITNESS_FILE, types::error::OpenError};
 
 /// Ends in the layout version.
 const MAGIC: &[u8; 8] = b"SRDURBL1";
-const LEN: usize = 24;
+const WITNESS_BYTES: usize = 24;
 
 /// The open witness file.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Witness {
     ///
     /// # Errors
     /// `Damaged` if more than those were synced.
-    pub(super) fn open(dir: &Path, found: u64) -> Result<Self, OpenError> {
+    pub(super) fn open(dir: &Path, recovered: u64) -> Result<Self, OpenError> {
         let unreadable = |source| OpenError::Read {
             path: dir.to_owned(),
             source,
@@ -43,11 +43,11 @@ impl Witness {
             .truncate(false)
             .open(dir.join(WITNESS_FILE))
             .map_err(unreadable)?;
-        let mut bytes = Vec::with_capacity(LEN);
-        let read = (&file).take(LEN as u64).read_to_end(&mut bytes);
+        let mut bytes = Vec::with_capacity(WITNESS_BYTES);
+        let read = (&file).take(WITNESS_BYTES as u64).read_to_end(&mut bytes);
         read.map_err(unreadable)?;
         match decode(&bytes) {
-            Some(synced) => compare(dir, synced, found)?,
+            Some(synced) => check_no_lost_writes(dir, synced, recovered)?,
             None => tracing::warn!(
                 path = %dir.display(),
                 "the log's witness file is damaged; cannot verify that the end of the log is complete"
@@ -63,21 +63,21 @@ impl Witness {
 }
 
 /// As [`Witness::open`], without creating or changing the file. One that cannot be read proves nothing.
-pub(super) fn check(dir: &Path, found: u64) -> Result<(), OpenError> {
-    let mut bytes = Vec::with_capacity(LEN);
+pub(super) fn check(dir: &Path, recovered: u64) -> Result<(), OpenError> {
+    let mut bytes = Vec::with_capacity(WITNESS_BYTES);
     let file = File::open(dir.join(WITNESS_FILE));
-    let read = file.and_then(|file| file.take(LEN as u64).read_to_end(&mut bytes));
+    let read = file.and_then(|file| file.take(WITNESS_BYTES as u64).read_to_end(&mut bytes));
     let synced = read.ok().and_then(|_| decode(&bytes));
-    compare(dir, synced.unwrap_or(0), found)
+    check_no_lost_writes(dir, synced.unwrap_or(0), recovered)
 }
 
-fn compare(dir: &Path, synced: u64, found: u64) -> Result<(), OpenError> {
-    if synced <= found {
+fn check_no_lost_writes(dir: &Path, synced: u64, recovered: u64) -> Result<(), OpenError> {
+    if synced <= recovered {
         return Ok(());
     }
     Err(OpenError::Damaged {
         path: dir.to_owned(),
-        why: format!("{} synced log writes are missing", synced - found),
+        why: format!("{} synced log writes are missing", synced - recovered),
     })
 }
 
@@ -85,7 +85,7 @@ fn encode(changes: u64) -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &changes.to_be_bytes()].concat();
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_be_bytes());
-    bytes.resize(LEN, 0);
+    bytes.resize(WITNESS_BYTES, 0);
     bytes
 }
 
@@ -108,20 +108,24 @@ mod tests {
         let witness = Witness::open(dir.path(), 0).unwrap();
         witness.record(5).unwrap();
         witness.record(6).unwrap();
-        for (found, opens) in [(5, false), (6, true), (7, true)] {
-            assert_eq!(Witness::open(dir.path(), found).is_ok(), opens, "{found}");
+        for (recovered, opens) in [(5, false), (6, true), (7, true)] {
+            assert_eq!(
+                Witness::open(dir.path(), recovered).is_ok(),
+                opens,
+                "{recovered}"
+            );
         }
     }
 
     #[test]
     fn every_flipped_bit_is_noticed() {
         let good = encode(77);
-        for bit in 0..LEN * 8 {
+        for bit in 0..WITNESS_BYTES * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode(&bad), None, "bit {bit}");
         }
-        for len in 1..LEN {
+        for len in 1..WITNESS_BYTES {
             assert_eq!(decode(&good[..len]), None, "length {len}");
         }
     }

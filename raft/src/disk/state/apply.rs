@@ -21,33 +21,33 @@ use crate::{
     disk::keys,
     types::{
         LogId, StoredMembership,
-        command::{Applied, Command, Expect, Op, Outcome},
-        restore::{RestoreStep, Staging},
+        command::{Applied, ApplyOutcome, Command, KeyPrecondition, Op},
+        restore::{RestoreStep, StagedRestore},
     },
 };
 
 /// A command is remembered until this many log entries have followed it. Part of the replicated behaviour: every node must
 /// forget at the same index.
-pub(crate) const REMEMBERED_ENTRIES: u64 = 900_000;
+pub(crate) const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 900_000;
 
 /// Never iterated over, so its seed makes no difference between nodes.
 type HashMap<K, V> = std::collections::HashMap<K, V, DefaultHashBuilder>;
 
 /// The state before a batch.
-pub(crate) trait View {
+pub(crate) trait ApplyView {
     /// Log index of the last write to `key` in `family`; `None`: nothing is stored there.
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>>;
     /// How many restores there have been: says which family is live.
-    fn restores(&self) -> u64;
+    fn restore_count(&self) -> u64;
     /// The restore in progress.
-    fn staging(&self) -> io::Result<Option<Staging>>;
+    fn staging(&self) -> io::Result<Option<StagedRestore>>;
     /// What a repetition of the last command with this request id gets; it may be due to be forgotten.
-    fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>>;
+    fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>>;
 }
 
 /// One change to make.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum StateChange {
     Put {
         family: &'static str,
         key: Bytes,
@@ -63,23 +63,23 @@ pub(crate) enum Change {
         family: &'static str,
     },
     /// Records how far the restore in progress is; `None`: there is none.
-    Staging(Option<Staging>),
+    Staging(Option<StagedRestore>),
     /// The live family is another one from here on.
     Restored {
         restores: u64,
         id: [u8; 16],
     },
     /// `applied`: what repetitions of the request get.
-    Remember {
-        request: [u8; 16],
+    RecordIdempotency {
+        request_id: [u8; 16],
         applied: Applied,
     },
 }
 
 /// What a batch of entries changes.
 #[derive(Default)]
-pub(crate) struct Changes {
-    pub(crate) list: Vec<Change>,
+pub(crate) struct BatchChanges {
+    pub(crate) list: Vec<StateChange>,
     /// Id of the last entry in the batch.
     pub(crate) applied: Option<LogId>,
     /// The last membership in the batch.
@@ -87,144 +87,154 @@ pub(crate) struct Changes {
     /// Puts in the batch, answers that go with them, and what its commands say was lost.
     pub(crate) puts: u64,
     /// What the count of puts is at least, after the batch.
-    pub(crate) puts_floor: u64,
+    pub(crate) min_put_count: u64,
     /// Indexes of the commands that had no effect.
-    pub(crate) void: Vec<u64>,
-    keys: HashMap<&'static str, Overlay>,
-    restores: Option<u64>,
-    staging: Option<Option<Staging>>,
-    requests: HashMap<[u8; 16], Applied>,
+    pub(crate) no_effect_indexes: Vec<u64>,
+    overlays: HashMap<&'static str, FamilyOverlay>,
+    restore_count: Option<u64>,
+    staging: Option<Option<StagedRestore>>,
+    idempotency_records: HashMap<[u8; 16], Applied>,
 }
 
 /// What the batch has changed in one family.
 #[derive(Default)]
-struct Overlay {
+struct FamilyOverlay {
     /// Nothing of what was there before the batch is left.
     cleared: bool,
     keys: HashMap<Bytes, Option<u64>>,
 }
 
-impl Changes {
+impl BatchChanges {
     /// With room for what so many entries usually change in family `live`: a table that grows hashes its long keys again.
-    pub(crate) fn for_entries(entries: usize, live: &'static str) -> Self {
+    pub(crate) fn with_capacity(entries: usize, live: &'static str) -> Self {
         let mut changes = Self::default();
         changes.list.reserve(4 * entries);
-        changes.requests.reserve(entries);
-        let overlay = changes.keys.entry(live).or_default();
+        changes.idempotency_records.reserve(entries);
+        let overlay = changes.overlays.entry(live).or_default();
         overlay.keys.reserve(3 * entries);
         changes
     }
 
     /// Takes the entry with this id into account that carries no command, or before one is applied.
-    pub(crate) fn enter(&mut self, id: LogId) {
+    pub(crate) fn set_applied(&mut self, id: LogId) {
         self.applied = Some(id);
     }
 
     /// Applies `command`, the entry at `index`.
     pub(crate) fn apply(
         &mut self,
-        view: &impl View,
+        view: &impl ApplyView,
         index: u64,
         command: Command,
     ) -> io::Result<Applied> {
         self.count_puts(command.lost_puts);
-        let request = command.request_id;
-        let counted = request != [0; 16];
-        if counted {
-            if let Some(first) = self.remembered(view, index, &request)? {
-                return Ok(first);
+        let request_id = command.request_id;
+        let has_request_id = request_id != [0; 16];
+        if has_request_id {
+            if let Some(original) = self.idempotency_record(view, index, &request_id)? {
+                return Ok(original);
             }
             // Every copy has come behind `seen_at`, so that one which is forgotten here may have been applied.
-            if is_forgotten(command.seen_at, index) {
-                return Ok(now(index, Outcome::Expired));
+            if is_outside_idempotency_window(command.seen_at, index) {
+                return Ok(first_result(index, ApplyOutcome::Expired));
             }
         }
-        let restores = self.restores(view);
+        let restores = self.restore_count(view);
         if command.restores != restores && command.restore_step().is_none() {
             // Not remembered: the same request may come again, made for the new data.
-            return Ok(now(index, Outcome::Superseded));
+            return Ok(first_result(index, ApplyOutcome::Superseded));
         }
-        let applied = now(index, self.outcome(view, restores, &command.ops)?);
-        let mut answer = Bytes::new();
+        let applied = first_result(index, self.evaluate_checks(view, restores, &command.ops)?);
+        let mut response = Bytes::new();
         if applied.is_applied() {
-            answer = command.answer;
-            self.count_puts(u64::from(!answer.is_empty()));
+            response = command.answer;
+            self.count_puts(u64::from(!response.is_empty()));
             for op in command.ops {
-                self.write(view, index, op)?;
+                self.apply_op(view, index, op)?;
             }
         }
-        if counted {
-            let first = Applied {
-                first_answer: Some(answer),
+        if has_request_id {
+            let original = Applied {
+                first_answer: Some(response),
                 ..applied
             };
-            self.requests.insert(request, first.clone());
-            self.list.push(Change::Remember {
-                request,
-                applied: first,
+            self.idempotency_records
+                .insert(request_id, original.clone());
+            self.list.push(StateChange::RecordIdempotency {
+                request_id,
+                applied: original,
             });
         }
         Ok(applied)
     }
 
-    fn count_puts(&mut self, more: u64) {
-        self.puts = self.puts.saturating_add(more);
-        if self.puts_floor > 0 {
-            self.puts_floor = self.puts_floor.saturating_add(more);
+    fn count_puts(&mut self, count: u64) {
+        self.puts = self.puts.saturating_add(count);
+        if self.min_put_count > 0 {
+            self.min_put_count = self.min_put_count.saturating_add(count);
         }
     }
 
     /// Ids of the batch's requests in log order, with what repetitions of them get.
-    pub(crate) fn remembered_requests(&self) -> impl Iterator<Item = (&[u8; 16], &Applied)> {
+    pub(crate) fn new_idempotency_records(&self) -> impl Iterator<Item = (&[u8; 16], &Applied)> {
         self.list.iter().filter_map(|change| {
-            let Change::Remember { request, applied } = change else {
+            let StateChange::RecordIdempotency {
+                request_id,
+                applied,
+            } = change
+            else {
                 return None;
             };
-            Some((request, applied))
+            Some((request_id, applied))
         })
     }
 
     /// Whether the other family is the live one after the batch so far.
-    pub(crate) fn restored(&self) -> bool {
-        self.restores.is_some()
+    pub(crate) fn has_restore(&self) -> bool {
+        self.restore_count.is_some()
     }
 
-    fn restores(&self, view: &impl View) -> u64 {
-        self.restores.unwrap_or_else(|| view.restores())
+    fn restore_count(&self, view: &impl ApplyView) -> u64 {
+        self.restore_count.unwrap_or_else(|| view.restore_count())
     }
 
-    fn staging(&self, view: &impl View) -> io::Result<Option<Staging>> {
+    fn staging(&self, view: &impl ApplyView) -> io::Result<Option<StagedRestore>> {
         self.staging.map_or_else(|| view.staging(), Ok)
     }
 
-    fn outcome(&self, view: &impl View, restores: u64, ops: &[Op]) -> io::Result<Outcome> {
-        let live = keys::live(restores);
+    fn evaluate_checks(
+        &self,
+        view: &impl ApplyView,
+        restores: u64,
+        ops: &[Op],
+    ) -> io::Result<ApplyOutcome> {
+        let live = keys::live_family_after(restores);
         for (op, position) in ops.iter().zip(0..) {
-            let holds = match op {
+            let passes = match op {
                 Op::Check { key, expect } => {
                     let stored = self.mod_index(view, live, key)?;
                     match expect {
-                        Expect::Absent => stored.is_none(),
-                        Expect::ModIndex(index) => stored == Some(*index),
+                        KeyPrecondition::Absent => stored.is_none(),
+                        KeyPrecondition::ModIndex(index) => stored == Some(*index),
                     }
                 }
-                Op::Restore(step) => fits(step, self.staging(view)?.as_ref()),
+                Op::Restore(step) => is_step_valid(step, self.staging(view)?.as_ref()),
                 Op::Put { .. } | Op::Delete { .. } => true,
             };
-            if !holds {
-                return Ok(Outcome::CheckFailed { op: position });
+            if !passes {
+                return Ok(ApplyOutcome::CheckFailed { op: position });
             }
         }
-        Ok(Outcome::Applied)
+        Ok(ApplyOutcome::Applied)
     }
 
     fn mod_index(
         &self,
-        view: &impl View,
+        view: &impl ApplyView,
         family: &'static str,
         key: &Bytes,
     ) -> io::Result<Option<u64>> {
-        match self.keys.get(family) {
+        match self.overlays.get(family) {
             Some(overlay) if overlay.cleared => {
                 Ok(overlay.keys.get(key).copied().unwrap_or_default())
             }
@@ -236,29 +246,29 @@ impl Changes {
         }
     }
 
-    fn write(&mut self, view: &impl View, index: u64, op: Op) -> io::Result<()> {
+    fn apply_op(&mut self, view: &impl ApplyView, index: u64, op: Op) -> io::Result<()> {
         match op {
             Op::Put { key, value } => {
                 self.count_puts(1);
-                let family = keys::live(self.restores(view));
+                let family = keys::live_family_after(self.restore_count(view));
                 self.put(family, index, key, value);
             }
             Op::Delete { key } => {
-                let family = keys::live(self.restores(view));
-                let overlay = self.keys.entry(family).or_default();
+                let family = keys::live_family_after(self.restore_count(view));
+                let overlay = self.overlays.entry(family).or_default();
                 overlay.keys.insert(key.clone(), None);
-                self.list.push(Change::Delete { family, key });
+                self.list.push(StateChange::Delete { family, key });
             }
-            Op::Restore(step) => self.step(view, index, step)?,
+            Op::Restore(step) => self.apply_restore_step(view, index, step)?,
             Op::Check { .. } => {}
         }
         Ok(())
     }
 
     fn put(&mut self, family: &'static str, index: u64, key: Bytes, value: Bytes) {
-        let overlay = self.keys.entry(family).or_default();
+        let overlay = self.overlays.entry(family).or_default();
         overlay.keys.insert(key.clone(), Some(index));
-        self.list.push(Change::Put {
+        self.list.push(StateChange::Put {
             family,
             key,
             mod_index: index,
@@ -267,67 +277,72 @@ impl Changes {
     }
 
     /// Carries out a step that fits.
-    fn step(&mut self, view: &impl View, index: u64, step: RestoreStep) -> io::Result<()> {
-        let restores = self.restores(view);
-        let family = keys::staging(restores);
+    fn apply_restore_step(
+        &mut self,
+        view: &impl ApplyView,
+        index: u64,
+        step: RestoreStep,
+    ) -> io::Result<()> {
+        let restores = self.restore_count(view);
+        let family = keys::staging_family_after(restores);
         match step {
             RestoreStep::Begin { id } => {
-                let cleared = Overlay {
+                let cleared = FamilyOverlay {
                     cleared: true,
-                    ..Overlay::default()
+                    ..FamilyOverlay::default()
                 };
-                self.keys.insert(family, cleared);
-                self.list.push(Change::Clear { family });
-                self.stage(Some(Staging::new(id)));
+                self.overlays.insert(family, cleared);
+                self.list.push(StateChange::Clear { family });
+                self.set_staging(Some(StagedRestore::new(id)));
             }
             RestoreStep::Chunk { rows, .. } => {
                 let Some(mut staging) = self.staging(view)? else {
                     return Ok(());
                 };
-                staging.next += 1;
+                staging.next_seq += 1;
                 for (key, value) in rows {
                     staging.sum.add(&key, &value);
                     self.put(family, index, key, value);
                 }
-                self.stage(Some(staging));
+                self.set_staging(Some(staging));
             }
             RestoreStep::Commit { id, puts, .. } => {
-                self.stage(None);
-                self.restores = Some(restores + 1);
-                self.puts_floor = self.puts_floor.max(puts);
+                self.set_staging(None);
+                self.restore_count = Some(restores + 1);
+                self.min_put_count = self.min_put_count.max(puts);
                 let restores = restores + 1;
-                self.list.push(Change::Restored { restores, id });
+                self.list.push(StateChange::Restored { restores, id });
             }
-            RestoreStep::Abort { .. } => self.stage(None),
+            RestoreStep::Abort { .. } => self.set_staging(None),
         }
         Ok(())
     }
 
-    fn stage(&mut self, staging: Option<Staging>) {
+    fn set_staging(&mut self, staging: Option<StagedRestore>) {
         self.staging = Some(staging);
-        self.list.push(Change::Staging(staging));
+        self.list.push(StateChange::Staging(staging));
     }
 
-    fn remembered(
+    fn idempotency_record(
         &self,
-        view: &impl View,
+        view: &impl ApplyView,
         index: u64,
-        request: &[u8; 16],
+        request_id: &[u8; 16],
     ) -> io::Result<Option<Applied>> {
         #[cfg(feature = "simulation")]
         if crate::simulated::Bug::ForgottenRequests.is_planted() {
             return Ok(None);
         }
-        let found = match self.requests.get(request) {
-            Some(found) => Some(found.clone()),
-            None => view.remembered(request)?,
+        let record = match self.idempotency_records.get(request_id) {
+            Some(record) => Some(record.clone()),
+            None => view.idempotency_record(request_id)?,
         };
-        Ok(found.filter(|first| !is_forgotten(first.index, index)))
+        Ok(record.filter(|original| !is_outside_idempotency_window(original.index, index)))
     }
 }
 
 /// What became of the command at `index`, which repeats none.
-fn now(index: u64, outcome: Outcome) -> Applied {
+fn first_result(index: u64, outcome: ApplyOutcome) -> Applied {
     Applied {
         index,
         outcome,
@@ -336,16 +351,16 @@ fn now(index: u64, outcome: Outcome) -> Applied {
 }
 
 /// Whether the entry at `index` knows nothing any more of the command at index `first`.
-pub(super) fn is_forgotten(first: u64, index: u64) -> bool {
-    index.saturating_sub(first) >= REMEMBERED_ENTRIES
+pub(super) fn is_outside_idempotency_window(original_index: u64, index: u64) -> bool {
+    index.saturating_sub(original_index) >= IDEMPOTENCY_WINDOW_ENTRIES
 }
 
 /// Whether `step` may be carried out on what is staged.
-fn fits(step: &RestoreStep, staged: Option<&Staging>) -> bool {
+fn is_step_valid(step: &RestoreStep, staged: Option<&StagedRestore>) -> bool {
     match step {
         RestoreStep::Begin { .. } => true,
         RestoreStep::Chunk { id, seq, .. } => {
-            staged.is_some_and(|staged| staged.id == *id && staged.next == *seq)
+            staged.is_some_and(|staged| staged.id == *id && staged.next_seq == *seq)
         }
         RestoreStep::Commit {
             id, rows, checksum, ..

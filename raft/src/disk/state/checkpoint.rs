@@ -15,9 +15,9 @@ use std::{
 use rocksdb::{DB, IteratorMode, checkpoint};
 
 use super::{
-    State,
-    condition::Condition,
-    stored::{Position, live_family, read_position, split_value},
+    RaftState,
+    generation_health::GenerationHealth,
+    stored::{StatePosition, live_family, read_position, split_value},
 };
 use crate::{
     disk::{keys::SNAPSHOT_DIR, rocks, rocks::cf},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// What the names of held checkpoints start with; a snapshot's name starts with a number.
-const PREFIX: &str = "held-";
+const CHECKPOINT_DIR_PREFIX: &str = "held-";
 
 /// A key, the log index of its last write, its value.
 pub type CheckpointRow = (Box<[u8]>, u64, Vec<u8>);
@@ -34,11 +34,11 @@ pub type CheckpointRow = (Box<[u8]>, u64, Vec<u8>);
 pub struct Checkpoint {
     /// Closed before its files go.
     db: DB,
-    _dir: HeldDir,
-    position: Position,
+    _dir: CheckpointDir,
+    position: StatePosition,
     cluster_id: [u8; 16],
     /// Of the generation whose files it shares.
-    condition: Arc<Condition>,
+    condition: Arc<GenerationHealth>,
 }
 
 impl std::fmt::Debug for Checkpoint {
@@ -60,27 +60,30 @@ impl Checkpoint {
         self.position.applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// As [`State::timeline`].
+    /// As [`RaftState::timeline`].
     #[must_use]
     pub fn timeline(&self) -> [u8; 16] {
         self.position.timeline(&self.cluster_id)
     }
 
-    /// As [`State::put_count`].
+    /// As [`RaftState::put_count`].
     #[must_use]
     pub fn put_count(&self) -> u64 {
-        self.position.puts
+        self.position.put_count
     }
 
     /// The members then, whether each voted, and the log index of that membership.
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
-        let stored = &self.position.membership;
-        let voters: Vec<u64> = stored.voter_ids().collect();
-        let members = stored
+        let membership = &self.position.membership;
+        let voters: Vec<u64> = membership.voter_ids().collect();
+        let members = membership
             .nodes()
             .map(|(id, info)| (info.clone(), voters.contains(id)));
-        (members.collect(), stored.log_id().map_or(0, |id| id.index))
+        (
+            members.collect(),
+            membership.log_id().map_or(0, |id| id.index),
+        )
     }
 
     /// Every live key, in byte order.
@@ -90,10 +93,10 @@ impl Checkpoint {
     pub fn rows(&self) -> io::Result<impl Iterator<Item = io::Result<CheckpointRow>> + '_> {
         let db = &self.db;
         let family = cf(db, live_family(db)?)?;
-        let items = db.iterator_cf_opt(family, rocks::once(), IteratorMode::Start);
+        let items = db.iterator_cf_opt(family, rocks::uncached_read_options(), IteratorMode::Start);
         Ok(items.map(|item| {
             let (key, stored) = item.map_err(io::Error::other).inspect_err(|error| {
-                self.condition.observe(error);
+                self.condition.mark_if_damage(error);
             })?;
             let (mod_index, value) = split_value(&stored)?;
             Ok((key, mod_index, value.to_vec()))
@@ -102,16 +105,16 @@ impl Checkpoint {
 }
 
 /// The files of a checkpoint, which go when this is dropped.
-pub(super) struct HeldDir(PathBuf);
+pub(super) struct CheckpointDir(PathBuf);
 
-impl HeldDir {
+impl CheckpointDir {
     /// Blocks for a flush.
-    pub(super) fn of(state: &State, db: &DB) -> io::Result<Self> {
+    pub(super) fn create(state: &RaftState, db: &DB) -> io::Result<Self> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let root = state.dir.with_file_name(SNAPSHOT_DIR);
         fs::create_dir_all(&root)?;
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let dir = root.join(format!("{PREFIX}{number}"));
+        let dir = root.join(format!("{CHECKPOINT_DIR_PREFIX}{number}"));
         // 0: flush first, whatever the size. The WAL is off, so only what is in table files exists.
         checkpoint::Checkpoint::new(db)
             .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(&dir, 0))
@@ -124,7 +127,7 @@ impl HeldDir {
     }
 }
 
-impl Drop for HeldDir {
+impl Drop for CheckpointDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(%error, "failed to remove a checkpoint's files; they are removed at the next start");
@@ -132,22 +135,22 @@ impl Drop for HeldDir {
     }
 }
 
-impl State {
+impl RaftState {
     /// The state as it is now, to be read at leisure. Blocks for a flush.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
     pub fn checkpoint(&self) -> Result<Checkpoint, StateError> {
         let generation = self.generation()?;
-        let checkpoint = generation.watched(|| {
-            let dir = HeldDir::of(self, &generation.db)?;
+        let checkpoint = generation.guarded_read(|| {
+            let dir = CheckpointDir::create(self, &generation.db)?;
             let db = rocks::open_read_only(dir.path()).map_err(io::Error::other)?;
             Ok(Checkpoint {
                 position: read_position(&db)?,
                 cluster_id: self.identity.cluster_id,
                 db,
                 _dir: dir,
-                condition: Arc::clone(&generation.condition),
+                condition: Arc::clone(&generation.health),
             })
         });
         Ok(checkpoint?)
@@ -155,7 +158,7 @@ impl State {
 }
 
 /// Removes what a process that was killed has held.
-pub(super) fn forget_held(state_dir: &Path) -> io::Result<()> {
+pub(super) fn remove_stale_checkpoints(state_dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(state_dir.with_file_name(SNAPSHOT_DIR)) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -166,7 +169,7 @@ pub(super) fn forget_held(state_dir: &Path) -> io::Result<()> {
         if entry
             .file_name()
             .to_str()
-            .is_some_and(|name| name.starts_with(PREFIX))
+            .is_some_and(|name| name.starts_with(CHECKPOINT_DIR_PREFIX))
         {
             fs::remove_dir_all(entry.path())?;
         }

@@ -16,12 +16,12 @@ use std::{
 use sha2::{Digest, Sha256};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{State, condition::Condition, generation::Generation};
+use super::{RaftState, generation::StateGeneration, generation_health::GenerationHealth};
 use crate::{
     disk::{
         keys,
-        meter::Meter,
         rocks::{self, cf},
+        throttle::ReadThrottle,
     },
     process::lock,
 };
@@ -35,17 +35,17 @@ pub(crate) struct DigestRequests(Mutex<Vec<([u8; 16], mpsc::Sender<DigestPoint>)
 
 impl DigestRequests {
     /// The receiver gets the state after the command with this request id.
-    pub(crate) fn register(&self, request: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
+    pub(crate) fn register(&self, request_id: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
         let (sender, receiver) = mpsc::channel();
-        lock(&self.0).push((request, sender));
+        lock(&self.0).push((request_id, sender));
         receiver
     }
 
     /// Ends the wait for `request`, unless its command is being applied.
-    pub(crate) fn take(&self, request: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
+    pub(crate) fn remove(&self, request_id: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
         let mut waiting = lock(&self.0);
-        let at = waiting.iter().position(|(id, _)| id == request)?;
-        Some(waiting.swap_remove(at).1)
+        let position = waiting.iter().position(|(id, _)| id == request_id)?;
+        Some(waiting.swap_remove(position).1)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -55,7 +55,7 @@ impl DigestRequests {
 
 /// The state while apply waits.
 pub(crate) struct DigestPoint {
-    generation: Arc<Generation>,
+    generation: Arc<StateGeneration>,
     index: u64,
     resume: oneshot::Sender<()>,
 }
@@ -66,12 +66,12 @@ pub(crate) struct StateDigest {
     pub(crate) index: u64,
     pub(crate) sha256: [u8; 32],
     /// Of the generation that was read, which may have been replaced since.
-    pub(crate) condition: Arc<Condition>,
+    pub(crate) condition: Arc<GenerationHealth>,
 }
 
-impl State {
+impl RaftState {
     /// Called by apply between two batches.
-    pub(super) async fn offer_digest(&self, to: mpsc::Sender<DigestPoint>) {
+    pub(super) async fn offer_digest(&self, sender: mpsc::Sender<DigestPoint>) {
         let Ok(generation) = self.generation() else {
             return;
         };
@@ -81,14 +81,18 @@ impl State {
             index: self.applied(),
             resume,
         };
-        if to.send(point).is_ok() {
+        if sender.send(point).is_ok() {
             // After a timeout the other side finds the channel closed, and computes no digest.
             drop(timeout(SNAPSHOT_TIMEOUT, resumed).await);
         }
     }
 
     /// Computes the digest, and marks the state if it is damaged. Blocks.
-    pub(crate) fn digest(&self, point: DigestPoint, meter: Meter<'_>) -> io::Result<StateDigest> {
+    pub(crate) fn digest(
+        &self,
+        point: DigestPoint,
+        throttle: ReadThrottle<'_>,
+    ) -> io::Result<StateDigest> {
         let generation = point.generation;
         let snapshot = generation.db.snapshot();
         let restores = generation.restores.load(Ordering::Acquire);
@@ -100,7 +104,7 @@ impl State {
         // A restore deletes the files of the replaced family, whatever snapshots there are.
         let check_current = || {
             let live = self.live.load();
-            let is_live = |live: &Arc<Generation>| Arc::ptr_eq(live, &generation);
+            let is_live = |live: &Arc<StateGeneration>| Arc::ptr_eq(live, &generation);
             if live.as_ref().is_some_and(is_live) && self.restores() == restores {
                 return Ok(());
             }
@@ -108,8 +112,8 @@ impl State {
                 "the state was replaced while its digest was being computed",
             ))
         };
-        let family = cf(&generation.db, keys::live(restores))?;
-        let mut rows = snapshot.raw_iterator_cf_opt(family, rocks::once());
+        let family = cf(&generation.db, keys::live_family_after(restores))?;
+        let mut rows = snapshot.raw_iterator_cf_opt(family, rocks::uncached_read_options());
         let mut hash = Sha256::new_with_prefix(restores.to_be_bytes());
         rows.seek_to_first();
         while let Some((key, stored)) = rows.item() {
@@ -117,19 +121,19 @@ impl State {
                 hash.update((part.len() as u64).to_be_bytes());
                 hash.update(part);
             }
-            meter(key.len() + stored.len())?;
+            throttle(key.len() + stored.len())?;
             check_current()?;
             rows.next();
         }
         check_current()?;
         if let Err(error) = rows.status().map_err(io::Error::other) {
-            generation.condition.observe(&error);
+            generation.health.mark_if_damage(&error);
             return Err(error);
         }
         Ok(StateDigest {
             index: point.index,
             sha256: hash.finalize().into(),
-            condition: Arc::clone(&generation.condition),
+            condition: Arc::clone(&generation.health),
         })
     }
 }

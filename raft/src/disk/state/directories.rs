@@ -36,14 +36,14 @@ pub(crate) fn generation_dir(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// Numbers of all generations in `dir`.
-pub(super) fn generations(dir: &Path) -> io::Result<Vec<u64>> {
-    let mut found = Vec::new();
+pub(super) fn list_generations(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         let number = name.to_str().and_then(|name| name.strip_prefix("gen-"));
-        found.extend(number.and_then(|number| number.parse::<u64>().ok()));
+        numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
     }
-    Ok(found)
+    Ok(numbers)
 }
 
 /// The commit point of a change of generation.

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use rocksdb::{DB, IteratorMode};
 
 use super::{
-    apply::Changes,
-    condition::Condition,
-    outcomes::{self, Outcomes},
-    rows::{Look, Row, Rows, Ticket},
-    stored::{Position, index_of, split_value, stored},
-    watches::Watches,
+    apply::BatchChanges,
+    generation_health::GenerationHealth,
+    idempotency::{self, IdempotencyIndex},
+    row_cache::{CacheFillTicket, RowCache, RowCacheLookup, VersionedRow},
+    stored::{StatePosition, applied_index, read_raw, split_value},
+    watches::PrefixWatches,
 };
 use crate::{
     disk::{keys, rocks::cf},
@@ -26,65 +26,65 @@ use crate::{
 };
 
 /// One database directory; a snapshot replaces it as a whole.
-pub(super) struct Generation {
+pub(super) struct StateGeneration {
     pub(super) number: u64,
     pub(super) db: Arc<DB>,
-    /// As in [`Position::restored`], for readers.
+    /// As in [`StatePosition::last_restore`], for readers.
     pub(super) restores: AtomicU64,
     /// The family that is not live holds leftovers of a restore, or the data that one has replaced.
-    pub(super) leftovers: AtomicBool,
-    outcomes: Mutex<Outcomes>,
-    pub(super) rows: Rows,
-    pub(super) watches: Arc<Watches>,
-    pub(super) condition: Arc<Condition>,
+    pub(super) has_leftovers: AtomicBool,
+    idempotency_index: Mutex<IdempotencyIndex>,
+    pub(super) row_cache: RowCache,
+    pub(super) watches: Arc<PrefixWatches>,
+    pub(super) health: Arc<GenerationHealth>,
 }
 
-impl Generation {
-    pub(super) fn new(number: u64, db: Arc<DB>, position: &Position) -> io::Result<Self> {
-        let family = cf(&db, keys::staging(position.restored.0))?;
+impl StateGeneration {
+    pub(super) fn new(number: u64, db: Arc<DB>, position: &StatePosition) -> io::Result<Self> {
+        let family = cf(&db, keys::staging_family_after(position.last_restore.0))?;
         let leftovers = position.staging.is_none()
             && db.iterator_cf(family, IteratorMode::Start).next().is_some();
-        let outcomes = Outcomes::open(&db, index_of(position))?;
+        let idempotency_index = IdempotencyIndex::open(&db, applied_index(position))?;
         Ok(Self {
             number,
-            condition: Arc::new(Condition::recorded(db.path())),
+            health: Arc::new(GenerationHealth::load(db.path())),
             db,
-            restores: position.restored.0.into(),
-            leftovers: leftovers.into(),
-            outcomes: Mutex::new(outcomes),
-            rows: Rows::default(),
+            restores: position.last_restore.0.into(),
+            has_leftovers: leftovers.into(),
+            idempotency_index: Mutex::new(idempotency_index),
+            row_cache: RowCache::default(),
             watches: Arc::default(),
         })
     }
 
     /// Runs `read` unless the generation is withheld, and takes note of damage that it meets.
-    pub(super) fn watched<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.condition.check_readable()?;
+    pub(super) fn guarded_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.health.check_readable()?;
         read().inspect_err(|error| {
-            self.condition.observe(error);
+            self.health.mark_if_damage(error);
         })
     }
 
     /// After `changes` are written.
-    pub(super) fn remember(&self, changes: &Changes) -> io::Result<()> {
-        let mut outcomes = lock(&self.outcomes);
-        for (request, applied) in changes.remembered_requests() {
-            outcomes.remember(request, applied.index)?;
+    pub(super) fn index_requests(&self, changes: &BatchChanges) -> io::Result<()> {
+        let mut idempotency_index = lock(&self.idempotency_index);
+        for (request_id, applied) in changes.new_idempotency_records() {
+            idempotency_index.insert(request_id, applied.index)?;
         }
         Ok(())
     }
 
     /// What repetitions of a request get; it may be due to be forgotten. Without a lock while the disk is read.
-    pub(super) fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let candidates = lock(&self.outcomes).find(request)?;
-        outcomes::get(&self.db, request, &candidates)
+    pub(super) fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>> {
+        let candidates = lock(&self.idempotency_index).candidates(request_id)?;
+        idempotency::read_record(&self.db, request_id, &candidates)
     }
 
     /// The row under `key`. `family`: the live one.
-    pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<Row> {
-        match self.rows.get(key) {
-            Look::Here(row) => Ok(row),
-            Look::Elsewhere(ticket) => self.look_up(family, key, &ticket, |row| {
+    pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<VersionedRow> {
+        match self.row_cache.get(key) {
+            RowCacheLookup::Hit(row) => Ok(row),
+            RowCacheLookup::Miss(ticket) => self.read_through(family, key, &ticket, |row| {
                 row.map(|(mod_index, value)| (mod_index, Bytes::copy_from_slice(value)))
             }),
         }
@@ -92,27 +92,27 @@ impl Generation {
 
     /// Log index of the last write of `key`. `family`: the live one.
     pub(super) fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        match self.rows.mod_index(key) {
-            Look::Here(index) => Ok(index),
-            Look::Elsewhere(ticket) => {
-                self.look_up(family, key, &ticket, |row| row.map(|(index, _)| index))
+        match self.row_cache.mod_index(key) {
+            RowCacheLookup::Hit(index) => Ok(index),
+            RowCacheLookup::Miss(ticket) => {
+                self.read_through(family, key, &ticket, |row| row.map(|(index, _)| index))
             }
         }
     }
 
     /// What the database has, which is kept if `ticket` allows. Without a lock, as the disk may hang.
-    fn look_up<T>(
+    fn read_through<T>(
         &self,
         family: &'static str,
         key: &[u8],
-        ticket: &Ticket,
-        take: impl FnOnce(Option<(u64, &[u8])>) -> T,
+        ticket: &CacheFillTicket,
+        extract: impl FnOnce(Option<(u64, &[u8])>) -> T,
     ) -> io::Result<T> {
-        let stored = stored(&self.db, family, key)?;
+        let stored = read_raw(&self.db, family, key)?;
         let row = stored.as_deref().map(split_value).transpose()?;
         // A restore that came meanwhile has made the other family the live one.
-        let is_live = || keys::live(self.restores.load(Ordering::Acquire)) == family;
-        self.rows.keep(key, ticket, row, is_live);
-        Ok(take(row))
+        let is_live = || keys::live_family_after(self.restores.load(Ordering::Acquire)) == family;
+        self.row_cache.fill(key, ticket, row, is_live);
+        Ok(extract(row))
     }
 }

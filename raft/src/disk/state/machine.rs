@@ -1,4 +1,4 @@
-//! openraft's state machine trait on [`State`].
+//! openraft's state machine trait on [`RaftState`].
 //!
 //! Invariants
 //! - The gate: an entry is applied only once it is durable in the local log, although openraft may know it committed by
@@ -24,36 +24,36 @@ use openraft::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    DigestPoint, State,
-    apply::{Changes, View as _},
+    DigestPoint, RaftState,
+    apply::{ApplyView as _, BatchChanges},
     commit::DbView,
-    snapshot::{self, Builder, Meta, Snapshot, SnapshotDir},
+    snapshot::{self, OpenraftSnapshot, RaftSnapshotMeta, SnapshotDir, StateSnapshotBuilder},
 };
 use crate::{
     disk::{
         keys,
-        log::{CHUNK_BYTES, LogStore},
+        log::{LogStore, MAX_READ_BYTES},
     },
     process::{
-        metrics::{count, instruments, seconds},
+        metrics::{count_as_f64, instruments, seconds},
         runtime::Instant,
     },
     types::{
         LogId, StoredMembership, TypeConfig,
-        command::{Applied, Command, Encoded, Outcome},
+        command::{Applied, ApplyOutcome, Command, EncodedCommand},
         payload_size,
     },
 };
 
 /// Entries and bytes applied in one batch; bounds how long the first reply waits.
-const MAX_ENTRIES: usize = 512;
-const MAX_BYTES: usize = 2 << 20;
+const MAX_BATCH_ENTRIES: usize = 512;
+const MAX_BATCH_BYTES: usize = 2 << 20;
 
 type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
 /// The writer of the state: there is one, owned by openraft.
-pub(crate) struct Machine {
-    state: Arc<State>,
+pub(crate) struct StateMachine {
+    state: Arc<RaftState>,
     log: LogStore,
     /// Damage halts the state instead of failing the call, which would stop the node.
     tolerates_damage: bool,
@@ -61,8 +61,8 @@ pub(crate) struct Machine {
     _in_use: Option<TaskTrackerToken>,
 }
 
-impl Machine {
-    pub(crate) fn new(state: Arc<State>, log: LogStore) -> Self {
+impl StateMachine {
+    pub(crate) fn new(state: Arc<RaftState>, log: LogStore) -> Self {
         Self {
             state,
             log,
@@ -72,7 +72,7 @@ impl Machine {
     }
 
     /// Counts as one of `users` until openraft drops it.
-    pub(crate) fn tracked(mut self, users: &TaskTracker) -> Self {
+    pub(crate) fn tracked_by(mut self, users: &TaskTracker) -> Self {
         self._in_use = Some(users.token());
         self
     }
@@ -86,8 +86,8 @@ impl Machine {
     /// Applies the entries that a detached state lacks, and attaches it again. Does nothing while it is paused or halted.
     pub(crate) async fn catch_up(&self) -> io::Result<()> {
         loop {
-            let mut detached = self.state.feed.detached.lock().await;
-            let Some(last) = detached.filter(|_| self.state.takes_entries()) else {
+            let mut detached = self.state.apply_gate.detached_through.lock().await;
+            let Some(last) = detached.filter(|_| self.state.accepts_entries()) else {
                 return Ok(());
             };
             let applied = self.state.position.borrow().applied;
@@ -96,11 +96,17 @@ impl Machine {
                 *detached = None;
                 return Ok(());
             }
-            let entries = match self.log.read(next, last + 1, CHUNK_BYTES).await {
-                Ok(entries) if entries.first().is_some_and(|it| it.log_id.index == next) => entries,
+            let entries = match self.log.read(next, last + 1, MAX_READ_BYTES).await {
+                Ok(entries)
+                    if entries
+                        .first()
+                        .is_some_and(|first| first.log_id.index == next) =>
+                {
+                    entries
+                }
                 Ok(_) => return Err(io::Error::other(format!("log entry {next} is missing"))),
                 // Only another node's state can get this one past a damaged entry.
-                Err(error) => return self.halt(error),
+                Err(error) => return self.halt_on_damage(error),
             };
             let batch = entries.into_iter().map(|entry| (entry, None));
             self.apply_entries(batch.collect()).await?;
@@ -110,17 +116,17 @@ impl Machine {
     }
 
     /// Halts the state if `error` is damage; any other error is returned.
-    fn halt(&self, error: io::Error) -> io::Result<()> {
+    fn halt_on_damage(&self, error: io::Error) -> io::Result<()> {
         let generation = self.state.generation().map_err(io::Error::other)?;
-        if !self.tolerates_damage || !generation.condition.observe(&error) {
+        if !self.tolerates_damage || !generation.health.mark_if_damage(&error) {
             return Err(error);
         }
-        generation.condition.halt();
+        generation.health.halt();
         tracing::error!(%error, "no log entries are applied until the state is repaired");
         Ok(())
     }
 
-    async fn apply_all<S>(&self, mut entries: S) -> io::Result<()>
+    async fn apply_stream<S>(&self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
@@ -130,7 +136,7 @@ impl Machine {
             let item = item?;
             bytes += payload_size(&item.0.payload);
             batch.push(item);
-            if batch.len() >= MAX_ENTRIES || bytes >= MAX_BYTES {
+            if batch.len() >= MAX_BATCH_ENTRIES || bytes >= MAX_BATCH_BYTES {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
@@ -144,9 +150,9 @@ impl Machine {
         };
         let last = last.log_id.index;
         self.log.wait_durable(last).await?;
-        let mut detached = self.state.feed.detached.lock().await;
-        let follows = detached.is_none() && self.state.takes_entries();
-        if !follows || !self.apply_entries(batch).await? {
+        let mut detached = self.state.apply_gate.detached_through.lock().await;
+        let is_attached = detached.is_none() && self.state.accepts_entries();
+        if !is_attached || !self.apply_entries(batch).await? {
             *detached = Some(last);
         }
         Ok(())
@@ -156,49 +162,57 @@ impl Machine {
     async fn apply_entries(&self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<bool> {
         let mut entries = batch.into_iter().peekable();
         while entries.peek().is_some() {
-            match self.apply_some(&mut entries) {
+            match self.apply_until_boundary(&mut entries) {
                 Ok(Some(digest)) => self.state.offer_digest(digest).await,
                 Ok(None) => {}
-                Err(error) => return self.halt(error).map(|()| false),
+                Err(error) => return self.halt_on_damage(error).map(|()| false),
             }
         }
         Ok(true)
     }
 
     /// Who waits for a digest of the state after this entry.
-    fn digest_request(&self, payload: &crate::types::Payload) -> Option<mpsc::Sender<DigestPoint>> {
+    fn take_digest_request(
+        &self,
+        payload: &crate::types::RaftPayload,
+    ) -> Option<mpsc::Sender<DigestPoint>> {
         let EntryPayload::Normal(encoded) = payload else {
             return None;
         };
-        let request = Command::decode(encoded).ok()?.request_id;
-        self.state.digests.take(&request)
+        let request_id = Command::decode(encoded).ok()?.request_id;
+        self.state.digest_requests.remove(&request_id)
     }
 
     /// Applies `entries` all at once, up to a restore's commit or an entry at which a digest is requested. Returns who has requested it.
-    fn apply_some(
+    fn apply_until_boundary(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
     ) -> io::Result<Option<mpsc::Sender<DigestPoint>>> {
-        let (mut digest, wants_digest) = (None, !self.state.digests.is_empty());
-        let (began, mut applied_entries) = (Instant::now(), 0);
+        let (mut digest, wants_digest) = (None, !self.state.digest_requests.is_empty());
+        let (started_at, mut applied_entries) = (Instant::now(), 0);
         let view = DbView(self.state.generation().map_err(io::Error::other)?);
-        let mut changes = Changes::for_entries(entries.len(), keys::live(view.restores()));
+        let mut changes = BatchChanges::with_capacity(
+            entries.len(),
+            keys::live_family_after(view.restore_count()),
+        );
         let mut replies: Vec<(Responder, Applied)> = Vec::new();
         for (entry, responder) in entries {
             if wants_digest {
-                digest = self.digest_request(&entry.payload);
+                digest = self.take_digest_request(&entry.payload);
             }
             let applied = apply_entry(&view, &mut changes, entry.log_id, entry.payload)?;
             replies.extend(responder.map(|responder| (responder, applied)));
             applied_entries += 1;
-            if changes.restored() || digest.is_some() {
+            if changes.has_restore() || digest.is_some() {
                 break;
             }
         }
-        let purged = self.log.purged().map_or(0, |id| id.index);
+        let purged = self.log.last_purged().map_or(0, |id| id.index);
         self.state.commit(&changes, purged)?;
-        instruments().apply.record(seconds(began.elapsed()));
-        instruments().apply_entries.record(count(applied_entries));
+        instruments().apply.record(seconds(started_at.elapsed()));
+        instruments()
+            .apply_entries
+            .record(count_as_f64(applied_entries));
         for (responder, applied) in replies {
             responder.send(applied);
         }
@@ -208,21 +222,21 @@ impl Machine {
 
 fn apply_entry(
     view: &DbView,
-    changes: &mut Changes,
+    changes: &mut BatchChanges,
     id: LogId,
-    payload: crate::types::Payload,
+    payload: crate::types::RaftPayload,
 ) -> io::Result<Applied> {
-    changes.enter(id);
-    let nothing = Applied {
+    changes.set_applied(id);
+    let no_op_result = Applied {
         index: id.index,
-        outcome: Outcome::Applied,
+        outcome: ApplyOutcome::Applied,
         first_answer: None,
     };
     match payload {
-        EntryPayload::Blank => Ok(nothing),
+        EntryPayload::Blank => Ok(no_op_result),
         EntryPayload::Membership(membership) => {
             changes.membership = Some(StoredMembership::new(Some(id), membership));
-            Ok(nothing)
+            Ok(no_op_result)
         }
         EntryPayload::Normal(encoded) => apply_command(view, changes, id.index, &encoded),
     }
@@ -230,23 +244,23 @@ fn apply_entry(
 
 fn apply_command(
     view: &DbView,
-    changes: &mut Changes,
+    changes: &mut BatchChanges,
     index: u64,
-    encoded: &Encoded,
+    encoded: &EncodedCommand,
 ) -> io::Result<Applied> {
     let command = Command::decode(encoded)
         .map_err(|error| io::Error::other(format!("log entry {index}: {error}")))?;
     let applied = changes.apply(view, index, command)?;
     // A repeated request gets its first copy's index.
     if !applied.is_applied() || applied.index != index {
-        changes.void.push(index);
+        changes.no_effect_indexes.push(index);
     }
     Ok(applied)
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotDir;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let position = self.state.position.borrow();
@@ -259,7 +273,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        AssertUnwindSafe(self.apply_all(entries))
+        AssertUnwindSafe(self.apply_stream(entries))
             .catch_unwind()
             .await
             .unwrap_or_else(|_panic| Err(io::Error::other("applying log entries panicked")))
@@ -267,33 +281,40 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     /// `force` comes from a start without a snapshot. Otherwise the one is meant that was built before openraft was told:
     /// a failure while building (a full disk) must not reach openraft, which would stop the node.
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateSnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);
         }
-        self.state.snapshots.newest().map(Builder::Ready)
+        self.state
+            .snapshots
+            .newest()
+            .map(StateSnapshotBuilder::Ready)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder::Build(Arc::clone(&self.state))
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder::Build(Arc::clone(&self.state))
     }
 
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotDir) -> io::Result<()> {
-        let mut detached = self.state.feed.detached.lock().await;
+    async fn install_snapshot(
+        &mut self,
+        meta: &RaftSnapshotMeta,
+        snapshot: SnapshotDir,
+    ) -> io::Result<()> {
+        let mut detached = self.state.apply_gate.detached_through.lock().await;
         snapshot::install(&self.state, &self.log, meta, snapshot).await?;
         *detached = None;
         Ok(())
     }
 
     /// Never one that lies before what the log has purged: who got that could not be caught up by log afterwards.
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let newest = self.state.snapshots.newest();
-        let purged = self.log.purged();
+        let purged = self.log.last_purged();
         Ok(newest
-            .filter(|kept| kept.meta.last_log_id >= purged)
-            .map(snapshot::snapshot_of))
+            .filter(|snapshot| snapshot.meta.last_log_id >= purged)
+            .map(snapshot::to_openraft_snapshot))
     }
 }
 
 /// openraft's handle.
-pub(crate) type Core = openraft::Raft<TypeConfig, Machine>;
+pub(crate) type OpenraftHandle = openraft::Raft<TypeConfig, StateMachine>;

@@ -1,6 +1,6 @@
 //! Replaces a damaged state by an intact copy, without openraft, which only installs snapshots that are ahead of its commit index.
 //!
-//! While the state cannot follow the log it is *detached*: [`Machine`](super::Machine) reports committed entries as applied and leaves
+//! While the state cannot follow the log it is *detached*: [`StateMachine`](super::StateMachine) reports committed entries as applied and leaves
 //! them in the log. So the node goes on voting and acknowledging entries. Afterwards they are applied from the log.
 //!
 //! Invariants
@@ -20,15 +20,18 @@ use std::{
 use tokio::sync::Mutex;
 
 use super::{
-    State,
-    directories::{generation_dir, generations},
-    generation::Generation,
-    snapshot::{self, Meta, Received, SnapshotDir, Snapshots, blocking, remove_dir},
-    stored::Position,
+    RaftState,
+    directories::{generation_dir, list_generations},
+    generation::StateGeneration,
+    snapshot::{
+        self, LocalSnapshots, RaftSnapshotMeta, ReceivedSnapshot, SnapshotDir, remove_dir,
+        run_blocking_io,
+    },
+    stored::StatePosition,
 };
 use crate::{
     disk::{
-        identity::Identity,
+        identity::RaftIdentity,
         keys::{SNAPSHOT_DIR, STATE_DIR},
         rocks,
     },
@@ -41,64 +44,68 @@ use crate::{
 };
 
 /// Number of the empty generation that stands in for one that did not open. `CURRENT` never names it.
-const PLACEHOLDER: u64 = 0;
+const PLACEHOLDER_GENERATION: u64 = 0;
 
 /// How the state relates to the entries that openraft has committed.
 #[derive(Debug, Default)]
-pub(super) struct Feed {
+pub(super) struct ApplyGate {
     /// Held by whoever changes the state. `Some`: the state is detached, and this is the last entry that was reported as applied.
-    pub(super) detached: Arc<Mutex<Option<u64>>>,
+    pub(super) detached_through: Arc<Mutex<Option<u64>>>,
     paused: AtomicBool,
 }
 
-/// No entry is applied until this is dropped and [`Machine::catch_up`](super::Machine::catch_up) has run.
-pub(crate) struct Pause(Arc<State>);
+/// No entry is applied until this is dropped and [`StateMachine::catch_up`](super::StateMachine::catch_up) has run.
+pub(crate) struct ApplyPauseGuard(Arc<RaftState>);
 
-impl Drop for Pause {
+impl Drop for ApplyPauseGuard {
     fn drop(&mut self) {
-        self.0.feed.paused.store(false, Ordering::SeqCst);
+        self.0.apply_gate.paused.store(false, Ordering::SeqCst);
     }
 }
 
-impl State {
+impl RaftState {
     /// Stops applying entries, so that a peer's state can get ahead of this one.
-    pub(crate) fn pause(self: &Arc<Self>) -> Pause {
-        self.feed.paused.store(true, Ordering::SeqCst);
-        Pause(Arc::clone(self))
+    pub(crate) fn pause_apply(self: &Arc<Self>) -> ApplyPauseGuard {
+        self.apply_gate.paused.store(true, Ordering::SeqCst);
+        ApplyPauseGuard(Arc::clone(self))
     }
 
-    pub(super) fn takes_entries(&self) -> bool {
-        !self.feed.paused.load(Ordering::SeqCst) && !self.is_halted()
+    pub(super) fn accepts_entries(&self) -> bool {
+        !self.apply_gate.paused.load(Ordering::SeqCst) && !self.is_halted()
     }
 
     /// Index of the last entry that is committed and durable here, applied or not.
-    pub(crate) async fn delivered(&self) -> u64 {
-        let detached = self.feed.detached.lock().await;
+    pub(crate) async fn delivered_index(&self) -> u64 {
+        let detached = self.apply_gate.detached_through.lock().await;
         detached.unwrap_or_else(|| self.applied())
     }
 
     /// Makes a peer's snapshot the state and the kept snapshot.
-    pub(crate) async fn replace(
+    pub(crate) async fn replace_with_snapshot(
         self: &Arc<Self>,
-        meta: Meta,
-        received: Received,
+        meta: RaftSnapshotMeta,
+        received: ReceivedSnapshot,
     ) -> io::Result<()> {
-        let detached = Arc::clone(&self.feed.detached).lock_owned().await;
+        let detached = Arc::clone(&self.apply_gate.detached_through)
+            .lock_owned()
+            .await;
         let state = Arc::clone(self);
         // The lock goes along: this runs to its end even if the caller is dropped.
-        blocking(move || {
-            let _building = lock(&state.building);
+        run_blocking_io(move || {
+            let _building = lock(&state.snapshot_build_lock);
             let index = meta.last_log_id.map_or(0, |id| id.index);
-            let seen = state.applied().max(state.readable());
+            let visible_index = state.applied().max(state.readable_index());
             let delivered = detached.unwrap_or_else(|| state.applied());
-            let kept = state.snapshots.newest();
-            if !(seen..=delivered).contains(&index) || kept.is_some_and(|it| it.index() >= index) {
+            let local_snapshot = state.snapshots.newest();
+            if !(visible_index..=delivered).contains(&index)
+                || local_snapshot.is_some_and(|newest| newest.index() >= index)
+            {
                 return Err(io::Error::other("the state has moved past the snapshot"));
             }
-            let old = state.generation().map_err(io::Error::other)?.number;
-            snapshot::install_now(&state, &meta, SnapshotDir::Received(Box::new(received)))?;
-            state.readable.fetch_max(index, Ordering::SeqCst);
-            state.remove_unopened(old);
+            let old_generation = state.generation().map_err(io::Error::other)?.number;
+            snapshot::install_blocking(&state, &meta, SnapshotDir::Received(Box::new(received)))?;
+            state.readable_index.fetch_max(index, Ordering::SeqCst);
+            state.remove_unopened_generation(old_generation);
             Ok(())
         })
         .await
@@ -106,58 +113,68 @@ impl State {
 
     /// A withheld, empty state in place of one that did not open, whose files stay as they are. It reports the position of the kept
     /// snapshot, from which the log is complete.
-    pub(crate) fn placeholder(
-        data: &Path,
-        identity: &Identity,
+    pub(crate) fn open_placeholder(
+        data_dir: &Path,
+        identity: &RaftIdentity,
         reason: &str,
     ) -> Result<Self, OpenError> {
-        let dir = data.join(STATE_DIR);
-        let read = |source| OpenError::Read {
+        let dir = data_dir.join(STATE_DIR);
+        let io_error = |source| OpenError::Read {
             path: dir.clone(),
             source,
         };
-        let snapshots = Snapshots::open(data.join(SNAPSHOT_DIR), identity).map_err(read)?;
-        let meta = snapshots.newest().map(|kept| kept.meta.clone());
+        let snapshots =
+            LocalSnapshots::open(data_dir.join(SNAPSHOT_DIR), identity).map_err(io_error)?;
+        let meta = snapshots
+            .newest()
+            .map(|local_snapshot| local_snapshot.meta.clone());
         let meta = meta.unwrap_or_default();
-        let position = Position {
+        let position = StatePosition {
             applied: meta.last_log_id,
             membership: meta.last_membership,
-            ..Position::default()
+            ..StatePosition::default()
         };
-        let path = generation_dir(&dir, PLACEHOLDER);
-        remove_dir(&path).map_err(read)?;
+        let path = generation_dir(&dir, PLACEHOLDER_GENERATION);
+        remove_dir(&path).map_err(io_error)?;
         let db = Arc::new(rocks::open(&path)?);
-        let generation = Generation::new(PLACEHOLDER, db, &position).map_err(read)?;
+        let generation =
+            StateGeneration::new(PLACEHOLDER_GENERATION, db, &position).map_err(io_error)?;
         let damage = Damage::new(DamageKind::State, reason);
-        generation.condition.withhold(damage);
+        generation.health.withhold(damage);
         Ok(Self::new(dir, identity, generation, position, snapshots))
     }
 
     /// Goes back to the kept snapshot, or to an empty state if the log was never `purged`; Raft applies the log from there. Only before
     /// Raft starts, and only with an intact log. Blocks.
     pub(crate) fn rebuild(&self, purged: Option<LogId>) -> io::Result<()> {
-        let old = self.generation().map_err(io::Error::other)?.number;
-        let kept = self.snapshots.newest();
-        let from_snapshot = match kept.filter(|kept| kept.meta.last_log_id >= purged) {
-            Some(kept) => snapshot::install_now(self, &kept.meta.clone(), SnapshotDir::Kept(kept)),
+        let old_generation = self.generation().map_err(io::Error::other)?.number;
+        let local_snapshot = self.snapshots.newest();
+        let from_snapshot = match local_snapshot
+            .filter(|local_snapshot| local_snapshot.meta.last_log_id >= purged)
+        {
+            Some(local_snapshot) => snapshot::install_blocking(
+                self,
+                &local_snapshot.meta.clone(),
+                SnapshotDir::Local(local_snapshot),
+            ),
             None => Err(io::Error::other("there is no snapshot")),
         };
         match from_snapshot {
             Err(_) if purged.is_none() => snapshot::install_empty(self)?,
             installed => installed?,
         }
-        self.readable.store(self.applied(), Ordering::SeqCst);
-        self.remove_unopened(old);
-        snapshot::add(&self.counters.rebuilt, 1);
+        self.readable_index.store(self.applied(), Ordering::SeqCst);
+        self.remove_unopened_generation(old_generation);
+        snapshot::increment(&self.counters.rebuilt, 1);
         Ok(())
     }
 
     /// After generation `old` was replaced: if it was the placeholder, removes the generation that it stood in for.
-    fn remove_unopened(&self, old: u64) {
-        let (PLACEHOLDER, Ok(live)) = (old, self.generation()) else {
+    fn remove_unopened_generation(&self, old_generation: u64) {
+        let (PLACEHOLDER_GENERATION, Ok(live)) = (old_generation, self.generation()) else {
             return;
         };
-        let removed = generations(&self.dir).and_then(|numbers| {
+        let removed = list_generations(&self.dir).and_then(|numbers| {
             let mut unopened = numbers.into_iter().filter(|n| (1..live.number).contains(n));
             unopened.try_for_each(|number| remove_dir(&generation_dir(&self.dir, number)))
         });

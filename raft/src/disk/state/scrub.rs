@@ -5,37 +5,40 @@
 use std::{io, path::Path};
 
 use super::{
-    State,
-    checkpoint::HeldDir,
-    stored::{Position, damaged, read_position},
+    RaftState,
+    checkpoint::CheckpointDir,
+    stored::{StatePosition, damaged_error, read_position},
 };
-use crate::disk::{meter::Meter, rocks};
+use crate::disk::{rocks, throttle::ReadThrottle};
 
-impl State {
+impl RaftState {
     /// Verifies the live state through a checkpoint, and marks it if it is damaged. Blocks.
-    pub(crate) fn scrub(&self, meter: Meter<'_>) -> io::Result<()> {
+    pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
         // Before the generation: a newer one is never behind it.
         let applied = self.position.borrow().applied;
         let generation = self.generation().map_err(io::Error::other)?;
-        let condition = std::sync::Arc::clone(&generation.condition);
-        condition.check_readable()?;
-        let held = HeldDir::of(self, &generation.db);
+        let health = std::sync::Arc::clone(&generation.health);
+        health.check_readable()?;
+        let checkpoint_dir = CheckpointDir::create(self, &generation.db);
         drop(generation);
-        let verified = held.and_then(|held| {
+        let verified = checkpoint_dir.and_then(|checkpoint_dir| {
             // RocksDB takes a damaged last record of the manifest for a torn one, and opens the state before it.
-            if verify(held.path(), meter)?.applied < applied {
-                return Err(damaged("the manifest"));
+            if verify_database(checkpoint_dir.path(), throttle)?.applied < applied {
+                return Err(damaged_error("the manifest"));
             }
             Ok(())
         });
         verified.inspect_err(|error| {
-            condition.observe(error);
+            health.mark_if_damage(error);
         })
     }
 }
 
 /// Verifies the database in `path`. Blocks.
-pub(super) fn verify(path: &Path, meter: Meter<'_>) -> io::Result<Position> {
-    let db = rocks::read_every_block(path, meter)?;
+pub(super) fn verify_database(
+    path: &Path,
+    throttle: ReadThrottle<'_>,
+) -> io::Result<StatePosition> {
+    let db = rocks::read_every_block(path, throttle)?;
     read_position(&db)
 }

@@ -4,27 +4,27 @@ use openraft::{EntryPayload, storage::RaftStateMachine};
 use rocksdb::IteratorMode;
 
 use super::{
-    apply::{Change, Changes},
-    stored::{index_in, without_wal},
+    apply::{BatchChanges, StateChange},
+    stored::{parse_mod_index, without_wal},
     *,
 };
 use crate::{
-    Options, Pace, PeerInfo, SnapshotOptions,
+    AutopilotIntervals, PeerInfo, RaftOptions, SnapshotOptions,
     disk::{
         Stores,
         keys::{CF_KV, CURRENT_FILE, META_FORMAT},
         log::LogStore,
     },
     types::{
-        Entry,
+        RaftEntry,
         command::{Command, Op},
         log_id,
         restore::RestoreStep,
     },
 };
 
-pub(crate) fn identity(raft_id: u64) -> Identity {
-    Identity {
+pub(crate) fn identity(raft_id: u64) -> RaftIdentity {
+    RaftIdentity {
         cluster_id: [2; 16],
         raft_id,
         name: "n".to_owned(),
@@ -32,19 +32,19 @@ pub(crate) fn identity(raft_id: u64) -> Identity {
 }
 
 /// Of node 1, which has no network.
-pub(crate) fn options() -> Options {
-    Options {
+pub(crate) fn options() -> RaftOptions {
+    RaftOptions {
         identity: identity(1),
         me: PeerInfo::default(),
         multiplier: 1,
         max_entry_size: 1 << 20,
         min_free_disk: Some(1),
         snapshots: SnapshotOptions::default(),
-        pace: Pace::default(),
+        pace: AutopilotIntervals::default(),
     }
 }
 
-pub(crate) fn put(index: u64, key: &'static str) -> Entry {
+pub(crate) fn put(index: u64, key: &'static str) -> RaftEntry {
     let command = Command {
         ops: vec![Op::Put {
             key: key.into(),
@@ -52,14 +52,14 @@ pub(crate) fn put(index: u64, key: &'static str) -> Entry {
         }],
         ..Command::default()
     };
-    Entry {
+    RaftEntry {
         log_id: log_id(1, 1, index),
         payload: EntryPayload::Normal(command.encode()),
     }
 }
 
-pub(crate) async fn apply(stores: &Stores, entries: Vec<Entry>) {
-    let mut machine = Machine::new(stores.state(), stores.log.clone());
+pub(crate) async fn apply(stores: &Stores, entries: Vec<RaftEntry>) {
+    let mut machine = StateMachine::new(stores.state(), stores.log.clone());
     let items = entries.into_iter().map(|entry| Ok((entry, None)));
     machine
         .apply(futures_util::stream::iter(items))
@@ -67,7 +67,7 @@ pub(crate) async fn apply(stores: &Stores, entries: Vec<Entry>) {
         .unwrap();
 }
 
-pub(crate) async fn append(log: &LogStore, entries: Vec<Entry>) {
+pub(crate) async fn append(log: &LogStore, entries: Vec<RaftEntry>) {
     use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
     let mut log = log.clone();
     let vote = crate::types::Vote {
@@ -86,7 +86,7 @@ async fn a_state_ahead_of_its_log_or_beside_it_is_refused() {
         (
             vec![
                 put(0, "a"),
-                Entry {
+                RaftEntry {
                     log_id: log_id(1, 2, 1),
                     ..put(1, "b")
                 },
@@ -111,14 +111,14 @@ async fn a_snapshot_moves_the_state_to_another_node() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let source = Stores::open(here.path(), &identity(1)).unwrap();
     apply(&source, vec![put(0, "a"), put(1, "b")]).await;
-    let mut machine = Machine::new(source.state(), source.log.clone());
+    let mut machine = StateMachine::new(source.state(), source.log.clone());
     let mut builder = machine.get_snapshot_builder().await;
     let snapshot = builder.build_snapshot().await.unwrap();
     apply(&source, vec![put(2, "c")]).await;
 
     let target = Stores::open(there.path(), &identity(2)).unwrap();
     apply(&target, vec![put(0, "z")]).await;
-    let mut installer = Machine::new(target.state(), target.log.clone());
+    let mut installer = StateMachine::new(target.state(), target.log.clone());
     installer
         .install_snapshot(&snapshot.meta, snapshot.snapshot)
         .await
@@ -138,7 +138,7 @@ async fn a_snapshot_moves_the_state_to_another_node() {
     }
     state.close();
     // It is the second node's own state now.
-    drop(State::open(there.path(), &identity(2)).unwrap());
+    drop(RaftState::open(there.path(), &identity(2)).unwrap());
     source.close().await;
     target.close().await;
 }
@@ -149,19 +149,19 @@ async fn a_snapshot_of_another_cluster_is_refused() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let source = Stores::open(here.path(), &identity(1)).unwrap();
     apply(&source, vec![put(0, "a")]).await;
-    let mut machine = Machine::new(source.state(), source.log.clone());
+    let mut machine = StateMachine::new(source.state(), source.log.clone());
     let snapshot = machine
         .get_snapshot_builder()
         .await
         .build_snapshot()
         .await
         .unwrap();
-    let other = Identity {
+    let other = RaftIdentity {
         cluster_id: [3; 16],
         ..identity(2)
     };
     let target = Stores::open(there.path(), &other).unwrap();
-    let mut installer = Machine::new(target.state(), target.log.clone());
+    let mut installer = StateMachine::new(target.state(), target.log.clone());
     let refused = installer
         .install_snapshot(&snapshot.meta, snapshot.snapshot)
         .await;
@@ -176,7 +176,7 @@ async fn a_snapshot_of_another_cluster_is_refused() {
 }
 
 /// A snapshot of the live state, as the node takes them.
-fn take(stores: &Stores) -> std::sync::Arc<snapshot::Kept> {
+fn take(stores: &Stores) -> std::sync::Arc<snapshot::LocalSnapshot> {
     snapshot::build(&stores.state()).unwrap()
 }
 
@@ -229,7 +229,7 @@ async fn a_start_finishes_an_installation_and_a_log_that_ends_before_it() {
 
     // An entry that was never committed, of a later leader than the snapshot's last.
     let target = Stores::open(there.path(), &identity(2)).unwrap();
-    let stray = Entry {
+    let stray = RaftEntry {
         log_id: log_id(5, 2, 0),
         ..put(0, "z")
     };
@@ -257,7 +257,10 @@ async fn a_start_finishes_an_installation_and_a_log_that_ends_before_it() {
     for _ in 0..2 {
         let target = Stores::open(there.path(), &identity(2)).unwrap();
         let end = Some(log_id(1, 1, 2));
-        assert_eq!((target.log.last(), target.log.purged()), (end, end));
+        assert_eq!(
+            (target.log.last_log_id(), target.log.last_purged()),
+            (end, end)
+        );
         assert_eq!(target.state().applied(), 2);
         assert!(target.state().get(b"c").unwrap().is_some());
         assert!(target.state().get(b"z").unwrap().is_none());
@@ -295,10 +298,10 @@ async fn readers_never_see_less_than_the_position_says_while_snapshots_are_insta
             })
         })
         .collect();
-    let mut installer = Machine::new(target.state(), target.log.clone());
+    let mut installer = StateMachine::new(target.state(), target.log.clone());
     for index in 0..12 {
         apply(&source, vec![put(index, "a")]).await;
-        let snapshot = snapshot::snapshot_of(take(&source));
+        let snapshot = snapshot::to_openraft_snapshot(take(&source));
         installer
             .install_snapshot(&snapshot.meta, snapshot.snapshot)
             .await
@@ -332,11 +335,11 @@ async fn a_state_behind_a_purged_log_is_refused() {
 #[test]
 fn unknown_layouts_and_damaged_pointers_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let state = State::open(dir.path(), &identity(1)).unwrap();
+    let state = RaftState::open(dir.path(), &identity(1)).unwrap();
     state.close();
     let inner = dir.path().join(STATE_DIR);
     std::fs::write(inner.join(CURRENT_FILE), "gen-one\n").unwrap();
-    let damaged = State::open(dir.path(), &identity(1));
+    let damaged = RaftState::open(dir.path(), &identity(1));
     assert!(
         matches!(damaged, Err(OpenError::Damaged { .. })),
         "{damaged:?}"
@@ -348,7 +351,7 @@ fn unknown_layouts_and_damaged_pointers_are_refused() {
     db.put_cf(cf(&db, CF_META).unwrap(), META_FORMAT, value)
         .unwrap();
     drop(db);
-    let unknown = State::open(dir.path(), &identity(1));
+    let unknown = RaftState::open(dir.path(), &identity(1));
     assert!(
         matches!(unknown, Err(OpenError::UnknownFormat { format: 9, .. })),
         "{unknown:?}"
@@ -359,14 +362,14 @@ fn unknown_layouts_and_damaged_pointers_are_refused() {
 #[test]
 fn a_state_that_a_later_version_has_added_to_says_so() {
     let dir = tempfile::tempdir().unwrap();
-    State::open(dir.path(), &identity(1)).unwrap().close();
+    RaftState::open(dir.path(), &identity(1)).unwrap().close();
     let path = generation_dir(&dir.path().join(STATE_DIR), 1);
     let there = rocksdb::DB::list_cf(&rocksdb::Options::default(), &path).unwrap();
     let mut db = rocksdb::DB::open_cf(&rocksdb::Options::default(), &path, there).unwrap();
     db.create_cf("kv-of-tomorrow", &rocksdb::Options::default())
         .unwrap();
     drop(db);
-    let newer = State::open(dir.path(), &identity(1));
+    let newer = RaftState::open(dir.path(), &identity(1));
     assert!(matches!(newer, Err(OpenError::Newer { .. })), "{newer:?}");
 }
 
@@ -391,8 +394,8 @@ async fn outcomes_survive_a_restart_and_go_with_a_snapshot() {
     stores.close().await;
     let stores = Stores::open(here.path(), &identity(1)).unwrap();
     let target = Stores::open(there.path(), &identity(2)).unwrap();
-    let snapshot = snapshot::snapshot_of(take(&stores));
-    Machine::new(target.state(), target.log.clone())
+    let snapshot = snapshot::to_openraft_snapshot(take(&stores));
+    StateMachine::new(target.state(), target.log.clone())
         .install_snapshot(&snapshot.meta, snapshot.snapshot)
         .await
         .unwrap();
@@ -409,7 +412,7 @@ async fn outcomes_survive_a_restart_and_go_with_a_snapshot() {
 async fn a_panic_while_applying_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let stores = Stores::open(dir.path(), &identity(1)).unwrap();
-    let mut machine = Machine::new(stores.state(), stores.log.clone());
+    let mut machine = StateMachine::new(stores.state(), stores.log.clone());
     let entries = futures_util::stream::poll_fn(|_| -> std::task::Poll<Option<_>> {
         panic!("ordered by the test")
     });
@@ -435,7 +438,7 @@ async fn a_row_that_is_kept_is_told_of_every_write() {
         }],
         ..Command::default()
     };
-    let entry = Entry {
+    let entry = RaftEntry {
         log_id: log_id(1, 1, 3),
         payload: EntryPayload::Normal(delete.encode()),
     };
@@ -452,21 +455,23 @@ async fn while_a_batch_is_written_its_rows_are_as_the_database_has_them() {
     apply(&stores, vec![put(0, "kept"), put(1, "other")]).await;
     assert_eq!(state.mod_index(b"kept").unwrap(), Some(0));
     let generation = state.generation().unwrap();
-    let here = |key: &str| match generation.rows.mod_index(key.as_bytes()) {
-        Look::Here(index) => index,
-        Look::Elsewhere(_) => None,
+    let here = |key: &str| match generation.row_cache.mod_index(key.as_bytes()) {
+        RowCacheLookup::Hit(index) => index,
+        RowCacheLookup::Miss(_) => None,
     };
     assert_eq!((here("kept"), here("other")), (Some(0), None));
-    let mut changes = Changes::default();
+    let mut changes = BatchChanges::default();
     for key in ["kept", "other"] {
-        changes.list.push(Change::Put {
+        changes.list.push(StateChange::Put {
             family: CF_KV,
             key: key.into(),
             mod_index: 7,
             value: Bytes::new(),
         });
     }
-    let writing = generation.rows.begin(&changes.list, CF_KV, false);
+    let writing = generation
+        .row_cache
+        .begin_write(&changes.list, CF_KV, false);
     assert_eq!(state.mod_index(b"kept").unwrap(), Some(0));
     assert_eq!(state.mod_index(b"other").unwrap(), Some(1));
     let family = cf(&generation.db, CF_KV).unwrap();
@@ -478,7 +483,9 @@ async fn while_a_batch_is_written_its_rows_are_as_the_database_has_them() {
         assert_eq!(state.get(key.as_bytes()).unwrap().unwrap().0, 7);
     }
     assert_eq!((here("kept"), here("other")), (None, None));
-    generation.rows.end(&changes.list, CF_KV, writing);
+    generation
+        .row_cache
+        .end_write(&changes.list, CF_KV, writing);
     assert_eq!((here("kept"), here("other")), (Some(7), None));
     assert_eq!(state.get(b"kept").unwrap(), Some((7, Bytes::new())));
     assert_eq!(state.mod_index(b"other").unwrap(), Some(7));
@@ -498,8 +505,8 @@ async fn a_row_is_never_behind_the_database_nor_ahead_of_it() {
             std::thread::spawn(move || {
                 let live = state.generation().unwrap();
                 let database = || {
-                    let stored = stored::stored(&live.db, CF_KV, b"a").unwrap();
-                    index_in(stored.as_deref()).unwrap().unwrap_or(0)
+                    let stored = stored::read_raw(&live.db, CF_KV, b"a").unwrap();
+                    parse_mod_index(stored.as_deref()).unwrap().unwrap_or(0)
                 };
                 while !stop.load(Ordering::Relaxed) {
                     let before = database();
@@ -538,7 +545,7 @@ async fn nothing_can_be_read_that_is_not_counted_as_readable() {
     let reading = std::thread::spawn(move || {
         loop {
             let seen = state.get(b"k").unwrap().map_or(0, |(index, _)| index);
-            let (readable, applied) = (state.readable(), state.applied());
+            let (readable, applied) = (state.readable_index(), state.applied());
             assert!(seen <= readable, "entry {seen} was read, {readable} counts");
             if applied == COUNT - 1 {
                 return;
@@ -565,14 +572,14 @@ fn answer(index: u64) -> Bytes {
 }
 
 /// A command that only remembers its request.
-fn request(index: u64) -> Entry {
+fn request(index: u64) -> RaftEntry {
     let command = Command {
         request_id: request_id(index),
         seen_at: index,
         answer: answer(index),
         ..Command::default()
     };
-    Entry {
+    RaftEntry {
         log_id: log_id(1, 1, index),
         payload: EntryPayload::Normal(command.encode()),
     }
@@ -589,7 +596,7 @@ async fn a_state_that_is_dropped_is_closed() {
     stores.close().await;
     // Each start reads what is remembered, and is dropped before that is done.
     for _ in 0..5 {
-        drop(State::open(dir.path(), &identity(1)).unwrap());
+        drop(RaftState::open(dir.path(), &identity(1)).unwrap());
     }
 }
 
@@ -612,7 +619,7 @@ async fn nothing_is_applied_before_it_is_durable_here() {
         .await
         .unwrap();
     // Committed by others, as far as openraft is concerned; not on this disk yet.
-    let mut machine = Machine::new(stores.state(), stores.log.clone());
+    let mut machine = StateMachine::new(stores.state(), stores.log.clone());
     let entries = futures_util::stream::iter([Ok((put(0, "a"), None))]);
     let mut applying = Box::pin(async move { machine.apply(entries).await });
     assert!(futures_util::FutureExt::now_or_never(&mut applying).is_none());
@@ -661,19 +668,23 @@ async fn a_failed_sync_acknowledges_nothing_and_ends_the_node() {
         ),
         "{failed:?}"
     );
-    let why = tokio::time::timeout(std::time::Duration::from_secs(5), raft.fatal()).await;
+    let why = tokio::time::timeout(
+        std::time::Duration::from_secs(5),
+        raft.wait_for_fatal_error(),
+    )
+    .await;
     assert!(why.unwrap().contains("the disk is gone"));
     drop(syncs);
     raft.shutdown().await;
 }
 
-pub(super) fn command(index: u64, ops: Vec<Op>, restores: u64) -> Entry {
+pub(super) fn command(index: u64, ops: Vec<Op>, restores: u64) -> RaftEntry {
     let command = Command {
         restores,
         ops,
         ..Command::default()
     };
-    Entry {
+    RaftEntry {
         log_id: log_id(1, 1, index),
         payload: EntryPayload::Normal(command.encode()),
     }
@@ -688,7 +699,7 @@ fn rows(from: u32, count: u32) -> Vec<(Bytes, Bytes)> {
 }
 
 /// The whole of a restore of `rows`, from log index `first` on.
-pub(super) fn restore(first: u64, id: [u8; 16], rows: Vec<(Bytes, Bytes)>) -> Vec<Entry> {
+pub(super) fn restore(first: u64, id: [u8; 16], rows: Vec<(Bytes, Bytes)>) -> Vec<RaftEntry> {
     let mut sum = crate::RowSum::default();
     rows.iter().for_each(|(key, value)| sum.add(key, value));
     let chunks: Vec<Vec<(Bytes, Bytes)>> = rows.chunks(100).map(<[_]>::to_vec).collect();
@@ -708,11 +719,11 @@ pub(super) fn restore(first: u64, id: [u8; 16], rows: Vec<(Bytes, Bytes)>) -> Ve
     (first..).zip(steps).map(entry).collect()
 }
 
-fn all_keys(state: &State) -> Vec<Bytes> {
+fn all_keys(state: &RaftState) -> Vec<Bytes> {
     state.keys(b"", None, 1 << 20).unwrap()
 }
 
-fn stored(state: &State, family: &str) -> usize {
+fn stored(state: &RaftState, family: &str) -> usize {
     let db = state.db().unwrap();
     let family = cf(&db, family).unwrap();
     db.iterator_cf(family, IteratorMode::Start).count()
@@ -737,7 +748,7 @@ async fn a_restore_that_follows_another_at_once_takes_nothing_from_its_readers()
     assert_eq!(stored(&state, CF_KV), 200, "what is staged");
     // Nor were files of that family deleted, which could have been those of what is staged.
     let generation = state.generation().unwrap();
-    let leftovers = || generation.leftovers.load(Ordering::Relaxed);
+    let leftovers = || generation.has_leftovers.load(Ordering::Relaxed);
     assert!(leftovers());
     let steps = [
         RestoreStep::Abort { id: [8; 16] },

@@ -11,46 +11,46 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
-use super::{State, apply::Change};
+use super::{RaftState, apply::StateChange};
 use crate::{process::lock, types::error::StateError};
 
 /// Memory for the changes that wait in one watch, bytes.
-const MAX_BYTES: usize = 4 << 20;
+const MAX_PENDING_BYTES: usize = 4 << 20;
 /// What a change takes besides its key, bytes, roughly.
-const OVERHEAD: usize = 48;
+const CHANGE_OVERHEAD_BYTES: usize = 48;
 
 /// A key that was written or deleted, and whether it exists afterwards.
 pub type KeyChange = (Vec<u8>, bool);
 
 /// The watches of a generation.
 #[derive(Default)]
-pub(super) struct Watches(Mutex<Vec<Weak<Watched>>>);
+pub(super) struct PrefixWatches(Mutex<Vec<Weak<WatchedPrefix>>>);
 
-struct Watched {
+struct WatchedPrefix {
     prefix: Vec<u8>,
     /// `None`: lost.
-    changed: Mutex<Option<Changed>>,
+    pending: Mutex<Option<PendingKeyChanges>>,
 }
 
 #[derive(Default)]
-struct Changed {
+struct PendingKeyChanges {
     /// Whether each key exists after its last change.
     keys: HashMap<Vec<u8>, bool>,
     bytes: usize,
 }
 
-/// Records changes until it is dropped; see [`State::watch`].
-pub struct Watch {
-    state: Arc<State>,
+/// Records changes until it is dropped; see [`RaftState::watch`].
+pub struct PrefixWatch {
+    state: Arc<RaftState>,
     restores: u64,
     /// Identifies the generation.
-    watches: Arc<Watches>,
-    watched: Arc<Watched>,
+    watches: Arc<PrefixWatches>,
+    watched: Arc<WatchedPrefix>,
 }
 
-impl Watches {
+impl PrefixWatches {
     /// After `changes` are written. `live`: the family that was live before them.
-    pub(super) fn record(&self, changes: &[Change], live: &str) {
+    pub(super) fn record(&self, changes: &[StateChange], live: &str) {
         lock(&self.0).retain(|watched| {
             let watched = watched.upgrade();
             watched.is_some_and(|watched| watched.record(changes, live))
@@ -58,24 +58,25 @@ impl Watches {
     }
 }
 
-impl Watched {
+impl WatchedPrefix {
     /// Returns whether the watch is still complete.
-    fn record(&self, changes: &[Change], live: &str) -> bool {
-        let mut slot = lock(&self.changed);
-        let Some(changed) = slot.as_mut() else {
+    fn record(&self, changes: &[StateChange], live: &str) -> bool {
+        let mut slot = lock(&self.pending);
+        let Some(pending) = slot.as_mut() else {
             return false;
         };
         for change in changes {
-            if let Change::Put { family, key, .. } | Change::Delete { family, key } = change
+            if let StateChange::Put { family, key, .. } | StateChange::Delete { family, key } =
+                change
                 && key.starts_with(&self.prefix)
                 && *family == live
             {
-                let exists = matches!(change, Change::Put { .. });
+                let exists = matches!(change, StateChange::Put { .. });
                 // A copy: `key` would keep its whole log entry in memory.
-                if changed.keys.insert(key.to_vec(), exists).is_none() {
-                    changed.bytes += key.len() + OVERHEAD;
+                if pending.keys.insert(key.to_vec(), exists).is_none() {
+                    pending.bytes += key.len() + CHANGE_OVERHEAD_BYTES;
                 }
-                if changed.bytes > MAX_BYTES {
+                if pending.bytes > MAX_PENDING_BYTES {
                     *slot = None;
                     return false;
                 }
@@ -85,23 +86,28 @@ impl Watched {
     }
 }
 
-impl State {
+impl RaftState {
     /// Starts to record which keys that start with `prefix` are written or deleted, for a reader that knows the data of the time when
     /// there had been `restores` restores.
     ///
     /// # Errors
-    /// Those of [`State::get_at`].
-    pub fn watch(self: &Arc<Self>, restores: u64, prefix: &[u8]) -> Result<Watch, StateError> {
-        let watches = self.read(Some(restores), |live, _| Ok(Arc::clone(&live.watches)))?;
-        let watched = Arc::new(Watched {
+    /// Those of [`RaftState::get_at`].
+    pub fn watch(
+        self: &Arc<Self>,
+        restores: u64,
+        prefix: &[u8],
+    ) -> Result<PrefixWatch, StateError> {
+        let watches =
+            self.read_live_family(Some(restores), |live, _| Ok(Arc::clone(&live.watches)))?;
+        let watched = Arc::new(WatchedPrefix {
             prefix: prefix.to_vec(),
-            changed: Mutex::new(Some(Changed::default())),
+            pending: Mutex::new(Some(PendingKeyChanges::default())),
         });
-        let mut all = lock(&watches.0);
-        all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&watched));
-        drop(all);
-        Ok(Watch {
+        let mut registered = lock(&watches.0);
+        registered.retain(|other| other.strong_count() > 0);
+        registered.push(Arc::downgrade(&watched));
+        drop(registered);
+        Ok(PrefixWatch {
             state: Arc::clone(self),
             restores,
             watches,
@@ -110,18 +116,20 @@ impl State {
     }
 }
 
-impl Watch {
+impl PrefixWatch {
     /// The keys that have changed since the last call. `None`: the watch is lost for good.
     ///
     /// # Errors
-    /// Those of [`State::get_at`].
+    /// Those of [`RaftState::get_at`].
     pub fn changes(&self) -> Result<Option<Vec<KeyChange>>, StateError> {
-        let is_live = self.state.read(Some(self.restores), |live, _| {
-            Ok(Arc::ptr_eq(&live.watches, &self.watches))
-        })?;
-        let changed = lock(&self.watched.changed).as_mut().map(std::mem::take);
-        let changed = changed.filter(|_| is_live);
-        Ok(changed.map(|changed| changed.keys.into_iter().collect()))
+        let is_live = self
+            .state
+            .read_live_family(Some(self.restores), |live, _| {
+                Ok(Arc::ptr_eq(&live.watches, &self.watches))
+            })?;
+        let pending = lock(&self.watched.pending).as_mut().map(std::mem::take);
+        let pending = pending.filter(|_| is_live);
+        Ok(pending.map(|pending| pending.keys.into_iter().collect()))
     }
 }
 
@@ -168,7 +176,7 @@ mod tests {
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         let state = stores.state();
         let [full, other] = [b"a", b"b"].map(|prefix| state.watch(0, prefix).unwrap());
-        let deletes = (0..=MAX_BYTES / 4000).map(|n| Op::Delete {
+        let deletes = (0..=MAX_PENDING_BYTES / 4000).map(|n| Op::Delete {
             key: format!("a{n:04000}").into(),
         });
         apply(&stores, vec![command(0, deletes.collect(), 0)]).await;

@@ -7,7 +7,7 @@ use openraft::{
 use tempfile::TempDir;
 
 use crate::{
-    disk::{Stores, identity::Identity, log::LogStore, state::Machine},
+    disk::{Stores, identity::RaftIdentity, log::LogStore, state::StateMachine},
     types::TypeConfig,
 };
 
@@ -21,14 +21,17 @@ struct Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.stores.take().into_iter().for_each(Stores::close_now);
+        self.stores
+            .take()
+            .into_iter()
+            .for_each(Stores::close_blocking);
     }
 }
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, Guard> for Builder {
-    async fn build(&self) -> Result<(Guard, LogStore, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
+    async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let identity = Identity {
+        let identity = RaftIdentity {
             cluster_id: [1; 16],
             raft_id: 0,
             name: "node".to_owned(),
@@ -39,7 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, Guard> for Builder {
             stores: Some(stores),
             _dir: dir,
         };
-        Ok((guard, log.clone(), Machine::new(state, log)))
+        Ok((guard, log.clone(), StateMachine::new(state, log)))
     }
 }
 

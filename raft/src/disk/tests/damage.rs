@@ -16,9 +16,9 @@ use openraft::{
 };
 
 use crate::{
-    disk::{Stores, identity::Identity, log::LogStore, manifest, state::Machine},
+    disk::{Stores, identity::RaftIdentity, log::LogStore, manifest, state::StateMachine},
     types::{
-        Entry, LeaderId, Vote,
+        LeaderId, RaftEntry, Vote,
         command::{Command, Op},
         error::OpenError,
         log_id,
@@ -46,8 +46,8 @@ impl Random {
     }
 }
 
-fn identity() -> Identity {
-    Identity {
+fn identity() -> RaftIdentity {
+    RaftIdentity {
         cluster_id: [7; 16],
         raft_id: 5,
         name: "n".to_owned(),
@@ -73,7 +73,7 @@ fn value(index: u64) -> Bytes {
     vec![u8::try_from(index).unwrap(); 150].into()
 }
 
-fn entry(index: u64) -> Entry {
+fn entry(index: u64) -> RaftEntry {
     let command = Command {
         ops: vec![Op::Put {
             key: key(index),
@@ -81,7 +81,7 @@ fn entry(index: u64) -> Entry {
         }],
         ..Command::default()
     };
-    Entry {
+    RaftEntry {
         log_id: log_id(TERM, 1, index),
         payload: EntryPayload::Normal(command.encode()),
     }
@@ -97,8 +97,8 @@ async fn write(stores: &Stores, from: u64, to: u64) {
         .unwrap();
 }
 
-async fn apply(stores: &Stores, entries: Vec<Entry>) -> std::io::Result<()> {
-    let mut machine = Machine::new(stores.state(), stores.log.clone());
+async fn apply(stores: &Stores, entries: Vec<RaftEntry>) -> std::io::Result<()> {
+    let mut machine = StateMachine::new(stores.state(), stores.log.clone());
     let items = entries.into_iter().map(|entry| Ok((entry, None)));
     machine.apply(futures_util::stream::iter(items)).await
 }
@@ -156,7 +156,7 @@ enum Outcome {
 
 /// Opens it: everything acknowledged is there, or an error says that it is not.
 async fn open(dir: &Path, what: &str) -> Outcome {
-    let identity = match Identity::load(dir) {
+    let identity = match RaftIdentity::load(dir) {
         // The name is compared with the configuration's by the server, and means nothing here.
         Ok(Some(identity)) => identity,
         Ok(None) | Err(_) => return Outcome::Refused,
@@ -177,7 +177,11 @@ async fn open(dir: &Path, what: &str) -> Outcome {
 
 async fn look(stores: &Stores, what: &str) -> Outcome {
     let mut log = stores.log.clone();
-    assert_eq!(log.last(), Some(log_id(TERM, 1, ENTRIES - 1)), "{what}");
+    assert_eq!(
+        log.last_log_id(),
+        Some(log_id(TERM, 1, ENTRIES - 1)),
+        "{what}"
+    );
     assert_eq!(log.read_vote().await.unwrap(), Some(vote()), "{what}");
     let Ok(entries) = log.try_get_log_entries(0..ENTRIES).await else {
         return Outcome::ReadsFail;

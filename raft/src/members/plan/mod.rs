@@ -11,7 +11,7 @@
 //!    A learner that may not vote takes its name's place likewise. Of a redundancy zone one votes ([`zones`]).
 //!    While a voter is silent, a learner takes over its vote instead of adding one.
 //! 6. Nodes that have been silent for long are removed, if the operator wants that. Of an even number of voters a silent one is demoted.
-//! 7. Leadership goes to a node that should rather have it ([`lead`]).
+//! 7. Leadership goes to a node that should rather have it ([`transfer_target`]).
 //!
 //! Invariants (property-tested)
 //! - Same view, same action; carrying the actions out ends in a state in which there is nothing left to do.
@@ -21,9 +21,9 @@
 //!
 //! Source: the shape, and the rule that a young leader does not wait for stability, are hashicorp/raft-autopilot's.
 
-mod lead;
 #[cfg(test)]
 mod tests;
+mod transfer_target;
 mod upgrade;
 mod zones;
 
@@ -32,21 +32,21 @@ use std::{
     time::Duration,
 };
 
-pub use self::upgrade::UpgradeStatus;
+pub use self::upgrade::AutopilotUpgradeStatus;
 pub(crate) use self::{
-    lead::{Successor, successor, taken_over},
-    upgrade::{look_at_versions, newer},
+    transfer_target::{TransferTarget, check_transfer_result, choose_transfer_target},
+    upgrade::{has_newer_version, upgrade_status},
 };
 use crate::types::{Membership, PeerInfo, error::MembershipError};
 
 /// A learner this many entries behind, or fewer, has caught up.
-pub(crate) const MAX_LAG: u64 = 100;
+pub(crate) const MAX_CAUGHT_UP_LAG_ENTRIES: u64 = 100;
 /// Nothing is weighed against redundancy below this many voters.
-const ENOUGH: usize = 3;
+const MIN_REDUNDANT_VOTERS: usize = 3;
 
 /// What the operator wants of autopilot; names and defaults are Vault's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Autopilot {
+pub struct RaftAutopilotSettings {
     /// Whether silent nodes are removed.
     pub cleanup_dead_servers: bool,
     /// For how long a node must have been silent to be removed.
@@ -63,7 +63,7 @@ pub struct Autopilot {
     pub disable_upgrade_migration: bool,
 }
 
-impl Default for Autopilot {
+impl Default for RaftAutopilotSettings {
     fn default() -> Self {
         Self {
             cleanup_dead_servers: false,
@@ -79,7 +79,7 @@ impl Default for Autopilot {
 
 /// How one member is doing, as the leader knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct MemberProgress {
     /// The last entry known to be on it.
     pub(crate) matched: Option<u64>,
     /// How long ago it answered.
@@ -92,28 +92,28 @@ pub(crate) struct Progress {
 
 /// What the leader sees.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct AutopilotView {
     pub(crate) leader: u64,
     pub(crate) membership: Membership,
-    pub(crate) progress: BTreeMap<u64, Progress>,
-    pub(crate) last_log: u64,
+    pub(crate) progress: BTreeMap<u64, MemberProgress>,
+    pub(crate) last_log_index: u64,
     /// A member that answered this recently is there.
-    pub(crate) fresh: Duration,
+    pub(crate) max_ack_age: Duration,
     /// How long this node has led.
     pub(crate) leader_age: Duration,
     /// Stands in for `autopilot` until that has been read.
-    pub(crate) defaults: Autopilot,
+    pub(crate) defaults: RaftAutopilotSettings,
     /// The operator's settings; `None`: not read yet, so nothing is done that they might forbid.
-    pub(crate) autopilot: Option<Autopilot>,
+    pub(crate) autopilot: Option<RaftAutopilotSettings>,
     /// Whether leadership may be given away by autopilot now: not just after it came or was offered.
     pub(crate) may_transfer: bool,
     /// An operator named this node as the leader a while ago.
-    pub(crate) is_chosen: bool,
+    pub(crate) is_chosen_by_operator: bool,
 }
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum AutopilotAction {
     /// Leave the joint configuration.
     FinishJoint,
     /// Remove a learner that another node of its name has taken over from.
@@ -131,23 +131,23 @@ pub(crate) enum Action {
 }
 
 /// The next action, if any.
-pub(crate) fn plan(view: &View) -> Option<Action> {
+pub(crate) fn plan(view: &AutopilotView) -> Option<AutopilotAction> {
     if view.membership.get_joint_config().len() > 1 {
-        return Some(Action::FinishJoint);
+        return Some(AutopilotAction::FinishJoint);
     }
     view.superseded_learner()
-        .map(Action::DropLearner)
-        .or_else(|| view.marked_voter())
-        .or_else(|| upgrade::migrate(view))
-        .or_else(|| view.promotion())
-        .or_else(|| zones::surplus(view))
-        .or_else(|| view.dead())
-        .or_else(|| view.silent_extra_voter())
-        .or_else(|| lead::better_leader(view).map(Action::Transfer))
+        .map(AutopilotAction::DropLearner)
+        .or_else(|| view.demote_marked_voter())
+        .or_else(|| upgrade::plan_upgrade_migration(view))
+        .or_else(|| view.plan_promotion())
+        .or_else(|| zones::demote_surplus_voter(view))
+        .or_else(|| view.plan_dead_server_removal())
+        .or_else(|| view.demote_extra_silent_voter())
+        .or_else(|| transfer_target::preferred_leader(view).map(AutopilotAction::Transfer))
 }
 
-impl View {
-    pub(crate) fn settings(&self) -> &Autopilot {
+impl AutopilotView {
+    pub(crate) fn settings(&self) -> &RaftAutopilotSettings {
         self.autopilot.as_ref().unwrap_or(&self.defaults)
     }
 
@@ -163,23 +163,23 @@ impl View {
         self.membership.get_node(&id)
     }
 
-    fn progress(&self, id: u64) -> Progress {
+    fn progress(&self, id: u64) -> MemberProgress {
         self.progress.get(&id).copied().unwrap_or_default()
     }
 
     /// Whether `id` answers now. The leader does.
-    pub(crate) fn answers(&self, id: u64) -> bool {
+    pub(crate) fn is_responsive(&self, id: u64) -> bool {
         let age = self.progress(id).ack_age;
-        id == self.leader || age.is_some_and(|age| age <= self.fresh)
+        id == self.leader || age.is_some_and(|age| age <= self.max_ack_age)
     }
 
     /// How long nothing has come from `id`; for one that was never heard of, as long as it has been listened for: a node that
     /// has joined a moment ago is not dead, however old its leader.
-    pub(crate) fn silence(&self, id: u64) -> Duration {
+    pub(crate) fn time_since_contact(&self, id: u64) -> Duration {
         if id == self.leader {
             return Duration::ZERO;
         }
-        let Progress {
+        let MemberProgress {
             ack_age,
             unhealthy_for,
             ..
@@ -194,104 +194,118 @@ impl View {
             return 0;
         }
         let matched = self.progress(id).matched.unwrap_or(0);
-        self.last_log.saturating_sub(matched)
+        self.last_log_index.saturating_sub(matched)
     }
 
     fn has_caught_up(&self, id: u64) -> bool {
-        self.answers(id) && self.progress(id).matched.is_some() && self.lag(id) <= MAX_LAG
+        self.is_responsive(id)
+            && self.progress(id).matched.is_some()
+            && self.lag(id) <= MAX_CAUGHT_UP_LAG_ENTRIES
     }
 
     /// Whether `id` has been healthy for `time`.
-    fn healthy_for(&self, id: u64, time: Duration) -> bool {
-        id == self.leader || self.progress(id).healthy_for.is_some_and(|age| age >= time)
+    fn has_been_healthy_for(&self, id: u64, duration: Duration) -> bool {
+        id == self.leader
+            || self
+                .progress(id)
+                .healthy_for
+                .is_some_and(|age| age >= duration)
     }
 
     /// Whether `id` may get a vote as far as its health goes. A leader too young to have watched for that long, and a
     /// cluster that has no redundancy yet, do not wait.
     fn is_stable(&self, id: u64) -> bool {
-        let wanted = self.settings().server_stabilization_time;
+        let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
-            && (self.voters().len() < ENOUGH
-                || self.leader_age <= wanted.mul_f64(1.1)
-                || self.healthy_for(id, wanted))
+            && (self.voters().len() < MIN_REDUNDANT_VOTERS
+                || self.leader_age <= stabilization_time.mul_f64(1.1)
+                || self.has_been_healthy_for(id, stabilization_time))
     }
 
     /// Whether a majority of `voters` answers.
     pub(crate) fn is_quorate(&self, voters: &BTreeSet<u64>) -> bool {
-        let there = voters.iter().filter(|id| self.answers(**id)).count();
-        !voters.is_empty() && there >= majority(voters.len())
+        let responsive = voters.iter().filter(|id| self.is_responsive(**id)).count();
+        !voters.is_empty() && responsive >= majority(voters.len())
     }
 
     fn superseded_learner(&self) -> Option<u64> {
         self.learners().find(|id| {
-            let own = self.info(*id).map(|info| &info.name);
+            let own_name = self.info(*id).map(|info| &info.name);
             *id != self.leader
                 && self
                     .membership
                     .nodes()
-                    .any(|(other, info)| other > id && Some(&info.name) == own)
+                    .any(|(other, info)| other > id && Some(&info.name) == own_name)
         })
     }
 
-    fn marked_voter(&self) -> Option<Action> {
+    fn demote_marked_voter(&self) -> Option<AutopilotAction> {
         let voters = self.voters();
-        let marked = |id: &u64| self.info(*id).is_some_and(|info| info.non_voter);
+        let is_marked_non_voter = |id: &u64| self.info(*id).is_some_and(|info| info.non_voter);
         let id = voters.iter().copied().find(|id| {
-            marked(id) && *id != self.leader && self.is_quorate(&without(&voters, &[*id]))
+            is_marked_non_voter(id)
+                && *id != self.leader
+                && self.is_quorate(&without(&voters, &[*id]))
         })?;
-        Some(Action::Reshape {
+        Some(AutopilotAction::Reshape {
             promote: Vec::new(),
             demote: vec![id],
         })
     }
 
-    fn promotion(&self) -> Option<Action> {
+    fn plan_promotion(&self) -> Option<AutopilotAction> {
         // Of several the newest version first: an older one may not be wanted any more then.
         let mut learners: Vec<u64> = self.learners().collect();
         learners.sort_by(|a, b| {
-            let version = |id: &u64| self.info(*id).map(upgrade::version_of);
+            let version = |id: &u64| self.info(*id).map(upgrade::effective_version);
             version(b).cmp(&version(a)).then(a.cmp(b))
         });
-        learners.into_iter().find_map(|id| self.take_place(id))
+        learners
+            .into_iter()
+            .find_map(|id| self.plan_promotion_of(id))
     }
 
-    fn take_place(&self, id: u64) -> Option<Action> {
+    fn plan_promotion_of(&self, id: u64) -> Option<AutopilotAction> {
         if !self.has_caught_up(id) {
             return None;
         }
         let info = self.info(id)?;
-        let named = |voter: &u64| self.info(*voter).is_some_and(|it| it.name == info.name);
+        let has_same_name = |voter: &u64| {
+            self.info(*voter)
+                .is_some_and(|voter_info| voter_info.name == info.name)
+        };
         let replaces: Vec<u64> = self
             .membership
             .voter_ids()
             .filter(|voter| *voter < id && *voter != self.leader)
-            .filter(named)
+            .filter(has_same_name)
             .collect();
         if info.non_voter {
-            let rest = without(&self.voters(), &replaces);
-            let goes = !replaces.is_empty() && self.is_quorate(&rest);
-            return goes.then_some(Action::RemoveVoters(replaces));
+            let remaining = without(&self.voters(), &replaces);
+            let can_remove = !replaces.is_empty() && self.is_quorate(&remaining);
+            return can_remove.then_some(AutopilotAction::RemoveVoters(replaces));
         }
         if !replaces.is_empty() {
-            let mut after = without(&self.voters(), &replaces);
-            after.insert(id);
+            let mut new_voters = without(&self.voters(), &replaces);
+            new_voters.insert(id);
             return self
-                .is_quorate(&after)
-                .then_some(Action::Promote { id, replaces });
+                .is_quorate(&new_voters)
+                .then_some(AutopilotAction::Promote { id, replaces });
         }
         if !self.is_stable(id) {
             return None;
         }
-        let promotion = zones::promotion(self, id)?;
+        let promotion = zones::plan_promotion(self, id)?;
         // It replaces the silent voter of its zone, whatever its version.
-        if matches!(promotion, Action::Reshape { .. }) {
+        if matches!(promotion, AutopilotAction::Reshape { .. }) {
             return Some(promotion);
         }
         // A fourth voter beside a dead one would raise the quorum from two to three, and the next node to be replaced would take the
         // cluster down.
         let voters = self.voters();
-        let one_is_down = voters.len() >= ENOUGH && !voters.iter().all(|id| self.answers(*id));
-        if one_is_down || upgrade::holds_back(self, id) {
+        let one_is_down = voters.len() >= MIN_REDUNDANT_VOTERS
+            && !voters.iter().all(|id| self.is_responsive(*id));
+        if one_is_down || upgrade::must_defer_promotion(self, id) {
             return self.demote_silent_voter(vec![id]);
         }
         Some(promotion)
@@ -299,77 +313,88 @@ impl View {
 
     /// An even number of voters tolerates no more failures than one voter less, and a silent one uses up that tolerance. It is what
     /// remains when a new node was promoted before the old one stopped. An odd number is the operator's choice, and never shrinks.
-    fn silent_extra_voter(&self) -> Option<Action> {
+    fn demote_extra_silent_voter(&self) -> Option<AutopilotAction> {
         let count = self.voters().len();
-        let has_extra = count.is_multiple_of(2) && count > self.fewest_voters();
+        let has_extra = count.is_multiple_of(2) && count > self.min_voters();
         has_extra.then(|| self.demote_silent_voter(Vec::new()))?
     }
 
     /// The number of voters that autopilot keeps.
-    fn fewest_voters(&self) -> usize {
+    fn min_voters(&self) -> usize {
         let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
-        min_quorum.max(ENOUGH)
+        min_quorum.max(MIN_REDUNDANT_VOTERS)
     }
 
     /// Demotes the voter that has been silent longest, and promotes `promote` in the same change. It stays a member, as a learner.
-    fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<Action> {
+    fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<AutopilotAction> {
         let threshold = self.autopilot.as_ref()?.last_contact_threshold;
         let voters = self.voters();
         let silent = voters
             .iter()
             .copied()
-            .filter(|voter| !self.answers(*voter) && self.silence(*voter) > threshold)
-            .max_by_key(|voter| self.silence(*voter))?;
-        let mut after = without(&voters, &[silent]);
-        after.extend(&promote);
+            .filter(|voter| {
+                !self.is_responsive(*voter) && self.time_since_contact(*voter) > threshold
+            })
+            .max_by_key(|voter| self.time_since_contact(*voter))?;
+        let mut new_voters = without(&voters, &[silent]);
+        new_voters.extend(&promote);
         // The change is committed by the voters before it, too.
-        (self.is_quorate(&voters) && self.is_quorate(&after)).then(|| Action::Reshape {
-            promote,
-            demote: vec![silent],
+        (self.is_quorate(&voters) && self.is_quorate(&new_voters)).then(|| {
+            AutopilotAction::Reshape {
+                promote,
+                demote: vec![silent],
+            }
         })
     }
 
-    fn dead(&self) -> Option<Action> {
+    fn plan_dead_server_removal(&self) -> Option<AutopilotAction> {
         let settings = self.autopilot.as_ref()?;
         let min_quorum = usize::try_from(settings.min_quorum).unwrap_or(usize::MAX);
-        if !settings.cleanup_dead_servers || min_quorum < ENOUGH {
+        if !settings.cleanup_dead_servers || min_quorum < MIN_REDUNDANT_VOTERS {
             return None;
         }
         let voters = self.voters();
-        let is_dead = |id: &u64| self.silence(*id) > settings.dead_server_last_contact_threshold;
+        let is_dead =
+            |id: &u64| self.time_since_contact(*id) > settings.dead_server_last_contact_threshold;
         if let Some(id) = self.learners().find(|id| *id != self.leader && is_dead(id)) {
-            return Some(Action::RemoveDead { id, voter: false });
+            return Some(AutopilotAction::RemoveDead { id, voter: false });
         }
         let id = voters.iter().copied().find(|id| {
-            let rest = without(&voters, &[*id]);
-            *id != self.leader && is_dead(id) && rest.len() >= min_quorum && self.is_quorate(&rest)
+            let remaining = without(&voters, &[*id]);
+            *id != self.leader
+                && is_dead(id)
+                && remaining.len() >= min_quorum
+                && self.is_quorate(&remaining)
         })?;
-        Some(Action::RemoveDead { id, voter: true })
+        Some(AutopilotAction::RemoveDead { id, voter: true })
     }
 
     /// Why the vote of `ids` cannot be given up, if it cannot.
     ///
     /// # Errors
     /// `Quorum`, in words for the operator.
-    pub(crate) fn may_lose(&self, ids: &[u64]) -> Result<(), MembershipError> {
+    pub(crate) fn check_quorum_without(&self, ids: &[u64]) -> Result<(), MembershipError> {
         let voters = self.voters();
-        let rest = without(&voters, ids);
-        if rest == voters {
+        let remaining = without(&voters, ids);
+        if remaining == voters {
             return Ok(());
         }
-        if rest.is_empty() {
+        if remaining.is_empty() {
             return Err(MembershipError::Quorum(
                 "the node is the cluster's last voter".to_owned(),
             ));
         }
-        if self.is_quorate(&rest) {
+        if self.is_quorate(&remaining) {
             return Ok(());
         }
-        let there = rest.iter().filter(|id| self.answers(**id)).count();
+        let responsive = remaining
+            .iter()
+            .filter(|id| self.is_responsive(**id))
+            .count();
         Err(MembershipError::Quorum(format!(
-            "it would leave {} voters, of which {there} are reachable: fewer than the {} that a quorum needs",
-            rest.len(),
-            majority(rest.len()),
+            "it would leave {} voters, of which {responsive} are reachable: fewer than the {} that a quorum needs",
+            remaining.len(),
+            majority(remaining.len()),
         )))
     }
 }
@@ -380,6 +405,6 @@ pub(crate) fn majority(voters: usize) -> usize {
 }
 
 fn without(voters: &BTreeSet<u64>, ids: &[u64]) -> BTreeSet<u64> {
-    let stay = voters.iter().filter(|id| !ids.contains(id));
-    stay.copied().collect()
+    let remaining = voters.iter().filter(|id| !ids.contains(id));
+    remaining.copied().collect()
 }

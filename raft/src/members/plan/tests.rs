@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{upgrade::version_of, *};
+use super::{upgrade::effective_version, *};
 use crate::types::PeerInfo;
 
 const FRESH: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ impl Node {
 }
 
 /// Led by node 1 for long, with the default settings.
-fn view(configs: &[&[u64]], nodes: &[Node]) -> View {
+fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
     let configs = configs.iter().map(|ids| ids.iter().copied().collect());
     let infos: BTreeMap<u64, PeerInfo> = nodes
         .iter()
@@ -87,7 +87,7 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> View {
     let progress = nodes
         .iter()
         .map(|node| {
-            let progress = Progress {
+            let progress = MemberProgress {
                 matched: node.matched,
                 ack_age: node.ack_age,
                 healthy_for: node.healthy_for,
@@ -96,33 +96,33 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> View {
             (node.id, progress)
         })
         .collect();
-    View {
+    AutopilotView {
         leader: 1,
         membership: Membership::new(configs.collect(), infos).unwrap(),
         progress,
-        last_log: 1000,
-        fresh: FRESH,
+        last_log_index: 1000,
+        max_ack_age: FRESH,
         leader_age: LONG,
-        defaults: Autopilot::default(),
-        autopilot: Some(Autopilot::default()),
+        defaults: RaftAutopilotSettings::default(),
+        autopilot: Some(RaftAutopilotSettings::default()),
         may_transfer: true,
-        is_chosen: false,
+        is_chosen_by_operator: false,
     }
 }
 
-fn planned(configs: &[&[u64]], nodes: &[Node]) -> Option<Action> {
+fn planned(configs: &[&[u64]], nodes: &[Node]) -> Option<AutopilotAction> {
     plan(&view(configs, nodes))
 }
 
-fn promote(id: u64, replaces: &[u64]) -> Option<Action> {
-    Some(Action::Promote {
+fn promote(id: u64, replaces: &[u64]) -> Option<AutopilotAction> {
+    Some(AutopilotAction::Promote {
         id,
         replaces: replaces.to_vec(),
     })
 }
 
-fn reshape(promote: &[u64], demote: &[u64]) -> Option<Action> {
-    Some(Action::Reshape {
+fn reshape(promote: &[u64], demote: &[u64]) -> Option<AutopilotAction> {
+    Some(AutopilotAction::Reshape {
         promote: promote.to_vec(),
         demote: demote.to_vec(),
     })
@@ -130,14 +130,14 @@ fn reshape(promote: &[u64], demote: &[u64]) -> Option<Action> {
 
 #[test]
 fn one_change_at_a_time() {
-    use Action::*;
+    use AutopilotAction::*;
     let (one, two) = (|| node(1, "a"), || node(2, "b"));
     let silent = Duration::from_millis(1001);
     type Case = (
         &'static str,
         &'static [&'static [u64]],
         Vec<Node>,
-        Option<Action>,
+        Option<AutopilotAction>,
     );
     let cases: Vec<Case> = vec![
         ("nothing to do", &[&[1, 2]], vec![one(), two()], None),
@@ -269,10 +269,10 @@ fn a_node_that_has_just_joined_is_not_dead() {
         node(4, "d").never_heard_of(),
     ];
     let mut view = view(&[&[1, 2, 3]], &nodes);
-    let settings = Autopilot {
+    let settings = RaftAutopilotSettings {
         cleanup_dead_servers: true,
         min_quorum: 3,
-        ..Autopilot::default()
+        ..RaftAutopilotSettings::default()
     };
     let limit = settings.dead_server_last_contact_threshold;
     view.autopilot = Some(settings);
@@ -282,7 +282,7 @@ fn a_node_that_has_just_joined_is_not_dead() {
     };
     assert_eq!(watched_for(Duration::ZERO), None);
     assert_eq!(watched_for(limit), None);
-    let removed = Action::RemoveDead {
+    let removed = AutopilotAction::RemoveDead {
         id: 4,
         voter: false,
     };
@@ -293,11 +293,17 @@ fn a_node_that_has_just_joined_is_not_dead() {
 fn silent_nodes_are_removed_if_the_operator_wants_that() {
     let day = Duration::from_secs(24 * 3600);
     let dead = |id, name| node(id, name).silent_for(day + FRESH);
-    let removed = |id, voter| Some(Action::RemoveDead { id, voter });
+    let removed = |id, voter| Some(AutopilotAction::RemoveDead { id, voter });
     let nodes = |fourth: Node| vec![node(1, "a"), node(2, "b"), node(3, "c"), fourth];
     let four: &[u64] = &[1, 2, 3, 4];
     let three: &[u64] = &[1, 2, 3];
-    type Case<'a> = (&'static str, &'a [u64], Vec<Node>, u64, Option<Action>);
+    type Case<'a> = (
+        &'static str,
+        &'a [u64],
+        Vec<Node>,
+        u64,
+        Option<AutopilotAction>,
+    );
     let cases: Vec<Case<'_>> = vec![
         (
             "a dead voter",
@@ -348,15 +354,16 @@ fn silent_nodes_are_removed_if_the_operator_wants_that() {
         ),
     ];
     // A silent fourth voter is demoted in any case, and stays a member.
-    let plan =
-        |view: &View| plan(view).filter(|action| Some(action) != reshape(&[], &[4]).as_ref());
+    let plan = |view: &AutopilotView| {
+        plan(view).filter(|action| Some(action) != reshape(&[], &[4]).as_ref())
+    };
     for (what, voters, nodes, min_quorum, want) in cases {
         let mut view = view(&[voters], &nodes);
         assert_eq!(plan(&view), None, "{what}: it is off by default");
-        let settings = Autopilot {
+        let settings = RaftAutopilotSettings {
             cleanup_dead_servers: true,
             min_quorum,
-            ..Autopilot::default()
+            ..RaftAutopilotSettings::default()
         };
         view.autopilot = Some(settings);
         assert_eq!(plan(&view), want, "{what}");
@@ -381,7 +388,7 @@ fn a_new_version_takes_over_when_there_are_enough_of_it() {
         new(4, "d"),
         new(5, "e"),
     ];
-    let status = |view: &View| look_at_versions(view).status;
+    let status = |view: &AutopilotView| upgrade_status(view).status;
     assert_eq!(planned(three, &nodes), None, "two of three");
     assert_eq!(status(&view(three, &nodes)), "await-new-voters");
     nodes.push(new(6, "f").healthy_for(9));
@@ -395,15 +402,15 @@ fn a_new_version_takes_over_when_there_are_enough_of_it() {
     let mut other = view(three, &nodes);
     other.autopilot = None;
     assert_eq!(plan(&other), None);
-    other.autopilot = Some(Autopilot {
+    other.autopilot = Some(RaftAutopilotSettings {
         disable_upgrade_migration: true,
-        ..Autopilot::default()
+        ..RaftAutopilotSettings::default()
     });
     assert_eq!(plan(&other), promote(4, &[]));
     assert_eq!(status(&other), "disabled");
     // Afterwards leadership follows, and the old ones wait to be removed.
     let after: &[&[u64]] = &[&[4, 5, 6]];
-    assert_eq!(planned(after, &nodes), Some(Action::Transfer(6)));
+    assert_eq!(planned(after, &nodes), Some(AutopilotAction::Transfer(6)));
     assert_eq!(status(&view(after, &nodes)), "leader-transfer");
     let mut led = view(after, &nodes);
     led.leader = 6;
@@ -475,7 +482,7 @@ fn replacing_voters_one_at_a_time_keeps_quorum() {
                 let Some(action) = plan(&now) else { break };
                 now = carried_out(&now, &action);
             }
-            now.progress.insert(old, Progress::default());
+            now.progress.insert(old, MemberProgress::default());
             if now.leader == old {
                 let others = without(&now.voters(), &[old]);
                 now.leader = others.into_iter().max().unwrap();
@@ -487,7 +494,7 @@ fn replacing_voters_one_at_a_time_keeps_quorum() {
             now = carried_out(&now, &action);
         }
         let voters = now.voters();
-        let responsive = voters.iter().filter(|id| now.answers(**id)).count();
+        let responsive = voters.iter().filter(|id| now.is_responsive(**id)).count();
         let tolerance = responsive - majority(voters.len());
         assert_eq!(tolerance as u64, (count - 1) / 2, "{count} of {version}");
     }
@@ -502,7 +509,7 @@ fn an_upgrade_in_place_changes_no_votes() {
         node(3, "c").version("1.1.0"),
     ];
     // Leadership goes to the newer ones, once they are steady.
-    assert_eq!(planned(three, &nodes), Some(Action::Transfer(3)));
+    assert_eq!(planned(three, &nodes), Some(AutopilotAction::Transfer(3)));
     let fresh = [nodes[0].clone(), nodes[1].clone().healthy_for(9)];
     assert_eq!(planned(&[&[1, 2]], &fresh), None);
     // A node that was wiped on the way gets its vote back.
@@ -538,10 +545,10 @@ fn the_operators_word_for_a_version_counts() {
         ("1.2.3+build", "1.2.3+build"),
     ] {
         info.upgrade_version = named.to_owned();
-        assert_eq!(version_of(&info).unwrap().to_string(), want);
+        assert_eq!(effective_version(&info).unwrap().to_string(), want);
     }
     info.upgrade_version = "tuesday".to_owned();
-    assert_eq!(version_of(&info), None);
+    assert_eq!(effective_version(&info), None);
 }
 
 #[test]
@@ -603,21 +610,24 @@ fn leadership_goes_where_it_should_be() {
         node(2, "b").at(990),
         node(3, "c").ineligible(),
     ];
-    assert_eq!(planned(three, &ineligible), Some(Action::Transfer(2)));
+    assert_eq!(
+        planned(three, &ineligible),
+        Some(AutopilotAction::Transfer(2))
+    );
     let nobody = [node(1, "a").ineligible(), node(2, "b").ineligible()];
     assert_eq!(planned(&[&[1, 2]], &nobody), None);
     let behind = [node(1, "a").ineligible(), node(2, "b").at(0).healthy_for(0)];
     let mut far = view(&[&[1, 2]], &behind);
-    far.last_log = 5000;
+    far.last_log_index = 5000;
     assert_eq!(plan(&far), None);
     let newer = [
         node(1, "a"),
         node(2, "b").version("1.0.1"),
         node(3, "c").version("1.0.10"),
     ];
-    assert_eq!(planned(three, &newer), Some(Action::Transfer(3)));
+    assert_eq!(planned(three, &newer), Some(AutopilotAction::Transfer(3)));
     let mut chosen = view(three, &newer);
-    chosen.is_chosen = true;
+    chosen.is_chosen_by_operator = true;
     assert_eq!(plan(&chosen), None, "an operator wants it so");
     let mut early = view(three, &newer);
     early.may_transfer = false;
@@ -627,17 +637,17 @@ fn leadership_goes_where_it_should_be() {
 #[test]
 fn a_named_successor_that_another_one_forestalled_is_told() {
     let view = view(&[&[1, 2, 3]], &[node(1, "a"), node(2, "b"), node(3, "c")]);
-    let named = Successor::Named("b".to_owned());
+    let named = TransferTarget::Named("b".to_owned());
     for (wanted, leader, told) in [
         (&named, 2, false),
         (&named, 3, true),
-        (&Successor::Best, 3, false),
-        (&Successor::Anybody, 3, false),
+        (&TransferTarget::BestEligible, 3, false),
+        (&TransferTarget::AnyVoter, 3, false),
     ] {
-        let outcome = taken_over(&view, wanted, 2, leader);
+        let outcome = check_transfer_result(&view, wanted, 2, leader);
         assert_eq!(outcome.is_err(), told, "{wanted:?} {leader}");
     }
-    let error = taken_over(&view, &named, 2, 3).unwrap_err();
+    let error = check_transfer_result(&view, &named, 2, 3).unwrap_err();
     assert!(
         error
             .to_string()
@@ -657,7 +667,7 @@ fn a_named_successor_is_looked_at_closely() {
         node(6, "f"),
     ];
     let mut view = view(&[&[1, 2, 3, 4, 5]], &nodes);
-    view.last_log = 1001;
+    view.last_log_index = 1001;
     for (name, want) in [
         ("b", "Ok(2)"),
         ("a", "Err(LeadsAlready(\"a\"))"),
@@ -667,12 +677,16 @@ fn a_named_successor_is_looked_at_closely() {
         ("f", "Err(NotVoter(\"f\"))"),
         ("g", "Err(Unknown(\"g\"))"),
     ] {
-        let got = successor(&view, &Successor::Named(name.to_owned()), &[]);
+        let got = choose_transfer_target(&view, &TransferTarget::Named(name.to_owned()), &[]);
         assert_eq!(format!("{got:?}"), want, "{name}");
     }
-    let best = |tried: &[u64]| successor(&view, &Successor::Best, tried).ok();
+    let best =
+        |tried: &[u64]| choose_transfer_target(&view, &TransferTarget::BestEligible, tried).ok();
     assert_eq!((best(&[]), best(&[2])), (Some(2), None));
-    assert_eq!(successor(&view, &Successor::Anybody, &[2]).ok(), Some(3));
+    assert_eq!(
+        choose_transfer_target(&view, &TransferTarget::AnyVoter, &[2]).ok(),
+        Some(3)
+    );
 }
 
 #[test]
@@ -690,10 +704,13 @@ fn what_would_lose_the_quorum_is_refused() {
         (&[4], true),
         (&[1, 2, 3], false),
     ] {
-        assert_eq!(three.may_lose(ids).is_ok(), ok, "{ids:?}");
+        assert_eq!(three.check_quorum_without(ids).is_ok(), ok, "{ids:?}");
     }
     let two = view(&[&[1, 2]], &nodes);
-    assert!(two.may_lose(&[2]).is_ok(), "one voter is a quorum of one");
+    assert!(
+        two.check_quorum_without(&[2]).is_ok(),
+        "one voter is a quorum of one"
+    );
 }
 
 // ---- properties ---------------------------------------------------------------------------------------------------
@@ -730,7 +747,7 @@ fn any_node() -> impl Strategy<Value = Node> {
 }
 
 /// A leader and up to eleven others, some of whom vote; a quorum answers.
-fn any_view() -> impl Strategy<Value = View> {
+fn any_view() -> impl Strategy<Value = AutopilotView> {
     (
         proptest::collection::vec((any_node(), any::<bool>()), 1..12),
         any::<[bool; 3]>(),
@@ -752,11 +769,11 @@ fn any_view() -> impl Strategy<Value = View> {
             }
             let mut view = view(&[&voters], &all);
             view.leader_age = Duration::from_secs(leader_age);
-            view.autopilot = loaded.then(|| Autopilot {
+            view.autopilot = loaded.then(|| RaftAutopilotSettings {
                 cleanup_dead_servers: cleanup,
                 min_quorum: 3,
                 disable_upgrade_migration: no_migration,
-                ..Autopilot::default()
+                ..RaftAutopilotSettings::default()
             });
             view
         })
@@ -766,7 +783,7 @@ fn any_view() -> impl Strategy<Value = View> {
 }
 
 /// What the action leaves behind, as the executor would have it.
-fn carried_out(view: &View, action: &Action) -> View {
+fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView {
     let mut voters = view.voters();
     let mut nodes: BTreeMap<u64, PeerInfo> = view
         .membership
@@ -783,24 +800,24 @@ fn carried_out(view: &View, action: &Action) -> View {
         }
     };
     match action {
-        Action::FinishJoint => {}
-        Action::DropLearner(id) | Action::RemoveDead { id, .. } => {
+        AutopilotAction::FinishJoint => {}
+        AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, .. } => {
             drop_all(&[*id], &mut voters, false);
         }
-        Action::Promote { id, replaces } => {
+        AutopilotAction::Promote { id, replaces } => {
             voters.insert(*id);
             drop_all(replaces, &mut voters, false);
         }
-        Action::RemoveVoters(ids) => drop_all(ids, &mut voters, false),
-        Action::Reshape { promote, demote } => {
+        AutopilotAction::RemoveVoters(ids) => drop_all(ids, &mut voters, false),
+        AutopilotAction::Reshape { promote, demote } => {
             voters.extend(promote);
             drop_all(demote, &mut voters, true);
         }
-        Action::Transfer(to) => {
+        AutopilotAction::Transfer(to) => {
             // The old leader goes on as a follower that is well.
             let old = after.progress.entry(after.leader).or_default();
-            *old = Progress {
-                matched: Some(after.last_log),
+            *old = MemberProgress {
+                matched: Some(after.last_log_index),
                 ack_age: Some(Duration::ZERO),
                 healthy_for: Some(LONG),
                 unhealthy_for: None,
@@ -832,14 +849,14 @@ proptest! {
             if view.is_quorate(&before) {
                 prop_assert!(after.is_quorate(&voters), "{:?} loses the quorum", action);
             }
-            if let Action::RemoveDead { voter: true, .. } = action {
+            if let AutopilotAction::RemoveDead { voter: true, .. } = action {
                 prop_assert!(voters.len() >= 3, "{:?} goes below min_quorum", action);
             }
-            if let Action::Transfer(to) = action {
-                prop_assert!(before.contains(&to) && view.answers(to));
+            if let AutopilotAction::Transfer(to) = action {
+                prop_assert!(before.contains(&to) && view.is_responsive(to));
                 let (own, other) = (view.info(view.leader).unwrap(), view.info(to).unwrap());
                 let must = own.leader_ineligible || own.non_voter || !before.contains(&view.leader);
-                prop_assert!(must || newer(other, own));
+                prop_assert!(must || has_newer_version(other, own));
                 prop_assert!(!other.leader_ineligible);
             }
             view = after;

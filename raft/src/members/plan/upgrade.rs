@@ -11,24 +11,24 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
-use super::{Action, ENOUGH, View, without};
+use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, without};
 use crate::types::PeerInfo;
 
 /// The version a node counts as: the operator's word for it, or the program's own. One that does not parse is the
 /// lowest.
-pub(crate) fn version_of(info: &PeerInfo) -> Option<Version> {
-    let named = Some(info.upgrade_version.as_str()).filter(|text| !text.is_empty());
-    Version::parse(named.unwrap_or(&info.version)).ok()
+pub(crate) fn effective_version(info: &PeerInfo) -> Option<Version> {
+    let configured = Some(info.upgrade_version.as_str()).filter(|text| !text.is_empty());
+    Version::parse(configured.unwrap_or(&info.version)).ok()
 }
 
 /// Whether `a` counts as a newer version than `b`.
-pub(crate) fn newer(a: &PeerInfo, b: &PeerInfo) -> bool {
-    version_of(a) > version_of(b)
+pub(crate) fn has_newer_version(a: &PeerInfo, b: &PeerInfo) -> bool {
+    effective_version(a) > effective_version(b)
 }
 
 /// Nodes of the newest version and of older ones; lists hold Raft ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UpgradeStatus {
+pub struct AutopilotUpgradeStatus {
     /// Vault's words: `idle`, `await-new-voters`, `promoting`, `leader-transfer`, `await-server-removal`, `disabled`.
     pub status: &'static str,
     /// The newest version there is.
@@ -44,35 +44,37 @@ pub struct UpgradeStatus {
 }
 
 /// Members by version, and what is being waited for.
-pub(crate) fn look_at_versions(view: &View) -> UpgradeStatus {
-    let version = |id: u64| view.info(id).and_then(version_of);
+pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
+    let version = |id: u64| view.info(id).and_then(effective_version);
     let target = view
         .membership
         .nodes()
-        .filter_map(|(_, i)| version_of(i))
+        .filter_map(|(_, member)| effective_version(member))
         .max();
     let voters = view.voters();
-    let mut seen = UpgradeStatus {
+    let mut upgrade = AutopilotUpgradeStatus {
         target_version: target.as_ref().map(Version::to_string).unwrap_or_default(),
-        ..UpgradeStatus::default()
+        ..AutopilotUpgradeStatus::default()
     };
     for (id, _) in view.membership.nodes() {
         let list = match (version(*id) == target, voters.contains(id)) {
-            (true, true) => &mut seen.target_voters,
-            (true, false) => &mut seen.target_non_voters,
-            (false, true) => &mut seen.other_voters,
-            (false, false) => &mut seen.other_non_voters,
+            (true, true) => &mut upgrade.target_voters,
+            (true, false) => &mut upgrade.target_non_voters,
+            (false, true) => &mut upgrade.other_voters,
+            (false, false) => &mut upgrade.other_non_voters,
         };
         list.push(*id);
     }
-    let wait = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
+    let is_awaiting_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
     let leader_is_old = version(view.leader) != target;
-    seen.status = if view.settings().disable_upgrade_migration {
+    upgrade.status = if view.settings().disable_upgrade_migration {
         "disabled"
-    } else if seen.other_voters.is_empty() && seen.other_non_voters.is_empty() {
+    } else if upgrade.other_voters.is_empty() && upgrade.other_non_voters.is_empty() {
         "idle"
-    } else if !seen.other_voters.is_empty() && seen.target_non_voters.iter().any(wait) {
-        if migrate(view).is_some() {
+    } else if !upgrade.other_voters.is_empty()
+        && upgrade.target_non_voters.iter().any(is_awaiting_vote)
+    {
+        if plan_upgrade_migration(view).is_some() {
             "promoting"
         } else {
             "await-new-voters"
@@ -82,58 +84,58 @@ pub(crate) fn look_at_versions(view: &View) -> UpgradeStatus {
     } else {
         "await-server-removal"
     };
-    seen
+    upgrade
 }
 
 /// Whether a learner must wait although it could have a vote: its version is not the voters', and it is not yet, or no
 /// longer, that version's turn.
-pub(super) fn holds_back(view: &View, id: u64) -> bool {
+pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     if view.settings().disable_upgrade_migration {
         return false;
     }
-    let Some(own) = view.info(id).map(version_of) else {
+    let Some(own_version) = view.info(id).map(effective_version) else {
         return false;
     };
     let voters = view.voters();
-    let of_voters = || {
+    let voter_versions = || {
         voters
             .iter()
             .filter_map(|id| view.info(*id))
-            .map(version_of)
+            .map(effective_version)
     };
-    let is_newer = of_voters().any(|version| version < own);
-    let is_older = of_voters().any(|version| version > own);
-    let are_enough = voters.len() >= view.fewest_voters();
+    let is_newer = voter_versions().any(|version| version < own_version);
+    let is_older = voter_versions().any(|version| version > own_version);
+    let has_enough_voters = voters.len() >= view.min_voters();
     // A single voter is replaced by `migrate`: with two, neither could be stopped.
-    (is_newer && (are_enough || voters.len() == 1)) || (is_older && are_enough)
+    (is_newer && (has_enough_voters || voters.len() == 1)) || (is_older && has_enough_voters)
 }
 
 /// The change that gives a new version the votes, if its time has come.
-pub(super) fn migrate(view: &View) -> Option<Action> {
+pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAction> {
     let settings = view.autopilot.as_ref()?;
     if settings.disable_upgrade_migration {
         return None;
     }
     let voters = view.voters();
-    let version = |id: u64| view.info(id).and_then(version_of);
+    let version = |id: u64| view.info(id).and_then(effective_version);
     let may_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
     let ready: Vec<u64> = view
         .learners()
         .filter(may_vote)
         .filter(|id| view.has_caught_up(*id))
-        .filter(|id| view.healthy_for(*id, settings.server_stabilization_time))
+        .filter(|id| view.has_been_healthy_for(*id, settings.server_stabilization_time))
         .collect();
     let target = ready.iter().map(|id| version(*id)).max()?;
     let (current, old): (BTreeSet<u64>, BTreeSet<u64>) =
         voters.iter().partition(|id| version(**id) >= target);
     let promote = one_per_zone(view, &current, ready, |id| version(id) == target);
-    let after: BTreeSet<u64> = current.iter().chain(&promote).copied().collect();
-    let is_time = !old.is_empty()
+    let new_voters: BTreeSet<u64> = current.iter().chain(&promote).copied().collect();
+    let can_migrate = !old.is_empty()
         && !promote.is_empty()
-        && after.len() >= old.len()
-        && after.len() >= voters.len().min(ENOUGH)
-        && view.is_quorate(&after);
-    is_time.then(|| Action::Reshape {
+        && new_voters.len() >= old.len()
+        && new_voters.len() >= voters.len().min(MIN_REDUNDANT_VOTERS)
+        && view.is_quorate(&new_voters);
+    can_migrate.then(|| AutopilotAction::Reshape {
         promote,
         demote: without(&old, &[]).into_iter().collect(),
     })
@@ -141,16 +143,16 @@ pub(super) fn migrate(view: &View) -> Option<Action> {
 
 /// Those of `ready` that count, and of each redundancy zone only the first, if none of `current` is there.
 fn one_per_zone(
-    view: &View,
+    view: &AutopilotView,
     current: &BTreeSet<u64>,
     ready: Vec<u64>,
-    counts: impl Fn(u64) -> bool,
+    is_candidate: impl Fn(u64) -> bool,
 ) -> Vec<u64> {
     let zone = |id: u64| view.info(id).map_or("", |info| &info.redundancy_zone);
-    let mut taken: BTreeSet<&str> = current.iter().map(|id| zone(*id)).collect();
+    let mut occupied_zones: BTreeSet<&str> = current.iter().map(|id| zone(*id)).collect();
     let mut chosen = Vec::new();
-    for id in ready.into_iter().filter(|id| counts(*id)) {
-        if zone(id).is_empty() || taken.insert(zone(id)) {
+    for id in ready.into_iter().filter(|id| is_candidate(*id)) {
+        if zone(id).is_empty() || occupied_zones.insert(zone(id)) {
             chosen.push(id);
         }
     }

@@ -6,47 +6,51 @@ use std::path::Path;
 use prost::Message as _;
 
 use super::{
-    Answer, File, Frame, Have, HaveFile, Kind, Meta, Offer, OfferProto, Push, PushMessage, Take,
-    answer_frame, answer_of, push_frame,
+    ExistingFile, ExistingFiles, Frame, FrameKind, OfferedFile, RaftSnapshotMeta, ReusedFiles,
+    SnapshotOffer, SnapshotOfferProto, SnapshotPush, SnapshotPushMessage, SnapshotReply,
+    decode_reply, push_frame, reply_frame,
 };
-use crate::types::{StoredMembership, Vote, fuzz::membership, log_id};
+use crate::types::{StoredMembership, Vote, fuzz::sample_membership, log_id};
 
-pub(in crate::net) fn frames() -> [Frame; 3] {
+pub(in crate::net) fn seed_frames() -> [Frame; 3] {
     let last = Some(log_id(1, 1, 2));
-    let file = |name: &str| File {
+    let file = |name: &str| OfferedFile {
         name: name.to_owned(),
         size: 16,
     };
-    let offer = Offer {
+    let offer = SnapshotOffer {
         vote: Vote::new_committed(1, 1),
-        meta: Meta {
+        meta: RaftSnapshotMeta {
             last_log_id: last,
-            last_membership: StoredMembership::new(last, membership()),
+            last_membership: StoredMembership::new(last, sample_membership()),
         },
         files: ["CURRENT", "000012.sst", "MANIFEST-000011"]
             .map(file)
             .into(),
     };
-    let files = vec![HaveFile {
+    let files = vec![ExistingFile {
         position: 1,
         digest: vec![1; 32],
     }];
     [
-        push_frame(Push::Offer((&offer).into())),
-        push_frame(Push::Take(Take { reuse: vec![1] })),
-        answer_frame(Answer::Have(Have { files })),
+        push_frame(SnapshotPush::Offer((&offer).into())),
+        push_frame(SnapshotPush::Take(ReusedFiles { reuse: vec![1] })),
+        reply_frame(SnapshotReply::Have(ExistingFiles { files })),
     ]
 }
 
 /// An accepted offer survives encoding, and names no file outside its directory.
-pub(in crate::net) fn message(frame: Frame) -> Option<()> {
-    if frame.kind == Kind::SnapshotReply {
-        return answer_of(frame).ok().map(drop);
+pub(in crate::net) fn check_message(frame: Frame) -> Option<()> {
+    if frame.kind == FrameKind::SnapshotReply {
+        return decode_reply(frame).ok().map(drop);
     }
-    if let Push::Offer(offer) = PushMessage::decode(frame.body).ok()?.push? {
-        let offer = Offer::try_from(offer).ok()?;
-        assert_eq!(Offer::try_from(OfferProto::from(&offer)).unwrap(), offer);
-        for File { name, .. } in &offer.files {
+    if let SnapshotPush::Offer(offer) = SnapshotPushMessage::decode(frame.body).ok()?.push? {
+        let offer = SnapshotOffer::try_from(offer).ok()?;
+        assert_eq!(
+            SnapshotOffer::try_from(SnapshotOfferProto::from(&offer)).unwrap(),
+            offer
+        );
+        for OfferedFile { name, .. } in &offer.files {
             assert_eq!(Path::new(name).file_name().unwrap(), name.as_str());
         }
     }

@@ -43,66 +43,66 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 pub(crate) use self::{
-    receive::Receiver,
-    send::{SendError, send},
+    receive::SnapshotReceiver,
+    send::{SnapshotSendError, send},
 };
 use super::{
-    frame::{Frame, Kind},
-    peer::{self, Connection},
+    frame::{Frame, FrameKind},
+    peer::{self, PeerConnection},
 };
 use crate::{
-    disk::{keys::FORMAT, state::snapshot::Meta},
+    disk::{keys::FORMAT, state::snapshot::RaftSnapshotMeta},
     net::error::PeerError,
     types::{
         Vote,
         proto::{
-            LogIdProto, ProtoError, StoredMembershipProto, VoteProto, log_id_of, log_id_proto,
-            vote_of,
+            LogIdProto, ProtoError, StoredMembershipProto, VoteProto, log_id_from_proto,
+            log_id_to_proto, vote_from_proto,
         },
     },
 };
 
 /// Longest silence of the other side.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to say that one is still working.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes of a file in one frame.
-const CHUNK: usize = 512 << 10;
+const CHUNK_BYTES: usize = 512 << 10;
 /// Chunks between disk and network.
-const CHUNKS_AHEAD: usize = 4;
+const MAX_BUFFERED_CHUNKS: usize = 4;
 /// Files of one snapshot; 64 MiB each are 6 TB.
 const MAX_FILES: usize = 100_000;
 
 /// One file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct File {
+struct OfferedFile {
     name: String,
     size: u64,
 }
 
 /// What is sent.
 #[derive(Clone, Debug, PartialEq)]
-struct Offer {
+struct SnapshotOffer {
     vote: Vote,
-    meta: Meta,
-    files: Vec<File>,
+    meta: RaftSnapshotMeta,
+    files: Vec<OfferedFile>,
 }
 
 /// Why an offer is not taken.
 #[derive(Debug, thiserror::Error)]
-enum OfferError {
+enum SnapshotOfferError {
     #[error(transparent)]
     Proto(#[from] ProtoError),
     #[error("the snapshot has layout {0}, which this version does not support")]
-    Layout(u32),
+    UnsupportedLayout(u32),
     #[error("the snapshot contains an invalid file name")]
-    Name,
+    InvalidFileName,
     #[error("the snapshot's file list is invalid")]
-    Files,
+    InvalidFileList,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct FileProto {
+struct OfferedFileProto {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(uint64, tag = "2")]
@@ -110,7 +110,7 @@ struct FileProto {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct OfferProto {
+struct SnapshotOfferProto {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteProto>,
     /// [`FORMAT`] of the database.
@@ -121,53 +121,55 @@ struct OfferProto {
     #[prost(message, optional, tag = "4")]
     membership: Option<StoredMembershipProto>,
     #[prost(message, repeated, tag = "5")]
-    files: Vec<FileProto>,
+    files: Vec<OfferedFileProto>,
 }
 
-impl From<&Offer> for OfferProto {
-    fn from(offer: &Offer) -> Self {
-        let file = |file: &File| FileProto {
+impl From<&SnapshotOffer> for SnapshotOfferProto {
+    fn from(offer: &SnapshotOffer) -> Self {
+        let file = |file: &OfferedFile| OfferedFileProto {
             name: file.name.clone(),
             size: file.size,
         };
         Self {
             vote: Some((&offer.vote).into()),
             format: FORMAT,
-            last: log_id_proto(offer.meta.last_log_id.as_ref()),
+            last: log_id_to_proto(offer.meta.last_log_id.as_ref()),
             membership: Some((&offer.meta.last_membership).into()),
             files: offer.files.iter().map(file).collect(),
         }
     }
 }
 
-impl TryFrom<OfferProto> for Offer {
-    type Error = OfferError;
+impl TryFrom<SnapshotOfferProto> for SnapshotOffer {
+    type Error = SnapshotOfferError;
 
-    fn try_from(proto: OfferProto) -> Result<Self, OfferError> {
+    fn try_from(proto: SnapshotOfferProto) -> Result<Self, SnapshotOfferError> {
         if proto.format != FORMAT {
-            return Err(OfferError::Layout(proto.format));
+            return Err(SnapshotOfferError::UnsupportedLayout(proto.format));
         }
-        let membership = proto.membership.ok_or(ProtoError::Missing("membership"))?;
+        let membership = proto
+            .membership
+            .ok_or(ProtoError::MissingField("membership"))?;
         let names: HashSet<_> = proto.files.iter().map(|file| file.name.as_str()).collect();
         if !names.iter().all(|name| is_database_file(name)) {
-            return Err(OfferError::Name);
+            return Err(SnapshotOfferError::InvalidFileName);
         }
         let total = proto
             .files
             .iter()
             .try_fold(0u64, |total, file| total.checked_add(file.size));
-        let whole = names.len() == proto.files.len() && names.contains("CURRENT");
-        if !whole || names.len() > MAX_FILES || total.is_none() {
-            return Err(OfferError::Files);
+        let is_well_formed = names.len() == proto.files.len() && names.contains("CURRENT");
+        if !is_well_formed || names.len() > MAX_FILES || total.is_none() {
+            return Err(SnapshotOfferError::InvalidFileList);
         }
-        let file = |file: FileProto| File {
+        let file = |file: OfferedFileProto| OfferedFile {
             name: file.name,
             size: file.size,
         };
         Ok(Self {
-            vote: vote_of(proto.vote)?,
-            meta: Meta {
-                last_log_id: log_id_of(proto.last),
+            vote: vote_from_proto(proto.vote)?,
+            meta: RaftSnapshotMeta {
+                last_log_id: log_id_from_proto(proto.last),
                 last_membership: membership.try_into()?,
             },
             files: proto.files.into_iter().map(file).collect(),
@@ -177,7 +179,7 @@ impl TryFrom<OfferProto> for Offer {
 
 /// Whether RocksDB gives a file this name. No separator, no dots but one, nothing that is not ASCII.
 fn is_database_file(name: &str) -> bool {
-    let number =
+    let is_number =
         |text: &str| (1..=20).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
     let numbered = ["MANIFEST-", "OPTIONS-"]
         .iter()
@@ -187,23 +189,23 @@ fn is_database_file(name: &str) -> bool {
                 .iter()
                 .filter_map(|suffix| name.strip_suffix(suffix)),
         )
-        .any(number);
+        .any(is_number);
     numbered || matches!(name, "CURRENT" | "IDENTITY")
 }
 
-/// From sender to receiver, in frames of kind [`Kind::Snapshot`].
+/// From sender to receiver, in frames of kind [`FrameKind::Snapshot`].
 #[derive(Clone, PartialEq, Message)]
-struct PushMessage {
-    #[prost(oneof = "Push", tags = "1, 2, 3, 4, 5")]
-    push: Option<Push>,
+struct SnapshotPushMessage {
+    #[prost(oneof = "SnapshotPush", tags = "1, 2, 3, 4, 5")]
+    push: Option<SnapshotPush>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum Push {
+enum SnapshotPush {
     #[prost(message, tag = "1")]
-    Offer(OfferProto),
+    Offer(SnapshotOfferProto),
     #[prost(message, tag = "2")]
-    Take(Take),
+    Take(ReusedFiles),
     /// The file is complete; CRC-32C of its content.
     #[prost(fixed32, tag = "3")]
     FileEnd(u32),
@@ -216,22 +218,22 @@ enum Push {
 
 /// Positions, in the offer, of the files that are not sent because the receiver has them.
 #[derive(Clone, PartialEq, Message)]
-struct Take {
+struct ReusedFiles {
     #[prost(uint32, repeated, tag = "1")]
     reuse: Vec<u32>,
 }
 
-/// From receiver to sender, in frames of kind [`Kind::SnapshotReply`].
+/// From receiver to sender, in frames of kind [`FrameKind::SnapshotReply`].
 #[derive(Clone, PartialEq, Message)]
-struct AnswerMessage {
-    #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5")]
-    answer: Option<Answer>,
+struct SnapshotReplyMessage {
+    #[prost(oneof = "SnapshotReply", tags = "1, 2, 3, 4, 5")]
+    answer: Option<SnapshotReply>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum Answer {
+enum SnapshotReply {
     #[prost(message, tag = "1")]
-    Have(Have),
+    Have(ExistingFiles),
     #[prost(bool, tag = "2")]
     Working(bool),
     /// It is installed, or not wanted because of this vote.
@@ -246,13 +248,13 @@ enum Answer {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Have {
+struct ExistingFiles {
     #[prost(message, repeated, tag = "1")]
-    files: Vec<HaveFile>,
+    files: Vec<ExistingFile>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct HaveFile {
+struct ExistingFile {
     /// Position in the offer.
     #[prost(uint32, tag = "1")]
     position: u32,
@@ -261,40 +263,46 @@ struct HaveFile {
     digest: Vec<u8>,
 }
 
-fn push_frame(push: Push) -> Frame {
-    peer::frame(Kind::Snapshot, &PushMessage { push: Some(push) })
+fn push_frame(push: SnapshotPush) -> Frame {
+    peer::message_frame(
+        FrameKind::Snapshot,
+        &SnapshotPushMessage { push: Some(push) },
+    )
 }
 
 fn data_frame(body: Bytes) -> Frame {
     Frame {
-        kind: Kind::SnapshotData,
+        kind: FrameKind::SnapshotData,
         flags: 0,
         seq: 0,
         body,
     }
 }
 
-fn answer_frame(answer: Answer) -> Frame {
-    let answer = Some(answer);
-    peer::frame(Kind::SnapshotReply, &AnswerMessage { answer })
+fn reply_frame(reply: SnapshotReply) -> Frame {
+    let reply = Some(reply);
+    peer::message_frame(
+        FrameKind::SnapshotReply,
+        &SnapshotReplyMessage { answer: reply },
+    )
 }
 
-fn answer_of(frame: Frame) -> io::Result<Answer> {
-    if frame.kind != Kind::SnapshotReply {
-        return Err(io::Error::other(PeerError::Expected("a reply")));
+fn decode_reply(frame: Frame) -> io::Result<SnapshotReply> {
+    if frame.kind != FrameKind::SnapshotReply {
+        return Err(io::Error::other(PeerError::UnexpectedMessage("a reply")));
     }
-    let message = AnswerMessage::decode(frame.body).map_err(io::Error::other)?;
+    let message = SnapshotReplyMessage::decode(frame.body).map_err(io::Error::other)?;
     // What a newer version says beyond this is no reason to wait longer.
     message
         .answer
-        .ok_or_else(|| io::Error::other(PeerError::Expected("a reply of a known kind")))
+        .ok_or_else(|| io::Error::other(PeerError::UnexpectedMessage("a reply of a known kind")))
 }
 
 /// SHA-256 of a file. Blocks.
-fn digest(path: &Path) -> io::Result<Vec<u8>> {
+fn file_sha256(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = std::fs::File::open(path)?;
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let read = io::Read::read(&mut file, &mut buffer)?;
         match buffer.get(..read) {
@@ -305,27 +313,27 @@ fn digest(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// A connection on which silence has a limit.
-struct Talk(Connection);
+struct SnapshotConnection(PeerConnection);
 
-impl Talk {
-    async fn next(&mut self) -> io::Result<Frame> {
-        timeout(PATIENCE, self.0.next())
+impl SnapshotConnection {
+    async fn next_frame(&mut self) -> io::Result<Frame> {
+        timeout(IDLE_TIMEOUT, self.0.next())
             .await?
             .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?
     }
 
     async fn send(&mut self, frame: Frame) -> io::Result<()> {
-        timeout(PATIENCE, peer::send(&mut self.0, frame)).await?
+        timeout(IDLE_TIMEOUT, peer::send(&mut self.0, frame)).await?
     }
 
     /// Sends `frame`, listening meanwhile. Anything heard but a sign of life ends it.
-    async fn send_or_hear(&mut self, frame: Frame) -> io::Result<Option<Answer>> {
+    async fn send_or_receive_reply(&mut self, frame: Frame) -> io::Result<Option<SnapshotReply>> {
         let mut frame = Some(frame);
         loop {
             let connection = &mut self.0;
             let step = poll_fn(|cx| {
                 match connection.poll_next_unpin(cx)? {
-                    Poll::Ready(Some(heard)) => return Poll::Ready(Ok(Some(heard))),
+                    Poll::Ready(Some(received)) => return Poll::Ready(Ok(Some(received))),
                     Poll::Ready(None) => {
                         return Poll::Ready(Err(io::Error::from(io::ErrorKind::UnexpectedEof)));
                     }
@@ -340,54 +348,54 @@ impl Talk {
                 ready!(Pin::new(&mut *connection).poll_flush(cx))?;
                 Poll::Ready(Ok(None))
             });
-            let heard = timeout(PATIENCE, step).await??;
-            let answer = heard.map(answer_of).transpose()?;
-            if !matches!(answer, Some(Answer::Working(_))) {
-                return Ok(answer);
+            let received = timeout(IDLE_TIMEOUT, step).await??;
+            let reply = received.map(decode_reply).transpose()?;
+            if !matches!(reply, Some(SnapshotReply::Working(_))) {
+                return Ok(reply);
             }
         }
     }
 
     /// Waits for `work`, telling the other side now and then that it goes on; the other side has nothing to say
     /// meanwhile.
-    async fn working<T>(
+    async fn with_keepalive<T>(
         &mut self,
-        sign_of_life: impl Fn() -> Frame,
+        keepalive: impl Fn() -> Frame,
         work: impl Future<Output = T>,
     ) -> io::Result<T> {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
-                done = &mut work => return Ok(done),
-                heard = self.0.next() => match heard {
-                    Some(frame) => is_sign_of_life(&frame?)?,
+                output = &mut work => return Ok(output),
+                received = self.0.next() => match received {
+                    Some(frame) => expect_keepalive(&frame?)?,
                     None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
                 },
-                () = tokio::time::sleep(SIGN_OF_LIFE) => self.send(sign_of_life()).await?,
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => self.send(keepalive()).await?,
             }
         }
     }
 }
 
-fn is_sign_of_life(frame: &Frame) -> io::Result<()> {
-    let push = PushMessage {
-        push: Some(Push::Working(true)),
+fn expect_keepalive(frame: &Frame) -> io::Result<()> {
+    let push = SnapshotPushMessage {
+        push: Some(SnapshotPush::Working(true)),
     };
-    let answer = AnswerMessage {
-        answer: Some(Answer::Working(true)),
+    let reply = SnapshotReplyMessage {
+        answer: Some(SnapshotReply::Working(true)),
     };
-    let fits = match frame.kind {
-        Kind::Snapshot => frame.body == push.encode_to_vec(),
-        Kind::SnapshotReply => frame.body == answer.encode_to_vec(),
-        Kind::SnapshotData
-        | Kind::Hello
-        | Kind::Welcome
-        | Kind::Append
-        | Kind::AppendReply
-        | Kind::Call
-        | Kind::Reply => false,
+    let is_keepalive = match frame.kind {
+        FrameKind::Snapshot => frame.body == push.encode_to_vec(),
+        FrameKind::SnapshotReply => frame.body == reply.encode_to_vec(),
+        FrameKind::SnapshotData
+        | FrameKind::Hello
+        | FrameKind::Welcome
+        | FrameKind::Append
+        | FrameKind::AppendReply
+        | FrameKind::Call
+        | FrameKind::Reply => false,
     };
-    if fits {
+    if is_keepalive {
         Ok(())
     } else {
         Err(io::Error::other(PeerError::OutOfOrder))

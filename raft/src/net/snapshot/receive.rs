@@ -23,151 +23,154 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Answer, CHUNKS_AHEAD, File, Have, HaveFile, Offer, PATIENCE, Push, PushMessage, SIGN_OF_LIFE,
-    Take, Talk, answer_frame, digest,
+    ExistingFile, ExistingFiles, IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_BUFFERED_CHUNKS,
+    OfferedFile, ReusedFiles, SnapshotConnection, SnapshotOffer, SnapshotPush, SnapshotPushMessage,
+    SnapshotReply, file_sha256, reply_frame,
 };
 use crate::{
     disk::{
         keys::RECEIVE_DIR,
         state::{
-            SnapshotDir, State, snapshot,
-            snapshot::{Received, Snapshot, add, blocking, sync_dir},
+            RaftState, SnapshotDir, snapshot,
+            snapshot::{OpenraftSnapshot, ReceivedSnapshot, increment, run_blocking_io, sync_dir},
         },
     },
     net::{
-        cluster::Cluster,
+        cluster::ClusterHandle,
         error::PeerError,
-        frame::{Frame, Kind},
-        peer::Connection,
+        frame::{Frame, FrameKind},
+        peer::PeerConnection,
     },
     process::{fail, lock, runtime::spawn_file_io},
-    types::{Vote, damage::damage_in},
+    types::{Vote, damage::damage_reason},
 };
 
 /// Room that must stay when everything is here, bytes.
-const SPARE: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// What is being received.
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     slot: Arc<Semaphore>,
     current: Mutex<Option<(Vote, CancellationToken)>>,
     /// Files in the directory that were received whole, with their sizes.
-    whole: Arc<Mutex<HashMap<String, u64>>>,
+    complete_files: Arc<Mutex<HashMap<String, u64>>>,
 }
 
-impl Default for Incoming {
+impl Default for IncomingSnapshot {
     fn default() -> Self {
         Self {
             slot: Arc::new(Semaphore::new(1)),
             current: Mutex::default(),
-            whole: Arc::default(),
+            complete_files: Arc::default(),
         }
     }
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// The right to receive, and what ends it; `None` while a newer leader's snapshot is received.
-    pub(super) async fn enter(
+    pub(super) async fn acquire(
         &self,
         vote: Vote,
     ) -> Option<(Arc<OwnedSemaphorePermit>, CancellationToken)> {
         let token = CancellationToken::new();
         {
             let mut current = lock(&self.current);
-            if let Some((theirs, in_flight)) = &*current {
-                if *theirs > vote && !in_flight.is_cancelled() {
+            if let Some((current_vote, in_flight)) = &*current {
+                if *current_vote > vote && !in_flight.is_cancelled() {
                     return None;
                 }
                 in_flight.cancel();
             }
             *current = Some((vote, token.clone()));
         }
-        let entered = timeout(PATIENCE / 2, Arc::clone(&self.slot).acquire_owned()).await;
-        let permit = entered.ok()?.ok()?;
+        let acquired = timeout(IDLE_TIMEOUT / 2, Arc::clone(&self.slot).acquire_owned()).await;
+        let permit = acquired.ok()?.ok()?;
         Some((Arc::new(permit), token))
     }
 }
 
 /// Why a snapshot was not received.
-pub(super) enum Failure {
+pub(super) enum SnapshotReceiveError {
     /// The other side is gone, or says what makes no sense.
     Peer(io::Error),
     /// This side cannot; the other side is told why.
-    Here(String),
+    Local(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for SnapshotReceiveError {
     fn from(error: io::Error) -> Self {
         Self::Peer(error)
     }
 }
 
-fn here(error: &io::Error) -> Failure {
-    Failure::Here(error.to_string())
+fn local_error(error: &io::Error) -> SnapshotReceiveError {
+    SnapshotReceiveError::Local(error.to_string())
 }
 
 /// Takes snapshots from a leader.
 #[derive(Clone)]
-pub(crate) struct Receiver {
-    pub(crate) cluster: Cluster,
-    pub(crate) state: Arc<State>,
-    pub(crate) incoming: Arc<Incoming>,
+pub(crate) struct SnapshotReceiver {
+    pub(crate) cluster: ClusterHandle,
+    pub(crate) state: Arc<RaftState>,
+    pub(crate) incoming: Arc<IncomingSnapshot>,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     /// Receives and installs what node `from` offers on `connection`.
-    pub(crate) async fn serve(&self, connection: Connection, from: u64) -> io::Result<()> {
-        let mut talk = Talk(connection);
-        let Some(Push::Offer(proto)) = push_of(talk.next().await?)? else {
-            return Err(io::Error::other(PeerError::Expected(
+    pub(crate) async fn serve(&self, connection: PeerConnection, from: u64) -> io::Result<()> {
+        let mut stream = SnapshotConnection(connection);
+        let Some(SnapshotPush::Offer(proto)) = decode_push(stream.next_frame().await?)? else {
+            return Err(io::Error::other(PeerError::UnexpectedMessage(
                 "an offer of a snapshot",
             )));
         };
-        let offer = match Offer::try_from(proto) {
+        let offer = match SnapshotOffer::try_from(proto) {
             Ok(offer) => offer,
             Err(error) => {
                 tracing::warn!(node = from, %error, "rejected a snapshot");
-                return talk
-                    .send(answer_frame(Answer::Refused(error.to_string())))
+                return stream
+                    .send(reply_frame(SnapshotReply::Refused(error.to_string())))
                     .await;
             }
         };
-        if let Some(vote) = self.not_needed(&offer) {
-            return talk.send(answer_frame(Answer::Vote((&vote).into()))).await;
+        if let Some(vote) = self.vote_if_not_needed(&offer) {
+            return stream
+                .send(reply_frame(SnapshotReply::Vote((&vote).into())))
+                .await;
         }
-        let Some((permit, ended)) = self.incoming.enter(offer.vote).await else {
-            return talk.send(answer_frame(Answer::Busy(true))).await;
+        let Some((permit, cancelled)) = self.incoming.acquire(offer.vote).await else {
+            return stream.send(reply_frame(SnapshotReply::Busy(true))).await;
         };
         // However this ends.
-        let _ended = ended.clone().drop_guard();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
         let index = offer.meta.last_log_id.map_or(0, |id| id.index);
         tracing::info!(node = from, index, "receiving a snapshot");
-        let receiving = self.receive(&mut talk, offer, permit);
-        let outcome = ended.run_until_cancelled(Box::pin(receiving)).await;
+        let receiving = self.receive(&mut stream, offer, permit);
+        let outcome = cancelled.run_until_cancelled(Box::pin(receiving)).await;
         let counters = &self.state.counters;
-        let answer = match outcome {
+        let reply = match outcome {
             Some(Ok(vote)) => {
-                add(&counters.received, 1);
+                increment(&counters.received, 1);
                 tracing::info!(node = from, index, "installed a snapshot");
-                Answer::Vote((&vote).into())
+                SnapshotReply::Vote((&vote).into())
             }
-            Some(Err(Failure::Here(why))) => {
-                add(&counters.receive_failures, 1);
-                tracing::warn!(node = from, index, "failed to install a snapshot: {why}");
-                Answer::Refused(why)
+            Some(Err(SnapshotReceiveError::Local(reason))) => {
+                increment(&counters.receive_failures, 1);
+                tracing::warn!(node = from, index, "failed to install a snapshot: {reason}");
+                SnapshotReply::Refused(reason)
             }
-            Some(Err(Failure::Peer(error))) => {
-                add(&counters.receive_failures, 1);
+            Some(Err(SnapshotReceiveError::Peer(error))) => {
+                increment(&counters.receive_failures, 1);
                 tracing::warn!(node = from, index, %error, "failed to receive a snapshot");
                 return Err(error);
             }
-            None => Answer::Busy(true),
+            None => SnapshotReply::Busy(true),
         };
-        talk.send(answer_frame(answer)).await?;
+        stream.send(reply_frame(reply)).await?;
         // A connection that is closed while data is on its way takes the answer with it.
         drop(
-            timeout(SIGN_OF_LIFE, async {
-                while let Ok(frame) = talk.next().await {
+            timeout(KEEPALIVE_INTERVAL, async {
+                while let Ok(frame) = stream.next_frame().await {
                     drop(frame)
                 }
             })
@@ -177,10 +180,10 @@ impl Receiver {
     }
 
     /// The answer, if nothing has to be sent: an older leader, or a state that is there already.
-    fn not_needed(&self, offer: &Offer) -> Option<Vote> {
-        let own = self.cluster.metrics(|metrics| metrics.vote);
-        if own > offer.vote {
-            return Some(own);
+    fn vote_if_not_needed(&self, offer: &SnapshotOffer) -> Option<Vote> {
+        let own_vote = self.cluster.metrics(|metrics| metrics.vote);
+        if own_vote > offer.vote {
+            return Some(own_vote);
         }
         let applied = self.state.position().borrow().applied;
         (applied >= offer.meta.last_log_id).then_some(offer.vote)
@@ -188,76 +191,95 @@ impl Receiver {
 
     async fn receive(
         &self,
-        talk: &mut Talk,
-        offer: Offer,
+        stream: &mut SnapshotConnection,
+        offer: SnapshotOffer,
         permit: Arc<OwnedSemaphorePermit>,
-    ) -> Result<Vote, Failure> {
-        let received = self.fetch(talk, &offer, permit).await?;
-        let snapshot = Snapshot {
+    ) -> Result<Vote, SnapshotReceiveError> {
+        let received = self.fetch(stream, &offer, permit).await?;
+        let snapshot = OpenraftSnapshot {
             meta: offer.meta,
             snapshot: SnapshotDir::Received(Box::new(received)),
         };
-        let core = &self.cluster.core;
+        let core = &self.cluster.raft_core;
         let installing = core.install_full_snapshot(offer.vote, snapshot);
-        match talk.working(working, installing).await? {
+        match stream.with_keepalive(keepalive_frame, installing).await? {
             Ok(response) => Ok(response.vote),
-            Err(fatal) => Err(Failure::Here(fatal.to_string())),
+            Err(fatal) => Err(SnapshotReceiveError::Local(fatal.to_string())),
         }
     }
 
     /// Receives and verifies the files of `offer`, and makes a generation of them.
     pub(super) async fn fetch(
         &self,
-        talk: &mut Talk,
-        offer: &Offer,
+        stream: &mut SnapshotConnection,
+        offer: &SnapshotOffer,
         permit: Arc<OwnedSemaphorePermit>,
-    ) -> Result<Received, Failure> {
+    ) -> Result<ReceivedSnapshot, SnapshotReceiveError> {
         fail::point("receive-begin");
-        let dir = self.state.beside(RECEIVE_DIR);
-        let reuse = self.agree(talk, offer, &dir).await?;
-        let expected = expected(&offer.files, &reuse);
-        let (chunks, written) = write_files(
+        let dir = self.state.data_path(RECEIVE_DIR);
+        let reuse = self.negotiate_files(stream, offer, &dir).await?;
+        let expected = files_to_receive(&offer.files, &reuse);
+        let (chunks, writer) = write_files(
             dir.clone(),
             expected,
-            Arc::clone(&self.incoming.whole),
+            Arc::clone(&self.incoming.complete_files),
             Arc::clone(&permit),
         );
-        self.take_files(talk, chunks, written).await?;
+        self.receive_files(stream, chunks, writer).await?;
         fail::point("receive-whole");
-        lock(&self.incoming.whole).clear();
+        lock(&self.incoming.complete_files).clear();
         let (state, meta) = (Arc::clone(&self.state), offer.meta.clone());
-        let preparing = blocking(move || {
+        let preparing = run_blocking_io(move || {
             sync_dir(&dir)?;
             let prepared = snapshot::prepare(&state, &meta, &dir)?;
-            Ok(Received::new(dir, prepared, permit))
+            Ok(ReceivedSnapshot::new(dir, prepared, permit))
         });
-        let received = talk.working(working, preparing).await?;
-        received.map_err(|error| match damage_in(&error) {
-            Some(reason) => Failure::Here(format!("the snapshot is damaged: {reason}")),
-            None => here(&error),
+        let received = stream.with_keepalive(keepalive_frame, preparing).await?;
+        received.map_err(|error| match damage_reason(&error) {
+            Some(reason) => {
+                SnapshotReceiveError::Local(format!("the snapshot is damaged: {reason}"))
+            }
+            None => local_error(&error),
         })
     }
 
     /// Finds out with the sender which files are here already, and clears the directory of everything else.
-    async fn agree(&self, talk: &mut Talk, offer: &Offer, dir: &Path) -> Result<Vec<u32>, Failure> {
-        let (state, files, at) = (Arc::clone(&self.state), offer.files.clone(), dir.to_owned());
-        let whole = Arc::clone(&self.incoming.whole);
-        let looking = blocking(move || candidates(&state, &whole, &files, &at));
-        let found = talk.working(working, looking).await?;
-        let found = found.map_err(|error| here(&error))?;
-        check_room(dir, offer, &found)?;
-        let positions: Vec<u32> = found.iter().map(|have| have.position).collect();
-        let have = Have { files: found };
-        talk.send(answer_frame(Answer::Have(have))).await?;
-        let Take { reuse } = loop {
-            match push_of(talk.next().await?)? {
-                Some(Push::Take(take)) => break take,
-                Some(Push::Working(_)) => {}
-                _ => return Err(Failure::Peer(io::Error::other(PeerError::OutOfOrder))),
+    async fn negotiate_files(
+        &self,
+        stream: &mut SnapshotConnection,
+        offer: &SnapshotOffer,
+        dir: &Path,
+    ) -> Result<Vec<u32>, SnapshotReceiveError> {
+        let (state, files, target) = (Arc::clone(&self.state), offer.files.clone(), dir.to_owned());
+        let complete_files = Arc::clone(&self.incoming.complete_files);
+        let search =
+            run_blocking_io(move || find_reusable_files(&state, &complete_files, &files, &target));
+        let existing = stream.with_keepalive(keepalive_frame, search).await?;
+        let existing = existing.map_err(|error| local_error(&error))?;
+        check_free_space(dir, offer, &existing)?;
+        let positions: Vec<u32> = existing
+            .iter()
+            .map(|existing_files| existing_files.position)
+            .collect();
+        let existing_files = ExistingFiles { files: existing };
+        stream
+            .send(reply_frame(SnapshotReply::Have(existing_files)))
+            .await?;
+        let ReusedFiles { reuse } = loop {
+            match decode_push(stream.next_frame().await?)? {
+                Some(SnapshotPush::Take(take)) => break take,
+                Some(SnapshotPush::Working(_)) => {}
+                _ => {
+                    return Err(SnapshotReceiveError::Peer(io::Error::other(
+                        PeerError::OutOfOrder,
+                    )));
+                }
             }
         };
         if !reuse.iter().all(|position| positions.contains(position)) {
-            return Err(Failure::Peer(io::Error::other(PeerError::NotOffered)));
+            return Err(SnapshotReceiveError::Peer(io::Error::other(
+                PeerError::NotOffered,
+            )));
         }
         for position in positions {
             if reuse.contains(&position) {
@@ -265,90 +287,100 @@ impl Receiver {
             }
             if let Some(file) = usize::try_from(position)
                 .ok()
-                .and_then(|at| offer.files.get(at))
+                .and_then(|target| offer.files.get(target))
             {
-                lock(&self.incoming.whole).remove(&file.name);
-                fs::remove_file(dir.join(&file.name)).map_err(|error| here(&error))?;
+                lock(&self.incoming.complete_files).remove(&file.name);
+                fs::remove_file(dir.join(&file.name)).map_err(|error| local_error(&error))?;
             }
         }
         Ok(reuse)
     }
 
     /// Hands to the disk what comes, until everything is written.
-    async fn take_files(
+    async fn receive_files(
         &self,
-        talk: &mut Talk,
-        chunks: mpsc::Sender<Chunk>,
-        written: JoinHandle<io::Result<()>>,
-    ) -> Result<(), Failure> {
+        stream: &mut SnapshotConnection,
+        chunks: mpsc::Sender<ReceivedFileChunk>,
+        writer: JoinHandle<io::Result<()>>,
+    ) -> Result<(), SnapshotReceiveError> {
         loop {
-            let frame = talk.next().await?;
-            let chunk = if frame.kind == Kind::SnapshotData {
+            let frame = stream.next_frame().await?;
+            let chunk = if frame.kind == FrameKind::SnapshotData {
                 let bytes = u64::try_from(frame.body.len()).unwrap_or(0);
-                add(&self.state.counters.received_bytes, bytes);
-                Chunk::Data(frame.body)
+                increment(&self.state.counters.received_bytes, bytes);
+                ReceivedFileChunk::Data(frame.body)
             } else {
-                match push_of(frame)? {
-                    Some(Push::FileEnd(crc)) => Chunk::End(crc),
-                    Some(Push::Done(_)) => break,
-                    Some(Push::Working(_)) => continue,
-                    _ => return Err(Failure::Peer(io::Error::other(PeerError::OutOfOrder))),
+                match decode_push(frame)? {
+                    Some(SnapshotPush::FileEnd(crc)) => ReceivedFileChunk::End(crc),
+                    Some(SnapshotPush::Done(_)) => break,
+                    Some(SnapshotPush::Working(_)) => continue,
+                    _ => {
+                        return Err(SnapshotReceiveError::Peer(io::Error::other(
+                            PeerError::OutOfOrder,
+                        )));
+                    }
                 }
             };
-            if !feed(talk, &chunks, chunk).await? {
+            if !forward_chunk(stream, &chunks, chunk).await? {
                 // The disk's side has ended, and knows why.
-                let ended = written.await.map_err(io::Error::other);
-                return ended
+                let write_result = writer.await.map_err(io::Error::other);
+                return write_result
                     .and_then(|result| result)
-                    .map_err(|error| here(&error));
+                    .map_err(|error| local_error(&error));
             }
         }
         drop(chunks);
-        let ended = talk.working(working, written).await?;
-        let ended = ended.map_err(io::Error::other).and_then(|result| result);
-        ended.map_err(|error| here(&error))
+        let write_result = stream.with_keepalive(keepalive_frame, writer).await?;
+        let write_result = write_result
+            .map_err(io::Error::other)
+            .and_then(|result| result);
+        write_result.map_err(|error| local_error(&error))
     }
 }
 
-fn working() -> Frame {
-    answer_frame(Answer::Working(true))
+fn keepalive_frame() -> Frame {
+    reply_frame(SnapshotReply::Working(true))
 }
 
-pub(super) fn push_of(frame: Frame) -> io::Result<Option<Push>> {
-    if frame.kind != Kind::Snapshot {
-        return Err(io::Error::other(PeerError::Expected(
+pub(super) fn decode_push(frame: Frame) -> io::Result<Option<SnapshotPush>> {
+    if frame.kind != FrameKind::Snapshot {
+        return Err(io::Error::other(PeerError::UnexpectedMessage(
             "a part of a snapshot",
         )));
     }
-    let message = PushMessage::decode(frame.body).map_err(io::Error::other)?;
+    let message = SnapshotPushMessage::decode(frame.body).map_err(io::Error::other)?;
     Ok(message.push)
 }
 
 /// `false`: who writes has ended. Nothing is read from the connection meanwhile: the sender waits, and is told why.
-async fn feed(talk: &mut Talk, chunks: &mpsc::Sender<Chunk>, chunk: Chunk) -> io::Result<bool> {
+async fn forward_chunk(
+    stream: &mut SnapshotConnection,
+    chunks: &mpsc::Sender<ReceivedFileChunk>,
+    chunk: ReceivedFileChunk,
+) -> io::Result<bool> {
     loop {
-        match timeout(SIGN_OF_LIFE, chunks.reserve()).await {
-            Ok(Ok(place)) => {
-                place.send(chunk);
+        match timeout(KEEPALIVE_INTERVAL, chunks.reserve()).await {
+            Ok(Ok(slot)) => {
+                slot.send(chunk);
                 return Ok(true);
             }
             Ok(Err(_)) => return Ok(false),
-            Err(_) => talk.send(working()).await?,
+            Err(_) => stream.send(keepalive_frame()).await?,
         }
     }
 }
 
 /// Files of the offer that are on this disk under the same name and with the same size, now linked into `dir`, with their
 /// digests. Everything else in `dir` is removed. Blocks.
-fn candidates(
-    state: &State,
-    whole: &Mutex<HashMap<String, u64>>,
-    files: &[File],
+fn find_reusable_files(
+    state: &RaftState,
+    complete_files: &Mutex<HashMap<String, u64>>,
+    files: &[OfferedFile],
     dir: &Path,
-) -> io::Result<Vec<HaveFile>> {
+) -> io::Result<Vec<ExistingFile>> {
     fs::create_dir_all(dir)?;
-    let is_whole = |file: &File| lock(whole).get(&file.name) == Some(&file.size);
-    let kept: HashMap<&str, &File> = files
+    let is_whole = |file: &OfferedFile| lock(complete_files).get(&file.name) == Some(&file.size);
+    let retained: HashMap<&str, &OfferedFile> = files
         .iter()
         .filter(|file| is_whole(file))
         .map(|file| (file.name.as_str(), file))
@@ -358,48 +390,51 @@ fn candidates(
         if !entry
             .file_name()
             .to_str()
-            .is_some_and(|name| kept.contains_key(name))
+            .is_some_and(|name| retained.contains_key(name))
         {
             fs::remove_file(entry.path())?;
         }
     }
-    let mut found = Vec::new();
+    let mut existing = Vec::new();
     for (position, file) in (0u32..).zip(files) {
         let path = dir.join(&file.name);
         if !path.exists() {
-            lock(whole).remove(&file.name);
+            lock(complete_files).remove(&file.name);
             // Only table files never change.
-            if !file.name.ends_with(".sst") || !link_own(state, file, &path) {
+            if !file.name.ends_with(".sst") || !link_local_file(state, file, &path) {
                 continue;
             }
         }
-        if let Ok(digest) = digest(&path) {
-            found.push(HaveFile { position, digest });
+        if let Ok(digest) = file_sha256(&path) {
+            existing.push(ExistingFile { position, digest });
         } else {
             // An unreadable file may be what the snapshot is to replace.
-            lock(whole).remove(&file.name);
+            lock(complete_files).remove(&file.name);
             fs::remove_file(&path)?;
         }
     }
-    Ok(found)
+    Ok(existing)
 }
 
 /// Links a file of this node's own state or snapshots; it may go away there at any moment.
-fn link_own(state: &State, file: &File, to: &Path) -> bool {
+fn link_local_file(state: &RaftState, file: &OfferedFile, to: &Path) -> bool {
     // A file may be bad on the disk and still intact in the page cache, from which its digest is read.
     if state.damage().is_some() {
         return false;
     }
-    let own = state
+    let local_paths = state
         .table_dirs()
         .into_iter()
         .map(|dir| dir.join(&file.name));
-    let fits = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| found.len() == file.size);
-    own.filter(fits).any(|path| fs::hard_link(path, to).is_ok())
+    let has_same_size =
+        |path: &PathBuf| fs::metadata(path).is_ok_and(|metadata| metadata.len() == file.size);
+    local_paths
+        .filter(has_same_size)
+        .any(|path| fs::hard_link(path, to).is_ok())
 }
 
 /// The files that will come.
-fn expected(files: &[File], reuse: &[u32]) -> Vec<File> {
+fn files_to_receive(files: &[OfferedFile], reuse: &[u32]) -> Vec<OfferedFile> {
     (0u32..)
         .zip(files)
         .filter(|(position, _)| !reuse.contains(position))
@@ -407,26 +442,33 @@ fn expected(files: &[File], reuse: &[u32]) -> Vec<File> {
         .collect()
 }
 
-fn check_room(dir: &Path, offer: &Offer, found: &[HaveFile]) -> Result<(), Failure> {
-    let positions: Vec<u32> = found.iter().map(|have| have.position).collect();
-    let needed: u64 = expected(&offer.files, &positions)
+fn check_free_space(
+    dir: &Path,
+    offer: &SnapshotOffer,
+    existing: &[ExistingFile],
+) -> Result<(), SnapshotReceiveError> {
+    let positions: Vec<u32> = existing
+        .iter()
+        .map(|existing_file| existing_file.position)
+        .collect();
+    let needed: u64 = files_to_receive(&offer.files, &positions)
         .iter()
         .map(|file| file.size)
         .sum();
     let free = rustix::fs::statvfs(dir)
         .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))
-        .map_err(|error| here(&error.into()))?;
-    if needed.saturating_add(SPARE) > free {
-        return Err(Failure::Here(format!(
+        .map_err(|error| local_error(&error.into()))?;
+    if needed.saturating_add(MIN_FREE_BYTES) > free {
+        return Err(SnapshotReceiveError::Local(format!(
             "the disk of the data directory has {} MiB free; {} MiB are needed",
             free >> 20,
-            needed.saturating_add(SPARE) >> 20
+            needed.saturating_add(MIN_FREE_BYTES) >> 20
         )));
     }
     Ok(())
 }
 
-enum Chunk {
+enum ReceivedFileChunk {
     Data(Bytes),
     /// CRC-32C of the file that ends here.
     End(u32),
@@ -435,17 +477,17 @@ enum Chunk {
 /// Writes what comes into `files`, one after the other, each synced; ends with an error unless all become whole.
 fn write_files(
     dir: PathBuf,
-    files: Vec<File>,
-    whole: Arc<Mutex<HashMap<String, u64>>>,
+    files: Vec<OfferedFile>,
+    complete_files: Arc<Mutex<HashMap<String, u64>>>,
     permit: Arc<OwnedSemaphorePermit>,
-) -> (mpsc::Sender<Chunk>, JoinHandle<io::Result<()>>) {
-    let (tx, mut rx) = mpsc::channel(CHUNKS_AHEAD);
-    let written = spawn_file_io(async move {
+) -> (mpsc::Sender<ReceivedFileChunk>, JoinHandle<io::Result<()>>) {
+    let (tx, mut rx) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+    let writer = spawn_file_io(async move {
         // Until this ends nobody else may use the directory.
         let _receiving = permit;
         for file in files {
             write_file(&dir, &file, &mut rx).await?;
-            lock(&whole).insert(file.name, file.size);
+            lock(&complete_files).insert(file.name, file.size);
             fail::point("receive-file");
         }
         match rx.recv().await {
@@ -453,31 +495,39 @@ fn write_files(
             Some(_) => Err(io::Error::other(PeerError::NotOffered)),
         }
     });
-    (tx, written)
+    (tx, writer)
 }
 
-async fn write_file(dir: &Path, file: &File, chunks: &mut mpsc::Receiver<Chunk>) -> io::Result<()> {
-    let wrong = |problem: &'static str| {
+async fn write_file(
+    dir: &Path,
+    file: &OfferedFile,
+    chunks: &mut mpsc::Receiver<ReceivedFileChunk>,
+) -> io::Result<()> {
+    let bad_file = |problem: &'static str| {
         io::Error::other(PeerError::BadFile {
             name: file.name.clone(),
             problem,
         })
     };
-    let mut to = fs::File::create_new(dir.join(&file.name))?;
-    let (mut crc, mut left) = (0, file.size);
+    let mut output = fs::File::create_new(dir.join(&file.name))?;
+    let (mut crc, mut remaining) = (0, file.size);
     loop {
         match chunks.recv().await {
-            None => return Err(wrong("the transfer is incomplete")),
-            Some(Chunk::Data(bytes)) => {
+            None => return Err(bad_file("the transfer is incomplete")),
+            Some(ReceivedFileChunk::Data(bytes)) => {
                 let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-                left = left
+                remaining = remaining
                     .checked_sub(length)
-                    .ok_or_else(|| wrong("it is larger than its declared size"))?;
+                    .ok_or_else(|| bad_file("it is larger than its declared size"))?;
                 crc = crc32c::crc32c_append(crc, &bytes);
-                to.write_all(&bytes)?;
+                output.write_all(&bytes)?;
             }
-            Some(Chunk::End(theirs)) if left == 0 && theirs == crc => return to.sync_all(),
-            Some(Chunk::End(_)) => return Err(wrong("its checksum or size does not match")),
+            Some(ReceivedFileChunk::End(sender_crc)) if remaining == 0 && sender_crc == crc => {
+                return output.sync_all();
+            }
+            Some(ReceivedFileChunk::End(_)) => {
+                return Err(bad_file("its checksum or size does not match"));
+            }
         }
     }
 }

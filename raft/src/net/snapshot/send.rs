@@ -7,28 +7,29 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Answer, CHUNK, CHUNKS_AHEAD, File, Have, Offer, PATIENCE, Push, Take, Talk, answer_of,
-    data_frame, digest, is_database_file, push_frame,
+    CHUNK_BYTES, ExistingFiles, IDLE_TIMEOUT, MAX_BUFFERED_CHUNKS, OfferedFile, ReusedFiles,
+    SnapshotConnection, SnapshotOffer, SnapshotPush, SnapshotReply, data_frame, decode_reply,
+    file_sha256, is_database_file, push_frame,
 };
 use crate::{
-    disk::state::snapshot::{Counters, Kept, add, blocking},
-    net::{control::chain, error::PeerError, peer::Dialer, wire::Purpose},
+    disk::state::snapshot::{LocalSnapshot, SnapshotCounters, increment, run_blocking_io},
+    net::{control::error_chain, error::PeerError, peer::Dialer, wire::ConnectionPurpose},
     process::runtime::spawn_file_io,
     types::{
         Vote,
-        damage::{damage_in, is_guarded},
+        damage::{damage_reason, is_damage_detection_enabled},
     },
 };
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SendError {
+pub(crate) enum SnapshotSendError {
     /// Worth another try later: no connection, or the other side cannot take it now.
     #[error("{0}")]
     Unreachable(String),
     /// Worth another try at once.
     #[error("sending the snapshot failed")]
-    Broken(#[from] io::Error),
+    Io(#[from] io::Error),
 }
 
 /// Sends `kept` to member `id` in the name of a leader with this vote, and gives the vote that it answers with.
@@ -36,26 +37,28 @@ pub(crate) async fn send(
     dialer: &Dialer,
     id: u64,
     vote: Vote,
-    kept: Arc<Kept>,
-    counters: &Counters,
-) -> Result<Vote, SendError> {
-    refuse_damaged(&kept)?;
-    let opened = dialer.open(id, Purpose::Snapshot).await;
-    let connection = opened.map_err(|error| SendError::Unreachable(chain(&error)))?;
-    send_on(Talk(connection), vote, kept, counters).await
+    snapshot: Arc<LocalSnapshot>,
+    counters: &SnapshotCounters,
+) -> Result<Vote, SnapshotSendError> {
+    check_not_damaged(&snapshot)?;
+    let opened = dialer.open(id, ConnectionPurpose::Snapshot).await;
+    let connection = opened.map_err(|error| SnapshotSendError::Unreachable(error_chain(&error)))?;
+    send_on(SnapshotConnection(connection), vote, snapshot, counters).await
 }
 
-fn refuse_damaged(kept: &Kept) -> Result<(), SendError> {
-    let damage = kept.damage();
-    damage.map_or(Ok(()), |it| Err(SendError::Unreachable(it.to_string())))
+fn check_not_damaged(snapshot: &LocalSnapshot) -> Result<(), SnapshotSendError> {
+    let damage = snapshot.damage();
+    damage.map_or(Ok(()), |detected| {
+        Err(SnapshotSendError::Unreachable(detected.to_string()))
+    })
 }
 
 /// Verifies `kept`, and marks it if it is damaged.
-async fn verify(kept: Arc<Kept>) -> io::Result<()> {
+async fn verify(snapshot: Arc<LocalSnapshot>) -> io::Result<()> {
     let cancelled = CancellationToken::new();
     let _cancel = cancelled.clone().drop_guard();
-    blocking(move || {
-        kept.scrub(&mut |_| {
+    run_blocking_io(move || {
+        snapshot.scrub(&mut |_| {
             if cancelled.is_cancelled() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
@@ -67,94 +70,101 @@ async fn verify(kept: Arc<Kept>) -> io::Result<()> {
 
 /// As [`send`], on an open connection.
 pub(super) async fn send_on(
-    mut talk: Talk,
+    mut stream: SnapshotConnection,
     vote: Vote,
-    kept: Arc<Kept>,
-    counters: &Counters,
-) -> Result<Vote, SendError> {
-    let path = kept.path.clone();
-    let files = blocking(move || files_of(&path)).await;
+    snapshot: Arc<LocalSnapshot>,
+    counters: &SnapshotCounters,
+) -> Result<Vote, SnapshotSendError> {
+    let path = snapshot.path.clone();
+    let files = run_blocking_io(move || list_files(&path)).await;
     let files = files.inspect_err(|error| {
-        if error.kind() == io::ErrorKind::NotFound || damage_in(error).is_some() {
-            kept.mark(error.to_string());
+        if error.kind() == io::ErrorKind::NotFound || damage_reason(error).is_some() {
+            snapshot.mark_damaged(error.to_string());
         }
     })?;
-    let offer = Offer {
+    let offer = SnapshotOffer {
         vote,
-        meta: kept.meta.clone(),
+        meta: snapshot.meta.clone(),
         files,
     };
-    talk.send(push_frame(Push::Offer((&offer).into()))).await?;
-    let answer = hear(&mut talk).await?;
-    let Answer::Have(have) = answer else {
-        return outcome(answer);
+    stream
+        .send(push_frame(SnapshotPush::Offer((&offer).into())))
+        .await?;
+    let reply = next_reply(&mut stream).await?;
+    let SnapshotReply::Have(existing) = reply else {
+        return reply_to_result(reply);
     };
-    if is_guarded() {
-        let verifying = verify(Arc::clone(&kept));
-        let verified = talk
-            .working(|| push_frame(Push::Working(true)), verifying)
+    if is_damage_detection_enabled() {
+        let verifying = verify(Arc::clone(&snapshot));
+        let verified = stream
+            .with_keepalive(|| push_frame(SnapshotPush::Working(true)), verifying)
             .await?;
-        refuse_damaged(&kept)?;
+        check_not_damaged(&snapshot)?;
         verified?;
     }
-    let comparing = same_files(Arc::clone(&kept), offer.files.clone(), have);
-    let reuse = talk
-        .working(|| push_frame(Push::Working(true)), comparing)
+    let comparing = identical_files(Arc::clone(&snapshot), offer.files.clone(), existing);
+    let reuse = stream
+        .with_keepalive(|| push_frame(SnapshotPush::Working(true)), comparing)
         .await??;
-    let mut chunks = read_files(kept, &offer.files, &reuse);
-    talk.send(push_frame(Push::Take(Take { reuse }))).await?;
+    let mut chunks = read_files(snapshot, &offer.files, &reuse);
+    stream
+        .send(push_frame(SnapshotPush::Take(ReusedFiles { reuse })))
+        .await?;
     // A disk that does not answer must not hang this for ever.
-    while let Some(chunk) = timeout(PATIENCE, chunks.recv())
+    while let Some(chunk) = timeout(IDLE_TIMEOUT, chunks.recv())
         .await
         .map_err(io::Error::from)?
     {
         let frame = match chunk? {
-            Chunk::Data(bytes) => {
-                add(
+            OutgoingFileChunk::Data(bytes) => {
+                increment(
                     &counters.sent_bytes,
                     u64::try_from(bytes.len()).unwrap_or(0),
                 );
                 data_frame(bytes)
             }
-            Chunk::End(crc) => push_frame(Push::FileEnd(crc)),
+            OutgoingFileChunk::End(crc) => push_frame(SnapshotPush::FileEnd(crc)),
         };
-        if let Some(answer) = talk.send_or_hear(frame).await? {
-            return outcome(answer);
+        if let Some(reply) = stream.send_or_receive_reply(frame).await? {
+            return reply_to_result(reply);
         }
     }
-    if let Some(answer) = talk.send_or_hear(push_frame(Push::Done(true))).await? {
-        return outcome(answer);
+    if let Some(reply) = stream
+        .send_or_receive_reply(push_frame(SnapshotPush::Done(true)))
+        .await?
+    {
+        return reply_to_result(reply);
     }
-    outcome(hear(&mut talk).await?)
+    reply_to_result(next_reply(&mut stream).await?)
 }
 
 /// The next answer that is more than a sign of life.
-async fn hear(talk: &mut Talk) -> io::Result<Answer> {
+async fn next_reply(stream: &mut SnapshotConnection) -> io::Result<SnapshotReply> {
     loop {
-        let answer = answer_of(talk.next().await?)?;
-        if !matches!(answer, Answer::Working(_)) {
-            return Ok(answer);
+        let reply = decode_reply(stream.next_frame().await?)?;
+        if !matches!(reply, SnapshotReply::Working(_)) {
+            return Ok(reply);
         }
     }
 }
 
-fn outcome(answer: Answer) -> Result<Vote, SendError> {
-    match answer {
-        Answer::Vote(vote) => Ok(vote.into()),
-        Answer::Refused(why) => Err(SendError::Unreachable(format!(
-            "the member rejected the snapshot: {why}"
+fn reply_to_result(reply: SnapshotReply) -> Result<Vote, SnapshotSendError> {
+    match reply {
+        SnapshotReply::Vote(vote) => Ok(vote.into()),
+        SnapshotReply::Refused(reason) => Err(SnapshotSendError::Unreachable(format!(
+            "the member rejected the snapshot: {reason}"
         ))),
-        Answer::Busy(_) => Err(SendError::Unreachable(
+        SnapshotReply::Busy(_) => Err(SnapshotSendError::Unreachable(
             "the member is receiving another snapshot".to_owned(),
         )),
-        Answer::Have(_) | Answer::Working(_) => {
-            Err(SendError::Broken(io::Error::other(PeerError::OutOfOrder)))
-        }
+        SnapshotReply::Have(_) | SnapshotReply::Working(_) => Err(SnapshotSendError::Io(
+            io::Error::other(PeerError::OutOfOrder),
+        )),
     }
 }
 
 /// What there is to send. The list is short on what RocksDB writes for itself, such as its log.
-fn files_of(path: &Path) -> io::Result<Vec<File>> {
+fn list_files(path: &Path) -> io::Result<Vec<OfferedFile>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
@@ -163,7 +173,7 @@ fn files_of(path: &Path) -> io::Result<Vec<File>> {
             .to_str()
             .filter(|name| is_database_file(name))
         {
-            files.push(File {
+            files.push(OfferedFile {
                 name: name.to_owned(),
                 size: entry.metadata()?.len(),
             });
@@ -174,40 +184,48 @@ fn files_of(path: &Path) -> io::Result<Vec<File>> {
 }
 
 /// Positions of the files that the other side has just so.
-async fn same_files(kept: Arc<Kept>, files: Vec<File>, have: Have) -> io::Result<Vec<u32>> {
-    blocking(move || {
-        let mut same = Vec::new();
-        for theirs in have.files {
-            let position = usize::try_from(theirs.position).unwrap_or(usize::MAX);
+async fn identical_files(
+    snapshot: Arc<LocalSnapshot>,
+    files: Vec<OfferedFile>,
+    existing: ExistingFiles,
+) -> io::Result<Vec<u32>> {
+    run_blocking_io(move || {
+        let mut identical = Vec::new();
+        for peer_file in existing.files {
+            let position = usize::try_from(peer_file.position).unwrap_or(usize::MAX);
             let file = files
                 .get(position)
                 .ok_or_else(|| io::Error::other(PeerError::NotOffered))?;
-            if digest(&kept.path.join(&file.name))? == theirs.digest {
-                same.push(theirs.position);
+            if file_sha256(&snapshot.path.join(&file.name))? == peer_file.digest {
+                identical.push(peer_file.position);
             }
         }
-        Ok(same)
+        Ok(identical)
     })
     .await
 }
 
-enum Chunk {
+enum OutgoingFileChunk {
     Data(Bytes),
     /// CRC-32C of the file that ends here.
     End(u32),
 }
 
 /// Reads the files that are to be sent, one after the other, a few chunks ahead of who takes them.
-fn read_files(kept: Arc<Kept>, files: &[File], reuse: &[u32]) -> mpsc::Receiver<io::Result<Chunk>> {
-    let (tx, rx) = mpsc::channel(CHUNKS_AHEAD);
-    let wanted: Vec<File> = (0u32..)
+fn read_files(
+    snapshot: Arc<LocalSnapshot>,
+    files: &[OfferedFile],
+    reuse: &[u32],
+) -> mpsc::Receiver<io::Result<OutgoingFileChunk>> {
+    let (tx, rx) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+    let to_send: Vec<OfferedFile> = (0u32..)
         .zip(files)
         .filter(|(position, _)| !reuse.contains(position))
         .map(|(_, file)| file.clone())
         .collect();
     spawn_file_io(async move {
-        for file in wanted {
-            if let Err(error) = read_file(&kept.path, &file, &tx).await {
+        for file in to_send {
+            if let Err(error) = read_file(&snapshot.path, &file, &tx).await {
                 // Nobody takes it: the other side has gone.
                 drop(tx.send(Err(error)).await);
                 return;
@@ -219,20 +237,23 @@ fn read_files(kept: Arc<Kept>, files: &[File], reuse: &[u32]) -> mpsc::Receiver<
 
 async fn read_file(
     dir: &Path,
-    file: &File,
-    tx: &mpsc::Sender<io::Result<Chunk>>,
+    file: &OfferedFile,
+    tx: &mpsc::Sender<io::Result<OutgoingFileChunk>>,
 ) -> io::Result<()> {
-    let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-    let mut from = std::fs::File::open(dir.join(&file.name))?;
-    let (mut crc, mut left) = (0, file.size);
-    while left > 0 {
-        let mut chunk = BytesMut::zeroed(CHUNK.min(usize::try_from(left).unwrap_or(CHUNK)));
-        io::Read::read_exact(&mut from, &mut chunk)?;
-        left -= u64::try_from(chunk.len()).unwrap_or(left);
+    let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+    let mut input = std::fs::File::open(dir.join(&file.name))?;
+    let (mut crc, mut remaining) = (0, file.size);
+    while remaining > 0 {
+        let mut chunk =
+            BytesMut::zeroed(CHUNK_BYTES.min(usize::try_from(remaining).unwrap_or(CHUNK_BYTES)));
+        io::Read::read_exact(&mut input, &mut chunk)?;
+        remaining -= u64::try_from(chunk.len()).unwrap_or(remaining);
         crc = crc32c::crc32c_append(crc, &chunk);
-        tx.send(Ok(Chunk::Data(chunk.freeze())))
+        tx.send(Ok(OutgoingFileChunk::Data(chunk.freeze())))
             .await
-            .map_err(gone)?;
+            .map_err(broken_pipe)?;
     }
-    tx.send(Ok(Chunk::End(crc))).await.map_err(gone)
+    tx.send(Ok(OutgoingFileChunk::End(crc)))
+        .await
+        .map_err(broken_pipe)
 }

@@ -3,12 +3,12 @@ use proptest::prelude::*;
 use super::*;
 use crate::types::{LeaderId, StoredMembership, log_id};
 
-fn offer() -> Offer {
-    let file = |name: &str, size| File {
+fn offer() -> SnapshotOffer {
+    let file = |name: &str, size| OfferedFile {
         name: name.to_owned(),
         size,
     };
-    Offer {
+    SnapshotOffer {
         vote: Vote {
             leader_id: LeaderId {
                 term: 3,
@@ -16,7 +16,7 @@ fn offer() -> Offer {
             },
             committed: true,
         },
-        meta: Meta {
+        meta: RaftSnapshotMeta {
             last_log_id: Some(log_id(3, 2, 77)),
             last_membership: StoredMembership::default(),
         },
@@ -74,17 +74,23 @@ fn only_names_of_rocksdb_become_paths() {
 
 #[test]
 fn an_offer_survives_the_wire_and_nonsense_does_not() {
-    let good = OfferProto::from(&offer());
-    assert_eq!(Offer::try_from(good.clone()).unwrap(), offer());
-    let spoiled = |spoil: &dyn Fn(&mut OfferProto)| {
+    let good = SnapshotOfferProto::from(&offer());
+    assert_eq!(SnapshotOffer::try_from(good.clone()).unwrap(), offer());
+    let spoiled = |spoil: &dyn Fn(&mut SnapshotOfferProto)| {
         let mut bad = good.clone();
         spoil(&mut bad);
-        Offer::try_from(bad)
+        SnapshotOffer::try_from(bad)
     };
     let layout = spoiled(&|offer| offer.format += 1);
-    assert!(matches!(layout, Err(OfferError::Layout(_))), "{layout:?}");
+    assert!(
+        matches!(layout, Err(SnapshotOfferError::UnsupportedLayout(_))),
+        "{layout:?}"
+    );
     let name = spoiled(&|offer| offer.files[0].name = "../../node.json".to_owned());
-    assert!(matches!(name, Err(OfferError::Name)), "{name:?}");
+    assert!(
+        matches!(name, Err(SnapshotOfferError::InvalidFileName)),
+        "{name:?}"
+    );
     for (what, offer) in [
         (
             "twice",
@@ -98,14 +104,19 @@ fn an_offer_survives_the_wire_and_nonsense_does_not() {
         (
             "too many",
             spoiled(&|offer| {
-                offer.files.extend((0..=100_000).map(|number| FileProto {
-                    name: format!("9{number:06}.sst"),
-                    size: 1,
-                }));
+                offer
+                    .files
+                    .extend((0..=100_000).map(|number| OfferedFileProto {
+                        name: format!("9{number:06}.sst"),
+                        size: 1,
+                    }));
             }),
         ),
     ] {
-        assert!(matches!(offer, Err(OfferError::Files)), "{what}: {offer:?}");
+        assert!(
+            matches!(offer, Err(SnapshotOfferError::InvalidFileList)),
+            "{what}: {offer:?}"
+        );
     }
     assert!(spoiled(&|offer| offer.vote = None).is_err());
     assert!(spoiled(&|offer| offer.membership = None).is_err());
@@ -113,20 +124,20 @@ fn an_offer_survives_the_wire_and_nonsense_does_not() {
 
 #[test]
 fn a_sign_of_life_is_one_on_either_side_and_nothing_else_is() {
-    is_sign_of_life(&push_frame(Push::Working(true))).unwrap();
-    is_sign_of_life(&answer_frame(Answer::Working(true))).unwrap();
+    expect_keepalive(&push_frame(SnapshotPush::Working(true))).unwrap();
+    expect_keepalive(&reply_frame(SnapshotReply::Working(true))).unwrap();
     for frame in [
-        push_frame(Push::Done(true)),
-        answer_frame(Answer::Busy(true)),
+        push_frame(SnapshotPush::Done(true)),
+        reply_frame(SnapshotReply::Busy(true)),
         data_frame(Bytes::new()),
-        peer::frame(
-            Kind::Call,
-            &PushMessage {
-                push: Some(Push::Working(true)),
+        peer::message_frame(
+            FrameKind::Call,
+            &SnapshotPushMessage {
+                push: Some(SnapshotPush::Working(true)),
             },
         ),
     ] {
-        assert!(is_sign_of_life(&frame).is_err(), "{frame:?}");
+        assert!(expect_keepalive(&frame).is_err(), "{frame:?}");
     }
 }
 
@@ -139,29 +150,35 @@ fn version_one_is_what_it_was() {
         let body = frame.body.iter().map(|byte| format!("{byte:02x}"));
         body.collect()
     };
-    let have = Have {
-        files: vec![HaveFile {
+    let have = ExistingFiles {
+        files: vec![ExistingFile {
             position: 3,
             digest: vec![0xdd; 2],
         }],
     };
     for (frame, want) in [
-        (push_frame(Push::Offer((&offer()).into())), OFFER),
+        (push_frame(SnapshotPush::Offer((&offer()).into())), OFFER),
         (
-            push_frame(Push::Take(Take { reuse: vec![3, 4] })),
+            push_frame(SnapshotPush::Take(ReusedFiles { reuse: vec![3, 4] })),
             "12040a020304",
         ),
-        (push_frame(Push::FileEnd(0x0102_0304)), "1d04030201"),
-        (push_frame(Push::Done(true)), "2001"),
-        (push_frame(Push::Working(true)), "2801"),
-        (answer_frame(Answer::Have(have)), "0a080a0608031202dddd"),
-        (answer_frame(Answer::Working(true)), "1001"),
+        (push_frame(SnapshotPush::FileEnd(0x0102_0304)), "1d04030201"),
+        (push_frame(SnapshotPush::Done(true)), "2001"),
+        (push_frame(SnapshotPush::Working(true)), "2801"),
         (
-            answer_frame(Answer::Vote((&offer().vote).into())),
+            reply_frame(SnapshotReply::Have(have)),
+            "0a080a0608031202dddd",
+        ),
+        (reply_frame(SnapshotReply::Working(true)), "1001"),
+        (
+            reply_frame(SnapshotReply::Vote((&offer().vote).into())),
             "1a06080310021801",
         ),
-        (answer_frame(Answer::Refused("no".to_owned())), "22026e6f"),
-        (answer_frame(Answer::Busy(true)), "2801"),
+        (
+            reply_frame(SnapshotReply::Refused("no".to_owned())),
+            "22026e6f",
+        ),
+        (reply_frame(SnapshotReply::Busy(true)), "2801"),
     ] {
         assert_eq!(hex(frame), want);
     }
@@ -171,15 +188,15 @@ proptest! {
     /// Whatever a peer sends is an offer that makes sense, or an error; never a panic, never a path outside.
     #[test]
     fn arbitrary_bytes_never_become_a_path(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        if let Ok(proto) = OfferProto::decode(&bytes[..])
-            && let Ok(offer) = Offer::try_from(proto)
+        if let Ok(proto) = SnapshotOfferProto::decode(&bytes[..])
+            && let Ok(offer) = SnapshotOffer::try_from(proto)
         {
             for file in offer.files {
                 prop_assert_eq!(Path::new(&file.name).components().count(), 1);
             }
         }
-        let _ = PushMessage::decode(&bytes[..]);
-        let _ = answer_of(Frame { kind: Kind::SnapshotReply, flags: 0, seq: 0, body: bytes.into() });
+        let _ = SnapshotPushMessage::decode(&bytes[..]);
+        let _ = decode_reply(Frame { kind: FrameKind::SnapshotReply, flags: 0, seq: 0, body: bytes.into() });
     }
 
     #[test]
@@ -193,10 +210,10 @@ proptest! {
     /// A valid offer with one byte changed.
     #[test]
     fn a_damaged_offer_never_panics(at in 0usize..200, byte: u8) {
-        let mut bytes = OfferProto::from(&offer()).encode_to_vec();
+        let mut bytes = SnapshotOfferProto::from(&offer()).encode_to_vec();
         let at = at % bytes.len();
         bytes[at] = byte;
-        let decoded = OfferProto::decode(&bytes[..]).map(Offer::try_from);
+        let decoded = SnapshotOfferProto::decode(&bytes[..]).map(SnapshotOffer::try_from);
         if let Ok(Ok(offer)) = decoded {
             prop_assert!(offer.files.iter().all(|file| is_database_file(&file.name)));
         }

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Process, WORLD, delay, record};
 
 /// Bytes that a socket buffers.
-const BUFFER: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 128;
 
@@ -94,7 +94,7 @@ async fn carry(
     mut sent: impl AsyncRead + Unpin,
     mut received: impl AsyncWrite + Unpin,
 ) {
-    let mut bytes = Vec::with_capacity(BUFFER);
+    let mut bytes = Vec::with_capacity(BUFFER_BYTES);
     loop {
         bytes.clear();
         let is_open = tokio::select! {
@@ -127,7 +127,7 @@ impl Tcp {
         let (server, backlog) = network(|network| network.ports.get(&to).cloned())
             .filter(|(server, _)| !server.killed.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
-        let ((dialed, near), (accepted, far)) = (duplex(BUFFER), duplex(BUFFER));
+        let ((dialed, near), (accepted, far)) = (duplex(BUFFER_BYTES), duplex(READ_BUFFER_BYTES));
         backlog
             .try_send((TcpStream(accepted), from))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;

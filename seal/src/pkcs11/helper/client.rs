@@ -10,79 +10,79 @@ use std::{
 use tokio::sync::{Semaphore, watch};
 
 use super::{
-    supervisor::Link,
-    wire::{Answer, Pinned, Request},
+    supervisor::HelperLink,
+    wire::{HelperRequest, HelperResponse, PinnedKeys},
 };
 use crate::{
-    blob::{Cipher, Which},
+    blob::{SealCipher, SealKeyUse},
     config::{SealConfig, SealKey},
-    envelope::{Sealed, SealedRef, Suite},
-    error::{Fault, Health, HsmError, stopping, to_error, unavailable},
+    envelope::{EnvelopeSuite, SealCiphertext, SealCiphertextRef},
+    error::{HsmError, HsmFault, SealHealth, into_hsm_error, shutting_down, unavailable},
     pkcs11::{
-        config::{Helper, HsmConfig},
+        config::{HsmConfig, HsmHelperConfig},
         keys::{
-            attributes::KeyAttributes,
-            crypto::{self, KeyShape},
-            make::{SLOW, Wanted},
-            managed::operation::Operation,
+            attributes::SealKeyAttributes,
+            crypto::{self, SealKeyDescriptor},
+            managed::operation::ManagedKeyOperation,
+            provision::{KEYGEN_DEADLINE_FACTOR, SealKeySpec},
         },
-        supervisor::{local::QUEUE, shared::admitted},
+        supervisor::{local::QUEUE_CAPACITY, shared::wait_until_connected},
     },
     secret::{SecretBytes, SecretString},
 };
 
 /// A little more than the helper gives its module to end.
-const SHUTDOWN: Duration = Duration::from_secs(4);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// See [`crate::hsm::Hsm`], which says what each method does. The helper ends when this is dropped.
-pub(crate) struct Isolated {
-    link: Arc<Link>,
+pub(crate) struct IsolatedModule {
+    link: Arc<HelperLink>,
     /// Calls that wait for their turn.
-    queue: Semaphore,
+    queue_permits: Semaphore,
     /// Calls that are with the helper; each blocks a thread.
-    turns: Arc<Semaphore>,
+    call_permits: Arc<Semaphore>,
     /// Closed when the supervisor has ended.
-    running: watch::Sender<()>,
+    supervisor_alive: watch::Sender<()>,
 }
 
-impl Drop for Isolated {
+impl Drop for IsolatedModule {
     fn drop(&mut self) {
         self.link.stop();
     }
 }
 
-impl Isolated {
+impl IsolatedModule {
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
-        helper: Helper,
+        helper: HsmHelperConfig,
     ) -> Result<Self, HsmError> {
         // One more than there are workers: opening keys takes none.
-        let turns = Arc::new(Semaphore::new(config.threads() + 1));
-        let link = Arc::new(Link::new(config));
-        let (running, runs) = watch::channel(());
+        let call_permits = Arc::new(Semaphore::new(config.worker_count() + 1));
+        let link = Arc::new(HelperLink::new(config));
+        let (supervisor_alive, alive_receiver) = watch::channel(());
         let supervised = Arc::clone(&link);
         std::thread::Builder::new()
             .name("hsm-supervisor".to_owned())
             .spawn(move || {
                 supervised.supervise(&helper, &pin);
-                drop((pin, runs));
+                drop((pin, alive_receiver));
             })
             .map_err(|error| unavailable(format!("failed to start a thread: {error}")))?;
         Ok(Self {
             link,
-            queue: Semaphore::new(QUEUE),
-            turns,
-            running,
+            queue_permits: Semaphore::new(QUEUE_CAPACITY),
+            call_permits,
+            supervisor_alive,
         })
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Health> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SealHealth> {
         self.link.health.subscribe()
     }
 
-    pub(crate) fn keys(&self) -> Option<Vec<KeyShape>> {
-        let is_connected = *self.link.health.borrow() == Health::Ok;
+    pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
+        let is_connected = *self.link.health.borrow() == SealHealth::Ok;
         is_connected.then(|| self.link.keys())
     }
 
@@ -90,205 +90,242 @@ impl Isolated {
         self.link.has_failed_proof()
     }
 
-    pub(crate) async fn plan(&self, wanted: Wanted) -> Result<SealKey, HsmError> {
-        key_of(self.ask(1, Request::Plan(wanted)).await?)
+    pub(crate) async fn plan(&self, spec: SealKeySpec) -> Result<SealKey, HsmError> {
+        expect_key(self.send_request(1, HelperRequest::Plan(spec)).await?)
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
-        let request = Request::Establish(Box::new(intent.clone()));
-        key_of(self.ask(SLOW, request).await?)
+        let request = HelperRequest::Establish(Box::new(intent.clone()));
+        expect_key(self.send_request(KEYGEN_DEADLINE_FACTOR, request).await?)
     }
 
-    pub(crate) async fn open(&self, config: &SealConfig, again: bool) -> Result<(), HsmError> {
-        let keys = Pinned::of(config);
-        self.ask(SLOW, Request::Open { keys, again })
-            .await
-            .map(drop)
-    }
-
-    pub(crate) async fn with<T, F>(&self, which: Which, mut work: F) -> Result<T, HsmError>
-    where
-        T: Send + 'static,
-        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
-    {
-        self.call(1, move |link, until| {
-            let version = which.version();
-            let key = link.keys().into_iter().find(|key| key.version == version);
-            let key = key.ok_or_else(|| which.not_there())?;
-            let key = InHelper {
-                link,
-                key,
-                which,
-                unpinned: None,
-                until,
-            };
-            work(&key).map_err(to_error)
-        })
-        .await
-    }
-
-    pub(crate) async fn with_unpinned<T, F>(
+    pub(crate) async fn open(
         &self,
-        own: &SealConfig,
-        which: Which,
+        config: &SealConfig,
+        force_search: bool,
+    ) -> Result<(), HsmError> {
+        let keys = PinnedKeys::from_config(config);
+        self.send_request(
+            KEYGEN_DEADLINE_FACTOR,
+            HelperRequest::Open {
+                keys,
+                again: force_search,
+            },
+        )
+        .await
+        .map(drop)
+    }
+
+    pub(crate) async fn with_key<T, F>(
+        &self,
+        key_use: SealKeyUse,
         mut work: F,
     ) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+        F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        let version = which.version();
-        let record = own.key(version).ok_or_else(|| which.not_there())?;
-        let key = KeyShape {
-            version,
-            mechanism: record.mechanism,
-            has_hmac: record.hmac_label.is_some(),
-        };
-        let keys = Pinned::of(own);
-        self.call(2, move |link, until| {
-            let unpinned = Some(keys.clone());
-            link.ask(&Request::Find { keys, version }, &[], until)?;
-            let key = InHelper {
+        self.call(1, move |link, deadline| {
+            let version = key_use.version();
+            let key = link.keys().into_iter().find(|key| key.version == version);
+            let key = key.ok_or_else(|| key_use.unknown_key_error())?;
+            let key = HelperCipher {
                 link,
                 key,
-                which,
-                unpinned,
-                until,
+                key_use,
+                unpinned: None,
+                deadline,
             };
-            work(&key).map_err(to_error)
+            work(&key).map_err(into_hsm_error)
         })
         .await
     }
 
-    pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
-        let Answer::Attributes(found) = self.ask(1, Request::Attributes(version)).await? else {
-            return Err(mismatched());
+    pub(crate) async fn with_unpinned_key<T, F>(
+        &self,
+        config: &SealConfig,
+        key_use: SealKeyUse,
+        mut work: F,
+    ) -> Result<T, HsmError>
+    where
+        T: Send + 'static,
+        F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
+    {
+        let version = key_use.version();
+        let record = config
+            .key(version)
+            .ok_or_else(|| key_use.unknown_key_error())?;
+        let key = SealKeyDescriptor {
+            version,
+            mechanism: record.mechanism,
+            has_hmac: record.hmac_label.is_some(),
         };
-        Ok(found)
+        let keys = PinnedKeys::from_config(config);
+        self.call(2, move |link, deadline| {
+            let unpinned = Some(keys.clone());
+            link.send_request(&HelperRequest::Find { keys, version }, &[], deadline)?;
+            let key = HelperCipher {
+                link,
+                key,
+                key_use,
+                unpinned,
+                deadline,
+            };
+            work(&key).map_err(into_hsm_error)
+        })
+        .await
+    }
+
+    pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
+        let HelperResponse::Attributes(attributes) = self
+            .send_request(1, HelperRequest::Attributes(version))
+            .await?
+        else {
+            return Err(unexpected_response());
+        };
+        Ok(attributes)
     }
 
     pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {
-        self.ask(1, Request::MarkStale).await.map(drop)
+        self.send_request(1, HelperRequest::MarkStale)
+            .await
+            .map(drop)
     }
 
-    pub(crate) async fn managed(
+    pub(crate) async fn run_managed(
         &self,
-        operation: Operation,
+        operation: ManagedKeyOperation,
         input: &[u8],
     ) -> Result<SecretBytes, HsmError> {
         let input = SecretBytes::from(input.to_vec());
-        let asked = self.call(operation.deadlines(), move |link, until| {
-            link.ask(&Request::Managed(operation), &input, until)
+        let pending = self.call(operation.deadline_factor(), move |link, deadline| {
+            link.send_request(&HelperRequest::Managed(operation), &input, deadline)
         });
-        let (Answer::Managed, bytes) = asked.await? else {
-            return Err(mismatched());
+        let (HelperResponse::Managed, bytes) = pending.await? else {
+            return Err(unexpected_response());
         };
         Ok(bytes)
     }
 
     pub(crate) async fn shutdown(&self) {
-        self.queue.close();
+        self.queue_permits.close();
         self.link.stop();
         // One that does not end in time is silent, and killed for that.
-        let _ = tokio::time::timeout(SHUTDOWN, self.running.closed()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor_alive.closed()).await;
     }
 
-    async fn ask(&self, deadlines: u32, request: Request) -> Result<Answer, HsmError> {
-        let asked = self.call(deadlines, move |link, until| link.ask(&request, &[], until));
-        asked.await.map(|(answer, _)| answer)
+    async fn send_request(
+        &self,
+        deadline_factor: u32,
+        request: HelperRequest,
+    ) -> Result<HelperResponse, HsmError> {
+        let pending = self.call(deadline_factor, move |link, deadline| {
+            link.send_request(&request, &[], deadline)
+        });
+        pending.await.map(|(response, _)| response)
     }
 
     /// Runs `work` where it may block, within `deadlines` times the configured deadline.
-    async fn call<T, F>(&self, deadlines: u32, work: F) -> Result<T, HsmError>
+    async fn call<T, F>(&self, deadline_factor: u32, work: F) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnOnce(&Link, Instant) -> Result<T, HsmError> + Send + 'static,
+        F: FnOnce(&HelperLink, Instant) -> Result<T, HsmError> + Send + 'static,
     {
-        if self.queue.is_closed() {
-            return Err(stopping());
+        if self.queue_permits.is_closed() {
+            return Err(shutting_down());
         }
-        let patience = self.link.config.call_deadline.saturating_mul(deadlines);
-        let until = Instant::now() + patience;
-        admitted(self.subscribe(), until).await?;
-        let place = tokio::time::timeout(patience / 4, self.queue.acquire()).await;
-        let place = place
+        let timeout = self
+            .link
+            .config
+            .call_deadline
+            .saturating_mul(deadline_factor);
+        let deadline = Instant::now() + timeout;
+        wait_until_connected(self.subscribe(), deadline).await?;
+        let queue_permit = tokio::time::timeout(timeout / 4, self.queue_permits.acquire()).await;
+        let queue_permit = queue_permit
             .map_err(|_| HsmError::Overloaded)?
-            .map_err(|_| stopping())?;
+            .map_err(|_| shutting_down())?;
         let link = Arc::clone(&self.link);
-        let done = async {
-            let turn = Arc::clone(&self.turns)
+        let outcome = async {
+            let call_permit = Arc::clone(&self.call_permits)
                 .acquire_owned()
                 .await
-                .map_err(|_| stopping())?;
-            drop(place);
-            let done = tokio::task::spawn_blocking(move || {
-                let _turn = turn;
-                work(&link, until)
+                .map_err(|_| shutting_down())?;
+            drop(queue_permit);
+            let outcome = tokio::task::spawn_blocking(move || {
+                let _permit = call_permit;
+                work(&link, deadline)
             });
-            done.await.map_err(|error| unavailable(error.to_string()))?
+            outcome
+                .await
+                .map_err(|error| unavailable(error.to_string()))?
         };
-        let done = tokio::time::timeout_at(until.into(), done).await;
-        done.unwrap_or(Err(HsmError::Timeout))
+        let outcome = tokio::time::timeout_at(deadline.into(), outcome).await;
+        outcome.unwrap_or(Err(HsmError::Timeout))
     }
 }
 
 /// A key that the helper has found.
-struct InHelper<'a> {
-    link: &'a Link,
-    key: KeyShape,
-    which: Which,
-    unpinned: Option<Pinned>,
-    until: Instant,
+struct HelperCipher<'a> {
+    link: &'a HelperLink,
+    key: SealKeyDescriptor,
+    key_use: SealKeyUse,
+    unpinned: Option<PinnedKeys>,
+    deadline: Instant,
 }
 
-impl Cipher for InHelper<'_> {
+impl SealCipher for HelperCipher<'_> {
     fn version(&self) -> u32 {
         self.key.version
     }
 
-    fn dek_suite(&self) -> Suite {
+    fn dek_suite(&self) -> EnvelopeSuite {
         crypto::dek_suite(self.key.mechanism, self.key.has_hmac)
     }
 
-    fn whole_suite(&self) -> Option<Suite> {
+    fn whole_suite(&self) -> Option<EnvelopeSuite> {
         crypto::whole_suite(self.key.mechanism)
     }
 
-    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
-        let request = Request::Encrypt {
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
+        let request = HelperRequest::Encrypt {
             unpinned: self.unpinned.clone(),
             version: self.key.version,
-            is_chunk: matches!(self.which, Which::Chunk(_)),
+            is_chunk: matches!(self.key_use, SealKeyUse::EncryptChunk(_)),
             aad: aad.to_vec(),
         };
-        let (Answer::Sealed(sealed), _) = self.link.ask(&request, plaintext, self.until)? else {
-            return Err(mismatched().into());
+        let (HelperResponse::Sealed(sealed), _) =
+            self.link.send_request(&request, plaintext, self.deadline)?
+        else {
+            return Err(unexpected_response().into());
         };
         Ok(sealed)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
-        let request = Request::Decrypt {
+    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
+        let request = HelperRequest::Decrypt {
             unpinned: self.unpinned.clone(),
             version: self.key.version,
             aad: aad.to_vec(),
             sealed: sealed.to_owned(),
         };
-        let (Answer::Plaintext, plaintext) = self.link.ask(&request, &[], self.until)? else {
-            return Err(mismatched().into());
+        let (HelperResponse::Plaintext, plaintext) =
+            self.link.send_request(&request, &[], self.deadline)?
+        else {
+            return Err(unexpected_response().into());
         };
         Ok(plaintext)
     }
 }
 
-fn key_of(answer: Answer) -> Result<SealKey, HsmError> {
-    let Answer::Key(key) = answer else {
-        return Err(mismatched());
+fn expect_key(response: HelperResponse) -> Result<SealKey, HsmError> {
+    let HelperResponse::Key(key) = response else {
+        return Err(unexpected_response());
     };
-    key.check()?;
+    key.validate()?;
     Ok(*key)
 }
 
-fn mismatched() -> HsmError {
+fn unexpected_response() -> HsmError {
     unavailable("its helper process sent a response to a different request")
 }

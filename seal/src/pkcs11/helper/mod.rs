@@ -19,4 +19,4 @@ mod supervisor;
 mod wire;
 
 pub use self::server::serve;
-pub use super::config::Helper;
+pub use super::config::HsmHelperConfig;

@@ -11,18 +11,18 @@ use std::{
     time::Duration,
 };
 
-use super::wire::{self, Answer, Pinned, Report, Request, Start};
+use super::wire::{self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, PinnedKeys};
 use crate::{
-    blob::{Cipher, Which},
-    error::{Fault, Health, HsmError},
-    pkcs11::{config::HsmConfig, supervisor::local::Local},
+    blob::{SealCipher, SealKeyUse},
+    error::{HsmError, HsmFault, SealHealth},
+    pkcs11::{config::HsmConfig, supervisor::local::InProcessModule},
     secret::SecretBytes,
     sync::lock,
 };
 
-const HEARTBEAT: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A module that has worked, and then not for so many deadlines, may have run out of something that C_Finalize does not give back.
-const WEDGED_AFTER: u32 = 30;
+const WEDGED_DEADLINE_FACTOR: u32 = 30;
 
 /// Serves the node whose socket is standard input, until it closes it. The process should then end without running the module's
 /// exit handlers: a call may still be inside.
@@ -31,14 +31,14 @@ const WEDGED_AFTER: u32 = 30;
 /// When standard input is not a node's socket, or the system gives no threads.
 pub fn serve() -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (start, pin) = wire::receive::<Start<HsmConfig>>(&socket)?;
+    let (start, pin) = wire::receive::<HelperStartup<HsmConfig>>(&socket)?;
     let pin = std::str::from_utf8(&pin).map_err(io::Error::other)?.into();
-    let node = Arc::new(Node(Mutex::new(socket.try_clone()?)));
-    let pinned = start.pinned.map(Pinned::config);
-    let seeded = Arc::clone(&node);
-    let seeds = Arc::new(move |seed: &[u8]| seeded.tell(|| Report::Seed, seed));
-    let module =
-        Local::start(Arc::new(start.config), pin, pinned, seeds).map_err(io::Error::other)?;
+    let node = Arc::new(NodeSocket(Mutex::new(socket.try_clone()?)));
+    let pinned = start.pinned.map(PinnedKeys::into_config);
+    let seed_target = Arc::clone(&node);
+    let seed_sink = Arc::new(move |seed: &[u8]| seed_target.send(|| HelperMessage::Seed, seed));
+    let module = InProcessModule::start(Arc::new(start.config), pin, pinned, seed_sink)
+        .map_err(io::Error::other)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_time()
@@ -48,23 +48,23 @@ pub fn serve() -> io::Result<()> {
         Arc::clone(&node),
         start.max_memory,
     ));
-    let end = loop {
-        let ((id, request), secret) = match wire::receive::<(u64, Request)>(&socket) {
+    let read_error = loop {
+        let ((id, request), secret) = match wire::receive::<(u64, HelperRequest)>(&socket) {
             Ok(frame) => frame,
             Err(error) => break error,
         };
         let (module, node) = (module.clone(), Arc::clone(&node));
         // The node bounds how many there are, and each has a deadline.
         runtime.spawn(async move {
-            let (answer, secret) = match carry_out(&module, request, secret).await {
-                Ok((answer, secret)) => (Ok(answer), secret),
+            let (response, secret) = match handle_request(&module, request, secret).await {
+                Ok((response, secret)) => (Ok(response), secret),
                 Err(error) => (Err(error), None),
             };
-            if matches!(answer, Err(_) | Ok(Answer::Opened(_))) {
-                node.tell_status(&module);
+            if matches!(response, Err(_) | Ok(HelperResponse::Opened(_))) {
+                node.send_status(&module);
             }
-            node.tell(
-                || Report::Answer(id, answer),
+            node.send(
+                || HelperMessage::Answer(id, response),
                 secret.as_deref().unwrap_or_default(),
             );
         });
@@ -72,20 +72,20 @@ pub fn serve() -> io::Result<()> {
     runtime.block_on(module.shutdown());
     runtime.shutdown_background();
     if matches!(
-        end.kind(),
+        read_error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
     ) {
         Ok(())
     } else {
-        Err(end)
+        Err(read_error)
     }
 }
 
-struct Node(Mutex<UnixStream>);
+struct NodeSocket(Mutex<UnixStream>);
 
-impl Node {
+impl NodeSocket {
     /// The report is made when it is its turn, so that no older status overtakes a newer one.
-    fn tell(&self, report: impl FnOnce() -> Report, secret: &[u8]) {
+    fn send(&self, report: impl FnOnce() -> HelperMessage, secret: &[u8]) {
         let mut socket = lock(&self.0);
         let frame = wire::encode(&report(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
@@ -95,119 +95,140 @@ impl Node {
         }
     }
 
-    fn tell_status(&self, module: &Local) {
-        let status = || Report::Status {
+    fn send_status(&self, module: &InProcessModule) {
+        let status = || HelperMessage::Status {
             health: module.shared().health(),
             keys: module.keys(),
             failed_proof: module.shared().has_failed_proof(),
         };
-        self.tell(status, &[]);
+        self.send(status, &[]);
     }
 }
 
-async fn carry_out(
-    module: &Local,
-    request: Request,
+async fn handle_request(
+    module: &InProcessModule,
+    request: HelperRequest,
     secret: SecretBytes,
-) -> Result<(Answer, Option<SecretBytes>), HsmError> {
-    let answer = match request {
-        Request::Plan(wanted) => Answer::Key(Box::new(module.plan(wanted).await?)),
-        Request::Establish(intent) => Answer::Key(Box::new(module.establish_key(&intent).await?)),
-        Request::Managed(operation) => {
-            let output = module.managed(operation, secret).await?;
-            return Ok((Answer::Managed, Some(output)));
+) -> Result<(HelperResponse, Option<SecretBytes>), HsmError> {
+    let response = match request {
+        HelperRequest::Plan(spec) => HelperResponse::Key(Box::new(module.plan(spec).await?)),
+        HelperRequest::Establish(intent) => {
+            HelperResponse::Key(Box::new(module.establish_key(&intent).await?))
         }
-        Request::Open { keys, again } => {
-            module.open(&keys.clone().config(), again).await?;
-            Answer::Opened(keys)
+        HelperRequest::Managed(operation) => {
+            let output = module.run_managed(operation, secret).await?;
+            return Ok((HelperResponse::Managed, Some(output)));
         }
-        Request::Attributes(version) => Answer::Attributes(module.attributes(version).await?),
-        Request::MarkStale => {
+        HelperRequest::Open {
+            keys,
+            again: force_search,
+        } => {
+            module
+                .open(&keys.clone().into_config(), force_search)
+                .await?;
+            HelperResponse::Opened(keys)
+        }
+        HelperRequest::Attributes(version) => {
+            HelperResponse::Attributes(module.attributes(version).await?)
+        }
+        HelperRequest::MarkStale => {
             module.mark_stale();
-            Answer::Done
+            HelperResponse::Done
         }
-        Request::Find { keys, version } => {
-            with(module, Some(keys), Which::Version(version), |_| Ok(())).await?;
-            Answer::Done
+        HelperRequest::Find { keys, version } => {
+            with_key(module, Some(keys), SealKeyUse::Decrypt(version), |_| Ok(())).await?;
+            HelperResponse::Done
         }
-        Request::Encrypt {
+        HelperRequest::Encrypt {
             unpinned,
             version,
             is_chunk,
             aad,
         } => {
-            let which = if is_chunk {
-                Which::Chunk(version)
+            let key_use = if is_chunk {
+                SealKeyUse::EncryptChunk(version)
             } else {
-                Which::Next(version)
+                SealKeyUse::Encrypt(version)
             };
-            let sealed = with(module, unpinned, which, move |key| {
+            let sealed = with_key(module, unpinned, key_use, move |key| {
                 key.encrypt(&aad, &secret)
             });
-            Answer::Sealed(sealed.await?)
+            HelperResponse::Sealed(sealed.await?)
         }
-        Request::Decrypt {
+        HelperRequest::Decrypt {
             unpinned,
             version,
             aad,
             sealed,
         } => {
-            let opened = with(module, unpinned, Which::Version(version), move |key| {
+            let plaintext = with_key(module, unpinned, SealKeyUse::Decrypt(version), move |key| {
                 key.decrypt(&aad, sealed.as_ref())
             });
-            return Ok((Answer::Plaintext, Some(opened.await?)));
+            return Ok((HelperResponse::Plaintext, Some(plaintext.await?)));
         }
     };
-    Ok((answer, None))
+    Ok((response, None))
 }
 
-async fn with<T, F>(
-    module: &Local,
-    unpinned: Option<Pinned>,
-    which: Which,
+async fn with_key<T, F>(
+    module: &InProcessModule,
+    unpinned: Option<PinnedKeys>,
+    key_use: SealKeyUse,
     work: F,
 ) -> Result<T, HsmError>
 where
     T: Send + 'static,
-    F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+    F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
 {
     match unpinned {
-        Some(keys) => module.with_unpinned(keys.config(), which, work).await,
-        None => module.with(which, work).await,
+        Some(keys) => {
+            module
+                .with_unpinned_key(keys.into_config(), key_use, work)
+                .await
+        }
+        None => module.with_key(key_use, work).await,
     }
 }
 
-async fn heartbeat(module: Local, node: Arc<Node>, max_memory: u64) {
+async fn heartbeat(module: InProcessModule, node: Arc<NodeSocket>, max_memory_bytes: u64) {
     let mut health = module.subscribe();
-    let mut has_worked = false;
+    let mut was_connected = false;
     loop {
-        has_worked |= *health.borrow_and_update() == Health::Ok;
-        node.tell_status(&module);
-        if let Some(why) = unfit(&module, has_worked, max_memory) {
-            node.tell(|| Report::Unfit(why.to_owned()), &[]);
+        was_connected |= *health.borrow_and_update() == SealHealth::Ok;
+        node.send_status(&module);
+        if let Some(reason) = restart_reason(&module, was_connected, max_memory_bytes) {
+            node.send(|| HelperMessage::Unfit(reason.to_owned()), &[]);
         }
         // Either is a reason to report.
-        let _ = tokio::time::timeout(HEARTBEAT, health.changed()).await;
+        let _ = tokio::time::timeout(HEARTBEAT_INTERVAL, health.changed()).await;
     }
 }
 
-fn unfit(module: &Local, has_worked: bool, max_memory: u64) -> Option<&'static str> {
+fn restart_reason(
+    module: &InProcessModule,
+    was_connected: bool,
+    max_memory_bytes: u64,
+) -> Option<&'static str> {
     let shared = module.shared();
-    let long = shared.config.call_deadline.saturating_mul(WEDGED_AFTER);
-    let is_wedged = matches!(shared.health(), Health::Down { since, .. } if since.elapsed() > long);
+    let wedged_after = shared
+        .config
+        .call_deadline
+        .saturating_mul(WEDGED_DEADLINE_FACTOR);
+    let is_wedged =
+        matches!(shared.health(), SealHealth::Down { since, .. } if since.elapsed() > wedged_after);
     if shared.is_login_pending() {
         None
-    } else if shared.hangs() {
+    } else if shared.has_hung_call() {
         Some("hangs in a call")
-    } else if own_memory().is_some_and(|bytes| bytes > max_memory) {
+    } else if anonymous_rss_bytes().is_some_and(|bytes| bytes > max_memory_bytes) {
         Some("exceeded helper_max_memory_mb")
     } else {
-        (has_worked && is_wedged).then_some("cannot reconnect to the HSM")
+        (was_connected && is_wedged).then_some("cannot reconnect to the HSM")
     }
 }
 
 /// Resident bytes that are no file's.
-fn own_memory() -> Option<u64> {
+fn anonymous_rss_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status
         .lines()

@@ -20,60 +20,60 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::wire::{self, Answer, Pinned, Report, Request, Start};
+use super::wire::{self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, PinnedKeys};
 use crate::{
     entropy,
-    error::{Health, HsmError, stopping, unavailable},
+    error::{HsmError, SealHealth, shutting_down, unavailable},
     pkcs11::{
-        config::{Helper, HsmConfig},
-        keys::crypto::KeyShape,
-        supervisor::{local::QUEUE, metrics},
+        config::{HsmConfig, HsmHelperConfig},
+        keys::crypto::SealKeyDescriptor,
+        supervisor::{local::QUEUE_CAPACITY, metrics},
     },
     secret::{SecretBytes, SecretString},
     sync::lock,
 };
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// After a helper that has lived so long, the pauses begin anew.
-const STABLE: Duration = Duration::from_secs(60);
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// However short the deadline is, a busy machine may keep a helper from running.
-const LEAST_SILENCE: Duration = Duration::from_secs(5);
+const MIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) type Outcome = Result<(Answer, SecretBytes), HsmError>;
+pub(super) type HelperCallResult = Result<(HelperResponse, SecretBytes), HsmError>;
 
 /// What callers and the supervisor share.
-pub(super) struct Link {
+pub(super) struct HelperLink {
     pub(super) config: Arc<HsmConfig>,
-    pub(super) health: watch::Sender<Health>,
-    state: Mutex<State>,
+    pub(super) health: watch::Sender<SealHealth>,
+    state: Mutex<HelperLinkState>,
     stopped: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct HelperLinkState {
     /// To the current helper, which ends when this is dropped.
-    frames: Option<mpsc::SyncSender<SecretBytes>>,
-    waiting: HashMap<u64, mpsc::SyncSender<Outcome>>,
+    frame_sender: Option<mpsc::SyncSender<SecretBytes>>,
+    in_flight: HashMap<u64, mpsc::SyncSender<HelperCallResult>>,
     last_id: u64,
     /// As last reported.
-    keys: Vec<KeyShape>,
-    pinned: Option<Pinned>,
+    keys: Vec<SealKeyDescriptor>,
+    pinned: Option<PinnedKeys>,
     failed_proof: bool,
-    stop: bool,
+    is_stopping: bool,
 }
 
-impl Link {
+impl HelperLink {
     pub(super) fn new(config: Arc<HsmConfig>) -> Self {
         Self {
             config,
-            health: watch::Sender::new(Health::Connecting),
+            health: watch::Sender::new(SealHealth::Connecting),
             state: Mutex::default(),
             stopped: Condvar::new(),
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<KeyShape> {
+    pub(super) fn keys(&self) -> Vec<SealKeyDescriptor> {
         lock(&self.state).keys.clone()
     }
 
@@ -82,117 +82,126 @@ impl Link {
     }
 
     /// Blocks until the helper has answered, not beyond `until`.
-    pub(super) fn ask(&self, request: &Request, secret: &[u8], until: Instant) -> Outcome {
-        let began = Instant::now();
-        let left = until
-            .checked_duration_since(began)
+    pub(super) fn send_request(
+        &self,
+        request: &HelperRequest,
+        secret: &[u8],
+        deadline: Instant,
+    ) -> HelperCallResult {
+        let started = Instant::now();
+        let remaining = deadline
+            .checked_duration_since(started)
             .ok_or(HsmError::Timeout)?;
-        let (reply, answer) = mpsc::sync_channel(1);
+        let (reply, receiver) = mpsc::sync_channel(1);
         let id = {
             let mut state = lock(&self.state);
             state.last_id += 1;
             let id = state.last_id;
             // Only a ciphertext that no HSM has made is too long.
             let frame = wire::encode(&(id, request), secret).map_err(|_| HsmError::Rejected)?;
-            match state.frames.as_ref().map(|frames| frames.try_send(frame)) {
-                Some(Ok(())) => state.waiting.insert(id, reply),
+            match state
+                .frame_sender
+                .as_ref()
+                .map(|frames| frames.try_send(frame))
+            {
+                Some(Ok(())) => state.in_flight.insert(id, reply),
                 Some(Err(mpsc::TrySendError::Full(_))) => return Err(HsmError::Overloaded),
-                None if state.stop => return Err(stopping()),
-                Some(Err(mpsc::TrySendError::Disconnected(_))) | None => return Err(lost()),
+                None if state.is_stopping => return Err(shutting_down()),
+                Some(Err(mpsc::TrySendError::Disconnected(_))) | None => return Err(helper_lost()),
             };
             id
         };
-        let outcome = match answer.recv_timeout(left) {
+        let outcome = match receiver.recv_timeout(remaining) {
             Ok(outcome) => outcome,
             Err(mpsc::RecvTimeoutError::Timeout) => Err(HsmError::Timeout),
-            Err(mpsc::RecvTimeoutError::Disconnected) => Err(lost()),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(helper_lost()),
         };
-        lock(&self.state).waiting.remove(&id);
-        metrics::called(began.elapsed(), &outcome);
+        lock(&self.state).in_flight.remove(&id);
+        metrics::record_call(started.elapsed(), &outcome);
         outcome
     }
 
     /// Has the helper end in order, and no other start.
     pub(super) fn stop(&self) {
         let mut state = lock(&self.state);
-        state.stop = true;
-        state.frames = None;
+        state.is_stopping = true;
+        state.frame_sender = None;
         self.stopped.notify_all();
     }
 
-    /// Keeps a helper running until [`Link::stop`].
-    pub(super) fn supervise(&self, helper: &Helper, pin: &SecretString) {
+    /// Keeps a helper running until [`HelperLink::stop`].
+    pub(super) fn supervise(&self, helper: &HsmHelperConfig, pin: &SecretString) {
         let restarts = metrics::helper_restarts();
-        let mut pause = FIRST_PAUSE;
-        while !lock(&self.state).stop {
-            let began = Instant::now();
-            let why = self.run(helper, pin).unwrap_or_else(|error| {
-                let why = format!("cannot be started: {error}");
-                self.lose(&why);
-                why
+        let mut backoff = INITIAL_BACKOFF;
+        while !lock(&self.state).is_stopping {
+            let started = Instant::now();
+            let reason = self.run_helper(helper, pin).unwrap_or_else(|error| {
+                let reason = format!("cannot be started: {error}");
+                self.mark_helper_lost(&reason);
+                reason
             });
-            if lock(&self.state).stop {
+            if lock(&self.state).is_stopping {
                 return;
             }
-            tracing::warn!("the HSM's helper process {why}; starting another");
+            tracing::warn!("the HSM's helper process {reason}; starting another");
             restarts.increment(1);
-            if began.elapsed() > STABLE {
-                pause = FIRST_PAUSE;
+            if started.elapsed() > STABLE_UPTIME {
+                backoff = INITIAL_BACKOFF;
             }
             drop(
                 self.stopped
-                    .wait_timeout_while(lock(&self.state), pause, |state| !state.stop),
+                    .wait_timeout_while(lock(&self.state), backoff, |state| !state.is_stopping),
             );
-            pause = LONGEST_PAUSE.min(pause * 2);
+            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 
     /// The life of one helper; says how it ended.
-    fn run(&self, helper: &Helper, pin: &SecretString) -> io::Result<String> {
-        let (socket, theirs) = UnixStream::pair()?;
-        let silence = self
+    fn run_helper(&self, helper: &HsmHelperConfig, pin: &SecretString) -> io::Result<String> {
+        let (socket, helper_socket) = UnixStream::pair()?;
+        let read_timeout = self
             .config
             .call_deadline
             .saturating_mul(2)
-            .max(LEAST_SILENCE);
-        socket.set_read_timeout(Some(silence))?;
-        let start = Start {
+            .max(MIN_READ_TIMEOUT);
+        socket.set_read_timeout(Some(read_timeout))?;
+        let start = HelperStartup {
             config: &*self.config,
             pinned: lock(&self.state).pinned.clone(),
             max_memory: helper.max_memory,
         };
-        let frames = writer(
+        let frame_sender = spawn_writer(
             socket.try_clone()?,
             wire::encode(&start, pin.expose().as_bytes())?,
         )?;
         let mut child = Command::new(&helper.program)
             .arg0("strongroom")
             .args(&helper.arguments)
-            .stdin(OwnedFd::from(theirs))
+            .stdin(OwnedFd::from(helper_socket))
             // Ctrl-C is for the node, which needs the HSM while it stops.
             .process_group(0)
             .spawn()?;
         tracing::info!(pid = child.id(), "the HSM's helper process has started");
         {
             let mut state = lock(&self.state);
-            state.frames = (!state.stop).then_some(frames);
+            state.frame_sender = (!state.is_stopping).then_some(frame_sender);
         }
-        let why = self.listen(&socket);
-        self.lose(&why);
+        let reason = self.read_messages(&socket);
+        self.mark_helper_lost(&reason);
         child.kill()?;
         // One that a driver holds in the kernel is waited for: more of them would only pile up. Callers are refused meanwhile.
         let status = child.wait()?;
         // Frees the writer even if a child of the helper still has the other end.
         socket.shutdown(Shutdown::Both)?;
-        Ok(format!("{why} ({status})"))
+        Ok(format!("{reason} ({status})"))
     }
 
     /// Reads until the helper must go, and says why.
-    fn listen(&self, socket: &UnixStream) -> String {
+    fn read_messages(&self, socket: &UnixStream) -> String {
         let error = loop {
             match wire::receive(socket) {
                 Ok((
-                    Report::Status {
+                    HelperMessage::Status {
                         health,
                         keys,
                         failed_proof,
@@ -200,66 +209,69 @@ impl Link {
                     _,
                 )) => {
                     // A new helper does not know of its predecessor's failure.
-                    if failed_proof || health == Health::Ok {
+                    if failed_proof || health == SealHealth::Ok {
                         lock(&self.state).failed_proof = failed_proof;
                     }
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }
                     // Callers wait for the first connection only; after a loss they are refused at once.
-                    if health != Health::Connecting {
+                    if health != SealHealth::Connecting {
                         self.set_health(health);
                     }
                 }
-                Ok((Report::Answer(id, answer), secret)) => {
+                Ok((HelperMessage::Answer(id, response), secret)) => {
                     let mut state = lock(&self.state);
-                    if let Ok(Answer::Opened(keys)) = &answer {
+                    if let Ok(HelperResponse::Opened(keys)) = &response {
                         state.pinned = Some(keys.clone());
                     }
-                    if let Some(caller) = state.waiting.remove(&id) {
+                    if let Some(caller) = state.in_flight.remove(&id) {
                         // The caller may just have given up.
-                        let _ = caller.try_send(answer.map(|answer| (answer, secret)));
+                        let _ = caller.try_send(response.map(|response| (response, secret)));
                     }
                 }
-                Ok((Report::Seed, seed)) => entropy::add(&seed),
-                Ok((Report::Unfit(why), _)) => return why,
+                Ok((HelperMessage::Seed, seed)) => entropy::add_seed(&seed),
+                Ok((HelperMessage::Unfit(reason), _)) => return reason,
                 Err(error) => break error.kind(),
             }
         };
-        let why = if error == io::ErrorKind::WouldBlock {
+        let reason = if error == io::ErrorKind::WouldBlock {
             "stopped responding"
         } else if error == io::ErrorKind::InvalidData {
             "sent a malformed message"
         } else {
             "exited"
         };
-        why.to_owned()
+        reason.to_owned()
     }
 
-    fn lose(&self, why: &str) {
-        self.set_health(Health::Down {
+    fn mark_helper_lost(&self, reason: &str) {
+        self.set_health(SealHealth::Down {
             since: Instant::now(),
-            why: format!("its helper process {why}; see the log if this persists"),
+            why: format!("its helper process {reason}; see the log if this persists"),
         });
         let mut state = lock(&self.state);
-        state.frames = None;
-        state.waiting.clear();
+        state.frame_sender = None;
+        state.in_flight.clear();
     }
 
     /// Not logged here: the helper does that.
-    fn set_health(&self, new: Health) {
+    fn set_health(&self, new: SealHealth) {
         self.health.send_if_modified(|health| {
-            let new = new.after(health);
+            let new = new.keeping_outage_start(health);
             std::mem::replace(health, new) != *health
         });
     }
 }
 
 /// A thread that writes `first` and what is sent to it; when no more can come, it closes its direction of the socket.
-fn writer(mut socket: UnixStream, first: SecretBytes) -> io::Result<mpsc::SyncSender<SecretBytes>> {
-    let (sender, frames) = mpsc::sync_channel(QUEUE);
+fn spawn_writer(
+    mut socket: UnixStream,
+    first_frame: SecretBytes,
+) -> io::Result<mpsc::SyncSender<SecretBytes>> {
+    let (sender, frames) = mpsc::sync_channel(QUEUE_CAPACITY);
     let write = move || {
-        let written = std::iter::once(first)
+        let written = std::iter::once(first_frame)
             .chain(frames)
             .try_for_each(|frame| socket.write_all(&frame));
         if let Err(error) = written.and(socket.shutdown(Shutdown::Write)) {
@@ -272,6 +284,6 @@ fn writer(mut socket: UnixStream, first: SecretBytes) -> io::Result<mpsc::SyncSe
     Ok(sender)
 }
 
-fn lost() -> HsmError {
+fn helper_lost() -> HsmError {
     unavailable("its helper process is being replaced; try again")
 }

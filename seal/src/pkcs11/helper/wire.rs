@@ -9,49 +9,50 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 use crate::{
-    config::{Recovery, SealConfig, SealKey},
-    envelope::Sealed,
-    error::{Health, HsmError},
+    config::{SealConfig, SealKey, ShareConfig},
+    envelope::SealCiphertext,
+    error::{HsmError, SealHealth},
     pkcs11::keys::{
-        attributes::KeyAttributes, crypto::KeyShape, make::Wanted, managed::operation::Operation,
+        attributes::SealKeyAttributes, crypto::SealKeyDescriptor,
+        managed::operation::ManagedKeyOperation, provision::SealKeySpec,
     },
     secret::SecretBytes,
 };
 
 /// Of each part; the largest seal configuration fits.
-const MAX_PART: usize = 4 << 20;
+const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 
 /// The first frame to the helper; the secret is the PIN.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Start<Config> {
+pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
-    pub(super) pinned: Option<Pinned>,
+    pub(super) pinned: Option<PinnedKeys>,
     pub(super) max_memory: u64,
 }
 
 /// The keys in one module, which need not make a whole seal configuration.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Pinned(Recovery, Vec<SealKey>);
+pub(super) struct PinnedKeys(ShareConfig, Vec<SealKey>);
 
-impl Pinned {
-    pub(super) fn of(config: &SealConfig) -> Self {
+impl PinnedKeys {
+    pub(super) fn from_config(config: &SealConfig) -> Self {
         Self(config.recovery(), config.keys().to_vec())
     }
 
-    pub(super) fn config(self) -> SealConfig {
+    pub(super) fn into_config(self) -> SealConfig {
         SealConfig::new(self.0, self.1)
     }
 }
 
 /// Every further frame to the helper, after a number that its answer repeats.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
-    Plan(Wanted),
+pub(super) enum HelperRequest {
+    Plan(SealKeySpec),
     /// The secret is the input.
-    Managed(Operation),
+    Managed(ManagedKeyOperation),
     Establish(Box<SealKey>),
     Open {
-        keys: Pinned,
+        keys: PinnedKeys,
         again: bool,
     },
     MarkStale,
@@ -59,34 +60,34 @@ pub(super) enum Request {
     Attributes(u32),
     /// Locates a key that is not pinned, and checks its canary.
     Find {
-        keys: Pinned,
+        keys: PinnedKeys,
         version: u32,
     },
     /// The secret is the plaintext.
     Encrypt {
         /// Where the key is on record; `None`: it is pinned.
-        unpinned: Option<Pinned>,
+        unpinned: Option<PinnedKeys>,
         version: u32,
-        /// See [`Which::Chunk`](crate::blob::Which::Chunk).
+        /// See [`SealKeyUse::EncryptChunk`](crate::blob::SealKeyUse::EncryptChunk).
         is_chunk: bool,
         aad: Vec<u8>,
     },
     Decrypt {
-        unpinned: Option<Pinned>,
+        unpinned: Option<PinnedKeys>,
         version: u32,
         aad: Vec<u8>,
-        sealed: Sealed,
+        sealed: SealCiphertext,
     },
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum HelperResponse {
     Key(Box<SealKey>),
     /// What the next helper must prove, too.
-    Opened(Pinned),
+    Opened(PinnedKeys),
     Done,
-    Attributes(KeyAttributes),
-    Sealed(Sealed),
+    Attributes(SealKeyAttributes),
+    Sealed(SealCiphertext),
     /// The secret is the output.
     Managed,
     /// It is the secret.
@@ -95,14 +96,14 @@ pub(super) enum Answer {
 
 /// A frame from the helper.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Report {
+pub(super) enum HelperMessage {
     /// `keys` is `None` while there is no connection.
     Status {
-        health: Health,
-        keys: Option<Vec<KeyShape>>,
+        health: SealHealth,
+        keys: Option<Vec<SealKeyDescriptor>>,
         failed_proof: bool,
     },
-    Answer(u64, Result<Answer, HsmError>),
+    Answer(u64, Result<HelperResponse, HsmError>),
     /// The secret is randomness of the HSM.
     Seed,
     /// It must be replaced, and why.
@@ -115,27 +116,27 @@ pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<Secr
     for part in [&json, secret] {
         let len = u32::try_from(part.len())
             .ok()
-            .filter(|_| part.len() <= MAX_PART);
+            .filter(|_| part.len() <= MAX_FRAME_PART_BYTES);
         frame.extend_from_slice(&len.ok_or(io::ErrorKind::InvalidInput)?.to_be_bytes());
         frame.extend_from_slice(part);
     }
     Ok(frame.into())
 }
 
-pub(super) fn receive<T: DeserializeOwned>(mut from: impl Read) -> io::Result<(T, SecretBytes)> {
+pub(super) fn receive<T: DeserializeOwned>(mut reader: impl Read) -> io::Result<(T, SecretBytes)> {
     // The parser's own error may quote what it has read.
     let message =
-        serde_json::from_slice(&part(&mut from)?).map_err(|_| io::ErrorKind::InvalidData)?;
-    Ok((message, part(&mut from)?))
+        serde_json::from_slice(&read_part(&mut reader)?).map_err(|_| io::ErrorKind::InvalidData)?;
+    Ok((message, read_part(&mut reader)?))
 }
 
-fn part(from: &mut impl Read) -> io::Result<SecretBytes> {
+fn read_part(reader: &mut impl Read) -> io::Result<SecretBytes> {
     let mut len = [0; 4];
-    from.read_exact(&mut len)?;
+    reader.read_exact(&mut len)?;
     let len = usize::try_from(u32::from_be_bytes(len))
         .ok()
-        .filter(|len| *len <= MAX_PART);
+        .filter(|len| *len <= MAX_FRAME_PART_BYTES);
     let mut part = Zeroizing::new(vec![0; len.ok_or(io::ErrorKind::InvalidData)?]);
-    from.read_exact(&mut part)?;
+    reader.read_exact(&mut part)?;
     Ok(part.into())
 }

@@ -8,35 +8,35 @@ use cryptoki::{
 };
 
 use super::crypto::KeyHandles;
-use crate::report::Attributes;
+use crate::report::KeyObjectAttributes;
 
 /// Of the key that decrypts, and of its HMAC key if it has one.
-pub(crate) type KeyAttributes = (Attributes, Option<Attributes>);
+pub(crate) type SealKeyAttributes = (KeyObjectAttributes, Option<KeyObjectAttributes>);
 
-pub(crate) fn read(session: &Session, key: &KeyHandles) -> KeyAttributes {
-    let of = |object| of_object(session, object);
-    (of(key.decrypt), key.hmac.map(of))
+pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
+    let read_object = |object| read_object_attributes(session, object);
+    (read_object(key.decrypt), key.hmac.map(read_object))
 }
 
-fn of_object(session: &Session, object: ObjectHandle) -> Attributes {
+fn read_object_attributes(session: &Session, object: ObjectHandle) -> KeyObjectAttributes {
     // One at a time: some modules fail a whole template for one attribute that they do not know.
-    let flag = |wanted| {
-        let found = session.get_attributes(object, &[wanted]).ok()?;
+    let read_flag = |attribute_type| {
+        let attributes = session.get_attributes(object, &[attribute_type]).ok()?;
         let (Attribute::Sensitive(value)
         | Attribute::AlwaysSensitive(value)
         | Attribute::Extractable(value)
         | Attribute::NeverExtractable(value)
-        | Attribute::Local(value)) = found.first()?
+        | Attribute::Local(value)) = attributes.first()?
         else {
             return None;
         };
         Some(*value)
     };
-    Attributes {
-        sensitive: flag(AttributeType::Sensitive),
-        always_sensitive: flag(AttributeType::AlwaysSensitive),
-        extractable: flag(AttributeType::Extractable),
-        never_extractable: flag(AttributeType::NeverExtractable),
-        local: flag(AttributeType::Local),
+    KeyObjectAttributes {
+        sensitive: read_flag(AttributeType::Sensitive),
+        always_sensitive: read_flag(AttributeType::AlwaysSensitive),
+        extractable: read_flag(AttributeType::Extractable),
+        never_extractable: read_flag(AttributeType::NeverExtractable),
+        local: read_flag(AttributeType::Local),
     }
 }

@@ -5,32 +5,32 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
 
 use super::crypto::KeyHandles;
-use crate::config::{KeyState, SealKey};
+use crate::config::{SealKey, SealKeyState};
 
 /// A logged-in context, and the cluster's keys in it once they are known.
-pub(crate) struct Conn {
+pub(crate) struct HsmConnection {
     /// Counts connections; a report about an older one is ignored.
     pub(crate) generation: u64,
     /// Counts C_Initialize; sessions of an older one are dead.
-    pub(crate) epoch: u64,
+    pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
     pub(crate) slot: Slot,
     pub(crate) force_rw: bool,
     /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
     pub(crate) rsa_encrypt_local: Option<bool>,
     /// Held during each call if the module cannot lock by itself, or the token has few sessions.
-    pub(crate) serial: Option<Arc<Mutex<()>>>,
+    pub(crate) call_lock: Option<Arc<Mutex<()>>>,
     /// Whether sessions must be given back after each call.
-    pub(crate) few_sessions: bool,
-    pub(crate) keys: Vec<Resolved>,
-    /// Held during a [trial](super::trial), which takes the one session that is to spare.
-    pub(crate) trial: Mutex<()>,
+    pub(crate) has_few_sessions: bool,
+    pub(crate) keys: Vec<ResolvedSealKey>,
+    /// Held during a [trial](super::trial_lock), which takes the one session that is to spare.
+    pub(crate) trial_lock: Mutex<()>,
 }
 
-impl Conn {
+impl HsmConnection {
     /// A session that closes itself when dropped; only while inside the gate.
-    pub(crate) fn open_session(&self, writes: bool) -> Result<Session, Pkcs11Error> {
-        if writes || self.force_rw {
+    pub(crate) fn open_session(&self, read_write: bool) -> Result<Session, Pkcs11Error> {
+        if read_write || self.force_rw {
             self.pkcs11.open_rw_session(self.slot)
         } else {
             self.pkcs11.open_ro_session(self.slot)
@@ -46,24 +46,24 @@ impl Conn {
         }
     }
 
-    pub(crate) fn lock(&self) -> Option<MutexGuard<'_, ()>> {
-        let lock = self.serial.as_ref()?;
+    pub(crate) fn serialize_calls(&self) -> Option<MutexGuard<'_, ()>> {
+        let lock = self.call_lock.as_ref()?;
         Some(lock.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn key(&self, version: u32) -> Option<&Resolved> {
-        self.keys.iter().find(|key| key.key.version == version)
+    pub(crate) fn key(&self, version: u32) -> Option<&ResolvedSealKey> {
+        self.keys.iter().find(|key| key.record.version == version)
     }
 
-    pub(crate) fn active(&self) -> Option<&Resolved> {
+    pub(crate) fn active_key(&self) -> Option<&ResolvedSealKey> {
         let mut keys = self.keys.iter();
-        keys.find(|key| key.key.state == KeyState::Active)
+        keys.find(|key| key.record.state == SealKeyState::Active)
     }
 }
 
 /// A key of the cluster that was found and proven.
 #[derive(Clone, Debug)]
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedSealKey {
     pub(crate) handles: KeyHandles,
-    pub(crate) key: SealKey,
+    pub(crate) record: SealKey,
 }

@@ -1,6 +1,6 @@
 //! Encryption inside the HSM: one function each way for every mechanism.
 //!
-//! In: a session, a key's handles, bytes. Out: [`Sealed`] parts or plaintext.
+//! In: a session, a key's handles, bytes. Out: [`SealCiphertext`] parts or plaintext.
 //!
 //! Invariants
 //! - AES-GCM has a 16-byte tag and an IV of 12 bytes (or 16, if the HSM makes it so) that is not zero: SoftHSM would accept IVs and
@@ -24,13 +24,14 @@ use cryptoki::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    blob::{Cipher, strange},
+    blob::{SealCipher, unexpected_length},
     envelope::{
-        CBC_IV_LEN, GCM_IV_LEN, LONG_GCM_IV_LEN, MAC_LEN, Sealed, SealedRef, Suite, TAG_LEN,
+        CBC_IV_LEN, EnvelopeSuite, GCM_IV_LEN, LONG_GCM_IV_LEN, MAC_LEN, SealCiphertext,
+        SealCiphertextRef, TAG_LEN,
     },
-    error::{Fault, HsmError, misconfigured_fault},
+    error::{HsmError, HsmFault, misconfigured_fault},
     mechanism::{Mechanism, OaepHash},
-    nonce::Nonces,
+    nonce::NonceGenerator,
     secret::SecretBytes,
 };
 
@@ -51,35 +52,35 @@ pub(crate) struct KeyHandles {
     /// Always with CBC, sometimes with OAEP.
     pub(crate) hmac: Option<ObjectHandle>,
     /// Found out before the first encryption ([`trial`](super::trial)).
-    pub(crate) method: OnceLock<Method>,
+    pub(crate) method: OnceLock<EncryptMethod>,
 }
 
 /// How a module wants to be asked to encrypt. Decryption is the same after each, so nothing of it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Method {
+pub(crate) enum EncryptMethod {
     /// C_Encrypt, with our IV if one is needed; the module may replace it.
-    Plain,
+    SingleCall,
     /// AES-GCM by C_EncryptMessage of PKCS#11 3.0: the HSM makes the IV.
-    Message,
+    MessageApi,
     /// AES-GCM with an IV of zeros, over which the HSM writes its own.
     ZeroedIv,
     /// AES-GCM without an IV: the HSM appends its own.
     NoIv,
     /// RSA-OAEP in this process; big-endian numbers.
-    PublicKey { modulus: Vec<u8>, exponent: Vec<u8> },
+    LocalPublicKey { modulus: Vec<u8>, exponent: Vec<u8> },
 }
 
 /// What it takes to make the blobs of a key that is used elsewhere.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct KeyShape {
+pub(crate) struct SealKeyDescriptor {
     pub(crate) version: u32,
     pub(crate) mechanism: Mechanism,
     pub(crate) has_hmac: bool,
 }
 
 impl KeyHandles {
-    pub(crate) fn shape(&self) -> KeyShape {
-        KeyShape {
+    pub(crate) fn descriptor(&self) -> SealKeyDescriptor {
+        SealKeyDescriptor {
             version: self.version,
             mechanism: self.mechanism,
             has_hmac: self.hmac.is_some(),
@@ -87,13 +88,13 @@ impl KeyHandles {
     }
 
     /// The key as it is used in `session`.
-    pub(crate) fn in_session<'a>(&'a self, session: &'a Session) -> InHsm<'a> {
-        InHsm { session, key: self }
+    pub(crate) fn in_session<'a>(&'a self, session: &'a Session) -> SessionCipher<'a> {
+        SessionCipher { session, key: self }
     }
 
-    fn hmac(&self) -> Result<ObjectHandle, Fault> {
+    fn hmac(&self) -> Result<ObjectHandle, HsmFault> {
         self.hmac.ok_or_else(|| {
-            Fault::Final(HsmError::Misconfigured {
+            HsmFault::Final(HsmError::Misconfigured {
                 why: "the CBC key has no HMAC key".to_owned(),
             })
         })
@@ -101,46 +102,46 @@ impl KeyHandles {
 }
 
 /// A key in the HSM, and the session to use it in.
-pub(crate) struct InHsm<'a> {
+pub(crate) struct SessionCipher<'a> {
     session: &'a Session,
     key: &'a KeyHandles,
 }
 
-impl Cipher for InHsm<'_> {
+impl SealCipher for SessionCipher<'_> {
     fn version(&self) -> u32 {
         self.key.version
     }
 
-    fn dek_suite(&self) -> Suite {
+    fn dek_suite(&self) -> EnvelopeSuite {
         dek_suite(self.key.mechanism, self.key.hmac.is_some())
     }
 
-    fn whole_suite(&self) -> Option<Suite> {
+    fn whole_suite(&self) -> Option<EnvelopeSuite> {
         whole_suite(self.key.mechanism)
     }
 
-    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
         encrypt(self.session, self.key, aad, plaintext)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
         decrypt(self.session, self.key, aad, sealed)
     }
 }
 
-pub(crate) fn dek_suite(mechanism: Mechanism, has_hmac: bool) -> Suite {
+pub(crate) fn dek_suite(mechanism: Mechanism, has_hmac: bool) -> EnvelopeSuite {
     match mechanism {
-        Mechanism::AesGcm => Suite::DekGcm,
-        Mechanism::AesCbcPadHmac => Suite::DekCbcHmac,
-        Mechanism::RsaOaep if has_hmac => Suite::DekOaepHmac,
-        Mechanism::RsaOaep => Suite::DekOaep,
+        Mechanism::AesGcm => EnvelopeSuite::DekGcm,
+        Mechanism::AesCbcPadHmac => EnvelopeSuite::DekCbcHmac,
+        Mechanism::RsaOaep if has_hmac => EnvelopeSuite::DekOaepHmac,
+        Mechanism::RsaOaep => EnvelopeSuite::DekOaep,
     }
 }
 
-pub(crate) fn whole_suite(mechanism: Mechanism) -> Option<Suite> {
+pub(crate) fn whole_suite(mechanism: Mechanism) -> Option<EnvelopeSuite> {
     match mechanism {
-        Mechanism::AesGcm => Some(Suite::WholeGcm),
-        Mechanism::AesCbcPadHmac => Some(Suite::WholeCbcHmac),
+        Mechanism::AesGcm => Some(EnvelopeSuite::WholeGcm),
+        Mechanism::AesCbcPadHmac => Some(EnvelopeSuite::WholeCbcHmac),
         Mechanism::RsaOaep => None,
     }
 }
@@ -150,30 +151,32 @@ fn encrypt(
     key: &KeyHandles,
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Sealed, Fault> {
+) -> Result<SealCiphertext, HsmFault> {
     match key.mechanism {
         Mechanism::AesGcm => encrypt_gcm(session, key, aad, plaintext),
         Mechanism::AesCbcPadHmac => {
-            let iv: [u8; CBC_IV_LEN] = Nonces::of(IV_LABEL).next(&[aad, plaintext]);
+            let iv: [u8; CBC_IV_LEN] =
+                NonceGenerator::for_key(IV_LABEL).generate(&[aad, plaintext]);
             let ciphertext =
                 session.encrypt(&Pkcs11Mechanism::AesCbcPad(iv), key.encrypt, plaintext)?;
-            let mac = make_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
-            Ok(Sealed {
+            let mac = compute_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
+            Ok(SealCiphertext {
                 iv: iv.to_vec(),
                 ciphertext,
                 mac: Some(mac),
             })
         }
         Mechanism::RsaOaep => {
-            let ciphertext = if let Some(Method::PublicKey { modulus, exponent }) = key.method.get()
+            let ciphertext = if let Some(EncryptMethod::LocalPublicKey { modulus, exponent }) =
+                key.method.get()
             {
                 encrypt_locally(modulus, exponent, key.oaep_hash, plaintext)?
             } else {
-                session.encrypt(&oaep(key.oaep_hash), key.encrypt, plaintext)?
+                session.encrypt(&oaep_mechanism(key.oaep_hash), key.encrypt, plaintext)?
             };
             let message = mac_input(aad, &[], &ciphertext);
-            let mac = key.hmac.map(|hmac| make_mac(session, hmac, &message));
-            Ok(Sealed {
+            let mac = key.hmac.map(|hmac| compute_mac(session, hmac, &message));
+            Ok(SealCiphertext {
                 iv: Vec::new(),
                 ciphertext,
                 mac: mac.transpose()?,
@@ -182,17 +185,21 @@ fn encrypt(
     }
 }
 
-fn make_mac(session: &Session, hmac: ObjectHandle, message: &[u8]) -> Result<[u8; MAC_LEN], Fault> {
+fn compute_mac(
+    session: &Session,
+    hmac: ObjectHandle,
+    message: &[u8],
+) -> Result<[u8; MAC_LEN], HsmFault> {
     let mac = session.sign(&Pkcs11Mechanism::Sha256Hmac, hmac, message)?;
-    mac.try_into().map_err(|_| strange("MAC"))
+    mac.try_into().map_err(|_| unexpected_length("MAC"))
 }
 
 fn decrypt(
     session: &Session,
     key: &KeyHandles,
     aad: &[u8],
-    sealed: SealedRef<'_>,
-) -> Result<SecretBytes, Fault> {
+    sealed: SealCiphertextRef<'_>,
+) -> Result<SecretBytes, HsmFault> {
     let plaintext = match key.mechanism {
         Mechanism::AesGcm => {
             if !matches!(sealed.iv.len(), GCM_IV_LEN | LONG_GCM_IV_LEN) {
@@ -220,7 +227,11 @@ fn decrypt(
                 let message = mac_input(aad, &[], sealed.ciphertext);
                 session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
             }
-            session.decrypt(&oaep(key.oaep_hash), key.decrypt, sealed.ciphertext)?
+            session.decrypt(
+                &oaep_mechanism(key.oaep_hash),
+                key.decrypt,
+                sealed.ciphertext,
+            )?
         }
     };
     Ok(plaintext.into())
@@ -232,36 +243,36 @@ fn encrypt_gcm(
     key: &KeyHandles,
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Sealed, Fault> {
-    let method = key.method.get().unwrap_or(&Method::Plain);
-    let mut room = [0; LONG_GCM_IV_LEN];
-    if *method == Method::Plain {
-        room = Nonces::of(IV_LABEL).next(&[aad, plaintext]);
+) -> Result<SealCiphertext, HsmFault> {
+    let method = key.method.get().unwrap_or(&EncryptMethod::SingleCall);
+    let mut iv_buffer = [0; LONG_GCM_IV_LEN];
+    if *method == EncryptMethod::SingleCall {
+        iv_buffer = NonceGenerator::for_key(IV_LABEL).generate(&[aad, plaintext]);
     }
     // Even "no IV" points at room for one, in case the module writes there.
-    let (iv, _) = room.split_at_mut(if *method == Method::NoIv {
+    let (iv, _) = iv_buffer.split_at_mut(if *method == EncryptMethod::NoIv {
         0
     } else {
         GCM_IV_LEN
     });
-    let mut ciphertext = if *method == Method::Message {
+    let mut ciphertext = if *method == EncryptMethod::MessageApi {
         encrypt_message(session, key.encrypt, iv, aad, plaintext)?
     } else {
         let params = GcmParams::new(iv, aad, TAG_BITS.into())?;
         session.encrypt(&Pkcs11Mechanism::AesGcm(params), key.encrypt, plaintext)?
     };
-    let expected = plaintext.len() + TAG_LEN;
-    let iv = match ciphertext.len().checked_sub(expected) {
+    let expected_len = plaintext.len() + TAG_LEN;
+    let iv = match ciphertext.len().checked_sub(expected_len) {
         Some(0) => iv.to_vec(),
-        Some(GCM_IV_LEN | LONG_GCM_IV_LEN) => ciphertext.split_off(expected),
-        _ => return Err(strange("AES-GCM ciphertext")),
+        Some(GCM_IV_LEN | LONG_GCM_IV_LEN) => ciphertext.split_off(expected_len),
+        _ => return Err(unexpected_length("AES-GCM ciphertext")),
     };
     if iv.iter().all(|byte| *byte == 0) {
         return Err(misconfigured_fault(
             "the HSM does not generate its own IV for AES-GCM".to_owned(),
         ));
     }
-    Ok(Sealed {
+    Ok(SealCiphertext {
         iv,
         ciphertext,
         mac: None,
@@ -275,7 +286,7 @@ fn encrypt_message(
     iv: &mut [u8],
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, HsmFault> {
     let mut tag = [0; TAG_LEN];
     let params = GcmMessageParams::new(iv, 0.into(), GeneratorFunction::GenerateRandom, &mut tag)?;
     session.message_encrypt_init(&Pkcs11Mechanism::AesGcmMessage(params), key)?;
@@ -286,13 +297,18 @@ fn encrypt_message(
     Ok(ciphertext)
 }
 
-fn encrypt_locally(n: &[u8], e: &[u8], hash: OaepHash, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
-    let unfit = || {
+fn encrypt_locally(
+    n: &[u8],
+    e: &[u8],
+    hash: OaepHash,
+    plaintext: &[u8],
+) -> Result<Vec<u8>, HsmFault> {
+    let unsupported_key = || {
         misconfigured_fault("rsa_encrypt_local requires a key of 2048 to 8192 bits and an rsa_oaep_hash other than sha224".to_owned())
     };
     let algorithm = match hash {
         OaepHash::Sha1 => &rsa::OAEP_SHA1_MGF1SHA1,
-        OaepHash::Sha224 => return Err(unfit()),
+        OaepHash::Sha224 => return Err(unsupported_key()),
         OaepHash::Sha256 => &rsa::OAEP_SHA256_MGF1SHA256,
         OaepHash::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
         OaepHash::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
@@ -300,14 +316,14 @@ fn encrypt_locally(n: &[u8], e: &[u8], hash: OaepHash, plaintext: &[u8]) -> Resu
     let key: Result<PublicEncryptingKey, _> = PublicKeyComponents { n, e }.try_into();
     let key = key
         .and_then(OaepPublicEncryptingKey::new)
-        .map_err(|_| unfit())?;
-    let mut room = vec![0; key.ciphertext_size()];
-    let ciphertext = key.encrypt(algorithm, plaintext, &mut room, None);
-    Ok(ciphertext.map_err(|_| unfit())?.to_vec())
+        .map_err(|_| unsupported_key())?;
+    let mut buffer = vec![0; key.ciphertext_size()];
+    let ciphertext = key.encrypt(algorithm, plaintext, &mut buffer, None);
+    Ok(ciphertext.map_err(|_| unsupported_key())?.to_vec())
 }
 
-fn oaep(hash: OaepHash) -> Pkcs11Mechanism<'static> {
-    let (hash, mgf) = hash.types();
+fn oaep_mechanism(hash: OaepHash) -> Pkcs11Mechanism<'static> {
+    let (hash, mgf) = hash.pkcs11_types();
     Pkcs11Mechanism::RsaPkcsOaep(PkcsOaepParams::new(hash, mgf, PkcsOaepSource::empty()))
 }
 

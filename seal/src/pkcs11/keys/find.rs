@@ -11,32 +11,32 @@ use cryptoki::{
 };
 
 use super::{
-    conn::{Conn, Resolved},
+    conn::{HsmConnection, ResolvedSealKey},
     crypto::KeyHandles,
-    proof::{self, Proving, is_failed_decryption},
+    proof::{self, ProvingCipher, is_failed_decryption},
 };
 use crate::{
-    config::{KeyState, SealConfig, SealKey},
-    error::{Fault, HsmError, misconfigured_fault, to_error},
+    config::{SealConfig, SealKey, SealKeyState},
+    error::{HsmError, HsmFault, into_hsm_error, misconfigured_fault},
     mechanism::Mechanism,
     pkcs11::config::HsmConfig,
 };
 
 /// More objects than this under one label are not looked at.
-const MAX_FOUND: usize = 64;
+const MAX_SEARCH_RESULTS: usize = 64;
 
 /// What a search is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum KeyObjectKind {
     Aes,
     Hmac,
     RsaPublic,
     RsaPrivate,
 }
 
-impl Kind {
+impl KeyObjectKind {
     /// The object that decrypts.
-    pub(crate) fn of(mechanism: Mechanism) -> Self {
+    pub(crate) fn for_mechanism(mechanism: Mechanism) -> Self {
         match mechanism {
             Mechanism::AesGcm | Mechanism::AesCbcPadHmac => Self::Aes,
             Mechanism::RsaOaep => Self::RsaPrivate,
@@ -63,91 +63,94 @@ impl Kind {
 
 /// A key object and its `CKA_ID`.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct KeyObject {
     pub(crate) handle: ObjectHandle,
     pub(crate) id: Vec<u8>,
 }
 
-pub(crate) fn find(
+pub(crate) fn find_objects(
     session: &Session,
-    kind: Kind,
+    kind: KeyObjectKind,
     label: &str,
     id: &[u8],
-) -> Result<Vec<Found>, Fault> {
+) -> Result<Vec<KeyObject>, HsmFault> {
     let mut handles = Vec::new();
     {
         let objects = session.iter_objects(&kind.template(label))?;
-        for handle in objects.take(MAX_FOUND) {
+        for handle in objects.take(MAX_SEARCH_RESULTS) {
             handles.push(handle?);
         }
     }
-    let mut found = Vec::new();
+    let mut matching = Vec::new();
     for handle in handles {
         let attributes =
             session.get_attributes(handle, &[AttributeType::Id, AttributeType::KeyType])?;
-        let mut this_id = Vec::new();
+        let mut object_id = Vec::new();
         let mut is_aes = false;
         for attribute in attributes {
             if let Attribute::Id(value) = attribute {
-                this_id = value;
+                object_id = value;
             } else if let Attribute::KeyType(value) = attribute {
                 is_aes = value == KeyType::AES;
             }
         }
         // One label may serve an AES key and its HMAC key.
-        let fits = kind != Kind::Hmac || !is_aes;
-        if fits && (id.is_empty() || id == this_id.as_slice()) {
-            found.push(Found {
+        let is_right_kind = kind != KeyObjectKind::Hmac || !is_aes;
+        if is_right_kind && (id.is_empty() || id == object_id.as_slice()) {
+            matching.push(KeyObject {
                 handle,
-                id: this_id,
+                id: object_id,
             });
         }
     }
-    Ok(found)
+    Ok(matching)
 }
 
 /// The one object of `found`.
-pub(crate) fn single(found: Vec<Found>, label: &str) -> Result<Option<Found>, Fault> {
-    let count = found.len();
-    let mut found = found.into_iter();
-    match (found.next(), count) {
-        (one, 0 | 1) => Ok(one),
-        _ => Err(duplicate(label, count)),
+pub(crate) fn at_most_one(
+    objects: Vec<KeyObject>,
+    label: &str,
+) -> Result<Option<KeyObject>, HsmFault> {
+    let count = objects.len();
+    let mut objects = objects.into_iter();
+    match (objects.next(), count) {
+        (object, 0 | 1) => Ok(object),
+        _ => Err(duplicate_key(label, count)),
     }
 }
 
-pub(crate) fn duplicate(label: &str, count: usize) -> Fault {
-    Fault::Final(HsmError::KeyDuplicate {
+pub(crate) fn duplicate_key(label: &str, count: usize) -> HsmFault {
+    HsmFault::Final(HsmError::KeyDuplicate {
         label: label.to_owned(),
         count,
     })
 }
 
-pub(crate) fn missing(label: &str, hint: &'static str) -> Fault {
-    Fault::Final(HsmError::KeyMissing {
+pub(crate) fn missing_key(label: &str, hint: &'static str) -> HsmFault {
+    HsmFault::Final(HsmError::KeyMissing {
         label: label.to_owned(),
         hint: hint.to_owned(),
     })
 }
 
-pub(crate) enum Located {
-    One(KeyHandles),
+pub(crate) enum KeyLocation {
+    Complete(KeyHandles),
     /// Which of the two parts are there (`hmac` is true where none is needed).
-    Nothing {
-        key: bool,
-        hmac: bool,
+    Incomplete {
+        has_key: bool,
+        has_hmac: bool,
     },
 }
 
 /// Whether a search is narrowed to the ids on record, because the operator names keys by label *and* id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ById {
+pub(crate) struct SearchById {
     pub(crate) key: bool,
     pub(crate) hmac: bool,
 }
 
-impl ById {
-    pub(crate) fn of(config: &HsmConfig) -> Self {
+impl SearchById {
+    pub(crate) fn from_config(config: &HsmConfig) -> Self {
         Self {
             key: config.key_id.is_some(),
             hmac: config.hmac_key_id.is_some(),
@@ -160,40 +163,40 @@ impl ById {
 pub(crate) fn locate(
     session: &Session,
     key: &SealKey,
-    by_id: ById,
+    by_id: SearchById,
     siblings: &[&SealKey],
-) -> Result<Located, Fault> {
+) -> Result<KeyLocation, HsmFault> {
     let id = key.id_bytes()?;
-    let kind = Kind::of(key.mechanism);
-    let narrow: &[u8] = if by_id.key { &id } else { &[] };
-    let found = find(session, kind, &key.label, narrow)?;
-    let decrypt = pick(found, &key.label, &id, |other| {
+    let kind = KeyObjectKind::for_mechanism(key.mechanism);
+    let id_filter: &[u8] = if by_id.key { &id } else { &[] };
+    let objects = find_objects(session, kind, &key.label, id_filter)?;
+    let decrypt = select_non_sibling(objects, &key.label, &id, |other_id| {
         siblings
             .iter()
-            .any(|s| s.label == key.label && s.cka_id == hex::encode(other))
+            .any(|sibling| sibling.label == key.label && sibling.cka_id == hex::encode(other_id))
     })?;
     let encrypt = match (&decrypt, kind) {
-        (Some(private), Kind::RsaPrivate) => {
-            let public = find(session, Kind::RsaPublic, &key.label, &private.id)?;
-            single(public, &key.label)?
+        (Some(private), KeyObjectKind::RsaPrivate) => {
+            let public = find_objects(session, KeyObjectKind::RsaPublic, &key.label, &private.id)?;
+            at_most_one(public, &key.label)?
         }
-        (found, _) => found.clone(),
+        (objects, _) => objects.clone(),
     };
     let hmac = locate_hmac(session, key, by_id, siblings)?;
-    let hmac_there = hmac.is_some() || key.hmac_label.is_none();
+    let has_hmac = hmac.is_some() || key.hmac_label.is_none();
     Ok(match (encrypt, decrypt) {
-        (Some(encrypt), Some(decrypt)) if hmac_there => Located::One(KeyHandles {
+        (Some(encrypt), Some(decrypt)) if has_hmac => KeyLocation::Complete(KeyHandles {
             version: key.version,
             mechanism: key.mechanism,
             oaep_hash: key.oaep_hash.unwrap_or_default(),
             encrypt: encrypt.handle,
             decrypt: decrypt.handle,
-            hmac: hmac.map(|found| found.handle),
+            hmac: hmac.map(|objects| objects.handle),
             method: OnceLock::new(),
         }),
-        (encrypt, decrypt) => Located::Nothing {
-            key: encrypt.is_some() && decrypt.is_some(),
-            hmac: hmac_there,
+        (encrypt, decrypt) => KeyLocation::Incomplete {
+            has_key: encrypt.is_some() && decrypt.is_some(),
+            has_hmac,
         },
     })
 }
@@ -201,51 +204,51 @@ pub(crate) fn locate(
 fn locate_hmac(
     session: &Session,
     key: &SealKey,
-    by_id: ById,
+    by_id: SearchById,
     siblings: &[&SealKey],
-) -> Result<Option<Found>, Fault> {
+) -> Result<Option<KeyObject>, HsmFault> {
     let Some(label) = &key.hmac_label else {
         return Ok(None);
     };
     let id = key.hmac_id_bytes()?;
-    let narrow: &[u8] = if by_id.hmac { &id } else { &[] };
-    let found = find(session, Kind::Hmac, label, narrow)?;
-    pick(found, label, &id, |other| {
-        siblings.iter().any(|s| {
-            s.hmac_label.as_ref() == Some(label)
-                && s.hmac_id.as_deref() == Some(&hex::encode(other))
+    let id_filter: &[u8] = if by_id.hmac { &id } else { &[] };
+    let objects = find_objects(session, KeyObjectKind::Hmac, label, id_filter)?;
+    select_non_sibling(objects, label, &id, |other_id| {
+        siblings.iter().any(|sibling| {
+            sibling.hmac_label.as_ref() == Some(label)
+                && sibling.hmac_id.as_deref() == Some(&hex::encode(other_id))
         })
     })
 }
 
 /// The one object that is not a known sibling. An object of another id is still given: ids can be changed by anybody
 /// with the PIN, and the canary tells what the object is.
-fn pick(
-    found: Vec<Found>,
+fn select_non_sibling(
+    objects: Vec<KeyObject>,
     label: &str,
     id: &[u8],
     is_sibling: impl Fn(&[u8]) -> bool,
-) -> Result<Option<Found>, Fault> {
-    let own = found
+) -> Result<Option<KeyObject>, HsmFault> {
+    let candidates = objects
         .into_iter()
-        .filter(|f| f.id == id || !is_sibling(&f.id))
+        .filter(|object| object.id == id || !is_sibling(&object.id))
         .collect();
-    single(own, label)
+    at_most_one(candidates, label)
 }
 
 /// Finds the keys of `config` and proves each by its canary. One that is not the active one may lack: an old one may have been destroyed
 /// when nothing needed it any more, and a new one is not there before the operator has seen to it.
-pub(crate) fn resolve(
-    conn: &Conn,
+pub(crate) fn resolve_keys(
+    conn: &HsmConnection,
     config: &SealConfig,
-    hsm: &HsmConfig,
-) -> Result<Vec<Resolved>, Fault> {
+    hsm_config: &HsmConfig,
+) -> Result<Vec<ResolvedSealKey>, HsmFault> {
     let mut resolved = Vec::with_capacity(config.keys().len());
     for key in config.keys() {
-        match resolve_one(conn, config, key, hsm) {
-            Ok(found) => resolved.push(found),
-            Err(fault) if key.state != KeyState::Active && proof::is_failed_proof(&fault) => {
-                let error = to_error(fault);
+        match resolve_key(conn, config, key, hsm_config) {
+            Ok(resolved_key) => resolved.push(resolved_key),
+            Err(fault) if key.state != SealKeyState::Active && proof::is_failed_proof(&fault) => {
+                let error = into_hsm_error(fault);
                 tracing::info!(version = key.version, label = key.label, state = ?key.state, "an inactive seal key cannot be used on this node: {error}");
             }
             Err(fault) => return Err(fault),
@@ -254,57 +257,69 @@ pub(crate) fn resolve(
     Ok(resolved)
 }
 
-pub(crate) fn resolve_one(
-    conn: &Conn,
+pub(crate) fn resolve_key(
+    conn: &HsmConnection,
     config: &SealConfig,
     key: &SealKey,
-    hsm: &HsmConfig,
-) -> Result<Resolved, Fault> {
+    hsm_config: &HsmConfig,
+) -> Result<ResolvedSealKey, HsmFault> {
     let siblings: Vec<&SealKey> = config
         .keys()
         .iter()
-        .filter(|other| other.version != key.version)
+        .filter(|other_key| other_key.version != key.version)
         .collect();
     let session = conn.open_session(false)?;
-    refuse_public(&session, key, hsm)?;
-    let handles = match locate(&session, key, ById::of(hsm), &siblings)? {
-        Located::One(handles) => handles,
-        Located::Nothing { key: true, .. } => {
+    reject_forgeable_rsa_key(&session, key, hsm_config)?;
+    let handles = match locate(
+        &session,
+        key,
+        SearchById::from_config(hsm_config),
+        &siblings,
+    )? {
+        KeyLocation::Complete(handles) => handles,
+        KeyLocation::Incomplete { has_key: true, .. } => {
             let label = key.hmac_label.as_deref().unwrap_or_default();
-            return Err(missing(label, ", the HMAC key of this cluster's seal key"));
+            return Err(missing_key(
+                label,
+                ", the HMAC key of this cluster's seal key",
+            ));
         }
-        Located::Nothing { .. } => {
-            return Err(missing(
+        KeyLocation::Incomplete { .. } => {
+            return Err(missing_key(
                 &key.label,
                 ", which is a current or former seal key of this cluster",
             ));
         }
     };
-    let found = Resolved {
+    let resolved = ResolvedSealKey {
         handles,
-        key: key.clone(),
+        record: key.clone(),
     };
-    prove(conn, session, &found)?;
-    Ok(found)
+    prove_by_canary(conn, session, &resolved)?;
+    Ok(resolved)
 }
 
 /// Refuses a seal configuration that makes less of the HSM than there is.
 ///
 /// It is stored in the clear, and the canary of an RSA key proves nothing where there is no HMAC: everybody who has the public
 /// key can make one. So what the operator has configured and what is in the HSM decide whether that is accepted.
-fn refuse_public(session: &Session, key: &SealKey, hsm: &HsmConfig) -> Result<(), Fault> {
+fn reject_forgeable_rsa_key(
+    session: &Session,
+    key: &SealKey,
+    hsm_config: &HsmConfig,
+) -> Result<(), HsmFault> {
     if key.mechanism != Mechanism::RsaOaep || key.hmac_label.is_some() {
         return Ok(());
     }
     let label = &key.label;
-    if *label != hsm.key_label {
+    if *label != hsm_config.key_label {
         return Err(misconfigured_fault(format!(
             "the cluster's seal configuration names the RSA key `{label}`, and key_label is `{}`: it may be forged",
-            hsm.key_label
+            hsm_config.key_label
         )));
     }
-    let hmac = hsm.hmac_label();
-    if find(session, Kind::Hmac, &hmac, &[])?.is_empty() {
+    let hmac = hsm_config.hmac_label();
+    if find_objects(session, KeyObjectKind::Hmac, &hmac, &[])?.is_empty() {
         return Ok(());
     }
     Err(misconfigured_fault(format!(
@@ -314,23 +329,27 @@ fn refuse_public(session: &Session, key: &SealKey, hsm: &HsmConfig) -> Result<()
 }
 
 /// The canary opens: it is the key. It does not: either another key, or the HSM is not well; the self-test tells.
-fn prove(conn: &Conn, session: Session, key: &Resolved) -> Result<(), Fault> {
-    let opens = match Proving::new(key, &session).opens_canary() {
-        Err(Fault::Module(error)) if is_failed_decryption(&error) => {
+fn prove_by_canary(
+    conn: &HsmConnection,
+    session: Session,
+    key: &ResolvedSealKey,
+) -> Result<(), HsmFault> {
+    let decrypts = match ProvingCipher::new(key, &session).decrypts_canary() {
+        Err(HsmFault::Module(error)) if is_failed_decryption(&error) => {
             drop(session);
             proof::self_test(conn, &key.handles)?;
             // The first error may have been a passing one.
-            match Proving::new(key, &conn.open_session(false)?).opens_canary() {
-                Err(Fault::Module(error)) if is_failed_decryption(&error) => false,
+            match ProvingCipher::new(key, &conn.open_session(false)?).decrypts_canary() {
+                Err(HsmFault::Module(error)) if is_failed_decryption(&error) => false,
                 outcome => outcome?,
             }
         }
         outcome => outcome?,
     };
-    if opens {
+    if decrypts {
         return Ok(());
     }
-    Err(Fault::Final(HsmError::KeyForeign {
-        label: key.key.label.clone(),
+    Err(HsmFault::Final(HsmError::KeyForeign {
+        label: key.record.label.clone(),
     }))
 }

@@ -4,7 +4,7 @@ pub(crate) mod attributes;
 pub(crate) mod conn;
 pub(crate) mod crypto;
 pub(crate) mod find;
-pub(crate) mod make;
 pub(crate) mod managed;
 pub(crate) mod proof;
+pub(crate) mod provision;
 pub(crate) mod trial;

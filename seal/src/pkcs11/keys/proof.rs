@@ -3,21 +3,21 @@
 //! A module may fail over to another device without telling its caller, so a key that was proved at connection can be another one in
 //! the next call.
 //!
-//! Invariant: a proof that fails is a [`Fault::Module`], so the worker repeats it in a new session before it gives up the connection.
+//! Invariant: a proof that fails is a [`HsmFault::Module`], so the worker repeats it in a new session before it gives up the connection.
 
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
 use super::{
-    conn::{Conn, Resolved},
-    crypto::{InHsm, KeyHandles},
+    conn::{HsmConnection, ResolvedSealKey},
+    crypto::{KeyHandles, SessionCipher},
     trial,
 };
 use crate::{
-    blob::{self, Cipher},
+    blob::{self, SealCipher},
     config::SealKey,
     constant_time_eq,
-    envelope::{Sealed, SealedRef, Suite},
-    error::{Class, Fault, HsmError, class},
+    envelope::{EnvelopeSuite, SealCiphertext, SealCiphertextRef},
+    error::{HsmError, HsmFault, Pkcs11ErrorClass, classify},
     mechanism::Mechanism,
     secret::SecretBytes,
 };
@@ -26,54 +26,54 @@ use crate::{
 ///
 /// In this order the proof fails whenever the key changes once: the canary does not decrypt after a change to another key, and the
 /// ciphertext does not after a change back. The second step also covers the public half of an RSA key, which the canary does not use.
-pub(crate) struct Proving<'a> {
-    key: InHsm<'a>,
+pub(crate) struct ProvingCipher<'a> {
+    key: SessionCipher<'a>,
     record: &'a SealKey,
 }
 
-impl<'a> Proving<'a> {
-    pub(crate) fn new(key: &'a Resolved, session: &'a Session) -> Self {
+impl<'a> ProvingCipher<'a> {
+    pub(crate) fn new(key: &'a ResolvedSealKey, session: &'a Session) -> Self {
         Self {
             key: key.handles.in_session(session),
-            record: &key.key,
+            record: &key.record,
         }
     }
 
     /// Whether the key decrypts its canary.
-    pub(crate) fn opens_canary(&self) -> Result<bool, Fault> {
-        match blob::opens_canary(&self.key, self.record) {
-            Err(Fault::Final(HsmError::Rejected)) => Ok(false),
+    pub(crate) fn decrypts_canary(&self) -> Result<bool, HsmFault> {
+        match blob::decrypts_canary(&self.key, self.record) {
+            Err(HsmFault::Final(HsmError::Rejected)) => Ok(false),
             outcome => outcome,
         }
     }
 
-    pub(crate) fn require_canary(&self) -> Result<(), Fault> {
-        require(self.opens_canary()?)
+    pub(crate) fn require_canary(&self) -> Result<(), HsmFault> {
+        require_proved(self.decrypts_canary()?)
     }
 }
 
-impl Cipher for Proving<'_> {
+impl SealCipher for ProvingCipher<'_> {
     fn version(&self) -> u32 {
         self.key.version()
     }
 
-    fn dek_suite(&self) -> Suite {
+    fn dek_suite(&self) -> EnvelopeSuite {
         self.key.dek_suite()
     }
 
-    fn whole_suite(&self) -> Option<Suite> {
+    fn whole_suite(&self) -> Option<EnvelopeSuite> {
         self.key.whole_suite()
     }
 
-    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
         let sealed = self.key.encrypt(aad, plaintext)?;
         self.require_canary()?;
         let decrypted = self.key.decrypt(aad, sealed.as_ref())?;
-        require(constant_time_eq(&decrypted, plaintext))?;
+        require_proved(constant_time_eq(&decrypted, plaintext))?;
         Ok(sealed)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
         let plaintext = self.key.decrypt(aad, sealed)?;
         // The HMAC key says nothing about the AES key, and CBC under another one may return garbage without an error.
         if self.record.mechanism == Mechanism::AesCbcPadHmac {
@@ -84,20 +84,20 @@ impl Cipher for Proving<'_> {
 }
 
 /// Whether the HSM is well: the active key's canary opens, or, before any key is known, a session can be had.
-pub(crate) fn check(conn: &Conn) -> Result<(), Fault> {
-    check_key(conn, &conn.open_session(false)?, conn.active())
+pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
+    check_key(conn, &conn.open_session(false)?, conn.active_key())
 }
 
-/// As [`check`], with the canary of `key` in `session`.
+/// As [`check_connection`], with the canary of `key` in `session`.
 pub(crate) fn check_key(
-    conn: &Conn,
+    conn: &HsmConnection,
     session: &Session,
-    key: Option<&Resolved>,
-) -> Result<(), Fault> {
+    key: Option<&ResolvedSealKey>,
+) -> Result<(), HsmFault> {
     match key {
-        Some(key) if !Proving::new(key, session).opens_canary()? => {
-            Err(Fault::Final(HsmError::KeyForeign {
-                label: key.key.label.clone(),
+        Some(key) if !ProvingCipher::new(key, session).decrypts_canary()? => {
+            Err(HsmFault::Final(HsmError::KeyForeign {
+                label: key.record.label.clone(),
             }))
         }
         Some(_) => Ok(()),
@@ -113,8 +113,8 @@ pub(crate) fn check_key(
 }
 
 /// Encrypts and decrypts a random value in a new session: whether the key works, whichever it is.
-pub(crate) fn self_test(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
-    trial::learn(conn, key)?;
+pub(crate) fn self_test(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
+    trial::detect_encrypt_method(conn, key)?;
     blob::self_test(&key.in_session(&conn.open_session(false)?))
 }
 
@@ -125,13 +125,17 @@ pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
         error,
         Pkcs11Error::Pkcs11(_, DecryptInit | Decrypt | VerifyInit | Verify)
     );
-    decrypts && !matches!(class(error), Class::Session | Class::Login | Class::Pin)
+    decrypts
+        && !matches!(
+            classify(error),
+            Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin
+        )
 }
 
 /// Whether `fault`, from finding and proving a key in a new context, comes from an HSM that responds. Anything else is an outage.
-pub(crate) fn is_failed_proof(fault: &Fault) -> bool {
+pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
     match fault {
-        Fault::Final(error) => {
+        HsmFault::Final(error) => {
             error.is_key_absent()
                 || matches!(
                     error,
@@ -139,16 +143,20 @@ pub(crate) fn is_failed_proof(fault: &Fault) -> bool {
                 )
         }
         // After the canary's failure, the self-test decrypts only what the device has just encrypted.
-        Fault::Module(error) => {
-            is_failed_decryption(error) || matches!(class(error), Class::Data | Class::Config)
+        HsmFault::Module(error) => {
+            is_failed_decryption(error)
+                || matches!(
+                    classify(error),
+                    Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Config
+                )
         }
     }
 }
 
-fn require(is_proved: bool) -> Result<(), Fault> {
+fn require_proved(is_proved: bool) -> Result<(), HsmFault> {
     if is_proved {
         Ok(())
     } else {
-        Err(Fault::Module(Pkcs11Error::InvalidValue))
+        Err(HsmFault::Module(Pkcs11Error::InvalidValue))
     }
 }

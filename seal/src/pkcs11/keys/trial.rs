@@ -1,6 +1,6 @@
 //! Finds out by trying what a module really does with a key: its list of mechanisms promises more.
 //!
-//! In: a key's handles. Out: the [`Method`] that it encrypts by; whether it is fit to be a seal key.
+//! In: a key's handles. Out: the [`EncryptMethod`] that it encrypts by; whether it is fit to be a seal key.
 //!
 //! Invariants
 //! - Only random values are encrypted here, and nothing of it is kept: a try with an IV of zeros gives nothing away.
@@ -16,64 +16,79 @@ use cryptoki::{
 };
 
 use super::{
-    conn::Conn,
-    crypto::{KeyHandles, Method},
+    conn::HsmConnection,
+    crypto::{EncryptMethod, KeyHandles},
 };
 use crate::{
-    blob::{Cipher as _, MAX_WHOLE},
+    blob::{MAX_WHOLE_VALUE_BYTES, SealCipher as _},
     constant_time_eq,
-    envelope::Sealed,
-    error::{Class, Fault, HsmError, brief, class, misconfigured_fault},
+    envelope::SealCiphertext,
+    error::{
+        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured_fault,
+    },
     mechanism::Mechanism,
     secret::SecretBytes,
 };
 
 const AAD: &[u8] = b"strongroom-trial/1";
 /// As long as a data key.
-const SHORT: usize = 32;
+const SHORT_VALUE_BYTES: usize = 32;
 
 /// What `fault` says if it may mean "not in this way"; `None`: the HSM or the connection is in trouble.
-pub(crate) fn inability(fault: &Fault) -> Option<String> {
+pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
     match fault {
-        Fault::Final(HsmError::Misconfigured { why }) => Some(why.clone()),
-        Fault::Final(_) => None,
+        HsmFault::Final(HsmError::Misconfigured { why: reason }) => Some(reason.clone()),
+        HsmFault::Final(_) => None,
         // NSS asks for too little room for AES-GCM.
-        Fault::Module(
+        HsmFault::Module(
             error @ Pkcs11Error::Pkcs11(RvError::BufferTooSmall | RvError::VendorDefined(_), _),
-        ) => Some(brief(error)),
-        Fault::Module(error) => match class(error) {
-            Class::Config | Class::Data | Class::Ambiguous => Some(brief(error)),
-            Class::Session | Class::Login | Class::Device | Class::Pin => None,
+        ) => Some(describe_pkcs11_error(error)),
+        HsmFault::Module(error) => match classify(error) {
+            Pkcs11ErrorClass::Config | Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous => {
+                Some(describe_pkcs11_error(error))
+            }
+            Pkcs11ErrorClass::Session
+            | Pkcs11ErrorClass::Login
+            | Pkcs11ErrorClass::Device
+            | Pkcs11ErrorClass::Pin => None,
         },
     }
 }
 
 /// Settles how `key` encrypts on this connection, unless that is known.
-pub(crate) fn learn(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
-    let _alone = conn.trial.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) fn detect_encrypt_method(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+) -> Result<(), HsmFault> {
+    let _guard = conn
+        .trial_lock
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     if key.method.get().is_some() {
         return Ok(());
     }
-    let attempt = |method| attempt(conn, key, method);
-    let local = || attempt(public_key(conn, key)?);
+    let attempt = |method| try_method(conn, key, method);
+    let try_local = || attempt(local_public_key_method(conn, key)?);
     let method = match (key.mechanism, conn.rsa_encrypt_local) {
-        (Mechanism::AesGcm, _) => gcm_method(conn, key),
-        (Mechanism::AesCbcPadHmac, _) => Ok(Method::Plain),
-        (Mechanism::RsaOaep, Some(false)) => attempt(Method::Plain),
-        (Mechanism::RsaOaep, Some(true)) => local(),
-        (Mechanism::RsaOaep, None) => or_else(attempt(Method::Plain), local),
+        (Mechanism::AesGcm, _) => detect_gcm_method(conn, key),
+        (Mechanism::AesCbcPadHmac, _) => Ok(EncryptMethod::SingleCall),
+        (Mechanism::RsaOaep, Some(false)) => attempt(EncryptMethod::SingleCall),
+        (Mechanism::RsaOaep, Some(true)) => try_local(),
+        (Mechanism::RsaOaep, None) => {
+            fall_back_if_unsupported(attempt(EncryptMethod::SingleCall), try_local)
+        }
     }?;
     key.method.get_or_init(|| {
-        let by = match method {
-            Method::Plain => "C_Encrypt",
-            Method::Message => "C_EncryptMessage",
-            Method::ZeroedIv => "C_Encrypt, which writes its IV back",
-            Method::NoIv => "C_Encrypt, which appends its IV",
-            Method::PublicKey { .. } => "its public key, outside the HSM",
+        let description = match method {
+            EncryptMethod::SingleCall => "C_Encrypt",
+            EncryptMethod::MessageApi => "C_EncryptMessage",
+            EncryptMethod::ZeroedIv => "C_Encrypt, which writes its IV back",
+            EncryptMethod::NoIv => "C_Encrypt, which appends its IV",
+            EncryptMethod::LocalPublicKey { .. } => "its public key, outside the HSM",
         };
         tracing::info!(
             version = key.version,
-            "the seal key encrypts with {} by {by}",
+            "the seal key encrypts with {} by {description}",
             key.mechanism.name()
         );
         method
@@ -82,13 +97,13 @@ pub(crate) fn learn(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
 }
 
 /// The message interface first: an IV made in the HSM is what FIPS 140-3 IG C.H asks for.
-fn gcm_method(conn: &Conn, key: &KeyHandles) -> Result<Method, Fault> {
-    let attempt = |method| attempt(conn, key, method);
+fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMethod, HsmFault> {
+    let attempt = |method| try_method(conn, key, method);
     let info = conn
         .pkcs11
         .get_mechanism_info(conn.slot, MechanismType::AES_GCM)?;
     if info.message_encrypt() {
-        match attempt(Method::Message) {
+        match attempt(EncryptMethod::MessageApi) {
             Ok(method) => return Ok(method),
             // If it was an outage, the next try says so, too.
             Err(fault) => tracing::debug!(
@@ -97,35 +112,47 @@ fn gcm_method(conn: &Conn, key: &KeyHandles) -> Result<Method, Fault> {
             ),
         }
     }
-    let found = or_else(attempt(Method::Plain), || attempt(Method::ZeroedIv));
-    or_else(found, || attempt(Method::NoIv))
+    let result = fall_back_if_unsupported(attempt(EncryptMethod::SingleCall), || {
+        attempt(EncryptMethod::ZeroedIv)
+    });
+    fall_back_if_unsupported(result, || attempt(EncryptMethod::NoIv))
 }
 
 /// If neither works, the first failure counts: the unusual ways are refused with any code (no IV: `CKR_HOST_MEMORY` on NSS).
-fn or_else(
-    first: Result<Method, Fault>,
-    second: impl FnOnce() -> Result<Method, Fault>,
-) -> Result<Method, Fault> {
+fn fall_back_if_unsupported(
+    first: Result<EncryptMethod, HsmFault>,
+    second: impl FnOnce() -> Result<EncryptMethod, HsmFault>,
+) -> Result<EncryptMethod, HsmFault> {
     match first {
-        Err(fault) if inability(&fault).is_some() => second().or(Err(fault)),
-        settled => settled,
+        Err(fault) if unsupported_reason(&fault).is_some() => second().or(Err(fault)),
+        result => result,
     }
 }
 
-fn attempt(conn: &Conn, key: &KeyHandles, method: Method) -> Result<Method, Fault> {
+fn try_method(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+    method: EncryptMethod,
+) -> Result<EncryptMethod, HsmFault> {
     let key = KeyHandles {
         method: method.clone().into(),
         ..key.clone()
     };
-    let first = round_trip(conn, &key, SHORT)?;
+    let first = round_trip(conn, &key, SHORT_VALUE_BYTES)?;
     // In two sessions, so that a counter that starts anew in each is found, too.
-    if key.mechanism == Mechanism::AesGcm && round_trip(conn, &key, SHORT)?.iv == first.iv {
+    if key.mechanism == Mechanism::AesGcm
+        && round_trip(conn, &key, SHORT_VALUE_BYTES)?.iv == first.iv
+    {
         return Err(misconfigured_fault("the HSM reused an IV".to_owned()));
     }
     Ok(method)
 }
 
-fn round_trip(conn: &Conn, key: &KeyHandles, len: usize) -> Result<Sealed, Fault> {
+fn round_trip(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+    len: usize,
+) -> Result<SealCiphertext, HsmFault> {
     let session = conn.open_session(false)?;
     let (key, value) = (key.in_session(&session), SecretBytes::random(len)?);
     let sealed = key.encrypt(AAD, &value)?;
@@ -137,38 +164,49 @@ fn round_trip(conn: &Conn, key: &KeyHandles, len: usize) -> Result<Sealed, Fault
     Ok(sealed)
 }
 
-fn public_key(conn: &Conn, key: &KeyHandles) -> Result<Method, Fault> {
-    let wanted = [AttributeType::Modulus, AttributeType::PublicExponent];
-    let found = conn
+fn local_public_key_method(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+) -> Result<EncryptMethod, HsmFault> {
+    let attribute_types = [AttributeType::Modulus, AttributeType::PublicExponent];
+    let attributes = conn
         .open_session(false)?
-        .get_attributes(key.encrypt, &wanted)?;
+        .get_attributes(key.encrypt, &attribute_types)?;
     let [
         Attribute::Modulus(modulus),
         Attribute::PublicExponent(exponent),
-    ] = found.as_slice()
+    ] = attributes.as_slice()
     else {
         return Err(misconfigured_fault(
             "the HSM does not return the public key; set rsa_encrypt_local = false".to_owned(),
         ));
     };
-    let minimal = |number: &[u8]| {
+    let strip_leading_zeros = |number: &[u8]| {
         number
             .iter()
             .copied()
             .skip_while(|byte| *byte == 0)
             .collect()
     };
-    Ok(Method::PublicKey {
-        modulus: minimal(modulus),
-        exponent: minimal(exponent),
+    Ok(EncryptMethod::LocalPublicKey {
+        modulus: strip_leading_zeros(modulus),
+        exponent: strip_leading_zeros(exponent),
     })
 }
 
 /// What a key must do before a cluster depends on it: take the longest value that it will ever get, and notice a moved one.
-pub(crate) fn examine(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
-    learn(conn, key)?;
+pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
+    detect_encrypt_method(conn, key)?;
     let is_rsa = key.mechanism == Mechanism::RsaOaep;
-    let sealed = round_trip(conn, key, if is_rsa { SHORT } else { MAX_WHOLE })?;
+    let sealed = round_trip(
+        conn,
+        key,
+        if is_rsa {
+            SHORT_VALUE_BYTES
+        } else {
+            MAX_WHOLE_VALUE_BYTES
+        },
+    )?;
     if is_rsa && key.hmac.is_none() {
         return Ok(());
     }

@@ -29,30 +29,33 @@ use cryptoki::{
 };
 
 use super::{
-    guard_file::{File, Turn, folder, wait_for_turn},
+    guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir},
     rejected,
 };
 use crate::{
-    error::{Class, HsmError, brief, class, misconfigured, to_error, unavailable},
+    error::{
+        HsmError, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error, misconfigured,
+        unavailable,
+    },
     secret::SecretString,
 };
 
 /// Logins in a row without a known outcome.
-const MAX_UNSETTLED: u8 = 2;
+const MAX_UNKNOWN_OUTCOMES: u8 = 2;
 /// Before the one more login after an outcome that nobody knows: long enough for most HSMs to start again. Also before a login tells
 /// whether a token is still locked whose flags do not say; doubled each time, as the HSM may report every one.
-pub(crate) const PAUSE: Duration = Duration::from_secs(5 * 60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
+pub(crate) const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
 /// After the first, second, … login in a row that failed without a verdict on the PIN. The last pause repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
-/// The first of those pauses that follows an [`Outcome::Suspect`].
-const SUSPECT_STEP: usize = 2;
+/// The first of those pauses that follows an [`HsmLoginOutcome::Suspect`].
+const SUSPECT_BACKOFF_INDEX: usize = 2;
 /// How long a change from another process waits for the lock. A node takes it at every connection attempt, also with a blocked PIN.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the token says about its user PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flags {
+pub(crate) enum PinFlags {
     /// No wrong PIN since the last good login.
     Good,
     /// A wrong PIN was entered since.
@@ -62,8 +65,8 @@ pub(crate) enum Flags {
     Locked,
 }
 
-impl Flags {
-    pub(crate) fn of(info: &TokenInfo) -> Self {
+impl PinFlags {
+    pub(crate) fn from_token_info(info: &TokenInfo) -> Self {
         if info.user_pin_locked() {
             Self::Locked
         } else if info.user_pin_final_try() {
@@ -78,53 +81,58 @@ impl Flags {
 
 /// What is known about earlier logins, where it matters for the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Record {
+enum PinHistory {
     /// Nothing speaks against this PIN.
     Clean,
     /// Other PINs were refused: the token's count of wrong ones is explained.
-    OthersRefused,
+    OtherPinsRejected,
     /// An operator asked for another try.
     Reset,
     /// One login ended without a known outcome.
-    Unsettled,
+    OneUnknownOutcome,
     /// So did the one more that followed.
-    UnsettledAgain,
+    TwoUnknownOutcomes,
     /// This PIN was refused.
-    Refused,
+    Rejected,
 }
 
 /// Why there is no login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Objection {
+enum LoginBlockReason {
     /// The token must be unlocked.
     Locked,
     /// Somebody must log in elsewhere, or an operator say so.
-    OthersWrongPin,
+    WrongPinElsewhere,
     /// Somebody must log in elsewhere.
-    LastTry,
+    FinalTry,
     /// An operator must say so.
-    Unclear,
+    UnknownOutcome,
     /// Another PIN is needed, or an operator must say so.
-    Refused,
+    PinRejected,
 }
 
 /// Whether a login may be tried.
-fn verdict(record: Record, flags: Flags) -> Result<(), Objection> {
-    match (record, flags) {
-        (Record::Refused, _) => Err(Objection::Refused),
-        (_, Flags::Locked) => Err(Objection::Locked),
-        (Record::UnsettledAgain, _) => Err(Objection::Unclear),
-        (_, Flags::FinalTry) => Err(Objection::LastTry),
-        (Record::Unsettled, Flags::CountLow) => Err(Objection::Unclear),
-        (Record::Clean, Flags::CountLow) => Err(Objection::OthersWrongPin),
-        (Record::Unsettled | Record::Clean, Flags::Good)
-        | (Record::OthersRefused | Record::Reset, Flags::Good | Flags::CountLow) => Ok(()),
+fn check_login_allowed(history: PinHistory, flags: PinFlags) -> Result<(), LoginBlockReason> {
+    match (history, flags) {
+        (PinHistory::Rejected, _) => Err(LoginBlockReason::PinRejected),
+        (_, PinFlags::Locked) => Err(LoginBlockReason::Locked),
+        (PinHistory::TwoUnknownOutcomes, _) => Err(LoginBlockReason::UnknownOutcome),
+        (_, PinFlags::FinalTry) => Err(LoginBlockReason::FinalTry),
+        (PinHistory::OneUnknownOutcome, PinFlags::CountLow) => {
+            Err(LoginBlockReason::UnknownOutcome)
+        }
+        (PinHistory::Clean, PinFlags::CountLow) => Err(LoginBlockReason::WrongPinElsewhere),
+        (PinHistory::OneUnknownOutcome | PinHistory::Clean, PinFlags::Good)
+        | (
+            PinHistory::OtherPinsRejected | PinHistory::Reset,
+            PinFlags::Good | PinFlags::CountLow,
+        ) => Ok(()),
     }
 }
 
 /// What a login's answer says about the PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum HsmLoginOutcome {
     Accepted,
     Refused,
     /// The token takes none: this one need not be wrong.
@@ -137,24 +145,24 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-pub(super) fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
+pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcome {
     use Pkcs11Error::Pkcs11;
-    match answer {
+    match result {
         // The login belongs to the whole process.
-        Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Outcome::Accepted,
-        Err(Pkcs11(RvError::PinLocked, _)) => Outcome::Locked,
-        Err(Pkcs11(RvError::UserTypeInvalid, _)) => Outcome::Suspect,
+        Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => HsmLoginOutcome::Accepted,
+        Err(Pkcs11(RvError::PinLocked, _)) => HsmLoginOutcome::Locked,
+        Err(Pkcs11(RvError::UserTypeInvalid, _)) => HsmLoginOutcome::Suspect,
         Err(Pkcs11(RvError::VendorDefined(_) | RvError::UnknownErrorCode(_), _)) => {
-            Outcome::Unknown
+            HsmLoginOutcome::Unknown
         }
-        Err(error) => match class(error) {
-            Class::Pin => Outcome::Refused,
-            Class::Data
-            | Class::Ambiguous
-            | Class::Session
-            | Class::Login
-            | Class::Device
-            | Class::Config => Outcome::NotJudged,
+        Err(error) => match classify(error) {
+            Pkcs11ErrorClass::Pin => HsmLoginOutcome::Refused,
+            Pkcs11ErrorClass::Data
+            | Pkcs11ErrorClass::Ambiguous
+            | Pkcs11ErrorClass::Session
+            | Pkcs11ErrorClass::Login
+            | Pkcs11ErrorClass::Device
+            | Pkcs11ErrorClass::Config => HsmLoginOutcome::NotJudged,
         },
     }
 }
@@ -167,16 +175,16 @@ pub(super) fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
 /// # Errors
 /// When the file cannot be replaced, or a login does not finish within five seconds.
 pub fn reset(path: &Path) -> io::Result<bool> {
-    if !folder(path).try_exists()? {
+    if !parent_dir(path).try_exists()? {
         return Ok(false);
     }
-    let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
-    rejected::clear(folder(path))?;
+    let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
+    rejected::clear(parent_dir(path))?;
     // Whatever it held, even if it cannot be parsed: this is the operator's way out.
-    let mut file = File::new()?;
+    let mut file = PinGuardFile::new()?;
     file.retry = true;
     file.save(path)?;
-    let owner = fs::metadata(folder(path))?;
+    let owner = fs::metadata(parent_dir(path))?;
     if fs::metadata(path)?.uid() != owner.uid() {
         std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))?;
     }
@@ -184,50 +192,52 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 }
 
 /// Whether the guard at `path`, which is another process's, would allow a login.
-pub(crate) fn consult(
+pub(crate) fn check_other_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
-    flags: Flags,
+    flags: PinFlags,
 ) -> Result<(), HsmError> {
     let mut guard = PinGuard::new(path.to_owned());
-    let record = guard.latest().and_then(|file| file.record(token, pin));
-    let record = record.map_err(|error| guard.unusable(&error))?;
-    verdict(record, flags).map_err(|objection| guard.object(objection))
+    let history = guard
+        .load_latest()
+        .and_then(|file| file.history(token, pin));
+    let history = history.map_err(|error| guard.io_error(&error))?;
+    check_login_allowed(history, flags).map_err(|reason| guard.blocked_error(reason))
 }
 
 /// Tells the guard at `path`, which is another process's, if `answer` is a refusal.
-pub(crate) fn inform(
+pub(crate) fn record_in_other_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
-    answer: &Result<(), Pkcs11Error>,
+    result: &Result<(), Pkcs11Error>,
 ) -> io::Result<()> {
-    if outcome(answer) != Outcome::Refused {
+    if classify_login(result) != HsmLoginOutcome::Refused {
         return Ok(());
     }
-    let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
-    File::add_refusal(path, token, pin)
+    let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
+    PinGuardFile::add_rejection(path, token, pin)
 }
 
-impl File {
-    fn record(&self, token: &str, pin: &SecretString) -> io::Result<Record> {
-        if self.has_refused(token, pin)? {
-            return Ok(Record::Refused);
+impl PinGuardFile {
+    fn history(&self, token: &str, pin: &SecretString) -> io::Result<PinHistory> {
+        if self.has_rejected(token, pin)? {
+            return Ok(PinHistory::Rejected);
         }
         Ok(match self.unsettled {
-            0 if self.retry => Record::Reset,
-            0 if self.refused.is_empty() => Record::Clean,
-            0 => Record::OthersRefused,
-            1 => Record::Unsettled,
-            2.. => Record::UnsettledAgain,
+            0 if self.retry => PinHistory::Reset,
+            0 if self.refused.is_empty() => PinHistory::Clean,
+            0 => PinHistory::OtherPinsRejected,
+            1 => PinHistory::OneUnknownOutcome,
+            2.. => PinHistory::TwoUnknownOutcomes,
         })
     }
 
     /// With one more login that has no outcome yet.
-    fn begun(&self) -> Self {
+    fn with_login_in_flight(&self) -> Self {
         Self {
-            unsettled: self.unsettled.saturating_add(1).min(MAX_UNSETTLED),
+            unsettled: self.unsettled.saturating_add(1).min(MAX_UNKNOWN_OUTCOMES),
             retry: false,
             ..self.clone()
         }
@@ -238,46 +248,46 @@ impl File {
 pub(crate) struct PinGuard {
     path: PathBuf,
     /// What the file says, or should.
-    known: Option<File>,
+    cached: Option<PinGuardFile>,
     /// Whether `known` was written, so that a difference in the file is another process's doing.
     is_saved: bool,
     /// Whether a login of this process has succeeded.
     pub(super) has_logged_in: bool,
     /// No login before that time, and why.
-    held: Option<(Instant, HsmError)>,
+    blocked_until: Option<(Instant, HsmError)>,
     /// Logins in a row that a locked token has answered.
-    locked: u32,
+    locked_logins: u32,
     /// Index into [`BACKOFF_SECONDS`] for the next login that fails without a verdict.
-    backoff: usize,
+    backoff_index: usize,
     /// What the HSM answered to the last login that failed, in parentheses.
-    code: String,
+    last_error_code: String,
     /// `Some` for the PINs of managed keys: whether they are new ones.
-    new_pins: Option<bool>,
+    client_pin_is_new: Option<bool>,
 }
 
-/// A login that is on disk as begun, and not [settled](Login::settle) yet.
+/// A login that is on disk as begun, and not [settled](Login::record_outcome) yet.
 #[must_use]
-pub(crate) struct Login<'a> {
+pub(crate) struct HsmLoginAttempt<'a> {
     guard: &'a mut PinGuard,
     token: &'a str,
     pin: &'a SecretString,
-    before: File,
+    file_before: PinGuardFile,
     /// Others wait.
-    _alone: fs::File,
+    _lock: fs::File,
 }
 
 impl PinGuard {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self {
             path,
-            known: None,
+            cached: None,
             is_saved: false,
             has_logged_in: false,
-            held: None,
-            locked: 0,
-            backoff: 0,
-            code: String::new(),
-            new_pins: None,
+            blocked_until: None,
+            locked_logins: 0,
+            backoff_index: 0,
+            last_error_code: String::new(),
+            client_pin_is_new: None,
         }
     }
 
@@ -285,22 +295,22 @@ impl PinGuard {
     ///
     /// # Errors
     /// It takes longer, or the guard's folder cannot be used.
-    pub(crate) fn turn(&self, patience: Duration) -> Result<Turn, HsmError> {
-        wait_for_turn(&self.path, patience).map_err(|error| self.no_turn(&error))
+    pub(crate) fn acquire_lock(&self, timeout: Duration) -> Result<LoginLock, HsmError> {
+        acquire_login_lock(&self.path, timeout).map_err(|error| self.lock_error(&error))
     }
 
-    pub(super) fn no_turn(&self, error: &io::Error) -> HsmError {
+    pub(super) fn lock_error(&self, error: &io::Error) -> HsmError {
         if error.kind() == io::ErrorKind::WouldBlock {
             unavailable(error.to_string())
         } else {
-            self.unusable(error)
+            self.io_error(error)
         }
     }
 
     /// The error for a PIN that the token has rejected, under whichever guard. `is_client`: it is a registered managed key's.
     pub(super) fn already_rejected(&mut self, is_client: bool) -> HsmError {
-        self.new_pins = is_client.then_some(false);
-        self.object(Objection::Refused)
+        self.client_pin_is_new = is_client.then_some(false);
+        self.blocked_error(LoginBlockReason::PinRejected)
     }
 
     /// Writes down that a login begins, durably, if nothing speaks against trying `pin` at `token` (serial and label).
@@ -309,160 +319,163 @@ impl PinGuard {
     /// Why there must be no login now.
     pub(crate) fn begin<'a>(
         &'a mut self,
-        turn: Turn,
+        lock: LoginLock,
         token: &'a str,
         pin: &'a SecretString,
-        flags: Flags,
-    ) -> Result<Login<'a>, HsmError> {
-        let before = self.latest().map_err(|error| self.unusable(&error))?;
-        let record = before.record(token, pin);
-        let record = record.map_err(|error| self.unusable(&error))?;
-        let record = match (record, self.new_pins) {
+        flags: PinFlags,
+    ) -> Result<HsmLoginAttempt<'a>, HsmError> {
+        let file_before = self.load_latest().map_err(|error| self.io_error(&error))?;
+        let history = file_before.history(token, pin);
+        let history = history.map_err(|error| self.io_error(&error))?;
+        let history = match (history, self.client_pin_is_new) {
             // A client could go on with one PIN after another.
-            (Record::OthersRefused, Some(true)) => Record::Refused,
-            (Record::Unsettled, Some(true)) => Record::UnsettledAgain,
+            (PinHistory::OtherPinsRejected, Some(true)) => PinHistory::Rejected,
+            (PinHistory::OneUnknownOutcome, Some(true)) => PinHistory::TwoUnknownOutcomes,
             // Nor shall a client's wrong PIN, which the token has counted, stop the keys that work.
-            (Record::Clean, Some(false)) => Record::OthersRefused,
-            (record, _) => record,
+            (PinHistory::Clean, Some(false)) => PinHistory::OtherPinsRejected,
+            (history, _) => history,
         };
-        if let Err(objection) = verdict(record, flags) {
-            return Err(self.object(objection));
+        if let Err(reason) = check_login_allowed(history, flags) {
+            return Err(self.blocked_error(reason));
         }
-        if let Some((until, why)) = &self.held
+        if let Some((until, blocked_error)) = &self.blocked_until
             && Instant::now() < *until
         {
-            return Err(why.clone());
+            return Err(blocked_error.clone());
         }
-        let written = before.begun().save(&self.path);
-        written.map_err(|error| self.unusable(&error))?;
-        Ok(Login {
+        let written = file_before.with_login_in_flight().save(&self.path);
+        written.map_err(|error| self.io_error(&error))?;
+        Ok(HsmLoginAttempt {
             guard: self,
             token,
             pin,
-            before,
-            _alone: turn.alone,
+            file_before,
+            _lock: lock.file,
         })
     }
 
     /// As [`PinGuard::begin`] for the PIN of a managed key. `is_new`: no token has accepted it yet.
     pub(crate) fn begin_for_client<'a>(
         &'a mut self,
-        turn: Turn,
+        lock: LoginLock,
         token: &'a str,
         pin: &'a SecretString,
-        flags: Flags,
+        flags: PinFlags,
         is_new: bool,
-    ) -> Result<Login<'a>, HsmError> {
-        self.new_pins = Some(is_new);
-        self.begin(turn, token, pin, flags)
+    ) -> Result<HsmLoginAttempt<'a>, HsmError> {
+        self.client_pin_is_new = Some(is_new);
+        self.begin(lock, token, pin, flags)
     }
 
     /// What is known of earlier logins; a reset makes this process forget what it knew.
-    fn latest(&mut self) -> io::Result<File> {
-        let stored = File::load(&self.path)?;
-        let is_new = |stored: &File| {
-            let known = self.known.as_ref();
+    fn load_latest(&mut self) -> io::Result<PinGuardFile> {
+        let stored = PinGuardFile::load(&self.path)?;
+        let was_reset = |stored: &PinGuardFile| {
+            let cached = self.cached.as_ref();
             // Not by `retry`: another process may have used it up.
-            known.is_some_and(|known| stored.salt != known.salt)
+            cached.is_some_and(|cached| stored.salt != cached.salt)
         };
-        if stored.as_ref().is_some_and(is_new) {
+        if stored.as_ref().is_some_and(was_reset) {
             *self = Self {
-                new_pins: self.new_pins,
+                client_pin_is_new: self.client_pin_is_new,
                 has_logged_in: self.has_logged_in,
                 ..Self::new(std::mem::take(&mut self.path))
             };
         }
-        match (&self.known, stored) {
-            (Some(known), stored) => {
+        match (&self.cached, stored) {
+            (Some(cached), stored) => {
                 // Another process of this node may have been refused meanwhile, or have died in a login.
-                let mut known = known.clone();
+                let mut cached = cached.clone();
                 if let Some(stored) = stored {
                     if self.is_saved {
-                        (known.unsettled, known.retry) = (stored.unsettled, stored.retry);
+                        (cached.unsettled, cached.retry) = (stored.unsettled, stored.retry);
                     }
-                    stored.refused.into_iter().for_each(|tag| known.refuse(tag));
+                    stored
+                        .refused
+                        .into_iter()
+                        .for_each(|tag| cached.add_rejected_tag(tag));
                 }
-                Ok(known)
+                Ok(cached)
             }
             (None, Some(stored)) => Ok(stored),
-            (None, None) => File::new(),
+            (None, None) => PinGuardFile::new(),
         }
     }
 
-    fn unusable(&self, error: &io::Error) -> HsmError {
+    fn io_error(&self, error: &io::Error) -> HsmError {
         misconfigured(format!(
             "no PIN is tried, because the PIN guard {} cannot be read and written: {error}",
             self.path.display()
         ))
     }
 
-    fn object(&mut self, objection: Objection) -> HsmError {
-        let reset = format!(
+    fn blocked_error(&mut self, reason: LoginBlockReason) -> HsmError {
+        let reset_hint = format!(
             "run `strongroom operator seal-reset-pin-guard` (guard file {})",
             self.path.display()
         );
-        let code = &self.code;
-        let why = match objection {
-            Objection::Locked => {
+        let code = &self.last_error_code;
+        let message = match reason {
+            LoginBlockReason::Locked => {
                 // The token will tell when that is over.
-                self.held = None;
-                return locked();
+                self.blocked_until = None;
+                return pin_locked_error();
             }
-            Objection::LastTry if self.new_pins.is_some() => "one more wrong PIN would lock the token; log in once with the correct PIN using another tool".to_owned(),
-            Objection::OthersWrongPin | Objection::Unclear | Objection::Refused if self.new_pins.is_some() => format!(
+            LoginBlockReason::FinalTry if self.client_pin_is_new.is_some() => "one more wrong PIN would lock the token; log in once with the correct PIN using another tool".to_owned(),
+            LoginBlockReason::WrongPinElsewhere | LoginBlockReason::UnknownOutcome | LoginBlockReason::PinRejected if self.client_pin_is_new.is_some() => format!(
                 "this PIN or an earlier one was not accepted{code}, and more tries could lock the token; check the PIN, and have an \
                  operator run `strongroom operator seal-reset-pin-guard -kms-library=NAME` on this node (for a new PIN: the leader)"
             ),
-            Objection::OthersWrongPin => format!(
+            LoginBlockReason::WrongPinElsewhere => format!(
                 "a wrong PIN was entered on this token; check the PIN, then log in once with it using another tool, or \
-                 {reset}, or set ignore_pin_flags"
+                 {reset_hint}, or set ignore_pin_flags"
             ),
-            Objection::LastTry => {
+            LoginBlockReason::FinalTry => {
                 "one more wrong PIN would lock the token; log in once with the correct PIN using another tool, or set \
                  ignore_pin_flags"
                     .to_owned()
             }
-            Objection::Unclear => format!(
+            LoginBlockReason::UnknownOutcome => format!(
                 "the outcome of the last login is unknown, because this process exited during it or the HSM returned a \
-                 vendor-specific code{code}, and another attempt could lock the token; verify the PIN on the HSM, then {reset}"
+                 vendor-specific code{code}, and another attempt could lock the token; verify the PIN on the HSM, then {reset_hint}"
             ),
-            Objection::Refused => format!(
+            LoginBlockReason::PinRejected => format!(
                 "the token rejected it{code}; correct it in the configuration and reload or restart, or, if the PIN is correct \
-                 and the HSM has been fixed, {reset}"
+                 and the HSM has been fixed, {reset_hint}"
             ),
         };
-        HsmError::PinRefused { why }
+        HsmError::PinRefused { why: message }
     }
 
     /// No login for `pause`, unless this node is restarted or the guard is reset.
-    fn hold(&mut self, pause: Duration, why: HsmError) -> HsmError {
-        self.held = Some((Instant::now() + pause, why.clone()));
-        why
+    fn block_for(&mut self, delay: Duration, error: HsmError) -> HsmError {
+        self.blocked_until = Some((Instant::now() + delay, error.clone()));
+        error
     }
 
     /// Holds the next login back after one that failed without a verdict on the PIN.
     fn back_off(&mut self, error: Pkcs11Error) -> HsmError {
-        let seconds = BACKOFF_SECONDS.get(self.backoff).copied();
-        self.backoff = (self.backoff + 1).min(BACKOFF_SECONDS.len() - 1);
+        let seconds = BACKOFF_SECONDS.get(self.backoff_index).copied();
+        self.backoff_index = (self.backoff_index + 1).min(BACKOFF_SECONDS.len() - 1);
         let Some(seconds @ 1..) = seconds else {
-            return to_error(error.into());
+            return into_hsm_error(error.into());
         };
-        let why = format!(
+        let reason = format!(
             "the login failed{}; some modules report a wrong PIN that way, so check the PIN and the connection. The next login \
              attempt is in {seconds} seconds, or after a restart or `strongroom operator seal-reset-pin-guard`",
-            self.code
+            self.last_error_code
         );
-        let why = if class(&error) == Class::Config {
-            misconfigured(why)
+        let reason = if classify(&error) == Pkcs11ErrorClass::Config {
+            misconfigured(reason)
         } else {
-            unavailable(why)
+            unavailable(reason)
         };
-        self.hold(Duration::from_secs(seconds), why)
+        self.block_for(Duration::from_secs(seconds), reason)
     }
 }
 
 /// Whether the token or the session has disappeared. No module reports a wrong PIN that way, so recovery from an outage need not wait.
-fn is_gone(error: &Pkcs11Error) -> bool {
+fn is_token_or_session_gone(error: &Pkcs11Error) -> bool {
     use RvError::{
         CryptokiNotInitialized, DeviceRemoved, SessionClosed, SessionHandleInvalid, SlotIdInvalid,
         TokenNotPresent,
@@ -481,90 +494,94 @@ fn is_gone(error: &Pkcs11Error) -> bool {
     )
 }
 
-fn locked() -> HsmError {
+fn pin_locked_error() -> HsmError {
     unavailable(
         "the token's user PIN is locked; its security officer must unlock it, then this node resumes automatically",
     )
 }
 
-impl Login<'_> {
+impl HsmLoginAttempt<'_> {
     /// Writes down what came of it. If that fails, this process remembers, and a later one finds a login without an outcome.
     ///
     /// # Errors
     /// When nobody is logged in.
-    pub(crate) fn settle(self, answer: Result<(), Pkcs11Error>) -> Result<(), HsmError> {
-        let mut outcome = outcome(&answer);
+    pub(crate) fn record_outcome(self, result: Result<(), Pkcs11Error>) -> Result<(), HsmError> {
+        let mut outcome = classify_login(&result);
         // Each new PIN of a managed key gets a guard of its own, so only the file can keep a client from trying more.
-        if outcome == Outcome::Suspect && self.guard.new_pins == Some(true) {
-            outcome = Outcome::Unknown;
+        if outcome == HsmLoginOutcome::Suspect && self.guard.client_pin_is_new == Some(true) {
+            outcome = HsmLoginOutcome::Unknown;
         }
-        let after = self.after(outcome);
+        let file_after = self.file_after(outcome);
         let guard = self.guard;
-        let saved = after.save(&guard.path);
+        let saved = file_after.save(&guard.path);
         guard.is_saved = saved.is_ok();
         if let Err(error) = saved {
             tracing::error!(%error, ?outcome, "failed to record the outcome of a login in the PIN guard");
         }
-        let is_last = after.unsettled >= MAX_UNSETTLED;
-        guard.known = Some(after);
-        if outcome != Outcome::Locked {
-            guard.locked = 0;
+        let is_final_attempt = file_after.unsettled >= MAX_UNKNOWN_OUTCOMES;
+        guard.cached = Some(file_after);
+        if outcome != HsmLoginOutcome::Locked {
+            guard.locked_logins = 0;
         }
-        if outcome == Outcome::Accepted {
-            guard.backoff = 0;
+        if outcome == HsmLoginOutcome::Accepted {
+            guard.backoff_index = 0;
             guard.has_logged_in = true;
         }
-        let Err(error) = answer else { return Ok(()) };
-        guard.code = format!(" ({})", brief(&error));
+        let Err(error) = result else { return Ok(()) };
+        guard.last_error_code = format!(" ({})", describe_pkcs11_error(&error));
         Err(match outcome {
-            Outcome::Accepted => return Ok(()),
-            Outcome::NotJudged if is_gone(&error) => to_error(error.into()),
-            Outcome::NotJudged => guard.back_off(error),
-            Outcome::Suspect => {
-                guard.backoff = guard.backoff.max(SUSPECT_STEP);
+            HsmLoginOutcome::Accepted => return Ok(()),
+            HsmLoginOutcome::NotJudged if is_token_or_session_gone(&error) => {
+                into_hsm_error(error.into())
+            }
+            HsmLoginOutcome::NotJudged => guard.back_off(error),
+            HsmLoginOutcome::Suspect => {
+                guard.backoff_index = guard.backoff_index.max(SUSPECT_BACKOFF_INDEX);
                 guard.back_off(error)
             }
-            Outcome::Refused => guard.object(Objection::Refused),
-            Outcome::Locked => {
-                let pause = PAUSE.saturating_mul(1 << guard.locked.min(10));
-                guard.locked += 1;
-                guard.hold(pause.min(LONGEST_PAUSE), locked())
+            HsmLoginOutcome::Refused => guard.blocked_error(LoginBlockReason::PinRejected),
+            HsmLoginOutcome::Locked => {
+                let delay = LOGIN_RETRY_DELAY.saturating_mul(1 << guard.locked_logins.min(10));
+                guard.locked_logins += 1;
+                guard.block_for(delay.min(MAX_LOGIN_RETRY_DELAY), pin_locked_error())
             }
-            Outcome::Unknown if is_last => guard.object(Objection::Unclear),
-            Outcome::Unknown => {
-                let why = format!(
+            HsmLoginOutcome::Unknown if is_final_attempt => {
+                guard.blocked_error(LoginBlockReason::UnknownOutcome)
+            }
+            HsmLoginOutcome::Unknown => {
+                let reason = format!(
                     "the login returned a vendor-specific code{}; one more attempt follows in {} minutes, or when this node is \
                      restarted, if the token reports no wrong PIN",
-                    guard.code,
-                    PAUSE.as_secs() / 60
+                    guard.last_error_code,
+                    LOGIN_RETRY_DELAY.as_secs() / 60
                 );
-                guard.hold(PAUSE, unavailable(why))
+                guard.block_for(LOGIN_RETRY_DELAY, unavailable(reason))
             }
         })
     }
 
     /// What the file says from now on.
-    fn after(&self, outcome: Outcome) -> File {
-        let mut after = self.before.clone();
+    fn file_after(&self, outcome: HsmLoginOutcome) -> PinGuardFile {
+        let mut file = self.file_before.clone();
         match outcome {
-            Outcome::Accepted => {
-                after.refused.clear();
-                after.unsettled = 0;
-                after.retry = false;
+            HsmLoginOutcome::Accepted => {
+                file.refused.clear();
+                file.unsettled = 0;
+                file.retry = false;
             }
-            Outcome::Refused => {
-                after.unsettled = 0;
-                after.retry = false;
-                match self.before.tag(self.token, self.pin) {
-                    Ok(tag) => after.refuse(tag),
+            HsmLoginOutcome::Refused => {
+                file.unsettled = 0;
+                file.retry = false;
+                match self.file_before.pin_tag(self.token, self.pin) {
+                    Ok(tag) => file.add_rejected_tag(tag),
                     // Rather no PIN at all than this one again.
-                    Err(_) => after.unsettled = MAX_UNSETTLED,
+                    Err(_) => file.unsettled = MAX_UNKNOWN_OUTCOMES,
                 }
             }
-            Outcome::Locked | Outcome::NotJudged | Outcome::Suspect => {}
-            Outcome::Unknown => after = self.before.begun(),
+            HsmLoginOutcome::Locked | HsmLoginOutcome::NotJudged | HsmLoginOutcome::Suspect => {}
+            HsmLoginOutcome::Unknown => file = self.file_before.with_login_in_flight(),
         }
-        after
+        file
     }
 }
 
@@ -599,12 +616,12 @@ mod tests {
     fn log_in(
         guard: &mut PinGuard,
         pin: &str,
-        flags: Flags,
-        answer: Result<(), Pkcs11Error>,
+        flags: PinFlags,
+        result: Result<(), Pkcs11Error>,
     ) -> Option<Result<(), HsmError>> {
         let pin = SecretString::from(pin);
         let login = guard.begin_now("token", &pin, flags).ok()?;
-        Some(login.settle(answer))
+        Some(login.record_outcome(result))
     }
 
     impl PinGuard {
@@ -612,9 +629,9 @@ mod tests {
             &'a mut self,
             token: &'a str,
             pin: &'a SecretString,
-            flags: Flags,
-        ) -> Result<Login<'a>, HsmError> {
-            self.begin(self.turn(Duration::ZERO)?, token, pin, flags)
+            flags: PinFlags,
+        ) -> Result<HsmLoginAttempt<'a>, HsmError> {
+            self.begin(self.acquire_lock(Duration::ZERO)?, token, pin, flags)
         }
     }
 
@@ -622,16 +639,21 @@ mod tests {
     fn a_login_of_another_seal_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let [one, other] = ["one", "other"].map(|name| PinGuard::new(dir.path().join(name)));
-        let first = one.turn(Duration::ZERO).unwrap();
+        let first = one.acquire_lock(Duration::ZERO).unwrap();
         assert!(!first.has_waited);
-        assert!(other.turn(Duration::from_millis(30)).is_err());
+        assert!(other.acquire_lock(Duration::from_millis(30)).is_err());
         drop(first);
         // Repeated if the thread starts too late to find the turn taken.
         let has_waited = (0..100).any(|_| {
-            let first = one.turn(Duration::from_secs(60)).unwrap();
+            let first = one.acquire_lock(Duration::from_secs(60)).unwrap();
             std::thread::scope(|scope| {
-                let waits = scope.spawn(|| other.turn(Duration::from_secs(60)).unwrap().has_waited);
-                assert!(one.turn(Duration::from_millis(30)).is_err());
+                let waits = scope.spawn(|| {
+                    other
+                        .acquire_lock(Duration::from_secs(60))
+                        .unwrap()
+                        .has_waited
+                });
+                assert!(one.acquire_lock(Duration::from_millis(30)).is_err());
                 drop(first);
                 waits.join().unwrap()
             })
@@ -639,7 +661,7 @@ mod tests {
         assert!(has_waited);
     }
 
-    fn refusal(guard: &mut PinGuard, pin: &str, flags: Flags) -> String {
+    fn refusal(guard: &mut PinGuard, pin: &str, flags: PinFlags) -> String {
         let pin = SecretString::from(pin);
         let Err(error) = guard.begin_now("token", &pin, flags).map(|_| ()) else {
             panic!("a login was allowed");
@@ -649,23 +671,32 @@ mod tests {
 
     #[test]
     fn verdicts() {
-        use Objection as O;
-        let flags = [Flags::Good, Flags::CountLow, Flags::FinalTry, Flags::Locked];
-        let (last, locked, unclear) = (Err(O::LastTry), Err(O::Locked), Err(O::Unclear));
+        use LoginBlockReason as O;
+        let flags = [
+            PinFlags::Good,
+            PinFlags::CountLow,
+            PinFlags::FinalTry,
+            PinFlags::Locked,
+        ];
+        let (last, locked, unclear) = (Err(O::FinalTry), Err(O::Locked), Err(O::UnknownOutcome));
         let ok = Ok(());
         #[rustfmt::skip]
         let table = [
             // by flags:               good     count low                final try  locked
-            (Record::Clean,          [ok,      Err(O::OthersWrongPin), last,      locked]),
-            (Record::OthersRefused,  [ok,      ok,                     last,      locked]),
-            (Record::Reset,          [ok,      ok,                     last,      locked]),
-            (Record::Unsettled,      [ok,      unclear,                last,      locked]),
-            (Record::UnsettledAgain, [unclear, unclear,                unclear,   locked]),
-            (Record::Refused,        [Err(O::Refused); 4]),
+            (PinHistory::Clean,          [ok,      Err(O::WrongPinElsewhere), last,      locked]),
+            (PinHistory::OtherPinsRejected,  [ok,      ok,                     last,      locked]),
+            (PinHistory::Reset,          [ok,      ok,                     last,      locked]),
+            (PinHistory::OneUnknownOutcome,      [ok,      unclear,                last,      locked]),
+            (PinHistory::TwoUnknownOutcomes, [unclear, unclear,                unclear,   locked]),
+            (PinHistory::Rejected,        [Err(O::PinRejected); 4]),
         ];
-        for (record, row) in table {
+        for (history, row) in table {
             for (flags, want) in flags.into_iter().zip(row) {
-                assert_eq!(verdict(record, flags), want, "{record:?} {flags:?}");
+                assert_eq!(
+                    check_login_allowed(history, flags),
+                    want,
+                    "{history:?} {flags:?}"
+                );
             }
         }
     }
@@ -673,49 +704,69 @@ mod tests {
     /// What follows a login, by its answer: the record that this process and a later one go by, whatever could be written.
     #[test]
     fn what_follows_an_answer() {
-        let refused = [Record::Refused; 3];
-        for (answer, want) in [
+        let refused = [PinHistory::Rejected; 3];
+        for (result, want) in [
             // From a clean record, an unsettled one, and a reset one.
-            (OK, [Record::Clean; 3]),
-            (answer(RvError::UserAlreadyLoggedIn), [Record::Clean; 3]),
+            (OK, [PinHistory::Clean; 3]),
+            (answer(RvError::UserAlreadyLoggedIn), [PinHistory::Clean; 3]),
             (answer(RvError::PinIncorrect), refused),
             (answer(RvError::PinLenRange), refused),
             (answer(RvError::PinExpired), refused),
             (
                 answer(RvError::PinLocked),
-                [Record::Clean, Record::Unsettled, Record::Reset],
+                [
+                    PinHistory::Clean,
+                    PinHistory::OneUnknownOutcome,
+                    PinHistory::Reset,
+                ],
             ),
             (
                 answer(RvError::DeviceError),
-                [Record::Clean, Record::Unsettled, Record::Reset],
+                [
+                    PinHistory::Clean,
+                    PinHistory::OneUnknownOutcome,
+                    PinHistory::Reset,
+                ],
             ),
             (
                 answer(RvError::GeneralError),
-                [Record::Clean, Record::Unsettled, Record::Reset],
+                [
+                    PinHistory::Clean,
+                    PinHistory::OneUnknownOutcome,
+                    PinHistory::Reset,
+                ],
             ),
             (
                 answer(VENDORS),
-                [Record::Unsettled, Record::UnsettledAgain, Record::Unsettled],
+                [
+                    PinHistory::OneUnknownOutcome,
+                    PinHistory::TwoUnknownOutcomes,
+                    PinHistory::OneUnknownOutcome,
+                ],
             ),
             (
                 answer(RvError::UnknownErrorCode(7)),
-                [Record::Unsettled, Record::UnsettledAgain, Record::Unsettled],
+                [
+                    PinHistory::OneUnknownOutcome,
+                    PinHistory::TwoUnknownOutcomes,
+                    PinHistory::OneUnknownOutcome,
+                ],
             ),
         ] {
-            let outcome = outcome(&answer);
+            let outcome = classify_login(&result);
             for (at, want) in want.into_iter().enumerate() {
                 let (_dir, mut guard) = guard();
-                let mut file = File::new().unwrap();
+                let mut file = PinGuardFile::new().unwrap();
                 file.unsettled = u8::from(at == 1);
                 file.retry = at == 2;
                 file.save(&guard.path).unwrap();
                 let pin = SecretString::from("1");
-                let login = guard.begin_now("token", &pin, Flags::Good).unwrap();
-                let after = login.after(outcome);
+                let login = guard.begin_now("token", &pin, PinFlags::Good).unwrap();
+                let after = login.file_after(outcome);
                 assert_eq!(
-                    after.record("token", &pin).unwrap(),
+                    after.history("token", &pin).unwrap(),
                     want,
-                    "{answer:?} {at}"
+                    "{result:?} {at}"
                 );
             }
         }
@@ -727,17 +778,21 @@ mod tests {
         let refused = log_in(
             &mut guard,
             "1111",
-            Flags::Good,
+            PinFlags::Good,
             answer(RvError::PinIncorrect),
         );
         let text = refused.unwrap().unwrap_err().to_string();
         assert!(text.contains("PinIncorrect@Login"), "{text}");
         for mut guard in [again(&guard), guard] {
-            let text = refusal(&mut guard, "1111", Flags::Good);
+            let text = refusal(&mut guard, "1111", PinFlags::Good);
             assert!(text.contains("seal-reset-pin-guard"), "{text}");
             let pin = SecretString::from("1111");
-            let login = guard.begin_now("other", &pin, Flags::CountLow).unwrap();
-            assert!(login.settle(answer(RvError::DeviceRemoved)).is_err());
+            let login = guard.begin_now("other", &pin, PinFlags::CountLow).unwrap();
+            assert!(
+                login
+                    .record_outcome(answer(RvError::DeviceRemoved))
+                    .is_err()
+            );
         }
     }
 
@@ -747,12 +802,12 @@ mod tests {
         let _ = log_in(
             &mut guard,
             "1111",
-            Flags::Good,
+            PinFlags::Good,
             answer(RvError::PinIncorrect),
         );
-        let accepted = log_in(&mut again(&guard), "2222", Flags::CountLow, OK);
+        let accepted = log_in(&mut again(&guard), "2222", PinFlags::CountLow, OK);
         assert_eq!(accepted, Some(Ok(())));
-        let stored = File::load(&guard.path).unwrap().unwrap();
+        let stored = PinGuardFile::load(&guard.path).unwrap().unwrap();
         assert_eq!((stored.refused.len(), stored.unsettled), (0, 0));
     }
 
@@ -763,13 +818,13 @@ mod tests {
         let pin = SecretString::from("1");
         for _ in 0..2 {
             let mut dying = again(&guard);
-            drop(dying.begin_now("token", &pin, Flags::Good).unwrap());
+            drop(dying.begin_now("token", &pin, PinFlags::Good).unwrap());
         }
-        let text = refusal(&mut again(&guard), "1", Flags::Good);
+        let text = refusal(&mut again(&guard), "1", PinFlags::Good);
         assert!(text.contains("seal-reset-pin-guard"), "{text}");
         assert!(reset(&guard.path).unwrap());
         assert_eq!(
-            log_in(&mut again(&guard), "1", Flags::Good, OK),
+            log_in(&mut again(&guard), "1", PinFlags::Good, OK),
             Some(Ok(()))
         );
     }
@@ -777,33 +832,33 @@ mod tests {
     #[test]
     fn a_running_process_counts_the_logins_of_others() {
         let (_dir, mut running) = guard();
-        assert_eq!(log_in(&mut running, "1", Flags::Good, OK), Some(Ok(())));
+        assert_eq!(log_in(&mut running, "1", PinFlags::Good, OK), Some(Ok(())));
         let pin = SecretString::from("1");
         for _ in 0..2 {
             let mut dying = again(&running);
-            drop(dying.begin_now("token", &pin, Flags::Good).unwrap());
+            drop(dying.begin_now("token", &pin, PinFlags::Good).unwrap());
         }
-        assert!(refusal(&mut running, "1", Flags::Good).contains("unknown"));
+        assert!(refusal(&mut running, "1", PinFlags::Good).contains("unknown"));
 
         // A reset allows one attempt, not one for each process.
         assert!(reset(&running.path).unwrap());
         let wrong = answer(RvError::PinIncorrect);
-        assert!(log_in(&mut again(&running), "1", Flags::Good, wrong).is_some());
-        assert!(refusal(&mut running, "1", Flags::Good).contains("rejected"));
+        assert!(log_in(&mut again(&running), "1", PinFlags::Good, wrong).is_some());
+        assert!(refusal(&mut running, "1", PinFlags::Good).contains("rejected"));
     }
 
     #[test]
     fn a_code_that_only_its_vendor_knows_is_followed_by_one_login_after_a_while() {
         let (_dir, mut guard) = guard();
-        let first = log_in(&mut guard, "1", Flags::Good, answer(VENDORS));
+        let first = log_in(&mut guard, "1", PinFlags::Good, answer(VENDORS));
         let first = first.unwrap().unwrap_err();
         assert!(matches!(first, HsmError::Unavailable { .. }), "{first}");
-        assert_eq!(refusal(&mut guard, "1", Flags::Good), first.to_string());
-        guard.held.as_mut().unwrap().0 = Instant::now();
-        let second = log_in(&mut guard, "1", Flags::Good, answer(VENDORS));
+        assert_eq!(refusal(&mut guard, "1", PinFlags::Good), first.to_string());
+        guard.blocked_until.as_mut().unwrap().0 = Instant::now();
+        let second = log_in(&mut guard, "1", PinFlags::Good, answer(VENDORS));
         let second = second.unwrap().unwrap_err();
         assert!(matches!(second, HsmError::PinRefused { .. }), "{second}");
-        assert_eq!(refusal(&mut guard, "1", Flags::Good), second.to_string());
+        assert_eq!(refusal(&mut guard, "1", PinFlags::Good), second.to_string());
     }
 
     #[test]
@@ -811,20 +866,20 @@ mod tests {
         let (_dir, mut guard) = guard();
         // One whose flags say nothing: asked now and then.
         for minutes in [5, 10, 20, 40, 60, 60] {
-            let locked = log_in(&mut guard, "1", Flags::Good, answer(RvError::PinLocked));
+            let locked = log_in(&mut guard, "1", PinFlags::Good, answer(RvError::PinLocked));
             let locked = locked.unwrap().unwrap_err();
             assert!(matches!(locked, HsmError::Unavailable { .. }), "{locked}");
-            assert_eq!(refusal(&mut guard, "1", Flags::Good), locked.to_string());
-            let (until, _) = guard.held.as_mut().unwrap();
+            assert_eq!(refusal(&mut guard, "1", PinFlags::Good), locked.to_string());
+            let (until, _) = guard.blocked_until.as_mut().unwrap();
             let left = until.duration_since(Instant::now()).as_secs().div_ceil(60);
             assert_eq!(left, minutes);
             *until = Instant::now();
         }
         // One whose flags tell.
-        let _ = log_in(&mut guard, "1", Flags::Good, answer(RvError::PinLocked));
-        let text = refusal(&mut guard, "1", Flags::Locked);
+        let _ = log_in(&mut guard, "1", PinFlags::Good, answer(RvError::PinLocked));
+        let text = refusal(&mut guard, "1", PinFlags::Locked);
         assert!(text.contains("locked"), "{text}");
-        assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
+        assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
     }
 
     #[test]
@@ -840,18 +895,18 @@ mod tests {
         ] {
             let (_dir, mut guard) = guard();
             for pause in pauses {
-                let failed = log_in(&mut guard, "1", Flags::Good, answer(code));
+                let failed = log_in(&mut guard, "1", PinFlags::Good, answer(code));
                 let failed = failed.unwrap().unwrap_err().to_string();
-                assert_eq!(guard.held.is_some(), *pause > 0, "{code:?}");
-                if let Some((until, why)) = guard.held.take() {
+                assert_eq!(guard.blocked_until.is_some(), *pause > 0, "{code:?}");
+                if let Some((until, why)) = guard.blocked_until.take() {
                     assert!(failed.contains(&format!("in {pause} seconds")), "{failed}");
-                    guard.held = Some((until + PAUSE, why));
-                    assert_eq!(refusal(&mut guard, "1", Flags::Good), failed);
-                    guard.held = None;
+                    guard.blocked_until = Some((until + LOGIN_RETRY_DELAY, why));
+                    assert_eq!(refusal(&mut guard, "1", PinFlags::Good), failed);
+                    guard.blocked_until = None;
                 }
             }
-            assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
-            assert_eq!(guard.backoff, 0);
+            assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
+            assert_eq!(guard.backoff_index, 0);
         }
     }
 
@@ -859,22 +914,22 @@ mod tests {
     fn a_reset_ends_the_pause() {
         let (_dir, mut guard) = guard();
         let suspect = answer(RvError::UserTypeInvalid);
-        assert!(log_in(&mut guard, "1", Flags::Good, suspect).is_some());
-        assert!(guard.held.is_some());
+        assert!(log_in(&mut guard, "1", PinFlags::Good, suspect).is_some());
+        assert!(guard.blocked_until.is_some());
         assert!(reset(&guard.path).unwrap());
-        assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
+        assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
     }
 
     #[test]
     fn a_client_cannot_try_pins_at_a_module_that_hides_refusals() {
         let (_dir, first) = guard();
         let for_client = || PinGuard {
-            new_pins: Some(true),
+            client_pin_is_new: Some(true),
             ..again(&first)
         };
         let suspect = answer(RvError::UserTypeInvalid);
-        assert!(log_in(&mut for_client(), "1", Flags::Good, suspect).is_some());
-        let text = refusal(&mut for_client(), "2", Flags::Good);
+        assert!(log_in(&mut for_client(), "1", PinFlags::Good, suspect).is_some());
+        let text = refusal(&mut for_client(), "2", PinFlags::Good);
         assert!(text.contains("-kms-library"), "{text}");
     }
 
@@ -882,14 +937,14 @@ mod tests {
     fn what_cannot_be_written_is_remembered_and_allows_nothing() {
         let (dir, mut guard) = guard();
         let pin = SecretString::from("1");
-        let login = guard.begin_now("token", &pin, Flags::Good).unwrap();
+        let login = guard.begin_now("token", &pin, PinFlags::Good).unwrap();
         // As on a full disk.
         let temporary = dir.path().join("pin-guard.tmp");
         std::os::unix::fs::symlink("/dev/full", temporary).unwrap();
-        assert!(login.settle(answer(RvError::PinIncorrect)).is_err());
-        assert!(refusal(&mut guard, "1", Flags::Good).contains("rejected"));
+        assert!(login.record_outcome(answer(RvError::PinIncorrect)).is_err());
+        assert!(refusal(&mut guard, "1", PinFlags::Good).contains("rejected"));
         for mut guard in [again(&guard), guard] {
-            let text = refusal(&mut guard, "2", Flags::Good);
+            let text = refusal(&mut guard, "2", PinFlags::Good);
             assert!(text.contains("No space left on device"), "{text}");
         }
     }
@@ -900,7 +955,7 @@ mod tests {
         let _ = log_in(
             &mut guard,
             "31415926",
-            Flags::Good,
+            PinFlags::Good,
             answer(RvError::PinIncorrect),
         );
         let mode = fs::metadata(&guard.path).unwrap().permissions().mode();
@@ -916,16 +971,21 @@ mod tests {
     fn reset_allows_one_more_try() {
         let (dir, mut guard) = guard();
         assert!(!reset(&dir.path().join("no/such/guard")).unwrap());
-        let _ = log_in(&mut guard, "1", Flags::Good, answer(RvError::PinIncorrect));
+        let _ = log_in(
+            &mut guard,
+            "1",
+            PinFlags::Good,
+            answer(RvError::PinIncorrect),
+        );
         assert!(reset(&guard.path).unwrap());
         let wrong = log_in(
             &mut guard,
             "1",
-            Flags::CountLow,
+            PinFlags::CountLow,
             answer(RvError::PinIncorrect),
         );
         assert!(wrong.unwrap().is_err());
-        refusal(&mut guard, "1", Flags::Good);
+        refusal(&mut guard, "1", PinFlags::Good);
     }
 
     #[test]
@@ -938,7 +998,7 @@ mod tests {
             r#"{"format":1,"salt":"zz","refused":["a"],"unsettled":0,"retry":false}"#,
         ] {
             fs::write(&guard.path, content).unwrap();
-            let text = refusal(&mut guard, "1", Flags::Good);
+            let text = refusal(&mut guard, "1", PinFlags::Good);
             assert!(text.contains("pin-guard.json"), "{text}");
         }
         assert!(
@@ -947,11 +1007,11 @@ mod tests {
         );
         let pin = SecretString::from("1");
         let mut other = again(&guard);
-        let login = other.begin_now("token", &pin, Flags::CountLow).unwrap();
-        assert!(refusal(&mut guard, "1", Flags::Good).contains("another process"));
+        let login = other.begin_now("token", &pin, PinFlags::CountLow).unwrap();
+        assert!(refusal(&mut guard, "1", PinFlags::Good).contains("another process"));
         assert!(reset(&guard.path).is_err());
         drop(login);
         let mut missing = PinGuard::new(dir.path().join("no/such/dir/guard"));
-        refusal(&mut missing, "1", Flags::Good);
+        refusal(&mut missing, "1", PinFlags::Good);
     }
 }

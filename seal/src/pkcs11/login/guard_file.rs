@@ -23,11 +23,11 @@ const SALT_LEN: usize = 16;
 /// Refused PINs that are remembered; the oldest is forgotten first.
 const MAX_TAGS: usize = 64;
 /// A guard file is small; anything larger is not one.
-const MAX_FILE: u64 = 64 * 1024;
+const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct File {
+pub(super) struct PinGuardFile {
     pub(super) format: u32,
     pub(super) salt: String,
     pub(super) refused: Vec<String>,
@@ -38,7 +38,7 @@ pub(super) struct File {
     pub(super) retry: bool,
 }
 
-impl File {
+impl PinGuardFile {
     pub(super) fn new() -> io::Result<Self> {
         let mut salt = [0; SALT_LEN];
         fill_random(&mut salt).map_err(io::Error::other)?;
@@ -57,7 +57,7 @@ impl File {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        if length > MAX_FILE {
+        if length > MAX_FILE_BYTES {
             return Err(io::Error::other("it is too large to be a PIN guard"));
         }
         let file: Self = serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)?;
@@ -82,10 +82,10 @@ impl File {
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
-        fs::File::open(folder(path))?.sync_all()
+        fs::File::open(parent_dir(path))?.sync_all()
     }
 
-    pub(super) fn tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
+    pub(super) fn pin_tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
         let salt = hex::decode(&self.salt).map_err(io::Error::other)?;
         // Length first, so that token and PIN cannot run into each other.
         let mut input = zeroize::Zeroizing::new(Vec::new());
@@ -100,18 +100,18 @@ impl File {
     }
 
     /// Adds `pin` to the file at `path`, whose lock the caller holds.
-    pub(super) fn add_refusal(path: &Path, token: &str, pin: &SecretString) -> io::Result<()> {
+    pub(super) fn add_rejection(path: &Path, token: &str, pin: &SecretString) -> io::Result<()> {
         let mut file = Self::load(path)?.map_or_else(Self::new, Ok)?;
-        file.refuse(file.tag(token, pin)?);
+        file.add_rejected_tag(file.pin_tag(token, pin)?);
         file.save(path)
     }
 
-    pub(super) fn has_refused(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
+    pub(super) fn has_rejected(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
         // Its hash is slow.
-        Ok(!self.refused.is_empty() && self.refused.contains(&self.tag(token, pin)?))
+        Ok(!self.refused.is_empty() && self.refused.contains(&self.pin_tag(token, pin)?))
     }
 
-    pub(super) fn refuse(&mut self, tag: String) {
+    pub(super) fn add_rejected_tag(&mut self, tag: String) {
         if !self.refused.contains(&tag) {
             self.refused.push(tag);
         }
@@ -121,13 +121,13 @@ impl File {
 }
 
 /// Nobody else logs in while this is held.
-pub(crate) struct Turn {
-    pub(super) alone: fs::File,
+pub(crate) struct LoginLock {
+    pub(super) file: fs::File,
     /// Somebody else has logged in a moment ago: what the token said of its PIN before may not be true any more.
     pub(crate) has_waited: bool,
 }
 
-pub(super) fn folder(path: &Path) -> &Path {
+pub(super) fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
@@ -135,8 +135,8 @@ pub(super) fn folder(path: &Path) -> &Path {
 }
 
 /// Keeps other processes from logging in, and from resetting, until it is dropped.
-fn lock(path: &Path) -> io::Result<fs::File> {
-    let folder = fs::File::open(folder(path))?;
+fn try_lock_dir(path: &Path) -> io::Result<fs::File> {
+    let folder = fs::File::open(parent_dir(path))?;
     folder.try_lock().map_err(|error| match error {
         fs::TryLockError::WouldBlock => io::Error::new(
             io::ErrorKind::WouldBlock,
@@ -148,17 +148,17 @@ fn lock(path: &Path) -> io::Result<fs::File> {
 }
 
 /// Takes the lock, waiting up to `timeout` for its holder.
-pub(super) fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
-    let (began, mut has_waited) = (Instant::now(), false);
+pub(super) fn acquire_login_lock(path: &Path, timeout: Duration) -> io::Result<LoginLock> {
+    let (started, mut has_waited) = (Instant::now(), false);
     loop {
-        match lock(path) {
+        match try_lock_dir(path) {
             Err(error)
-                if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout =>
+                if error.kind() == io::ErrorKind::WouldBlock && started.elapsed() < timeout =>
             {
                 std::thread::sleep(Duration::from_millis(10));
                 has_waited = true;
             }
-            locked => return locked.map(|alone| Turn { alone, has_waited }),
+            locked => return locked.map(|file| LoginLock { file, has_waited }),
         }
     }
 }
@@ -169,9 +169,9 @@ mod tests {
 
     #[test]
     fn the_number_of_tags_is_bounded() {
-        let mut file = File::new().unwrap();
+        let mut file = PinGuardFile::new().unwrap();
         for n in 0..=MAX_TAGS {
-            file.refuse(format!("{n:06x}"));
+            file.add_rejected_tag(format!("{n:06x}"));
         }
         assert_eq!(file.refused.len(), MAX_TAGS);
         assert_eq!(file.refused.first().unwrap(), "000001");

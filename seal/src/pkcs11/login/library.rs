@@ -13,27 +13,27 @@ use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
 };
 
-use crate::error::{HsmError, brief, misconfigured, unavailable};
+use crate::error::{HsmError, describe_pkcs11_error, misconfigured, unavailable};
 
 /// Whether the module can be called from several threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Locking {
-    Module,
-    Ours,
+pub(crate) enum ModuleLocking {
+    ByModule,
+    ByCaller,
 }
 
 /// Loads the PKCS#11 library at a [`checked_path`].
 pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
-    let shown = path.display();
+    let display_path = path.display();
     Pkcs11::new(path).map_err(|error| {
         misconfigured(match &error {
             Pkcs11Error::MissingSymbol(_) => {
                 format!(
-                    "{shown} is a library, but not a PKCS#11 module (it has no C_GetFunctionList)"
+                    "{display_path} is a library, but not a PKCS#11 module (it has no C_GetFunctionList)"
                 )
             }
-            Pkcs11Error::LibraryLoading(why) => {
-                format!("{shown} cannot be loaded as a PKCS#11 module: {why}")
+            Pkcs11Error::LibraryLoading(source) => {
+                format!("{display_path} cannot be loaded as a PKCS#11 module: {source}")
             }
             Pkcs11Error::Pkcs11(..)
             | Pkcs11Error::NotSupported
@@ -45,8 +45,8 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
             | Pkcs11Error::NullFunctionPointer
             | Pkcs11Error::InvalidValue
             | Pkcs11Error::PinNotSet => format!(
-                "{shown} does not start as a PKCS#11 module: {}",
-                brief(&error)
+                "{display_path} does not start as a PKCS#11 module: {}",
+                describe_pkcs11_error(&error)
             ),
         })
     })
@@ -78,23 +78,26 @@ pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
 }
 
 /// C_Initialize.
-pub(crate) fn initialize(pkcs11: &Pkcs11, parameters: Option<&str>) -> Result<Locking, HsmError> {
+pub(crate) fn initialize(
+    pkcs11: &Pkcs11,
+    parameters: Option<&str>,
+) -> Result<ModuleLocking, HsmError> {
     let init = |flags| match parameters {
         Some(parameters) => strongroom_seal_ffi::initialize_with(pkcs11, flags, parameters),
         None => pkcs11.initialize(CInitializeArgs::new(flags)),
     };
     match init(CInitializeFlags::OS_LOCKING_OK) {
-        Ok(()) => Ok(Locking::Module),
+        Ok(()) => Ok(ModuleLocking::ByModule),
         Err(Pkcs11Error::Pkcs11(RvError::CantLock, _)) => init(CInitializeFlags::empty())
-            .map(|()| Locking::Ours)
-            .map_err(|error| not_initialized(&error)),
-        Err(error) => Err(not_initialized(&error)),
+            .map(|()| ModuleLocking::ByCaller)
+            .map_err(|error| initialization_error(&error)),
+        Err(error) => Err(initialization_error(&error)),
     }
 }
 
 /// The codes of C_Initialize say little by themselves; these were seen on NSS and opencryptoki.
-fn not_initialized(error: &Pkcs11Error) -> HsmError {
-    let code = brief(error);
+fn initialization_error(error: &Pkcs11Error) -> HsmError {
+    let code = describe_pkcs11_error(error);
     if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {
         return misconfigured(format!(
             "the module needs other parameters to start ({code}); NSS requires module_parameters, and most other modules reject them"

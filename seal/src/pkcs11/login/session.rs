@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - The login session stays open as long as its context; C_Logout is never called, it logs out every session.
-//! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the token has not [rejected](Rejected) it.
+//! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the token has not [rejected](RejectedPins) it.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use cryptoki::{
 };
 
 use super::{
-    guard::{self, Flags, Outcome, PinGuard},
+    guard::{self, HsmLoginOutcome, PinFlags, PinGuard},
     guard_file,
-    rejected::Rejected,
+    rejected::RejectedPins,
 };
 use crate::{
-    error::{HsmError, to_error},
-    pkcs11::config::{HsmConfig, trimmed},
+    error::{HsmError, into_hsm_error},
+    pkcs11::config::{HsmConfig, trim_padding},
     secret::SecretString,
 };
 
 /// What the guard knows a token by.
 fn token_name(info: &TokenInfo) -> String {
-    format!("{}\n{}", info.serial_number(), trimmed(info.label()))
+    format!("{}\n{}", info.serial_number(), trim_padding(info.label()))
 }
 
 /// How long a login waits for another one of this node: its seals connect at the same time.
-const OTHERS_LOGIN: Duration = Duration::from_secs(1);
+const LOGIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens the session that carries the login and logs in, if `guard` allows it. Calls `before_login` just before C_Login.
 pub(crate) fn log_in(
@@ -49,72 +49,77 @@ pub(crate) fn log_in(
         }
         other => other,
     }
-    .map_err(|error| to_error(error.into()))?;
+    .map_err(|error| into_hsm_error(error.into()))?;
     let token = token_name(info);
-    let client = config.client_pin.as_ref();
-    let (data_dir, seal_guard) = match client {
-        Some(client) => (&*client.data_dir, None),
+    let client_pin = config.client_pin.as_ref();
+    let (data_dir, seal_guard) = match client_pin {
+        Some(client_pin) => (&*client_pin.data_dir, None),
         None => (
-            guard_file::folder(&config.pin_guard),
+            guard_file::parent_dir(&config.pin_guard),
             Some(&*config.pin_guard),
         ),
     };
-    let rejected = Rejected::lock(data_dir, &token, seal_guard, OTHERS_LOGIN);
-    let rejected = rejected.map_err(|error| guard.no_turn(&error))?;
+    let rejected = RejectedPins::lock(data_dir, &token, seal_guard, LOGIN_LOCK_TIMEOUT);
+    let rejected = rejected.map_err(|error| guard.lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
-    let was_rejected = was_rejected.map_err(|error| guard.no_turn(&error))?;
+    let was_rejected = was_rejected.map_err(|error| guard.lock_error(&error))?;
     // A new PIN counts as a try below, so that former PINs cannot be guessed.
-    if was_rejected && client.is_none_or(|client| !client.is_new) {
-        return Err(guard.already_rejected(client.is_some()));
+    if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
+        return Err(guard.already_rejected(client_pin.is_some()));
     }
-    let turn = guard.turn(OTHERS_LOGIN)?;
+    let lock = guard.acquire_lock(LOGIN_LOCK_TIMEOUT)?;
     let flags = if config.ignore_pin_flags {
-        Flags::Good
-    } else if turn.has_waited || rejected.turn.has_waited {
-        let now = pkcs11.get_token_info(slot);
-        Flags::of(&now.map_err(|error| to_error(error.into()))?)
+        PinFlags::Good
+    } else if lock.has_waited || rejected.login_lock.has_waited {
+        let current_info = pkcs11.get_token_info(slot);
+        PinFlags::from_token_info(&current_info.map_err(|error| into_hsm_error(error.into()))?)
     } else {
-        Flags::of(info)
+        PinFlags::from_token_info(info)
     };
-    let auth = AuthPin::from(pin.expose().to_owned());
-    let seal = client.and_then(|client| client.seal_at(slot, info));
+    let auth_pin = AuthPin::from(pin.expose().to_owned());
+    let seal = client_pin.and_then(|client_pin| client_pin.seal_for_token(slot, info));
     // Not for a new PIN: the objection would tell that it is the seal's, without counting as a try.
     if let Some(seal) = seal
-        && client.is_some_and(|client| !client.is_new)
+        && client_pin.is_some_and(|client_pin| !client_pin.is_new)
     {
         let flags = if seal.ignores_flags {
-            Flags::Good
+            PinFlags::Good
         } else {
             flags
         };
-        guard::consult(&seal.guard, &token, pin, flags)?;
+        guard::check_other_guard(&seal.guard, &token, pin, flags)?;
     }
-    let has_worked = guard.has_logged_in;
-    let login = match client {
-        None => guard.begin(turn, &token, pin, flags)?,
-        Some(client) => guard.begin_for_client(turn, &token, pin, flags, client.is_new)?,
+    let was_accepted_before = guard.has_logged_in;
+    let login = match client_pin {
+        None => guard.begin(lock, &token, pin, flags)?,
+        Some(client_pin) => guard.begin_for_client(lock, &token, pin, flags, client_pin.is_new)?,
     };
     before_login();
-    let answer = if was_rejected || client.is_some_and(|client| client.is_wrong_for(slot, info)) {
+    let result = if was_rejected
+        || client_pin.is_some_and(|client_pin| client_pin.is_wrong_for(slot, info))
+    {
         // It counts as a try here, so that the seal's PIN cannot be guessed, and not at the token.
         Err(Pkcs11Error::Pkcs11(RvError::PinIncorrect, Function::Login))
     } else {
-        let answer = session.login(UserType::User, Some(&auth));
-        let recorded = match guard::outcome(&answer) {
-            Outcome::Refused => rejected.add(pin, has_worked),
-            Outcome::Accepted => rejected.accepted(),
-            Outcome::Locked | Outcome::NotJudged | Outcome::Suspect | Outcome::Unknown => Ok(()),
+        let result = session.login(UserType::User, Some(&auth_pin));
+        let recorded = match guard::classify_login(&result) {
+            HsmLoginOutcome::Refused => rejected.add(pin, was_accepted_before),
+            HsmLoginOutcome::Accepted => rejected.record_accepted(),
+            HsmLoginOutcome::Locked
+            | HsmLoginOutcome::NotJudged
+            | HsmLoginOutcome::Suspect
+            | HsmLoginOutcome::Unknown => Ok(()),
         };
         if let Err(error) = recorded {
             tracing::error!(%error, "failed to update this node's record of rejected PINs");
         }
-        answer
+        result
     };
     if let Some(seal) = seal
-        && let Err(error) = guard::inform(&seal.guard, &token, pin, &answer)
+        && let Err(error) = guard::record_in_other_guard(&seal.guard, &token, pin, &result)
     {
         tracing::error!(%error, "the seal's PIN was rejected, and recording that in its PIN guard failed");
     }
-    login.settle(answer)?;
+    login.record_outcome(result)?;
     Ok(session)
 }

@@ -13,8 +13,8 @@ use cryptoki::{
 };
 
 use crate::{
-    error::{HsmError, misconfigured, to_error, unavailable},
-    pkcs11::config::{HsmConfig, trimmed},
+    error::{HsmError, into_hsm_error, misconfigured, unavailable},
+    pkcs11::config::{HsmConfig, trim_padding},
 };
 
 /// The configured slot, with what the token says about itself. `lib`: where the module was loaded from.
@@ -24,7 +24,7 @@ pub(crate) fn find(
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
     let slots = pkcs11.get_slots_with_token();
-    let slots = slots.map_err(|error| to_error(error.into()))?;
+    let slots = slots.map_err(|error| into_hsm_error(error.into()))?;
     if slots.is_empty() {
         // What a network HSM's client answers while its server is away, so this is no mistake in the configuration.
         return Err(unavailable(
@@ -32,23 +32,23 @@ pub(crate) fn find(
         ));
     }
     let Some(number) = config.slot else {
-        return search(pkcs11, lib, &slots, config);
+        return search_slots(pkcs11, lib, &slots, config);
     };
     let Some(&slot) = slots.iter().find(|slot| slot.id() == number) else {
-        let there: Vec<String> = slots.iter().map(|slot| slot.id().to_string()).collect();
+        let slot_ids: Vec<String> = slots.iter().map(|slot| slot.id().to_string()).collect();
         return Err(misconfigured(format!(
             "there is no token in slot {number}; slots with a token: {}",
-            there.join(", ")
+            slot_ids.join(", ")
         )));
     };
     match token_info(pkcs11, lib, slot) {
-        Ok(info) if fits(config, &info) => Ok((slot, info)),
+        Ok(info) if matches_config(config, &info) => Ok((slot, info)),
         Ok(info) => Err(misconfigured(format!(
             "the token in slot {number} is {}, not the one {}; correct or omit slot",
-            described(&info),
-            wanted(config)
+            describe_token(&info),
+            describe_selector(config)
         ))),
-        Err(error) => Err(to_error(error.into())),
+        Err(error) => Err(into_hsm_error(error.into())),
     }
 }
 
@@ -57,42 +57,42 @@ fn token_info(pkcs11: &Pkcs11, lib: &Path, slot: Slot) -> Result<TokenInfo, Pkcs
         Err(Pkcs11Error::ParseInt(_) | Pkcs11Error::Utf8(_)) => {
             strongroom_seal_ffi::token_info_without_clock(lib, slot)
         }
-        answer => answer,
+        result => result,
     }
 }
 
-fn search(
+fn search_slots(
     pkcs11: &Pkcs11,
     lib: &Path,
     slots: &[Slot],
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
-    let (mut found, mut others) = (Vec::new(), Vec::new());
+    let (mut matching, mut others) = (Vec::new(), Vec::new());
     for slot in slots {
         match token_info(pkcs11, lib, *slot) {
-            Ok(info) if fits(config, &info) => found.push((*slot, info)),
-            Ok(info) => others.push(described(&info)),
+            Ok(info) if matches_config(config, &info) => matching.push((*slot, info)),
+            Ok(info) => others.push(describe_token(&info)),
             Err(_) => others.push(format!("not readable in slot {}", slot.id())),
         }
     }
-    let wanted = wanted(config);
-    if found.len() > 1 {
+    let selector = describe_selector(config);
+    if matching.len() > 1 {
         return Err(misconfigured(format!(
-            "{} tokens are {wanted}; select one with serial or slot",
-            found.len()
+            "{} tokens are {selector}; select one with serial or slot",
+            matching.len()
         )));
     }
     // Not seen now: SoftHSM loses sight of a token while another process logs in, so it may be back in a moment.
-    found.pop().ok_or_else(|| {
+    matching.pop().ok_or_else(|| {
         // Not in the error, which anybody may read in the seal's status.
         tracing::debug!(?others, "tokens that do not match the configuration");
         unavailable(format!(
-            "no token {wanted} was found; compare with `pkcs11-tool --list-token-slots`, and select by slot if it is listed"
+            "no token {selector} was found; compare with `pkcs11-tool --list-token-slots`, and select by slot if it is listed"
         ))
     })
 }
 
-fn fits(config: &HsmConfig, info: &TokenInfo) -> bool {
+fn matches_config(config: &HsmConfig, info: &TokenInfo) -> bool {
     let filter = &config.token_filter;
     [
         (&config.token_label, info.label()),
@@ -101,10 +101,14 @@ fn fits(config: &HsmConfig, info: &TokenInfo) -> bool {
         (&filter.model, info.model()),
     ]
     .into_iter()
-    .all(|(wanted, is)| wanted.as_ref().is_none_or(|wanted| wanted == trimmed(is)))
+    .all(|(expected, actual)| {
+        expected
+            .as_ref()
+            .is_none_or(|expected| expected == trim_padding(actual))
+    })
 }
 
-fn wanted(config: &HsmConfig) -> String {
+fn describe_selector(config: &HsmConfig) -> String {
     let filter = &config.token_filter;
     let parts = [
         ("labeled", &config.token_label),
@@ -112,12 +116,16 @@ fn wanted(config: &HsmConfig) -> String {
         ("made by", &filter.manufacturer),
         ("of model", &filter.model),
     ];
-    let said = |(how, text): (&str, &Option<String>)| Some(format!("{how} `{}`", text.as_ref()?));
-    let parts: Vec<String> = parts.into_iter().filter_map(said).collect();
+    let describe =
+        |(prefix, text): (&str, &Option<String>)| Some(format!("{prefix} `{}`", text.as_ref()?));
+    let parts: Vec<String> = parts.into_iter().filter_map(describe).collect();
     parts.join(" ")
 }
 
-fn described(info: &TokenInfo) -> String {
-    let (label, serial) = (trimmed(info.label()), trimmed(info.serial_number()));
+fn describe_token(info: &TokenInfo) -> String {
+    let (label, serial) = (
+        trim_padding(info.label()),
+        trim_padding(info.serial_number()),
+    );
     format!("labeled `{label}` with serial `{serial}`")
 }

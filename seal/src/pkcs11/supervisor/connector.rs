@@ -24,132 +24,135 @@ use cryptoki::{
 use zeroize::Zeroizing;
 
 use super::{
-    job::{self, Job, Probe},
-    shared::{Broken, Inbox, Order, SeedSink, Shared},
+    job::{self, HsmJob, ProbeTask},
+    shared::{ConnectionFailure, ConnectorCommand, ConnectorInbox, SeedSink, SupervisorState},
 };
 use crate::{
     config::SealConfig,
     entropy::SEED_LEN,
-    error::{Fault, Health, HsmError, brief, misconfigured_fault, stopping, to_error, unavailable},
+    error::{
+        HsmError, HsmFault, SealHealth, describe_pkcs11_error, into_hsm_error, misconfigured_fault,
+        shutting_down, unavailable,
+    },
     pkcs11::{
-        keys::{conn::Conn, find, proof},
+        keys::{conn::HsmConnection, find, proof},
         login::{
             guard::PinGuard,
-            library::{self, Locking},
+            library::{self, ModuleLocking},
             session, token,
         },
     },
     sync::lock,
 };
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The first seconds of an outage are retried fast: SoftHSM loses sight of a token while another process logs in.
-const FAST_FOR: Duration = Duration::from_secs(10);
-const FAST_PAUSE: Duration = Duration::from_millis(500);
+const FAST_RETRY_WINDOW: Duration = Duration::from_secs(10);
+const MAX_FAST_BACKOFF: Duration = Duration::from_millis(500);
 /// How often inactive keys that are missing are looked for.
-const SEARCH_EVERY: Duration = Duration::from_secs(10);
+const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often an HSM that gives entropy is asked for more.
-const RESEED_AFTER: Duration = Duration::from_secs(10);
-const TICK: Duration = Duration::from_secs(1);
-/// More lost logins than this within [`FLAPPING`], and the next one waits: an HSM that drops logins may count them.
+const RESEED_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// More lost logins than this within [`LOST_LOGIN_WINDOW`], and the next one waits: an HSM that drops logins may count them.
 const MAX_LOST_LOGINS: usize = 3;
-const FLAPPING: Duration = Duration::from_secs(60);
+const LOST_LOGIN_WINDOW: Duration = Duration::from_secs(60);
 /// How often a key that is not seen is looked for again in a new context.
-const LOOKS: u32 = 3;
+const MAX_KEY_SEARCHES: u32 = 3;
 
-pub(crate) struct Connector {
-    shared: Arc<Shared>,
-    sender: async_channel::WeakSender<Job>,
+pub(crate) struct HsmConnector {
+    shared: Arc<SupervisorState>,
+    job_sender: async_channel::WeakSender<HsmJob>,
     module: Option<Pkcs11>,
     /// Where it was loaded from: the configured path may be a link, and lead elsewhere by now.
     lib: PathBuf,
     initialized: bool,
     /// Carries the login of the context.
-    login: Option<Session>,
+    login_session: Option<Session>,
     pinned: Option<SealConfig>,
     generation: u64,
-    epoch: u64,
-    locking: Locking,
-    /// See [`Conn::serial`]; one for all connections, because calls on an old one may still run.
-    serial: Arc<Mutex<()>>,
+    context_id: u64,
+    locking: ModuleLocking,
+    /// See [`HsmConnection::call_lock`]; one for all connections, because calls on an old one may still run.
+    call_lock: Arc<Mutex<()>>,
     lost_logins: VecDeque<Instant>,
-    guard: PinGuard,
+    pin_guard: PinGuard,
     /// Attempts since the connection was lost.
     failures: u32,
-    seeds: SeedSink,
+    seed_sink: SeedSink,
     /// When the last seed was asked for.
-    seeded: Instant,
+    last_seeded: Instant,
     /// When missing keys were last looked for.
-    searched: Instant,
+    last_searched: Instant,
 }
 
 /// The token that was found.
 #[derive(Clone, Copy)]
-struct Token {
+struct LoggedInToken {
     slot: Slot,
-    /// See [`Conn::few_sessions`].
-    few_sessions: bool,
+    /// See [`HsmConnection::has_few_sessions`].
+    has_few_sessions: bool,
 }
 
 /// Whether C_Initialize has preceded a login.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Context {
+enum Pkcs11ContextAge {
     New,
-    Kept,
+    Reused,
 }
 
 /// Why waiting ended.
-enum Woken {
-    Time,
+enum WaitOutcome {
+    Continue,
     Stop,
 }
 
-impl Connector {
+impl HsmConnector {
     pub(crate) fn new(
-        shared: Arc<Shared>,
-        sender: async_channel::WeakSender<Job>,
+        shared: Arc<SupervisorState>,
+        sender: async_channel::WeakSender<HsmJob>,
         pinned: Option<SealConfig>,
-        seeds: SeedSink,
+        seed_sink: SeedSink,
     ) -> Self {
         let guard = PinGuard::new(shared.config.pin_guard.clone());
         Self {
-            guard,
+            pin_guard: guard,
             shared,
-            sender,
+            job_sender: sender,
             module: None,
             lib: PathBuf::new(),
             initialized: false,
-            login: None,
+            login_session: None,
             pinned,
             generation: 0,
-            epoch: 0,
-            locking: Locking::Module,
-            serial: Arc::default(),
+            context_id: 0,
+            locking: ModuleLocking::ByModule,
+            call_lock: Arc::default(),
             lost_logins: VecDeque::new(),
             failures: 0,
-            seeds,
-            seeded: Instant::now(),
-            searched: Instant::now(),
+            seed_sink,
+            last_seeded: Instant::now(),
+            last_searched: Instant::now(),
         }
     }
 
     pub(crate) fn run(mut self) {
-        let mut stop = matches!(self.reconnect(None), Woken::Stop);
+        let mut stop = matches!(self.reconnect(None), WaitOutcome::Stop);
         while !stop {
-            let inbox = self.shared.take_inbox(TICK);
+            let inbox = self.shared.take_inbox(POLL_INTERVAL);
             stop = match (inbox.stop || self.is_orphaned(), inbox.broken) {
                 (true, _) => {
-                    self.end(inbox);
+                    self.shut_down(inbox);
                     return;
                 }
                 (false, Some(broken)) if broken.generation == self.generation => {
-                    self.refuse_orders(inbox.orders);
-                    matches!(self.reconnect(Some(broken)), Woken::Stop)
+                    self.reject_commands(inbox.commands);
+                    matches!(self.reconnect(Some(broken)), WaitOutcome::Stop)
                 }
                 (false, _) => self
-                    .carry_out(inbox.orders)
-                    .is_some_and(|woken| matches!(woken, Woken::Stop)),
+                    .handle_commands(inbox.commands)
+                    .is_some_and(|wait_outcome| matches!(wait_outcome, WaitOutcome::Stop)),
             };
             self.probe();
             if !stop {
@@ -158,7 +161,7 @@ impl Connector {
             self.reseed();
         }
         let inbox = self.shared.take_inbox(Duration::ZERO);
-        self.end(inbox);
+        self.shut_down(inbox);
     }
 
     /// Whether every handle is gone.
@@ -167,204 +170,212 @@ impl Connector {
     }
 
     /// Connects, over and over, until it succeeds.
-    fn reconnect(&mut self, broken: Option<Broken>) -> Woken {
-        let began = Instant::now();
+    fn reconnect(&mut self, broken: Option<ConnectionFailure>) -> WaitOutcome {
+        let started = Instant::now();
         self.failures = 0;
-        let mut soft = broken.is_some_and(|broken| broken.soft);
-        if broken.is_some_and(|broken| broken.login) {
-            self.lost_logins.push_back(began);
+        let mut can_keep_context = broken.is_some_and(|broken| broken.can_keep_context);
+        if broken.is_some_and(|broken| broken.is_login_lost) {
+            self.lost_logins.push_back(started);
         }
         loop {
-            if let Some(wait) = self.wait_for_login() {
-                self.shared.set_health(Health::Down {
-                    since: began,
+            if let Some(wait) = self.login_delay() {
+                self.shared.set_health(SealHealth::Down {
+                    since: started,
                     why: "the HSM drops the login repeatedly; waiting a minute".to_owned(),
                 });
-                if matches!(self.pause(wait), Woken::Stop) {
-                    return Woken::Stop;
+                if matches!(self.wait(wait), WaitOutcome::Stop) {
+                    return WaitOutcome::Stop;
                 }
             }
-            let outcome = if std::mem::take(&mut soft) {
+            let outcome = if std::mem::take(&mut can_keep_context) {
                 self.log_in_again()
             } else {
-                self.start_over()
+                self.reinitialize()
             };
-            self.shared.connector_inside(false);
+            self.shared.set_connector_in_module(false);
             match outcome {
-                Ok(()) => return Woken::Time,
-                Err(error) => self.shared.set_health(health_of(error, began)),
+                Ok(()) => return WaitOutcome::Continue,
+                Err(error) => self.shared.set_health(health_for_error(error, started)),
             }
-            let pause = self.next_pause(began);
-            if matches!(self.pause(pause), Woken::Stop) {
-                return Woken::Stop;
+            let backoff = self.next_backoff(started);
+            if matches!(self.wait(backoff), WaitOutcome::Stop) {
+                return WaitOutcome::Stop;
             }
         }
     }
 
     /// How long the next login must wait because too many were lost.
-    fn wait_for_login(&mut self) -> Option<Duration> {
-        self.lost_logins.retain(|at| at.elapsed() < FLAPPING);
+    fn login_delay(&mut self) -> Option<Duration> {
+        self.lost_logins
+            .retain(|lost_at| lost_at.elapsed() < LOST_LOGIN_WINDOW);
         if self.lost_logins.len() <= MAX_LOST_LOGINS {
             return None;
         }
         let oldest = self.lost_logins.front()?;
-        Some(FLAPPING.saturating_sub(oldest.elapsed()))
+        Some(LOST_LOGIN_WINDOW.saturating_sub(oldest.elapsed()))
     }
 
-    fn next_pause(&mut self, began: Instant) -> Duration {
-        let doubled = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10));
+    fn next_backoff(&mut self, started: Instant) -> Duration {
+        let doubled = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(10));
         self.failures += 1;
-        let cap = if began.elapsed() < FAST_FOR {
-            FAST_PAUSE
+        let cap = if started.elapsed() < FAST_RETRY_WINDOW {
+            MAX_FAST_BACKOFF
         } else {
-            LONGEST_PAUSE
+            MAX_BACKOFF
         };
         // ± 50 %, so that nodes do not hammer a shared HSM in step.
         doubled.min(cap).mul_f64(rand::random_range(0.5..1.5))
     }
 
     /// Waits, answering orders meanwhile.
-    fn pause(&mut self, length: Duration) -> Woken {
-        let until = Instant::now() + length;
+    fn wait(&mut self, duration: Duration) -> WaitOutcome {
+        let deadline = Instant::now() + duration;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let inbox = self.shared.take_inbox(left.min(TICK));
-            self.refuse_orders(inbox.orders);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let inbox = self.shared.take_inbox(remaining.min(POLL_INTERVAL));
+            self.reject_commands(inbox.commands);
             if inbox.stop || self.is_orphaned() {
                 if let Some(done) = inbox.shutdown {
                     self.shared.shut_down(done);
                 }
-                return Woken::Stop;
+                return WaitOutcome::Stop;
             }
-            if left.is_zero() {
-                return Woken::Time;
+            if remaining.is_zero() {
+                return WaitOutcome::Continue;
             }
         }
     }
 
-    fn refuse_orders(&self, orders: Vec<Order>) {
-        for Order::Open { reply, .. } in orders {
+    fn reject_commands(&self, commands: Vec<ConnectorCommand>) {
+        for ConnectorCommand::Open { reply, .. } in commands {
             // The caller may have gone.
-            let _ = reply.send(Err(self.shared.refusal()));
+            let _ = reply.send(Err(self.shared.call_error()));
         }
     }
 
     /// Rung B. The old login session is forgotten: closing it could end the login.
     fn log_in_again(&mut self) -> Result<(), HsmError> {
-        self.enter();
+        self.mark_in_module();
         let module = self
             .module
             .clone()
             .ok_or_else(|| unavailable("the PKCS#11 module is not loaded"))?;
         // Calls on the old connection may still run.
-        let serial = Arc::clone(&self.serial);
-        let _alone = (self.locking == Locking::Ours)
-            .then(|| serial.lock().unwrap_or_else(PoisonError::into_inner));
+        let call_lock = Arc::clone(&self.call_lock);
+        let _guard = (self.locking == ModuleLocking::ByCaller)
+            .then(|| call_lock.lock().unwrap_or_else(PoisonError::into_inner));
         let token = self.log_in(&module)?;
-        self.publish(&module, token, Context::Kept)
+        self.publish(&module, token, Pkcs11ContextAge::Reused)
     }
 
     /// Rung C.
-    fn start_over(&mut self) -> Result<(), HsmError> {
+    fn reinitialize(&mut self) -> Result<(), HsmError> {
         self.finalize(false)?;
         let module = match &self.module {
             Some(module) => module.clone(),
             None => {
-                self.enter();
+                self.mark_in_module();
                 self.lib = library::checked_path(&self.shared.config.lib)?;
                 let module = library::load(&self.lib)?;
                 self.module = Some(module.clone());
                 module
             }
         };
-        self.enter();
+        self.mark_in_module();
         self.locking =
             library::initialize(&module, self.shared.config.module_parameters.as_deref())?;
         self.initialized = true;
-        self.epoch += 1;
+        self.context_id += 1;
         let token = self.log_in(&module)?;
-        self.publish(&module, token, Context::New)
+        self.publish(&module, token, Pkcs11ContextAge::New)
     }
 
     /// Finds the token and logs in; the login lasts as long as its session.
-    fn log_in(&mut self, module: &Pkcs11) -> Result<Token, HsmError> {
-        self.enter();
+    fn log_in(&mut self, module: &Pkcs11) -> Result<LoggedInToken, HsmError> {
+        self.mark_in_module();
         let (slot, info) = token::find(module, &self.lib, &self.shared.config)?;
-        self.enter();
+        self.mark_in_module();
         let session = {
             let pin = self
                 .shared
                 .pin
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            let pin = pin.as_ref().ok_or_else(stopping)?;
+            let pin = pin.as_ref().ok_or_else(shutting_down)?;
             let shared = &self.shared;
-            let begins = || shared.login_pending(true);
+            let mark_login_pending = || shared.set_login_pending(true);
             let session = session::log_in(
                 module,
                 slot,
                 &info,
                 &shared.config,
                 pin,
-                &mut self.guard,
-                begins,
+                &mut self.pin_guard,
+                mark_login_pending,
             )?;
             // First, or a slow login would look like a hang for a moment.
-            shared.connector_inside(true);
-            shared.login_pending(false);
+            shared.set_connector_in_module(true);
+            shared.set_login_pending(false);
             session
         };
-        self.login = Some(session);
-        Ok(Token {
+        self.login_session = Some(session);
+        Ok(LoggedInToken {
             slot,
-            few_sessions: self.has_few_sessions(&info),
+            has_few_sessions: self.has_few_sessions(&info),
         })
     }
 
     /// Proves the cluster's keys, if they are known, and lets workers in.
-    fn publish(&mut self, module: &Pkcs11, token: Token, context: Context) -> Result<(), HsmError> {
-        self.enter();
-        let mut conn = Conn {
+    fn publish(
+        &mut self,
+        module: &Pkcs11,
+        token: LoggedInToken,
+        context: Pkcs11ContextAge,
+    ) -> Result<(), HsmError> {
+        self.mark_in_module();
+        let mut conn = HsmConnection {
             generation: self.generation + 1,
-            epoch: self.epoch,
+            context_id: self.context_id,
             pkcs11: module.clone(),
             slot: token.slot,
             force_rw: self.shared.config.force_rw_session,
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
-            serial: (token.few_sessions || self.locking == Locking::Ours)
-                .then(|| Arc::clone(&self.serial)),
-            trial: Mutex::default(),
-            few_sessions: token.few_sessions,
+            call_lock: (token.has_few_sessions || self.locking == ModuleLocking::ByCaller)
+                .then(|| Arc::clone(&self.call_lock)),
+            trial_lock: Mutex::default(),
+            has_few_sessions: token.has_few_sessions,
             keys: Vec::new(),
         };
         match &self.pinned {
             Some(config) => {
-                let proved = self.prove(&mut conn, config);
+                let proved = self.prove_keys(&mut conn, config);
                 // In an old context, an outage may look like a missing key.
-                if context == Context::New && proved.as_ref().is_err_and(proof::is_failed_proof) {
+                if context == Pkcs11ContextAge::New
+                    && proved.as_ref().is_err_and(proof::is_failed_proof)
+                {
                     self.shared.failed_proof.store(true, Ordering::Relaxed);
                 }
-                proved.map_err(to_error)?;
+                proved.map_err(into_hsm_error)?;
             }
-            None => proof::check(&conn).map_err(to_error)?,
+            None => proof::check_connection(&conn).map_err(into_hsm_error)?,
         }
         if self.shared.config.gives_entropy {
-            let session = conn.open_session(false).map_err(Fault::from);
+            let session = conn.open_session(false).map_err(HsmFault::from);
             session
-                .and_then(|session| draw_seed(&session, &self.seeds))
-                .map_err(to_error)?;
-            self.seeded = Instant::now();
+                .and_then(|session| draw_seed(&session, &self.seed_sink))
+                .map_err(into_hsm_error)?;
+            self.last_seeded = Instant::now();
         }
-        self.admit(conn);
+        self.install_connection(conn);
         Ok(())
     }
 
     /// Finds and proves the keys of `conn`.
-    fn prove(&self, conn: &mut Conn, config: &SealConfig) -> Result<(), Fault> {
-        conn.keys = find::resolve(conn, config, &self.shared.config)?;
+    fn prove_keys(&self, conn: &mut HsmConnection, config: &SealConfig) -> Result<(), HsmFault> {
+        conn.keys = find::resolve_keys(conn, config, &self.shared.config)?;
         // The failed proof may have been that of an encryption, which the canary does not repeat.
-        if let Some(key) = conn.active().filter(|_| self.shared.has_failed_proof())
-            && let Err(Fault::Module(error)) = proof::self_test(conn, &key.handles)
+        if let Some(key) = conn.active_key().filter(|_| self.shared.has_failed_proof())
+            && let Err(HsmFault::Module(error)) = proof::self_test(conn, &key.handles)
             && proof::is_failed_decryption(&error)
         {
             return Err(error.into());
@@ -374,35 +385,35 @@ impl Connector {
 
     /// Whether the token has no session for every worker beside the login and a check.
     fn has_few_sessions(&self, info: &TokenInfo) -> bool {
-        let wanted = self.shared.config.threads() as u64 + 2;
-        matches!(info.max_session_count(), Limit::Max(most) if most < wanted)
+        let required = self.shared.config.worker_count() as u64 + 2;
+        matches!(info.max_session_count(), Limit::Max(limit) if limit < required)
     }
 
-    fn admit(&mut self, conn: Conn) {
+    fn install_connection(&mut self, conn: HsmConnection) {
         self.generation = conn.generation;
         self.shared.failed_proof.store(false, Ordering::Relaxed);
-        *lock(&self.shared.probed) = Instant::now();
+        *lock(&self.shared.last_probe) = Instant::now();
         self.shared.gate.publish(Arc::new(conn));
-        self.shared.succeeded();
-        self.shared.set_health(Health::Ok);
+        self.shared.record_success();
+        self.shared.set_health(SealHealth::Ok);
     }
 
     /// Ends the context, once nobody is inside it.
-    fn finalize(&mut self, remade_at_once: bool) -> Result<(), HsmError> {
-        self.shared.gate.close(remade_at_once);
-        let patience = self.shared.config.call_deadline.saturating_mul(2);
-        if !self.shared.gate.drained(patience) {
-            self.shared.set_health(Health::Stuck);
+    fn finalize(&mut self, will_reconnect: bool) -> Result<(), HsmError> {
+        self.shared.gate.close(will_reconnect);
+        let timeout = self.shared.config.call_deadline.saturating_mul(2);
+        if !self.shared.gate.wait_until_drained(timeout) {
+            self.shared.set_health(SealHealth::Stuck);
             return Err(HsmError::Timeout);
         }
         // Its context ends with it.
-        self.login = None;
+        self.login_session = None;
         if std::mem::take(&mut self.initialized)
             && let Some(module) = self.module.clone()
         {
-            self.enter();
+            self.mark_in_module();
             if let Err(error) = module.finalize() {
-                tracing::debug!(error = brief(&error), "C_Finalize failed");
+                tracing::debug!(error = describe_pkcs11_error(&error), "C_Finalize failed");
                 // The context may still be there, and C_Initialize refused until it has ended.
                 self.initialized = true;
             }
@@ -410,75 +421,77 @@ impl Connector {
         Ok(())
     }
 
-    fn enter(&self) {
-        self.shared.connector_inside(true);
+    fn mark_in_module(&self) {
+        self.shared.set_connector_in_module(true);
     }
 
-    fn carry_out(&mut self, orders: Vec<Order>) -> Option<Woken> {
-        let mut woken = None;
-        for Order::Open {
+    fn handle_commands(&mut self, commands: Vec<ConnectorCommand>) -> Option<WaitOutcome> {
+        let mut wait_outcome = None;
+        for ConnectorCommand::Open {
             config,
-            again,
+            force_search,
             reply,
-        } in orders
+        } in commands
         {
             if reply.is_closed() {
                 continue;
             }
-            let outcome = self.open(&config, again);
-            self.shared.connector_inside(false);
-            let lost = self.shared.gate.current().is_none();
+            let outcome = self.open(&config, force_search);
+            self.shared.set_connector_in_module(false);
+            let is_connection_lost = self.shared.gate.current().is_none();
             // The caller may have gone.
             let _ = reply.send(outcome);
-            if lost {
-                woken = Some(self.reconnect(None));
+            if is_connection_lost {
+                wait_outcome = Some(self.reconnect(None));
             }
         }
-        woken
+        wait_outcome
     }
 
     /// Pins `config`'s keys.
-    fn open(&mut self, config: &SealConfig, again: bool) -> Result<(), HsmError> {
+    fn open(&mut self, config: &SealConfig, force_search: bool) -> Result<(), HsmError> {
         let current = self
             .shared
             .gate
             .current()
-            .ok_or_else(|| self.shared.refusal())?;
-        if !again && self.pinned.as_ref() == Some(config) && !current.keys.is_empty() {
+            .ok_or_else(|| self.shared.call_error())?;
+        if !force_search && self.pinned.as_ref() == Some(config) && !current.keys.is_empty() {
             return Ok(());
         }
         // A key that does not outlast the context it was made in would take the cluster with it at the first restart.
         let is_stale = self.shared.is_stale.swap(false, Ordering::Relaxed);
-        if is_stale || self.shared.first_key_made.load(Ordering::Relaxed) {
+        if is_stale || self.shared.first_key_generated.load(Ordering::Relaxed) {
             self.restart_context()?;
-            self.shared.first_key_made.store(false, Ordering::Relaxed);
+            self.shared
+                .first_key_generated
+                .store(false, Ordering::Relaxed);
         }
-        let mut looked = 0;
+        let mut searches = 0;
         loop {
-            let error = match self.look(config) {
+            let error = match self.resolve_connection(config) {
                 // As below: a new key may be invisible to this context for good.
-                Ok(conn) if looked == 0 && lacks_prepared(&conn, config) => {
-                    looked = LOOKS;
+                Ok(conn) if searches == 0 && lacks_prepared_key(&conn, config) => {
+                    searches = MAX_KEY_SEARCHES;
                     self.restart_context()?;
                     continue;
                 }
                 Ok(conn) => {
                     self.pinned = Some(config.clone());
-                    self.admit(conn);
+                    self.install_connection(conn);
                     return Ok(());
                 }
                 Err(error) => error,
             };
-            looked += 1;
+            searches += 1;
             match &error {
                 // A key that another process made may be invisible to this context for good.
                 // And one that is logged in to by another process may be out of order for a moment.
                 HsmError::KeyMissing { .. }
                 | HsmError::KeyForeign { .. }
                 | HsmError::Unavailable { .. }
-                    if looked < LOOKS =>
+                    if searches < MAX_KEY_SEARCHES =>
                 {
-                    std::thread::sleep(FIRST_PAUSE.saturating_mul(looked));
+                    std::thread::sleep(INITIAL_BACKOFF.saturating_mul(searches));
                     self.restart_context()?;
                 }
                 HsmError::KeyMissing { .. }
@@ -493,7 +506,7 @@ impl Connector {
                 | HsmError::Locked
                 | HsmError::KeyServer { .. }
                 | HsmError::KeyUnknown { .. } => {
-                    self.lose(error.clone());
+                    self.mark_connection_lost(error.clone());
                     return Err(error);
                 }
             }
@@ -501,90 +514,94 @@ impl Connector {
     }
 
     /// The current connection, with `config`'s keys.
-    fn look(&self, config: &SealConfig) -> Result<Conn, HsmError> {
+    fn resolve_connection(&self, config: &SealConfig) -> Result<HsmConnection, HsmError> {
         let current = self
             .shared
             .gate
             .current()
-            .ok_or_else(|| self.shared.refusal())?;
-        self.enter();
-        let _alone = current.lock();
-        Ok(Conn {
+            .ok_or_else(|| self.shared.call_error())?;
+        self.mark_in_module();
+        let _guard = current.serialize_calls();
+        Ok(HsmConnection {
             generation: self.generation + 1,
-            epoch: current.epoch,
+            context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
             slot: current.slot,
             force_rw: current.force_rw,
             rsa_encrypt_local: current.rsa_encrypt_local,
-            serial: current.serial.clone(),
-            trial: Mutex::default(),
-            few_sessions: current.few_sessions,
-            keys: find::resolve(&current, config, &self.shared.config).map_err(to_error)?,
+            call_lock: current.call_lock.clone(),
+            trial_lock: Mutex::default(),
+            has_few_sessions: current.has_few_sessions,
+            keys: find::resolve_keys(&current, config, &self.shared.config)
+                .map_err(into_hsm_error)?,
         })
     }
 
     /// Rung C on purpose, while all is well.
     fn restart_context(&mut self) -> Result<(), HsmError> {
-        let restarted = self.finalize(true).and_then(|()| self.start_over());
-        restarted.inspect_err(|error| self.lose(error.clone()))
+        let restarted = self.finalize(true).and_then(|()| self.reinitialize());
+        restarted.inspect_err(|error| self.mark_connection_lost(error.clone()))
     }
 
-    fn lose(&self, error: HsmError) {
+    fn mark_connection_lost(&self, error: HsmError) {
         self.shared.gate.close(false);
-        self.shared.set_health(health_of(error, Instant::now()));
+        self.shared
+            .set_health(health_for_error(error, Instant::now()));
     }
 
     /// Queues a probe for an idle or stuck HSM. Busy workers claim the probe themselves.
     fn probe(&self) {
         let is_idle = self.shared.gate.current().is_some() && self.shared.jobs.is_empty();
-        if is_idle && (self.shared.claim_probe() || self.shared.health() == Health::Stuck) {
-            self.submit(Probe);
+        if is_idle && (self.shared.claim_probe() || self.shared.health() == SealHealth::Stuck) {
+            self.submit(ProbeTask);
         }
     }
 
     /// Takes an inactive key into use that was missing or wrong at the last connection, and is back.
     fn find_missing_keys(&mut self) {
-        if self.searched.elapsed() < SEARCH_EVERY || self.shared.health() != Health::Ok {
+        if self.last_searched.elapsed() < KEY_SEARCH_INTERVAL
+            || self.shared.health() != SealHealth::Ok
+        {
             return;
         }
-        self.searched = Instant::now();
+        self.last_searched = Instant::now();
         let (Some(conn), Some(config)) = (self.shared.gate.current(), &self.pinned) else {
             return;
         };
         let mut missing = (config.keys().iter()).filter(|key| conn.key(key.version).is_none());
         let is_back = missing.any(|key| {
-            let _alone = conn.lock();
-            self.enter();
-            find::resolve_one(&conn, config, key, &self.shared.config).is_ok()
+            let _guard = conn.serialize_calls();
+            self.mark_in_module();
+            find::resolve_key(&conn, config, key, &self.shared.config).is_ok()
         });
-        let found = is_back.then(|| self.look(config));
-        self.shared.connector_inside(false);
+        let refreshed = is_back.then(|| self.resolve_connection(config));
+        self.shared.set_connector_in_module(false);
         // A worker may have closed the gate meanwhile.
-        if let Some(Ok(conn)) = found.filter(|_| self.shared.gate.current().is_some()) {
-            self.admit(conn);
+        if let Some(Ok(conn)) = refreshed.filter(|_| self.shared.gate.current().is_some()) {
+            self.install_connection(conn);
         }
     }
 
     fn reseed(&mut self) {
-        let due = self.shared.config.gives_entropy && self.seeded.elapsed() >= RESEED_AFTER;
-        if due && self.shared.health() == Health::Ok {
-            self.seeded = Instant::now();
-            self.submit(Reseed(Arc::clone(&self.seeds)));
+        let due = self.shared.config.gives_entropy && self.last_seeded.elapsed() >= RESEED_INTERVAL;
+        if due && self.shared.health() == SealHealth::Ok {
+            self.last_seeded = Instant::now();
+            self.submit(ReseedTask(Arc::clone(&self.seed_sink)));
         }
     }
 
     /// Queues a job that nobody waits for.
-    fn submit(&self, run: impl job::Run + 'static) {
-        let Some(sender) = self.sender.upgrade() else {
+    fn submit(&self, task: impl job::HsmTask + 'static) {
+        let Some(sender) = self.job_sender.upgrade() else {
             return;
         };
-        let job = Job::background(run, self.shared.config.call_deadline);
+        let job = HsmJob::background(task, self.shared.config.call_deadline);
         // A full queue has more urgent work, and this comes again.
         let _ = sender.try_send(job);
     }
 
     /// Forgets what would block, ends the context if it can, wipes the PIN.
-    fn end(mut self, inbox: Inbox) {
+    fn shut_down(mut self, inbox: ConnectorInbox) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.shared.jobs.close();
         *self
@@ -592,13 +609,13 @@ impl Connector {
             .pin
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = None;
-        for Order::Open { reply, .. } in inbox.orders {
+        for ConnectorCommand::Open { reply, .. } in inbox.commands {
             // The caller may have gone.
-            let _ = reply.send(Err(stopping()));
+            let _ = reply.send(Err(shutting_down()));
         }
         self.shared.gate.close(false);
-        let patience = self.shared.config.call_deadline.min(Duration::from_secs(1));
-        if self.shared.gate.drained(patience) {
+        let timeout = self.shared.config.call_deadline.min(Duration::from_secs(1));
+        if self.shared.gate.wait_until_drained(timeout) {
             if let Err(error) = self.finalize(false) {
                 tracing::debug!(%error, "failed to finalize the PKCS#11 module");
             }
@@ -615,16 +632,16 @@ impl Connector {
 }
 
 /// Whether the key that is to become the active one was not found.
-fn lacks_prepared(conn: &Conn, config: &SealConfig) -> bool {
+fn lacks_prepared_key(conn: &HsmConnection, config: &SealConfig) -> bool {
     let prepared = config.prepared();
     prepared.is_some_and(|key| conn.key(key.version).is_none())
 }
 
 /// Asks for a seed.
-struct Reseed(SeedSink);
+struct ReseedTask(SeedSink);
 
-impl job::Run for Reseed {
-    fn run(&mut self, _: &Conn, session: &Session) -> Result<(), Fault> {
+impl job::HsmTask for ReseedTask {
+    fn run(&mut self, _: &HsmConnection, session: &Session) -> Result<(), HsmFault> {
         draw_seed(session, &self.0)
     }
 
@@ -639,11 +656,11 @@ impl job::Run for Reseed {
     }
 }
 
-fn draw_seed(session: &Session, seeds: &SeedSink) -> Result<(), Fault> {
+fn draw_seed(session: &Session, seed_sink: &SeedSink) -> Result<(), HsmFault> {
     let mut seed = Zeroizing::new([0; SEED_LEN]);
     match session.generate_random_slice(&mut *seed) {
         Ok(()) if seed.iter().min() != seed.iter().max() => {
-            seeds(&*seed);
+            seed_sink(&*seed);
             Ok(())
         }
         Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng | RvError::FunctionNotSupported, _)) => Err(misconfigured_fault(
@@ -653,23 +670,23 @@ fn draw_seed(session: &Session, seeds: &SeedSink) -> Result<(), Fault> {
     }
 }
 
-fn health_of(error: HsmError, since: Instant) -> Health {
+fn health_for_error(error: HsmError, since: Instant) -> SealHealth {
     match error {
-        HsmError::PinRefused { why } => Health::PinRefused { why },
-        HsmError::Misconfigured { why } => Health::Misconfigured { why },
+        HsmError::PinRefused { why: reason } => SealHealth::PinRefused { why: reason },
+        HsmError::Misconfigured { why: reason } => SealHealth::Misconfigured { why: reason },
         error @ (HsmError::KeyMissing { .. }
         | HsmError::KeyDuplicate { .. }
-        | HsmError::KeyForeign { .. }) => Health::Misconfigured {
+        | HsmError::KeyForeign { .. }) => SealHealth::Misconfigured {
             why: error.to_string(),
         },
-        HsmError::Unavailable { why } => Health::Down { since, why },
+        HsmError::Unavailable { why: reason } => SealHealth::Down { since, why: reason },
         // A call that does not return keeps the context from being ended.
-        HsmError::Timeout => Health::Stuck,
+        HsmError::Timeout => SealHealth::Stuck,
         error @ (HsmError::Overloaded
         | HsmError::Rejected
         | HsmError::Locked
         | HsmError::KeyServer { .. }
-        | HsmError::KeyUnknown { .. }) => Health::Down {
+        | HsmError::KeyUnknown { .. }) => SealHealth::Down {
             since,
             why: error.to_string(),
         },

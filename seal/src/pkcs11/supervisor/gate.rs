@@ -8,90 +8,90 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::pkcs11::keys::conn::Conn;
+use crate::pkcs11::keys::conn::HsmConnection;
 
 #[derive(Default)]
-struct State {
-    conn: Option<Arc<Conn>>,
-    inside: usize,
+struct CallGateState {
+    conn: Option<Arc<HsmConnection>>,
+    in_flight: usize,
     /// Whether those outside may wait for the next connection: it is being remade on purpose and will be there soon.
-    wait: bool,
+    is_reconnecting: bool,
 }
 
 /// See the module's description.
 #[derive(Default)]
-pub(crate) struct Gate {
-    state: Mutex<State>,
+pub(crate) struct ModuleCallGate {
+    state: Mutex<CallGateState>,
     changed: Condvar,
 }
 
 /// Being inside, with a connection that stays valid until this is dropped.
-pub(crate) struct Pass<'a> {
-    gate: &'a Gate,
-    pub(crate) conn: Arc<Conn>,
+pub(crate) struct ModuleCallPermit<'a> {
+    gate: &'a ModuleCallGate,
+    pub(crate) conn: Arc<HsmConnection>,
 }
 
-impl Drop for Pass<'_> {
+impl Drop for ModuleCallPermit<'_> {
     fn drop(&mut self) {
         let mut state = self.gate.lock();
-        state.inside = state.inside.saturating_sub(1);
+        state.in_flight = state.in_flight.saturating_sub(1);
         self.gate.changed.notify_all();
     }
 }
 
-impl Gate {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl ModuleCallGate {
+    fn lock(&self) -> MutexGuard<'_, CallGateState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Enters; `None` when there is no connection (by `until`, if one is being remade).
-    pub(crate) fn enter(&self, until: Instant) -> Option<Pass<'_>> {
+    pub(crate) fn enter(&self, deadline: Instant) -> Option<ModuleCallPermit<'_>> {
         let mut state = self.lock();
         loop {
             if let Some(conn) = state.conn.clone() {
-                state.inside += 1;
-                return Some(Pass { gate: self, conn });
+                state.in_flight += 1;
+                return Some(ModuleCallPermit { gate: self, conn });
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if !state.wait || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if !state.is_reconnecting || remaining.is_zero() {
                 return None;
             }
             state = self
                 .changed
-                .wait_timeout(state, left)
+                .wait_timeout(state, remaining)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
     }
 
     /// Lets workers in with `conn`.
-    pub(crate) fn publish(&self, conn: Arc<Conn>) {
+    pub(crate) fn publish(&self, conn: Arc<HsmConnection>) {
         let mut state = self.lock();
         state.conn = Some(conn);
-        state.wait = false;
+        state.is_reconnecting = false;
         self.changed.notify_all();
     }
 
     /// Lets nobody in any more.
-    pub(crate) fn close(&self, wait: bool) {
+    pub(crate) fn close(&self, will_reconnect: bool) {
         let mut state = self.lock();
         state.conn = None;
-        state.wait = wait;
+        state.is_reconnecting = will_reconnect;
         self.changed.notify_all();
     }
 
     /// The current connection, without entering: for its numbers only.
-    pub(crate) fn current(&self) -> Option<Arc<Conn>> {
+    pub(crate) fn current(&self) -> Option<Arc<HsmConnection>> {
         self.lock().conn.clone()
     }
 
     /// Waits until nobody is inside; `false` when somebody still is after `patience`.
-    pub(crate) fn drained(&self, patience: Duration) -> bool {
+    pub(crate) fn wait_until_drained(&self, timeout: Duration) -> bool {
         let state = self.lock();
         let (state, _) = self
             .changed
-            .wait_timeout_while(state, patience, |state| state.inside > 0)
+            .wait_timeout_while(state, timeout, |state| state.in_flight > 0)
             .unwrap_or_else(PoisonError::into_inner);
-        state.inside == 0
+        state.in_flight == 0
     }
 }

@@ -6,15 +6,15 @@ use cryptoki::session::Session;
 use tokio::sync::oneshot;
 
 use crate::{
-    blob::Which,
-    error::{Fault, HsmError, unavailable},
-    pkcs11::keys::{conn::Conn, proof::Proving},
+    blob::SealKeyUse,
+    error::{HsmError, HsmFault, unavailable},
+    pkcs11::keys::{conn::HsmConnection, proof::ProvingCipher},
 };
 
 /// Something to do inside the module.
-pub(crate) trait Run: Send {
+pub(crate) trait HsmTask: Send {
     /// May be called again after a fault.
-    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault>;
+    fn run(&mut self, conn: &HsmConnection, session: &Session) -> Result<(), HsmFault>;
     /// Tells the caller.
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>);
     /// Whether nobody waits any more.
@@ -22,34 +22,34 @@ pub(crate) trait Run: Send {
 }
 
 /// One entry of the queue.
-pub(crate) struct Job {
+pub(crate) struct HsmJob {
     pub(crate) deadline: Instant,
     /// How long the call itself may take before its thread is given up.
-    pub(crate) limit: Duration,
+    pub(crate) hang_timeout: Duration,
     /// The pinned key that it uses, and what for.
-    pub(crate) key: Option<Which>,
-    pub(crate) run: Box<dyn Run>,
+    pub(crate) key_use: Option<SealKeyUse>,
+    pub(crate) task: Box<dyn HsmTask>,
 }
 
-impl Job {
+impl HsmJob {
     /// A job that nobody waits for.
-    pub(crate) fn background(run: impl Run + 'static, call_deadline: Duration) -> Self {
+    pub(crate) fn background(task: impl HsmTask + 'static, call_deadline: Duration) -> Self {
         Self {
             deadline: Instant::now() + call_deadline,
-            limit: call_deadline.saturating_mul(2),
-            key: None,
-            run: Box::new(run),
+            hang_timeout: call_deadline.saturating_mul(2),
+            key_use: None,
+            task: Box::new(task),
         }
     }
 }
 
 /// Proves the active key. It counts by what the worker does with its failure.
-pub(crate) struct Probe;
+pub(crate) struct ProbeTask;
 
-impl Run for Probe {
-    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault> {
-        match conn.active() {
-            Some(key) => Proving::new(key, session).require_canary(),
+impl HsmTask for ProbeTask {
+    fn run(&mut self, conn: &HsmConnection, session: &Session) -> Result<(), HsmFault> {
+        match conn.active_key() {
+            Some(key) => ProvingCipher::new(key, session).require_canary(),
             None => Ok(session.get_session_info().map(drop)?),
         }
     }
@@ -65,31 +65,31 @@ impl Run for Probe {
     }
 }
 
-/// A [`Run`] made of a closure.
-pub(crate) struct Call<T, F> {
+/// A [`HsmTask`] made of a closure.
+pub(crate) struct ClosureTask<T, F> {
     pub(crate) work: F,
     pub(crate) result: Option<T>,
     pub(crate) reply: oneshot::Sender<Result<T, HsmError>>,
 }
 
-impl<T, F> Run for Call<T, F>
+impl<T, F> HsmTask for ClosureTask<T, F>
 where
     T: Send,
-    F: FnMut(&Conn, &Session) -> Result<T, Fault> + Send,
+    F: FnMut(&HsmConnection, &Session) -> Result<T, HsmFault> + Send,
 {
-    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault> {
+    fn run(&mut self, conn: &HsmConnection, session: &Session) -> Result<(), HsmFault> {
         self.result = Some((self.work)(conn, session)?);
         Ok(())
     }
 
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
-        let answer = match (outcome, self.result) {
+        let response = match (outcome, self.result) {
             (Ok(()), Some(result)) => Ok(result),
             (Ok(()), None) => Err(unavailable("the call was not made")),
             (Err(error), _) => Err(error),
         };
         // The caller may have given up; then the result is dropped, and wiped if it is secret.
-        let _ = self.reply.send(answer);
+        let _ = self.reply.send(response);
     }
 
     fn is_abandoned(&self) -> bool {

@@ -10,25 +10,27 @@ use cryptoki::session::Session;
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    connector::Connector,
-    job::{Call, Job},
-    shared::{self, Order, SeedSink, Shared},
+    connector::HsmConnector,
+    job::{ClosureTask, HsmJob},
+    shared::{self, ConnectorCommand, SeedSink, SupervisorState},
     worker,
 };
 use crate::{
-    blob::{Cipher, Which},
+    blob::{SealCipher, SealKeyUse},
     config::{KeyOrigin, SealConfig, SealKey},
-    error::{Class, Fault, Health, HsmError, class, stopping, unavailable},
+    error::{
+        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, shutting_down, unavailable,
+    },
     pkcs11::{
         config::HsmConfig,
         keys::{
-            attributes::{self, KeyAttributes},
-            conn::Conn,
-            crypto::KeyShape,
+            attributes::{self, SealKeyAttributes},
+            conn::HsmConnection,
+            crypto::SealKeyDescriptor,
             find,
-            make::{self, SLOW, Wanted},
-            managed::operation::Operation,
-            proof::Proving,
+            managed::operation::ManagedKeyOperation,
+            proof::ProvingCipher,
+            provision::{self, KEYGEN_DEADLINE_FACTOR, SealKeySpec},
             trial,
         },
     },
@@ -36,71 +38,77 @@ use crate::{
 };
 
 /// Jobs that may wait for a worker.
-pub(crate) const QUEUE: usize = 256;
+pub(crate) const QUEUE_CAPACITY: usize = 256;
 
 /// See [`crate::hsm::Hsm`], which says what each method does.
 #[derive(Clone)]
-pub(crate) struct Local {
-    shared: Arc<Shared>,
-    queue: async_channel::Sender<Job>,
+pub(crate) struct InProcessModule {
+    shared: Arc<SupervisorState>,
+    queue: async_channel::Sender<HsmJob>,
 }
 
-impl Local {
+impl InProcessModule {
     /// `pinned`: keys that must be proven before any call is let through.
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
         pinned: Option<SealConfig>,
-        seeds: SeedSink,
+        seed_sink: SeedSink,
     ) -> Result<Self, HsmError> {
-        let (queue, jobs) = async_channel::bounded(QUEUE);
-        let shared = Arc::new(Shared::new(config, pin, jobs));
-        let no_threads =
+        let (queue, jobs) = async_channel::bounded(QUEUE_CAPACITY);
+        let shared = Arc::new(SupervisorState::new(config, pin, jobs));
+        let spawn_error =
             |error: std::io::Error| unavailable(format!("failed to start a thread: {error}"));
-        for _ in 0..shared.config.threads() {
-            worker::spawn(&shared).map_err(no_threads)?;
+        for _ in 0..shared.config.worker_count() {
+            worker::spawn(&shared).map_err(spawn_error)?;
         }
         let watched = Arc::clone(&shared);
         std::thread::Builder::new()
             .name("hsm-watcher".to_owned())
-            .spawn(move || worker::watch(&watched))
-            .map_err(no_threads)?;
-        let connector = Connector::new(Arc::clone(&shared), queue.downgrade(), pinned, seeds);
+            .spawn(move || worker::run_watcher(&watched))
+            .map_err(spawn_error)?;
+        let connector =
+            HsmConnector::new(Arc::clone(&shared), queue.downgrade(), pinned, seed_sink);
         std::thread::Builder::new()
             .name("hsm-connector".to_owned())
             .spawn(move || connector.run())
-            .map_err(no_threads)?;
+            .map_err(spawn_error)?;
         Ok(Self { shared, queue })
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Health> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SealHealth> {
         self.shared.subscribe()
     }
 
-    pub(crate) async fn plan(&self, wanted: Wanted) -> Result<SealKey, HsmError> {
+    pub(crate) async fn plan(&self, spec: SealKeySpec) -> Result<SealKey, HsmError> {
         let shared = Arc::clone(&self.shared);
         self.call(1, None, move |conn, session| {
-            make::plan(session, conn, &shared.config, &wanted)
+            provision::plan(session, conn, &shared.config, &spec)
         })
         .await
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &SupervisorState {
         &self.shared
     }
 
     /// The keys that were found; `None`: there is no connection just now.
-    pub(crate) fn keys(&self) -> Option<Vec<KeyShape>> {
+    pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
         let conn = self.shared.gate.current()?;
-        Some(conn.keys.iter().map(|key| key.handles.shape()).collect())
+        Some(
+            conn.keys
+                .iter()
+                .map(|key| key.handles.descriptor())
+                .collect(),
+        )
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
         let (shared, intent) = (Arc::clone(&self.shared), intent.clone());
-        self.call(SLOW, None, move |conn, session| {
-            let key = make::establish(session, conn, &shared.config, &intent)?;
-            if key.version == make::FIRST && key.origin == KeyOrigin::Generated {
-                shared.first_key_made.store(true, Ordering::Relaxed);
+        self.call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
+            let key = provision::establish(session, conn, &shared.config, &intent)?;
+            if key.version == provision::FIRST_KEY_VERSION && key.origin == KeyOrigin::Generated {
+                shared.first_key_generated.store(true, Ordering::Relaxed);
             }
             Ok(key)
         })
@@ -108,49 +116,63 @@ impl Local {
     }
 
     /// `again`: also if they are open, because one may be there now that was not.
-    pub(crate) async fn open(&self, config: &SealConfig, again: bool) -> Result<(), HsmError> {
-        let patience = self.shared.config.call_deadline.saturating_mul(SLOW);
-        let until = Instant::now() + patience;
-        self.ready(until).await?;
-        let (reply, answer) = oneshot::channel();
-        self.shared.order(Order::Open {
+    pub(crate) async fn open(
+        &self,
+        config: &SealConfig,
+        force_search: bool,
+    ) -> Result<(), HsmError> {
+        let timeout = self
+            .shared
+            .config
+            .call_deadline
+            .saturating_mul(KEYGEN_DEADLINE_FACTOR);
+        let deadline = Instant::now() + timeout;
+        self.wait_until_ready(deadline).await?;
+        let (reply, receiver) = oneshot::channel();
+        self.shared.send_command(ConnectorCommand::Open {
             config: Box::new(config.clone()),
-            again,
+            force_search,
             reply,
         });
-        match tokio::time::timeout_at(until.into(), answer).await {
+        match tokio::time::timeout_at(deadline.into(), receiver).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(stopping()),
+            Ok(Err(_)) => Err(shutting_down()),
             Err(_) => Err(HsmError::Timeout),
         }
     }
 
-    /// Has the next [`Local::open`] restart the context.
+    /// Has the next [`InProcessModule::open`] restart the context.
     pub(crate) fn mark_stale(&self) {
         self.shared.is_stale.store(true, Ordering::Relaxed);
     }
 
     /// Has a worker do `work` with one of the cluster's keys.
-    pub(crate) async fn with<T, F>(&self, which: Which, mut work: F) -> Result<T, HsmError>
+    pub(crate) async fn with_key<T, F>(
+        &self,
+        key_use: SealKeyUse,
+        mut work: F,
+    ) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+        F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        self.call(1, Some(which), move |conn, session| {
-            let key = conn.key(which.version());
-            let key = key.ok_or_else(|| which.not_there())?;
-            if !which.decrypts() {
-                trial::learn(conn, &key.handles)?;
+        self.call(1, Some(key_use), move |conn, session| {
+            let key = conn.key(key_use.version());
+            let key = key.ok_or_else(|| key_use.unknown_key_error())?;
+            if !key_use.is_decrypt() {
+                trial::detect_encrypt_method(conn, &key.handles)?;
             }
-            match which {
-                Which::Chunk(_) => work(&key.handles.in_session(session)),
-                Which::Version(_) | Which::Next(_) => work(&Proving::new(key, session)),
+            match key_use {
+                SealKeyUse::EncryptChunk(_) => work(&key.handles.in_session(session)),
+                SealKeyUse::Decrypt(_) | SealKeyUse::Encrypt(_) => {
+                    work(&ProvingCipher::new(key, session))
+                }
             }
         })
         .await
     }
 
-    pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
+    pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
         self.call(1, None, move |conn, session| {
             let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
             Ok(attributes::read(session, &key.handles))
@@ -158,104 +180,114 @@ impl Local {
         .await
     }
 
-    pub(crate) async fn managed(
+    pub(crate) async fn run_managed(
         &self,
-        operation: Operation,
+        operation: ManagedKeyOperation,
         input: SecretBytes,
     ) -> Result<SecretBytes, HsmError> {
-        self.call(operation.deadlines(), None, move |conn, session| {
+        self.call(operation.deadline_factor(), None, move |conn, session| {
             operation.run(conn, session, &input)
         })
         .await
     }
 
     pub(crate) async fn shutdown(&self) {
-        let (done, ended) = oneshot::channel();
+        let (done, stopped) = oneshot::channel();
         self.shared.shut_down(done);
         self.queue.close();
-        let patience = self
+        let timeout = self
             .shared
             .config
             .call_deadline
             .saturating_mul(2)
             .min(Duration::from_secs(3));
         // Either it ends in time, or its thread hangs inside the module and dies with the process.
-        let _ = tokio::time::timeout(patience, ended).await;
+        let _ = tokio::time::timeout(timeout, stopped).await;
     }
 
-    async fn ready(&self, until: Instant) -> Result<(), HsmError> {
+    async fn wait_until_ready(&self, deadline: Instant) -> Result<(), HsmError> {
         if self.shared.stopping.load(Ordering::Relaxed) {
-            return Err(stopping());
+            return Err(shutting_down());
         }
-        shared::admitted(self.subscribe(), until).await
+        shared::wait_until_connected(self.subscribe(), deadline).await
     }
 
     /// Has a worker run `work`, within `deadlines` times the configured deadline.
     pub(crate) async fn call<T, F>(
         &self,
-        deadlines: u32,
-        key: Option<Which>,
+        deadline_factor: u32,
+        key_use: Option<SealKeyUse>,
         work: F,
     ) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnMut(&Conn, &Session) -> Result<T, Fault> + Send + 'static,
+        F: FnMut(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + 'static,
     {
-        let patience = self.shared.config.call_deadline.saturating_mul(deadlines);
-        let deadline = Instant::now() + patience;
-        self.ready(deadline).await?;
-        let (reply, answer) = oneshot::channel();
-        let job = Job {
+        let timeout = self
+            .shared
+            .config
+            .call_deadline
+            .saturating_mul(deadline_factor);
+        let deadline = Instant::now() + timeout;
+        self.wait_until_ready(deadline).await?;
+        let (reply, receiver) = oneshot::channel();
+        let job = HsmJob {
             deadline,
-            limit: patience.saturating_mul(2),
-            key,
-            run: Box::new(Call {
+            hang_timeout: timeout.saturating_mul(2),
+            key_use,
+            task: Box::new(ClosureTask {
                 work,
                 result: None,
                 reply,
             }),
         };
-        match tokio::time::timeout(patience / 4, self.queue.send(job)).await {
+        match tokio::time::timeout(timeout / 4, self.queue.send(job)).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(stopping()),
+            Ok(Err(_)) => return Err(shutting_down()),
             Err(_) => return Err(HsmError::Overloaded),
         }
-        match tokio::time::timeout_at(deadline.into(), answer).await {
+        match tokio::time::timeout_at(deadline.into(), receiver).await {
             Ok(Ok(outcome)) => outcome,
             // The job was dropped with the queue.
-            Ok(Err(_)) => Err(stopping()),
+            Ok(Err(_)) => Err(shutting_down()),
             Err(_) => Err(HsmError::Timeout),
         }
     }
 }
 
-impl Local {
+impl InProcessModule {
     /// Has a worker do `work` with one of the keys of `own`, which need not be pinned. Every call locates its key and checks the canary
     /// anew, so nothing that the connection has pinned counts or changes. No call logs in or restarts the context.
-    pub(crate) async fn with_unpinned<T, F>(
+    pub(crate) async fn with_unpinned_key<T, F>(
         &self,
-        own: SealConfig,
-        which: Which,
+        config: SealConfig,
+        key_use: SealKeyUse,
         mut work: F,
     ) -> Result<T, HsmError>
     where
         T: Send + 'static,
-        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+        F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        let opens = which.decrypts();
-        let hsm = Arc::clone(&self.shared().config);
+        let is_decrypt = key_use.is_decrypt();
+        let hsm_config = Arc::clone(&self.shared().config);
         self.call(1, None, move |conn, session| {
-            let record = own.key(which.version()).ok_or_else(|| which.not_there())?;
-            let key = find::resolve_one(conn, &own, record, &hsm)?;
-            if !opens {
-                trial::learn(conn, &key.handles)?;
+            let record = config
+                .key(key_use.version())
+                .ok_or_else(|| key_use.unknown_key_error())?;
+            let key = find::resolve_key(conn, &config, record, &hsm_config)?;
+            if !is_decrypt {
+                trial::detect_encrypt_method(conn, &key.handles)?;
             }
-            match work(&Proving::new(&key, session)) {
+            match work(&ProvingCipher::new(&key, session)) {
                 // This key's canary decides: the connection may have none, and would be given up for a damaged blob.
-                Err(Fault::Module(error))
-                    if opens && matches!(class(&error), Class::Data | Class::Ambiguous) =>
+                Err(HsmFault::Module(error))
+                    if is_decrypt
+                        && matches!(
+                            classify(&error),
+                            Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
+                        ) =>
                 {
-                    find::resolve_one(conn, &own, record, &hsm)?;
+                    find::resolve_key(conn, &config, record, &hsm_config)?;
                     Err(HsmError::Rejected.into())
                 }
                 outcome => outcome,

@@ -6,14 +6,14 @@ use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram,
 
 use crate::error::HsmError;
 
-struct Metrics {
-    time: Histogram,
-    answered: Counter,
+struct HsmCallMetrics {
+    duration: Histogram,
+    succeeded: Counter,
     rejected: Counter,
     failed: Counter,
 }
 
-static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
+static METRICS: LazyLock<HsmCallMetrics> = LazyLock::new(|| {
     describe_histogram!(
         "strongroom.hsm_call_seconds",
         "Duration of an HSM call, including retries"
@@ -23,19 +23,19 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
         "HSM calls by outcome: `rejected` means invalid input, and `failed` means an HSM error"
     );
     let outcome = |name: &'static str| counter!("strongroom.hsm_calls_total", "outcome" => name);
-    Metrics {
-        time: histogram!("strongroom.hsm_call_seconds"),
-        answered: outcome("answered"),
+    HsmCallMetrics {
+        duration: histogram!("strongroom.hsm_call_seconds"),
+        succeeded: outcome("answered"),
         rejected: outcome("rejected"),
         failed: outcome("failed"),
     }
 });
 
 /// A call has ended.
-pub(crate) fn called<T>(took: Duration, outcome: &Result<T, HsmError>) {
-    METRICS.time.record(took.as_secs_f64());
+pub(crate) fn record_call<T>(elapsed: Duration, outcome: &Result<T, HsmError>) {
+    METRICS.duration.record(elapsed.as_secs_f64());
     match outcome {
-        Ok(_) => METRICS.answered.increment(1),
+        Ok(_) => METRICS.succeeded.increment(1),
         Err(HsmError::Rejected) => METRICS.rejected.increment(1),
         Err(_) => METRICS.failed.increment(1),
     }

@@ -18,16 +18,19 @@ use std::{
 use cryptoki::{error::Error as Pkcs11Error, session::Session};
 
 use super::{
-    job::{Job, Probe},
+    job::{HsmJob, ProbeTask},
     metrics,
-    shared::{Broken, Shared},
+    shared::{ConnectionFailure, SupervisorState},
 };
 use crate::{
-    blob::{self, Which},
-    error::{Class, Fault, HsmError, brief, class, misconfigured, unavailable},
+    blob::{self, SealKeyUse},
+    error::{
+        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured,
+        unavailable,
+    },
     pkcs11::keys::{
-        conn::Conn,
-        proof::{Proving, check_key, is_failed_decryption},
+        conn::HsmConnection,
+        proof::{ProvingCipher, check_key, is_failed_decryption},
         trial,
     },
 };
@@ -36,28 +39,28 @@ use crate::{
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
-pub(crate) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
+pub(crate) fn spawn(shared: &Arc<SupervisorState>) -> io::Result<()> {
     let shared = Arc::clone(shared);
-    let seat = shared.take_seat();
-    let worker = Worker {
+    let worker_id = shared.register_worker();
+    let worker = HsmWorker {
         shared: Arc::clone(&shared),
-        seat,
-        held: None,
-        proved: None,
+        id: worker_id,
+        cached_session: None,
+        last_proof: None,
     };
     thread::Builder::new()
-        .name(format!("hsm-worker-{seat}"))
+        .name(format!("hsm-worker-{worker_id}"))
         .spawn(move || worker.serve())
         .map(|_| ())
-        .inspect_err(|_| shared.leave_seat(seat))
+        .inspect_err(|_| shared.unregister_worker(worker_id))
 }
 
-struct Worker {
-    shared: Arc<Shared>,
-    seat: u64,
+struct HsmWorker {
+    shared: Arc<SupervisorState>,
+    id: u64,
     /// The session, and the context it belongs to.
-    held: Option<(u64, Session)>,
-    proved: Option<SessionProof>,
+    cached_session: Option<(u64, Session)>,
+    last_proof: Option<SessionProof>,
 }
 
 /// A worker's last full proof of a key that encrypts chunks.
@@ -65,242 +68,285 @@ struct Worker {
 struct SessionProof {
     generation: u64,
     version: u32,
-    began: Instant,
+    started: Instant,
 }
 
 /// What becomes of a call that failed.
-enum Next {
-    Again,
+enum HsmRetryDecision {
+    Retry,
     Fail(HsmError),
 }
 
-impl Drop for Worker {
+impl Drop for HsmWorker {
     fn drop(&mut self) {
-        self.shared.leave_seat(self.seat);
+        self.shared.unregister_worker(self.id);
     }
 }
 
-impl Worker {
+impl HsmWorker {
     fn serve(mut self) {
         let shared = Arc::clone(&self.shared);
         while let Some(mut job) = self.next_job() {
-            if job.run.is_abandoned() || job.deadline <= Instant::now() {
-                job.run.finish(Err(HsmError::Timeout));
+            if job.task.is_abandoned() || job.deadline <= Instant::now() {
+                job.task.finish(Err(HsmError::Timeout));
                 continue;
             }
-            let Some(pass) = shared.gate.enter(job.deadline) else {
-                job.run.finish(Err(shared.refusal()));
+            let Some(permit) = shared.gate.enter(job.deadline) else {
+                job.task.finish(Err(shared.call_error()));
                 continue;
             };
-            shared.call_begins(self.seat, job.limit);
-            let (outcome, given_up) = self.inside(&pass.conn, &mut job);
-            drop(pass);
-            job.run.finish(outcome);
-            if given_up {
+            shared.record_call_start(self.id, job.hang_timeout);
+            let (outcome, is_abandoned) = self.run_in_gate(&permit.conn, &mut job);
+            drop(permit);
+            job.task.finish(outcome);
+            if is_abandoned {
                 return;
             }
         }
     }
 
     /// `None`: the queue is closed.
-    fn next_job(&self) -> Option<Job> {
+    fn next_job(&self) -> Option<HsmJob> {
         if self.shared.claim_probe() {
-            return Some(Job::background(Probe, self.shared.config.call_deadline));
+            return Some(HsmJob::background(
+                ProbeTask,
+                self.shared.config.call_deadline,
+            ));
         }
         self.shared.jobs.recv_blocking().ok()
     }
 
     /// Carries the job out; also says whether this worker was given up meanwhile.
-    fn inside(&mut self, conn: &Conn, job: &mut Job) -> (Result<(), HsmError>, bool) {
-        let serial = conn.lock();
+    fn run_in_gate(
+        &mut self,
+        conn: &HsmConnection,
+        job: &mut HsmJob,
+    ) -> (Result<(), HsmError>, bool) {
+        let call_guard = conn.serialize_calls();
         let outcome = if job.deadline <= Instant::now() {
             // It has waited for its turn too long.
             Err(HsmError::Timeout)
         } else {
-            let began = Instant::now();
-            let outcome = self.carry_out(conn, job);
-            metrics::called(began.elapsed(), &outcome);
+            let started = Instant::now();
+            let outcome = self.run_with_retry(conn, job);
+            metrics::record_call(started.elapsed(), &outcome);
             outcome
         };
-        let given_up = self.shared.call_ended(self.seat);
-        if given_up || conn.few_sessions {
-            self.discard();
+        let is_abandoned = self.shared.record_call_end(self.id);
+        if is_abandoned || conn.has_few_sessions {
+            self.close_session();
         }
-        drop(serial);
-        (outcome, given_up)
+        drop(call_guard);
+        (outcome, is_abandoned)
     }
 
-    fn carry_out(&mut self, conn: &Conn, job: &mut Job) -> Result<(), HsmError> {
-        let mut first = true;
+    fn run_with_retry(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmError> {
+        let mut is_first_attempt = true;
         loop {
             let Err(fault) = self.attempt(conn, job) else {
-                self.shared.succeeded();
+                self.shared.record_success();
                 return Ok(());
             };
-            self.discard();
-            self.proved = None;
-            match self.decide(conn, job, fault, first) {
-                Next::Again => first = false,
-                Next::Fail(error) => return Err(error),
+            self.close_session();
+            self.last_proof = None;
+            match self.handle_fault(conn, job, fault, is_first_attempt) {
+                HsmRetryDecision::Retry => is_first_attempt = false,
+                HsmRetryDecision::Fail(error) => return Err(error),
             }
         }
     }
 
-    fn attempt(&mut self, conn: &Conn, job: &mut Job) -> Result<(), Fault> {
-        if let Some(Which::Chunk(version)) = job.key {
+    fn attempt(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmFault> {
+        if let Some(SealKeyUse::EncryptChunk(version)) = job.key_use {
             self.prove_session(conn, version)?;
         }
-        job.run.run(conn, self.session(conn)?)
+        job.task.run(conn, self.session(conn)?)
     }
 
     /// The proof that direct writes share runs in any session, and a module may connect each session to another device.
-    fn prove_session(&mut self, conn: &Conn, version: u32) -> Result<(), Fault> {
-        let is_proved = self.proved.is_some_and(|proof| {
+    fn prove_session(&mut self, conn: &HsmConnection, version: u32) -> Result<(), HsmFault> {
+        let is_proved = self.last_proof.is_some_and(|proof| {
             (proof.generation, proof.version) == (conn.generation, version)
-                && proof.began.elapsed() < SESSION_PROOF_TTL
+                && proof.started.elapsed() < SESSION_PROOF_TTL
         });
         if is_proved {
             return Ok(());
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
-        trial::learn(conn, &key.handles)?;
-        blob::self_test(&Proving::new(key, self.session(conn)?))?;
-        self.proved = Some(SessionProof {
+        trial::detect_encrypt_method(conn, &key.handles)?;
+        blob::self_test(&ProvingCipher::new(key, self.session(conn)?))?;
+        self.last_proof = Some(SessionProof {
             generation: conn.generation,
             version,
-            began,
+            started,
         });
         Ok(())
     }
 
-    fn decide(&mut self, conn: &Conn, job: &Job, fault: Fault, first: bool) -> Next {
+    fn handle_fault(
+        &mut self,
+        conn: &HsmConnection,
+        job: &HsmJob,
+        fault: HsmFault,
+        is_first_attempt: bool,
+    ) -> HsmRetryDecision {
         let error = match fault {
-            Fault::Final(error) => return Next::Fail(error),
-            Fault::Module(error) => error,
+            HsmFault::Final(error) => return HsmRetryDecision::Fail(error),
+            HsmFault::Module(error) => error,
         };
-        let class = class(&error);
+        let class = classify(&error);
         match class {
-            Class::Ambiguous | Class::Device | Class::Config | Class::Data => {
-                match self.check(conn, job, &error) {
-                    Err(fault) => self.failed_check(conn, fault),
-                    Ok(()) => self.well(conn, job, &error, first),
-                }
-            }
-            Class::Session if first => Next::Again,
-            Class::Session | Class::Login | Class::Pin => {
-                let broken = Broken {
-                    soft: class != Class::Pin,
-                    login: class == Class::Login,
-                    ..Broken::of(conn)
+            Pkcs11ErrorClass::Ambiguous
+            | Pkcs11ErrorClass::Device
+            | Pkcs11ErrorClass::Config
+            | Pkcs11ErrorClass::Data => match self.check_canary(conn, job, &error) {
+                Err(fault) => self.handle_failed_canary(conn, fault),
+                Ok(()) => self.handle_error_on_healthy_hsm(conn, job, &error, is_first_attempt),
+            },
+            Pkcs11ErrorClass::Session if is_first_attempt => HsmRetryDecision::Retry,
+            Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin => {
+                let failure = ConnectionFailure {
+                    can_keep_context: class != Pkcs11ErrorClass::Pin,
+                    is_login_lost: class == Pkcs11ErrorClass::Login,
+                    ..ConnectionFailure::for_connection(conn)
                 };
-                self.report(broken, brief(&error))
+                self.report_failure(failure, describe_pkcs11_error(&error))
             }
         }
     }
 
     /// Has the canary tell whether `error` is the HSM's, or only this operation's. It runs in the session of the next attempt.
-    fn check(&mut self, conn: &Conn, job: &Job, error: &Pkcs11Error) -> Result<(), Fault> {
+    fn check_canary(
+        &mut self,
+        conn: &HsmConnection,
+        job: &HsmJob,
+        error: &Pkcs11Error,
+    ) -> Result<(), HsmFault> {
         // Other errors of an old key do not make a blob look damaged, and say nothing about the connection.
-        let may_be_damage = matches!(class(error), Class::Data | Class::Ambiguous);
-        let own = job.key.filter(|_| may_be_damage);
-        let key = own.and_then(|which| conn.key(which.version()));
-        check_key(conn, self.session(conn)?, key.or(conn.active()))
+        let may_be_damage = matches!(
+            classify(error),
+            Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
+        );
+        let key_use = job.key_use.filter(|_| may_be_damage);
+        let key = key_use.and_then(|usage| conn.key(usage.version()));
+        check_key(conn, self.session(conn)?, key.or(conn.active_key()))
     }
 
-    fn failed_check(&mut self, conn: &Conn, fault: Fault) -> Next {
-        self.discard();
-        let mut broken = Broken::of(conn);
-        let why = match fault {
-            Fault::Module(error) => {
-                broken.login = class(&error) == Class::Login;
+    fn handle_failed_canary(&mut self, conn: &HsmConnection, fault: HsmFault) -> HsmRetryDecision {
+        self.close_session();
+        let mut failure = ConnectionFailure::for_connection(conn);
+        let reason = match fault {
+            HsmFault::Module(error) => {
+                failure.is_login_lost = classify(&error) == Pkcs11ErrorClass::Login;
                 // Other codes may be an outage; the connector finds out.
-                broken.failed_proof = class(&error) == Class::Data;
-                brief(&error)
+                failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
+                describe_pkcs11_error(&error)
             }
-            Fault::Final(error) => {
-                broken.failed_proof = true;
+            HsmFault::Final(error) => {
+                failure.failed_proof = true;
                 error.to_string()
             }
         };
-        self.report(broken, why)
+        self.report_failure(failure, reason)
     }
 
     /// What an error means although the canary opens.
-    fn well(&self, conn: &Conn, job: &Job, error: &Pkcs11Error, first: bool) -> Next {
-        match class(error) {
-            Class::Config => Next::Fail(misconfigured(brief(error))),
-            Class::Ambiguous | Class::Device | Class::Data if first => Next::Again,
-            Class::Ambiguous | Class::Data if job.key.is_some_and(Which::decrypts) => {
-                self.shared.succeeded();
-                Next::Fail(HsmError::Rejected)
+    fn handle_error_on_healthy_hsm(
+        &self,
+        conn: &HsmConnection,
+        job: &HsmJob,
+        error: &Pkcs11Error,
+        is_first_attempt: bool,
+    ) -> HsmRetryDecision {
+        match classify(error) {
+            Pkcs11ErrorClass::Config => {
+                HsmRetryDecision::Fail(misconfigured(describe_pkcs11_error(error)))
+            }
+            Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device | Pkcs11ErrorClass::Data
+                if is_first_attempt =>
+            {
+                HsmRetryDecision::Retry
+            }
+            Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data
+                if job.key_use.is_some_and(SealKeyUse::is_decrypt) =>
+            {
+                self.shared.record_success();
+                HsmRetryDecision::Fail(HsmError::Rejected)
             }
             // No stored blob is involved: the key does not decrypt what it has just encrypted.
-            Class::Ambiguous | Class::Data if is_failed_decryption(error) => {
-                let broken = Broken {
+            Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data if is_failed_decryption(error) => {
+                let failure = ConnectionFailure {
                     failed_proof: true,
-                    ..Broken::of(conn)
+                    ..ConnectionFailure::for_connection(conn)
                 };
-                self.report(broken, brief(error))
+                self.report_failure(failure, describe_pkcs11_error(error))
             }
             // Without a key there is no canary, and a session alone proves little.
-            Class::Ambiguous | Class::Device if conn.keys.is_empty() => {
-                self.report(Broken::of(conn), brief(error))
+            Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device if conn.keys.is_empty() => self
+                .report_failure(
+                    ConnectionFailure::for_connection(conn),
+                    describe_pkcs11_error(error),
+                ),
+            Pkcs11ErrorClass::Ambiguous
+            | Pkcs11ErrorClass::Device
+            | Pkcs11ErrorClass::Data
+            | Pkcs11ErrorClass::Session
+            | Pkcs11ErrorClass::Login
+            | Pkcs11ErrorClass::Pin => {
+                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)))
             }
-            Class::Ambiguous
-            | Class::Device
-            | Class::Data
-            | Class::Session
-            | Class::Login
-            | Class::Pin => Next::Fail(unavailable(brief(error))),
         }
     }
 
-    fn report(&self, broken: Broken, why: String) -> Next {
-        self.shared.report(broken, &why);
-        Next::Fail(unavailable(why))
+    fn report_failure(&self, failure: ConnectionFailure, reason: String) -> HsmRetryDecision {
+        self.shared.report_failure(failure, &reason);
+        HsmRetryDecision::Fail(unavailable(reason))
     }
 
     /// The worker's session in `conn`'s context.
-    fn session(&mut self, conn: &Conn) -> Result<&Session, Pkcs11Error> {
+    fn session(&mut self, conn: &HsmConnection) -> Result<&Session, Pkcs11Error> {
         if self
-            .held
+            .cached_session
             .as_ref()
-            .is_some_and(|(epoch, _)| *epoch != conn.epoch)
+            .is_some_and(|(context_id, _)| *context_id != conn.context_id)
         {
             // Its context is gone, and with it the session; only the handle is left to be forgotten.
-            self.held = None;
+            self.cached_session = None;
         }
-        if self.held.is_none() {
-            self.held = Some((conn.epoch, conn.open_worker_session()?));
+        if self.cached_session.is_none() {
+            self.cached_session = Some((conn.context_id, conn.open_worker_session()?));
         }
-        match &self.held {
+        match &self.cached_session {
             Some((_, session)) => Ok(session),
             None => Err(Pkcs11Error::InvalidValue),
         }
     }
 
     /// Closes the session; only while inside the gate, so that its context still lives.
-    fn discard(&mut self) {
-        if let Some((_, session)) = self.held.take()
+    fn close_session(&mut self) {
+        if let Some((_, session)) = self.cached_session.take()
             && let Err(error) = session.close()
         {
-            tracing::debug!(error = brief(&error), "closing a session failed");
+            tracing::debug!(
+                error = describe_pkcs11_error(&error),
+                "closing a session failed"
+            );
         }
     }
 }
 
 /// Gives up threads that hang and replaces them, until the connector ends.
-pub(crate) fn watch(shared: &Arc<Shared>) {
-    let pause = (shared.config.call_deadline / 5)
+pub(crate) fn run_watcher(shared: &Arc<SupervisorState>) {
+    let poll_interval = (shared.config.call_deadline / 5)
         .clamp(Duration::from_millis(10), Duration::from_millis(500));
     while !shared.stopping.load(Ordering::Relaxed) {
-        for _ in 0..shared.watch() {
+        for _ in 0..shared.abandon_hung_workers() {
             if let Err(error) = spawn(shared) {
                 tracing::error!(%error, "failed to start an HSM worker thread");
                 break;
             }
         }
-        std::thread::sleep(pause);
+        std::thread::sleep(poll_interval);
     }
 }

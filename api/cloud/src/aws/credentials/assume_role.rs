@@ -2,7 +2,7 @@
 
 use url::form_urlencoded::Serializer;
 
-use super::Credentials;
+use super::AwsCredentials;
 use crate::{
     aws::{partition, sigv4::is_transient, xml},
     source::{
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-impl Credentials {
+impl AwsCredentials {
     /// Credentials of the role `arn` for 15 minutes, from STS in `region`. `now` is Unix time in seconds.
     ///
     /// # Errors
@@ -26,7 +26,7 @@ impl Credentials {
         let url = environment("AWS_ENDPOINT_URL_STS").or_else(|| environment("AWS_ENDPOINT_URL"));
         let url = url.map_or_else(|| partition::endpoint("sts", region), Ok);
         let url = url.map_err(Misconfigured)?;
-        let session = environment("AWS_ROLE_SESSION_NAME");
+        let session_name = environment("AWS_ROLE_SESSION_NAME");
         let form = Serializer::new(String::new())
             .append_pair("Action", "AssumeRole")
             .append_pair("Version", "2011-06-15")
@@ -34,22 +34,22 @@ impl Credentials {
             .append_pair("RoleArn", arn)
             .append_pair(
                 "RoleSessionName",
-                session.as_deref().unwrap_or("strongroom"),
+                session_name.as_deref().unwrap_or("strongroom"),
             )
             .finish();
-        let failed = |why: String| format!("AssumeRole failed: {why}");
+        let with_context = |reason: String| format!("AssumeRole failed: {reason}");
         let signer = self.signer(region, "sts");
-        let response = signer.post(&url, form, now, xml::MAX_ANSWER).await;
-        let response = response.map_err(|why| Unavailable(failed(why)))?;
+        let response = signer.post(&url, form, now, xml::MAX_RESPONSE_BYTES).await;
+        let response = response.map_err(|reason| Unavailable(with_context(reason)))?;
         if response.is_success() {
             return Self::from_sts(&response.body, "AssumeRole")
-                .map_err(|why| Unavailable(failed(why)));
+                .map_err(|reason| Unavailable(with_context(reason)));
         }
-        let why = failed(xml::describe_error(&response));
+        let reason = with_context(xml::describe_error(&response));
         Err(if is_transient(&response) {
-            Unavailable(why)
+            Unavailable(reason)
         } else {
-            Misconfigured(why)
+            Misconfigured(reason)
         })
     }
 }

@@ -1,29 +1,29 @@
 //! The container credentials endpoint of ECS and EKS Pod Identity, and EC2's instance metadata (IMDSv2). Neither is called through a proxy.
 
 use strongroom_kit::{
-    Text,
-    remote::{Call, Response, Retry, Trust, is_loopback},
+    ZeroizingVec,
+    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust, is_loopback},
 };
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{Credentials, read_token};
+use super::{AwsCredentials, read_token};
 use crate::source::{
     CredentialsError::{self, Misconfigured, Unavailable},
     Environment,
 };
 
-const ECS: &str = "169.254.170.2";
+const ECS_HOST: &str = "169.254.170.2";
 /// Besides loopback, the only hosts that get a container's token without TLS.
-const CONTAINER_HOSTS: [&str; 3] = [ECS, "169.254.170.23", "[fd00:ec2::23]"];
-const INSTANCE_V4: &str = "http://169.254.169.254";
-const INSTANCE_V6: &str = "http://[fd00:ec2::254]";
-const MAX_RESPONSE: usize = 64 << 10;
+const CONTAINER_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
+const IMDS_URL_V4: &str = "http://169.254.169.254";
+const IMDS_URL_V6: &str = "http://[fd00:ec2::254]";
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// `None`: this is not such a container.
 pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>, CredentialsError> {
     let relative = environment("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-        .map(|path| format!("http://{ECS}{path}"));
+        .map(|path| format!("http://{ECS_HOST}{path}"));
     let Some(url) = relative.or_else(|| environment("AWS_CONTAINER_CREDENTIALS_FULL_URI")) else {
         return Ok(None);
     };
@@ -32,42 +32,45 @@ pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>,
             || is_loopback(url)
             || CONTAINER_HOSTS.contains(&url.host_str().unwrap_or_default())
     };
-    let why = "the container credentials URI must use HTTPS, a loopback address, or the address of ECS or EKS";
+    let reason = "the container credentials URI must use HTTPS, a loopback address, or the address of ECS or EKS";
     let url = Url::parse(&url).ok().filter(is_safe);
-    url.map(Some).ok_or_else(|| Misconfigured(why.to_owned()))
+    url.map(Some)
+        .ok_or_else(|| Misconfigured(reason.to_owned()))
 }
 
 pub(super) async fn container_credentials(
     environment: Environment<'_>,
     url: &Url,
-) -> Result<Credentials, CredentialsError> {
+) -> Result<AwsCredentials, CredentialsError> {
     const SOURCE: &str = "container credentials";
     let token = match environment("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
         Some(path) => Some(read_token(&path).await?),
         None => environment("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(Zeroizing::new),
     };
-    let trust = Trust::default();
-    let mut call = Call::get(url.as_str(), &trust);
+    let trust = ServerTrust::default();
+    let mut request = OutboundRequest::get(url.as_str(), &trust);
     if let Some(token) = &token {
-        call = call.with("authorization", token);
+        request = request.header("authorization", token);
     }
-    parse(SOURCE, &fetch(SOURCE, call).await?)
+    parse_credentials(SOURCE, &fetch(SOURCE, request).await?)
 }
 
 pub(super) async fn instance_credentials(
     environment: Environment<'_>,
-) -> Result<Credentials, CredentialsError> {
+) -> Result<AwsCredentials, CredentialsError> {
     const ROLES: &str = "iam/security-credentials/";
-    let none = |error| match error {
-        Misconfigured(why) => Misconfigured(format!(
-            "no AWS credentials in the environment, a profile, a web identity or a container; {why}"
+    let no_credentials = |error| match error {
+        Misconfigured(reason) => Misconfigured(format!(
+            "no AWS credentials in the environment, a profile, a web identity or a container; {reason}"
         )),
         Unavailable(_) => error,
     };
-    let session = Session::start(environment).await.map_err(none)?;
-    let roles = session.get(ROLES).await.map_err(none)?;
-    let item = [ROLES, roles.lines().next().unwrap_or_default()].concat();
-    parse("instance metadata", &session.get(&item).await?)
+    let session = ImdsSession::start(environment)
+        .await
+        .map_err(no_credentials)?;
+    let roles = session.get(ROLES).await.map_err(no_credentials)?;
+    let role_path = [ROLES, roles.lines().next().unwrap_or_default()].concat();
+    parse_credentials("instance metadata", &session.get(&role_path).await?)
 }
 
 /// The region of the EC2 instance that this process runs on.
@@ -75,98 +78,104 @@ pub(super) async fn instance_credentials(
 /// # Errors
 /// The instance metadata service is disabled, unreachable or failing.
 pub async fn instance_region(environment: Environment<'_>) -> Result<String, CredentialsError> {
-    let session = Session::start(environment).await?;
+    let session = ImdsSession::start(environment).await?;
     Ok(session.get("placement/region").await?.to_string())
 }
 
 /// With the instance metadata service.
-struct Session {
+struct ImdsSession {
     base: String,
     token: Zeroizing<String>,
 }
 
-impl Session {
+impl ImdsSession {
     async fn start(environment: Environment<'_>) -> Result<Self, CredentialsError> {
-        let is = |name, value: &str| {
-            environment(name).is_some_and(|set| set.eq_ignore_ascii_case(value))
+        let variable_equals = |name, value: &str| {
+            environment(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value))
         };
-        if is("AWS_EC2_METADATA_DISABLED", "true") {
+        if variable_equals("AWS_EC2_METADATA_DISABLED", "true") {
             return Err(Misconfigured(
                 "instance metadata is disabled by AWS_EC2_METADATA_DISABLED".to_owned(),
             ));
         }
-        let default = if is("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "IPv6") {
-            INSTANCE_V6
+        let default = if variable_equals("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "IPv6") {
+            IMDS_URL_V6
         } else {
-            INSTANCE_V4
+            IMDS_URL_V4
         };
         let base = environment("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let base = base.as_deref().unwrap_or(default).trim_end_matches('/');
-        let (url, trust) = (format!("{base}/latest/api/token"), Trust::default());
+        let (url, trust) = (format!("{base}/latest/api/token"), ServerTrust::default());
         // Outside EC2 every attempt waits for the connection timeout.
         let retry = Retry {
             max_retries: 1,
             ..Retry::DEFAULT
         };
-        let call = Call::put(&url, &trust, "text/plain", Text::default())
-            .with("accept", "*/*")
-            .with("content-length", "0")
-            .with("x-aws-ec2-metadata-token-ttl-seconds", "60");
-        let response = call
-            .direct()
-            .at_most(MAX_RESPONSE)
-            .retrying(retry)
+        let request = OutboundRequest::put(&url, &trust, "text/plain", ZeroizingVec::default())
+            .header("accept", "*/*")
+            .header("content-length", "0")
+            .header("x-aws-ec2-metadata-token-ttl-seconds", "60");
+        let response = request
+            .no_proxy()
+            .max_response_bytes(MAX_RESPONSE_BYTES)
+            .with_retry(retry)
             .send()
             .await;
         let unreachable =
             |error| Misconfigured(format!("instance metadata is unreachable: {error}"));
         Ok(Self {
             base: base.to_owned(),
-            token: body("instance metadata token", &response.map_err(unreachable)?)?,
+            token: response_text("instance metadata token", &response.map_err(unreachable)?)?,
         })
     }
 
-    async fn get(&self, item: &str) -> Result<Zeroizing<String>, CredentialsError> {
+    async fn get(&self, path: &str) -> Result<Zeroizing<String>, CredentialsError> {
         let (url, trust) = (
-            format!("{}/latest/meta-data/{item}", self.base),
-            Trust::default(),
+            format!("{}/latest/meta-data/{path}", self.base),
+            ServerTrust::default(),
         );
-        let call = Call::get(&url, &trust)
-            .with("accept", "*/*")
-            .with("x-aws-ec2-metadata-token", &self.token);
-        fetch(&format!("instance metadata {item}"), call).await
+        let request = OutboundRequest::get(&url, &trust)
+            .header("accept", "*/*")
+            .header("x-aws-ec2-metadata-token", &self.token);
+        fetch(&format!("instance metadata {path}"), request).await
     }
 }
 
-async fn fetch(source: &str, call: Call<'_>) -> Result<Zeroizing<String>, CredentialsError> {
-    let response = call
-        .direct()
-        .at_most(MAX_RESPONSE)
-        .retrying(Retry::DEFAULT)
+async fn fetch(
+    source: &str,
+    request: OutboundRequest<'_>,
+) -> Result<Zeroizing<String>, CredentialsError> {
+    let response = request
+        .no_proxy()
+        .max_response_bytes(MAX_RESPONSE_BYTES)
+        .with_retry(Retry::DEFAULT)
         .send()
         .await;
-    body(
+    response_text(
         source,
         &response.map_err(|error| Unavailable(format!("{source}: {error}")))?,
     )
 }
 
-fn body(source: &str, response: &Response) -> Result<Zeroizing<String>, CredentialsError> {
+fn response_text(
+    source: &str,
+    response: &OutboundResponse,
+) -> Result<Zeroizing<String>, CredentialsError> {
     if response.is_success() {
         return Ok(String::from_utf8_lossy(&response.body)
             .trim()
             .to_owned()
             .into());
     }
-    let why = format!("{source}: status {}", response.status);
+    let reason = format!("{source}: status {}", response.status);
     Err(if response.is_transient() {
-        Unavailable(why)
+        Unavailable(reason)
     } else {
-        Misconfigured(why)
+        Misconfigured(reason)
     })
 }
 
-fn parse(source: &str, json: &str) -> Result<Credentials, CredentialsError> {
+fn parse_credentials(source: &str, json: &str) -> Result<AwsCredentials, CredentialsError> {
     serde_json::from_str(json)
         .map_err(|_| Misconfigured(format!("{source}: the response has no access key")))
 }

@@ -24,16 +24,16 @@ use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
 pub use self::{metadata::instance_region, profile::profile_region};
-use super::{sigv4::Signer, xml};
+use super::{sigv4::SigV4Signer, xml};
 pub use crate::source::{CredentialsError, Environment};
 
 /// Of a profile or token file, in bytes.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// An access key, under the names of the metadata services.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Credentials {
+pub struct AwsCredentials {
     /// Names the key.
     pub access_key_id: String,
     /// The key.
@@ -42,19 +42,19 @@ pub struct Credentials {
     pub token: Option<Secret>,
 }
 
-impl Credentials {
+impl AwsCredentials {
     /// The credentials of the first source that is configured.
     ///
     /// # Errors
     /// That source fails, or there is none.
-    pub async fn of_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
+    pub async fn from_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
         if let Some(credentials) = Self::from_variables(environment) {
             return Ok(credentials);
         }
-        if let Some(credentials) = Box::pin(profile::credentials(environment)).await? {
+        if let Some(credentials) = Box::pin(profile::load_credentials(environment)).await? {
             return Ok(credentials);
         }
-        if let Some(role) = web_identity::Role::from_variables(environment)? {
+        if let Some(role) = web_identity::WebIdentityRole::from_variables(environment)? {
             return Box::pin(role.assume(environment)).await;
         }
         match metadata::container_url(environment)? {
@@ -64,13 +64,20 @@ impl Credentials {
     }
 
     fn from_variables(environment: Environment<'_>) -> Option<Self> {
-        let either = |name, older| environment(name).or_else(|| environment(older));
+        let variable_or_legacy =
+            |name, legacy_name| environment(name).or_else(|| environment(legacy_name));
         let secret =
             |text: String| Secret::from(encoding::trimmed(&Zeroizing::new(text)).to_owned());
         Some(Self {
-            access_key_id: encoding::trimmed(&either("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY")?)
-                .to_owned(),
-            secret_access_key: secret(either("AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY")?),
+            access_key_id: encoding::trimmed(&variable_or_legacy(
+                "AWS_ACCESS_KEY_ID",
+                "AWS_ACCESS_KEY",
+            )?)
+            .to_owned(),
+            secret_access_key: secret(variable_or_legacy(
+                "AWS_SECRET_ACCESS_KEY",
+                "AWS_SECRET_KEY",
+            )?),
             token: environment("AWS_SESSION_TOKEN").map(secret),
         })
     }
@@ -91,9 +98,9 @@ impl Credentials {
 
     /// Signs requests to `service` in `region`.
     #[must_use]
-    pub fn signer<'a>(&'a self, region: &'a str, service: &'a str) -> Signer<'a> {
+    pub fn signer<'a>(&'a self, region: &'a str, service: &'a str) -> SigV4Signer<'a> {
         let token = self.token.as_ref().map(Secret::reveal);
-        Signer {
+        SigV4Signer {
             access_key: &self.access_key_id,
             secret_key: self.secret_access_key.reveal(),
             session_token: token.filter(|token| !token.is_empty()),
@@ -106,7 +113,7 @@ impl Credentials {
 async fn read_file(path: &str) -> io::Result<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::new());
     let file = tokio::fs::File::open(path).await?;
-    file.take(MAX_FILE).read_to_string(&mut text).await?;
+    file.take(MAX_FILE_BYTES).read_to_string(&mut text).await?;
     Ok(text)
 }
 

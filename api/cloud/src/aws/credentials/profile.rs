@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use strongroom_kit::Secret;
 
-use super::{Credentials, read_file, web_identity};
+use super::{AwsCredentials, read_file, web_identity};
 use crate::source::{CredentialsError, Environment};
 
 /// Settings by which a profile names an identity that is not supported here.
-const UNSUPPORTED: [&str; 4] = [
+const UNSUPPORTED_SETTINGS: [&str; 4] = [
     "credential_process",
     "role_arn",
     "sso_session",
@@ -17,12 +17,12 @@ const UNSUPPORTED: [&str; 4] = [
 
 /// The `region` of the selected profile.
 pub async fn profile_region(environment: Environment<'_>) -> Option<String> {
-    let (_, profile) = load(environment).await;
+    let (_, profile) = load_profile(environment).await;
     Some(profile?.get("region")?.reveal().to_owned())
 }
 
 /// The name of the selected profile, and its settings if it exists.
-async fn load(environment: Environment<'_>) -> (String, Option<BTreeMap<String, Secret>>) {
+async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<String, Secret>>) {
     let selected = environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE"));
     let name = selected.as_deref().unwrap_or("default");
     let mut profile = None;
@@ -44,11 +44,12 @@ async fn load(environment: Environment<'_>) -> (String, Option<BTreeMap<String, 
 }
 
 /// `None`: the profile has no credentials, or there is no default profile.
-pub(super) async fn credentials(
+pub(super) async fn load_credentials(
     environment: Environment<'_>,
-) -> Result<Option<Credentials>, CredentialsError> {
-    let (name, profile) = load(environment).await;
-    let error = |why: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {why}"));
+) -> Result<Option<AwsCredentials>, CredentialsError> {
+    let (name, profile) = load_profile(environment).await;
+    let error =
+        |reason: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {reason}"));
     let Some(profile) = profile else {
         return if name == "default" {
             Ok(None)
@@ -56,17 +57,18 @@ pub(super) async fn credentials(
             Err(error("not found in any readable profile file"))
         };
     };
-    let text = |key: &str| profile.get(key).map(|value| value.reveal().to_owned());
-    if let (Some(arn), Some(token_file)) = (text("role_arn"), text("web_identity_token_file")) {
-        let role = web_identity::Role {
+    let setting = |key: &str| profile.get(key).map(|value| value.reveal().to_owned());
+    if let (Some(arn), Some(token_file)) = (setting("role_arn"), setting("web_identity_token_file"))
+    {
+        let role = web_identity::WebIdentityRole {
             arn,
             token_file,
-            session_name: text("role_session_name"),
-            region: text("region"),
+            session_name: setting("role_session_name"),
+            region: setting("region"),
         };
         return role.assume(environment).await.map(Some);
     }
-    if let Some(key) = UNSUPPORTED
+    if let Some(key) = UNSUPPORTED_SETTINGS
         .into_iter()
         .find(|key| profile.contains_key(*key))
     {
@@ -75,11 +77,11 @@ pub(super) async fn credentials(
         )));
     }
     match (
-        text("aws_access_key_id"),
+        setting("aws_access_key_id"),
         profile.get("aws_secret_access_key"),
     ) {
         (None, None) => Ok(None),
-        (Some(access_key_id), Some(secret)) => Ok(Some(Credentials {
+        (Some(access_key_id), Some(secret)) => Ok(Some(AwsCredentials {
             access_key_id,
             secret_access_key: secret.clone(),
             token: profile.get("aws_session_token").cloned(),
@@ -92,7 +94,7 @@ pub(super) async fn credentials(
 
 /// Adds the settings of `[name]` or `[profile name]`. `profile` stays `None` if there is no such section.
 fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Secret>>) {
-    let mut is_inside = false;
+    let mut is_in_section = false;
     for line in text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -103,9 +105,9 @@ fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Sec
             .and_then(|line| line.strip_suffix(']'))
         {
             let section = section.trim();
-            is_inside = section.strip_prefix("profile ").unwrap_or(section).trim() == name;
+            is_in_section = section.strip_prefix("profile ").unwrap_or(section).trim() == name;
         }
-        if is_inside {
+        if is_in_section {
             let settings = profile.get_or_insert_default();
             let (key, value) = line.split_once('=').unwrap_or_default();
             let value = value.trim().trim_matches('"');
@@ -120,7 +122,7 @@ fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Sec
 fn without_comment(line: &str) -> &str {
     let mut before = line
         .match_indices(['#', ';'])
-        .filter_map(|(at, _)| line.get(..at));
+        .filter_map(|(index, _)| line.get(..index));
     let content = before.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
     content.unwrap_or(line).trim()
 }

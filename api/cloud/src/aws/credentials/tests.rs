@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use strongroom_kit::testing::{Said, StandIn};
+use strongroom_kit::testing::{MockHttpServer, MockResponse};
 
 use super::*;
 
-async fn sources() -> StandIn {
+async fn sources() -> MockHttpServer {
     let key = |id: &str| {
-        Said::new(
+        MockResponse::new(
             200,
             json!({"AccessKeyId": id, "SecretAccessKey": "s", "Token": "t"}),
         )
     };
-    let server = StandIn::start(move |request| {
+    let server = MockHttpServer::start(move |request| {
         let has_session = request.header("x-aws-ec2-metadata-token") == "session";
         match request.line.as_str() {
             "POST /sts" if request.body.ends_with("&WebIdentityToken=token") => {
                 let key = "<AccessKeyId>web</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>";
                 let tag = "AssumeRoleWithWebIdentity";
-                Said::new(
+                MockResponse::new(
                     200,
                     format!(
                         "<{tag}Response><{tag}Result><Credentials>{key}</Credentials></{tag}Result></{tag}Response>"
@@ -28,20 +28,20 @@ async fn sources() -> StandIn {
                 )
             }
             "GET /container" if request.header("authorization") == "token" => key("container"),
-            "GET /busy" => Said::new(503, ""),
-            "PUT /latest/api/token" => Said::new(200, "session"),
+            "GET /busy" => MockResponse::new(503, ""),
+            "PUT /latest/api/token" => MockResponse::new(200, "session"),
             "GET /latest/meta-data/iam/security-credentials/" if has_session => {
-                Said::new(200, "role\n")
+                MockResponse::new(200, "role\n")
             }
             "GET /latest/meta-data/iam/security-credentials/role" if has_session => key("instance"),
-            _ => Said::new(403, ""),
+            _ => MockResponse::new(403, ""),
         }
     });
     server.await.unwrap()
 }
 
 async fn key_id(variables: &BTreeMap<&str, String>) -> Result<String, CredentialsError> {
-    let credentials = Credentials::of_host(&|name| variables.get(name).cloned()).await?;
+    let credentials = AwsCredentials::from_host(&|name| variables.get(name).cloned()).await?;
     assert_eq!(credentials.secret_access_key.reveal(), "s");
     Ok(credentials.access_key_id)
 }

@@ -1,12 +1,12 @@
 //! Exchanges a token file for a role's credentials (`sts:AssumeRoleWithWebIdentity`), as in EKS.
 
-use strongroom_kit::remote::{Call, Trust};
+use strongroom_kit::remote::{OutboundRequest, ServerTrust};
 use url::form_urlencoded::Serializer;
 
-use super::{Credentials, read_token};
+use super::{AwsCredentials, read_token};
 use crate::{
     aws::{
-        arn::Arn,
+        arn::IamArn,
         partition::{self, COMMERCIAL, Partition},
         sigv4::{FORM, RETRY, is_transient},
         xml,
@@ -14,7 +14,7 @@ use crate::{
     source::{CredentialsError, Environment},
 };
 
-pub(super) struct Role {
+pub(super) struct WebIdentityRole {
     pub(super) arn: String,
     pub(super) token_file: String,
     pub(super) session_name: Option<String>,
@@ -22,7 +22,7 @@ pub(super) struct Role {
     pub(super) region: Option<String>,
 }
 
-impl Role {
+impl WebIdentityRole {
     pub(super) fn from_variables(
         environment: Environment<'_>,
     ) -> Result<Option<Self>, CredentialsError> {
@@ -49,7 +49,8 @@ impl Role {
             return Ok(url);
         }
         let region = environment("AWS_REGION").or_else(|| environment("AWS_DEFAULT_REGION"));
-        let partition = Arn::parse(&self.arn).and_then(|arn| Partition::named(arn.partition));
+        let partition =
+            IamArn::parse(&self.arn).and_then(|arn| Partition::from_name(arn.partition));
         let region = region.as_deref().or(self.region.as_deref());
         partition::endpoint(
             "sts",
@@ -60,7 +61,7 @@ impl Role {
     pub(super) async fn assume(
         &self,
         environment: Environment<'_>,
-    ) -> Result<Credentials, CredentialsError> {
+    ) -> Result<AwsCredentials, CredentialsError> {
         let url = self
             .sts_url(environment)
             .map_err(CredentialsError::Misconfigured)?;
@@ -75,24 +76,24 @@ impl Role {
             )
             .append_pair("WebIdentityToken", &token)
             .finish();
-        let trust = Trust::default();
-        let call = Call::post(&url, &trust, FORM, form.into_bytes().into())
-            .with("accept", "text/xml")
-            .at_most(xml::MAX_ANSWER)
-            .retrying(RETRY);
-        let failed = |why: String| format!("AssumeRoleWithWebIdentity failed: {why}");
-        let response = call.send().await;
-        let response =
-            response.map_err(|error| CredentialsError::Unavailable(failed(error.to_string())))?;
+        let trust = ServerTrust::default();
+        let request = OutboundRequest::post(&url, &trust, FORM, form.into_bytes().into())
+            .header("accept", "text/xml")
+            .max_response_bytes(xml::MAX_RESPONSE_BYTES)
+            .with_retry(RETRY);
+        let with_context = |reason: String| format!("AssumeRoleWithWebIdentity failed: {reason}");
+        let response = request.send().await;
+        let response = response
+            .map_err(|error| CredentialsError::Unavailable(with_context(error.to_string())))?;
         if response.status != 200 {
-            let why = failed(xml::describe_error(&response));
+            let reason = with_context(xml::describe_error(&response));
             return Err(if is_transient(&response) {
-                CredentialsError::Unavailable(why)
+                CredentialsError::Unavailable(reason)
             } else {
-                CredentialsError::Misconfigured(why)
+                CredentialsError::Misconfigured(reason)
             });
         }
-        Credentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
-            .map_err(|why| CredentialsError::Unavailable(failed(why)))
+        AwsCredentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
+            .map_err(|reason| CredentialsError::Unavailable(with_context(reason)))
     }
 }

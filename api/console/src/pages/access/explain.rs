@@ -5,21 +5,21 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    client::api::at,
+    client::api::json_field,
     layout::{
-        page::{self, Area, Mood},
-        text::encoded,
+        page::{self, NavigationArea, Severity},
+        text::percent_encode_path,
     },
     request::{
-        form::Form,
-        outcome::{Outcome, Stop},
-        pairs::{Pairs, Query},
-        user::User,
+        form::FormBody,
+        outcome::{EarlyResponse, PageResult},
+        params::{FormParams, QueryParams},
+        user::ConsoleUser,
     },
 };
 
 /// What can be done at a path: the API's name, and ours.
-const ACTIONS: [(&str, &str); 6] = [
+const CAPABILITIES: [(&str, &str); 6] = [
     ("read", "Read"),
     ("list", "List"),
     ("create", "Create"),
@@ -29,9 +29,9 @@ const ACTIONS: [(&str, &str); 6] = [
 ];
 
 /// Whose rights are asked for.
-pub(super) enum Whose<'a> {
+pub(super) enum CapabilitySubject<'a> {
     /// The caller's own.
-    Own,
+    Caller,
     /// Those of a token or, if it looks like one, of an accessor.
     Token(&'a str),
     /// Those of whoever has these policies: names with texts.
@@ -39,25 +39,32 @@ pub(super) enum Whose<'a> {
 }
 
 /// The page on its own; the token is sent by a form, so that it is in no address.
-pub(crate) async fn ask(user: User, Query(query): Query) -> Outcome {
-    shown(&user, &query, None)
+pub(crate) async fn show_capabilities_form(
+    user: ConsoleUser,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    render_page(&user, &query, None)
 }
 
 /// The answer.
-pub(crate) async fn answer(user: User, Form(form): Form) -> Outcome {
+pub(crate) async fn check_capabilities(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     let token = form.get("token").trim();
-    let whose = if token.is_empty() {
-        Whose::Own
+    let subject = if token.is_empty() {
+        CapabilitySubject::Caller
     } else {
-        Whose::Token(token)
+        CapabilitySubject::Token(token)
     };
-    let answer = table(&user, &whose, form.get("path").trim(), "").await;
-    shown(&user, &form, Some(&answer))
+    let result = render_capabilities(&user, &subject, form.get("path").trim(), "").await;
+    render_page(&user, &form, Some(&result))
 }
 
-fn shown(user: &User, given: &Pairs, answer: Option<&Markup>) -> Result<Response, Stop> {
+fn render_page(
+    user: &ConsoleUser,
+    params: &FormParams,
+    result: Option<&Markup>,
+) -> Result<Response, EarlyResponse> {
     let content = html! {
-        (super::tabs(user, "Capabilities"))
+        (super::render_access_tabs(user, "Capabilities"))
         div.head { div {
             h1 { "Check a token’s capabilities" }
             p { "Shows what a token can do at a path, and which policy rule decides it." }
@@ -71,73 +78,88 @@ fn shown(user: &User, given: &Pairs, answer: Option<&Markup>) -> Result<Response
                 }
                 div.field {
                     label for="path" { "Path" }
-                    input.path #path name="path" required value=(given.get("path")) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
+                    input.path #path name="path" required value=(params.get("path")) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
                 }
                 div.actions { button.button.main { "Check" } }
             }
-            div { @if let Some(answer) = answer { (answer) } }
+            div { @if let Some(result) = result { (result) } }
         }
     };
-    user.page("Capabilities", Area::Access, &content)
+    user.render_page("Capabilities", NavigationArea::Access, &content)
 }
 
 /// The answer for each action, and the lines that decide. Links to lines of `page` stay on the page.
-pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str) -> Markup {
+pub(super) async fn render_capabilities(
+    user: &ConsoleUser,
+    subject: &CapabilitySubject<'_>,
+    path: &str,
+    current_policy: &str,
+) -> Markup {
     let path = path
         .strip_prefix("/v1/")
         .unwrap_or(path)
         .trim_start_matches('/');
     let mut rows = Vec::new();
-    for (action, name) in ACTIONS {
-        let (paths, operation) = ([path], action);
-        let body = match whose {
-            Whose::Own => json!({ "paths": paths, "operation": operation }),
-            Whose::Token(token) if token.contains('.') => {
+    for (capability, name) in CAPABILITIES {
+        let (paths, operation) = ([path], capability);
+        let body = match subject {
+            CapabilitySubject::Caller => json!({ "paths": paths, "operation": operation }),
+            CapabilitySubject::Token(token) if token.contains('.') => {
                 json!({ "paths": paths, "operation": operation, "token": token })
             }
-            Whose::Token(accessor) => {
+            CapabilitySubject::Token(accessor) => {
                 json!({ "paths": paths, "operation": operation, "accessor": accessor })
             }
-            Whose::Policies(texts) => {
-                json!({ "paths": paths, "operation": operation, "policies": texts })
+            CapabilitySubject::Policies(policies) => {
+                json!({ "paths": paths, "operation": operation, "policies": policies })
             }
         };
-        let said = user.post("sys/capabilities/explain", &body).await;
+        let response = user.post("sys/capabilities/explain", &body).await;
         // Said in place: the text in the editor must not be lost.
-        if !said.is_ok() {
-            return page::alert(Mood::Act, &html! { (said.why()) });
+        if !response.is_ok() {
+            return page::alert(Severity::Error, &html! { (response.error_message()) });
         }
 
-        rows.push((action, name, at(said.field("paths"), path).clone()));
+        rows.push((
+            capability,
+            name,
+            json_field(response.field("paths"), path).clone(),
+        ));
     }
     // Who may create or change is told so by one line: the API asks for either.
-    let capabilities = |row: &Value, action: &str| {
-        let given = at(row, "capabilities").as_array().into_iter().flatten();
-        given
+    let has_capability = |row: &Value, capability: &str| {
+        let granted = json_field(row, "capabilities")
+            .as_array()
             .into_iter()
-            .any(|given| given == action || given == "root")
+            .flatten();
+        granted
+            .into_iter()
+            .any(|granted| granted == capability || granted == "root")
     };
     let allowed: Vec<&str> = rows
         .iter()
-        .filter(|(action, _, row)| capabilities(row, action))
+        .filter(|(capability, _, row)| has_capability(row, capability))
         .map(|(_, name, _)| *name)
         .collect();
     let heading = match allowed.as_slice() {
         [] => "No capabilities at this path.".to_owned(),
-        names if names.len() == ACTIONS.len() => "All capabilities at this path.".to_owned(),
+        names if names.len() == CAPABILITIES.len() => "All capabilities at this path.".to_owned(),
         names => format!(
             "Capabilities at this path: {}.",
             names.join(", ").to_ascii_lowercase()
         ),
     };
     // Actions with the same answer for the same reason share a row.
-    let mut answers: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
-    for (action, name, row) in &rows {
-        let may = capabilities(row, action);
-        let why = because(row, may, page);
-        match answers.iter_mut().find(|(_, _, known)| known.0 == why.0) {
+    let mut grouped_rows: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
+    for (capability, name, row) in &rows {
+        let is_granted = has_capability(row, capability);
+        let reason = render_reason(row, is_granted, current_policy);
+        match grouped_rows
+            .iter_mut()
+            .find(|(_, _, existing_reason)| existing_reason.0 == reason.0)
+        {
             Some((names, ..)) => names.push(*name),
-            None => answers.push((vec![*name], may, why)),
+            None => grouped_rows.push((vec![*name], is_granted, reason)),
         }
     }
     html! {
@@ -148,11 +170,11 @@ pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str
                     caption.unseen { "Capabilities at " (path) }
                     thead { tr { th scope="col" { "Capability" } th scope="col" { "Granted" } th scope="col" { "Reason" } } }
                     tbody {
-                        @for (names, may, why) in &answers {
+                        @for (names, is_granted, reason) in &grouped_rows {
                             tr {
                                 th scope="row" { @for name in names { div { (name) } } }
-                                td { @if *may { b.sound { "Yes" } } @else { b { "No" } } }
-                                td { (why) }
+                                td { @if *is_granted { b.sound { "Yes" } } @else { b { "No" } } }
+                                td { (reason) }
                             }
                         }
                     }
@@ -162,26 +184,31 @@ pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str
     }
 }
 
-fn because(row: &Value, allowed: bool, page: &str) -> Markup {
-    let rules = |name: &str| at(row, name).as_array().cloned().unwrap_or_default();
-    let (decided, passed) = (rules("decided_by"), rules("passed_over"));
+fn render_reason(row: &Value, is_granted: bool, current_policy: &str) -> Markup {
+    let rules = |name: &str| {
+        json_field(row, name)
+            .as_array()
+            .cloned()
+            .unwrap_or_default()
+    };
+    let (deciding_rules, ignored_rules) = (rules("decided_by"), rules("passed_over"));
     html! {
-        @match (decided.first(), allowed) {
+        @match (deciding_rules.first(), is_granted) {
             (None, true) => "The root policy grants all capabilities.",
             (None, false) => "No rule matches this path.",
-            (Some(rule), true) => { (line(rule, page)) " grants it." },
-            (Some(rule), false) => { (line(rule, page)) " is the most specific matching rule and does not grant it." },
+            (Some(rule), true) => { (render_rule_link(rule, current_policy)) " grants it." },
+            (Some(rule), false) => { (render_rule_link(rule, current_policy)) " is the most specific matching rule and does not grant it." },
         }
-        @for rule in passed.iter().take(2) { " " span.soft { (line(rule, page)) " is ignored because it is less specific." } }
+        @for rule in ignored_rules.iter().take(2) { " " span.soft { (render_rule_link(rule, current_policy)) " is ignored because it is less specific." } }
     }
 }
 
 /// A link to the line that says so.
-fn line(rule: &Value, page: &str) -> Markup {
-    let policy = at(rule, "policy").as_str().unwrap_or_default();
-    let line = at(rule, "line");
+fn render_rule_link(rule: &Value, current_policy: &str) -> Markup {
+    let policy = json_field(rule, "policy").as_str().unwrap_or_default();
+    let line = json_field(rule, "line");
     html! {
-        @if policy == page { a href="#policy" { "Line " (line) } }
-        @else { a href={ "/ui/access/policies/" (encoded(policy)) "?line=" (line) } { (policy) ", line " (line) } }
+        @if policy == current_policy { a href="#policy" { "Line " (line) } }
+        @else { a href={ "/ui/access/policies/" (percent_encode_path(policy)) "?line=" (line) } { (policy) ", line " (line) } }
     }
 }

@@ -10,21 +10,21 @@ use maud::html;
 use serde_json::{Value, json};
 
 use crate::{
-    client::api::at,
-    layout::page::{self, Area, Mood},
+    client::api::json_field,
+    layout::page::{self, NavigationArea, Severity},
     pages::{endpoints, tasks},
-    request::{form::Form, frame, outcome::Outcome, pairs::Pairs, user::User},
+    request::{form::FormBody, frame, outcome::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 /// All auth methods.
-pub(crate) async fn methods(user: User) -> Outcome {
-    let said = user.expect(user.get("sys/auth").await)?;
-    let methods: BTreeMap<_, _> = said.data().into_iter().flatten().collect();
+pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
+    let response = user.require_success(user.get("sys/auth").await)?;
+    let methods: BTreeMap<_, _> = response.data().into_iter().flatten().collect();
     let content = html! {
-        (super::tabs(&user, "Auth methods"))
+        (super::render_access_tabs(&user, "Auth methods"))
         div.head {
             h1 { "Auth methods" }
-            @if user.rights.may_write("sys/auth/") { a.button.main href="/ui/enable/auth" { "Enable auth method" } }
+            @if user.capabilities.allows_write("sys/auth/") { a.button.main href="/ui/enable/auth" { "Enable auth method" } }
         }
         table {
             caption.unseen { "Auth methods" }
@@ -32,39 +32,47 @@ pub(crate) async fn methods(user: User) -> Outcome {
             tbody {
                 @for (path, method) in &methods {
                     tr {
-                        td.path { a href=(tasks::landing(&format!("auth/{path}"), text(method, "type"))) { (path) } }
-                        td { (text(method, "type")) }
-                        td.wide { (text(method, "description")) }
-                        td.num { a href=(endpoints::address(&format!("sys/auth/{}/tune", path.trim_end_matches('/')))) { "Settings" span.unseen { " of " (path) } } }
+                        td.path { a href=(tasks::mount_landing_url(&format!("auth/{path}"), mount_field(method, "type"))) { (path) } }
+                        td { (mount_field(method, "type")) }
+                        td.wide { (mount_field(method, "description")) }
+                        td.num { a href=(endpoints::explorer_url(&format!("sys/auth/{}/tune", path.trim_end_matches('/')))) { "Settings" span.unseen { " of " (path) } } }
                     }
                 }
             }
         }
     };
-    user.page("Auth methods", Area::Access, &content)
+    user.render_page("Auth methods", NavigationArea::Access, &content)
 }
 
-fn text<'v>(method: &'v Value, name: &str) -> &'v str {
-    at(method, name).as_str().unwrap_or_default()
+fn mount_field<'v>(method: &'v Value, name: &str) -> &'v str {
+    json_field(method, name).as_str().unwrap_or_default()
 }
 
 /// The form that enables an engine (`secret`) or auth method (`auth`).
-pub(crate) async fn form(user: User, Path(what): Path<String>) -> Outcome {
-    shown(&user, &what, &Pairs::default(), None).await
+pub(crate) async fn show_enable_form(
+    user: ConsoleUser,
+    Path(category): Path<String>,
+) -> PageResult {
+    render_enable_form(&user, &category, &FormParams::default(), None).await
 }
 
-async fn shown(user: &User, what: &str, given: &Pairs, refused: Option<&str>) -> Outcome {
-    let is_auth = what == "auth";
+async fn render_enable_form(
+    user: &ConsoleUser,
+    category: &str,
+    params: &FormParams,
+    error: Option<&str>,
+) -> PageResult {
+    let is_auth = category == "auth";
     let catalog = user.get("sys/plugins/catalog").await;
-    let kinds = catalog
+    let mount_types = catalog
         .field(if is_auth { "auth" } else { "secret" })
         .as_array()
         .cloned()
         .unwrap_or_default();
-    let kinds = kinds
+    let mount_types = mount_types
         .iter()
         .filter_map(Value::as_str)
-        .filter(|kind| !matches!(*kind, "token"));
+        .filter(|mount_type| !matches!(*mount_type, "token"));
     let title = if is_auth {
         "Enable an auth method"
     } else {
@@ -72,33 +80,33 @@ async fn shown(user: &User, what: &str, given: &Pairs, refused: Option<&str>) ->
     };
     let content = html! {
         div.head { h1 { (title) } }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not enabled. " } (why) })) }
+        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) })) }
         form.narrow-form method="post" action={ "/ui/enable/" (if is_auth { "auth" } else { "secret" }) } {
             div.field {
                 label for="type" { "Type" }
                 @if catalog.is_ok() {
-                    select #type name="type" { @for kind in kinds { option value=(kind) selected[kind == given.given("type").unwrap_or("kv")] { (kind) } } }
-                } @else { input.path #type name="type" required value=(given.get("type")); }
+                    select #type name="type" { @for mount_type in mount_types { option value=(mount_type) selected[mount_type == params.get_non_empty("type").unwrap_or("kv")] { (mount_type) } } }
+                } @else { input.path #type name="type" required value=(params.get("type")); }
             }
             div.field {
                 label for="path" { "Path" }
-                input.path #path name="path" value=(given.get("path")) autocapitalize="none" spellcheck="false" aria-describedby="path-hint";
+                input.path #path name="path" value=(params.get("path")) autocapitalize="none" spellcheck="false" aria-describedby="path-hint";
                 p.hint #path-hint { "The mount path. Defaults to the name of the type." }
             }
             div.field {
                 label for="description" { "Description" }
-                input #description name="description" value=(given.get("description"));
+                input #description name="description" value=(params.get("description"));
             }
             @if !is_auth {
                 div.field {
                     label for="max_lease_ttl" { "Maximum lease TTL" }
-                    input.path.duration #max_lease_ttl name="max_lease_ttl" value=(given.get("max_lease_ttl")) autocapitalize="none" spellcheck="false" aria-describedby="ttl-hint";
+                    input.path.duration #max_lease_ttl name="max_lease_ttl" value=(params.get("max_lease_ttl")) autocapitalize="none" spellcheck="false" aria-describedby="ttl-hint";
                     p.hint #ttl-hint { "Limits the lifetime of the engine’s leases and certificates, including a PKI root. For example, 87600h is ten years. Leave empty for the server’s default." }
                 }
                 div.field {
                     label.tick {
-                        input type="checkbox" name="seal_wrap" value="1" checked[given.has("seal_wrap")];
-                        span { "Seal wrap: also encrypt every value with the seal " (frame::layers(user, true)) }
+                        input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
+                        span { "Seal wrap: also encrypt every value with the seal " (frame::render_encryption_badge(user, true)) }
                     }
                     p.hint { "You can change this later in the engine’s settings. With an HSM, reading a value that is not cached requires an HSM call." }
                 }
@@ -109,35 +117,43 @@ async fn shown(user: &User, what: &str, given: &Pairs, refused: Option<&str>) ->
             }
         }
     };
-    user.page(
+    user.render_page(
         title,
-        if is_auth { Area::Access } else { Area::Secrets },
+        if is_auth {
+            NavigationArea::Access
+        } else {
+            NavigationArea::Secrets
+        },
         &content,
     )
 }
 
 /// Enables it.
-pub(crate) async fn enable(user: User, Path(what): Path<String>, Form(form): Form) -> Outcome {
-    let kind = form.get("type");
+pub(crate) async fn enable_mount(
+    user: ConsoleUser,
+    Path(category): Path<String>,
+    FormBody(form): FormBody,
+) -> PageResult {
+    let mount_type = form.get("type");
     let path = form.get("path").trim().trim_matches('/');
-    let path = if path.is_empty() { kind } else { path };
+    let path = if path.is_empty() { mount_type } else { path };
     let description = form.get("description").trim();
-    let (folder, to, body) = if what == "auth" {
-        let to = tasks::landing(&format!("auth/{path}/"), kind);
-        let body = json!({ "type": kind, "description": description });
-        ("sys/auth", to, body)
+    let (api_prefix, redirect_url, body) = if category == "auth" {
+        let redirect_url = tasks::mount_landing_url(&format!("auth/{path}/"), mount_type);
+        let body = json!({ "type": mount_type, "description": description });
+        ("sys/auth", redirect_url, body)
     } else {
-        let options = (kind == "kv").then(|| json!({ "version": "2" }));
-        let wrapped = form.has("seal_wrap");
+        let options = (mount_type == "kv").then(|| json!({ "version": "2" }));
+        let seal_wrap = form.has("seal_wrap");
         let config = form
-            .given("max_lease_ttl")
+            .get_non_empty("max_lease_ttl")
             .map_or_else(|| json!({}), |ttl| json!({ "max_lease_ttl": ttl }));
-        let body = json!({ "type": kind, "description": description, "seal_wrap": wrapped, "options": options, "config": config });
+        let body = json!({ "type": mount_type, "description": description, "seal_wrap": seal_wrap, "options": options, "config": config });
         ("sys/mounts", "/ui/secrets/".to_owned(), body)
     };
-    let said = user.post(&format!("{folder}/{path}"), &body).await;
-    if !said.is_ok() {
-        return shown(&user, &what, &form, Some(&said.why())).await;
+    let response = user.post(&format!("{api_prefix}/{path}"), &body).await;
+    if !response.is_ok() {
+        return render_enable_form(&user, &category, &form, Some(&response.error_message())).await;
     }
-    Ok(Redirect::to(&to).into_response())
+    Ok(Redirect::to(&redirect_url).into_response())
 }

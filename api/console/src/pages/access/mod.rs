@@ -1,22 +1,24 @@
 //! Who may do what: policies, ways to log in, people and groups.
 
 mod explain;
+mod identity;
 mod methods;
-mod people;
 pub(crate) mod policies;
 
 use axum::response::{IntoResponse as _, Redirect};
 
 pub(crate) use self::{
-    explain::{answer, ask},
-    methods::{enable, form, methods},
-    people::people,
+    explain::{check_capabilities, show_capabilities_form},
+    identity::list_entities_and_groups,
+    methods::{enable_mount, list_auth_methods, show_enable_form},
 };
-use super::access_tabs::{pages, tabs};
-use crate::request::{outcome::Outcome, user::User};
+use super::access_tabs::{render_access_tabs, visible_tabs};
+use crate::request::{outcome::PageResult, user::ConsoleUser};
 
 /// `/ui/access/`
-pub(crate) async fn start(user: User) -> Outcome {
-    let to = pages(&user).next().map_or("/ui/access/ask", |(_, to)| to);
-    Ok(Redirect::to(to).into_response())
+pub(crate) async fn redirect_to_first_tab(user: ConsoleUser) -> PageResult {
+    let url = visible_tabs(&user)
+        .next()
+        .map_or("/ui/access/ask", |(_, url)| url);
+    Ok(Redirect::to(url).into_response())
 }

@@ -8,36 +8,43 @@ use maud::{Markup, html};
 use serde_json::{Map, json};
 use strongroom_kit::case::Case as _;
 
-use super::explain::{self, Whose};
+use super::explain::{self, CapabilitySubject};
 use crate::{
     layout::{
-        page::{self, Area, Mood},
-        text::{encoded, with_query},
+        page::{self, NavigationArea, Severity},
+        text::{percent_encode_path, with_query},
     },
     request::{
-        baseline::{self, Baseline, Edit, Refusal},
+        baseline::{self, Baseline, FieldEdit, FormSaveError},
         existence::{self, Existence},
-        form::Form,
-        outcome::Outcome,
-        pairs::{Pairs, Query},
-        user::User,
+        form::FormBody,
+        outcome::PageResult,
+        params::{FormParams, QueryParams},
+        user::ConsoleUser,
     },
 };
 
 /// What a new policy begins with.
-const FIRST: &str = "# Describe the purpose of this policy.\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
-const EXPLAIN: &str = "sys/capabilities/explain";
+const NEW_POLICY_TEMPLATE: &str = "# Describe the purpose of this policy.\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
+const EXPLAIN_PATH: &str = "sys/capabilities/explain";
 
 /// All policies.
-pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
-    let names = user.expect(user.list("sys/policies/acl").await)?.keys();
-    let new = query.given("name");
-    if let Some(new) = new.filter(|new| !names.iter().any(|name| name.eq_ignore_case(new))) {
-        return Ok(Redirect::to(&address(new)).into_response());
+pub(crate) async fn list_policies(
+    user: ConsoleUser,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let names = user
+        .require_success(user.list("sys/policies/acl").await)?
+        .keys();
+    let new_name = query.get_non_empty("name");
+    if let Some(new_name) =
+        new_name.filter(|new_name| !names.iter().any(|name| name.eq_ignore_case(new_name)))
+    {
+        return Ok(Redirect::to(&policy_url(new_name)).into_response());
     }
     let content = html! {
-        (super::tabs(&user, "Policies"))
-        @if let Some(name) = new { (page::alert(Mood::Act, &html! { "A policy named " b { (name) } " already exists. Choose another name, or edit the existing policy." })) }
+        (super::render_access_tabs(&user, "Policies"))
+        @if let Some(name) = new_name { (page::alert(Severity::Error, &html! { "A policy named " b { (name) } " already exists. Choose another name, or edit the existing policy." })) }
         div.split {
             div {
                 h1 { "Policies" }
@@ -45,11 +52,11 @@ pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
                     caption.unseen { "Policies" }
                     thead { tr { th scope="col" { "Name" } } }
                     tbody { @for name in &names { tr { td.path {
-                        @if name == "root" { "root " span.soft { "grants all capabilities" } } @else { a href=(address(name)) { (name) } }
+                        @if name == "root" { "root " span.soft { "grants all capabilities" } } @else { a href=(policy_url(name)) { (name) } }
                     } } } }
                 }
             }
-            @if user.rights.may_write("sys/policies/acl/") { section {
+            @if user.capabilities.allows_write("sys/policies/acl/") { section {
                 h2 { "New policy" }
                 form action="/ui/access/policies" {
                     label for="name" { "Name" }
@@ -59,86 +66,104 @@ pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
             } }
         }
     };
-    user.page("Policies", Area::Access, &content)
+    user.render_page("Policies", NavigationArea::Access, &content)
 }
 
-fn address(name: &str) -> String {
-    format!("/ui/access/policies/{}", encoded(name))
+fn policy_url(name: &str) -> String {
+    format!("/ui/access/policies/{}", percent_encode_path(name))
 }
 
 /// The contents of the editor.
-struct Draft<'a> {
+struct PolicyDraft<'a> {
     text: &'a str,
     is_new: bool,
     /// The inputs that detect a concurrent change.
     baseline: Markup,
 }
 
-impl<'a> Draft<'a> {
-    fn of(form: &'a Pairs) -> Self {
+impl<'a> PolicyDraft<'a> {
+    fn from_form(form: &'a FormParams) -> Self {
         Self {
             text: form.get("policy"),
             is_new: form.has("new"),
-            baseline: baseline::carry(form),
+            baseline: baseline::render_resubmitted_input(form),
         }
     }
 }
 
 /// A policy, or the beginning of one.
-pub(crate) async fn show(user: User, Path(name): Path<String>, Query(query): Query) -> Outcome {
-    let said = user.get(&format!("sys/policies/acl/{name}")).await;
-    let (text, is_new) = match said.status {
-        404 => (FIRST.to_owned(), true),
+pub(crate) async fn show_policy(
+    user: ConsoleUser,
+    Path(name): Path<String>,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let response = user.get(&format!("sys/policies/acl/{name}")).await;
+    let (text, is_new) = match response.status {
+        404 => (NEW_POLICY_TEMPLATE.to_owned(), true),
         _ => {
-            let said = user.expect(said)?;
+            let response = user.require_success(response)?;
             (
-                said.field("policy").as_str().unwrap_or_default().to_owned(),
+                response
+                    .field("policy")
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
                 false,
             )
         }
     };
     let notice = query.has("done").then(|| {
         page::alert(
-            Mood::Sound,
+            Severity::Success,
             &html! { "Saved. The policy applies from the next request." },
         )
     });
     let line = query.get("line").parse().ok();
-    let draft = Draft {
+    let draft = PolicyDraft {
         text: &text,
         is_new,
-        baseline: baseline::record(&user, [("policy", &text)]),
+        baseline: baseline::render_input(&user, [("policy", &text)]),
     };
-    shown(&user, &name, &draft, &query, line, notice).await
+    render_policy_page(&user, &name, &draft, &query, line, notice).await
 }
 
-async fn shown(
-    user: &User,
+async fn render_policy_page(
+    user: &ConsoleUser,
     name: &str,
-    draft: &Draft<'_>,
-    given: &Pairs,
+    draft: &PolicyDraft<'_>,
+    params: &FormParams,
     line: Option<usize>,
     notice: Option<Markup>,
-) -> Outcome {
+) -> PageResult {
     let (text, is_new) = (draft.text, draft.is_new);
-    let path = given.get("path").trim();
-    let answer = match path {
+    let path = params.get("path").trim();
+    let test_result = match path {
         "" => None,
         path => {
-            let texts = Map::from_iter([(name.to_owned(), text.into())]);
-            Some(explain::table(user, &Whose::Policies(&texts), path, name).await)
+            let policies = Map::from_iter([(name.to_owned(), text.into())]);
+            Some(
+                explain::render_capabilities(
+                    user,
+                    &CapabilitySubject::Policies(&policies),
+                    path,
+                    name,
+                )
+                .await,
+            )
         }
     };
-    let rights = user.rights_at(&[&format!("sys/policies/acl/{name}")]).await;
-    let here = format!("sys/policies/acl/{name}");
-    let is_wrong = notice.is_some() && line.is_some();
+    let capabilities = user
+        .capabilities_at(&[&format!("sys/policies/acl/{name}")])
+        .await;
+    let policy_path = format!("sys/policies/acl/{name}");
+    let has_error = notice.is_some() && line.is_some();
     let content = html! {
-        (super::tabs(user, "Policies"))
+        (super::render_access_tabs(user, "Policies"))
         div.head { div {
             h1.path { (name) }
             p.soft { @if is_new { "This policy has not been saved yet." } @else { "Changes apply immediately to all tokens that have this policy." } }
         } }
-        form.split.even method="post" action=(address(name)) {
+        form.split.even method="post" action=(policy_url(name)) {
             @if is_new { input type="hidden" name="new"; }
             section {
                 h2 { "Test the policy" }
@@ -150,79 +175,99 @@ async fn shown(
                     }
                     button.button name="do" value="try" { "Test" }
                 }
-                @if let Some(answer) = answer { (answer) }
+                @if let Some(test_result) = test_result { (test_result) }
             }
             section {
                 h2 { label for="policy" { "Policy" } }
-                (editor(text, line, is_wrong))
+                (render_editor(text, line, has_error))
                 @if let Some(notice) = notice { div #checked { (notice) } }
                 (draft.baseline)
                 div.actions.after {
-                    @if rights.may_write(&here) { button.button.main name="do" value="save" { "Save policy" } }
-                    @if user.rights.may_write(EXPLAIN) { button.button name="do" value="check" { "Validate" } }
-                    @if !is_new && rights.may("delete", &here) && name != "default" { button.button.danger name="do" value="ask" { "Delete" } }
+                    @if capabilities.allows_write(&policy_path) { button.button.main name="do" value="save" { "Save policy" } }
+                    @if user.capabilities.allows_write(EXPLAIN_PATH) { button.button name="do" value="check" { "Validate" } }
+                    @if !is_new && capabilities.allows("delete", &policy_path) && name != "default" { button.button.danger name="do" value="ask" { "Delete" } }
                 }
             }
         }
     };
-    user.page(name, Area::Access, &content)
+    user.render_page(name, NavigationArea::Access, &content)
 }
 
-fn editor(text: &str, line: Option<usize>, is_wrong: bool) -> Markup {
+fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
     let lines = text.lines().count().max(12) + 2;
     html! {
         div.editor {
             pre aria-hidden="true" {
                 @for number in 1..=lines {
-                    @if Some(number) == line { mark.act[is_wrong] { (number) } } @else { (number) }
+                    @if Some(number) == line { mark.act[has_error] { (number) } } @else { (number) }
                     "\n"
                 }
             }
-            textarea #policy name="policy" rows=(lines) wrap="off" spellcheck="false" aria-invalid=[is_wrong.then_some("true")] { "\n" (text) }
+            textarea #policy name="policy" rows=(lines) wrap="off" spellcheck="false" aria-invalid=[has_error.then_some("true")] { "\n" (text) }
         }
     }
 }
 
 /// Saves, tries or deletes.
-pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
+pub(crate) async fn submit_policy(
+    user: ConsoleUser,
+    Path(name): Path<String>,
+    FormBody(form): FormBody,
+) -> PageResult {
     let path = format!("sys/policies/acl/{name}");
-    let mut draft = Draft::of(&form);
+    let mut draft = PolicyDraft::from_form(&form);
     match form.get("do") {
-        "try" => return shown(&user, &name, &draft, &form, None, None).await,
-        "check" => return check(&user, &name, &form).await,
-        "ask" => return sure(&user, &name),
+        "try" => return render_policy_page(&user, &name, &draft, &form, None, None).await,
+        "check" => return validate_policy(&user, &name, &form).await,
+        "ask" => return render_delete_confirmation(&user, &name),
         "delete" => {
-            user.expect(user.delete(&path).await)?;
+            user.require_success(user.delete(&path).await)?;
             return Ok(Redirect::to("/ui/access/policies").into_response());
         }
         _ => {}
     }
-    let Err(Refusal { why, details }) = save(&user, &path, &form).await else {
-        return Ok(Redirect::to(&with_query(&address(&name), &[("done", "")])).into_response());
+    let Err(FormSaveError { reason, details }) = save_policy(&user, &path, &form).await else {
+        return Ok(Redirect::to(&with_query(&policy_url(&name), &[("done", "")])).into_response());
     };
     draft.baseline = html! { (draft.baseline) (details) };
-    let notice = page::alert(Mood::Act, &html! { b { "Not saved. " } (why) });
-    shown(&user, &name, &draft, &form, line_of(&why), Some(notice)).await
+    let notice = page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) });
+    render_policy_page(
+        &user,
+        &name,
+        &draft,
+        &form,
+        error_line_number(&reason),
+        Some(notice),
+    )
+    .await
 }
 
 /// Writes the policy, unless someone else has created, changed or deleted it while the editor was open.
-async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
+async fn save_policy(
+    user: &ConsoleUser,
+    path: &str,
+    form: &FormParams,
+) -> Result<(), FormSaveError> {
     let text = form.get("policy");
     let mut body = json!({ "policy": text });
     if form.has("new") {
-        if existence::of(user, path).await.map_err(|said| said.why())? != Existence::Absent {
-            let why = "A policy with this name already exists. Copy your text, then reload the page to see it.";
-            return Err(why.to_owned().into());
+        if existence::check_path(user, path)
+            .await
+            .map_err(|response| response.error_message())?
+            != Existence::Absent
+        {
+            let reason = "A policy with this name already exists. Copy your text, then reload the page to see it.";
+            return Err(reason.to_owned().into());
         }
     } else {
         let stored = user.get(path).await;
         if !stored.is_ok() && stored.status != 404 {
-            return Err(stored.why().into());
+            return Err(stored.error_message().into());
         }
-        let edit = Edit {
+        let edit = FieldEdit {
             name: "policy".to_owned(),
             label: "Policy".to_owned(),
-            typed: text.to_owned(),
+            submitted: text.to_owned(),
             current: stored
                 .field("policy")
                 .as_str()
@@ -230,10 +275,10 @@ async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
                 .to_owned(),
             is_secret: false,
         };
-        let baseline = Baseline::of(user, form);
-        baseline.check(user, std::slice::from_ref(&edit))?;
-        let is_same = edit.typed == edit.current.replace("\r\n", "\n");
-        if is_same && stored.is_ok() {
+        let baseline = Baseline::from_form(user, form);
+        baseline.check_conflicts(user, std::slice::from_ref(&edit))?;
+        let is_unchanged = edit.submitted == edit.current.replace("\r\n", "\n");
+        if is_unchanged && stored.is_ok() {
             return Ok(());
         }
         // A write replaces the whole policy.
@@ -245,61 +290,61 @@ async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
             body = json!({ "policy": text, "allow_slashes_in_identity_templates": true });
         }
     }
-    let said = user.post(path, &body).await;
-    if said.is_ok() {
+    let response = user.post(path, &body).await;
+    if response.is_ok() {
         Ok(())
     } else {
-        Err(said.why().into())
+        Err(response.error_message().into())
     }
 }
 
 /// Has the server parse the text, and stores nothing.
-async fn check(user: &User, name: &str, form: &Pairs) -> Outcome {
+async fn validate_policy(user: &ConsoleUser, name: &str, form: &FormParams) -> PageResult {
     let text = form.get("policy");
-    let asked = json!({ "paths": ["sys/health"], "policies": { name: text } });
-    let said = user.post(EXPLAIN, &asked).await;
-    let (mood, why) = match said.is_ok() {
+    let body = json!({ "paths": ["sys/health"], "policies": { name: text } });
+    let response = user.post(EXPLAIN_PATH, &body).await;
+    let (severity, message) = match response.is_ok() {
         true => (
-            Mood::Sound,
+            Severity::Success,
             "The policy is valid. It has not been saved.".to_owned(),
         ),
-        false => (Mood::Act, said.why()),
+        false => (Severity::Error, response.error_message()),
     };
-    let notice = page::alert(mood, &html! { (why) });
-    shown(
+    let notice = page::alert(severity, &html! { (message) });
+    render_policy_page(
         user,
         name,
-        &Draft::of(form),
+        &PolicyDraft::from_form(form),
         form,
-        line_of(&why),
+        error_line_number(&message),
         Some(notice),
     )
     .await
 }
 
 /// The line that an error is about.
-fn line_of(why: &str) -> Option<usize> {
-    let (_, rest) = why.split_once("line ")?;
+fn error_line_number(message: &str) -> Option<usize> {
+    let (_, rest) = message.split_once("line ")?;
     let end = rest
         .find(|letter: char| !letter.is_ascii_digit())
         .unwrap_or(rest.len());
     rest.get(..end)?.parse().ok()
 }
 
-fn sure(user: &User, name: &str) -> Outcome {
+fn render_delete_confirmation(user: &ConsoleUser, name: &str) -> PageResult {
     let content = html! {
         div.card.narrow {
             h1 { "Delete the policy " span.path { (name) } "?" }
             p { "Tokens that have this policy immediately lose the capabilities that it grants." }
-            form method="post" action=(address(name)) {
+            form method="post" action=(policy_url(name)) {
                 div.actions.after {
                     button.button.danger name="do" value="delete" { "Delete policy" }
-                    a.button href=(address(name)) { "Cancel" }
+                    a.button href=(policy_url(name)) { "Cancel" }
                 }
             }
         }
     };
-    user.page(name, Area::Access, &content)
+    user.render_page(name, NavigationArea::Access, &content)
 }
 
 #[cfg(test)]
@@ -309,11 +354,11 @@ mod tests {
     #[test]
     fn errors_name_their_line() {
         assert_eq!(
-            line_of("failed to parse policy: line 12: no capability"),
+            error_line_number("failed to parse policy: line 12: no capability"),
             Some(12)
         );
-        assert_eq!(line_of("at line 3"), Some(3));
-        assert_eq!(line_of("offline mode"), None);
-        assert_eq!(line_of("nothing"), None);
+        assert_eq!(error_line_number("at line 3"), Some(3));
+        assert_eq!(error_line_number("offline mode"), None);
+        assert_eq!(error_line_number("nothing"), None);
     }
 }

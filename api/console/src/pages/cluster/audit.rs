@@ -5,32 +5,40 @@ use maud::html;
 use serde_json::{Value, json};
 
 use crate::{
-    client::api::at,
-    layout::page::{self, Area, Mood},
+    client::api::json_field,
+    layout::page::{self, NavigationArea, Severity},
     pages::endpoints,
-    request::{form::Form, outcome::Outcome, pairs::Pairs, user::User},
+    request::{form::FormBody, outcome::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 /// `/ui/cluster/audit`
-pub(crate) async fn audit(user: User) -> Outcome {
-    shown(&user, &Pairs::default(), None).await
+pub(crate) async fn show_audit(user: ConsoleUser) -> PageResult {
+    render_page(&user, &FormParams::default(), None).await
 }
 
-async fn shown(user: &User, given: &Pairs, refused: Option<&str>) -> Outcome {
-    let said = user.expect(user.get("sys/audit").await)?;
-    let devices: Vec<_> = said.data().into_iter().flatten().collect();
-    let text = |device: &Value, name| at(device, name).as_str().unwrap_or_default().to_owned();
-    let place = |device: &Value| {
-        let options = at(device, "options");
-        let place = ["file_path", "address", "facility"].map(|name| text(options, name));
-        place.into_iter().find(|place| !place.is_empty())
+async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str>) -> PageResult {
+    let response = user.require_success(user.get("sys/audit").await)?;
+    let devices: Vec<_> = response.data().into_iter().flatten().collect();
+    let string_field = |device: &Value, name| {
+        json_field(device, name)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let destination = |device: &Value| {
+        let options = json_field(device, "options");
+        let destination =
+            ["file_path", "address", "facility"].map(|name| string_field(options, name));
+        destination
+            .into_iter()
+            .find(|destination| !destination.is_empty())
     };
     let content = html! {
-        (super::tabs(user, "Audit"))
+        (super::render_cluster_tabs(user, "Audit"))
         @if devices.is_empty() {
-            (page::alert(Mood::Look, &html! { b { "No audit device is enabled. " } "Requests are not recorded, so you cannot trace who accessed a secret." }))
+            (page::alert(Severity::Warning, &html! { b { "No audit device is enabled. " } "Requests are not recorded, so you cannot trace who accessed a secret." }))
         }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not enabled. " } (why) })) }
+        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) })) }
         div.split {
             div {
                 h1 { "Audit devices" }
@@ -43,10 +51,10 @@ async fn shown(user: &User, given: &Pairs, refused: Option<&str>) -> Outcome {
                             @for (path, device) in &devices {
                                 tr {
                                     td.path { (path) }
-                                    td { (text(device, "type")) }
-                                    td.path { (place(device).unwrap_or_default()) }
+                                    td { (string_field(device, "type")) }
+                                    td.path { (destination(device).unwrap_or_default()) }
                                     td.num {
-                                        @if user.rights.may("delete", "sys/audit/") { form method="post" action="/ui/cluster/audit" {
+                                        @if user.capabilities.allows("delete", "sys/audit/") { form method="post" action="/ui/cluster/audit" {
                                             button.button.danger name="disable" value=(path) { "Disable" span.unseen { " " (path) } }
                                         } }
                                     }
@@ -56,30 +64,30 @@ async fn shown(user: &User, given: &Pairs, refused: Option<&str>) -> Outcome {
                     }
                 }
             }
-            @if user.rights.may_write("sys/audit/") { section {
+            @if user.capabilities.allows_write("sys/audit/") { section {
                 h2 { "Enable a file device" }
                 form method="post" action="/ui/cluster/audit" {
                     div.field {
                         label for="file" { "File path" }
-                        input.path #file name="file" required value=(given.given("file").unwrap_or("/var/log/strongroom/audit.log")) autocapitalize="none" spellcheck="false" aria-describedby="file-hint";
+                        input.path #file name="file" required value=(params.get_non_empty("file").unwrap_or("/var/log/strongroom/audit.log")) autocapitalize="none" spellcheck="false" aria-describedby="file-hint";
                         p.hint #file-hint { "Every node writes to this path on its own disk and needs permission to do so." }
                     }
-                    div.actions { button.button.main { "Enable" } a.button href=(endpoints::form::address("sys/", "audit/{path}", "post")) { "Another type" } }
+                    div.actions { button.button.main { "Enable" } a.button href=(endpoints::form::form_url("sys/", "audit/{path}", "post")) { "Another type" } }
                 }
             } }
         }
     };
-    user.page("Audit", Area::Cluster, &content)
+    user.render_page("Audit", NavigationArea::Cluster, &content)
 }
 
 /// Enables a file, or disables a device.
-pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
-    if let Some(path) = form.given("disable") {
+pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
+    if let Some(path) = form.get_non_empty("disable") {
         if !form.has("sure") {
-            return sure(&user, path);
+            return render_disable_confirmation(&user, path);
         }
         let path = format!("sys/audit/{}", path.trim_end_matches('/'));
-        user.expect(user.delete(&path).await)?;
+        user.require_success(user.delete(&path).await)?;
         return Ok(Redirect::to("/ui/cluster/audit").into_response());
     }
     let file = form.get("file").trim();
@@ -88,14 +96,14 @@ pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
     let name = name.split('.').next().filter(|name| !name.is_empty());
     let path = format!("sys/audit/{}", name.unwrap_or("file"));
     let body = json!({ "type": "file", "options": { "file_path": file } });
-    let said = user.post(&path, &body).await;
-    if !said.is_ok() {
-        return shown(&user, &form, Some(&said.why())).await;
+    let response = user.post(&path, &body).await;
+    if !response.is_ok() {
+        return render_page(&user, &form, Some(&response.error_message())).await;
     }
     Ok(Redirect::to("/ui/cluster/audit").into_response())
 }
 
-fn sure(user: &User, path: &str) -> Outcome {
+fn render_disable_confirmation(user: &ConsoleUser, path: &str) -> PageResult {
     let content = html! {
         div.card.narrow {
             h1 { "Disable " span.path { (path) } "?" }
@@ -109,5 +117,5 @@ fn sure(user: &User, path: &str) -> Outcome {
             }
         }
     };
-    user.page("Audit", Area::Cluster, &content)
+    user.render_page("Audit", NavigationArea::Cluster, &content)
 }

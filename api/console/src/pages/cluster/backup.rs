@@ -3,8 +3,8 @@
 use maud::{Markup, html};
 
 use crate::{
-    client::api::Said,
-    layout::text::{self, millis},
+    client::api::ApiResponse,
+    layout::text::{self, parse_unix_ms},
 };
 
 pub(super) const PATH: &str = "sys/storage/raft/backup/status";
@@ -12,7 +12,7 @@ pub(super) const PATH: &str = "sys/storage/raft/backup/status";
 const FAR_BEHIND: u64 = 300;
 
 /// The section for the response from [`PATH`].
-pub(super) fn section(status: &Said, now_ms: u64) -> Markup {
+pub(super) fn section(status: &ApiResponse, now_ms: u64) -> Markup {
     html! {
         section {
             h2 { "Continuous backup" }
@@ -20,13 +20,13 @@ pub(super) fn section(status: &Said, now_ms: u64) -> Markup {
                 200 => (facts(status, now_ms)),
                 403 => p { "Your policies do not allow reading the status of continuous backup." },
                 404 => p { "Continuous backup is not configured. Replication does not replace it: a deletion is replicated too." },
-                _ => p { b.act { "The status is unavailable. " } (status.why()) },
+                _ => p { b.act { "The status is unavailable. " } (status.error_message()) },
             }
         }
     }
 }
 
-fn facts(status: &Said, now_ms: u64) -> Markup {
+fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
     let word = |name: &str| status.field(name).as_str().unwrap_or_default();
     let errors = status.field("consecutive_errors").as_u64();
     let errors = usize::try_from(errors.unwrap_or_default()).unwrap_or(usize::MAX);
@@ -40,7 +40,7 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
         dl.facts {
             dt { "Backup" }
             dd {
-                @if errors > 0 { b.act { "Failing: " (text::count(errors, "failure", "failures")) " in a row." } " " (word("last_error")) }
+                @if errors > 0 { b.act { "Failing: " (text::pluralize(errors, "failure", "failures")) " in a row." } " " (word("last_error")) }
                 @else if status.field("failing") == true { b.act { "Failing." } " The leader’s server log has the cause." }
                 @else if is_started { "No errors" }
                 @else { b.look { "Starting" } }
@@ -50,14 +50,14 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
                 @match status.field("age_seconds").as_u64() {
                     Some(0) if is_started => "Up to date",
                     Some(0) | None => span.soft { "Unknown" },
-                    Some(age) if age > FAR_BEHIND => b.act { (text::seconds(age)) " behind" },
-                    Some(age) => { (text::seconds(age)) " behind" },
+                    Some(age) if age > FAR_BEHIND => b.act { (text::format_rounded_duration(age)) " behind" },
+                    Some(age) => { (text::format_rounded_duration(age)) " behind" },
                 }
             }
             @for (label, name) in times {
-                @if let Some(ms) = millis(word(name)) {
+                @if let Some(ms) = parse_unix_ms(word(name)) {
                     dt { (label) }
-                    dd { (text::time(word(name))) ", " (text::seconds(now_ms.saturating_sub(ms) / 1_000)) " ago" }
+                    dd { (text::render_time(word(name))) ", " (text::format_rounded_duration(now_ms.saturating_sub(ms) / 1_000)) " ago" }
                 }
             }
         }
@@ -85,7 +85,7 @@ mod tests {
             let data = json!({
                 "config_applied": true, "restorable_until": "1970-01-01T00:00:03Z", "age_seconds": age, "failing": failing,
             });
-            let status = Said {
+            let status = ApiResponse {
                 status: 200,
                 body: json!({ "data": data }),
             };

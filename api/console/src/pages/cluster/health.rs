@@ -7,66 +7,68 @@ use serde_json::Value;
 use tokio::{join, time::timeout};
 
 use crate::{
-    client::api::{Said, at, texts},
+    client::api::{ApiResponse, json_field, json_strings},
     layout::{
-        page::{self, Mood},
-        text::{self, encoded, moment},
+        page::{self, Severity},
+        text::{self, percent_encode_path, render_unix_ms},
     },
-    request::{frame, outcome::Stop, user::User},
+    request::{frame, outcome::EarlyResponse, user::ConsoleUser},
 };
 
 /// A disk with less room left than this part, per cent, is shown as one to look at.
-const LITTLE_ROOM: u64 = 15;
+const LOW_DISK_SPACE_PERCENT: u64 = 15;
 /// A node that is so many entries behind is shown as one to look at.
-const FAR_BEHIND: u64 = 1_000;
+const HIGH_LAG_ENTRIES: u64 = 1_000;
 /// For what only the leader knows: it may have just died, and the page is needed most then.
-const PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node, by what it says itself and by what the leader says of it.
 #[derive(Default)]
-pub(super) struct Node {
+pub(super) struct NodeHealthView {
     /// `null` if it has not answered.
     pub(super) vitals: Value,
     /// Why not.
     pub(super) error: String,
     /// `null` if nobody leads, or the user may not know.
-    pub(super) server: Value,
+    pub(super) autopilot_server: Value,
 }
 
-impl Node {
-    fn answers(&self) -> bool {
+impl NodeHealthView {
+    fn has_responded(&self) -> bool {
         self.vitals.is_object()
     }
 
     /// Neither it nor the leader says that it is there. The user may be allowed to ask only one of them.
-    fn is_silent(&self) -> bool {
-        let was_asked = !self.error.is_empty() && !self.error.ends_with("403");
-        !self.answers() && (was_asked || at(&self.server, "healthy") != true)
+    fn is_unreachable(&self) -> bool {
+        let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
+        !self.has_responded()
+            && (request_failed || json_field(&self.autopilot_server, "healthy") != true)
     }
 
-    fn serves(&self) -> bool {
-        at(&self.vitals, "unsealed") == true
+    fn is_unsealed(&self) -> bool {
+        json_field(&self.vitals, "unsealed") == true
     }
 
-    pub(super) fn leads(&self) -> bool {
-        at(&self.vitals, "leads") == true || at(&self.server, "status") == "leader"
+    pub(super) fn is_leader(&self) -> bool {
+        json_field(&self.vitals, "leads") == true
+            || json_field(&self.autopilot_server, "status") == "leader"
     }
 
-    pub(super) fn votes(&self) -> bool {
-        at(&self.server, "status") != "non-voter"
+    pub(super) fn is_voter(&self) -> bool {
+        json_field(&self.autopilot_server, "status") != "non-voter"
     }
 
-    fn damage(&self) -> Option<&str> {
-        at(&self.vitals, "storage_damage").as_str()
+    fn storage_damage(&self) -> Option<&str> {
+        json_field(&self.vitals, "storage_damage").as_str()
     }
 
-    fn could_unseal(&self) -> bool {
-        at(at(&self.vitals, "hsm"), "available") == true
+    fn can_auto_unseal(&self) -> bool {
+        json_field(json_field(&self.vitals, "hsm"), "available") == true
     }
 
-    pub(super) fn part(&self) -> &'static str {
-        match (self.leads(), self.votes()) {
-            _ if self.is_silent() => "Unreachable",
+    pub(super) fn role_label(&self) -> &'static str {
+        match (self.is_leader(), self.is_voter()) {
+            _ if self.is_unreachable() => "Unreachable",
             (true, _) => "Leader",
             (false, true) => "Follower",
             (false, false) => "Non-voter",
@@ -75,30 +77,33 @@ impl Node {
 }
 
 /// Everything that the page shows.
-pub(super) struct Health {
-    pub(super) nodes: BTreeMap<String, Node>,
-    autopilot: Option<Said>,
-    key: Option<Said>,
-    cluster: String,
-    seal: String,
+pub(super) struct ClusterHealthView {
+    pub(super) nodes: BTreeMap<String, NodeHealthView>,
+    autopilot: Option<ApiResponse>,
+    key_status: Option<ApiResponse>,
+    cluster_name: String,
+    seal_type: String,
     now_ms: u64,
 }
 
-impl Health {
-    pub(super) async fn of(user: &User) -> Result<Self, Stop> {
+impl ClusterHealthView {
+    pub(super) async fn load(user: &ConsoleUser) -> Result<Self, EarlyResponse> {
         // Neither needs a leader.
-        let (leader, said, status) = join!(
+        let (leader, response, seal_status) = join!(
             user.get("sys/leader"),
             user.get("sys/nodes"),
             user.get("sys/seal-status")
         );
-        let has_leader = at(&leader.body, "leader_address")
+        let has_leader = json_field(&leader.body, "leader_address")
             .as_str()
             .is_some_and(|address| !address.is_empty());
-        let (autopilot, key) = match has_leader {
+        let (autopilot, key_status) = match has_leader {
             true => {
                 let get = async |path: &'static str| {
-                    timeout(PATIENCE, user.get_fresh(path)).await.ok()?.ok()
+                    timeout(LEADER_QUERY_TIMEOUT, user.get_fresh(path))
+                        .await
+                        .ok()?
+                        .ok()
                 };
                 join!(
                     get("sys/storage/raft/autopilot/state"),
@@ -109,24 +114,24 @@ impl Health {
         };
         if autopilot.is_none() {
             // Who may see neither sees nothing here.
-            user.expect(said.clone())?;
+            user.require_success(response.clone())?;
         }
-        let mut nodes = BTreeMap::<String, Node>::new();
-        for (name, vitals) in said.field("nodes").as_object().into_iter().flatten() {
+        let mut nodes = BTreeMap::<String, NodeHealthView>::new();
+        for (name, vitals) in response.field("nodes").as_object().into_iter().flatten() {
             let node = nodes.entry(name.clone()).or_default();
-            match at(vitals, "error").as_str() {
+            match json_field(vitals, "error").as_str() {
                 Some(error) => error.clone_into(&mut node.error),
                 None => node.vitals = vitals.clone(),
             }
         }
         let servers = autopilot
             .as_ref()
-            .and_then(|said| said.field("servers").as_object());
+            .and_then(|response| response.field("servers").as_object());
         for (name, server) in servers.into_iter().flatten() {
-            nodes.entry(name.clone()).or_default().server = server.clone();
+            nodes.entry(name.clone()).or_default().autopilot_server = server.clone();
         }
-        let text = |name| {
-            at(&status.body, name)
+        let status_field = |name| {
+            json_field(&seal_status.body, name)
                 .as_str()
                 .unwrap_or_default()
                 .to_owned()
@@ -134,135 +139,143 @@ impl Health {
         Ok(Self {
             nodes,
             autopilot,
-            key,
-            cluster: text("cluster_name"),
-            seal: text("type"),
+            key_status,
+            cluster_name: status_field("cluster_name"),
+            seal_type: status_field("type"),
             now_ms: user.api.now_ms(),
         })
     }
 
-    fn named(&self, which: impl Fn(&Node) -> bool) -> Vec<&str> {
-        let nodes = self.nodes.iter().filter(|(_, node)| which(node));
+    fn node_names_where(&self, predicate: impl Fn(&NodeHealthView) -> bool) -> Vec<&str> {
+        let nodes = self.nodes.iter().filter(|(_, node)| predicate(node));
         nodes.map(|(name, _)| name.as_str()).collect()
     }
 
     fn leader(&self) -> Option<&str> {
-        self.named(Node::leads).first().copied()
+        self.node_names_where(NodeHealthView::is_leader)
+            .first()
+            .copied()
     }
 
     /// Whether `node` serves requests, but its auto-unseal would fail. A Shamir seal has none.
-    fn is_stranded(&self, node: &Node) -> bool {
-        self.seal != "shamir" && node.serves() && !node.could_unseal()
+    fn would_stay_sealed(&self, node: &NodeHealthView) -> bool {
+        self.seal_type != "shamir" && node.is_unsealed() && !node.can_auto_unseal()
     }
 
     /// The answer to "how is it?", and its mood.
-    fn heading(&self) -> (Mood, String) {
-        let silent = self.named(Node::is_silent);
-        let sealed = self.named(|node| node.answers() && !node.serves());
-        let stranded = self.named(|node| self.is_stranded(node));
-        let are = |names: &[&str], one: &str, many: &str| {
+    fn heading(&self) -> (Severity, String) {
+        let unreachable_nodes = self.node_names_where(NodeHealthView::is_unreachable);
+        let sealed = self.node_names_where(|node| node.has_responded() && !node.is_unsealed());
+        let without_auto_unseal = self.node_names_where(|node| self.would_stay_sealed(node));
+        let describe = |names: &[&str], singular: &str, plural: &str| {
             let names_text = names.join(" and ");
-            format!("{names_text} {}", if names.len() == 1 { one } else { many })
+            format!(
+                "{names_text} {}",
+                if names.len() == 1 { singular } else { plural }
+            )
         };
         if self.leader().is_none() {
             return (
-                Mood::Act,
+                Severity::Error,
                 "The cluster has no leader. Writes are unavailable.".to_owned(),
             );
         }
-        if !silent.is_empty() {
+        if !unreachable_nodes.is_empty() {
             return (
-                Mood::Act,
-                format!("{}.", are(&silent, "is unreachable", "are unreachable")),
+                Severity::Error,
+                format!(
+                    "{}.",
+                    describe(&unreachable_nodes, "is unreachable", "are unreachable")
+                ),
             );
         }
         if !sealed.is_empty() {
             return (
-                Mood::Act,
-                format!("{}.", are(&sealed, "is sealed", "are sealed")),
+                Severity::Error,
+                format!("{}.", describe(&sealed, "is sealed", "are sealed")),
             );
         }
-        let damaged = self.named(|node| node.damage().is_some());
+        let damaged = self.node_names_where(|node| node.storage_damage().is_some());
         if !damaged.is_empty() {
-            let storage = are(&damaged, "has damaged storage", "have damaged storage");
-            return (Mood::Act, format!("{storage}."));
+            let storage = describe(&damaged, "has damaged storage", "have damaged storage");
+            return (Severity::Error, format!("{storage}."));
         }
-        let all = match self.nodes.len() {
+        let all_serving = match self.nodes.len() {
             1 => "The node is serving requests.".to_owned(),
             count => format!("All {count} nodes are serving requests."),
         };
-        match stranded.len() {
-            0 => (Mood::Sound, all),
+        match without_auto_unseal.len() {
+            0 => (Severity::Success, all_serving),
             1 => (
-                Mood::Look,
-                format!("{all} One would stay sealed after a restart."),
+                Severity::Warning,
+                format!("{all_serving} One would stay sealed after a restart."),
             ),
             count => (
-                Mood::Look,
-                format!("{all} {count} would stay sealed after a restart."),
+                Severity::Warning,
+                format!("{all_serving} {count} would stay sealed after a restart."),
             ),
         }
     }
 
     /// What is inside the live part of the page.
-    pub(super) fn shown(&self, user: &User) -> Markup {
+    pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
         let (_, heading) = self.heading();
         html! {
             div.head {
                 div {
                     h1 { (heading) }
-                    p.soft { (self.cluster) ", " (moment(self.now_ms)) }
+                    p.soft { (self.cluster_name) ", " (render_unix_ms(self.now_ms)) }
                 }
             }
-            (self.alerts())
+            (self.render_alerts())
             section {
                 h2 { "Nodes" }
-                div.scroll #nodes tabindex="0" role="region" aria-label="Node status" { (self.table()) }
+                div.scroll #nodes tabindex="0" role="region" aria-label="Node status" { (self.render_node_table()) }
             }
-            (self.upgrade())
-            div.split.even { (self.hsm()) (self.layers(user)) }
+            (self.render_upgrade())
+            div.split.even { (self.render_hsm()) (self.render_encryption_at_rest(user)) }
         }
     }
 
-    fn alerts(&self) -> Markup {
-        let tolerance = self
+    fn render_alerts(&self) -> Markup {
+        let failure_tolerance = self
             .autopilot
             .as_ref()
-            .and_then(|said| said.field("failure_tolerance").as_u64());
+            .and_then(|response| response.field("failure_tolerance").as_u64());
         html! {
             @for (name, node) in &self.nodes {
-                @if self.is_stranded(node) {
-                    (page::alert(Mood::Look, &html! {
+                @if self.would_stay_sealed(node) {
+                    (page::alert(Severity::Warning, &html! {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
-                        (at(at(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It keeps serving requests with the keys in memory and retries the seal."
+                        (json_field(json_field(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It keeps serving requests with the keys in memory and retries the seal."
                     }))
                 }
-                @if let Some(damage) = node.damage() {
-                    (page::alert(Mood::Act, &html! { b { "The storage of " (name) " is damaged." } " It is repaired automatically if another node has an intact copy: " (damage) }))
+                @if let Some(damage) = node.storage_damage() {
+                    (page::alert(Severity::Error, &html! { b { "The storage of " (name) " is damaged." } " It is repaired automatically if another node has an intact copy: " (damage) }))
                 }
-                @for seal in texts(at(at(&node.vitals, "hsm"), "seals_away")) {
-                    (page::alert(Mood::Look, &html! { b { (name) " cannot reach the seal " (seal) "." } " Values that it writes in the meantime can be decrypted only with the other seals." }))
+                @for seal in json_strings(json_field(json_field(&node.vitals, "hsm"), "seals_away")) {
+                    (page::alert(Severity::Warning, &html! { b { (name) " cannot reach the seal " (seal) "." } " Values that it writes in the meantime can be decrypted only with the other seals." }))
                 }
-                @if node.is_silent() && !node.error.is_empty() { (page::alert(Mood::Act, &html! { b { (name) " is unreachable." } " " (node.error) })) }
+                @if node.is_unreachable() && !node.error.is_empty() { (page::alert(Severity::Error, &html! { b { (name) " is unreachable." } " " (node.error) })) }
             }
-            @if tolerance == Some(0) && self.nodes.len() > 1 {
-                (page::alert(Mood::Look, &html! { b { "Failure tolerance is 0." } " If another voter fails, the cluster loses quorum." }))
+            @if failure_tolerance == Some(0) && self.nodes.len() > 1 {
+                (page::alert(Severity::Warning, &html! { b { "Failure tolerance is 0." } " If another voter fails, the cluster loses quorum." }))
             }
         }
     }
 
-    fn table(&self) -> Markup {
-        let newest = self
+    fn render_node_table(&self) -> Markup {
+        let highest_index = self
             .nodes
             .values()
-            .filter_map(|node| at(&node.server, "last_index").as_u64())
+            .filter_map(|node| json_field(&node.autopilot_server, "last_index").as_u64())
             .max()
             .unwrap_or_default();
         let has_zones = self
             .nodes
             .values()
-            .any(|node| at(&node.server, "redundancy_zone").is_string());
-        let row = |title: &str, note: &str, cell: &dyn Fn(&Node) -> Markup| {
+            .any(|node| json_field(&node.autopilot_server, "redundancy_zone").is_string());
+        let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Markup| {
             html! {
                 tr {
                     th scope="row" { (title) @if !note.is_empty() { " " span.soft { (note) } } }
@@ -273,22 +286,22 @@ impl Health {
         html! {
             table.nodes {
                 caption.unseen { "Status of each node" }
-                thead { tr { td {} @for (name, node) in &self.nodes { th scope="col" { b { (name) } (node.part()) } } } }
+                thead { tr { td {} @for (name, node) in &self.nodes { th scope="col" { b { (name) } (node.role_label()) } } } }
                 tbody {
-                    (row("Can auto-unseal", "", &|node| if self.seal == "shamir" { html! { "No: needs unseal keys" } } else { unseals(node) }))
-                    (row("Raft term", "of the last log entry", &|node| number_or_unknown(at(&node.server, "last_term"))))
-                    (row("Replication lag", "", &|node| behind(node, newest)))
-                    (row("Requests", "last minute", &requests))
-                    (row("Disk sync latency", "median, 99th percentile", &|node| html! { (times(at(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (trend(node, "/disk/slow_sync_ms")) }))
-                    (row("HSM call latency", "median, 99th percentile", &|node| html! { (times(at(&node.vitals, "hsm"), "call_ms", "slow_call_ms")) (trend(node, "/hsm/slow_call_ms")) }))
-                    (row("Memory", "", &|node| html! { @if let Some(bytes) = at(&node.vitals, "memory_bytes").as_u64() { (text::number(bytes >> 20)) " MiB" } }))
-                    (row("Disk used", "", &disk))
-                    (row("Version", "", &|node| html! { (word(node, "version")) }))
-                    @if has_zones { (row("Zone", "", &|node| html! { (word(node, "redundancy_zone")) })) }
-                    (row("Started", "", &|node| html! { (text::time(at(&node.vitals, "started").as_str().unwrap_or_default())) }))
+                    (row("Can auto-unseal", "", &|node| if self.seal_type == "shamir" { html! { "No: needs unseal keys" } } else { render_auto_unseal(node) }))
+                    (row("Raft term", "of the last log entry", &|node| number_or_unknown(json_field(&node.autopilot_server, "last_term"))))
+                    (row("Replication lag", "", &|node| render_lag(node, highest_index)))
+                    (row("Requests", "last minute", &render_requests))
+                    (row("Disk sync latency", "median, 99th percentile", &|node| html! { (render_latency(json_field(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (render_trend(node, "/disk/slow_sync_ms")) }))
+                    (row("HSM call latency", "median, 99th percentile", &|node| html! { (render_latency(json_field(&node.vitals, "hsm"), "call_ms", "slow_call_ms")) (render_trend(node, "/hsm/slow_call_ms")) }))
+                    (row("Memory", "", &|node| html! { @if let Some(bytes) = json_field(&node.vitals, "memory_bytes").as_u64() { (text::format_number(bytes >> 20)) " MiB" } }))
+                    (row("Disk used", "", &render_disk_usage))
+                    (row("Version", "", &|node| html! { (node_field(node, "version")) }))
+                    @if has_zones { (row("Zone", "", &|node| html! { (node_field(node, "redundancy_zone")) })) }
+                    (row("Started", "", &|node| html! { (text::render_time(json_field(&node.vitals, "started").as_str().unwrap_or_default())) }))
                     tr {
                         th scope="row" { "Actions" }
-                        @for (name, _) in &self.nodes { td { a.button.slim id={ "do-" (name) } href={ "/ui/cluster/nodes/" (encoded(name)) } { "Manage" span.unseen { " " (name) } } } }
+                        @for (name, _) in &self.nodes { td { a.button.slim id={ "do-" (name) } href={ "/ui/cluster/nodes/" (percent_encode_path(name)) } { "Manage" span.unseen { " " (name) } } } }
                     }
                 }
             }
@@ -296,15 +309,17 @@ impl Health {
     }
 
     /// A change of version that is in progress.
-    fn upgrade(&self) -> Markup {
+    fn render_upgrade(&self) -> Markup {
         let info = self
             .autopilot
             .as_ref()
-            .map_or(&Value::Null, |said| said.field("upgrade_info"));
-        let status = at(info, "status").as_str().unwrap_or_default();
+            .map_or(&Value::Null, |response| response.field("upgrade_info"));
+        let status = json_field(info, "status").as_str().unwrap_or_default();
         let versions: std::collections::BTreeSet<&str> =
             self.nodes.values().map(upgrade_version).collect();
-        let target = at(info, "target_version").as_str().unwrap_or_default();
+        let target = json_field(info, "target_version")
+            .as_str()
+            .unwrap_or_default();
         let is_in_progress = !target.is_empty()
             && (versions.len() > 1 || !matches!(status, "" | "idle" | "disabled"));
         html! {
@@ -328,41 +343,43 @@ impl Health {
         }
     }
 
-    fn hsm(&self) -> Markup {
-        let heard = || self.nodes.iter().filter(|(_, node)| node.answers());
-        let hsm = |node: &Node, name: &str| at(at(&node.vitals, "hsm"), name).clone();
-        let calls: u64 = heard()
-            .filter_map(|(_, node)| hsm(node, "calls").as_u64())
+    fn render_hsm(&self) -> Markup {
+        let responding_nodes = || self.nodes.iter().filter(|(_, node)| node.has_responded());
+        let hsm_field = |node: &NodeHealthView, name: &str| {
+            json_field(json_field(&node.vitals, "hsm"), name).clone()
+        };
+        let calls: u64 = responding_nodes()
+            .filter_map(|(_, node)| hsm_field(node, "calls").as_u64())
             .sum();
-        let failed: u64 = heard()
-            .filter_map(|(_, node)| hsm(node, "failed").as_u64())
+        let failed: u64 = responding_nodes()
+            .filter_map(|(_, node)| hsm_field(node, "failed").as_u64())
             .sum();
         html! {
             section #hsm {
                 h2 { "HSM" }
                 dl.facts {
-                    dt { "Seal" } dd { @match self.seal.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", "awskms" => "AWS KMS", "gcpckms" => "Google Cloud KMS", "azurekeyvault" => "Azure Key Vault", other => (other) } }
-                    dt { "Calls" } dd { (text::number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::number(failed)) " failed" } } }
-                    @for (name, node) in heard() { dt { (name) } dd {
-                        @if node.could_unseal() { "Healthy" }
-                        @else if node.serves() && !self.is_stranded(node) { (hsm(node, "state").as_str().unwrap_or_default()) }
-                        @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
+                    dt { "Seal" } dd { @match self.seal_type.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", "awskms" => "AWS KMS", "gcpckms" => "Google Cloud KMS", "azurekeyvault" => "Azure Key Vault", other => (other) } }
+                    dt { "Calls" } dd { (text::format_number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::format_number(failed)) " failed" } } }
+                    @for (name, node) in responding_nodes() { dt { (name) } dd {
+                        @if node.can_auto_unseal() { "Healthy" }
+                        @else if node.is_unsealed() && !self.would_stay_sealed(node) { (hsm_field(node, "state").as_str().unwrap_or_default()) }
+                        @else { b.look { (hsm_field(node, "state").as_str().unwrap_or_default()) } }
                         } }
                 }
             }
         }
     }
 
-    fn layers(&self, user: &User) -> Markup {
-        let key = |name: &str| {
-            self.key
+    fn render_encryption_at_rest(&self, user: &ConsoleUser) -> Markup {
+        let key_field = |name: &str| {
+            self.key_status
                 .as_ref()
-                .map_or(&Value::Null, |said| said.field(name))
+                .map_or(&Value::Null, |response| response.field(name))
         };
-        let stores = user
-            .stores
+        let mounts = user
+            .secrets_engines
             .iter()
-            .filter(|store| !matches!(store.kind.as_str(), "system" | "identity"));
+            .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"));
         html! {
             section #wrap {
                 h2 { "Encryption at rest" }
@@ -370,12 +387,12 @@ impl Health {
                     caption.unseen { "Encryption of each secrets engine" }
                     thead { tr { th scope="col" { "Secrets engine" } th scope="col" { "Protection" } } }
                     tbody {
-                        tr { td { "Keys and root tokens" } td { (frame::layers(user, true)) } }
-                        @for store in stores { tr { td.path { (store.path) } td { (frame::protection(user, store)) } } }
+                        tr { td { "Keys and root tokens" } td { (frame::render_encryption_badge(user, true)) } }
+                        @for mount in mounts { tr { td.path { (mount.path) } td { (frame::render_protection_badge(user, mount)) } } }
                     }
                 }
-                @if let Some(encryptions) = key("encryptions").as_u64() {
-                    p.soft.small.after { "The barrier key of term " (key("term")) " has encrypted " (text::number(encryptions)) " values since " (text::time(key("install_time").as_str().unwrap_or_default())) "." }
+                @if let Some(encryptions) = key_field("encryptions").as_u64() {
+                    p.soft.small.after { "The barrier key of term " (key_field("term")) " has encrypted " (text::format_number(encryptions)) " values since " (text::render_time(key_field("install_time").as_str().unwrap_or_default())) "." }
                 }
             }
         }
@@ -383,50 +400,53 @@ impl Health {
 }
 
 /// What node or leader say of a node.
-fn word<'n>(node: &'n Node, name: &str) -> &'n str {
-    let own = at(&node.vitals, name).as_str();
-    own.or_else(|| at(&node.server, name).as_str())
+fn node_field<'n>(node: &'n NodeHealthView, name: &str) -> &'n str {
+    let reported = json_field(&node.vitals, name).as_str();
+    reported
+        .or_else(|| json_field(&node.autopilot_server, name).as_str())
         .unwrap_or("–")
 }
 
 /// The version by which the leader moves votes.
-fn upgrade_version(node: &Node) -> &str {
-    let said = at(&node.server, "upgrade_version")
+fn upgrade_version(node: &NodeHealthView) -> &str {
+    let reported = json_field(&node.autopilot_server, "upgrade_version")
         .as_str()
         .filter(|version| !version.is_empty());
-    said.unwrap_or_else(|| word(node, "version"))
+    reported.unwrap_or_else(|| node_field(node, "version"))
 }
 
 fn number_or_unknown(value: &Value) -> Markup {
-    html! { @if let Some(value) = value.as_u64() { (text::number(value)) } @else { span.soft { "unknown" } } }
+    html! { @if let Some(value) = value.as_u64() { (text::format_number(value)) } @else { span.soft { "unknown" } } }
 }
 
-fn requests(node: &Node) -> Markup {
-    let errors = at(&node.vitals, "errors").as_u64().unwrap_or_default();
+fn render_requests(node: &NodeHealthView) -> Markup {
+    let errors = json_field(&node.vitals, "errors")
+        .as_u64()
+        .unwrap_or_default();
     html! {
-        (number_or_unknown(at(&node.vitals, "requests")))
-        @if errors > 0 { " " span.look.small { (text::number(errors)) " failed" } }
-        (trend(node, "/requests"))
+        (number_or_unknown(json_field(&node.vitals, "requests")))
+        @if errors > 0 { " " span.look.small { (text::format_number(errors)) " failed" } }
+        (render_trend(node, "/requests"))
     }
 }
 
 /// Where the script draws how one of the vitals has gone since the page was opened.
-fn trend(node: &Node, pointer: &str) -> Markup {
+fn render_trend(node: &NodeHealthView, pointer: &str) -> Markup {
     let value = node
         .vitals
         .pointer(pointer)
         .and_then(Value::as_f64)
         .unwrap_or_default();
     html! {
-        @if node.answers() {
-            svg.line data-trend={ (word(node, "name")) (pointer) } data-value=(value) viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true" { polyline {} }
+        @if node.has_responded() {
+            svg.line data-trend={ (node_field(node, "name")) (pointer) } data-value=(value) viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true" { polyline {} }
         }
     }
 }
 
-fn unseals(node: &Node) -> Markup {
+fn render_auto_unseal(node: &NodeHealthView) -> Markup {
     html! {
-        @match (node.answers(), node.could_unseal()) {
+        @match (node.has_responded(), node.can_auto_unseal()) {
             (false, _) => span.soft { "unknown" },
             (true, true) => b.sound { "Yes" },
             (true, false) => b.look { "No" },
@@ -434,27 +454,27 @@ fn unseals(node: &Node) -> Markup {
     }
 }
 
-fn behind(node: &Node, newest: u64) -> Markup {
-    let entries = at(&node.server, "last_index")
+fn render_lag(node: &NodeHealthView, highest_index: u64) -> Markup {
+    let entries = json_field(&node.autopilot_server, "last_index")
         .as_u64()
-        .map(|index| newest.saturating_sub(index));
-    let contact = at(&node.server, "last_contact")
+        .map(|index| highest_index.saturating_sub(index));
+    let last_contact = json_field(&node.autopilot_server, "last_contact")
         .as_str()
         .unwrap_or_default();
     html! {
         @match entries {
-            _ if node.leads() => span.soft { "leader" },
+            _ if node.is_leader() => span.soft { "leader" },
             None => span.soft { "unknown" },
-            Some(entries) if entries > FAR_BEHIND => b.look { (text::number(entries)) " entries" },
+            Some(entries) if entries > HIGH_LAG_ENTRIES => b.look { (text::format_number(entries)) " entries" },
             Some(0..=5) => "Up to date",
-            Some(entries) => { (text::number(entries)) " entries" },
+            Some(entries) => { (text::format_number(entries)) " entries" },
         }
-        @if !node.leads() && !contact.is_empty() { " " span.soft { "last contact " (shortened(contact)) " ago" } }
+        @if !node.is_leader() && !last_contact.is_empty() { " " span.soft { "last contact " (round_go_duration(last_contact)) " ago" } }
     }
 }
 
 /// Go's `1.234567ms` without digits that nobody reads.
-fn shortened(duration: &str) -> String {
+fn round_go_duration(duration: &str) -> String {
     let unit = duration
         .find(|letter: char| !letter.is_ascii_digit() && letter != '.')
         .unwrap_or(duration.len());
@@ -466,9 +486,9 @@ fn shortened(duration: &str) -> String {
 }
 
 /// What is usual, and what is slow.
-fn times(of: &Value, usual: &str, slow: &str) -> Markup {
-    let time = |name| {
-        at(of, name).as_f64().map(|ms| {
+fn render_latency(metrics: &Value, median: &str, p99: &str) -> Markup {
+    let format_latency = |name| {
+        json_field(metrics, name).as_f64().map(|ms| {
             if ms < 10.0 {
                 format!("{ms:.1} ms")
             } else {
@@ -477,17 +497,17 @@ fn times(of: &Value, usual: &str, slow: &str) -> Markup {
         })
     };
     html! {
-        @match (time(usual), time(slow)) {
-            (Some(usual), Some(slow)) => { (usual) " " span.soft { (slow) } },
-            _ if of.is_null() => span.soft { "unknown" },
+        @match (format_latency(median), format_latency(p99)) {
+            (Some(median), Some(p99)) => { (median) " " span.soft { (p99) } },
+            _ if metrics.is_null() => span.soft { "unknown" },
             _ => span.soft { "no recent data" },
         }
     }
 }
 
-fn disk(node: &Node) -> Markup {
+fn render_disk_usage(node: &NodeHealthView) -> Markup {
     let bytes = |name| {
-        at(at(&node.vitals, "disk"), name)
+        json_field(json_field(&node.vitals, "disk"), name)
             .as_u64()
             .unwrap_or_default()
     };
@@ -495,15 +515,15 @@ fn disk(node: &Node) -> Markup {
     if size == 0 {
         return html! { span.soft { "unknown" } };
     }
-    let used = 100 - (free.saturating_mul(100) / size).min(100);
-    let class = if 100 - used < LITTLE_ROOM {
+    let used_percent = 100 - (free.saturating_mul(100) / size).min(100);
+    let class = if 100 - used_percent < LOW_DISK_SPACE_PERCENT {
         "gauge look"
     } else {
         "gauge"
     };
     html! {
-        (used) " % " span.soft { "of " (size >> 30) " GiB" }
-        svg class=(class) viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" { rect width=(used) height="8" {} }
+        (used_percent) " % " span.soft { "of " (size >> 30) " GiB" }
+        svg class=(class) viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" { rect width=(used_percent) height="8" {} }
     }
 }
 
@@ -513,21 +533,21 @@ mod tests {
 
     use super::*;
 
-    fn health(nodes: &[(&str, bool, bool, bool, bool)]) -> Health {
+    fn health(nodes: &[(&str, bool, bool, bool, bool)]) -> ClusterHealthView {
         let nodes = nodes.iter().map(|(name, answers, serves, leads, hsm)| {
             let vitals = json!({ "unsealed": serves, "leads": leads, "hsm": { "available": hsm } });
-            let node = Node {
+            let node = NodeHealthView {
                 vitals: if *answers { vitals } else { Value::Null },
-                ..Node::default()
+                ..NodeHealthView::default()
             };
             ((*name).to_owned(), node)
         });
-        Health {
+        ClusterHealthView {
             nodes: nodes.collect(),
             autopilot: None,
-            key: None,
-            cluster: String::new(),
-            seal: String::new(),
+            key_status: None,
+            cluster_name: String::new(),
+            seal_type: String::new(),
             now_ms: 0,
         }
     }
@@ -562,10 +582,15 @@ mod tests {
     #[test]
     fn an_unsealed_node_with_a_shamir_seal_causes_no_warning() {
         let mut health = health(&[("a", true, true, true, false)]);
-        assert!(health.alerts().into_string().contains("Do not restart"));
-        health.seal = "shamir".to_owned();
+        assert!(
+            health
+                .render_alerts()
+                .into_string()
+                .contains("Do not restart")
+        );
+        health.seal_type = "shamir".to_owned();
         assert_eq!(health.heading().1, "The node is serving requests.");
-        assert_eq!(health.alerts().into_string(), "");
+        assert_eq!(health.render_alerts().into_string(), "");
     }
 
     #[test]
@@ -576,7 +601,7 @@ mod tests {
             ("1m2.5s", "1m2.5s"),
             ("0s", "0 s"),
         ] {
-            assert_eq!(shortened(long), want);
+            assert_eq!(round_go_duration(long), want);
         }
     }
 }

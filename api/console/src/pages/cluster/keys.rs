@@ -5,30 +5,30 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use crate::{
-    client::api::{Said, at, text_at, texts},
+    client::api::{ApiResponse, json_field, json_str, json_strings},
     layout::{
-        page::{self, Area, Mood, live_part},
+        page::{self, NavigationArea, Severity, live_region},
         text,
     },
-    pages::rotation::{ROTATE_SEAL, rotation_warning},
+    pages::rotation::{ROTATE_SEAL_PATH, rotation_warning},
     request::{
-        form::Form,
-        outcome::{Outcome, Stop},
-        user::User,
+        form::FormBody,
+        outcome::{EarlyResponse, PageResult},
+        user::ConsoleUser,
     },
 };
 
 const TITLE: &str = "HSM and keys";
-const REWRAP: &str = "sys/sealwrap/rewrap";
+const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
 /// The API's path, the button, and what happens.
-const ACTS: [(&str, &str, &str); 4] = [
+const KEY_ACTIONS: [(&str, &str, &str); 4] = [
     (
         "sys/rotate",
         "Rotate the barrier key",
         "Generates a new barrier key. New values use it at once, and existing values are re-encrypted in the background. Clients are not affected.",
     ),
     (
-        ROTATE_SEAL,
+        ROTATE_SEAL_PATH,
         "Rotate the seal key",
         "Generates a new seal key, which becomes active when every node can use it. The root key, the barrier key and the cluster CA are rotated with it.",
     ),
@@ -38,32 +38,35 @@ const ACTS: [(&str, &str, &str); 4] = [
         "Replaces the CA that nodes use to authenticate each other. Existing connections stay open.",
     ),
     (
-        REWRAP,
+        REWRAP_PATH,
         "Rewrap now",
         "Scans all stored values, counts them by key, and re-encrypts those that an old key protects.",
     ),
 ];
 
 /// `/ui/cluster/keys`
-pub(crate) async fn keys(user: User) -> Outcome {
-    let is_begun = user.uri.query() == Some("done");
-    shown(&user, &html! { @if is_begun { (page::alert(Mood::Sound, &html! { "Started. The operation continues in the background." })) } }).await
+pub(crate) async fn show_keys(user: ConsoleUser) -> PageResult {
+    let is_started = user.uri.query() == Some("done");
+    render_page(&user, &html! { @if is_started { (page::alert(Severity::Success, &html! { "Started. The operation continues in the background." })) } }).await
 }
 
-/// Begins one of [`ACTS`], a rotation only after confirmation, or cancels a change of the seal key.
-pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
+/// Begins one of [`KEY_ACTIONS`], a rotation only after confirmation, or cancels a change of the seal key.
+pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if form.get("do") == "cancel" {
-        return cancel(&user).await;
+        return cancel_seal_rotation(&user).await;
     }
-    let Some((path, label, text)) = ACTS.iter().find(|(path, ..)| *path == form.get("do")) else {
-        return Ok(page::missing().await.into_response());
+    let Some((path, label, description)) = KEY_ACTIONS
+        .iter()
+        .find(|(path, ..)| *path == form.get("do"))
+    else {
+        return Ok(page::not_found().await.into_response());
     };
     if let Some(warning) = rotation_warning(path).filter(|_| !form.has("sure")) {
         let content = html! {
             div.card.narrow {
                 h1 { (label) "?" }
-                p { (text) }
-                (page::alert(Mood::Look, &html! { (warning) }))
+                p { (description) }
+                (page::alert(Severity::Warning, &html! { (warning) }))
                 form method="post" action="/ui/cluster/keys" {
                     input type="hidden" name="sure" value="1";
                     div.actions.after {
@@ -73,52 +76,55 @@ pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
                 }
             }
         };
-        return user.page(TITLE, Area::Cluster, &content);
+        return user.render_page(TITLE, NavigationArea::Cluster, &content);
     }
-    let said = user.post(path, &json!({})).await;
-    if said.is_ok() {
+    let response = user.post(path, &json!({})).await;
+    if response.is_ok() {
         return Ok(Redirect::to("/ui/cluster/keys?done").into_response());
     }
-    shown(&user, &refusal(&said)).await
+    render_page(&user, &render_error(&response)).await
 }
 
 /// Without a redirect, which would lose the warnings.
-async fn cancel(user: &User) -> Outcome {
-    let said = user.delete(ROTATE_SEAL).await;
-    if !said.is_ok() {
-        return shown(user, &refusal(&said)).await;
+async fn cancel_seal_rotation(user: &ConsoleUser) -> PageResult {
+    let response = user.delete(ROTATE_SEAL_PATH).await;
+    if !response.is_ok() {
+        return render_page(user, &render_error(&response)).await;
     }
     let notice = html! {
-        (page::alert(Mood::Sound, &html! { "Any pending seal key rotation was canceled." }))
-        (page::warnings(&said.body))
+        (page::alert(Severity::Success, &html! { "Any pending seal key rotation was canceled." }))
+        (page::warnings(&response.body))
     };
-    shown(user, &notice).await
+    render_page(user, &notice).await
 }
 
-fn refusal(said: &Said) -> Markup {
+fn render_error(response: &ApiResponse) -> Markup {
     page::alert(
-        Mood::Act,
-        &html! { b { "Request failed. " } (page::words(&said.why())) },
+        Severity::Error,
+        &html! { b { "Request failed. " } (page::inline_code(&response.error_message())) },
     )
 }
 
-async fn shown(user: &User, notice: &Markup) -> Outcome {
-    let state = state(user).await?;
-    let rights = user.rights_at(&ACTS.map(|(path, ..)| path)).await;
-    let acts: Vec<_> = ACTS
+async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
+    let key_status = render_key_status(user).await?;
+    let capabilities = user
+        .capabilities_at(&KEY_ACTIONS.map(|(path, ..)| path))
+        .await;
+    let actions: Vec<_> = KEY_ACTIONS
         .iter()
-        .filter(|(path, ..)| rights.may_write(path) && rights.may("sudo", path))
+        .filter(|(path, ..)| capabilities.allows_write(path) && capabilities.allows("sudo", path))
         .collect();
-    let may_cancel = rights.may("delete", ROTATE_SEAL) && rights.may("sudo", ROTATE_SEAL);
+    let may_cancel = capabilities.allows("delete", ROTATE_SEAL_PATH)
+        && capabilities.allows("sudo", ROTATE_SEAL_PATH);
     let content = html! {
-        (super::tabs(user, TITLE))
+        (super::render_cluster_tabs(user, TITLE))
         (notice)
-        (live_part("keys", &state))
-        @if !acts.is_empty() || may_cancel {
+        (live_region("keys", &key_status))
+        @if !actions.is_empty() || may_cancel {
             section {
                 h2 { "Key rotation" }
-                @for (path, label, text) in acts {
-                    form.choice method="post" action="/ui/cluster/keys" { p { (text) } button.button name="do" value=(path) { (label) } }
+                @for (path, label, description) in actions {
+                    form.choice method="post" action="/ui/cluster/keys" { p { (description) } button.button name="do" value=(path) { (label) } }
                 }
                 @if may_cancel {
                     form.choice method="post" action="/ui/cluster/keys" {
@@ -129,13 +135,13 @@ async fn shown(user: &User, notice: &Markup) -> Outcome {
             }
         }
     };
-    user.page(TITLE, Area::Cluster, &content)
+    user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
 /// The live part.
-pub(super) async fn state(user: &User) -> Result<Markup, Stop> {
-    let (keys, seals) = tokio::join!(user.get(REWRAP), user.get("sys/seal-backend-status"));
-    let keys = user.expect(keys)?;
+pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
+    let (keys, seals) = tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
+    let keys = user.require_success(keys)?;
     let heading = match (
         keys.field("fully_wrapped") == true,
         keys.field("is_running") == true,
@@ -144,34 +150,35 @@ pub(super) async fn state(user: &User) -> Result<Markup, Stop> {
         (false, true) => "Values are being re-encrypted.",
         (false, false) => "A key rotation is in progress.",
     };
-    let is_prepared = rows(keys.field("seal_keys")).any(|key| at(key, "state") == "prepared");
-    let behind = texts(keys.field("nodes_behind"));
+    let is_prepared =
+        array_items(keys.field("seal_keys")).any(|key| json_field(key, "state") == "prepared");
+    let nodes_behind = json_strings(keys.field("nodes_behind"));
     Ok(html! {
         div.head { div {
             h1 { (heading) }
             @if keys.field("fully_wrapped") != true { p { "Do not remove a seal until it has finished." } }
         } }
         (page::warnings(&seals.body))
-        @if let Some(why) = keys.field("waits_for").as_str() { (page::alert(Mood::Look, &html! { b { (if is_prepared { "The new key is not active yet. " } else { "Not finished. " }) } (page::words(why)) })) }
-        @if !behind.is_empty() { (page::alert(Mood::Look, &html! { b { "Nodes that still unseal with an old key: " } (behind.join(", ")) })) }
-        @if let Some(time) = keys.field("break_glass_used").as_str() { (page::alert(Mood::Look, &html! { "The break-glass key was used on " (text::time(time)) "." })) }
-        (seal_keys(&keys, &seals))
-        div.split.even { (rewrap(&keys)) (barrier_keys(&keys)) }
+        @if let Some(reason) = keys.field("waits_for").as_str() { (page::alert(Severity::Warning, &html! { b { (if is_prepared { "The new key is not active yet. " } else { "Not finished. " }) } (page::inline_code(reason)) })) }
+        @if !nodes_behind.is_empty() { (page::alert(Severity::Warning, &html! { b { "Nodes that still unseal with an old key: " } (nodes_behind.join(", ")) })) }
+        @if let Some(time) = keys.field("break_glass_used").as_str() { (page::alert(Severity::Warning, &html! { "The break-glass key was used on " (text::render_time(time)) "." })) }
+        (render_seal_keys(&keys, &seals))
+        div.split.even { (render_rewrap_status(&keys)) (render_barrier_keys(&keys)) }
     })
 }
 
-fn rows(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
+fn array_items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn number(of: &Value, name: &str) -> String {
-    text::number(at(of, name).as_u64().unwrap_or_default())
+fn format_count_field(object: &Value, name: &str) -> String {
+    text::format_number(json_field(object, name).as_u64().unwrap_or_default())
 }
 
-fn seal_keys(keys: &Said, seals: &Said) -> Markup {
-    let is_away = |name: &str| {
-        rows(at(&seals.body, "backends"))
-            .any(|seal| at(seal, "name") == name && at(seal, "healthy") == false)
+fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
+    let is_unavailable = |name: &str| {
+        array_items(json_field(&seals.body, "backends"))
+            .any(|seal| json_field(seal, "name") == name && json_field(seal, "healthy") == false)
     };
     html! {
         section #seal-keys {
@@ -179,36 +186,36 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
             table {
                 caption.unseen { "Seal keys, newest first" }
                 thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } } }
-                tbody { @for key in rows(keys.field("seal_keys")).rev() { tr {
-                    td { (at(key, "version")) }
-                    td.path { (text_at(key, "seal")) " " span.soft { (text_at(key, "label")) } (verdict(key)) }
-                    td { @match text_at(key, "state") {
-                        _ if is_away(text_at(key, "seal")) => b.look { "Unavailable" },
+                tbody { @for key in array_items(keys.field("seal_keys")).rev() { tr {
+                    td { (json_field(key, "version")) }
+                    td.path { (json_str(key, "seal")) " " span.soft { (json_str(key, "label")) } (render_destroy_verdict(key)) }
+                    td { @match json_str(key, "state") {
+                        _ if is_unavailable(json_str(key, "seal")) => b.look { "Unavailable" },
                         "active" => b.sound { "Active" },
                         "prepared" => b.look { "Prepared" },
                         _ => "Decrypt only",
                     } }
-                    td.num { @if at(key, "values").is_null() { span.soft { "not counted" } } @else { (number(key, "values")) } }
+                    td.num { @if json_field(key, "values").is_null() { span.soft { "not counted" } } @else { (format_count_field(key, "values")) } }
                 } } }
             }
-            p.soft { (page::words("Snapshots that were saved manually are not checked: `snapshot inspect` lists the keys that one needs. `operator seal keys` also lists HMAC keys.")) }
+            p.soft { (page::inline_code("Snapshots that were saved manually are not checked: `snapshot inspect` lists the keys that one needs. `operator seal keys` also lists HMAC keys.")) }
         }
     }
 }
 
 /// Whether a key may be destroyed, and why not.
-fn verdict(key: &Value) -> Markup {
+fn render_destroy_verdict(key: &Value) -> Markup {
     html! {
-        @if at(key, "may_destroy") == true {
+        @if json_field(key, "may_destroy") == true {
             div { b.sound { "May be destroyed" } }
-        } @else if at(key, "state") != "active" {
+        } @else if json_field(key, "state") != "active" {
             div { b.look { "Must be kept" } }
-            @for reason in rows(at(key, "reasons")) { div.soft { (page::words(text_at(reason, "message"))) } }
+            @for reason in array_items(json_field(key, "reasons")) { div.soft { (page::inline_code(json_str(reason, "message"))) } }
         }
     }
 }
 
-fn rewrap(keys: &Said) -> Markup {
+fn render_rewrap_status(keys: &ApiResponse) -> Markup {
     let entries = keys.field("entries");
     let is_running = keys.field("is_running") == true;
     let ended = keys.field("ended").as_str();
@@ -222,30 +229,30 @@ fn rewrap(keys: &Said) -> Markup {
                     (false, Some(_)) => "Finished",
                     (false, None) => "Not running",
                 } }
-                @if let Some(started) = keys.field("started").as_str() { dt { "Started" } dd { (text::time(started)) } }
-                @if let Some(ended) = ended.filter(|_| !is_running) { dt { "Finished" } dd { (text::time(ended)) } }
-                dt { "Values scanned" } dd { (number(entries, "processed")) }
-                dt { "Re-encrypted" } dd { (number(entries, "succeeded")) }
-                @if at(entries, "failed") != 0 { dt { "Failed" } dd { b.act { (number(entries, "failed")) } } }
-                @for value in rows(keys.field("unreadable")) {
-                    dt { "Unreadable" } dd { span.path { (text_at(value, "mount")) (text_at(value, "path")) } " " span.soft { (text_at(value, "error")) } }
+                @if let Some(started) = keys.field("started").as_str() { dt { "Started" } dd { (text::render_time(started)) } }
+                @if let Some(ended) = ended.filter(|_| !is_running) { dt { "Finished" } dd { (text::render_time(ended)) } }
+                dt { "Values scanned" } dd { (format_count_field(entries, "processed")) }
+                dt { "Re-encrypted" } dd { (format_count_field(entries, "succeeded")) }
+                @if json_field(entries, "failed") != 0 { dt { "Failed" } dd { b.act { (format_count_field(entries, "failed")) } } }
+                @for value in array_items(keys.field("unreadable")) {
+                    dt { "Unreadable" } dd { span.path { (json_str(value, "mount")) (json_str(value, "path")) } " " span.soft { (json_str(value, "error")) } }
                 }
             }
         }
     }
 }
 
-fn barrier_keys(keys: &Said) -> Markup {
+fn render_barrier_keys(keys: &ApiResponse) -> Markup {
     html! {
         section #barrier-keys {
             h2 { "Barrier keys" }
             table {
                 caption.unseen { "Barrier keys, newest first" }
                 thead { tr { th scope="col" { "Key term" } th scope="col" { "Installed" } th scope="col" { "State" } } }
-                tbody { @for key in rows(keys.field("barrier_keys")).rev() { tr {
-                    td { (at(key, "term")) }
-                    td { (text::time(text_at(key, "install_time"))) }
-                    td { @if at(key, "active") == true { b.sound { "Active" } } @else { "Decrypt only" } }
+                tbody { @for key in array_items(keys.field("barrier_keys")).rev() { tr {
+                    td { (json_field(key, "term")) }
+                    td { (text::render_time(json_str(key, "install_time"))) }
+                    td { @if json_field(key, "active") == true { b.sound { "Active" } } @else { "Decrypt only" } }
                 } } }
             }
         }

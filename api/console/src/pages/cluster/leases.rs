@@ -5,148 +5,163 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use crate::{
-    client::api::{Said, at},
+    client::api::{ApiResponse, json_field},
     layout::{
-        page::{self, Area, Mood},
-        text::{self, count, with_query},
+        page::{self, NavigationArea, Severity},
+        text::{self, pluralize, with_query},
     },
-    request::{form::Form, outcome::Outcome, pairs::Query, user::User},
+    request::{form::FormBody, outcome::PageResult, params::QueryParams, user::ConsoleUser},
 };
 
 /// Most that are shown of one folder.
-const SHOWN: usize = 1_000;
+const MAX_ROWS: usize = 1_000;
 
-fn address(at: &str) -> String {
-    with_query("/ui/cluster/leases", &[("at", at)])
+fn leases_url(prefix: &str) -> String {
+    with_query("/ui/cluster/leases", &[("at", prefix)])
 }
 
 /// `/ui/cluster/leases?at=database/creds/`
-pub(crate) async fn leases(user: User, Query(query): Query) -> Outcome {
-    let place = query.get("at").trim_start_matches('/');
-    if !place.is_empty() && !place.ends_with('/') {
-        return one(&user, place).await;
+pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
+    let prefix = query.get("at").trim_start_matches('/');
+    if !prefix.is_empty() && !prefix.ends_with('/') {
+        return show_lease(&user, prefix).await;
     }
-    let path = format!("sys/leases/lookup/{place}");
+    let path = format!("sys/leases/lookup/{prefix}");
     let lookup = user.list(path.trim_end_matches('/'));
-    let stuck = [("type", "irrevocable")];
-    let (said, stuck) = tokio::join!(lookup, user.get_with("sys/leases", &stuck));
-    let names = match said.status {
+    let irrevocable = [("type", "irrevocable")];
+    let (response, irrevocable) =
+        tokio::join!(lookup, user.get_with_query("sys/leases", &irrevocable));
+    let names = match response.status {
         404 => Vec::new(),
-        _ => user.expect(said)?.keys(),
+        _ => user.require_success(response)?.keys(),
     };
-    let revoke = format!("sys/leases/revoke-prefix/{}", place.trim_end_matches('/'));
-    let may_end = user.rights_at(&[&revoke]).await.may_write(&revoke);
+    let revoke_path = format!("sys/leases/revoke-prefix/{}", prefix.trim_end_matches('/'));
+    let may_revoke = user
+        .capabilities_at(&[&revoke_path])
+        .await
+        .allows_write(&revoke_path);
     let content = html! {
-        (super::tabs(&user, "Leases"))
-        (left(&stuck))
-        div.head { @if place.is_empty() { h1 { "Leases" } } @else { (page::breadcrumb(&above(place), last(place))) } }
+        (super::render_cluster_tabs(&user, "Leases"))
+        (render_irrevocable_leases(&irrevocable))
+        div.head { @if prefix.is_empty() { h1 { "Leases" } } @else { (page::breadcrumb(&ancestor_links(prefix), last_segment(prefix))) } }
         @if names.is_empty() { p { "No leases." } } @else {
             table {
                 caption.unseen { "Leases" }
                 thead { tr { th scope="col" { "Lease or prefix" } } }
-                tbody { @for name in names.iter().take(SHOWN) { tr { td.path { a href=(address(&format!("{place}{name}"))) { (name) } } } } }
+                tbody { @for name in names.iter().take(MAX_ROWS) { tr { td.path { a href=(leases_url(&format!("{prefix}{name}"))) { (name) } } } } }
             }
-            @if names.len() > SHOWN { p.hint { (names.len() - SHOWN) " more are not shown." } }
-            @if !place.is_empty() && may_end {
+            @if names.len() > MAX_ROWS { p.hint { (names.len() - MAX_ROWS) " more are not shown." } }
+            @if !prefix.is_empty() && may_revoke {
                 form.after method="post" action="/ui/cluster/leases" {
-                    button.button.danger name="ask" value=(place) { "Revoke all" }
+                    button.button.danger name="ask" value=(prefix) { "Revoke all" }
                 }
             }
         }
     };
-    user.page("Leases", Area::Cluster, &content)
+    user.render_page("Leases", NavigationArea::Cluster, &content)
 }
 
 /// What could not be revoked.
-fn left(stuck: &Said) -> Markup {
-    let number = stuck.field("lease_count").as_u64().unwrap_or_default();
-    let leases = stuck.field("leases").as_array().into_iter().flatten();
-    let text = |lease: &Value, name| at(lease, name).as_str().unwrap_or_default().to_owned();
+fn render_irrevocable_leases(irrevocable: &ApiResponse) -> Markup {
+    let lease_count = irrevocable
+        .field("lease_count")
+        .as_u64()
+        .unwrap_or_default();
+    let leases = irrevocable.field("leases").as_array().into_iter().flatten();
+    let string_field = |lease: &Value, name| {
+        json_field(lease, name)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
     html! {
-        @if number > 0 {
-            (page::alert(Mood::Act, &html! {
-                b { (count(usize::try_from(number).unwrap_or(usize::MAX), "lease has", "leases have")) " expired but could not be revoked. " }
+        @if lease_count > 0 {
+            (page::alert(Severity::Error, &html! {
+                b { (pluralize(usize::try_from(lease_count).unwrap_or(usize::MAX), "lease has", "leases have")) " expired but could not be revoked. " }
                 "The credentials may still be valid. The server keeps retrying the revocation."
-                @for lease in leases.take(10) { br; span.path { (text(lease, "lease_id")) } ": " (text(lease, "error")) }
+                @for lease in leases.take(10) { br; span.path { (string_field(lease, "lease_id")) } ": " (string_field(lease, "error")) }
             }))
         }
     }
 }
 
-async fn one(user: &User, id: &str) -> Outcome {
-    let said = user
+async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
+    let response = user
         .post("sys/leases/lookup", &json!({ "lease_id": id }))
         .await;
-    let said = user.expect(said)?;
-    let rights = user.rights_at(&["sys/leases/revoke"]).await;
-    let word = |name| said.field(name).as_str().unwrap_or_default();
+    let response = user.require_success(response)?;
+    let capabilities = user.capabilities_at(&["sys/leases/revoke"]).await;
+    let string_field = |name| response.field(name).as_str().unwrap_or_default();
     let content = html! {
-        (super::tabs(user, "Leases"))
-        div.head { (page::breadcrumb(&above(id), last(id))) }
+        (super::render_cluster_tabs(user, "Leases"))
+        div.head { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
         dl.facts {
-            dt { "Issued" } dd { (text::time(word("issue_time"))) }
-            dt { "Expires" } dd { @if word("expire_time").is_empty() { "Never" } @else { (text::time(word("expire_time"))) } }
-            dt { "Renewable" } dd { @if said.field("renewable") == true { "Yes" } @else { "No" } }
+            dt { "Issued" } dd { (text::render_time(string_field("issue_time"))) }
+            dt { "Expires" } dd { @if string_field("expire_time").is_empty() { "Never" } @else { (text::render_time(string_field("expire_time"))) } }
+            dt { "Renewable" } dd { @if response.field("renewable") == true { "Yes" } @else { "No" } }
         }
         form.after method="post" action="/ui/cluster/leases" {
-            @if rights.may_write("sys/leases/revoke") { button.button.danger name="ask" value=(id) { "Revoke lease" } }
+            @if capabilities.allows_write("sys/leases/revoke") { button.button.danger name="ask" value=(id) { "Revoke lease" } }
         }
     };
-    user.page("Leases", Area::Cluster, &content)
+    user.render_page("Leases", NavigationArea::Cluster, &content)
 }
 
 /// Ends what the form names, once they are sure.
-pub(crate) async fn end(user: User, Form(form): Form) -> Outcome {
-    if let Some(place) = form.given("ask") {
-        let is_all = place.ends_with('/');
+pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
+    if let Some(lease_or_prefix) = form.get_non_empty("ask") {
+        let is_prefix = lease_or_prefix.ends_with('/');
         let content = html! {
             div.card.narrow {
-                h1 { "Revoke " @if is_all { "all leases under " } span.path { (place) } "?" }
+                h1 { "Revoke " @if is_prefix { "all leases under " } span.path { (lease_or_prefix) } "?" }
                 p { "The leased credentials or tokens stop working immediately. This cannot be undone." }
                 form method="post" action="/ui/cluster/leases" {
                     div.actions.after {
-                        button.button.danger name="end" value=(place) { "Revoke" }
-                        a.button href=(address(place)) { "Cancel" }
+                        button.button.danger name="end" value=(lease_or_prefix) { "Revoke" }
+                        a.button href=(leases_url(lease_or_prefix)) { "Cancel" }
                     }
                 }
             }
         };
-        return user.page("Leases", Area::Cluster, &content);
+        return user.render_page("Leases", NavigationArea::Cluster, &content);
     }
-    let place = form.get("end");
-    let said = if place.ends_with('/') {
-        let path = format!("sys/leases/revoke-prefix/{}", place.trim_end_matches('/'));
+    let lease_or_prefix = form.get("end");
+    let response = if lease_or_prefix.ends_with('/') {
+        let path = format!(
+            "sys/leases/revoke-prefix/{}",
+            lease_or_prefix.trim_end_matches('/')
+        );
         user.post(&path, &json!({ "sync": true })).await
     } else {
-        let lease = json!({ "lease_id": place, "sync": true });
-        user.post("sys/leases/revoke", &lease).await
+        let body = json!({ "lease_id": lease_or_prefix, "sync": true });
+        user.post("sys/leases/revoke", &body).await
     };
-    user.expect(said)?;
-    let above = above(place);
-    let to = above
+    user.require_success(response)?;
+    let ancestors = ancestor_links(lease_or_prefix);
+    let redirect_url = ancestors
         .last()
         .map_or("/ui/cluster/leases", |(_, address)| address);
-    Ok(Redirect::to(to).into_response())
+    Ok(Redirect::to(redirect_url).into_response())
 }
 
-fn last(place: &str) -> &str {
-    let place = place.trim_end_matches('/');
-    place.rsplit('/').next().unwrap_or(place)
+fn last_segment(path: &str) -> &str {
+    let path = path.trim_end_matches('/');
+    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// The folders above, with their addresses.
-fn above(place: &str) -> Vec<(String, String)> {
-    let place = place.trim_end_matches('/');
-    if place.is_empty() {
+fn ancestor_links(path: &str) -> Vec<(String, String)> {
+    let path = path.trim_end_matches('/');
+    if path.is_empty() {
         return Vec::new();
     }
-    let mut above = vec![("Leases".to_owned(), "/ui/cluster/leases".to_owned())];
-    let folders = place.match_indices('/');
-    above.extend(folders.filter_map(|(end, _)| {
-        let folder = place.get(..=end)?;
-        Some((last(folder).to_owned(), address(folder)))
+    let mut ancestors = vec![("Leases".to_owned(), "/ui/cluster/leases".to_owned())];
+    let folders = path.match_indices('/');
+    ancestors.extend(folders.filter_map(|(end, _)| {
+        let folder = path.get(..=end)?;
+        Some((last_segment(folder).to_owned(), leases_url(folder)))
     }));
-    above
+    ancestors
 }
 
 #[cfg(test)]
@@ -155,10 +170,10 @@ mod tests {
 
     #[test]
     fn folders_lead_up() {
-        let names = |place| above(place).into_iter().map(|(name, _)| name);
+        let names = |place| ancestor_links(place).into_iter().map(|(name, _)| name);
         assert_eq!(names("").count(), 0);
         assert_eq!(names("db/").collect::<Vec<_>>(), ["Leases"]);
-        let found = above("db/creds/x");
+        let found = ancestor_links("db/creds/x");
         assert_eq!(found[2].0, "creds");
         assert_eq!(found[2].1, "/ui/cluster/leases?at=db%2Fcreds%2F");
     }

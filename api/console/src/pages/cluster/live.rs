@@ -18,41 +18,41 @@ use futures_util::stream;
 use http::StatusCode;
 use tokio::sync::Semaphore;
 
-use super::{health::Health, keys, replication};
-use crate::request::{pairs::Query, user::User};
+use super::{health::ClusterHealthView, keys, replication};
+use crate::request::{params::QueryParams, user::ConsoleUser};
 
 /// Streams of one node.
-const MOST: usize = 200;
+const MAX_STREAMS: usize = 200;
 /// A browser opens another one then.
-const LONGEST: Duration = Duration::from_secs(600);
-const PAUSE: Duration = Duration::from_secs(3);
+const MAX_STREAM_DURATION: Duration = Duration::from_secs(600);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The page that a stream updates.
 #[derive(Clone, Copy)]
-enum Part {
+enum LiveRegion {
     Health,
     Keys,
     Replication,
 }
 
 /// `/ui/cluster/live`
-pub(crate) async fn stream(user: User, Query(query): Query) -> Response {
-    let part = match query.get("of") {
-        "keys" => Part::Keys,
-        "replication" => Part::Replication,
-        _ => Part::Health,
+pub(crate) async fn stream_updates(user: ConsoleUser, QueryParams(query): QueryParams) -> Response {
+    let region = match query.get("of") {
+        "keys" => LiveRegion::Keys,
+        "replication" => LiveRegion::Replication,
+        _ => LiveRegion::Health,
     };
-    static ROOM: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(MOST));
-    let Ok(place) = ROOM.try_acquire() else {
+    static STREAM_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(MAX_STREAMS));
+    let Ok(permit) = STREAM_PERMITS.try_acquire() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    let until = Instant::now() + LONGEST;
-    let events = stream::unfold((Some(user), place), move |(user, place)| async move {
-        let user = user.filter(|_| Instant::now() < until)?;
-        tokio::time::sleep(PAUSE).await;
-        let (event, user) = next(user, part).await.unzip();
+    let deadline = Instant::now() + MAX_STREAM_DURATION;
+    let events = stream::unfold((Some(user), permit), move |(user, permit)| async move {
+        let user = user.filter(|_| Instant::now() < deadline)?;
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+        let (event, user) = next_event(user, region).await.unzip();
         let event = event.unwrap_or_else(|| "event: end\ndata:\n\n".to_owned());
-        Some((Ok::<_, Infallible>(Bytes::from(event)), (user, place)))
+        Some((Ok::<_, Infallible>(Bytes::from(event)), (user, permit)))
     });
     let headers = [
         ("content-type", "text/event-stream"),
@@ -63,18 +63,18 @@ pub(crate) async fn stream(user: User, Query(query): Query) -> Response {
 }
 
 /// `None`: there is nothing more to say.
-async fn next(user: User, part: Part) -> Option<(String, User)> {
-    let user = user.again().await?;
-    let node = user.get("sys/health").await;
-    if node.status == 503 {
+async fn next_event(user: ConsoleUser, region: LiveRegion) -> Option<(String, ConsoleUser)> {
+    let user = user.refresh().await?;
+    let health = user.get("sys/health").await;
+    if health.status == 503 {
         return None;
     }
-    let part = match part {
-        Part::Keys => keys::state(&user).await.ok()?,
-        Part::Replication => replication::state(&user).await.ok()?,
-        Part::Health => Health::of(&user).await.ok()?.shown(&user),
+    let region = match region {
+        LiveRegion::Keys => keys::render_key_status(&user).await.ok()?,
+        LiveRegion::Replication => replication::state(&user).await.ok()?,
+        LiveRegion::Health => ClusterHealthView::load(&user).await.ok()?.render(&user),
     };
-    let lines: String = part
+    let lines: String = region
         .0
         .split(['\n', '\r'])
         .map(|line| format!("data: {line}\n"))

@@ -17,27 +17,27 @@ use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 
 pub(crate) use self::{
-    audit::{audit, change as change_audit},
-    keys::{change as change_keys, keys},
-    leases::{end as end_leases, leases},
-    live::stream,
-    node::{change as change_node, show as show_node},
-    quotas::quotas,
-    seal_report::seal_report,
-    snapshots::{save, snapshots},
-    upgrade::upgrade,
+    audit::{change_audit, show_audit},
+    keys::{change_keys, show_keys},
+    leases::{list_leases, revoke_leases as end_leases},
+    live::stream_updates,
+    node::{change_node, show_node},
+    quotas::list_quotas,
+    seal_report::show_seal_report,
+    snapshots::{download_snapshot, show_snapshots},
+    upgrade::show_upgrade,
 };
 use crate::{
-    layout::page::{self, Area},
+    layout::page::{self, NavigationArea},
     request::{
-        outcome::Outcome,
-        user::{DISASTER_RECOVERY, User},
+        outcome::PageResult,
+        user::{ConsoleUser, DISASTER_RECOVERY},
     },
 };
 
 /// Name and address of each page, and the paths at one of which it takes a right.
 #[rustfmt::skip]
-const PAGES: [(&str, &str, &[&str]); 9] = [
+const TABS: [(&str, &str, &[&str]); 9] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
     ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap"]),
     (seal_report::TITLE, "/ui/cluster/seal-report", &[seal_report::PATH]),
@@ -49,28 +49,30 @@ const PAGES: [(&str, &str, &[&str]); 9] = [
     (replication::TITLE, replication::ADDRESS, &DISASTER_RECOVERY),
 ];
 
-fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let seen = PAGES
+fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let visible = TABS
         .into_iter()
-        .filter(|(_, _, paths)| user.rights.any(paths));
-    seen.map(|(name, address, _)| (name, address))
+        .filter(|(_, _, paths)| user.capabilities.allows_any(paths));
+    visible.map(|(name, url, _)| (name, url))
 }
 
-pub(crate) fn tabs(user: &User, open: &str) -> Markup {
-    let pages = pages(user).chain([("API explorer", "/ui/at/sys/")]);
+pub(crate) fn render_cluster_tabs(user: &ConsoleUser, current: &str) -> Markup {
+    let pages = visible_tabs(user).chain([("API explorer", "/ui/at/sys/")]);
     let tabs: Vec<_> = pages
-        .map(|(name, address)| (name, address, name == open))
+        .map(|(name, url)| (name, url, name == current))
         .collect();
     page::tabs("Cluster", &tabs)
 }
 
 /// `/ui/cluster`
-pub(crate) async fn cluster(user: User) -> Outcome {
-    if let Some((_, first)) = pages(&user).next().filter(|(name, _)| *name != "Health") {
-        return Ok(Redirect::to(first).into_response());
+pub(crate) async fn show_health(user: ConsoleUser) -> PageResult {
+    if let Some((_, first_url)) = visible_tabs(&user)
+        .next()
+        .filter(|(name, _)| *name != "Health")
+    {
+        return Ok(Redirect::to(first_url).into_response());
     }
-    let health = health::Health::of(&user).await?;
-    let content =
-        html! { (tabs(&user, "Health")) (page::live_part("health", &health.shown(&user))) };
-    user.page("Cluster", Area::Cluster, &content)
+    let health = health::ClusterHealthView::load(&user).await?;
+    let content = html! { (render_cluster_tabs(&user, "Health")) (page::live_region("health", &health.render(&user))) };
+    user.render_page("Cluster", NavigationArea::Cluster, &content)
 }

@@ -7,98 +7,101 @@ use axum::{
 use maud::{Markup, html};
 use serde_json::json;
 
-use super::health::Health;
+use super::health::ClusterHealthView;
 use crate::{
     layout::{
-        page::{self, Area, Mood},
-        text::encoded,
+        page::{self, NavigationArea, Severity},
+        text::percent_encode_path,
     },
-    request::{form::Form, outcome::Outcome, user::User},
+    request::{form::FormBody, outcome::PageResult, user::ConsoleUser},
 };
 
 /// What can be done: the form's word, the button, and what happens.
-type Act = (&'static str, &'static str, &'static str);
+type NodeAction = (&'static str, &'static str, &'static str);
 
-const TRANSFER_LEADERSHIP: Act = (
+const STEP_DOWN: NodeAction = (
     "hand-over",
     "Step down",
     "Transfers leadership to another node. Requests are delayed briefly and do not fail. Do this before you stop the node.",
 );
-const LEAD: Act = (
+const MAKE_LEADER: NodeAction = (
     "lead",
     "Make leader",
     "Transfers leadership to this node. Requests are delayed briefly and do not fail.",
 );
-const DEMOTE: Act = (
+const DEMOTE: NodeAction = (
     "demote",
     "Demote to non-voter",
     "The node keeps replicating data and serving reads, but does not count toward quorum.",
 );
-const PROMOTE: Act = (
+const PROMOTE: NodeAction = (
     "promote",
     "Promote to voter",
     "The node counts toward quorum and can become the leader.",
 );
-const REMOVE: Act = (
+const REMOVE: NodeAction = (
     "remove",
     "Remove from the cluster",
     "Removes the node permanently. To rejoin, it must start with an empty data directory. The request is rejected if too few voters would remain.",
 );
 
-pub(crate) async fn show(user: User, Path(name): Path<String>) -> Outcome {
-    shown(&user, &name, None).await
+pub(crate) async fn show_node(user: ConsoleUser, Path(name): Path<String>) -> PageResult {
+    render_page(&user, &name, None).await
 }
 
-async fn shown(user: &User, name: &str, refused: Option<&str>) -> Outcome {
-    let health = Health::of(user).await?;
+async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> PageResult {
+    let health = ClusterHealthView::load(user).await?;
     let Some(node) = health.nodes.get(name) else {
-        return Ok(page::missing().await.into_response());
+        return Ok(page::not_found().await.into_response());
     };
-    let acts = match (node.leads(), node.votes()) {
-        (true, _) => vec![TRANSFER_LEADERSHIP, REMOVE],
-        (false, true) => vec![LEAD, DEMOTE, REMOVE],
+    let actions = match (node.is_leader(), node.is_voter()) {
+        (true, _) => vec![STEP_DOWN, REMOVE],
+        (false, true) => vec![MAKE_LEADER, DEMOTE, REMOVE],
         (false, false) => vec![PROMOTE, REMOVE],
     };
-    let may: Vec<_> = {
-        let paths = acts.iter().map(|(act, ..)| target(act, name).0);
+    let allowed_actions: Vec<_> = {
+        let paths = actions
+            .iter()
+            .map(|(action, ..)| action_request(action, name).0);
         let paths: Vec<_> = paths.collect();
-        let rights = user.rights_at(&paths).await;
-        acts.into_iter()
-            .filter(|(act, ..)| rights.may_write(target(act, name).0))
+        let capabilities = user.capabilities_at(&paths).await;
+        actions
+            .into_iter()
+            .filter(|(action, ..)| capabilities.allows_write(action_request(action, name).0))
             .collect()
     };
-    let check = user.get(&format!("sys/nodes/{name}/restart-check")).await;
+    let restart_check = user.get(&format!("sys/nodes/{name}/restart-check")).await;
     let content = html! {
-        (super::tabs(user, "Health"))
-        div.head { div { (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name)) p.soft { (node.part()) } } }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Request failed. " } (why) })) }
-        @match check.status {
-            200 => (page::alert(Mood::Sound, &html! { b { "It is safe to restart " (name) " now. " } "This was checked when the page was loaded." })),
+        (super::render_cluster_tabs(user, "Health"))
+        div.head { div { (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name)) p.soft { (node.role_label()) } } }
+        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Request failed. " } (reason) })) }
+        @match restart_check.status {
+            200 => (page::alert(Severity::Success, &html! { b { "It is safe to restart " (name) " now. " } "This was checked when the page was loaded." })),
             403 => {},
-            _ => (page::alert(Mood::Look, &html! { b { "Not safe to restart. " } (check.why()) })),
+            _ => (page::alert(Severity::Warning, &html! { b { "Not safe to restart. " } (restart_check.error_message()) })),
         }
-        @if may.is_empty() { p { "Your policies do not allow changing this node’s role." } }
-        @for act in may { (form(name, act)) }
+        @if allowed_actions.is_empty() { p { "Your policies do not allow changing this node’s role." } }
+        @for action in allowed_actions { (render_action_form(name, action)) }
     };
-    user.page(name, Area::Cluster, &content)
+    user.render_page(name, NavigationArea::Cluster, &content)
 }
 
-fn form(name: &str, (act, label, text): Act) -> Markup {
+fn render_action_form(name: &str, (action, label, description): NodeAction) -> Markup {
     html! {
-        form.choice method="post" action={ "/ui/cluster/nodes/" (encoded(name)) } {
+        form.choice method="post" action={ "/ui/cluster/nodes/" (percent_encode_path(name)) } {
             p {
-                (text)
-                @if act == "remove" { label.tick.after { input type="checkbox" name="sure" required; span { "Yes, remove " (name) " permanently." } } }
+                (description)
+                @if action == "remove" { label.tick.after { input type="checkbox" name="sure" required; span { "Yes, remove " (name) " permanently." } } }
             }
-            button class=(if act == "remove" { "button danger" } else { "button" }) name="do" value=(act) { (label) }
+            button class=(if action == "remove" { "button danger" } else { "button" }) name="do" value=(action) { (label) }
         }
     }
 }
 
 /// Where the API has it, and what it is told.
-fn target(act: &str, name: &str) -> (&'static str, serde_json::Value) {
+fn action_request(action: &str, name: &str) -> (&'static str, serde_json::Value) {
     let server = json!({ "server_id": name });
-    match act {
+    match action {
         "hand-over" => ("sys/step-down", json!({})),
         "lead" => ("sys/step-down", json!({ "to": name })),
         "demote" => ("sys/storage/raft/demote", server),
@@ -107,15 +110,22 @@ fn target(act: &str, name: &str) -> (&'static str, serde_json::Value) {
     }
 }
 
-pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
-    let known = [TRANSFER_LEADERSHIP, LEAD, DEMOTE, PROMOTE, REMOVE];
-    let Some((act, ..)) = known.into_iter().find(|(act, ..)| *act == form.get("do")) else {
-        return shown(&user, &name, None).await;
+pub(crate) async fn change_node(
+    user: ConsoleUser,
+    Path(name): Path<String>,
+    FormBody(form): FormBody,
+) -> PageResult {
+    let actions = [STEP_DOWN, MAKE_LEADER, DEMOTE, PROMOTE, REMOVE];
+    let Some((action, ..)) = actions
+        .into_iter()
+        .find(|(action, ..)| *action == form.get("do"))
+    else {
+        return render_page(&user, &name, None).await;
     };
-    let (path, body) = target(act, &name);
-    let said = user.post(path, &body).await;
-    if !said.is_ok() {
-        return shown(&user, &name, Some(&said.why())).await;
+    let (path, body) = action_request(action, &name);
+    let response = user.post(path, &body).await;
+    if !response.is_ok() {
+        return render_page(&user, &name, Some(&response.error_message())).await;
     }
     Ok(Redirect::to("/ui/cluster").into_response())
 }

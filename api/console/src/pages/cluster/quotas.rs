@@ -5,77 +5,78 @@ use maud::html;
 use serde_json::Value;
 
 use crate::{
-    client::api::Said,
+    client::api::ApiResponse,
     layout::{
-        page::Area,
-        text::{number, seconds},
+        page::NavigationArea,
+        text::{format_number, format_rounded_duration},
     },
     pages::endpoints,
-    request::{outcome::Outcome, user::User},
+    request::{outcome::PageResult, user::ConsoleUser},
 };
 
-const KINDS: [(&str, &str, &str); 2] = [
+const QUOTA_TYPES: [(&str, &str, &str); 2] = [
     ("rate-limit", "Rate limit", "No rate limit quotas."),
     ("lease-count", "Lease count", "No lease count quotas."),
 ];
 
 /// `/ui/cluster/quotas`
-pub(crate) async fn quotas(user: User) -> Outcome {
+pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
     let mut tables = Vec::new();
-    for (kind, title, none) in KINDS {
-        let said = user.list(&format!("sys/quotas/{kind}")).await;
-        let names = match said.status {
+    for (kind, title, empty_message) in QUOTA_TYPES {
+        let response = user.list(&format!("sys/quotas/{kind}")).await;
+        let names = match response.status {
             403 if !tables.is_empty() => continue,
             404 => Vec::new(),
-            _ => user.expect(said)?.keys(),
+            _ => user.require_success(response)?.keys(),
         };
-        let asked = names
+        let reads = names
             .iter()
             .map(async |name| user.get(&format!("sys/quotas/{kind}/{name}")).await);
-        let known: Vec<Said> = join_all(asked).await;
-        tables.push((kind, title, none, names, known));
+        let quotas: Vec<ApiResponse> = join_all(reads).await;
+        tables.push((kind, title, empty_message, names, quotas));
     }
-    let most = |said: &Said| {
-        let whole = |value: &Value| value.as_u64().map(number);
-        let leases = whole(said.field("max_leases")).map(|most| format!("{most} leases"));
+    let limit = |response: &ApiResponse| {
+        let format_count = |value: &Value| value.as_u64().map(format_number);
+        let leases =
+            format_count(response.field("max_leases")).map(|limit| format!("{limit} leases"));
         leases.unwrap_or_else(|| {
-            let every = said.field("interval").as_u64().unwrap_or(1);
+            let interval_seconds = response.field("interval").as_u64().unwrap_or(1);
             format!(
                 "{} requests per {}",
-                said.field("rate").as_f64().unwrap_or_default(),
-                seconds(every)
+                response.field("rate").as_f64().unwrap_or_default(),
+                format_rounded_duration(interval_seconds)
             )
         })
     };
-    let rights = user
-        .rights_at(&["sys/quotas/rate-limit/", "sys/quotas/lease-count/"])
+    let capabilities = user
+        .capabilities_at(&["sys/quotas/rate-limit/", "sys/quotas/lease-count/"])
         .await;
     let content = html! {
-        (super::tabs(&user, "Quotas"))
+        (super::render_cluster_tabs(&user, "Quotas"))
         div.head { h1 { "Quotas" } }
         div.split.even {
-            @for (kind, title, none, names, known) in &tables {
+            @for (kind, title, empty_message, names, quotas) in &tables {
                 section {
                     h2 { (title) }
-                    @if names.is_empty() { p.after { (none) } } @else {
+                    @if names.is_empty() { p.after { (empty_message) } } @else {
                         table.after {
                             caption.unseen { (title) }
                             thead { tr { th scope="col" { "Quota" } th scope="col" { "Path" } th scope="col" { "Limit" } } }
                             tbody {
-                                @for (name, said) in names.iter().zip(known) {
+                                @for (name, response) in names.iter().zip(quotas) {
                                     tr {
-                                        td.path { a href=(endpoints::address(&format!("sys/quotas/{kind}/{name}"))) { (name) } }
-                                        td.path { @let path = said.field("path").as_str().unwrap_or_default(); @if path.is_empty() { "all paths" } @else { (path) } }
-                                        td { (most(said)) }
+                                        td.path { a href=(endpoints::explorer_url(&format!("sys/quotas/{kind}/{name}"))) { (name) } }
+                                        td.path { @let path = response.field("path").as_str().unwrap_or_default(); @if path.is_empty() { "all paths" } @else { (path) } }
+                                        td { (limit(response)) }
                                     }
                                 }
                             }
                         }
                     }
-                    @if rights.may_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::address("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_ascii_lowercase()) " quota" } } }
+                    @if capabilities.allows_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::form_url("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_ascii_lowercase()) " quota" } } }
                 }
             }
         }
     };
-    user.page("Quotas", Area::Cluster, &content)
+    user.render_page("Quotas", NavigationArea::Cluster, &content)
 }

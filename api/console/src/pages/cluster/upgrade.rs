@@ -4,32 +4,32 @@ use maud::html;
 use serde_json::Value;
 
 use crate::{
-    client::api::at,
+    client::api::json_field,
     layout::{
-        page::{self, Area, Mood},
+        page::{self, NavigationArea, Severity},
         text,
     },
-    request::{outcome::Outcome, user::User},
+    request::{outcome::PageResult, user::ConsoleUser},
 };
 
 pub(super) const PATH: &str = "sys/storage/raft/feature-level";
 
 /// `/ui/cluster/upgrade`
-pub(crate) async fn upgrade(user: User) -> Outcome {
-    let status = user.expect(user.get(PATH).await)?;
+pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
+    let status = user.require_success(user.get(PATH).await)?;
     let members = status.field("members").as_array();
     let members = members.map_or(&[][..], Vec::as_slice);
-    let field = |member: &Value, name: &str| text::value(at(member, name));
-    let active = status.field("active").as_u64();
+    let field = |member: &Value, name: &str| text::format_value(json_field(member, name));
+    let active_level = status.field("active").as_u64();
     let is_upgrading = members
         .iter()
-        .any(|it| at(it, "max_level").as_u64() > active);
+        .any(|member_status| json_field(member_status, "max_level").as_u64() > active_level);
     let content = html! {
-        (super::tabs(&user, "Upgrade"))
-        h1 { "Feature level " (text::value(status.field("active"))) }
+        (super::render_cluster_tabs(&user, "Upgrade"))
+        h1 { "Feature level " (text::format_value(status.field("active"))) }
         @if status.field("can_finalize").as_bool() == Some(true) {
-            (page::alert(Mood::Look, &html! {
-                "Every node supports level " (text::value(status.field("possible"))) ". Save a snapshot, then run "
+            (page::alert(Severity::Warning, &html! {
+                "Every node supports level " (text::format_value(status.field("possible"))) ". Save a snapshot, then run "
                 code { "strongroom operator upgrade finalize" } ". After that, older versions cannot start or join."
             }))
         } @else if is_upgrading {
@@ -46,7 +46,7 @@ pub(crate) async fn upgrade(user: User) -> Outcome {
                         td.path { (field(member, "node_id")) }
                         td { (field(member, "version")) }
                         td {
-                            @if at(member, "reachable").as_bool() == Some(true) { (field(member, "min_level")) " to " (field(member, "max_level")) }
+                            @if json_field(member, "reachable").as_bool() == Some(true) { (field(member, "min_level")) " to " (field(member, "max_level")) }
                             @else { b.act { "Not responding" } }
                         }
                     }
@@ -54,5 +54,5 @@ pub(crate) async fn upgrade(user: User) -> Outcome {
             }
         }
     };
-    user.page("Upgrade", Area::Cluster, &content)
+    user.render_page("Upgrade", NavigationArea::Cluster, &content)
 }

@@ -5,67 +5,69 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::spec::{Field, Kind};
+use super::spec::{ExplorerFieldKind, FieldSpec};
 use crate::{
     layout::{page, text::has_password},
-    request::{pairs::Pairs, user::User},
+    request::{params::FormParams, user::ConsoleUser},
 };
 
 /// Prefixes of input names: a path parameter, a field of the body, and a checkbox that adds an item to a list field.
-pub(super) const PARAMETER: &str = "in-path.";
-const FIELD: &str = "field.";
-const PICK: &str = "pick.";
+pub(super) const PARAMETER_PREFIX: &str = "in-path.";
+const FIELD_PREFIX: &str = "field.";
+const CHECKBOX_PREFIX: &str = "pick.";
 /// Names the fields that had a value when the form was rendered.
-pub(super) const HAD: &str = "had";
+pub(super) const HAD_VALUE_INPUT: &str = "had";
 /// Most names that a picker offers. Others can be typed.
-const MAX_OFFERED: usize = 200;
-const DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
+const MAX_SUGGESTIONS: usize = 200;
+const SUGGESTED_DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
 
 /// Existing names that the fields of a form refer to, by field. A field is missing if the user may not list them.
-pub(super) struct Names(BTreeMap<String, Vec<String>>);
+pub(super) struct NameSuggestions(BTreeMap<String, Vec<String>>);
 
-impl Names {
-    pub(super) async fn of(user: &User, mount: &str, fields: &[Field]) -> Self {
+impl NameSuggestions {
+    pub(super) async fn load(user: &ConsoleUser, mount: &str, fields: &[FieldSpec]) -> Self {
         let mut names = BTreeMap::new();
         for field in fields {
             let path = match field.name.as_str() {
-                _ if field.is_policies() => "sys/policies/acl".to_owned(),
+                _ if field.is_policy_list() => "sys/policies/acl".to_owned(),
                 "password_policy" => "sys/policies/password".to_owned(),
                 "db_name" => format!("{mount}config"),
                 _ => continue,
             };
-            if let Some(said) = user.list(&path).await.ok() {
-                names.insert(field.name.clone(), said.keys());
+            if let Some(response) = user.list(&path).await.ok() {
+                names.insert(field.name.clone(), response.keys());
             }
         }
         Self(names)
     }
 
-    fn offered(&self, field: &Field) -> Vec<&str> {
+    fn for_field(&self, field: &FieldSpec) -> Vec<&str> {
         let names = self.0.get(&field.name).into_iter().flatten();
-        let names = names.filter(|name| !field.is_policies() || *name != "root");
+        let names = names.filter(|name| !field.is_policy_list() || *name != "root");
         // A name with a line break would be submitted as two.
         let names = names.filter(|name| !name.contains(['\r', '\n']));
-        names.take(MAX_OFFERED).map(String::as_str).collect()
+        names.take(MAX_SUGGESTIONS).map(String::as_str).collect()
     }
 
     /// Policies that the form adds and that do not exist. `before` is what is stored.
     pub(super) fn unknown_policies(
         &self,
-        fields: &[&Field],
-        given: &Pairs,
+        fields: &[&FieldSpec],
+        params: &FormParams,
         before: &Map<String, Value>,
     ) -> Vec<String> {
         let mut unknown = Vec::new();
-        for field in fields.iter().filter(|field| field.is_policies()) {
+        for field in fields.iter().filter(|field| field.is_policy_list()) {
             let Some(existing) = self.0.get(&field.name) else {
                 continue;
             };
-            let stored = before.get(&field.name).map(|value| field.kind.text(value));
+            let stored = before
+                .get(&field.name)
+                .map(|value| field.kind.format_value(value));
             let stored = stored.unwrap_or_default();
             let known = || existing.iter().map(String::as_str).chain(stored.lines());
             let is_known = |name: &str| known().any(|known| known.eq_ignore_ascii_case(name));
-            let text = typed(field, given);
+            let text = submitted_text(field, params);
             let names = text.lines().map(str::trim);
             let names = names.filter(|name| !name.is_empty() && !is_known(name));
             unknown.extend(names.map(str::to_owned));
@@ -75,7 +77,7 @@ impl Names {
 }
 
 /// `Token max TTL` for `token_max_ttl`.
-pub(super) fn label(name: &str) -> String {
+pub(super) fn field_label(name: &str) -> String {
     let words = name.split('_').map(|word| match word {
         "acme" | "ca" | "cidr" | "cn" | "crl" | "csr" | "db" | "dn" | "dns" | "eab" | "hmac"
         | "iam" | "id" | "ip" | "jwks" | "jwt" | "mfa" | "ocsp" | "oidc" | "otp" | "ou" | "pem"
@@ -85,159 +87,193 @@ pub(super) fn label(name: &str) -> String {
         }
         _ => word.to_owned(),
     });
-    let plain = words.collect::<Vec<_>>().join(" ");
-    let mut letters = plain.chars();
-    letters.next().map_or(String::new(), |first| {
-        first.to_uppercase().chain(letters).collect()
+    let joined = words.collect::<Vec<_>>().join(" ");
+    let mut chars = joined.chars();
+    chars.next().map_or(String::new(), |first| {
+        first.to_uppercase().chain(chars).collect()
     })
 }
 
 /// What the submitted form holds for a field, including its checked boxes.
-pub(super) fn typed(field: &Field, given: &Pairs) -> String {
-    let (pick, name) = (
-        format!("{PICK}{}", field.name),
-        format!("{FIELD}{}", field.name),
+pub(super) fn submitted_text(field: &FieldSpec, params: &FormParams) -> String {
+    let (checkbox_name, name) = (
+        format!("{CHECKBOX_PREFIX}{}", field.name),
+        format!("{FIELD_PREFIX}{}", field.name),
     );
-    let lines: Vec<&str> = given.all(&pick).chain(given.all(&name)).collect();
+    let lines: Vec<&str> = params
+        .get_all(&checkbox_name)
+        .chain(params.get_all(&name))
+        .collect();
     lines.join("\n")
 }
 
 /// The input of a path parameter.
-pub(super) fn parameter(name: &str, declared: Option<&Field>, given: &Pairs) -> Markup {
-    let (id, key) = (format!("p-{name}"), format!("{PARAMETER}{name}"));
-    let (text, hint) = (given.get(&key), format!("{id}-hint"));
+pub(super) fn render_parameter(
+    name: &str,
+    declared: Option<&FieldSpec>,
+    params: &FormParams,
+) -> Markup {
+    let (id, key) = (format!("p-{name}"), format!("{PARAMETER_PREFIX}{name}"));
+    let (text, hint) = (params.get(&key), format!("{id}-hint"));
     let choices = declared.map_or(&[][..], |field| field.choices.as_slice());
     html! {
         div.field {
-            label for=(id) { (label(name)) }
+            label for=(id) { (field_label(name)) }
             @if choices.is_empty() {
                 input.path id=(id) name=(key) required value=(text) autocapitalize="none" spellcheck="false" aria-describedby=(hint);
             } @else {
-                select id=(id) name=(key) required aria-describedby=(hint) { option value="" { "Select…" } (options(choices, text)) }
+                select id=(id) name=(key) required aria-describedby=(hint) { option value="" { "Select…" } (render_options(choices, text)) }
             }
-            p.hint id=(hint) { (page::words(declared.map_or("", |field| &field.about))) }
+            p.hint id=(hint) { (page::inline_code(declared.map_or("", |field| &field.description))) }
         }
     }
 }
 
 /// A current value that the endpoint does not declare is offered too, so that saving the form keeps it.
-fn options(choices: &[String], current: &str) -> Markup {
-    let is_other = !current.is_empty() && !choices.iter().any(|choice| choice == current);
+fn render_options(choices: &[String], current: &str) -> Markup {
+    let is_undeclared = !current.is_empty() && !choices.iter().any(|choice| choice == current);
     let all = choices.iter().map(String::as_str);
     html! {
-        @for choice in all.chain(is_other.then_some(current)) { option value=(choice) selected[choice == current] { (choice) } }
+        @for choice in all.chain(is_undeclared.then_some(current)) { option value=(choice) selected[choice == current] { (choice) } }
     }
 }
 
 /// The input of a body field. It shows the `stored` value, or else what was `given`.
-pub(super) fn field(field: &Field, stored: Option<&Value>, given: &Pairs, names: &Names) -> Markup {
+pub(super) fn render_field(
+    field: &FieldSpec,
+    stored: Option<&Value>,
+    params: &FormParams,
+    names: &NameSuggestions,
+) -> Markup {
     let (id, name) = (
         format!("f-{}", field.name),
-        format!("{FIELD}{}", field.name),
+        format!("{FIELD_PREFIX}{}", field.name),
     );
-    let (hint, list) = (format!("{id}-hint"), format!("{id}-list"));
-    let text = stored.map_or_else(|| typed(field, given), |value| field.kind.text(value));
+    let (hint, datalist_id) = (format!("{id}-hint"), format!("{id}-list"));
+    let text = stored.map_or_else(
+        || submitted_text(field, params),
+        |value| field.kind.format_value(value),
+    );
     // A field that had a value can be cleared. An empty list counts as one if omitting it would select a default.
     let overrides_default = stored.is_some_and(Value::is_array) && !field.default.is_empty();
-    let had = overrides_default
+    let had_value = overrides_default
         || (stored.is_some() && !text.is_empty())
-        || given.all(HAD).any(|had| had == field.name);
-    let offered = match field.kind {
-        Kind::Duration => DURATIONS.to_vec(),
-        Kind::List if !field.choices.is_empty() => {
+        || params
+            .get_all(HAD_VALUE_INPUT)
+            .any(|had_value| had_value == field.name);
+    let suggestions = match field.kind {
+        ExplorerFieldKind::Duration => SUGGESTED_DURATIONS.to_vec(),
+        ExplorerFieldKind::List if !field.choices.is_empty() => {
             field.choices.iter().map(String::as_str).collect()
         }
-        Kind::Text | Kind::List => names.offered(field),
-        Kind::Lines | Kind::Secret | Kind::Number | Kind::Truth | Kind::Blocks | Kind::Json => {
-            Vec::new()
-        }
+        ExplorerFieldKind::Text | ExplorerFieldKind::List => names.for_field(field),
+        ExplorerFieldKind::Multiline
+        | ExplorerFieldKind::Secret
+        | ExplorerFieldKind::Number
+        | ExplorerFieldKind::Boolean
+        | ExplorerFieldKind::MultilineList
+        | ExplorerFieldKind::Json => Vec::new(),
     };
-    let default = Some(field.default.as_str()).filter(|default| !default.is_empty() && !had);
-    let unset = match default {
+    let default = Some(field.default.as_str()).filter(|default| !default.is_empty() && !had_value);
+    let unset_label = match default {
         Some("true") => "Default (yes)".to_owned(),
         Some("false") => "Default (no)".to_owned(),
         Some(default) => format!("Default ({default})"),
         None => "Not set".to_owned(),
     };
     let kind = if field.name == "connection_url" && has_password(&text) {
-        Kind::Secret
-    } else if field.kind == Kind::Text && text.contains(['\r', '\n']) {
+        ExplorerFieldKind::Secret
+    } else if field.kind == ExplorerFieldKind::Text && text.contains(['\r', '\n']) {
         // An input would drop the line breaks.
-        Kind::Lines
+        ExplorerFieldKind::Multiline
     } else {
         field.kind
     };
-    let format = match kind {
-        Kind::List if offered.is_empty() => " One per line.",
-        Kind::Blocks => " Separate entries with a line that contains only “---”.",
-        Kind::Json => " In JSON.",
-        Kind::Duration => " Units: s, m, h, d.",
-        Kind::Text | Kind::Lines | Kind::Secret | Kind::Number | Kind::Truth | Kind::List => "",
+    let format_hint = match kind {
+        ExplorerFieldKind::List if suggestions.is_empty() => " One per line.",
+        ExplorerFieldKind::MultilineList => {
+            " Separate entries with a line that contains only “---”."
+        }
+        ExplorerFieldKind::Json => " In JSON.",
+        ExplorerFieldKind::Duration => " Units: s, m, h, d.",
+        ExplorerFieldKind::Text
+        | ExplorerFieldKind::Multiline
+        | ExplorerFieldKind::Secret
+        | ExplorerFieldKind::Number
+        | ExplorerFieldKind::Boolean
+        | ExplorerFieldKind::List => "",
     };
     html! {
         div.field {
-            @if had { input type="hidden" name=(HAD) value=(field.name); }
-            @if kind == Kind::List && !offered.is_empty() { (picker(field, &offered, &text)) } @else {
-                label for=(id) { (label(&field.name)) }
+            @if had_value { input type="hidden" name=(HAD_VALUE_INPUT) value=(field.name); }
+            @if kind == ExplorerFieldKind::List && !suggestions.is_empty() { (render_checkbox_list(field, &suggestions, &text)) } @else {
+                label for=(id) { (field_label(&field.name)) }
                 @match kind {
-                    Kind::Truth => select id=(id) name=(name) aria-describedby=(hint) {
-                        @if !had { option value="" { (unset) } }
+                    ExplorerFieldKind::Boolean => select id=(id) name=(name) aria-describedby=(hint) {
+                        @if !had_value { option value="" { (unset_label) } }
                         @for (value, label) in [("true", "Yes"), ("false", "No")] { option value=(value) selected[value == text] { (label) } }
                     },
                     _ if !field.choices.is_empty() => select id=(id) name=(name) aria-describedby=(hint) {
-                        option value="" { (unset) }
-                        (options(&field.choices, &text))
+                        option value="" { (unset_label) }
+                        (render_options(&field.choices, &text))
                     },
-                    Kind::Lines | Kind::Blocks | Kind::List | Kind::Json => textarea id=(id) name=(name) rows="3" spellcheck="false" aria-describedby=(hint) { "\n" (text) },
-                    Kind::Secret => textarea.covered id=(id) name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=" " aria-describedby=(hint) { "\n" (text) },
-                    Kind::Text | Kind::Number | Kind::Duration => {
-                        input.path.duration[kind == Kind::Duration] id=(id) name=(name) value=(text) placeholder=[default.map(|_| &unset)] list=[(!offered.is_empty()).then_some(&list)]
+                    ExplorerFieldKind::Multiline | ExplorerFieldKind::MultilineList | ExplorerFieldKind::List | ExplorerFieldKind::Json => textarea id=(id) name=(name) rows="3" spellcheck="false" aria-describedby=(hint) { "\n" (text) },
+                    ExplorerFieldKind::Secret => textarea.covered id=(id) name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=" " aria-describedby=(hint) { "\n" (text) },
+                    ExplorerFieldKind::Text | ExplorerFieldKind::Number | ExplorerFieldKind::Duration => {
+                        input.path.duration[kind == ExplorerFieldKind::Duration] id=(id) name=(name) value=(text) placeholder=[default.map(|_| &unset_label)] list=[(!suggestions.is_empty()).then_some(&datalist_id)]
                             autocapitalize="none" autocomplete="off" spellcheck="false" aria-describedby=(hint);
-                        @if !offered.is_empty() { datalist id=(list) { @for value in &offered { option value=(value) {} } } }
+                        @if !suggestions.is_empty() { datalist id=(datalist_id) { @for value in &suggestions { option value=(value) {} } } }
                     }
                 }
             }
-            p.hint id=(hint) { (page::words(&field.about)) (format) }
+            p.hint id=(hint) { (page::inline_code(&field.description)) (format_hint) }
         }
     }
 }
 
 /// A checkbox for each `offered` item of a list, and a text area for other items.
-fn picker(field: &Field, offered: &[&str], text: &str) -> Markup {
+fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> Markup {
     let id = format!("f-{}", field.name);
     let items = text.lines().map(str::trim).filter(|item| !item.is_empty());
-    let (picked, others): (Vec<_>, Vec<_>) = items.partition(|item| offered.contains(item));
+    let (checked_items, others): (Vec<_>, Vec<_>) =
+        items.partition(|item| suggestions.contains(item));
     html! {
         fieldset aria-describedby={ (id) "-hint" } {
-            legend.label { (label(&field.name)) }
+            legend.label { (field_label(&field.name)) }
             div.picks {
-                @for item in offered {
-                    label.tick { input type="checkbox" name={ (PICK) (field.name) } value=(item) checked[picked.contains(item)]; span.path { (item) } }
+                @for item in suggestions {
+                    label.tick { input type="checkbox" name={ (CHECKBOX_PREFIX) (field.name) } value=(item) checked[checked_items.contains(item)]; span.path { (item) } }
                 }
             }
             @if field.choices.is_empty() || !others.is_empty() {
                 label.small.soft for=(id) { "Others, one per line" }
-                textarea id=(id) name={ (FIELD) (field.name) } rows=(others.len().max(1)) spellcheck="false" { "\n" (others.join("\n")) }
+                textarea id=(id) name={ (FIELD_PREFIX) (field.name) } rows=(others.len().max(1)) spellcheck="false" { "\n" (others.join("\n")) }
             }
         }
     }
 }
 
 /// Those of `fields` that have a value or were cleared.
-pub(super) fn body(fields: &[&Field], given: &Pairs) -> Result<Map<String, Value>, String> {
+pub(super) fn build_body(
+    fields: &[&FieldSpec],
+    params: &FormParams,
+) -> Result<Map<String, Value>, String> {
     let mut body = Map::new();
     for field in fields {
-        let text = typed(field, given);
-        match field.kind.value(&text) {
+        let text = submitted_text(field, params);
+        match field.kind.parse_value(&text) {
             Some(value) => {
                 body.insert(field.name.clone(), value);
             }
             None if text.trim().is_empty() => {
-                if given.all(HAD).any(|had| had == field.name) {
-                    body.insert(field.name.clone(), field.kind.nothing());
+                if params
+                    .get_all(HAD_VALUE_INPUT)
+                    .any(|name| name == field.name)
+                {
+                    body.insert(field.name.clone(), field.kind.empty_value());
                 }
             }
-            None => return Err(format!("{} is not valid JSON.", label(&field.name))),
+            None => return Err(format!("{} is not valid JSON.", field_label(&field.name))),
         }
     }
     Ok(body)
@@ -251,17 +287,17 @@ mod tests {
 
     #[test]
     fn an_empty_list_is_not_replaced_by_its_default() {
-        let usage = Field {
+        let usage = FieldSpec {
             name: "key_usage".to_owned(),
-            about: String::new(),
-            kind: Kind::List,
-            needed: false,
+            description: String::new(),
+            kind: ExplorerFieldKind::List,
+            is_required: false,
             choices: Vec::new(),
             default: "DigitalSignature".to_owned(),
         };
-        let (given, names) = (Pairs::default(), Names(BTreeMap::new()));
+        let (params, names) = (FormParams::default(), NameSuggestions(BTreeMap::new()));
         for (stored, is_sent) in [(Some(json!([])), true), (None, false)] {
-            let markup = field(&usage, stored.as_ref(), &given, &names).into_string();
+            let markup = render_field(&usage, stored.as_ref(), &params, &names).into_string();
             assert_eq!(markup.contains("name=\"had\""), is_sent);
         }
     }

@@ -14,28 +14,28 @@ use axum::{extract::Path as At, response::Redirect};
 use maud::{Markup, html};
 use serde_json::Value;
 
-pub(crate) use self::response::answer;
+pub(crate) use self::response::render_response;
 use self::{
-    purpose::Purpose,
-    spec::{Path, Spec},
+    purpose::FormPurpose,
+    spec::{EngineSpec, PathSpec},
 };
 use super::access_tabs;
 use crate::{
-    client::api::{Method, Said, at},
+    client::api::{ApiMethod, ApiResponse, json_field},
     layout::{
-        page::{self, Area, Mood},
-        text::{self, encoded, with_query},
+        page::{self, NavigationArea, Severity},
+        text::{self, percent_encode_path, with_query},
     },
     request::{
-        form::Form,
-        outcome::{Outcome, Stop},
-        pairs::{Pairs, Query},
-        user::{Mount, User, holds_secrets},
+        form::FormBody,
+        outcome::{EarlyResponse, PageResult},
+        params::{FormParams, QueryParams},
+        user::{ConsoleUser, VisibleMount, is_kv_mount},
     },
 };
 
 /// Most names that a listing shows.
-const SHOWN: usize = 1_000;
+const MAX_ROWS: usize = 1_000;
 /// Most columns of a listing besides the name, and those that come first.
 const MAX_COLUMNS: usize = 4;
 const FIRST_COLUMNS: [&str; 6] = [
@@ -49,114 +49,128 @@ const FIRST_COLUMNS: [&str; 6] = [
 const TITLE: &str = "API explorer";
 
 /// What an address is about.
-pub(crate) struct Place {
+pub(crate) struct ExplorerLocation {
     /// With a slash at its end; an auth method's with `auth/`.
     mount: String,
-    kind: String,
+    mount_type: String,
     /// Below the mount.
-    inner: String,
+    relative_path: String,
 }
 
-impl Place {
-    fn find(user: &User, path: &str) -> Result<Self, Stop> {
+impl ExplorerLocation {
+    fn resolve(user: &ConsoleUser, path: &str) -> Result<Self, EarlyResponse> {
         // These have pages of their own, which cover values and stream files.
-        let is_kv =
-            |store: &&Mount| holds_secrets(store) && format!("{path}/").starts_with(&store.path);
-        if let Some(store) = user.stores.iter().find(is_kv)
-            && !(store.has_versions && path.strip_prefix(&store.path) == Some("config"))
+        let is_kv = |kv_mount: &&VisibleMount| {
+            is_kv_mount(kv_mount) && format!("{path}/").starts_with(&kv_mount.path)
+        };
+        if let Some(kv_mount) = user.secrets_engines.iter().find(is_kv)
+            && !(kv_mount.is_versioned && path.strip_prefix(&kv_mount.path) == Some("config"))
         {
-            return Err(Stop::with(Redirect::to(&format!(
+            return Err(EarlyResponse::new(Redirect::to(&format!(
                 "/ui/secrets/{}",
-                encoded(&store.path)
+                percent_encode_path(&kv_mount.path)
             ))));
         }
         if path == "sys/storage/raft/snapshot" {
-            return Err(Stop::with(Redirect::to("/ui/cluster/snapshots")));
+            return Err(EarlyResponse::new(Redirect::to("/ui/cluster/snapshots")));
         }
-        let stores = user
-            .stores
+        let engines = user
+            .secrets_engines
             .iter()
-            .map(|mount| (mount.path.clone(), &mount.kind));
+            .map(|mount| (mount.path.clone(), &mount.mount_type));
         let methods = user
-            .methods
+            .auth_methods
             .iter()
-            .map(|mount| (format!("auth/{}", mount.path), &mount.kind));
+            .map(|mount| (format!("auth/{}", mount.path), &mount.mount_type));
         // The system is there for everybody, even for who sees no mount.
         let system = ("sys/".to_owned(), "system".to_owned());
-        let mut known = stores
+        let mut mounts = engines
             .chain(methods)
-            .map(|(path, kind)| (path, kind.clone()))
+            .map(|(path, mount_type)| (path, mount_type.clone()))
             .chain([system]);
-        let slashed = format!("{path}/");
-        let found = known.find(|(mount, _)| path.starts_with(mount) || slashed == *mount);
-        let Some((mount, kind)) = found else {
+        let with_slash = format!("{path}/");
+        let matching_mount =
+            mounts.find(|(mount, _)| path.starts_with(mount) || with_slash == *mount);
+        let Some((mount, mount_type)) = matching_mount else {
             let text =
                 "Nothing is mounted at this path, or your policies do not grant access to it.";
-            return Err(Stop::with((
+            return Err(EarlyResponse::new((
                 http::StatusCode::NOT_FOUND,
-                page::plain("Not found", text),
+                page::message_page("Not found", text),
             )));
         };
-        let inner = path
+        let relative_path = path
             .strip_prefix(mount.as_str())
             .unwrap_or_default()
             .to_owned();
-        Ok(Self { mount, kind, inner })
+        Ok(Self {
+            mount,
+            mount_type,
+            relative_path,
+        })
     }
 
     fn path(&self) -> String {
-        format!("{}{}", self.mount, self.inner)
+        format!("{}{}", self.mount, self.relative_path)
     }
 
-    fn address(&self) -> String {
-        address(&self.path())
+    fn url(&self) -> String {
+        explorer_url(&self.path())
     }
 
-    fn area(&self) -> Area {
+    fn area(&self) -> NavigationArea {
         match self.mount.as_str() {
-            "identity/" => Area::Access,
+            "identity/" => NavigationArea::Access,
             "sys/"
                 if ["policies", "auth", "locked", "namespaces"]
                     .iter()
-                    .any(|part| self.inner.starts_with(part)) =>
+                    .any(|part| self.relative_path.starts_with(part)) =>
             {
-                Area::Access
+                NavigationArea::Access
             }
-            "sys/" if self.inner.starts_with("mounts") => Area::Secrets,
-            "sys/" => Area::Cluster,
-            mount if mount.starts_with("auth/") => Area::Access,
-            _ => Area::Secrets,
+            "sys/" if self.relative_path.starts_with("mounts") => NavigationArea::Secrets,
+            "sys/" => NavigationArea::Cluster,
+            mount if mount.starts_with("auth/") => NavigationArea::Access,
+            _ => NavigationArea::Secrets,
         }
     }
 
     /// A page of the API explorer.
-    fn page(&self, user: &User, content: &Markup) -> Outcome {
+    fn render_page(&self, user: &ConsoleUser, content: &Markup) -> PageResult {
         let content =
             html! { p.small.soft.section-name { a href="/ui/at/" { (TITLE) } } (content) };
-        user.page(&format!("{} – {TITLE}", self.last()), self.area(), &content)
+        user.render_page(
+            &format!("{} – {TITLE}", self.last_segment()),
+            self.area(),
+            &content,
+        )
     }
 
     /// The mount and the folders above, with their addresses.
-    fn above(&self) -> Vec<(String, String)> {
-        if self.inner.is_empty() {
+    fn ancestor_links(&self) -> Vec<(String, String)> {
+        if self.relative_path.is_empty() {
             return Vec::new();
         }
-        let mut above = vec![(
+        let mut ancestors = vec![(
             self.mount.trim_end_matches('/').to_owned(),
-            address(&self.mount),
+            explorer_url(&self.mount),
         )];
-        let mut words: Vec<&str> = self.inner.trim_end_matches('/').split('/').collect();
-        words.pop();
-        let mut inner = self.mount.clone();
-        for word in words {
-            inner = format!("{inner}{word}/");
-            above.push((word.to_owned(), address(&inner)));
+        let mut segments: Vec<&str> = self
+            .relative_path
+            .trim_end_matches('/')
+            .split('/')
+            .collect();
+        segments.pop();
+        let mut prefix = self.mount.clone();
+        for segment in segments {
+            prefix = format!("{prefix}{segment}/");
+            ancestors.push((segment.to_owned(), explorer_url(&prefix)));
         }
-        above
+        ancestors
     }
 
-    fn last(&self) -> &str {
-        match self.inner.trim_end_matches('/').rsplit('/').next() {
+    fn last_segment(&self) -> &str {
+        match self.relative_path.trim_end_matches('/').rsplit('/').next() {
             None | Some("") => self.mount.trim_end_matches('/'),
             Some(last) => last,
         }
@@ -164,32 +178,35 @@ impl Place {
 }
 
 /// The page of a path of the API.
-pub(crate) fn address(path: &str) -> String {
-    format!("/ui/at/{}", encoded(path))
+pub(crate) fn explorer_url(path: &str) -> String {
+    format!("/ui/at/{}", percent_encode_path(path))
 }
 
 /// Links for who may change or disable a mount; an auth method's begins with `auth/`.
-pub(crate) fn administration(user: &User, mount: &str) -> Markup {
-    let (folder, name) = match mount.strip_prefix("auth/") {
+pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
+    let (api_prefix, name) = match mount.strip_prefix("auth/") {
         Some(name) => ("sys/auth/", name),
         None => ("sys/mounts/", mount),
     };
-    let there = address(&format!("{folder}{}", name.trim_end_matches('/')));
+    let url = explorer_url(&format!("{api_prefix}{}", name.trim_end_matches('/')));
     html! {
-        @if user.rights.may_write(folder) && !matches!(mount, "sys/" | "identity/" | "auth/token/") {
+        @if user.capabilities.allows_write(api_prefix) && !matches!(mount, "sys/" | "identity/" | "auth/token/") {
             div.actions.after {
-                a.button href={ (there) "/tune?do=post" } { "Settings" }
-                @if user.rights.may("delete", folder) { a.button.danger href={ (there) "?do=delete" } { "Disable" } }
+                a.button href={ (url) "/tune?do=post" } { "Settings" }
+                @if user.capabilities.allows("delete", api_prefix) { a.button.danger href={ (url) "?do=delete" } { "Disable" } }
             }
         }
     }
 }
 
 /// `/ui/at/`: the mounts that can be explored.
-pub(crate) async fn index(user: User) -> Outcome {
-    let engines = user.stores.iter().filter(|mount| !holds_secrets(mount));
+pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
+    let engines = user
+        .secrets_engines
+        .iter()
+        .filter(|mount| !is_kv_mount(mount));
     let engines = engines.map(|mount| (mount.path.clone(), mount));
-    let methods = user.methods.iter();
+    let methods = user.auth_methods.iter();
     let methods = methods.map(|mount| (format!("auth/{}", mount.path), mount));
     let content = html! {
         div.head { div { h1 { (TITLE) } p.soft { "A form for every endpoint of each secrets engine and auth method. Requests use your token." } } }
@@ -197,103 +214,118 @@ pub(crate) async fn index(user: User) -> Outcome {
             caption.unseen { "Mounts" }
             thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
             tbody { @for (path, mount) in engines.chain(methods) {
-                tr { td.path { a href=(address(&path)) { (path) } } td { (mount.kind) } td.wide { (mount.description) } }
+                tr { td.path { a href=(explorer_url(&path)) { (path) } } td { (mount.mount_type) } td.wide { (mount.description) } }
             } }
         }
     };
-    user.page(TITLE, Area::Secrets, &content)
+    user.render_page(TITLE, NavigationArea::Secrets, &content)
 }
 
 /// What is there, and what can be done with it.
-pub(crate) async fn show(user: User, At(path): At<String>, Query(query): Query) -> Outcome {
-    let place = Place::find(&user, &path)?;
-    let spec = Spec::of(&user, &place.kind, &place.mount).await?;
-    if let Some(method) = form::method(query.get("do")) {
-        return form::show(&user, &place, &spec, method, &query, None).await;
+pub(crate) async fn show_endpoint(
+    user: ConsoleUser,
+    At(path): At<String>,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let location = ExplorerLocation::resolve(&user, &path)?;
+    let spec = EngineSpec::load(&user, &location.mount_type, &location.mount).await?;
+    if let Some(method) = form::parse_method(query.get("do")) {
+        return form::show_form(&user, &location, &spec, method, &query, None).await;
     }
-    if place.inner.is_empty() {
-        return overview(&user, &place, &spec).await;
+    if location.relative_path.is_empty() {
+        return show_overview(&user, &location, &spec).await;
     }
-    let Some(path) = spec.find(&place.inner) else {
+    let Some(path) = spec.best_match(&location.relative_path) else {
         // A folder that nothing lists: what is below it.
-        return overview(&user, &place, &spec).await;
+        return show_overview(&user, &location, &spec).await;
     };
-    if path.lists() {
-        return listing(&user, &place, &spec, path).await;
+    if path.is_list() {
+        return show_listing(&user, &location, &spec, path).await;
     }
-    one(&user, &place, &spec, path).await
+    show_entry(&user, &location, &spec, path).await
 }
 
 /// A form of one of these pages.
-pub(crate) async fn change(user: User, At(path): At<String>, Form(given): Form) -> Outcome {
-    let place = Place::find(&user, &path)?;
-    let spec = Spec::of(&user, &place.kind, &place.mount).await?;
-    form::send(&user, &place, &spec, &given).await
+pub(crate) async fn submit_endpoint(
+    user: ConsoleUser,
+    At(path): At<String>,
+    FormBody(params): FormBody,
+) -> PageResult {
+    let location = ExplorerLocation::resolve(&user, &path)?;
+    let spec = EngineSpec::load(&user, &location.mount_type, &location.mount).await?;
+    form::submit_form(&user, &location, &spec, &params).await
 }
 
 /// Those of `paths` that the user may use, and those where that depends on a name yet to be given. `whole`: where one is.
-async fn allowed<'s>(
-    user: &User,
-    mut paths: Vec<&'s Path>,
-    whole: impl Fn(&Path) -> String,
-) -> Vec<&'s Path> {
+async fn filter_permitted<'s>(
+    user: &ConsoleUser,
+    mut paths: Vec<&'s PathSpec>,
+    full_path: impl Fn(&PathSpec) -> String,
+) -> Vec<&'s PathSpec> {
     if paths.is_empty() {
         return paths;
     }
-    let asked: Vec<_> = paths.iter().map(|path| whole(path)).collect();
-    let asked: Vec<_> = asked.iter().map(String::as_str).collect();
-    let rights = user.rights_at(&asked).await;
+    let full_paths: Vec<_> = paths.iter().map(|path| full_path(path)).collect();
+    let full_paths: Vec<_> = full_paths.iter().map(String::as_str).collect();
+    let capabilities = user.capabilities_at(&full_paths).await;
     paths.retain(|path| {
-        let path = whole(path);
-        path.contains('{') || rights.any(&[&path]) || rights.may("delete", &path)
+        let path = full_path(path);
+        path.contains('{')
+            || capabilities.allows_any(&[&path])
+            || capabilities.allows("delete", &path)
     });
     paths
 }
 
 /// All that an engine can do for this user.
-async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
-    let inside = spec
+async fn show_overview(
+    user: &ConsoleUser,
+    location: &ExplorerLocation,
+    spec: &EngineSpec,
+) -> PageResult {
+    let permitted_paths = spec
         .paths
         .iter()
-        .filter(|path| path.pattern.starts_with(&place.inner))
+        .filter(|path| path.pattern.starts_with(&location.relative_path))
         .collect();
-    let inside = allowed(user, inside, |path| {
-        format!("{}{}", place.mount, path.pattern)
+    let permitted_paths = filter_permitted(user, permitted_paths, |path| {
+        format!("{}{}", location.mount, path.pattern)
     })
     .await;
     let paths = || {
-        inside
+        permitted_paths
             .iter()
             .copied()
             // A protocol for programs.
             .filter(|path| !path.pattern.starts_with("acme/") || path.pattern.ends_with("eab"))
     };
-    let is_plain = |path: &&Path| path.parameters().next().is_none();
+    let has_no_parameters = |path: &&PathSpec| path.parameters().next().is_none();
     let lists: Vec<_> = paths()
-        .filter(is_plain)
-        .filter(|path| path.lists() && !path.pattern.is_empty())
+        .filter(has_no_parameters)
+        .filter(|path| path.is_list() && !path.pattern.is_empty())
         .collect();
     let settings: Vec<_> = paths()
-        .filter(is_plain)
-        .filter(|path| path.operation(Method::Get).is_some())
+        .filter(has_no_parameters)
+        .filter(|path| path.operation(ApiMethod::Get).is_some())
         .collect();
     // What needs a name is reached through the list of names, if there is one.
-    let is_listed = |path: &Path| {
+    let is_listed = |path: &PathSpec| {
         lists
             .iter()
             .any(|list| path.pattern.starts_with(&list.pattern))
     };
-    let acts = paths().filter(|path| !path.lists() && !is_listed(path));
-    let acts = acts.filter(|path| !is_plain(path) || path.operation(Method::Get).is_none());
-    let acts = acts.filter_map(|path| {
+    let operations = paths().filter(|path| !path.is_list() && !is_listed(path));
+    let operations = operations
+        .filter(|path| !has_no_parameters(path) || path.operation(ApiMethod::Get).is_none());
+    let operations = operations.filter_map(|path| {
         Some((
             path,
-            path.operation(Method::Post)
-                .or(path.operation(Method::Get))?,
+            path.operation(ApiMethod::Post)
+                .or(path.operation(ApiMethod::Get))?,
         ))
     });
-    let acts: Vec<_> = acts.collect();
-    let links = |title: &str, paths: &[&Path], method: Method| {
+    let operations: Vec<_> = operations.collect();
+    let render_links = |title: &str, paths: &[&PathSpec], method: ApiMethod| {
         html! {
             @if !paths.is_empty() {
                 section {
@@ -304,8 +336,8 @@ async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
                         tbody {
                             @for path in paths {
                                 tr {
-                                    td.path { a href=(address(&format!("{}{}", place.mount, path.pattern))) { (path.pattern) } }
-                                    td { (page::words(path.operation(method).map_or("", |operation| &operation.about))) }
+                                    td.path { a href=(explorer_url(&format!("{}{}", location.mount, path.pattern))) { (path.pattern) } }
+                                    td { (page::inline_code(path.operation(method).map_or("", |operation| &operation.summary))) }
                                 }
                             }
                         }
@@ -315,38 +347,38 @@ async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
         }
     };
     let content = html! {
-        div.head { div { (page::breadcrumb(&place.above(), place.last())) p.soft { (page::words(&spec.about)) } } (administration(user, &place.mount)) }
-        (done(user))
-        (links("Lists", &lists, Method::List))
-        (links("Configuration and status", &settings, Method::Get))
-        @if !acts.is_empty() { section {
+        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) p.soft { (page::inline_code(&spec.description)) } } (render_mount_actions(user, &location.mount)) }
+        (render_success_notice(user))
+        (render_links("Lists", &lists, ApiMethod::List))
+        (render_links("Configuration and status", &settings, ApiMethod::Get))
+        @if !operations.is_empty() { section {
             h2 { "Operations" }
             table {
                 caption.unseen { "Operations" }
                 thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
                 tbody {
-                    @for (path, operation) in acts {
+                    @for (path, operation) in operations {
                         tr {
-                            td.path { a href=(form::address(&place.mount, &path.pattern, "post")) { (path.pattern) } }
-                            td { (page::words(&operation.about)) }
+                            td.path { a href=(form::form_url(&location.mount, &path.pattern, "post")) { (path.pattern) } }
+                            td { (page::inline_code(&operation.summary)) }
                         }
                     }
                 }
             }
         } }
     };
-    place.page(user, &content)
+    location.render_page(user, &content)
 }
 
 /// Confirms the form that led to this page.
-fn done(user: &User) -> Markup {
-    let is_done = Pairs::of_query(&user.uri).has("done");
-    html! { @if is_done { (page::alert(Mood::Sound, &html! { "The request succeeded." })) } }
+fn render_success_notice(user: &ConsoleUser) -> Markup {
+    let is_done = FormParams::from_query(&user.uri).has("done");
+    html! { @if is_done { (page::alert(Severity::Success, &html! { "The request succeeded." })) } }
 }
 
 /// The fields of a listing's `key_info` that fit into a table.
-fn columns(info: &Value) -> Vec<&str> {
-    let entries = info.as_object().into_iter().flatten().take(SHOWN);
+fn listing_columns(info: &Value) -> Vec<&str> {
+    let entries = info.as_object().into_iter().flatten().take(MAX_ROWS);
     let fields = entries.filter_map(|(_, entry)| entry.as_object()).flatten();
     let fields = fields
         .filter(|(_, value)| !value.is_object() && !value.is_array() && !response::is_empty(value));
@@ -359,46 +391,54 @@ fn columns(info: &Value) -> Vec<&str> {
 }
 
 /// Names, each with its page.
-async fn listing(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcome {
-    let said = user.list(&place.path()).await;
-    let said = match said.status {
-        404 => Said::default(),
-        _ => user.expect(said)?,
+async fn show_listing(
+    user: &ConsoleUser,
+    location: &ExplorerLocation,
+    spec: &EngineSpec,
+    path: &PathSpec,
+) -> PageResult {
+    let response = user.list(&location.path()).await;
+    let response = match response.status {
+        404 => ApiResponse::default(),
+        _ => user.require_success(response)?,
     };
-    let (names, info) = (said.keys(), said.field("key_info"));
-    let columns = columns(info);
+    let (names, info) = (response.keys(), response.field("key_info"));
+    let columns = listing_columns(info);
     // Something of this kind is made at the same path, with its name behind.
-    let makes = spec.paths.iter().find(|other| {
+    let create_path = spec.paths.iter().find(|other| {
         let rest = other.pattern.strip_prefix(&path.pattern);
         let is_name = rest.is_some_and(|rest| {
             rest.starts_with('{') && rest.ends_with('}') && !rest.contains('/')
         });
         // Identity generates IDs: `entity/id/` lists what `entity` creates.
         let collection = path.pattern.trim_end_matches('/').trim_end_matches("/id");
-        (is_name && other.creates())
-            || (other.pattern == collection && purpose::is_collection(place, other))
+        (is_name && other.creates_named_entry())
+            || (other.pattern == collection && purpose::is_identity_collection(location, other))
     });
-    let may_make = user
-        .rights_at(&[&place.path()])
+    let may_create = user
+        .capabilities_at(&[&location.path()])
         .await
-        .may_write(&place.path());
-    let makes = makes.filter(|_| may_make);
+        .allows_write(&location.path());
+    let create_path = create_path.filter(|_| may_create);
     // PKI lists `issuers/`, and has each at `issuer/`.
-    let singular = place.inner.split_once("s/").map(|(singular, _)| singular);
+    let singular = location
+        .relative_path
+        .split_once("s/")
+        .map(|(singular, _)| singular);
     let singular = singular.filter(|&singular| {
-        place.kind != "system"
+        location.mount_type != "system"
             && spec
                 .paths
                 .iter()
                 .any(|path| path.folder() == Some(singular))
     });
     let folder = singular.map_or_else(
-        || place.path(),
-        |singular| format!("{}{singular}/", place.mount),
+        || location.path(),
+        |singular| format!("{}{singular}/", location.mount),
     );
-    let is_namespaces = place.path() == "sys/namespaces/";
-    let link = |name: &str| {
-        address(&format!(
+    let is_namespaces = location.path() == "sys/namespaces/";
+    let entry_url = |name: &str| {
+        explorer_url(&format!(
             "{folder}{}",
             if is_namespaces {
                 name.trim_end_matches('/')
@@ -408,54 +448,59 @@ async fn listing(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcom
         ))
     };
     let content = html! {
-        @if is_namespaces { (access_tabs::tabs(user, "Namespaces")) }
+        @if is_namespaces { (access_tabs::render_access_tabs(user, "Namespaces")) }
         div.head {
             div {
-                (page::breadcrumb(&place.above(), place.last()))
-                p.soft { (page::words(path.operation(Method::List).map_or("", |operation| &operation.about))) }
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                p.soft { (page::inline_code(path.operation(ApiMethod::List).map_or("", |operation| &operation.summary))) }
             }
-            @if let Some(makes) = makes {
-                a.button.main href=(form::address(&place.mount, &makes.pattern, "post")) { "New" }
+            @if let Some(create_path) = create_path {
+                a.button.main href=(form::form_url(&location.mount, &create_path.pattern, "post")) { "New" }
             }
         }
-        (done(user))
+        (render_success_notice(user))
         @if names.is_empty() { p { "No entries." } }
         @else {
             table {
                 caption.unseen { "Entries" }
                 thead { tr {
                     th scope="col" { @if columns.is_empty() { "Name" } @else { "Key" } }
-                    @for (index, column) in columns.iter().enumerate() { th.wide[index > 0] scope="col" { (input::label(column)) } }
+                    @for (index, column) in columns.iter().enumerate() { th.wide[index > 0] scope="col" { (input::field_label(column)) } }
                 } }
-                tbody { @for name in names.iter().take(SHOWN) { tr {
-                    td.path { a href=(link(name)) { (name) } }
+                tbody { @for name in names.iter().take(MAX_ROWS) { tr {
+                    td.path { a href=(entry_url(name)) { (name) } }
                     @for (index, column) in columns.iter().enumerate() {
-                        @let value = at(at(info, name), column);
-                        td.wide[index > 0] { @if !response::is_empty(value) { (response::field("", column, value)) } }
+                        @let value = json_field(json_field(info, name), column);
+                        td.wide[index > 0] { @if !response::is_empty(value) { (response::render_value("", column, value)) } }
                     }
                 } } }
             }
-            p.soft.small.after { (text::count(names.len(), "entry", "entries")) @if names.len() > SHOWN { ", of which the first " (SHOWN) " are shown" } }
+            p.soft.small.after { (text::pluralize(names.len(), "entry", "entries")) @if names.len() > MAX_ROWS { ", of which the first " (MAX_ROWS) " are shown" } }
         }
     };
-    place.page(user, &content)
+    location.render_page(user, &content)
 }
 
 /// One thing: what is known of it, and what can be done with it.
-async fn one(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcome {
-    let read = path.operation(Method::Get);
-    let said = match read.filter(|_| path.is_harmless()) {
-        Some(_) => Some(user.get(&place.path()).await),
+async fn show_entry(
+    user: &ConsoleUser,
+    location: &ExplorerLocation,
+    spec: &EngineSpec,
+    path: &PathSpec,
+) -> PageResult {
+    let read_operation = path.operation(ApiMethod::Get);
+    let response = match read_operation.filter(|_| path.is_safe_to_read()) {
+        Some(_) => Some(user.get(&location.path()).await),
         None => None,
     };
     // Settings that were never made can be made here.
-    if let Some(said) = said
+    if let Some(response) = response
         .as_ref()
-        .filter(|said| !said.is_ok() && said.status != 404)
+        .filter(|response| !response.is_ok() && response.status != 404)
     {
-        return Err(user.refused(said));
+        return Err(user.error_page(response));
     }
-    let exists = said.as_ref().is_some_and(Said::is_ok);
+    let exists = response.as_ref().is_some_and(ApiResponse::is_ok);
     let is_supported = |(folder, _): &(&str, _)| {
         let flag = match *folder {
             "encrypt" => "supports_encryption",
@@ -463,104 +508,111 @@ async fn one(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcome {
             "sign" => "supports_signing",
             _ => return true,
         };
-        said.as_ref().is_none_or(|said| said.field(flag) != false)
+        response
+            .as_ref()
+            .is_none_or(|response| response.field(flag) != false)
     };
-    let uses = spec
-        .uses(path)
-        .filter(is_supported)
-        .map(|(folder, operation)| {
-            (
-                format!("{}{folder}/{}", place.mount, place.last()),
-                operation,
-            )
-        });
-    let mut uses: Vec<_> = uses.collect();
-    let here = place.path();
-    let editor = spec.editor(path).filter(|_| exists);
-    let editor = format!("{here}{}", editor.unwrap_or_default());
-    let paths: Vec<_> = uses
+    let related_operations =
+        spec.related_operations(path)
+            .filter(is_supported)
+            .map(|(folder, operation)| {
+                (
+                    format!("{}{folder}/{}", location.mount, location.last_segment()),
+                    operation,
+                )
+            });
+    let mut related_operations: Vec<_> = related_operations.collect();
+    let entry_path = location.path();
+    let editor_path = spec.editor_suffix(path).filter(|_| exists);
+    let editor_path = format!("{entry_path}{}", editor_path.unwrap_or_default());
+    let paths: Vec<_> = related_operations
         .iter()
         .map(|(path, _)| path.as_str())
-        .chain([here.as_str(), editor.as_str()])
+        .chain([entry_path.as_str(), editor_path.as_str()])
         .collect();
-    let rights = user.rights_at(&paths).await;
-    uses.retain(|(path, _)| rights.any(&[path]));
-    let may_write = path
-        .operation(Method::Post)
-        .filter(|_| rights.may_write(&editor) && !(exists && purpose::is_immutable(place)));
-    let is_new = said.is_some() && !exists;
-    let purpose = Purpose::of(place, path, Method::Post, false, is_new);
-    let write = if purpose == Purpose::Edit {
+    let capabilities = user.capabilities_at(&paths).await;
+    related_operations.retain(|(path, _)| capabilities.allows_any(&[path]));
+    let may_write = path.operation(ApiMethod::Post).filter(|_| {
+        capabilities.allows_write(&editor_path) && !(exists && purpose::is_immutable(location))
+    });
+    let is_new = response.is_some() && !exists;
+    let purpose = FormPurpose::classify(location, path, ApiMethod::Post, false, is_new);
+    let write_label = if purpose == FormPurpose::Edit {
         "Edit"
     } else {
-        purpose.button(path)
+        purpose.button_label(path)
     };
     let may_delete = path
-        .operation(Method::Delete)
-        .filter(|_| rights.may("delete", &place.path()));
-    let words = place.inner.split('/').count();
-    let below: Vec<_> = spec
-        .below(path)
-        .filter(|below| below.pattern.trim_end_matches('/').split('/').count() <= words + 2)
+        .operation(ApiMethod::Delete)
+        .filter(|_| capabilities.allows("delete", &location.path()));
+    let segment_count = location.relative_path.split('/').count();
+    let subpath: Vec<_> = spec
+        .subpaths(path)
+        .filter(|subpath| {
+            subpath.pattern.trim_end_matches('/').split('/').count() <= segment_count + 2
+        })
         .collect();
-    let whole = |below: &Path| below.pattern.replacen(&path.pattern, &here, 1);
-    let below = allowed(user, below, whole).await;
+    let full_path = |subpath: &PathSpec| subpath.pattern.replacen(&path.pattern, &entry_path, 1);
+    let subpath = filter_permitted(user, subpath, full_path).await;
     let content = html! {
         div.head {
             div {
-                (page::breadcrumb(&place.above(), place.last()))
-                p.soft { (page::words(read.map_or("", |operation| &operation.about))) }
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                p.soft { (page::inline_code(read_operation.map_or("", |operation| &operation.summary))) }
             }
         }
-        (done(user))
+        (render_success_notice(user))
         div.actions.after {
-            @if read.is_some() && said.is_none() {
-                form method="post" action=(place.address()) { button.button.main[may_write.is_none()] name="do" value="get" { (Purpose::Read.button(path)) } }
+            @if read_operation.is_some() && response.is_none() {
+                form method="post" action=(location.url()) { button.button.main[may_write.is_none()] name="do" value="get" { (FormPurpose::Read.button_label(path)) } }
             }
-            @if may_write.is_some() { a.button.main href=(with_query(&address(&editor), &[("do", "post")])) { (write) } }
-            @if may_delete.is_some() { a.button.danger href=(with_query(&place.address(), &[("do", "delete")])) { (Purpose::Delete.button(path)) } }
+            @if may_write.is_some() { a.button.main href=(with_query(&explorer_url(&editor_path), &[("do", "post")])) { (write_label) } }
+            @if may_delete.is_some() { a.button.danger href=(with_query(&location.url(), &[("do", "delete")])) { (FormPurpose::Delete.button_label(path)) } }
         }
-        @if !uses.is_empty() {
+        @if !related_operations.is_empty() {
             section {
                 h2 { "Operations" }
-                dl.facts { @for (there, operation) in &uses {
-                    dt.path { a href={ (address(there)) @if operation.method == Method::Post { "?do=post" } } { (there.strip_prefix(&place.mount).unwrap_or(there)) } }
-                    dd { (page::words(&operation.about)) }
+                dl.facts { @for (operation_path, operation) in &related_operations {
+                    dt.path { a href={ (explorer_url(operation_path)) @if operation.method == ApiMethod::Post { "?do=post" } } { (operation_path.strip_prefix(&location.mount).unwrap_or(operation_path)) } }
+                    dd { (page::inline_code(&operation.summary)) }
                 } }
             }
         }
-        @if let Some(said) = &said { section { h2 { "Current values" } @if said.is_ok() { (answer(user, said)) } @else { p { "Nothing is stored at this path." } } } }
-        @if !below.is_empty() {
+        @if let Some(response) = &response { section { h2 { "Current values" } @if response.is_ok() { (render_response(user, response)) } @else { p { "Nothing is stored at this path." } } } }
+        @if !subpath.is_empty() {
             section {
                 h2 { "Related endpoints" }
                 table {
                     caption.unseen { "Related endpoints" }
                     thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
-                    tbody { @for below in below { (more(place, path, below)) } }
+                    tbody { @for subpath in subpath { (render_related_row(location, path, subpath)) } }
                 }
             }
         }
     };
-    place.page(user, &content)
+    location.render_page(user, &content)
 }
 
 /// A row for something below the thing that is shown.
-fn more(place: &Place, path: &Path, below: &Path) -> Markup {
-    let rest = below.pattern.get(path.pattern.len()..).unwrap_or_default();
-    let there = format!("{}{rest}", place.path());
-    let shows = below
-        .operation(Method::Get)
-        .or(below.operation(Method::List));
-    let does = below.operations.first();
-    let address = match (rest.contains('{'), shows) {
-        (false, Some(_)) => address(&there),
-        (false, None) => with_query(&address(&there), &[("do", "post")]),
-        (true, _) => with_query(&place.address(), &[("do", "post"), ("below", rest)]),
+fn render_related_row(location: &ExplorerLocation, path: &PathSpec, subpath: &PathSpec) -> Markup {
+    let suffix = subpath
+        .pattern
+        .get(path.pattern.len()..)
+        .unwrap_or_default();
+    let full_path = format!("{}{suffix}", location.path());
+    let read_operation = subpath
+        .operation(ApiMethod::Get)
+        .or(subpath.operation(ApiMethod::List));
+    let first_operation = subpath.operations.first();
+    let url = match (suffix.contains('{'), read_operation) {
+        (false, Some(_)) => explorer_url(&full_path),
+        (false, None) => with_query(&explorer_url(&full_path), &[("do", "post")]),
+        (true, _) => with_query(&location.url(), &[("do", "post"), ("below", suffix)]),
     };
     html! {
         tr {
-            td.path { a href=(address) { (rest.trim_start_matches('/')) } }
-            td { (page::words(shows.or(does).map_or("", |operation| &operation.about))) }
+            td.path { a href=(url) { (suffix.trim_start_matches('/')) } }
+            td { (page::inline_code(read_operation.or(first_operation).map_or("", |operation| &operation.summary))) }
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use serde_json::json;
 
-use super::{Place, spec::Path};
+use super::{ExplorerLocation, spec::PathSpec};
 use crate::{
-    client::api::{Method, Said, at, text_at},
+    client::api::{ApiMethod, ApiResponse, json_field, json_str},
     pages::rotation::rotation_warning,
     request::{
         existence::{self, Existence},
-        user::User,
+        user::ConsoleUser,
     },
 };
 
 /// Identity endpoints that take the name in the body, and update an existing entry of that name.
-const COLLECTIONS: [&str; 7] = [
+const IDENTITY_COLLECTIONS: [&str; 7] = [
     "alias",
     "entity",
     "entity-alias",
@@ -24,7 +24,7 @@ const COLLECTIONS: [&str; 7] = [
 ];
 /// A word of a path, and the button of its form.
 #[rustfmt::skip]
-const VERBS: [(&str, &str); 38] = [
+const BUTTON_LABELS: [(&str, &str); 38] = [
     ("audit", "Enable"), ("backup", "Back up"), ("config", "Save"), ("create", "Create"), ("create-orphan", "Create"), ("creds", "Generate credentials"),
     ("datakey", "Generate"), ("decrypt", "Decrypt"), ("destroy", "Destroy"), ("encrypt", "Encrypt"), ("export", "Export"), ("generate", "Generate"),
     ("hash", "Hash"), ("hmac", "Generate HMAC"), ("import", "Import"), ("issue", "Issue"), ("login", "Log in"), ("lookup", "Look up"),
@@ -35,7 +35,7 @@ const VERBS: [(&str, &str); 38] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum FormPurpose {
     /// Rejects an existing name.
     Create,
     /// Starts from the stored values, and checks afterward that they changed.
@@ -44,25 +44,39 @@ pub(super) enum Purpose {
     Select,
     Delete,
     Read,
-    Act,
+    Execute,
 }
 
-impl Purpose {
+impl FormPurpose {
     /// `asks`: the form has inputs for the path's parameters. `is_new`: nothing was stored when the form was rendered.
-    pub(super) fn of(place: &Place, path: &Path, method: Method, asks: bool, is_new: bool) -> Self {
+    pub(super) fn classify(
+        location: &ExplorerLocation,
+        path: &PathSpec,
+        method: ApiMethod,
+        needs_parameters: bool,
+        is_new: bool,
+    ) -> Self {
         match method {
-            Method::Delete => Self::Delete,
-            Method::Get | Method::List => Self::Read,
-            _ if is_collection(place, path) => Self::Create,
-            _ if path.creates() && (asks || is_new || is_immutable(place)) => Self::Create,
-            _ if path.is_editable() && asks => Self::Select,
+            ApiMethod::Delete => Self::Delete,
+            ApiMethod::Get | ApiMethod::List => Self::Read,
+            _ if is_identity_collection(location, path) => Self::Create,
+            _ if path.creates_named_entry()
+                && (needs_parameters || is_new || is_immutable(location)) =>
+            {
+                Self::Create
+            }
+            _ if path.is_editable() && needs_parameters => Self::Select,
             _ if path.is_editable() => Self::Edit,
-            Method::Post | Method::Patch => Self::Act,
+            ApiMethod::Post | ApiMethod::Patch => Self::Execute,
         }
     }
 
-    pub(super) fn button(self, path: &Path) -> &'static str {
-        let verb = |word: &str| VERBS.iter().find(|(known, _)| *known == word);
+    pub(super) fn button_label(self, path: &PathSpec) -> &'static str {
+        let verb = |segment: &str| {
+            BUTTON_LABELS
+                .iter()
+                .find(|(known_segment, _)| *known_segment == segment)
+        };
         let verb = path.pattern.rsplit('/').find_map(verb);
         let verb = verb.map(|(_, verb)| *verb);
         match self {
@@ -75,65 +89,78 @@ impl Purpose {
                 .filter(|verb| matches!(*verb, "Generate credentials" | "Export" | "Rotate"))
                 .unwrap_or("Read"),
             // Such as `rotate/root/init`, which does not rotate yet.
-            Self::Act
+            Self::Execute
                 if path.pattern.starts_with("rotate/") && path.pattern.matches('/').count() > 1 =>
             {
                 "Send request"
             }
-            Self::Act => verb.unwrap_or("Send request"),
+            Self::Execute => verb.unwrap_or("Send request"),
         }
     }
 
     /// What the user must know before submitting the form.
-    pub(super) fn warning(self, place: &Place, path: &Path) -> Option<&'static str> {
-        let whole = format!("{}{}", place.mount, path.pattern);
+    pub(super) fn warning(
+        self,
+        location: &ExplorerLocation,
+        path: &PathSpec,
+    ) -> Option<&'static str> {
+        let full_pattern = format!("{}{}", location.mount, path.pattern);
         match self {
             Self::Delete if path.is_mount() => Some(
                 "Disabling deletes everything stored at this path and revokes its leases and tokens. This cannot be undone.",
             ),
-            Self::Delete if whole.ends_with("/soft-delete") || whole == "sys/rotate/seal" => None,
+            Self::Delete
+                if full_pattern.ends_with("/soft-delete") || full_pattern == "sys/rotate/seal" =>
+            {
+                None
+            }
             Self::Delete => Some("This cannot be undone."),
-            Self::Act if self.button(path) == "Rotate" && path.pattern != "crl/rotate" => {
-                rotation_warning(&whole).or(Some(
+            Self::Execute
+                if self.button_label(path) == "Rotate" && path.pattern != "crl/rotate" =>
+            {
+                rotation_warning(&full_pattern).or(Some(
                     "This generates a new key or credential. A rotation cannot be undone.",
                 ))
             }
-            Self::Create | Self::Edit | Self::Select | Self::Read | Self::Act => None,
+            Self::Create | Self::Edit | Self::Select | Self::Read | Self::Execute => None,
         }
     }
 }
 
-pub(super) fn is_collection(place: &Place, path: &Path) -> bool {
-    place.mount == "identity/" && COLLECTIONS.contains(&path.pattern.as_str())
+pub(super) fn is_identity_collection(location: &ExplorerLocation, path: &PathSpec) -> bool {
+    location.mount == "identity/" && IDENTITY_COLLECTIONS.contains(&path.pattern.as_str())
 }
 
 /// A write to an existing TOTP key replaces its seed.
-pub(super) fn is_immutable(place: &Place) -> bool {
-    place.kind == "totp"
+pub(super) fn is_immutable(location: &ExplorerLocation) -> bool {
+    location.mount_type == "totp"
 }
 
 /// Whether writing `body` to `target` would replace something.
-pub(super) async fn existence(
-    user: &User,
-    place: &Place,
-    path: &Path,
+pub(super) async fn check_existence(
+    user: &ConsoleUser,
+    location: &ExplorerLocation,
+    path: &PathSpec,
     target: &str,
     body: &serde_json::Value,
-) -> Result<Existence, Said> {
-    let name = text_at(body, "name");
-    let (said, is_present) = match path.pattern.as_str() {
+) -> Result<Existence, ApiResponse> {
+    let name = json_str(body, "name");
+    let (response, is_present) = match path.pattern.as_str() {
         // GitHub's maps read as empty if they do not exist.
         "map/teams/{name}" | "map/users/{name}" => {
-            let said = user.get(target).await;
-            let is_present = !text_at(at(&said.body, "data"), "value").is_empty();
-            (said, is_present)
+            let response = user.get(target).await;
+            let is_present = !json_str(json_field(&response.body, "data"), "value").is_empty();
+            (response, is_present)
         }
-        _ if !is_collection(place, path) => return existence::of(user, target).await,
+        _ if !is_identity_collection(location, path) => {
+            return existence::check_path(user, target).await;
+        }
         "mfa/method/totp" => {
-            let (said, name) = (user.list(target).await, text_at(body, "method_name"));
-            let mut methods = said.field("key_info").as_object().into_iter().flatten();
-            let is_present = !name.is_empty() && methods.any(|(_, one)| at(one, "name") == name);
-            (said, is_present)
+            let (response, name) = (user.list(target).await, json_str(body, "method_name"));
+            let mut methods = response.field("key_info").as_object().into_iter().flatten();
+            let is_present =
+                !name.is_empty() && methods.any(|(_, method)| json_field(method, "name") == name);
+            (response, is_present)
         }
         // The server generates a name.
         _ if name.is_empty() => return Ok(Existence::Absent),
@@ -144,27 +171,34 @@ pub(super) async fn existence(
             } else {
                 "entity"
             };
-            let query = json!({ "alias_name": name, "alias_mount_accessor": text_at(body, "mount_accessor") });
-            let said = user.post(&format!("identity/lookup/{owner}"), &query).await;
-            let is_present = said.data().is_some();
-            (said, is_present)
+            let query = json!({ "alias_name": name, "alias_mount_accessor": json_str(body, "mount_accessor") });
+            let response = user.post(&format!("identity/lookup/{owner}"), &query).await;
+            let is_present = response.data().is_some();
+            (response, is_present)
         }
     };
-    found(said, is_present)
+    existence_from_response(response, is_present)
 }
 
 /// The write goes to another path than the read, so the capabilities at the read's path say nothing about it.
-async fn existence_by_name(user: &User, collection: &str, name: &str) -> Result<Existence, Said> {
-    let said = user.get(&format!("{collection}/name/{name}")).await;
-    let is_present = said.is_ok();
-    found(said, is_present)
+async fn existence_by_name(
+    user: &ConsoleUser,
+    collection: &str,
+    name: &str,
+) -> Result<Existence, ApiResponse> {
+    let response = user.get(&format!("{collection}/name/{name}")).await;
+    let is_present = response.is_ok();
+    existence_from_response(response, is_present)
 }
 
-fn found(said: Said, is_present: bool) -> Result<Existence, Said> {
-    match said.status {
+fn existence_from_response(
+    response: ApiResponse,
+    is_present: bool,
+) -> Result<Existence, ApiResponse> {
+    match response.status {
         _ if is_present => Ok(Existence::Present),
         200 | 204 | 404 => Ok(Existence::Absent),
         403 => Ok(Existence::Unknown),
-        _ => Err(said),
+        _ => Err(response),
     }
 }

@@ -3,11 +3,11 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::input::label;
+use super::input::field_label;
 use crate::{
-    client::api::{Said, at, text_at},
+    client::api::{ApiResponse, json_field, json_str},
     layout::{page, text},
-    request::user::User,
+    request::user::ConsoleUser,
 };
 
 /// Fields that hold a secret in any response, also after a prefix, as `client_token` does.
@@ -17,7 +17,7 @@ const SECRET_FIELDS: [&str; 20] = [
     "private_key", "random_bytes", "recovery_keys", "secret", "secret_id", "secret_key", "token", "unlock_key",
 ];
 /// Fields that hold a secret only if the request's path contains this text. `*` is every field.
-const SECRET_AT: [(&str, &str); 11] = [
+const SECRET_FIELDS_BY_PATH: [(&str, &str); 11] = [
     ("/creds/", "key"),
     ("/export/", "keys"),
     ("/byok-export/", "keys"),
@@ -31,11 +31,11 @@ const SECRET_AT: [(&str, &str); 11] = [
     ("/derive-key/", "key"),
 ];
 /// Endings of the names of numeric fields that hold seconds.
-const DURATIONS: [&str; 7] = [
+const DURATION_SUFFIXES: [&str; 7] = [
     "ttl", "period", "duration", "interval", "leeway", "buffer", "window",
 ];
 /// Endings of the names of numeric fields that hold a Unix time.
-const TIMES: [&str; 4] = ["expiration", "_time", "not_after", "not_before"];
+const TIME_SUFFIXES: [&str; 4] = ["expiration", "_time", "not_after", "not_before"];
 
 /// Whether a field of the response to a request for `path` is masked.
 fn is_secret(path: &str, name: &str, value: &Value) -> bool {
@@ -43,21 +43,22 @@ fn is_secret(path: &str, name: &str, value: &Value) -> bool {
         let prefix = name.strip_suffix(secret);
         prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('_'))
     });
-    let is_secret_here =
-        |(part, field): &(&str, &str)| path.contains(part) && (*field == name || *field == "*");
+    let is_secret_for_path = |(path_fragment, field): &(&str, &str)| {
+        path.contains(path_fragment) && (*field == name || *field == "*")
+    };
     match value {
-        _ if SECRET_AT.iter().any(is_secret_here) => true,
+        _ if SECRET_FIELDS_BY_PATH.iter().any(is_secret_for_path) => true,
         // Such as `bind_secret_id`.
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
         _ if has_secret_name => true,
         Value::String(url) if name == "connection_url" && text::has_password(url) => true,
         Value::String(text) => looks_secret(text),
         Value::Array(items) => items.iter().any(|item| is_secret(path, "", item)),
-        Value::Object(fields) => any_secret(path, fields),
+        Value::Object(fields) => has_secret_field(path, fields),
     }
 }
 
-fn any_secret(path: &str, fields: &Map<String, Value>) -> bool {
+fn has_secret_field(path: &str, fields: &Map<String, Value>) -> bool {
     let mut fields = fields.iter().filter(|(_, value)| !is_empty(value));
     fields.any(|(name, value)| is_secret(path, name, value))
 }
@@ -65,50 +66,54 @@ fn any_secret(path: &str, fields: &Map<String, Value>) -> bool {
 /// A private key, a token, a TOTP URL or a URL with a password, whatever its field is called.
 fn looks_secret(text: &str) -> bool {
     let authority = text.split_once("://").map(|(_, rest)| rest);
-    let user = authority.and_then(|rest| Some(rest.split('/').next()?.rsplit_once('@')?.0));
-    let password = user.and_then(|user| Some(user.split_once(':')?.1));
+    let userinfo = authority.and_then(|rest| Some(rest.split('/').next()?.rsplit_once('@')?.0));
+    let password = userinfo.and_then(|userinfo| Some(userinfo.split_once(':')?.1));
     let prefixes = ["hvs.", "hvb.", "hvr.", "otpauth://"];
     text.contains("PRIVATE KEY-----")
         || prefixes.iter().any(|prefix| text.starts_with(prefix))
         || password.is_some_and(|password| password != "{{password}}")
 }
 
-fn parts(said: &Said) -> impl Iterator<Item = &Map<String, Value>> {
+fn response_sections(response: &ApiResponse) -> impl Iterator<Item = &Map<String, Value>> {
     let names = ["data", "auth", "wrap_info"].into_iter();
-    names.filter_map(|name| at(&said.body, name).as_object())
+    names.filter_map(|name| json_field(&response.body, name).as_object())
 }
 
 /// Whether the response to a request for `path` has a masked field.
-pub(super) fn has_secrets(said: &Said, path: &str) -> bool {
-    parts(said).any(|part| any_secret(path, part))
+pub(super) fn has_secrets(response: &ApiResponse, path: &str) -> bool {
+    response_sections(response).any(|section| has_secret_field(path, section))
 }
 
 /// A response whose secrets are recognized by field name and value alone.
-pub(crate) fn answer(user: &User, said: &Said) -> Markup {
-    answer_at(user, said, "")
+pub(crate) fn render_response(user: &ConsoleUser, response: &ApiResponse) -> Markup {
+    render_response_for_path(user, response, "")
 }
 
 /// The response to a request for `path`. The session's own token is left out: it would outlive the session.
-pub(super) fn answer_at(user: &User, said: &Said, path: &str) -> Markup {
-    let mut parts: Vec<_> = parts(said).cloned().collect();
-    if parts.is_empty() {
-        parts.extend(said.body.as_object().cloned());
+pub(super) fn render_response_for_path(
+    user: &ConsoleUser,
+    response: &ApiResponse,
+    path: &str,
+) -> Markup {
+    let mut sections: Vec<_> = response_sections(response).cloned().collect();
+    if sections.is_empty() {
+        sections.extend(response.body.as_object().cloned());
     }
-    for part in &mut parts {
-        part.retain(|name, value| {
+    for section in &mut sections {
+        section.retain(|name, value| {
             *value != *user.session.token && !is_empty(value) && name != "warnings"
         });
     }
-    let lease = text_at(&said.body, "lease_id");
-    let ttl = at(&said.body, "lease_duration")
+    let lease_id = json_str(&response.body, "lease_id");
+    let ttl = json_field(&response.body, "lease_duration")
         .as_u64()
         .unwrap_or_default();
     html! {
-        (page::warnings(&said.body))
-        @for part in parts.iter().filter(|part| !part.is_empty()) {
-            dl.facts.after { @for (name, value) in part { dt { (label(name)) } dd { (field(path, name, value)) } } }
+        (page::warnings(&response.body))
+        @for section in sections.iter().filter(|section| !section.is_empty()) {
+            dl.facts.after { @for (name, value) in section { dt { (field_label(name)) } dd { (render_value(path, name, value)) } } }
         }
-        @if !lease.is_empty() { p.soft.after { "Lease " span.path { (lease) } " expires in " (text::seconds(ttl)) "." } }
+        @if !lease_id.is_empty() { p.soft.after { "Lease " span.path { (lease_id) } " expires in " (text::format_rounded_duration(ttl)) "." } }
     }
 }
 
@@ -120,29 +125,31 @@ pub(super) fn is_empty(value: &Value) -> bool {
 }
 
 /// The value of one field.
-pub(super) fn field(path: &str, name: &str, value: &Value) -> Markup {
+pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
     if is_secret(path, name, value) {
-        return page::masked(name, &text::value(value));
+        return page::masked_value(name, &text::format_value(value));
     }
-    let ends = |endings: &[&str]| endings.iter().any(|ending| name.ends_with(ending));
+    let has_suffix = |suffixes: &[&str]| suffixes.iter().any(|suffix| name.ends_with(suffix));
     let is_flat = |items: &[Value]| !items.iter().any(|item| item.is_object() || item.is_array());
     match (value, value.as_u64()) {
-        (_, Some(seconds)) if ends(&DURATIONS) => html! { span.path { (text::duration(seconds)) } },
-        // Anything before 2001 is not a time.
-        (_, Some(seconds @ 1_000_000_000..)) if ends(&TIMES) => {
-            text::moment(seconds.saturating_mul(1_000))
+        (_, Some(seconds)) if has_suffix(&DURATION_SUFFIXES) => {
+            html! { span.path { (text::format_exact_duration(seconds)) } }
         }
-        (Value::Bool(yes), _) => html! { @if *yes { "Yes" } @else { "No" } },
+        // Anything before 2001 is not a time.
+        (_, Some(seconds @ 1_000_000_000..)) if has_suffix(&TIME_SUFFIXES) => {
+            text::render_unix_ms(seconds.saturating_mul(1_000))
+        }
+        (Value::Bool(flag), _) => html! { @if *flag { "Yes" } @else { "No" } },
         (Value::Array(items), _) if is_flat(items) => {
-            let lines: Vec<_> = items.iter().map(text::value).collect();
+            let lines: Vec<_> = items.iter().map(text::format_value).collect();
             html! { span.path.lines { (lines.join("\n")) } }
         }
-        (Value::String(text), _) if text::millis(text).is_some() => text::time(text),
+        (Value::String(text), _) if text::parse_unix_ms(text).is_some() => text::render_time(text),
         (Value::Null | Value::Number(_) | Value::String(_), _) => {
-            html! { span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] { (text::value(value)) } }
+            html! { span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] { (text::format_value(value)) } }
         }
         (Value::Array(_) | Value::Object(_), _) => {
-            html! { pre.path.lines { (text::value(value)) } }
+            html! { pre.path.lines { (text::format_value(value)) } }
         }
     }
 }

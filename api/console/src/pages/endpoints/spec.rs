@@ -8,45 +8,45 @@ use std::{
 use serde_json::{Map, Value};
 
 use crate::{
-    client::api::{Method, at, text_at},
+    client::api::{ApiMethod, json_field, json_str},
     layout::text,
-    request::{outcome::Stop, user::User},
+    request::{outcome::EarlyResponse, user::ConsoleUser},
 };
 
 /// Kinds of engines that are remembered; there are a few dozen.
-const MOST_KNOWN: usize = 200;
-const BETWEEN: &str = "\n---\n";
+const MAX_CACHED_SPECS: usize = 200;
+const BLOCK_SEPARATOR: &str = "\n---\n";
 
 /// All endpoints of a kind of engine.
 #[derive(Debug, Default)]
-pub(super) struct Spec {
+pub(super) struct EngineSpec {
     /// One sentence.
-    pub(super) about: String,
-    pub(super) paths: Vec<Path>,
+    pub(super) description: String,
+    pub(super) paths: Vec<PathSpec>,
 }
 
 /// A path below the mount, such as `role/{name}`; with a slash at its end it lists names.
 #[derive(Debug)]
-pub(super) struct Path {
+pub(super) struct PathSpec {
     pub(super) pattern: String,
-    pub(super) operations: Vec<Operation>,
+    pub(super) operations: Vec<OperationSpec>,
 }
 
 #[derive(Debug)]
-pub(super) struct Operation {
-    pub(super) method: Method,
-    pub(super) about: String,
-    pub(super) fields: Vec<Field>,
+pub(super) struct OperationSpec {
+    pub(super) method: ApiMethod,
+    pub(super) summary: String,
+    pub(super) fields: Vec<FieldSpec>,
     /// The parameters of the path.
-    pub(super) parameters: Vec<Field>,
+    pub(super) parameters: Vec<FieldSpec>,
 }
 
 #[derive(Debug)]
-pub(super) struct Field {
+pub(super) struct FieldSpec {
     pub(super) name: String,
-    pub(super) about: String,
-    pub(super) kind: Kind,
-    pub(super) needed: bool,
+    pub(super) description: String,
+    pub(super) kind: ExplorerFieldKind,
+    pub(super) is_required: bool,
     /// The allowed values, or those of a list's items; empty if any value is allowed.
     pub(super) choices: Vec<String>,
     /// As it would be typed; empty if none is declared.
@@ -55,74 +55,91 @@ pub(super) struct Field {
 
 /// How a field is typed in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ExplorerFieldKind {
     Text,
     /// A text with line breaks.
-    Lines,
+    Multiline,
     /// Covered while nobody types.
     Secret,
     Number,
     /// Typed with a unit, and read back as seconds.
     Duration,
-    Truth,
+    Boolean,
     /// One value in a line.
     List,
-    /// Texts with line breaks, with [`BETWEEN`] between them.
-    Blocks,
+    /// Texts with line breaks, with [`BLOCK_SEPARATOR`] between them.
+    MultilineList,
     /// As JSON.
     Json,
 }
 
-impl Spec {
+impl EngineSpec {
     /// The endpoints at `mount`. They are the same for all mounts of a kind, and secret to nobody who has a token.
-    pub(super) async fn of(user: &User, kind: &str, mount: &str) -> Result<Arc<Self>, Stop> {
-        static KNOWN: LazyLock<Mutex<BTreeMap<String, Arc<Spec>>>> = LazyLock::new(Mutex::default);
-        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) async fn load(
+        user: &ConsoleUser,
+        mount_type: &str,
+        mount: &str,
+    ) -> Result<Arc<Self>, EarlyResponse> {
+        static SPEC_CACHE: LazyLock<Mutex<BTreeMap<String, Arc<EngineSpec>>>> =
+            LazyLock::new(Mutex::default);
+        let cache = || SPEC_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
         // But for `sys`, which has more in the root namespace.
-        let is_less = mount.trim_end_matches('/') == "sys" && !user.api.namespace().is_empty();
-        let kind = if is_less { "ns_system" } else { kind };
-        if let Some(spec) = known().get(kind) {
+        let is_namespace_sys =
+            mount.trim_end_matches('/') == "sys" && !user.api.namespace().is_empty();
+        let mount_type = if is_namespace_sys {
+            "ns_system"
+        } else {
+            mount_type
+        };
+        if let Some(spec) = cache().get(mount_type) {
             return Ok(Arc::clone(spec));
         }
-        let said = user.expect(user.get_with(mount, &[("help", "1")]).await)?;
-        let spec = Arc::new(Self::parse(&said.body));
-        let mut known = known();
-        if known.len() < MOST_KNOWN && !spec.paths.is_empty() {
-            known.insert(kind.to_owned(), Arc::clone(&spec));
+        let response = user.require_success(user.get_with_query(mount, &[("help", "1")]).await)?;
+        let spec = Arc::new(Self::parse(&response.body));
+        let mut cache = cache();
+        if cache.len() < MAX_CACHED_SPECS && !spec.paths.is_empty() {
+            cache.insert(mount_type.to_owned(), Arc::clone(&spec));
         }
         Ok(spec)
     }
 
     fn parse(help: &Value) -> Self {
-        let text = at(help, "help").as_str().unwrap_or_default();
-        let about = text.split("\n\n").nth(1).unwrap_or_default();
-        let paths = at(at(help, "openapi"), "paths").as_object();
+        let text = json_field(help, "help").as_str().unwrap_or_default();
+        let description = text.split("\n\n").nth(1).unwrap_or_default();
+        let paths = json_field(json_field(help, "openapi"), "paths").as_object();
         let paths = paths.into_iter().flatten().map(|(pattern, operations)| {
             let operations = operations.as_object().into_iter().flatten();
-            Path {
+            PathSpec {
                 pattern: pattern.trim_start_matches('/').to_owned(),
                 operations: operations
-                    .filter_map(|(method, operation)| Operation::parse(pattern, method, operation))
+                    .filter_map(|(method, operation)| {
+                        OperationSpec::parse(pattern, method, operation)
+                    })
                     .collect(),
             }
         });
         Self {
-            about: about.trim().to_owned(),
+            description: description.trim().to_owned(),
             paths: paths.collect(),
         }
     }
 
     /// The path that `inner` is an example of: the one with the most words in common.
-    pub(super) fn find(&self, inner: &str) -> Option<&Path> {
-        let fitting = self
+    pub(super) fn best_match(&self, relative_path: &str) -> Option<&PathSpec> {
+        let matches = self
             .paths
             .iter()
-            .filter_map(|path| Some((fit(&path.pattern, inner)?, path)));
-        fitting.max_by_key(|(fit, _)| *fit).map(|(_, path)| path)
+            .filter_map(|path| Some((match_score(&path.pattern, relative_path)?, path)));
+        matches
+            .max_by_key(|(score, _)| *score)
+            .map(|(_, path)| path)
     }
 
     /// What is done by the name of a thing at other paths: `issue/{role}` for `roles/{name}`.
-    pub(super) fn uses(&self, path: &Path) -> impl Iterator<Item = (&str, &Operation)> {
+    pub(super) fn related_operations(
+        &self,
+        path: &PathSpec,
+    ) -> impl Iterator<Item = (&str, &OperationSpec)> {
         let folders: &[&str] = match path.folder() {
             Some("roles") => &["creds", "issue", "sign"],
             Some("static-roles") => &["static-creds", "rotate-role"],
@@ -130,70 +147,70 @@ impl Spec {
             Some("keys") => &["code", "encrypt", "decrypt", "sign", "verify"],
             _ => &[],
         };
-        let all = self
+        let operations = self
             .paths
             .iter()
             .filter_map(|path| Some((path.folder()?, path.operations.first()?)));
-        all.filter(move |(folder, _)| folders.contains(folder))
+        operations.filter(move |(folder, _)| folders.contains(folder))
     }
 
     /// What follows an entry's path in that of the endpoint that edits it, if writing to the entry's own path only creates it.
-    pub(super) fn editor(&self, path: &Path) -> Option<&'static str> {
+    pub(super) fn editor_suffix(&self, path: &PathSpec) -> Option<&'static str> {
         let exists = |suffix: &&str| {
             let pattern = format!("{}{suffix}", path.pattern);
             self.paths.iter().any(|other| other.pattern == pattern)
         };
         let suffix = ["/config", "/tune"].into_iter().find(exists);
-        suffix.filter(|_| path.creates())
+        suffix.filter(|_| path.creates_named_entry())
     }
 
     /// What belongs to one thing: the paths below its own.
-    pub(super) fn below<'s>(&'s self, path: &'s Path) -> impl Iterator<Item = &'s Path> {
-        let above = format!("{}/", path.pattern.trim_end_matches('/'));
+    pub(super) fn subpaths<'s>(&'s self, path: &'s PathSpec) -> impl Iterator<Item = &'s PathSpec> {
+        let prefix = format!("{}/", path.pattern.trim_end_matches('/'));
         self.paths.iter().filter(move |path| {
-            path.pattern.len() > above.len() && path.pattern.starts_with(&above)
+            path.pattern.len() > prefix.len() && path.pattern.starts_with(&prefix)
         })
     }
 }
 
 /// How well a path fits a pattern: more words in common first, then fewer parameters that swallow slashes. `None`: not at all.
-fn fit(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<usize>)> {
+fn match_score(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<usize>)> {
     if pattern.ends_with('/') != path.ends_with('/') {
         return None;
     }
-    let wanted: Vec<&str> = pattern.trim_end_matches('/').split('/').collect();
-    let given: Vec<&str> = path.trim_end_matches('/').split('/').collect();
-    let is_parameter = |word: &str| word.starts_with('{');
+    let expected: Vec<&str> = pattern.trim_end_matches('/').split('/').collect();
+    let segments: Vec<&str> = path.trim_end_matches('/').split('/').collect();
+    let is_parameter = |segment: &str| segment.starts_with('{');
     // Only the last parameter may stand for several words.
-    let more = given.len().checked_sub(wanted.len())?;
-    let wide = wanted.iter().rposition(|word| is_parameter(word));
-    if more > 0 && wide.is_none() {
+    let extra_segments = segments.len().checked_sub(expected.len())?;
+    let last_parameter = expected.iter().rposition(|segment| is_parameter(segment));
+    if extra_segments > 0 && last_parameter.is_none() {
         return None;
     }
-    let mut common = 0;
-    let mut given = given.into_iter();
-    for (at, wanted) in wanted.iter().enumerate() {
-        let word = given.next()?;
-        if is_parameter(wanted) {
-            if Some(at) == wide {
-                given.by_ref().take(more).for_each(drop);
+    let mut literal_matches = 0;
+    let mut segments = segments.into_iter();
+    for (index, expected) in expected.iter().enumerate() {
+        let segment = segments.next()?;
+        if is_parameter(expected) {
+            if Some(index) == last_parameter {
+                segments.by_ref().take(extra_segments).for_each(drop);
             }
-        } else if *wanted == word {
-            common += 1;
+        } else if *expected == segment {
+            literal_matches += 1;
         } else {
             return None;
         }
     }
-    Some((common, std::cmp::Reverse(more)))
+    Some((literal_matches, std::cmp::Reverse(extra_segments)))
 }
 
-impl Path {
+impl PathSpec {
     /// What stands in braces.
     pub(super) fn parameters(&self) -> impl Iterator<Item = &str> {
         self.pattern.split(['{', '}']).skip(1).step_by(2)
     }
 
-    pub(super) fn operation(&self, method: Method) -> Option<&Operation> {
+    pub(super) fn operation(&self, method: ApiMethod) -> Option<&OperationSpec> {
         self.operations
             .iter()
             .find(|operation| operation.method == method)
@@ -206,13 +223,16 @@ impl Path {
     }
 
     /// Whether following a link may read it. Some reads make a user or give out a key; what can be written too is as a rule a setting.
-    pub(super) fn is_harmless(&self) -> bool {
-        let is_setting =
-            self.operation(Method::Post).is_some() || self.operation(Method::Delete).is_some();
-        let last = self.pattern.rsplit('/').find(|word| !word.starts_with('{'));
+    pub(super) fn is_safe_to_read(&self) -> bool {
+        let is_setting = self.operation(ApiMethod::Post).is_some()
+            || self.operation(ApiMethod::Delete).is_some();
+        let last_literal = self
+            .pattern
+            .rsplit('/')
+            .find(|segment| !segment.starts_with('{'));
         is_setting
             && !matches!(
-                last,
+                last_literal,
                 Some(
                     "authorize"
                         | "backup"
@@ -228,31 +248,37 @@ impl Path {
     }
 
     /// Whether a write creates an entry whose name the user chooses.
-    pub(super) fn creates(&self) -> bool {
-        let methods = [Method::Get, Method::Post, Method::Delete];
-        let existing = ["_ref}", "id}", "{setting}", "loggers/{name}"];
+    pub(super) fn creates_named_entry(&self) -> bool {
+        let methods = [ApiMethod::Get, ApiMethod::Post, ApiMethod::Delete];
+        let reference_suffixes = ["_ref}", "id}", "{setting}", "loggers/{name}"];
         self.pattern.ends_with('}')
             && methods
                 .iter()
                 .all(|method| self.operation(*method).is_some())
-            && !existing.iter().any(|end| self.pattern.ends_with(end))
+            && !reference_suffixes
+                .iter()
+                .any(|suffix| self.pattern.ends_with(suffix))
     }
 
     /// Whether it writes some settings of the entry above it, and cannot be read itself.
     pub(super) fn edits_parent(&self) -> bool {
         let ends = ["}/config", "}/policies"];
-        self.operation(Method::Get).is_none() && ends.iter().any(|end| self.pattern.ends_with(end))
+        self.operation(ApiMethod::Get).is_none()
+            && ends.iter().any(|suffix| self.pattern.ends_with(suffix))
     }
 
     /// Whether a write changes settings that can be read back.
     pub(super) fn is_editable(&self) -> bool {
         #[rustfmt::skip]
         const ACTIONS: [&str; 8] = ["attempt", "authorize", "code", "feature-level", "init", "lookup", "lookup-self", "verify"];
-        let last = self.pattern.rsplit('/').find(|word| !word.starts_with('{'));
-        let write = self.operation(Method::Post);
+        let last_literal = self
+            .pattern
+            .rsplit('/')
+            .find(|segment| !segment.starts_with('{'));
+        let write = self.operation(ApiMethod::Post);
         write.is_some_and(|write| !write.fields.is_empty())
-            && (self.operation(Method::Get).is_some() || self.edits_parent())
-            && !last.is_some_and(|last| ACTIONS.contains(&last))
+            && (self.operation(ApiMethod::Get).is_some() || self.edits_parent())
+            && !last_literal.is_some_and(|last_literal| ACTIONS.contains(&last_literal))
     }
 
     /// Whether it enables and disables a secrets engine or auth method.
@@ -260,15 +286,15 @@ impl Path {
         matches!(self.pattern.as_str(), "mounts/{path}" | "auth/{path}")
     }
 
-    pub(super) fn lists(&self) -> bool {
+    pub(super) fn is_list(&self) -> bool {
         self.pattern.ends_with('/') || self.pattern.is_empty()
     }
 
     /// The pattern with `value` for each parameter.
-    pub(super) fn filled<'v>(&self, value: impl Fn(&str) -> &'v str) -> String {
+    pub(super) fn fill_parameters<'v>(&self, value: impl Fn(&str) -> &'v str) -> String {
         let parts = self.pattern.split(['{', '}']).enumerate();
-        let parts = parts.map(|(at, part)| {
-            if at % 2 == 1 {
+        let parts = parts.map(|(index, part)| {
+            if index % 2 == 1 {
                 value(part).trim()
             } else {
                 part
@@ -278,31 +304,48 @@ impl Path {
     }
 }
 
-impl Operation {
+impl OperationSpec {
     fn parse(pattern: &str, method: &str, operation: &Value) -> Option<Self> {
         let method = match method {
-            "get" if pattern.ends_with('/') => Method::List,
-            "get" => Method::Get,
-            "post" => Method::Post,
-            "patch" => Method::Patch,
-            "delete" => Method::Delete,
+            "get" if pattern.ends_with('/') => ApiMethod::List,
+            "get" => ApiMethod::Get,
+            "post" => ApiMethod::Post,
+            "patch" => ApiMethod::Patch,
+            "delete" => ApiMethod::Delete,
             _ => return None,
         };
-        let body = at(at(operation, "requestBody"), "content");
-        let schema = at(at(body, "application/json"), "schema");
-        let needed = at(schema, "required").as_array();
-        let is_needed = |name: &String| needed.into_iter().flatten().any(|needed| needed == name);
-        let properties = at(schema, "properties").as_object().into_iter().flatten();
-        let fields = properties.map(|(name, schema)| Field::parse(name, schema, is_needed(name)));
-        let parameters = at(operation, "parameters").as_array().into_iter().flatten();
-        let parameters = parameters.filter(|parameter| at(parameter, "in") == "path");
-        let parameters =
-            parameters.map(|one| Field::parse(text_at(one, "name"), at(one, "schema"), true));
+        let body = json_field(json_field(operation, "requestBody"), "content");
+        let schema = json_field(json_field(body, "application/json"), "schema");
+        let required = json_field(schema, "required").as_array();
+        let is_required = |name: &String| {
+            required
+                .into_iter()
+                .flatten()
+                .any(|required| required == name)
+        };
+        let properties = json_field(schema, "properties")
+            .as_object()
+            .into_iter()
+            .flatten();
+        let fields =
+            properties.map(|(name, schema)| FieldSpec::parse(name, schema, is_required(name)));
+        let parameters = json_field(operation, "parameters")
+            .as_array()
+            .into_iter()
+            .flatten();
+        let parameters = parameters.filter(|parameter| json_field(parameter, "in") == "path");
+        let parameters = parameters.map(|declaration| {
+            FieldSpec::parse(
+                json_str(declaration, "name"),
+                json_field(declaration, "schema"),
+                true,
+            )
+        });
         // What has another name today still works, and is in nobody's way here.
-        let fields = fields.filter(|field| !field.about.starts_with("Older name of"));
+        let fields = fields.filter(|field| !field.description.starts_with("Older name of"));
         Some(Self {
             method,
-            about: at(operation, "summary")
+            summary: json_field(operation, "summary")
                 .as_str()
                 .unwrap_or_default()
                 .to_owned(),
@@ -312,52 +355,52 @@ impl Operation {
     }
 }
 
-impl Field {
-    fn parse(name: &str, schema: &Value, needed: bool) -> Self {
-        let kind = Kind::of(name, schema);
-        let item = if kind == Kind::List {
-            at(schema, "items")
+impl FieldSpec {
+    fn parse(name: &str, schema: &Value, is_required: bool) -> Self {
+        let kind = ExplorerFieldKind::from_schema(name, schema);
+        let item = if kind == ExplorerFieldKind::List {
+            json_field(schema, "items")
         } else {
             schema
         };
-        let choices = at(item, "enum").as_array().into_iter().flatten();
+        let choices = json_field(item, "enum").as_array().into_iter().flatten();
         let choices = choices.filter(|choice| !choice.is_null() && *choice != "");
         Self {
             name: name.to_owned(),
-            about: text_at(schema, "description").to_owned(),
+            description: json_str(schema, "description").to_owned(),
             kind,
-            needed,
-            choices: choices.map(text::value).collect(),
-            default: kind.text(at(schema, "default")),
+            is_required,
+            choices: choices.map(text::format_value).collect(),
+            default: kind.format_value(json_field(schema, "default")),
         }
     }
 
     /// One text for all ways to type a value; empty for no value.
-    pub(super) fn canonical(&self, text: &str) -> String {
-        let Some(mut value) = self.kind.value(text) else {
+    pub(super) fn canonical_text(&self, text: &str) -> String {
+        let Some(mut value) = self.kind.parse_value(text) else {
             return text.trim().to_owned();
         };
-        if let (Kind::Duration, Some(seconds)) = (self.kind, seconds(text)) {
+        if let (ExplorerFieldKind::Duration, Some(seconds)) = (self.kind, parse_seconds(text)) {
             value = seconds.into();
         }
         // Checkboxes are submitted in the order of the page.
-        let is_picked = self.is_policies() || !self.choices.is_empty();
-        if let Some(items) = value.as_array_mut().filter(|_| is_picked) {
+        let uses_checkboxes = self.is_policy_list() || !self.choices.is_empty();
+        if let Some(items) = value.as_array_mut().filter(|_| uses_checkboxes) {
             items.sort_by_key(Value::to_string);
             items.dedup();
         }
-        self.kind.text(&value)
+        self.kind.format_value(&value)
     }
 
     /// Whether it is a list of names of ACL policies.
-    pub(super) fn is_policies(&self) -> bool {
-        self.kind == Kind::List && self.name.ends_with("policies")
+    pub(super) fn is_policy_list(&self) -> bool {
+        self.kind == ExplorerFieldKind::List && self.name.ends_with("policies")
     }
 }
 
-impl Kind {
-    fn of(name: &str, schema: &Value) -> Self {
-        let is_long = text_at(schema, "description").contains("PEM")
+impl ExplorerFieldKind {
+    fn from_schema(name: &str, schema: &Value) -> Self {
+        let is_multiline = json_str(schema, "description").contains("PEM")
             || [
                 "statements",
                 "certificate",
@@ -367,100 +410,104 @@ impl Kind {
                 "csr",
             ]
             .iter()
-            .any(|end| name.ends_with(end))
+            .any(|suffix| name.ends_with(suffix))
             || matches!(name, "policy" | "rules" | "template");
-        let kind = at(schema, "type");
+        let schema_type = json_field(schema, "type");
         // Of something that may be left out: its type, and null.
-        let kind = kind.get(0).unwrap_or(kind).as_str().unwrap_or_default();
-        match kind {
-            _ if at(schema, "format") == "duration" => Self::Duration,
+        let schema_type = schema_type
+            .get(0)
+            .unwrap_or(schema_type)
+            .as_str()
+            .unwrap_or_default();
+        match schema_type {
+            _ if json_field(schema, "format") == "duration" => Self::Duration,
             "integer" | "number" => Self::Number,
-            "boolean" => Self::Truth,
-            "array" if at(at(schema, "items"), "type") == "object" => Self::Json,
-            "array" if is_long => Self::Blocks,
+            "boolean" => Self::Boolean,
+            "array" if json_field(json_field(schema, "items"), "type") == "object" => Self::Json,
+            "array" if is_multiline => Self::MultilineList,
             "array" => Self::List,
             "object" => Self::Json,
-            _ if at(schema, "format") == "password" => Self::Secret,
-            _ if is_long && schema.get("enum").is_none() => Self::Lines,
+            _ if json_field(schema, "format") == "password" => Self::Secret,
+            _ if is_multiline && schema.get("enum").is_none() => Self::Multiline,
             _ => Self::Text,
         }
     }
 
     /// What was typed, as the API wants it; `None`: nothing was, or it is no JSON.
-    pub(super) fn value(self, text: &str) -> Option<Value> {
+    pub(super) fn parse_value(self, text: &str) -> Option<Value> {
         if text.trim().is_empty() {
             return None;
         }
         match self {
             // The API takes numbers as texts, and durations such as `1h` too.
-            Self::Text | Self::Lines | Self::Secret => Some(text.into()),
+            Self::Text | Self::Multiline | Self::Secret => Some(text.into()),
             Self::Number | Self::Duration => Some(text.trim().into()),
-            Self::Truth => Some((text == "true").into()),
+            Self::Boolean => Some((text == "true").into()),
             Self::List => {
                 let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
                 Some(lines.collect::<Vec<_>>().into())
             }
-            Self::Blocks => Some(text.split(BETWEEN).collect()),
+            Self::MultilineList => Some(text.split(BLOCK_SEPARATOR).collect()),
             Self::Json => serde_json::from_str(text).ok(),
         }
     }
 
     /// What a field holds that was emptied.
-    pub(super) fn nothing(self) -> Value {
+    pub(super) fn empty_value(self) -> Value {
         match self {
-            Self::Text | Self::Lines | Self::Secret => "".into(),
+            Self::Text | Self::Multiline | Self::Secret => "".into(),
             Self::Number => 0.into(),
             Self::Duration => "0".into(),
-            Self::Truth => false.into(),
-            Self::List | Self::Blocks => Value::Array(Vec::new()),
+            Self::Boolean => false.into(),
+            Self::List | Self::MultilineList => Value::Array(Vec::new()),
             Self::Json => Value::Object(Map::new()),
         }
     }
 
     /// A value as it is typed.
-    pub(super) fn text(self, value: &Value) -> String {
+    pub(super) fn format_value(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Null) => String::new(),
             (Self::List, Value::Array(values)) => {
-                let line = |value: &Value| text::one_line(&text::value(value));
+                let line = |value: &Value| text::to_single_line(&text::format_value(value));
                 values.iter().map(line).collect::<Vec<_>>().join("\n")
             }
-            (Self::Blocks, Value::Array(values)) => {
-                let blocks: Vec<_> = values.iter().map(text::value).collect();
-                blocks.join(BETWEEN)
+            (Self::MultilineList, Value::Array(values)) => {
+                let blocks: Vec<_> = values.iter().map(text::format_value).collect();
+                blocks.join(BLOCK_SEPARATOR)
             }
             (Self::Duration, Value::Number(number)) => number
                 .as_u64()
-                .map_or_else(|| number.to_string(), text::duration),
-            (_, value) => text::value(value),
+                .map_or_else(|| number.to_string(), text::format_exact_duration),
+            (_, value) => text::format_value(value),
         }
     }
 
     /// Whether two typed texts mean the same value.
-    pub(super) fn is_same(self, one: &str, other: &str) -> bool {
+    pub(super) fn is_same_value(self, left: &str, right: &str) -> bool {
         let items = |text: &str| -> BTreeSet<String> {
             let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
             lines.map(str::to_owned).collect()
         };
         match self {
-            Self::Number | Self::Duration if seconds(one).is_some() => {
-                seconds(one) == seconds(other)
+            Self::Number | Self::Duration if parse_seconds(left).is_some() => {
+                parse_seconds(left) == parse_seconds(right)
             }
-            Self::List => items(one) == items(other),
+            Self::List => items(left) == items(right),
             Self::Text
-            | Self::Lines
+            | Self::Multiline
             | Self::Secret
             | Self::Number
             | Self::Duration
-            | Self::Truth
-            | Self::Blocks
-            | Self::Json => self.value(one) == self.value(other),
+            | Self::Boolean
+            | Self::MultilineList
+            | Self::Json => self.parse_value(left) == self.parse_value(right),
         }
     }
 }
 
 /// Seconds in `90`, `1h30m` or `7d`; 0 in an empty text. `None` for any other form.
-fn seconds(text: &str) -> Option<u64> {
+fn parse_seconds(text: &str) -> Option<u64> {
     let mut parts = text.trim().split_inclusive(['d', 'h', 'm', 's']);
     parts.try_fold(0_u64, |sum, part| {
         let number = part.trim_end_matches(['d', 'h', 'm', 's']);
@@ -480,13 +527,13 @@ mod tests {
 
     use super::*;
 
-    fn spec(patterns: &[&str]) -> Spec {
-        let path = |pattern: &&str| Path {
+    fn spec(patterns: &[&str]) -> EngineSpec {
+        let path = |pattern: &&str| PathSpec {
             pattern: (*pattern).to_owned(),
             operations: Vec::new(),
         };
-        Spec {
-            about: String::new(),
+        EngineSpec {
+            description: String::new(),
             paths: patterns.iter().map(path).collect(),
         }
     }
@@ -513,7 +560,7 @@ mod tests {
             ("none", None),
             ("", None),
         ] {
-            let found = spec.find(path).map(|path| path.pattern.as_str());
+            let found = spec.best_match(path).map(|path| path.pattern.as_str());
             assert_eq!(found, want, "{path}");
         }
     }
@@ -531,33 +578,40 @@ mod tests {
             ),
             (json!({ "type": "object" }), "{\"a\":1}", json!({ "a": 1 })),
         ] {
-            let kind = Kind::of("a", &schema);
-            assert_eq!(kind.value(text), Some(want.clone()), "{schema}");
-            let again = kind.text(&want);
-            assert_eq!(kind.value(&again), Some(want), "{again}");
-            assert_eq!(kind.value(" "), None);
+            let kind = ExplorerFieldKind::from_schema("a", &schema);
+            assert_eq!(kind.parse_value(text), Some(want.clone()), "{schema}");
+            let again = kind.format_value(&want);
+            assert_eq!(kind.parse_value(&again), Some(want), "{again}");
+            assert_eq!(kind.parse_value(" "), None);
         }
     }
 
     #[test]
     fn fields_have_choices_durations_and_defaults() {
         let schema = json!({ "type": "integer", "enum": [6, 8], "default": 6 });
-        let digits = Field::parse("digits", &schema, false);
+        let digits = FieldSpec::parse("digits", &schema, false);
         assert_eq!(digits.choices, ["6", "8"]);
         assert_eq!(digits.default, "6");
         let schema = json!({ "type": "array", "items": { "type": "string", "enum": ["a"] } });
-        assert_eq!(Field::parse("usage", &schema, false).choices, ["a"]);
-        let ttl = Kind::of("ttl", &json!({ "type": "string", "format": "duration" }));
-        assert_eq!(ttl.text(&json!(5_400)), "1h30m");
-        assert!(ttl.is_same("24h", "1d") && ttl.is_same("1h0m0s", "3600") && ttl.is_same("0", ""));
-        assert!(!ttl.is_same("1h", "1m") && !ttl.is_same("1m", "1ms"));
+        assert_eq!(FieldSpec::parse("usage", &schema, false).choices, ["a"]);
+        let ttl = ExplorerFieldKind::from_schema(
+            "ttl",
+            &json!({ "type": "string", "format": "duration" }),
+        );
+        assert_eq!(ttl.format_value(&json!(5_400)), "1h30m");
+        assert!(
+            ttl.is_same_value("24h", "1d")
+                && ttl.is_same_value("1h0m0s", "3600")
+                && ttl.is_same_value("0", "")
+        );
+        assert!(!ttl.is_same_value("1h", "1m") && !ttl.is_same_value("1m", "1ms"));
     }
 
     #[test]
     fn a_stored_item_is_not_submitted_as_two() {
-        let shown = Kind::List.text(&json!(["dev-a\nadmin"]));
+        let shown = ExplorerFieldKind::List.format_value(&json!(["dev-a\nadmin"]));
         assert_eq!(
-            Kind::List.value(&shown),
+            ExplorerFieldKind::List.parse_value(&shown),
             Some(json!(["dev-a\u{fffd}admin"]))
         );
     }
@@ -567,7 +621,7 @@ mod tests {
         let spec = spec(&["role/{name}/custom/{id}"]);
         let path = &spec.paths[0];
         assert_eq!(path.parameters().collect::<Vec<_>>(), ["name", "id"]);
-        let filled = path.filled(|name| if name == "id" { "2" } else { " x" });
+        let filled = path.fill_parameters(|name| if name == "id" { "2" } else { " x" });
         assert_eq!(filled, "role/x/custom/2");
     }
 }

@@ -3,10 +3,10 @@
 use serde_json::{Map, Value};
 
 use super::{
-    Place,
-    spec::{Field, Kind, Path},
+    ExplorerLocation,
+    spec::{ExplorerFieldKind, FieldSpec, PathSpec},
 };
-use crate::{client::api::Said, request::user::User};
+use crate::{client::api::ApiResponse, request::user::ConsoleUser};
 
 /// Mount types, and the beginnings of their paths at which a write keeps the fields that it omits. Any other write is taken to reset them.
 #[rustfmt::skip]
@@ -31,20 +31,20 @@ const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
 ];
 
 /// The response to a read of what a form edits.
-pub(super) struct Stored {
-    pub(super) said: Said,
+pub(super) struct StoredFormValues {
+    pub(super) response: ApiResponse,
     /// By the name of the field that writes them; empty if the read failed.
     pub(super) values: Map<String, Value>,
 }
 
-impl Stored {
-    pub(super) async fn read(user: &User, path: &Path, source: &str) -> Self {
+impl StoredFormValues {
+    pub(super) async fn read(user: &ConsoleUser, path: &PathSpec, source: &str) -> Self {
         let query: &[_] = match path.pattern.as_str() {
             "config/ui/headers/{header}" => &[("multivalue", "true")],
             _ => &[],
         };
-        let said = user.get_with(source, query).await;
-        let mut values = said.data().cloned().unwrap_or_default();
+        let response = user.get_with_query(source, query).await;
+        let mut values = response.data().cloned().unwrap_or_default();
         // Some endpoints return a field at another place, or under another name, than they accept it.
         let nested = match path.pattern.as_str() {
             "config/auditing/request-headers/{header}" => values.values().next(),
@@ -54,46 +54,51 @@ impl Stored {
         for (name, value) in nested.unwrap_or_default() {
             values.entry(name).or_insert(value);
         }
-        if path.pattern == "policy/{name}" && said.is_ok() {
-            values.insert("policy".to_owned(), said.field("rules").clone());
+        if path.pattern == "policy/{name}" && response.is_ok() {
+            values.insert("policy".to_owned(), response.field("rules").clone());
         }
-        Self { said, values }
+        Self { response, values }
     }
 
     /// Some endpoints report a missing entry with 400.
     pub(super) fn is_absent(&self) -> bool {
-        matches!(self.said.status, 400 | 404)
+        matches!(self.response.status, 400 | 404)
     }
 
     /// The canonical text of a field.
-    pub(super) fn text(&self, field: &Field) -> String {
+    pub(super) fn canonical_text(&self, field: &FieldSpec) -> String {
         let value = self.values.get(&field.name);
-        field.canonical(
+        field.canonical_text(
             &value
-                .map(|value| field.kind.text(value))
+                .map(|value| field.kind.format_value(value))
                 .unwrap_or_default(),
         )
     }
 
     /// What a write must send to keep a field as it is; `None` if omitting it does that.
-    pub(super) fn repeated(&self, field: &Field) -> Option<Value> {
+    pub(super) fn value_to_resend(&self, field: &FieldSpec) -> Option<Value> {
         let value = self.values.get(&field.name)?;
-        let text = field.kind.text(value);
+        let text = field.kind.format_value(value);
         let overrides_default =
             !field.default.is_empty() && (value.is_array() || field.choices.is_empty());
         if value.is_null() || (text.is_empty() && !overrides_default) {
             return None;
         }
         // RabbitMQ's permissions are written as text and read as objects.
-        let is_text = matches!(field.kind, Kind::Text | Kind::Lines | Kind::Secret);
+        let is_text = matches!(
+            field.kind,
+            ExplorerFieldKind::Text | ExplorerFieldKind::Multiline | ExplorerFieldKind::Secret
+        );
         Some(if is_text { text.into() } else { value.clone() })
     }
 }
 
 /// Whether a write keeps the fields that it omits.
-pub(super) fn is_partial_write(place: &Place, path: &Path) -> bool {
-    let kind = place.kind.trim_start_matches("ns_");
-    let known = PARTIAL_WRITES.iter().filter(|(known, _)| *known == kind);
-    let mut starts = known.flat_map(|(_, starts)| starts.iter());
-    starts.any(|start| path.pattern.starts_with(start))
+pub(super) fn is_partial_write(location: &ExplorerLocation, path: &PathSpec) -> bool {
+    let mount_type = location.mount_type.trim_start_matches("ns_");
+    let entry = PARTIAL_WRITES
+        .iter()
+        .filter(|(entry, _)| *entry == mount_type);
+    let mut prefixes = entry.flat_map(|(_, prefixes)| prefixes.iter());
+    prefixes.any(|prefix| path.pattern.starts_with(prefix))
 }

@@ -5,39 +5,43 @@ use maud::{Markup, html};
 use super::{sealed, setup};
 use crate::{
     client::{
-        api::{Api, Method, at},
-        ask,
+        api::{ApiMethod, ConsoleApi, json_field},
+        calls,
     },
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text::with_query,
     },
-    request::{namespace, pairs::Pairs},
+    request::{namespace, params::FormParams},
 };
 
 /// The form, with why nobody was logged in.
-pub(crate) async fn shown(api: &dyn Api, given: &Pairs, refused: Option<&str>) -> Markup {
-    let status = ask::ask(api, None, Method::Get, "sys/seal-status")
+pub(crate) async fn render_login_page(
+    api: &dyn ConsoleApi,
+    params: &FormParams,
+    error: Option<&str>,
+) -> Markup {
+    let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status")
         .await
         .body;
-    let text = |name| at(&status, name).as_str().unwrap_or_default();
-    let cluster = text("cluster_name");
-    if at(&status, "initialized") == false {
-        return setup::first(api, None).await;
+    let status_field = |name| json_field(&status, name).as_str().unwrap_or_default();
+    let cluster_name = status_field("cluster_name");
+    if json_field(&status, "initialized") == false {
+        return setup::render_init_page(api, None).await;
     }
-    let is_sealed = at(&status, "sealed") == true;
+    let is_sealed = json_field(&status, "sealed") == true;
     let content = html! {
         div.split.entry {
             div {
                 @if is_sealed {
                     h1 { "This node is sealed" }
-                    (sealed::form(&status, refused))
+                    (sealed::render_unseal_form(&status, error))
                 } @else {
-                    h1 { "Log in" @if !cluster.is_empty() { " to " (cluster) } }
-                    @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Login failed. " } (why) })) }
-                    @if given.get("to").contains("max_age=") { p { "The application requires a recent login. An older token is not accepted." } }
-                    p.after { a href=(with_query("/ui/namespace", &[("to", given.get("to"))])) { (namespace::label(api)) } }
-                    (namespace::mark_forms(api, ways(api, given).await))
+                    h1 { "Log in" @if !cluster_name.is_empty() { " to " (cluster_name) } }
+                    @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Login failed. " } (reason) })) }
+                    @if params.get("to").contains("max_age=") { p { "The application requires a recent login. An older token is not accepted." } }
+                    p.after { a href=(with_query("/ui/namespace", &[("to", params.get("to"))])) { (namespace::label(api)) } }
+                    (namespace::add_namespace_to_forms(api, render_login_methods(api, params).await))
                     p.after { a href="/ui/once" { "Unwrap a secret" } }
                 }
             }
@@ -46,202 +50,208 @@ pub(crate) async fn shown(api: &dyn Api, given: &Pairs, refused: Option<&str>) -
                 dl.facts {
                     dt { "State" }
                     dd { @if is_sealed { b.act { "Sealed" } } @else { "Unsealed" } }
-                    dt { "Version" } dd { (text("version")) }
+                    dt { "Version" } dd { (status_field("version")) }
                 }
                 (page::warnings(&status))
             }
         }
     };
-    page::open("Log in", cluster, &content)
+    page::unauthenticated_page("Log in", cluster_name, &content)
 }
 
 /// A way to log in: what is asked for.
-struct Way {
-    kind: &'static str,
+struct LoginMethodForm {
+    method_type: &'static str,
     title: &'static str,
     /// Where it is unless somebody says otherwise.
-    path: &'static str,
-    fields: &'static [Field],
-    button: &'static str,
+    default_path: &'static str,
+    fields: &'static [LoginField],
+    button_label: &'static str,
 }
 
-struct Field {
+struct LoginField {
     name: &'static str,
     label: &'static str,
     hint: &'static str,
-    secret: bool,
+    is_secret: bool,
     /// What browsers and password safes call it.
     autocomplete: &'static str,
 }
 
-const NAME_AND_PASSWORD: &[Field] = &[
-    Field {
+const USERNAME_AND_PASSWORD: &[LoginField] = &[
+    LoginField {
         name: "name",
         label: "Username",
         hint: "",
-        secret: false,
+        is_secret: false,
         autocomplete: "username",
     },
-    Field {
+    LoginField {
         name: "password",
         label: "Password",
         hint: "",
-        secret: true,
+        is_secret: true,
         autocomplete: "current-password",
     },
 ];
-const ROLE: Field = Field {
+const ROLE: LoginField = LoginField {
     name: "role",
     label: "Role",
     hint: "Leave empty for the default role.",
-    secret: false,
+    is_secret: false,
     autocomplete: "off",
 };
 
 /// What proves who somebody is, and is pasted in.
-const fn proof(name: &'static str, label: &'static str) -> Field {
-    Field {
+const fn credential_field(name: &'static str, label: &'static str) -> LoginField {
+    LoginField {
         name,
         label,
         hint: "",
-        secret: true,
+        is_secret: true,
         autocomplete: "off",
     }
 }
 
-const WAYS: [Way; 9] = [
-    Way {
-        kind: "token",
+const LOGIN_METHODS: [LoginMethodForm; 9] = [
+    LoginMethodForm {
+        method_type: "token",
         title: "Token",
-        path: "",
-        fields: &[Field {
+        default_path: "",
+        fields: &[LoginField {
             name: "token",
             label: "Token",
             hint: "The token is stored in an encrypted cookie that scripts cannot read.",
-            secret: true,
+            is_secret: true,
             autocomplete: "off",
         }],
-        button: "Log in with token",
+        button_label: "Log in with token",
     },
-    Way {
-        kind: "userpass",
+    LoginMethodForm {
+        method_type: "userpass",
         title: "Username and password",
-        path: "userpass",
-        fields: NAME_AND_PASSWORD,
-        button: "Log in with password",
+        default_path: "userpass",
+        fields: USERNAME_AND_PASSWORD,
+        button_label: "Log in with password",
     },
-    Way {
-        kind: "ldap",
+    LoginMethodForm {
+        method_type: "ldap",
         title: "LDAP",
-        path: "ldap",
-        fields: NAME_AND_PASSWORD,
-        button: "Log in with LDAP",
+        default_path: "ldap",
+        fields: USERNAME_AND_PASSWORD,
+        button_label: "Log in with LDAP",
     },
-    Way {
-        kind: "github",
+    LoginMethodForm {
+        method_type: "github",
         title: "GitHub",
-        path: "github",
-        fields: &[proof("access_token", "Personal access token")],
-        button: "Log in with GitHub",
+        default_path: "github",
+        fields: &[credential_field("access_token", "Personal access token")],
+        button_label: "Log in with GitHub",
     },
-    Way {
-        kind: "approle",
+    LoginMethodForm {
+        method_type: "approle",
         title: "AppRole",
-        path: "approle",
+        default_path: "approle",
         fields: &[
-            Field {
+            LoginField {
                 name: "role_id",
                 label: "Role ID",
                 hint: "",
-                secret: false,
+                is_secret: false,
                 autocomplete: "off",
             },
-            Field {
+            LoginField {
                 name: "secret_id",
                 label: "Secret ID",
                 hint: "Leave empty if the role does not require one.",
-                secret: true,
+                is_secret: true,
                 autocomplete: "off",
             },
         ],
-        button: "Log in with AppRole",
+        button_label: "Log in with AppRole",
     },
-    Way {
-        kind: "oidc",
+    LoginMethodForm {
+        method_type: "oidc",
         title: "OIDC",
-        path: "oidc",
+        default_path: "oidc",
         fields: &[ROLE],
-        button: "Log in with OIDC",
+        button_label: "Log in with OIDC",
     },
-    Way {
-        kind: "cert",
+    LoginMethodForm {
+        method_type: "cert",
         title: "TLS certificate",
-        path: "cert",
+        default_path: "cert",
         fields: &[ROLE],
-        button: "Log in with certificate",
+        button_label: "Log in with certificate",
     },
-    Way {
-        kind: "jwt",
+    LoginMethodForm {
+        method_type: "jwt",
         title: "JWT (also Kubernetes, Google Cloud, Azure)",
-        path: "jwt",
-        fields: &[ROLE, proof("jwt", "JWT")],
-        button: "Log in with JWT",
+        default_path: "jwt",
+        fields: &[ROLE, credential_field("jwt", "JWT")],
+        button_label: "Log in with JWT",
     },
-    Way {
-        kind: "aws",
+    LoginMethodForm {
+        method_type: "aws",
         title: "AWS IAM",
-        path: "aws",
+        default_path: "aws",
         fields: &[
             ROLE,
-            proof("iam_request_url", "Signed request URL (base64)"),
-            proof("iam_request_headers", "Signed request headers (base64)"),
-            proof("iam_request_body", "Signed request body (base64)"),
+            credential_field("iam_request_url", "Signed request URL (base64)"),
+            credential_field("iam_request_headers", "Signed request headers (base64)"),
+            credential_field("iam_request_body", "Signed request body (base64)"),
         ],
-        button: "Log in with AWS",
+        button_label: "Log in with AWS",
     },
 ];
 
 /// All ways; the first that the cluster shows to everybody is open.
-async fn ways(api: &dyn Api, given: &Pairs) -> Markup {
-    let mounts = ask::ask(api, None, Method::Get, "sys/internal/ui/mounts").await;
-    let shown = mounts.field("auth").as_object().into_iter().flatten();
-    let shown: Vec<(&str, &str)> = shown
-        .filter_map(|(path, mount)| Some((path.trim_end_matches('/'), at(mount, "type").as_str()?)))
+async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
+    let mounts =
+        calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
+    let listed_mounts = mounts.field("auth").as_object().into_iter().flatten();
+    let listed_mounts: Vec<(&str, &str)> = listed_mounts
+        .filter_map(|(path, mount)| {
+            Some((
+                path.trim_end_matches('/'),
+                json_field(mount, "type").as_str()?,
+            ))
+        })
         .collect();
-    let is_shown = |way: &Way| {
-        shown.iter().find(|(_, kind)| match *kind {
-            "kubernetes" | "gcp" | "azure" => way.kind == "jwt",
-            kind => way.kind == kind,
+    let find_listed_mount = |method: &LoginMethodForm| {
+        listed_mounts.iter().find(|(_, kind)| match *kind {
+            "kubernetes" | "gcp" | "azure" => method.method_type == "jwt",
+            kind => method.method_type == kind,
         })
     };
-    let chosen = match given.get("way") {
-        "" | "factor" => WAYS
+    let selected_type = match params.get("way") {
+        "" | "factor" => LOGIN_METHODS
             .iter()
-            .find(|way| is_shown(way).is_some())
-            .map_or("token", |way| way.kind),
-        way => way,
+            .find(|method| find_listed_mount(method).is_some())
+            .map_or("token", |method| method.method_type),
+        method => method,
     };
-    let to = given.get("to");
+    let return_url = params.get("to");
     html! {
         div.after {
-            @for way in &WAYS {
-                details.opens.way name="way" open[way.kind == chosen] {
-                    summary { (way.title) }
+            @for method in &LOGIN_METHODS {
+                details.opens.way name="way" open[method.method_type == selected_type] {
+                    summary { (method.title) }
                     form method="post" action="/ui/login" {
-                        input type="hidden" name="way" value=(way.kind);
-                        @if !to.is_empty() { input type="hidden" name="to" value=(to); }
-                        @for field in way.fields { (input(way, field, given)) }
-                        @if !way.path.is_empty() {
-                            @let path = is_shown(way).map_or(way.path, |(path, _)| path);
-                            @let other = given.given("path").filter(|other| way.kind == chosen && *other != path);
+                        input type="hidden" name="way" value=(method.method_type);
+                        @if !return_url.is_empty() { input type="hidden" name="to" value=(return_url); }
+                        @for field in method.fields { (render_input(method, field, params)) }
+                        @if !method.default_path.is_empty() {
+                            @let path = find_listed_mount(method).map_or(method.default_path, |(path, _)| path);
+                            @let custom_path = params.get_non_empty("path").filter(|custom_path| method.method_type == selected_type && *custom_path != path);
                             // A link must not send a password elsewhere unseen.
-                            details.field open[other.is_some()] {
+                            details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
-                                label for={ (way.kind) "-path" } { "Mount path" }
-                                input.path id={ (way.kind) "-path" } name="path" value=(other.unwrap_or(path)) autocapitalize="none" spellcheck="false";
+                                label for={ (method.method_type) "-path" } { "Mount path" }
+                                input.path id={ (method.method_type) "-path" } name="path" value=(custom_path.unwrap_or(path)) autocapitalize="none" spellcheck="false";
                             }
                         }
-                        div.actions { button.button.main { (way.button) } }
+                        div.actions { button.button.main { (method.button_label) } }
                     }
                 }
             }
@@ -249,20 +259,20 @@ async fn ways(api: &dyn Api, given: &Pairs) -> Markup {
     }
 }
 
-fn input(way: &Way, field: &Field, given: &Pairs) -> Markup {
-    let id = format!("{}-{}", way.kind, field.name);
-    let known = if field.secret {
+fn render_input(method: &LoginMethodForm, field: &LoginField, params: &FormParams) -> Markup {
+    let id = format!("{}-{}", method.method_type, field.name);
+    let value = if field.is_secret {
         ""
     } else {
-        given.get(field.name)
+        params.get(field.name)
     };
-    let is_needed = field.hint.is_empty() || way.kind == "token";
+    let is_required = field.hint.is_empty() || method.method_type == "token";
     let hint = (!field.hint.is_empty()).then(|| format!("{id}-hint"));
     html! {
         div.field {
             label for=(id) { (field.label) }
-            input id=(id) name=(field.name) type=(if field.secret { "password" } else { "text" }) value=[Some(known).filter(|known| !known.is_empty())]
-                autocomplete=(field.autocomplete) autocapitalize="none" spellcheck="false" required[is_needed] aria-describedby=[hint.as_ref()];
+            input id=(id) name=(field.name) type=(if field.is_secret { "password" } else { "text" }) value=[Some(value).filter(|value| !value.is_empty())]
+                autocomplete=(field.autocomplete) autocapitalize="none" spellcheck="false" required[is_required] aria-describedby=[hint.as_ref()];
             @if let Some(hint) = &hint { p.hint id=(hint) { (field.hint) } }
         }
     }

@@ -1,10 +1,10 @@
 //! Everything before and around a session: setup, unsealing, login and logout.
 
-pub(crate) mod elsewhere;
-mod enter;
-mod factor;
+mod complete;
 mod form;
 pub(crate) mod logout;
+mod mfa;
+pub(crate) mod oidc;
 mod sealed;
 pub(crate) mod setup;
 pub(crate) mod unseal;

@@ -4,38 +4,38 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use crate::{
-    client::api::at,
-    layout::page::{self, Mood},
+    client::api::json_field,
+    layout::page::{self, Severity},
 };
 
 /// Whether operators unseal the node that says this seal status.
-pub(crate) fn is_by_hand(status: &Value) -> bool {
-    at(status, "recovery_seal") == false
+pub(crate) fn is_manual_unseal(status: &Value) -> bool {
+    json_field(status, "recovery_seal") == false
 }
 
 /// What a sealed node waits for.
-pub(crate) fn form(status: &Value, refused: Option<&str>) -> Markup {
-    let migrates = at(status, "migration") == true;
-    if !is_by_hand(status) && !migrates {
+pub(crate) fn render_unseal_form(status: &Value, error: Option<&str>) -> Markup {
+    let is_migrating = json_field(status, "migration") == true;
+    if !is_manual_unseal(status) && !is_migrating {
         return html! {
             p.after { "You cannot log in on a sealed node. If its HSM or other seal is unavailable, the node unseals automatically when that responds again. Other nodes may still be serving requests." }
         };
     }
-    let (given, needed) = (at(status, "progress"), at(status, "t"));
+    let (progress_count, threshold) = (json_field(status, "progress"), json_field(status, "t"));
     html! {
-        p.after { "Unsealing requires " (needed) " unseal keys. Each key holder can enter a key from their own browser. Use this node’s address, not a load balancer’s." }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Key rejected. " } (why) })) }
-        label.after for="given" { (given) " of " (needed) " keys entered" }
-        progress #given value=(given) max=(needed) {}
+        p.after { "Unsealing requires " (threshold) " unseal keys. Each key holder can enter a key from their own browser. Use this node’s address, not a load balancer’s." }
+        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Key rejected. " } (reason) })) }
+        label.after for="given" { (progress_count) " of " (threshold) " keys entered" }
+        progress #given value=(progress_count) max=(threshold) {}
         form.after method="post" action="/ui/unseal" {
             div.field {
                 label for="key" { "Unseal key" }
                 input #key name="key" type="password" required autocomplete="off";
             }
-            @if migrates { div.field { label.tick { input type="checkbox" name="migrate" required; span { "Use this key to migrate the seal." } } } }
+            @if is_migrating { div.field { label.tick { input type="checkbox" name="migrate" required; span { "Use this key to migrate the seal." } } } }
             div.actions {
                 button.button.main { "Submit key" }
-                @if given != 0 { button.button name="reset" formnovalidate { "Reset progress" } }
+                @if progress_count != 0 { button.button name="reset" formnovalidate { "Reset progress" } }
             }
         }
     }

@@ -15,64 +15,67 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::sealed::is_by_hand;
+use super::sealed::is_manual_unseal;
 use crate::{
     client::{
-        api::{Api, Method, Said, at, texts},
-        ask, lifecycle,
-        session::{self, Kind, Session},
+        api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
+        calls, lifecycle,
+        session::{self, ConsoleSession, SessionKind},
     },
-    layout::page::{self, Mood},
+    layout::page::{self, Severity},
     request::{
-        form::Form,
-        namespace::root_api_of,
-        outcome::{Outcome, Stop},
-        pairs::Pairs,
+        form::FormBody,
+        namespace::root_namespace_api,
+        outcome::{EarlyResponse, PageResult},
+        params::FormParams,
     },
 };
 
-const PURPOSE: &[u8] = b"strongroom-console-setup/1";
+const SETUP_STATE_AAD: &[u8] = b"strongroom-console-setup/1";
 /// How long a new cluster may take until it can be used.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How far it is, in the root token's cubbyhole.
-const STEP: &str = "cubbyhole/console/setup";
+const PROGRESS_PATH: &str = "cubbyhole/console/setup";
 /// Characters that prove a copy.
-const PROOF: usize = 6;
+const CONFIRMATION_CHARS: usize = 6;
 /// A session after it, milliseconds.
-const FIRST_SESSION: u64 = 12 * 3_600_000;
-const POLICY: &str = "# Grants all capabilities on all paths. Use this policy instead of a root token.\npath \"*\" {\n  capabilities = [\"create\", \"read\", \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
+const FIRST_SESSION_MS: u64 = 12 * 3_600_000;
+const ADMINISTRATOR_POLICY: &str = "# Grants all capabilities on all paths. Use this policy instead of a root token.\npath \"*\" {\n  capabilities = [\"create\", \"read\", \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
 
 /// What is carried from step to step.
-struct Progress {
+struct SetupProgress {
     /// Who keeps which share.
-    keepers: Vec<String>,
+    key_holders: Vec<String>,
     shares: Vec<Zeroizing<String>>,
     threshold: usize,
-    token: Zeroizing<String>,
+    root_token: Zeroizing<String>,
     /// The shares are unseal keys.
-    by_hand: bool,
+    is_manual_unseal: bool,
     /// Shares that are stored.
-    done: usize,
+    confirmed_shares: usize,
 }
 
 /// `/ui/setup`
-pub(crate) async fn form(parts: Parts) -> Outcome {
-    let api = root_api_of(&parts)?;
-    let status = ask::ask(&*api, None, Method::Get, "sys/seal-status").await;
-    if at(&status.body, "initialized") == true {
+pub(crate) async fn show_setup(parts: Parts) -> PageResult {
+    let api = root_namespace_api(&parts)?;
+    let status = calls::send_without_body(&*api, None, ApiMethod::Get, "sys/seal-status").await;
+    if json_field(&status.body, "initialized") == true {
         return Ok(Redirect::to("/ui/login").into_response());
     }
-    Ok(first(&*api, None).await.into_response())
+    Ok(render_init_page(&*api, None).await.into_response())
 }
 
 /// The page of a node that belongs to no cluster.
-pub(crate) async fn first(api: &dyn Api, refused: Option<(&str, &Pairs)>) -> Markup {
-    let status = ask::ask(api, None, Method::Get, "sys/seal-status")
+pub(crate) async fn render_init_page(
+    api: &dyn ConsoleApi,
+    error: Option<(&str, &FormParams)>,
+) -> Markup {
+    let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status")
         .await
         .body;
-    let (name, purpose) = wording(is_by_hand(&status));
-    let given = |name: &str, first: &str| {
-        refused.map_or(first.to_owned(), |(_, form)| form.get(name).to_owned())
+    let (name, purpose) = share_name_and_purpose(is_manual_unseal(&status));
+    let value_or_default = |name: &str, default: &str| {
+        error.map_or(default.to_owned(), |(_, form)| form.get(name).to_owned())
     };
     let content = html! {
         div.narrow {
@@ -81,27 +84,27 @@ pub(crate) async fn first(api: &dyn Api, refused: Option<(&str, &Pairs)>) -> Mar
                 p { "Initialize a new cluster on one node only. Other nodes join it automatically if they have retry_join configured." }
             } }
             (page::warnings(&status))
-            @if let Some((why, _)) = refused { (page::alert(Mood::Act, &html! { b { "Initialization failed. " } (why) })) }
+            @if let Some((reason, _)) = error { (page::alert(Severity::Error, &html! { b { "Initialization failed. " } (reason) })) }
             form.after method="post" action="/ui/setup" {
                 div.field {
                     label for="keepers" { "Holders of the " (name) }
-                    textarea #keepers name="keepers" rows="5" required aria-describedby="keepers-hint" { "\n" (given("keepers", "Security lead\nHead of platform\nInternal auditor\nHead of IT\nCompany secretary")) }
+                    textarea #keepers name="keepers" rows="5" required aria-describedby="keepers-hint" { "\n" (value_or_default("keepers", "Security lead\nHead of platform\nInternal auditor\nHead of IT\nCompany secretary")) }
                     p.hint #keepers-hint { "One name per line. Each holder must be present to receive a key share. " (purpose) }
                 }
                 div.field {
                     label for="threshold" { "Key threshold: how many shares are required" }
-                    input.short #threshold name="threshold" inputmode="numeric" required value=(given("threshold", "3"));
+                    input.short #threshold name="threshold" inputmode="numeric" required value=(value_or_default("threshold", "3"));
                 }
                 div.actions { button.button.main name="do" value="init" { "Initialize the cluster" } }
             }
         }
     };
-    page::open("Initialize", "not initialized", &content)
+    page::unauthenticated_page("Initialize", "not initialized", &content)
 }
 
 /// What the shares are called, and what they are for.
-fn wording(by_hand: bool) -> (&'static str, &'static str) {
-    match by_hand {
+fn share_name_and_purpose(manual_unseal: bool) -> (&'static str, &'static str) {
+    match manual_unseal {
         true => (
             "unseal keys",
             "Every node needs the unseal keys each time it starts. If fewer than the threshold remain, the data cannot be recovered.",
@@ -114,133 +117,145 @@ fn wording(by_hand: bool) -> (&'static str, &'static str) {
 }
 
 /// Each step.
-pub(crate) async fn go_on(parts: Parts, Form(form): Form) -> Outcome {
-    let api = root_api_of(&parts)?;
+pub(crate) async fn submit_step(parts: Parts, FormBody(form): FormBody) -> PageResult {
+    let api = root_namespace_api(&parts)?;
     if form.get("do") == "init" {
-        return init(&*api, &form).await;
+        return initialize_cluster(&*api, &form).await;
     }
-    let progress = Progress::open(&*api, form.get("progress"));
+    let progress = SetupProgress::decrypt(&*api, form.get("progress"));
     let Some(mut progress) = progress else {
         let text =
             "Start again from the first page. If the cluster is already initialized, log in.";
-        return Ok(page::plain("This step has expired", text).into_response());
+        return Ok(page::message_page("This step has expired", text).into_response());
     };
     if !progress.is_current(&*api).await? {
         let text = "This key share cannot be shown again. Continue on the most recent page.";
-        return Ok(page::plain("This step has expired", text).into_response());
+        return Ok(page::message_page("This step has expired", text).into_response());
     }
-    if form.get("do") == "admin" && progress.done >= progress.shares.len() {
-        return admin(&*api, &parts, &progress, &form).await;
+    if form.get("do") == "admin" && progress.confirmed_shares >= progress.shares.len() {
+        return create_administrator(&*api, &parts, &progress, &form).await;
     }
     let share = progress
         .shares
-        .get(progress.done)
+        .get(progress.confirmed_shares)
         .cloned()
         .unwrap_or_default();
-    let proof = share
+    let expected_suffix = share
         .len()
-        .checked_sub(PROOF)
-        .and_then(|from| share.get(from..))
+        .checked_sub(CONFIRMATION_CHARS)
+        .and_then(|start| share.get(start..))
         .unwrap_or_default();
-    if form.get("end").trim() != proof {
-        let why = "These are not the last characters of this share. Check your copy.";
-        return Ok(progress.shown(&*api, Some(why)).into_response());
+    if form.get("end").trim() != expected_suffix {
+        let reason = "These are not the last characters of this share. Check your copy.";
+        return Ok(progress.render(&*api, Some(reason)).into_response());
     }
-    progress.done += 1;
-    let step = json!({ "done": progress.done });
-    let said = ask::send(
+    progress.confirmed_shares += 1;
+    let body = json!({ "done": progress.confirmed_shares });
+    let response = calls::send(
         &*api,
-        Some(&progress.token),
-        Method::Post,
-        STEP,
-        Some(&step),
+        Some(&progress.root_token),
+        ApiMethod::Post,
+        PROGRESS_PATH,
+        Some(&body),
     )
     .await;
-    if !said.is_ok() {
-        progress.done -= 1;
-        return Ok(progress.shown(&*api, Some(&said.why())).into_response());
+    if !response.is_ok() {
+        progress.confirmed_shares -= 1;
+        return Ok(progress
+            .render(&*api, Some(&response.error_message()))
+            .into_response());
     }
-    Ok(progress.shown(&*api, None).into_response())
+    Ok(progress.render(&*api, None).into_response())
 }
 
-async fn init(api: &dyn Api, form: &Pairs) -> Outcome {
-    let keepers = form
+async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResult {
+    let key_holders = form
         .get("keepers")
         .lines()
         .map(str::trim)
         .filter(|name| !name.is_empty());
-    let keepers: Vec<String> = keepers.map(str::to_owned).collect();
+    let key_holders: Vec<String> = key_holders.map(str::to_owned).collect();
     let threshold: usize = form.get("threshold").trim().parse().unwrap_or_default();
-    let status = ask::ask(api, None, Method::Get, "sys/seal-status").await;
-    let by_hand = is_by_hand(&status.body);
-    let wanted = match by_hand {
-        true => json!({ "secret_shares": keepers.len(), "secret_threshold": threshold }),
-        false => json!({ "recovery_shares": keepers.len(), "recovery_threshold": threshold }),
+    let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
+    let manual_unseal = is_manual_unseal(&status.body);
+    let body = match manual_unseal {
+        true => json!({ "secret_shares": key_holders.len(), "secret_threshold": threshold }),
+        false => json!({ "recovery_shares": key_holders.len(), "recovery_threshold": threshold }),
     };
-    let said = ask::send(api, None, Method::Post, "sys/init", Some(&wanted)).await;
-    if !said.is_ok() {
-        return Ok(first(api, Some((&said.why(), form))).await.into_response());
+    let response = calls::send(api, None, ApiMethod::Post, "sys/init", Some(&body)).await;
+    if !response.is_ok() {
+        return Ok(
+            render_init_page(api, Some((&response.error_message(), form)))
+                .await
+                .into_response(),
+        );
     }
-    let shares = texts(at(
-        &said.body,
-        if by_hand {
+    let shares = json_strings(json_field(
+        &response.body,
+        if manual_unseal {
             "keys_base64"
         } else {
             "recovery_keys_base64"
         },
     ));
-    let progress = Progress {
-        keepers,
-        by_hand,
+    let progress = SetupProgress {
+        key_holders,
+        is_manual_unseal: manual_unseal,
         shares: shares
             .iter()
             .map(|share| (*share).to_owned().into())
             .collect(),
         threshold,
-        token: at(&said.body, "root_token")
+        root_token: json_field(&response.body, "root_token")
             .as_str()
             .unwrap_or_default()
             .to_owned()
             .into(),
-        done: 0,
+        confirmed_shares: 0,
     };
     // The new cluster opens its keys, and elects its only node.
-    let begins = json!({ "done": 0 });
+    let initial_progress = json!({ "done": 0 });
     let ready = async {
         // Should one be refused, the node stays sealed, and all keys are shown below.
-        for key in shares.iter().take(if by_hand { threshold } else { 0 }) {
-            ask::send(
+        for key in shares
+            .iter()
+            .take(if manual_unseal { threshold } else { 0 })
+        {
+            calls::send(
                 api,
                 None,
-                Method::Post,
+                ApiMethod::Post,
                 "sys/unseal",
                 Some(&json!({ "key": key })),
             )
             .await;
         }
         loop {
-            let written = ask::send(
+            let write_response = calls::send(
                 api,
-                Some(&progress.token),
-                Method::Post,
-                STEP,
-                Some(&begins),
+                Some(&progress.root_token),
+                ApiMethod::Post,
+                PROGRESS_PATH,
+                Some(&initial_progress),
             )
             .await;
-            if written.is_ok() && progress.seal(api).is_some() {
+            if write_response.is_ok() && progress.encrypt(api).is_some() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, ready).await.is_err() {
-        return Ok(everything(&said, &shares).into_response());
+    if tokio::time::timeout(CLUSTER_READY_TIMEOUT, ready)
+        .await
+        .is_err()
+    {
+        return Ok(render_all_keys(&response, &shares).into_response());
     }
-    Ok(progress.shown(api, None).into_response())
+    Ok(progress.render(api, None).into_response())
 }
 
 /// The cluster is made and cannot be used yet: nothing may be lost.
-fn everything(said: &Said, shares: &[&str]) -> Markup {
+fn render_all_keys(response: &ApiResponse, shares: &[&str]) -> Markup {
     let content = html! {
         div.narrow {
             div.head { div {
@@ -248,60 +263,65 @@ fn everything(said: &Said, shares: &[&str]) -> Markup {
                 p { "The cluster is initialized but is not responding yet. The keys and the root token are shown only once." }
             } }
             dl.values {
-                @for (index, share) in shares.iter().enumerate() { dt { "Key " (index + 1) } dd { (page::masked(&format!("key {}", index + 1), share)) } }
-                dt { "Root token" } dd { (page::masked("root token", at(&said.body, "root_token").as_str().unwrap_or_default())) }
+                @for (index, share) in shares.iter().enumerate() { dt { "Key " (index + 1) } dd { (page::masked_value(&format!("key {}", index + 1), share)) } }
+                dt { "Root token" } dd { (page::masked_value("root token", json_field(&response.body, "root_token").as_str().unwrap_or_default())) }
             }
         }
     };
-    page::open("Initialize", "", &content)
+    page::unauthenticated_page("Initialize", "", &content)
 }
 
-impl Progress {
-    fn seal(&self, api: &dyn Api) -> Option<String> {
+impl SetupProgress {
+    fn encrypt(&self, api: &dyn ConsoleApi) -> Option<String> {
         let shares: Vec<&str> = self.shares.iter().map(|share| share.as_str()).collect();
-        let text = json!({ "keepers": self.keepers, "shares": shares, "threshold": self.threshold, "token": *self.token, "done": self.done, "by_hand": self.by_hand });
-        let text = Zeroizing::new(text.to_string().into_bytes());
-        session::seal(api, PURPOSE, &session::salt()?, text)
+        let plaintext = json!({ "keepers": self.key_holders, "shares": shares, "threshold": self.threshold, "token": *self.root_token, "done": self.confirmed_shares, "by_hand": self.is_manual_unseal });
+        let plaintext = Zeroizing::new(plaintext.to_string().into_bytes());
+        session::encrypt_value(api, SETUP_STATE_AAD, &session::generate_salt()?, plaintext)
     }
 
-    fn open(api: &dyn Api, sealed: &str) -> Option<Self> {
-        let (_, text) = session::open(api, PURPOSE, sealed)?;
-        let value: Value = serde_json::from_slice(&text).ok()?;
-        let number = |name| usize::try_from(at(&value, name).as_u64()?).ok();
-        let texts = |name| {
-            let texts = at(&value, name).as_array().into_iter().flatten();
-            texts
-                .filter_map(|text| Some(text.as_str()?.to_owned()))
+    fn decrypt(api: &dyn ConsoleApi, ciphertext: &str) -> Option<Self> {
+        let (_, plaintext) = session::decrypt_value(api, SETUP_STATE_AAD, ciphertext)?;
+        let value: Value = serde_json::from_slice(&plaintext).ok()?;
+        let number = |name| usize::try_from(json_field(&value, name).as_u64()?).ok();
+        let string_list = |name| {
+            let string_list = json_field(&value, name).as_array().into_iter().flatten();
+            string_list
+                .filter_map(|plaintext| Some(plaintext.as_str()?.to_owned()))
                 .collect::<Vec<_>>()
         };
         Some(Self {
-            keepers: texts("keepers"),
-            shares: texts("shares").into_iter().map(Zeroizing::new).collect(),
+            key_holders: string_list("keepers"),
+            shares: string_list("shares")
+                .into_iter()
+                .map(Zeroizing::new)
+                .collect(),
             threshold: number("threshold")?,
-            token: at(&value, "token").as_str()?.to_owned().into(),
-            done: number("done")?,
-            by_hand: at(&value, "by_hand") == true,
+            root_token: json_field(&value, "token").as_str()?.to_owned().into(),
+            confirmed_shares: number("done")?,
+            is_manual_unseal: json_field(&value, "by_hand") == true,
         })
     }
 
     /// Whether nobody has gone further from here.
-    async fn is_current(&self, api: &dyn Api) -> Result<bool, Stop> {
-        let said = ask::ask(api, Some(&self.token), Method::Get, STEP).await;
-        if said.is_trouble() {
-            return Err(Stop::with(page::trouble(&said)));
+    async fn is_current(&self, api: &dyn ConsoleApi) -> Result<bool, EarlyResponse> {
+        let response =
+            calls::send_without_body(api, Some(&self.root_token), ApiMethod::Get, PROGRESS_PATH)
+                .await;
+        if response.is_unavailable() {
+            return Err(EarlyResponse::new(page::unavailable_page(&response)));
         }
-        let done = said
+        let done = response
             .field("done")
             .as_u64()
             .and_then(|done| usize::try_from(done).ok());
-        Ok(done == Some(self.done))
+        Ok(done == Some(self.confirmed_shares))
     }
 
-    fn shown(&self, api: &dyn Api, refused: Option<&str>) -> Markup {
+    fn render(&self, api: &dyn ConsoleApi, error: Option<&str>) -> Markup {
         let count = self.shares.len();
-        let (name, purpose) = wording(self.by_hand);
-        let is_out = self.done >= count;
-        let (title, text) = if is_out {
+        let (name, purpose) = share_name_and_purpose(self.is_manual_unseal);
+        let all_confirmed = self.confirmed_shares >= count;
+        let (title, text) = if all_confirmed {
             (
                 "Create the first administrator".to_owned(),
                 "Creates a userpass user with all capabilities, then revokes the root token."
@@ -320,56 +340,56 @@ impl Progress {
             ("Cluster", "Initialized".to_owned(), true),
             (
                 "Key shares",
-                format!("{} of {count} stored", self.done),
-                is_out,
+                format!("{} of {count} stored", self.confirmed_shares),
+                all_confirmed,
             ),
             ("First administrator", "Not created yet".to_owned(), false),
         ];
-        let current = if is_out { 2 } else { 1 };
+        let current = if all_confirmed { 2 } else { 1 };
         let content = html! {
             div.narrow {
                 div.head { div { h1 { (title) } p { (text) } } }
                 ol.steps {
-                    @for (at, (name, note, done)) in steps.iter().enumerate() {
-                        li class=[done.then_some("done")] aria-current=[(at == current).then_some("step")] { b { (name) } (note) }
+                    @for (index, (name, note, done)) in steps.iter().enumerate() {
+                        li class=[done.then_some("done")] aria-current=[(index == current).then_some("step")] { b { (name) } (note) }
                     }
                 }
-                @if let Some(why) = refused { (page::alert(Mood::Act, &html! { (why) })) }
-                @if is_out { (administrator(&self.seal(api).unwrap_or_default())) } @else { (self.handing_out(api)) }
+                @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
+                @if all_confirmed { (render_administrator_form(&self.encrypt(api).unwrap_or_default())) } @else { (self.render_share_distribution(api)) }
             }
         };
-        page::open("Initialize", "initializing", &content)
+        page::unauthenticated_page("Initialize", "initializing", &content)
     }
 
-    fn handing_out(&self, api: &dyn Api) -> Markup {
-        let name = |at: usize| self.keepers.get(at).map_or("", String::as_str);
-        let sealed = self.seal(api).unwrap_or_default();
+    fn render_share_distribution(&self, api: &dyn ConsoleApi) -> Markup {
+        let name = |index: usize| self.key_holders.get(index).map_or("", String::as_str);
+        let ciphertext = self.encrypt(api).unwrap_or_default();
         html! {
-            (page::alert(Mood::Look, &html! { b { "Each share is shown once." } " Only its holder should see the screen. If you lose this page before the last step, start again with an empty data directory: the cluster holds no secrets yet." }))
+            (page::alert(Severity::Warning, &html! { b { "Each share is shown once." } " Only its holder should see the screen. If you lose this page before the last step, start again with an empty data directory: the cluster holds no secrets yet." }))
             ol.shares.after {
-                @for (at, share) in self.shares.iter().enumerate() {
-                    @if at == self.done {
+                @for (index, share) in self.shares.iter().enumerate() {
+                    @if index == self.confirmed_shares {
                         li.card aria-current="step" {
-                            h2 { "Share " (at + 1) ", for: " (name(at)) }
+                            h2 { "Share " (index + 1) ", for: " (name(index)) }
                             form method="post" action="/ui/setup" {
-                                input type="hidden" name="progress" value=(sealed);
+                                input type="hidden" name="progress" value=(ciphertext);
                                 details.cover.after {
-                                    summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " share " (at + 1) } }
+                                    summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " share " (index + 1) } }
                                     code { (share.as_str()) }
                                 }
                                 p.hint.after { "Write it down or store it in your own password manager. Do not put it in chat, email or a shared folder." }
                                 div.field {
-                                    label for="end" { "Type the last " (PROOF) " characters from your copy" }
-                                    input.path.short #end name="end" required minlength=(PROOF) maxlength=(PROOF) autocomplete="off" autocapitalize="none" spellcheck="false";
+                                    label for="end" { "Type the last " (CONFIRMATION_CHARS) " characters from your copy" }
+                                    input.path.short #end name="end" required minlength=(CONFIRMATION_CHARS) maxlength=(CONFIRMATION_CHARS) autocomplete="off" autocapitalize="none" spellcheck="false";
                                 }
                                 div.field { label.tick { input type="checkbox" name="stored" required; " " span { "I stored this share where only I can access it." } } }
-                                div.actions { button.button.main name="do" value="stored" { "Confirm share " (at + 1) " and hide it permanently" } }
+                                div.actions { button.button.main name="do" value="stored" { "Confirm share " (index + 1) " and hide it permanently" } }
                             }
                         }
                     } @else {
                         li {
-                            b { "Share " (at + 1) } span { (name(at)) }
-                            @if at < self.done { span.sound { "Stored" } } @else { span.soft { "Pending" } }
+                            b { "Share " (index + 1) } span { (name(index)) }
+                            @if index < self.confirmed_shares { span.sound { "Stored" } } @else { span.soft { "Pending" } }
                         }
                     }
                 }
@@ -378,7 +398,7 @@ impl Progress {
     }
 }
 
-fn administrator(progress: &str) -> Markup {
+fn render_administrator_form(progress: &str) -> Markup {
     html! {
         form.after method="post" action="/ui/setup" {
             input type="hidden" name="progress" value=(progress);
@@ -396,18 +416,23 @@ fn administrator(progress: &str) -> Markup {
     }
 }
 
-async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) -> Outcome {
+async fn create_administrator(
+    api: &dyn ConsoleApi,
+    parts: &Parts,
+    progress: &SetupProgress,
+    form: &FormParams,
+) -> PageResult {
     let (name, password) = (form.get("name").trim(), form.get("password"));
     if name.is_empty() || name.contains('/') || password.chars().count() < 12 {
-        let why = "Enter a username without a slash and a password of at least 12 characters.";
-        return Ok(progress.shown(api, Some(why)).into_response());
+        let reason = "Enter a username without a slash and a password of at least 12 characters.";
+        return Ok(progress.render(api, Some(reason)).into_response());
     }
-    let token = Some(progress.token.as_str());
+    let root_token = Some(progress.root_token.as_str());
     let user = json!({ "password": password, "token_policies": ["administrator"] });
     for (path, body) in [
         (
             "sys/policies/acl/administrator",
-            json!({ "policy": POLICY }),
+            json!({ "policy": ADMINISTRATOR_POLICY }),
         ),
         (
             "sys/auth/userpass",
@@ -415,48 +440,56 @@ async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) 
         ),
         (&format!("auth/userpass/users/{name}"), user),
     ] {
-        let said = ask::send(api, token, Method::Post, path, Some(&body)).await;
+        let response = calls::send(api, root_token, ApiMethod::Post, path, Some(&body)).await;
         // It is there from an attempt before.
-        let is_there = path == "sys/auth/userpass" && said.why().contains("already in use");
-        if !said.is_ok() && !is_there {
-            return Ok(progress.shown(api, Some(&said.why())).into_response());
+        let is_already_enabled =
+            path == "sys/auth/userpass" && response.error_message().contains("already in use");
+        if !response.is_ok() && !is_already_enabled {
+            return Ok(progress
+                .render(api, Some(&response.error_message()))
+                .into_response());
         }
     }
     let path = format!("auth/userpass/login/{name}");
-    let said = ask::send(
+    let response = calls::send(
         api,
         None,
-        Method::Post,
+        ApiMethod::Post,
         &path,
         Some(&json!({ "password": password })),
     )
     .await;
-    let own = at(at(&said.body, "auth"), "client_token")
+    let admin_token = json_field(json_field(&response.body, "auth"), "client_token")
         .as_str()
         .unwrap_or_default();
-    let session =
-        Session::new(own, Kind::Own, api.now_ms() + FIRST_SESSION).filter(|_| !own.is_empty());
+    let session = ConsoleSession::new(
+        admin_token,
+        SessionKind::OwnToken,
+        api.now_ms() + FIRST_SESSION_MS,
+    )
+    .filter(|_| !admin_token.is_empty());
     let session = match session {
         Some(session) => lifecycle::store(api, session).await,
-        None => Err(said.why()),
+        None => Err(response.error_message()),
     };
     let cookie = session.and_then(|session| {
         session
-            .cookie(api, &parts.headers)
-            .ok_or_else(|| said.why())
+            .set_cookie_header(api, &parts.headers)
+            .ok_or_else(|| response.error_message())
     });
     let cookie = match cookie {
         Ok(cookie) => cookie,
-        Err(why) => return Ok(progress.shown(api, Some(&why)).into_response()),
+        Err(reason) => return Ok(progress.render(api, Some(&reason)).into_response()),
     };
     // Only now that somebody else can do everything.
-    let revoked = ask::ask(api, token, Method::Post, "auth/token/revoke-self").await;
+    let revoked =
+        calls::send_without_body(api, root_token, ApiMethod::Post, "auth/token/revoke-self").await;
     if !revoked.is_ok() {
-        let why = format!(
+        let reason = format!(
             "The root token could not be revoked. Try again. {}",
-            revoked.why()
+            revoked.error_message()
         );
-        return Ok(progress.shown(api, Some(&why)).into_response());
+        return Ok(progress.render(api, Some(&reason)).into_response());
     }
     Ok((
         AppendHeaders([(SET_COOKIE, cookie)]),
@@ -468,27 +501,31 @@ async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Canned;
+    use crate::testing::MockConsoleApi;
 
     #[test]
     fn what_is_carried_along_cannot_be_read() {
-        let api = Canned::default();
-        let progress = Progress {
-            keepers: vec!["Ada".to_owned()],
+        let api = MockConsoleApi::default();
+        let progress = SetupProgress {
+            key_holders: vec!["Ada".to_owned()],
             shares: vec!["secret-share".to_owned().into()],
             threshold: 1,
-            by_hand: false,
-            token: "hvs.root".to_owned().into(),
-            done: 0,
+            is_manual_unseal: false,
+            root_token: "hvs.root".to_owned().into(),
+            confirmed_shares: 0,
         };
-        let sealed = progress.seal(&api).unwrap();
-        assert!(!sealed.contains("secret"));
-        let back = Progress::open(&api, &sealed).unwrap();
+        let ciphertext = progress.encrypt(&api).unwrap();
+        assert!(!ciphertext.contains("secret"));
+        let back = SetupProgress::decrypt(&api, &ciphertext).unwrap();
         assert_eq!(
-            (back.keepers, back.done, back.token.as_str()),
-            (progress.keepers, 0, "hvs.root")
+            (
+                back.key_holders,
+                back.confirmed_shares,
+                back.root_token.as_str()
+            ),
+            (progress.key_holders, 0, "hvs.root")
         );
         assert_eq!(back.shares[0].as_str(), "secret-share");
-        assert!(Progress::open(&api, &sealed[1..]).is_none());
+        assert!(SetupProgress::decrypt(&api, &ciphertext[1..]).is_none());
     }
 }

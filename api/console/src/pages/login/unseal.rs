@@ -6,21 +6,28 @@ use serde_json::json;
 
 use super::form;
 use crate::{
-    client::{api::Method, ask},
-    request::{form::Form, namespace::root_api_of, outcome::Outcome, pairs::Pairs},
+    client::{api::ApiMethod, calls},
+    request::{
+        form::FormBody, namespace::root_namespace_api, outcome::PageResult, params::FormParams,
+    },
 };
 
 /// Takes a key, or forgets those that were given.
-pub(crate) async fn give(parts: Parts, Form(form): Form) -> Outcome {
-    let api = root_api_of(&parts)?;
+pub(crate) async fn submit_unseal_key(parts: Parts, FormBody(form): FormBody) -> PageResult {
+    let api = root_namespace_api(&parts)?;
     let body = match form.has("reset") {
         true => json!({ "reset": true }),
         false => json!({ "key": form.get("key").trim(), "migrate": form.has("migrate") }),
     };
-    let said = ask::send(&*api, None, Method::Post, "sys/unseal", Some(&body)).await;
-    if said.is_ok() {
+    let response = calls::send(&*api, None, ApiMethod::Post, "sys/unseal", Some(&body)).await;
+    if response.is_ok() {
         return Ok(Redirect::to("/ui/login").into_response());
     }
-    let page = form::shown(&*api, &Pairs::default(), Some(&said.why())).await;
+    let page = form::render_login_page(
+        &*api,
+        &FormParams::default(),
+        Some(&response.error_message()),
+    )
+    .await;
     Ok((StatusCode::BAD_REQUEST, page).into_response())
 }

@@ -8,93 +8,94 @@ use http::request::Parts;
 use serde_json::{Value, json};
 
 use super::{
-    elsewhere,
-    enter::{Next, enter, lend, logged_in},
-    factor,
-    form::shown,
+    complete::{LoginStep, complete_login, handle_login_response, session_for_borrowed_token},
+    form::render_login_page,
+    mfa, oidc,
 };
 use crate::{
     client::{
-        api::{Api, Method},
-        ask, replication,
-        session::Session,
+        api::{ApiMethod, ConsoleApi},
+        calls, replication,
+        session::ConsoleSession,
     },
     pages::cluster::replication::SECONDARY_ADDRESS,
     request::{
-        form::Form,
-        namespace::{api_of, root_api_of},
-        outcome::{Outcome, Stop},
-        pairs::{Pairs, Query},
+        form::FormBody,
+        namespace::{namespaced_api, root_namespace_api},
+        outcome::{EarlyResponse, PageResult},
+        params::{FormParams, QueryParams},
     },
 };
 
 /// `/ui/`: what there is for who comes.
-pub(crate) async fn start(request: Request) -> Outcome {
+pub(crate) async fn redirect_home(request: Request) -> PageResult {
     let (parts, _) = request.into_parts();
-    let api = api_of(&parts)?;
-    let to = match Session::of(&*api, &parts.headers) {
+    let api = namespaced_api(&parts)?;
+    let url = match ConsoleSession::from_headers(&*api, &parts.headers) {
         Some(_) => "/ui/secrets/",
         None => "/ui/login",
     };
-    Ok(Redirect::to(to).into_response())
+    Ok(Redirect::to(url).into_response())
 }
 
 /// The form.
-pub(crate) async fn form(Query(query): Query, request: Request) -> Outcome {
+pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request) -> PageResult {
     let (parts, _) = request.into_parts();
-    let root = root_api_of(&parts)?;
-    redirect_on_secondary(&*root).await?;
-    let api = api_of(&parts)?;
-    Ok(shown(&*api, &query, None).await.into_response())
+    let root_api = root_namespace_api(&parts)?;
+    redirect_on_secondary(&*root_api).await?;
+    let api = namespaced_api(&parts)?;
+    Ok(render_login_page(&*api, &query, None).await.into_response())
 }
 
 /// Logs in.
-pub(crate) async fn log_in(parts: Parts, Form(given): Form) -> Outcome {
-    let root = root_api_of(&parts)?;
-    redirect_on_secondary(&*root).await?;
-    let api = api_of(&parts)?;
-    let next = if given.get("way") == "oidc" {
-        elsewhere::begin(&*api, &parts.headers, &given).await
+pub(crate) async fn log_in(parts: Parts, FormBody(params): FormBody) -> PageResult {
+    let root_api = root_namespace_api(&parts)?;
+    redirect_on_secondary(&*root_api).await?;
+    let api = namespaced_api(&parts)?;
+    let step = if params.get("way") == "oidc" {
+        oidc::start_login(&*api, &parts.headers, &params).await
     } else {
-        attempt(&*api, &given).await
+        attempt_login(&*api, &params).await
     };
-    enter(&*api, &parts.headers, &given, next).await
+    complete_login(&*api, &parts.headers, &params, step).await
 }
 
 /// Nobody can log in on a DR secondary, so the browser is sent to the replication status.
-async fn redirect_on_secondary(root: &dyn Api) -> Result<(), Stop> {
-    if replication::is_secondary(&replication::status(root).await) {
-        return Err(Stop::with(Redirect::to(SECONDARY_ADDRESS)));
+async fn redirect_on_secondary(root_api: &dyn ConsoleApi) -> Result<(), EarlyResponse> {
+    if replication::is_secondary(&replication::status(root_api).await) {
+        return Err(EarlyResponse::new(Redirect::to(SECONDARY_ADDRESS)));
     }
     Ok(())
 }
 
-async fn attempt(api: &dyn Api, given: &Pairs) -> Result<Next, String> {
-    let way = given.get("way");
-    if way == "token" {
-        return lend(api, given.get("token").trim()).await.map(Next::In);
+async fn attempt_login(api: &dyn ConsoleApi, params: &FormParams) -> Result<LoginStep, String> {
+    let method_type = params.get("way");
+    if method_type == "token" {
+        return session_for_borrowed_token(api, params.get("token").trim())
+            .await
+            .map(LoginStep::LoggedIn);
     }
-    let path = given.get("path").trim().trim_matches('/');
-    let (path, body) = match way {
+    let path = params.get("path").trim().trim_matches('/');
+    let (path, body) = match method_type {
         "userpass" | "ldap" => {
-            let path = format!("auth/{path}/login/{}", given.get("name").trim());
-            (path, json!({ "password": given.get("password") }))
+            let path = format!("auth/{path}/login/{}", params.get("name").trim());
+            (path, json!({ "password": params.get("password") }))
         }
         "approle" => {
-            let fields = json!({ "role_id": given.get("role_id").trim(), "secret_id": given.get("secret_id").trim() });
+            let fields = json!({ "role_id": params.get("role_id").trim(), "secret_id": params.get("secret_id").trim() });
             (format!("auth/{path}/login"), fields)
         }
         "github" => {
-            let fields = json!({ "token": given.get("access_token").trim() });
+            let fields = json!({ "token": params.get("access_token").trim() });
             (format!("auth/{path}/login"), fields)
         }
         "cert" => (
             format!("auth/{path}/login"),
-            json!({ "name": given.get("role").trim() }),
+            json!({ "name": params.get("role").trim() }),
         ),
         "jwt" => {
             let fields =
-                json!({ "role": given.get("role").trim(), "jwt": given.get("jwt").trim() });
+                json!({ "role": params.get("role").trim(), "jwt": params.get("jwt").trim() });
             (format!("auth/{path}/login"), fields)
         }
         "aws" => {
@@ -104,22 +105,24 @@ async fn attempt(api: &dyn Api, given: &Pairs) -> Result<Next, String> {
                 "iam_request_headers",
                 "iam_request_body",
             ];
-            let fields = names.into_iter().map(|name| (name, given.get(name).trim()));
+            let fields = names
+                .into_iter()
+                .map(|name| (name, params.get(name).trim()));
             let fields = fields.chain([("iam_http_request_method", "POST")]);
             (format!("auth/{path}/login"), Value::from_iter(fields))
         }
-        "factor" => factor::answered(given),
+        "factor" => mfa::build_validate_request(params),
         _ => return Err("The console does not support this auth method.".to_owned()),
     };
-    let said = ask::send(api, None, Method::Post, &path, Some(&body)).await;
-    if !said.is_ok() {
-        return Err(match said.status {
-            403 | 404 if way != "factor" => {
+    let response = calls::send(api, None, ApiMethod::Post, &path, Some(&body)).await;
+    if !response.is_ok() {
+        return Err(match response.status {
+            403 | 404 if method_type != "factor" => {
                 "The credentials were rejected, or no auth method is enabled at this path."
                     .to_owned()
             }
-            _ => said.why(),
+            _ => response.error_message(),
         });
     }
-    logged_in(api, given, &said).await
+    handle_login_response(api, params, &response).await
 }

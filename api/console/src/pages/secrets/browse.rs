@@ -10,159 +10,185 @@ use maud::{Markup, html};
 use serde_json::Value;
 use strongroom_kit::case::Case as _;
 
-use super::place::Place;
+use super::location::SecretLocation;
 use crate::{
-    client::api::{Said, at},
+    client::api::{ApiResponse, json_field},
     layout::{
-        page::{self, Area},
+        page::{self, NavigationArea},
         text,
     },
     pages::endpoints,
     request::{
         frame,
-        outcome::{Outcome, Stop},
-        pairs::Pairs,
-        user::{Rights, User},
+        outcome::{EarlyResponse, PageResult},
+        params::FormParams,
+        user::{ConsoleUser, PathCapabilities},
     },
 };
 
 /// Folders that one search looks into, names that it shows, and how long it takes.
-const MOST_FOLDERS: usize = 300;
-const MOST_FOUND: usize = 200;
-const LONGEST: Duration = Duration::from_secs(3);
+const MAX_SEARCHED_FOLDERS: usize = 300;
+const MAX_SEARCH_RESULTS: usize = 200;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Names of one folder that are shown.
-const MOST_SHOWN: usize = 1_000;
+const MAX_ROWS: usize = 1_000;
 
-pub(super) async fn folder(user: &User, place: &Place<'_>, query: &Pairs) -> Outcome {
-    if let Some(name) = query.given("open") {
-        let there = place.inside(name.trim_start_matches('/'));
-        return Ok(Redirect::to(&there.address()).into_response());
+pub(super) async fn show_folder(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    query: &FormParams,
+) -> PageResult {
+    if let Some(name) = query.get_non_empty("open") {
+        let target = location.child(name.trim_start_matches('/'));
+        return Ok(Redirect::to(&target.url()).into_response());
     }
-    let detailed = place.api("detailed-metadata");
-    let (names, values) = (place.api("metadata"), place.api("data"));
-    let rights = user.rights_at(&[&detailed, &names, &values]).await;
-    let wanted = query.given("find");
-    let list = match wanted {
-        Some(wanted) => found(&find(user, place, wanted).await, wanted),
+    let detailed_metadata_path = location.api_path("detailed-metadata");
+    let (metadata_path, data_path) = (location.api_path("metadata"), location.api_path("data"));
+    let capabilities = user
+        .capabilities_at(&[&detailed_metadata_path, &metadata_path, &data_path])
+        .await;
+    let search_term = query.get_non_empty("find");
+    let list = match search_term {
+        Some(search_term) => render_search_results(
+            &search_names(user, location, search_term).await,
+            search_term,
+        ),
         None => {
-            let shows_more = place.store.has_versions && rights.may("list", &detailed);
-            let said = user.list(if shows_more { &detailed } else { &names }).await;
+            let is_detailed =
+                location.mount.is_versioned && capabilities.allows("list", &detailed_metadata_path);
+            let response = user
+                .list(if is_detailed {
+                    &detailed_metadata_path
+                } else {
+                    &metadata_path
+                })
+                .await;
             // A folder with very many names is shown without what is known of them.
-            let said = if shows_more && said.status == 400 {
-                user.list(&names).await
+            let response = if is_detailed && response.status == 400 {
+                user.list(&metadata_path).await
             } else {
-                said
+                response
             };
-            listing(user, place, said)?
+            render_listing(user, location, response)?
         }
     };
-    let may_make = rights.may("create", &values);
+    let may_create = capabilities.allows("create", &data_path);
     let content = html! {
         div.head {
-            (page::breadcrumb(&place.above(), place.last()))
-            @if may_make { a.button.main href={ (place.address()) "?new" } { "New secret" } }
+            (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+            @if may_create { a.button.main href={ (location.url()) "?new" } { "New secret" } }
         }
         div.split {
             div {
-                form.inline role="search" action=(place.address()) {
+                form.inline role="search" action=(location.url()) {
                     div {
                         label for="find" { "Search names in this folder and its subfolders" }
-                        input.path #find name="find" type="search" value=(wanted.unwrap_or_default()) autocapitalize="none" spellcheck="false";
+                        input.path #find name="find" type="search" value=(search_term.unwrap_or_default()) autocapitalize="none" spellcheck="false";
                     }
                     button.button { "Search" }
                 }
                 section { (list) }
             }
-            (aside(user, place, &rights, &names, &values))
+            (render_sidebar(user, location, &capabilities, &metadata_path, &data_path))
         }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-fn aside(user: &User, place: &Place<'_>, rights: &Rights, names: &str, values: &str) -> Markup {
-    let yes = |may: bool| if may { "Yes" } else { "No" };
+fn render_sidebar(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    capabilities: &PathCapabilities,
+    metadata_path: &str,
+    data_path: &str,
+) -> Markup {
+    let yes_or_no = |is_allowed: bool| if is_allowed { "Yes" } else { "No" };
     html! {
         div {
             section {
                 h2 { "Your capabilities" }
                 dl.facts {
-                    dt { "List" } dd { (yes(rights.may("list", names))) }
-                    dt { "Read" } dd { (yes(rights.may("read", values))) }
-                    dt { "Create" } dd { (yes(rights.may("create", values))) }
-                    dt { "Update" } dd { (yes(rights.may("update", values))) }
-                    dt { "Delete" } dd { (yes(rights.may("delete", values))) }
+                    dt { "List" } dd { (yes_or_no(capabilities.allows("list", metadata_path))) }
+                    dt { "Read" } dd { (yes_or_no(capabilities.allows("read", data_path))) }
+                    dt { "Create" } dd { (yes_or_no(capabilities.allows("create", data_path))) }
+                    dt { "Update" } dd { (yes_or_no(capabilities.allows("update", data_path))) }
+                    dt { "Delete" } dd { (yes_or_no(capabilities.allows("delete", data_path))) }
                 }
                 p.hint.after { "Your capabilities on individual secrets may differ." }
             }
             section {
                 h2 { "Secrets engine" }
                 dl.facts {
-                    dt { "Protection" } dd { (frame::protection(user, place.store)) }
-                    dt { "Versioned" } dd { @if place.store.has_versions { "Yes" } @else { "No" } }
-                    @if !place.store.description.is_empty() { dt { "Description" } dd { (place.store.description) } }
+                    dt { "Protection" } dd { (frame::render_protection_badge(user, location.mount)) }
+                    dt { "Versioned" } dd { @if location.mount.is_versioned { "Yes" } @else { "No" } }
+                    @if !location.mount.description.is_empty() { dt { "Description" } dd { (location.mount.description) } }
                 }
-                @if place.inner.is_empty() && place.store.kind != "cubbyhole" { (endpoints::administration(user, &place.store.path)) }
+                @if location.relative_path.is_empty() && location.mount.mount_type != "cubbyhole" { (endpoints::render_mount_actions(user, &location.mount.path)) }
             }
         }
     }
 }
 
 /// The names in the folder, or why there are none.
-fn listing(user: &User, place: &Place<'_>, said: Said) -> Result<Markup, Stop> {
-    match said.status {
-        403 => return Ok(by_name(place)),
+fn render_listing(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    response: ApiResponse,
+) -> Result<Markup, EarlyResponse> {
+    match response.status {
+        403 => return Ok(render_open_by_name_form(location)),
         404 => return Ok(html! { p { "No secrets in this folder." } }),
         _ => {}
     }
-    let said = user.expect(said)?;
-    let known = said.field("key_info");
-    let (folders, secrets): (Vec<_>, Vec<_>) = said
+    let response = user.require_success(response)?;
+    let key_info = response.field("key_info");
+    let (folders, secrets): (Vec<_>, Vec<_>) = response
         .keys()
         .into_iter()
         .partition(|name| name.ends_with('/'));
-    let counted = format!(
+    let summary = format!(
         "{} and {}",
-        text::count(folders.len(), "folder", "folders"),
-        text::count(secrets.len(), "secret", "secrets")
+        text::pluralize(folders.len(), "folder", "folders"),
+        text::pluralize(secrets.len(), "secret", "secrets")
     );
-    let is_detailed = known.is_object();
+    let is_detailed = key_info.is_object();
     Ok(html! {
         table {
-            caption.unseen { "Folders and secrets in " (place.name()) }
+            caption.unseen { "Folders and secrets in " (location.full_path()) }
             thead { tr {
                 th scope="col" { "Name" }
                 @if is_detailed { th.wide scope="col" { "Owner" } th.num scope="col" { "Version" } th.num scope="col" { "Updated" } }
             } }
             tbody {
-                @for name in folders.iter().chain(&secrets).take(MOST_SHOWN) { (row(place, name, is_detailed.then(|| at(known, name)))) }
+                @for name in folders.iter().chain(&secrets).take(MAX_ROWS) { (render_row(location, name, is_detailed.then(|| json_field(key_info, name)))) }
             }
         }
         p.soft.small.after {
-            (counted)
-            @if folders.len() + secrets.len() > MOST_SHOWN { ". The first " (MOST_SHOWN) " are shown. Use the search to find the others." }
+            (summary)
+            @if folders.len() + secrets.len() > MAX_ROWS { ". The first " (MAX_ROWS) " are shown. Use the search to find the others." }
         }
     })
 }
 
-fn row(place: &Place<'_>, name: &str, known: Option<&Value>) -> Markup {
+fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&Value>) -> Markup {
     html! {
         tr {
-            td.path { a href=(place.inside(name).address()) { (name) } }
-            @if let Some(known) = known {
-                @let owner = at(at(known, "custom_metadata"), "owner").as_str().unwrap_or_default();
+            td.path { a href=(location.child(name).url()) { (name) } }
+            @if let Some(key_info) = key_info {
+                @let owner = json_field(json_field(key_info, "custom_metadata"), "owner").as_str().unwrap_or_default();
                 td.wide { (owner) }
-                td.num { @if let Some(version) = at(known, "current_version").as_u64() { (version) } }
-                td.num { @if let Some(time) = at(known, "updated_time").as_str() { (text::time(time)) } }
+                td.num { @if let Some(version) = json_field(key_info, "current_version").as_u64() { (version) } }
+                td.num { @if let Some(time) = json_field(key_info, "updated_time").as_str() { (text::render_time(time)) } }
             }
         }
     }
 }
 
 /// For who may read something here, and not list.
-fn by_name(place: &Place<'_>) -> Markup {
+fn render_open_by_name_form(location: &SecretLocation<'_>) -> Markup {
     html! {
         p { "Your policies do not allow listing this folder. You can open a secret by name." }
-        form.inline.after action=(place.address()) {
+        form.inline.after action=(location.url()) {
             div {
                 label for="open" { "Secret name, or folder name ending in “/”" }
                 input.path #open name="open" required autocapitalize="none" spellcheck="false";
@@ -173,67 +199,74 @@ fn by_name(place: &Place<'_>) -> Markup {
 }
 
 /// What a search has found, and whether it saw everything.
-struct Found {
+struct SecretSearchResults {
     /// Names with their addresses.
-    names: Vec<(String, String)>,
-    is_whole: bool,
+    matches: Vec<(String, String)>,
+    is_complete: bool,
 }
 
 /// Looks into this folder and those below, nearest first, as far as the user may list them.
-async fn find(user: &User, place: &Place<'_>, wanted: &str) -> Found {
-    let wanted = wanted.loose_case();
-    let until = Instant::now() + LONGEST;
+async fn search_names(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    search_term: &str,
+) -> SecretSearchResults {
+    let search_term = search_term.loose_case();
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut folders = VecDeque::from([String::new()]);
-    let mut found = Found {
-        names: Vec::new(),
-        is_whole: true,
+    let mut results = SecretSearchResults {
+        matches: Vec::new(),
+        is_complete: true,
     };
-    let mut seen = 0;
+    let mut searched_folders = 0;
     while let Some(folder) = folders.pop_front() {
-        seen += 1;
-        if seen > MOST_FOLDERS || found.names.len() >= MOST_FOUND || Instant::now() > until {
-            found.is_whole = false;
+        searched_folders += 1;
+        if searched_folders > MAX_SEARCHED_FOLDERS
+            || results.matches.len() >= MAX_SEARCH_RESULTS
+            || Instant::now() > deadline
+        {
+            results.is_complete = false;
             break;
         }
-        let there = if folder.is_empty() {
-            place.inside("")
+        let subfolder = if folder.is_empty() {
+            location.child("")
         } else {
-            place.inside(&folder)
+            location.child(&folder)
         };
-        let there = Place {
+        let subfolder = SecretLocation {
             is_folder: true,
-            ..there
+            ..subfolder
         };
-        let said = user.list(&there.api("metadata")).await;
-        found.is_whole &= !said.is_trouble();
-        for name in said.keys() {
+        let response = user.list(&subfolder.api_path("metadata")).await;
+        results.is_complete &= !response.is_unavailable();
+        for name in response.keys() {
             let name = format!("{folder}{name}");
-            if name.loose_case().contains(&wanted) {
-                found
-                    .names
-                    .push((name.clone(), place.inside(&name).address()));
+            if name.loose_case().contains(&search_term) {
+                results
+                    .matches
+                    .push((name.clone(), location.child(&name).url()));
             }
             if name.ends_with('/') {
                 folders.push_back(name);
             }
         }
     }
-    found.is_whole &= found.names.len() <= MOST_FOUND;
-    found.names.truncate(MOST_FOUND);
-    found
+    results.is_complete &= results.matches.len() <= MAX_SEARCH_RESULTS;
+    results.matches.truncate(MAX_SEARCH_RESULTS);
+    results
 }
 
-fn found(found: &Found, wanted: &str) -> Markup {
+fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Markup {
     html! {
-        h2 { (text::count(found.names.len(), "result", "results")) " for “" (wanted) "”" }
-        @if !found.names.is_empty() {
+        h2 { (text::pluralize(results.matches.len(), "result", "results")) " for “" (search_term) "”" }
+        @if !results.matches.is_empty() {
             table {
                 caption.unseen { "Search results" }
                 thead { tr { th scope="col" { "Name" } } }
-                tbody { @for (name, address) in &found.names { tr { td.path { a href=(address) { (name) } } } } }
+                tbody { @for (name, url) in &results.matches { tr { td.path { a href=(url) { (name) } } } } }
             }
         }
-        @if !found.is_whole { p.after { "The results may be incomplete because the search stopped early. Search from a subfolder." } }
-        @else if found.names.is_empty() { p { "No match in the folders that you can list." } }
+        @if !results.is_complete { p.after { "The results may be incomplete because the search stopped early. Search from a subfolder." } }
+        @else if results.matches.is_empty() { p { "No match in the folders that you can list." } }
     }
 }

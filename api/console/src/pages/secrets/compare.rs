@@ -5,45 +5,53 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{place::Place, read};
+use super::{location::SecretLocation, read};
 use crate::{
     layout::{
-        page::{self, Area},
+        page::{self, NavigationArea},
         text::with_query,
     },
-    pages::once::uncovered,
-    request::{outcome::Outcome, pairs::Pairs, user::User},
+    pages::wrapping::render_revealed_value,
+    request::{outcome::PageResult, params::FormParams, user::ConsoleUser},
 };
 
-pub(super) async fn versions(user: &User, place: &Place<'_>, with: &str, query: &Pairs) -> Outcome {
-    let number = |text: &str| text.parse::<u64>().unwrap_or_default();
-    let (one, other) = (number(with), number(query.get("version")));
-    let (old, new) = (one.min(other), one.max(other));
-    let before = read::values_or_stop(user, place, old).await?;
-    let after = read::values_or_stop(user, place, new).await?;
+pub(super) async fn compare_versions(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    other_version: &str,
+    query: &FormParams,
+) -> PageResult {
+    let parse_version = |text: &str| text.parse::<u64>().unwrap_or_default();
+    let (first, second) = (
+        parse_version(other_version),
+        parse_version(query.get("version")),
+    );
+    let (old, new) = (first.min(second), first.max(second));
+    let before = read::read_values_or_error_page(user, location, old).await?;
+    let after = read::read_values_or_error_page(user, location, new).await?;
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let shown: Vec<&str> = query.all("show").collect();
+    let revealed_keys: Vec<&str> = query.get_all("show").collect();
     let (old_text, new_text) = (old.to_string(), new.to_string());
-    let link = |name: &str| {
+    let reveal_url = |name: &str| {
         let mut query = vec![("compare", old_text.as_str()), ("version", &new_text)];
-        query.extend(shown.iter().map(|name| ("show", *name)));
+        query.extend(revealed_keys.iter().map(|name| ("show", *name)));
         query.push(("show", name));
-        with_query(&place.address(), &query)
+        with_query(&location.url(), &query)
     };
     let cell = |name: &str, value: Option<&Value>, version: u64| -> Markup {
         html! {
             @match value {
                 None => span.soft { "not set" },
-                Some(value) if shown.contains(&name) => (uncovered(&format!("{name} in version {version}"), value)),
-                Some(_) => div.cover { a.ask href=(link(name)) { "Show" span.unseen { " " (name) " in both versions" } } },
+                Some(value) if revealed_keys.contains(&name) => (render_revealed_value(&format!("{name} in version {version}"), value)),
+                Some(_) => div.cover { a.ask href=(reveal_url(name)) { "Show" span.unseen { " " (name) " in both versions" } } },
             }
         }
     };
     let content = html! {
         div.head {
             div {
-                (page::breadcrumb(&place.above(), place.last()))
-                p.soft { "Version " (old) " compared with version " (new) ". " a href=(place.address()) { "Back to the secret" } }
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                p.soft { "Version " (old) " compared with version " (new) ". " a href=(location.url()) { "Back to the secret" } }
             }
         }
         div.scroll tabindex="0" role="region" aria-label="Version comparison" {
@@ -52,24 +60,24 @@ pub(super) async fn versions(user: &User, place: &Place<'_>, with: &str, query: 
                 thead { tr { th scope="col" { "Key" } th scope="col" { "Version " (old) } th scope="col" { "Version " (new) } } }
                 tbody {
                     @for name in names {
-                        @let (was, is) = (before.get(name), after.get(name));
+                        @let (old_value, new_value) = (before.get(name), after.get(name));
                         tr {
                             th.path scope="row" {
                                 (name)
-                                span.small { @match (was, is) {
+                                span.small { @match (old_value, new_value) {
                                     (None, _) => b.sound { "added" },
                                     (_, None) => b.act { "removed" },
-                                    (was, is) if was == is => span.soft { "unchanged" },
+                                    (old_value, new_value) if old_value == new_value => span.soft { "unchanged" },
                                     _ => b.look { "changed" },
                                 } }
                             }
-                            td { (cell(name, was, old)) }
-                            td { (cell(name, is, new)) }
+                            td { (cell(name, old_value, old)) }
+                            td { (cell(name, new_value, new)) }
                         }
                     }
                 }
             }
         }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }

@@ -9,47 +9,47 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use super::{
-    place::Place,
-    read::{self, May},
+    location::SecretLocation,
+    read::{self, SecretPermissions},
 };
 use crate::{
     layout::{
-        page::{self, Area, Mood},
+        page::{self, NavigationArea, Severity},
         text::with_query,
     },
-    request::{baseline, outcome::Outcome, pairs::Pairs, user::User},
+    request::{baseline, outcome::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 /// The name of the JSON form's only value in its baseline.
-pub(super) const WHOLE: &str = "data";
+pub(super) const JSON_BASELINE_KEY: &str = "data";
 
 /// What somebody has typed.
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct SecretDraft {
     /// Of a new secret.
     pub(super) name: String,
     /// Fields that there are: name, new value, whether it is to go.
-    pub(super) known: Vec<(String, String, bool)>,
+    pub(super) existing_entries: Vec<(String, String, bool)>,
     /// New fields.
-    pub(super) fresh: Vec<(String, String)>,
+    pub(super) new_entries: Vec<(String, String)>,
     /// The data of a new secret, if it is entered as JSON.
     pub(super) json: Option<String>,
     /// The version that was seen; `None`: nobody knows.
     pub(super) cas: Option<u64>,
 }
 
-impl Draft {
+impl SecretDraft {
     /// As the form sends it.
-    pub(super) fn of(form: &Pairs) -> Self {
-        let removed: Vec<&str> = form.all("remove").collect();
-        let known = form.all("old").zip(form.all("value"));
-        let fresh = form.all("name").zip(form.all("text"));
+    pub(super) fn from_form(form: &FormParams) -> Self {
+        let removed: Vec<&str> = form.get_all("remove").collect();
+        let existing_entries = form.get_all("old").zip(form.get_all("value"));
+        let new_entries = form.get_all("name").zip(form.get_all("text"));
         Self {
             name: form.get("secret").trim().to_owned(),
-            known: known
+            existing_entries: existing_entries
                 .map(|(name, value)| (name.to_owned(), value.to_owned(), removed.contains(&name)))
                 .collect(),
-            fresh: fresh
+            new_entries: new_entries
                 .map(|(name, value)| (name.trim().to_owned(), value.to_owned()))
                 .collect(),
             json: form.has("json").then(|| form.get("json").to_owned()),
@@ -59,85 +59,92 @@ impl Draft {
 
     /// What is to change: null stands for a field that goes.
     pub(super) fn changes(&self) -> Map<String, Value> {
-        let known = self.known.iter().filter_map(|(name, value, removed)| {
-            match (removed, value.as_str()) {
+        let existing_entries = self
+            .existing_entries
+            .iter()
+            .filter_map(|(name, value, removed)| match (removed, value.as_str()) {
                 (true, _) => Some((name.clone(), Value::Null)),
                 (false, "") => None,
                 (false, value) => Some((name.clone(), value.into())),
-            }
-        });
-        let fresh = self.fresh.iter().filter(|(name, _)| !name.is_empty());
-        let fresh = fresh.map(|(name, value)| (name.clone(), value.as_str().into()));
-        known.chain(fresh).collect()
+            });
+        let new_entries = self.new_entries.iter().filter(|(name, _)| !name.is_empty());
+        let new_entries = new_entries.map(|(name, value)| (name.clone(), value.as_str().into()));
+        existing_entries.chain(new_entries).collect()
     }
 }
 
 /// The form for something new in a folder.
-pub(super) async fn new(
-    user: &User,
-    place: &Place<'_>,
-    draft: &Draft,
-    refused: Option<&str>,
-) -> Outcome {
-    let link = |form| with_query(&place.address(), &[("new", form)]);
+pub(super) async fn show_create_form(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    draft: &SecretDraft,
+    error: Option<&str>,
+) -> PageResult {
+    let link = |form| with_query(&location.url(), &[("new", form)]);
     let is_json = draft.json.is_some();
     let content = html! {
-        div.head { (page::breadcrumb(&above_new(place), "New secret")) }
+        div.head { (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret")) }
         (page::tabs("Enter as", &[("Keys and values", &link(""), !is_json), ("JSON", &link("json"), is_json)]))
-        (not_saved(refused))
-        form method="post" action=(place.address()) {
+        (render_save_error(error))
+        form method="post" action=(location.url()) {
             div.field {
                 label for="secret" { "Name" }
                 input.path #secret name="secret" required value=(draft.name) autocapitalize="none" spellcheck="false" aria-describedby="secret-hint";
-                p.hint #secret-hint { "In " (place.name()) @if !place.inner.is_empty() { "/" } ". Use slashes to create folders." }
+                p.hint #secret-hint { "In " (location.full_path()) @if !location.relative_path.is_empty() { "/" } ". Use slashes to create folders." }
             }
             @if let Some(text) = &draft.json {
                 div.field {
                     label for="json" { "Secret data (not masked)" }
                     textarea #json name="json" rows="14" spellcheck="false" wrap="off" { "\n" (text) }
                 }
-            } @else { (rows(draft, true)) }
+            } @else { (render_entry_table(draft, true)) }
             div.actions.after {
                 button.button.main name="do" value="create" { "Save" }
                 @if !is_json { button.button name="do" value="more-new" formnovalidate { "Add a key" } }
-                a.button href=(place.address()) { "Cancel" }
+                a.button href=(location.url()) { "Cancel" }
             }
         }
     };
-    user.page("New secret", Area::Secrets, &content)
+    user.render_page("New secret", NavigationArea::Secrets, &content)
 }
 
-fn above_new(place: &Place<'_>) -> Vec<(String, String)> {
-    let mut above = place.above();
-    above.push((place.last().to_owned(), place.address()));
-    above
+fn ancestor_links_for_new_secret(location: &SecretLocation<'_>) -> Vec<(String, String)> {
+    let mut ancestors = location.ancestor_links();
+    ancestors.push((location.last_segment().to_owned(), location.url()));
+    ancestors
 }
 
-pub(super) fn not_saved(refused: Option<&str>) -> Markup {
-    html! { @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not saved. " } (why) })) } }
+pub(super) fn render_save_error(error: Option<&str>) -> Markup {
+    html! { @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) })) } }
 }
 
 /// The table of fields. There is always an empty row for one more.
-fn rows(draft: &Draft, is_new: bool) -> Markup {
+fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
     let empty = (String::new(), String::new());
-    let has_room = draft.fresh.last().is_some_and(|(name, _)| name.is_empty());
-    let fresh = draft.fresh.iter().chain((!has_room).then_some(&empty));
+    let has_empty_row = draft
+        .new_entries
+        .last()
+        .is_some_and(|(name, _)| name.is_empty());
+    let new_entries = draft
+        .new_entries
+        .iter()
+        .chain((!has_empty_row).then_some(&empty));
     html! {
         table.edit.after {
             caption.unseen { "Keys and values" }
             thead { tr { th scope="col" { "Key" } th scope="col" { @if is_new { "Value" } @else { "New value" } } th scope="col" { span.unseen { "Remove" } } } }
             tbody {
-                @for (name, value, removed) in &draft.known {
+                @for (name, value, removed) in &draft.existing_entries {
                     tr {
                         td { input type="hidden" name="old" value=(name); span.path.fixed { (name) } }
-                        td { (area("value", value, "unchanged", &format!("New value of {name}"))) }
+                        td { (render_masked_textarea("value", value, "unchanged", &format!("New value of {name}"))) }
                         td { label.tick { input type="checkbox" name="remove" value=(name) checked[*removed]; " Remove" span.unseen { " " (name) } } }
                     }
                 }
-                @for (name, value) in fresh {
+                @for (name, value) in new_entries {
                     tr {
                         td { input.path name="name" value=(name) aria-label="New key" placeholder="key" autocapitalize="none" spellcheck="false"; }
-                        td { (area("text", value, "value", "Value of the new key")) }
+                        td { (render_masked_textarea("text", value, "value", "Value of the new key")) }
                         td {}
                     }
                 }
@@ -146,131 +153,135 @@ fn rows(draft: &Draft, is_new: bool) -> Markup {
     }
 }
 
-fn area(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
+fn render_masked_textarea(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
     // A browser drops the first line break of a text.
     html! { textarea.covered name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=(placeholder) aria-label=(label) { "\n" (value) } }
 }
 
 /// `?edit=fields` or `?edit=json`.
-pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcome {
-    let query = Pairs::of_query(&user.uri);
-    let current = read::current(user, place)
+pub(super) async fn show_edit_form(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    editor: &str,
+) -> PageResult {
+    let query = FormParams::from_query(&user.uri);
+    let current = read::read_current_version(user, location)
         .await
-        .map_err(|said| user.refused(&said))?;
-    let (cas, created) = current.unzip();
-    let created = created.unwrap_or_default();
-    let may = May::of(user, place).await;
+        .map_err(|response| user.error_page(&response))?;
+    let (cas, created_time) = current.unzip();
+    let created_time = created_time.unwrap_or_default();
+    let permissions = SecretPermissions::load(user, location).await;
     // There may be nothing yet, or nothing any more.
-    let values = async |version| match read::values(user, place, version).await {
-        Err(said) if said.status == 404 => Ok(Map::new()),
-        values => values.map_err(|said| user.refused(&said)),
+    let values = async |version| match read::read_values(user, location, version).await {
+        Err(response) if response.status == 404 => Ok(Map::new()),
+        values => values.map_err(|response| user.error_page(&response)),
     };
-    if form == "json" {
+    if editor == "json" {
         let version = query.get("version").parse().unwrap_or_default();
-        let values = if may.read {
+        let values = if permissions.read {
             values(version).await?
         } else {
             Map::new()
         };
         let text = format!("{:#}", Value::Object(values));
-        let loaded = html! {
-            (read::created_input(&created))
-            @if !place.store.has_versions { (baseline::record(user, [(WHOLE, &text)])) }
+        let baseline_inputs = html! {
+            (read::render_created_time_input(&created_time))
+            @if !location.mount.is_versioned { (baseline::render_input(user, [(JSON_BASELINE_KEY, &text)])) }
         };
-        return json(user, place, &text, cas, &loaded, None).await;
+        return show_json_form(user, location, &text, cas, &baseline_inputs, None).await;
     }
-    let (names, stored) = match read::names(user, place, 0).await {
+    let (names, stored) = match read::read_key_names(user, location, 0).await {
         Some(names) => (names, Map::new()),
-        None if may.read => {
+        None if permissions.read => {
             let stored = values(0).await?;
             (stored.keys().cloned().collect(), stored)
         }
         None => (Vec::new(), Map::new()),
     };
-    let loaded = html! {
-        (read::created_input(&created))
-        @if !place.store.has_versions { (baseline::record(user, stored.iter().map(|(name, value)| (name.as_str(), value.to_string())))) }
+    let baseline_inputs = html! {
+        (read::render_created_time_input(&created_time))
+        @if !location.mount.is_versioned { (baseline::render_input(user, stored.iter().map(|(name, value)| (name.as_str(), value.to_string())))) }
     };
-    let known = names.into_iter().map(|name| (name, String::new(), false));
-    let draft = Draft {
-        known: known.collect(),
+    let existing_entries = names.into_iter().map(|name| (name, String::new(), false));
+    let draft = SecretDraft {
+        existing_entries: existing_entries.collect(),
         cas,
-        ..Draft::default()
+        ..SecretDraft::default()
     };
-    fields(user, place, &draft, &loaded, None).await
+    show_fields_form(user, location, &draft, &baseline_inputs, None).await
 }
 
-pub(super) async fn fields(
-    user: &User,
-    place: &Place<'_>,
-    draft: &Draft,
+pub(super) async fn show_fields_form(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    draft: &SecretDraft,
     baseline: &Markup,
-    refused: Option<&str>,
-) -> Outcome {
+    error: Option<&str>,
+) -> PageResult {
     let content = html! {
-        (head(place, false))
-        (not_saved(refused))
-        form method="post" action=(place.address()) {
-            (seen(draft.cas)) (baseline)
-            (rows(draft, false))
+        (render_header(location, false))
+        (render_save_error(error))
+        form method="post" action=(location.url()) {
+            (render_cas_input(draft.cas)) (baseline)
+            (render_entry_table(draft, false))
             div.actions.after {
-                button.button.main name="do" value="fields" { (save(draft.cas)) }
+                button.button.main name="do" value="fields" { (save_button_label(draft.cas)) }
                 button.button name="do" value="more" { "Add a key" }
-                a.button href=(place.address()) { "Cancel" }
+                a.button href=(location.url()) { "Cancel" }
             }
         }
-        (promise(draft.cas))
+        (render_cas_hint(draft.cas))
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-pub(super) async fn json(
-    user: &User,
-    place: &Place<'_>,
+pub(super) async fn show_json_form(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     text: &str,
     cas: Option<u64>,
     baseline: &Markup,
-    refused: Option<&str>,
-) -> Outcome {
+    error: Option<&str>,
+) -> PageResult {
     let content = html! {
-        (head(place, true))
-        (not_saved(refused))
-        form method="post" action=(place.address()) {
-            (seen(cas)) (baseline)
+        (render_header(location, true))
+        (render_save_error(error))
+        form method="post" action=(location.url()) {
+            (render_cas_input(cas)) (baseline)
             div.field {
                 label for="json" { "Secret data (not masked)" }
-                textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[refused.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
+                textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[error.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
                 p.hint #json-hint { "This JSON object replaces all of the secret’s data." }
             }
             div.actions.after {
-                button.button.main name="do" value="json" { (save(cas)) }
-                a.button href=(place.address()) { "Cancel" }
+                button.button.main name="do" value="json" { (save_button_label(cas)) }
+                a.button href=(location.url()) { "Cancel" }
             }
         }
-        (promise(cas))
+        (render_cas_hint(cas))
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-fn head(place: &Place<'_>, is_json: bool) -> Markup {
-    let link = |form| with_query(&place.address(), &[("edit", form)]);
+fn render_header(location: &SecretLocation<'_>, is_json: bool) -> Markup {
+    let link = |form| with_query(&location.url(), &[("edit", form)]);
     html! {
-        div.head { (page::breadcrumb(&place.above(), place.last())) }
+        div.head { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) }
         (page::tabs("Edit as", &[("Keys and values", &link("fields"), !is_json), ("JSON", &link("json"), is_json)]))
     }
 }
 
-pub(super) fn seen(cas: Option<u64>) -> Markup {
+pub(super) fn render_cas_input(cas: Option<u64>) -> Markup {
     html! { @if let Some(cas) = cas { input type="hidden" name="cas" value=(cas); } }
 }
 
-fn save(cas: Option<u64>) -> String {
+fn save_button_label(cas: Option<u64>) -> String {
     cas.map_or("Save".to_owned(), |cas| {
         format!("Save version {}", cas.saturating_add(1))
     })
 }
 
-fn promise(cas: Option<u64>) -> Markup {
+fn render_cas_hint(cas: Option<u64>) -> Markup {
     html! {
         p.hint.after {
             @if cas.is_some() { "Saving uses check-and-set: it is rejected if another version is written first." }
@@ -287,10 +298,10 @@ mod tests {
 
     #[test]
     fn what_is_left_empty_stays() {
-        let form = Pairs::parse(
+        let form = FormParams::parse(
             b"old=a&value=&old=b&value=new&old=c&value=x&remove=c&name=d&text=&name=&text=lost&cas=7",
         );
-        let draft = Draft::of(&form);
+        let draft = SecretDraft::from_form(&form);
         assert_eq!(
             Value::Object(draft.changes()),
             json!({ "b": "new", "c": null, "d": "" })

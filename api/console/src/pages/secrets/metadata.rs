@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::{edit, place::Place};
+use super::{edit, location::SecretLocation};
 use crate::{
-    client::api::Said,
+    client::api::ApiResponse,
     layout::{
-        page::{self, Area},
+        page::{self, NavigationArea},
         text,
     },
     request::{
-        baseline::{self, Baseline, Edit, Refusal},
-        outcome::Outcome,
-        pairs::Pairs,
-        user::User,
+        baseline::{self, Baseline, FieldEdit, FormSaveError},
+        outcome::PageResult,
+        params::FormParams,
+        user::ConsoleUser,
     },
 };
 
 /// Prefix that tells a metadata key from a setting.
-const KEY: &str = "key.";
+const CUSTOM_KEY_PREFIX: &str = "key.";
 const SETTINGS: [(&str, &str); 3] = [
     ("max_versions", "Maximum number of versions"),
     ("delete_version_after", "Delete each version after"),
@@ -31,31 +31,34 @@ const SETTINGS: [(&str, &str); 3] = [
 ];
 
 /// The contents of the form.
-struct Metadata {
+struct SecretMetadataForm {
     entries: Vec<(String, String)>,
     max_versions: String,
     delete_version_after: String,
     cas_required: bool,
 }
 
-impl Metadata {
-    fn stored(said: &Said) -> Self {
-        let entries = said.field("custom_metadata").as_object();
+impl SecretMetadataForm {
+    fn from_response(response: &ApiResponse) -> Self {
+        let entries = response.field("custom_metadata").as_object();
         let entries = entries.into_iter().flatten();
-        let max_versions = said.field("max_versions").as_u64().unwrap_or_default();
-        let after = said.field("delete_version_after").as_str().unwrap_or("0s");
+        let max_versions = response.field("max_versions").as_u64().unwrap_or_default();
+        let delete_version_after = response
+            .field("delete_version_after")
+            .as_str()
+            .unwrap_or("0s");
         Self {
             entries: entries
-                .map(|(key, value)| (key.clone(), text::value(value)))
+                .map(|(key, value)| (key.clone(), text::format_value(value)))
                 .collect(),
             max_versions: max_versions.to_string(),
-            delete_version_after: after.to_owned(),
-            cas_required: said.field("cas_required") == true,
+            delete_version_after: delete_version_after.to_owned(),
+            cas_required: response.field("cas_required") == true,
         }
     }
 
-    fn submitted(form: &Pairs) -> Self {
-        let mut entries = edit::Draft::of(form).fresh;
+    fn from_form(form: &FormParams) -> Self {
+        let mut entries = edit::SecretDraft::from_form(form).new_entries;
         entries.retain(|(key, _)| !key.is_empty());
         Self {
             entries,
@@ -66,7 +69,7 @@ impl Metadata {
     }
 
     /// The canonical texts. A metadata value is quoted, because an empty one differs from none.
-    fn texts(&self) -> BTreeMap<String, String> {
+    fn canonical_texts(&self) -> BTreeMap<String, String> {
         let settings = [
             self.max_versions.clone(),
             self.delete_version_after.clone(),
@@ -77,105 +80,128 @@ impl Metadata {
             .map(|(name, _)| (*name).to_owned())
             .zip(settings);
         let entries = self.entries.iter();
-        let entries = entries.map(|(key, value)| (name_of(key), format!("“{}”", as_input(value))));
+        let entries = entries
+            .map(|(key, value)| (prefixed_key(key), format!("“{}”", strip_line_breaks(value))));
         settings.chain(entries).collect()
     }
 }
 
 /// What a one-line input submits for `text`.
-fn as_input(text: &str) -> String {
+fn strip_line_breaks(text: &str) -> String {
     text.replace(['\r', '\n'], "")
 }
 
-fn name_of(key: &str) -> String {
-    format!("{KEY}{}", as_input(key).trim())
+fn prefixed_key(key: &str) -> String {
+    format!("{CUSTOM_KEY_PREFIX}{}", strip_line_breaks(key).trim())
 }
 
 /// `?edit=about`.
-pub(super) async fn show(user: &User, place: &Place<'_>) -> Outcome {
-    let said = user.get(&place.api("metadata")).await;
-    let said = match said.status {
-        404 => said,
-        _ => user.expect(said)?,
+pub(super) async fn show_metadata_form(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+) -> PageResult {
+    let response = user.get(&location.api_path("metadata")).await;
+    let response = match response.status {
+        404 => response,
+        _ => user.require_success(response)?,
     };
-    let stored = Metadata::stored(&said);
-    let hidden = html! {
-        (edit::seen(said.field("current_metadata_version").as_u64()))
-        (baseline::record(user, stored.texts()))
+    let stored = SecretMetadataForm::from_response(&response);
+    let hidden_inputs = html! {
+        (edit::render_cas_input(response.field("current_metadata_version").as_u64()))
+        (baseline::render_input(user, stored.canonical_texts()))
     };
-    render(user, place, &stored, &hidden, None)
+    render(user, location, &stored, &hidden_inputs, None)
 }
 
-pub(super) async fn save(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let typed = Metadata::submitted(form);
-    let Err(refusal) = write_changes(user, place, form, &typed).await else {
-        return Ok(place.back("about"));
+pub(super) async fn save_metadata(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    form: &FormParams,
+) -> PageResult {
+    let submitted = SecretMetadataForm::from_form(form);
+    let Err(save_error) = write_changes(user, location, form, &submitted).await else {
+        return Ok(location.redirect_with_notice("about"));
     };
-    let hidden = html! { (edit::seen(form.get("cas").parse().ok())) (baseline::carry(form)) (refusal.details) };
-    render(user, place, &typed, &hidden, Some(&refusal.why))
+    let hidden_inputs = html! { (edit::render_cas_input(form.get("cas").parse().ok())) (baseline::render_resubmitted_input(form)) (save_error.details) };
+    render(
+        user,
+        location,
+        &submitted,
+        &hidden_inputs,
+        Some(&save_error.reason),
+    )
 }
 
 async fn write_changes(
-    user: &User,
-    place: &Place<'_>,
-    form: &Pairs,
-    typed: &Metadata,
-) -> Result<(), Refusal> {
-    let said = user.get(&place.api("metadata")).await;
-    match said.status {
-        404 if form.has("cas") => return Err(baseline::DELETED.to_owned().into()),
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    form: &FormParams,
+    submitted: &SecretMetadataForm,
+) -> Result<(), FormSaveError> {
+    let response = user.get(&location.api_path("metadata")).await;
+    match response.status {
+        404 if form.has("cas") => return Err(baseline::DELETED_MESSAGE.to_owned().into()),
         200 | 404 => {}
-        _ => return Err(said.why().into()),
+        _ => return Err(response.error_message().into()),
     }
-    let (stored, baseline) = (Metadata::stored(&said), Baseline::of(user, form));
-    let mut edits = compare(typed, &stored);
+    let (stored, baseline) = (
+        SecretMetadataForm::from_response(&response),
+        Baseline::from_form(user, form),
+    );
+    let mut edits = build_edits(submitted, &stored);
     edits.retain(|edit| baseline.is_edited(edit));
-    baseline.check(user, &edits)?;
+    baseline.check_conflicts(user, &edits)?;
     if edits.is_empty() {
         return Ok(());
     }
     let mut body = Map::new();
-    for edit in edits.iter().filter(|edit| !edit.name.starts_with(KEY)) {
-        body.insert(edit.name.clone(), edit.typed.as_str().into());
+    for edit in edits
+        .iter()
+        .filter(|edit| !edit.name.starts_with(CUSTOM_KEY_PREFIX))
+    {
+        body.insert(edit.name.clone(), edit.submitted.as_str().into());
     }
-    if edits.iter().any(|edit| edit.name.starts_with(KEY)) {
-        let is_edited = |key: &str| edits.iter().any(|edit| edit.name == name_of(key));
-        let kept = stored.entries.iter().filter(|(key, _)| !is_edited(key));
-        let entries = kept.chain(typed.entries.iter().filter(|(key, _)| is_edited(key)));
+    if edits
+        .iter()
+        .any(|edit| edit.name.starts_with(CUSTOM_KEY_PREFIX))
+    {
+        let is_edited = |key: &str| edits.iter().any(|edit| edit.name == prefixed_key(key));
+        let unedited = stored.entries.iter().filter(|(key, _)| !is_edited(key));
+        let entries = unedited.chain(submitted.entries.iter().filter(|(key, _)| is_edited(key)));
         let entries = entries.map(|(key, value)| (key.clone(), Value::from(value.as_str())));
         body.insert(
             "custom_metadata".to_owned(),
             Value::Object(entries.collect()),
         );
     }
-    let version = said.field("current_metadata_version").as_u64();
+    let version = response.field("current_metadata_version").as_u64();
     body.insert(
         "metadata_cas".to_owned(),
         version.unwrap_or_default().into(),
     );
-    let said = user
-        .post(&place.api("metadata"), &Value::Object(body))
+    let response = user
+        .post(&location.api_path("metadata"), &Value::Object(body))
         .await;
-    if said.is_ok() {
+    if response.is_ok() {
         Ok(())
     } else {
-        Err(said.why().into())
+        Err(response.error_message().into())
     }
 }
 
 /// Every setting, and every key that either side has.
-fn compare(typed: &Metadata, stored: &Metadata) -> Vec<Edit> {
-    let (typed, stored) = (typed.texts(), stored.texts());
-    let removed = stored.keys().filter(|name| !typed.contains_key(*name));
-    let edits = typed.keys().chain(removed).map(|name| {
+fn build_edits(submitted: &SecretMetadataForm, stored: &SecretMetadataForm) -> Vec<FieldEdit> {
+    let (submitted, stored) = (submitted.canonical_texts(), stored.canonical_texts());
+    let removed = stored.keys().filter(|name| !submitted.contains_key(*name));
+    let edits = submitted.keys().chain(removed).map(|name| {
         let setting = SETTINGS
             .iter()
             .find(|(setting, _)| *setting == name.as_str());
-        let key = name.strip_prefix(KEY).unwrap_or_default();
-        Edit {
+        let key = name.strip_prefix(CUSTOM_KEY_PREFIX).unwrap_or_default();
+        FieldEdit {
             name: name.clone(),
             label: setting.map_or(key, |(_, label)| *label).to_owned(),
-            typed: typed.get(name).cloned().unwrap_or_default(),
+            submitted: submitted.get(name).cloned().unwrap_or_default(),
             current: stored.get(name).cloned().unwrap_or_default(),
             is_secret: false,
         }
@@ -184,12 +210,12 @@ fn compare(typed: &Metadata, stored: &Metadata) -> Vec<Edit> {
 }
 
 fn render(
-    user: &User,
-    place: &Place<'_>,
-    metadata: &Metadata,
-    hidden: &Markup,
-    refused: Option<&str>,
-) -> Outcome {
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    metadata: &SecretMetadataForm,
+    hidden_inputs: &Markup,
+    error: Option<&str>,
+) -> PageResult {
     let empty = (String::new(), String::new());
     let [
         (_, max_versions),
@@ -198,12 +224,12 @@ fn render(
     ] = SETTINGS;
     let content = html! {
         div.head { div {
-            (page::breadcrumb(&place.above(), place.last()))
+            (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
             p { "Custom metadata is visible to users who cannot read the secret’s values. Do not put secrets in it." }
         } }
-        (edit::not_saved(refused))
-        form method="post" action=(place.address()) {
-            (hidden)
+        (edit::render_save_error(error))
+        form method="post" action=(location.url()) {
+            (hidden_inputs)
             table.edit {
                 caption.unseen { "Custom metadata" }
                 thead { tr { th scope="col" { "Metadata key" } th scope="col" { "Value" } td {} } }
@@ -233,9 +259,9 @@ fn render(
             }
             div.actions {
                 button.button.main name="do" value="about" { "Save" }
-                a.button href=(place.address()) { "Cancel" }
+                a.button href=(location.url()) { "Cancel" }
             }
         }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }

@@ -4,8 +4,8 @@
 mod browse;
 mod compare;
 mod edit;
+mod location;
 mod metadata;
-mod place;
 mod read;
 mod write;
 
@@ -13,63 +13,65 @@ use axum::extract::Path;
 use http::HeaderMap;
 use maud::html;
 
-use self::place::Place;
+use self::location::SecretLocation;
 use super::tasks;
 use crate::{
     layout::{
-        page::{self, Area},
-        text::encoded,
+        page::{self, NavigationArea},
+        text::percent_encode_path,
     },
     request::{
-        form::Form,
+        form::FormBody,
         frame,
-        outcome::{Outcome, Stop},
-        pairs::Query,
-        user::{User, holds_secrets},
+        outcome::{EarlyResponse, PageResult},
+        params::QueryParams,
+        user::{ConsoleUser, is_kv_mount},
     },
 };
 
 /// All stores that the user may see.
-pub(crate) async fn stores(user: User) -> Outcome {
-    let (keys, others): (Vec<_>, Vec<_>) =
-        user.stores.iter().partition(|store| holds_secrets(store));
-    let others: Vec<_> = others
+pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
+    let (kv_engines, other_engines): (Vec<_>, Vec<_>) = user
+        .secrets_engines
+        .iter()
+        .partition(|mount| is_kv_mount(mount));
+    let other_engines: Vec<_> = other_engines
         .into_iter()
-        .filter(|store| !matches!(store.kind.as_str(), "system" | "identity"))
+        .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"))
         .collect();
     let content = html! {
         div.head {
             div { h1 { "Secrets" } p.soft { "The secrets engines that your policies give you access to." } }
-            @if user.rights.may_write("sys/mounts/") { a.button href="/ui/enable/secret" { "Enable secrets engine" } }
+            @if user.capabilities.allows_write("sys/mounts/") { a.button href="/ui/enable/secret" { "Enable secrets engine" } }
         }
         div.split {
             div {
-                @if keys.is_empty() {
+                @if kv_engines.is_empty() {
                     p { "You have no access to a KV engine. Ask an administrator for a policy." }
                 } @else {
                     table {
                         caption.unseen { "KV engines" }
                         thead { tr { th scope="col" { "KV engine" } th.wide scope="col" { "Description" } th scope="col" { "Protection" } } }
                         tbody {
-                            @for store in &keys {
+                            @for mount in &kv_engines {
                                 tr {
-                                    td.path { a href={ "/ui/secrets/" (encoded(&store.path)) } { (store.path) } }
-                                    td.wide { (store.description) }
-                                    td { (frame::protection(&user, store)) }
+                                    td.path { a href={ "/ui/secrets/" (percent_encode_path(&mount.path)) } { (mount.path) } }
+                                    td.wide { (mount.description) }
+                                    td { (frame::render_protection_badge(&user, mount)) }
                                 }
                             }
                         }
                     }
                 }
-                @if !others.is_empty() {
+                @if !other_engines.is_empty() {
                     section {
                         h2 { "Other secrets engines" }
                         table {
                             caption.unseen { "Other secrets engines" }
                             thead { tr { th scope="col" { "Engine" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
                             tbody {
-                                @for store in &others {
-                                    tr { td.path { a href=(tasks::landing(&store.path, &store.kind)) { (store.path) } } td { (store.kind) } td.wide { (store.description) } }
+                                @for mount in &other_engines {
+                                    tr { td.path { a href=(tasks::mount_landing_url(&mount.path, &mount.mount_type)) { (mount.path) } } td { (mount.mount_type) } td.wide { (mount.description) } }
                                 }
                             }
                         }
@@ -80,7 +82,7 @@ pub(crate) async fn stores(user: User) -> Outcome {
                 section {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }
-                    @if user.rights.may_write("sys/wrapping/wrap") { p.after { a href="/ui/wrap" { "Wrap a secret" } } }
+                    @if user.capabilities.allows_write("sys/wrapping/wrap") { p.after { a href="/ui/wrap" { "Wrap a secret" } } }
                     p.after { a href="/ui/once" { "Unwrap a secret" } }
                 }
                 section {
@@ -90,49 +92,62 @@ pub(crate) async fn stores(user: User) -> Outcome {
             }
         }
     };
-    user.page("Secrets", Area::Secrets, &content)
+    user.render_page("Secrets", NavigationArea::Secrets, &content)
 }
 
 /// A folder or a secret.
-pub(crate) async fn show(user: User, Path(path): Path<String>, Query(query): Query) -> Outcome {
-    let place = Place::find(&user, &path)?;
-    if place.is_folder {
-        let draft = edit::Draft {
+pub(crate) async fn show_secret_or_folder(
+    user: ConsoleUser,
+    Path(path): Path<String>,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let location = SecretLocation::resolve(&user, &path)?;
+    if location.is_folder {
+        let draft = edit::SecretDraft {
             json: (query.get("new") == "json").then(|| "{}".to_owned()),
-            ..edit::Draft::default()
+            ..edit::SecretDraft::default()
         };
         return match query.has("new") {
-            true => edit::new(&user, &place, &draft, None).await,
-            false => browse::folder(&user, &place, &query).await,
+            true => edit::show_create_form(&user, &location, &draft, None).await,
+            false => browse::show_folder(&user, &location, &query).await,
         };
     }
-    match (query.get("edit"), query.get("ask"), query.given("compare")) {
-        ("", "", None) => read::secret(&user, &place, &query).await,
-        ("", "", Some(with)) => compare::versions(&user, &place, with, &query).await,
-        ("about", ..) => metadata::show(&user, &place).await,
-        ("", asked, _) => write::confirm(&user, &place, asked, &query).await,
-        (form, ..) => edit::secret(&user, &place, form).await,
+    match (
+        query.get("edit"),
+        query.get("ask"),
+        query.get_non_empty("compare"),
+    ) {
+        ("", "", None) => read::show_secret(&user, &location, &query).await,
+        ("", "", Some(other_version)) => {
+            compare::compare_versions(&user, &location, other_version, &query).await
+        }
+        ("about", ..) => metadata::show_metadata_form(&user, &location).await,
+        ("", action, _) => write::show_confirmation(&user, &location, action, &query).await,
+        (editor, ..) => edit::show_edit_form(&user, &location, editor).await,
     }
 }
 
 /// A form of one of these pages.
-pub(crate) async fn change(
-    user: User,
+pub(crate) async fn submit_secret_form(
+    user: ConsoleUser,
     Path(path): Path<String>,
     headers: HeaderMap,
-    Form(form): Form,
-) -> Outcome {
-    let place = Place::find(&user, &path)?;
-    write::change(&user, &place, &headers, &form).await
+    FormBody(form): FormBody,
+) -> PageResult {
+    let location = SecretLocation::resolve(&user, &path)?;
+    write::dispatch_action(&user, &location, &headers, &form).await
 }
 
-impl Place<'_> {
+impl SecretLocation<'_> {
     /// Finds what an address is about.
-    fn find<'u>(user: &'u User, path: &str) -> Result<Place<'u>, Stop> {
-        Place::of(&user.stores, path).ok_or_else(|| {
+    fn resolve<'u>(user: &'u ConsoleUser, path: &str) -> Result<SecretLocation<'u>, EarlyResponse> {
+        SecretLocation::from_path(&user.secrets_engines, path).ok_or_else(|| {
             let text =
                 "No KV engine is mounted at this path, or your policies do not grant access to it.";
-            Stop::with((http::StatusCode::NOT_FOUND, page::plain("Not found", text)))
+            EarlyResponse::new((
+                http::StatusCode::NOT_FOUND,
+                page::message_page("Not found", text),
+            ))
         })
     }
 }
@@ -143,19 +158,19 @@ mod tests {
     use serde_json::json;
 
     use crate::{
-        client::api::Method,
-        testing::{Canned, visit},
+        client::api::ApiMethod,
+        testing::{MockConsoleApi, visit},
     };
 
     /// A secret `a` with one field, whose name and value are markup.
-    fn api() -> Canned {
+    fn api() -> MockConsoleApi {
         let names = json!({ "data": { "subkeys": { "<b>": null }, "metadata": { "version": 3 } } });
         let metadata = json!({ "data": { "current_version": 3, "versions": { "3": { "created_time": "2026-12-17T18:40:05Z", "deletion_time": "", "destroyed": false } } } });
-        Canned::with_store()
-            .says(Method::Get, "secret/subkeys/a", names)
-            .says(Method::Get, "secret/metadata/a", metadata)
-            .says(
-                Method::Get,
+        MockConsoleApi::with_kv_mount()
+            .with_response(ApiMethod::Get, "secret/subkeys/a", names)
+            .with_response(ApiMethod::Get, "secret/metadata/a", metadata)
+            .with_response(
+                ApiMethod::Get,
                 "secret/data/a",
                 json!({ "data": { "data": { "<b>": "<i>secret" } } }),
             )
@@ -169,7 +184,7 @@ mod tests {
             page.contains("&lt;b&gt;") && !page.contains("<b>&lt;") && !page.contains("secret&gt;")
         );
         {
-            let asked = api.asked.lock().unwrap();
+            let asked = api.requests.lock().unwrap();
             assert!(!asked.iter().any(|(_, path, _)| path == "secret/data/a"));
         }
         let (_, page, _) = visit(self::api(), "GET", "/ui/secrets/secret/a?show=%3Cb%3E", "").await;
@@ -178,17 +193,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_names_the_version_that_was_seen() {
-        let api = api().says(Method::Patch, "secret/data/a", json!({}));
+        let api = api().with_response(ApiMethod::Patch, "secret/data/a", json!({}));
         let form = "do=fields&cas=3&old=%3Cb%3E&value=&name=new&text=x";
         let (response, _, api) = visit(api, "POST", "/ui/secrets/secret/a", form).await;
         assert_eq!(
             response.headers()[header::LOCATION],
             "/ui/secrets/secret/a?done=saved"
         );
-        let asked = api.asked.lock().unwrap();
+        let asked = api.requests.lock().unwrap();
         let (_, _, body) = asked
             .iter()
-            .find(|(method, path, _)| *method == Method::Patch && path == "secret/data/a")
+            .find(|(method, path, _)| *method == ApiMethod::Patch && path == "secret/data/a")
             .unwrap();
         assert_eq!(
             *body,
@@ -219,14 +234,26 @@ mod tests {
         for (form, method, path) in [
             (
                 "do=fields&cas=3&name=new&text=x",
-                Method::Patch,
+                ApiMethod::Patch,
                 "secret/data/a",
             ),
-            ("do=json&cas=3&json=%7B%7D", Method::Post, "secret/data/a"),
-            ("do=delete&version=3", Method::Delete, "secret/data/a"),
-            ("do=undelete&version=3", Method::Post, "secret/undelete/a"),
-            ("do=destroy&version=3", Method::Post, "secret/destroy/a"),
-            ("do=remove&version=3", Method::Delete, "secret/metadata/a"),
+            (
+                "do=json&cas=3&json=%7B%7D",
+                ApiMethod::Post,
+                "secret/data/a",
+            ),
+            ("do=delete&version=3", ApiMethod::Delete, "secret/data/a"),
+            (
+                "do=undelete&version=3",
+                ApiMethod::Post,
+                "secret/undelete/a",
+            ),
+            ("do=destroy&version=3", ApiMethod::Post, "secret/destroy/a"),
+            (
+                "do=remove&version=3",
+                ApiMethod::Delete,
+                "secret/metadata/a",
+            ),
         ] {
             for (created, is_sent) in [
                 ("2026-12-17T18:40:05Z", true),
@@ -234,7 +261,7 @@ mod tests {
             ] {
                 let form = format!("{form}&created={created}");
                 let (_, _, api) = visit(api(), "POST", "/ui/secrets/secret/a", &form).await;
-                let asked = api.asked.lock().unwrap();
+                let asked = api.requests.lock().unwrap();
                 let was_sent = asked.iter().any(|it| it.0 == method && it.1 == path);
                 assert_eq!(was_sent, is_sent, "{form}");
             }
@@ -244,7 +271,8 @@ mod tests {
     #[tokio::test]
     async fn who_is_not_known_is_asked_to_log_in() {
         // The API says 403 to everything.
-        let (response, _, _) = visit(Canned::default(), "GET", "/ui/secrets/secret/a", "").await;
+        let (response, _, _) =
+            visit(MockConsoleApi::default(), "GET", "/ui/secrets/secret/a", "").await;
         assert_eq!(response.status(), StatusCode::SEE_OTHER);
         assert_eq!(
             response.headers()[header::LOCATION],

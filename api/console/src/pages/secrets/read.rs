@@ -4,226 +4,253 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 use tokio::join;
 
-use super::place::Place;
+use super::location::SecretLocation;
 use crate::{
-    client::api::{Said, at},
+    client::api::{ApiResponse, json_field},
     layout::{
-        page::{self, Area, Mood},
+        page::{self, NavigationArea, Severity},
         text::{self, with_query},
     },
-    pages::once::uncovered,
+    pages::wrapping::render_revealed_value,
     request::{
         frame,
-        outcome::{Outcome, Stop},
-        pairs::Pairs,
-        user::{Rights, User},
+        outcome::{EarlyResponse, PageResult},
+        params::FormParams,
+        user::{ConsoleUser, PathCapabilities},
     },
 };
 
 /// Stands for all values.
-pub(super) const ALL: &str = "*";
+pub(super) const SHOW_ALL_KEYS: &str = "*";
 
 /// A version in the list.
-pub(super) struct Version {
+pub(super) struct SecretVersionSummary {
     pub(super) number: u64,
-    pub(super) written: String,
+    pub(super) created_time: String,
     /// Deleted, which can be undone.
-    pub(super) deleted: bool,
+    pub(super) is_deleted: bool,
     /// Gone for ever.
-    pub(super) destroyed: bool,
+    pub(super) is_destroyed: bool,
 }
 
 /// What is known of a secret without its values.
-pub(super) struct Known {
-    pub(super) metadata: Option<Said>,
-    pub(super) versions: Vec<Version>,
+pub(super) struct SecretVersionHistory {
+    pub(super) metadata: Option<ApiResponse>,
+    pub(super) versions: Vec<SecretVersionSummary>,
     /// The newest; 0 if nobody says.
-    pub(super) current: u64,
+    pub(super) current_version: u64,
 }
 
-impl Known {
-    pub(super) async fn of(user: &User, place: &Place<'_>) -> Self {
-        if !place.store.has_versions {
+impl SecretVersionHistory {
+    pub(super) async fn load(user: &ConsoleUser, location: &SecretLocation<'_>) -> Self {
+        if !location.mount.is_versioned {
             return Self {
                 metadata: None,
                 versions: Vec::new(),
-                current: 0,
+                current_version: 0,
             };
         }
-        let metadata = user.get(&place.api("metadata")).await.ok();
+        let metadata = user.get(&location.api_path("metadata")).await.ok();
         let versions = metadata
             .as_ref()
-            .and_then(|said| said.field("versions").as_object());
+            .and_then(|response| response.field("versions").as_object());
         let versions = versions
             .into_iter()
             .flatten()
             .filter_map(|(number, version)| {
-                let deleted = at(version, "deletion_time").as_str().unwrap_or_default();
-                Some(Version {
+                let deletion_time = json_field(version, "deletion_time")
+                    .as_str()
+                    .unwrap_or_default();
+                Some(SecretVersionSummary {
                     number: number.parse().ok()?,
-                    written: at(version, "created_time")
+                    created_time: json_field(version, "created_time")
                         .as_str()
                         .unwrap_or_default()
                         .to_owned(),
-                    deleted: text::millis(deleted).is_some_and(|time| time <= user.api.now_ms()),
-                    destroyed: at(version, "destroyed") == true,
+                    is_deleted: text::parse_unix_ms(deletion_time)
+                        .is_some_and(|time| time <= user.api.now_ms()),
+                    is_destroyed: json_field(version, "destroyed") == true,
                 })
             });
         let mut versions: Vec<_> = versions.collect();
         versions.sort_by_key(|version| std::cmp::Reverse(version.number));
         let current = metadata
             .as_ref()
-            .and_then(|said| said.field("current_version").as_u64());
+            .and_then(|response| response.field("current_version").as_u64());
         Self {
             versions,
-            current: current.unwrap_or_default(),
+            current_version: current.unwrap_or_default(),
             metadata,
         }
     }
 
-    pub(super) fn version(&self, number: u64) -> Option<&Version> {
+    pub(super) fn version(&self, number: u64) -> Option<&SecretVersionSummary> {
         self.versions
             .iter()
             .find(|version| version.number == number)
     }
 
     /// A version's `created_time`; empty if it is not known.
-    pub(super) fn created(&self, number: u64) -> &str {
+    pub(super) fn created_time(&self, number: u64) -> &str {
         self.version(number)
-            .map_or("", |version| version.written.as_str())
+            .map_or("", |version| version.created_time.as_str())
     }
 }
 
 /// The field in which a form or a link has the `created_time` of its version. Numbers start again when a secret's metadata is deleted.
-pub(super) const CREATED: &str = "created";
+pub(super) const CREATED_TIME_INPUT: &str = "created";
 
-/// The hidden input for [`CREATED`], if the time is known.
-pub(super) fn created_input(created: &str) -> Markup {
-    html! { @if !created.is_empty() { input type="hidden" name=(CREATED) value=(created); } }
+/// The hidden input for [`CREATED_TIME_INPUT`], if the time is known.
+pub(super) fn render_created_time_input(created_time: &str) -> Markup {
+    html! { @if !created_time.is_empty() { input type="hidden" name=(CREATED_TIME_INPUT) value=(created_time); } }
 }
 
 /// A version's `created_time` in a response from `metadata/` or, for the version that was read, `data/`. Empty if there is none.
-pub(super) fn created_time(said: &Said, version: u64) -> &str {
-    let listed = format!("/data/versions/{version}/created_time");
-    let time = said.body.pointer(&listed);
-    let time = time.or_else(|| said.body.pointer("/data/metadata/created_time"));
+pub(super) fn created_time(response: &ApiResponse, version: u64) -> &str {
+    let pointer = format!("/data/versions/{version}/created_time");
+    let time = response.body.pointer(&pointer);
+    let time = time.or_else(|| response.body.pointer("/data/metadata/created_time"));
     time.and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The version that a write has to name, and its `created_time`: by the metadata, or else by the secret itself. `None`: the user may read
 /// neither.
-pub(super) async fn current(user: &User, place: &Place<'_>) -> Result<Option<(u64, String)>, Said> {
-    if !place.store.has_versions {
+pub(super) async fn read_current_version(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+) -> Result<Option<(u64, String)>, ApiResponse> {
+    if !location.mount.is_versioned {
         return Ok(None);
     }
-    for (part, pointer) in [
+    for (endpoint, pointer) in [
         ("metadata", "/data/current_version"),
         ("data", "/data/metadata/version"),
     ] {
-        let said = user.get(&place.api(part)).await;
-        match said.status {
+        let response = user.get(&location.api_path(endpoint)).await;
+        match response.status {
             200 | 404 => {
-                let version = said.body.pointer(pointer).and_then(Value::as_u64);
+                let version = response.body.pointer(pointer).and_then(Value::as_u64);
                 let version = version.unwrap_or_default();
-                return Ok(Some((version, created_time(&said, version).to_owned())));
+                return Ok(Some((version, created_time(&response, version).to_owned())));
             }
             403 => {}
-            _ => return Err(said),
+            _ => return Err(response),
         }
     }
     Ok(None)
 }
 
 /// The values of a version; 0 is the newest.
-pub(super) async fn values(
-    user: &User,
-    place: &Place<'_>,
+pub(super) async fn read_values(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     version: u64,
-) -> Result<Map<String, Value>, Said> {
-    let (path, number) = (place.api("data"), version.to_string());
+) -> Result<Map<String, Value>, ApiResponse> {
+    let (path, number) = (location.api_path("data"), version.to_string());
     let query = [("version", number.as_str())];
-    let said = user
-        .get_with(
+    let response = user
+        .get_with_query(
             &path,
-            if place.store.has_versions {
+            if location.mount.is_versioned {
                 &query
             } else {
                 &[]
             },
         )
         .await;
-    if !said.is_ok() {
-        return Err(said);
+    if !response.is_ok() {
+        return Err(response);
     }
-    let data = if place.store.has_versions {
-        said.field("data").as_object()
+    let data = if location.mount.is_versioned {
+        response.field("data").as_object()
     } else {
-        said.data()
+        response.data()
     };
     Ok(data.cloned().unwrap_or_default())
 }
 
 /// The names in a version, without its values; `None`: that cannot be had.
-pub(super) async fn names(user: &User, place: &Place<'_>, version: u64) -> Option<Vec<String>> {
-    if !place.store.has_versions {
+pub(super) async fn read_key_names(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    version: u64,
+) -> Option<Vec<String>> {
+    if !location.mount.is_versioned {
         return None;
     }
     let number = version.to_string();
     let query = [("version", number.as_str()), ("depth", "1")];
-    let said = user.get_with(&place.api("subkeys"), &query).await.ok()?;
-    Some(said.field("subkeys").as_object()?.keys().cloned().collect())
+    let response = user
+        .get_with_query(&location.api_path("subkeys"), &query)
+        .await
+        .ok()?;
+    Some(
+        response
+            .field("subkeys")
+            .as_object()?
+            .keys()
+            .cloned()
+            .collect(),
+    )
 }
 
 /// What the user may do with the secret.
-pub(super) struct May {
+pub(super) struct SecretPermissions {
     pub(super) read: bool,
     pub(super) write: bool,
     pub(super) patch: bool,
     pub(super) delete: bool,
-    pub(super) restore: bool,
+    pub(super) undelete: bool,
     pub(super) destroy: bool,
-    pub(super) about: bool,
-    pub(super) remove: bool,
+    pub(super) edit_metadata: bool,
+    pub(super) delete_all_versions: bool,
 }
 
-impl May {
-    pub(super) async fn of(user: &User, place: &Place<'_>) -> Self {
-        let paths = ["data", "metadata", "undelete", "destroy"].map(|part| place.api(part));
+impl SecretPermissions {
+    pub(super) async fn load(user: &ConsoleUser, location: &SecretLocation<'_>) -> Self {
+        let paths =
+            ["data", "metadata", "undelete", "destroy"].map(|endpoint| location.api_path(endpoint));
         let [data, metadata, undelete, destroy] = &paths;
-        let rights: Rights = user.rights_at(&[data, metadata, undelete, destroy]).await;
-        let has_versions = place.store.has_versions;
+        let capabilities: PathCapabilities = user
+            .capabilities_at(&[data, metadata, undelete, destroy])
+            .await;
+        let has_versions = location.mount.is_versioned;
         Self {
-            read: rights.may("read", data),
-            write: rights.may_write(data),
-            patch: has_versions && rights.may("patch", data),
-            delete: rights.may("delete", data),
-            restore: has_versions && rights.may_write(undelete),
-            destroy: has_versions && rights.may_write(destroy),
-            about: has_versions && rights.may_write(metadata),
-            remove: if has_versions {
-                rights.may("delete", metadata)
+            read: capabilities.allows("read", data),
+            write: capabilities.allows_write(data),
+            patch: has_versions && capabilities.allows("patch", data),
+            delete: capabilities.allows("delete", data),
+            undelete: has_versions && capabilities.allows_write(undelete),
+            destroy: has_versions && capabilities.allows_write(destroy),
+            edit_metadata: has_versions && capabilities.allows_write(metadata),
+            delete_all_versions: if has_versions {
+                capabilities.allows("delete", metadata)
             } else {
-                rights.may("delete", data)
+                capabilities.allows("delete", data)
             },
         }
     }
 }
 
-pub(super) async fn secret(user: &User, place: &Place<'_>, query: &Pairs) -> Outcome {
-    let asked: u64 = query.get("version").parse().unwrap_or_default();
-    let (known, names, may) = join!(
-        Known::of(user, place),
-        names(user, place, asked),
-        May::of(user, place)
+pub(super) async fn show_secret(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    query: &FormParams,
+) -> PageResult {
+    let requested_version: u64 = query.get("version").parse().unwrap_or_default();
+    let (history, names, permissions) = join!(
+        SecretVersionHistory::load(user, location),
+        read_key_names(user, location, requested_version),
+        SecretPermissions::load(user, location)
     );
-    let shown: Vec<&str> = query.all("show").collect();
-    let values = if shown.is_empty() {
+    let revealed_keys: Vec<&str> = query.get_all("show").collect();
+    let values = if revealed_keys.is_empty() {
         None
     } else {
         Some(
-            values(user, place, asked)
+            read_values(user, location, requested_version)
                 .await
-                .map_err(|said| user.refused(&said))?,
+                .map_err(|response| user.error_page(&response))?,
         )
     };
     let names = match (names, &values) {
@@ -231,51 +258,60 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, query: &Pairs) -> Out
         (None, Some(values)) => Some(values.keys().cloned().collect()),
         (None, None) => None,
     };
-    let number = if asked == 0 { known.current } else { asked };
-    let version = known.version(number);
-    let is_gone = version.is_some_and(|version| version.deleted || version.destroyed);
-    if names.is_none() && !may.read && !may.write && !may.patch && known.metadata.is_none() {
-        return Err(user.refused(&Said {
+    let number = if requested_version == 0 {
+        history.current_version
+    } else {
+        requested_version
+    };
+    let version = history.version(number);
+    let is_deleted = version.is_some_and(|version| version.is_deleted || version.is_destroyed);
+    if names.is_none()
+        && !permissions.read
+        && !permissions.write
+        && !permissions.patch
+        && history.metadata.is_none()
+    {
+        return Err(user.error_page(&ApiResponse {
             status: 403,
-            ..Said::default()
+            ..ApiResponse::default()
         }));
     }
     let content = html! {
         div.head {
             div {
-                (page::breadcrumb(&place.above(), place.last()))
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
                 @if let Some(version) = version {
                     p.soft {
-                        "Version " (number) @if number == known.current { " (current)" }
-                        ". Created " (text::time(&version.written)) "."
+                        "Version " (number) @if number == history.current_version { " (current)" }
+                        ". Created " (text::render_time(&version.created_time)) "."
                     }
                 }
             }
         }
-        (notice(query))
+        (render_notice(query))
         div.split {
             div {
                 section {
                     h2 { "Values" }
-                    @match (&names, is_gone) {
-                        (_, true) => (gone(place, version, &may)),
-                        (None, false) => (unread(place, &may, asked)),
-                        (Some(names), false) => (plates(user, place, names, values.as_ref(), &shown, asked, may.read)),
+                    @match (&names, is_deleted) {
+                        (_, true) => (render_deleted_notice(location, version, &permissions)),
+                        (None, false) => (render_unread_notice(location, &permissions, requested_version)),
+                        (Some(names), false) => (render_values(user, location, names, values.as_ref(), &revealed_keys, requested_version, permissions.read)),
                     }
-                    (actions(place, &may, number, &known, is_gone))
+                    (render_actions(location, &permissions, number, &history, is_deleted))
                 }
             }
             div {
-                @if !known.versions.is_empty() { (versions(place, &known, number, &may)) }
-                (about(user, place, &known, &may))
+                @if !history.versions.is_empty() { (render_versions(location, &history, number, &permissions)) }
+                (render_metadata(user, location, &history, &permissions))
             }
         }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
 /// What was just done, as the address says it.
-fn notice(query: &Pairs) -> Markup {
+fn render_notice(query: &FormParams) -> Markup {
     let text = match query.get("done") {
         "saved" => "Saved.",
         "deleted" => "The version was deleted. It can be undeleted.",
@@ -284,33 +320,35 @@ fn notice(query: &Pairs) -> Markup {
         "about" => "Metadata saved.",
         _ => return html! {},
     };
-    page::alert(Mood::Sound, &html! { (text) })
+    page::alert(Severity::Success, &html! { (text) })
 }
 
-fn plates(
-    user: &User,
-    place: &Place<'_>,
+fn render_values(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     names: &[String],
     values: Option<&Map<String, Value>>,
-    shown: &[&str],
+    revealed_keys: &[&str],
     version: u64,
     may_read: bool,
 ) -> Markup {
-    let is_shown = |name: &str| shown.contains(&ALL) || shown.contains(&name);
-    let layers = if user.has_hsm && place.store.wrapped {
+    let is_revealed =
+        |name: &str| revealed_keys.contains(&SHOW_ALL_KEYS) || revealed_keys.contains(&name);
+    let css_class = if user.has_hsm && location.mount.is_seal_wrapped {
         "cover two-layers"
     } else {
         "cover"
     };
     let number = version.to_string();
     // Reveals one more value; those already shown stay.
-    let link = |name: &str| {
-        let mut query: Vec<(&str, &str)> = shown.iter().map(|name| ("show", *name)).collect();
+    let reveal_url = |name: &str| {
+        let mut query: Vec<(&str, &str)> =
+            revealed_keys.iter().map(|name| ("show", *name)).collect();
         query.push(("show", name));
         if version > 0 {
             query.push(("version", &number));
         }
-        with_query(&place.address(), &query)
+        with_query(&location.url(), &query)
     };
     html! {
         @if names.is_empty() { p { "This version has no keys." } }
@@ -319,94 +357,113 @@ fn plates(
             @for (index, name) in names.iter().enumerate() {
                 dt.path id={ "f" (index) } { (name) }
                 dd data-name=(name) {
-                    @match values.filter(|_| is_shown(name)).and_then(|values| values.get(name)) {
-                        Some(value) => (uncovered(name, value)),
-                        None => div class=(layers) {
-                            @if may_read { a.ask href={ (link(name)) "#f" (index) } { "Show" span.unseen { " " (name) } } }
+                    @match values.filter(|_| is_revealed(name)).and_then(|values| values.get(name)) {
+                        Some(value) => (render_revealed_value(name, value)),
+                        None => div class=(css_class) {
+                            @if may_read { a.ask href={ (reveal_url(name)) "#f" (index) } { "Show" span.unseen { " " (name) } } }
                             @else { span.ask { "Masked" } }
                         },
                     }
                 }
             }
         }
-        @if may_read && names.len() > 1 && !names.iter().all(|name| is_shown(name)) {
-            p.after { a href=(link(ALL)) { "Show all" } }
+        @if may_read && names.len() > 1 && !names.iter().all(|name| is_revealed(name)) {
+            p.after { a href=(reveal_url(SHOW_ALL_KEYS)) { "Show all" } }
         }
     }
 }
 
 /// Its names cannot be had without its values.
-fn unread(place: &Place<'_>, may: &May, version: u64) -> Markup {
+fn render_unread_notice(
+    location: &SecretLocation<'_>,
+    permissions: &SecretPermissions,
+    version: u64,
+) -> Markup {
     html! {
-        @if may.read {
+        @if permissions.read {
             p { "Listing this secret’s keys requires reading it. If an audit device is enabled, it records the read." }
-            p.after { a.button href=(with_query(&place.address(), &[("show", ""), ("version", &version.to_string())])) { "Read secret" } }
+            p.after { a.button href=(with_query(&location.url(), &[("show", ""), ("version", &version.to_string())])) { "Read secret" } }
         } @else { p { "Your policies do not allow reading this secret’s values." } }
     }
 }
 
-fn gone(place: &Place<'_>, version: Option<&Version>, may: &May) -> Markup {
+fn render_deleted_notice(
+    location: &SecretLocation<'_>,
+    version: Option<&SecretVersionSummary>,
+    permissions: &SecretPermissions,
+) -> Markup {
     let Some(version) = version else {
         return html! {};
     };
     html! {
-        @if version.destroyed { p { "This version was permanently destroyed." } }
+        @if version.is_destroyed { p { "This version was permanently destroyed." } }
         @else {
             p { "This version is deleted. Its data is still stored and can be undeleted." }
-            @if may.restore { div.after { (button(place, "undelete", version.number, &version.written, "Undelete", "button main")) } }
+            @if permissions.undelete { div.after { (render_version_button(location, "undelete", version.number, &version.created_time, "Undelete", "button main")) } }
         }
     }
 }
 
 /// A button that does one thing to one version.
-fn button(
-    place: &Place<'_>,
-    what: &str,
+fn render_version_button(
+    location: &SecretLocation<'_>,
+    action: &str,
     version: u64,
-    created: &str,
+    created_time: &str,
     label: &str,
     class: &str,
 ) -> Markup {
     html! {
-        form method="post" action=(place.address()) {
+        form method="post" action=(location.url()) {
             input type="hidden" name="version" value=(version);
-            (created_input(created))
-            button class=(class) name="do" value=(what) { (label) span.unseen { " version " (version) } }
+            (render_created_time_input(created_time))
+            button class=(class) name="do" value=(action) { (label) span.unseen { " version " (version) } }
         }
     }
 }
 
-fn actions(place: &Place<'_>, may: &May, number: u64, known: &Known, is_gone: bool) -> Markup {
-    let created = known.created(number);
-    let ask = |what: &str| {
+fn render_actions(
+    location: &SecretLocation<'_>,
+    permissions: &SecretPermissions,
+    number: u64,
+    history: &SecretVersionHistory,
+    is_deleted: bool,
+) -> Markup {
+    let created_time = history.created_time(number);
+    let confirmation_url = |action: &str| {
         with_query(
-            &place.address(),
+            &location.url(),
             &[
-                ("ask", what),
+                ("ask", action),
                 ("version", &number.to_string()),
-                (CREATED, created),
+                (CREATED_TIME_INPUT, created_time),
             ],
         )
     };
-    let edits = if may.read || may.patch {
+    let editor = if permissions.read || permissions.patch {
         "fields"
     } else {
         "json"
     };
-    let is_newest = number == known.current;
+    let is_newest = number == history.current_version;
     html! {
         div.actions {
-            @if (may.write || may.patch) && is_newest { a.button.main href=(with_query(&place.address(), &[("edit", edits)])) { "Edit" } }
-            @if may.write && may.read && !is_newest && !is_gone { a.button href=(with_query(&place.address(), &[("edit", "json"), ("version", &number.to_string())])) { "Roll back to this version" } }
-            @if may.read && !is_gone { a.button href=(ask("share")) { "Share with one-time link" } }
-            @if may.delete && place.store.has_versions && is_newest && !is_gone { (button(place, "delete", number, created, "Delete", "button")) }
-            @if may.remove { a.button.danger href=(ask("remove")) { @if place.store.has_versions { "Destroy all versions" } @else { "Delete" } } }
+            @if (permissions.write || permissions.patch) && is_newest { a.button.main href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" } }
+            @if permissions.write && permissions.read && !is_newest && !is_deleted { a.button href=(with_query(&location.url(), &[("edit", "json"), ("version", &number.to_string())])) { "Roll back to this version" } }
+            @if permissions.read && !is_deleted { a.button href=(confirmation_url("share")) { "Share with one-time link" } }
+            @if permissions.delete && location.mount.is_versioned && is_newest && !is_deleted { (render_version_button(location, "delete", number, created_time, "Delete", "button")) }
+            @if permissions.delete_all_versions { a.button.danger href=(confirmation_url("remove")) { @if location.mount.is_versioned { "Destroy all versions" } @else { "Delete" } } }
         }
     }
 }
 
-fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
-    let link = |query: &[(&str, &str)]| with_query(&place.address(), query);
+fn render_versions(
+    location: &SecretLocation<'_>,
+    history: &SecretVersionHistory,
+    shown_version: u64,
+    permissions: &SecretPermissions,
+) -> Markup {
+    let link = |query: &[(&str, &str)]| with_query(&location.url(), query);
     html! {
         section {
             h2 { "Versions" }
@@ -414,55 +471,60 @@ fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
                 caption.unseen { "Versions of this secret" }
                 thead { tr { th scope="col" { "No." } th scope="col" { "Created" } th scope="col" { span.unseen { "Action" } } } }
                 tbody {
-                    @for version in &known.versions {
+                    @for version in &history.versions {
                         @let number = version.number.to_string();
                         tr {
-                            td { @if version.number == shown { b { (number) } } @else { a href=(link(&[("version", &number)])) { (number) } } }
+                            td { @if version.number == shown_version { b { (number) } } @else { a href=(link(&[("version", &number)])) { (number) } } }
                             td {
-                                (text::time(&version.written))
-                                @if version.destroyed { " " span.soft { "destroyed" } } @else if version.deleted { " " span.soft { "deleted" } }
+                                (text::render_time(&version.created_time))
+                                @if version.is_destroyed { " " span.soft { "destroyed" } } @else if version.is_deleted { " " span.soft { "deleted" } }
                             }
                             td.num {
-                                @if version.destroyed {}
-                                @else if version.number == shown { "shown" }
-                                @else if version.deleted { @if may.restore { (button(place, "undelete", version.number, &version.written, "Undelete", "button slim")) } }
-                                @else if may.read { a href=(link(&[("compare", &number), ("version", &shown.to_string())])) { "Compare" span.unseen { " version " (number) } } }
+                                @if version.is_destroyed {}
+                                @else if version.number == shown_version { "shown" }
+                                @else if version.is_deleted { @if permissions.undelete { (render_version_button(location, "undelete", version.number, &version.created_time, "Undelete", "button slim")) } }
+                                @else if permissions.read { a href=(link(&[("compare", &number), ("version", &shown_version.to_string())])) { "Compare" span.unseen { " version " (number) } } }
                             }
                         }
                     }
                 }
             }
-            @if may.destroy { p.after { a href=(link(&[("ask", "destroy"), ("version", &shown.to_string()), (CREATED, known.created(shown))])) { "Destroy version " (shown) } } }
+            @if permissions.destroy { p.after { a href=(link(&[("ask", "destroy"), ("version", &shown_version.to_string()), (CREATED_TIME_INPUT, history.created_time(shown_version))])) { "Destroy version " (shown_version) } } }
         }
     }
 }
 
-fn about(user: &User, place: &Place<'_>, known: &Known, may: &May) -> Markup {
-    let notes = known
+fn render_metadata(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    history: &SecretVersionHistory,
+    permissions: &SecretPermissions,
+) -> Markup {
+    let custom_metadata = history
         .metadata
         .as_ref()
-        .and_then(|said| said.field("custom_metadata").as_object());
+        .and_then(|response| response.field("custom_metadata").as_object());
     html! {
         section {
             h2 { "Metadata" }
             dl.facts {
-                dt { "Protection" } dd { (frame::protection(user, place.store)) }
-                @for (name, value) in notes.into_iter().flatten() {
-                    dt { (name) } dd { (text::value(value)) }
+                dt { "Protection" } dd { (frame::render_protection_badge(user, location.mount)) }
+                @for (name, value) in custom_metadata.into_iter().flatten() {
+                    dt { (name) } dd { (text::format_value(value)) }
                 }
             }
-            @if may.about { p.after { a href=(with_query(&place.address(), &[("edit", "about")])) { "Edit metadata" } } }
+            @if permissions.edit_metadata { p.after { a href=(with_query(&location.url(), &[("edit", "about")])) { "Edit metadata" } } }
         }
     }
 }
 
 /// The values, or the page that says why not.
-pub(super) async fn values_or_stop(
-    user: &User,
-    place: &Place<'_>,
+pub(super) async fn read_values_or_error_page(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     version: u64,
-) -> Result<Map<String, Value>, Stop> {
-    values(user, place, version)
+) -> Result<Map<String, Value>, EarlyResponse> {
+    read_values(user, location, version)
         .await
-        .map_err(|said| user.refused(&said))
+        .map_err(|response| user.error_page(&response))
 }

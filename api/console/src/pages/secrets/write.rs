@@ -6,223 +6,271 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use super::{
-    edit::{self, Draft},
-    metadata,
-    place::Place,
-    read,
+    edit::{self, SecretDraft},
+    location::SecretLocation,
+    metadata, read,
 };
 use crate::{
-    client::api::Said,
-    layout::page::{self, Area},
-    pages::once,
+    client::api::ApiResponse,
+    layout::page::{self, NavigationArea},
+    pages::wrapping,
     request::{
-        baseline::{self, Baseline, Edit, Refusal},
+        baseline::{self, Baseline, FieldEdit, FormSaveError},
         existence::{self, Existence},
-        outcome::{Outcome, Stop},
-        pairs::Pairs,
-        user::User,
+        outcome::{EarlyResponse, PageResult},
+        params::FormParams,
+        user::ConsoleUser,
     },
 };
 
 /// What the API says when another version was written meanwhile.
-const OVERTAKEN: &str = "check-and-set parameter did not match the current version";
+const CAS_MISMATCH_MESSAGE: &str = "check-and-set parameter did not match the current version";
 
-pub(super) async fn change(
-    user: &User,
-    place: &Place<'_>,
+pub(super) async fn dispatch_action(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     headers: &HeaderMap,
-    form: &Pairs,
-) -> Outcome {
+    form: &FormParams,
+) -> PageResult {
     let version = form.get("version").parse::<u64>().unwrap_or_default();
-    let (action, created) = (form.get("do"), form.get(read::CREATED));
+    let (action, created_time) = (form.get("do"), form.get(read::CREATED_TIME_INPUT));
     if matches!(
         action,
         "share" | "delete" | "undelete" | "destroy" | "remove"
     ) {
-        require_same_version(user, place, action, version, created).await?;
+        require_same_version(user, location, action, version, created_time).await?;
     }
-    let (said, done) = match action {
-        "create" => return create(user, place, form).await,
-        "more-new" => return edit::new(user, place, &more(form), None).await,
-        "more" => {
-            let hidden = html! { (read::created_input(created)) (baseline::carry(form)) };
-            return edit::fields(user, place, &more(form), &hidden, None).await;
+    let (response, notice) = match action {
+        "create" => return create_secret(user, location, form).await,
+        "more-new" => {
+            return edit::show_create_form(user, location, &draft_with_empty_row(form), None).await;
         }
-        "fields" => return fields(user, place, form).await,
-        "json" => return json(user, place, form).await,
-        "about" => return metadata::save(user, place, form).await,
-        "share" => return share(user, place, headers, form).await,
-        "delete" => (delete(user, place, version).await, "deleted"),
+        "more" => {
+            let hidden_inputs = html! { (read::render_created_time_input(created_time)) (baseline::render_resubmitted_input(form)) };
+            return edit::show_fields_form(
+                user,
+                location,
+                &draft_with_empty_row(form),
+                &hidden_inputs,
+                None,
+            )
+            .await;
+        }
+        "fields" => return save_fields(user, location, form).await,
+        "json" => return save_json(user, location, form).await,
+        "about" => return metadata::save_metadata(user, location, form).await,
+        "share" => return create_one_time_link(user, location, headers, form).await,
+        "delete" => (
+            delete_shown_version(user, location, version).await,
+            "deleted",
+        ),
         "undelete" => {
             let body = json!({ "versions": [version] });
-            (user.post(&place.api("undelete"), &body).await, "restored")
+            (
+                user.post(&location.api_path("undelete"), &body).await,
+                "restored",
+            )
         }
         "destroy" => {
             let body = json!({ "versions": [version] });
-            (user.post(&place.api("destroy"), &body).await, "destroyed")
+            (
+                user.post(&location.api_path("destroy"), &body).await,
+                "destroyed",
+            )
         }
         "remove" => {
-            user.expect(user.delete(&place.api("metadata")).await)?;
-            let above = place.above();
-            let folder = above.last().map_or("/ui/secrets/", |(_, address)| address);
+            user.require_success(user.delete(&location.api_path("metadata")).await)?;
+            let ancestors = location.ancestor_links();
+            let folder = ancestors.last().map_or("/ui/secrets/", |(_, url)| url);
             return Ok(Redirect::to(folder).into_response());
         }
         _ => (
-            Said {
+            ApiResponse {
                 status: 400,
-                ..Said::default()
+                ..ApiResponse::default()
             },
             "",
         ),
     };
-    user.expect(said)?;
-    Ok(place.back(done))
+    user.require_success(response)?;
+    Ok(location.redirect_with_notice(notice))
 }
 
 /// Fails if `version` is no longer the one from `created`. A page has that time only if its user may read the metadata.
 async fn require_same_version(
-    user: &User,
-    place: &Place<'_>,
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     action: &str,
     version: u64,
-    created: &str,
-) -> Result<(), Stop> {
-    if created.is_empty() {
+    created_time: &str,
+) -> Result<(), EarlyResponse> {
+    if created_time.is_empty() {
         return Ok(());
     }
-    let said = user.get(&place.api("metadata")).await;
-    if !matches!(said.status, 200 | 404) {
-        return Err(user.refused(&said));
+    let response = user.get(&location.api_path("metadata")).await;
+    if !matches!(response.status, 200 | 404) {
+        return Err(user.error_page(&response));
     }
     // A load balancer may send the form twice.
-    let is_done = action == "remove" && said.status == 404;
-    if is_done || read::created_time(&said, version) == created {
+    let is_already_removed = action == "remove" && response.status == 404;
+    if is_already_removed || read::created_time(&response, version) == created_time {
         return Ok(());
     }
-    let why = "The version on the page no longer exists: the secret may have been deleted and created again. Nothing was changed.";
-    Err(user.refused(&Said::refused(409, why)))
+    let reason = "The version on the page no longer exists: the secret may have been deleted and created again. Nothing was changed.";
+    Err(user.error_page(&ApiResponse::error(409, reason)))
 }
 
 /// Deletes the version that was shown (0: the page did not know), not one that was written since.
-async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
-    let newest = match shown {
+async fn delete_shown_version(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    shown_version: u64,
+) -> ApiResponse {
+    let newest = match shown_version {
         // Asking could read the secret, and there is nothing to compare.
         0 => Ok(None),
-        _ => read::current(user, place).await,
+        _ => read::read_current_version(user, location).await,
     };
     match newest {
-        Ok(Some((newest, _))) if newest != shown => Said::refused(
+        Ok(Some((newest, _))) if newest != shown_version => ApiResponse::error(
             409,
             "A newer version was written after the page was loaded. Nothing was deleted.",
         ),
-        Ok(_) => user.delete(&place.api("data")).await,
-        Err(said) => said,
+        Ok(_) => user.delete(&location.api_path("data")).await,
+        Err(response) => response,
     }
 }
 
-fn more(form: &Pairs) -> Draft {
-    let mut draft = Draft::of(form);
-    draft.fresh.push((String::new(), String::new()));
+fn draft_with_empty_row(form: &FormParams) -> SecretDraft {
+    let mut draft = SecretDraft::from_form(form);
+    draft.new_entries.push((String::new(), String::new()));
     draft
 }
 
 /// Writes all of a secret.
-async fn put(user: &User, place: &Place<'_>, values: Map<String, Value>, cas: Option<u64>) -> Said {
-    if !place.store.has_versions {
-        return user.post(&place.api("data"), &Value::Object(values)).await;
+async fn write_secret(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    values: Map<String, Value>,
+    cas: Option<u64>,
+) -> ApiResponse {
+    if !location.mount.is_versioned {
+        return user
+            .post(&location.api_path("data"), &Value::Object(values))
+            .await;
     }
-    user.post(&place.api("data"), &versioned(values, cas)).await
+    user.post(&location.api_path("data"), &kv2_write_body(values, cas))
+        .await
 }
 
-fn versioned(values: Map<String, Value>, cas: Option<u64>) -> Value {
+fn kv2_write_body(values: Map<String, Value>, cas: Option<u64>) -> Value {
     match cas {
         Some(cas) => json!({ "data": values, "options": { "cas": cas } }),
         None => json!({ "data": values }),
     }
 }
 
-async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
-    let draft = Draft::of(form);
+async fn create_secret(
+    user: &ConsoleUser,
+    folder: &SecretLocation<'_>,
+    form: &FormParams,
+) -> PageResult {
+    let draft = SecretDraft::from_form(form);
     let name = draft.name.trim_matches('/');
     let values = match draft
         .json
         .as_deref()
-        .map_or_else(|| Ok(draft.changes()), object)
+        .map_or_else(|| Ok(draft.changes()), parse_json_object)
     {
         Ok(values) => values,
-        Err(why) => return edit::new(user, folder, &draft, Some(&why)).await,
+        Err(reason) => return edit::show_create_form(user, folder, &draft, Some(&reason)).await,
     };
-    let place = folder.inside(name);
-    let why = if name.is_empty() || name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+    let location = folder.child(name);
+    let reason = if name.is_empty()
+        || name
+            .split('/')
+            .any(|segment| matches!(segment, "" | "." | ".."))
+    {
         "Enter a name. Its path segments cannot be empty, “.” or “..”.".to_owned()
     } else if values.is_empty() {
         "Add at least one key.".to_owned()
-    } else if let Some(why) = conflict(user, &place).await {
-        why
+    } else if let Some(reason) = overwrite_risk(user, &location).await {
+        reason
     } else {
-        let said = put(user, &place, values, Some(0)).await;
-        if said.is_ok() {
-            return Ok(place.back("saved"));
+        let response = write_secret(user, &location, values, Some(0)).await;
+        if response.is_ok() {
+            return Ok(location.redirect_with_notice("saved"));
         }
-        match said.why() {
-            why if why.contains(OVERTAKEN) => {
+        match response.error_message() {
+            reason if reason.contains(CAS_MISMATCH_MESSAGE) => {
                 "A secret with this name already exists, possibly with only deleted versions. Open it to edit it."
                     .to_owned()
             }
-            why => why,
+            reason => reason,
         }
     };
-    edit::new(user, folder, &draft, Some(&why)).await
+    edit::show_create_form(user, folder, &draft, Some(&reason)).await
 }
 
 /// Why creating the secret could overwrite one. KV version 2 uses check-and-set instead.
-async fn conflict(user: &User, place: &Place<'_>) -> Option<String> {
-    if place.store.has_versions {
+async fn overwrite_risk(user: &ConsoleUser, location: &SecretLocation<'_>) -> Option<String> {
+    if location.mount.is_versioned {
         return None;
     }
-    match existence::of(user, &place.api("data")).await {
+    match existence::check_path(user, &location.api_path("data")).await {
         Ok(Existence::Absent) => None,
         Ok(Existence::Present) => Some("A secret with this name already exists.".to_owned()),
         Ok(Existence::Unknown) => Some("Your policies do not allow checking whether this secret exists. To write it anyway, open it by name and edit it.".to_owned()),
-        Err(said) => Some(said.why()),
+        Err(response) => Some(response.error_message()),
     }
 }
 
-async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let mut draft = Draft::of(form);
-    let mut seen = Seen::of(form);
+async fn save_fields(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    form: &FormParams,
+) -> PageResult {
+    let mut draft = SecretDraft::from_form(form);
+    let mut expected = ExpectedSecretVersion::from_form(form);
     let changes = draft.changes();
     let saved = if changes.is_empty() {
         Err("There are no changes to save.".to_owned().into())
-    } else if place.store.has_versions {
-        match seen.check(user, place).await {
+    } else if location.mount.is_versioned {
+        match expected.check_is_current(user, location).await {
             Ok(()) => {
-                let said = merge(user, place, changes, seen.cas).await;
-                outcome(user, place, &said, &mut seen).await
+                let response = merge_versioned(user, location, changes, expected.cas).await;
+                check_write_response(user, location, &response, &mut expected).await
             }
-            Err(why) => Err(why.into()),
+            Err(reason) => Err(reason.into()),
         }
     } else {
-        merge_unversioned(user, place, changes, form).await
+        merge_unversioned(user, location, changes, form).await
     };
-    let Err(Refusal { why, details }) = saved else {
-        return Ok(place.back("saved"));
+    let Err(FormSaveError { reason, details }) = saved else {
+        return Ok(location.redirect_with_notice("saved"));
     };
-    draft.cas = seen.cas;
-    let baseline = html! { (read::created_input(&seen.created)) (baseline::carry(form)) (details) };
-    edit::fields(user, place, &draft, &baseline, Some(&why)).await
+    draft.cas = expected.cas;
+    let baseline = html! { (read::render_created_time_input(&expected.created_time)) (baseline::render_resubmitted_input(form)) (details) };
+    edit::show_fields_form(user, location, &draft, &baseline, Some(&reason)).await
 }
 
 /// The values of a version; empty if there is none.
-async fn stored(user: &User, place: &Place<'_>, version: u64) -> Result<Map<String, Value>, Said> {
-    match read::values(user, place, version).await {
-        Err(said) if said.status == 404 => Ok(Map::new()),
+async fn read_values_or_empty(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    version: u64,
+) -> Result<Map<String, Value>, ApiResponse> {
+    match read::read_values(user, location, version).await {
+        Err(response) if response.status == 404 => Ok(Map::new()),
         values => values,
     }
 }
 
 /// `values` with `changes`, in which null removes a key.
-fn changed(mut values: Map<String, Value>, changes: Map<String, Value>) -> Map<String, Value> {
+fn apply_changes(
+    mut values: Map<String, Value>,
+    changes: Map<String, Value>,
+) -> Map<String, Value> {
     for (name, value) in changes {
         if value.is_null() {
             values.remove(&name);
@@ -235,16 +283,18 @@ fn changed(mut values: Map<String, Value>, changes: Map<String, Value>) -> Map<S
 
 /// Changes some keys of a secret without versions, unless someone else has changed one of them.
 async fn merge_unversioned(
-    user: &User,
-    place: &Place<'_>,
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     changes: Map<String, Value>,
-    form: &Pairs,
-) -> Result<(), Refusal> {
-    let values = stored(user, place, 0).await.map_err(|said| said.why())?;
-    let edits = changes.iter().map(|(name, value)| Edit {
+    form: &FormParams,
+) -> Result<(), FormSaveError> {
+    let values = read_values_or_empty(user, location, 0)
+        .await
+        .map_err(|response| response.error_message())?;
+    let edits = changes.iter().map(|(name, value)| FieldEdit {
         name: name.clone(),
         label: name.clone(),
-        typed: if value.is_null() {
+        submitted: if value.is_null() {
             String::new()
         } else {
             value.to_string()
@@ -253,103 +303,123 @@ async fn merge_unversioned(
         is_secret: true,
     });
     let edits: Vec<_> = edits.collect();
-    Baseline::of(user, form).check(user, &edits)?;
-    let said = put(user, place, changed(values, changes), None).await;
-    outcome(user, place, &said, &mut Seen::default()).await
+    Baseline::from_form(user, form).check_conflicts(user, &edits)?;
+    let response = write_secret(user, location, apply_changes(values, changes), None).await;
+    check_write_response(
+        user,
+        location,
+        &response,
+        &mut ExpectedSecretVersion::default(),
+    )
+    .await
 }
 
 /// Changes some fields, and never loses the others.
-async fn merge(
-    user: &User,
-    place: &Place<'_>,
+async fn merge_versioned(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
     changes: Map<String, Value>,
     cas: Option<u64>,
-) -> Said {
-    if read::May::of(user, place).await.patch {
-        let said = user
-            .patch(&place.api("data"), &versioned(changes.clone(), cas))
+) -> ApiResponse {
+    if read::SecretPermissions::load(user, location).await.patch {
+        let response = user
+            .patch(
+                &location.api_path("data"),
+                &kv2_write_body(changes.clone(), cas),
+            )
             .await;
-        if !matches!(said.status, 403 | 404) {
-            return said;
+        if !matches!(response.status, 403 | 404) {
+            return response;
         }
     }
     // The whole secret is written again, of what is there.
-    match stored(user, place, cas.unwrap_or_default()).await {
-        Ok(values) => put(user, place, changed(values, changes), cas).await,
-        Err(said) => said,
+    match read_values_or_empty(user, location, cas.unwrap_or_default()).await {
+        Ok(values) => write_secret(user, location, apply_changes(values, changes), cas).await,
+        Err(response) => response,
     }
 }
 
 /// The version that a form was loaded with.
 #[derive(Default)]
-struct Seen {
+struct ExpectedSecretVersion {
     cas: Option<u64>,
     /// Its `created_time`; empty if that is not known.
-    created: String,
+    created_time: String,
 }
 
-impl Seen {
-    fn of(form: &Pairs) -> Self {
+impl ExpectedSecretVersion {
+    fn from_form(form: &FormParams) -> Self {
         Self {
             cas: form.get("cas").parse().ok(),
-            created: form.get(read::CREATED).to_owned(),
+            created_time: form.get(read::CREATED_TIME_INPUT).to_owned(),
         }
     }
 
     /// Fails if the current version is another one. Check-and-set misses that if the secret was deleted and has reached the same number.
-    async fn check(&mut self, user: &User, place: &Place<'_>) -> Result<(), String> {
-        if self.created.is_empty() {
+    async fn check_is_current(
+        &mut self,
+        user: &ConsoleUser,
+        location: &SecretLocation<'_>,
+    ) -> Result<(), String> {
+        if self.created_time.is_empty() {
             return Ok(());
         }
-        match read::current(user, place).await {
+        match read::read_current_version(user, location).await {
             // A higher version is left to check-and-set, which recognizes a form that a load balancer sends twice.
-            Ok(Some((now, created)))
-                if created != self.created && self.cas.is_none_or(|cas| now <= cas) =>
+            Ok(Some((current_version, created_time)))
+                if created_time != self.created_time
+                    && self.cas.is_none_or(|cas| current_version <= cas) =>
             {
-                Err(self.advance(now, created))
+                Err(self.advance_after_conflict(current_version, created_time))
             }
             Ok(_) => Ok(()),
-            Err(said) => Err(said.why()),
+            Err(response) => Err(response.error_message()),
         }
     }
 
     /// Takes the current version for the next attempt, and returns the message about the conflict.
-    fn advance(&mut self, now: u64, created: String) -> String {
-        let what = if now == 0 {
+    fn advance_after_conflict(&mut self, current_version: u64, created_time: String) -> String {
+        let summary = if current_version == 0 {
             "The secret was deleted while you were editing.".to_owned()
-        } else if self.cas.is_some_and(|cas| now <= cas) {
+        } else if self.cas.is_some_and(|cas| current_version <= cas) {
             "The secret was deleted and created again while you were editing. Review it in another tab.".to_owned()
         } else {
-            format!("Version {now} was written while you were editing. Review it in another tab.")
+            format!(
+                "Version {current_version} was written while you were editing. Review it in another tab."
+            )
         };
-        self.cas = Some(now);
-        self.created = created;
-        format!("{what} Your input is kept below; saving again creates a newer version.")
+        self.cas = Some(current_version);
+        self.created_time = created_time;
+        format!("{summary} Your input is kept below; saving again creates a newer version.")
     }
 }
 
 /// The result of a write. If another version was written first, `seen` becomes that version, for the next attempt.
-async fn outcome(
-    user: &User,
-    place: &Place<'_>,
-    said: &Said,
-    seen: &mut Seen,
-) -> Result<(), Refusal> {
-    if said.is_ok() {
+async fn check_write_response(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    response: &ApiResponse,
+    expected: &mut ExpectedSecretVersion,
+) -> Result<(), FormSaveError> {
+    if response.is_ok() {
         return Ok(());
     }
-    let why = said.why();
-    if !why.contains(OVERTAKEN) {
-        return Err(why.into());
+    let reason = response.error_message();
+    if !reason.contains(CAS_MISMATCH_MESSAGE) {
+        return Err(reason.into());
     }
-    let Ok(Some((now, created))) = read::current(user, place).await else {
-        return Err(why.into());
+    let Ok(Some((current_version, created_time))) =
+        read::read_current_version(user, location).await
+    else {
+        return Err(reason.into());
     };
-    Err(seen.advance(now, created).into())
+    Err(expected
+        .advance_after_conflict(current_version, created_time)
+        .into())
 }
 
 /// Parses a secret's data. The error does not repeat any of it.
-fn object(text: &str) -> Result<Map<String, Value>, String> {
+fn parse_json_object(text: &str) -> Result<Map<String, Value>, String> {
     match serde_json::from_str::<Value>(text) {
         Ok(Value::Object(values)) => Ok(values),
         Ok(_) => Err("The data must be a JSON object.".to_owned()),
@@ -361,89 +431,108 @@ fn object(text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let mut seen = Seen::of(form);
-    let Err(Refusal { why, details }) = replace(user, place, form, &mut seen).await else {
-        return Ok(place.back("saved"));
+async fn save_json(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    form: &FormParams,
+) -> PageResult {
+    let mut expected = ExpectedSecretVersion::from_form(form);
+    let Err(FormSaveError { reason, details }) =
+        replace_data(user, location, form, &mut expected).await
+    else {
+        return Ok(location.redirect_with_notice("saved"));
     };
-    let baseline = html! { (read::created_input(&seen.created)) (baseline::carry(form)) (details) };
-    edit::json(
+    let baseline = html! { (read::render_created_time_input(&expected.created_time)) (baseline::render_resubmitted_input(form)) (details) };
+    edit::show_json_form(
         user,
-        place,
+        location,
         form.get("json"),
-        seen.cas,
+        expected.cas,
         &baseline,
-        Some(&why),
+        Some(&reason),
     )
     .await
 }
 
 /// Replaces a secret's data, unless someone else has changed it.
-async fn replace(
-    user: &User,
-    place: &Place<'_>,
-    form: &Pairs,
-    seen: &mut Seen,
-) -> Result<(), Refusal> {
-    let values = object(form.get("json"))?;
-    if !place.store.has_versions {
-        let current = match stored(user, place, 0).await {
+async fn replace_data(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    form: &FormParams,
+    expected: &mut ExpectedSecretVersion,
+) -> Result<(), FormSaveError> {
+    let values = parse_json_object(form.get("json"))?;
+    if !location.mount.is_versioned {
+        let current = match read_values_or_empty(user, location, 0).await {
             Ok(current) => current,
             // A user who cannot read the secret got an empty form.
-            Err(said) if said.status == 403 => Map::new(),
-            Err(said) => return Err(said.why().into()),
+            Err(response) if response.status == 403 => Map::new(),
+            Err(response) => return Err(response.error_message().into()),
         };
-        let edit = Edit {
-            name: edit::WHOLE.to_owned(),
+        let edit = FieldEdit {
+            name: edit::JSON_BASELINE_KEY.to_owned(),
             label: "Secret data".to_owned(),
-            typed: format!("{:#}", Value::Object(values.clone())),
+            submitted: format!("{:#}", Value::Object(values.clone())),
             current: format!("{:#}", Value::Object(current)),
             is_secret: true,
         };
-        Baseline::of(user, form).check(user, &[edit])?;
+        Baseline::from_form(user, form).check_conflicts(user, &[edit])?;
     }
-    seen.check(user, place).await?;
-    let said = put(user, place, values, seen.cas).await;
-    outcome(user, place, &said, seen).await
+    expected.check_is_current(user, location).await?;
+    let response = write_secret(user, location, values, expected.cas).await;
+    check_write_response(user, location, &response, expected).await
 }
 
 /// Makes a one-time link.
-async fn share(user: &User, place: &Place<'_>, headers: &HeaderMap, form: &Pairs) -> Outcome {
-    let ttl = once::ttl(form);
+async fn create_one_time_link(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    headers: &HeaderMap,
+    form: &FormParams,
+) -> PageResult {
+    let ttl = wrapping::selected_ttl(form);
     let version = form.get("version");
     let query = [("version", version)];
-    let query: &[_] = if place.store.has_versions && !version.is_empty() {
+    let query: &[_] = if location.mount.is_versioned && !version.is_empty() {
         &query
     } else {
         &[]
     };
-    let said = user.expect(user.get_wrapped(&place.api("data"), query, ttl).await)?;
+    let response = user.require_success(
+        user.get_wrapped(&location.api_path("data"), query, ttl)
+            .await,
+    )?;
     let content = html! {
-        div.head { div { (page::breadcrumb(&place.above(), place.last())) } }
-        (once::link(&said, headers, ttl))
-        p.after { a href=(place.address()) { "Back to the secret" } }
+        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
+        (wrapping::render_one_time_link(&response, headers, ttl))
+        p.after { a href=(location.url()) { "Back to the secret" } }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
 /// Asks before something is done that needs a thought.
-pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &Pairs) -> Outcome {
+pub(super) async fn show_confirmation(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+    requested_action: &str,
+    query: &FormParams,
+) -> PageResult {
     let version = query.get("version");
-    let created = match query.given(read::CREATED) {
-        Some(created) => created.to_owned(),
+    let created_time = match query.get_non_empty(read::CREATED_TIME_INPUT) {
+        Some(created_time) => created_time.to_owned(),
         None => {
-            let known = read::Known::of(user, place).await;
-            known
-                .created(version.parse().unwrap_or_default())
+            let history = read::SecretVersionHistory::load(user, location).await;
+            history
+                .created_time(version.parse().unwrap_or_default())
                 .to_owned()
         }
     };
-    let (title, text, button, class): (String, Markup, &str, &str) = match what {
+    let (title, text, button, class): (String, Markup, &str, &str) = match requested_action {
         "share" => (
             "Share with a one-time link".to_owned(),
             html! {
                 p { "Creates a link that shows this version’s values once, to the first person who opens it. Creating the link reads the secret with response wrapping." }
-                (once::ttl_field())
+                (wrapping::render_ttl_field())
             },
             "Create link",
             "button main",
@@ -464,25 +553,25 @@ pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &
             "button danger",
         ),
     };
-    let action = if matches!(what, "share" | "destroy") {
-        what
+    let action = if matches!(requested_action, "share" | "destroy") {
+        requested_action
     } else {
         "remove"
     };
     let content = html! {
-        div.head { div { (page::breadcrumb(&place.above(), place.last())) } }
+        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
         div.card.narrow-form {
             h2 { (title) }
-            form method="post" action=(place.address()) {
+            form method="post" action=(location.url()) {
                 input type="hidden" name="version" value=(version);
-                (read::created_input(&created))
+                (read::render_created_time_input(&created_time))
                 (text)
                 div.actions.after {
                     button class=(class) name="do" value=(action) { (button) }
-                    a.button href=(place.address()) { "Cancel" }
+                    a.button href=(location.url()) { "Cancel" }
                 }
             }
         }
     };
-    user.page(&place.name(), Area::Secrets, &content)
+    user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }

@@ -5,115 +5,122 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::{
-    confirm::Confirmation,
+    confirm::ConfirmationPage,
     duration,
-    field::{Field, Input},
-    form::Form,
+    field::{InputKind, TaskField},
+    form::TaskForm,
     listing, output,
-    resource::{self, Action, Resource, Update},
-    task::{CONCURRENCY, Task},
+    resource::{self, ActionButton, ResourceUpdateMethod, TaskResource},
+    task::{MAX_CONCURRENT_REQUESTS, TaskRequest},
     tokens,
 };
 use crate::{
-    client::api::{Said, at, text_at},
+    client::api::{ApiResponse, json_field, json_str},
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text::{self, with_query},
     },
-    request::outcome::{Outcome, Stop},
+    request::outcome::{EarlyResponse, PageResult},
 };
 
-const ROLES: Resource = Resource {
+const ROLES: TaskResource = TaskResource {
     folder: "role",
     title: "Roles",
     noun: "role",
-    about: "An application logs in with the role ID of its role and a secret ID.",
-    deletion: "The role ID and all secret IDs of the role stop working. Tokens that were already issued stay valid until they expire or are revoked.",
-    fields,
+    description: "An application logs in with the role ID of its role and a secret ID.",
+    deletion_warning: "The role ID and all secret IDs of the role stop working. Tokens that were already issued stay valid until they expire or are revoked.",
+    fields: role_fields,
     columns: &["token_policies", "token_ttl", "secret_id_ttl"],
     variants: None,
-    update: Update::Merge,
+    update_method: ResourceUpdateMethod::Merge,
 };
 
 #[rustfmt::skip]
-const SECRET_ID_SETTINGS: [Field; 4] = [
-    Field::new("secret_id_ttl", "Secret ID TTL", Input::Duration).hint("How long a secret ID is valid.").empty("no expiry"),
-    Field::new("secret_id_num_uses", "Secret ID use limit", Input::Number).hint("The number of logins with one secret ID.").empty("unlimited"),
-    Field::new("secret_id_bound_cidrs", "Login CIDR blocks", Input::List).hint("The addresses that can log in, one block per line.").empty("any address").advanced(),
-    Field::new("bind_secret_id", "Require a secret ID", Input::Checkbox).hint("If turned off, the role needs CIDR blocks.").initial("true").advanced(),
+const SECRET_ID_SETTINGS: [TaskField; 4] = [
+    TaskField::new("secret_id_ttl", "Secret ID TTL", InputKind::Duration).hint("How long a secret ID is valid.").when_empty("no expiry"),
+    TaskField::new("secret_id_num_uses", "Secret ID use limit", InputKind::Number).hint("The number of logins with one secret ID.").when_empty("unlimited"),
+    TaskField::new("secret_id_bound_cidrs", "Login CIDR blocks", InputKind::List).hint("The addresses that can log in, one block per line.").when_empty("any address").advanced(),
+    TaskField::new("bind_secret_id", "Require a secret ID", InputKind::Checkbox).hint("If turned off, the role needs CIDR blocks.").initial("true").advanced(),
 ];
 
 #[rustfmt::skip]
-const SECRET_ID: [Field; 3] = [
-    Field::new("ttl", "TTL", Input::Duration).hint("At most the role’s secret ID TTL.").empty("the role’s setting"),
-    Field::new("num_uses", "Use limit", Input::Number).hint("At most the role’s limit.").empty("the role’s setting"),
-    Field::new("cidr_list", "Login CIDR blocks", Input::List).hint("The addresses that can log in with it, one block per line.").empty("the role’s setting").advanced(),
+const SECRET_ID_FIELDS: [TaskField; 3] = [
+    TaskField::new("ttl", "TTL", InputKind::Duration).hint("At most the role’s secret ID TTL.").when_empty("the role’s setting"),
+    TaskField::new("num_uses", "Use limit", InputKind::Number).hint("At most the role’s limit.").when_empty("the role’s setting"),
+    TaskField::new("cidr_list", "Login CIDR blocks", InputKind::List).hint("The addresses that can log in with it, one block per line.").when_empty("the role’s setting").advanced(),
 ];
 
-fn fields(_: &Value) -> Vec<Field> {
+fn role_fields(_: &Value) -> Vec<TaskField> {
     [&tokens::FIELDS[..], &SECRET_ID_SETTINGS].concat()
 }
 
-pub(super) async fn serve(task: &Task) -> Outcome {
+pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     match (task.section.as_str(), task.name.is_empty(), task.action()) {
-        ("roles", false, "") => show(task).await,
-        ("roles", false, "role-id") => role_id(task).await,
-        ("roles", false, "secret-id") => generate(task).await,
-        ("roles", false, "destroy") => destroy(task).await,
+        ("roles", false, "") => show_role(task).await,
+        ("roles", false, "role-id") => show_role_id(task).await,
+        ("roles", false, "secret-id") => generate_secret_id(task).await,
+        ("roles", false, "destroy") => destroy_secret_id(task).await,
         ("roles", ..) => ROLES.serve(task).await,
         _ => Err(task.not_found()),
     }
 }
 
 /// An API path below the addressed role.
-fn below(task: &Task, rest: &str) -> String {
-    format!("{}/{rest}", ROLES.path(task))
+fn role_subpath(task: &TaskRequest, suffix: &str) -> String {
+    format!("{}/{suffix}", ROLES.item_path(task))
 }
 
-async fn show(task: &Task) -> Outcome {
+async fn show_role(task: &TaskRequest) -> PageResult {
     let data = ROLES.load(task).await?;
     let actions = vec![
-        Action::link(
+        ActionButton::link(
             "Generate secret ID",
-            task.link_to("secret-id"),
-            below(task, "secret-id"),
+            task.action_url("secret-id"),
+            role_subpath(task, "secret-id"),
         ),
-        Action::read(
+        ActionButton::read_secret(
             "Get role ID",
-            task.link_to("role-id"),
-            below(task, "role-id"),
+            task.action_url("role-id"),
+            role_subpath(task, "role-id"),
         ),
     ];
-    let secret_ids = secret_ids(task).await?;
-    ROLES.page(task, data.as_ref(), actions, &secret_ids).await
+    let secret_ids = render_secret_ids(task).await?;
+    ROLES
+        .render_item_page(task, data.as_ref(), actions, &secret_ids)
+        .await
 }
 
 /// The role's secret IDs by their accessors, if the user can list them.
-async fn secret_ids(task: &Task) -> Result<Markup, Stop> {
-    let Some(listed) = task.permitted(task.list(&below(task, "secret-id"), &[]).await)? else {
+async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
+    let Some(listed) =
+        task.unless_denied(task.list(&role_subpath(task, "secret-id"), &[]).await)?
+    else {
         return Ok(html! {});
     };
     let accessors = listed.keys();
-    let (accessors, pages) = listing::paginate(task, &accessors);
+    let (accessors, pagination) = listing::paginate(task, &accessors);
     let mut details = Vec::new();
-    for chunk in accessors.chunks(CONCURRENCY) {
-        let requests: Vec<_> = chunk.iter().map(|one| look_up(task, one)).collect();
+    for chunk in accessors.chunks(MAX_CONCURRENT_REQUESTS) {
+        let requests: Vec<_> = chunk
+            .iter()
+            .map(|accessor| look_up_secret_id(task, accessor))
+            .collect();
         details.extend(join_all(requests).await);
     }
     let may_destroy = task
-        .may_write(&below(task, "secret-id-accessor/destroy"))
+        .may_write(&role_subpath(task, "secret-id-accessor/destroy"))
         .await;
     let rows = html! {
-        @for (accessor, said) in accessors.iter().zip(&details) {
-            @let data = at(&said.body, "data");
+        @for (accessor, response) in accessors.iter().zip(&details) {
+            @let data = json_field(&response.body, "data");
             tr {
                 td.path { (accessor) }
-                td { (text::time(text_at(data, "creation_time"))) }
-                td { @if *at(data, "secret_id_ttl") == 0 { "Never" } @else { (text::time(text_at(data, "expiration_time"))) } }
-                td { @if said.is_ok() { (uses(said)) } }
+                td { (text::render_time(json_str(data, "creation_time"))) }
+                td { @if *json_field(data, "secret_id_ttl") == 0 { "Never" } @else { (text::render_time(json_str(data, "expiration_time"))) } }
+                td { @if response.is_ok() { (format_remaining_uses(response)) } }
                 td {
                     @if may_destroy {
-                        a href=(with_query(&task.here(), &[("do", "destroy"), ("accessor", accessor.as_str())])) { "Destroy" span.unseen { " " (accessor) } }
+                        a href=(with_query(&task.current_url(), &[("do", "destroy"), ("accessor", accessor.as_str())])) { "Destroy" span.unseen { " " (accessor) } }
                     }
                 }
             }
@@ -123,78 +130,89 @@ async fn secret_ids(task: &Task) -> Result<Markup, Stop> {
         section {
             h2 { "Secret IDs" }
             @if accessors.is_empty() { p { "This role has no secret IDs." } }
-            @else { (listing::table("Secret IDs", &["Accessor", "Created", "Expires", "Uses left", "Action"], &rows)) (pages) }
+            @else { (listing::render_table("Secret IDs", &["Accessor", "Created", "Expires", "Uses left", "Action"], &rows)) (pagination) }
         }
     })
 }
 
-async fn look_up(task: &Task, accessor: &str) -> Said {
+async fn look_up_secret_id(task: &TaskRequest, accessor: &str) -> ApiResponse {
     let body = json!({ "secret_id_accessor": accessor });
-    task.post(&below(task, "secret-id-accessor/lookup"), &body)
+    task.post(&role_subpath(task, "secret-id-accessor/lookup"), &body)
         .await
 }
 
-fn uses(secret_id: &Said) -> String {
+fn format_remaining_uses(secret_id: &ApiResponse) -> String {
     match secret_id.field("secret_id_num_uses").as_u64() {
         None | Some(0) => "Unlimited".to_owned(),
-        Some(uses) => text::number(uses),
+        Some(uses) => text::format_number(uses),
     }
 }
 
-async fn role_id(task: &Task) -> Outcome {
+async fn show_role_id(task: &TaskRequest) -> PageResult {
     resource::require_form(task)?;
-    let said = task.user.expect(task.get(&below(task, "role-id")).await)?;
+    let response = task
+        .user
+        .require_success(task.get(&role_subpath(task, "role-id")).await)?;
     let content = html! {
-        dl.facts { dt { "Role ID" } dd { (page::masked("role ID", text_at(at(&said.body, "data"), "role_id"))) } }
+        dl.facts { dt { "Role ID" } dd { (page::masked_value("role ID", json_str(json_field(&response.body, "data"), "role_id"))) } }
     };
-    task.page(&format!("Role ID of {}", task.name), &back(task), &content)
-}
-
-async fn generate(task: &Task) -> Outcome {
-    let title = format!("Generate a secret ID for {}", task.name);
-    let form = Form::new(task, &title, "Generate", &SECRET_ID);
-    let said = form
-        .post(&below(task, "secret-id"), &form.body().await?)
-        .await?;
-    let role_id = task.get(&below(task, "role-id")).await;
-    let data = at(&said.body, "data");
-    let ttl = at(data, "secret_id_ttl").as_u64().filter(|ttl| *ttl > 0);
-    let content = html! {
-        (page::alert(Mood::Look, &html! { "Copy the secret ID before you leave this page. It cannot be shown again." }))
-        (page::warnings(&said.body))
-        dl.facts {
-            @if let Some(role_id) = role_id.field("role_id").as_str() { dt { "Role ID" } dd { (page::masked("role ID", role_id)) } }
-            dt { "Secret ID" } dd { (page::masked("secret ID", text_at(data, "secret_id"))) }
-            dt { "Accessor" } dd { (output::copyable(text_at(data, "secret_id_accessor"))) }
-            dt { "Valid for" } dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::exact)) }
-            dt { "Uses" } dd { (uses(&said)) }
-            dt { "Login path" } dd { (output::copyable(&task.path("login"))) }
-        }
-    };
-    task.page(
-        &format!("Secret ID for {}", task.name),
-        &back(task),
+    task.render_page(
+        &format!("Role ID of {}", task.name),
+        &render_back_link(task),
         &content,
     )
 }
 
-async fn destroy(task: &Task) -> Outcome {
+async fn generate_secret_id(task: &TaskRequest) -> PageResult {
+    let title = format!("Generate a secret ID for {}", task.name);
+    let form = TaskForm::new(task, &title, "Generate", &SECRET_ID_FIELDS);
+    let response = form
+        .post(
+            &role_subpath(task, "secret-id"),
+            &form.submitted_body().await?,
+        )
+        .await?;
+    let role_id = task.get(&role_subpath(task, "role-id")).await;
+    let data = json_field(&response.body, "data");
+    let ttl = json_field(data, "secret_id_ttl")
+        .as_u64()
+        .filter(|ttl| *ttl > 0);
+    let content = html! {
+        (page::alert(Severity::Warning, &html! { "Copy the secret ID before you leave this page. It cannot be shown again." }))
+        (page::warnings(&response.body))
+        dl.facts {
+            @if let Some(role_id) = role_id.field("role_id").as_str() { dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) } }
+            dt { "Secret ID" } dd { (page::masked_value("secret ID", json_str(data, "secret_id"))) }
+            dt { "Accessor" } dd { (output::render_copyable(json_str(data, "secret_id_accessor"))) }
+            dt { "Valid for" } dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::format_exact)) }
+            dt { "Uses" } dd { (format_remaining_uses(&response)) }
+            dt { "Login path" } dd { (output::render_copyable(&task.api_path("login"))) }
+        }
+    };
+    task.render_page(
+        &format!("Secret ID for {}", task.name),
+        &render_back_link(task),
+        &content,
+    )
+}
+
+async fn destroy_secret_id(task: &TaskRequest) -> PageResult {
     let accessor = task
         .query
-        .given("accessor")
+        .get_non_empty("accessor")
         .ok_or_else(|| task.not_found())?;
-    let confirmation = Confirmation {
+    let confirmation = ConfirmationPage {
         question: format!("Destroy the secret ID with accessor {accessor}?"),
         consequence: "Applications can no longer log in with it. Tokens that were already issued stay valid.",
-        verb: "Destroy",
-        path: below(task, "secret-id-accessor/destroy"),
+        button_label: "Destroy",
+        path: role_subpath(task, "secret-id-accessor/destroy"),
         body: Some(json!({ "secret_id_accessor": accessor })),
-        next: task.here(),
+        next_url: task.current_url(),
         notice: "destroyed",
     };
     confirmation.serve(task).await
 }
 
-fn back(task: &Task) -> Markup {
-    html! { a.button href=(task.here()) { "Back to the role" } }
+fn render_back_link(task: &TaskRequest) -> Markup {
+    html! { a.button href=(task.current_url()) { "Back to the role" } }
 }

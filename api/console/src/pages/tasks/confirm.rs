@@ -3,50 +3,50 @@
 use maud::html;
 use serde_json::Value;
 
-use super::task::Task;
+use super::task::TaskRequest;
 use crate::{
-    layout::page::{self, Mood},
-    request::outcome::Outcome,
+    layout::page::{self, Severity},
+    request::outcome::PageResult,
 };
 
 /// An action that runs only after the user has confirmed it.
-pub(super) struct Confirmation<'a> {
+pub(super) struct ConfirmationPage<'a> {
     pub(super) question: String,
     pub(super) consequence: &'a str,
     /// The label of the button.
-    pub(super) verb: &'a str,
+    pub(super) button_label: &'a str,
     /// The API path below the mount.
     pub(super) path: String,
     /// The body to post; `None` deletes the path.
     pub(super) body: Option<Value>,
     /// The page to continue at.
-    pub(super) next: String,
-    /// See [`Task::done`].
+    pub(super) next_url: String,
+    /// See [`TaskRequest::redirect_with_notice`].
     pub(super) notice: &'a str,
 }
 
-impl Confirmation<'_> {
+impl ConfirmationPage<'_> {
     /// Asks on a link, and acts on a form.
-    pub(super) async fn serve(self, task: &Task) -> Outcome {
+    pub(super) async fn serve(self, task: &TaskRequest) -> PageResult {
         let mut error = None;
         if task.form.is_some() {
-            let said = match &self.body {
+            let response = match &self.body {
                 Some(body) => task.post(&self.path, body).await,
-                None => task.user.delete(&task.path(&self.path)).await,
+                None => task.user.delete(&task.api_path(&self.path)).await,
             };
-            if said.is_ok() {
-                return task.done(&said, &self.next, self.notice);
+            if response.is_ok() {
+                return task.redirect_with_notice(&response, &self.next_url, self.notice);
             }
-            error = Some(said.why());
+            error = Some(response.error_message());
         }
         let content = html! {
-            @if let Some(why) = error { (page::alert(Mood::Act, &html! { (why) })) }
-            p { (page::words(self.consequence)) }
-            form.actions.after method="post" action=(task.target()) {
-                button.button.danger { (self.verb) }
-                a.button href=(task.here()) { "Cancel" }
+            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
+            p { (page::inline_code(self.consequence)) }
+            form.actions.after method="post" action=(task.form_action_url()) {
+                button.button.danger { (self.button_label) }
+                a.button href=(task.current_url()) { "Cancel" }
             }
         };
-        task.page(&self.question, &html! {}, &content)
+        task.render_page(&self.question, &html! {}, &content)
     }
 }

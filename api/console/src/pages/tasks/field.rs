@@ -8,27 +8,27 @@ use serde_json::{Map, Value, json};
 
 use super::duration;
 use crate::{
-    client::api::{at, text_at, texts},
+    client::api::{json_field, json_str, json_strings},
     layout::text,
-    request::pairs::Pairs,
+    request::params::FormParams,
 };
 
 /// Prefix of the hidden fields that hold the values with which an edit form was first shown.
-pub(super) const ORIGINAL: &str = "original.";
+pub(super) const ORIGINAL_VALUE_PREFIX: &str = "original.";
 /// Prefix of the hidden fields that mark a list whose items are checkboxes.
-pub(super) const PICKED: &str = "picked.";
+pub(super) const CHECKBOX_LIST_PREFIX: &str = "picked.";
 
 /// Value and label of each option of a select.
-pub(super) type Options = &'static [(&'static str, &'static str)];
+pub(super) type SelectOptions = &'static [(&'static str, &'static str)];
 
 /// The type of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Input {
+pub(super) enum InputKind {
     Text,
     /// One path segment.
     Name,
     /// One attribute of an X.509 subject. Sent as a list, because the API splits a string at its commas.
-    Attribute,
+    SubjectAttribute,
     /// A database URL, which the API returns with its password redacted.
     ConnectionUrl,
     Password,
@@ -43,24 +43,24 @@ pub(super) enum Input {
     SecretLines,
     /// Text in which leading and trailing white space counts.
     Message,
-    /// A [`Input::Message`] that is masked, and never sent back to the browser.
+    /// A [`InputKind::Message`] that is masked, and never sent back to the browser.
     SecretMessage,
     /// Database statements. Several stored ones are shown as a JSON array, which the API also accepts.
     Statements,
-    Select(Options),
+    Select(SelectOptions),
     /// `key_type` and `key_bits` together. Canonical text: `ec:256`.
-    Key(Options),
+    KeyTypeAndBits(SelectOptions),
     /// One of the names that the server has.
-    Pick(Source),
+    ServerChoice(ChoiceSource),
     Policies,
     Hidden,
 }
 
 /// Where the options of a picker come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ChoiceSource {
     /// A listing below the mount.
-    Mount(&'static str),
+    MountListing(&'static str),
     Issuers,
     OtherPkiMounts,
     PasswordPolicies,
@@ -68,7 +68,7 @@ pub(super) enum Source {
 
 /// The forms in which a field of a resource appears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(super) enum FieldScope {
     Always,
     Create,
     Edit,
@@ -76,10 +76,10 @@ pub(super) enum Scope {
 
 /// One field of a form. `name` is the API's.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Field {
+pub(super) struct TaskField {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
-    pub(super) input: Input,
+    pub(super) input: InputKind,
     /// Names in backticks are shown as code.
     pub(super) hint: &'static str,
     /// Preformatted text below the hint.
@@ -87,15 +87,15 @@ pub(super) struct Field {
     /// The canonical text in a new form.
     pub(super) initial: &'static str,
     /// What an empty value means.
-    pub(super) empty: &'static str,
+    pub(super) when_empty: &'static str,
     pub(super) required: bool,
     /// Shown under "More options".
     pub(super) advanced: bool,
-    pub(super) scope: Scope,
+    pub(super) scope: FieldScope,
 }
 
-impl Field {
-    pub(super) const fn new(name: &'static str, label: &'static str, input: Input) -> Self {
+impl TaskField {
+    pub(super) const fn new(name: &'static str, label: &'static str, input: InputKind) -> Self {
         Self {
             name,
             label,
@@ -103,10 +103,10 @@ impl Field {
             hint: "",
             example: "",
             initial: "",
-            empty: "",
+            when_empty: "",
             required: false,
             advanced: false,
-            scope: Scope::Always,
+            scope: FieldScope::Always,
         }
     }
 
@@ -122,8 +122,8 @@ impl Field {
         Self { initial, ..self }
     }
 
-    pub(super) const fn empty(self, empty: &'static str) -> Self {
-        Self { empty, ..self }
+    pub(super) const fn when_empty(self, when_empty: &'static str) -> Self {
+        Self { when_empty, ..self }
     }
 
     pub(super) const fn required(self) -> Self {
@@ -140,49 +140,60 @@ impl Field {
         }
     }
 
-    pub(super) const fn only(self, scope: Scope) -> Self {
+    pub(super) const fn only_in(self, scope: FieldScope) -> Self {
         Self { scope, ..self }
     }
 
     pub(super) fn is_secret(&self) -> bool {
         matches!(
             self.input,
-            Input::Password | Input::SecretLines | Input::SecretMessage
+            InputKind::Password | InputKind::SecretLines | InputKind::SecretMessage
         )
     }
 
     /// The canonical text of this field in the API's `data`.
-    pub(super) fn stored(&self, data: &Value) -> String {
-        let value = at(data, self.name);
-        let lines = || -> Vec<String> { texts(value).into_iter().map(text::one_line).collect() };
+    pub(super) fn stored_text(&self, data: &Value) -> String {
+        let value = json_field(data, self.name);
+        let lines = || -> Vec<String> {
+            json_strings(value)
+                .into_iter()
+                .map(text::to_single_line)
+                .collect()
+        };
         match (self.input, value) {
             (_, Value::Null) => String::new(),
-            (Input::Key(_), _) => format!("{}:{}", text_at(data, "key_type"), at(data, "key_bits")),
-            (Input::Checkbox, _) => {
-                let is_set = matches!(text::value(value).as_str(), "true" | "1");
+            (InputKind::KeyTypeAndBits(_), _) => format!(
+                "{}:{}",
+                json_str(data, "key_type"),
+                json_field(data, "key_bits")
+            ),
+            (InputKind::Checkbox, _) => {
+                let is_set = matches!(text::format_value(value).as_str(), "true" | "1");
                 String::from(if is_set { "true" } else { "" })
             }
-            (Input::Duration | Input::Number, _) if *value == 0 => String::new(),
-            (Input::Policies, _) => sorted(lines().iter().map(String::as_str).collect()),
-            (Input::List, Value::Array(_)) => lines().join("\n").trim().to_owned(),
-            (Input::Statements, Value::Array(all)) if all.len() > 1 => format!("{value:#}"),
-            (_, Value::Array(_)) => texts(value).join("\n").trim().to_owned(),
-            (_, _) => text::value(value).trim().to_owned(),
+            (InputKind::Duration | InputKind::Number, _) if *value == 0 => String::new(),
+            (InputKind::Policies, _) => join_sorted(lines().iter().map(String::as_str).collect()),
+            (InputKind::List, Value::Array(_)) => lines().join("\n").trim().to_owned(),
+            (InputKind::Statements, Value::Array(statements)) if statements.len() > 1 => {
+                format!("{value:#}")
+            }
+            (_, Value::Array(_)) => json_strings(value).join("\n").trim().to_owned(),
+            (_, _) => text::format_value(value).trim().to_owned(),
         }
     }
 
     /// The canonical text with which an edit form first showed this field.
-    pub(super) fn original<'f>(&self, form: &'f Pairs) -> &'f str {
-        form.get(&format!("{ORIGINAL}{}", self.name))
+    pub(super) fn original_text<'f>(&self, form: &'f FormParams) -> &'f str {
+        form.get(&format!("{ORIGINAL_VALUE_PREFIX}{}", self.name))
     }
 
     /// The items of a submitted list. Only what the user typed is split at commas: a stored `dev-a,admin` is one policy.
-    fn items<'f>(&self, form: &'f Pairs) -> Vec<&'f str> {
-        let is_picked = form.has(&format!("{PICKED}{}", self.name));
-        let stored: BTreeSet<&str> = self.original(form).lines().collect();
+    fn submitted_items<'f>(&self, form: &'f FormParams) -> Vec<&'f str> {
+        let uses_checkboxes = form.has(&format!("{CHECKBOX_LIST_PREFIX}{}", self.name));
+        let stored: BTreeSet<&str> = self.original_text(form).lines().collect();
         let mut items = Vec::new();
-        for line in form.all(self.name).flat_map(str::lines).map(str::trim) {
-            if is_picked || stored.contains(line) || is_one_url(line) {
+        for line in form.get_all(self.name).flat_map(str::lines).map(str::trim) {
+            if uses_checkboxes || stored.contains(line) || is_one_url(line) {
                 items.push(line);
             } else {
                 items.extend(line.split(',').map(str::trim));
@@ -193,17 +204,24 @@ impl Field {
     }
 
     /// The canonical text of this field in a submitted form, or why it is invalid.
-    pub(super) fn submitted(&self, form: &Pairs) -> Result<String, String> {
+    pub(super) fn submitted_text(&self, form: &FormParams) -> Result<String, String> {
         let raw = form.get(self.name);
         Ok(match (self.input, raw.trim()) {
-            (Input::Password | Input::Message | Input::SecretMessage, _) => raw.to_owned(),
-            (Input::List, _) => self.items(form).join("\n"),
-            (Input::Policies, _) => sorted(self.items(form)),
-            (Input::Duration, number) if !number.is_empty() => {
-                match duration::seconds(number, form.get(&duration::unit_field(self.name))) {
+            (InputKind::Password | InputKind::Message | InputKind::SecretMessage, _) => {
+                raw.to_owned()
+            }
+            (InputKind::List, _) => self.submitted_items(form).join("\n"),
+            (InputKind::Policies, _) => join_sorted(self.submitted_items(form)),
+            (InputKind::Duration, number) if !number.is_empty() => {
+                match duration::parse_seconds(
+                    number,
+                    form.get(&duration::unit_field_name(self.name)),
+                ) {
                     Some(0) => String::new(),
                     Some(seconds) => seconds.to_string(),
-                    None => return Err(self.invalid("enter a whole number and choose a unit")),
+                    None => {
+                        return Err(self.error_message("enter a whole number and choose a unit"));
+                    }
                 }
             }
             (_, text) => text.to_owned(),
@@ -211,51 +229,57 @@ impl Field {
     }
 
     /// Adds the value with the canonical `text` to a request's body.
-    pub(super) fn write(&self, text: &str, body: &mut Map<String, Value>) -> Result<(), String> {
+    pub(super) fn write_to_body(
+        &self,
+        text: &str,
+        body: &mut Map<String, Value>,
+    ) -> Result<(), String> {
         let or_zero = if text.is_empty() { "0" } else { text };
         let value = match self.input {
-            Input::Checkbox => json!(!text.is_empty()),
-            Input::Duration => json!(format!("{or_zero}s")),
-            Input::Number => {
+            InputKind::Checkbox => json!(!text.is_empty()),
+            InputKind::Duration => json!(format!("{or_zero}s")),
+            InputKind::Number => {
                 let number = or_zero.parse::<u64>();
-                json!(number.map_err(|_| self.invalid("enter a whole number"))?)
+                json!(number.map_err(|_| self.error_message("enter a whole number"))?)
             }
-            Input::List | Input::Policies | Input::Attribute => {
+            InputKind::List | InputKind::Policies | InputKind::SubjectAttribute => {
                 json!(text.lines().collect::<Vec<_>>())
             }
-            Input::Key(_) => {
-                let (kind, bits) = text.split_once(':').unwrap_or((text, ""));
+            InputKind::KeyTypeAndBits(_) => {
+                let (key_type, bits) = text.split_once(':').unwrap_or((text, ""));
                 let bits = bits.parse::<u64>().unwrap_or_default();
                 body.insert("key_bits".to_owned(), json!(bits));
-                json!(kind)
+                json!(key_type)
             }
             // These become one segment of a path. With a slash they would address another endpoint.
-            Input::Name | Input::Pick(Source::Mount(_)) if text.contains('/') => {
-                return Err(self.invalid("a name cannot contain a slash"));
+            InputKind::Name | InputKind::ServerChoice(ChoiceSource::MountListing(_))
+                if text.contains('/') =>
+            {
+                return Err(self.error_message("a name cannot contain a slash"));
             }
-            Input::ConnectionUrl if text.contains(":xxxxx@") => {
-                return Err(self.invalid("replace the redacted password xxxxx with {{password}}, and enter it under Password"));
+            InputKind::ConnectionUrl if text.contains(":xxxxx@") => {
+                return Err(self.error_message("replace the redacted password xxxxx with {{password}}, and enter it under Password"));
             }
-            Input::Text
-            | Input::Name
-            | Input::ConnectionUrl
-            | Input::Password
-            | Input::Multiline
-            | Input::SecretLines
-            | Input::Message
-            | Input::SecretMessage
-            | Input::Statements
-            | Input::Select(_)
-            | Input::Pick(_)
-            | Input::Hidden => json!(text),
+            InputKind::Text
+            | InputKind::Name
+            | InputKind::ConnectionUrl
+            | InputKind::Password
+            | InputKind::Multiline
+            | InputKind::SecretLines
+            | InputKind::Message
+            | InputKind::SecretMessage
+            | InputKind::Statements
+            | InputKind::Select(_)
+            | InputKind::ServerChoice(_)
+            | InputKind::Hidden => json!(text),
         };
         body.insert(self.name.to_owned(), value);
         Ok(())
     }
 
     /// An error message about this field.
-    pub(super) fn invalid(&self, why: &str) -> String {
-        format!("{}: {why}.", self.label)
+    pub(super) fn error_message(&self, reason: &str) -> String {
+        format!("{}: {reason}.", self.label)
     }
 }
 
@@ -266,7 +290,7 @@ fn is_one_url(line: &str) -> bool {
         && parts.any(|part| !part.contains("://"))
 }
 
-fn sorted(mut names: Vec<&str>) -> String {
+fn join_sorted(mut names: Vec<&str>) -> String {
     names.sort_unstable();
     names.dedup();
     names.join("\n")
@@ -279,19 +303,19 @@ mod tests {
     #[test]
     fn an_untouched_field_is_submitted_as_it_is_stored() {
         for (input, stored, form) in [
-            (Input::Duration, json!(5_400), "f=90&f_unit=minutes"),
-            (Input::Duration, json!(0), "f=&f_unit=hours"),
-            (Input::Policies, json!(["b", "a"]), "f=a&f=b"),
-            (Input::List, json!(["b", "a"]), "f=b%0D%0Aa"),
-            (Input::Checkbox, json!(false), ""),
-            (Input::Checkbox, json!("true"), "f=true"),
-            (Input::Statements, json!(["a;\nb"]), "f=a;%0D%0Ab"),
+            (InputKind::Duration, json!(5_400), "f=90&f_unit=minutes"),
+            (InputKind::Duration, json!(0), "f=&f_unit=hours"),
+            (InputKind::Policies, json!(["b", "a"]), "f=a&f=b"),
+            (InputKind::List, json!(["b", "a"]), "f=b%0D%0Aa"),
+            (InputKind::Checkbox, json!(false), ""),
+            (InputKind::Checkbox, json!("true"), "f=true"),
+            (InputKind::Statements, json!(["a;\nb"]), "f=a;%0D%0Ab"),
         ] {
-            let field = Field::new("f", "F", input);
-            let submitted = field.submitted(&Pairs::parse(form.as_bytes()));
+            let field = TaskField::new("f", "F", input);
+            let submitted = field.submitted_text(&FormParams::parse(form.as_bytes()));
             assert_eq!(
                 submitted,
-                Ok(field.stored(&json!({ "f": stored }))),
+                Ok(field.stored_text(&json!({ "f": stored }))),
                 "{form}"
             );
         }
@@ -306,8 +330,9 @@ mod tests {
             ("f=ldap://h/CN%3Da,DC%3Db", "ldap://h/CN=a,DC=b"),
             ("f=http://a,http://b,", "http://a\nhttp://b"),
         ] {
-            for input in [Input::List, Input::Policies] {
-                let text = Field::new("f", "F", input).submitted(&Pairs::parse(form.as_bytes()));
+            for input in [InputKind::List, InputKind::Policies] {
+                let text = TaskField::new("f", "F", input)
+                    .submitted_text(&FormParams::parse(form.as_bytes()));
                 assert_eq!(text.as_deref(), Ok(want), "{form}");
             }
         }
@@ -316,22 +341,32 @@ mod tests {
     #[test]
     fn a_stored_item_takes_one_line() {
         let data = json!({ "f": ["dev-a\nadmin"] });
-        for input in [Input::List, Input::Policies] {
-            assert_eq!(Field::new("f", "F", input).stored(&data).lines().count(), 1);
+        for input in [InputKind::List, InputKind::Policies] {
+            assert_eq!(
+                TaskField::new("f", "F", input)
+                    .stored_text(&data)
+                    .lines()
+                    .count(),
+                1
+            );
         }
     }
 
     #[test]
     fn values_are_written_with_their_types() {
         for (input, text, want) in [
-            (Input::Duration, "", Some(json!("0s"))),
-            (Input::List, "", Some(json!([]))),
-            (Input::Attribute, "Bank, Inc.", Some(json!(["Bank, Inc."]))),
-            (Input::Number, "x", None),
-            (Input::Name, "ann/password", None),
+            (InputKind::Duration, "", Some(json!("0s"))),
+            (InputKind::List, "", Some(json!([]))),
+            (
+                InputKind::SubjectAttribute,
+                "Bank, Inc.",
+                Some(json!(["Bank, Inc."])),
+            ),
+            (InputKind::Number, "x", None),
+            (InputKind::Name, "ann/password", None),
         ] {
             let mut body = Map::new();
-            let written = Field::new("f", "F", input).write(text, &mut body);
+            let written = TaskField::new("f", "F", input).write_to_body(text, &mut body);
             assert_eq!(written.ok().and(body.remove("f")), want, "{text}");
         }
     }

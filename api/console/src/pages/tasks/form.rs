@@ -4,137 +4,154 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use super::{
-    field::{Field, Input, ORIGINAL},
+    field::{InputKind, ORIGINAL_VALUE_PREFIX, TaskField},
     inputs,
-    task::Task,
+    task::TaskRequest,
 };
 use crate::{
-    client::api::{Said, at},
-    layout::page::{self, Mood},
+    client::api::{ApiResponse, json_field},
+    layout::page::{self, Severity},
     request::{
-        baseline::{Baseline, Edit},
-        outcome::Stop,
-        pairs::Pairs,
+        baseline::{Baseline, FieldEdit},
+        outcome::EarlyResponse,
+        params::FormParams,
     },
 };
 
 /// A page with one form.
-pub(super) struct Form<'a> {
-    pub(super) task: &'a Task,
+pub(super) struct TaskForm<'a> {
+    pub(super) task: &'a TaskRequest,
     pub(super) title: String,
     /// The label of the submit button.
-    pub(super) verb: &'a str,
-    pub(super) fields: &'a [Field],
+    pub(super) button_label: &'a str,
+    pub(super) fields: &'a [TaskField],
     /// Shown above the form.
     pub(super) intro: Markup,
     /// Values in the API's format that replace the fields' initial ones.
     pub(super) values: Value,
     /// Whether `values` are stored ones, of which only changes are sent, unless someone else has changed the same field.
     pub(super) is_edit: bool,
-    pub(super) cancel: String,
+    pub(super) cancel_url: String,
     /// The address that the form is posted to.
-    pub(super) target: String,
+    pub(super) action_url: String,
 }
 
-impl<'a> Form<'a> {
-    pub(super) fn new(task: &'a Task, title: &str, verb: &'a str, fields: &'a [Field]) -> Self {
+impl<'a> TaskForm<'a> {
+    pub(super) fn new(
+        task: &'a TaskRequest,
+        title: &str,
+        button_label: &'a str,
+        fields: &'a [TaskField],
+    ) -> Self {
         Self {
             task,
             title: title.to_owned(),
-            verb,
+            button_label,
             fields,
             intro: html! {},
             values: Value::Null,
             is_edit: false,
-            cancel: task.here(),
-            target: task.target(),
+            cancel_url: task.current_url(),
+            action_url: task.form_action_url(),
         }
     }
 
     /// Adds a paragraph above the form. Names in backticks are shown as code.
-    pub(super) fn about(self, text: &str) -> Self {
-        let intro = html! { (self.intro) p.about { (page::words(text)) } };
+    pub(super) fn with_description(self, text: &str) -> Self {
+        let intro = html! { (self.intro) p.about { (page::inline_code(text)) } };
         Self { intro, ..self }
     }
 
     /// The submitted fields as a request body. Stops with the form itself if nothing was submitted, or something invalid or stale.
-    pub(super) async fn body(&self) -> Result<Value, Stop> {
+    pub(super) async fn submitted_body(&self) -> Result<Value, EarlyResponse> {
         let Some(form) = &self.task.form else {
             return Err(self.show(None).await);
         };
-        let body = match parse(self.fields, form, self.is_edit) {
+        let body = match parse_submission(self.fields, form, self.is_edit) {
             Ok(body) => body,
-            Err(why) => return Err(self.show(Some(&why)).await),
+            Err(reason) => return Err(self.show(Some(&reason)).await),
         };
         if self.is_edit {
-            let sent = self
+            let sent_fields = self
                 .fields
                 .iter()
                 .filter(|field| body.contains_key(field.name));
-            let edits = sent.map(|field| Edit {
+            let edits = sent_fields.map(|field| FieldEdit {
                 name: field.name.to_owned(),
                 label: field.label.to_owned(),
-                typed: field.submitted(form).unwrap_or_default(),
-                current: field.stored(&self.values),
+                submitted: field.submitted_text(form).unwrap_or_default(),
+                current: field.stored_text(&self.values),
                 is_secret: field.is_secret(),
             });
             let edits: Vec<_> = edits.collect();
             let originals = self
                 .fields
                 .iter()
-                .map(|field| (field.name, field.original(form)));
-            let baseline = Baseline::of(&self.task.user, form).loaded_with(originals);
-            if let Err(refusal) = baseline.check(&self.task.user, &edits) {
-                return Err(self.render(Some(&refusal.why), &refusal.details).await);
+                .map(|field| (field.name, field.original_text(form)));
+            let baseline = Baseline::from_form(&self.task.user, form).loaded_with(originals);
+            if let Err(conflict) = baseline.check_conflicts(&self.task.user, &edits) {
+                return Err(self.render(Some(&conflict.reason), &conflict.details).await);
             }
         }
         Ok(Value::Object(body))
     }
 
     /// `said` if it is a success. Otherwise stops with the form and the API's error.
-    pub(super) async fn check(&self, said: Said) -> Result<Said, Stop> {
-        if said.is_ok() {
-            return Ok(said);
+    pub(super) async fn require_success(
+        &self,
+        response: ApiResponse,
+    ) -> Result<ApiResponse, EarlyResponse> {
+        if response.is_ok() {
+            return Ok(response);
         }
-        Err(self.show(Some(&said.why())).await)
+        Err(self.show(Some(&response.error_message())).await)
     }
 
-    /// Posts `body` below the mount, as checked by [`Form::check`].
-    pub(super) async fn post(&self, inner: &str, body: &Value) -> Result<Said, Stop> {
-        self.check(self.task.post(inner, body).await).await
+    /// Posts `body` below the mount, as checked by [`TaskForm::check`].
+    pub(super) async fn post(
+        &self,
+        relative_path: &str,
+        body: &Value,
+    ) -> Result<ApiResponse, EarlyResponse> {
+        self.require_success(self.task.post(relative_path, body).await)
+            .await
     }
 
     /// The page. With an `error`, the fields hold what was submitted.
-    pub(super) async fn show(&self, error: Option<&str>) -> Stop {
+    pub(super) async fn show(&self, error: Option<&str>) -> EarlyResponse {
         self.render(error, &html! {}).await
     }
 
-    async fn render(&self, error: Option<&str>, conflict: &Markup) -> Stop {
+    async fn render(&self, error: Option<&str>, conflict: &Markup) -> EarlyResponse {
         let submitted = self.task.form.as_ref().filter(|_| error.is_some());
-        let (mut main, mut more) = (Vec::new(), Vec::new());
-        let mut opens_more = false;
+        let (mut main_controls, mut advanced_controls) = (Vec::new(), Vec::new());
+        let mut is_expanded = false;
         for field in self.fields {
             let original = match submitted {
-                Some(form) if self.is_edit => field.original(form).to_owned(),
-                _ if self.is_edit || !at(&self.values, field.name).is_null() => {
-                    field.stored(&self.values)
+                Some(form) if self.is_edit => field.original_text(form).to_owned(),
+                _ if self.is_edit || !json_field(&self.values, field.name).is_null() => {
+                    field.stored_text(&self.values)
                 }
                 _ => field.initial.to_owned(),
             };
             let text = match submitted {
                 _ if field.is_secret() => String::new(),
-                Some(form) => field.submitted(form).unwrap_or_default(),
+                Some(form) => field.submitted_text(form).unwrap_or_default(),
                 None => original.clone(),
             };
-            opens_more |= field.advanced && text != original;
+            is_expanded |= field.advanced && text != original;
             let control = inputs::render(self.task, field, &text).await;
-            let group = if field.advanced { &mut more } else { &mut main };
+            let group = if field.advanced {
+                &mut advanced_controls
+            } else {
+                &mut main_controls
+            };
             group.push(html! {
                 (control)
-                @if self.is_edit && !field.is_secret() { input type="hidden" name={ (ORIGINAL) (field.name) } value=(original); }
+                @if self.is_edit && !field.is_secret() { input type="hidden" name={ (ORIGINAL_VALUE_PREFIX) (field.name) } value=(original); }
             });
         }
-        let is_dropped = |field: &Field| {
+        let is_dropped = |field: &TaskField| {
             field.is_secret() && submitted.is_some_and(|form| !form.get(field.name).is_empty())
         };
         let dropped: Vec<_> = self
@@ -143,61 +160,65 @@ impl<'a> Form<'a> {
             .filter(|field| is_dropped(field))
             .collect();
         let content = html! {
-            @if let Some(why) = error {
-                (page::alert(Mood::Act, &html! { (why) @for field in &dropped { br; "Enter “" (field.label) "” again." } }))
+            @if let Some(reason) = error {
+                (page::alert(Severity::Error, &html! { (reason) @for field in &dropped { br; "Enter “" (field.label) "” again." } }))
             }
             (self.intro)
-            form.narrow-form.typed method="post" action=(self.target) {
+            form.narrow-form.typed method="post" action=(self.action_url) {
                 (conflict)
-                @for control in &main { (control) }
-                @if !more.is_empty() {
-                    details.field open[opens_more || dropped.iter().any(|field| field.advanced)] {
+                @for control in &main_controls { (control) }
+                @if !advanced_controls.is_empty() {
+                    details.field open[is_expanded || dropped.iter().any(|field| field.advanced)] {
                         summary { "More options" }
-                        @for control in &more { (control) }
+                        @for control in &advanced_controls { (control) }
                     }
                 }
-                div.actions { button.button.main { (self.verb) } a.button href=(self.cancel) { "Cancel" } }
+                div.actions { button.button.main { (self.button_label) } a.button href=(self.cancel_url) { "Cancel" } }
             }
         };
-        match self.task.page(&self.title, &html! {}, &content) {
-            Ok(page) => Stop::with(page),
-            Err(stop) => stop,
+        match self.task.render_page(&self.title, &html! {}, &content) {
+            Ok(page) => EarlyResponse::new(page),
+            Err(early_response) => early_response,
         }
     }
 }
 
 /// Removes a field from a request body, for a value that the console uses itself. Null if there is none.
-pub(super) fn take(body: &mut Value, name: &str) -> Value {
+pub(super) fn take_field(body: &mut Value, name: &str) -> Value {
     let removed = body.as_object_mut().and_then(|body| body.remove(name));
     removed.unwrap_or_default()
 }
 
 /// Sets a field of a request body.
-pub(super) fn set(body: &mut Value, name: &str, value: impl Into<Value>) {
+pub(super) fn set_field(body: &mut Value, name: &str, value: impl Into<Value>) {
     if let Some(body) = body.as_object_mut() {
         body.insert(name.to_owned(), value.into());
     }
 }
 
 /// An edit sends the fields that differ from what the form first showed. Other forms send checkboxes and all that is not empty.
-fn parse(fields: &[Field], form: &Pairs, is_edit: bool) -> Result<Map<String, Value>, String> {
+fn parse_submission(
+    fields: &[TaskField],
+    form: &FormParams,
+    is_edit: bool,
+) -> Result<Map<String, Value>, String> {
     let mut body = Map::new();
     for field in fields {
-        let text = field.submitted(form)?;
+        let text = field.submitted_text(form)?;
         if field.required && text.is_empty() {
-            return Err(field.invalid("a value is required"));
+            return Err(field.error_message("a value is required"));
         }
         let is_sent = if is_edit {
-            let original = field.original(form);
+            let original = field.original_text(form);
             // Even untouched, a list loses empty items, and a one-line input loses line breaks.
-            let is_untouched = (field.input == Input::List && form.get(field.name) == original)
-                || (field.input == Input::Text && text == original.replace('\n', ""));
+            let is_untouched = (field.input == InputKind::List && form.get(field.name) == original)
+                || (field.input == InputKind::Text && text == original.replace('\n', ""));
             text != original && !is_untouched
         } else {
-            !text.is_empty() || field.input == Input::Checkbox
+            !text.is_empty() || field.input == InputKind::Checkbox
         };
         if is_sent {
-            field.write(&text, &mut body)?;
+            field.write_to_body(&text, &mut body)?;
         }
     }
     Ok(body)
@@ -209,11 +230,11 @@ mod tests {
 
     use super::*;
 
-    const FIELDS: [Field; 4] = [
-        Field::new("ttl", "TTL", Input::Duration),
-        Field::new("names", "Names", Input::List),
-        Field::new("flag", "Flag", Input::Checkbox),
-        Field::new("password", "Password", Input::Password),
+    const FIELDS: [TaskField; 4] = [
+        TaskField::new("ttl", "TTL", InputKind::Duration),
+        TaskField::new("names", "Names", InputKind::List),
+        TaskField::new("flag", "Flag", InputKind::Checkbox),
+        TaskField::new("password", "Password", InputKind::Password),
     ];
 
     #[test]
@@ -238,7 +259,7 @@ mod tests {
             ),
             ("password=+x", true, json!({ "password": " x" })),
         ] {
-            let body = parse(&FIELDS, &Pairs::parse(form.as_bytes()), is_edit);
+            let body = parse_submission(&FIELDS, &FormParams::parse(form.as_bytes()), is_edit);
             assert_eq!(body.map(Value::Object), Ok(want), "{form}");
         }
     }

@@ -6,11 +6,11 @@ use maud::{Markup, html};
 
 use super::{
     duration,
-    field::{Field, Input, Options, PICKED, Source},
-    task::Task,
+    field::{CHECKBOX_LIST_PREFIX, ChoiceSource, InputKind, SelectOptions, TaskField},
+    task::TaskRequest,
 };
 use crate::{
-    client::api::{Said, at, text_at},
+    client::api::{ApiResponse, json_field, json_str},
     layout::{page, text::has_password},
 };
 
@@ -18,47 +18,53 @@ use crate::{
 const MAX_OPTIONS: usize = 200;
 
 /// Value and label of each option.
-type Choices = Vec<(String, String)>;
+type PickerChoices = Vec<(String, String)>;
 
 /// A field with its label and hint, filled with the canonical `text`.
-pub(super) async fn render(task: &Task, field: &Field, text: &str) -> Markup {
+pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) -> Markup {
     let choices = match field.input {
-        Input::Select(options) | Input::Key(options) => Some(fixed(options)),
-        Input::Pick(source) => load(task, source).await,
-        Input::Policies => names(&task.user.list("sys/policies/acl/").await),
-        Input::Hidden => return html! { input type="hidden" name=(field.name) value=(text); },
-        Input::Text
-        | Input::Name
-        | Input::Attribute
-        | Input::ConnectionUrl
-        | Input::Password
-        | Input::Number
-        | Input::Checkbox
-        | Input::Duration
-        | Input::List
-        | Input::Multiline
-        | Input::SecretLines
-        | Input::Message
-        | Input::SecretMessage
-        | Input::Statements => None,
+        InputKind::Select(options) | InputKind::KeyTypeAndBits(options) => {
+            Some(static_choices(options))
+        }
+        InputKind::ServerChoice(source) => load_choices(task, source).await,
+        InputKind::Policies => choices_from_listing(&task.user.list("sys/policies/acl/").await),
+        InputKind::Hidden => return html! { input type="hidden" name=(field.name) value=(text); },
+        InputKind::Text
+        | InputKind::Name
+        | InputKind::SubjectAttribute
+        | InputKind::ConnectionUrl
+        | InputKind::Password
+        | InputKind::Number
+        | InputKind::Checkbox
+        | InputKind::Duration
+        | InputKind::List
+        | InputKind::Multiline
+        | InputKind::SecretLines
+        | InputKind::Message
+        | InputKind::SecretMessage
+        | InputKind::Statements => None,
     };
     let choices = choices.filter(|choices| choices.len() <= MAX_OPTIONS);
-    let explains_empty = !field.empty.is_empty() && choices.is_none();
+    let explains_empty = !field.when_empty.is_empty() && choices.is_none();
     let id = format!("{}-hint", field.name);
-    let hint = (explains_empty || !field.hint.is_empty()).then_some(id.as_str());
+    let hint_id = (explains_empty || !field.hint.is_empty()).then_some(id.as_str());
     let control = match (field.input, choices) {
-        (Input::Checkbox, _) => html! {
-            label.tick { input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()] aria-describedby=[hint]; span { (field.label) } }
+        (InputKind::Checkbox, _) => html! {
+            label.tick { input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()] aria-describedby=[hint_id]; span { (field.label) } }
         },
-        (Input::Policies, Some(known)) => policies(field, text, &known, hint),
-        (_, Some(choices)) => html! { (label(field)) (select(field, text, &choices, hint)) },
-        (_, None) => html! { (label(field)) (typed(field, text, hint)) },
+        (InputKind::Policies, Some(existing_policies)) => {
+            render_policy_checkboxes(field, text, &existing_policies, hint_id)
+        }
+        (_, Some(choices)) => {
+            html! { (render_label(field)) (render_select(field, text, &choices, hint_id)) }
+        }
+        (_, None) => html! { (render_label(field)) (render_text_control(field, text, hint_id)) },
     };
     html! {
         div.field {
             (control)
-            @if let Some(id) = hint {
-                p.hint id=(id) { (page::words(field.hint)) @if explains_empty { " If empty: " (field.empty) "." } }
+            @if let Some(id) = hint_id {
+                p.hint id=(id) { (page::inline_code(field.hint)) @if explains_empty { " If empty: " (field.when_empty) "." } }
             }
             @if !field.example.is_empty() {
                 details.examples { summary { "Examples" } pre.path.lines { (field.example) } }
@@ -67,37 +73,40 @@ pub(super) async fn render(task: &Task, field: &Field, text: &str) -> Markup {
     }
 }
 
-fn label(field: &Field) -> Markup {
+fn render_label(field: &TaskField) -> Markup {
     html! { label for=(field.name) { (field.label) @if field.required { " " span.soft.small { "required" } } } }
 }
 
-fn fixed(options: Options) -> Choices {
+fn static_choices(options: SelectOptions) -> PickerChoices {
     let owned = |(value, label): &(&str, &str)| ((*value).to_owned(), (*label).to_owned());
     options.iter().map(owned).collect()
 }
 
-fn names(listing: &Said) -> Option<Choices> {
+fn choices_from_listing(listing: &ApiResponse) -> Option<PickerChoices> {
     let names = listing.keys().into_iter().map(|name| (name.clone(), name));
     (listing.is_ok() || listing.status == 404).then(|| names.collect())
 }
 
-async fn load(task: &Task, source: Source) -> Option<Choices> {
+async fn load_choices(task: &TaskRequest, source: ChoiceSource) -> Option<PickerChoices> {
     match source {
-        Source::Mount(folder) => names(&task.list(folder, &[]).await),
-        Source::PasswordPolicies => names(&task.user.list("sys/policies/password/").await),
-        Source::Issuers => {
+        ChoiceSource::MountListing(folder) => choices_from_listing(&task.list(folder, &[]).await),
+        ChoiceSource::PasswordPolicies => {
+            choices_from_listing(&task.user.list("sys/policies/password/").await)
+        }
+        ChoiceSource::Issuers => {
             let listing = task.list("issuers", &[]).await.ok()?;
-            let mut choices = fixed(&[("default", "The mount’s default issuer")]);
+            let mut choices = static_choices(&[("default", "The mount’s default issuer")]);
             for id in listing.keys() {
-                let name = text_at(at(listing.field("key_info"), &id), "issuer_name");
+                let name = json_str(json_field(listing.field("key_info"), &id), "issuer_name");
                 let reference = if name.is_empty() { id } else { name.to_owned() };
                 choices.push((reference.clone(), reference));
             }
             Some(choices)
         }
-        Source::OtherPkiMounts => {
-            let mounts = task.user.stores.iter();
-            let others = mounts.filter(|mount| mount.kind == "pki" && mount.path != task.mount);
+        ChoiceSource::OtherPkiMounts => {
+            let mounts = task.user.secrets_engines.iter();
+            let others =
+                mounts.filter(|mount| mount.mount_type == "pki" && mount.path != task.mount);
             Some(
                 others
                     .map(|mount| (mount.path.clone(), mount.path.clone()))
@@ -108,11 +117,16 @@ async fn load(task: &Task, source: Source) -> Option<Choices> {
 }
 
 /// A value that is not among the choices stays selectable, so that saving the form does not change it.
-fn select(field: &Field, text: &str, choices: &[(String, String)], hint: Option<&str>) -> Markup {
+fn render_select(
+    field: &TaskField,
+    text: &str,
+    choices: &[(String, String)],
+    hint_id: Option<&str>,
+) -> Markup {
     let is_listed = choices.iter().any(|(value, _)| value == text);
     html! {
-        select id=(field.name) name=(field.name) required[field.required] aria-describedby=[hint] {
-            @if !field.empty.is_empty() { option value="" { (capitalized(field.empty)) } }
+        select id=(field.name) name=(field.name) required[field.required] aria-describedby=[hint_id] {
+            @if !field.when_empty.is_empty() { option value="" { (capitalized(field.when_empty)) } }
             @else if text.is_empty() && choices.is_empty() { option value="" { "None exists yet" } }
             @else if text.is_empty() && choices.len() > 1 { option value="" { "Choose…" } }
             @if !is_listed && !text.is_empty() { option value=(text) selected { (text) } }
@@ -122,24 +136,33 @@ fn select(field: &Field, text: &str, choices: &[(String, String)], hint: Option<
 }
 
 /// A checkbox for each policy that exists, and for each assigned one that does not.
-fn policies(field: &Field, text: &str, known: &[(String, String)], hint: Option<&str>) -> Markup {
+fn render_policy_checkboxes(
+    field: &TaskField,
+    text: &str,
+    existing_policies: &[(String, String)],
+    hint_id: Option<&str>,
+) -> Markup {
     let assigned: BTreeSet<&str> = text.lines().collect();
-    let known = known.iter().map(|(name, _)| name.as_str());
+    let existing_policies = existing_policies.iter().map(|(name, _)| name.as_str());
     // A name with a line break would be submitted as two.
-    let known: Vec<_> = known.filter(|name| !name.contains(['\r', '\n'])).collect();
-    let offered = known
+    let existing_policies: Vec<_> = existing_policies
+        .filter(|name| !name.contains(['\r', '\n']))
+        .collect();
+    let offered = existing_policies
         .iter()
         .filter(|name| **name != "root" || assigned.contains(*name));
-    let missing = assigned.iter().filter(|name| !known.contains(*name));
+    let missing = assigned
+        .iter()
+        .filter(|name| !existing_policies.contains(*name));
     html! {
-        fieldset aria-describedby=[hint] {
+        fieldset aria-describedby=[hint_id] {
             legend.label { (field.label) }
-            input type="hidden" name={ (PICKED) (field.name) };
+            input type="hidden" name={ (CHECKBOX_LIST_PREFIX) (field.name) };
             div.policies {
                 @for name in offered.chain(missing) {
                     label.tick {
                         input type="checkbox" name=(field.name) value=(name) checked[assigned.contains(name)];
-                        span { span.path { (name) } @if !known.contains(name) { " " span.badge.look { "Does not exist" } } }
+                        span { span.path { (name) } @if !existing_policies.contains(name) { " " span.badge.look { "Does not exist" } } }
                     }
                 }
             }
@@ -148,47 +171,47 @@ fn policies(field: &Field, text: &str, known: &[(String, String)], hint: Option<
 }
 
 /// A control that the user types into.
-fn typed(field: &Field, text: &str, hint: Option<&str>) -> Markup {
-    let Field { name, required, .. } = *field;
-    let line = |kind: &str, autocomplete: &str| {
+fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> Markup {
+    let TaskField { name, required, .. } = *field;
+    let single_line = |input_type: &str, autocomplete: &str| {
         html! {
-            input id=(name) name=(name) type=(kind) value=(text) min=[(kind == "number").then_some(0)] required[required]
-                autocomplete=(autocomplete) autocapitalize="none" spellcheck="false" aria-describedby=[hint];
+            input id=(name) name=(name) type=(input_type) value=(text) min=[(input_type == "number").then_some(0)] required[required]
+                autocomplete=(autocomplete) autocapitalize="none" spellcheck="false" aria-describedby=[hint_id];
         }
     };
     // HTML drops a line break at the start of a textarea, so the text's own first one needs another before it.
-    let lines = |rows: usize| {
+    let multiline = |rows: usize| {
         html! {
             textarea.secret[field.is_secret()] id=(name) name=(name) rows=(text.lines().count().clamp(rows, 16)) required[required]
-                autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=[hint] { "\n" (text) }
+                autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=[hint_id] { "\n" (text) }
         }
     };
     match field.input {
-        Input::Duration => duration::picker(name, field.label, text, required, hint),
-        Input::Password => line("password", "new-password"),
-        Input::ConnectionUrl if has_password(text) => line("password", "new-password"),
-        Input::Number => line("number", "off"),
-        Input::List | Input::Policies => lines(2),
-        Input::Multiline
-        | Input::SecretLines
-        | Input::Message
-        | Input::SecretMessage
-        | Input::Statements => lines(5),
-        Input::Text
-        | Input::Name
-        | Input::Attribute
-        | Input::ConnectionUrl
-        | Input::Checkbox
-        | Input::Select(_)
-        | Input::Key(_)
-        | Input::Pick(_)
-        | Input::Hidden => line("text", "off"),
+        InputKind::Duration => duration::render_picker(name, field.label, text, required, hint_id),
+        InputKind::Password => single_line("password", "new-password"),
+        InputKind::ConnectionUrl if has_password(text) => single_line("password", "new-password"),
+        InputKind::Number => single_line("number", "off"),
+        InputKind::List | InputKind::Policies => multiline(2),
+        InputKind::Multiline
+        | InputKind::SecretLines
+        | InputKind::Message
+        | InputKind::SecretMessage
+        | InputKind::Statements => multiline(5),
+        InputKind::Text
+        | InputKind::Name
+        | InputKind::SubjectAttribute
+        | InputKind::ConnectionUrl
+        | InputKind::Checkbox
+        | InputKind::Select(_)
+        | InputKind::KeyTypeAndBits(_)
+        | InputKind::ServerChoice(_)
+        | InputKind::Hidden => single_line("text", "off"),
     }
 }
 
 /// `text` with an uppercase first letter.
 pub(super) fn capitalized(text: &str) -> String {
-    let mut letters = text.chars();
-    let first = letters.next().into_iter().flat_map(char::to_uppercase);
-    first.chain(letters).collect()
+    let mut chars = text.chars();
+    let first = chars.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(chars).collect()
 }

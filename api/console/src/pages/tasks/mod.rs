@@ -25,42 +25,46 @@ mod userpass;
 
 use axum::extract::Path;
 
-use self::task::{Engine, Task};
+use self::task::{TaskEngine, TaskRequest};
 use super::endpoints;
-use crate::request::{form::Form, outcome::Outcome, pairs::Query, user::User};
+use crate::request::{form::FormBody, outcome::PageResult, params::QueryParams, user::ConsoleUser};
 
 /// The page on which a mount opens: its task page if its type has one, else the API explorer. An auth method's path begins with `auth/`.
-pub(crate) fn landing(mount: &str, kind: &str) -> String {
-    match Engine::of(kind) {
-        Some(_) => task::address(mount),
-        None => endpoints::address(mount),
+pub(crate) fn mount_landing_url(mount: &str, mount_type: &str) -> String {
+    match TaskEngine::from_mount_type(mount_type) {
+        Some(_) => task::task_url(mount),
+        None => endpoints::explorer_url(mount),
     }
 }
 
 /// Shows a task page.
-pub(crate) async fn show(user: User, Path(path): Path<String>, Query(query): Query) -> Outcome {
-    serve(&Task::find(user, &path, query, None)?).await
+pub(crate) async fn show_task(
+    user: ConsoleUser,
+    Path(path): Path<String>,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    serve(&TaskRequest::resolve(user, &path, query, None)?).await
 }
 
 /// Handles the form of a task page.
-pub(crate) async fn submit(
-    user: User,
+pub(crate) async fn submit_task(
+    user: ConsoleUser,
     Path(path): Path<String>,
-    Query(query): Query,
-    Form(form): Form,
-) -> Outcome {
-    serve(&Task::find(user, &path, query, Some(form))?).await
+    QueryParams(query): QueryParams,
+    FormBody(form): FormBody,
+) -> PageResult {
+    serve(&TaskRequest::resolve(user, &path, query, Some(form))?).await
 }
 
-async fn serve(task: &Task) -> Outcome {
-    if task.section == output::DOWNLOAD {
-        return output::file(task);
+async fn serve(task: &TaskRequest) -> PageResult {
+    if task.section == output::DOWNLOAD_SECTION {
+        return output::serve_download(task);
     }
     match task.engine {
-        Engine::Pki => Box::pin(pki::serve(task)).await,
-        Engine::Transit => Box::pin(transit::serve(task)).await,
-        Engine::Database => Box::pin(database::serve(task)).await,
-        Engine::Userpass => Box::pin(userpass::serve(task)).await,
-        Engine::AppRole => Box::pin(approle::serve(task)).await,
+        TaskEngine::Pki => Box::pin(pki::serve(task)).await,
+        TaskEngine::Transit => Box::pin(transit::serve(task)).await,
+        TaskEngine::Database => Box::pin(database::serve(task)).await,
+        TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
+        TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
     }
 }

@@ -7,61 +7,69 @@ use serde_json::Value;
 
 use super::{
     duration,
-    field::{Field, Input},
+    field::{InputKind, TaskField},
     inputs::capitalized,
-    task::Task,
+    task::TaskRequest,
 };
 use crate::{
-    layout::{page::masked, text::has_password},
-    request::outcome::Outcome,
+    layout::{page::masked_value, text::has_password},
+    request::outcome::PageResult,
 };
 
 /// The section that returns a posted text as a file.
-pub(super) const DOWNLOAD: &str = "download";
+pub(super) const DOWNLOAD_SECTION: &str = "download";
 
 /// A value that is no secret, with a copy button if scripts run.
-pub(super) fn copyable(value: &str) -> Markup {
+pub(super) fn render_copyable(value: &str) -> Markup {
     html! { span.path.lines data-copy { (value) } }
 }
 
 /// The stored value of a field.
-pub(super) fn setting(field: &Field, data: &Value) -> Markup {
-    let text = field.stored(data);
+pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
+    let text = field.stored_text(data);
     match (field.input, text.as_str()) {
-        (Input::Checkbox, "") => html! { "No" },
-        (Input::Checkbox, _) => html! { "Yes" },
-        (_, "") if field.empty.is_empty() => html! { span.soft { "None" } },
-        (_, "") => html! { span.soft { (capitalized(field.empty)) } },
-        (Input::ConnectionUrl, _) if has_password(&text) => masked(field.label, &text),
-        (Input::Duration, _) => {
-            html! { (text.parse().map_or_else(|_| text.clone(), duration::exact)) }
+        (InputKind::Checkbox, "") => html! { "No" },
+        (InputKind::Checkbox, _) => html! { "Yes" },
+        (_, "") if field.when_empty.is_empty() => html! { span.soft { "None" } },
+        (_, "") => html! { span.soft { (capitalized(field.when_empty)) } },
+        (InputKind::ConnectionUrl, _) if has_password(&text) => masked_value(field.label, &text),
+        (InputKind::Duration, _) => {
+            html! { (text.parse().map_or_else(|_| text.clone(), duration::format_exact)) }
         }
-        (Input::Select(options) | Input::Key(options), _) => {
+        (InputKind::Select(options) | InputKind::KeyTypeAndBits(options), _) => {
             let option = options.iter().find(|(value, _)| *value == text);
             html! { (option.map_or(text.as_str(), |(_, label)| *label)) }
         }
-        (Input::List | Input::Policies, _) => html! { span.path { (text.replace('\n', ", ")) } },
+        (InputKind::List | InputKind::Policies, _) => {
+            html! { span.path { (text.replace('\n', ", ")) } }
+        }
         (_, _) => html! { span.path.lines { (text) } },
     }
 }
 
 /// The stored values of `fields`, without secrets and without advanced ones that are empty by default and not set.
-pub(super) fn settings(fields: &[Field], data: &Value) -> Markup {
-    let is_shown = |field: &&Field| {
-        let is_unused = field.advanced && field.initial.is_empty() && field.stored(data).is_empty();
+pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
+    let is_shown = |field: &&TaskField| {
+        let is_unused =
+            field.advanced && field.initial.is_empty() && field.stored_text(data).is_empty();
         !(field.is_secret() || is_unused)
     };
     html! {
-        dl.facts { @for field in fields.iter().filter(is_shown) { dt { (field.label) } dd { (setting(field, data)) } } }
+        dl.facts { @for field in fields.iter().filter(is_shown) { dt { (field.label) } dd { (render_setting(field, data)) } } }
     }
 }
 
 /// A button that saves `text` as a file.
 ///
 /// A private key is not stored, so the form posts it back. A `data:` link would leave it in the browser's download history.
-pub(super) fn download(task: &Task, label: &str, file_name: &str, text: &str) -> Markup {
+pub(super) fn render_download_button(
+    task: &TaskRequest,
+    label: &str,
+    file_name: &str,
+    text: &str,
+) -> Markup {
     html! {
-        form method="post" action=(task.link(DOWNLOAD, "")) {
+        form method="post" action=(task.section_url(DOWNLOAD_SECTION, "")) {
             input type="hidden" name="file" value=(file_name);
             input type="hidden" name="text" value=(text);
             button.button { (label) }
@@ -69,12 +77,12 @@ pub(super) fn download(task: &Task, label: &str, file_name: &str, text: &str) ->
     }
 }
 
-/// Responds to the form of [`download`].
-pub(super) fn file(task: &Task) -> Outcome {
+/// Responds to the form of [`render_download_button`].
+pub(super) fn serve_download(task: &TaskRequest) -> PageResult {
     let form = task.form.as_ref().ok_or_else(|| task.not_found())?;
     let disposition = format!(
         "attachment; filename=\"{}.pem\"",
-        file_name(form.get("file"))
+        sanitize_file_name(form.get("file"))
     );
     let headers = [
         (CONTENT_TYPE, "application/x-pem-file".to_owned()),
@@ -84,9 +92,9 @@ pub(super) fn file(task: &Task) -> Outcome {
 }
 
 /// `name` with only characters that are safe in a header and in a file name.
-fn file_name(name: &str) -> String {
-    let safe = |letter: char| match letter {
-        'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '.' => letter,
+fn sanitize_file_name(name: &str) -> String {
+    let safe = |character: char| match character {
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '.' => character,
         _ => '_',
     };
     name.chars().take(100).map(safe).collect()
@@ -98,7 +106,7 @@ mod tests {
 
     #[test]
     fn file_names_are_safe_in_a_header() {
-        assert_eq!(file_name("*.bank.example"), "_.bank.example");
-        assert_eq!(file_name("a\"\r\n/é"), "a_____");
+        assert_eq!(sanitize_file_name("*.bank.example"), "_.bank.example");
+        assert_eq!(sanitize_file_name("a\"\r\n/é"), "a_____");
     }
 }

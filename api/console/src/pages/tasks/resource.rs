@@ -11,71 +11,71 @@ use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 
 use super::{
-    confirm::Confirmation,
-    field::{Field, Input, Options, Scope},
-    form::{self, Form},
+    confirm::ConfirmationPage,
+    field::{FieldScope, InputKind, SelectOptions, TaskField},
+    form::{self, TaskForm},
     listing, output,
-    task::Task,
+    task::TaskRequest,
 };
 use crate::{
-    client::api::{Said, at},
+    client::api::{ApiResponse, json_field},
     layout::{page, text::with_query},
     request::{
         baseline,
-        outcome::{Outcome, Stop},
+        outcome::{EarlyResponse, PageResult},
     },
 };
 
 /// How the API changes an existing item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Update {
+pub(super) enum ResourceUpdateMethod {
     /// A POST changes the fields that it has.
     Merge,
     /// A POST to `NAME/config` changes the fields that it has.
-    Config,
+    MergeAtConfigPath,
     /// A PATCH changes the fields that it has. A POST resets all others.
     Patch,
 }
 
 /// A type of named item.
-pub(super) struct Resource {
+pub(super) struct TaskResource {
     /// The API path of its listing, below the mount.
     pub(super) folder: &'static str,
     pub(super) title: &'static str,
     pub(super) noun: &'static str,
-    pub(super) about: &'static str,
+    pub(super) description: &'static str,
     /// The consequence of deleting one.
-    pub(super) deletion: &'static str,
+    pub(super) deletion_warning: &'static str,
     /// The fields of an item with this data.
-    pub(super) fields: fn(&Value) -> Vec<Field>,
+    pub(super) fields: fn(&Value) -> Vec<TaskField>,
     /// The fields that the listing shows.
     pub(super) columns: &'static [&'static str],
     /// A field that is chosen before the others because it determines them, and its options.
-    pub(super) variants: Option<(&'static str, Options)>,
-    pub(super) update: Update,
+    pub(super) variants: Option<(&'static str, SelectOptions)>,
+    pub(super) update_method: ResourceUpdateMethod,
 }
 
 /// A button on an item's page.
-pub(super) struct Action {
+pub(super) struct ActionButton {
     label: &'static str,
     /// The API path below the mount that the user must have access to.
     path: String,
     capability: &'static str,
-    address: String,
+    url: String,
     /// Whether the button acts at once, instead of leading to a form.
     is_form: bool,
     /// Whether it is highlighted if it is the first button.
     is_primary: bool,
 }
 
-impl Action {
+impl ActionButton {
     /// Leads to a form that writes to `path`.
-    pub(super) fn link(label: &'static str, address: String, path: String) -> Self {
+    pub(super) fn link(label: &'static str, url: String, path: String) -> Self {
         Self {
             label,
             path,
             capability: "update",
-            address,
+            url,
             is_form: false,
             is_primary: true,
         }
@@ -90,48 +90,48 @@ impl Action {
     }
 
     /// Reads a secret at `path`.
-    pub(super) fn read(label: &'static str, address: String, path: String) -> Self {
+    pub(super) fn read_secret(label: &'static str, url: String, path: String) -> Self {
         Self {
             capability: "read",
             is_form: true,
-            ..Self::link(label, address, path)
+            ..Self::link(label, url, path)
         }
     }
 }
 
 /// The buttons for those `actions` that the user's policies allow.
-pub(super) async fn buttons(task: &Task, actions: &[Action]) -> Markup {
+pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton]) -> Markup {
     let paths: Vec<_> = actions
         .iter()
-        .map(|action| task.path(&action.path))
+        .map(|action| task.api_path(&action.path))
         .collect();
-    let asked: Vec<_> = paths.iter().map(String::as_str).collect();
-    let rights = task.user.rights_at(&asked).await;
+    let path_refs: Vec<_> = paths.iter().map(String::as_str).collect();
+    let capabilities = task.user.capabilities_at(&path_refs).await;
     let allowed = actions.iter().zip(&paths).filter(|(action, path)| {
-        rights.may(action.capability, path)
-            || (action.capability == "patch" && rights.may("update", path))
+        capabilities.allows(action.capability, path)
+            || (action.capability == "patch" && capabilities.allows("update", path))
     });
     html! {
         @for (index, (action, _)) in allowed.enumerate() {
             @let is_delete = action.capability == "delete";
             @let is_main = index == 0 && action.is_primary && !is_delete;
-            @if action.is_form { form method="post" action=(action.address) { button.button.main[is_main] { (action.label) } } }
-            @else { a.button.main[is_main].danger[is_delete] href=(action.address) { (action.label) } }
+            @if action.is_form { form method="post" action=(action.url) { button.button.main[is_main] { (action.label) } } }
+            @else { a.button.main[is_main].danger[is_delete] href=(action.url) { (action.label) } }
         }
     }
 }
 
 /// Stops a link to an action that only a form may run.
-pub(super) fn require_form(task: &Task) -> Result<(), Stop> {
+pub(super) fn require_form(task: &TaskRequest) -> Result<(), EarlyResponse> {
     match task.form {
         Some(_) => Ok(()),
-        None => Err(Stop::with(Redirect::to(&task.here()))),
+        None => Err(EarlyResponse::new(Redirect::to(&task.current_url()))),
     }
 }
 
-impl Resource {
+impl TaskResource {
     /// Serves the pages that all resources have.
-    pub(super) async fn serve(&self, task: &Task) -> Outcome {
+    pub(super) async fn serve(&self, task: &TaskRequest) -> PageResult {
         match (task.name.as_str(), task.action()) {
             ("", "") => self.list(task).await,
             ("", "create") => self.create(task).await,
@@ -144,75 +144,76 @@ impl Resource {
     }
 
     /// The API path of the addressed item, below the mount.
-    pub(super) fn path(&self, task: &Task) -> String {
+    pub(super) fn item_path(&self, task: &TaskRequest) -> String {
         format!("{}/{}", self.folder, task.name)
     }
 
     /// The data of the addressed item; `None` if the user cannot read it, but may still be able to use it.
-    pub(super) async fn load(&self, task: &Task) -> Result<Option<Value>, Stop> {
-        let said = task.get(&self.path(task)).await;
-        Ok(task.permitted(said)?.as_ref().map(data))
+    pub(super) async fn load(&self, task: &TaskRequest) -> Result<Option<Value>, EarlyResponse> {
+        let response = task.get(&self.item_path(task)).await;
+        Ok(task.unless_denied(response)?.as_ref().map(flattened_data))
     }
 
     /// The item's page, with `actions` before the common ones.
-    pub(super) async fn show(&self, task: &Task, actions: Vec<Action>) -> Outcome {
+    pub(super) async fn show(&self, task: &TaskRequest, actions: Vec<ActionButton>) -> PageResult {
         let data = self.load(task).await?;
-        self.page(task, data.as_ref(), actions, &html! {}).await
+        self.render_item_page(task, data.as_ref(), actions, &html! {})
+            .await
     }
 
-    /// As [`Resource::show`], for data that is loaded, and with `more` below the settings.
-    pub(super) async fn page(
+    /// As [`TaskResource::show`], for data that is loaded, and with `more` below the settings.
+    pub(super) async fn render_item_page(
         &self,
-        task: &Task,
+        task: &TaskRequest,
         data: Option<&Value>,
-        mut actions: Vec<Action>,
-        more: &Markup,
-    ) -> Outcome {
-        let path = self.path(task);
+        mut actions: Vec<ActionButton>,
+        extra_content: &Markup,
+    ) -> PageResult {
+        let path = self.item_path(task);
         if data.is_some() {
-            let (capability, path) = match self.update {
-                Update::Merge => ("update", path.clone()),
-                Update::Config => ("update", format!("{path}/config")),
-                Update::Patch => ("patch", path.clone()),
+            let (capability, path) = match self.update_method {
+                ResourceUpdateMethod::Merge => ("update", path.clone()),
+                ResourceUpdateMethod::MergeAtConfigPath => ("update", format!("{path}/config")),
+                ResourceUpdateMethod::Patch => ("patch", path.clone()),
             };
-            let edit = Action::link("Edit", task.link_to("edit"), path);
-            actions.push(Action { capability, ..edit });
+            let edit = ActionButton::link("Edit", task.action_url("edit"), path);
+            actions.push(ActionButton { capability, ..edit });
         }
-        actions.push(Action {
+        actions.push(ActionButton {
             capability: "delete",
-            ..Action::link("Delete", task.link_to("delete"), path)
+            ..ActionButton::link("Delete", task.action_url("delete"), path)
         });
         let content = html! {
             @match data {
-                Some(data) => { (output::settings(&(self.fields)(data), data)) }
+                Some(data) => { (output::render_settings(&(self.fields)(data), data)) }
                 None => { p { "Your policies do not allow reading the settings of this " (self.noun) "." } }
             }
-            (more)
+            (extra_content)
         };
-        task.page(&task.name, &buttons(task, &actions).await, &content)
+        task.render_page(&task.name, &render_buttons(task, &actions).await, &content)
     }
 
-    async fn list(&self, task: &Task) -> Outcome {
-        if let Some(name) = task.query.given("open") {
-            return Ok(Redirect::to(&task.link(&task.section, name)).into_response());
+    async fn list(&self, task: &TaskRequest) -> PageResult {
+        if let Some(name) = task.query.get_non_empty("open") {
+            return Ok(Redirect::to(&task.section_url(&task.section, name)).into_response());
         }
-        let listed = match task.permitted(task.list(self.folder, &[]).await)? {
-            Some(listing) => self.table(task, listing.keys()).await,
-            None => listing::denied(task, self.folder, "Name"),
+        let listed = match task.unless_denied(task.list(self.folder, &[]).await)? {
+            Some(listing) => self.render_table(task, listing.keys()).await,
+            None => listing::render_list_denied(task, self.folder, "Name"),
         };
         let may_create = task.may_write(&format!("{}/", self.folder)).await;
         let actions = html! {
-            @if may_create { a.button.main href=(task.link_to("create")) { "Create " (self.noun) } }
+            @if may_create { a.button.main href=(task.action_url("create")) { "Create " (self.noun) } }
         };
-        let content = html! { p.about { (page::words(self.about)) } (listed) };
-        task.page(self.title, &actions, &content)
+        let content = html! { p.about { (page::inline_code(self.description)) } (listed) };
+        task.render_page(self.title, &actions, &content)
     }
 
-    async fn table(&self, task: &Task, mut names: Vec<String>) -> Markup {
-        let search = listing::search(task, names.len());
-        let wanted = task.query.get("find").trim().loose_case();
-        names.retain(|name| name.loose_case().contains(&wanted));
-        let (names, pages) = listing::paginate(task, &names);
+    async fn render_table(&self, task: &TaskRequest, mut names: Vec<String>) -> Markup {
+        let search = listing::render_search_box(task, names.len());
+        let search_term = task.query.get("find").trim().loose_case();
+        names.retain(|name| name.loose_case().contains(&search_term));
+        let (names, pagination) = listing::paginate(task, &names);
         let path = |name: &String| format!("{}/{name}", self.folder);
         let paths: Vec<_> = names.iter().map(path).collect();
         let items = task.get_all(&paths).await;
@@ -222,21 +223,21 @@ impl Resource {
         headings.extend(columns.iter().map(|field| field.label));
         let rows = html! {
             @for (name, item) in names.iter().zip(&items) {
-                @let stored = data(item);
+                @let stored = flattened_data(item);
                 tr {
-                    td.path { a href=(task.link(&task.section, name)) { (name) } }
-                    @for field in &columns { td { @if item.is_ok() { (output::setting(field, &stored)) } } }
+                    td.path { a href=(task.section_url(&task.section, name)) { (name) } }
+                    @for field in &columns { td { @if item.is_ok() { (output::render_setting(field, &stored)) } } }
                 }
             }
         };
         html! {
             (search)
-            @if names.is_empty() { p { "No " (self.title.to_ascii_lowercase()) @if wanted.is_empty() { " yet." } @else { " match." } } }
-            @else { (listing::table(self.title, &headings, &rows)) (pages) }
+            @if names.is_empty() { p { "No " (self.title.to_ascii_lowercase()) @if search_term.is_empty() { " yet." } @else { " match." } } }
+            @else { (listing::render_table(self.title, &headings, &rows)) (pagination) }
         }
     }
 
-    async fn create(&self, task: &Task) -> Outcome {
+    async fn create(&self, task: &TaskRequest) -> PageResult {
         let title = format!("Create {}", self.noun);
         let mut values = json!({});
         if let Some((name, options)) = self.variants {
@@ -244,44 +245,44 @@ impl Resource {
             if !options.iter().any(|(value, _)| *value == chosen) {
                 return choose_variant(task, &title, options);
             }
-            form::set(&mut values, name, chosen);
+            form::set_field(&mut values, name, chosen);
         }
-        let mut fields = vec![Field::new("name", "Name", Input::Name).required()];
+        let mut fields = vec![TaskField::new("name", "Name", InputKind::Name).required()];
         fields.extend((self.fields)(&values));
-        fields.retain(|field| field.scope != Scope::Edit);
-        let form = Form {
+        fields.retain(|field| field.scope != FieldScope::Edit);
+        let form = TaskForm {
             values,
-            ..Form::new(task, &title, "Create", &fields)
+            ..TaskForm::new(task, &title, "Create", &fields)
         };
-        let mut body = form.body().await?;
-        let name = form::take(&mut body, "name");
+        let mut body = form.submitted_body().await?;
+        let name = form::take_field(&mut body, "name");
         let name = name.as_str().unwrap_or_default();
-        if let Err(why) = self.check_free(task, name).await {
-            return Err(form.show(Some(&why)).await);
+        if let Err(reason) = self.check_name_is_free(task, name).await {
+            return Err(form.show(Some(&reason)).await);
         }
-        let said = form.post(&format!("{}/{name}", self.folder), &body).await?;
-        task.done(&said, &task.link(&task.section, name), "created")
+        let response = form.post(&format!("{}/{name}", self.folder), &body).await?;
+        task.redirect_with_notice(&response, &task.section_url(&task.section, name), "created")
     }
 
     /// Fails unless it is certain that no item has this name.
-    async fn check_free(&self, task: &Task, name: &str) -> Result<(), String> {
+    async fn check_name_is_free(&self, task: &TaskRequest, name: &str) -> Result<(), String> {
         let noun = self.noun;
-        let said = task.get(&format!("{}/{name}", self.folder)).await;
-        let exists = match said.status {
+        let response = task.get(&format!("{}/{name}", self.folder)).await;
+        let exists = match response.status {
             404 => false,
             403 => {
                 let Some(listing) = task.list(self.folder, &[]).await.ok() else {
                     return Err(format!(
                         "The console cannot check that this name is free. Your policies must allow reading the {noun} or listing {}.",
-                        task.path(self.folder)
+                        task.api_path(self.folder)
                     ));
                 };
                 // Some mounts store names in lowercase.
                 let name = name.loose_case();
                 listing.keys().iter().any(|key| key.loose_case() == name)
             }
-            _ if said.is_ok() => true,
-            _ => return Err(said.why()),
+            _ if response.is_ok() => true,
+            _ => return Err(response.error_message()),
         };
         if exists {
             return Err(format!(
@@ -291,45 +292,57 @@ impl Resource {
         Ok(())
     }
 
-    async fn edit(&self, task: &Task) -> Outcome {
-        let path = self.path(task);
-        let read = task.get(&path).await;
-        if !read.is_ok() && task.form.is_none() {
-            return Err(task.user.refused(&read));
+    async fn edit(&self, task: &TaskRequest) -> PageResult {
+        let path = self.item_path(task);
+        let read_response = task.get(&path).await;
+        if !read_response.is_ok() && task.form.is_none() {
+            return Err(task.user.error_page(&read_response));
         }
-        let stored = data(&read);
+        let stored = flattened_data(&read_response);
         let mut fields = (self.fields)(&stored);
-        fields.retain(|field| field.scope != Scope::Create);
+        fields.retain(|field| field.scope != FieldScope::Create);
         let title = format!("Edit {} {}", self.noun, task.name);
-        let form = Form {
+        let form = TaskForm {
             values: stored,
             is_edit: true,
-            ..Form::new(task, &title, "Save", &fields)
+            ..TaskForm::new(task, &title, "Save", &fields)
         };
-        if read.status == 404 {
-            return Err(form.show(Some(baseline::DELETED)).await);
+        if read_response.status == 404 {
+            return Err(form.show(Some(baseline::DELETED_MESSAGE)).await);
         }
-        form.check(read).await?;
-        let changes = form.body().await?;
+        form.require_success(read_response).await?;
+        let changes = form.submitted_body().await?;
         if changes == json!({}) {
-            return task.done(&Said::default(), &task.here(), "unchanged");
+            return task.redirect_with_notice(
+                &ApiResponse::default(),
+                &task.current_url(),
+                "unchanged",
+            );
         }
-        let said = match self.update {
-            Update::Merge => task.post(&path, &changes).await,
-            Update::Config => task.post(&format!("{path}/config"), &changes).await,
-            Update::Patch => patch(task, &path, &form.values, &changes).await,
+        let response = match self.update_method {
+            ResourceUpdateMethod::Merge => task.post(&path, &changes).await,
+            ResourceUpdateMethod::MergeAtConfigPath => {
+                task.post(&format!("{path}/config"), &changes).await
+            }
+            ResourceUpdateMethod::Patch => {
+                patch_or_rewrite(task, &path, &form.values, &changes).await
+            }
         };
-        task.done(&form.check(said).await?, &task.here(), "saved")
+        task.redirect_with_notice(
+            &form.require_success(response).await?,
+            &task.current_url(),
+            "saved",
+        )
     }
 
-    async fn delete(&self, task: &Task) -> Outcome {
-        let confirmation = Confirmation {
+    async fn delete(&self, task: &TaskRequest) -> PageResult {
+        let confirmation = ConfirmationPage {
             question: format!("Delete {} {}?", self.noun, task.name),
-            consequence: self.deletion,
-            verb: "Delete",
-            path: self.path(task),
+            consequence: self.deletion_warning,
+            button_label: "Delete",
+            path: self.item_path(task),
             body: None,
-            next: task.link(&task.section, ""),
+            next_url: task.section_url(&task.section, ""),
             notice: "deleted",
         };
         confirmation.serve(task).await
@@ -337,37 +350,49 @@ impl Resource {
 }
 
 /// The `data` of a response. A database connection is written flat but returns some fields nested; those are moved up.
-fn data(said: &Said) -> Value {
-    let mut data = said.data().cloned().unwrap_or_default();
-    if let Value::Object(details) = at(at(&said.body, "data"), "connection_details") {
+fn flattened_data(response: &ApiResponse) -> Value {
+    let mut data = response.data().cloned().unwrap_or_default();
+    if let Value::Object(details) =
+        json_field(json_field(&response.body, "data"), "connection_details")
+    {
         data.extend(details.clone());
     }
     Value::Object(data)
 }
 
 /// Many policies grant `update` but not `patch`. Without it, the stored fields are written back with the changes.
-async fn patch(task: &Task, inner: &str, stored: &Value, changes: &Value) -> Said {
-    let path = task.path(inner);
-    if task.user.rights_at(&[&path]).await.may("patch", &path) {
-        let said = task.user.patch(&path, changes).await;
+async fn patch_or_rewrite(
+    task: &TaskRequest,
+    relative_path: &str,
+    stored: &Value,
+    changes: &Value,
+) -> ApiResponse {
+    let path = task.api_path(relative_path);
+    if task
+        .user
+        .capabilities_at(&[&path])
+        .await
+        .allows("patch", &path)
+    {
+        let response = task.user.patch(&path, changes).await;
         // A token that cannot query its capabilities appears to have all of them.
-        if said.status != 403 {
-            return said;
+        if response.status != 403 {
+            return response;
         }
     }
-    let mut whole = stored.as_object().cloned().unwrap_or_default();
-    whole.extend(changes.as_object().cloned().unwrap_or_default());
-    task.user.post(&path, &Value::Object(whole)).await
+    let mut merged = stored.as_object().cloned().unwrap_or_default();
+    merged.extend(changes.as_object().cloned().unwrap_or_default());
+    task.user.post(&path, &Value::Object(merged)).await
 }
 
-fn choose_variant(task: &Task, title: &str, options: Options) -> Outcome {
+fn choose_variant(task: &TaskRequest, title: &str, options: SelectOptions) -> PageResult {
     let content = html! {
         p.about { "Choose the type." }
         div.actions {
             @for (value, label) in options {
-                a.button href=(with_query(&task.here(), &[("do", "create"), ("type", *value)])) { (label) }
+                a.button href=(with_query(&task.current_url(), &[("do", "create"), ("type", *value)])) { (label) }
             }
         }
     };
-    task.page(title, &html! {}, &content)
+    task.render_page(title, &html! {}, &content)
 }

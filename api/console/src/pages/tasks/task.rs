@@ -7,23 +7,23 @@ use serde_json::Value;
 
 use crate::{
     client::{
-        api::{Asked, Method, Said, at, texts},
-        ask,
+        api::{ApiCall, ApiMethod, ApiResponse, json_field, json_strings},
+        calls,
     },
     layout::{
-        page::{self, Area, Mood},
-        text::{encoded, with_query},
+        page::{self, NavigationArea, Severity},
+        text::{percent_encode_path, with_query},
     },
     pages::endpoints,
     request::{
-        outcome::{Outcome, Stop},
-        pairs::Pairs,
-        user::User,
+        outcome::{EarlyResponse, PageResult},
+        params::FormParams,
+        user::ConsoleUser,
     },
 };
 
 /// API requests that one page has in flight at a time.
-pub(super) const CONCURRENCY: usize = 8;
+pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The values of the parameter `done`, and their messages. An address cannot supply a message of its own.
 const NOTICES: [(&str, &str); 8] = [
@@ -39,7 +39,7 @@ const NOTICES: [(&str, &str); 8] = [
 
 /// The mount types that have task pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Engine {
+pub(super) enum TaskEngine {
     Pki,
     Transit,
     Database,
@@ -47,9 +47,9 @@ pub(super) enum Engine {
     AppRole,
 }
 
-impl Engine {
-    pub(super) fn of(kind: &str) -> Option<Self> {
-        match kind {
+impl TaskEngine {
+    pub(super) fn from_mount_type(mount_type: &str) -> Option<Self> {
+        match mount_type {
             "pki" => Some(Self::Pki),
             "transit" => Some(Self::Transit),
             "database" => Some(Self::Database),
@@ -94,52 +94,56 @@ impl Engine {
         self.tabs().first().map_or("", |(section, _)| section)
     }
 
-    fn area(self) -> Area {
+    fn area(self) -> NavigationArea {
         match self {
-            Self::Pki | Self::Transit | Self::Database => Area::Secrets,
-            Self::Userpass | Self::AppRole => Area::Access,
+            Self::Pki | Self::Transit | Self::Database => NavigationArea::Secrets,
+            Self::Userpass | Self::AppRole => NavigationArea::Access,
         }
     }
 }
 
 /// The address of the task page at `path`, which begins with a mount.
-pub(super) fn address(path: &str) -> String {
-    format!("/ui/tasks/{}", encoded(path))
+pub(super) fn task_url(path: &str) -> String {
+    format!("/ui/tasks/{}", percent_encode_path(path))
 }
 
 /// One request for a task page.
-pub(super) struct Task {
-    pub(super) user: User,
-    pub(super) engine: Engine,
+pub(super) struct TaskRequest {
+    pub(super) user: ConsoleUser,
+    pub(super) engine: TaskEngine,
     /// Ends with a slash. An auth method's begins with `auth/`.
     pub(super) mount: String,
     pub(super) section: String,
     /// The item in the section, without a slash; empty for the section itself.
     pub(super) name: String,
-    pub(super) query: Pairs,
+    pub(super) query: FormParams,
     /// The submitted form; `None` for a link.
-    pub(super) form: Option<Pairs>,
+    pub(super) form: Option<FormParams>,
 }
 
-impl Task {
+impl TaskRequest {
     /// Resolves `path` among the mounts that the user can see.
-    pub(super) fn find(
-        user: User,
+    pub(super) fn resolve(
+        user: ConsoleUser,
         path: &str,
-        query: Pairs,
-        form: Option<Pairs>,
-    ) -> Result<Self, Stop> {
+        query: FormParams,
+        form: Option<FormParams>,
+    ) -> Result<Self, EarlyResponse> {
         let path = format!("{}/", path.trim_end_matches('/'));
-        let engines = user.stores.iter().map(|mount| ("", mount));
-        let methods = user.methods.iter().map(|mount| ("auth/", mount));
-        let found = engines.chain(methods).find_map(|(prefix, mount)| {
+        let engines = user.secrets_engines.iter().map(|mount| ("", mount));
+        let methods = user.auth_methods.iter().map(|mount| ("auth/", mount));
+        let resolved = engines.chain(methods).find_map(|(prefix, mount)| {
             let rest = path.strip_prefix(prefix)?.strip_prefix(&mount.path)?;
-            let whole = format!("{prefix}{}", mount.path);
-            Some((Engine::of(&mount.kind)?, whole, rest))
+            let mount_path = format!("{prefix}{}", mount.path);
+            Some((
+                TaskEngine::from_mount_type(&mount.mount_type)?,
+                mount_path,
+                rest,
+            ))
         });
-        let Some((engine, mount, rest)) = found else {
-            let why = "No mount with task pages exists at this path, or your policies do not grant access to it.";
-            return Err(user.refused(&Said::refused(404, why)));
+        let Some((engine, mount, rest)) = resolved else {
+            let reason = "No mount with task pages exists at this path, or your policies do not grant access to it.";
+            return Err(user.error_page(&ApiResponse::error(404, reason)));
         };
         let mut segments = rest.split_terminator('/');
         let task = Self {
@@ -157,9 +161,9 @@ impl Task {
         }
     }
 
-    pub(super) fn not_found(&self) -> Stop {
-        let said = Said::refused(404, "This mount has no such page.");
-        self.user.refused(&said)
+    pub(super) fn not_found(&self) -> EarlyResponse {
+        let response = ApiResponse::error(404, "This mount has no such page.");
+        self.user.error_page(&response)
     }
 
     /// The parameter `do`.
@@ -168,45 +172,45 @@ impl Task {
     }
 
     /// The API path of `inner`, which is relative to the mount.
-    pub(super) fn path(&self, inner: &str) -> String {
-        format!("{}{inner}", self.mount)
+    pub(super) fn api_path(&self, relative_path: &str) -> String {
+        format!("{}{relative_path}", self.mount)
     }
 
     /// The address of a section, or of an item in it.
-    pub(super) fn link(&self, section: &str, name: &str) -> String {
-        address(
-            self.path(&format!("{section}/{name}"))
+    pub(super) fn section_url(&self, section: &str, name: &str) -> String {
+        task_url(
+            self.api_path(&format!("{section}/{name}"))
                 .trim_end_matches('/'),
         )
     }
 
     /// The address of this section or item, without parameters.
-    pub(super) fn here(&self) -> String {
-        self.link(&self.section, &self.name)
+    pub(super) fn current_url(&self) -> String {
+        self.section_url(&self.section, &self.name)
     }
 
     /// The address of an action on this section or item.
-    pub(super) fn link_to(&self, action: &str) -> String {
-        with_query(&self.here(), &[("do", action)])
+    pub(super) fn action_url(&self, action: &str) -> String {
+        with_query(&self.current_url(), &[("do", action)])
     }
 
     /// The address that the form of this page is posted to.
-    pub(super) fn target(&self) -> String {
+    pub(super) fn form_action_url(&self) -> String {
         let query: Vec<_> = self.query.iter().collect();
         if query.is_empty() {
-            return self.here();
+            return self.current_url();
         }
-        with_query(&self.here(), &query)
+        with_query(&self.current_url(), &query)
     }
 
-    pub(super) async fn get(&self, inner: &str) -> Said {
-        self.user.get(&self.path(inner)).await
+    pub(super) async fn get(&self, relative_path: &str) -> ApiResponse {
+        self.user.get(&self.api_path(relative_path)).await
     }
 
     /// Reads several paths. The responses are in the same order.
-    pub(super) async fn get_all(&self, paths: &[String]) -> Vec<Said> {
+    pub(super) async fn get_all(&self, paths: &[String]) -> Vec<ApiResponse> {
         let mut responses = Vec::with_capacity(paths.len());
-        for chunk in paths.chunks(CONCURRENCY) {
+        for chunk in paths.chunks(MAX_CONCURRENT_REQUESTS) {
             let requests: Vec<_> = chunk.iter().map(|path| self.get(path)).collect();
             responses.extend(join_all(requests).await);
         }
@@ -214,80 +218,98 @@ impl Task {
     }
 
     /// Lists `inner`. An empty listing, which the API reports as 404, is a success.
-    pub(super) async fn list(&self, inner: &str, query: &[(&str, &str)]) -> Said {
-        let path = self.path(&format!("{inner}/"));
+    pub(super) async fn list(&self, relative_path: &str, query: &[(&str, &str)]) -> ApiResponse {
+        let path = self.api_path(&format!("{relative_path}/"));
         let token = Some(self.user.session.token.as_str());
-        let asked = Asked {
+        let request = ApiCall {
             query,
-            ..ask::plainly(token, Method::List, &path, None)
+            ..calls::new_request(token, ApiMethod::List, &path, None)
         };
-        let said = self.user.api.ask(asked).await;
-        match said.status {
-            404 => Said {
+        let response = self.user.api.ask(request).await;
+        match response.status {
+            404 => ApiResponse {
                 status: 200,
                 body: Value::Null,
             },
-            _ => said,
+            _ => response,
         }
     }
 
-    pub(super) async fn post(&self, inner: &str, body: &Value) -> Said {
-        self.user.post(&self.path(inner), body).await
+    pub(super) async fn post(&self, relative_path: &str, body: &Value) -> ApiResponse {
+        self.user.post(&self.api_path(relative_path), body).await
     }
 
     /// The response if it is a success, `None` if the user's policies deny the request, and an error page otherwise.
-    pub(super) fn permitted(&self, said: Said) -> Result<Option<Said>, Stop> {
-        match said.status {
+    pub(super) fn unless_denied(
+        &self,
+        response: ApiResponse,
+    ) -> Result<Option<ApiResponse>, EarlyResponse> {
+        match response.status {
             403 => Ok(None),
-            _ => self.user.expect(said).map(Some),
+            _ => self.user.require_success(response).map(Some),
         }
     }
 
     /// Whether the user can write to `inner`, or to anything below it if it ends with a slash.
-    pub(super) async fn may_write(&self, inner: &str) -> bool {
-        let path = self.path(inner);
-        self.user.rights_at(&[&path]).await.may_write(&path)
+    pub(super) async fn may_write(&self, relative_path: &str) -> bool {
+        let path = self.api_path(relative_path);
+        self.user
+            .capabilities_at(&[&path])
+            .await
+            .allows_write(&path)
     }
 
     /// Continues at `next` after a successful change. `notice` is a key of [`NOTICES`]. A redirect would lose warnings, so they get a page.
-    pub(super) fn done(&self, said: &Said, next: &str, notice: &str) -> Outcome {
-        if texts(at(&said.body, "warnings")).is_empty() {
-            return Ok(Redirect::to(&with_query(next, &[("done", notice)])).into_response());
+    pub(super) fn redirect_with_notice(
+        &self,
+        response: &ApiResponse,
+        next_url: &str,
+        notice: &str,
+    ) -> PageResult {
+        if json_strings(json_field(&response.body, "warnings")).is_empty() {
+            return Ok(Redirect::to(&with_query(next_url, &[("done", notice)])).into_response());
         }
         let content = html! {
-            (page::warnings(&said.body))
-            div.actions.after { a.button.main href=(next) { "Continue" } }
+            (page::warnings(&response.body))
+            div.actions.after { a.button.main href=(next_url) { "Continue" } }
         };
-        let message = message(notice).unwrap_or_default().trim_end_matches('.');
-        self.page(&format!("{message}, with warnings"), &html! {}, &content)
+        let message = notice_message(notice)
+            .unwrap_or_default()
+            .trim_end_matches('.');
+        self.render_page(&format!("{message}, with warnings"), &html! {}, &content)
     }
 
     /// A page of this mount. `actions` are the buttons beside the title.
-    pub(super) fn page(&self, title: &str, actions: &Markup, content: &Markup) -> Outcome {
+    pub(super) fn render_page(
+        &self,
+        title: &str,
+        actions: &Markup,
+        content: &Markup,
+    ) -> PageResult {
         let is_landing = self.section == self.engine.first_section()
             && self.name.is_empty()
             && self.action().is_empty();
         let content = html! {
             div.mount {
-                p { a.path href=(address(&self.mount)) { (self.mount) } " " span.soft { (self.engine.label()) } }
-                @if is_landing { (endpoints::administration(&self.user, &self.mount)) }
+                p { a.path href=(task_url(&self.mount)) { (self.mount) } " " span.soft { (self.engine.label()) } }
+                @if is_landing { (endpoints::render_mount_actions(&self.user, &self.mount)) }
             }
             nav.tabs aria-label="Pages of this mount" {
                 @for (section, label) in self.engine.tabs() {
-                    a href=(self.link(section, "")) aria-current=[(*section == self.section).then_some("page")] { (label) }
+                    a href=(self.section_url(section, "")) aria-current=[(*section == self.section).then_some("page")] { (label) }
                 }
-                a.explorer href=(endpoints::address(&self.mount)) { "API explorer" }
+                a.explorer href=(endpoints::explorer_url(&self.mount)) { "API explorer" }
             }
             div.head.task { h1 { (title) } div.actions { (actions) } }
-            @if let Some(message) = message(self.query.get("done")) { (page::alert(Mood::Sound, &html! { (message) })) }
+            @if let Some(message) = notice_message(self.query.get("done")) { (page::alert(Severity::Success, &html! { (message) })) }
             (content)
         };
         let title = format!("{title} – {}", self.mount);
-        self.user.page(&title, self.engine.area(), &content)
+        self.user.render_page(&title, self.engine.area(), &content)
     }
 }
 
-fn message(notice: &str) -> Option<&'static str> {
-    let found = NOTICES.iter().find(|(key, _)| *key == notice);
-    found.map(|(_, message)| *message)
+fn notice_message(notice: &str) -> Option<&'static str> {
+    let entry = NOTICES.iter().find(|(key, _)| *key == notice);
+    entry.map(|(_, message)| *message)
 }

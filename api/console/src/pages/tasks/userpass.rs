@@ -3,44 +3,44 @@
 use serde_json::Value;
 
 use super::{
-    field::{Field, Input, Scope},
-    form::Form,
-    resource::{Action, Resource, Update},
-    task::Task,
+    field::{FieldScope, InputKind, TaskField},
+    form::TaskForm,
+    resource::{ActionButton, ResourceUpdateMethod, TaskResource},
+    task::TaskRequest,
     tokens,
 };
-use crate::request::outcome::Outcome;
+use crate::request::outcome::PageResult;
 
-const USERS: Resource = Resource {
+const USERS: TaskResource = TaskResource {
     folder: "users",
     title: "Users",
     noun: "user",
-    about: "Users log in with a username and password.",
-    deletion: "The user can no longer log in. Tokens that were already issued stay valid until they expire or are revoked.",
-    fields,
+    description: "Users log in with a username and password.",
+    deletion_warning: "The user can no longer log in. Tokens that were already issued stay valid until they expire or are revoked.",
+    fields: user_fields,
     columns: &["token_policies", "token_ttl"],
     variants: None,
-    update: Update::Merge,
+    update_method: ResourceUpdateMethod::Merge,
 };
 
-const PASSWORD: Field = Field::new("password", "Password", Input::Password).required();
+const PASSWORD: TaskField = TaskField::new("password", "Password", InputKind::Password).required();
 
-fn fields(_: &Value) -> Vec<Field> {
-    [&[PASSWORD.only(Scope::Create)][..], &tokens::FIELDS].concat()
+fn user_fields(_: &Value) -> Vec<TaskField> {
+    [&[PASSWORD.only_in(FieldScope::Create)][..], &tokens::FIELDS].concat()
 }
 
-pub(super) async fn serve(task: &Task) -> Outcome {
-    let path = format!("{}/password", USERS.path(task));
+pub(super) async fn serve(task: &TaskRequest) -> PageResult {
+    let path = format!("{}/password", USERS.item_path(task));
     match (task.section.as_str(), task.name.is_empty(), task.action()) {
         ("users", false, "") => {
-            let change = Action::link("Change password", task.link_to("password"), path);
+            let change = ActionButton::link("Change password", task.action_url("password"), path);
             USERS.show(task, vec![change]).await
         }
         ("users", false, "password") => {
             let title = format!("Change the password of {}", task.name);
-            let form = Form::new(task, &title, "Change password", &[PASSWORD]);
-            let said = form.post(&path, &form.body().await?).await?;
-            task.done(&said, &task.here(), "saved")
+            let form = TaskForm::new(task, &title, "Change password", &[PASSWORD]);
+            let response = form.post(&path, &form.submitted_body().await?).await?;
+            task.redirect_with_notice(&response, &task.current_url(), "saved")
         }
         ("users", ..) => USERS.serve(task).await,
         _ => Err(task.not_found()),

@@ -7,42 +7,46 @@ use super::*;
 /// What OpenBao 2.7.2 wrote about a few requests: each record as a device with `log_raw` has it, and as one without.
 const RECORDED: &str = include_str!("recorded.jsonl");
 
-const PLAIN: Format = Format {
-    raw: true,
+const PLAIN: AuditFormat = AuditFormat {
+    log_raw: true,
     hash_accessors: true,
     elide_lists: false,
     prefix: String::new(),
-    max_record: usize::MAX,
+    max_record_bytes: usize::MAX,
 };
 
-fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) -> Value {
+fn write(
+    format: &AuditFormat,
+    record: &AuditRecord<'_>,
+    answer: Option<&AuditResponse<'_>>,
+) -> Value {
     let headers = BTreeMap::from([
-        ("x-foo".to_owned(), Header { hmac: true }),
-        ("x-bar".to_owned(), Header { hmac: false }),
+        ("x-foo".to_owned(), AuditedHeader { hmac: true }),
+        ("x-bar".to_owned(), AuditedHeader { hmac: false }),
     ]);
-    let writing = Writing {
-        hasher: &Hasher::new("salt"),
-        callers: &Callers::default(),
+    let writing = AuditFormatter {
+        hasher: &AuditHasher::new("salt"),
+        caller_cache: &AuditCallerCache::default(),
         format,
-        headers: &headers,
+        audited_headers: &headers,
     };
-    let text = writing.record(record, answer, None).bytes;
-    let begins = Record {
+    let text = writing.format_record(record, answer, None).bytes;
+    let begins = AuditRecord {
         allowed: Some(true),
         ..*record
     };
-    let first = writing.record(&begins, None, None);
-    let again = writing.record(record, answer, Some(&first)).bytes;
+    let first = writing.format_record(&begins, None, None);
+    let again = writing.format_record(record, answer, Some(&first)).bytes;
     assert_eq!(str::from_utf8(&again), str::from_utf8(&text));
-    let keyed = Record {
+    let keyed = AuditRecord {
         auth_key: Some(&AuthKey::default()),
         ..*record
     };
     for _ in 0..2 {
-        assert_eq!(*writing.record(&keyed, answer, None).bytes, *text);
+        assert_eq!(*writing.format_record(&keyed, answer, None).bytes, *text);
     }
-    let is_kept = record.auth.is_some() && !format.raw;
-    assert_eq!(writing.callers.0.len(), usize::from(is_kept));
+    let is_kept = record.auth.is_some() && !format.log_raw;
+    assert_eq!(writing.caller_cache.0.len(), usize::from(is_kept));
     serde_json::from_slice(&text).unwrap()
 }
 
@@ -59,7 +63,7 @@ fn ms(value: &Value, name: &str) -> u64 {
     time.map_or(0, |time| time.as_millisecond().try_into().unwrap())
 }
 
-/// An [`Auth`] as a record has it, and what it borrows.
+/// An [`AuditAuth`] as a record has it, and what it borrows.
 struct Read<'v>(&'v Value, [Vec<String>; 2], BTreeMap<String, String>);
 
 impl<'v> Read<'v> {
@@ -72,9 +76,9 @@ impl<'v> Read<'v> {
         )
     }
 
-    fn auth(&self) -> Option<Auth<'_>> {
+    fn auth(&self) -> Option<AuditAuth<'_>> {
         let Self(auth, [policies, token_policies], metadata) = self;
-        auth["client_token"].as_str().map(|client_token| Auth {
+        auth["client_token"].as_str().map(|client_token| AuditAuth {
             client_token,
             accessor: text(auth, "accessor"),
             display_name: text(auth, "display_name"),
@@ -87,7 +91,7 @@ impl<'v> Read<'v> {
             token_ttl: auth["token_ttl"].as_u64().unwrap_or_default(),
             issue_time_ms: ms(auth, "token_issue_time"),
             uses: auth["remaining_uses"].as_u64().unwrap_or_default(),
-            ..Auth::default()
+            ..AuditAuth::default()
         })
     }
 }
@@ -104,14 +108,17 @@ fn again(recorded: &Value) -> [Value; 2] {
             .map(|policy| text(policy, "name").to_owned());
         names.collect::<Vec<_>>()
     });
-    let fields = request["data"].as_object().cloned().map(Fields::from);
+    let fields = request["data"]
+        .as_object()
+        .cloned()
+        .map(RequestFields::from);
     let mut headers = HeaderMap::new();
     headers.append("x-foo", "one".parse().unwrap());
     headers.append("x-bar", "two".parse().unwrap());
     headers.append("x-bar", "three".parse().unwrap());
     headers.append("x-other", "four".parse().unwrap());
     let ip = text(request, "remote_address").parse::<IpAddr>().unwrap();
-    let record = Record {
+    let record = AuditRecord {
         auth_key: None,
         time_ms: ms(recorded, "time"),
         id: text(request, "id"),
@@ -131,7 +138,7 @@ fn again(recorded: &Value) -> [Value; 2] {
         auth: caller.auth().filter(|_| !is_login),
         allowed: policies["allowed"].as_bool(),
         granted_by: granted_by.as_deref().unwrap_or_default(),
-        mount: Some(Mount {
+        mount: Some(AuditMount {
             path: text(request, "mount_point"),
             kind: text(request, "mount_type"),
             is_versioned: text(request, "mount_point") != "kv1/",
@@ -149,10 +156,10 @@ fn again(recorded: &Value) -> [Value; 2] {
         .filter(|data| data.get("error").is_none());
     let data = data.map(Value::to_string);
     let wrap = response.get("wrap_info");
-    let answer = Answered {
+    let answer = AuditResponse {
         data: data.as_ref().map(String::as_bytes),
         auth: given.auth().filter(|_| is_login),
-        wrapped: wrap.map(|wrap| Wrapped {
+        wrapped: wrap.map(|wrap| AuditWrapInfo {
             token: text(wrap, "token"),
             accessor: text(wrap, "accessor"),
             ttl: wrap["ttl"].as_u64().unwrap(),
@@ -161,11 +168,11 @@ fn again(recorded: &Value) -> [Value; 2] {
             wrapped_accessor: text(wrap, "wrapped_accessor"),
         }),
         error: text(recorded, "error"),
-        ..Answered::default()
+        ..AuditResponse::default()
     };
     let answer = response.is_object().then_some(&answer);
-    let hashing = Format {
-        raw: false,
+    let hashing = AuditFormat {
+        log_raw: false,
         ..PLAIN
     };
     [&PLAIN, &hashing].map(|format| write(format, &record, answer))
@@ -215,24 +222,24 @@ fn records_are_those_of_openbao() {
 
 #[test]
 fn what_is_too_long_is_one_hash() {
-    let hashing = Format {
-        raw: false,
+    let hashing = AuditFormat {
+        log_raw: false,
         ..PLAIN
     };
     // Short texts: their hashes take far more than they do.
     let list = json!({ "keys": vec!["a"; 20_000] }).to_string();
-    let record = Record {
+    let record = AuditRecord {
         operation: "list",
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    let answer = Answered {
+    let answer = AuditResponse {
         data: Some(list.as_bytes()),
-        ..Answered::default()
+        ..AuditResponse::default()
     };
-    let hash = Hasher::new("salt").hash(list.as_bytes());
+    let hash = AuditHasher::new("salt").hash(list.as_bytes());
     let written = write(&hashing, &record, Some(&answer));
     assert_eq!(written["response"]["data"], json!({ "too_long": hash }));
-    let eliding = Format {
+    let eliding = AuditFormat {
         elide_lists: true,
         ..hashing
     };
@@ -243,8 +250,8 @@ fn what_is_too_long_is_one_hash() {
 proptest::proptest! {
     #[test]
     fn no_text_breaks_out_of_its_field(text in r#"[a"\\\x00-\x20\x7fé]{1,40}"#) {
-        let mut written = Buffer::default();
-        object(&mut written, None, |out| out.text("path", &text));
+        let mut written = AuditBuffer::default();
+        write_object(&mut written, None, |out| out.text("path", &text));
         proptest::prop_assert_eq!(written.to_vec(), serde_json::to_vec(&json!({ "path": text })).unwrap());
     }
 }

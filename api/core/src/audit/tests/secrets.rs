@@ -4,22 +4,24 @@ use std::os::unix::fs::FileExt as _;
 
 use http::HeaderMap;
 use serde_json::json;
-use strongroom_kit::Fields;
+use strongroom_kit::RequestFields;
 use zeroize::Zeroizing;
 
 use super::*;
 
 /// The response record that a default device writes.
-async fn response_record(record: &Record<'_>, answer: &Answered<'_>) -> Value {
+async fn response_record(record: &AuditRecord<'_>, answer: &AuditResponse<'_>) -> Value {
     let log = tempfile::NamedTempFile::new().unwrap();
-    let audit = Audit::default();
+    let audit = AuditBroker::default();
     let headers = ["x-vault-token", "authorization", "x-vault-mfa", "cookie"];
-    let table = Table {
+    let table = AuditTable {
         devices: BTreeMap::from([("a".to_owned(), file(log.path()))]),
-        headers: BTreeMap::from(headers.map(|name| (name.to_owned(), Header { hmac: false }))),
+        headers: BTreeMap::from(
+            headers.map(|name| (name.to_owned(), AuditedHeader { hmac: false })),
+        ),
     };
-    audit.follow(1, &table);
-    audit.response(record, answer, None).await.unwrap();
+    audit.apply_table(1, &table);
+    audit.log_response(record, answer, None).await.unwrap();
     serde_json::from_slice(&fs::read(log.path()).unwrap()).unwrap()
 }
 
@@ -42,30 +44,30 @@ async fn numbers_that_a_client_sends_or_has_stored_are_hashed() {
         ("kv", "update", "m/data/a", json!({ "version": 2 }), json!({ "version": 2 })),
         ("token", "read", "m/lookup-self", json!({ "ttl": 60 }), json!({ "ttl": 60 })),
     ];
-    let fields = Fields::from(
+    let fields = RequestFields::from(
         json!({ "pin": 1234, "flag": true })
             .as_object()
             .unwrap()
             .clone(),
     );
     for (kind, operation, path, data, want) in cases {
-        let record = Record {
+        let record = AuditRecord {
             operation,
             path,
             namespace: "team/",
             fields: Some(&fields),
-            mount: Some(Mount {
+            mount: Some(AuditMount {
                 path: "team/m/",
                 kind,
                 is_versioned: kind == "kv",
-                ..Mount::default()
+                ..AuditMount::default()
             }),
-            ..Record::default()
+            ..AuditRecord::default()
         };
         let data = data.to_string();
-        let answer = Answered {
+        let answer = AuditResponse {
             data: Some(data.as_bytes()),
-            ..Answered::default()
+            ..AuditResponse::default()
         };
         let written = response_record(&record, &answer).await;
         assert_eq!(
@@ -85,11 +87,11 @@ async fn an_error_that_may_quote_a_secret_is_only_hashed() {
         ("permission denied for hunter2", "permission denied"),
         (denied, denied),
     ] {
-        let answer = Answered {
+        let answer = AuditResponse {
             error,
-            ..Answered::default()
+            ..AuditResponse::default()
         };
-        let written = response_record(&Record::default(), &answer).await;
+        let written = response_record(&AuditRecord::default(), &answer).await;
         assert_eq!(written["error"], want);
         assert_eq!(written["response"]["data"]["error"], hash(error));
     }
@@ -101,11 +103,11 @@ async fn headers_with_credentials_are_always_hashed() {
     for name in ["x-vault-token", "authorization", "x-vault-mfa", "cookie"] {
         headers.insert(name, "hunter2".parse().unwrap());
     }
-    let record = Record {
+    let record = AuditRecord {
         headers: Some(&headers),
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    let written = response_record(&record, &Answered::default()).await;
+    let written = response_record(&record, &AuditResponse::default()).await;
     for name in headers.keys() {
         assert_eq!(
             written["request"]["headers"][name.as_str()],
@@ -117,11 +119,11 @@ async fn headers_with_credentials_are_always_hashed() {
 #[tokio::test]
 async fn data_that_are_not_json_are_one_hash() {
     for data in ["hunter2\n", "1234", "{hunter2}"] {
-        let answer = Answered {
+        let answer = AuditResponse {
             data: Some(data.as_bytes()),
-            ..Answered::default()
+            ..AuditResponse::default()
         };
-        let written = response_record(&Record::default(), &answer).await;
+        let written = response_record(&AuditRecord::default(), &answer).await;
         assert_eq!(
             written["response"]["data"],
             json!({ "too_long": hash(data) })
@@ -139,18 +141,18 @@ async fn a_device_never_gets_a_part_of_another_devices_record() {
         ("filter", "operation == update"),
     ];
     let audit = audit([device("file", &options), file(&hashed)]);
-    let mut record = Record {
+    let mut record = AuditRecord {
         operation: "update",
         client_token: "hunter2",
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    let (queued, begun) = audit.begin(&record).await;
-    audit.written(queued).await.unwrap();
+    let (queued, begun) = audit.queue_request(&record).await;
+    audit.wait_until_written(queued).await.unwrap();
     // Only the second device gets the response, so the call waits for that device.
     record.operation = "delete";
-    let answer = Answered::default();
+    let answer = AuditResponse::default();
     audit
-        .response(&record, &answer, Some(&begun))
+        .log_response(&record, &answer, Some(&begun))
         .await
         .unwrap();
     let written = fs::read_to_string(&hashed).unwrap();
@@ -202,15 +204,15 @@ async fn no_copy_of_a_response_stays_in_memory() {
             "file",
             &[("file_path", "discard"), (option, "true")],
         )]);
-        let record = Record {
+        let record = AuditRecord {
             operation,
-            ..Record::default()
+            ..AuditRecord::default()
         };
-        let answer = Answered {
+        let answer = AuditResponse {
             data: Some(&data),
-            ..Answered::default()
+            ..AuditResponse::default()
         };
-        audit.response(&record, &answer, None).await.unwrap();
+        audit.log_response(&record, &answer, None).await.unwrap();
         drop(data);
         assert!(!is_in_memory(word.as_bytes()), "{word}");
     }

@@ -69,25 +69,25 @@ async fn no_record_is_sent_into_a_connection_that_the_receiver_has_closed() {
 }
 
 /// Writes a response record whose warnings, metadata and display name each have more than `length` bytes.
-async fn write_long(audit: &Audit, length: usize) -> Result<(), AuditError> {
+async fn write_long(audit: &AuditBroker, length: usize) -> Result<(), AuditError> {
     let long = "é\u{1}".repeat(length / 3 + 1);
     let metadata = [("long", long.as_str()), ("user", "ann")];
     let metadata =
         BTreeMap::from(metadata.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    let record = Record {
+    let record = AuditRecord {
         path: "kv/a",
-        auth: Some(Auth {
+        auth: Some(AuditAuth {
             display_name: &long,
             metadata: Some(&metadata),
-            ..Auth::default()
+            ..AuditAuth::default()
         }),
-        ..Record::default()
+        ..AuditRecord::default()
     };
-    let answer = Answered {
+    let answer = AuditResponse {
         warnings: &[long.clone(), "short".to_owned()],
-        ..Answered::default()
+        ..AuditResponse::default()
     };
-    audit.response(&record, &answer, None).await
+    audit.log_response(&record, &answer, None).await
 }
 
 fn assert_truncated(line: &[u8]) {
@@ -108,7 +108,7 @@ async fn a_long_record_does_not_break_the_chain() {
     // After a restart, which looks for the last line.
     write(&audit([file(log.path())]), "a").await.unwrap();
     let report = check(&[log.path().to_owned()]);
-    assert!(report.is_whole() && report.records == 2, "{report}");
+    assert!(report.is_intact() && report.records == 2, "{report}");
     assert_truncated(&line);
 }
 

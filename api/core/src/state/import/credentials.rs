@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// A token with more ancestors is refused.
-pub const MAX_TOKEN_ANCESTORS: usize = token::DEEPEST;
+pub const MAX_TOKEN_ANCESTORS: usize = token::MAX_ANCESTORS;
 
 /// A token, or something that belongs to one.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Credential {
+pub enum ImportedCredential {
     /// A service token.
     Token(Box<ImportedToken>),
     /// A secret in a cubbyhole, or a wrapped response.
@@ -83,7 +83,7 @@ pub struct ImportedLease {
     pub internal: Map<String, Value>,
 }
 
-impl Credential {
+impl ImportedCredential {
     /// Adds the writes that store it to `batch`, without conditions. It reads nothing: items may come in any order.
     pub(crate) fn write(
         self,
@@ -99,14 +99,14 @@ impl Credential {
     }
 }
 
-fn mount<'t>(mounts: &'t MountTable, uuid: &str) -> Result<&'t Mount, Failure> {
-    let mount = mounts.with_uuid(uuid).map(|mount| &**mount);
+fn require_mount<'t>(mounts: &'t MountTable, uuid: &str) -> Result<&'t Mount, Failure> {
+    let mount = mounts.find_by_uuid(uuid).map(|mount| &**mount);
     mount.ok_or_else(|| Failure::BadRequest(format!("no mount has the UUID {uuid:?}")))
 }
 
 /// The stored name of `token`; empty without one.
 fn stored_id(storage: &Storage, token: Option<&Secret>) -> String {
-    let id = token.map(|token| token::id(storage.barrier(), token.reveal()));
+    let id = token.map(|token| token::salted_id(storage.barrier(), token.reveal()));
     id.unwrap_or_default()
 }
 
@@ -114,7 +114,7 @@ impl ImportedToken {
     fn write(self, storage: &Storage, batch: &mut Batch) -> Result<(), Failure> {
         let mut entry = self.entry;
         if entry.is_batch || entry.accessor.is_empty() || self.token.reveal().is_empty() {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "an imported token must be a service token with an ID and an accessor",
             ));
         }
@@ -122,7 +122,7 @@ impl ImportedToken {
         entry.parent = stored_id(storage, self.parent.as_ref());
         let id = stored_id(storage, Some(&self.token));
         if self.has_children {
-            token::put_family(&id, batch);
+            token::put_parent_marker(&id, batch);
         }
         token::put(storage.barrier(), &id, &entry, batch)
     }
@@ -135,13 +135,15 @@ impl CubbyholeSecret {
         mounts: &MountTable,
         batch: &mut Batch,
     ) -> Result<(), Failure> {
-        let mount = mount(mounts, &self.mount)?;
+        let mount = require_mount(mounts, &self.mount)?;
         if mount.kind != "cubbyhole" {
-            return Err(Failure::bad("a cubbyhole secret names another mount"));
+            return Err(Failure::bad_request(
+                "a cubbyhole secret names another mount",
+            ));
         }
         let rows = MountRows::new(storage, mount);
-        let owner = token::owner(storage.barrier(), &self.accessor);
-        let path = rows.at(&format!("{owner}/{}", self.path));
+        let owner = token::salted_accessor(storage.barrier(), &self.accessor);
+        let path = rows.full_path(&format!("{owner}/{}", self.path));
         let value = self.value.reveal().as_bytes().to_vec();
         batch.put(path, value, rows.layer(true));
         Ok(())
@@ -152,7 +154,7 @@ impl ImportedLease {
     /// Whether a lease can be stored under its ID.
     #[must_use]
     pub fn has_valid_id(&self) -> bool {
-        leases::is_engines(&self.id)
+        leases::is_secret_lease_id(&self.id)
     }
 
     fn write(
@@ -161,8 +163,12 @@ impl ImportedLease {
         mounts: &MountTable,
         batch: &mut Batch,
     ) -> Result<(), Failure> {
-        if !self.has_valid_id() || !self.id.starts_with(&mount(mounts, &self.mount)?.path) {
-            return Err(Failure::bad(
+        if !self.has_valid_id()
+            || !self
+                .id
+                .starts_with(&require_mount(mounts, &self.mount)?.path)
+        {
+            return Err(Failure::bad_request(
                 "the ID of an imported lease is not valid for its mount",
             ));
         }

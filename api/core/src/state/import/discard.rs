@@ -15,30 +15,31 @@ use strongroom_kit::Failure;
 use super::{
     load::DATA_FOLDERS,
     mounts::is_built_in,
-    progress::{Fence, Progress},
+    progress::{ImportFence, ImportProgress},
     put_setting, setting_path,
 };
 use crate::{
     audit,
-    ports::{Expect, RequestId},
+    ports::{Precondition, RequestId},
     state::{
         core::Core,
-        import_state::{Import, Phase},
+        effective_policies,
+        import_state::{ImportPhase, ImportState},
         mounts::{self, Mount, MountTable},
         namespaces,
         quotas::Quotas,
-        rights, token,
-        web::Web,
+        token,
+        web::WebSettings,
     },
     storage::{Batch, Storage},
 };
 
 /// How long one request deletes.
-const ROUND: Duration = Duration::from_secs(5);
+const ROUND_DURATION: Duration = Duration::from_secs(5);
 /// Mounts that one command removes.
-const TOGETHER: usize = 100;
+const MOUNTS_PER_COMMAND: usize = 100;
 /// The folders below `sys` that are emptied. Tokens go before the policies that restrict them, and leases before what their end leaves.
-const FOLDERS: [&str; 15] = [
+const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/id",
     "lease",
     "expiry",
@@ -60,83 +61,90 @@ const FOLDERS: [&str; 15] = [
 pub(crate) async fn discard(
     core: &Core,
     table: &MountTable,
-    caller: &str,
+    caller_token_id: &str,
     now_ms: u64,
     request_id: &RequestId,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    let (storage, until) = (core.storage(), Instant::now() + ROUND);
-    let mut import = Import::clone(&table.import.1);
-    import.require_open()?;
-    if import.phase == Phase::None {
+    let (storage, round_deadline) = (core.storage(), Instant::now() + ROUND_DURATION);
+    let mut import = ImportState::clone(&table.import.1);
+    import.require_not_activated()?;
+    if import.phase == ImportPhase::None {
         return Ok(true);
     }
-    let is_new_caller = import.root_tokens.insert(caller.to_owned());
-    let written_at = if is_new_caller || import.phase != Phase::Discarding {
-        import.phase = Phase::Discarding;
+    let is_new_caller = import.root_tokens.insert(caller_token_id.to_owned());
+    let progress_index = if is_new_caller || import.phase != ImportPhase::Discarding {
+        import.phase = ImportPhase::Discarding;
         let mut batch = Batch::default();
         import.store(table, &mut batch)?;
-        Progress::default().put(&mut batch)?;
-        detach(storage, &import.root_tokens, &mut batch).await?;
-        let id = request_id.fresh();
+        ImportProgress::default().put(&mut batch)?;
+        detach_kept_tokens(storage, &import.root_tokens, &mut batch).await?;
+        let id = request_id.derive_unique();
         storage.commit_maintenance(batch, &id, deadline).await?
     } else {
-        let found = Progress::read(storage).await?;
+        let progress = ImportProgress::read(storage).await?;
         // Otherwise the record may be that of the next import.
-        let is_same = core.mounts().current(storage).await?.version == table.version;
-        found.filter(|_| is_same).ok_or(Failure::Overtaken)?.1
+        let is_table_unchanged = core.mounts().current(storage).await?.version == table.version;
+        progress
+            .filter(|_| is_table_unchanged)
+            .ok_or(Failure::Overtaken)?
+            .1
     };
-    let fence = Fence {
+    let fence = ImportFence {
         storage,
         request_id,
         deadline,
-        written_at,
+        progress_index,
     };
-    if !clear(&fence, &import.root_tokens, until).await? {
+    if !delete_data(&fence, &import.root_tokens, round_deadline).await? {
         return Ok(false);
     }
     loop {
         let table = core.mounts().current(storage).await?;
-        let all = table.mounts.values().map(|mount| &**mount);
-        let imported = all.filter(|mount| !(mount.namespace.is_root() && is_built_in(mount)));
-        let removed: Vec<_> = imported.take(TOGETHER).collect();
+        let all_mounts = table.mounts.values().map(|mount| &**mount);
+        let imported =
+            all_mounts.filter(|mount| !(mount.namespace.is_root() && is_built_in(mount)));
+        let removed: Vec<_> = imported.take(MOUNTS_PER_COMMAND).collect();
         if removed.is_empty() {
-            let mut batch = last_command(storage, &table, &import, now_ms).await?;
-            Progress::delete(written_at, &mut batch);
-            let id = request_id.fresh();
+            let mut batch = final_batch(storage, &table, &import, now_ms).await?;
+            ImportProgress::delete(progress_index, &mut batch);
+            let id = request_id.derive_unique();
             storage.commit_maintenance(batch, &id, deadline).await?;
             return Ok(true);
         }
         let mut batch = Batch::default();
         table.rewrite(&[], &removed, &mut batch)?;
         fence.commit_maintenance(batch).await?;
-        if Instant::now() >= until {
+        if Instant::now() >= round_deadline {
             return Ok(false);
         }
     }
 }
 
 /// Makes the `kept` tokens independent of parents and entities that are about to be deleted.
-async fn detach(
+async fn detach_kept_tokens(
     storage: &Storage,
-    kept: &BTreeSet<String>,
+    kept_tokens: &BTreeSet<String>,
     batch: &mut Batch,
 ) -> Result<(), Failure> {
-    for id in kept {
-        let Some(found) = token::read(storage, id).await? else {
+    for id in kept_tokens {
+        let Some(stored_token) = token::read(storage, id).await? else {
             continue;
         };
-        let mut entry = found.entry.clone();
+        let mut entry = stored_token.entry.clone();
         entry.entity_id.clear();
         // A token whose parent was revoked must stay invalid.
         if !entry.parent.is_empty()
-            && !kept.contains(&entry.parent)
+            && !kept_tokens.contains(&entry.parent)
             && token::read(storage, &entry.parent).await?.is_some()
         {
             entry.parent.clear();
         }
-        if entry != found.entry {
-            batch.check(found.at, Expect::ModIndex(found.mod_index));
+        if entry != stored_token.entry {
+            batch.check(
+                stored_token.path,
+                Precondition::ModIndex(stored_token.mod_index),
+            );
             token::put(storage.barrier(), id, &entry, batch)?;
         }
     }
@@ -144,22 +152,31 @@ async fn detach(
 }
 
 /// Deletes all data but the entries of the `kept` tokens. Returns `false` if `until` has passed first.
-async fn clear(
-    fence: &Fence<'_>,
-    kept: &BTreeSet<String>,
-    until: Instant,
+async fn delete_data(
+    fence: &ImportFence<'_>,
+    kept_tokens: &BTreeSet<String>,
+    round_deadline: Instant,
 ) -> Result<bool, Failure> {
     let mut kept_keys = Vec::new();
-    for id in kept {
-        kept_keys.push(fence.storage.stored_key(&format!("{}/{id}", token::ROOT))?);
+    for id in kept_tokens {
+        kept_keys.push(
+            fence
+                .storage
+                .stored_key(&format!("{}/{id}", token::ROOT_TOKENS_FOLDER))?,
+        );
     }
-    if !fence.clear(token::ROOT, &kept_keys, until).await? {
+    if !fence
+        .clear_folder(token::ROOT_TOKENS_FOLDER, &kept_keys, round_deadline)
+        .await?
+    {
         return Ok(false);
     }
-    let mut folders = FOLDERS.map(|name| format!("sys/{name}")).to_vec();
+    let mut folders = SYS_FOLDERS_TO_CLEAR
+        .map(|name| format!("sys/{name}"))
+        .to_vec();
     folders.extend(DATA_FOLDERS.map(str::to_owned));
     for folder in folders {
-        if !fence.clear(&folder, &[], until).await? {
+        if !fence.clear_folder(&folder, &[], round_deadline).await? {
             return Ok(false);
         }
     }
@@ -167,28 +184,31 @@ async fn clear(
 }
 
 /// Resets the built-in mounts and the settings, indexes the kept tokens, and deletes the state.
-async fn last_command(
+async fn final_batch(
     storage: &Storage,
     table: &MountTable,
-    import: &Import,
+    import: &ImportState,
     now_ms: u64,
 ) -> Result<Batch, Failure> {
     let mut batch = Batch::default();
     for id in &import.root_tokens {
-        let Some(found) = token::read(storage, id).await? else {
+        let Some(stored_token) = token::read(storage, id).await? else {
             continue;
         };
-        batch.check(&found.at, Expect::ModIndex(found.mod_index));
-        if !token::is_live(storage, &found.entry, now_ms).await? {
-            batch.delete(found.at);
+        batch.check(
+            &stored_token.path,
+            Precondition::ModIndex(stored_token.mod_index),
+        );
+        if !token::is_live(storage, &stored_token.entry, now_ms).await? {
+            batch.delete(stored_token.path);
             continue;
         }
-        token::put(storage.barrier(), id, &found.entry, &mut batch)?;
-        if !found.entry.parent.is_empty() {
-            token::found_family(storage, &found.entry.parent, &mut batch).await?;
+        token::put(storage.barrier(), id, &stored_token.entry, &mut batch)?;
+        if !stored_token.entry.parent.is_empty() {
+            token::ensure_parent_marker(storage, &stored_token.entry.parent, &mut batch).await?;
         }
     }
-    let mut audit = audit::Table::clone(&table.audit.1);
+    let mut audit = audit::AuditTable::clone(&table.audit.1);
     let (devices, headers) = (&import.enabled_devices, &import.added_headers);
     audit
         .devices
@@ -199,12 +219,12 @@ async fn last_command(
     }
     batch.deletes([
         setting_path::<Quotas>(),
-        setting_path::<Web>(),
-        setting_path::<Import>(),
+        setting_path::<WebSettings>(),
+        setting_path::<ImportState>(),
     ]);
-    rights::changed(&mut batch);
-    let fresh = mounts::built_in(&namespaces::ROOT);
-    let old: Vec<&Mount> = table.mounts.values().map(|mount| &**mount).collect();
-    table.rewrite(&fresh.each_ref(), &old, &mut batch)?;
+    effective_policies::bump_version(&mut batch);
+    let new_mounts = mounts::built_in_mounts(&namespaces::ROOT);
+    let old_mounts: Vec<&Mount> = table.mounts.values().map(|mount| &**mount).collect();
+    table.rewrite(&new_mounts.each_ref(), &old_mounts, &mut batch)?;
     Ok(batch)
 }

@@ -3,20 +3,20 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Secret, Text};
+use strongroom_kit::{Secret, ZeroizingVec};
 
-use super::credentials::Credential;
+use super::credentials::ImportedCredential;
 use crate::state::mounts::Mount;
 
 /// One step of an import. A mount comes before everything that names it, and a namespace's `sys/` before its other mounts.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Item {
+pub enum ImportItem {
     /// A mount with its UUID and accessor. In the root namespace, a built-in one replaces the cluster's.
     Mount(Box<Mount>),
     /// A change of a mount's own data.
-    Row(Row),
+    Row(ImportedRow),
     /// A token, or something that belongs to one. Its stored name depends on the cluster's keys.
-    Credential(Box<Credential>),
+    Credential(Box<ImportedCredential>),
     /// An audit device.
     AuditDevice(Box<AuditDevice>),
     /// A request header that audit devices record.
@@ -30,19 +30,19 @@ pub enum Item {
 
 /// A value of a mount. A later row for the same path replaces it.
 #[derive(Serialize, Deserialize)]
-pub struct Row {
+pub struct ImportedRow {
     /// The mount's UUID.
     pub mount: String,
     /// The path inside the mount's storage.
     pub path: String,
     /// `None` deletes.
     #[serde(with = "optional_base64")]
-    pub value: Option<Text>,
+    pub value: Option<ZeroizingVec>,
     /// Whether it is seal-wrapped, in a mount that has seal wrap.
     pub wrapped: bool,
 }
 
-impl fmt::Debug for Row {
+impl fmt::Debug for ImportedRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a row of mount {}", self.mount)
     }
@@ -62,17 +62,20 @@ pub struct AuditDevice {
 mod optional_base64 {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de::Error as _};
-    use strongroom_kit::{Secret, Text, encoding};
+    use strongroom_kit::{Secret, ZeroizingVec, encoding};
 
-    pub(super) fn serialize<S: Serializer>(value: &Option<Text>, to: S) -> Result<S::Ok, S::Error> {
-        let encode = |bytes: &Text| Secret::from(STANDARD.encode(&**bytes));
-        value.as_ref().map(encode).serialize(to)
+    pub(super) fn serialize<S: Serializer>(
+        value: &Option<ZeroizingVec>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let encode = |bytes: &ZeroizingVec| Secret::from(STANDARD.encode(&**bytes));
+        value.as_ref().map(encode).serialize(serializer)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Text>, D::Error> {
-        let text = Option::<Secret>::deserialize(from)?;
+        deserializer: D,
+    ) -> Result<Option<ZeroizingVec>, D::Error> {
+        let text = Option::<Secret>::deserialize(deserializer)?;
         let bytes = text.map(|text| encoding::base64(text.reveal())).transpose();
         bytes.map_err(|_| D::Error::custom("a value is not base64"))
     }

@@ -4,55 +4,57 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use strongroom_kit::{Failure, Kept as _, Text, record};
+use strongroom_kit::{Failure, StoredRecord as _, ZeroizingVec, record};
 
 use super::{
     SYSTEM_FOLDERS,
-    item::{AuditDevice, Item, Row},
+    item::{AuditDevice, ImportItem, ImportedRow},
     mounts,
-    progress::{Fence, PendingDevice, Progress},
+    progress::{ImportFence, ImportProgress, PendingDevice},
 };
 use crate::{
     ports::RequestId,
-    state::{core::Core, mount_rows::MountRows, mounts::MountTable, quotas::Quotas, web::Web},
+    state::{
+        core::Core, mount_rows::MountRows, mounts::MountTable, quotas::Quotas, web::WebSettings,
+    },
     storage::{Batch, Layer},
 };
 
 /// What encryption adds to each segment of a path, to a value, and seal wrap on top of that. Upper estimates, in bytes.
-const SEGMENT_OVERHEAD: usize = 24;
-const BARRIER_OVERHEAD: usize = 48;
-const SEAL_WRAP_OVERHEAD: usize = 512;
+const SEGMENT_OVERHEAD_BYTES: usize = 24;
+const BARRIER_OVERHEAD_BYTES: usize = 48;
+const SEAL_WRAP_OVERHEAD_BYTES: usize = 512;
 /// Audit devices and audited headers together. They wait in the progress record.
 const MAX_AUDIT_SETTINGS: usize = 256;
 /// The folders of all mounts' data.
 pub(super) const DATA_FOLDERS: [&str; 2] = ["logical", "namespaces"];
 
 /// A path's new value; `None` deletes.
-type Change = Option<(Text, Layer)>;
+type ImportedChange = Option<(ZeroizingVec, Layer)>;
 
-struct Loader<'a> {
+struct ImportLoader<'a> {
     core: &'a Core,
     table: Arc<MountTable>,
-    fence: Fence<'a>,
+    fence: ImportFence<'a>,
     /// As it will be after the next command.
-    progress: Progress,
+    progress: ImportProgress,
     /// The next command: the last change of each path, and their estimated size.
-    changes: BTreeMap<String, Change>,
-    bytes: usize,
+    changes: BTreeMap<String, ImportedChange>,
+    pending_bytes: usize,
     /// What an error calls the command's last item.
-    subject: String,
+    last_item_description: String,
 }
 
 /// Stores the batch with the number `sequence` of the import `id`, unless that was done before.
 pub(crate) async fn load(
     core: &Core,
     (id, sequence): (&str, u64),
-    items: Vec<Item>,
+    items: Vec<ImportItem>,
     request_id: &RequestId,
     deadline: Instant,
 ) -> Result<(), Failure> {
     let storage = core.storage();
-    let (progress, written_at) = Progress::of(storage, id).await?;
+    let (progress, progress_index) = ImportProgress::read_for_import(storage, id).await?;
     if sequence < progress.batches {
         return Ok(());
     }
@@ -62,29 +64,29 @@ pub(crate) async fn load(
             progress.batches
         )));
     }
-    let fence = Fence {
+    let fence = ImportFence {
         storage,
         request_id,
         deadline,
-        written_at,
+        progress_index,
     };
     // Left by the built-in mounts that will be replaced, or by requests that raced with a discard: UUIDs repeat.
     for folder in DATA_FOLDERS {
-        if progress.items == 0 && !fence.clear(folder, &[], deadline).await? {
+        if progress.items == 0 && !fence.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
         }
     }
-    let stored = usize::try_from(progress.offset).unwrap_or(usize::MAX);
-    let mut loader = Loader {
+    let stored_items = usize::try_from(progress.offset).unwrap_or(usize::MAX);
+    let mut loader = ImportLoader {
         core,
         table: core.mounts().current(storage).await?,
         fence,
         progress,
         changes: BTreeMap::new(),
-        bytes: 0,
-        subject: String::new(),
+        pending_bytes: 0,
+        last_item_description: String::new(),
     };
-    for item in items.into_iter().skip(stored) {
+    for item in items.into_iter().skip(stored_items) {
         loader.add(item).await?;
     }
     loader.progress.batches += 1;
@@ -92,29 +94,31 @@ pub(crate) async fn load(
     loader.commit().await
 }
 
-impl Loader<'_> {
-    async fn add(&mut self, item: Item) -> Result<(), Failure> {
+impl ImportLoader<'_> {
+    async fn add(&mut self, item: ImportItem) -> Result<(), Failure> {
         let storage = self.core.storage();
         match item {
-            Item::Mount(mount) => {
+            ImportItem::Mount(mount) => {
                 self.flush().await?;
                 let batch = mounts::add(storage, &self.table, *mount).await?;
-                self.count();
-                self.fence.advance(batch, &self.progress).await?;
+                self.count_item();
+                self.fence
+                    .commit_with_progress(batch, &self.progress)
+                    .await?;
                 self.table = self.core.mounts().current(storage).await?;
                 return Ok(());
             }
-            Item::Row(row) => {
-                let (subject, change) = self.row(row)?;
-                self.queue(subject, vec![change]).await?;
+            ImportItem::Row(row) => {
+                let (description, change) = self.row_to_change(row)?;
+                self.queue(description, vec![change]).await?;
             }
-            Item::Credential(credential) => {
+            ImportItem::Credential(credential) => {
                 let mut batch = Batch::default();
                 credential.write(storage, &self.table, &mut batch)?;
-                let subject = "a token, cubbyhole secret or lease".to_owned();
-                self.queue(subject, batch.into_changes()).await?;
+                let description = "a token, cubbyhole secret or lease".to_owned();
+                self.queue(description, batch.into_changes()).await?;
             }
-            Item::AuditDevice(device) => {
+            ImportItem::AuditDevice(device) => {
                 let AuditDevice {
                     path,
                     request,
@@ -124,7 +128,7 @@ impl Loader<'_> {
                 let devices = &mut self.progress.devices;
                 devices.insert(path, PendingDevice { request, salt });
             }
-            Item::AuditedHeader { name, hmac } => {
+            ImportItem::AuditedHeader { name, hmac } => {
                 let headers = &mut self.progress.headers;
                 headers.insert(name.to_ascii_lowercase(), hmac);
             }
@@ -134,45 +138,51 @@ impl Loader<'_> {
                 "cannot import more than {MAX_AUDIT_SETTINGS} audit devices and audited headers"
             )));
         }
-        self.count();
+        self.count_item();
         Ok(())
     }
 
-    fn count(&mut self) {
+    fn count_item(&mut self) {
         self.progress.offset += 1;
         self.progress.items += 1;
     }
 
     /// What an error calls `row`, and its change.
-    fn row(&self, row: Row) -> Result<(String, (String, Change)), Failure> {
-        let mount = self.table.with_uuid(&row.mount);
-        let mount = mount.ok_or_else(|| Failure::bad("a row names a mount that does not exist"))?;
-        let subject = format!("a record of the mount {:?}", mount.path);
+    fn row_to_change(
+        &self,
+        row: ImportedRow,
+    ) -> Result<(String, (String, ImportedChange)), Failure> {
+        let mount = self.table.find_by_uuid(&row.mount);
+        let mount =
+            mount.ok_or_else(|| Failure::bad_request("a row names a mount that does not exist"))?;
+        let description = format!("a record of the mount {:?}", mount.path);
         let is_system = matches!(mount.kind.as_str(), "system" | "token");
         if is_system && !is_system_row(&row) {
             return Err(Failure::BadRequest(format!(
-                "{subject} is malformed, or is of a kind that cannot be imported"
+                "{description} is malformed, or is of a kind that cannot be imported"
             )));
         }
         let rows = MountRows::new(self.core.storage(), mount);
         let layer = rows.layer(row.wrapped && !is_system);
         let change = row.value.map(|value| (value, layer));
-        Ok((subject, (rows.at(&row.path), change)))
+        Ok((description, (rows.full_path(&row.path), change)))
     }
 
     /// Adds an item's changes to the next command. A large item gets a command of its own.
     async fn queue(
         &mut self,
-        subject: String,
-        changes: Vec<(String, Change)>,
+        description: String,
+        changes: Vec<(String, ImportedChange)>,
     ) -> Result<(), Failure> {
-        let sizes = changes.iter().map(|(path, change)| size(path, change));
+        let sizes = changes
+            .iter()
+            .map(|(path, change)| estimated_size(path, change));
         let bytes: usize = sizes.sum();
-        if self.bytes + bytes > self.core.storage().batch_bytes() {
+        if self.pending_bytes + bytes > self.core.storage().max_batch_bytes() {
             self.flush().await?;
         }
-        self.bytes += bytes;
-        self.subject = subject;
+        self.pending_bytes += bytes;
+        self.last_item_description = description;
         self.changes.extend(changes);
         Ok(())
     }
@@ -192,30 +202,32 @@ impl Loader<'_> {
                 None => batch.delete(path),
             };
         }
-        self.bytes = 0;
+        self.pending_bytes = 0;
         // The layers follow from it.
-        self.table.stays(&mut batch);
-        match self.fence.advance(batch, &self.progress).await {
+        self.table.require_unchanged(&mut batch);
+        match self.fence.commit_with_progress(batch, &self.progress).await {
             Err(Failure::EntryTooLarge(_)) => Err(Failure::EntryTooLarge(format!(
                 "{} is too large: it exceeds 4 MiB with encryption; -dry-run lists such records",
-                self.subject
+                self.last_item_description
             ))),
             outcome => outcome,
         }
     }
 }
 
-fn size(path: &str, change: &Change) -> usize {
-    let value = match change {
+fn estimated_size(path: &str, change: &ImportedChange) -> usize {
+    let value_bytes = match change {
         None => 0,
-        Some((value, Layer::Barrier)) => value.len() + BARRIER_OVERHEAD,
-        Some((value, _)) => value.len() + BARRIER_OVERHEAD + SEAL_WRAP_OVERHEAD,
+        Some((value_bytes, Layer::Barrier)) => value_bytes.len() + BARRIER_OVERHEAD_BYTES,
+        Some((value_bytes, _)) => {
+            value_bytes.len() + BARRIER_OVERHEAD_BYTES + SEAL_WRAP_OVERHEAD_BYTES
+        }
     };
-    path.len() + path.split('/').count() * SEGMENT_OVERHEAD + value
+    path.len() + path.split('/').count() * SEGMENT_OVERHEAD_BYTES + value_bytes
 }
 
 /// Whether `row` may be written in `sys/` or `auth/token/`.
-fn is_system_row(row: &Row) -> bool {
+fn is_system_row(row: &ImportedRow) -> bool {
     let is_allowed = SYSTEM_FOLDERS.iter().any(|folder| {
         let rest = row.path.strip_prefix(*folder);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -223,7 +235,7 @@ fn is_system_row(row: &Row) -> bool {
     // These are read with the mount table: a malformed one would fail every request, a discard included.
     let is_readable = row.value.as_ref().is_none_or(|value| {
         (row.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
-            && (row.path != Web::FOLDER || record::decode::<Web>(value).is_ok())
+            && (row.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())
     });
     is_allowed && is_readable
 }

@@ -11,16 +11,16 @@ pub(crate) mod load;
 mod mounts;
 pub(crate) mod progress;
 
-use strongroom_kit::{Failure, Kept, answer};
+use strongroom_kit::{Failure, StoredRecord, response};
 
-use super::{import_state::Import, mounts::MountTable};
+use super::{import_state::ImportState, mounts::MountTable};
 use crate::storage::{Batch, Layer};
 
 /// The folders of `sys/` and `auth/token/` that an import may write rows in. A row's path is one of them, or lies below one.
 pub(crate) const SYSTEM_FOLDERS: [&str; 5] =
     ["policy", "policy-password", "quotas", "web", "token/role"];
 
-impl Import {
+impl ImportState {
     /// Adds to `batch` that this is the state from now on, unless `table` has changed.
     pub(crate) fn store(&self, table: &MountTable, batch: &mut Batch) -> Result<(), Failure> {
         put_setting(self, batch)?;
@@ -28,12 +28,12 @@ impl Import {
     }
 }
 
-fn setting_path<T: Kept>() -> String {
+fn setting_path<T: StoredRecord>() -> String {
     format!("sys/{}", T::FOLDER)
 }
 
-fn put_setting<T: Kept>(value: &T, batch: &mut Batch) -> Result<(), Failure> {
-    let json = std::mem::take(&mut *answer::text(value)?);
+fn put_setting<T: StoredRecord>(value: &T, batch: &mut Batch) -> Result<(), Failure> {
+    let json = std::mem::take(&mut *response::to_json_bytes(value)?);
     batch.put(setting_path::<T>(), json, Layer::Barrier);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Checks an imported mount against the mount table, and adds it.
 
-use strongroom_kit::{Failure, table::is_name};
+use strongroom_kit::{Failure, table::is_generic_name};
 
 use crate::{
     state::mounts::{Mount, MountTable, seal_wrap::SealWrapConfig},
@@ -28,17 +28,17 @@ pub(super) async fn add(
     table: &MountTable,
     mut mount: Mount,
 ) -> Result<Batch, Failure> {
-    mount.follow(SealWrapConfig::load(storage).await?.default_mode);
+    mount.inherit_mode(SealWrapConfig::load(storage).await?.default_mode);
     let replaced = table.mounts.get(&mount.path).map(|old| &**old);
     let replaced = replaced
         .filter(|old| mount.namespace.is_root() && is_built_in(&mount) && old.kind == mount.kind);
-    let no_direct_wrap = storage.direct_refusal();
-    let refusal = no_direct_wrap
+    let direct_wrap_error = storage.direct_unsupported_reason();
+    let error = direct_wrap_error
         .filter(|_| mount.data_layer().is_direct())
-        .or_else(|| check(table, &mount, replaced).err());
-    if let Some(why) = refusal {
+        .or_else(|| validate_mount(table, &mount, replaced).err());
+    if let Some(reason) = error {
         return Err(Failure::BadRequest(format!(
-            "cannot import the mount {:?}: {why}",
+            "cannot import the mount {:?}: {reason}",
             mount.path
         )));
     }
@@ -51,19 +51,31 @@ pub(super) async fn add(
     Ok(batch)
 }
 
-fn check(table: &MountTable, mount: &Mount, replaced: Option<&Mount>) -> Result<(), String> {
-    let require = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+fn validate_mount(
+    table: &MountTable,
+    mount: &Mount,
+    replaced: Option<&Mount>,
+) -> Result<(), String> {
+    let require = |condition: bool, reason: &str| {
+        if condition {
+            Ok(())
+        } else {
+            Err(reason.to_owned())
+        }
+    };
     let namespace = &mount.namespace;
     require(mount.is_supported(), "its type is not supported")?;
     require(
-        is_name(&mount.uuid) && !mount.accessor.is_empty() && is_name(namespace.id()),
+        is_generic_name(&mount.uuid)
+            && !mount.accessor.is_empty()
+            && is_generic_name(namespace.id()),
         "its UUID, its accessor or the ID of its namespace is invalid",
     )?;
-    let expected = built_in_path(&mount.kind);
+    let expected_path = built_in_path(&mount.kind);
     require(
         mount.path.ends_with('/')
             && mount.path.starts_with(namespace.path())
-            && expected.is_none_or(|path| path == mount.local_path()),
+            && expected_path.is_none_or(|path| path == mount.local_path()),
         "its path is invalid",
     )?;
     require(
@@ -72,8 +84,8 @@ fn check(table: &MountTable, mount: &Mount, replaced: Option<&Mount>) -> Result<
     )?;
     let others = [
         table.conflict(&mount.path),
-        table.with_uuid(&mount.uuid),
-        table.with_accessor(&mount.accessor),
+        table.find_by_uuid(&mount.uuid),
+        table.find_by_accessor(&mount.accessor),
     ];
     let mut others = others.into_iter().flatten();
     if let Some(other) = others.find(|other| replaced.is_none_or(|old| old.uuid != other.uuid)) {
@@ -82,9 +94,11 @@ fn check(table: &MountTable, mount: &Mount, replaced: Option<&Mount>) -> Result<
             other.path
         ));
     }
-    let around = table.namespace_of(&mount.path);
+    let enclosing_namespace = table.namespace_of(&mount.path);
     if mount.kind == "system" && !namespace.is_root() {
-        let name = around.local(namespace.path()).strip_suffix('/');
+        let name = enclosing_namespace
+            .local_path(namespace.path())
+            .strip_suffix('/');
         require(
             name.is_some_and(|name| !name.is_empty() && !name.contains('/')),
             "the parent of its namespace does not exist",
@@ -95,7 +109,10 @@ fn check(table: &MountTable, mount: &Mount, replaced: Option<&Mount>) -> Result<
             "the path or ID of its namespace is already in use",
         )?;
     } else {
-        require(around == namespace, "its namespace does not exist")?;
+        require(
+            enclosing_namespace == namespace,
+            "its namespace does not exist",
+        )?;
     }
-    table.check_room(namespace, 1)
+    table.check_mount_limit(namespace, 1)
 }

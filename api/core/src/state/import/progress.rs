@@ -3,20 +3,20 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Secret, record};
+use strongroom_kit::{Failure, Secret, StoredRecord, record};
 
 use super::{put_setting, setting_path};
 use crate::{
-    ports::{Expect, RequestId},
-    storage::{Batch, Cursor, Layer, Storage, StorageError},
+    ports::{Precondition, RequestId},
+    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
 /// Values that one command deletes.
-const DELETED_TOGETHER: usize = 1000;
+const DELETE_BATCH_SIZE: usize = 1000;
 
 /// Exists while the data is incomplete.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct ImportProgress {
     /// The import's ID; empty during a discard.
     pub(super) id: String,
     /// Batches that are stored whole.
@@ -38,20 +38,20 @@ pub(super) struct PendingDevice {
     pub(super) salt: Secret,
 }
 
-impl Kept for Progress {
+impl StoredRecord for ImportProgress {
     const FOLDER: &str = "import-progress";
 }
 
 /// The right to write for an import or a discard. It ends when anybody else writes the progress record.
-pub(super) struct Fence<'a> {
+pub(super) struct ImportFence<'a> {
     pub(super) storage: &'a Storage,
     pub(super) request_id: &'a RequestId,
     pub(super) deadline: Instant,
     /// Log index of the progress record.
-    pub(super) written_at: u64,
+    pub(super) progress_index: u64,
 }
 
-impl Progress {
+impl ImportProgress {
     /// The record, and the log index of its write.
     pub(crate) async fn read(storage: &Storage) -> Result<Option<(Self, u64)>, Failure> {
         let path = setting_path::<Self>();
@@ -64,11 +64,14 @@ impl Progress {
     }
 
     /// The record and its log index; fails unless the import `id` is being loaded.
-    pub(super) async fn of(storage: &Storage, id: &str) -> Result<(Self, u64), Failure> {
-        let found = Self::read(storage).await?;
-        let found = found.filter(|(progress, _)| !id.is_empty() && progress.id == id);
-        found.ok_or_else(|| {
-            Failure::bad(
+    pub(super) async fn read_for_import(
+        storage: &Storage,
+        id: &str,
+    ) -> Result<(Self, u64), Failure> {
+        let record = Self::read(storage).await?;
+        let record = record.filter(|(progress, _)| !id.is_empty() && progress.id == id);
+        record.ok_or_else(|| {
+            Failure::bad_request(
                 "no import with this ID is in progress: it was finished, discarded, or replaced by another one",
             )
         })
@@ -83,58 +86,60 @@ impl Progress {
     }
 
     /// Adds to `batch` that the record is deleted, unless it has changed.
-    pub(super) fn delete(written_at: u64, batch: &mut Batch) {
-        batch.check(setting_path::<Self>(), Expect::ModIndex(written_at));
+    pub(super) fn delete(mod_index: u64, batch: &mut Batch) {
+        batch.check(setting_path::<Self>(), Precondition::ModIndex(mod_index));
         batch.delete(setting_path::<Self>());
     }
 }
 
-impl Fence<'_> {
-    fn check(&self, batch: &mut Batch) {
+impl ImportFence<'_> {
+    fn add_precondition(&self, batch: &mut Batch) {
         batch.check(
-            setting_path::<Progress>(),
-            Expect::ModIndex(self.written_at),
+            setting_path::<ImportProgress>(),
+            Precondition::ModIndex(self.progress_index),
         );
     }
 
     /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source's can be larger here.
-    pub(super) async fn advance(
+    pub(super) async fn commit_with_progress(
         &mut self,
         mut batch: Batch,
-        progress: &Progress,
+        progress: &ImportProgress,
     ) -> Result<(), Failure> {
-        self.check(&mut batch);
+        self.add_precondition(&mut batch);
         progress.put(&mut batch)?;
         // The record, not the request ID, makes it happen once.
-        let (storage, id) = (self.storage, self.request_id.fresh());
-        self.written_at = storage
+        let (storage, id) = (self.storage, self.request_id.derive_unique());
+        self.progress_index = storage
             .commit_maintenance(batch, &id, self.deadline)
             .await?;
         Ok(())
     }
 
     /// Deletes the values under `folder`, except those with the stored keys `kept`. Returns `false` if `until` has passed first.
-    pub(super) async fn clear(
+    pub(super) async fn clear_folder(
         &self,
         folder: &str,
-        kept: &[Vec<u8>],
-        until: Instant,
+        kept_keys: &[Vec<u8>],
+        round_deadline: Instant,
     ) -> Result<bool, Failure> {
-        let mut cursor = Cursor::default();
+        let mut cursor = FolderCursor::default();
         loop {
-            let keys = cursor.keys(self.storage, folder, DELETED_TOGETHER).await?;
+            let keys = cursor
+                .next_keys(self.storage, folder, DELETE_BATCH_SIZE)
+                .await?;
             if keys.is_empty() {
                 return Ok(true);
             }
             let mut batch = Batch::default();
             for key in keys.iter().map(|key| key.to_vec()) {
-                if !kept.contains(&key) {
+                if !kept_keys.contains(&key) {
                     batch.delete_stored(key);
                 }
             }
-            if batch.changes() {
+            if batch.has_changes() {
                 self.commit_maintenance(batch).await?;
-                if Instant::now() >= until {
+                if Instant::now() >= round_deadline {
                     return Ok(false);
                 }
             }
@@ -143,8 +148,8 @@ impl Fence<'_> {
 
     /// Commits a `batch` that the server has sized itself.
     pub(super) async fn commit_maintenance(&self, mut batch: Batch) -> Result<(), Failure> {
-        self.check(&mut batch);
-        let (storage, id) = (self.storage, self.request_id.fresh());
+        self.add_precondition(&mut batch);
+        let (storage, id) = (self.storage, self.request_id.derive_unique());
         storage
             .commit_maintenance(batch, &id, self.deadline)
             .await?;

@@ -3,34 +3,35 @@
 use std::time::{Duration, Instant};
 
 /// For one debt: longer than its engine may take, and the commit.
-const PART: Duration = Duration::from_secs(45);
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What time it is, for work that takes longer than a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    began_ms: u64,
-    began: Instant,
+pub(crate) struct RevocationClock {
+    started_ms: u64,
+    started_at: Instant,
     /// Until when the whole may take; `None`: each part has its own time.
-    until: Option<Instant>,
+    overall_deadline: Option<Instant>,
 }
 
-impl Clock {
+impl RevocationClock {
     /// It is `now_ms` now.
-    pub(crate) fn new(now_ms: u64, until: Option<Instant>) -> Self {
+    pub(crate) fn new(now_ms: u64, overall_deadline: Option<Instant>) -> Self {
         Self {
-            began_ms: now_ms,
-            began: Instant::now(),
-            until,
+            started_ms: now_ms,
+            started_at: Instant::now(),
+            overall_deadline,
         }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
-        let passed = self.began.elapsed().as_millis();
-        self.began_ms + u64::try_from(passed).unwrap_or_default()
+        let elapsed_ms = self.started_at.elapsed().as_millis();
+        self.started_ms + u64::try_from(elapsed_ms).unwrap_or_default()
     }
 
     /// For one part.
     pub(crate) fn deadline(&self) -> Instant {
-        self.until.unwrap_or_else(|| Instant::now() + PART)
+        self.overall_deadline
+            .unwrap_or_else(|| Instant::now() + REVOCATION_TIMEOUT)
     }
 }

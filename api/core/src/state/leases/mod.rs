@@ -5,49 +5,51 @@
 //! again until it succeeds.
 //!
 //! Invariants
-//! - There is a lease or a debt for everything that an engine has made elsewhere, from before it is made ([`early`]) until it is gone.
+//! - There is a lease or a debt for everything that an engine has made elsewhere, from before it is made ([`early_commit`]) until it is gone.
 //! - What has ended is no lease any more for anybody, whether it has been revoked or not.
 //! - Leases are found by time in the buckets that tokens are found in, by token, and by path. Nothing else is read, however many there are.
 
 mod clock;
-mod early;
+mod early_commit;
 pub(super) mod pending;
 mod prefix;
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Lease, Text, answer, made};
+use strongroom_kit::{Failure, Lease, ZeroizingVec, random, response};
 
 pub(crate) use self::{
-    clock::Clock,
-    early::{Early, Owner},
-    pending::{Pending, debts, due_queues, owes},
-    prefix::end_all_under,
+    clock::RevocationClock,
+    early_commit::{EarlyCommit, LeaseOwner},
+    pending::{
+        PendingRevocationScan, due_queues, has_pending_revocations, list_pending_revocations,
+    },
+    prefix::revoke_prefix,
 };
-use super::token::{self, EXPIRY, LEASES};
+use super::token::{self, EXPIRY_FOLDER, LEASES_FOLDER};
 use crate::{
     message::error::ApiError,
-    ports::Expect,
-    storage::{Batch, Cursor, Layer, Storage, StorageError},
+    ports::Precondition,
+    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
 /// `<token's id>/<name>`: leases that end with the token.
-const BY_TOKEN: &str = "sys/token/lease";
+const BY_TOKEN_FOLDER: &str = "sys/token/lease";
 /// `<mount's UUID>/<other system>/<name>`: what is to be revoked.
-pub(crate) const DEBTS: &str = "sys/debt";
+pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
 /// The same names: now. Others wait until their turn comes again.
-pub(super) const DUE: &str = "sys/debt-due";
+pub(super) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// Characters of a lease's name, as in Vault. That of a token's lease is longer.
 const NAME_LEN: usize = 24;
 /// Length of the name of an imported lease that Vault issued before version 1.0: a UUID.
 const UUID_NAME_LEN: usize = 36;
 /// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
-const ENDS: char = 'l';
-pub(super) const AGAIN: char = 'd';
+const LEASE_EXPIRY_TAG: char = 'l';
+pub(super) const REVOCATION_RETRY_TAG: char = 'd';
 /// Delay before a lease or debt that cannot be decoded is read again, by then perhaps by a newer version.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 600_000;
 /// A debt that has waited so long is shown as irrevocable, though no attempt has failed yet.
-const PATIENCE_MS: u64 = 60_000;
+const IRREVOCABLE_AFTER_MS: u64 = 60_000;
 
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -76,7 +78,7 @@ pub(crate) struct LeaseEntry {
 
 /// A lease and where it was found.
 #[derive(Clone)]
-pub(crate) struct Found {
+pub(crate) struct StoredLease {
     /// The lease's id.
     pub(crate) id: String,
     pub(crate) entry: LeaseEntry,
@@ -86,7 +88,7 @@ pub(crate) struct Found {
 
 /// What has to be revoked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Debt {
+pub(crate) struct PendingRevocation {
     /// The lease's id.
     pub(crate) id: String,
     pub(crate) mount: String,
@@ -100,78 +102,88 @@ pub(crate) struct Debt {
     pub(super) internal: serde_json::Map<String, serde_json::Value>,
 }
 
-impl Debt {
+impl PendingRevocation {
     /// Whether operators are to be told of it.
     pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
-        self.attempts > 0 || self.since_ms + PATIENCE_MS < now_ms
+        self.attempts > 0 || self.since_ms + IRREVOCABLE_AFTER_MS < now_ms
     }
 
-    pub(super) fn place(&self) -> String {
-        format!("{}/{}/{}", self.mount, self.system, name(&self.id))
+    pub(super) fn queue_path(&self) -> String {
+        format!("{}/{}/{}", self.mount, self.system, lease_name(&self.id))
     }
 }
 
 /// A lease's own part of its id.
-pub(super) fn name(id: &str) -> &str {
+pub(super) fn lease_name(id: &str) -> &str {
     id.rsplit_once('/').map_or(id, |(_, name)| name)
 }
 
 /// Whether it is the id of a lease that an engine gave out, and not of a token's.
-pub(crate) fn is_engines(id: &str) -> bool {
-    matches!(name(id).len(), NAME_LEN | UUID_NAME_LEN)
+pub(crate) fn is_secret_lease_id(id: &str) -> bool {
+    matches!(lease_name(id).len(), NAME_LEN | UUID_NAME_LEN)
 }
 
 /// A new id for what the request to `path` gives out.
 fn new_id(path: &str) -> Result<String, Failure> {
-    let name = made::base62(NAME_LEN)?;
+    let name = random::base62(NAME_LEN)?;
     Ok(format!("{}/{}", path.trim_end_matches('/'), &*name))
 }
 
-fn at(id: &str) -> String {
-    format!("{LEASES}/{id}")
+fn lease_path(id: &str) -> String {
+    format!("{LEASES_FOLDER}/{id}")
 }
 
-fn ends_at(name: &str, expires_ms: u64) -> String {
-    format!("{EXPIRY}/{}/{ENDS}{name}", token::bucket(expires_ms))
+fn expiry_index_path(name: &str, expires_ms: u64) -> String {
+    format!(
+        "{EXPIRY_FOLDER}/{}/{LEASE_EXPIRY_TAG}{name}",
+        token::expiry_bucket(expires_ms)
+    )
 }
 
 impl LeaseEntry {
-    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms <= now_ms
     }
 
     /// What it was given out with.
-    pub(crate) fn lease(&self) -> Result<Lease, Failure> {
+    pub(crate) fn to_lease(&self) -> Result<Lease, Failure> {
         Ok(Lease {
             ttl: self.ttl,
             max_ttl: self.max_ttl,
             renewable: self.renewable,
             system: self.system.clone(),
-            internal: answer::text(&self.internal)?,
+            internal: response::to_json_bytes(&self.internal)?,
         })
     }
 
     /// As `lease` says, for `ttl` seconds from now on.
-    pub(crate) fn live(&mut self, lease: &Lease, ttl: u64, now_ms: u64) -> Result<(), Failure> {
-        self.internal = internal(&lease.internal)?;
+    pub(crate) fn start_period(
+        &mut self,
+        lease: &Lease,
+        ttl: u64,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        self.internal = parse_internal_data(&lease.internal)?;
         (self.ttl, self.max_ttl) = (lease.ttl, lease.max_ttl);
         self.expires_ms = now_ms.saturating_add(ttl.saturating_mul(1000));
         Ok(())
     }
 }
 
-fn internal(text: &Text) -> Result<serde_json::Map<String, serde_json::Value>, Failure> {
+fn parse_internal_data(
+    text: &ZeroizingVec,
+) -> Result<serde_json::Map<String, serde_json::Value>, Failure> {
     serde_json::from_slice(text).map_err(|_| {
         Failure::Internal("the internal data of a lease is not a JSON object".to_owned())
     })
 }
 
 /// The lease with this id. It may be over, or only announced.
-pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Found>, StorageError> {
-    if !is_engines(id) {
+pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredLease>, StorageError> {
+    if !is_secret_lease_id(id) {
         return Ok(None);
     }
-    let Some(stored) = storage.get(&at(id), Layer::Barrier).await? else {
+    let Some(stored) = storage.get(&lease_path(id), Layer::Barrier).await? else {
         return Ok(None);
     };
     let malformed = StorageError::Malformed("lease");
@@ -180,14 +192,14 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Found>, S
     if entry.version != ENTRY_VERSION {
         return Err(malformed);
     }
-    Ok(Some(Found {
+    Ok(Some(StoredLease {
         id: id.to_owned(),
         entry,
         mod_index: stored.mod_index,
     }))
 }
 
-pub(super) fn json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
+pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
     serde_json::to_vec(value)
         .map_err(|_| ApiError::Internal("failed to encode a lease as JSON".to_owned()))
 }
@@ -195,43 +207,48 @@ pub(super) fn json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
 /// Writes a lease that ended at `was_ms`, if it is not new, and what it is found by.
 pub(crate) fn put(
     id: &str,
-    was_ms: Option<u64>,
+    old_expires_ms: Option<u64>,
     entry: &LeaseEntry,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let name = name(id);
-    let ends = ends_at(name, entry.expires_ms);
-    let was = was_ms.map(|was_ms| ends_at(name, was_ms));
-    batch.deletes(was.filter(|was| *was != ends));
-    batch.put(at(id), json(entry)?, Layer::Barrier);
-    batch.put(ends, id.as_bytes().to_vec(), Layer::Barrier);
+    let name = lease_name(id);
+    let expiry_path = expiry_index_path(name, entry.expires_ms);
+    let old_expiry_path =
+        old_expires_ms.map(|old_expires_ms| expiry_index_path(name, old_expires_ms));
+    batch.deletes(old_expiry_path.filter(|old_expiry_path| *old_expiry_path != expiry_path));
+    batch.put(lease_path(id), to_json(entry)?, Layer::Barrier);
+    batch.put(expiry_path, id.as_bytes().to_vec(), Layer::Barrier);
     if !entry.token.is_empty() {
-        let by_token = format!("{BY_TOKEN}/{}/{name}", entry.token);
-        batch.put(by_token, id.as_bytes().to_vec(), Layer::Barrier);
+        let token_index_path = format!("{BY_TOKEN_FOLDER}/{}/{name}", entry.token);
+        batch.put(token_index_path, id.as_bytes().to_vec(), Layer::Barrier);
     }
     Ok(())
 }
 
 /// Deletes a lease and its index entries. Applied only if nobody else has changed it.
-fn delete(found: &Found, batch: &mut Batch) {
-    let Found {
+fn delete(stored_lease: &StoredLease, batch: &mut Batch) {
+    let StoredLease {
         id,
         entry,
         mod_index,
-    } = found;
-    let name = name(id);
-    batch.check(at(id), Expect::ModIndex(*mod_index));
-    batch.delete(at(id));
-    batch.delete(ends_at(name, entry.expires_ms));
+    } = stored_lease;
+    let name = lease_name(id);
+    batch.check(lease_path(id), Precondition::ModIndex(*mod_index));
+    batch.delete(lease_path(id));
+    batch.delete(expiry_index_path(name, entry.expires_ms));
     if !entry.token.is_empty() {
-        batch.delete(format!("{BY_TOKEN}/{}/{name}", entry.token));
+        batch.delete(format!("{BY_TOKEN_FOLDER}/{}/{name}", entry.token));
     }
 }
 
 /// Ends a lease: what is left of it is the debt that is returned. Applied only if nobody else has changed it.
-pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<Debt, ApiError> {
-    delete(found, batch);
-    queue_revocation(&found.id, &found.entry, now_ms, batch)
+pub(crate) fn revoke(
+    stored_lease: &StoredLease,
+    now_ms: u64,
+    batch: &mut Batch,
+) -> Result<PendingRevocation, ApiError> {
+    delete(stored_lease, batch);
+    queue_revocation(&stored_lease.id, &stored_lease.entry, now_ms, batch)
 }
 
 /// Writes the debt of a lease that has ended.
@@ -240,8 +257,8 @@ pub(super) fn queue_revocation(
     entry: &LeaseEntry,
     now_ms: u64,
     batch: &mut Batch,
-) -> Result<Debt, ApiError> {
-    let debt = Debt {
+) -> Result<PendingRevocation, ApiError> {
+    let revocation = PendingRevocation {
         id: id.to_owned(),
         mount: entry.mount.clone(),
         system: entry.system.clone(),
@@ -250,19 +267,27 @@ pub(super) fn queue_revocation(
         error: String::new(),
         internal: entry.internal.clone(),
     };
-    let place = debt.place();
-    batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
-    batch.put(format!("{DUE}/{place}"), Vec::new(), Layer::Barrier);
-    Ok(debt)
+    let queue_path = revocation.queue_path();
+    batch.put(
+        format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),
+        to_json(&revocation)?,
+        Layer::Barrier,
+    );
+    batch.put(
+        format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"),
+        Vec::new(),
+        Layer::Barrier,
+    );
+    Ok(revocation)
 }
 
-async fn text_at(storage: &Storage, path: &str) -> Result<Option<String>, StorageError> {
+async fn read_text(storage: &Storage, path: &str) -> Result<Option<String>, StorageError> {
     let stored = storage.get(path, Layer::Barrier).await?;
     Ok(stored.map(|stored| String::from_utf8_lossy(&stored.value).into_owned()))
 }
 
 /// Does what `name` in a bucket of time is about, if it is about leases: the bucket is over. Adds the id of a lease that it ends to `expired`.
-pub(crate) async fn is_time(
+pub(crate) async fn process_expiry_entry(
     storage: &Storage,
     folder: &str,
     name: &str,
@@ -270,31 +295,36 @@ pub(crate) async fn is_time(
     batch: &mut Batch,
     expired: &mut Vec<String>,
 ) -> Result<bool, ApiError> {
-    let is = |kind: char| name.strip_prefix(kind).is_some_and(is_engines);
-    if !is(ENDS) && !is(AGAIN) {
+    let has_tag = |tag: char| name.strip_prefix(tag).is_some_and(is_secret_lease_id);
+    if !has_tag(LEASE_EXPIRY_TAG) && !has_tag(REVOCATION_RETRY_TAG) {
         return Ok(false);
     }
-    let about = text_at(storage, &format!("{folder}/{name}")).await?;
-    let Some(about) = about else {
+    let target = read_text(storage, &format!("{folder}/{name}")).await?;
+    let Some(target) = target else {
         return Ok(true);
     };
-    if is(AGAIN) {
-        let key = storage.stored_key(&format!("{DEBTS}/{about}"))?;
+    if has_tag(REVOCATION_RETRY_TAG) {
+        let key = storage.stored_key(&format!("{PENDING_REVOCATIONS_FOLDER}/{target}"))?;
         if storage.mod_index(&key).await?.is_some() {
-            batch.put(format!("{DUE}/{about}"), Vec::new(), Layer::Barrier);
+            batch.put(
+                format!("{DUE_REVOCATIONS_FOLDER}/{target}"),
+                Vec::new(),
+                Layer::Barrier,
+            );
         }
         return Ok(true);
     }
-    match read(storage, &about).await {
-        Ok(Some(found)) if found.entry.is_over(now_ms) => {
-            end(&found, now_ms, batch)?;
-            expired.push(found.id);
+    match read(storage, &target).await {
+        Ok(Some(stored_lease)) if stored_lease.entry.is_expired(now_ms) => {
+            revoke(&stored_lease, now_ms, batch)?;
+            expired.push(stored_lease.id);
         }
         Ok(_) => {}
         Err(error @ StorageError::Malformed(_)) => {
             tracing::warn!(%error, "failed to read an expired lease; its revocation will be retried");
-            let later = ends_at(self::name(&about), now_ms + UNREADABLE_RETRY_MS);
-            batch.put(later, about.into_bytes(), Layer::Barrier);
+            let retry_path =
+                expiry_index_path(self::lease_name(&target), now_ms + UNREADABLE_RETRY_MS);
+            batch.put(retry_path, target.into_bytes(), Layer::Barrier);
         }
         Err(error) => return Err(error.into()),
     }
@@ -302,22 +332,22 @@ pub(crate) async fn is_time(
 }
 
 /// Ends leases of a token that has ended, from `cursor` on and as far as there is `room`.
-pub(crate) async fn end_of_token(
+pub(crate) async fn revoke_by_token(
     storage: &Storage,
-    token: &str,
-    cursor: &mut Cursor,
+    token_id: &str,
+    cursor: &mut FolderCursor,
     now_ms: u64,
-    room: &mut usize,
+    budget: &mut usize,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let folder = format!("{BY_TOKEN}/{token}");
-    for name in cursor.names(storage, &folder, *room).await? {
-        *room -= 1;
-        let place = format!("{folder}/{name}");
-        let id = text_at(storage, &place).await?.unwrap_or_default();
-        batch.delete(place);
+    let folder = format!("{BY_TOKEN_FOLDER}/{token_id}");
+    for name in cursor.next_names(storage, &folder, *budget).await? {
+        *budget -= 1;
+        let index_path = format!("{folder}/{name}");
+        let id = read_text(storage, &index_path).await?.unwrap_or_default();
+        batch.delete(index_path);
         match read(storage, &id).await {
-            Ok(Some(found)) => drop(end(&found, now_ms, batch)?),
+            Ok(Some(stored_lease)) => drop(revoke(&stored_lease, now_ms, batch)?),
             Ok(None) => {}
             Err(error @ StorageError::Malformed(_)) => {
                 tracing::warn!(%error, "failed to read a lease of a revoked token; it remains until it expires");
@@ -329,16 +359,16 @@ pub(crate) async fn end_of_token(
 }
 
 /// Ends the leases with these names in a folder, and whatever else stands there under such a name.
-async fn end_named(
+async fn revoke_by_id(
     storage: &Storage,
     id: &str,
     now_ms: u64,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     match read(storage, id).await? {
-        Some(found) => end(&found, now_ms, batch).map(drop),
+        Some(stored_lease) => revoke(&stored_lease, now_ms, batch).map(drop),
         None => {
-            batch.delete(at(id));
+            batch.delete(lease_path(id));
             Ok(())
         }
     }

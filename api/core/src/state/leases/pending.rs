@@ -1,40 +1,43 @@
 //! Finds pending revocations. They are stored in queues, `<mount's UUID>/<other system>`.
 
-use super::{DEBTS, DUE, Debt, name};
+use super::{DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation, lease_name};
 use crate::{
     message::error::ApiError,
-    storage::{Cursor, Layer, Storage, StorageError},
+    storage::{FolderCursor, Layer, Storage, StorageError},
 };
 
 /// Pending revocations that are read in one step.
-pub(crate) const STEP: usize = 100;
+pub(crate) const PAGE_SIZE: usize = 100;
 
 /// The pending revocation at `<queue>/<name>`, and the log index of its last write.
 pub(crate) async fn read(
     storage: &Storage,
-    place: &str,
-) -> Result<Option<(Debt, u64)>, StorageError> {
+    queue_path: &str,
+) -> Result<Option<(PendingRevocation, u64)>, StorageError> {
     let stored = storage
-        .get(&format!("{DEBTS}/{place}"), Layer::Barrier)
+        .get(
+            &format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),
+            Layer::Barrier,
+        )
         .await?;
     let Some(stored) = stored else {
         return Ok(None);
     };
-    let debt = strongroom_kit::record::decode(&stored.value);
-    let debt = debt.map_err(|_| StorageError::Malformed("debt"))?;
-    Ok(Some((debt, stored.mod_index)))
+    let revocation = strongroom_kit::record::decode(&stored.value);
+    let revocation = revocation.map_err(|_| StorageError::Malformed("debt"))?;
+    Ok(Some((revocation, stored.mod_index)))
 }
 
 /// The queues in `folder` of those mounts whose UUID `is_wanted`.
-async fn queues(
+async fn list_queues(
     storage: &Storage,
     folder: &str,
-    is_wanted: impl Fn(&str) -> bool + Send + Sync,
+    filter: impl Fn(&str) -> bool + Send + Sync,
 ) -> Result<Vec<String>, StorageError> {
     let mut queues = Vec::new();
     for mount in storage.list(folder).await? {
         let mount = mount.trim_end_matches('/');
-        if !is_wanted(mount) {
+        if !filter(mount) {
             continue;
         }
         for system in storage.list(&format!("{folder}/{mount}")).await? {
@@ -46,69 +49,76 @@ async fn queues(
 
 /// Queues in which something is due.
 pub(crate) async fn due_queues(storage: &Storage) -> Result<Vec<String>, StorageError> {
-    queues(storage, DUE, |_| true).await
+    list_queues(storage, DUE_REVOCATIONS_FOLDER, |_| true).await
 }
 
 /// Whether the mount with this UUID has something to revoke.
-pub(crate) async fn owes(storage: &Storage, mount: &str) -> Result<bool, StorageError> {
-    Ok(storage.count(&format!("{DEBTS}/{mount}"), 1).await? > 0)
+pub(crate) async fn has_pending_revocations(
+    storage: &Storage,
+    mount: &str,
+) -> Result<bool, StorageError> {
+    Ok(storage
+        .count(&format!("{PENDING_REVOCATIONS_FOLDER}/{mount}"), 1)
+        .await?
+        > 0)
 }
 
 /// One pass over the pending revocations of some mounts.
-pub(crate) struct Pending {
+pub(crate) struct PendingRevocationScan {
     /// The last one is being read.
     queues: Vec<String>,
-    cursor: Cursor,
+    cursor: FolderCursor,
 }
 
-impl Pending {
+impl PendingRevocationScan {
     /// Of the mounts whose UUID `is_wanted`.
-    pub(crate) async fn of(
+    pub(crate) async fn for_mounts(
         storage: &Storage,
-        is_wanted: impl Fn(&str) -> bool + Send + Sync,
+        filter: impl Fn(&str) -> bool + Send + Sync,
     ) -> Result<Self, StorageError> {
         Ok(Self {
-            queues: queues(storage, DEBTS, is_wanted).await?,
-            cursor: Cursor::default(),
+            queues: list_queues(storage, PENDING_REVOCATIONS_FOLDER, filter).await?,
+            cursor: FolderCursor::default(),
         })
     }
 
     /// The next ones; `None` at the end.
-    pub(crate) async fn page(
+    pub(crate) async fn next_page(
         &mut self,
         storage: &Storage,
-    ) -> Result<Option<Vec<Debt>>, StorageError> {
+    ) -> Result<Option<Vec<PendingRevocation>>, StorageError> {
         let Some(queue) = self.queues.last() else {
             return Ok(None);
         };
-        let (folder, mut found) = (format!("{DEBTS}/{queue}"), Vec::new());
-        let names = self.cursor.names(storage, &folder, STEP).await?;
+        let (folder, mut revocations) =
+            (format!("{PENDING_REVOCATIONS_FOLDER}/{queue}"), Vec::new());
+        let names = self.cursor.next_names(storage, &folder, PAGE_SIZE).await?;
         for name in &names {
-            let debt = read(storage, &format!("{queue}/{name}")).await?;
-            found.extend(debt.map(|(debt, _)| debt));
+            let revocation = read(storage, &format!("{queue}/{name}")).await?;
+            revocations.extend(revocation.map(|(revocation, _)| revocation));
         }
-        if names.len() < STEP {
+        if names.len() < PAGE_SIZE {
             self.queues.pop();
-            self.cursor = Cursor::default();
+            self.cursor = FolderCursor::default();
         }
-        Ok(Some(found))
+        Ok(Some(revocations))
     }
 
     /// Up to `most` of those that are wanted.
     pub(crate) async fn collect(
         mut self,
         storage: &Storage,
-        most: usize,
-        is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
-    ) -> Result<Vec<Debt>, StorageError> {
-        let mut found = Vec::new();
-        while found.len() < most
-            && let Some(page) = self.page(storage).await?
+        limit: usize,
+        filter: impl Fn(&PendingRevocation) -> bool + Send + Sync,
+    ) -> Result<Vec<PendingRevocation>, StorageError> {
+        let mut revocations = Vec::new();
+        while revocations.len() < limit
+            && let Some(page) = self.next_page(storage).await?
         {
-            found.extend(page.into_iter().filter(&is_wanted));
+            revocations.extend(page.into_iter().filter(&filter));
         }
-        found.truncate(most);
-        Ok(found)
+        revocations.truncate(limit);
+        Ok(revocations)
     }
 
     /// That of the lease with this ID. Reads no other.
@@ -116,12 +126,13 @@ impl Pending {
         &self,
         storage: &Storage,
         id: &str,
-    ) -> Result<Option<Debt>, StorageError> {
+    ) -> Result<Option<PendingRevocation>, StorageError> {
         for queue in &self.queues {
-            if let Some((debt, _)) = read(storage, &format!("{queue}/{}", name(id))).await?
-                && debt.id == id
+            if let Some((revocation, _)) =
+                read(storage, &format!("{queue}/{}", lease_name(id))).await?
+                && revocation.id == id
             {
-                return Ok(Some(debt));
+                return Ok(Some(revocation));
             }
         }
         Ok(None)
@@ -129,12 +140,14 @@ impl Pending {
 }
 
 /// Pending revocations of `mount`, or of all, that are wanted; at most `most`.
-pub(crate) async fn debts(
+pub(crate) async fn list_pending_revocations(
     storage: &Storage,
     mount: Option<&str>,
-    most: usize,
-    is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
-) -> Result<Vec<Debt>, ApiError> {
-    let pending = Pending::of(storage, |uuid| mount.is_none_or(|mount| mount == uuid)).await?;
-    Ok(pending.collect(storage, most, is_wanted).await?)
+    limit: usize,
+    filter: impl Fn(&PendingRevocation) -> bool + Send + Sync,
+) -> Result<Vec<PendingRevocation>, ApiError> {
+    let scan =
+        PendingRevocationScan::for_mounts(storage, |uuid| mount.is_none_or(|mount| mount == uuid))
+            .await?;
+    Ok(scan.collect(storage, limit, filter).await?)
 }

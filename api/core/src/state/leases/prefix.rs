@@ -9,30 +9,30 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use strongroom_kit::Failure;
 
-use super::{Clock, end_named, is_engines, name};
+use super::{RevocationClock, is_secret_lease_id, lease_name, revoke_by_id};
 use crate::{
     ports::{RequestId, StoreError},
     state::{
-        rights,
-        token::{self, LEASES},
+        effective_policies,
+        token::{self, LEASES_FOLDER},
     },
-    storage::{Batch, Cursor, Storage, StorageError},
+    storage::{Batch, FolderCursor, Storage, StorageError},
 };
 
 /// Leases that one command ends.
-const TOGETHER: usize = 100;
+const LEASES_PER_COMMAND: usize = 100;
 /// Leases that are read concurrently.
-const READS: usize = 10;
+const CONCURRENT_READS: usize = 10;
 /// Attempts at one command, if its leases change meanwhile.
-const ATTEMPTS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 /// Passes after which new leases are left alone.
-const PASSES: usize = 4;
+const MAX_PASSES_WITHOUT_ORPHANS: usize = 4;
 /// Passes after which the revocation fails if orphan tokens are still being created.
 const MAX_PASSES: usize = 64;
 
 /// The end of some leases.
 #[derive(Default)]
-struct Ending {
+struct PrefixRevocationBatch {
     batch: Batch,
     /// One is of a token that may have children.
     has_children: bool,
@@ -41,30 +41,33 @@ struct Ending {
 }
 
 /// Ends everything that was issued under a full path, in steps.
-pub(crate) async fn end_all_under(
+pub(crate) async fn revoke_prefix(
     storage: &Storage,
     prefix: &str,
     request_id: &RequestId,
-    clock: Clock,
+    clock: RevocationClock,
 ) -> Result<(), Failure> {
-    let folder = format!("{LEASES}/{}", prefix.trim_matches('/'));
+    let folder = format!("{LEASES_FOLDER}/{}", prefix.trim_matches('/'));
     let covers_token_store =
         folder.ends_with("/auth") || format!("{folder}/").contains("/auth/token/");
     for pass in 1..=MAX_PASSES {
-        let (mut cursor, mut found, mut has_orphan) = (Cursor::default(), 0, false);
+        let (mut cursor, mut lease_count, mut has_orphan) = (FolderCursor::default(), 0, false);
         loop {
-            let keys = cursor.keys(storage, &folder, TOGETHER).await?;
-            found += keys.len();
+            let keys = cursor
+                .next_keys(storage, &folder, LEASES_PER_COMMAND)
+                .await?;
+            lease_count += keys.len();
             if !keys.is_empty() {
-                has_orphan |= end_page(storage, &keys, request_id, clock).await?;
+                has_orphan |= revoke_page(storage, &keys, request_id, clock).await?;
             }
-            if keys.len() < TOGETHER {
+            if keys.len() < LEASES_PER_COMMAND {
                 break;
             }
         }
         // Only a single page is a snapshot: between two, an orphan can create another behind the cursor and revoke itself.
-        let may_have_orphan = covers_token_store && (has_orphan || found >= TOGETHER);
-        if found == 0 || (pass >= PASSES && !may_have_orphan) {
+        let may_have_orphan =
+            covers_token_store && (has_orphan || lease_count >= LEASES_PER_COMMAND);
+        if lease_count == 0 || (pass >= MAX_PASSES_WITHOUT_ORPHANS && !may_have_orphan) {
             return Ok(());
         }
     }
@@ -74,31 +77,34 @@ pub(crate) async fn end_all_under(
     ))
 }
 
-/// Ends the leases under these stored keys in one command. Returns [`Ending::has_orphan`].
-async fn end_page(
+/// Ends the leases under these stored keys in one command. Returns [`PrefixRevocationBatch::has_orphan`].
+async fn revoke_page(
     storage: &Storage,
     keys: &[Bytes],
     request_id: &RequestId,
-    clock: Clock,
+    clock: RevocationClock,
 ) -> Result<bool, Failure> {
-    for _ in 0..ATTEMPTS {
-        let (mut all, now_ms) = (Ending::default(), clock.now_ms());
-        for keys in keys.chunks(READS) {
-            let endings = try_join_all(keys.iter().map(|key| ending(storage, key, now_ms)));
-            for one in endings.await? {
-                all.batch.append(one.batch);
-                all.has_children |= one.has_children;
-                all.has_orphan |= one.has_orphan;
+    for _ in 0..MAX_ATTEMPTS {
+        let (mut combined, now_ms) = (PrefixRevocationBatch::default(), clock.now_ms());
+        for keys in keys.chunks(CONCURRENT_READS) {
+            let revocations = try_join_all(
+                keys.iter()
+                    .map(|key| prepare_revocation(storage, key, now_ms)),
+            );
+            for revocation in revocations.await? {
+                combined.batch.append(revocation.batch);
+                combined.has_children |= revocation.has_children;
+                combined.has_orphan |= revocation.has_orphan;
             }
         }
-        if all.has_children {
-            rights::changed(&mut all.batch);
+        if combined.has_children {
+            effective_policies::bump_version(&mut combined.batch);
         }
         // Ending a lease twice does no harm, so the ID need not be the request's.
-        let id = request_id.fresh();
-        let committed = storage.commit_maintenance(all.batch, &id, clock.deadline());
+        let id = request_id.derive_unique();
+        let committed = storage.commit_maintenance(combined.batch, &id, clock.deadline());
         match committed.await {
-            Ok(_) => return Ok(all.has_orphan),
+            Ok(_) => return Ok(combined.has_orphan),
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -106,26 +112,33 @@ async fn end_page(
     Err(Failure::Overtaken)
 }
 
-async fn ending(storage: &Storage, key: &[u8], now_ms: u64) -> Result<Ending, Failure> {
+async fn prepare_revocation(
+    storage: &Storage,
+    key: &[u8],
+    now_ms: u64,
+) -> Result<PrefixRevocationBatch, Failure> {
     let path = storage.barrier().path(key).map_err(StorageError::from)?;
-    let id = path.as_deref().and_then(|path| path.strip_prefix(LEASES));
+    let id = path
+        .as_deref()
+        .and_then(|path| path.strip_prefix(LEASES_FOLDER));
     let id = id.ok_or(StorageError::Malformed("lease"))?;
-    let (id, mut ending) = (id.trim_start_matches('/'), Ending::default());
-    if is_engines(id) {
-        end_named(storage, id, now_ms, &mut ending.batch).await?;
-        return Ok(ending);
+    let (id, mut revocation) = (id.trim_start_matches('/'), PrefixRevocationBatch::default());
+    if is_secret_lease_id(id) {
+        revoke_by_id(storage, id, now_ms, &mut revocation.batch).await?;
+        return Ok(revocation);
     }
-    let token_id = name(id).strip_prefix('h').unwrap_or(name(id));
+    let token_id = lease_name(id).strip_prefix('h').unwrap_or(lease_name(id));
     let entry = token::read(storage, token_id).await?;
-    let entry = entry.map(|found| found.entry);
-    ending.has_orphan = entry.is_none();
+    let entry = entry.map(|stored_token| stored_token.entry);
+    revocation.has_orphan = entry.is_none();
     if let Some(entry) = &entry {
-        ending.has_children = token::end(storage, token_id, entry, &mut ending.batch).await?;
-        let path = entry.namespace.local(&entry.path);
-        ending.has_orphan = entry.parent.is_empty() && path.starts_with("auth/token/");
+        revocation.has_children =
+            token::revoke(storage, token_id, entry, &mut revocation.batch).await?;
+        let path = entry.namespace.local_path(&entry.path);
+        revocation.has_orphan = entry.parent.is_empty() && path.starts_with("auth/token/");
     }
     if entry.is_none_or(|entry| token::lease_id(&entry, token_id) != id) {
-        ending.batch.delete_stored(key.to_vec());
+        revocation.batch.delete_stored(key.to_vec());
     }
-    Ok(ending)
+    Ok(revocation)
 }

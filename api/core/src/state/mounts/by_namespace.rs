@@ -10,14 +10,14 @@ const MAX_MOUNTS: usize = 4096;
 
 impl MountTable {
     /// The `sys/` mounts of the namespaces that a full path lies in, the outermost first; the root is not among them.
-    fn around<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Arc<Mount>> {
+    fn enclosing_system_mounts<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Arc<Mount>> {
         let folders = path.match_indices('/');
-        folders.map_while(move |(at, _)| self.namespaces.get(path.get(..=at)?))
+        folders.map_while(move |(index, _)| self.namespaces.get(path.get(..=index)?))
     }
 
     /// The namespace that a full path lies in.
     pub(crate) fn namespace_of(&self, path: &str) -> &Namespace {
-        let innermost = self.around(path).last();
+        let innermost = self.enclosing_system_mounts(path).last();
         innermost.map_or(&ROOT, |system| &system.namespace)
     }
 
@@ -26,15 +26,15 @@ impl MountTable {
         if namespace.is_root() {
             return Vec::new();
         }
-        let above = self
-            .around(namespace.path())
+        let ancestors = self
+            .enclosing_system_mounts(namespace.path())
             .map(|system| &system.namespace);
-        let above = [&ROOT]
+        let ancestors = [&ROOT]
             .into_iter()
-            .chain(above)
-            .filter(|it| *it != namespace);
-        let mut stores: Vec<_> = above
-            .filter_map(|it| self.of(it).get("identity/"))
+            .chain(ancestors)
+            .filter(|ancestor| *ancestor != namespace);
+        let mut stores: Vec<_> = ancestors
+            .filter_map(|ancestor| self.in_namespace(ancestor).get("identity/"))
             .collect();
         stores.reverse();
         stores
@@ -44,18 +44,18 @@ impl MountTable {
     pub(crate) fn is_alive(&self, namespace: &Namespace) -> bool {
         namespace.is_root()
             || self
-                .system_of(namespace)
+                .system_mount(namespace)
                 .is_some_and(|system| !system.state.tainted)
     }
 
     /// Whether it is locked, or one above it is.
     pub(crate) fn is_locked(&self, namespace: &Namespace) -> bool {
-        self.around(namespace.path())
+        self.enclosing_system_mounts(namespace.path())
             .any(|system| system.state.lock.is_some())
     }
 
     /// The `sys/` mounts of the namespaces directly below `parent`.
-    pub(crate) fn children<'t>(
+    pub(crate) fn child_namespaces<'t>(
         &'t self,
         parent: &'t Namespace,
     ) -> impl Iterator<Item = &'t Arc<Mount>> {
@@ -74,11 +74,15 @@ impl MountTable {
     ///
     /// # Errors
     /// A sentence for the client.
-    pub(crate) fn check_room(&self, namespace: &Namespace, more: usize) -> Result<(), String> {
+    pub(crate) fn check_mount_limit(
+        &self,
+        namespace: &Namespace,
+        additional: usize,
+    ) -> Result<(), String> {
         let Some(tenant) = namespace.tenant() else {
             return Ok(());
         };
-        if self.count_under(tenant) + more > MAX_MOUNTS {
+        if self.count_under(tenant) + additional > MAX_MOUNTS {
             return Err(format!(
                 "{tenant}/ can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
             ));
@@ -87,8 +91,8 @@ impl MountTable {
     }
 
     /// The part of the table that belongs to one namespace.
-    pub(crate) fn of<'t>(&'t self, namespace: &'t Namespace) -> OwnMounts<'t> {
-        OwnMounts {
+    pub(crate) fn in_namespace<'t>(&'t self, namespace: &'t Namespace) -> NamespaceMounts<'t> {
+        NamespaceMounts {
             table: self,
             namespace,
         }
@@ -97,56 +101,58 @@ impl MountTable {
 
 /// The mounts of one namespace, without those of the namespaces below it.
 #[derive(Clone, Copy)]
-pub(crate) struct OwnMounts<'t> {
+pub(crate) struct NamespaceMounts<'t> {
     table: &'t MountTable,
     namespace: &'t Namespace,
 }
 
-impl<'t> OwnMounts<'t> {
+impl<'t> NamespaceMounts<'t> {
     /// The one at a local path, which ends with a slash.
-    pub(crate) fn get(self, local: &str) -> Option<&'t Arc<Mount>> {
-        let found = self.table.mounts.get(&self.namespace.full(local));
-        found.filter(|mount| mount.namespace == *self.namespace)
+    pub(crate) fn get(self, local_path: &str) -> Option<&'t Arc<Mount>> {
+        let candidate = self.table.mounts.get(&self.namespace.full_path(local_path));
+        candidate.filter(|mount| mount.namespace == *self.namespace)
     }
 
     /// In the order of their paths.
-    pub(crate) fn all(self) -> impl Iterator<Item = &'t Arc<Mount>> {
-        self.table.own(self.namespace)
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'t Arc<Mount>> {
+        self.table.mounts_in_namespace(self.namespace)
     }
 
     /// The one with this UUID, also while it is being removed.
-    pub(crate) fn with_uuid(self, uuid: &str) -> Option<&'t Arc<Mount>> {
-        let found = self.table.with_uuid(uuid);
-        found.filter(|mount| mount.namespace == *self.namespace)
+    pub(crate) fn find_by_uuid(self, uuid: &str) -> Option<&'t Arc<Mount>> {
+        let candidate = self.table.find_by_uuid(uuid);
+        candidate.filter(|mount| mount.namespace == *self.namespace)
     }
 
     /// The namespace's mount with this accessor.
-    pub(crate) fn with_accessor(self, accessor: &str) -> Option<&'t Arc<Mount>> {
-        let found = self.table.with_accessor(accessor);
-        found.filter(|mount| mount.namespace == *self.namespace)
+    pub(crate) fn find_by_accessor(self, accessor: &str) -> Option<&'t Arc<Mount>> {
+        let candidate = self.table.find_by_accessor(accessor);
+        candidate.filter(|mount| mount.namespace == *self.namespace)
     }
 
     /// The full path of a local one.
     ///
     /// # Errors
     /// A sentence for the client, if it leads into another namespace.
-    pub(crate) fn claim(self, local: &str) -> Result<String, String> {
-        let full = self.namespace.full(local);
-        let found = self.table.namespace_of(&[&full, "/"].concat());
-        if found == self.namespace {
-            return Ok(full);
+    pub(crate) fn checked_full_path(self, local_path: &str) -> Result<String, String> {
+        let full_path = self.namespace.full_path(local_path);
+        let owner = self.table.namespace_of(&[&full_path, "/"].concat());
+        if owner == self.namespace {
+            return Ok(full_path);
         }
-        let first = local.split('/').next().unwrap_or_default();
+        let first_segment = local_path.split('/').next().unwrap_or_default();
         Err(format!(
-            "\"{first}/\" is a namespace: send the request to that namespace"
+            "\"{first_segment}/\" is a namespace: send the request to that namespace"
         ))
     }
 }
 
-impl strongroom_kit::Mounts for OwnMounts<'_> {
+impl strongroom_kit::MountLookup for NamespaceMounts<'_> {
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
-        let found = self.with_accessor(accessor).filter(|it| !it.tainted)?;
-        Some((found.local_path().to_owned(), found.kind.clone()))
+        let mount = self
+            .find_by_accessor(accessor)
+            .filter(|candidate| !candidate.tainted)?;
+        Some((mount.local_path().to_owned(), mount.kind.clone()))
     }
 
     fn namespace_id(&self) -> &str {

@@ -1,7 +1,7 @@
 //! The record of recent changes of the mount table, with which a node reloads only the mounts that have changed.
 //!
 //! Invariants
-//! - [`VERSION`] holds the last change. One that has a number is also written to that number's slot, in the same command.
+//! - [`VERSION_PATH`] holds the last change. One that has a number is also written to that number's slot, in the same command.
 //! - A change is conditional on the one before it, so consecutive numbers leave no gap. One without a number starts the count again.
 
 use std::collections::BTreeSet;
@@ -9,16 +9,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::record;
 
-use super::VERSION;
+use super::VERSION_PATH;
 use crate::storage::{Batch, Layer, Storage, StorageError};
 
-const SLOTS: &str = "core/mounts-changes";
+const SLOTS_FOLDER: &str = "core/mounts-changes";
 /// A node that has missed more changes than this reloads the whole table.
-const KEPT: u64 = 1024;
+const SLOT_COUNT: u64 = 1024;
 
 /// What a change was about.
 #[derive(Serialize, Deserialize)]
-pub(super) struct LastChange {
+pub(super) struct MountChangeRecord {
     /// Log index of the change before it.
     pub(super) after: u64,
     /// The mounts'; none: settings have changed.
@@ -30,55 +30,62 @@ pub(super) struct LastChange {
 
 /// What has happened since a version of the table.
 #[derive(Default)]
-pub(super) struct Missed {
+pub(super) struct MissedMountChanges {
     /// The mounts that were written or removed; `None`: the record does not go back that far.
     pub(super) uuids: Option<BTreeSet<String>>,
     /// Number of the last change, if it has one.
     pub(super) last_number: Option<u64>,
 }
 
-fn slot(number: u64) -> String {
-    format!("{SLOTS}/{}", number % KEPT)
+fn slot_path(number: u64) -> String {
+    format!("{SLOTS_FOLDER}/{}", number % SLOT_COUNT)
 }
 
 /// Adds the record of `change` to the batch that makes it.
-pub(super) fn note(change: &LastChange, batch: &mut Batch) -> Result<(), StorageError> {
+pub(super) fn record_change(
+    change: &MountChangeRecord,
+    batch: &mut Batch,
+) -> Result<(), StorageError> {
     let json = serde_json::to_vec(change).map_err(|_| StorageError::Malformed("mount table"))?;
     if let Some(number) = change.number {
-        batch.put(slot(number), json.clone(), Layer::Barrier);
+        batch.put(slot_path(number), json.clone(), Layer::Barrier);
     }
-    batch.put(VERSION, json, Layer::Barrier);
+    batch.put(VERSION_PATH, json, Layer::Barrier);
     Ok(())
 }
 
-async fn read(storage: &Storage, path: &str) -> Result<Option<LastChange>, StorageError> {
+async fn read(storage: &Storage, path: &str) -> Result<Option<MountChangeRecord>, StorageError> {
     let stored = storage.get(path, Layer::Barrier).await?;
     Ok(stored.and_then(|stored| record::decode(&stored.value).ok()))
 }
 
 /// The changes after the version `known`, which is 0 if no table is known.
-pub(super) async fn since(storage: &Storage, known: u64) -> Result<Missed, StorageError> {
-    let Some(mut change) = read(storage, VERSION).await? else {
-        return Ok(Missed::default());
+pub(super) async fn changes_since(
+    storage: &Storage,
+    known_version: u64,
+) -> Result<MissedMountChanges, StorageError> {
+    let Some(mut change) = read(storage, VERSION_PATH).await? else {
+        return Ok(MissedMountChanges::default());
     };
     let (last_number, mut uuids) = (change.number, BTreeSet::new());
-    while known != 0 && change.after >= known {
+    while known_version != 0 && change.after >= known_version {
         uuids.extend(change.uuids);
-        if change.after == known {
-            return Ok(Missed {
+        if change.after == known_version {
+            return Ok(MissedMountChanges {
                 uuids: Some(uuids),
                 last_number,
             });
         }
-        let Some(before @ 1..) = change.number.and_then(|number| number.checked_sub(1)) else {
+        let Some(previous_number @ 1..) = change.number.and_then(|number| number.checked_sub(1))
+        else {
             break;
         };
-        match read(storage, &slot(before)).await? {
-            Some(earlier) if earlier.number == Some(before) => change = earlier,
+        match read(storage, &slot_path(previous_number)).await? {
+            Some(previous) if previous.number == Some(previous_number) => change = previous,
             Some(_) | None => break,
         }
     }
-    Ok(Missed {
+    Ok(MissedMountChanges {
         uuids: None,
         last_number,
     })

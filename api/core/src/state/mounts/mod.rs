@@ -21,33 +21,33 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Endpoints, Failure, Lifetime, request::Lockout};
+use strongroom_kit::{Endpoints, Failure, TtlCalculation, request::LockoutConfig};
 
-pub(crate) use self::table::follow_settings;
+pub(crate) use self::table::bump_version_if_settings_change;
 use self::timers::RouteTimers;
 pub use self::{
-    table::{MountError, MountTable, Mounts},
+    table::{MountError, MountTable, MountTableCache},
     timers::ROUTE_METRICS,
 };
 use super::{
     catalog::catalog,
     engines,
-    namespaces::{self, Namespace, State},
+    namespaces::{self, Namespace, NamespaceState},
 };
-use crate::storage::{Batch, Entry, Layer, Storage, StorageError};
+use crate::storage::{Batch, Layer, Storage, StorageEntry, StorageError};
 
 /// What clients see as the version of every engine.
 pub(crate) const ENGINE_VERSION: &str =
     concat!("v", env!("CARGO_PKG_VERSION"), "+builtin.strongroom");
 /// Where auth methods are.
-pub(crate) const AUTH: &str = "auth/";
+pub(crate) const AUTH_PREFIX: &str = "auth/";
 const FOLDER: &str = "core/mounts";
-const VERSION: &str = "core/mounts-version";
+const VERSION_PATH: &str = "core/mounts-version";
 const ENTRY_VERSION: u32 = 1;
 /// The version of a [`placeholder`]; never stored.
-const UNREADABLE: u32 = 0;
+const UNREADABLE_VERSION: u32 = 0;
 /// What clients can say of a mount, bytes of JSON: every node keeps it in memory.
-const MAX_SETTINGS: usize = 16 << 10;
+const MAX_SETTINGS_BYTES: usize = 16 << 10;
 
 /// How long things are valid where their mount does not say, seconds. Each node has its operator's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,7 +168,7 @@ pub struct Mount {
     pub namespace: Namespace,
     /// Of a namespace's `sys/` mount: how that namespace is.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) state: State,
+    pub(crate) state: NamespaceState,
     /// Log index of its last write.
     #[serde(skip)]
     written_at: u64,
@@ -187,13 +187,13 @@ pub struct Mount {
     pub seal_wrap: bool,
     /// `None`: it follows the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) seal_wrap_mode: Option<seal_wrap::Mode>,
+    pub(crate) seal_wrap_mode: Option<seal_wrap::SealWrapMode>,
     /// The cluster's default as of the last time that it followed it.
-    #[serde(default, skip_serializing_if = "seal_wrap::Mode::is_envelope")]
-    inherited_seal_wrap_mode: seal_wrap::Mode,
+    #[serde(default, skip_serializing_if = "seal_wrap::SealWrapMode::is_envelope")]
+    inherited_seal_wrap_mode: seal_wrap::SealWrapMode,
     /// `None`: its values have always had the same layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) seal_wrap_changed: Option<seal_wrap::Changed>,
+    pub(crate) seal_wrap_changed: Option<seal_wrap::SealWrapChange>,
     /// Kept for clients that set it.
     pub external_entropy_access: bool,
     /// Engine options, `version` for one.
@@ -210,8 +210,8 @@ pub struct Mount {
     timers: RouteTimers,
 }
 
-fn is_default(state: &State) -> bool {
-    *state == State::default()
+fn is_default(state: &NamespaceState) -> bool {
+    *state == NamespaceState::default()
 }
 
 impl Mount {
@@ -222,12 +222,12 @@ impl Mount {
         for half in random.chunks_exact_mut(16) {
             half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         }
-        let (uuid, accessor) = Self::identifiers(path, kind, &random);
+        let (uuid, accessor) = Self::derive_identifiers(path, kind, &random);
         Self {
             version: ENTRY_VERSION,
             path: path.to_owned(),
             namespace: Namespace::default(),
-            state: State::default(),
+            state: NamespaceState::default(),
             written_at: 0,
             accessor,
             uuid,
@@ -236,7 +236,7 @@ impl Mount {
             local: false,
             seal_wrap: false,
             seal_wrap_mode: None,
-            inherited_seal_wrap_mode: seal_wrap::Mode::Envelope,
+            inherited_seal_wrap_mode: seal_wrap::SealWrapMode::Envelope,
             seal_wrap_changed: None,
             external_entropy_access: false,
             options: None,
@@ -248,41 +248,48 @@ impl Mount {
     }
 
     /// The same new mount in `namespace`.
-    pub(crate) fn within(mut self, namespace: &Namespace) -> Self {
-        self.path = namespace.full(&self.path);
+    pub(crate) fn into_namespace(mut self, namespace: &Namespace) -> Self {
+        self.path = namespace.full_path(&self.path);
         self.namespace = namespace.clone();
         self
     }
 
     /// Its path inside its namespace.
     pub(crate) fn local_path(&self) -> &str {
-        self.namespace.local(&self.path)
+        self.namespace.local_path(&self.path)
     }
 
     /// Has `batch` applied only if the state of this mount is still the same. That of a namespace's `sys/` mount is the namespace's.
-    pub(crate) async fn stays(
+    pub(crate) async fn require_same_state(
         &self,
         storage: &Storage,
         batch: &mut Batch,
     ) -> Result<(), StorageError> {
-        let is_same = |entry: &Entry| Ok(parse(entry, self.system)?.state == self.state);
+        let is_same = |entry: &StorageEntry| Ok(parse(entry, self.system)?.state == self.state);
         let path = self.stored_path();
-        let (key, expect) = storage.still(&path, self.written_at, is_same).await?;
-        batch.check_stored(key, expect);
+        let (key, precondition) = storage
+            .unchanged_precondition(&path, self.written_at, is_same)
+            .await?;
+        batch.check_stored(key, precondition);
         Ok(())
     }
 
     /// Gives the mount the identifiers that `digest` stands for, the same ones for the same digest.
-    pub fn identify(&mut self, digest: &[u8; 32]) {
-        (self.uuid, self.accessor) = Self::identifiers(self.local_path(), &self.kind, digest);
+    pub fn assign_identifiers(&mut self, digest: &[u8; 32]) {
+        (self.uuid, self.accessor) =
+            Self::derive_identifiers(self.local_path(), &self.kind, digest);
     }
 
     /// UUID and accessor (`<type>_<8 hex>`, `auth_` in front for auth methods) from 32 bytes that nobody can choose.
-    fn identifiers(path: &str, kind: &str, digest: &[u8; 32]) -> (String, String) {
+    fn derive_identifiers(path: &str, kind: &str, digest: &[u8; 32]) -> (String, String) {
         let [a, b, c, d, uuid @ .., _, _, _, _, _, _, _, _, _, _, _, _] = *digest;
         let uuid: [u8; 16] = uuid;
         let uuid = uuid::Builder::from_random_bytes(uuid).into_uuid();
-        let auth = if path.starts_with(AUTH) { "auth_" } else { "" };
+        let auth = if path.starts_with(AUTH_PREFIX) {
+            "auth_"
+        } else {
+            ""
+        };
         let accessor = format!("{auth}{kind}_{}", hex::encode([a, b, c, d]));
         (uuid.to_string(), accessor)
     }
@@ -295,7 +302,7 @@ impl Mount {
             .seal_wrap_changed
             .is_some_and(|changed| changed.suspended);
         if self.wants_seal_wrap() && !is_suspended {
-            self.mode().layer()
+            self.effective_seal_wrap_mode().layer()
         } else {
             Layer::Barrier
         }
@@ -304,7 +311,7 @@ impl Mount {
     /// Folder of everything the engine stores. The system's own tables have theirs in common.
     #[must_use]
     pub fn folder(&self) -> String {
-        self.namespace.stored(match self.kind.as_str() {
+        self.namespace.storage_path(match self.kind.as_str() {
             "system" | "token" => "sys".to_owned(),
             _ => ["logical/", &self.uuid].concat(),
         })
@@ -313,30 +320,33 @@ impl Mount {
     /// Whether it is an auth method.
     #[must_use]
     pub fn is_auth(&self) -> bool {
-        self.local_path().starts_with(AUTH)
+        self.local_path().starts_with(AUTH_PREFIX)
     }
 
     /// How long what it gives out is valid, if nobody says otherwise.
-    pub(crate) fn lifetime(&self) -> Lifetime {
-        let or = |own, system| if own == 0 { system } else { own };
-        let longest = or(self.config.max_lease_ttl, self.system.longest);
-        Lifetime {
-            default: or(self.config.default_lease_ttl, self.system.default).min(longest),
-            longest,
-            ..Lifetime::default()
+    pub(crate) fn lifetime(&self) -> TtlCalculation {
+        let or_default = |configured, default| if configured == 0 { default } else { configured };
+        let max_ttl = or_default(self.config.max_lease_ttl, self.system.longest);
+        TtlCalculation {
+            default: or_default(self.config.default_lease_ttl, self.system.default).min(max_ttl),
+            longest: max_ttl,
+            ..TtlCalculation::default()
         }
     }
 
     /// Whether it keeps versions of secrets.
     pub(crate) fn is_versioned(&self) -> bool {
-        let version = self.options.as_ref().and_then(|all| all.get("version"));
+        let version = self
+            .options
+            .as_ref()
+            .and_then(|options| options.get("version"));
         self.kind == "kv" && version.is_some_and(|version| version == "2")
     }
 
     /// As its engine sees it.
-    pub(crate) fn facts(&self) -> strongroom_kit::Mount<'_> {
+    pub(crate) fn to_engine_view(&self) -> strongroom_kit::RequestMount<'_> {
         let lifetime = self.lifetime();
-        strongroom_kit::Mount {
+        strongroom_kit::RequestMount {
             path: &self.path,
             accessor: &self.accessor,
             options: self.options.as_ref(),
@@ -348,16 +358,20 @@ impl Mount {
     }
 
     /// When its users are locked out; `None`: never.
-    fn lockout(&self) -> Option<Lockout> {
-        let usual = Lockout::default();
-        let Some(wanted) = &self.config.user_lockout_config else {
-            return Some(usual);
+    fn lockout(&self) -> Option<LockoutConfig> {
+        let default = LockoutConfig::default();
+        let Some(configured) = &self.config.user_lockout_config else {
+            return Some(default);
         };
-        let or = |wanted: u64, usual: u64| if wanted == 0 { usual } else { wanted };
-        (!wanted.lockout_disable).then(|| Lockout {
-            threshold: or(wanted.lockout_threshold, usual.threshold),
-            duration: or(wanted.lockout_duration, usual.duration),
-            counter_reset: or(wanted.lockout_counter_reset_duration, usual.counter_reset),
+        let or_default =
+            |configured: u64, default: u64| if configured == 0 { default } else { configured };
+        (!configured.lockout_disable).then(|| LockoutConfig {
+            threshold: or_default(configured.lockout_threshold, default.threshold),
+            duration: or_default(configured.lockout_duration, default.duration),
+            counter_reset: or_default(
+                configured.lockout_counter_reset_duration,
+                default.counter_reset,
+            ),
         })
     }
 
@@ -385,7 +399,7 @@ impl Mount {
         } else if self.is_auth() {
             catalog().auth_method(&self.kind)
         } else {
-            engines::table(&self.kind, self.options.as_ref())
+            engines::endpoints_for(&self.kind, self.options.as_ref())
         }
     }
 
@@ -395,12 +409,12 @@ impl Mount {
     }
 
     fn check_size(&self) -> Result<(), MountError> {
-        let said = (&self.path, &self.description, &self.options, &self.config);
-        if serde_json::to_vec(&said).is_ok_and(|json| json.len() <= MAX_SETTINGS) {
+        let settings = (&self.path, &self.description, &self.options, &self.config);
+        if serde_json::to_vec(&settings).is_ok_and(|json| json.len() <= MAX_SETTINGS_BYTES) {
             return Ok(());
         }
         Err(MountError::Refused(format!(
-            "the description, options and config of a mount must not exceed {MAX_SETTINGS} bytes in total"
+            "the description, options and config of a mount must not exceed {MAX_SETTINGS_BYTES} bytes in total"
         )))
     }
 
@@ -410,15 +424,15 @@ impl Mount {
 }
 
 /// The mounts every cluster starts with.
-pub(crate) fn initial(batch: &mut Batch) {
-    for mount in built_in(&namespaces::ROOT) {
+pub(crate) fn put_initial_mounts(batch: &mut Batch) {
+    for mount in built_in_mounts(&namespaces::ROOT) {
         put(batch, &mount);
     }
-    batch.put(VERSION, Vec::new(), Layer::Barrier);
+    batch.put(VERSION_PATH, Vec::new(), Layer::Barrier);
 }
 
 /// The mounts that every namespace has, `sys/` first.
-pub(crate) fn built_in(namespace: &Namespace) -> [Mount; 4] {
+pub(crate) fn built_in_mounts(namespace: &Namespace) -> [Mount; 4] {
     let mut cubbyhole = Mount::new(
         "cubbyhole/",
         "cubbyhole",
@@ -436,7 +450,7 @@ pub(crate) fn built_in(namespace: &Namespace) -> [Mount; 4] {
     identity.config.passthrough_request_headers = vec!["Authorization".to_owned()];
     let mut tokens = Mount::new("auth/token/", "token", "token based credentials");
     tokens.config.token_type = "default-service".to_owned();
-    [system, cubbyhole, identity, tokens].map(|mount| mount.within(namespace))
+    [system, cubbyhole, identity, tokens].map(|mount| mount.into_namespace(namespace))
 }
 
 #[expect(
@@ -450,7 +464,7 @@ pub(crate) fn put(batch: &mut Batch, mount: &Mount) {
 
 /// What to do with a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MountChange {
     /// Add or replace it.
     Write,
     /// Replace a key/value mount of version 1 by one of version 2, which finds the secrets that are there.
@@ -464,7 +478,7 @@ pub enum Change {
 
 /// The fields that place a mount in the table, which entries of every version have.
 #[derive(Deserialize)]
-struct Placement {
+struct MountIdentity {
     path: String,
     #[serde(default)]
     namespace: Namespace,
@@ -476,22 +490,22 @@ struct Placement {
 
 /// Stands in for an entry that this version cannot read, so that its path stays taken and other mounts keep working.
 fn placeholder(entry: &[u8]) -> Option<Mount> {
-    let found: Placement = serde_json::from_slice(entry).ok()?;
+    let identity: MountIdentity = serde_json::from_slice(entry).ok()?;
     // These take part in the requests to every other mount.
-    if matches!(found.kind.as_str(), "system" | "token" | "identity") {
+    if matches!(identity.kind.as_str(), "system" | "token" | "identity") {
         return None;
     }
-    let blank = Mount::new(&found.path, &found.kind, "");
+    let blank = Mount::new(&identity.path, &identity.kind, "");
     Some(Mount {
-        version: UNREADABLE,
-        namespace: found.namespace,
-        uuid: found.uuid,
-        accessor: found.accessor,
+        version: UNREADABLE_VERSION,
+        namespace: identity.namespace,
+        uuid: identity.uuid,
+        accessor: identity.accessor,
         ..blank
     })
 }
 
-fn parse(entry: &Entry, limits: LeaseLimits) -> Result<Mount, StorageError> {
+fn parse(entry: &StorageEntry, limits: LeaseLimits) -> Result<Mount, StorageError> {
     let mut mount = strongroom_kit::record::decode::<Mount>(&entry.value)
         .ok()
         .filter(|mount| mount.version == ENTRY_VERSION)

@@ -14,28 +14,28 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// First in, first out. Its length is bounded by the number of requests in flight, and each wait by the request's deadline.
 #[derive(Default)]
-pub(crate) struct Queue {
+pub(crate) struct MountChangeQueue {
     head: Mutex<()>,
-    turns: AtomicU64,
+    permits_granted: AtomicU64,
 }
 
 /// Lets the next change go when it is dropped.
-pub(crate) struct Turn<'a> {
+pub(crate) struct MountChangePermit<'a> {
     _head: Option<MutexGuard<'a, ()>>,
 }
 
-impl Queue {
+impl MountChangeQueue {
     /// Waits behind all earlier changes, as long as the queue moves.
-    pub(crate) async fn turn(&self) -> Turn<'_> {
+    pub(crate) async fn acquire(&self) -> MountChangePermit<'_> {
         let mut head = pin!(self.head.lock());
         loop {
-            let turns = self.turns.load(Ordering::Relaxed);
+            let permits_before = self.permits_granted.load(Ordering::Relaxed);
             if let Ok(head) = tokio::time::timeout(STALL_TIMEOUT, head.as_mut()).await {
-                self.turns.fetch_add(1, Ordering::Relaxed);
-                return Turn { _head: Some(head) };
+                self.permits_granted.fetch_add(1, Ordering::Relaxed);
+                return MountChangePermit { _head: Some(head) };
             }
-            if self.turns.load(Ordering::Relaxed) == turns {
-                return Turn { _head: None };
+            if self.permits_granted.load(Ordering::Relaxed) == permits_before {
+                return MountChangePermit { _head: None };
             }
         }
     }

@@ -4,7 +4,7 @@ use std::ops::Not;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Kept, record};
+use strongroom_kit::{StoredRecord, record};
 
 use super::Mount;
 use crate::storage::{Layer, LayerSource, Storage, StorageError};
@@ -13,7 +13,7 @@ use crate::storage::{Layer, LayerSource, Storage, StorageError};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(inline)]
-pub(crate) enum Mode {
+pub(crate) enum SealWrapMode {
     // The seal wraps a data key, which encrypts values in the server's memory.
     #[default]
     Envelope,
@@ -23,9 +23,9 @@ pub(crate) enum Mode {
     DirectUncached,
 }
 
-impl Mode {
+impl SealWrapMode {
     /// As in requests.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
     }
 
@@ -53,10 +53,10 @@ impl Mode {
 pub(crate) struct SealWrapConfig {
     /// The mode of seal-wrapped mounts that have no `seal_wrap_mode` of their own, in all namespaces. With `envelope`, the seal wraps
     /// data keys. With `direct`, the HSM encrypts each value. With `direct-uncached`, it also decrypts the value for every read.
-    pub(crate) default_mode: Mode,
+    pub(crate) default_mode: SealWrapMode,
 }
 
-impl Kept for SealWrapConfig {
+impl StoredRecord for SealWrapConfig {
     const FOLDER: &str = "sealwrap-config";
 }
 
@@ -74,7 +74,7 @@ impl SealWrapConfig {
 /// How the seal wrap of a mount has changed since it was enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Changed {
+pub(crate) struct SealWrapChange {
     /// How often.
     pub(crate) count: u64,
     /// Not all values have followed the last change yet.
@@ -108,52 +108,63 @@ impl Mount {
     }
 
     /// Its own mode, or else the cluster's default as it last followed it.
-    pub(crate) fn mode(&self) -> Mode {
+    pub(crate) fn effective_seal_wrap_mode(&self) -> SealWrapMode {
         self.seal_wrap_mode.unwrap_or(self.inherited_seal_wrap_mode)
     }
 
     /// For clients; `None`: envelopes by default, or no seal wrap.
-    pub(crate) fn shown_mode(&self) -> Option<Mode> {
-        let is_notable = self.seal_wrap_mode.is_some() || !self.mode().is_envelope();
-        is_notable.then(|| self.mode())
+    pub(crate) fn reported_seal_wrap_mode(&self) -> Option<SealWrapMode> {
+        let is_notable =
+            self.seal_wrap_mode.is_some() || !self.effective_seal_wrap_mode().is_envelope();
+        is_notable.then(|| self.effective_seal_wrap_mode())
     }
 
     /// Whether it writes, or may still hold, values with direct seal wrap.
     pub(crate) fn uses_direct_wrap(&self) -> bool {
-        !self.mode().is_envelope() || self.seal_wrap_changed.is_some_and(|it| it.from_direct)
+        !self.effective_seal_wrap_mode().is_envelope()
+            || self
+                .seal_wrap_changed
+                .is_some_and(|change| change.from_direct)
     }
 
     /// What it would inherit from the cluster's `default`.
-    fn inherits(&self, default: Mode) -> Mode {
-        let follows =
+    fn mode_to_inherit(&self, default: SealWrapMode) -> SealWrapMode {
+        let uses_default =
             self.seal_wrap_mode.is_none() && self.wants_seal_wrap() && self.may_change_seal_wrap();
-        if follows { default } else { Mode::Envelope }
+        if uses_default {
+            default
+        } else {
+            SealWrapMode::Envelope
+        }
     }
 
-    pub(crate) fn follows(&self, default: Mode) -> bool {
-        self.inherited_seal_wrap_mode == self.inherits(default)
+    pub(crate) fn has_inherited_mode(&self, default: SealWrapMode) -> bool {
+        self.inherited_seal_wrap_mode == self.mode_to_inherit(default)
     }
 
-    /// Takes over the cluster's `default`. A mount with data needs [`Mount::note_changes_since`] next.
-    pub(crate) fn follow(&mut self, default: Mode) {
-        self.inherited_seal_wrap_mode = self.inherits(default);
+    /// Takes over the cluster's `default`. A mount with data needs [`Mount::record_seal_wrap_changes_since`] next.
+    pub(crate) fn inherit_mode(&mut self, default: SealWrapMode) {
+        self.inherited_seal_wrap_mode = self.mode_to_inherit(default);
     }
 
     /// Starts the conversion that the settings call for, which were those of `before`.
-    pub(crate) fn note_changes_since(&mut self, before: &Self) {
+    pub(crate) fn record_seal_wrap_changes_since(&mut self, before: &Self) {
         let (old, new) = (before.data_layer(), self.data_layer());
-        let earlier = before.seal_wrap_changed.unwrap_or_default();
-        if !new.has_form_of(old) {
-            self.note_change(false);
+        let previous_change = before.seal_wrap_changed.unwrap_or_default();
+        if !new.has_same_form_as(old) {
+            self.record_seal_wrap_change(false);
         }
         let Some(changed) = &mut self.seal_wrap_changed else {
             return;
         };
-        if !new.has_form_of(old) {
-            let was_wrapped = old != Layer::Barrier && (!earlier.converting || earlier.only_mode);
+        if !new.has_same_form_as(old) {
+            let was_wrapped =
+                old != Layer::Barrier && (!previous_change.converting || previous_change.only_mode);
             changed.only_mode = was_wrapped && new != Layer::Barrier;
-            changed.always_wrapped =
-                changed.only_mode && before.seal_wrap_changed.is_none_or(|it| it.always_wrapped);
+            changed.always_wrapped = changed.only_mode
+                && before
+                    .seal_wrap_changed
+                    .is_none_or(|change| change.always_wrapped);
         }
         // Also while seal wrap is suspended, when the layer stays the same.
         let is_pending = changed.converting || changed.suspended;
@@ -170,15 +181,15 @@ impl Mount {
     }
 
     /// Nothing is unwrapped for a suspension: it may be one node's mistake.
-    pub(crate) fn note_change(&mut self, suspended: bool) {
-        let earlier = self.seal_wrap_changed.unwrap_or_default();
-        self.seal_wrap_changed = Some(Changed {
-            count: earlier.count.saturating_add(1),
+    pub(crate) fn record_seal_wrap_change(&mut self, suspended: bool) {
+        let previous_change = self.seal_wrap_changed.unwrap_or_default();
+        self.seal_wrap_changed = Some(SealWrapChange {
+            count: previous_change.count.saturating_add(1),
             converting: !suspended,
             suspended,
             only_mode: false,
             always_wrapped: false,
-            from_direct: earlier.from_direct,
+            from_direct: previous_change.from_direct,
         });
     }
 
@@ -186,9 +197,13 @@ impl Mount {
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),
-            written_at: self.written_at,
+            mod_index: self.written_at,
             layer: self.data_layer(),
-            layer_of: |entry| record::decode::<Self>(entry).ok().map(|it| it.data_layer()),
+            layer_of: |entry| {
+                record::decode::<Self>(entry)
+                    .ok()
+                    .map(|mount| mount.data_layer())
+            },
         }
     }
 }

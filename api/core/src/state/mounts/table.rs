@@ -10,29 +10,30 @@ use std::{
 
 use arc_swap::ArcSwap;
 use rpds::RedBlackTreeMapSync as Map;
-use strongroom_kit::{Feature, Kept};
+use strongroom_kit::{Feature, StoredRecord};
 use tokio::{sync::Mutex, task::coop::consume_budget};
 
 use super::{
-    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, VERSION,
-    changes::{self, LastChange},
+    ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountChange, VERSION_PATH,
+    changes::{self, MountChangeRecord},
     parse, put,
-    queue::{Queue, Turn},
+    queue::{MountChangePermit, MountChangeQueue},
 };
 use crate::{
     audit,
     message::error::ApiError,
-    ports::{Expect, RequestId, StoreError, replication::DrRole},
+    ports::{Precondition, RequestId, StoreError, replication::DrRole},
     state::{
-        catalog::catalog, import_state::Import, namespaces::Namespace, quotas::Quotas, web::Web,
+        catalog::catalog, import_state::ImportState, namespaces::Namespace, quotas::Quotas,
+        web::WebSettings,
     },
     storage::{Batch, Layer, Storage, StorageError},
 };
 
 /// Where settings are stored that every request depends on: audit devices, quotas, and what browsers may do.
-const SETTINGS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
+const SETTINGS_PATHS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
 /// Attempts at a change that others keep overtaking.
-const ATTEMPTS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
 /// Every mount, and some settings, as of one version: what every request needs to know.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +41,7 @@ pub struct MountTable {
     /// Log index of the last change.
     pub version: u64,
     /// The cluster's role when the table was read.
-    role: DrRole,
+    dr_role: DrRole,
     /// By full path, of all namespaces.
     pub mounts: Map<String, Arc<Mount>>,
     by_uuid: Map<String, Arc<Mount>>,
@@ -50,68 +51,68 @@ pub struct MountTable {
     /// Those whose engine has periodic work, by UUID.
     periodic: Map<String, Arc<Mount>>,
     /// How many there are under each first segment of a path.
-    counts: Map<String, usize>,
+    counts_by_first_segment: Map<String, usize>,
     /// As `namespaces`, by the namespace's ID.
     namespace_ids: Map<String, Arc<Mount>>,
     /// The number that the next change gets in the [record](changes); `None` below feature level 2.
-    next_number: Option<u64>,
+    next_change_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
     /// What is stored about auditing, and the log index of its last write.
-    pub(crate) audit: (u64, Arc<audit::Table>),
+    pub(crate) audit: (u64, Arc<audit::AuditTable>),
     /// The same about quotas.
     pub(crate) quotas: (u64, Arc<Quotas>),
     /// The same about browsers.
-    pub(crate) web: (u64, Arc<Web>),
+    pub(crate) web: (u64, Arc<WebSettings>),
     /// The state of the import, and the log index of its last write.
-    pub(crate) import: (u64, Arc<Import>),
+    pub(crate) import: (u64, Arc<ImportState>),
 }
 
 impl MountTable {
     /// The mount that answers for `path` (without the leading `/v1/`), and the path inside it.
     #[must_use]
     pub fn route<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
-        match self.holder(path) {
-            Some(found) => Some(found),
+        match self.find_by_prefix(path) {
+            Some(matched) => Some(matched),
             None => Some((self.mounts.get(&[path, "/"].concat())?, "")),
         }
     }
 
     fn is_as_of(&self, version: u64, role: DrRole) -> bool {
-        self.version == version && version != 0 && self.role == role
+        self.version == version && version != 0 && self.dr_role == role
     }
 
     /// The mount whose path begins `path`, and the rest.
-    fn holder<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
-        memchr::memchr_iter(b'/', path.as_bytes()).find_map(|at| {
-            let (folder, inside) = path.split_at_checked(at + 1)?;
-            Some((self.mounts.get(folder)?, inside))
+    fn find_by_prefix<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
+        memchr::memchr_iter(b'/', path.as_bytes()).find_map(|index| {
+            let (folder, relative_path) = path.split_at_checked(index + 1)?;
+            Some((self.mounts.get(folder)?, relative_path))
         })
     }
 
     /// The mounts at and below `folder`, in the order of their paths.
-    pub(crate) fn below<'t>(
+    pub(crate) fn mounts_under<'t>(
         &'t self,
         folder: &str,
     ) -> impl Iterator<Item = &'t Arc<Mount>> + use<'t> {
         let folder = folder.to_owned();
-        let after = self.mounts.range(folder.clone()..);
-        let below = after.take_while(move |(path, _)| path.starts_with(&folder));
+        let from_folder = self.mounts.range(folder.clone()..);
+        let below = from_folder.take_while(move |(path, _)| path.starts_with(&folder));
         below.map(|(_, mount)| mount)
     }
 
     /// The mount with this UUID, also while it is being removed.
-    pub(crate) fn with_uuid(&self, uuid: &str) -> Option<&Arc<Mount>> {
+    pub(crate) fn find_by_uuid(&self, uuid: &str) -> Option<&Arc<Mount>> {
         self.by_uuid.get(uuid)
     }
 
     /// The mount with this accessor, in any namespace.
-    pub(crate) fn with_accessor(&self, accessor: &str) -> Option<&Arc<Mount>> {
+    pub(crate) fn find_by_accessor(&self, accessor: &str) -> Option<&Arc<Mount>> {
         self.by_accessor.get(accessor)
     }
 
     /// The mounts of one namespace, without those of the namespaces below it, in the order of their paths.
-    pub(crate) fn own<'t>(
+    pub(crate) fn mounts_in_namespace<'t>(
         &'t self,
         namespace: &'t Namespace,
     ) -> impl Iterator<Item = &'t Arc<Mount>> {
@@ -127,7 +128,10 @@ impl MountTable {
 
     /// How many mounts have a path that begins with this segment.
     pub(crate) fn count_under(&self, segment: &str) -> usize {
-        self.counts.get(segment).copied().unwrap_or_default()
+        self.counts_by_first_segment
+            .get(segment)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The namespace with this ID, unless it is the root.
@@ -136,13 +140,13 @@ impl MountTable {
     }
 
     /// The `sys/` mount of a namespace other than the root, if that is still there.
-    pub(crate) fn system_of(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
-        let found = self.namespaces.get(namespace.path());
-        found.filter(|system| system.namespace == *namespace)
+    pub(crate) fn system_mount(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
+        let candidate = self.namespaces.get(namespace.path());
+        candidate.filter(|system| system.namespace == *namespace)
     }
 
     /// A table of `mounts`, which have different UUIDs, that is not read from storage.
-    pub(crate) fn detached(mounts: impl Iterator<Item = Mount>) -> Self {
+    pub(crate) fn from_mounts(mounts: impl Iterator<Item = Mount>) -> Self {
         let mut table = Self::default();
         mounts.for_each(|mount| table.insert(mount));
         table
@@ -158,13 +162,17 @@ impl MountTable {
             self.namespace_ids
                 .insert_mut(id.clone(), Arc::clone(&mount));
         }
-        if mount.engine().is_some_and(|it| it.every().is_some()) {
+        if mount
+            .engine()
+            .is_some_and(|engine| engine.periodic_interval().is_some())
+        {
             self.periodic
                 .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
         }
         let segment = first_segment(&mount.path);
         let count = self.count_under(segment) + 1;
-        self.counts.insert_mut(segment.to_owned(), count);
+        self.counts_by_first_segment
+            .insert_mut(segment.to_owned(), count);
         self.by_namespace
             .insert_mut((id, mount.path.clone()), Arc::clone(&mount));
         self.by_uuid
@@ -175,7 +183,7 @@ impl MountTable {
     }
 
     fn remove(&mut self, uuid: &str) {
-        let Some(mount) = self.with_uuid(uuid).cloned() else {
+        let Some(mount) = self.find_by_uuid(uuid).cloned() else {
             return;
         };
         let id = mount.namespace.id();
@@ -187,9 +195,11 @@ impl MountTable {
         let segment = first_segment(&mount.path);
         match self.count_under(segment) {
             0 | 1 => {
-                self.counts.remove_mut(segment);
+                self.counts_by_first_segment.remove_mut(segment);
             }
-            count => self.counts.insert_mut(segment.to_owned(), count - 1),
+            count => self
+                .counts_by_first_segment
+                .insert_mut(segment.to_owned(), count - 1),
         }
         self.by_namespace
             .remove_mut(&(id.to_owned(), mount.path.clone()));
@@ -203,17 +213,17 @@ impl MountTable {
     fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
-            .filter_map(|uuid| self.system_of(&self.with_uuid(uuid)?.namespace))
+            .filter_map(|uuid| self.system_mount(&self.find_by_uuid(uuid)?.namespace))
             .filter(|system| system.state.tainted)
             .map(|system| system.namespace.path())
             .collect();
-        let inside: Vec<_> = deleted
+        let contained_mounts: Vec<_> = deleted
             .into_iter()
-            .flat_map(|folder| self.below(folder))
+            .flat_map(|folder| self.mounts_under(folder))
             .filter(|mount| mount.kind != "system" && !mount.tainted)
             .map(|mount| Mount::clone(mount))
             .collect();
-        for mount in inside {
+        for mount in contained_mounts {
             self.remove(&mount.uuid);
             self.insert(Mount {
                 tainted: true,
@@ -223,12 +233,12 @@ impl MountTable {
     }
 
     /// Has `batch` applied only if no mount has changed since.
-    pub(crate) fn stays(&self, batch: &mut Batch) {
-        let expect = match self.version {
-            0 => Expect::Absent,
-            version => Expect::ModIndex(version),
+    pub(crate) fn require_unchanged(&self, batch: &mut Batch) {
+        let precondition = match self.version {
+            0 => Precondition::Absent,
+            version => Precondition::ModIndex(version),
         };
-        batch.check(VERSION, expect);
+        batch.check(VERSION_PATH, precondition);
     }
 
     /// Adds to `batch` that some mounts are written and some removed, if no mount has changed since.
@@ -245,32 +255,35 @@ impl MountTable {
             put(batch, mount);
         }
         batch.deletes(removed.iter().map(|mount| mount.stored_path()));
-        let all = written.iter().chain(removed);
-        self.stays(batch);
-        self.note_change(all.map(|mount| mount.uuid.clone()).collect(), batch)
+        let changed_mounts = written.iter().chain(removed);
+        self.require_unchanged(batch);
+        self.record_change(
+            changed_mounts.map(|mount| mount.uuid.clone()).collect(),
+            batch,
+        )
     }
 
     /// Adds to `batch` that it is the next change of this table, and is about these mounts.
-    fn note_change(&self, uuids: Vec<String>, batch: &mut Batch) -> Result<(), StorageError> {
-        let change = LastChange {
+    fn record_change(&self, uuids: Vec<String>, batch: &mut Batch) -> Result<(), StorageError> {
+        let change = MountChangeRecord {
             after: self.version,
             uuids,
-            number: self.next_number,
+            number: self.next_change_number,
         };
-        changes::note(&change, batch)
+        changes::record_change(&change, batch)
     }
 
     /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
-    pub(crate) fn has_accessor_of(&self, new: &Mount) -> bool {
-        self.with_accessor(&new.accessor)
+    pub(crate) fn has_accessor_collision(&self, new: &Mount) -> bool {
+        self.find_by_accessor(&new.accessor)
             .is_some_and(|mount| mount.uuid != new.uuid)
     }
 
     /// The mount that `path` would collide with.
     #[must_use]
     pub fn conflict(&self, path: &str) -> Option<&Arc<Mount>> {
-        let around = self.holder(path).map(|(mount, _)| mount);
-        around.or_else(|| self.below(path).next())
+        let enclosing = self.find_by_prefix(path).map(|(mount, _)| mount);
+        enclosing.or_else(|| self.mounts_under(path).next())
     }
 }
 
@@ -292,7 +305,7 @@ pub enum MountError {
 impl From<MountError> for ApiError {
     fn from(error: MountError) -> Self {
         match error {
-            MountError::Refused(why) => Self::BadRequest(why),
+            MountError::Refused(reason) => Self::BadRequest(reason),
             MountError::Storage(error) => error.into(),
         }
     }
@@ -300,17 +313,17 @@ impl From<MountError> for ApiError {
 
 /// The table in memory, read again when its version has changed.
 #[derive(Default)]
-pub struct Mounts {
+pub struct MountTableCache {
     table: ArcSwap<MountTable>,
-    /// Stored key of [`VERSION`], which every request asks for.
+    /// Stored key of [`VERSION_PATH`], which every request asks for.
     version_key: OnceLock<Vec<u8>>,
     limits: LeaseLimits,
-    queue: Queue,
+    queue: MountChangeQueue,
     /// Held while the table is reloaded, so that concurrent requests do it once.
-    reloading: Mutex<()>,
+    reload_lock: Mutex<()>,
 }
 
-impl Mounts {
+impl MountTableCache {
     /// A table that is read when it is first asked for.
     #[must_use]
     pub fn new(limits: LeaseLimits) -> Self {
@@ -332,11 +345,11 @@ impl Mounts {
         if cached.is_as_of(version, storage.barrier().dr_role()) {
             return Ok(cached);
         }
-        Box::pin(self.read_anew(storage)).await
+        Box::pin(self.refresh(storage)).await
     }
 
-    async fn read_anew(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
-        let _reloading = self.reloading.lock().await;
+    async fn refresh(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let _reload_guard = self.reload_lock.lock().await;
         let mut version = self.version(storage).await?;
         // Another request may have been quicker.
         let cached = self.table.load_full();
@@ -347,11 +360,11 @@ impl Mounts {
         // Each of its mounts is as of its version or later, so an attempt continues the one before it.
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             // Replicated changes name the log indexes of another cluster.
-            let is_continued = table.role == role && !role.is_secondary();
-            let known = if is_continued { table.version } else { 0 };
-            let missed = changes::since(storage, known).await?;
+            let is_continued = table.dr_role == role && !role.is_secondary();
+            let known_version = if is_continued { table.version } else { 0 };
+            let missed = changes::changes_since(storage, known_version).await?;
             let uuids = match missed.uuids {
                 Some(uuids) => uuids,
                 None => {
@@ -359,9 +372,10 @@ impl Mounts {
                     storage.list(FOLDER).await?.into_iter().collect()
                 }
             };
-            self.reload(storage, &mut table, &cached, &uuids).await?;
+            self.reload_mounts(storage, &mut table, &cached, &uuids)
+                .await?;
             reloaded.extend(uuids);
-            (table.version, table.role) = (version, role);
+            (table.version, table.dr_role) = (version, role);
             table.audit = read_settings(storage, &cached.audit).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
             table.web = read_settings(storage, &cached.web).await?;
@@ -371,7 +385,7 @@ impl Mounts {
             if version == table.version {
                 let may_number = storage.feature_level() >= Feature::VaultSettings.level();
                 let next_number = missed.last_number.and_then(|last| last.checked_add(1));
-                table.next_number = next_number.or(may_number.then_some(1));
+                table.next_change_number = next_number.or(may_number.then_some(1));
                 table.taint_deleted(&reloaded);
                 let table = Arc::new(table);
                 self.table.store(Arc::clone(&table));
@@ -382,7 +396,7 @@ impl Mounts {
     }
 
     /// Replaces the mounts with these `uuids` in `table` by what is stored. `cached` is the table in use.
-    async fn reload(
+    async fn reload_mounts(
         &self,
         storage: &Storage,
         table: &mut MountTable,
@@ -400,10 +414,10 @@ impl Mounts {
                 continue;
             };
             let mut mount = parse(&entry, self.limits)?;
-            if let Some(earlier) = cached.with_uuid(uuid) {
-                mount.keep_timers(earlier);
-                if earlier.data_layer().is_cached() && !mount.data_layer().is_cached() {
-                    storage.forget_unwrapped();
+            if let Some(previous) = cached.find_by_uuid(uuid) {
+                mount.inherit_timers(previous);
+                if previous.data_layer().is_cached() && !mount.data_layer().is_cached() {
+                    storage.clear_unwrapped_cache();
                 }
             }
             table.insert(mount);
@@ -412,7 +426,7 @@ impl Mounts {
     }
 
     /// The table as this node knew it last: for what makes no difference if it is old.
-    pub(crate) fn known(&self) -> Arc<MountTable> {
+    pub(crate) fn cached(&self) -> Arc<MountTable> {
         self.table.load_full()
     }
 
@@ -427,15 +441,15 @@ impl Mounts {
         Ok(match self.version_key.get() {
             Some(key) => key,
             None => {
-                let key = storage.stored_key(VERSION)?;
+                let key = storage.stored_key(VERSION_PATH)?;
                 self.version_key.get_or_init(|| key)
             }
         })
     }
 
-    /// Waits behind all earlier changes of the table. Not for a caller of [`Mounts::change`], which waits itself.
-    pub(crate) async fn turn(&self) -> Turn<'_> {
-        self.queue.turn().await
+    /// Waits behind all earlier changes of the table. Not for a caller of [`MountTableCache::change`], which waits itself.
+    pub(crate) async fn acquire_change_permit(&self) -> MountChangePermit<'_> {
+        self.queue.acquire().await
     }
 
     /// Decides a change on the current table and commits it, after all earlier ones; again if another node's came first.
@@ -447,27 +461,27 @@ impl Mounts {
         storage: &Storage,
         request_id: &RequestId,
         deadline: Instant,
-        decide: impl Fn(&MountTable) -> Result<Option<(Mount, Change)>, MountError>,
+        decide: impl Fn(&MountTable) -> Result<Option<(Mount, MountChange)>, MountError>,
     ) -> Result<(), MountError> {
         let mut request_id = request_id.clone();
-        let _turn = self.turn().await;
-        for _ in 0..ATTEMPTS {
+        let _permit = self.acquire_change_permit().await;
+        for _ in 0..MAX_ATTEMPTS {
             let table = self.current(storage).await?;
-            let decided = decide(&table)?;
-            if let Some((mount, _)) = &decided
-                && let Some(stored) = table.with_uuid(&mount.uuid)
+            let decision = decide(&table)?;
+            if let Some((mount, _)) = &decision
+                && let Some(stored) = table.find_by_uuid(&mount.uuid)
             {
                 let supported = stored.check_supported();
                 supported.map_err(|error| MountError::Refused(error.to_string()))?;
             }
-            if let Some((mount, _)) = decided.as_ref().filter(|(mount, _)| !mount.tainted) {
+            if let Some((mount, _)) = decision.as_ref().filter(|(mount, _)| !mount.tainted) {
                 mount.check_size()?;
             }
             let mut batch = Batch::default();
-            table.stays(&mut batch);
-            match &decided {
-                Some((mount, Change::Write)) => put(&mut batch, mount),
-                Some((mount, Change::Upgrade { now_ms })) => {
+            table.require_unchanged(&mut batch);
+            match &decision {
+                Some((mount, MountChange::Write)) => put(&mut batch, mount),
+                Some((mount, MountChange::Upgrade { now_ms })) => {
                     put(&mut batch, mount);
                     let mut write = catalog().kv_upgrade(*now_ms);
                     if let Some(value) = &mut write.value {
@@ -480,19 +494,19 @@ impl Mounts {
                         batch.put(path, std::mem::take(&mut **value), layer);
                     }
                 }
-                Some((mount, Change::Remove)) => {
+                Some((mount, MountChange::Remove)) => {
                     batch.delete(mount.stored_path());
                 }
                 // Committed all the same: a late copy of the request must not find anything to change either.
                 None => {}
             }
-            if let Some((mount, _)) = &decided {
-                table.note_change(vec![mount.uuid.clone()], &mut batch)?;
+            if let Some((mount, _)) = &decision {
+                table.record_change(vec![mount.uuid.clone()], &mut batch)?;
             }
             match storage.commit(batch, &request_id, deadline).await {
                 Ok(_) => return Ok(()),
                 Err(StorageError::Store(StoreError::CheckFailed)) => {
-                    request_id = request_id.again();
+                    request_id = request_id.derive_retry();
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -502,16 +516,16 @@ impl Mounts {
 }
 
 /// Settings of one kind, if they are not as they were `known`.
-async fn read_settings<T: Kept + Default>(
+async fn read_settings<T: StoredRecord + Default>(
     storage: &Storage,
-    known: &(u64, Arc<T>),
+    cached: &(u64, Arc<T>),
 ) -> Result<(u64, Arc<T>), StorageError> {
     let path = format!("sys/{}", T::FOLDER);
     let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
         return Ok((0, Arc::default()));
     };
-    if stored.mod_index == known.0 {
-        return Ok(known.clone());
+    if stored.mod_index == cached.0 {
+        return Ok(cached.clone());
     }
     let settings = strongroom_kit::record::decode(&stored.value);
     let settings = settings.map_err(|_| StorageError::Malformed(T::FOLDER))?;
@@ -519,8 +533,11 @@ async fn read_settings<T: Kept + Default>(
 }
 
 /// Adds to a batch, if it changes settings, what makes every node look at them.
-pub(crate) fn follow_settings(table: &MountTable, batch: &mut Batch) -> Result<(), ApiError> {
-    if !SETTINGS.iter().any(|path| batch.writes(path)) {
+pub(crate) fn bump_version_if_settings_change(
+    table: &MountTable,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    if !SETTINGS_PATHS.iter().any(|path| batch.writes(path)) {
         return Ok(());
     }
     Ok(table.rewrite(&[], &[], batch)?)
@@ -548,8 +565,8 @@ mod tests {
         for (table, is_there) in [(&old, true), (&new, false)] {
             let found = [
                 table.conflict("a/"),
-                table.with_uuid(&mount.uuid),
-                table.with_accessor(&mount.accessor),
+                table.find_by_uuid(&mount.uuid),
+                table.find_by_accessor(&mount.accessor),
             ];
             assert_eq!(found.map(|found| found.is_some()), [is_there; 3]);
             assert!(table.route("b/x").is_some());
@@ -574,7 +591,7 @@ mod tests {
         ] {
             let got = table
                 .route(path)
-                .map(|(m, inside)| (m.path.as_str(), inside));
+                .map(|(m, relative_path)| (m.path.as_str(), relative_path));
             assert_eq!(got, want, "{path:?}");
         }
     }
@@ -600,19 +617,20 @@ mod tests {
         let root = &namespaces::ROOT;
         let [a, a_x, a0] = ["a", "a-x", "a0"].map(|name| child(root, name));
         let inner = child(&a, "inner");
-        let pki = Mount::new("pki/", "pki", "").within(&inner);
+        let pki = Mount::new("pki/", "pki", "").into_namespace(&inner);
         table.insert(pki.clone());
         for namespace in [&a, &a_x, &a0, &inner] {
-            for mount in super::super::built_in(namespace) {
+            for mount in super::super::built_in_mounts(namespace) {
                 table.insert(mount);
             }
         }
         let children = |table: &MountTable, parent: &Namespace| -> Vec<Namespace> {
-            let systems = table.children(parent);
+            let systems = table.child_namespaces(parent);
             systems.map(|system| system.namespace.clone()).collect()
         };
         let counts = |table: &MountTable| {
-            let own = [root, &a, &inner].map(|namespace| table.own(namespace).count());
+            let own =
+                [root, &a, &inner].map(|namespace| table.mounts_in_namespace(namespace).count());
             (own, table.count_under("a"), table.periodic().count())
         };
         assert_eq!(children(&table, root), [a_x, a.clone(), a0]);
@@ -620,7 +638,7 @@ mod tests {
         assert_eq!(table.namespace_with_id("id-inner"), Some(&inner));
         assert_eq!(counts(&table), ([1, 4, 5], 9, 1));
 
-        let system = table.system_of(&inner).unwrap().uuid.clone();
+        let system = table.system_mount(&inner).unwrap().uuid.clone();
         table.remove(&pki.uuid);
         table.remove(&system);
         assert!(children(&table, &a).is_empty());
@@ -639,7 +657,11 @@ mod tests {
             ("ab", 4, true),
         ] {
             let namespace = namespaces::ROOT.child(path, "id".to_owned());
-            assert_eq!(table.check_room(&namespace, more).is_ok(), fits, "{path}");
+            assert_eq!(
+                table.check_mount_limit(&namespace, more).is_ok(),
+                fits,
+                "{path}"
+            );
         }
     }
 }

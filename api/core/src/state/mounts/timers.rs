@@ -39,7 +39,7 @@ impl fmt::Debug for RouteTimers {
 
 impl Mount {
     /// Records the time of a request. `creates`: it is known to write something that did not exist.
-    pub(crate) fn record_request(&self, operation: Operation, creates: bool, time: Duration) {
+    pub(crate) fn record_request(&self, operation: Operation, creates: bool, duration: Duration) {
         let [create, read, update, patch, delete, list] = &*self.timers.0;
         let (timer, operation) = match operation {
             Operation::Write if creates => (create, "create"),
@@ -53,13 +53,13 @@ impl Mount {
             let mount = self.path.replace('/', "-");
             histogram!(format!("{ROUTE_METRICS}{operation}.{mount}"))
         };
-        timer.get_or_init(register).record(time.as_secs_f64());
+        timer.get_or_init(register).record(duration.as_secs_f64());
     }
 
     /// Continues the timers of this mount's `earlier` entry, unless it has moved since.
-    pub(super) fn keep_timers(&mut self, earlier: &Self) {
-        if earlier.path == self.path {
-            self.timers = earlier.timers.clone();
+    pub(super) fn inherit_timers(&mut self, previous: &Self) {
+        if previous.path == self.path {
+            self.timers = previous.timers.clone();
         }
     }
 }

@@ -3,31 +3,33 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Fields, Operation, Rights};
+use strongroom_kit::{Capabilities, Operation, RequestFields};
 
 use super::{
-    Policy, RequestPath, Subject,
-    index::{Grant, Index, Source},
-    pattern::LeftOut,
-    rules::NAMES,
+    AclPolicy, PolicySubject, RequestPath,
+    index::{AclGrant, AclIndex, RuleSource},
+    pattern::RuleSkipReason,
+    rules::CAPABILITY_NAMES,
 };
 
 /// What a token may do. Does not change: another policy makes another one.
 #[derive(Debug, Default)]
 pub struct Acl {
     is_root: bool,
-    rules: Index,
+    rules: AclIndex,
     /// The rules as Vault fills in their templates, if that differs. A request must pass both, because leaving a narrow rule out
     /// lets a broader one decide.
-    vault_rules: Option<Index>,
-    pub(super) left_out: Vec<(Source, LeftOut)>,
+    vault_rules: Option<AclIndex>,
+    pub(super) skipped_rules: Vec<(RuleSource, RuleSkipReason)>,
 }
 
 /// Names of capabilities, sorted; `deny` if there are none.
-pub(super) fn names(rights: Rights) -> Vec<&'static str> {
-    let mut names: Vec<_> = NAMES
+pub(super) fn capability_names(capabilities: Capabilities) -> Vec<&'static str> {
+    let mut names: Vec<_> = CAPABILITY_NAMES
         .iter()
-        .filter(|(_, right)| *right != Rights::default() && rights.has(*right))
+        .filter(|(_, capability)| {
+            *capability != Capabilities::default() && capabilities.contains(*capability)
+        })
         .map(|(name, _)| *name)
         .collect();
     if names.is_empty() {
@@ -39,7 +41,7 @@ pub(super) fn names(rights: Rights) -> Vec<&'static str> {
 impl Acl {
     /// Of all policies of a token. One with the name `root` allows everything; otherwise a disabled one denies everything.
     #[must_use]
-    pub fn new(policies: &[Arc<Policy>], subject: &Subject) -> Self {
+    pub fn new(policies: &[Arc<AclPolicy>], subject: &PolicySubject) -> Self {
         if policies.iter().any(|policy| policy.name() == "root") {
             return Self::root();
         }
@@ -47,33 +49,40 @@ impl Acl {
             return Self::new(&[], subject);
         }
         let rules = policies.iter().flat_map(|policy| {
-            policy.rules.iter().enumerate().map(move |(at, rule)| {
-                let policy = Arc::clone(policy);
-                (rule, Source { policy, at })
-            })
+            policy
+                .rules
+                .iter()
+                .enumerate()
+                .map(move |(rule_index, rule)| {
+                    let policy = Arc::clone(policy);
+                    (rule, RuleSource { policy, rule_index })
+                })
         });
-        let (mut filled, mut left_out, mut differs) = (Vec::new(), Vec::new(), false);
+        let (mut filled, mut skipped_rules, mut differs_from_vault) =
+            (Vec::new(), Vec::new(), false);
         for (rule, source) in rules.clone() {
-            let denies = rule.rights == Rights::DENY;
+            let denies = rule.capabilities == Capabilities::DENY;
             // Nobody escapes what is denied to them by a name with a slash.
-            let ours = rule.target.fill(subject, source.policy.slashes || denies);
-            if rule.target.is_templated() {
-                let vaults = rule.target.fill_as_vault(subject);
-                differs |= ours.as_ref().ok() != vaults.as_ref().ok();
-                let why = ours.as_ref().err().cloned();
-                let why = why.or(vaults.err().filter(|_| !denies));
-                left_out.extend(why.map(|why| (source.clone(), why)));
+            let our_pattern = rule
+                .template
+                .fill(subject, source.policy.allows_slashes_in_templates || denies);
+            if rule.template.is_templated() {
+                let vault_pattern = rule.template.fill_as_vault(subject);
+                differs_from_vault |= our_pattern.as_ref().ok() != vault_pattern.as_ref().ok();
+                let reason = our_pattern.as_ref().err().cloned();
+                let reason = reason.or(vault_pattern.err().filter(|_| !denies));
+                skipped_rules.extend(reason.map(|reason| (source.clone(), reason)));
             }
-            filled.extend(ours.ok().map(|pattern| (pattern, rule, source)));
+            filled.extend(our_pattern.ok().map(|pattern| (pattern, rule, source)));
         }
-        let as_vault = rules.filter_map(|(rule, source)| {
-            Some((rule.target.fill_as_vault(subject).ok()?, rule, source))
+        let vault_rules = rules.filter_map(|(rule, source)| {
+            Some((rule.template.fill_as_vault(subject).ok()?, rule, source))
         });
         Self {
             is_root: false,
-            rules: Index::new(filled),
-            vault_rules: differs.then(|| Index::new(as_vault)),
-            left_out,
+            rules: AclIndex::new(filled),
+            vault_rules: differs_from_vault.then(|| AclIndex::new(vault_rules)),
+            skipped_rules,
         }
     }
 
@@ -93,11 +102,15 @@ impl Acl {
     }
 
     /// What the token may do at `path` (all of it behind `/v1/`; with a slash at the end if it is listed), before parameters are looked
-    /// at. [`Rights::DENY`], and nothing else, if a rule denies it.
+    /// at. [`Capabilities::DENY`], and nothing else, if a rule denies it.
     #[must_use]
-    pub fn rights<'p>(&self, path: impl Into<RequestPath<'p>>, operation: Operation) -> Rights {
-        let rights = self.decide(&path.into(), operation, |_| {});
-        rights.unwrap_or_default()
+    pub fn capabilities_for<'p>(
+        &self,
+        path: impl Into<RequestPath<'p>>,
+        operation: Operation,
+    ) -> Capabilities {
+        let capabilities = self.decide(&path.into(), operation, |_| {});
+        capabilities.unwrap_or_default()
     }
 
     /// The same if the operation is allowed with these fields, and with an answer that is wrapped for so many seconds.
@@ -106,41 +119,45 @@ impl Acl {
         &self,
         path: impl Into<RequestPath<'p>>,
         operation: Operation,
-        fields: &Fields,
+        fields: &RequestFields,
         wrap_ttl: Option<u64>,
-    ) -> Option<Rights> {
+    ) -> Option<Capabilities> {
         let mut conditions_hold = true;
-        let rights = self.decide(&path.into(), operation, |grant| {
+        let capabilities = self.decide(&path.into(), operation, |grant| {
             if let Some(conditions) = &grant.conditions {
-                conditions_hold = conditions_hold && conditions.hold(operation, fields, wrap_ttl);
+                conditions_hold =
+                    conditions_hold && conditions.are_met(operation, fields, wrap_ttl);
             }
         })?;
-        (conditions_hold && can(rights, operation)).then_some(rights)
+        (conditions_hold && permits(capabilities, operation)).then_some(capabilities)
     }
 
     /// Sorted names of what the token may do at `path`, as `sys/capabilities` says them.
     #[must_use]
-    pub fn capabilities<'p>(&self, path: impl Into<RequestPath<'p>>) -> Vec<&'static str> {
+    pub fn capability_names<'p>(&self, path: impl Into<RequestPath<'p>>) -> Vec<&'static str> {
         if self.is_root {
             return vec!["root"];
         }
-        names(self.rights(path, Operation::List))
+        capability_names(self.capabilities_for(path, Operation::List))
     }
 
     /// Whether something in the mount at this path (which ends with a slash) may be allowed.
     #[must_use]
-    pub fn sees_mount(&self, mount_path: &str) -> bool {
-        self.is_root || self.indexes().all(|index| index.sees_mount(mount_path))
+    pub fn can_see_mount(&self, mount_path: &str) -> bool {
+        self.is_root || self.indexes().all(|index| index.can_see_mount(mount_path))
     }
 
     /// The `data` of `sys/internal/ui/resultant-acl`. Paths with `+` are not in it, as in Vault.
     #[must_use]
     pub fn resultant(&self) -> Map<String, Value> {
-        let show = |grant: &Grant| {
+        let to_json_entry = |grant: &AclGrant| {
             let mut rule = Map::new();
-            rule.insert("capabilities".to_owned(), json!(names(grant.rights)));
+            rule.insert(
+                "capabilities".to_owned(),
+                json!(capability_names(grant.capabilities)),
+            );
             if let Some(conditions) = &grant.conditions {
-                conditions.show(&mut rule);
+                conditions.write_json(&mut rule);
             }
             (grant.pattern.head.clone(), Value::Object(rule))
         };
@@ -148,17 +165,17 @@ impl Acl {
         acl.insert("root".to_owned(), self.is_root.into());
         if !self.is_root {
             let exact = self.rules.grants().filter(|grant| grant.pattern.is_exact());
-            acl.insert("exact_paths".to_owned(), exact.map(show).collect());
+            acl.insert("exact_paths".to_owned(), exact.map(to_json_entry).collect());
             let glob = self
                 .rules
                 .grants()
                 .filter(|grant| grant.pattern.is_prefix());
-            acl.insert("glob_paths".to_owned(), glob.map(show).collect());
+            acl.insert("glob_paths".to_owned(), glob.map(to_json_entry).collect());
         }
         acl
     }
 
-    pub(super) fn indexes(&self) -> impl Iterator<Item = &Index> {
+    pub(super) fn indexes(&self) -> impl Iterator<Item = &AclIndex> {
         std::iter::once(&self.rules).chain(&self.vault_rules)
     }
 
@@ -167,28 +184,28 @@ impl Acl {
         &'a self,
         path: &RequestPath<'_>,
         operation: Operation,
-        mut visit: impl FnMut(&'a Grant),
-    ) -> Option<Rights> {
-        let mut rights = Rights::ROOT;
+        mut visit: impl FnMut(&'a AclGrant),
+    ) -> Option<Capabilities> {
+        let mut capabilities = Capabilities::ROOT;
         if self.is_root {
-            return Some(rights);
+            return Some(capabilities);
         }
         for index in self.indexes() {
-            let (written, other) = index.deciding(path, operation)?;
-            for grant in std::iter::once(written).chain(other) {
+            let (literal_grant, other_spelling_grant) = index.deciding_grants(path, operation)?;
+            for grant in std::iter::once(literal_grant).chain(other_spelling_grant) {
                 visit(grant);
-                if grant.rights == Rights::DENY {
-                    return Some(Rights::DENY);
+                if grant.capabilities == Capabilities::DENY {
+                    return Some(Capabilities::DENY);
                 }
-                rights = Rights(rights.0 & grant.rights.0);
+                capabilities = Capabilities(capabilities.0 & grant.capabilities.0);
             }
         }
-        Some(rights)
+        Some(capabilities)
     }
 }
 
 /// Whether `rights` are enough for `operation`; whether a write needs `create` or `update` is known where it is carried out.
-pub(super) fn can(rights: Rights, operation: Operation) -> bool {
-    rights.has(Rights::for_operation(operation))
-        || (operation == Operation::Write && rights.has(Rights::CREATE))
+pub(super) fn permits(capabilities: Capabilities, operation: Operation) -> bool {
+    capabilities.contains(Capabilities::for_operation(operation))
+        || (operation == Operation::Write && capabilities.contains(Capabilities::CREATE))
 }

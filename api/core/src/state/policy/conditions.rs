@@ -3,74 +3,76 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Fields, Operation, case::Case as _};
+use strongroom_kit::{Operation, RequestFields, case::Case as _};
 
 use super::values;
 
 /// By a parameter's name, in lower case, the values that are meant; none: all.
-pub(super) type Parameters = BTreeMap<String, Vec<Value>>;
+pub(super) type ParameterConstraints = BTreeMap<String, Vec<Value>>;
 
 /// All must hold. The default always does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Conditions {
-    pub(super) allowed: Parameters,
-    pub(super) denied: Parameters,
+pub(super) struct RuleConstraints {
+    pub(super) allowed: ParameterConstraints,
+    pub(super) denied: ParameterConstraints,
     /// Names in lower case.
     pub(super) required: BTreeSet<String>,
     /// Seconds; 0: none.
-    pub(super) min_wrapping: u64,
+    pub(super) min_wrapping_ttl: u64,
     /// Seconds; 0: none.
-    pub(super) max_wrapping: u64,
+    pub(super) max_wrapping_ttl: u64,
 }
 
 /// Adds values; a name without any stands for all.
-pub(super) fn add(parameters: &mut Parameters, name: &str, values: &[Value]) {
+pub(super) fn add_values(parameters: &mut ParameterConstraints, name: &str, values: &[Value]) {
     match parameters.get_mut(name) {
-        Some(old) if old.is_empty() || values.is_empty() => old.clear(),
-        Some(old) => old.extend_from_slice(values),
+        Some(existing) if existing.is_empty() || values.is_empty() => existing.clear(),
+        Some(existing) => existing.extend_from_slice(values),
         None => {
             parameters.insert(name.to_owned(), values.to_vec());
         }
     }
 }
 
-impl Conditions {
+impl RuleConstraints {
     /// Together with those of another rule for the same path.
     pub(super) fn merge(&mut self, other: &Self) {
         for (name, values) in &other.allowed {
-            add(&mut self.allowed, name, values);
+            add_values(&mut self.allowed, name, values);
         }
         for (name, values) in &other.denied {
-            add(&mut self.denied, name, values);
+            add_values(&mut self.denied, name, values);
         }
         self.required.extend(other.required.iter().cloned());
-        for (mine, theirs) in [
-            (&mut self.min_wrapping, other.min_wrapping),
-            (&mut self.max_wrapping, other.max_wrapping),
+        for (own_ttl, other_ttl) in [
+            (&mut self.min_wrapping_ttl, other.min_wrapping_ttl),
+            (&mut self.max_wrapping_ttl, other.max_wrapping_ttl),
         ] {
             // The shorter one, as in Vault; 0 is none.
-            if *mine == 0 || (theirs > 0 && theirs < *mine) {
-                *mine = theirs;
+            if *own_ttl == 0 || (other_ttl > 0 && other_ttl < *own_ttl) {
+                *own_ttl = other_ttl;
             }
         }
     }
 
     /// Whether a request with these fields, whose answer is wrapped for so many seconds, is as the rules want it.
-    pub(super) fn hold(
+    pub(super) fn are_met(
         &self,
         operation: Operation,
-        fields: &Fields,
+        fields: &RequestFields,
         wrap_ttl: Option<u64>,
     ) -> bool {
-        if self.max_wrapping > 0 && wrap_ttl.is_none_or(|ttl| ttl > self.max_wrapping)
-            || self.min_wrapping > 0 && wrap_ttl.is_none_or(|ttl| ttl < self.min_wrapping)
+        if self.max_wrapping_ttl > 0 && wrap_ttl.is_none_or(|ttl| ttl > self.max_wrapping_ttl)
+            || self.min_wrapping_ttl > 0 && wrap_ttl.is_none_or(|ttl| ttl < self.min_wrapping_ttl)
         {
             return false;
         }
         match operation {
             Operation::List | Operation::Delete => true,
             Operation::Read | Operation::Write | Operation::Patch => {
-                self.required.iter().all(|name| self.is_given(name, fields))
+                self.required
+                    .iter()
+                    .all(|name| self.is_present(name, fields))
                     && (fields.is_empty() || !self.denies(fields) && self.allows(operation, fields))
             }
         }
@@ -78,7 +80,7 @@ impl Conditions {
 
     /// Handlers take `null` for a missing parameter. An empty value passes every list of allowed values, so it counts only if the
     /// list names it.
-    fn is_given(&self, name: &str, fields: &Fields) -> bool {
+    fn is_present(&self, name: &str, fields: &RequestFields) -> bool {
         let Some(value) = fields.get(name).filter(|value| !value.is_null()) else {
             return false;
         };
@@ -86,7 +88,7 @@ impl Conditions {
         !values::is_empty(value) || allowed.is_none_or(|allowed| values::is_listed(allowed, value))
     }
 
-    fn denies(&self, fields: &Fields) -> bool {
+    fn denies(&self, fields: &RequestFields) -> bool {
         self.denied.contains_key("*")
             || !self.denied.is_empty()
                 && fields.iter().any(|(name, value)| {
@@ -98,21 +100,23 @@ impl Conditions {
                 })
     }
 
-    fn allows(&self, operation: Operation, fields: &Fields) -> bool {
-        let others = self.allowed.contains_key("*");
+    fn allows(&self, operation: Operation, fields: &RequestFields) -> bool {
+        let allows_unlisted = self.allowed.contains_key("*");
         let allows = |(name, value): (&String, &Value)| {
             let Some(allowed) = self.allowed.get(&name.fold_case()) else {
-                return others;
+                return allows_unlisted;
             };
             // In Vault a repeated query parameter matches no value.
             let is_repeated = operation == Operation::Read && value.is_array();
             allowed.is_empty() || !is_repeated && values::is_allowed(allowed, value)
         };
-        self.allowed.is_empty() || (others && self.allowed.len() == 1) || fields.iter().all(allows)
+        self.allowed.is_empty()
+            || (allows_unlisted && self.allowed.len() == 1)
+            || fields.iter().all(allows)
     }
 
     /// As `resultant-acl` shows them.
-    pub(super) fn show(&self, to: &mut Map<String, Value>) {
+    pub(super) fn write_json(&self, object: &mut Map<String, Value>) {
         for (name, parameters) in [
             ("allowed_parameters", &self.allowed),
             ("denied_parameters", &self.denied),
@@ -121,19 +125,19 @@ impl Conditions {
                 let parameters = parameters
                     .iter()
                     .map(|(name, values)| (name.clone(), values.clone().into()));
-                to.insert(name.to_owned(), Value::Object(parameters.collect()));
+                object.insert(name.to_owned(), Value::Object(parameters.collect()));
             }
         }
         if !self.required.is_empty() {
             let required = self.required.iter().cloned().collect();
-            to.insert("required_parameters".to_owned(), required);
+            object.insert("required_parameters".to_owned(), required);
         }
         for (name, seconds) in [
-            ("min_wrapping_ttl", self.min_wrapping),
-            ("max_wrapping_ttl", self.max_wrapping),
+            ("min_wrapping_ttl", self.min_wrapping_ttl),
+            ("max_wrapping_ttl", self.max_wrapping_ttl),
         ] {
             if seconds > 0 {
-                to.insert(name.to_owned(), seconds.into());
+                object.insert(name.to_owned(), seconds.into());
             }
         }
     }

@@ -1,21 +1,21 @@
 //! Endpoints that Vault lacks: a rule that covers one only by a wildcard grants no more than the policies grant on Vault's equivalents.
 
 use strongroom_kit::{
-    Fields, Operation, Rights,
-    equivalent::{Added, Equivalent, UNNAMED},
+    Capabilities, Operation, RequestFields,
+    equivalent::{AddedEndpointRequest, EquivalentRequest, UNNAMED},
 };
 
 use super::{
     Acl, Explanation, RequestPath,
-    acl::{can, names},
-    index::{Grant, Index},
+    acl::{capability_names, permits},
+    index::{AclGrant, AclIndex},
 };
 
 /// A request's parameters and wrapping TTL.
-type Parameters<'a> = (&'a Fields, Option<u64>);
+type AclRequestParameters<'a> = (&'a RequestFields, Option<u64>);
 
 /// An equivalent operation that the policies do not allow.
-struct Unmet {
+struct UnmetEquivalent {
     operation: Operation,
     path: String,
     needs_sudo: bool,
@@ -27,10 +27,10 @@ impl Acl {
         &self,
         path: &RequestPath<'_>,
         operation: Operation,
-        added: &Added,
-        parameters: Parameters<'_>,
+        added_endpoint: &AddedEndpointRequest,
+        parameters: AclRequestParameters<'_>,
     ) -> bool {
-        self.unmet(path, operation, added, Some(parameters))
+        self.find_unmet_equivalent(path, operation, added_endpoint, Some(parameters))
             .is_none()
     }
 
@@ -38,13 +38,13 @@ impl Acl {
     pub(crate) fn effective_capabilities(
         &self,
         path: &RequestPath<'_>,
-        added: impl Fn(Operation) -> Option<Added>,
+        added_endpoint: impl Fn(Operation) -> Option<AddedEndpointRequest>,
     ) -> Vec<&'static str> {
         if self.is_root() {
-            return self.capabilities(path);
+            return self.capability_names(path);
         }
-        let rights = self.rights(path, Operation::List);
-        names(self.without_withheld(rights, path, added))
+        let capabilities = self.capabilities_for(path, Operation::List);
+        capability_names(self.without_withheld(capabilities, path, added_endpoint))
     }
 
     /// As [`Acl::explain`], with the rules for an equivalent if those deny the operation.
@@ -52,22 +52,26 @@ impl Acl {
         &self,
         path: &RequestPath<'_>,
         operation: Operation,
-        added: impl Fn(Operation) -> Option<Added>,
+        added_endpoint: impl Fn(Operation) -> Option<AddedEndpointRequest>,
     ) -> Explanation {
         let mut explanation = self.explain(path, operation);
         if self.is_root() {
             return explanation;
         }
-        let rights = self.rights(path, operation);
-        explanation.capabilities = names(self.without_withheld(rights, path, &added));
-        let unmet = added(operation)
+        let capabilities = self.capabilities_for(path, operation);
+        explanation.capabilities =
+            capability_names(self.without_withheld(capabilities, path, &added_endpoint));
+        let unmet = added_endpoint(operation)
             .filter(|_| explanation.allowed)
-            .and_then(|added| self.unmet(path, operation, &added, None));
+            .and_then(|added_endpoint| {
+                self.find_unmet_equivalent(path, operation, &added_endpoint, None)
+            });
         if let Some(unmet) = unmet {
             explanation.allowed = false;
             explanation.reason = format!(
                 "only a wildcard matches this endpoint, which Vault lacks, so it also requires {} on {}",
-                names(needed(unmet.operation, unmet.needs_sudo)).join(" and "),
+                capability_names(required_capabilities(unmet.operation, unmet.needs_sudo))
+                    .join(" and "),
                 unmet.path.replace(UNNAMED, "*"),
             );
             let equivalent = self.explain(path.sibling(&unmet.path), unmet.operation);
@@ -79,52 +83,60 @@ impl Acl {
 
     fn without_withheld(
         &self,
-        mut rights: Rights,
+        mut capabilities: Capabilities,
         path: &RequestPath<'_>,
-        added: impl Fn(Operation) -> Option<Added>,
-    ) -> Rights {
+        added_endpoint: impl Fn(Operation) -> Option<AddedEndpointRequest>,
+    ) -> Capabilities {
         for operation in Operation::ALL {
-            let is_unmet = |added: Added| self.unmet(path, operation, &added, None).is_some();
-            if can(rights, operation) && added(operation).is_some_and(is_unmet) {
-                rights.0 &= !Rights::for_operation(operation).0;
+            let is_unmet = |added_endpoint: AddedEndpointRequest| {
+                self.find_unmet_equivalent(path, operation, &added_endpoint, None)
+                    .is_some()
+            };
+            if permits(capabilities, operation) && added_endpoint(operation).is_some_and(is_unmet) {
+                capabilities.0 &= !Capabilities::for_operation(operation).0;
                 if operation == Operation::Write {
-                    rights.0 &= !Rights::CREATE.0;
+                    capabilities.0 &= !Capabilities::CREATE.0;
                 }
             }
         }
-        rights
+        capabilities
     }
 
     /// Without `parameters`, constraints are not checked.
-    fn unmet(
+    fn find_unmet_equivalent(
         &self,
         path: &RequestPath<'_>,
         operation: Operation,
-        added: &Added,
-        parameters: Option<Parameters<'_>>,
-    ) -> Option<Unmet> {
-        let mount = path.text().strip_suffix(added.path.as_str());
+        added_endpoint: &AddedEndpointRequest,
+        parameters: Option<AclRequestParameters<'_>>,
+    ) -> Option<UnmetEquivalent> {
+        let mount = path.text().strip_suffix(added_endpoint.path.as_str());
         let mount = mount.unwrap_or_default();
-        let unnamed = format!("{mount}{}", added.unnamed_path);
-        let is_named_in = |index: &Index| {
-            let by_wildcard: Vec<&Grant> = index.matching(&unnamed, operation).collect();
-            index.matching(path.text(), operation).any(|grant| {
-                can(grant.rights, operation)
-                    && by_wildcard.iter().all(|it| it.pattern != grant.pattern)
+        let unnamed_path = format!("{mount}{}", added_endpoint.unnamed_path);
+        let is_named_in = |index: &AclIndex| {
+            let by_wildcard: Vec<&AclGrant> =
+                index.matching_grants(&unnamed_path, operation).collect();
+            index.matching_grants(path.text(), operation).any(|grant| {
+                permits(grant.capabilities, operation)
+                    && by_wildcard
+                        .iter()
+                        .all(|wildcard_grant| wildcard_grant.pattern != grant.pattern)
             })
         };
         if self.is_root() || self.indexes().all(is_named_in) {
             return None;
         }
-        added.equivalents.iter().find_map(|equivalent| {
+        added_endpoint.equivalents.iter().find_map(|equivalent| {
             let text = format!("{mount}{}", equivalent.path);
             let paths = if equivalent.for_each_entry {
                 self.distinct_entries(&text)
             } else {
                 vec![text]
             };
-            let is_unmet = |text: &String| !self.meets(&path.sibling(text), equivalent, parameters);
-            Some(Unmet {
+            let is_unmet = |text: &String| {
+                !self.allows_equivalent(&path.sibling(text), equivalent, parameters)
+            };
+            Some(UnmetEquivalent {
                 path: paths.into_iter().find(is_unmet)?,
                 operation: equivalent.operation,
                 needs_sudo: equivalent.needs_sudo,
@@ -132,26 +144,28 @@ impl Acl {
         })
     }
 
-    fn meets(
+    fn allows_equivalent(
         &self,
         path: &RequestPath<'_>,
-        equivalent: &Equivalent,
-        parameters: Option<Parameters<'_>>,
+        equivalent: &EquivalentRequest,
+        parameters: Option<AclRequestParameters<'_>>,
     ) -> bool {
         let operation = equivalent.operation;
-        let rights = match parameters {
+        let capabilities = match parameters {
             Some((fields, wrap_ttl)) => {
                 let fields = equivalent.fields.as_ref().unwrap_or(fields);
                 self.allows(path, operation, fields, wrap_ttl)
             }
-            None => Some(self.rights(path, operation)),
+            None => Some(self.capabilities_for(path, operation)),
         };
-        rights.is_some_and(|rights| rights.has(needed(operation, equivalent.needs_sudo)))
+        capabilities.is_some_and(|capabilities| {
+            capabilities.contains(required_capabilities(operation, equivalent.needs_sudo))
+        })
     }
 
     /// Paths in `folder` that stand for all of its entries: one that no rule singles out, and one for each rule that matches some.
     fn distinct_entries(&self, folder: &str) -> Vec<String> {
-        let grants = self.indexes().flat_map(Index::grants);
+        let grants = self.indexes().flat_map(AclIndex::grants);
         let singled_out = grants.filter_map(|grant| grant.pattern.entry_in(folder));
         std::iter::once(format!("{folder}{UNNAMED}"))
             .chain(singled_out)
@@ -159,11 +173,11 @@ impl Acl {
     }
 }
 
-fn needed(operation: Operation, needs_sudo: bool) -> Rights {
-    let rights = Rights::for_operation(operation);
+fn required_capabilities(operation: Operation, needs_sudo: bool) -> Capabilities {
+    let capabilities = Capabilities::for_operation(operation);
     if needs_sudo {
-        rights.and(Rights::SUDO)
+        capabilities.union(Capabilities::SUDO)
     } else {
-        rights
+        capabilities
     }
 }

@@ -2,16 +2,16 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Operation, Rights};
+use strongroom_kit::{Capabilities, Operation};
 
 use super::{
     RequestPath,
-    acl::{Acl, can, names},
-    index::{Grant, Source},
+    acl::{Acl, capability_names, permits},
+    index::{AclGrant, RuleSource},
 };
 
 /// Rules that are shown besides those that decide.
-const MAX_OTHERS: usize = 50;
+const MAX_OTHER_RULES: usize = 50;
 
 /// The rules that decide whether an operation is allowed on a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -23,16 +23,16 @@ pub struct Explanation {
     /// The token's capabilities on the path.
     pub capabilities: Vec<&'static str>,
     /// The rules that decide. They share the most specific matching path, and their capabilities are combined.
-    pub decided_by: Vec<Ruling>,
+    pub decided_by: Vec<ExplainedRule>,
     /// The rules that also match, but are ignored because their path is less specific. The most specific comes first.
-    pub passed_over: Vec<Ruling>,
+    pub passed_over: Vec<ExplainedRule>,
     /// The templated rules that do not apply, because a template has no usable value for the token's entity.
-    pub left_out: Vec<Ruling>,
+    pub left_out: Vec<ExplainedRule>,
 }
 
 /// A policy rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Ruling {
+pub struct ExplainedRule {
     /// The name of the policy that contains the rule.
     pub policy: String,
     /// The line number of the rule in the policy.
@@ -46,15 +46,15 @@ pub struct Ruling {
     pub note: String,
 }
 
-impl Ruling {
-    fn new(source: &Source, note: String) -> Self {
+impl ExplainedRule {
+    fn new(source: &RuleSource, note: String) -> Self {
         let policy = source.policy.name().to_owned();
         match source.rule() {
             Some(rule) => Self {
                 policy,
                 line: rule.line,
                 path: rule.path.clone(),
-                capabilities: names(rule.rights),
+                capabilities: capability_names(rule.capabilities),
                 note,
             },
             None => Self {
@@ -65,7 +65,7 @@ impl Ruling {
         }
     }
 
-    fn of(grant: &Grant) -> impl Iterator<Item = Self> {
+    fn from_grant(grant: &AclGrant) -> impl Iterator<Item = Self> {
         grant.sources.iter().map(|source| {
             let conditions = source.rule().and_then(|rule| rule.conditions.as_ref());
             let note = conditions.map_or("", |_| "has parameter or wrapping constraints");
@@ -83,47 +83,47 @@ impl Acl {
         operation: Operation,
     ) -> Explanation {
         let path = path.into();
-        let mut deciding = Vec::<&Grant>::new();
-        let rights = self.decide(&path, operation, |grant| deciding.push(grant));
+        let mut deciding_grants = Vec::<&AclGrant>::new();
+        let capabilities = self.decide(&path, operation, |grant| deciding_grants.push(grant));
         // Of several that must all allow the request, the one that stands in its way.
-        let obstacle = deciding.iter().min_by_key(|grant| {
-            let allows = can(grant.rights, operation);
+        let strictest = deciding_grants.iter().min_by_key(|grant| {
+            let allows = permits(grant.capabilities, operation);
             (
-                grant.rights != Rights::DENY,
+                grant.capabilities != Capabilities::DENY,
                 allows,
                 grant.conditions.is_none(),
             )
         });
-        let decides = obstacle.copied().filter(|_| rights.is_some());
-        let rights = rights.unwrap_or_default();
-        let mut grants = Vec::<&Grant>::new();
+        let deciding_grant = strictest.copied().filter(|_| capabilities.is_some());
+        let capabilities = capabilities.unwrap_or_default();
+        let mut other_grants = Vec::<&AclGrant>::new();
         let matching = self
             .indexes()
-            .flat_map(|index| index.matching(path.text(), operation));
-        for grant in matching.take(MAX_OTHERS) {
+            .flat_map(|index| index.matching_grants(path.text(), operation));
+        for grant in matching.take(MAX_OTHER_RULES) {
             // A grant may match a folder with and without its slash, and be in both indexes.
-            let mut known = grants.iter().chain(&decides);
-            if !known.any(|known| known.pattern == grant.pattern) {
-                grants.push(grant);
+            let mut seen = other_grants.iter().chain(&deciding_grant);
+            if !seen.any(|seen| seen.pattern == grant.pattern) {
+                other_grants.push(grant);
             }
         }
-        let left_out = self.left_out.iter().take(MAX_OTHERS);
-        let wanted = match operation {
+        let skipped_rules = self.skipped_rules.iter().take(MAX_OTHER_RULES);
+        let required = match operation {
             Operation::Read => "read",
             Operation::List => "list",
             Operation::Write => "update or create",
             Operation::Patch => "patch",
             Operation::Delete => "delete",
         };
-        let allowed = can(rights, operation);
-        let reason = match decides {
+        let allowed = permits(capabilities, operation);
+        let reason = match deciding_grant {
             _ if self.is_root() => "the root policy allows everything".to_owned(),
             None => "no rule matches this path".to_owned(),
-            Some(_) if rights.has(Rights::DENY) => {
+            Some(_) if capabilities.contains(Capabilities::DENY) => {
                 "a rule for this path has the deny capability".to_owned()
             }
             Some(_) if !allowed => {
-                format!("the most specific matching path does not grant {wanted}")
+                format!("the most specific matching path does not grant {required}")
             }
             Some(grant) if grant.conditions.is_some() => {
                 "allowed if the request meets the parameter and wrapping constraints".to_owned()
@@ -136,12 +136,18 @@ impl Acl {
             capabilities: if self.is_root() {
                 vec!["root"]
             } else {
-                names(rights)
+                capability_names(capabilities)
             },
-            decided_by: decides.into_iter().flat_map(Ruling::of).collect(),
-            passed_over: grants.into_iter().flat_map(Ruling::of).collect(),
-            left_out: left_out
-                .map(|(source, why)| Ruling::new(source, why.to_string()))
+            decided_by: deciding_grant
+                .into_iter()
+                .flat_map(ExplainedRule::from_grant)
+                .collect(),
+            passed_over: other_grants
+                .into_iter()
+                .flat_map(ExplainedRule::from_grant)
+                .collect(),
+            left_out: skipped_rules
+                .map(|(source, skip_reason)| ExplainedRule::new(source, skip_reason.to_string()))
                 .collect(),
         }
     }

@@ -6,91 +6,95 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use strongroom_kit::{Operation, Rights};
+use strongroom_kit::{Capabilities, Operation};
 
 use super::{
-    Policy,
-    conditions::Conditions,
-    pattern::Pattern,
-    rules::Rule,
-    spelling::{Folded, RequestPath},
+    AclPolicy,
+    conditions::RuleConstraints,
+    pattern::AclPathPattern,
+    rules::PolicyRule,
+    spelling::{CaseFoldedPath, RequestPath},
 };
 
 /// Rules with their templates filled in.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct AclIndex {
     /// In order of their text.
-    heads: Vec<Head>,
+    heads: Vec<AclPrefixEntry>,
 }
 
 #[derive(Debug)]
-struct Head {
+struct AclPrefixEntry {
     text: String,
     /// Place of the longest other head that this begins with.
-    shorter: Option<usize>,
+    parent: Option<usize>,
     /// For the path that is the head itself.
-    exact: Option<Grant>,
+    exact: Option<AclGrant>,
     /// In order of precedence.
-    wildcards: Vec<Grant>,
+    wildcards: Vec<AclGrant>,
 }
 
 /// What all rules of one path say together.
 #[derive(Debug)]
-pub(super) struct Grant {
-    pub(super) pattern: Pattern,
-    pub(super) rights: Rights,
-    pub(super) conditions: Option<Box<Conditions>>,
-    pub(super) sources: Vec<Source>,
+pub(super) struct AclGrant {
+    pub(super) pattern: AclPathPattern,
+    pub(super) capabilities: Capabilities,
+    pub(super) conditions: Option<Box<RuleConstraints>>,
+    pub(super) sources: Vec<RuleSource>,
 }
 
 /// A rule: its policy, and its place there.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
-    pub(super) policy: Arc<Policy>,
-    pub(super) at: usize,
+pub(super) struct RuleSource {
+    pub(super) policy: Arc<AclPolicy>,
+    pub(super) rule_index: usize,
 }
 
-impl Source {
-    pub(super) fn rule(&self) -> Option<&Rule> {
-        self.policy.rules.get(self.at)
+impl RuleSource {
+    pub(super) fn rule(&self) -> Option<&PolicyRule> {
+        self.policy.rules.get(self.rule_index)
     }
 }
 
-impl Grant {
-    fn add(&mut self, rule: &Rule, source: Source) {
+impl AclGrant {
+    fn add(&mut self, rule: &PolicyRule, source: RuleSource) {
         self.sources.push(source);
-        self.rights = self.rights.and(rule.rights);
+        self.capabilities = self.capabilities.union(rule.capabilities);
         if self.denies() {
-            (self.rights, self.conditions) = (Rights::DENY, None);
+            (self.capabilities, self.conditions) = (Capabilities::DENY, None);
             return;
         }
         match (&mut self.conditions, &rule.conditions) {
             (_, None) => {}
-            (Some(mine), Some(more)) => mine.merge(more),
-            (mine @ None, Some(more)) => *mine = Some(more.clone()),
+            (Some(existing), Some(additional)) => existing.merge(additional),
+            (existing @ None, Some(additional)) => *existing = Some(additional.clone()),
         }
     }
 
     fn denies(&self) -> bool {
-        self.rights.has(Rights::DENY)
+        self.capabilities.contains(Capabilities::DENY)
     }
 
     /// Whether it allows anything at all.
-    fn gives(&self) -> bool {
-        !self.denies() && self.rights != Rights::default()
+    fn allows_anything(&self) -> bool {
+        !self.denies() && self.capabilities != Capabilities::default()
     }
 }
 
-impl Index {
-    pub(super) fn new<'r>(rules: impl IntoIterator<Item = (Pattern, &'r Rule, Source)>) -> Self {
-        let mut grants = BTreeMap::<Pattern, Grant>::new();
+impl AclIndex {
+    pub(super) fn new<'r>(
+        rules: impl IntoIterator<Item = (AclPathPattern, &'r PolicyRule, RuleSource)>,
+    ) -> Self {
+        let mut grants = BTreeMap::<AclPathPattern, AclGrant>::new();
         for (pattern, rule, source) in rules {
-            let grant = grants.entry(pattern).or_insert_with_key(|pattern| Grant {
-                pattern: pattern.clone(),
-                rights: Rights::default(),
-                conditions: None,
-                sources: Vec::new(),
-            });
+            let grant = grants
+                .entry(pattern)
+                .or_insert_with_key(|pattern| AclGrant {
+                    pattern: pattern.clone(),
+                    capabilities: Capabilities::default(),
+                    conditions: None,
+                    sources: Vec::new(),
+                });
             grant.add(rule, source);
         }
         let mut index = Self::default();
@@ -99,19 +103,19 @@ impl Index {
     }
 
     /// Grants must come in the order of their patterns.
-    fn push(&mut self, grant: Grant) {
+    fn push(&mut self, grant: AclGrant) {
         let (heads, text) = (&mut self.heads, &grant.pattern.head);
         if heads.last().is_none_or(|head| head.text != *text) {
-            let mut shorter = heads.len().checked_sub(1);
-            while let Some(head) = shorter.and_then(|at| heads.get(at)) {
+            let mut parent = heads.len().checked_sub(1);
+            while let Some(head) = parent.and_then(|position| heads.get(position)) {
                 if text.starts_with(&head.text) {
                     break;
                 }
-                shorter = head.shorter;
+                parent = head.parent;
             }
-            heads.push(Head {
+            heads.push(AclPrefixEntry {
                 text: text.clone(),
-                shorter,
+                parent,
                 exact: None,
                 wildcards: Vec::new(),
             });
@@ -125,77 +129,83 @@ impl Index {
         }
     }
 
-    pub(super) fn grants(&self) -> impl Iterator<Item = &Grant> {
+    pub(super) fn grants(&self) -> impl Iterator<Item = &AclGrant> {
         let heads = self.heads.iter();
         heads.flat_map(|head| head.exact.iter().chain(&head.wildcards))
     }
 
     /// The grant for the path as it is written, and the one for another spelling that must allow the request too.
-    pub(super) fn deciding(
+    pub(super) fn deciding_grants(
         &self,
         path: &RequestPath<'_>,
         operation: Operation,
-    ) -> Option<(&Grant, Option<&Grant>)> {
-        let written = match listed_folder(path.text(), operation) {
-            Some(_) => self.for_listing(path.text()),
-            None => self.first(path.text()),
+    ) -> Option<(&AclGrant, Option<&AclGrant>)> {
+        let literal_grant = match listed_folder(path.text(), operation) {
+            Some(_) => self.grant_for_listing(path.text()),
+            None => self.best_match(path.text()),
         }?;
-        let other = path
-            .folded(operation)
-            .and_then(|folded| self.for_other_spelling(path.text(), &folded, operation, written));
-        Some((written, other))
+        let other_spelling_grant = path.folded(operation).and_then(|folded| {
+            self.grant_for_other_spelling(path.text(), &folded, operation, literal_grant)
+        });
+        Some((literal_grant, other_spelling_grant))
     }
 
     /// All grants that match the path as it is written, in Vault's order. One may come twice.
-    pub(super) fn matching<'a>(
+    pub(super) fn matching_grants<'a>(
         &'a self,
         path: &str,
         operation: Operation,
-    ) -> impl Iterator<Item = &'a Grant> {
-        let bare = listed_folder(path, operation);
-        let exact = [Some(path), bare].into_iter().flatten();
-        let wildcards = [bare, Some(path)].into_iter().flatten();
+    ) -> impl Iterator<Item = &'a AclGrant> {
+        let without_slash = listed_folder(path, operation);
+        let exact = [Some(path), without_slash].into_iter().flatten();
+        let wildcards = [without_slash, Some(path)].into_iter().flatten();
         exact
-            .filter_map(|path| self.exact(path))
-            .chain(wildcards.flat_map(|path| self.wildcards(path)))
+            .filter_map(|path| self.exact_match(path))
+            .chain(wildcards.flat_map(|path| self.wildcard_matches(path)))
     }
 
     /// Whether something in the mount at this path (which ends with a slash) may be allowed.
-    pub(super) fn sees_mount(&self, mount_path: &str) -> bool {
-        let is_below = |pattern: &Pattern| {
+    pub(super) fn can_see_mount(&self, mount_path: &str) -> bool {
+        let is_below = |pattern: &AclPathPattern| {
             // A `*` further up counts only if nothing more specific decides about the mount itself.
             if pattern.is_exact() || pattern.is_prefix() {
                 pattern.head.starts_with(mount_path)
             } else {
-                pattern.reaches(mount_path)
+                pattern.can_match_under(mount_path)
             }
         };
-        let bare = mount_path.trim_end_matches('/');
-        let itself = self.exact(mount_path).or_else(|| self.exact(bare));
-        let itself = itself.or_else(|| self.wildcards(mount_path).next());
+        let without_slash = mount_path.trim_end_matches('/');
+        let mount_grant = self
+            .exact_match(mount_path)
+            .or_else(|| self.exact_match(without_slash));
+        let mount_grant = mount_grant.or_else(|| self.wildcard_matches(mount_path).next());
         let mut grants = self.grants();
-        itself.is_some_and(Grant::gives) || grants.any(|g| g.gives() && is_below(&g.pattern))
+        mount_grant.is_some_and(AclGrant::allows_anything)
+            || grants.any(|grant| grant.allows_anything() && is_below(&grant.pattern))
     }
 
-    fn first(&self, path: &str) -> Option<&Grant> {
-        self.exact(path).or_else(|| self.wildcards(path).next())
+    fn best_match(&self, path: &str) -> Option<&AclGrant> {
+        self.exact_match(path)
+            .or_else(|| self.wildcard_matches(path).next())
     }
 
-    fn exact(&self, path: &str) -> Option<&Grant> {
-        let at = self
+    fn exact_match(&self, path: &str) -> Option<&AclGrant> {
+        let position = self
             .heads
             .binary_search_by(|head| head.text.as_str().cmp(path));
-        self.heads.get(at.ok()?)?.exact.as_ref()
+        self.heads.get(position.ok()?)?.exact.as_ref()
     }
 
     /// In order of precedence.
-    fn wildcards<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a Grant> {
+    fn wildcard_matches<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a AclGrant> {
         // The longest head that the path begins with is this one, or one that this one begins with: nothing else stands between them.
         let after = self
             .heads
             .partition_point(|head| head.text.as_str() <= path);
-        let nearest = after.checked_sub(1).and_then(|at| self.heads.get(at));
-        std::iter::successors(nearest, |head| self.heads.get(head.shorter?))
+        let nearest = after
+            .checked_sub(1)
+            .and_then(|position| self.heads.get(position));
+        std::iter::successors(nearest, |head| self.heads.get(head.parent?))
             .filter_map(move |head| Some((head, path.strip_prefix(head.text.as_str())?)))
             .flat_map(|(head, rest)| {
                 let wildcards = head.wildcards.iter();
@@ -205,31 +215,34 @@ impl Index {
 
     /// Vault's choice, unless a more specific rule denies the folder's contents: Vault overlooks that rule whenever a wildcard matches
     /// the folder without its slash.
-    fn for_listing(&self, folder: &str) -> Option<&Grant> {
-        let chosen = self.matching(folder, Operation::List).next()?;
+    fn grant_for_listing(&self, folder: &str) -> Option<&AclGrant> {
+        let vault_choice = self.matching_grants(folder, Operation::List).next()?;
         let for_contents = self
-            .wildcards(folder)
-            .take_while(|grant| grant.pattern.precedence() > chosen.pattern.precedence())
-            .find(|grant| grant.denies() || grant.rights.has(Rights::LIST));
-        for_contents.filter(|grant| grant.denies()).or(Some(chosen))
+            .wildcard_matches(folder)
+            .take_while(|grant| grant.pattern.precedence() > vault_choice.pattern.precedence())
+            .find(|grant| grant.denies() || grant.capabilities.contains(Capabilities::LIST));
+        for_contents
+            .filter(|grant| grant.denies())
+            .or(Some(vault_choice))
     }
 
     /// The most specific grant that matches only another spelling of `path`, if it has precedence over `written`. Among equals a `deny`
     /// wins, as it does among rules with the same path.
-    fn for_other_spelling(
+    fn grant_for_other_spelling(
         &self,
         path: &str,
-        folded: &Folded,
+        folded: &CaseFoldedPath,
         operation: Operation,
-        written: &Grant,
-    ) -> Option<&Grant> {
-        let rank = |grant: &Grant| (grant.pattern.precedence(), grant.denies());
-        let bare = listed_folder(path, operation);
-        let matches_as_written = |pattern: &Pattern| {
-            pattern.matches(path) || bare.is_some_and(|bare| pattern.matches(bare))
+        literal_grant: &AclGrant,
+    ) -> Option<&AclGrant> {
+        let rank = |grant: &AclGrant| (grant.pattern.precedence(), grant.denies());
+        let without_slash = listed_folder(path, operation);
+        let matches_as_written = |pattern: &AclPathPattern| {
+            pattern.matches(path)
+                || without_slash.is_some_and(|without_slash| pattern.matches(without_slash))
         };
         self.grants()
-            .filter(|grant| rank(grant) > rank(written))
+            .filter(|grant| rank(grant) > rank(literal_grant))
             .filter(|grant| folded.matches(&grant.pattern) && !matches_as_written(&grant.pattern))
             .max_by_key(|grant| rank(grant))
     }

@@ -34,30 +34,30 @@ pub use strongroom_kit::hcl::HclError as PolicyError;
 
 pub use self::{
     acl::Acl,
-    explain::{Explanation, Ruling},
+    explain::{ExplainedRule, Explanation},
     spelling::RequestPath,
     stored::{StoredPolicy, clean_name},
-    subject::Subject,
+    subject::PolicySubject,
 };
 
 /// A policy that has been understood.
-pub struct Policy {
+pub struct AclPolicy {
     name: String,
     text: String,
     /// Whether what stands for `{{…}}` may hold slashes.
-    slashes: bool,
+    allows_slashes_in_templates: bool,
     /// It cannot be enforced, so a token that has it may do nothing.
     is_disabled: bool,
-    rules: Vec<rules::Rule>,
+    rules: Vec<rules::PolicyRule>,
 }
 
-impl Policy {
+impl AclPolicy {
     /// From HCL or JSON. The error says the line and what is wrong, and no more of the text than a name or a path.
     pub fn parse(name: &str, text: &str) -> Result<Self, PolicyError> {
         Ok(Self {
             name: name.to_owned(),
             text: text.to_owned(),
-            slashes: false,
+            allows_slashes_in_templates: false,
             is_disabled: false,
             rules: rules::parse(text)?,
         })
@@ -67,7 +67,7 @@ impl Policy {
         Self {
             name: name.to_owned(),
             text: text.to_owned(),
-            slashes: false,
+            allows_slashes_in_templates: false,
             is_disabled: true,
             rules: Vec::new(),
         }
@@ -75,8 +75,8 @@ impl Policy {
 
     /// Lets what stands for `{{…}}` hold slashes: whoever chooses their own name then chooses how deep the path is.
     #[must_use]
-    pub fn with_slashes(mut self, slashes: bool) -> Self {
-        self.slashes = slashes;
+    pub fn with_slashes(mut self, allow_slashes: bool) -> Self {
+        self.allows_slashes_in_templates = allow_slashes;
         self
     }
 
@@ -95,12 +95,12 @@ impl Policy {
     /// Whether it depends on who the caller is. Tokens with the same policies, none of them so, can share an [`Acl`].
     #[must_use]
     pub fn is_templated(&self) -> bool {
-        self.rules.iter().any(|rule| rule.target.is_templated())
+        self.rules.iter().any(|rule| rule.template.is_templated())
     }
 }
 
 /// The name only: texts are long.
-impl fmt::Debug for Policy {
+impl fmt::Debug for AclPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Policy({})", self.name)
     }

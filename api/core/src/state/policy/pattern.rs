@@ -4,36 +4,36 @@ use std::cmp::Reverse;
 
 use strongroom_kit::equivalent::UNNAMED;
 
-use super::Subject;
+use super::PolicySubject;
 
 /// A path as it was written. What acts as a wildcard is settled before anything is put in for `{{…}}`.
 #[derive(Debug)]
-pub(super) struct Target {
-    pieces: Vec<Piece>,
+pub(super) struct PathTemplate {
+    pieces: Vec<PathTemplatePiece>,
     glob: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Piece {
+enum PathTemplatePiece {
     Text(String),
     /// `+`: anything but a slash.
-    Segment,
+    SegmentWildcard,
     /// What stands between `{{` and `}}`.
-    Value(String),
+    Placeholder(String),
 }
 
 /// Why a rule does not count for somebody.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum LeftOut {
+pub(super) enum RuleSkipReason {
     #[error("{{{{{0}}}}} has no value for this token")]
-    Unknown(String),
+    MissingValue(String),
     #[error("the value of {{{{{0}}}}} contains a slash, which this policy does not allow")]
-    Slash(String),
+    ContainsSlash(String),
     #[error("the value of {{{{{0}}}}} contains `*` or `+`, so the rule grants nothing")]
-    Wildcard(String),
+    ContainsWildcard(String),
 }
 
-impl Target {
+impl PathTemplate {
     /// The error is Vault's.
     pub(super) fn parse(path: &str) -> Result<Self, &'static str> {
         const UNBALANCED: &str =
@@ -46,13 +46,13 @@ impl Target {
             Some(path) => (path, true),
             None => (path, false),
         };
-        let mut target = Self {
+        let mut template = Self {
             pieces: Vec::new(),
             glob,
         };
         let mut rest = path;
-        while let Some((text, more)) = rest.split_once("{{") {
-            let (selector, more) = more.split_once("}}").ok_or(UNBALANCED)?;
+        while let Some((text, remainder)) = rest.split_once("{{") {
+            let (selector, remainder) = remainder.split_once("}}").ok_or(UNBALANCED)?;
             if text.contains("}}") || selector.contains("{{") {
                 return Err(UNBALANCED);
             }
@@ -60,60 +60,70 @@ impl Target {
             if selector.starts_with("time.") {
                 return Err("time templates are not supported in paths");
             }
-            target.text(text, false);
-            target.pieces.push(Piece::Value(selector.to_owned()));
-            rest = more;
+            template.push_text(text, false);
+            template
+                .pieces
+                .push(PathTemplatePiece::Placeholder(selector.to_owned()));
+            rest = remainder;
         }
         if rest.contains("}}") {
             return Err(UNBALANCED);
         }
-        target.text(rest, true);
-        Ok(target)
+        template.push_text(rest, true);
+        Ok(template)
     }
 
     /// Text up to a value, or up to the end.
-    fn text(&mut self, text: &str, is_last: bool) {
+    fn push_text(&mut self, text: &str, is_last: bool) {
         let is_first = self.pieces.is_empty();
         let last = text.matches('/').count();
         let mut literal = String::new();
-        for (at, segment) in text.split('/').enumerate() {
-            if at > 0 {
+        for (index, segment) in text.split('/').enumerate() {
+            if index > 0 {
                 literal.push('/');
             }
-            let is_whole = (at > 0 || is_first) && (at < last || is_last);
-            if segment == "+" && is_whole {
-                self.pieces.push(Piece::Text(std::mem::take(&mut literal)));
-                self.pieces.push(Piece::Segment);
+            let is_whole_segment = (index > 0 || is_first) && (index < last || is_last);
+            if segment == "+" && is_whole_segment {
+                self.pieces
+                    .push(PathTemplatePiece::Text(std::mem::take(&mut literal)));
+                self.pieces.push(PathTemplatePiece::SegmentWildcard);
             } else {
                 literal.push_str(segment);
             }
         }
-        self.pieces.push(Piece::Text(literal));
+        self.pieces.push(PathTemplatePiece::Text(literal));
     }
 
     pub(super) fn is_templated(&self) -> bool {
         self.pieces
             .iter()
-            .any(|piece| matches!(piece, Piece::Value(_)))
+            .any(|piece| matches!(piece, PathTemplatePiece::Placeholder(_)))
     }
 
     /// The path for `subject`. A `*` or `+` in a value is that character.
-    pub(super) fn fill(&self, subject: &Subject, slashes: bool) -> Result<Pattern, LeftOut> {
+    pub(super) fn fill(
+        &self,
+        subject: &PolicySubject,
+        allow_slashes: bool,
+    ) -> Result<AclPathPattern, RuleSkipReason> {
         self.fill_with(|selector| match subject.value(selector) {
-            None => Err(LeftOut::Unknown(selector.to_owned())),
-            Some(value) if value.contains('/') && !slashes => {
-                Err(LeftOut::Slash(selector.to_owned()))
+            None => Err(RuleSkipReason::MissingValue(selector.to_owned())),
+            Some(value) if value.contains('/') && !allow_slashes => {
+                Err(RuleSkipReason::ContainsSlash(selector.to_owned()))
             }
             Some(value) => Ok(value),
         })
     }
 
     /// The path that Vault uses for `subject`: a value may be empty or hold slashes, but no `*` or `+`.
-    pub(super) fn fill_as_vault(&self, subject: &Subject) -> Result<Pattern, LeftOut> {
+    pub(super) fn fill_as_vault(
+        &self,
+        subject: &PolicySubject,
+    ) -> Result<AclPathPattern, RuleSkipReason> {
         self.fill_with(|selector| match subject.value_or_empty(selector) {
-            None => Err(LeftOut::Unknown(selector.to_owned())),
+            None => Err(RuleSkipReason::MissingValue(selector.to_owned())),
             Some(value) if value.contains(['*', '+']) => {
-                Err(LeftOut::Wildcard(selector.to_owned()))
+                Err(RuleSkipReason::ContainsWildcard(selector.to_owned()))
             }
             Some(value) => Ok(value),
         })
@@ -121,58 +131,58 @@ impl Target {
 
     fn fill_with<'v>(
         &self,
-        value: impl Fn(&str) -> Result<&'v str, LeftOut>,
-    ) -> Result<Pattern, LeftOut> {
+        resolve: impl Fn(&str) -> Result<&'v str, RuleSkipReason>,
+    ) -> Result<AclPathPattern, RuleSkipReason> {
         let mut parts = Vec::new();
         let mut part = String::new();
         for piece in &self.pieces {
             match piece {
-                Piece::Text(text) => part.push_str(text),
-                Piece::Segment => parts.push(std::mem::take(&mut part)),
-                Piece::Value(selector) => part.push_str(value(selector)?),
+                PathTemplatePiece::Text(text) => part.push_str(text),
+                PathTemplatePiece::SegmentWildcard => parts.push(std::mem::take(&mut part)),
+                PathTemplatePiece::Placeholder(selector) => part.push_str(resolve(selector)?),
             }
         }
         parts.push(part);
         // An empty value at the start leaves a leading slash, which means nothing.
         if let Some(first) = parts.first_mut()
-            && matches!(self.pieces.as_slice(), [Piece::Text(text), Piece::Value(_), ..] if text.is_empty())
+            && matches!(self.pieces.as_slice(), [PathTemplatePiece::Text(text), PathTemplatePiece::Placeholder(_), ..] if text.is_empty())
             && first.starts_with('/')
         {
             first.remove(0);
         }
-        Ok(Pattern::new(parts, self.glob))
+        Ok(AclPathPattern::new(parts, self.glob))
     }
 }
 
 /// A path that can be compared with others. Their order is by head, and then, as the fields stand, by precedence: who comes first wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Pattern {
+pub(super) struct AclPathPattern {
     /// What comes before the first `+` or `*`: all of an exact path.
     pub(super) head: String,
     /// Whether anything may follow.
     glob: bool,
-    segments: usize,
+    segment_wildcards: usize,
     /// Without the `*`: its length, and the text itself.
     text: Reverse<(usize, String)>,
     /// What follows the head up to the first wildcard. Empty unless the head ends at a `+` that is no wildcard.
-    lead: String,
+    literal_after_head: String,
     /// What follows each `+` wildcard, up to the next.
     tail: Vec<String>,
 }
 
 /// How specific a pattern is; the greater one decides. All exact paths are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Precedence {
+pub(super) enum AclPrecedence {
     Wildcard {
         head_len: usize,
-        is_closed: bool,
-        segments: Reverse<usize>,
+        has_no_glob: bool,
+        segment_wildcards: Reverse<usize>,
         len: usize,
     },
     Exact,
 }
 
-impl Pattern {
+impl AclPathPattern {
     /// `parts` are the texts around the `+` wildcards.
     fn new(parts: Vec<String>, glob: bool) -> Self {
         let text = parts.join("+");
@@ -181,13 +191,13 @@ impl Pattern {
         // If any segment starts with `+`, Vault ranks the rule by its first `+`, whether that is a wildcard or not.
         let is_ranked_by_plus = parts.len() > 0 || text.contains("/+");
         let plus = head.find('+').filter(|_| is_ranked_by_plus);
-        let lead = plus.map(|at| head.split_off(at)).unwrap_or_default();
+        let literal_after_head = plus.map(|index| head.split_off(index)).unwrap_or_default();
         Self {
             head,
             glob,
-            segments: parts.len(),
+            segment_wildcards: parts.len(),
             text: Reverse((text.len(), text)),
-            lead,
+            literal_after_head,
             tail: parts.collect(),
         }
     }
@@ -202,18 +212,18 @@ impl Pattern {
     }
 
     fn is_all_head(&self) -> bool {
-        self.segments == 0 && self.lead.is_empty()
+        self.segment_wildcards == 0 && self.literal_after_head.is_empty()
     }
 
-    pub(super) fn precedence(&self) -> Precedence {
+    pub(super) fn precedence(&self) -> AclPrecedence {
         if self.is_exact() {
-            return Precedence::Exact;
+            return AclPrecedence::Exact;
         }
         let Reverse((len, _)) = self.text;
-        Precedence::Wildcard {
+        AclPrecedence::Wildcard {
             head_len: self.head.len(),
-            is_closed: !self.glob,
-            segments: Reverse(self.segments),
+            has_no_glob: !self.glob,
+            segment_wildcards: Reverse(self.segment_wildcards),
             len,
         }
     }
@@ -252,25 +262,25 @@ impl Pattern {
         rest: &'p str,
         strip: impl Fn(&'p str, &str) -> Option<&'p str>,
     ) -> Option<&'p str> {
-        let rest = if self.lead.is_empty() {
+        let rest = if self.literal_after_head.is_empty() {
             rest
         } else {
-            strip(rest, &self.lead)?
+            strip(rest, &self.literal_after_head)?
         };
         self.tail.iter().try_fold(rest, |rest, part| {
-            let segment = rest.find('/').unwrap_or(rest.len());
-            strip(rest.get(segment..)?, part)
+            let segment_len = rest.find('/').unwrap_or(rest.len());
+            strip(rest.get(segment_len..)?, part)
         })
     }
 
     /// Whether something in `folder` (which ends with a slash) can match, or the folder without its slash.
-    pub(super) fn reaches(&self, folder: &str) -> bool {
+    pub(super) fn can_match_under(&self, folder: &str) -> bool {
         let mut rest = folder;
-        let first = [self.head.as_str(), &self.lead].concat();
-        for (at, part) in std::iter::once(&first).chain(&self.tail).enumerate() {
-            if at > 0 {
-                let segment = rest.find('/').unwrap_or(rest.len());
-                rest = rest.get(segment..).unwrap_or_default();
+        let first = [self.head.as_str(), &self.literal_after_head].concat();
+        for (index, part) in std::iter::once(&first).chain(&self.tail).enumerate() {
+            if index > 0 {
+                let segment_len = rest.find('/').unwrap_or(rest.len());
+                rest = rest.get(segment_len..).unwrap_or_default();
             }
             if part.starts_with(rest) {
                 return true;

@@ -4,86 +4,95 @@ use std::convert::identity;
 
 use serde_json::Value;
 use strongroom_kit::{
-    Rights,
+    Capabilities,
     case::Case as _,
     duration,
-    hcl::{self, Item},
+    hcl::{self, HclItem},
 };
 
 use super::{
     PolicyError,
-    conditions::{self, Conditions, Parameters},
-    pattern::Target,
+    conditions::{self, ParameterConstraints, RuleConstraints},
+    pattern::PathTemplate,
 };
 
 /// Storage takes no more, as a rule.
-const MAX_LEN: usize = 1024 * 1024;
+const MAX_POLICY_BYTES: usize = 1024 * 1024;
 
 /// What a policy says of one path.
 #[derive(Debug)]
-pub(super) struct Rule {
+pub(super) struct PolicyRule {
     pub(super) line: u32,
     /// As it was written.
     pub(super) path: String,
-    pub(super) target: Target,
-    pub(super) rights: Rights,
-    pub(super) conditions: Option<Box<Conditions>>,
+    pub(super) template: PathTemplate,
+    pub(super) capabilities: Capabilities,
+    pub(super) conditions: Option<Box<RuleConstraints>>,
 }
 
-pub(super) fn parse(text: &str) -> Result<Vec<Rule>, PolicyError> {
-    if text.len() > MAX_LEN {
+pub(super) fn parse(text: &str) -> Result<Vec<PolicyRule>, PolicyError> {
+    if text.len() > MAX_POLICY_BYTES {
         return Err(PolicyError {
             line: 1,
             what: "the policy is larger than 1 MiB".to_owned(),
         });
     }
     let items = hcl::parse(text)?;
-    let unknown = |item: &&Item| !matches!(item.name.as_str(), "path" | "name");
-    if let Some(item) = items.iter().find(unknown) {
+    let is_unknown = |item: &&HclItem| !matches!(item.name.as_str(), "path" | "name");
+    if let Some(item) = items.iter().find(is_unknown) {
         return Err(item.error(format!("invalid key {:?}", item.name)));
     }
     let is_json = text.trim_start().starts_with('{');
-    let paths = hcl::labelled(&items, "path")?.into_iter();
+    let paths = hcl::labelled_blocks(&items, "path")?.into_iter();
     paths
         .map(|(path, settings)| {
-            rule(path, settings, is_json).map_err(|PolicyError { line, what }| PolicyError {
-                line,
-                what: format!("path {:?}: {what}", path.name),
-            })
+            parse_rule(path, settings, is_json).map_err(
+                |PolicyError {
+                     line,
+                     what: message,
+                 }| PolicyError {
+                    line,
+                    what: format!("path {:?}: {message}", path.name),
+                },
+            )
         })
         .collect()
 }
 
-fn rule(path: &Item, settings: &[Item], is_json: bool) -> Result<Rule, PolicyError> {
-    let target = Target::parse(&path.name).map_err(|what| path.error(what))?;
-    let mut rights = Rights::default();
-    let mut conditions = Conditions::default();
+fn parse_rule(
+    path: &HclItem,
+    settings: &[HclItem],
+    is_json: bool,
+) -> Result<PolicyRule, PolicyError> {
+    let template = PathTemplate::parse(&path.name).map_err(|message| path.error(message))?;
+    let mut capabilities = Capabilities::default();
+    let mut conditions = RuleConstraints::default();
     for setting in settings {
         match setting.name.as_str() {
             "capabilities" => {
-                for name in setting.texts()? {
-                    let right = capability(&name)
+                for name in setting.strings()? {
+                    let parsed_capability = parse_capability(&name)
                         .ok_or_else(|| setting.error(format!("invalid capability {name:?}")))?;
-                    rights = rights.and(right);
+                    capabilities = capabilities.union(parsed_capability);
                 }
             }
-            "policy" => rights = rights.and(shorthand(setting)?),
+            "policy" => capabilities = capabilities.union(parse_policy_shorthand(setting)?),
             "allowed_parameters" => {
-                let read = if is_json { allowed_in_json } else { identity };
-                parameters(setting, read, &mut conditions.allowed)?;
+                let normalize = if is_json { allowed_in_json } else { identity };
+                parse_parameters(setting, normalize, &mut conditions.allowed)?;
             }
             "denied_parameters" => {
-                let read = if is_json { denied_in_json } else { identity };
-                parameters(setting, read, &mut conditions.denied)?;
+                let normalize = if is_json { denied_in_json } else { identity };
+                parse_parameters(setting, normalize, &mut conditions.denied)?;
             }
             "required_parameters" => {
-                let names = setting.texts()?;
+                let names = setting.strings()?;
                 conditions
                     .required
                     .extend(names.iter().map(|name| name.fold_case()));
             }
-            "min_wrapping_ttl" => conditions.min_wrapping = seconds_rounded_up(setting)?,
-            "max_wrapping_ttl" => conditions.max_wrapping = seconds(setting)?,
+            "min_wrapping_ttl" => conditions.min_wrapping_ttl = parse_seconds_rounded_up(setting)?,
+            "max_wrapping_ttl" => conditions.max_wrapping_ttl = parse_seconds(setting)?,
             // The latter narrows down a capability that gives nothing here.
             "comment" | "subscribe_event_types" => {}
             name @ ("control_group"
@@ -98,71 +107,77 @@ fn rule(path: &Item, settings: &[Item], is_json: bool) -> Result<Rule, PolicyErr
             name => return Err(setting.error(format!("invalid key {name:?}"))),
         }
     }
-    let Conditions {
-        min_wrapping,
-        max_wrapping,
+    let RuleConstraints {
+        min_wrapping_ttl: min_wrapping,
+        max_wrapping_ttl: max_wrapping,
         ..
     } = conditions;
     if max_wrapping > 0 && max_wrapping < min_wrapping {
         return Err(path.error("max_wrapping_ttl cannot be less than min_wrapping_ttl"));
     }
-    if rights.has(Rights::DENY) {
-        (rights, conditions) = (Rights::DENY, Conditions::default());
+    if capabilities.contains(Capabilities::DENY) {
+        (capabilities, conditions) = (Capabilities::DENY, RuleConstraints::default());
     }
-    Ok(Rule {
+    Ok(PolicyRule {
         line: path.line,
         path: path.name.clone(),
-        target,
-        rights,
-        conditions: (conditions != Conditions::default()).then(|| Box::new(conditions)),
+        template,
+        capabilities,
+        conditions: (conditions != RuleConstraints::default()).then(|| Box::new(conditions)),
     })
 }
 
-fn capability(name: &str) -> Option<Rights> {
-    let (_, right) = NAMES.iter().find(|(known, _)| *known == name)?;
-    Some(*right)
+fn parse_capability(name: &str) -> Option<Capabilities> {
+    let (_, capability) = CAPABILITY_NAMES
+        .iter()
+        .find(|(candidate, _)| *candidate == name)?;
+    Some(*capability)
 }
 
 /// Capabilities, in order of their names.
-pub(super) const NAMES: [(&str, Rights); 11] = [
-    ("create", Rights::CREATE),
-    ("delete", Rights::DELETE),
-    ("deny", Rights::DENY),
-    ("list", Rights::LIST),
-    ("patch", Rights::PATCH),
-    ("read", Rights::READ),
+pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
+    ("create", Capabilities::CREATE),
+    ("delete", Capabilities::DELETE),
+    ("deny", Capabilities::DENY),
+    ("list", Capabilities::LIST),
+    ("patch", Capabilities::PATCH),
+    ("read", Capabilities::READ),
     // OpenBao's, for listing folders in folders: nothing here needs it. So with the other two without rights, which are Vault's.
-    ("scan", Rights(0)),
-    ("recover", Rights(0)),
-    ("subscribe", Rights(0)),
-    ("sudo", Rights::SUDO),
-    ("update", Rights::UPDATE),
+    ("scan", Capabilities(0)),
+    ("recover", Capabilities(0)),
+    ("subscribe", Capabilities(0)),
+    ("sudo", Capabilities::SUDO),
+    ("update", Capabilities::UPDATE),
 ];
 
 /// `policy = "read"`, older than capabilities.
-fn shorthand(setting: &Item) -> Result<Rights, PolicyError> {
-    let read = Rights::READ.and(Rights::LIST);
-    let write = read
-        .and(Rights::CREATE)
-        .and(Rights::UPDATE)
-        .and(Rights::DELETE);
-    match setting.node.json().as_str() {
-        Some("deny") => Ok(Rights::DENY),
-        Some("read") => Ok(read),
-        Some("write") => Ok(write),
-        Some("sudo") => Ok(write.and(Rights::SUDO)),
+fn parse_policy_shorthand(setting: &HclItem) -> Result<Capabilities, PolicyError> {
+    let read_capabilities = Capabilities::READ.union(Capabilities::LIST);
+    let write_capabilities = read_capabilities
+        .union(Capabilities::CREATE)
+        .union(Capabilities::UPDATE)
+        .union(Capabilities::DELETE);
+    match setting.node.to_json().as_str() {
+        Some("deny") => Ok(Capabilities::DENY),
+        Some("read") => Ok(read_capabilities),
+        Some("write") => Ok(write_capabilities),
+        Some("sudo") => Ok(write_capabilities.union(Capabilities::SUDO)),
         Some(other) => Err(setting.error(format!("invalid policy {other:?}"))),
         None => Err(setting.error("policy must be a string")),
     }
 }
 
-fn parameters(
-    setting: &Item,
-    read: fn(Vec<Value>) -> Vec<Value>,
-    to: &mut Parameters,
+fn parse_parameters(
+    setting: &HclItem,
+    normalize: fn(Vec<Value>) -> Vec<Value>,
+    constraints: &mut ParameterConstraints,
 ) -> Result<(), PolicyError> {
     for parameter in setting.blocks()?.into_iter().flatten() {
-        conditions::add(to, &parameter.name.fold_case(), &read(parameter.list()?));
+        conditions::add_values(
+            constraints,
+            &parameter.name.fold_case(),
+            &normalize(parameter.list()?),
+        );
     }
     Ok(())
 }
@@ -196,24 +211,24 @@ fn flattened(values: Vec<Value>) -> Vec<Value> {
     }
 }
 
-fn seconds_rounded_up(setting: &Item) -> Result<u64, PolicyError> {
-    let rounded_down = seconds(setting)?;
-    let value = setting.node.json();
+fn parse_seconds_rounded_up(setting: &HclItem) -> Result<u64, PolicyError> {
+    let rounded_down = parse_seconds(setting)?;
+    let value = setting.node.to_json();
     let rounded_up = value.as_str().and_then(duration::parse_rounding_up);
     Ok(rounded_up.unwrap_or(rounded_down))
 }
 
-fn seconds(setting: &Item) -> Result<u64, PolicyError> {
-    let value = setting.node.json();
-    let seconds = duration::seconds(&value)
+fn parse_seconds(setting: &HclItem) -> Result<u64, PolicyError> {
+    let value = setting.node.to_json();
+    let seconds = duration::from_json(&value)
         .ok_or_else(|| setting.error(format!("{} must be a duration", setting.name)))?;
-    let is_nothing = match &value {
+    let is_written_as_zero = match &value {
         Value::String(text) => !text.contains(|digit| matches!(digit, '1'..='9')),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
             true
         }
     };
-    if seconds == 0 && !is_nothing {
+    if seconds == 0 && !is_written_as_zero {
         return Err(setting.error(format!("{} must be at least 1s", setting.name)));
     }
     Ok(seconds)

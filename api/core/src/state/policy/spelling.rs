@@ -4,10 +4,10 @@
 
 use strongroom_kit::{Operation, case::loose_letters};
 
-use super::pattern::Pattern;
+use super::pattern::AclPathPattern;
 
 /// Below these paths of the built-in mounts, handlers ignore the case of names. An endpoint that starts to do so needs an entry.
-const CASE_INSENSITIVE: [&str; 7] = [
+const CASE_INSENSITIVE_PREFIXES: [&str; 7] = [
     "identity/entity/name/",
     "identity/group/name/",
     "sys/config/auditing/request-headers/",
@@ -57,33 +57,35 @@ impl<'p> RequestPath<'p> {
     }
 
     /// Stands for all spellings of the path; `None` if there is only one.
-    pub(super) fn folded(&self, operation: Operation) -> Option<Folded> {
-        let names = case_insensitive_end(self.local);
+    pub(super) fn folded(&self, operation: Operation) -> Option<CaseFoldedPath> {
+        let names = case_insensitive_suffix(self.local);
         if names.is_empty() && (operation == Operation::List || !self.text.ends_with('/')) {
             return None;
         }
         let fixed = self.text.strip_suffix(names)?;
-        Some(Folded {
+        Some(CaseFoldedPath {
             text: fixed.chars().chain(loose_letters(names)).collect(),
-            from: fixed.len(),
+            folded_start: fixed.len(),
         })
     }
 }
 
 /// A path whose end is case-folded.
-pub(super) struct Folded {
+pub(super) struct CaseFoldedPath {
     text: String,
     /// Where that end begins.
-    from: usize,
+    folded_start: usize,
 }
 
-impl Folded {
+impl CaseFoldedPath {
     /// Whether `pattern` matches any spelling of the path.
-    pub(super) fn matches(&self, pattern: &Pattern) -> bool {
-        let bare = self.text.strip_suffix('/');
-        let mut spellings = [Some(self.text.as_str()), bare].into_iter().flatten();
+    pub(super) fn matches(&self, pattern: &AclPathPattern) -> bool {
+        let without_slash = self.text.strip_suffix('/');
+        let mut spellings = [Some(self.text.as_str()), without_slash]
+            .into_iter()
+            .flatten();
         spellings.any(|path| {
-            let folded_len = path.len().saturating_sub(self.from);
+            let folded_len = path.len().saturating_sub(self.folded_start);
             pattern.matches_by(path, |rest, literal| {
                 let fixed_len = rest.len().saturating_sub(folded_len).min(literal.len());
                 let (fixed, any_case) = literal.split_at_checked(fixed_len)?;
@@ -95,17 +97,17 @@ impl Folded {
 
 /// The end of a path in which case may be ignored. Auth methods ignore it in the names of their roles, users and groups, so all that
 /// follows the first segment of the mount's path counts, and a new method is covered without an entry here.
-fn case_insensitive_end(local: &str) -> &str {
-    let end = match local.split_once('/') {
+fn case_insensitive_suffix(local: &str) -> &str {
+    let suffix = match local.split_once('/') {
         Some(("auth", rest)) => {
-            let inside = rest.split_once('/').filter(|(mount, _)| *mount != "token");
-            inside.map(|(_, inside)| inside)
+            let mount_relative = rest.split_once('/').filter(|(mount, _)| *mount != "token");
+            mount_relative.map(|(_, mount_relative)| mount_relative)
         }
         Some(("identity" | "sys", _)) => {
-            let mut folders = CASE_INSENSITIVE.iter();
+            let mut folders = CASE_INSENSITIVE_PREFIXES.iter();
             folders.find_map(|folder| local.strip_prefix(folder))
         }
         Some(_) | None => None,
     };
-    end.unwrap_or_default()
+    suffix.unwrap_or_default()
 }

@@ -2,9 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Transaction, case::Case as _};
+use strongroom_kit::{Failure, StoredRecord, Transaction, case::Case as _};
 
-use super::{Policy, PolicyError};
+use super::{AclPolicy, PolicyError};
 
 /// An ACL policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,7 +20,7 @@ pub struct StoredPolicy {
     pub disabled_reason: String,
 }
 
-impl Kept for StoredPolicy {
+impl StoredRecord for StoredPolicy {
     const FOLDER: &str = "policy";
 }
 
@@ -35,8 +35,8 @@ impl StoredPolicy {
     #[must_use]
     pub fn built_in(name: &str) -> Option<Self> {
         let text = match name {
-            "default" => DEFAULT,
-            "response-wrapping" => RESPONSE_WRAPPING,
+            "default" => DEFAULT_POLICY,
+            "response-wrapping" => RESPONSE_WRAPPING_POLICY,
             "root" => "",
             _ => return None,
         };
@@ -51,11 +51,15 @@ impl StoredPolicy {
         store: &Transaction<'_>,
         name: &str,
     ) -> Result<String, Failure> {
-        let [current, other] = name.case_forms(store.feature_level());
-        let has_other = current != other
+        let [current, other_form] = name.case_forms(store.feature_level());
+        let is_stored_in_other_form = current != other_form
             && !store.contains::<Self>(&current).await?
-            && store.contains::<Self>(&other).await?;
-        Ok(if has_other { other } else { current })
+            && store.contains::<Self>(&other_form).await?;
+        Ok(if is_stored_in_other_form {
+            other_form
+        } else {
+            current
+        })
     }
 
     /// The one with this (clean) name, of `sys`.
@@ -64,17 +68,17 @@ impl StoredPolicy {
     }
 
     /// What it says.
-    pub fn parse(&self, name: &str) -> Result<Policy, PolicyError> {
+    pub fn parse(&self, name: &str) -> Result<AclPolicy, PolicyError> {
         if !self.disabled_reason.is_empty() {
-            return Ok(Policy::disabled(name, &self.policy));
+            return Ok(AclPolicy::disabled(name, &self.policy));
         }
-        let policy = Policy::parse(name, &self.policy)?;
+        let policy = AclPolicy::parse(name, &self.policy)?;
         Ok(policy.with_slashes(self.allow_slashes_in_identity_templates))
     }
 }
 
 /// What every token may do unless somebody says otherwise: Vault's rules.
-const DEFAULT: &str = r#"
+const DEFAULT_POLICY: &str = r#"
 # Look up, renew and revoke the calling token
 path "auth/token/lookup-self" {
     capabilities = ["read"]
@@ -144,7 +148,7 @@ path "identity/oidc/provider/+/authorize" {
 "#;
 
 /// What a wrapping token may do.
-const RESPONSE_WRAPPING: &str = r#"
+const RESPONSE_WRAPPING_POLICY: &str = r#"
 path "cubbyhole/response" {
     capabilities = ["create", "read"]
 }

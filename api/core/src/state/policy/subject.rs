@@ -1,28 +1,28 @@
 //! The caller's identity for templated policies: `{{identity.entity.name}}` and the like.
 
 use serde::{Deserialize, Serialize};
-use strongroom_identity::{EntityFacts, GroupFacts, Standing};
+use strongroom_identity::{EntityAttributes, GroupAttributes, ResolvedIdentity};
 
 /// Whoever a token belongs to. The default is nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Subject {
+pub struct PolicySubject {
     /// `identity.entity.…`
-    pub entity: Option<EntityFacts>,
+    pub entity: Option<EntityAttributes>,
     /// `identity.groups.…`: all that the entity is in, directly or through others.
-    pub groups: Vec<GroupFacts>,
+    pub groups: Vec<GroupAttributes>,
 }
 
-impl From<Standing> for Subject {
-    fn from(standing: Standing) -> Self {
+impl From<ResolvedIdentity> for PolicySubject {
+    fn from(resolved: ResolvedIdentity) -> Self {
         Self {
-            entity: Some(standing.entity),
-            groups: standing.groups,
+            entity: Some(resolved.entity),
+            groups: resolved.groups,
         }
     }
 }
 
-impl Subject {
+impl PolicySubject {
     /// `template` with everything between braces replaced; `None`: something of it is not known.
     pub(crate) fn fill(&self, template: &str) -> Option<String> {
         let mut parts = template.split("{{");
@@ -45,14 +45,14 @@ impl Subject {
     /// What `selector` stands for, even if that is empty.
     pub(super) fn value_or_empty(&self, selector: &str) -> Option<&str> {
         let value = match selector.strip_prefix("identity.entity.") {
-            Some(field) => of_entity(self.entity.as_ref()?, field),
-            None => of_group(&self.groups, selector.strip_prefix("identity.groups.")?),
+            Some(field) => entity_field(self.entity.as_ref()?, field),
+            None => group_field(&self.groups, selector.strip_prefix("identity.groups.")?),
         };
         value.map(String::as_str)
     }
 }
 
-fn of_entity<'e>(entity: &'e EntityFacts, field: &str) -> Option<&'e String> {
+fn entity_field<'e>(entity: &'e EntityAttributes, field: &str) -> Option<&'e String> {
     match field {
         "id" => return Some(&entity.id),
         "name" => return Some(&entity.name),
@@ -76,12 +76,12 @@ fn of_entity<'e>(entity: &'e EntityFacts, field: &str) -> Option<&'e String> {
 }
 
 /// `ids.ID.name`, `names.NAME.id` and the like.
-fn of_group<'g>(groups: &'g [GroupFacts], selector: &str) -> Option<&'g String> {
-    let (by, selector) = selector.split_once('.')?;
-    let (wanted, field) = selector.split_once('.')?;
-    let group = groups.iter().find(|group| match by {
-        "ids" => group.id == wanted,
-        "names" => group.name == wanted,
+fn group_field<'g>(groups: &'g [GroupAttributes], selector: &str) -> Option<&'g String> {
+    let (lookup_by, selector) = selector.split_once('.')?;
+    let (id_or_name, field) = selector.split_once('.')?;
+    let group = groups.iter().find(|group| match lookup_by {
+        "ids" => group.id == id_or_name,
+        "names" => group.name == id_or_name,
         _ => false,
     })?;
     match field {

@@ -5,28 +5,28 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use strongroom_identity::{AliasFacts, EntityFacts, GroupFacts};
-use strongroom_kit::{Fields, Operation, Rights};
+use strongroom_identity::{AliasAttributes, EntityAttributes, GroupAttributes};
+use strongroom_kit::{Capabilities, Operation, RequestFields};
 
 use super::*;
 
-fn acl(texts: &[&str], subject: &Subject) -> Acl {
+fn acl(texts: &[&str], subject: &PolicySubject) -> Acl {
     let policies = texts.iter().zip('a'..);
     let policies: Vec<_> = policies
-        .map(|(text, name)| Arc::new(Policy::parse(&name.to_string(), text).unwrap()))
+        .map(|(text, name)| Arc::new(AclPolicy::parse(&name.to_string(), text).unwrap()))
         .collect();
     Acl::new(&policies, subject)
 }
 
 fn nobody(texts: &[&str]) -> Acl {
-    acl(texts, &Subject::default())
+    acl(texts, &PolicySubject::default())
 }
 
-fn fields(json: Value) -> Fields {
+fn fields(json: Value) -> RequestFields {
     let Value::Object(fields) = json else {
         panic!("no object: {json}")
     };
-    Fields::from(fields)
+    RequestFields::from(fields)
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn what_is_wrong_is_said_with_its_line() {
         (r#"path = "a""#, r#""path" must be a block on line 1"#),
         ("path \"a", "literal not terminated on line 1"),
     ] {
-        let error = Policy::parse("test", text).unwrap_err();
+        let error = AclPolicy::parse("test", text).unwrap_err();
         assert_eq!(error.to_string(), want, "{text}");
     }
 }
@@ -95,7 +95,7 @@ fn every_way_of_writing_means_the_same() {
         r#"{"path": [{"a": {"policy": "read"}}]}"#,
     ] {
         assert_eq!(
-            nobody(&[text]).capabilities("a"),
+            nobody(&[text]).capability_names("a"),
             ["list", "read"],
             "{text}"
         );
@@ -106,29 +106,29 @@ fn every_way_of_writing_means_the_same() {
         ("sudo", "create delete list read sudo update"),
     ] {
         let acl = nobody(&[&format!(r#"path "a" {{ policy = "{policy}" }}"#)]);
-        assert_eq!(acl.capabilities("a").join(" "), want);
+        assert_eq!(acl.capability_names("a").join(" "), want);
     }
 }
 
 /// Somebody whose every name is this.
-fn somebody(name: &str) -> Subject {
+fn somebody(name: &str) -> PolicySubject {
     let texts = BTreeMap::from([("team".to_owned(), name.to_owned())]);
     let (id, name) = ("id".to_owned(), name.to_owned());
-    let alias = AliasFacts {
+    let alias = AliasAttributes {
         id: id.clone(),
         name: name.clone(),
         metadata: texts.clone(),
         custom_metadata: texts.clone(),
     };
-    Subject {
-        entity: Some(EntityFacts {
+    PolicySubject {
+        entity: Some(EntityAttributes {
             id: id.clone(),
             name,
             metadata: texts.clone(),
             disabled: false,
             aliases: BTreeMap::from([("auth_1".to_owned(), alias)]),
         }),
-        groups: vec![GroupFacts {
+        groups: vec![GroupAttributes {
             id,
             name: "ops".to_owned(),
             metadata: texts,
@@ -155,17 +155,17 @@ fn paths_say_who_somebody_is() {
         ("", ""),
     ] {
         let text = format!(r#"path "a/{{{{{selector}}}}}/*" {{ policy = "read" }}"#);
-        let can_read = |subject: &Subject, name: &str| {
+        let can_read = |subject: &PolicySubject, name: &str| {
             let acl = acl(&[&text], subject);
-            acl.rights(&format!("a/{name}/x"), Operation::Read)
-                .has(Rights::READ)
+            acl.capabilities_for(&format!("a/{name}/x"), Operation::Read)
+                .contains(Capabilities::READ)
         };
         assert_eq!(
             can_read(&somebody("bob"), want),
             !want.is_empty(),
             "{selector}"
         );
-        assert!(!can_read(&Subject::default(), want), "{selector}");
+        assert!(!can_read(&PolicySubject::default(), want), "{selector}");
         assert!(!can_read(&somebody("bob"), "other"), "{selector}");
     }
 }
@@ -189,12 +189,16 @@ fn names_are_no_wildcards() {
         ("a/b", "b/a/b", "deny"),
         ("", "a/", "deny"),
     ] {
-        let answer = acl(&[text], &somebody(name)).capabilities(path).join(" ");
+        let answer = acl(&[text], &somebody(name))
+            .capability_names(path)
+            .join(" ");
         assert_eq!(answer, want, "{name:?} at {path}");
     }
-    let policy = Policy::parse("slashes", text).unwrap().with_slashes(true);
+    let policy = AclPolicy::parse("slashes", text)
+        .unwrap()
+        .with_slashes(true);
     let acl = Acl::new(&[Arc::new(policy)], &somebody("a/b"));
-    assert_eq!(acl.capabilities("a/a/b"), ["list", "read"]);
+    assert_eq!(acl.capability_names("a/a/b"), ["list", "read"]);
 }
 
 #[test]
@@ -203,8 +207,11 @@ fn a_rule_with_an_unsafe_template_value_still_restricts() {
         r#"path "a/*" { policy = "write" } path "a/{{identity.entity.name}}" { policy = "read" }"#;
     for name in ["x/y", "x+y", "*"] {
         let (acl, path) = (acl(&[text], &somebody(name)), format!("a/{name}"));
-        assert_eq!(acl.capabilities(&path), ["list", "read"], "{name}");
-        assert!(acl.capabilities("a/other").contains(&"update"), "{name}");
+        assert_eq!(acl.capability_names(&path), ["list", "read"], "{name}");
+        assert!(
+            acl.capability_names("a/other").contains(&"update"),
+            "{name}"
+        );
         assert_eq!(acl.explain(&path, Operation::Write).left_out.len(), 1);
     }
 }
@@ -215,11 +222,14 @@ fn the_root_policy_allows_everything() {
         .unwrap()
         .parse("root")
         .unwrap();
-    let deny = Policy::parse("deny", r#"path "*" { policy = "deny" }"#).unwrap();
-    let acl = Acl::new(&[Arc::new(deny), Arc::new(root)], &Subject::default());
-    assert!(acl.is_root() && acl.sees_mount("a/") && acl.explain("a", Operation::Patch).allowed);
-    assert_eq!(acl.capabilities("a"), ["root"]);
-    assert_eq!(acl.rights("a", Operation::Write), Rights::ROOT);
+    let deny = AclPolicy::parse("deny", r#"path "*" { policy = "deny" }"#).unwrap();
+    let acl = Acl::new(&[Arc::new(deny), Arc::new(root)], &PolicySubject::default());
+    assert!(acl.is_root() && acl.can_see_mount("a/") && acl.explain("a", Operation::Patch).allowed);
+    assert_eq!(acl.capability_names("a"), ["root"]);
+    assert_eq!(
+        acl.capabilities_for("a", Operation::Write),
+        Capabilities::ROOT
+    );
     assert_eq!(Value::Object(acl.resultant()), json!({ "root": true }));
 }
 
@@ -252,7 +262,7 @@ fn a_decision_is_explained() {
         "path \"{{identity.entity.name}}\" {}",
     ]);
     let ruling =
-        |policy: &str, line, path: &str, capabilities: &[&'static str], note: &str| Ruling {
+        |policy: &str, line, path: &str, capabilities: &[&'static str], note: &str| ExplainedRule {
             policy: policy.to_owned(),
             line,
             path: path.to_owned(),

@@ -4,7 +4,7 @@
 //! allowed only if every way to read it is allowed, and denied if any way to read it is denied.
 
 use serde_json::Value;
-use strongroom_kit::{case::loose_letters, duration, fields::boolean};
+use strongroom_kit::{case::loose_letters, duration, fields::parse_bool};
 use zeroize::Zeroizing;
 
 /// Whether `value` is among `allowed`, or is a list (an array, or a string with commas) of which every item is.
@@ -22,21 +22,21 @@ pub(super) fn is_allowed(allowed: &[Value], value: &Value) -> bool {
 
 fn is_allowed_text(allowed: &[Value], text: &str) -> bool {
     let patterns = || allowed.iter().filter_map(Value::as_str);
-    let is_listed = |item: &str| patterns().any(|pattern| matches(pattern, item));
+    let is_listed = |item: &str| patterns().any(|pattern| matches_glob(pattern, item));
     let commas = |text: &str| text.matches(',').count();
     // Handlers split lists at commas and skip empty items, so a `*` must not hide an item.
     let matches_whole = |pattern: &str| {
-        matches(pattern, text)
+        matches_glob(pattern, text)
             && (commas(pattern) == commas(text)
-                || items(text).all(|item| item.is_empty() || is_listed(item)))
+                || split_items(text).all(|item| item.is_empty() || is_listed(item)))
     };
-    text.is_empty() || patterns().any(matches_whole) || items(text).all(is_listed)
+    text.is_empty() || patterns().any(matches_whole) || split_items(text).all(is_listed)
 }
 
 /// Whether `value`, taken as a whole, is among `allowed`.
 pub(super) fn is_listed(allowed: &[Value], value: &Value) -> bool {
     allowed.iter().any(|allowed| match (allowed, value) {
-        (Value::String(pattern), Value::String(text)) => matches(pattern, text),
+        (Value::String(pattern), Value::String(text)) => matches_glob(pattern, text),
         _ => allowed == value && is_comparable(allowed),
     })
 }
@@ -57,17 +57,17 @@ pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
     if value.is_null() && is_denied(denied, &Value::from("")) {
         return true;
     }
-    if denied == "*" || holds(value, denied) || is_empty(denied) && is_empty(value) {
+    if denied == "*" || contains_value(value, denied) || is_empty(denied) && is_empty(value) {
         return true;
     }
-    let holds_pair = |(name, item): (&String, &Value)| {
-        pair(name, item).is_some_and(|pair| holds_text(value, &pair))
+    let contains_pair = |(name, item): (&String, &Value)| {
+        format_pair(name, item).is_some_and(|pair| contains_text(value, &pair))
     };
     match denied {
         Value::Array(items) => !items.is_empty() && items.iter().all(|item| is_denied(item, value)),
-        Value::Object(fields) => !fields.is_empty() && fields.iter().all(holds_pair),
+        Value::Object(fields) => !fields.is_empty() && fields.iter().all(contains_pair),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            text_of(denied).is_some_and(|denied| holds_text(value, &denied))
+            scalar_text(denied).is_some_and(|denied| contains_text(value, &denied))
         }
     }
 }
@@ -83,46 +83,57 @@ pub(super) fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn holds(value: &Value, wanted: &Value) -> bool {
-    value == wanted || value.as_array().is_some_and(|items| items.contains(wanted))
+fn contains_value(value: &Value, expected: &Value) -> bool {
+    value == expected
+        || value
+            .as_array()
+            .is_some_and(|items| items.contains(expected))
 }
 
-fn holds_text(value: &Value, pattern: &str) -> bool {
+fn contains_text(value: &Value, pattern: &str) -> bool {
     match value {
-        Value::Array(items) => items.iter().any(|item| holds_text(item, pattern)),
+        Value::Array(items) => items.iter().any(|item| contains_text(item, pattern)),
         Value::Object(fields) => {
-            let mut pairs = fields.iter().filter_map(|(name, item)| pair(name, item));
-            pattern.contains('=') && pairs.any(|pair| matches(&folded(pattern), &folded(&pair)))
+            let mut pairs = fields
+                .iter()
+                .filter_map(|(name, item)| format_pair(name, item));
+            pattern.contains('=')
+                && pairs.any(|pair| matches_glob(&fold_case(pattern), &fold_case(&pair)))
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => text_of(value)
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => scalar_text(value)
             .is_some_and(|text| {
-                let (any_case, lower) = (folded(pattern), folded(&text));
-                matches(&any_case, &lower)
-                    || items(&lower).any(|item| matches(&any_case, item))
+                let (folded_pattern, folded_text) = (fold_case(pattern), fold_case(&text));
+                matches_glob(&folded_pattern, &folded_text)
+                    || split_items(&folded_text).any(|item| matches_glob(&folded_pattern, item))
                     || is_same_scalar(pattern, text.trim())
-                    || items(&text).any(|item| !item.is_empty() && is_same_scalar(pattern, item))
+                    || split_items(&text)
+                        .any(|item| !item.is_empty() && is_same_scalar(pattern, item))
             }),
     }
 }
 
 /// Whether both are the same boolean, number or duration. Handlers read an empty string as `false` or 0.
 fn is_same_scalar(denied: &str, text: &str) -> bool {
-    fn same<T: PartialEq>(read: impl Fn(&str) -> Option<T>, one: &str, other: &str) -> bool {
-        read(one).is_some_and(|one| read(other) == Some(one))
+    fn parse_equal<T: PartialEq>(
+        parse: impl Fn(&str) -> Option<T>,
+        left: &str,
+        right: &str,
+    ) -> bool {
+        parse(left).is_some_and(|left| parse(right) == Some(left))
     }
     let text = if text.is_empty() { "0" } else { text };
     !denied.is_empty()
-        && (same(boolean, denied, text)
-            || same(duration::parse, denied, text)
-            || same(|text| text.parse::<f64>().ok(), denied, text))
+        && (parse_equal(parse_bool, denied, text)
+            || parse_equal(duration::parse, denied, text)
+            || parse_equal(|text| text.parse::<f64>().ok(), denied, text))
 }
 
-fn items(text: &str) -> impl Iterator<Item = &str> {
+fn split_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim)
 }
 
 /// A scalar as handlers read it into a string.
-fn text_of(value: &Value) -> Option<Zeroizing<String>> {
+fn scalar_text(value: &Value) -> Option<Zeroizing<String>> {
     match value {
         Value::String(text) => Some(text.clone().into()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string().into()),
@@ -131,18 +142,18 @@ fn text_of(value: &Value) -> Option<Zeroizing<String>> {
 }
 
 /// A field of an object in the form `name=value`, which handlers accept too.
-fn pair(name: &str, value: &Value) -> Option<Zeroizing<String>> {
-    Some([name, "=", &text_of(value)?].concat().into())
+fn format_pair(name: &str, value: &Value) -> Option<Zeroizing<String>> {
+    Some([name, "=", &scalar_text(value)?].concat().into())
 }
 
-fn folded(text: &str) -> Zeroizing<String> {
+fn fold_case(text: &str) -> Zeroizing<String> {
     let mut folded = Zeroizing::new(String::with_capacity(text.len()));
     folded.extend(loose_letters(text));
     folded
 }
 
 /// A pattern may begin or end with `*`. As in Vault, a lone `*` is that character.
-fn matches(pattern: &str, text: &str) -> bool {
+fn matches_glob(pattern: &str, text: &str) -> bool {
     if pattern.len() < 2 {
         return pattern == text;
     }

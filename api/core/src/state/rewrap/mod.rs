@@ -19,10 +19,10 @@ use std::{collections::BTreeMap, time::Instant};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::feature::Feature;
 
-use self::unreadable::Unreadable;
+use self::unreadable::RewrapFailure;
 use crate::{
-    ports::{Expect, KeysInUse},
-    storage::{Batch, Layer, Looked, PARTLY_WRAPPED, Storage, StorageError},
+    ports::{KeysInUse, Precondition},
+    storage::{Batch, Layer, PARTLY_WRAPPED, ReencryptOutcome, Storage, StorageError},
 };
 
 /// Where the state of the walk is kept.
@@ -31,7 +31,7 @@ pub(crate) const PATH: &str = "sys/rewrap";
 /// How far the walk is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct RewrapProgress {
     /// By which keys values are encrypted.
     pub(crate) term: u32,
     pub(crate) seal_key: u32,
@@ -63,10 +63,10 @@ pub struct Progress {
     pub(crate) kept_terms: bool,
 }
 
-impl Progress {
-    pub(crate) fn new(keys: &KeysInUse, partial: u64, now_ms: u64) -> Self {
+impl RewrapProgress {
+    pub(crate) fn new(keys: &KeysInUse, partial_wrap_index: u64, now_ms: u64) -> Self {
         Self {
-            partial,
+            partial: partial_wrap_index,
             term: keys.term,
             seal_key: keys.seal_key,
             since: keys.since,
@@ -77,9 +77,11 @@ impl Progress {
     }
 
     /// What is stored, and what to expect of it when it is written again.
-    pub(crate) async fn load(storage: &Storage) -> Result<(Option<Self>, Expect), StorageError> {
+    pub(crate) async fn load(
+        storage: &Storage,
+    ) -> Result<(Option<Self>, Precondition), StorageError> {
         let Some(stored) = storage.get(PATH, Layer::Barrier).await? else {
-            return Ok((None, Expect::Absent));
+            return Ok((None, Precondition::Absent));
         };
         let progress = strongroom_kit::record::decode(&stored.value);
         let mut progress: Self = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
@@ -87,7 +89,7 @@ impl Progress {
             // Such as in a restored snapshot of a secondary: the walk proves nothing about barrier keys.
             progress.term = 0;
         }
-        Ok((Some(progress), Expect::ModIndex(stored.mod_index)))
+        Ok((Some(progress), Precondition::ModIndex(stored.mod_index)))
     }
 
     /// Whether it is about these keys.
@@ -104,9 +106,9 @@ impl Progress {
         }
     }
 
-    pub(crate) fn count(&mut self, looked: &Looked) {
-        self.succeeded += u64::from(looked.is_written || looked.renewed.is_some());
-        if let Some(version) = looked.wrapped_by {
+    pub(crate) fn count_value(&mut self, inspected: &ReencryptOutcome) {
+        self.succeeded += u64::from(inspected.is_written || inspected.reencrypted.is_some());
+        if let Some(version) = inspected.seal_key_version {
             *self.wrapped.entry(version).or_default() += 1;
         }
     }
@@ -119,7 +121,7 @@ impl Progress {
         error: StorageError,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let Some(value) = Unreadable::diagnose(storage, key, error).await? else {
+        let Some(value) = RewrapFailure::diagnose(storage, key, error).await? else {
             return Ok(());
         };
         if let Some(version) = value.seal_key {
@@ -133,18 +135,24 @@ impl Progress {
         Ok(())
     }
 
-    pub(crate) fn put(&self, expect: Expect, batch: &mut Batch) -> Result<(), StorageError> {
+    pub(crate) fn put(
+        &self,
+        precondition: Precondition,
+        batch: &mut Batch,
+    ) -> Result<(), StorageError> {
         let json = serde_json::to_vec(self).map_err(|_| StorageError::Malformed("rewrap"))?;
-        batch.check(PATH, expect).put(PATH, json, Layer::Barrier);
+        batch
+            .check(PATH, precondition)
+            .put(PATH, json, Layer::Barrier);
         Ok(())
     }
 }
 
 /// What is to be done about values under old keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct RewrapStatus {
     /// The last walk, or the one in progress; `None`: there never was a second key.
-    pub progress: Option<Progress>,
+    pub progress: Option<RewrapProgress>,
     /// Whether a walk is in progress or about to begin.
     pub is_running: bool,
     /// Whether the keys in use protect everything that is stored.
@@ -155,22 +163,22 @@ pub struct Status {
 ///
 /// # Errors
 /// As any read.
-pub async fn status(storage: &Storage) -> Result<Status, StorageError> {
+pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
     let keys = storage.barrier().keys_in_use();
-    let (progress, _) = Progress::load(storage).await?;
-    let partial = last_partial(storage).await?;
+    let (progress, _) = RewrapProgress::load(storage).await?;
+    let partial_wrap_index = last_partial_wrap_index(storage).await?;
     let (is_running, is_complete) = match &progress {
         // Both are the first.
         None => (
-            keys.term > 1 || keys.seal_key > 1 || partial > 0,
-            keys.term <= 1 && keys.seal_key <= 1 && partial == 0,
+            keys.term > 1 || keys.seal_key > 1 || partial_wrap_index > 0,
+            keys.term <= 1 && keys.seal_key <= 1 && partial_wrap_index == 0,
         ),
-        Some(progress) if progress.is_for(&keys) && progress.partial == partial => {
+        Some(progress) if progress.is_for(&keys) && progress.partial == partial_wrap_index => {
             (!progress.done, progress.done && progress.failed == 0)
         }
         Some(_) => (true, false),
     };
-    Ok(Status {
+    Ok(RewrapStatus {
         progress,
         is_running,
         is_complete,
@@ -209,21 +217,21 @@ impl ValueCounts {
 /// As any read.
 pub async fn value_counts(storage: &Storage) -> Result<ValueCounts, StorageError> {
     let keys = storage.barrier().keys_in_use();
-    let (progress, _) = Progress::load(storage).await?;
-    let since = storage.mod_index(&storage.stored_key(PATH)?).await?;
+    let (progress, _) = RewrapProgress::load(storage).await?;
+    let since_index = storage.mod_index(&storage.stored_key(PATH)?).await?;
     let finished = progress.filter(|progress| progress.done && progress.is_for(&keys));
     let unreadable = finished.as_ref().map_or(0, |progress| progress.failed);
     let exact = finished.filter(|progress| progress.failed_counted.unwrap_or(0) == progress.failed);
     Ok(ValueCounts {
         keys,
-        since: since.unwrap_or_default(),
+        since: since_index.unwrap_or_default(),
         unreadable,
         by_version: exact.map(|progress| progress.wrapped),
     })
 }
 
 /// Log index of the last write that not all seals have wrapped; 0: none.
-pub(crate) async fn last_partial(storage: &Storage) -> Result<u64, StorageError> {
+pub(crate) async fn last_partial_wrap_index(storage: &Storage) -> Result<u64, StorageError> {
     let index = storage
         .mod_index(&storage.stored_key(PARTLY_WRAPPED)?)
         .await?;
@@ -235,13 +243,13 @@ pub(crate) async fn begin(storage: &Storage, now_ms: u64) -> Result<Option<Batch
     if status(storage).await?.is_running {
         return Ok(None);
     }
-    let (_, expect) = Progress::load(storage).await?;
+    let (_, precondition) = RewrapProgress::load(storage).await?;
     let mut batch = Batch::default();
-    Progress::new(
+    RewrapProgress::new(
         &storage.barrier().keys_in_use(),
-        last_partial(storage).await?,
+        last_partial_wrap_index(storage).await?,
         now_ms,
     )
-    .put(expect, &mut batch)?;
+    .put(precondition, &mut batch)?;
     Ok(Some(batch))
 }

@@ -8,19 +8,19 @@ use std::time::Instant;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
 
-use super::Progress;
+use super::RewrapProgress;
 use crate::{
-    ports::{BarrierError, Expect, RequestId, StoreError},
+    ports::{BarrierError, Precondition, RequestId, StoreError},
     storage::{Batch, Layer, Storage, StorageError},
 };
 
 const FOLDER: &str = "sys/rewrap-unreadable";
 /// Values that are named; further ones are only counted.
-const MAX_NAMED: u64 = 100;
+const MAX_RECORDED: u64 = 100;
 
 /// A value that stays as it is.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Unreadable {
+pub(crate) struct RewrapFailure {
     /// When the rewrap that found it began.
     began_ms: u64,
     /// Base64 of its stored key.
@@ -36,7 +36,7 @@ pub(crate) struct Unreadable {
     pub(crate) error: String,
 }
 
-impl Unreadable {
+impl RewrapFailure {
     /// Describes the value under `key`, for which re-encryption ended in `error`. `None`: it was deleted meanwhile.
     ///
     /// # Errors
@@ -51,17 +51,17 @@ impl Unreadable {
             StorageError::Barrier(BarrierError::Damaged | BarrierError::UnknownTerm(_))
                 | StorageError::Store(StoreError::TooLarge { .. })
         );
-        let is_hsm = matches!(
+        let is_hsm_unavailable = matches!(
             error,
             StorageError::Barrier(BarrierError::HsmUnavailable(_))
         );
-        if !is_permanent && !is_hsm {
+        if !is_permanent && !is_hsm_unavailable {
             return Err(error);
         }
-        let Some(header) = storage.header(key).await? else {
+        let Some(header) = storage.value_info(key).await? else {
             return Ok(None);
         };
-        let error = match header.wrapped_by {
+        let error = match header.seal_key_version {
             _ if is_permanent => error.to_string(),
             Some(version) if header.lacks_key => {
                 format!("the leader does not have version {version} of the seal key")
@@ -73,7 +73,7 @@ impl Unreadable {
             key: BASE64.encode(key),
             mod_index: header.mod_index,
             path: storage.barrier().path(key).ok().flatten(),
-            seal_key: header.wrapped_by,
+            seal_key: header.seal_key_version,
             lacks_key: header.lacks_key,
             error,
         }))
@@ -83,29 +83,32 @@ impl Unreadable {
     pub(crate) async fn record(
         mut self,
         storage: &Storage,
-        progress: &Progress,
+        progress: &RewrapProgress,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        if progress.failed >= MAX_NAMED {
+        if progress.failed >= MAX_RECORDED {
             return Ok(());
         }
         self.began_ms = progress.began_ms;
         let json = serde_json::to_vec(&self).map_err(|_| StorageError::Malformed("rewrap"))?;
         let mut batch = Batch::default();
-        batch.put(row(progress.failed), json, Layer::Barrier);
+        batch.put(record_path(progress.failed), json, Layer::Barrier);
         let id = RequestId::random();
         storage.commit_maintenance(batch, &id, deadline).await?;
         Ok(())
     }
 
     /// The batch that deletes the value; `None`: it may be readable by now.
-    pub(crate) async fn discard(&self, storage: &Storage) -> Result<Option<Batch>, StorageError> {
-        let (key, in_use) = (self.stored_key()?, storage.barrier().keys_in_use());
-        if self.has_changed(storage).await? || storage.renew(&key, &in_use).await.is_ok() {
+    pub(crate) async fn to_delete_batch(
+        &self,
+        storage: &Storage,
+    ) -> Result<Option<Batch>, StorageError> {
+        let (key, keys_in_use) = (self.stored_key()?, storage.barrier().keys_in_use());
+        if self.has_changed(storage).await? || storage.reencrypt(&key, &keys_in_use).await.is_ok() {
             return Ok(None);
         }
         let mut batch = Batch::default();
-        batch.check_stored(key.clone(), Expect::ModIndex(self.mod_index));
+        batch.check_stored(key.clone(), Precondition::ModIndex(self.mod_index));
         batch.delete_stored(key);
         Ok(Some(batch))
     }
@@ -117,45 +120,45 @@ impl Unreadable {
 
     /// Whether the value was deleted or overwritten since, or its key is back.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
-        let header = storage.header(&self.stored_key()?).await?;
+        let header = storage.value_info(&self.stored_key()?).await?;
         Ok(header.is_none_or(|header| {
             header.mod_index != self.mod_index || (self.lacks_key && !header.lacks_key)
         }))
     }
 }
 
-fn row(number: u64) -> String {
+fn record_path(number: u64) -> String {
     format!("{FOLDER}/{number}")
 }
 
 /// The first failures of `progress`. Version 0.1.0 records none.
-pub(crate) async fn named(
+pub(crate) async fn list_recorded(
     storage: &Storage,
-    progress: &Progress,
-) -> Result<Vec<Unreadable>, StorageError> {
-    let mut found = Vec::new();
-    for number in 0..progress.failed.min(MAX_NAMED) {
-        let stored = match storage.get(&row(number), Layer::Barrier).await {
+    progress: &RewrapProgress,
+) -> Result<Vec<RewrapFailure>, StorageError> {
+    let mut failures = Vec::new();
+    for number in 0..progress.failed.min(MAX_RECORDED) {
+        let stored = match storage.get(&record_path(number), Layer::Barrier).await {
             // The next rewrap overwrites it.
             Err(StorageError::Barrier(BarrierError::Damaged)) => None,
             stored => stored?,
         };
         let value = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
-        found.extend(value.filter(|value: &Unreadable| value.began_ms == progress.began_ms));
+        failures.extend(value.filter(|value: &RewrapFailure| value.began_ms == progress.began_ms));
     }
-    Ok(found)
+    Ok(failures)
 }
 
 /// Whether another rewrap would come to another result than `progress`, which is done.
 pub(crate) async fn is_worth_retrying(
     storage: &Storage,
-    progress: &Progress,
+    progress: &RewrapProgress,
 ) -> Result<bool, StorageError> {
-    let named = named(storage, progress).await?;
-    for value in &named {
-        if value.has_changed(storage).await? {
+    let failures = list_recorded(storage, progress).await?;
+    for failure in &failures {
+        if failure.has_changed(storage).await? {
             return Ok(true);
         }
     }
-    Ok((named.len() as u64) < progress.failed.min(MAX_NAMED))
+    Ok((failures.len() as u64) < progress.failed.min(MAX_RECORDED))
 }

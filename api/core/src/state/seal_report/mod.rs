@@ -7,7 +7,7 @@
 //! - A mount is in exactly one page, with its complete counts.
 //! - What a value should have follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
 
-mod judge;
+mod protection;
 mod scan;
 mod secrets;
 
@@ -17,39 +17,39 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::fips;
 
-pub(crate) use self::scan::{Budget, Position};
+pub(crate) use self::scan::{SealReportBudget, SealReportPosition};
 use self::{
-    judge::{Finding, Group, Judge, layer_name},
-    scan::{Class, REPLAYS, Tally},
-    secrets::Secrets,
+    protection::{ProtectionChecker, ProtectionGroup, SealReportFinding, layer_name},
+    scan::{HeaderCounts, STORED_RESPONSES_FOLDER, StoredValueClass},
+    secrets::MountSecretPaths,
 };
 use super::mounts::{
     Mount, MountTable,
-    seal_wrap::{Mode, SealWrapConfig},
+    seal_wrap::{SealWrapConfig, SealWrapMode},
 };
 use crate::{
-    ports::{Outer, ReportedKey, SealInventory, ValueHeader},
+    ports::{OuterEncryption, ReportedKey, SealInventory, ValueHeader},
     storage::{Layer, Storage, StorageError},
 };
 
 /// The folder of the mount table and other settings that belong to no mount.
-const CORE: &str = "core";
+const CORE_FOLDER: &str = "core";
 /// The contents of a cubbyhole that its token has not written.
-const WRAPPED: &str = "wrapped responses";
+const WRAPPED_RESPONSES: &str = "wrapped responses";
 /// Bounds the size of a response.
 const MOUNTS_PER_PAGE: usize = 500;
 
 /// One page of the seal report.
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Page {
+pub(crate) struct SealReportPage {
     /// Whether this response is the whole report. Otherwise the report is the concatenation of the lists of all pages.
     pub(crate) complete: bool,
     /// The `cursor` of the next page. Null on the last page.
     pub(crate) next_cursor: Option<String>,
     /// Protection that is missing. Only a report without a finding on any page shows that every value has its layers.
-    findings: Vec<Finding>,
+    findings: Vec<SealReportFinding>,
     /// The cluster's own critical security parameters.
-    parameters: Vec<Parameter>,
+    parameters: Vec<SecurityParameterReport>,
     /// The secrets engines and auth methods of all namespaces.
     mounts: Vec<MountReport>,
     /// The keys of all seals. Only on the last page.
@@ -57,18 +57,18 @@ pub(crate) struct Page {
     /// Whether the responding node is the `fips` build.
     fips: bool,
     /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that exist. Only on the last page.
-    algorithms: Vec<Algorithm>,
+    algorithms: Vec<AlgorithmReport>,
     /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the last page.
     notes: Vec<String>,
 }
 
 /// A class of critical security parameter, or the part of it that has the same protection.
 #[derive(Serialize, JsonSchema)]
-struct Parameter {
+struct SecurityParameterReport {
     /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`, `tokens` or `request_responses`.
     class: &'static str,
     #[serde(flatten)]
-    group: Group,
+    group: ProtectionGroup,
 }
 
 /// The protection of a mount's values.
@@ -87,12 +87,12 @@ struct MountReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<&'static str>,
     /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data of the token store in `sys/`.
-    groups: Vec<Group>,
+    groups: Vec<ProtectionGroup>,
 }
 
 /// An algorithm that runs outside the HSM and the FIPS module.
 #[derive(Serialize, JsonSchema)]
-struct Algorithm {
+struct AlgorithmReport {
     /// The name of the algorithm.
     name: &'static str,
     /// What it is used for.
@@ -102,28 +102,31 @@ struct Algorithm {
 }
 
 /// What a page has counted: the finished folders, and where to continue.
-pub(crate) struct Counted<'t> {
-    /// Without a mount: [`CORE`] or [`REPLAYS`].
-    finished: Vec<(Option<&'t Mount>, Tally)>,
-    next: Option<Position>,
-    default_mode: Mode,
+pub(crate) struct SealReportCounts<'t> {
+    /// Without a mount: [`CORE_FOLDER`] or [`STORED_RESPONSES_FOLDER`].
+    finished: Vec<(Option<&'t Mount>, HeaderCounts)>,
+    next: Option<SealReportPosition>,
+    default_mode: SealWrapMode,
 }
 
-impl Counted<'_> {
+impl SealReportCounts<'_> {
     pub(crate) fn is_last(&self) -> bool {
         self.next.is_none()
     }
 }
 
 /// Counts from `from` on, in the order of the folders, which a remount does not change.
-pub(crate) async fn count<'t>(
+pub(crate) async fn count_page<'t>(
     storage: &Storage,
     table: &'t MountTable,
-    header: &(dyn Fn(&[u8]) -> ValueHeader + Sync),
-    mut from: Position,
-    mut budget: Budget,
-) -> Result<Counted<'t>, StorageError> {
-    let mut folders = BTreeMap::from([(CORE.to_owned(), None), (REPLAYS.to_owned(), None)]);
+    parse_header: &(dyn Fn(&[u8]) -> ValueHeader + Sync),
+    mut start: SealReportPosition,
+    mut budget: SealReportBudget,
+) -> Result<SealReportCounts<'t>, StorageError> {
+    let mut folders = BTreeMap::from([
+        (CORE_FOLDER.to_owned(), None),
+        (STORED_RESPONSES_FOLDER.to_owned(), None),
+    ]);
     for mount in table.mounts.values() {
         // The token store shares the folder of `sys/`; its own has nothing.
         let folder = match mount.kind.as_str() {
@@ -133,110 +136,126 @@ pub(crate) async fn count<'t>(
         folders.insert(folder, Some(&**mount));
     }
     let (mut finished, mut next) = (Vec::new(), None);
-    for (folder, mount) in folders.split_off(&from.folder) {
-        let mut position = match folder == from.folder {
-            true => std::mem::take(&mut from),
-            false => Position::start_of(folder),
+    for (folder, mount) in folders.split_off(&start.folder) {
+        let mut position = match folder == start.folder {
+            true => std::mem::take(&mut start),
+            false => SealReportPosition::start_of(folder),
         };
         let has_room = finished.is_empty() || (finished.len() < MOUNTS_PER_PAGE && budget.spend());
         if !has_room
             || !position
-                .count(storage, table, mount, header, &mut budget)
+                .count_folder(storage, table, mount, parse_header, &mut budget)
                 .await?
         {
             next = Some(position);
             break;
         }
-        finished.push((mount, position.tally));
+        finished.push((mount, position.counts));
     }
-    Ok(Counted {
+    Ok(SealReportCounts {
         finished,
         next,
         default_mode: SealWrapConfig::load(storage).await?.default_mode,
     })
 }
 
-impl Page {
+impl SealReportPage {
     /// `seals` must be newer than `counted`, so that it has every key that a value names.
-    pub(crate) fn of(
+    pub(crate) fn from_counts(
         storage: &Storage,
         table: &MountTable,
-        counted: Counted<'_>,
+        counts: SealReportCounts<'_>,
         seals: &SealInventory,
     ) -> Self {
         let mut page = Self {
-            next_cursor: counted.next.as_ref().map(|next| next.to_cursor(storage)),
+            next_cursor: counts.next.as_ref().map(|next| next.to_cursor(storage)),
             fips: fips::ENABLED,
             ..Self::default()
         };
-        let mut judge = Judge {
+        let mut checker = ProtectionChecker {
             keys: &seals.keys,
             findings: Vec::new(),
         };
-        if counted.is_last() {
-            page.add_core_keys(&mut judge, seals);
+        if counts.is_last() {
+            page.add_core_keys(&mut checker, seals);
             page.keys.clone_from(&seals.keys);
-            page.algorithms = algorithms(table, &seals.keys);
+            page.algorithms = algorithms_outside_module(table, &seals.keys);
             page.notes = notes(seals);
         }
-        for (mount, tally) in counted.finished {
-            let required = mount.map(|mount| required_layer(mount, counted.default_mode));
-            page.add_folder(&mut judge, mount, required.unwrap_or(Layer::Barrier), tally);
+        for (mount, tally) in counts.finished {
+            let required = mount.map(|mount| required_layer(mount, counts.default_mode));
+            page.add_folder(
+                &mut checker,
+                mount,
+                required.unwrap_or(Layer::Barrier),
+                tally,
+            );
         }
-        page.mounts.sort_by(|one, other| one.path.cmp(&other.path));
-        page.findings = judge.findings;
+        page.mounts
+            .sort_by(|left, right| left.path.cmp(&right.path));
+        page.findings = checker.findings;
         page
     }
 
-    fn add_core_keys(&mut self, judge: &mut Judge<'_>, seals: &SealInventory) {
-        let mut stored = |class, contents, header| Parameter {
+    fn add_core_keys(&mut self, checker: &mut ProtectionChecker<'_>, seals: &SealInventory) {
+        let mut report_parameter = |class, contents, header| SecurityParameterReport {
             class,
-            group: judge.group(class, contents, Layer::HsmSealed, (header, 1)),
+            group: checker.check_group(class, contents, Layer::HsmSealed, (header, 1)),
         };
-        let root_key = stored("root_key", "root key", seals.root_key);
-        let recovery_key = stored("recovery_key", "recovery key", seals.recovery_key);
-        let keyring = stored("keyring", "keyring", seals.keyring);
-        let inside = [
+        let root_key = report_parameter("root_key", "root key", seals.root_key);
+        let recovery_key = report_parameter("recovery_key", "recovery key", seals.recovery_key);
+        let keyring = report_parameter("keyring", "keyring", seals.keyring);
+        let keyring_parameters = [
             ("barrier_keys", "barrier keys (in the keyring)"),
             ("name_key", "name key (in the keyring)"),
             ("hmac_key", "token HMAC key (in the keyring)"),
             ("audit_salt", "audit salt (in the keyring)"),
             ("cluster_ca", "cluster CA (in the keyring)"),
         ];
-        let inside = inside.map(|(class, contents)| {
+        let keyring_parameters = keyring_parameters.map(|(class, contents)| {
             let mut group = keyring.group.clone();
             group.contents = contents;
             if class == "barrier_keys" {
                 group.values = seals.barrier_keys;
             }
-            Parameter { class, group }
+            SecurityParameterReport { class, group }
         });
         self.parameters.extend([root_key, recovery_key, keyring]);
-        self.parameters.extend(inside);
+        self.parameters.extend(keyring_parameters);
     }
 
     fn add_folder(
         &mut self,
-        judge: &mut Judge<'_>,
+        checker: &mut ProtectionChecker<'_>,
         mount: Option<&Mount>,
         required: Layer,
-        tally: Tally,
+        tally: HeaderCounts,
     ) {
-        let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
+        let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
         let mut groups = Vec::new();
-        for ((class, header), values) in merged(tally) {
+        for ((class, header), values) in merge_equivalent_headers(tally) {
             let (class, contents, required) = match class {
-                Class::RootToken => (Some("root_tokens"), "root tokens", Layer::HsmSealed),
-                Class::Token => (Some("tokens"), "other tokens", Layer::Barrier),
-                Class::Secret => (None, secrets.name(), required),
-                Class::Other | Class::Unnamed => (None, "other data", Layer::Barrier),
-                Class::WrappedBarrier => (None, WRAPPED, Layer::Barrier),
-                Class::WrappedEnvelope => (None, WRAPPED, Layer::SealWrapped),
-                Class::WrappedDirect => (None, WRAPPED, Layer::Direct { cached: false }),
-                Class::Replay => {
-                    self.parameters.push(Parameter {
+                StoredValueClass::RootToken => {
+                    (Some("root_tokens"), "root tokens", Layer::HsmSealed)
+                }
+                StoredValueClass::Token => (Some("tokens"), "other tokens", Layer::Barrier),
+                StoredValueClass::Secret => (None, secrets.name(), required),
+                StoredValueClass::Other | StoredValueClass::UndecryptableName => {
+                    (None, "other data", Layer::Barrier)
+                }
+                StoredValueClass::WrappedBarrier => (None, WRAPPED_RESPONSES, Layer::Barrier),
+                StoredValueClass::WrappedEnvelope => (None, WRAPPED_RESPONSES, Layer::SealWrapped),
+                StoredValueClass::WrappedDirect => {
+                    (None, WRAPPED_RESPONSES, Layer::Direct { cached: false })
+                }
+                StoredValueClass::StoredResponse => {
+                    self.parameters.push(SecurityParameterReport {
                         class: "request_responses",
-                        group: judge.describe("responses stored for retries", header, values),
+                        group: checker.describe_group(
+                            "responses stored for retries",
+                            header,
+                            values,
+                        ),
                     });
                     continue;
                 }
@@ -246,14 +265,16 @@ impl Page {
                 (None, Some(mount)) => (mount.path.as_str(), contents),
                 (None, None) => ("settings", "mount table and cluster settings"),
             };
-            let group = judge.group(subject, contents, required, (header, values));
+            let group = checker.check_group(subject, contents, required, (header, values));
             match class.or(mount.is_none().then_some("settings")) {
-                Some(class) => self.parameters.push(Parameter { class, group }),
+                Some(class) => self
+                    .parameters
+                    .push(SecurityParameterReport { class, group }),
                 None => groups.push(group),
             }
         }
         let Some(mount) = mount else { return };
-        judge.findings.extend(mount_finding(mount, required));
+        checker.findings.extend(mount_finding(mount, required));
         self.mounts.push(MountReport {
             path: mount.path.clone(),
             namespace: mount.namespace.path().to_owned(),
@@ -266,13 +287,15 @@ impl Page {
 }
 
 /// Removes the distinctions that do not matter for a class.
-fn merged(tally: Tally) -> Tally {
-    let mut merged = Tally::new();
+fn merge_equivalent_headers(tally: HeaderCounts) -> HeaderCounts {
+    let mut merged = HeaderCounts::new();
     for ((class, mut header), values) in tally {
-        if class == Class::Unnamed {
-            header.outer = Outer::Unrecognized;
-        } else if class != Class::RootToken && header.outer == Outer::EnvelopeOnly {
-            header.outer = Outer::Envelope;
+        if class == StoredValueClass::UndecryptableName {
+            header.outer = OuterEncryption::Unrecognized;
+        } else if class != StoredValueClass::RootToken
+            && header.outer == OuterEncryption::EnvelopeOnly
+        {
+            header.outer = OuterEncryption::Envelope;
         }
         *merged.entry((class, header)).or_default() += values;
     }
@@ -280,14 +303,14 @@ fn merged(tally: Tally) -> Tally {
 }
 
 /// The layer of the mount's secrets if `disable_sealwrap` were not set, and it already followed the cluster's default mode.
-fn required_layer(mount: &Mount, default_mode: Mode) -> Layer {
+fn required_layer(mount: &Mount, default_mode: SealWrapMode) -> Layer {
     let mut configured = mount.clone();
-    configured.follow(default_mode);
+    configured.inherit_mode(default_mode);
     configured.seal_wrap_changed = None;
     configured.data_layer()
 }
 
-fn mount_finding(mount: &Mount, required: Layer) -> Option<Finding> {
+fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
     let (code, message) = match mount.seal_wrap_state() {
         _ if !mount.is_supported() => (
             "unsupported_mount",
@@ -304,7 +327,7 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<Finding> {
         ),
         None => return None,
     };
-    Some(Finding {
+    Some(SealReportFinding {
         code,
         subject: mount.path.clone(),
         values: None,
@@ -312,7 +335,7 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<Finding> {
     })
 }
 
-fn algorithms(table: &MountTable, keys: &[ReportedKey]) -> Vec<Algorithm> {
+fn algorithms_outside_module(table: &MountTable, keys: &[ReportedKey]) -> Vec<AlgorithmReport> {
     let mut types: BTreeSet<_> = keys.iter().map(|key| key.seal_type).collect();
     for mount in table.mounts.values() {
         types.insert(&mount.kind);
@@ -321,7 +344,7 @@ fn algorithms(table: &MountTable, keys: &[ReportedKey]) -> Vec<Algorithm> {
     let in_use = fips::outside_module().into_iter().filter_map(|algorithm| {
         let users = algorithm.used_by.iter().copied();
         let used_by: Vec<_> = users.filter(|kind| types.contains(kind)).collect();
-        (algorithm.used_by.is_empty() || !used_by.is_empty()).then_some(Algorithm {
+        (algorithm.used_by.is_empty() || !used_by.is_empty()).then_some(AlgorithmReport {
             name: algorithm.name,
             purpose: algorithm.purpose,
             used_by,
@@ -359,7 +382,7 @@ fn notes(seals: &SealInventory) -> Vec<String> {
     }
     if [seals.root_key, seals.keyring]
         .iter()
-        .any(|header| header.outer == Outer::EnvelopeOnly)
+        .any(|header| header.outer == OuterEncryption::EnvelopeOnly)
     {
         notes.insert(
             "The seal key encrypts only a data key for a parameter that is longer than 8 KiB, and for every parameter if it is an RSA key."
@@ -382,7 +405,7 @@ mod tests {
     #[test]
     fn a_note_names_the_cloud_key_that_encrypts_the_seal_key() {
         let whole = ValueHeader {
-            outer: Outer::Whole,
+            outer: OuterEncryption::Whole,
             version: 1,
             parts: 1,
         };

@@ -4,7 +4,7 @@
 
 /// The mount types, what their secrets are, and the folders that hold them.
 #[rustfmt::skip]
-const SECRETS: &[(&[&str], &str, &[&str])] = &[
+const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
     (&["approle"],     "roles and secret IDs",            &["settings", "secret-id"]),
     (&["aws"],         "credentials and role tag keys",   &["client", "imported-role-tag-key", "role-tag-key"]),
     (&["azure"],       "client secret",                   &["client-secret"]),
@@ -25,19 +25,22 @@ const SECRETS: &[(&[&str], &str, &[&str])] = &[
 
 /// The secrets of one type of mount.
 #[derive(Clone, Copy)]
-pub(super) enum Secrets {
+pub(super) enum MountSecretPaths {
     /// Everything but the metadata of version 2, which is under `./`.
     KeyValue,
     /// What they are, and their folders.
     Folders(&'static str, &'static [&'static str]),
 }
 
-impl Secrets {
-    pub(super) fn of(kind: &str) -> Self {
+impl MountSecretPaths {
+    pub(super) fn for_mount_type(kind: &str) -> Self {
         if matches!(kind, "kv" | "generic" | "cubbyhole") {
             return Self::KeyValue;
         }
-        match SECRETS.iter().find(|(kinds, ..)| kinds.contains(&kind)) {
+        match SECRET_FOLDERS
+            .iter()
+            .find(|(kinds, ..)| kinds.contains(&kind))
+        {
             Some((_, name, folders)) => Self::Folders(name, folders),
             None => Self::Folders("secrets", &[]),
         }
@@ -51,16 +54,16 @@ impl Secrets {
     }
 
     /// `path` is relative to the mount's folder.
-    pub(super) fn contain(self, path: &str) -> bool {
+    pub(super) fn contains(self, path: &str) -> bool {
         match self {
-            Self::KeyValue => !is_in(path, ".") || is_in(path, "./versions"),
-            Self::Folders(_, folders) => folders.iter().any(|folder| is_in(path, folder)),
+            Self::KeyValue => !is_in_folder(path, ".") || is_in_folder(path, "./versions"),
+            Self::Folders(_, folders) => folders.iter().any(|folder| is_in_folder(path, folder)),
         }
     }
 }
 
 /// Whether `path` is `folder` or lies below it.
-pub(super) fn is_in(path: &str, folder: &str) -> bool {
+pub(super) fn is_in_folder(path: &str, folder: &str) -> bool {
     let rest = path.strip_prefix(folder);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -87,7 +90,7 @@ mod tests {
         // Those inside the folder `secret` of PKI.
         wrapped.retain(|folder| !folder.starts_with("secret/"));
         wrapped.sort_unstable();
-        let listed = SECRETS.iter().flat_map(|(_, _, folders)| *folders);
+        let listed = SECRET_FOLDERS.iter().flat_map(|(_, _, folders)| *folders);
         let mut listed: Vec<_> = listed.copied().collect();
         listed.sort_unstable();
         assert_eq!(listed, wrapped);

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use strongroom_kit::{Operation, Rights};
+use strongroom_kit::{Capabilities, Operation};
 
-use super::{Remembered, TokenEntry, id};
+use super::{CachedToken, TokenEntry, salted_id};
 use crate::{
     ports::Barrier,
-    state::{namespaces::Namespace, rights::Standing},
+    state::{effective_policies::EffectivePolicies, namespaces::Namespace},
 };
 
 /// Who has shown a valid token.
 #[derive(Clone)]
-pub(crate) struct Caller {
-    pub(crate) known: Remembered,
-    pub(crate) standing: Arc<Standing>,
+pub(crate) struct AuthenticatedCaller {
+    pub(crate) cached_token: CachedToken,
+    pub(crate) effective_policies: Arc<EffectivePolicies>,
 }
 
-impl Caller {
+impl AuthenticatedCaller {
     /// The holder of a DR operation token, which has no stored entry. No policy limits it: only the gate of the secondary does.
     pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
         let entry = TokenEntry {
@@ -25,33 +25,38 @@ impl Caller {
             ..TokenEntry::default()
         };
         Self {
-            known: Remembered {
-                id: id(barrier, operation_token).into(),
+            cached_token: CachedToken {
+                id: salted_id(barrier, operation_token).into(),
                 stored_key: None,
                 mod_index: 0,
                 entry: Arc::new(entry),
                 is_large: false,
-                standing: Arc::default(),
+                effective_policies: Arc::default(),
             },
-            standing: Standing::unlimited(),
+            effective_policies: EffectivePolicies::root(),
         }
     }
 
     /// Whether the token may do `operation` at a local path of `namespace`, and has `rights` there.
-    pub(crate) fn has(
+    pub(crate) fn has_capabilities(
         &self,
         namespace: &Namespace,
-        local: &str,
+        local_path: &str,
         operation: Operation,
-        rights: Rights,
+        capabilities: Capabilities,
     ) -> bool {
-        let full = namespace.full(local);
-        let path = self.standing.path(namespace, &full);
-        path.is_some_and(|path| self.standing.acl.rights(&path, operation).has(rights))
+        let full_path = namespace.full_path(local_path);
+        let path = self.effective_policies.request_path(namespace, &full_path);
+        path.is_some_and(|path| {
+            self.effective_policies
+                .acl
+                .capabilities_for(&path, operation)
+                .contains(capabilities)
+        })
     }
 
     /// What the decision to let it in rests on besides the token's own entry: the log index of the last change of rights.
-    pub(crate) fn version(&self) -> Option<u64> {
-        Some(self.standing.version).filter(|version| *version != 0)
+    pub(crate) fn policy_version(&self) -> Option<u64> {
+        Some(self.effective_policies.policy_version).filter(|version| *version != 0)
     }
 }

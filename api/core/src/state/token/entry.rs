@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::ROOT_POLICY;
-use crate::state::{import_state::Import, namespaces::Namespace};
+use crate::state::{import_state::ImportState, namespaces::Namespace};
 
 /// What is stored of a token. The token itself is not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,13 +96,13 @@ impl TokenEntry {
 
     /// Whether it is a batch token from before `import`, such as from a rehearsal. No discard can delete one, and its policy names must
     /// not select the imported policies.
-    pub(crate) fn is_invalidated_by(&self, import: &Import) -> bool {
+    pub(crate) fn is_invalidated_by(&self, import: &ImportState) -> bool {
         self.is_batch && self.issued_ms < import.began_ms
     }
 
     /// Whether it may be used from `address`.
     #[must_use]
-    pub fn is_for(&self, address: IpAddr) -> bool {
+    pub fn allows_address(&self, address: IpAddr) -> bool {
         let networks = &self.bound_cidrs;
         networks.is_empty() || networks.iter().any(|network| network.contains(&address))
     }
@@ -114,7 +114,7 @@ impl TokenEntry {
     }
 
     /// Gives it `ttl` seconds from now on; 0: for ever.
-    pub(crate) fn live(&mut self, ttl: u64, now_ms: u64) {
+    pub(crate) fn set_ttl(&mut self, ttl: u64, now_ms: u64) {
         self.ttl = ttl;
         self.expires_ms = match ttl {
             0 => 0,
@@ -124,7 +124,7 @@ impl TokenEntry {
 }
 
 /// RFC 3339; `None` for 0.
-pub(crate) fn time(ms: u64) -> Option<String> {
+pub(crate) fn format_timestamp(ms: u64) -> Option<String> {
     let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
     Timestamp::from_millisecond(ms)
         .ok()

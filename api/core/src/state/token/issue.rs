@@ -2,12 +2,15 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Grant, Lifetime, Secret, Text, answer, case::Case as _, fields::Texts, made};
+use strongroom_kit::{
+    LoginGrant, Secret, TtlCalculation, ZeroizingVec, case::Case as _, fields::StringMap, random,
+    response,
+};
 use zeroize::Zeroizing;
 
 use super::{
-    DEFAULT_POLICY, ENTRY_VERSION, RANDOM_CHARS, ROOT_POLICY, TokenEntry, WRAPPING_POLICY, id,
-    known::seal_batch, new_token, put,
+    DEFAULT_POLICY, ENTRY_VERSION, RANDOM_CHARS, ROOT_POLICY, TokenEntry, WRAPPING_POLICY,
+    cache::encrypt_batch_token, generate_token, put, salted_id,
 };
 use crate::{
     message::error::ApiError,
@@ -17,7 +20,7 @@ use crate::{
 
 /// A newly issued or renewed token, as returned in `auth`.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Auth {
+pub(crate) struct TokenAuthResponse {
     /// The token.
     client_token: Secret,
     /// The accessor of the token. Empty for a batch token.
@@ -30,7 +33,7 @@ pub(crate) struct Auth {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     identity_policies: Vec<String>,
     /// The key-value metadata of the token.
-    metadata: Option<Texts>,
+    metadata: Option<StringMap>,
     /// The TTL of the token, in seconds.
     lease_duration: u64,
     /// Whether the token can be renewed.
@@ -48,15 +51,15 @@ pub(crate) struct Auth {
 }
 
 /// What `auth` says of a token. `token` is empty for who knows its accessor only.
-pub(crate) fn auth(
+pub(crate) fn encode_auth(
     entry: &TokenEntry,
     token: &str,
     identity_policies: &[String],
-) -> Result<Text, ApiError> {
+) -> Result<ZeroizingVec, ApiError> {
     let mut policies = [entry.policies.as_slice(), identity_policies].concat();
     policies.sort_unstable();
     policies.dedup();
-    answer::text(&Auth {
+    response::to_json_bytes(&TokenAuthResponse {
         client_token: token.to_owned().into(),
         accessor: entry.accessor.clone(),
         policies,
@@ -74,24 +77,24 @@ pub(crate) fn auth(
 }
 
 /// A token that was made.
-pub(crate) struct Issued {
+pub(crate) struct IssuedToken {
     pub(crate) token: Zeroizing<String>,
     pub(crate) entry: TokenEntry,
     pub(crate) warnings: Vec<String>,
 }
 
 /// Largest entry of a service token, bytes of JSON.
-const MAX_ENTRY: usize = 256 << 10;
+const MAX_ENTRY_BYTES: usize = 256 << 10;
 /// Largest entry of a batch token, which holds all of it and is sent in a header.
-const MAX_BATCH_ENTRY: usize = 12_000;
+const MAX_BATCH_ENTRY_BYTES: usize = 12_000;
 
 /// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.
 pub(crate) fn issue(
     storage: &Storage,
     mut entry: TokenEntry,
-    wanted: Option<&str>,
+    chosen_token: Option<&str>,
     batch: &mut Batch,
-) -> Result<Issued, ApiError> {
+) -> Result<IssuedToken, ApiError> {
     for name in &mut entry.policies {
         *name = name.fold_at(storage.feature_level());
     }
@@ -104,40 +107,40 @@ pub(crate) fn issue(
             "cannot assign policy {name:?}"
         )));
     }
-    let (kind, max) = if entry.is_batch {
-        ("batch", MAX_BATCH_ENTRY)
+    let (token_type, max_len) = if entry.is_batch {
+        ("batch", MAX_BATCH_ENTRY_BYTES)
     } else {
-        ("service", MAX_ENTRY)
+        ("service", MAX_ENTRY_BYTES)
     };
-    let len = answer::text(&entry)?.len();
-    if len > max {
+    let len = response::to_json_bytes(&entry)?.len();
+    if len > max_len {
         return Err(ApiError::BadRequest(format!(
-            "the token's policies and metadata are too long: {len} bytes, but a {kind} token holds at most {max}"
+            "the token's policies and metadata are too long: {len} bytes, but a {token_type} token holds at most {max_len}"
         )));
     }
-    store(storage, entry, wanted, batch)
+    generate_and_store(storage, entry, chosen_token, batch)
 }
 
-fn store(
+fn generate_and_store(
     storage: &Storage,
     mut entry: TokenEntry,
-    wanted: Option<&str>,
+    chosen_token: Option<&str>,
     batch: &mut Batch,
-) -> Result<Issued, ApiError> {
+) -> Result<IssuedToken, ApiError> {
     entry.version = ENTRY_VERSION;
     let token = if entry.is_batch {
-        Zeroizing::new(seal_batch(storage, &entry)?)
+        Zeroizing::new(encrypt_batch_token(storage, &entry)?)
     } else {
-        entry.accessor = made::base62(RANDOM_CHARS)?.to_string();
-        let token = match wanted {
-            Some(wanted) => Zeroizing::new(wanted.to_owned()),
-            None => new_token()?,
+        entry.accessor = random::base62(RANDOM_CHARS)?.to_string();
+        let token = match chosen_token {
+            Some(chosen_token) => Zeroizing::new(chosen_token.to_owned()),
+            None => generate_token()?,
         };
         let barrier = storage.barrier();
-        put(barrier, &id(barrier, &token), &entry, batch)?;
+        put(barrier, &salted_id(barrier, &token), &entry, batch)?;
         token
     };
-    Ok(Issued {
+    Ok(IssuedToken {
         token,
         entry,
         warnings: Vec::new(),
@@ -146,7 +149,7 @@ fn store(
 
 /// Names as they are compared: trimmed, in lower case, sorted, without blanks and duplicates. If the lower case depends on the
 /// feature level, it is left to [`issue`].
-pub(crate) fn normalized(names: &[String]) -> Vec<String> {
+pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
     names.sort_unstable();
@@ -165,10 +168,10 @@ pub(crate) fn allowed_form(
         .find(|form| is_allowed(form))
 }
 
-/// Policies as they are stored: [`normalized`]. Who has `root` needs no other.
-pub(crate) fn policies(wanted: &[String], with_default: bool) -> Vec<String> {
+/// Policies as they are stored: [`normalize_names`]. Who has `root` needs no other.
+pub(crate) fn normalize_policies(requested: &[String], with_default: bool) -> Vec<String> {
     let default = with_default.then(|| DEFAULT_POLICY.to_owned());
-    let names = normalized(&[wanted, default.as_slice()].concat());
+    let names = normalize_names(&[requested, default.as_slice()].concat());
     if names.iter().any(|name| name == ROOT_POLICY) {
         return vec![ROOT_POLICY.to_owned()];
     }
@@ -176,8 +179,8 @@ pub(crate) fn policies(wanted: &[String], with_default: bool) -> Vec<String> {
 }
 
 /// A login that an auth method has granted.
-pub(crate) struct Login<'a> {
-    pub(crate) grant: &'a Grant,
+pub(crate) struct GrantedLogin<'a> {
+    pub(crate) grant: &'a LoginGrant,
     /// The method's.
     pub(crate) mount: &'a Mount,
     /// Where the request went.
@@ -188,49 +191,51 @@ pub(crate) struct Login<'a> {
 }
 
 /// Makes the token of a login.
-pub(crate) fn log_in(
+pub(crate) fn issue_for_login(
     storage: &Storage,
-    login: Login<'_>,
+    login: GrantedLogin<'_>,
     batch: &mut Batch,
-) -> Result<Issued, ApiError> {
+) -> Result<IssuedToken, ApiError> {
     let (grant, mount) = (login.grant, login.mount);
-    let wanted = &grant.token;
-    let policies = policies(&wanted.policies, !wanted.no_default_policy);
+    let settings = &grant.token;
+    let policies = normalize_policies(&settings.policies, !settings.no_default_policy);
     if policies.iter().any(|policy| policy == ROOT_POLICY) {
-        return Err(ApiError::bad("auth methods cannot create root tokens"));
+        return Err(ApiError::bad_request(
+            "auth methods cannot create root tokens",
+        ));
     }
     let is_batch = match mount.config.token_type.as_str() {
         "batch" => true,
         "service" => false,
-        mounts => match wanted.r#type.as_str() {
+        mount_token_type => match settings.r#type.as_str() {
             "batch" => true,
             "service" => false,
             "default-batch" => true,
-            _ => mounts == "default-batch",
+            _ => mount_token_type == "default-batch",
         },
     };
-    let (ttl, warning) = Lifetime {
-        ttl: wanted.ttl.0,
-        max_ttl: wanted.max_ttl.0,
-        explicit_max_ttl: wanted.explicit_max_ttl.0,
-        period: if is_batch { 0 } else { wanted.period.0 },
+    let (ttl, warning) = TtlCalculation {
+        ttl: settings.ttl.0,
+        max_ttl: settings.max_ttl.0,
+        explicit_max_ttl: settings.explicit_max_ttl.0,
+        period: if is_batch { 0 } else { settings.period.0 },
         ..mount.lifetime()
     }
     .ttl()?;
     // A batch token is never renewed, so a period only limits its one TTL.
-    let ttl = match wanted.period.0 {
+    let ttl = match settings.period.0 {
         period @ 1.. if is_batch => ttl.min(period),
         _ => ttl,
     };
-    let source = mount
+    let mount_name = mount
         .local_path()
         .trim_start_matches("auth/")
         .trim_end_matches('/');
     let display_name = match grant.display_name.as_str() {
-        "" => source.to_owned(),
-        name => format!("{source}-{name}"),
+        "" => mount_name.to_owned(),
+        name => format!("{mount_name}-{name}"),
     };
-    let bound_cidrs = networks(&wanted.bound_cidrs)?;
+    let bound_cidrs = parse_cidrs(&settings.bound_cidrs)?;
     let mut entry = TokenEntry {
         policies,
         namespace: mount.namespace.clone(),
@@ -239,10 +244,10 @@ pub(crate) fn log_in(
         metadata: grant.metadata.clone(),
         issued_ms: login.now_ms,
         creation_ttl: ttl,
-        max_ttl: wanted.max_ttl.0,
-        explicit_max_ttl: wanted.explicit_max_ttl.0,
-        period: wanted.period.0,
-        num_uses: if is_batch { 0 } else { wanted.num_uses },
+        max_ttl: settings.max_ttl.0,
+        explicit_max_ttl: settings.explicit_max_ttl.0,
+        period: settings.period.0,
+        num_uses: if is_batch { 0 } else { settings.num_uses },
         renewable: !is_batch,
         is_batch,
         entity_id: login.entity_id,
@@ -250,14 +255,14 @@ pub(crate) fn log_in(
         internal: grant.internal.clone(),
         ..TokenEntry::default()
     };
-    entry.live(ttl, login.now_ms);
+    entry.set_ttl(ttl, login.now_ms);
     let mut issued = issue(storage, entry, None, batch)?;
     issued.warnings.extend(warning);
     Ok(issued)
 }
 
 /// Networks, or addresses, as clients write them.
-pub(crate) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> {
+pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> {
     let parse = |text: &String| {
         let address = || {
             text.parse::<std::net::IpAddr>()
@@ -268,22 +273,26 @@ pub(crate) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> 
     };
     let networks: Option<Vec<_>> = texts.iter().map(parse).collect();
     networks.ok_or_else(|| {
-        ApiError::bad("the token's bound CIDRs contain an invalid address or CIDR block")
+        ApiError::bad_request("the token's bound CIDRs contain an invalid address or CIDR block")
     })
 }
 
 /// A token that is good for nothing but reading what is wrapped in it, once. `origin`: the UUID of the mount that produced that.
-pub(crate) fn wrapping(
+pub(crate) fn issue_wrapping_token(
     storage: &Storage,
     namespace: &Namespace,
     path: &str,
-    origin: &str,
+    origin_mount_uuid: &str,
     ttl: u64,
     now_ms: u64,
     batch: &mut Batch,
-) -> Result<Issued, ApiError> {
+) -> Result<IssuedToken, ApiError> {
     let mut entry = TokenEntry {
-        internal: [(super::ORIGIN.to_owned(), origin.to_owned())].into(),
+        internal: [(
+            super::ORIGIN_MOUNT_KEY.to_owned(),
+            origin_mount_uuid.to_owned(),
+        )]
+        .into(),
         policies: vec![WRAPPING_POLICY.to_owned()],
         namespace: namespace.clone(),
         path: path.to_owned(),
@@ -294,8 +303,8 @@ pub(crate) fn wrapping(
         num_uses: 1,
         ..TokenEntry::default()
     };
-    entry.live(ttl, now_ms);
-    store(storage, entry, None, batch)
+    entry.set_ttl(ttl, now_ms);
+    generate_and_store(storage, entry, None, batch)
 }
 
 #[cfg(test)]
@@ -311,7 +320,7 @@ mod tests {
             (&["a", "ROOT"], true, &["root"]),
         ] {
             let wanted: Vec<_> = wanted.iter().map(|name| (*name).to_owned()).collect();
-            assert_eq!(policies(&wanted, with_default), want);
+            assert_eq!(normalize_policies(&wanted, with_default), want);
         }
     }
 }

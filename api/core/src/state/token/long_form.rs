@@ -10,10 +10,10 @@ use serde::Deserialize;
 use strongroom_kit::Secret;
 use zeroize::Zeroizing;
 
-use super::{PREFIX, TOKEN_LEN};
+use super::{SERVICE_PREFIX, TOKEN_LEN};
 
 /// Characters. Vault's have at most 120.
-const MAX_LEN: usize = 200;
+const MAX_LONG_FORM_LEN: usize = 200;
 const MAC_LEN: u8 = 32;
 /// `{"alg":"ES512","typ":"JWT"}`.
 const JWT_HEADER: &str = "eyJhbGciOiJFUzUxMiIsInR5cCI6IkpXVCJ9.";
@@ -21,7 +21,7 @@ const JWT_HEADER: &str = "eyJhbGciOiJFUzUxMiIsInR5cCI6IkpXVCJ9.";
 const MAX_JWT_LEN: usize = 2048;
 
 #[derive(Deserialize)]
-struct Claims {
+struct WrappingTokenClaims {
     jti: Secret,
     r#type: String,
 }
@@ -30,7 +30,7 @@ struct Claims {
 fn wrapping_id(rest: &str) -> Option<Zeroizing<String>> {
     let (claims, _signature) = rest.split_once('.')?;
     let claims = Zeroizing::new(BASE64_URL.decode(claims).ok()?);
-    let claims: Claims = serde_json::from_slice(&claims).ok()?;
+    let claims: WrappingTokenClaims = serde_json::from_slice(&claims).ok()?;
     (claims.r#type == "wrapping").then(|| Zeroizing::new(claims.jti.reveal().to_owned()))
 }
 
@@ -41,10 +41,14 @@ pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
     {
         return wrapping_id(rest);
     }
-    if token.len() <= TOKEN_LEN || token.len() > MAX_LEN {
+    if token.len() <= TOKEN_LEN || token.len() > MAX_LONG_FORM_LEN {
         return None;
     }
-    let message = Zeroizing::new(BASE64_URL.decode(token.strip_prefix(PREFIX)?).ok()?);
+    let message = Zeroizing::new(
+        BASE64_URL
+            .decode(token.strip_prefix(SERVICE_PREFIX)?)
+            .ok()?,
+    );
     let signed = message.strip_prefix(&[0x08, 1, 0x12, MAC_LEN])?;
     let [0x1a, len, inner @ ..] = signed.get(usize::from(MAC_LEN)..)? else {
         return None;
@@ -53,7 +57,7 @@ pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
         return None;
     };
     let id = std::str::from_utf8(rest.get(..usize::from(*id_len))?).ok()?;
-    (inner.len() == usize::from(*len) && id.starts_with(PREFIX))
+    (inner.len() == usize::from(*len) && id.starts_with(SERVICE_PREFIX))
         .then(|| Zeroizing::new(id.to_owned()))
 }
 

@@ -10,39 +10,39 @@
 //! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
 //!   leaves behind is cleared away by the leader (`jobs/token_cleanup.rs`).
 
+mod cache;
 mod caller;
 mod entry;
 pub(crate) mod issue;
-mod known;
 mod long_form;
 pub(crate) mod uses;
 
 use std::time::Instant;
 
-use strongroom_kit::made;
+use strongroom_kit::random;
 use zeroize::Zeroizing;
 
 pub use self::entry::TokenEntry;
 pub(crate) use self::{
-    caller::Caller,
-    entry::time,
-    issue::{Issued, Login, auth, log_in, wrapping},
-    known::{Remembered, Tokens},
+    cache::{CachedToken, TokenCache},
+    caller::AuthenticatedCaller,
+    entry::format_timestamp,
+    issue::{GrantedLogin, IssuedToken, encode_auth, issue_for_login, issue_wrapping_token},
 };
-use super::{namespaces::Namespace, rights};
+use super::{effective_policies, namespaces::Namespace};
 use crate::{
     message::error::ApiError,
-    ports::{Barrier, BarrierError, Expect, RequestId, StoreError},
-    storage::{Batch, Cursor, Layer, Storage, StorageError},
+    ports::{Barrier, BarrierError, Precondition, RequestId, StoreError},
+    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
 /// Vault's prefix of service tokens; some clients check it together with the length of 28.
-const PREFIX: &str = "hvs.";
+const SERVICE_PREFIX: &str = "hvs.";
 /// The same of batch tokens.
 const BATCH_PREFIX: &str = "hvb.";
 const RANDOM_CHARS: usize = 24;
 /// Characters of a token.
-pub(crate) const TOKEN_LEN: usize = PREFIX.len() + RANDOM_CHARS;
+pub(crate) const TOKEN_LEN: usize = SERVICE_PREFIX.len() + RANDOM_CHARS;
 /// The policy that may do everything.
 pub const ROOT_POLICY: &str = "root";
 /// The policy that every token has unless somebody says otherwise.
@@ -50,40 +50,40 @@ pub(crate) const DEFAULT_POLICY: &str = "default";
 /// The policy of tokens that answers are wrapped in.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
 /// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its response.
-pub(super) const ORIGIN: &str = "mount";
+pub(super) const ORIGIN_MOUNT_KEY: &str = "mount";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
-pub(super) const ORDINARY: &str = "sys/token/id";
-pub(super) const ROOT: &str = "sys/token/root";
+pub(super) const NON_ROOT_TOKENS_FOLDER: &str = "sys/token/id";
+pub(super) const ROOT_TOKENS_FOLDER: &str = "sys/token/root";
 /// Each namespace has its own; tokens themselves are found from anywhere.
-pub(super) const ACCESSORS: &str = "sys/token/accessor";
+pub(super) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
 /// A name here says that the token has, or had, children.
-const FAMILIES: &str = "sys/token/family";
+const PARENT_MARKERS_FOLDER: &str = "sys/token/family";
 /// Below the parent's id, the children's.
-pub(crate) const CHILDREN: &str = "sys/token/child";
+pub(crate) const CHILDREN_FOLDER: &str = "sys/token/child";
 /// Tokens by the path that made them: `<path>/h<id>`.
-pub(crate) const LEASES: &str = "sys/lease";
+pub(crate) const LEASES_FOLDER: &str = "sys/lease";
 /// Tokens that are gone and may have left something behind: children, secrets of their own.
-pub(crate) const ENDED: &str = "sys/token/ended";
+pub(crate) const REVOKED_FOLDER: &str = "sys/token/ended";
 /// `<bucket>/h<id>`: what ends in that bucket of time.
-pub(crate) const EXPIRY: &str = "sys/expiry";
+pub(crate) const EXPIRY_FOLDER: &str = "sys/expiry";
 /// Most tokens above one another.
-pub(super) const DEEPEST: usize = 256;
+pub(super) const MAX_ANCESTORS: usize = 256;
 /// What one command ends.
-const TOGETHER: usize = 100;
+const TOKENS_PER_COMMAND: usize = 100;
 /// Seconds of a bucket.
-pub(crate) const BUCKET: u64 = 8;
+pub(crate) const EXPIRY_BUCKET_SECS: u64 = 8;
 
 /// Name of the bucket for what ends at `expires_ms`: in order, of one length.
-pub(crate) fn bucket(expires_ms: u64) -> String {
-    format!("{:010x}", expires_ms / 1000 / BUCKET)
+pub(crate) fn expiry_bucket(expires_ms: u64) -> String {
+    format!("{:010x}", expires_ms / 1000 / EXPIRY_BUCKET_SECS)
 }
 
 /// A new service token.
-pub(crate) fn new_token() -> Result<Zeroizing<String>, ApiError> {
-    let random = made::base62(RANDOM_CHARS)?;
-    Ok(Zeroizing::new(format!("{PREFIX}{}", &*random)))
+pub(crate) fn generate_token() -> Result<Zeroizing<String>, ApiError> {
+    let random = random::base62(RANDOM_CHARS)?;
+    Ok(Zeroizing::new(format!("{SERVICE_PREFIX}{}", &*random)))
 }
 
 /// Whether `token` has the form of a batch token.
@@ -92,53 +92,56 @@ pub(crate) fn is_batch(token: &str) -> bool {
 }
 
 /// Makes the first root token, `wanted` if that is given, and the writes that store it.
-pub(crate) fn new_root(
+pub(crate) fn create_root_token(
     barrier: &dyn Barrier,
     now_ms: u64,
-    wanted: Option<&str>,
+    chosen_token: Option<&str>,
     batch: &mut Batch,
 ) -> Result<Zeroizing<String>, ApiError> {
-    let token = match wanted {
-        Some(wanted) => Zeroizing::new(wanted.to_owned()),
-        None => new_token()?,
+    let token = match chosen_token {
+        Some(chosen_token) => Zeroizing::new(chosen_token.to_owned()),
+        None => generate_token()?,
     };
     let entry = TokenEntry {
         version: ENTRY_VERSION,
-        accessor: made::base62(RANDOM_CHARS)?.to_string(),
+        accessor: random::base62(RANDOM_CHARS)?.to_string(),
         policies: vec![ROOT_POLICY.to_owned()],
         issued_ms: now_ms,
         display_name: "root".to_owned(),
         path: ROOT_TOKEN_PATH.to_owned(),
         ..TokenEntry::default()
     };
-    put(barrier, &id(barrier, &token), &entry, batch)?;
+    put(barrier, &salted_id(barrier, &token), &entry, batch)?;
     Ok(token)
 }
 
 /// What names a token in the storage.
-pub(crate) fn id(barrier: &dyn Barrier, token: &str) -> String {
-    salted(barrier, "token", token.as_bytes())
+pub(crate) fn salted_id(barrier: &dyn Barrier, token: &str) -> String {
+    hmac_hex(barrier, "token", token.as_bytes())
 }
 
 /// Name of what belongs to the token that `accessor` stands for.
-pub(crate) fn owner(barrier: &dyn Barrier, accessor: &str) -> String {
-    salted(barrier, "accessor", accessor.as_bytes())
+pub(crate) fn salted_accessor(barrier: &dyn Barrier, accessor: &str) -> String {
+    hmac_hex(barrier, "accessor", accessor.as_bytes())
 }
 
-fn salted(barrier: &dyn Barrier, purpose: &'static str, value: &[u8]) -> String {
+fn hmac_hex(barrier: &dyn Barrier, purpose: &'static str, value: &[u8]) -> String {
     hex::encode(barrier.hmac(purpose, value))
 }
 
-fn path(id: &str, is_root: bool) -> (String, Layer) {
+fn entry_location(id: &str, is_root: bool) -> (String, Layer) {
     if is_root {
-        (format!("{ROOT}/{id}"), Layer::HsmSealed)
+        (format!("{ROOT_TOKENS_FOLDER}/{id}"), Layer::HsmSealed)
     } else {
-        (format!("{ORDINARY}/{id}"), Layer::Barrier)
+        (format!("{NON_ROOT_TOKENS_FOLDER}/{id}"), Layer::Barrier)
     }
 }
 
 fn accessor_path(barrier: &dyn Barrier, namespace: &Namespace, accessor: &str) -> String {
-    namespace.stored(format!("{ACCESSORS}/{}", owner(barrier, accessor)))
+    namespace.storage_path(format!(
+        "{ACCESSORS_FOLDER}/{}",
+        salted_accessor(barrier, accessor)
+    ))
 }
 
 /// Where the token's lease is found: Vault's id of it.
@@ -148,9 +151,9 @@ pub(crate) fn lease_id(entry: &TokenEntry, id: &str) -> String {
 }
 
 /// Where it is found that the token's time is over; `None`: it never is.
-fn due(entry: &TokenEntry, id: &str) -> Option<String> {
-    let ends = entry.expires_ms;
-    (ends != 0).then(|| format!("{EXPIRY}/{}/h{id}", bucket(ends)))
+fn expiry_index_path(entry: &TokenEntry, id: &str) -> Option<String> {
+    let expires_ms = entry.expires_ms;
+    (expires_ms != 0).then(|| format!("{EXPIRY_FOLDER}/{}/h{id}", expiry_bucket(expires_ms)))
 }
 
 /// Writes the entry of a token that was `old`, and what it is found by.
@@ -161,8 +164,12 @@ pub(crate) fn replace(
     entry: &TokenEntry,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let was_due = due(old, id);
-    batch.deletes(was_due.filter(|was_due| due(entry, id).as_ref() != Some(was_due)));
+    let old_expiry_path = expiry_index_path(old, id);
+    batch.deletes(
+        old_expiry_path.filter(|old_expiry_path| {
+            expiry_index_path(entry, id).as_ref() != Some(old_expiry_path)
+        }),
+    );
     put(barrier, id, entry, batch)
 }
 
@@ -176,108 +183,120 @@ pub(crate) fn put(
     let json = serde_json::to_vec(entry);
     let json =
         json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
-    let (at, layer) = path(id, entry.is_root());
-    batch.put(at, json, layer);
-    let by_accessor = accessor_path(barrier, &entry.namespace, &entry.accessor);
-    batch.put(by_accessor, id.as_bytes().to_vec(), Layer::Barrier);
-    if let Some(due) = due(entry, id) {
-        batch.put(due, Vec::new(), Layer::Barrier);
+    let (entry_path, layer) = entry_location(id, entry.is_root());
+    batch.put(entry_path, json, layer);
+    let accessor_index_path = accessor_path(barrier, &entry.namespace, &entry.accessor);
+    batch.put(accessor_index_path, id.as_bytes().to_vec(), Layer::Barrier);
+    if let Some(expiry_path) = expiry_index_path(entry, id) {
+        batch.put(expiry_path, Vec::new(), Layer::Barrier);
     }
     if entry.expires_ms != 0 || entry.path != ROOT_TOKEN_PATH {
-        let lease = format!("{LEASES}/{}", lease_id(entry, id));
-        batch.put(lease, Vec::new(), Layer::Barrier);
+        let lease_path = format!("{LEASES_FOLDER}/{}", lease_id(entry, id));
+        batch.put(lease_path, Vec::new(), Layer::Barrier);
     }
     if !entry.parent.is_empty() {
-        let child = format!("{CHILDREN}/{}/{id}", entry.parent);
-        batch.put(child, Vec::new(), Layer::Barrier);
+        let child_index_path = format!("{CHILDREN_FOLDER}/{}/{id}", entry.parent);
+        batch.put(child_index_path, Vec::new(), Layer::Barrier);
     }
     Ok(())
 }
 
 /// Makes sure that who ends the token `parent` knows of its children: whatever else it is, its end and its first child cannot pass
 /// each other unnoticed.
-pub(crate) async fn found_family(
+pub(crate) async fn ensure_parent_marker(
     storage: &Storage,
     parent: &str,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let family = format!("{FAMILIES}/{parent}");
-    let key = storage.stored_key(&family)?;
+    let marker_path = format!("{PARENT_MARKERS_FOLDER}/{parent}");
+    let key = storage.stored_key(&marker_path)?;
     if storage.mod_index(&key).await?.is_none() {
-        batch.check(family, Expect::Absent);
-        put_family(parent, batch);
+        batch.check(marker_path, Precondition::Absent);
+        put_parent_marker(parent, batch);
     }
     Ok(())
 }
 
 /// Records that the token `parent` has children.
-pub(super) fn put_family(parent: &str, batch: &mut Batch) {
-    batch.put(format!("{FAMILIES}/{parent}"), Vec::new(), Layer::Barrier);
+pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
+    batch.put(
+        format!("{PARENT_MARKERS_FOLDER}/{parent}"),
+        Vec::new(),
+        Layer::Barrier,
+    );
 }
 
 /// Takes a token out of the storage: it is worth nothing from then on, nor is any below it. Returns whether there may be any: then what is
 /// known of rights has to be asked for anew.
-pub(crate) async fn end(
+pub(crate) async fn revoke(
     storage: &Storage,
     id: &str,
     entry: &TokenEntry,
     batch: &mut Batch,
 ) -> Result<bool, ApiError> {
     let barrier = storage.barrier();
-    batch.delete(path(id, entry.is_root()).0);
+    batch.delete(entry_location(id, entry.is_root()).0);
     batch.delete(accessor_path(barrier, &entry.namespace, &entry.accessor));
-    batch.delete(format!("{LEASES}/{}", lease_id(entry, id)));
-    batch.deletes(due(entry, id));
+    batch.delete(format!("{LEASES_FOLDER}/{}", lease_id(entry, id)));
+    batch.deletes(expiry_index_path(entry, id));
     if !entry.parent.is_empty() {
-        batch.delete(format!("{CHILDREN}/{}/{id}", entry.parent));
+        batch.delete(format!("{CHILDREN_FOLDER}/{}/{id}", entry.parent));
     }
-    let has_family = has_family(storage, id, batch).await?;
-    batch.delete(format!("{FAMILIES}/{id}"));
+    let has_children = may_have_children(storage, id, batch).await?;
+    batch.delete(format!("{PARENT_MARKERS_FOLDER}/{id}"));
     // With its namespace in front, in whose cubbyhole its secrets are.
-    let owner = entry.namespace.full(&owner(barrier, &entry.accessor));
-    batch.put(format!("{ENDED}/{id}"), owner.into_bytes(), Layer::Barrier);
-    Ok(has_family)
+    let cubbyhole_owner = entry
+        .namespace
+        .full_path(&salted_accessor(barrier, &entry.accessor));
+    batch.put(
+        format!("{REVOKED_FOLDER}/{id}"),
+        cubbyhole_owner.into_bytes(),
+        Layer::Barrier,
+    );
+    Ok(has_children)
 }
 
 /// Ends every root token but that with the id `keep`, and what is below them. Returns how many there were.
-pub(crate) async fn end_other_roots(
+pub(crate) async fn revoke_other_root_tokens(
     storage: &Storage,
-    keep: &str,
+    kept_id: &str,
     deadline: Instant,
 ) -> Result<usize, ApiError> {
-    let (mut ended, mut cursor) = (0, Cursor::default());
+    let (mut revoked_count, mut cursor) = (0, FolderCursor::default());
     loop {
         let is_from_start = cursor.is_at_start();
-        let mut others = cursor.names(storage, ROOT, TOGETHER).await?;
-        if others.len() < TOGETHER {
+        let mut others = cursor
+            .next_names(storage, ROOT_TOKENS_FOLDER, TOKENS_PER_COMMAND)
+            .await?;
+        if others.len() < TOKENS_PER_COMMAND {
             // Again and again: with one of them others may just have been made.
-            cursor = Cursor::default();
+            cursor = FolderCursor::default();
         }
-        others.retain(|id| id != keep);
+        others.retain(|id| id != kept_id);
         if others.is_empty() {
             if !is_from_start {
                 continue;
             }
-            return Ok(ended);
+            return Ok(revoked_count);
         }
         let mut batch = Batch::default();
         for id in &others {
             match read(storage, id).await {
-                Ok(Some(found)) => {
-                    end(storage, id, &found.entry, &mut batch).await?;
+                Ok(Some(stored_token)) => {
+                    revoke(storage, id, &stored_token.entry, &mut batch).await?;
                 }
                 Ok(None) => {}
                 // Nobody can use it, and it must not keep the others alive.
                 Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
-                    batch.delete(path(id, true).0);
+                    batch.delete(entry_location(id, true).0);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        rights::changed(&mut batch);
+        effective_policies::bump_version(&mut batch);
         let id = RequestId::random();
         match storage.commit_maintenance(batch, &id, deadline).await {
-            Ok(_) => ended += others.len(),
+            Ok(_) => revoked_count += others.len(),
             // A family has grown meanwhile.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {}
             Err(error) => return Err(error.into()),
@@ -289,19 +308,21 @@ pub(crate) async fn end_other_roots(
 /// tokens, which they all are. `deadline`: that of each command.
 pub(crate) async fn revoke_without_ttl(
     storage: &Storage,
-    is_wanted: impl Fn(&str) -> bool + Send + Sync,
+    filter: impl Fn(&str) -> bool + Send + Sync,
     deadline: impl Fn() -> Instant + Send + Sync,
 ) -> Result<(), ApiError> {
-    let mut cursor = Cursor::default();
+    let mut cursor = FolderCursor::default();
     loop {
-        let ids = cursor.names(storage, ROOT, TOGETHER).await?;
+        let ids = cursor
+            .next_names(storage, ROOT_TOKENS_FOLDER, TOKENS_PER_COMMAND)
+            .await?;
         if ids.is_empty() {
             return Ok(());
         }
         let mut batch = Batch::default();
         for id in &ids {
             let entry = match read(storage, id).await {
-                Ok(Some(found)) => found.entry,
+                Ok(Some(stored_token)) => stored_token.entry,
                 // Nobody can use it, and it must not keep the others alive.
                 Ok(None)
                 | Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
@@ -309,12 +330,12 @@ pub(crate) async fn revoke_without_ttl(
                 }
                 Err(error) => return Err(error.into()),
             };
-            if entry.path != ROOT_TOKEN_PATH && is_wanted(&lease_id(&entry, id)) {
-                end(storage, id, &entry, &mut batch).await?;
+            if entry.path != ROOT_TOKEN_PATH && filter(&lease_id(&entry, id)) {
+                revoke(storage, id, &entry, &mut batch).await?;
             }
         }
-        if batch.changes() {
-            rights::changed(&mut batch);
+        if batch.has_changes() {
+            effective_policies::bump_version(&mut batch);
             let id = RequestId::random();
             storage.commit_maintenance(batch, &id, deadline()).await?;
         }
@@ -328,50 +349,60 @@ pub(crate) async fn is_live(
     now_ms: u64,
 ) -> Result<bool, StorageError> {
     let (mut is_expired, mut parent) = (entry.is_expired(now_ms), entry.parent.clone());
-    for _ in 0..=DEEPEST {
+    for _ in 0..=MAX_ANCESTORS {
         if is_expired || parent.is_empty() {
             return Ok(!is_expired);
         }
-        let Some(found) = read(storage, &parent).await? else {
+        let Some(stored_token) = read(storage, &parent).await? else {
             break;
         };
-        (is_expired, parent) = (found.entry.is_expired(now_ms), found.entry.parent);
+        (is_expired, parent) = (
+            stored_token.entry.is_expired(now_ms),
+            stored_token.entry.parent,
+        );
     }
     Ok(false)
 }
 
 /// Whether there may be tokens below this one. `batch` is applied only if that stays so.
-pub(crate) async fn has_family(
+pub(crate) async fn may_have_children(
     storage: &Storage,
     id: &str,
     batch: &mut Batch,
 ) -> Result<bool, StorageError> {
-    let family = format!("{FAMILIES}/{id}");
-    let key = storage.stored_key(&family)?;
-    let written = storage.mod_index(&key).await?;
-    batch.check(family, written.map_or(Expect::Absent, Expect::ModIndex));
-    Ok(written.is_some())
+    let marker_path = format!("{PARENT_MARKERS_FOLDER}/{id}");
+    let key = storage.stored_key(&marker_path)?;
+    let mod_index = storage.mod_index(&key).await?;
+    batch.check(
+        marker_path,
+        mod_index.map_or(Precondition::Absent, Precondition::ModIndex),
+    );
+    Ok(mod_index.is_some())
 }
 
 /// Makes sure that no other token has, or had a moment ago, the name of a new one that somebody has chosen.
-pub(crate) async fn is_free(
+pub(crate) async fn is_id_available(
     storage: &Storage,
     id: &str,
     batch: &mut Batch,
 ) -> Result<bool, StorageError> {
     // What an ended one has left is cleared away soon.
-    for at in [path(id, false).0, path(id, true).0, format!("{ENDED}/{id}")] {
-        let key = storage.stored_key(&at)?;
+    for entry_path in [
+        entry_location(id, false).0,
+        entry_location(id, true).0,
+        format!("{REVOKED_FOLDER}/{id}"),
+    ] {
+        let key = storage.stored_key(&entry_path)?;
         if storage.mod_index(&key).await?.is_some() {
             return Ok(false);
         }
-        batch.check(at, Expect::Absent);
+        batch.check(entry_path, Precondition::Absent);
     }
     Ok(true)
 }
 
 /// The id of the token that `accessor` stands for.
-pub(crate) async fn id_behind(
+pub(crate) async fn id_for_accessor(
     storage: &Storage,
     namespace: &Namespace,
     accessor: &str,
@@ -396,20 +427,20 @@ async fn read_id(storage: &Storage, path: &str) -> Result<Option<String>, Storag
 pub(crate) async fn count(
     storage: &Storage,
     namespace: &Namespace,
-    most: usize,
+    limit: usize,
 ) -> Result<usize, StorageError> {
     storage
-        .count(&namespace.stored(ACCESSORS.to_owned()), most)
+        .count(&namespace.storage_path(ACCESSORS_FOLDER.to_owned()), limit)
         .await
 }
 
 /// A page of the accessors of a namespace's tokens.
-pub(crate) async fn accessors(
+pub(crate) async fn list_accessors(
     storage: &Storage,
     namespace: &Namespace,
     page: &strongroom_kit::Page,
 ) -> Result<Vec<String>, StorageError> {
-    let folder = namespace.stored(ACCESSORS.to_owned());
+    let folder = namespace.storage_path(ACCESSORS_FOLDER.to_owned());
     let accessor = |salted: String| {
         let path = format!("{folder}/{salted}");
         futures_util::FutureExt::boxed(async move {
@@ -417,26 +448,28 @@ pub(crate) async fn accessors(
             let Some(id) = read_id(storage, &path).await? else {
                 return Ok(None);
             };
-            Ok(read(storage, &id).await?.map(|found| found.entry.accessor))
+            Ok(read(storage, &id)
+                .await?
+                .map(|stored_token| stored_token.entry.accessor))
         })
     };
-    storage.labels(&folder, page, &accessor).await
+    storage.labels_page(&folder, page, &accessor).await
 }
 
 /// An entry, and where it was read.
-pub(crate) struct Read {
+pub(crate) struct StoredToken {
     pub(crate) entry: TokenEntry,
     /// Its path.
-    pub(crate) at: String,
+    pub(crate) path: String,
     /// Log index of its last write.
     pub(crate) mod_index: u64,
 }
 
 /// The entry of the token with this id.
-pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Read>, StorageError> {
+pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredToken>, StorageError> {
     for is_root in [false, true] {
-        let (at, layer) = path(id, is_root);
-        let Some(stored) = storage.get(&at, layer).await? else {
+        let (entry_path, layer) = entry_location(id, is_root);
+        let Some(stored) = storage.get(&entry_path, layer).await? else {
             continue;
         };
         let entry: TokenEntry = strongroom_kit::record::decode(&stored.value)
@@ -445,9 +478,9 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Read>, St
         if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
             return Err(StorageError::Malformed("token"));
         }
-        return Ok(Some(Read {
+        return Ok(Some(StoredToken {
             entry,
-            at,
+            path: entry_path,
             mod_index: stored.mod_index,
         }));
     }

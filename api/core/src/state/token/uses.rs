@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Remembered, TokenEntry, due, end, path, put};
+use super::{CachedToken, TokenEntry, entry_location, expiry_index_path, put, revoke};
 use crate::{
     message::error::ApiError,
-    ports::{Barrier, Expect},
+    ports::{Barrier, Precondition},
     storage::{Batch, Layer, Storage},
 };
 
@@ -21,7 +21,7 @@ impl TokenEntry {
     }
 }
 
-impl Remembered {
+impl CachedToken {
     /// The token as the request sees it that has reserved a use.
     pub(crate) fn before_use(self) -> Self {
         let mut entry = TokenEntry::clone(&self.entry);
@@ -32,14 +32,14 @@ impl Remembered {
         }
         Self {
             entry: Arc::new(entry),
-            standing: Arc::default(),
+            effective_policies: Arc::default(),
             ..self
         }
     }
 
     fn require_unchanged(&self, batch: &mut Batch) {
         if let Some(key) = &self.stored_key {
-            batch.check_stored(key.to_vec(), Expect::ModIndex(self.mod_index));
+            batch.check_stored(key.to_vec(), Precondition::ModIndex(self.mod_index));
         }
     }
 }
@@ -47,45 +47,52 @@ impl Remembered {
 /// Takes one use off `entry`, which replaces that of `known`. The last use revokes the token.
 pub(crate) async fn spend(
     storage: &Storage,
-    known: &Remembered,
+    cached_token: &CachedToken,
     entry: &TokenEntry,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    known.require_unchanged(batch);
+    cached_token.require_unchanged(batch);
     if entry.num_uses == 1 {
-        return end(storage, &known.id, entry, batch).await.map(drop);
+        return revoke(storage, &cached_token.id, entry, batch)
+            .await
+            .map(drop);
     }
-    put_with_one_less(storage.barrier(), &known.id, entry, batch)
+    put_decremented(storage.barrier(), &cached_token.id, entry, batch)
 }
 
 /// Takes one use before its request is executed. After the last one the token is invalid, but its entry stays for a retry of that request.
 pub(crate) fn reserve(
     barrier: &dyn Barrier,
-    known: &Remembered,
+    cached_token: &CachedToken,
     now_ms: u64,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    known.require_unchanged(batch);
-    if known.entry.num_uses > 1 {
-        return put_with_one_less(barrier, &known.id, &known.entry, batch);
+    cached_token.require_unchanged(batch);
+    if cached_token.entry.num_uses > 1 {
+        return put_decremented(barrier, &cached_token.id, &cached_token.entry, batch);
     }
-    let mut entry = TokenEntry::clone(&known.entry);
+    let mut entry = TokenEntry::clone(&cached_token.entry);
     entry.expires_ms = now_ms.saturating_add(GRACE_MS);
-    let (was_due, swept) = (due(&known.entry, &known.id), due(&entry, &known.id));
-    batch.deletes(was_due.filter(|was_due| Some(was_due) != swept.as_ref()));
-    if let Some(swept) = swept {
-        batch.put(swept, Vec::new(), Layer::Barrier);
+    let (old_expiry_path, expiry_path) = (
+        expiry_index_path(&cached_token.entry, &cached_token.id),
+        expiry_index_path(&entry, &cached_token.id),
+    );
+    batch.deletes(
+        old_expiry_path.filter(|old_expiry_path| Some(old_expiry_path) != expiry_path.as_ref()),
+    );
+    if let Some(expiry_path) = expiry_path {
+        batch.put(expiry_path, Vec::new(), Layer::Barrier);
     }
     entry.expires_ms = USED_UP_MS;
     let json = serde_json::to_vec(&entry);
     let json =
         json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
-    let (at, layer) = path(&known.id, entry.is_root());
-    batch.put(at, json, layer);
+    let (entry_path, layer) = entry_location(&cached_token.id, entry.is_root());
+    batch.put(entry_path, json, layer);
     Ok(())
 }
 
-fn put_with_one_less(
+fn put_decremented(
     barrier: &dyn Barrier,
     id: &str,
     entry: &TokenEntry,

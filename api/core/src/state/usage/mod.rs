@@ -1,6 +1,6 @@
 //! Counts of what the cluster stores, for metrics.
 //!
-//! [`Usage`] is cheap, and alerts depend on it. [`Census`] reads every token and the name of every KV secret. Both are paced (`scan.rs`),
+//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and the name of every KV secret. Both are paced (`scan.rs`),
 //! and use memory in proportion to the number of series, which is bounded (`tally.rs`).
 
 mod scan;
@@ -9,24 +9,24 @@ mod tokens;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use strongroom_identity::{ENTITIES, entity_aliases};
+use strongroom_identity::{ENTITY_FOLDER, entity_alias_folder};
 
-use self::scan::Scanner;
+use self::scan::PacedScanner;
 pub use self::tally::{OVERFLOW, Tally};
 pub(crate) use self::tokens::ttl_label;
 use super::{
     core::Core,
-    leases::{self, Debt},
+    effective_policies::POLICIES_FOLDER,
+    leases::{self, PendingRevocation},
     mounts::{Mount, MountTable},
-    rights::POLICIES,
-    token::{ACCESSORS, DEFAULT_POLICY, LEASES},
+    token::{ACCESSORS_FOLDER, DEFAULT_POLICY, LEASES_FOLDER},
 };
 use crate::state::catalog::catalog;
 use crate::{message::error::ApiError, storage::StorageError};
 
 /// The numbers of leases, tokens, entities and mounts.
 #[derive(Debug)]
-pub struct Usage {
+pub struct UsageCounts {
     /// Leases of service tokens and of secrets.
     pub leases: usize,
     /// As `sys/leases/count` has them, in all namespaces; `None`: one cannot be read.
@@ -37,7 +37,7 @@ pub struct Usage {
     pub gauges: [Tally; 3],
 }
 
-impl Usage {
+impl UsageCounts {
     /// Counts in this node's state. It takes time in proportion to the result, and decrypts only pending revocations.
     ///
     /// # Errors
@@ -46,33 +46,34 @@ impl Usage {
         let storage = core.storage();
         let table = core.mounts().current(storage).await?;
         table.import.1.require_complete()?;
-        let mut scanner = Scanner::new(storage);
+        let mut scanner = PacedScanner::new(storage);
         let help = "Service tokens, by namespace";
         let mut tokens = Tally::new("vault.token.count", &["namespace"], help);
         let help = "Identity entities, by namespace";
         let mut entities = Tally::new("vault.identity.entity.count", &["namespace"], help);
         for store in identity_stores(&table) {
             let label = store.namespace.metric_label();
-            let folder = store.namespace.stored(ACCESSORS.to_owned());
+            let folder = store.namespace.storage_path(ACCESSORS_FOLDER.to_owned());
             tokens.add(&[&label], scanner.count(&folder).await?);
-            let folder = format!("{}/{ENTITIES}", store.folder());
+            let folder = format!("{}/{ENTITY_FOLDER}", store.folder());
             entities.add(&[&label], scanner.count(&folder).await?);
         }
-        let leases = scanner.count(LEASES).await?;
+        let leases = scanner.count(LEASES_FOLDER).await?;
         let irrevocable = AtomicUsize::new(0);
-        let count_only = |debt: &Debt| {
-            irrevocable.fetch_add(debt.is_irrevocable(now_ms).into(), Ordering::Relaxed);
+        let count_only = |revocation: &PendingRevocation| {
+            irrevocable.fetch_add(revocation.is_irrevocable(now_ms).into(), Ordering::Relaxed);
             false
         };
-        let counted = leases::debts(storage, None, usize::MAX, count_only).await;
+        let scan_result =
+            leases::list_pending_revocations(storage, None, usize::MAX, count_only).await;
         Ok(Self {
             leases,
-            irrevocable_leases: counted.ok().map(|_| irrevocable.into_inner()),
+            irrevocable_leases: scan_result.ok().map(|_| irrevocable.into_inner()),
             entities: entities.total(),
             gauges: [
                 tokens.limited(max_series),
                 entities.limited(max_series),
-                mount_entries(&table),
+                count_mounts(&table),
             ],
         })
     }
@@ -80,12 +81,12 @@ impl Usage {
 
 /// The gauges that are collected every `usage_gauge_period`.
 #[derive(Debug)]
-pub struct Census {
+pub struct DetailedUsageCounts {
     /// Each has at most the requested number of series, and one for the rest.
     pub gauges: [Tally; 6],
 }
 
-impl Census {
+impl DetailedUsageCounts {
     /// Counts in this node's state, without the HSM.
     ///
     /// # Errors
@@ -93,15 +94,15 @@ impl Census {
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let table = core.mounts().current(core.storage()).await?;
         table.import.1.require_complete()?;
-        let scanner = &mut Scanner::new(core.storage());
+        let scanner = &mut PacedScanner::new(core.storage());
         let [by_auth, by_policy, by_ttl] = tokens::count(scanner, &table, now_ms).await?;
         let gauges = [
             by_auth,
             by_policy,
             by_ttl,
-            kv_secrets(scanner, &table).await?,
-            aliases(scanner, &table).await?,
-            policies(scanner, &table).await?,
+            count_kv_secrets(scanner, &table).await?,
+            count_aliases(scanner, &table).await?,
+            count_policies(scanner, &table).await?,
         ];
         Ok(Self {
             gauges: gauges.map(|tally| tally.limited(max_series)),
@@ -110,39 +111,42 @@ impl Census {
 }
 
 /// The mounts that are not being removed.
-fn mounts(table: &MountTable) -> Vec<&Mount> {
-    let all = table.mounts.values().map(|mount| &**mount);
-    all.filter(|mount| !mount.tainted).collect()
+fn active_mounts(table: &MountTable) -> Vec<&Mount> {
+    let all_mounts = table.mounts.values().map(|mount| &**mount);
+    all_mounts.filter(|mount| !mount.tainted).collect()
 }
 
 /// Each namespace has one.
 fn identity_stores(table: &MountTable) -> Vec<&Mount> {
-    let mut stores = mounts(table);
+    let mut stores = active_mounts(table);
     stores.retain(|mount| mount.local_path() == "identity/");
     stores
 }
 
-fn mount_entries(table: &MountTable) -> Tally {
+fn count_mounts(table: &MountTable) -> Tally {
     let name = "vault.core.mount_table.num_entries";
     let help = "Auth methods and secrets engines in all namespaces";
     let mut tally = Tally::new(name, &["local", "type"], help);
-    let all = mounts(table);
+    let all_mounts = active_mounts(table);
     for (is_auth, kind) in [(true, "auth"), (false, "logical")] {
         for local in [false, true] {
             let matches = |mount: &&&Mount| (mount.is_auth(), mount.local) == (is_auth, local);
             tally.add(
                 &[&local.to_string(), kind],
-                all.iter().filter(matches).count(),
+                all_mounts.iter().filter(matches).count(),
             );
         }
     }
     tally
 }
 
-async fn kv_secrets(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+async fn count_kv_secrets(
+    scanner: &mut PacedScanner<'_>,
+    table: &MountTable,
+) -> Result<Tally, StorageError> {
     let labels = &["mount_point", "namespace"];
     let mut tally = Tally::new("vault.secret.kv.count", labels, "Secrets in a KV mount");
-    for mount in mounts(table) {
+    for mount in active_mounts(table) {
         if !matches!(mount.kind.as_str(), "kv" | "generic") {
             continue;
         }
@@ -160,16 +164,23 @@ async fn kv_secrets(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tal
     Ok(tally)
 }
 
-async fn aliases(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+async fn count_aliases(
+    scanner: &mut PacedScanner<'_>,
+    table: &MountTable,
+) -> Result<Tally, StorageError> {
     let labels = &["auth_method", "mount_point", "namespace"];
     let help = "Entity aliases, by auth method";
     let mut tally = Tally::new("vault.identity.entity.alias.count", labels, help);
-    for mount in mounts(table) {
-        let store = table.of(&mount.namespace).get("identity/");
+    for mount in active_mounts(table) {
+        let store = table.in_namespace(&mount.namespace).get("identity/");
         let Some(store) = store.filter(|_| mount.is_auth()) else {
             continue;
         };
-        let folder = format!("{}/{}", store.folder(), entity_aliases(&mount.accessor));
+        let folder = format!(
+            "{}/{}",
+            store.folder(),
+            entity_alias_folder(&mount.accessor)
+        );
         let count = scanner.count(&folder).await?;
         if count > 0 {
             let namespace = mount.namespace.metric_label();
@@ -179,15 +190,19 @@ async fn aliases(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally,
     Ok(tally)
 }
 
-async fn policies(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+async fn count_policies(
+    scanner: &mut PacedScanner<'_>,
+    table: &MountTable,
+) -> Result<Tally, StorageError> {
     let help = "ACL policies in all namespaces";
     let mut tally = Tally::new("vault.policy.configured.count", &["policy_type"], help);
     for Mount { namespace, .. } in identity_stores(table) {
         let stored = scanner
-            .count(&namespace.stored(POLICIES.to_owned()))
+            .count(&namespace.storage_path(POLICIES_FOLDER.to_owned()))
             .await?;
         // `default` is stored only once it has been changed.
-        let has_default = tokens::is_stored(scanner.storage, namespace, DEFAULT_POLICY).await?;
+        let has_default =
+            tokens::is_policy_stored(scanner.storage, namespace, DEFAULT_POLICY).await?;
         tally.add(&["acl"], stored + usize::from(!has_default));
     }
     Ok(tally)

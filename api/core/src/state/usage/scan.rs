@@ -10,45 +10,47 @@ use bytes::Bytes;
 use crate::storage::{Storage, StorageError};
 
 /// Names that are read at once.
-const PAGE: usize = 512;
+const PAGE_SIZE: usize = 512;
 /// A scan pauses once it has worked for this long.
-const SLICE: Duration = Duration::from_millis(1);
+const WORK_SLICE: Duration = Duration::from_millis(1);
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 9;
 /// On a busy node, most of a long slice was spent waiting.
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Reads storage in the background, for about a tenth of the time.
-pub(super) struct Scanner<'a> {
+pub(super) struct PacedScanner<'a> {
     pub(super) storage: &'a Storage,
-    resumed: Instant,
+    resumed_at: Instant,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> PacedScanner<'a> {
     pub(super) fn new(storage: &'a Storage) -> Self {
         Self {
             storage,
-            resumed: Instant::now(),
+            resumed_at: Instant::now(),
         }
     }
 
     /// Pauses if the current slice is used up.
     pub(super) async fn pace(&mut self) {
-        let worked = self.resumed.elapsed();
-        if worked >= SLICE {
-            tokio::time::sleep(worked.saturating_mul(PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
-            self.resumed = Instant::now();
+        let worked = self.resumed_at.elapsed();
+        if worked >= WORK_SLICE {
+            tokio::time::sleep(worked.saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE)).await;
+            self.resumed_at = Instant::now();
         }
     }
 
     /// The stored keys under `folder` that follow `cursor`, which is advanced; empty at the end.
-    pub(super) async fn page(
+    pub(super) async fn next_page(
         &mut self,
         folder: &str,
         cursor: &mut Option<Bytes>,
     ) -> Result<Vec<Bytes>, StorageError> {
         self.pace().await;
-        let keys = self.storage.keys_after(folder, cursor.as_deref(), PAGE);
+        let keys = self
+            .storage
+            .keys_after(folder, cursor.as_deref(), PAGE_SIZE);
         let keys = keys.await?;
         if let Some(last) = keys.last() {
             *cursor = Some(last.clone());
@@ -61,7 +63,7 @@ impl<'a> Scanner<'a> {
         self.count_except(folder, None).await
     }
 
-    /// As [`Scanner::count`], but skips the subfolder named `except`.
+    /// As [`PacedScanner::count`], but skips the subfolder named `except`.
     pub(super) async fn count_except(
         &mut self,
         folder: &str,
@@ -70,12 +72,16 @@ impl<'a> Scanner<'a> {
         let barrier = self.storage.barrier();
         let skipped = except.map(|name| barrier.prefix(&format!("{folder}/{name}")));
         let skipped = skipped.transpose()?;
-        let is_skipped = |key: &Bytes| skipped.as_ref().is_some_and(|it| key.starts_with(it));
+        let is_skipped = |key: &Bytes| {
+            skipped
+                .as_ref()
+                .is_some_and(|prefix| key.starts_with(prefix))
+        };
         let (mut count, mut cursor) = (0, None);
         loop {
-            let keys = self.page(folder, &mut cursor).await?;
+            let keys = self.next_page(folder, &mut cursor).await?;
             count += keys.iter().filter(|key| !is_skipped(key)).count();
-            if keys.len() < PAGE {
+            if keys.len() < PAGE_SIZE {
                 return Ok(count);
             }
             if let Some(last) = keys.last().filter(|key| is_skipped(key)) {

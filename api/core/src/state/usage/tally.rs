@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// The value of every label in the series that adds up all further ones.
 pub const OVERFLOW: &str = "(other)";
 /// Series that a count tells apart while it runs.
-const MAX_TRACKED: usize = 50_000;
+const MAX_TRACKED_SERIES: usize = 50_000;
 
 /// The series of one gauge.
 #[derive(Clone, Debug)]
@@ -36,12 +36,12 @@ impl Tally {
     }
 
     pub(super) fn contains(&self, values: &[&str]) -> bool {
-        self.counts.contains_key(&owned(values))
+        self.counts.contains_key(&to_owned_labels(values))
     }
 
     pub(super) fn add(&mut self, values: &[&str], count: usize) {
-        let values = owned(values);
-        if self.counts.len() < MAX_TRACKED || self.counts.contains_key(&values) {
+        let values = to_owned_labels(values);
+        if self.counts.len() < MAX_TRACKED_SERIES || self.counts.contains_key(&values) {
             *self.counts.entry(values).or_default() += count;
         } else {
             self.overflow += count;
@@ -50,11 +50,11 @@ impl Tally {
 
     /// Keeps the `max_series` largest series, and adds up the rest.
     pub(super) fn limited(mut self, max_series: usize) -> Self {
-        let mut all: Vec<_> = self.counts.into_iter().collect();
-        all.sort_by_key(|(_, count)| Reverse(*count));
-        let rest = all.split_off(max_series.min(all.len()));
+        let mut series: Vec<_> = self.counts.into_iter().collect();
+        series.sort_by_key(|(_, count)| Reverse(*count));
+        let rest = series.split_off(max_series.min(series.len()));
         self.overflow += rest.iter().map(|(_, count)| count).sum::<usize>();
-        self.counts = all.into_iter().collect();
+        self.counts = series.into_iter().collect();
         self
     }
 
@@ -65,14 +65,16 @@ impl Tally {
 
     /// The label values and the count of each series.
     pub fn series(&self) -> impl Iterator<Item = (Vec<&str>, usize)> {
-        let own = self.counts.iter();
-        let own = own.map(|(values, count)| (values.iter().map(String::as_str).collect(), *count));
-        let rest = (self.overflow > 0).then(|| (vec![OVERFLOW; self.labels.len()], self.overflow));
-        own.chain(rest)
+        let tracked = self.counts.iter();
+        let tracked =
+            tracked.map(|(values, count)| (values.iter().map(String::as_str).collect(), *count));
+        let overflow =
+            (self.overflow > 0).then(|| (vec![OVERFLOW; self.labels.len()], self.overflow));
+        tracked.chain(overflow)
     }
 }
 
-fn owned(values: &[&str]) -> Vec<String> {
+fn to_owned_labels(values: &[&str]) -> Vec<String> {
     values.iter().copied().map(str::to_owned).collect()
 }
 
@@ -83,13 +85,16 @@ mod tests {
     #[test]
     fn the_largest_series_are_kept_and_the_total_stays() {
         let mut tally = Tally::new("", &["policy"], "");
-        for number in 0..MAX_TRACKED + 10 {
+        for number in 0..MAX_TRACKED_SERIES + 10 {
             tally.add(&[&number.to_string()], 1);
         }
         tally.add(&["7"], 4);
-        assert_eq!(tally.series().count(), MAX_TRACKED + 1);
+        assert_eq!(tally.series().count(), MAX_TRACKED_SERIES + 1);
         let tally = tally.limited(1);
         let series: Vec<_> = tally.series().collect();
-        assert_eq!(series, [(vec!["7"], 5), (vec![OVERFLOW], MAX_TRACKED + 9)]);
+        assert_eq!(
+            series,
+            [(vec!["7"], 5), (vec![OVERFLOW], MAX_TRACKED_SERIES + 9)]
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! Service tokens by auth method, policy and TTL.
 
-use super::{Tally, scan::Scanner};
+use super::{Tally, scan::PacedScanner};
 use crate::{
     ports::BarrierError,
     state::{
+        effective_policies::POLICIES_FOLDER,
         mounts::MountTable,
         namespaces::{self, Namespace},
         policy::StoredPolicy,
-        rights::POLICIES,
         token::{self, ROOT_POLICY, TokenEntry},
     },
     storage::{Layer, Storage, StorageError},
@@ -24,22 +24,24 @@ fn tallies() -> [Tally; 3] {
 
 /// Decrypts every service token but the root tokens, each of which would take an HSM call.
 pub(super) async fn count(
-    scanner: &mut Scanner<'_>,
+    scanner: &mut PacedScanner<'_>,
     table: &MountTable,
     now_ms: u64,
 ) -> Result<[Tally; 3], StorageError> {
     let storage = scanner.storage;
     let [mut by_auth, mut by_policy, mut by_ttl] = tallies();
-    let roots = scanner.count(token::ROOT).await?;
-    if roots > 0 {
+    let root_token_count = scanner.count(token::ROOT_TOKENS_FOLDER).await?;
+    if root_token_count > 0 {
         let namespace = namespaces::ROOT.metric_label();
-        by_auth.add(&["token", &namespace], roots);
-        by_policy.add(&[&namespace, ROOT_POLICY], roots);
-        by_ttl.add(&[ttl_label(0), &namespace], roots);
+        by_auth.add(&["token", &namespace], root_token_count);
+        by_policy.add(&[&namespace, ROOT_POLICY], root_token_count);
+        by_ttl.add(&[ttl_label(0), &namespace], root_token_count);
     }
     let mut cursor = None;
     loop {
-        let keys = scanner.page(token::ORDINARY, &mut cursor).await?;
+        let keys = scanner
+            .next_page(token::NON_ROOT_TOKENS_FOLDER, &mut cursor)
+            .await?;
         if keys.is_empty() {
             return Ok([by_auth, by_policy, by_ttl]);
         }
@@ -63,7 +65,7 @@ pub(super) async fn count(
                 let labels = [namespace.as_str(), policy];
                 if by_policy.contains(&labels)
                     || StoredPolicy::built_in(policy).is_some()
-                    || is_stored(storage, &entry.namespace, policy).await?
+                    || is_policy_stored(storage, &entry.namespace, policy).await?
                 {
                     by_policy.add(&labels, 1);
                 }
@@ -74,20 +76,25 @@ pub(super) async fn count(
 }
 
 async fn read(storage: &Storage, key: &[u8]) -> Result<Option<TokenEntry>, StorageError> {
-    let id = storage.barrier().child(token::ORDINARY, key)?.name;
-    let path = format!("{}/{id}", token::ORDINARY);
+    let id = storage
+        .barrier()
+        .child(token::NON_ROOT_TOKENS_FOLDER, key)?
+        .name;
+    let path = format!("{}/{id}", token::NON_ROOT_TOKENS_FOLDER);
     let stored = storage.read(&path, key, Some(Layer::Barrier)).await?;
     Ok(stored.and_then(|stored| strongroom_kit::record::decode(&stored.value).ok()))
 }
 
 /// Whether a policy of this name has been written.
-pub(super) async fn is_stored(
+pub(super) async fn is_policy_stored(
     storage: &Storage,
     namespace: &Namespace,
     policy: &str,
 ) -> Result<bool, StorageError> {
     // A token can name a policy that is no valid path.
-    let Ok(key) = storage.stored_key(&namespace.stored(format!("{POLICIES}/{policy}"))) else {
+    let Ok(key) =
+        storage.stored_key(&namespace.storage_path(format!("{POLICIES_FOLDER}/{policy}")))
+    else {
         return Ok(false);
     };
     Ok(storage.mod_index(&key).await?.is_some())
@@ -107,8 +114,8 @@ pub(crate) fn ttl_label(seconds: u64) -> &'static str {
         (7 * DAY, "7d"),
         (30 * DAY, "30d"),
     ];
-    let found = RANGES
+    let range = RANGES
         .iter()
-        .find(|(longest, _)| (1..=*longest).contains(&seconds));
-    found.map_or("+Inf", |(_, label)| label)
+        .find(|(max_secs, _)| (1..=*max_secs).contains(&seconds));
+    range.map_or("+Inf", |(_, label)| label)
 }

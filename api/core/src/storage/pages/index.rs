@@ -13,15 +13,15 @@ use tokio::task::coop::consume_budget;
 
 use super::ReadLabel;
 use crate::{
-    ports::{KeyChange, Watch},
+    ports::{KeyChange, KeyWatch},
     storage::{Storage, StorageError},
 };
 
 /// What a name or label takes besides its text, bytes, roughly.
-const OVERHEAD: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-pub(super) struct Index {
-    watch: Box<dyn Watch>,
+pub(super) struct FolderIndex {
+    watch: Box<dyn KeyWatch>,
     /// What the watch has reported and is not applied yet, oldest first.
     changes: VecDeque<KeyChange>,
     /// Subfolders in which something was deleted, so that they may be gone.
@@ -29,23 +29,23 @@ pub(super) struct Index {
     /// What pages show, each with the number of records that have it: two may share a label until both are read again.
     sorted: BTreeMap<Arc<str>, u32>,
     /// `None`: pages show the names themselves.
-    labels: Option<Labels>,
-    /// Of `sorted` and [`Labels::by_name`].
+    labels: Option<FolderLabels>,
+    /// Of `sorted` and [`FolderLabels::by_name`].
     bytes: usize,
 }
 
 #[derive(Default)]
-struct Labels {
+struct FolderLabels {
     by_name: HashMap<String, Arc<str>>,
     /// Records whose label has to be read.
     unread: BTreeSet<String>,
 }
 
-fn weight(text: &str) -> usize {
-    text.len() + OVERHEAD
+fn estimated_bytes(text: &str) -> usize {
+    text.len() + ENTRY_OVERHEAD_BYTES
 }
 
-impl Index {
+impl FolderIndex {
     /// Walks the folder.
     pub(super) async fn build(
         storage: &Storage,
@@ -64,12 +64,12 @@ impl Index {
             bytes: 0,
         };
         if has_labels {
-            index.labels = Some(Labels {
+            index.labels = Some(FolderLabels {
                 unread: names.into_iter().collect(),
-                ..Labels::default()
+                ..FolderLabels::default()
             });
         } else {
-            index.bytes = names.iter().map(|name| weight(name)).sum();
+            index.bytes = names.iter().map(|name| estimated_bytes(name)).sum();
             index.sorted = names.into_iter().map(|name| (name.into(), 1)).collect();
         }
         Ok(index)
@@ -117,53 +117,53 @@ impl Index {
     fn set(&mut self, name: String, exists: bool) {
         let Some(labels) = &mut self.labels else {
             if !exists {
-                self.hide(&name);
+                self.remove_sorted(&name);
             } else if !self.sorted.contains_key(name.as_str()) {
-                self.show(name.into());
+                self.insert_sorted(name.into());
             }
             return;
         };
-        let old = labels.by_name.remove(&name);
-        if old.is_some() {
-            self.bytes -= weight(&name);
+        let old_label = labels.by_name.remove(&name);
+        if old_label.is_some() {
+            self.bytes -= estimated_bytes(&name);
         }
         if exists {
             labels.unread.insert(name);
         } else {
             labels.unread.remove(&name);
         }
-        if let Some(old) = old {
-            self.hide(&old);
+        if let Some(old_label) = old_label {
+            self.remove_sorted(&old_label);
         }
     }
 
     /// Reads the labels of the records that are new or have changed.
-    pub(super) async fn read_labels<E>(&mut self, read: &ReadLabel<'_, E>) -> Result<(), E> {
+    pub(super) async fn read_labels<E>(&mut self, read_label: &ReadLabel<'_, E>) -> Result<(), E> {
         while let Some(labels) = &mut self.labels
             && let Some(name) = labels.unread.first().cloned()
         {
-            let label = read(name.clone()).await?;
+            let label = read_label(name.clone()).await?;
             labels.unread.remove(&name);
             if let Some(label) = label.map(Arc::<str>::from) {
-                self.bytes += weight(&name);
+                self.bytes += estimated_bytes(&name);
                 labels.by_name.insert(name, Arc::clone(&label));
-                self.show(label);
+                self.insert_sorted(label);
             }
             consume_budget().await;
         }
         Ok(())
     }
 
-    fn show(&mut self, text: Arc<str>) {
-        self.bytes += weight(&text);
+    fn insert_sorted(&mut self, text: Arc<str>) {
+        self.bytes += estimated_bytes(&text);
         *self.sorted.entry(text).or_default() += 1;
     }
 
-    fn hide(&mut self, text: &str) {
+    fn remove_sorted(&mut self, text: &str) {
         let Some(count) = self.sorted.get_mut(text) else {
             return;
         };
-        self.bytes -= weight(text);
+        self.bytes -= estimated_bytes(text);
         *count -= 1;
         if *count == 0 {
             self.sorted.remove(text);
@@ -173,20 +173,20 @@ impl Index {
     pub(super) fn page(&self, page: &Page) -> Vec<String> {
         let range = (Bound::Excluded(page.after.as_str()), Bound::Unbounded);
         let following = self.sorted.range::<str, _>(range);
-        page.of(following.map(|(text, _)| String::from(&**text)))
+        page.select(following.map(|(text, _)| String::from(&**text)))
     }
 
     /// How many names the folder has.
     pub(super) fn len(&self) -> usize {
-        self.sorted.len() + self.unread()
+        self.sorted.len() + self.unread_count()
     }
 
     /// The memory that it takes, roughly.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + 2 * OVERHEAD * self.unread()
+        self.bytes + 2 * ENTRY_OVERHEAD_BYTES * self.unread_count()
     }
 
-    fn unread(&self) -> usize {
+    fn unread_count(&self) -> usize {
         self.labels.as_ref().map_or(0, |labels| labels.unread.len())
     }
 }

@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use strongroom_kit::Page;
 use tokio::time::Instant;
 
-pub(super) use self::slots::Slots;
-use self::{index::Index, slots::Slot};
+pub(super) use self::slots::FolderIndexCache;
+use self::{index::FolderIndex, slots::FolderIndexSlot};
 use super::{MAX_LISTED, Storage, StorageError};
 
 /// Reads the label of the record with this name: what a list shows instead of the name. `None`: the record is not listed. The result may
@@ -25,7 +25,7 @@ pub(crate) type ReadLabel<'a, E> =
     dyn Fn(String) -> BoxFuture<'a, Result<Option<String>, E>> + Send + Sync + 'a;
 
 /// A folder with more names is indexed from its first page on; a smaller one from its second.
-const SMALL: usize = 64;
+const SMALL_FOLDER_NAMES: usize = 64;
 
 impl Storage {
     /// A page of [`Storage::list`].
@@ -33,13 +33,13 @@ impl Storage {
     /// # Errors
     /// `TooManyNames` if the page has more than [`MAX_LISTED`].
     pub async fn page(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
-        if page.is_whole() {
+        if page.is_unbounded() {
             return self.list(folder).await;
         }
-        let indexed = Box::pin(self.indexed::<StorageError>(folder, page, None));
+        let indexed = Box::pin(self.page_from_index::<StorageError>(folder, page, None));
         let names = match indexed.await? {
             Some(names) => names,
-            None => self.select(folder, page).await?,
+            None => self.page_by_scan(folder, page).await?,
         };
         if names.len() > MAX_LISTED {
             return Err(StorageError::TooManyNames);
@@ -51,14 +51,14 @@ impl Storage {
     ///
     /// # Errors
     /// `TooManyNames` if the folder has more than [`MAX_LISTED`].
-    pub(crate) async fn labels<E: From<StorageError> + Send>(
+    pub(crate) async fn labels_page<E: From<StorageError> + Send>(
         &self,
         folder: &str,
         page: &Page,
         label: &ReadLabel<'_, E>,
     ) -> Result<Vec<String>, E> {
-        if !page.is_whole()
-            && let Some(labels) = Box::pin(self.indexed(folder, page, Some(label))).await?
+        if !page.is_unbounded()
+            && let Some(labels) = Box::pin(self.page_from_index(folder, page, Some(label))).await?
         {
             return Ok(labels);
         }
@@ -66,68 +66,68 @@ impl Storage {
         for name in self.list(folder).await? {
             labels.extend(label(name).await?);
         }
-        Ok(page.of_unsorted(labels))
+        Ok(page.select_unsorted(labels))
     }
 
     /// `None`: the folder is too large for an index.
-    async fn indexed<E: From<StorageError> + Send>(
+    async fn page_from_index<E: From<StorageError> + Send>(
         &self,
         folder: &str,
         page: &Page,
         label: Option<&ReadLabel<'_, E>>,
     ) -> Result<Option<Vec<String>>, E> {
         let (slots, key) = (&self.caches.pages, (folder.to_owned(), label.is_some()));
-        let shared = slots.enter(&key);
-        let mut slot = shared.lock().await;
-        if let Slot::Indexed(index) = &mut *slot
+        let shared_slot = slots.get_or_create(&key);
+        let mut slot = shared_slot.lock().await;
+        if let FolderIndexSlot::Indexed(index) = &mut *slot
             && !index.catch_up(self, folder).await?
         {
-            *slot = Slot::Empty;
+            *slot = FolderIndexSlot::Empty;
         }
         if slot.needs_index() {
-            *slot = match Index::build(self, folder, label.is_some()).await {
-                Ok(index) => Slot::Indexed(Box::new(index)),
-                Err(StorageError::TooManyNames) => Slot::TooLarge(Instant::now()),
+            *slot = match FolderIndex::build(self, folder, label.is_some()).await {
+                Ok(index) => FolderIndexSlot::Indexed(Box::new(index)),
+                Err(StorageError::TooManyNames) => FolderIndexSlot::TooLarge(Instant::now()),
                 Err(error) => return Err(error.into()),
             };
         }
-        let Slot::Indexed(index) = &mut *slot else {
-            slots.keep(&key, &shared, 0, true);
+        let FolderIndexSlot::Indexed(index) = &mut *slot else {
+            slots.retain_slot(&key, &shared_slot, 0, true);
             return Ok(None);
         };
-        let is_kept = index.len() > SMALL || !page.after.is_empty();
+        let should_retain = index.len() > SMALL_FOLDER_NAMES || !page.after.is_empty();
         if let Some(label) = label {
             // Already here, so that the next request continues if this one times out.
-            if is_kept {
-                slots.keep(&key, &shared, index.bytes(), true);
+            if should_retain {
+                slots.retain_slot(&key, &shared_slot, index.bytes(), true);
             }
             index.read_labels(label).await?;
         }
         let names = index.page(page);
         let bytes = index.bytes();
         if bytes > slots::MAX_BYTES {
-            *slot = Slot::TooLarge(Instant::now());
-            slots.keep(&key, &shared, 0, true);
-        } else if is_kept {
-            slots.keep(&key, &shared, bytes, page.is_full(names.len()));
+            *slot = FolderIndexSlot::TooLarge(Instant::now());
+            slots.retain_slot(&key, &shared_slot, 0, true);
+        } else if should_retain {
+            slots.retain_slot(&key, &shared_slot, bytes, page.is_full(names.len()));
         }
         Ok(Some(names))
     }
 
     /// Walks the folder with memory for one page only.
-    async fn select(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
-        let most = page.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1);
+    async fn page_by_scan(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
+        let limit = page.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1);
         let after = page.after.clone();
-        let keep_first = move |first: &mut BTreeSet<String>, name: String| {
+        let keep_smallest = move |smallest_names: &mut BTreeSet<String>, name: String| {
             if name > after {
-                first.insert(name);
+                smallest_names.insert(name);
             }
-            if first.len() > most {
-                first.pop_last();
+            if smallest_names.len() > limit {
+                smallest_names.pop_last();
             }
             true
         };
-        let first = self.fold_names(folder, keep_first).await?;
-        Ok(first.into_iter().collect())
+        let smallest_names = self.fold_names(folder, keep_smallest).await?;
+        Ok(smallest_names.into_iter().collect())
     }
 }

@@ -1,40 +1,40 @@
 //! `sys/audit`, `sys/audit-hash` and the request headers that audit devices write.
 //!
-//! All of it is one stored value, [`Table`]: who answers a request sees by its log index whether the devices at work are current.
+//! All of it is one stored value, [`AuditTable`]: who answers a request sees by its log index whether the devices at work are current.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{AtTop, Cx, Endpoint, Failure, delete, made, read, write};
+use strongroom_kit::{Cx, Endpoint, Failure, TopLevelData, delete, random, read, write};
 
 use crate::{
-    audit::{Device, Header, MAX_HEADERS, Table},
-    state::import_state::Import,
+    audit::{AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
+    state::import_state::ImportState,
 };
 
 /// Rows of the table of `sys/`.
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
-        read  ("audit",                                      devices,       "Lists the enabled audit devices").sudo(),
-        write ("audit/{*path}",                              enable,        "Enables an audit device").with_effects().sudo(),
-        delete("audit/{*path}",                              disable,       "Disables an audit device").sudo(),
-        write ("audit-hash/{*path}",                         hash,          "Hashes a string with an audit device's salt, so that it can be found in the audit log"),
-        read  ("config/auditing/request-headers",            headers,       "Lists the request headers that are included in audit records").sudo(),
-        read  ("config/auditing/request-headers/{header}",   header,        "Reads the audit settings of a request header").sudo(),
-        write ("config/auditing/request-headers/{header}",   add_header,    "Includes a request header in audit records").sudo(),
-        delete("config/auditing/request-headers/{header}",   remove_header, "Removes a request header from future audit records").sudo(),
+        read  ("audit",                                    list_devices,   "Lists the enabled audit devices").sudo(),
+        write ("audit/{*path}",                            enable_device,  "Enables an audit device").with_side_effects().sudo(),
+        delete("audit/{*path}",                            disable_device, "Disables an audit device").sudo(),
+        write ("audit-hash/{*path}",                       hash_input,     "Hashes a string with an audit device's salt, so that it can be found in the audit log"),
+        read  ("config/auditing/request-headers",          list_headers,   "Lists the request headers that are included in audit records").sudo(),
+        read  ("config/auditing/request-headers/{header}", read_header,    "Reads the audit settings of a request header").sudo(),
+        write ("config/auditing/request-headers/{header}", write_header,   "Includes a request header in audit records").sudo(),
+        delete("config/auditing/request-headers/{header}", delete_header,  "Removes a request header from future audit records").sudo(),
     ]
 }
 
-async fn table(cx: Cx<'_, impl Sync>) -> Result<Table, Failure> {
+async fn load_audit_table(cx: Cx<'_, impl Sync>) -> Result<AuditTable, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
 /// An audit device.
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct AuditDeviceResponse {
     /// The device type: `file`, `syslog` or `socket`.
     r#type: String,
     /// A human-readable description of the device.
@@ -47,23 +47,30 @@ struct Shown {
     path: String,
 }
 
-async fn devices(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<BTreeMap<String, Shown>>, Failure> {
-    let devices = table(cx).await?.devices.into_iter().map(|(path, device)| {
-        let path = format!("{path}/");
-        let shown = Shown {
-            r#type: device.kind,
-            description: device.description,
-            local: device.local,
-            options: device.options,
-            path: path.clone(),
-        };
-        (path, shown)
-    });
-    Ok(AtTop(devices.collect()))
+async fn list_devices(
+    cx: Cx<'_, impl Sync>,
+    (): (),
+) -> Result<TopLevelData<BTreeMap<String, AuditDeviceResponse>>, Failure> {
+    let devices = load_audit_table(cx)
+        .await?
+        .devices
+        .into_iter()
+        .map(|(path, device)| {
+            let path = format!("{path}/");
+            let response = AuditDeviceResponse {
+                r#type: device.kind,
+                description: device.description,
+                local: device.local,
+                options: device.options,
+                path: path.clone(),
+            };
+            (path, response)
+        });
+    Ok(TopLevelData(devices.collect()))
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Path {
+struct AuditDevicePath {
     /// The path of the audit device.
     #[serde(default)]
     path: String,
@@ -72,7 +79,7 @@ struct Path {
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 #[derive(Default)]
-struct New {
+struct EnableAuditDeviceRequest {
     /// The path of the audit device.
     path: String,
     /// The device type.
@@ -86,24 +93,27 @@ struct New {
     options: BTreeMap<String, String>,
 }
 
-async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
-    let path = new.path.trim_matches('/');
-    let mut table = table(cx).await?;
-    table.check_room(path).map_err(Failure::BadRequest)?;
-    let mut import: Import = cx.store.get("").await?.unwrap_or_default();
+async fn enable_device(
+    cx: Cx<'_, impl Sync>,
+    params: EnableAuditDeviceRequest,
+) -> Result<(), Failure> {
+    let path = params.path.trim_matches('/');
+    let mut table = load_audit_table(cx).await?;
+    table.check_can_enable(path).map_err(Failure::BadRequest)?;
+    let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
     // So that the logs of the imported device with this path stay searchable.
     let salt = match import.unused_salts.remove(path) {
         Some(salt) => {
             cx.store.put("", &import)?;
             salt
         }
-        None => made::base62(43)?.into(),
+        None => random::base62(43)?.into(),
     };
-    let device = Device {
-        kind: new.r#type,
-        description: new.description,
-        local: new.local,
-        options: new.options,
+    let device = AuditDeviceRecord {
+        kind: params.r#type,
+        description: params.description,
+        local: params.local,
+        options: params.options,
         salt,
     };
     if let Some(timeout) = device.options.get("write_timeout") {
@@ -113,13 +123,16 @@ async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
             cx.store.feature_level(),
         )?;
     }
-    device.try_out(&table).await.map_err(Failure::BadRequest)?;
+    device.probe(&table).await.map_err(Failure::BadRequest)?;
     table.devices.insert(path.to_owned(), device);
     cx.store.put("", &table)
 }
 
-async fn disable(cx: Cx<'_, impl Sync>, Path { path }: Path) -> Result<(), Failure> {
-    let mut table = table(cx).await?;
+async fn disable_device(
+    cx: Cx<'_, impl Sync>,
+    AuditDevicePath { path }: AuditDevicePath,
+) -> Result<(), Failure> {
+    let mut table = load_audit_table(cx).await?;
     if table.devices.remove(path.trim_matches('/')).is_some() {
         cx.store.put("", &table)?;
     }
@@ -127,7 +140,7 @@ async fn disable(cx: Cx<'_, impl Sync>, Path { path }: Path) -> Result<(), Failu
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct ToHash {
+struct AuditHashRequest {
     /// The path of the audit device.
     #[serde(default)]
     path: String,
@@ -137,59 +150,63 @@ struct ToHash {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Hashed {
+struct AuditHashResponse {
     /// The HMAC of the input, as it appears in the device's audit records.
     hash: String,
 }
 
-async fn hash(
+async fn hash_input(
     cx: Cx<'_, impl Sync>,
-    ToHash { path, input }: ToHash,
-) -> Result<AtTop<Hashed>, Failure> {
+    AuditHashRequest { path, input }: AuditHashRequest,
+) -> Result<TopLevelData<AuditHashResponse>, Failure> {
     if input.reveal().is_empty() {
-        return Err(Failure::bad("the \"input\" parameter is empty"));
+        return Err(Failure::bad_request("the \"input\" parameter is empty"));
     }
     let path = path.trim_matches('/');
-    let table = table(cx).await?;
+    let table = load_audit_table(cx).await?;
     let device = table.devices.get(path);
     let device =
         device.ok_or_else(|| Failure::BadRequest(format!("unknown audit backend \"{path}/\"")))?;
     let hash = device.hash(input.reveal());
-    Ok(AtTop(Hashed { hash }))
+    Ok(TopLevelData(AuditHashResponse { hash }))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Headers {
+struct AuditedHeadersResponse {
     /// The settings of each audited header, by lowercase header name.
-    headers: BTreeMap<String, Header>,
+    headers: BTreeMap<String, AuditedHeader>,
 }
 
-async fn headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<Headers>, Failure> {
-    let headers = table(cx).await?.headers;
-    Ok(AtTop(Headers { headers }))
+async fn list_headers(
+    cx: Cx<'_, impl Sync>,
+    (): (),
+) -> Result<TopLevelData<AuditedHeadersResponse>, Failure> {
+    let headers = load_audit_table(cx).await?.headers;
+    Ok(TopLevelData(AuditedHeadersResponse { headers }))
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Name {
+struct AuditedHeaderPath {
     /// The name of the HTTP header.
     header: String,
 }
 
-async fn header(
+async fn read_header(
     cx: Cx<'_, impl Sync>,
-    Name { header }: Name,
-) -> Result<AtTop<BTreeMap<String, Header>>, Failure> {
-    let found = table(cx)
+    AuditedHeaderPath { header }: AuditedHeaderPath,
+) -> Result<TopLevelData<BTreeMap<String, AuditedHeader>>, Failure> {
+    let settings = load_audit_table(cx)
         .await?
         .headers
         .remove(&header.to_ascii_lowercase());
-    let found = found.ok_or_else(|| Failure::bad("Could not find header in config"))?;
+    let settings =
+        settings.ok_or_else(|| Failure::bad_request("Could not find header in config"))?;
     // Under the name as it was asked for: Terraform looks for that.
-    Ok(AtTop(BTreeMap::from([(header, found)])))
+    Ok(TopLevelData(BTreeMap::from([(header, settings)])))
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct NewHeader {
+struct WriteAuditedHeaderRequest {
     /// The name of the HTTP header.
     header: String,
     /// Whether audit records contain the HMAC of the header's value instead of the value.
@@ -197,14 +214,14 @@ struct NewHeader {
     hmac: bool,
 }
 
-async fn add_header(
+async fn write_header(
     cx: Cx<'_, impl Sync>,
-    NewHeader { header, hmac }: NewHeader,
+    WriteAuditedHeaderRequest { header, hmac }: WriteAuditedHeaderRequest,
 ) -> Result<(), Failure> {
-    let mut table = table(cx).await?;
+    let mut table = load_audit_table(cx).await?;
     table
         .headers
-        .insert(header.to_ascii_lowercase(), Header { hmac });
+        .insert(header.to_ascii_lowercase(), AuditedHeader { hmac });
     if table.headers.len() > MAX_HEADERS {
         return Err(Failure::BadRequest(format!(
             "cannot audit more than {MAX_HEADERS} request headers"
@@ -213,8 +230,11 @@ async fn add_header(
     cx.store.put("", &table)
 }
 
-async fn remove_header(cx: Cx<'_, impl Sync>, Name { header }: Name) -> Result<(), Failure> {
-    let mut table = table(cx).await?;
+async fn delete_header(
+    cx: Cx<'_, impl Sync>,
+    AuditedHeaderPath { header }: AuditedHeaderPath,
+) -> Result<(), Failure> {
+    let mut table = load_audit_table(cx).await?;
     if table.headers.remove(&header.to_ascii_lowercase()).is_some() {
         cx.store.put("", &table)?;
     }
@@ -237,7 +257,7 @@ mod tests {
         let table = Endpoints::new("system", "The part about auditing", endpoints());
         let sys = TestMount::new(&table);
         let device = |kind: &str, path: &str| json!({ "description": "", "local": false, "options": { "file_path": "discard" }, "path": path, "type": kind });
-        let bad = |text: &str| Err(Failure::bad(text));
+        let bad = |text: &str| Err(Failure::bad_request(text));
         let nothing = || Ok(Value::Null);
         const HEADERS: &str = "config/auditing/request-headers";
         let header = |name: &str| [HEADERS, "/", name].concat();

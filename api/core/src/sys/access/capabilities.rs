@@ -6,20 +6,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    AtTop, Data, Endpoint, Failure, Feature, Operation, Secret, Unsupported, equivalent::Added,
-    fields::Texts, read, write,
+    Data, Endpoint, Failure, Feature, Operation, Secret, TopLevelData, UnsupportedField,
+    equivalent::AddedEndpointRequest, fields::StringMap, read, write,
 };
 
 use crate::{
     state::{
         core::Core,
-        import_state::Phase,
+        effective_policies::EffectivePolicies,
+        import_state::ImportPhase,
         mounts::MountTable,
-        policy::{Acl, Explanation, Policy, RequestPath, Subject},
-        rights::Standing,
+        policy::{Acl, AclPolicy, Explanation, PolicySubject, RequestPath},
         token,
     },
-    sys::{At, LocalNode, Sys, Table},
+    sys::{LocalNode, MountEndpoints, Sys, SysContext},
 };
 
 /// Most paths in one question.
@@ -29,20 +29,20 @@ const MAX_PATHS: usize = 1000;
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Read, Write};
     vec![
-        write("capabilities",             of_token,    "Returns a token's capabilities on the given paths").only_reads(),
-        write("capabilities-accessor",    of_accessor, "Returns the capabilities on the given paths of the token with an accessor").only_reads(),
-        write("capabilities-self",        own,         "Returns the calling token's capabilities on the given paths").only_reads()
-            .unsupported(&[Unsupported::ignored("namespace", "paths are relative to the namespace of the request")]),
-        write("capabilities/explain",     explain,     "Explains which policy rules allow or deny an operation on the given paths").only_reads()
-            .guarded_like("capabilities", &[(Write, "capabilities"), (Write, "capabilities-accessor"), (Read, "policies/acl/+")]),
-        read ("internal/ui/resultant-acl", resultant,  "Returns the combined ACL rules of the calling token"),
+        write("capabilities",              capabilities_of_token,    "Returns a token's capabilities on the given paths").read_only(),
+        write("capabilities-accessor",     capabilities_of_accessor, "Returns the capabilities on the given paths of the token with an accessor").read_only(),
+        write("capabilities-self",         capabilities_of_self,     "Returns the calling token's capabilities on the given paths").read_only()
+            .unsupported(&[UnsupportedField::ignored("namespace", "paths are relative to the namespace of the request")]),
+        write("capabilities/explain",      explain,                  "Explains which policy rules allow or deny an operation on the given paths").read_only()
+            .vault_equivalents("capabilities", &[(Write, "capabilities"), (Write, "capabilities-accessor"), (Read, "policies/acl/+")]),
+        read ("internal/ui/resultant-acl", read_resultant_acl,       "Returns the combined ACL rules of the calling token"),
     ]
 }
 
 /// A request to explain an access decision.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct AskedWhy {
+struct ExplainCapabilitiesRequest {
     /// The API paths to check, without `/v1/`. At most 1,000.
     paths: Vec<String>,
     /// The token to check. Defaults to the calling token.
@@ -50,7 +50,7 @@ struct AskedWhy {
     /// The accessor of the token to check. Used if `token` is empty.
     accessor: String,
     /// Policy documents by name, evaluated instead of a token's policies. Use this to test a policy before writing it.
-    policies: Texts,
+    policies: StringMap,
     /// The operation to check.
     #[schemars(extend("enum" = ["read", "list", "create", "update", "patch", "delete"], "default" = "read"))]
     operation: String,
@@ -58,7 +58,7 @@ struct AskedWhy {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Asked {
+struct CapabilitiesRequest {
     /// The API paths to check, without `/v1/`. At most 1,000.
     paths: Vec<String>,
     /// Older name of `paths`.
@@ -69,9 +69,9 @@ struct Asked {
     accessor: String,
 }
 
-impl Asked {
+impl CapabilitiesRequest {
     fn paths(&self) -> Result<&[String], Failure> {
-        checked(if self.paths.is_empty() {
+        validate_paths(if self.paths.is_empty() {
             &self.path
         } else {
             &self.paths
@@ -79,9 +79,9 @@ impl Asked {
     }
 }
 
-fn checked(paths: &[String]) -> Result<&[String], Failure> {
+fn validate_paths(paths: &[String]) -> Result<&[String], Failure> {
     if paths.is_empty() {
-        return Err(Failure::bad("paths must be supplied"));
+        return Err(Failure::bad_request("paths must be supplied"));
     }
     if paths.len() > MAX_PATHS {
         return Err(Failure::BadRequest(format!(
@@ -92,144 +92,169 @@ fn checked(paths: &[String]) -> Result<&[String], Failure> {
 }
 
 /// Calls `ask` with what a token's policies call a path of the request's namespace; `None`: it is out of their reach.
-fn in_policies<T>(
-    cx: At<'_>,
+fn with_policy_path<T>(
+    cx: SysContext<'_>,
     mounts: &MountTable,
-    standing: &Standing,
+    effective_policies: &EffectivePolicies,
     path: &str,
-    ask: impl FnOnce(RequestPath<'_>) -> T,
+    with_path: impl FnOnce(RequestPath<'_>) -> T,
 ) -> Option<T> {
-    let full = cx.engine.namespace.full(path.trim_start_matches('/'));
-    standing.path(mounts.namespace_of(&full), &full).map(ask)
+    let full_path = cx.engine.namespace.full_path(path.trim_start_matches('/'));
+    effective_policies
+        .request_path(mounts.namespace_of(&full_path), &full_path)
+        .map(with_path)
 }
 
 /// Whether the checks that version 0.2.0 lacked apply: `sudo` to merge entities, and Vault's equivalents of added endpoints.
 pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &MountTable) -> bool {
     node.strict_policies().unwrap_or_else(|| {
-        let is_imported = mounts.import.1.phase != Phase::None;
+        let is_imported = mounts.import.1.phase != ImportPhase::None;
         is_imported || core.storage().feature_level() >= Feature::StrictPolicies.level()
     })
 }
 
 /// Vault's equivalents of `operation` on a path of the request's namespace, if Vault lacks that endpoint.
-fn added(cx: At<'_>, mounts: &MountTable, path: &str, operation: Operation) -> Option<Added> {
-    let full = cx.engine.namespace.full(path.trim_start_matches('/'));
-    let (mount, inside) = mounts.route(&full)?;
-    let added = Table::of(mount)?.added(operation, inside, None)?;
-    has_strict_policies(&*cx.engine.node, cx.engine.core().ok()?, mounts).then_some(added)
+fn vault_equivalents(
+    cx: SysContext<'_>,
+    mounts: &MountTable,
+    path: &str,
+    operation: Operation,
+) -> Option<AddedEndpointRequest> {
+    let full_path = cx.engine.namespace.full_path(path.trim_start_matches('/'));
+    let (mount, relative_path) = mounts.route(&full_path)?;
+    let equivalents =
+        MountEndpoints::for_mount(mount)?.vault_equivalents(operation, relative_path, None)?;
+    has_strict_policies(&*cx.engine.node, cx.engine.core().ok()?, mounts).then_some(equivalents)
 }
 
-async fn shown(
-    cx: At<'_>,
-    standing: &Standing,
+async fn capabilities_response(
+    cx: SysContext<'_>,
+    effective_policies: &EffectivePolicies,
     paths: &[String],
-) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
+) -> Result<TopLevelData<BTreeMap<String, Vec<&'static str>>>, Failure> {
     let mounts = cx.engine.mounts().await?;
-    let at = |path: &str| {
-        let names = in_policies(cx, &mounts, standing, path, |own| {
-            let added = |operation| added(cx, &mounts, path, operation);
-            standing.acl.effective_capabilities(&own, added)
+    let capabilities_at = |path: &str| {
+        let names = with_policy_path(cx, &mounts, effective_policies, path, |policy_path| {
+            let equivalents_of = |operation| vault_equivalents(cx, &mounts, path, operation);
+            effective_policies
+                .acl
+                .effective_capabilities(&policy_path, equivalents_of)
         });
         names.unwrap_or_else(|| vec!["deny"])
     };
-    let mut shown: BTreeMap<_, _> = paths.iter().map(|path| (path.clone(), at(path))).collect();
+    let mut by_path: BTreeMap<_, _> = paths
+        .iter()
+        .map(|path| (path.clone(), capabilities_at(path)))
+        .collect();
     if let [path] = paths {
-        shown.insert("capabilities".to_owned(), at(path));
+        by_path.insert("capabilities".to_owned(), capabilities_at(path));
     }
-    Ok(AtTop(shown))
+    Ok(TopLevelData(by_path))
 }
 
-async fn own(
-    cx: At<'_>,
-    asked: Asked,
-) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
-    shown(cx, &cx.engine.caller()?.standing, asked.paths()?).await
+async fn capabilities_of_self(
+    cx: SysContext<'_>,
+    params: CapabilitiesRequest,
+) -> Result<TopLevelData<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    capabilities_response(cx, &cx.engine.caller()?.effective_policies, params.paths()?).await
 }
 
-async fn of_token(
-    cx: At<'_>,
-    asked: Asked,
-) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
-    let paths = asked.paths()?;
-    if asked.token.reveal().is_empty() {
-        return shown(cx, &cx.engine.caller()?.standing, paths).await;
+async fn capabilities_of_token(
+    cx: SysContext<'_>,
+    params: CapabilitiesRequest,
+) -> Result<TopLevelData<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    let paths = params.paths()?;
+    if params.token.reveal().is_empty() {
+        return capabilities_response(cx, &cx.engine.caller()?.effective_policies, paths).await;
     }
-    let standing = standing_of(cx, &asked.token).await?;
-    shown(cx, &standing, paths).await
+    let effective_policies = policies_of_token(cx, &params.token).await?;
+    capabilities_response(cx, &effective_policies, paths).await
 }
 
 /// What a token of the caller's namespace, or of one below, may do. Of others it is not even said that they are valid.
-async fn standing_of(cx: At<'_>, token: &Secret) -> Result<Arc<Standing>, Failure> {
-    let (core, own) = (
+async fn policies_of_token(
+    cx: SysContext<'_>,
+    token: &Secret,
+) -> Result<Arc<EffectivePolicies>, Failure> {
+    let (core, caller_namespace) = (
         cx.engine.core()?,
-        &cx.engine.caller()?.known.entry.namespace,
+        &cx.engine.caller()?.cached_token.entry.namespace,
     );
-    let holder = core.holder(token.reveal(), cx.request.now_ms).await?;
-    let holder = holder.filter(|holder| own.contains(&holder.known.entry.namespace));
-    let holder = holder.ok_or_else(|| Failure::listed("invalid token"))?;
-    Ok(holder.standing)
+    let holder = core
+        .authenticate_token(token.reveal(), cx.request.now_ms)
+        .await?;
+    let holder =
+        holder.filter(|holder| caller_namespace.contains(&holder.cached_token.entry.namespace));
+    let holder = holder.ok_or_else(|| Failure::bad_request_multierror("invalid token"))?;
+    Ok(holder.effective_policies)
 }
 
-async fn of_accessor(
-    cx: At<'_>,
-    asked: Asked,
-) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
-    let paths = asked.paths()?;
-    let standing = behind(cx, &asked.accessor).await?;
-    shown(cx, &standing, paths).await
+async fn capabilities_of_accessor(
+    cx: SysContext<'_>,
+    params: CapabilitiesRequest,
+) -> Result<TopLevelData<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    let paths = params.paths()?;
+    let effective_policies = policies_of_accessor(cx, &params.accessor).await?;
+    capabilities_response(cx, &effective_policies, paths).await
 }
 
 /// The explanations of access decisions.
 #[derive(Serialize, JsonSchema)]
-struct Explained {
+struct ExplainCapabilitiesResponse {
     /// The explanation for each requested path.
     paths: BTreeMap<String, Explanation>,
 }
 
-async fn explain(cx: At<'_>, asked: AskedWhy) -> Result<Data<Explained>, Failure> {
-    let paths = checked(&asked.paths)?;
-    let operation = match asked.operation.as_str() {
+async fn explain(
+    cx: SysContext<'_>,
+    request: ExplainCapabilitiesRequest,
+) -> Result<Data<ExplainCapabilitiesResponse>, Failure> {
+    let paths = validate_paths(&request.paths)?;
+    let operation = match request.operation.as_str() {
         "" | "read" => Operation::Read,
         "list" => Operation::List,
         "create" | "update" | "write" => Operation::Write,
         "patch" => Operation::Patch,
         "delete" => Operation::Delete,
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "operation must be read, list, create, update, patch or delete",
             ));
         }
     };
     let mounts = cx.engine.mounts().await?;
-    if !asked.policies.is_empty() {
-        let acl = on_trial(&asked.policies)?;
+    if !request.policies.is_empty() {
+        let acl = compile_trial_acl(&request.policies)?;
         let explain = |path: &String| {
-            let asked = as_requested(path, operation);
-            let added = |operation| added(cx, &mounts, &asked, operation);
-            let found = acl.explain_effective(&RequestPath::from(&asked), operation, added);
-            (path.clone(), found)
+            let request = to_request_path(path, operation);
+            let equivalents_of = |operation| vault_equivalents(cx, &mounts, &request, operation);
+            let explanation =
+                acl.explain_effective(&RequestPath::from(&request), operation, equivalents_of);
+            (path.clone(), explanation)
         };
-        return Ok(Data(Explained {
+        return Ok(Data(ExplainCapabilitiesResponse {
             paths: paths.iter().map(explain).collect(),
         }));
     }
-    let standing = whose(cx, &asked).await?;
+    let effective_policies = policies_to_explain(cx, &request).await?;
     let explain = |path: &String| {
-        let asked = as_requested(path, operation);
-        let found = in_policies(cx, &mounts, &standing, &asked, |path| {
-            let added = |operation| added(cx, &mounts, &asked, operation);
-            standing.acl.explain_effective(&path, operation, added)
+        let request = to_request_path(path, operation);
+        let explanation = with_policy_path(cx, &mounts, &effective_policies, &request, |path| {
+            let equivalents_of = |operation| vault_equivalents(cx, &mounts, &request, operation);
+            effective_policies
+                .acl
+                .explain_effective(&path, operation, equivalents_of)
         });
-        let out_of_reach = || Acl::default().explain(path, operation);
-        (path.clone(), found.unwrap_or_else(out_of_reach))
+        let deny_all = || Acl::default().explain(path, operation);
+        (path.clone(), explanation.unwrap_or_else(deny_all))
     };
-    Ok(Data(Explained {
+    Ok(Data(ExplainCapabilitiesResponse {
         paths: paths.iter().map(explain).collect(),
     }))
 }
 
 /// The path as a request has it: that of a listing always ends with a slash.
-fn as_requested(path: &str, operation: Operation) -> String {
+fn to_request_path(path: &str, operation: Operation) -> String {
     if operation == Operation::List && !path.ends_with('/') {
         return format!("{path}/");
     }
@@ -237,45 +262,54 @@ fn as_requested(path: &str, operation: Operation) -> String {
 }
 
 /// What a token with these texts as its policies could do.
-fn on_trial(texts: &Texts) -> Result<Acl, Failure> {
-    let parse = |(name, text): (&String, &String)| match Policy::parse(name, text) {
+fn compile_trial_acl(documents: &StringMap) -> Result<Acl, Failure> {
+    let parse = |(name, text): (&String, &String)| match AclPolicy::parse(name, text) {
         Ok(policy) => Ok(Arc::new(policy)),
         Err(error) => Err(Failure::BadRequest(format!(
             "failed to parse policy: {error}"
         ))),
     };
-    let policies: Vec<_> = texts.iter().map(parse).collect::<Result<_, _>>()?;
-    Ok(Acl::new(&policies, &Subject::default()))
+    let policies: Vec<_> = documents.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(Acl::new(&policies, &PolicySubject::default()))
 }
 
 /// Whose rights are to be explained.
-async fn whose(cx: At<'_>, asked: &AskedWhy) -> Result<Arc<Standing>, Failure> {
-    if !asked.token.reveal().is_empty() {
-        return standing_of(cx, &asked.token).await;
+async fn policies_to_explain(
+    cx: SysContext<'_>,
+    params: &ExplainCapabilitiesRequest,
+) -> Result<Arc<EffectivePolicies>, Failure> {
+    if !params.token.reveal().is_empty() {
+        return policies_of_token(cx, &params.token).await;
     }
-    if !asked.accessor.is_empty() {
-        return behind(cx, &asked.accessor).await;
+    if !params.accessor.is_empty() {
+        return policies_of_accessor(cx, &params.accessor).await;
     }
-    Ok(Arc::clone(&cx.engine.caller()?.standing))
+    Ok(Arc::clone(&cx.engine.caller()?.effective_policies))
 }
 
 /// What the token of an accessor may do.
-async fn behind(cx: At<'_>, accessor: &str) -> Result<Arc<Standing>, Failure> {
-    let invalid = || Failure::listed("invalid accessor");
+async fn policies_of_accessor(
+    cx: SysContext<'_>,
+    accessor: &str,
+) -> Result<Arc<EffectivePolicies>, Failure> {
+    let invalid = || Failure::bad_request_multierror("invalid accessor");
     let core = cx.engine.core()?;
-    let id = token::id_behind(core.storage(), &cx.engine.namespace, accessor)
+    let id = token::id_for_accessor(core.storage(), &cx.engine.namespace, accessor)
         .await?
         .ok_or_else(invalid)?;
-    let found = token::read(core.storage(), &id)
+    let stored_token = token::read(core.storage(), &id)
         .await?
         .ok_or_else(invalid)?;
-    core.standing_of(&found.entry, cx.request.now_ms)
+    core.load_effective_policies(&stored_token.entry, cx.request.now_ms)
         .await?
         .ok_or_else(invalid)
 }
 
-async fn resultant(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
-    let acl = &cx.engine.caller()?.standing.acl;
+async fn read_resultant_acl(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<Map<String, Value>>, Failure> {
+    let acl = &cx.engine.caller()?.effective_policies.acl;
     let mut data = acl.resultant();
     data.insert("root".to_owned(), json!(acl.is_root()));
     Ok(Data(data))

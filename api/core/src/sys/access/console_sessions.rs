@@ -10,12 +10,14 @@
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Feature, Who, answer, made, record, write};
+use strongroom_kit::{
+    AuthRequirement, Data, Endpoint, Failure, Feature, random, record, response, write,
+};
 
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     storage::{Batch, Layer, StorageError},
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 const FOLDER: &str = "sys/console-sessions";
@@ -28,22 +30,22 @@ const ID_LEN: usize = 16;
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("internal/ui/session/create", create, "Opens a console session for the calling token").who(Who::Holder).since(Feature::ConsoleSessions),
-        write("internal/ui/session/lookup", lookup, "Returns 204 if a console session is open, and 404 if not").who(Who::Holder).only_reads(),
+        write("internal/ui/session/create", create_session, "Opens a console session for the calling token").auth(AuthRequirement::AnyToken).requires_feature(Feature::ConsoleSessions),
+        write("internal/ui/session/lookup", lookup_session, "Returns 204 if a console session is open, and 404 if not").auth(AuthRequirement::AnyToken).read_only(),
         // Logout must also work while the token is refused, since that can be temporary: a disabled entity, another client address.
-        write("internal/ui/session/revoke", revoke, "Closes a console session; its token is not affected").for_anybody(),
+        write("internal/ui/session/revoke", revoke_session, "Closes a console session; its token is not affected").unauthenticated(),
     ]
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-struct SessionId {
+struct ConsoleSessionId {
     /// The ID of the console session.
     id: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredSession {
+struct ConsoleSessionRecord {
     id: String,
     /// An HMAC of the entity or token.
     owner: String,
@@ -51,32 +53,32 @@ struct StoredSession {
 }
 
 /// The sessions whose IDs begin with the same two characters, oldest first.
-struct Bucket {
+struct ConsoleSessionBucket {
     path: String,
-    as_read: Expect,
-    sessions: Vec<StoredSession>,
+    expected_version: Precondition,
+    sessions: Vec<ConsoleSessionRecord>,
 }
 
-impl Bucket {
+impl ConsoleSessionBucket {
     /// The bucket of `id`, without expired sessions.
-    async fn read(cx: At<'_>, id: &str) -> Result<Self, Failure> {
+    async fn load(cx: SysContext<'_>, id: &str) -> Result<Self, Failure> {
         let is_id = BASE64.decode(id).is_ok_and(|bytes| bytes.len() == ID_LEN);
         let name = id.get(..2).filter(|_| is_id);
-        let name = name.ok_or_else(|| Failure::bad("id is not a console session ID"))?;
+        let name = name.ok_or_else(|| Failure::bad_request("id is not a console session ID"))?;
         let path = format!("{FOLDER}/{name}");
         let storage = cx.engine.core()?.storage();
-        let (as_read, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
+        let (expected_version, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
             Some(stored) => (
-                Expect::ModIndex(stored.mod_index),
-                record::decode::<Vec<StoredSession>>(&stored.value)
+                Precondition::ModIndex(stored.mod_index),
+                record::decode::<Vec<ConsoleSessionRecord>>(&stored.value)
                     .map_err(|_| StorageError::Malformed("console sessions"))?,
             ),
-            None => (Expect::Absent, Vec::new()),
+            None => (Precondition::Absent, Vec::new()),
         };
         sessions.retain(|session| session.expires_ms > cx.request.now_ms);
         Ok(Self {
             path,
-            as_read,
+            expected_version,
             sessions,
         })
     }
@@ -86,76 +88,87 @@ impl Bucket {
     }
 
     /// Commits with the request, unless another request has changed the bucket meanwhile.
-    fn write(self, cx: At<'_>) -> Result<(), Failure> {
+    fn save(self, cx: SysContext<'_>) -> Result<(), Failure> {
         let mut batch = Batch::default();
-        batch.check(&self.path, self.as_read);
+        batch.check(&self.path, self.expected_version);
         if self.sessions.is_empty() {
             batch.delete(self.path);
         } else {
-            let value = answer::text(&self.sessions)?.to_vec();
+            let value = response::to_json_bytes(&self.sessions)?.to_vec();
             batch.put(self.path, value, Layer::Barrier);
         }
-        cx.engine.commits(batch);
+        cx.engine.commit_with_response(batch);
         Ok(())
     }
 }
 
 /// Adds a session. A full bucket loses the oldest session of the owner who has the most.
-fn add(sessions: &mut Vec<StoredSession>, session: StoredSession) {
+fn add_with_eviction(sessions: &mut Vec<ConsoleSessionRecord>, session: ConsoleSessionRecord) {
     sessions.push(session);
     if sessions.len() <= MAX_PER_BUCKET {
         return;
     }
-    let count = |owner: &str| sessions.iter().filter(|one| one.owner == owner).count();
+    let count = |owner: &str| {
+        sessions
+            .iter()
+            .filter(|candidate| candidate.owner == owner)
+            .count()
+    };
     // Of equal elements `max_by_key` returns the last.
     let newest_first = sessions.iter().enumerate().rev();
-    if let Some((evicted, _)) = newest_first.max_by_key(|(_, one)| count(&one.owner)) {
+    if let Some((evicted, _)) = newest_first.max_by_key(|(_, candidate)| count(&candidate.owner)) {
         sessions.remove(evicted);
     }
 }
 
-async fn create(cx: At<'_>, (): ()) -> Result<Data<SessionId>, Failure> {
-    let token = &cx.engine.caller()?.known;
+async fn create_session(cx: SysContext<'_>, (): ()) -> Result<Data<ConsoleSessionId>, Failure> {
+    let token = &cx.engine.caller()?.cached_token;
     let owner = match token.entry.entity_id.as_str() {
         "" => &*token.id,
         entity => entity,
     };
     let barrier = cx.engine.core()?.storage().barrier();
     let [first, second, owner @ ..] = barrier.hmac("console session", owner.as_bytes());
-    let random = made::bytes(ID_LEN - 2)?;
-    let id = BASE64.encode([&[first, second], random.as_slice()].concat());
-    let session = StoredSession {
+    let random_bytes = random::bytes(ID_LEN - 2)?;
+    let id = BASE64.encode([&[first, second], random_bytes.as_slice()].concat());
+    let session = ConsoleSessionRecord {
         id: id.clone(),
         owner: BASE64.encode(owner),
         expires_ms: cx.request.now_ms.saturating_add(TTL_MS),
     };
-    let mut bucket = Bucket::read(cx, &id).await?;
-    add(&mut bucket.sessions, session);
-    bucket.write(cx)?;
-    Ok(Data(SessionId { id }))
+    let mut bucket = ConsoleSessionBucket::load(cx, &id).await?;
+    add_with_eviction(&mut bucket.sessions, session);
+    bucket.save(cx)?;
+    Ok(Data(ConsoleSessionId { id }))
 }
 
-async fn lookup(cx: At<'_>, SessionId { id }: SessionId) -> Result<(), Failure> {
-    let bucket = Bucket::read(cx, &id).await?;
+async fn lookup_session(
+    cx: SysContext<'_>,
+    ConsoleSessionId { id }: ConsoleSessionId,
+) -> Result<(), Failure> {
+    let bucket = ConsoleSessionBucket::load(cx, &id).await?;
     bucket.position(&id).map(drop).ok_or(Failure::NotFound)
 }
 
 /// Writes nothing for an unknown ID, so an unauthenticated client cannot fill the log.
-async fn revoke(cx: At<'_>, SessionId { id }: SessionId) -> Result<(), Failure> {
-    let mut bucket = Bucket::read(cx, &id).await?;
+async fn revoke_session(
+    cx: SysContext<'_>,
+    ConsoleSessionId { id }: ConsoleSessionId,
+) -> Result<(), Failure> {
+    let mut bucket = ConsoleSessionBucket::load(cx, &id).await?;
     let Some(position) = bucket.position(&id) else {
         return Ok(());
     };
     bucket.sessions.remove(position);
-    bucket.write(cx)
+    bucket.save(cx)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn session(owner: &str, number: usize) -> StoredSession {
-        StoredSession {
+    fn session(owner: &str, number: usize) -> ConsoleSessionRecord {
+        ConsoleSessionRecord {
             id: format!("{owner}{number}"),
             owner: owner.to_owned(),
             expires_ms: 1,
@@ -166,9 +179,9 @@ mod tests {
     fn a_flood_of_logins_evicts_only_its_own_sessions() {
         let mut sessions = vec![session("ann", 0)];
         for number in 0..200 {
-            add(&mut sessions, session("eve", number));
+            add_with_eviction(&mut sessions, session("eve", number));
         }
-        add(&mut sessions, session("ann", 1));
+        add_with_eviction(&mut sessions, session("ann", 1));
         let ids: Vec<_> = sessions.iter().map(|one| one.id.as_str()).collect();
         assert_eq!(ids.len(), MAX_PER_BUCKET);
         assert_eq!(ids[..2], ["ann0", "eve138"]);

@@ -5,36 +5,36 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Data, Endpoint, Failure, Transaction, lockout, read, write};
 
 use crate::{
-    state::mount_rows::{MountRows, gather},
-    sys::{At, Sys},
+    state::mount_rows::{MountRows, to_batch},
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read ("locked-users",                                             locked, "Lists the users who are locked out after failed logins"),
-        write("locked-users/{mount_accessor}/unlock/{+alias_identifier}", unlock, "Unlocks a locked-out user"),
+        read ("locked-users",                                             list_locked_users, "Lists the users who are locked out after failed logins"),
+        write("locked-users/{mount_accessor}/unlock/{+alias_identifier}", unlock_user,       "Unlocks a locked-out user"),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Of {
+struct ListLockedUsersRequest {
     /// Limits the result to the auth method with this accessor. Empty means all auth methods.
     mount_accessor: String,
 }
 
 /// The locked-out users of the request's namespace.
 #[derive(Serialize, JsonSchema)]
-struct Locked {
+struct LockedUsersResponse {
     /// The locked-out users by namespace. Contains only the request's namespace.
-    by_namespace: [OfNamespace; 1],
+    by_namespace: [NamespaceLockedUsers; 1],
     /// The total number of locked-out users.
     total: usize,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct OfNamespace {
+struct NamespaceLockedUsers {
     /// The ID of the namespace.
     namespace_id: String,
     /// The path of the namespace. Empty for the root namespace.
@@ -42,11 +42,11 @@ struct OfNamespace {
     /// The number of locked-out users in the namespace.
     counts: usize,
     /// The locked-out users by auth method.
-    mount_accessors: Vec<OfMount>,
+    mount_accessors: Vec<MountLockedUsers>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct OfMount {
+struct MountLockedUsers {
     /// The accessor of the auth method.
     mount_accessor: String,
     /// The number of locked-out users of the auth method.
@@ -55,20 +55,25 @@ struct OfMount {
     alias_identifiers: Vec<String>,
 }
 
-async fn locked(cx: At<'_>, Of { mount_accessor }: Of) -> Result<Data<Locked>, Failure> {
+async fn list_locked_users(
+    cx: SysContext<'_>,
+    ListLockedUsersRequest { mount_accessor }: ListLockedUsersRequest,
+) -> Result<Data<LockedUsersResponse>, Failure> {
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;
-    let is_meant = |accessor: &str| mount_accessor.is_empty() || accessor == mount_accessor;
+    let is_selected = |accessor: &str| mount_accessor.is_empty() || accessor == mount_accessor;
     let mut mount_accessors = Vec::new();
-    for mount in table.of(&cx.engine.namespace).all() {
-        if !mount.is_auth() || mount.tainted || !is_meant(&mount.accessor) {
+    for mount in table.in_namespace(&cx.engine.namespace).iter() {
+        if !mount.is_auth() || mount.tainted || !is_selected(&mount.accessor) {
             continue;
         }
         let rows = MountRows::new(core.storage(), mount);
         let store = Transaction::new(&rows);
-        let users = lockout::locked(&store, mount.facts().lockout, cx.request.now_ms).await?;
+        let users =
+            lockout::locked_users(&store, mount.to_engine_view().lockout, cx.request.now_ms)
+                .await?;
         if !users.is_empty() {
-            mount_accessors.push(OfMount {
+            mount_accessors.push(MountLockedUsers {
                 mount_accessor: mount.accessor.clone(),
                 counts: users.len(),
                 alias_identifiers: users,
@@ -76,20 +81,20 @@ async fn locked(cx: At<'_>, Of { mount_accessor }: Of) -> Result<Data<Locked>, F
         }
     }
     let total = mount_accessors.iter().map(|mount| mount.counts).sum();
-    let own = OfNamespace {
+    let namespace_users = NamespaceLockedUsers {
         namespace_id: cx.engine.namespace.id().to_owned(),
         namespace_path: cx.engine.namespace.path().to_owned(),
         counts: total,
         mount_accessors,
     };
-    Ok(Data(Locked {
-        by_namespace: [own],
+    Ok(Data(LockedUsersResponse {
+        by_namespace: [namespace_users],
         total,
     }))
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct User {
+struct UnlockUserPath {
     /// The accessor of the auth method.
     mount_accessor: String,
     /// The user's alias name in the auth method, such as a username or a role ID.
@@ -97,16 +102,17 @@ struct User {
 }
 
 /// As in Vault it succeeds for whoever is not locked out, or does not exist.
-async fn unlock(cx: At<'_>, user: User) -> Result<(), Failure> {
+async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;
-    let mounts = table.of(&cx.engine.namespace);
-    let Some(mount) = mounts.with_accessor(&user.mount_accessor) else {
+    let mounts = table.in_namespace(&cx.engine.namespace);
+    let Some(mount) = mounts.find_by_accessor(&params.mount_accessor) else {
         return Ok(());
     };
     let rows = MountRows::new(core.storage(), mount);
     let store = Transaction::new(&rows);
-    lockout::unlock(&store, &user.alias_identifier);
-    cx.engine.commits(gather(&rows, store.finish()));
+    lockout::unlock(&store, &params.alias_identifier);
+    cx.engine
+        .commit_with_response(to_batch(&rows, store.finish()));
     Ok(())
 }

@@ -11,67 +11,68 @@ use std::{collections::BTreeMap, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Unsupported, Where, Who, crypto::Sha256,
-    delete, encoding, fields::Texts, list, made, patch, read, store::warning, write,
+    AuthRequirement, Capabilities, Data, Endpoint, Failure, KeyList, Placement, Response, Secret,
+    UnsupportedField, crypto::Sha256, delete, encoding, fields::StringMap, list, patch, random,
+    read, store::warning, write,
 };
 
 use crate::{
     state::{
         mounts::{self, Mount, MountTable},
-        namespaces::{self, MAX_PATH, Namespace, RESERVED},
+        namespaces::{self, MAX_PATH_BYTES, Namespace, RESERVED_NAMES},
     },
     storage::Batch,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 /// In a cluster. Each has four mounts at least, and every node keeps all mounts in memory.
 const MAX_NAMESPACES: usize = 10_000;
 /// Custom metadata of one, bytes of names and values together: in memory too.
-const MAX_METADATA: usize = 8 << 10;
+const MAX_METADATA_BYTES: usize = 8 << 10;
 /// Characters of an id: enough that none ever comes twice, which would give life to old batch tokens.
 const ID_LEN: usize = 16;
-const KEY_LEN: usize = 24;
+const UNLOCK_KEY_LEN: usize = 24;
 
-const NO_SEAL: &str = "per-namespace seals are not implemented";
-const SEAL: &[Unsupported] = &[
-    Unsupported::refused("seal", NO_SEAL),
-    Unsupported::refused("pgp_keys", NO_SEAL),
+const NO_SEAL_REASON: &str = "per-namespace seals are not implemented";
+const UNSUPPORTED_SEAL_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused("seal", NO_SEAL_REASON),
+    UnsupportedField::refused("pgp_keys", NO_SEAL_REASON),
     // Of OpenBao's `NAME/unseal`, which is refused as a name.
-    Unsupported::ignored("key", NO_SEAL),
-    Unsupported::ignored("reset", NO_SEAL),
+    UnsupportedField::ignored("key", NO_SEAL_REASON),
+    UnsupportedField::ignored("reset", NO_SEAL_REASON),
 ];
-const SCAN: &[Unsupported] = &[Unsupported::refused(
+const UNSUPPORTED_SCAN_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "scan",
     "namespaces are listed one level at a time",
 )];
 /// Policies would not see it, and ignoring it would lock another namespace than the one that is meant.
-const PATH_IN_BODY: &[Unsupported] = &[Unsupported::refused(
+const UNSUPPORTED_PATH_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "path",
     "specify the namespace in the URL",
 )];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
-    use Where::Leader;
+    use Placement::Leader;
     vec![
-        list  ("namespaces",                         all,     "Lists the child namespaces").unsupported(SCAN),
-        read  ("namespaces/{+path}",                 show,    "Reads a child namespace"),
-        write ("namespaces/{+path}",                 set,     "Creates a child namespace, or replaces its custom metadata").runs(Leader).unsupported(SEAL),
-        patch ("namespaces/{+path}",                 change,  "Updates individual keys of a child namespace's custom metadata").runs(Leader).unsupported(SEAL),
-        delete("namespaces/{+path}",                 remove,  "Deletes a child namespace and all its data, and revokes its leases").runs(Leader),
-        write ("namespaces/api-lock/lock",           lock,    "Locks the API of the current namespace and its descendants").runs(Leader).unsupported(PATH_IN_BODY),
-        write ("namespaces/api-lock/lock/{+path}",   lock,    "Locks the API of a descendant namespace and its descendants").runs(Leader),
-        write ("namespaces/api-lock/unlock",         unlock,  "Unlocks the API of the current namespace").runs(Leader).unsupported(PATH_IN_BODY),
-        write ("namespaces/api-lock/unlock/{+path}", unlock,  "Unlocks the API of a descendant namespace").runs(Leader),
-        read  ("internal/ui/namespaces",             visible, "Lists the child namespaces that the calling token has access to").who(Who::Holder),
+        list  ("namespaces",                         list_namespaces,         "Lists the child namespaces").unsupported(UNSUPPORTED_SCAN_FIELD),
+        read  ("namespaces/{+path}",                 read_namespace,          "Reads a child namespace"),
+        write ("namespaces/{+path}",                 write_namespace,         "Creates a child namespace, or replaces its custom metadata").runs_on(Leader).unsupported(UNSUPPORTED_SEAL_FIELDS),
+        patch ("namespaces/{+path}",                 patch_namespace,         "Updates individual keys of a child namespace's custom metadata").runs_on(Leader).unsupported(UNSUPPORTED_SEAL_FIELDS),
+        delete("namespaces/{+path}",                 delete_namespace,        "Deletes a child namespace and all its data, and revokes its leases").runs_on(Leader),
+        write ("namespaces/api-lock/lock",           lock_namespace,          "Locks the API of the current namespace and its descendants").runs_on(Leader).unsupported(UNSUPPORTED_PATH_FIELD),
+        write ("namespaces/api-lock/lock/{+path}",   lock_namespace,          "Locks the API of a descendant namespace and its descendants").runs_on(Leader),
+        write ("namespaces/api-lock/unlock",         unlock_namespace,        "Unlocks the API of the current namespace").runs_on(Leader).unsupported(UNSUPPORTED_PATH_FIELD),
+        write ("namespaces/api-lock/unlock/{+path}", unlock_namespace,        "Unlocks the API of a descendant namespace").runs_on(Leader),
+        read  ("internal/ui/namespaces",             list_visible_namespaces, "Lists the child namespaces that the calling token has access to").auth(AuthRequirement::AnyToken),
     ]
 }
 
 /// A namespace.
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct NamespaceResponse {
     /// User-defined key-value metadata.
-    custom_metadata: Texts,
+    custom_metadata: StringMap,
     /// The ID of the namespace.
     id: String,
     /// Whether an API lock is set on the namespace itself.
@@ -84,8 +85,8 @@ struct Shown {
     uuid: String,
 }
 
-impl Shown {
-    fn of(system: &Mount) -> Self {
+impl NamespaceResponse {
+    fn from_system_mount(system: &Mount) -> Self {
         Self {
             custom_metadata: system.state.custom_metadata.clone(),
             id: system.namespace.id().to_owned(),
@@ -98,71 +99,87 @@ impl Shown {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Listed {
+struct ListNamespacesResponse {
     /// The names of the child namespaces, each with a trailing slash.
     keys: Vec<String>,
     /// The details of each child namespace, by name.
-    key_info: BTreeMap<String, Shown>,
+    key_info: BTreeMap<String, NamespaceResponse>,
 }
 
-async fn all(cx: At<'_>, (): ()) -> Result<Data<Listed>, Failure> {
+async fn list_namespaces(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<ListNamespacesResponse>, Failure> {
     let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
-    let named = |system: &Arc<Mount>| {
+    let to_entry = |system: &Arc<Mount>| {
         (
-            parent.local(system.namespace.path()).to_owned(),
-            Shown::of(system),
+            parent.local_path(system.namespace.path()).to_owned(),
+            NamespaceResponse::from_system_mount(system),
         )
     };
-    let key_info: BTreeMap<_, _> = table.children(parent).map(named).collect();
-    let Data(Keys { keys }) = Keys::of(key_info.keys().cloned().collect())?;
-    Ok(Data(Listed { keys, key_info }))
+    let key_info: BTreeMap<_, _> = table.child_namespaces(parent).map(to_entry).collect();
+    let Data(KeyList { keys }) = KeyList::or_not_found(key_info.keys().cloned().collect())?;
+    Ok(Data(ListNamespacesResponse { keys, key_info }))
 }
 
-async fn visible(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+async fn list_visible_namespaces(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
-    let standing = &cx.engine.caller()?.standing;
+    let effective_policies = &cx.engine.caller()?.effective_policies;
     let alive = table
-        .children(parent)
+        .child_namespaces(parent)
         .filter(|system| !system.state.tainted);
     let paths = alive.map(|system| system.namespace.path());
-    let seen = paths.filter(|path| standing.sees_mount(path));
-    Keys::of(seen.map(|path| parent.local(path).to_owned()).collect())
+    let visible_paths = paths.filter(|path| effective_policies.can_see_mount(path));
+    KeyList::or_not_found(
+        visible_paths
+            .map(|path| parent.local_path(path).to_owned())
+            .collect(),
+    )
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Named {
+struct NamespacePath {
     /// The name of the child namespace.
     path: String,
 }
 
 /// The `sys/` mount of the child with this name.
-fn child(cx: At<'_>, table: &MountTable, name: &str) -> Result<Option<Mount>, Failure> {
+fn child_system_mount(
+    cx: SysContext<'_>,
+    table: &MountTable,
+    name: &str,
+) -> Result<Option<Mount>, Failure> {
     let name = name.trim_end_matches('/');
     if name.contains('/') {
-        return Err(Failure::bad("namespace name cannot contain /"));
+        return Err(Failure::bad_request("namespace name cannot contain /"));
     }
-    let path = cx.engine.namespace.full(&[name, "/"].concat());
+    let path = cx.engine.namespace.full_path(&[name, "/"].concat());
     Ok(table
         .namespaces
         .get(&path)
         .map(|system| Mount::clone(system)))
 }
 
-async fn show(cx: At<'_>, Named { path }: Named) -> Result<Data<Shown>, Failure> {
-    let found = child(cx, &*cx.engine.mounts().await?, &path)?;
-    Ok(Data(Shown::of(&found.ok_or(Failure::NotFound)?)))
+async fn read_namespace(
+    cx: SysContext<'_>,
+    NamespacePath { path }: NamespacePath,
+) -> Result<Data<NamespaceResponse>, Failure> {
+    let system_mount = child_system_mount(cx, &*cx.engine.mounts().await?, &path)?;
+    Ok(Data(NamespaceResponse::from_system_mount(
+        &system_mount.ok_or(Failure::NotFound)?,
+    )))
 }
 
 /// Has a namespace's `sys/` mount written, and `others`.
-fn save(
-    cx: At<'_>,
+fn save_namespace(
+    cx: SysContext<'_>,
     table: &MountTable,
     system: &Mount,
-    others: &[Mount],
-) -> Result<Data<Shown>, Failure> {
-    let was = table.system_of(&system.namespace);
-    if was.is_some_and(|was| was.state.tainted) {
-        return Err(Failure::bad(
+    other_mounts: &[Mount],
+) -> Result<Data<NamespaceResponse>, Failure> {
+    let existing = table.system_mount(&system.namespace);
+    if existing.is_some_and(|existing| existing.state.tainted) {
+        return Err(Failure::bad_request(
             "the namespace is being deleted; wait until the deletion has finished",
         ));
     }
@@ -170,70 +187,77 @@ fn save(
     if metadata
         .map(|(name, value)| name.len() + value.len())
         .sum::<usize>()
-        > MAX_METADATA
+        > MAX_METADATA_BYTES
     {
         return Err(Failure::BadRequest(format!(
-            "custom_metadata must not exceed {MAX_METADATA} bytes"
+            "custom_metadata must not exceed {MAX_METADATA_BYTES} bytes"
         )));
     }
-    let written: Vec<_> = others.iter().chain([system]).collect();
+    let written: Vec<_> = other_mounts.iter().chain([system]).collect();
     let mut batch = Batch::default();
     table.rewrite(&written, &[], &mut batch)?;
-    cx.engine.commits(batch);
-    Ok(Data(Shown::of(system)))
+    cx.engine.commit_with_response(batch);
+    Ok(Data(NamespaceResponse::from_system_mount(system)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Wanted {
+struct WriteNamespaceRequest {
     /// The name of the child namespace.
     path: String,
     /// User-defined key-value metadata, at most 8 KiB. Replaces the existing metadata.
-    custom_metadata: Texts,
+    custom_metadata: StringMap,
 }
 
-async fn set(cx: At<'_>, wanted: Wanted) -> Result<Data<Shown>, Failure> {
+async fn write_namespace(
+    cx: SysContext<'_>,
+    params: WriteNamespaceRequest,
+) -> Result<Data<NamespaceResponse>, Failure> {
     let table = cx.engine.mounts().await?;
-    let (mut system, others) = match child(cx, &table, &wanted.path)? {
+    let (mut system, other_mounts) = match child_system_mount(cx, &table, &params.path)? {
         Some(system) => (system, Vec::new()),
         None => {
-            let [system, others @ ..] = first_mounts(cx, &table, &wanted.path)?;
-            (system, others.into())
+            let [system, other_mounts @ ..] = initial_mounts(cx, &table, &params.path)?;
+            (system, other_mounts.into())
         }
     };
-    system.state.custom_metadata = wanted.custom_metadata;
-    save(cx, &table, &system, &others)
+    system.state.custom_metadata = params.custom_metadata;
+    save_namespace(cx, &table, &system, &other_mounts)
 }
 
 /// A child of `parent`, if there can be one of this name.
-pub(crate) fn checked_child(
+pub(crate) fn new_child_namespace(
     parent: &Namespace,
     name: &str,
     id: String,
 ) -> Result<Namespace, Failure> {
-    let refused = |why: String| Err(Failure::BadRequest(why));
-    if RESERVED.contains(&name) {
+    let refused = |reason: String| Err(Failure::BadRequest(reason));
+    if RESERVED_NAMES.contains(&name) {
         return refused(format!("the namespace name \"{name}/\" is reserved"));
     }
-    if !namespaces::is_name(name) {
+    if !namespaces::is_valid_name(name) {
         return refused(format!(
             "{name:?} cannot be used as a namespace name: use letters, digits and '_', with '-' and '.' allowed between them"
         ));
     }
     let namespace = parent.child(name, id);
-    if namespace.path().len() > MAX_PATH {
+    if namespace.path().len() > MAX_PATH_BYTES {
         return refused(format!(
-            "the full path of a namespace must not exceed {MAX_PATH} bytes"
+            "the full path of a namespace must not exceed {MAX_PATH_BYTES} bytes"
         ));
     }
     Ok(namespace)
 }
 
 /// Those of a new child, if there is a place for it.
-fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4], Failure> {
-    let refused = |why: String| Err(Failure::BadRequest(why));
+fn initial_mounts(
+    cx: SysContext<'_>,
+    table: &MountTable,
+    name: &str,
+) -> Result<[Mount; 4], Failure> {
+    let refused = |reason: String| Err(Failure::BadRequest(reason));
     let parent = &cx.engine.namespace;
-    let namespace = checked_child(parent, name, made::base62(ID_LEN)?.to_string())?;
+    let namespace = new_child_namespace(parent, name, random::base62(ID_LEN)?.to_string())?;
     if table.namespaces.size() >= MAX_NAMESPACES {
         return refused(format!(
             "cannot create more than {MAX_NAMESPACES} namespaces"
@@ -245,11 +269,14 @@ fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4]
             existing.local_path()
         ));
     }
-    let mounts = mounts::built_in(&namespace);
+    let mounts = mounts::built_in_mounts(&namespace);
     table
-        .check_room(parent, mounts.len())
+        .check_mount_limit(parent, mounts.len())
         .map_err(Failure::BadRequest)?;
-    if mounts.iter().any(|mount| table.has_accessor_of(mount)) {
+    if mounts
+        .iter()
+        .any(|mount| table.has_accessor_collision(mount))
+    {
         // It is decided again, with others.
         return Err(Failure::Overtaken);
     }
@@ -258,107 +285,123 @@ fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4]
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Changed {
+struct PatchNamespaceRequest {
     /// The name of the child namespace.
     path: String,
     /// The metadata keys to change. A `null` value removes a key, and omitted keys are kept.
     custom_metadata: serde_json::Map<String, serde_json::Value>,
 }
 
-async fn change(cx: At<'_>, changed: Changed) -> Result<Data<Shown>, Failure> {
+async fn patch_namespace(
+    cx: SysContext<'_>,
+    params: PatchNamespaceRequest,
+) -> Result<Data<NamespaceResponse>, Failure> {
     let table = cx.engine.mounts().await?;
-    let found = child(cx, &table, &changed.path)?;
-    let mut system = found.ok_or_else(|| Failure::bad("namespace not found"))?;
+    let system_mount = child_system_mount(cx, &table, &params.path)?;
+    let mut system = system_mount.ok_or_else(|| Failure::bad_request("namespace not found"))?;
     let metadata = &mut system.state.custom_metadata;
-    for (name, value) in changed.custom_metadata {
+    for (name, value) in params.custom_metadata {
         match value.as_str() {
             Some(text) => metadata.insert(name, text.to_owned()),
             None if value.is_null() => metadata.remove(&name),
-            None => return Err(Failure::bad("custom_metadata values must be strings")),
+            None => {
+                return Err(Failure::bad_request(
+                    "custom_metadata values must be strings",
+                ));
+            }
         };
     }
-    save(cx, &table, &system, &[])
+    save_namespace(cx, &table, &system, &[])
 }
 
 /// From this command on it answers no more and its tokens are dead; the leader does the rest (`jobs/namespace_removal.rs`).
-async fn remove(cx: At<'_>, Named { path }: Named) -> Result<Answer, Failure> {
+async fn delete_namespace(
+    cx: SysContext<'_>,
+    NamespacePath { path }: NamespacePath,
+) -> Result<Response, Failure> {
     let table = cx.engine.mounts().await?;
-    let Some(mut system) = child(cx, &table, &path)? else {
+    let Some(mut system) = child_system_mount(cx, &table, &path)? else {
         return warning("requested namespace does not exist");
     };
-    if table.children(&system.namespace).next().is_some() {
-        return Err(Failure::bad(
+    if table.child_namespaces(&system.namespace).next().is_some() {
+        return Err(Failure::bad_request(
             "unable to delete namespace containing child namespaces",
         ));
     }
     if !system.state.tainted {
         system.state.tainted = true;
-        save(cx, &table, &system, &[])?;
-        cx.engine.changes_rights();
+        save_namespace(cx, &table, &system, &[])?;
+        cx.engine.mark_policies_changed();
     }
-    Answer::of(&serde_json::json!({ "status": "in-progress" }))
+    Response::from_data(&serde_json::json!({ "status": "in-progress" }))
 }
 
 /// The `sys/` mount of the namespace that is to be locked or unlocked. Only the path names it, or it would do so past the policies.
-fn to_lock(cx: At<'_>, table: &MountTable) -> Result<Mount, Failure> {
-    let below = cx.request.path.splitn(4, '/').nth(3);
-    let below = below.map_or_else(String::new, |below| [below, "/"].concat());
-    let path = cx.engine.namespace.full(&below);
+fn lock_target(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
+    let descendant = cx.request.path.splitn(4, '/').nth(3);
+    let descendant = descendant.map_or_else(String::new, |descendant| [descendant, "/"].concat());
+    let path = cx.engine.namespace.full_path(&descendant);
     if path.is_empty() {
-        return Err(Failure::bad("root namespace cannot be locked/unlocked"));
+        return Err(Failure::bad_request(
+            "root namespace cannot be locked/unlocked",
+        ));
     }
-    let found = table
+    let system_mount = table
         .namespaces
         .get(&path)
         .map(|system| Mount::clone(system));
-    found.ok_or_else(|| Failure::bad("requested namespace does not exist"))
+    system_mount.ok_or_else(|| Failure::bad_request("requested namespace does not exist"))
 }
 
 #[derive(Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
-struct Key {
+struct NamespaceUnlockKey {
     /// The key that was returned when the namespace was locked. Not required for a token that has `sudo` on the unlock path and belongs
     /// to a namespace that is not locked.
     unlock_key: Secret,
 }
 
-impl Key {
+impl NamespaceUnlockKey {
     fn digest(&self) -> String {
-        lock_digest(self.unlock_key.reveal())
+        unlock_key_digest(self.unlock_key.reveal())
     }
 }
 
 /// What is stored of an unlock key.
-pub(crate) fn lock_digest(unlock_key: &str) -> String {
+pub(crate) fn unlock_key_digest(unlock_key: &str) -> String {
     hex::encode(Sha256::digest(encoding::trimmed(unlock_key)))
 }
 
 /// Whether the caller can lift or replace a lock without its key. A namespace is locked when its own tokens are not trusted any more.
-fn overrides_lock(cx: At<'_>, table: &MountTable) -> Result<bool, Failure> {
-    let rights = cx.request.rights.unwrap_or_default();
-    Ok(rights.has(Rights::SUDO) && !table.is_locked(&cx.engine.caller()?.known.entry.namespace))
+fn can_override_lock(cx: SysContext<'_>, table: &MountTable) -> Result<bool, Failure> {
+    let capabilities = cx.request.rights.unwrap_or_default();
+    Ok(capabilities.contains(Capabilities::SUDO)
+        && !table.is_locked(&cx.engine.caller()?.cached_token.entry.namespace))
 }
 
-async fn lock(cx: At<'_>, (): ()) -> Result<Data<Key>, Failure> {
+async fn lock_namespace(cx: SysContext<'_>, (): ()) -> Result<Data<NamespaceUnlockKey>, Failure> {
     let table = cx.engine.mounts().await?;
-    let mut system = to_lock(cx, &table)?;
-    if system.state.lock.is_some() && !overrides_lock(cx, &table)? {
+    let mut system = lock_target(cx, &table)?;
+    if system.state.lock.is_some() && !can_override_lock(cx, &table)? {
         return Err(Failure::BadRequest(format!(
             "cannot lock namespace {:?}: is already locked",
             system.namespace.path()
         )));
     }
-    let key = Key {
-        unlock_key: made::base62(KEY_LEN)?.into(),
+    let key = NamespaceUnlockKey {
+        unlock_key: random::base62(UNLOCK_KEY_LEN)?.into(),
     };
     system.state.lock = Some(key.digest());
-    save(cx, &table, &system, &[])?;
+    save_namespace(cx, &table, &system, &[])?;
     Ok(Data(key))
 }
 
-async fn unlock(cx: At<'_>, key: Key) -> Result<Answer, Failure> {
+async fn unlock_namespace(
+    cx: SysContext<'_>,
+    key: NamespaceUnlockKey,
+) -> Result<Response, Failure> {
     let table = cx.engine.mounts().await?;
-    let mut system = to_lock(cx, &table)?;
+    let mut system = lock_target(cx, &table)?;
     let Some(digest) = system.state.lock.take() else {
         return Err(Failure::BadRequest(format!(
             "namespace {:?} is not locked",
@@ -367,13 +410,13 @@ async fn unlock(cx: At<'_>, key: Key) -> Result<Answer, Failure> {
     };
     // Without a key, the `vault` command sends the placeholder of its flag.
     let by_sudo =
-        matches!(key.unlock_key.reveal(), "" | "(not set)") && overrides_lock(cx, &table)?;
+        matches!(key.unlock_key.reveal(), "" | "(not set)") && can_override_lock(cx, &table)?;
     if !by_sudo && key.digest() != digest {
-        return Err(Failure::bad("incorrect unlock key"));
+        return Err(Failure::bad_request("incorrect unlock key"));
     }
-    save(cx, &table, &system, &[])?;
+    save_namespace(cx, &table, &system, &[])?;
     if by_sudo {
         return warning("Namespace unlocked using sudo capabilities");
     }
-    Ok(Answer::default())
+    Ok(Response::default())
 }

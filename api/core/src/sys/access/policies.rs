@@ -3,8 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Page, Secret, Transaction, Unsupported,
-    case::Case as _, delete, duration, encoding, hcl, list, names, password, read, remove, write,
+    Cx, Data, Endpoint, Failure, KeyList, NamePath, Page, Response, Secret, TopLevelData,
+    Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration, encoding, hcl,
+    list, list_records, password, read, write,
 };
 
 use crate::{
@@ -20,42 +21,42 @@ use crate::{
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     use strongroom_kit::Operation::List;
     vec![
-        list  ("policies/acl/{*name}",              all,                       "Lists the ACL policies, or those under a name prefix that ends at a slash")
-            .guarded_like("policies/acl/", &[(List, "policies/acl")]),
-        read  ("policies/acl/{*name}",              show,                      "Reads an ACL policy"),
-        write ("policies/acl/{*name}",              change,                    "Creates or updates an ACL policy").changes_rights().unsupported(UNSUPPORTED),
-        delete("policies/acl/{*name}",              delete_policy,             "Deletes an ACL policy, which immediately affects all tokens that have it").changes_rights(),
-        read  ("policy",                            all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)"),
-        list  ("policy/{*name}",                    all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)")
-            .guarded_like("policy/", &[(List, "policy")]),
-        read  ("policy/{*name}",                    show_old,                  "Reads an ACL policy (legacy form of `policies/acl`)"),
-        write ("policy/{*name}",                    change,                    "Creates or updates an ACL policy (legacy form of `policies/acl`)").also(&[("rules", "policy")]).changes_rights().unsupported(UNSUPPORTED),
-        delete("policy/{*name}",                    delete_policy,             "Deletes an ACL policy (legacy form of `policies/acl`)").changes_rights(),
-        list  ("policies/password",                 names::<PasswordPolicy>,   "Lists the password policies"),
-        read  ("policies/password/{name}",          show_password_policy,      "Reads a password policy"),
-        write ("policies/password/{name}",          change_password_policy,    "Creates or updates a password policy"),
-        delete("policies/password/{name}",          remove::<PasswordPolicy>,  "Deletes a password policy"),
-        read  ("policies/password/{name}/generate", generate,                  "Generates a password from a password policy"),
+        list  ("policies/acl/{*name}",              list_policies,                   "Lists the ACL policies, or those under a name prefix that ends at a slash")
+            .vault_equivalents("policies/acl/", &[(List, "policies/acl")]),
+        read  ("policies/acl/{*name}",              read_policy,                     "Reads an ACL policy"),
+        write ("policies/acl/{*name}",              write_policy,                    "Creates or updates an ACL policy").changes_capabilities().unsupported(UNSUPPORTED_POLICY_FIELDS),
+        delete("policies/acl/{*name}",              delete_policy,                   "Deletes an ACL policy, which immediately affects all tokens that have it").changes_capabilities(),
+        read  ("policy",                            list_policies_legacy,            "Lists the ACL policies (legacy form of `policies/acl`)"),
+        list  ("policy/{*name}",                    list_policies_legacy,            "Lists the ACL policies (legacy form of `policies/acl`)")
+            .vault_equivalents("policy/", &[(List, "policy")]),
+        read  ("policy/{*name}",                    read_policy_legacy,              "Reads an ACL policy (legacy form of `policies/acl`)"),
+        write ("policy/{*name}",                    write_policy,                    "Creates or updates an ACL policy (legacy form of `policies/acl`)").field_aliases(&[("rules", "policy")]).changes_capabilities().unsupported(UNSUPPORTED_POLICY_FIELDS),
+        delete("policy/{*name}",                    delete_policy,                   "Deletes an ACL policy (legacy form of `policies/acl`)").changes_capabilities(),
+        list  ("policies/password",                 list_records::<PasswordPolicy>,  "Lists the password policies"),
+        read  ("policies/password/{name}",          read_password_policy,            "Reads a password policy"),
+        write ("policies/password/{name}",          write_password_policy,           "Creates or updates a password policy"),
+        delete("policies/password/{name}",          delete_record::<PasswordPolicy>, "Deletes a password policy"),
+        read  ("policies/password/{name}/generate", generate_password,               "Generates a password from a password policy"),
     ]
 }
 
 /// OpenBao's, for what policies here do not do. Passed over, a policy would live longer than somebody thought, or be written over.
-const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::refused(
+const UNSUPPORTED_POLICY_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::refused(
         "allow_wildcards_in_identity_templates",
         "identity templates never expand to wildcards",
     ),
-    Unsupported::refused("cas", NO_VERSIONS),
-    Unsupported::refused("cas_required", NO_VERSIONS),
-    Unsupported::refused("expiration", NO_EXPIRY),
-    Unsupported::refused("ttl", NO_EXPIRY),
+    UnsupportedField::refused("cas", NO_VERSIONS_REASON),
+    UnsupportedField::refused("cas_required", NO_VERSIONS_REASON),
+    UnsupportedField::refused("expiration", NO_EXPIRY_REASON),
+    UnsupportedField::refused("ttl", NO_EXPIRY_REASON),
 ];
-const NO_VERSIONS: &str = "policies are not versioned";
-const NO_EXPIRY: &str = "policies do not expire";
+const NO_VERSIONS_REASON: &str = "policies are not versioned";
+const NO_EXPIRY_REASON: &str = "policies do not expire";
 
 /// An ACL policy.
 #[derive(Deserialize, JsonSchema)]
-struct Written {
+struct WriteAclPolicyRequest {
     /// The name of the policy. It is converted to lowercase.
     name: String,
     /// The policy document in HCL or JSON, optionally base64-encoded.
@@ -66,8 +67,11 @@ struct Written {
     allow_slashes_in_identity_templates: bool,
 }
 
-async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failure> {
-    let name = checked_name(cx.store, &written.name).await?;
+async fn write_policy(
+    cx: Cx<'_, impl Sync>,
+    params: WriteAclPolicyRequest,
+) -> Result<Response, Failure> {
+    let name = validated_stored_name(cx.store, &params.name).await?;
     if matches!(name.as_str(), "root" | "response-wrapping") {
         return Err(Failure::BadRequest(format!(
             "cannot update {name:?} policy"
@@ -81,16 +85,18 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
         .is_some_and(|cas| *cas == 0 || cas == "0")
     {
         return Err(Failure::BadRequest(format!(
-            "cas is not supported: {NO_VERSIONS}"
+            "cas is not supported: {NO_VERSIONS_REASON}"
         )));
     }
     let policy = StoredPolicy {
-        policy: decoded(written.policy),
-        allow_slashes_in_identity_templates: written.allow_slashes_in_identity_templates,
+        policy: decode_if_base64(params.policy),
+        allow_slashes_in_identity_templates: params.allow_slashes_in_identity_templates,
         disabled_reason: String::new(),
     };
     if policy.policy.is_empty() {
-        return Err(Failure::bad("'policy' parameter not supplied or empty"));
+        return Err(Failure::bad_request(
+            "'policy' parameter not supplied or empty",
+        ));
     }
     let parsed = policy.parse(&name);
     parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
@@ -99,31 +105,31 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
         require_level_for_ttls(&items, cx.store.feature_level())?;
     }
     cx.store.put(&name, &policy)?;
-    if name == written.name {
-        return Ok(Answer::default());
+    if name == params.name {
+        return Ok(Response::default());
     }
-    Ok(Answer::default().warn(format!("policy name was converted to {name}")))
+    Ok(Response::default().with_warning(format!("policy name was converted to {name}")))
 }
 
 /// Rejects the wrapping TTLs that make version 0.1.0 refuse a policy, and with it every token that has the policy.
-fn require_level_for_ttls(items: &[hcl::Item], active: u32) -> Result<(), Failure> {
+fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(), Failure> {
     for item in items {
-        if let hcl::Node::Value(serde_json::Value::String(text)) = &item.node
+        if let hcl::HclNode::Value(serde_json::Value::String(text)) = &item.node
             && item.name.fold_case().ends_with("_wrapping_ttl")
         {
-            duration::require_level(&item.name, text, active)?;
+            duration::require_level(&item.name, text, active_level)?;
         }
         for block in item.blocks().unwrap_or_default() {
-            require_level_for_ttls(block, active)?;
+            require_level_for_ttls(block, active_level)?;
         }
     }
     Ok(())
 }
 
 /// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
-async fn checked_name(store: &Transaction<'_>, name: &str) -> Result<String, Failure> {
+async fn validated_stored_name(store: &Transaction<'_>, name: &str) -> Result<String, Failure> {
     if has_empty_segment(name) {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the policy name must not be empty or contain an empty path segment",
         ));
     }
@@ -135,17 +141,17 @@ fn has_empty_segment(name: &str) -> bool {
 }
 
 /// Vault takes a policy in base64 too.
-fn decoded(text: String) -> String {
+fn decode_if_base64(text: String) -> String {
     let bytes = encoding::base64(&text).ok();
     bytes
         .and_then(|bytes| String::from_utf8(bytes.to_vec()).ok())
         .unwrap_or(text)
 }
 
-async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
-    let name = checked_name(cx.store, &name).await?;
+async fn delete_policy(cx: Cx<'_, impl Sync>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let name = validated_stored_name(cx.store, &name).await?;
     match name.as_str() {
-        "default" => Err(Failure::bad("cannot delete default policy")),
+        "default" => Err(Failure::bad_request("cannot delete default policy")),
         "root" | "response-wrapping" => Err(Failure::BadRequest(format!(
             "cannot delete {name:?} policy"
         ))),
@@ -157,65 +163,77 @@ async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(),
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct AclPolicyResponse {
     /// The name of the policy.
     name: String,
     #[serde(flatten)]
     policy: StoredPolicy,
 }
 
-async fn show(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
+async fn read_policy(
+    cx: Cx<'_, impl Sync>,
+    NamePath { name }: NamePath,
+) -> Result<Data<AclPolicyResponse>, Failure> {
     if has_empty_segment(&name) {
         return Err(Failure::NotFound);
     }
     let name = StoredPolicy::stored_name(cx.store, &name).await?;
     let policy = StoredPolicy::load(cx.store, &name).await?;
     let policy = policy.ok_or(Failure::NotFound)?;
-    Ok(Data(Shown { name, policy }))
+    Ok(Data(AclPolicyResponse { name, policy }))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ShownOld {
+struct LegacyAclPolicyResponse {
     /// The name of the policy.
     name: String,
     /// The policy document, as it was written.
     rules: String,
 }
 
-async fn show_old(cx: Cx<'_, impl Sync>, name: Name) -> Result<AtTop<ShownOld>, Failure> {
-    let Data(Shown { name, policy }) = show(cx, name).await?;
+async fn read_policy_legacy(
+    cx: Cx<'_, impl Sync>,
+    name: NamePath,
+) -> Result<TopLevelData<LegacyAclPolicyResponse>, Failure> {
+    let Data(AclPolicyResponse { name, policy }) = read_policy(cx, name).await?;
     let rules = policy.policy;
-    Ok(AtTop(ShownOld { name, rules }))
+    Ok(TopLevelData(LegacyAclPolicyResponse { name, rules }))
 }
 
-async fn all(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
+async fn list_policies(
+    cx: Cx<'_, impl Sync>,
+    NamePath { name }: NamePath,
+) -> Result<Data<KeyList>, Failure> {
     let (folder, page) = (clean_name(&name), cx.page()?);
-    let mut names = policies(cx.store, &folder, &page).await?;
+    let mut names = policy_names(cx.store, &folder, &page).await?;
     let legacy = name.trim_end_matches('/').legacy_case();
     if legacy != folder {
-        names.extend(policies(cx.store, &legacy, &page).await?);
-        names = page.of_unsorted(names);
+        names.extend(policy_names(cx.store, &legacy, &page).await?);
+        names = page.select_unsorted(names);
     }
-    Keys::of(names)
+    KeyList::or_not_found(names)
 }
 
 #[derive(Serialize, JsonSchema)]
-struct AllOld {
+struct LegacyListPoliciesResponse {
     /// The names of the policies.
     keys: Vec<String>,
     /// The names of the policies; identical to `keys`.
     policies: Vec<String>,
 }
 
-async fn all_old(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<AtTop<AllOld>, Failure> {
-    let Data(Keys { keys }) = all(cx, Name { name }).await?;
+async fn list_policies_legacy(
+    cx: Cx<'_, impl Sync>,
+    NamePath { name }: NamePath,
+) -> Result<TopLevelData<LegacyListPoliciesResponse>, Failure> {
+    let Data(KeyList { keys }) = list_policies(cx, NamePath { name }).await?;
     let policies = keys.clone();
-    Ok(AtTop(AllOld { keys, policies }))
+    Ok(TopLevelData(LegacyListPoliciesResponse { keys, policies }))
 }
 
 /// Full names of all policies, or of those in `folder`; the one for wrapping tokens is not shown. `root` comes last in the whole list, as
 /// in Vault.
-async fn policies(
+async fn policy_names(
     store: &Transaction<'_>,
     folder: &str,
     page: &Page,
@@ -225,16 +243,16 @@ async fn policies(
         return Ok(names);
     }
     names.push("default".to_owned());
-    names = page.of_unsorted(names);
+    names = page.select_unsorted(names);
     names.push("root".to_owned());
-    if !page.is_whole() {
-        names = page.of_unsorted(names);
+    if !page.is_unbounded() {
+        names = page.select_unsorted(names);
     }
     Ok(names)
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct WrittenPasswordPolicy {
+struct WritePasswordPolicyRequest {
     /// The name of the password policy.
     name: String,
     /// The password length and character rules in HCL or JSON, optionally base64-encoded.
@@ -247,58 +265,61 @@ struct WrittenPasswordPolicy {
     entropy_source: String,
 }
 
-async fn change_password_policy(
+async fn write_password_policy(
     cx: Cx<'_, impl Sync>,
-    written: WrittenPasswordPolicy,
-) -> Result<Answer, Failure> {
-    let policy = decoded(written.policy);
+    params: WritePasswordPolicyRequest,
+) -> Result<Response, Failure> {
+    let policy = decode_if_base64(params.policy);
     if policy.is_empty() {
-        return Err(Failure::listed("missing policy"));
+        return Err(Failure::bad_request_multierror("missing policy"));
     }
     let text = policy.clone();
-    strongroom_kit::aside::aside(move || password::check(&text)).await??;
+    strongroom_kit::cpu_pool::run_on_cpu_pool(move || password::check(&text)).await??;
     hcl::require_level(&policy, cx.store.feature_level())?;
-    let mut entropy_source = written.entropy_source;
-    let mut answer = match entropy_source.as_str() {
-        "" | "platform" => Answer::default(),
-        "seal" => Answer::default().warn("the HSM contributes entropy to passwords only on nodes that have an entropy \"seal\" stanza"),
-        other => return Err(Failure::listed(&format!("unsupported entropy source {other}"))),
+    let mut entropy_source = params.entropy_source;
+    let mut response = match entropy_source.as_str() {
+        "" | "platform" => Response::default(),
+        "seal" => Response::default().with_warning("the HSM contributes entropy to passwords only on nodes that have an entropy \"seal\" stanza"),
+        other => return Err(Failure::bad_request_multierror(&format!("unsupported entropy source {other}"))),
     };
-    if !entropy_source.is_empty() && !level::stores_vault_settings(cx) {
+    if !entropy_source.is_empty() && !level::can_store_vault_settings(cx) {
         entropy_source.clear();
-        answer = level::warn_of_dropped(answer, &["entropy_source"]);
+        response = level::warn_of_dropped(response, &["entropy_source"]);
     }
     cx.store.put(
-        &written.name,
+        &params.name,
         &PasswordPolicy {
             policy,
             entropy_source,
         },
     )?;
-    Ok(answer)
+    Ok(response)
 }
 
-async fn show_password_policy(
+async fn read_password_policy(
     cx: Cx<'_, impl Sync>,
-    Name { name }: Name,
+    NamePath { name }: NamePath,
 ) -> Result<Data<PasswordPolicy>, Failure> {
     let policy = cx.store.get(&name).await?.ok_or_else(|| {
-        let why = "1 error occurred:\n\t* policy does not exist\n\n";
-        Failure::NoRoute(why.to_owned())
+        let reason = "1 error occurred:\n\t* policy does not exist\n\n";
+        Failure::NoRoute(reason.to_owned())
     })?;
     Ok(Data(policy))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Generated {
+struct GeneratePasswordResponse {
     /// The generated password. It is not stored.
     password: Secret,
 }
 
-async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, Failure> {
-    let Data(PasswordPolicy { policy, .. }) = show_password_policy(cx, name).await?;
-    let password = password::generate_aside(&policy).await?;
-    Ok(Data(Generated { password }))
+async fn generate_password(
+    cx: Cx<'_, impl Sync>,
+    name: NamePath,
+) -> Result<Data<GeneratePasswordResponse>, Failure> {
+    let Data(PasswordPolicy { policy, .. }) = read_password_policy(cx, name).await?;
+    let password = password::generate_on_cpu_pool(&policy).await?;
+    Ok(Data(GeneratePasswordResponse { password }))
 }
 
 #[cfg(test)]
@@ -320,10 +341,10 @@ mod tests {
     fn policies_are_kept_as_vault_keeps_them() {
         let table = table();
         let mount = TestMount::new(&table);
-        let bad = |why: &str| Err(Failure::bad(why));
-        let written = json!({ "policy": POLICY });
+        let bad = |reason: &str| Err(Failure::bad_request(reason));
+        let params = json!({ "policy": POLICY });
         for (operation, path, body, want) in [
-            (Write, "policies/acl/Web", written.clone(), Ok(Value::Null)),
+            (Write, "policies/acl/Web", params.clone(), Ok(Value::Null)),
             (
                 Read,
                 "policies/acl/web",
@@ -388,7 +409,7 @@ mod tests {
             (
                 Write,
                 "policies/acl/root",
-                written.clone(),
+                params.clone(),
                 bad("cannot update \"root\" policy"),
             ),
             (
@@ -400,7 +421,7 @@ mod tests {
             (
                 Write,
                 "policy/response-wrapping",
-                written.clone(),
+                params.clone(),
                 bad("cannot update \"response-wrapping\" policy"),
             ),
             (
@@ -409,7 +430,7 @@ mod tests {
                 json!({}),
                 bad("cannot delete default policy"),
             ),
-            (Write, "policy/default", written.clone(), Ok(Value::Null)),
+            (Write, "policy/default", params.clone(), Ok(Value::Null)),
             (
                 Read,
                 "policy/default",
@@ -425,7 +446,7 @@ mod tests {
             (
                 Write,
                 "policies/acl/a//b",
-                written,
+                params,
                 bad("the policy name must not be empty or contain an empty path segment"),
             ),
             (
@@ -495,7 +516,7 @@ mod tests {
                 Write,
                 "policies/password/web",
                 json!({}),
-                Err(Failure::listed("missing policy")),
+                Err(Failure::bad_request_multierror("missing policy")),
             ),
             (Delete, "policies/password/web", json!({}), Ok(Value::Null)),
             (Read, "policies/password/web", json!({}), Err(missing())),

@@ -6,149 +6,163 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Change, Data, Endpoint, Failure, Feature, Keys, Name, Seconds, Unsupported, delete, fields,
-    list, read, write,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, PartialUpdate, Seconds, UnsupportedField,
+    delete, fields, list, read, write,
 };
 
 use crate::{
-    message::path::check_reachable,
+    message::path::validate_path,
     state::{
         mounts::MountTable,
-        quotas::{Config, Count, Quotas, Rate, Scope},
+        quotas::{LeaseCountQuota, QuotaConfig, QuotaScope, Quotas, RateLimitQuota},
     },
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 /// Quotas of a kind: all are stored in one record.
 const MAX_QUOTAS: usize = 1000;
-const ABSOLUTE: &str = "absolute_rate_limit_exempt_paths";
+const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
-const TYPE: Unsupported = Unsupported::ignored("type", "the path determines the type of a quota");
+const IGNORED_TYPE_FIELD: UnsupportedField =
+    UnsupportedField::ignored("type", "the path determines the type of a quota");
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("quotas/config",             config,        "Reads the global quota configuration").gives::<Config>(),
-        write ("quotas/config",             change_config, "Updates the global quota configuration"),
-        list  ("quotas/rate-limit",         rates,         "Lists the rate limit quotas"),
-        read  ("quotas/rate-limit/{name}",  rate,          "Reads a rate limit quota"),
-        write ("quotas/rate-limit/{name}",  set_rate,      "Creates or replaces a rate limit quota").unsupported(&[TYPE.default_is("rate-limit")]),
-        delete("quotas/rate-limit/{name}",  drop_rate,     "Deletes a rate limit quota"),
-        list  ("quotas/lease-count",        counts,        "Lists the lease count quotas"),
-        read  ("quotas/lease-count/{name}", count,         "Reads a lease count quota"),
-        write ("quotas/lease-count/{name}", set_count,     "Creates or replaces a lease count quota").unsupported(&[TYPE.default_is("lease-count")]),
-        delete("quotas/lease-count/{name}", drop_count,    "Deletes a lease count quota"),
+        read  ("quotas/config",             read_config,        "Reads the global quota configuration").response_schema::<QuotaConfig>(),
+        write ("quotas/config",             update_config,      "Updates the global quota configuration"),
+        list  ("quotas/rate-limit",         list_rate_limits,   "Lists the rate limit quotas"),
+        read  ("quotas/rate-limit/{name}",  read_rate_limit,    "Reads a rate limit quota"),
+        write ("quotas/rate-limit/{name}",  write_rate_limit,   "Creates or replaces a rate limit quota").unsupported(&[IGNORED_TYPE_FIELD.with_default("rate-limit")]),
+        delete("quotas/rate-limit/{name}",  delete_rate_limit,  "Deletes a rate limit quota"),
+        list  ("quotas/lease-count",        list_lease_counts,  "Lists the lease count quotas"),
+        read  ("quotas/lease-count/{name}", read_lease_count,   "Reads a lease count quota"),
+        write ("quotas/lease-count/{name}", write_lease_count,  "Creates or replaces a lease count quota").unsupported(&[IGNORED_TYPE_FIELD.with_default("lease-count")]),
+        delete("quotas/lease-count/{name}", delete_lease_count, "Deletes a lease count quota"),
     ]
 }
 
-async fn stored(cx: At<'_>) -> Result<Quotas, Failure> {
+async fn load_quotas(cx: SysContext<'_>) -> Result<Quotas, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
-async fn mounts(cx: At<'_>) -> Result<Arc<MountTable>, Failure> {
+async fn current_mounts(cx: SysContext<'_>) -> Result<Arc<MountTable>, Failure> {
     let core = cx.engine.core()?;
     Ok(core.mounts().current(core.storage()).await?)
 }
 
-async fn config(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
-    let mut config = fields::json(&stored(cx).await?.config)?;
+async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+    let mut config = fields::to_object(&load_quotas(cx).await?.config)?;
     // It is not stored while it is empty.
-    config.entry(ABSOLUTE).or_insert(json!([]));
+    config
+        .entry(ABSOLUTE_EXEMPT_PATHS_FIELD)
+        .or_insert(json!([]));
     Ok(Data(config))
 }
 
-async fn change_config(cx: At<'_>, change: Change<Config>) -> Result<(), Failure> {
-    let mut quotas = stored(cx).await?;
-    quotas.config = change.onto(Some(quotas.config.clone()))?;
+async fn update_config(
+    cx: SysContext<'_>,
+    change: PartialUpdate<QuotaConfig>,
+) -> Result<(), Failure> {
+    let mut quotas = load_quotas(cx).await?;
+    quotas.config = change.apply_to(Some(quotas.config.clone()))?;
     let is_set = !quotas.config.absolute_rate_limit_exempt_paths.is_empty();
-    Feature::VaultSettings.require_for(ABSOLUTE, is_set, cx.store.feature_level())?;
+    Feature::VaultSettings.require_for(
+        ABSOLUTE_EXEMPT_PATHS_FIELD,
+        is_set,
+        cx.store.feature_level(),
+    )?;
     cx.store.put("", &quotas)
 }
 
 /// Where a quota for `path` and `role` counts.
-fn scope(mounts: &MountTable, path: &str, role: &str) -> Result<Scope, Failure> {
-    let refused = |why: String| Err(Failure::BadRequest(why));
+fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaScope, Failure> {
+    let refused = |reason: String| Err(Failure::BadRequest(reason));
     let path = path.trim_matches('/');
-    if let Err(why) = check_reachable(path) {
-        return refused(format!("a quota's path {why}"));
+    if let Err(reason) = validate_path(path) {
+        return refused(format!("a quota's path {reason}"));
     }
-    let no_auth = |path: &str| {
+    let not_auth_message = |path: &str| {
         format!("a quota with a role needs the path of an auth method, which {path:?} is not")
     };
     let folder = [path, "/"].concat();
     let namespace = mounts.namespace_of(&folder).clone();
     if path.is_empty() || namespace.path() == folder {
         return if role.is_empty() {
-            Ok(Scope {
+            Ok(QuotaScope {
                 namespace,
-                ..Scope::default()
+                ..QuotaScope::default()
             })
         } else {
-            refused(no_auth(""))
+            refused(not_auth_message(""))
         };
     }
-    let found = mounts.route(path).filter(|(mount, _)| !mount.tainted);
-    let Some((mount, inside)) = found else {
+    let route = mounts.route(path).filter(|(mount, _)| !mount.tainted);
+    let Some((mount, relative_path)) = route else {
         return refused(format!("invalid mount path \"{path}/\""));
     };
     if !role.is_empty() {
-        let tells = mount.engine().is_some_and(|engine| engine.tells_roles());
+        let has_roles = mount
+            .engine()
+            .is_some_and(|engine| engine.has_role_resolver());
         if !mount.is_auth() {
-            return refused(no_auth(&mount.path));
+            return refused(not_auth_message(&mount.path));
         }
-        if !tells {
+        if !has_roles {
             return refused(format!(
                 "the auth method at {:?} has no roles that a quota could name",
                 mount.path
             ));
         }
     }
-    Ok(Scope {
+    Ok(QuotaScope {
         namespace,
         mount: mount.accessor.clone(),
-        inside: inside.to_owned(),
+        inside: relative_path.to_owned(),
         role: role.to_owned(),
     })
 }
 
 /// Adds a quota to `all`, and takes out those of mounts that are gone.
-fn add<T>(
-    all: &mut BTreeMap<String, T>,
-    scope: impl Fn(&T) -> &Scope,
+fn insert_quota<T>(
+    quotas: &mut BTreeMap<String, T>,
+    scope_of: impl Fn(&T) -> &QuotaScope,
     mounts: &MountTable,
     (name, quota): (String, T),
 ) -> Result<(), Failure> {
-    all.retain(|known, other| *known != name && scope(other).path(mounts).is_some());
-    let mut others = all.iter();
-    if let Some((other, _)) = others.find(|(_, other)| scope(other) == scope(&quota)) {
+    quotas.retain(|existing_name, other| {
+        *existing_name != name && scope_of(other).path(mounts).is_some()
+    });
+    let mut others = quotas.iter();
+    if let Some((other, _)) = others.find(|(_, other)| scope_of(other) == scope_of(&quota)) {
         return Err(Failure::BadRequest(format!(
             "the quota {other:?} already covers the same requests"
         )));
     }
-    if all.len() >= MAX_QUOTAS {
+    if quotas.len() >= MAX_QUOTAS {
         return Err(Failure::BadRequest(format!(
             "cannot create more than {MAX_QUOTAS} quotas of one type"
         )));
     }
-    all.insert(name, quota);
+    quotas.insert(name, quota);
     Ok(())
 }
 
 /// Names of quotas whose mounts are there.
-fn names<'q, T: 'q>(
-    all: &'q BTreeMap<String, T>,
-    scope: impl Fn(&T) -> &Scope,
+fn quota_names<'q, T: 'q>(
+    quotas: &'q BTreeMap<String, T>,
+    scope_of: impl Fn(&T) -> &QuotaScope,
     mounts: &MountTable,
-) -> Result<Data<Keys>, Failure> {
-    let there = all
+) -> Result<Data<KeyList>, Failure> {
+    let live = quotas
         .iter()
-        .filter(|(_, quota)| scope(quota).path(mounts).is_some());
-    Keys::of(there.map(|(name, _)| name.clone()).collect())
+        .filter(|(_, quota)| scope_of(quota).path(mounts).is_some());
+    KeyList::or_not_found(live.map(|(name, _)| name.clone()).collect())
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct NewRate {
+pub(crate) struct WriteRateLimitQuotaRequest {
     /// The name of the quota.
     name: String,
     /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
@@ -172,7 +186,7 @@ pub(crate) struct NewRate {
     secondary_rate: f64,
 }
 
-impl NewRate {
+impl WriteRateLimitQuotaRequest {
     fn check_grouping(&self) -> Result<(), Failure> {
         Err(Failure::BadRequest(match self.group_by.as_str() {
             "" | "ip" if self.secondary_rate == 0.0 => return Ok(()),
@@ -186,7 +200,7 @@ impl NewRate {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ShownRate {
+struct RateLimitQuotaResponse {
     /// Always `rate-limit`.
     r#type: &'static str,
     /// The name of the quota.
@@ -210,63 +224,69 @@ struct ShownRate {
     secondary_rate: u8,
 }
 
-async fn rates(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    names(
-        &stored(cx).await?.rates,
+async fn list_rate_limits(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    quota_names(
+        &load_quotas(cx).await?.rates,
         |rate| &rate.scope,
-        &*mounts(cx).await?,
+        &*current_mounts(cx).await?,
     )
 }
 
-async fn rate(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownRate>, Failure> {
-    let mounts = mounts(cx).await?;
-    let found = mounts.quotas.1.rates.get(&name).cloned();
-    let found = found.ok_or(Failure::NotFound)?;
-    let path = found.scope.path(&mounts);
-    Ok(Data(ShownRate {
+async fn read_rate_limit(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<RateLimitQuotaResponse>, Failure> {
+    let mounts = current_mounts(cx).await?;
+    let quota = mounts.quotas.1.rates.get(&name).cloned();
+    let quota = quota.ok_or(Failure::NotFound)?;
+    let path = quota.scope.path(&mounts);
+    Ok(Data(RateLimitQuotaResponse {
         r#type: "rate-limit",
         name,
         path: path.ok_or(Failure::NotFound)?,
-        rate: found.rate,
-        interval: found.interval,
-        block_interval: found.block_interval,
+        rate: quota.rate,
+        interval: quota.interval,
+        block_interval: quota.block_interval,
         group_by: "ip",
         secondary_rate: 0,
-        role: found.scope.role,
-        inheritable: found.inheritable,
+        role: quota.scope.role,
+        inheritable: quota.inheritable,
     }))
 }
 
-async fn set_rate(cx: At<'_>, new: NewRate) -> Result<(), Failure> {
-    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
-    add_rate(&mut quotas, &mounts, new)?;
+async fn write_rate_limit(
+    cx: SysContext<'_>,
+    params: WriteRateLimitQuotaRequest,
+) -> Result<(), Failure> {
+    let (mut quotas, mounts) = (load_quotas(cx).await?, current_mounts(cx).await?);
+    add_rate_limit(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
 
 /// Checks `new` and adds it to `quotas`.
-pub(crate) fn add_rate(
+pub(crate) fn add_rate_limit(
     quotas: &mut Quotas,
     mounts: &MountTable,
-    new: NewRate,
+    params: WriteRateLimitQuotaRequest,
 ) -> Result<(), Failure> {
-    if !new.rate.is_finite() || new.rate <= 0.0 {
-        return Err(Failure::bad("'rate' is invalid"));
+    if !params.rate.is_finite() || params.rate <= 0.0 {
+        return Err(Failure::bad_request("'rate' is invalid"));
     }
-    new.check_grouping()?;
-    let scope = scope(mounts, &new.path, &new.role)?;
-    let rate = Rate {
-        inheritable: new.inheritable.unwrap_or(scope == Scope::default()),
+    params.check_grouping()?;
+    let scope = resolve_scope(mounts, &params.path, &params.role)?;
+    let rate = RateLimitQuota {
+        inheritable: params.inheritable.unwrap_or(scope == QuotaScope::default()),
         scope,
-        rate: new.rate,
-        interval: Seconds(new.interval.or(1)),
-        block_interval: new.block_interval,
+        rate: params.rate,
+        interval: Seconds(params.interval.or(1)),
+        block_interval: params.block_interval,
     };
-    let named = (new.name, rate);
-    add(&mut quotas.rates, |rate| &rate.scope, mounts, named)
+    let entry = (params.name, rate);
+    insert_quota(&mut quotas.rates, |rate| &rate.scope, mounts, entry)
 }
 
-async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let mut quotas = stored(cx).await?;
+async fn delete_rate_limit(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let mut quotas = load_quotas(cx).await?;
     if quotas.rates.remove(&name).is_some() {
         cx.store.put("", &quotas)?;
     }
@@ -275,7 +295,7 @@ async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(crate) struct NewCount {
+pub(crate) struct WriteLeaseCountQuotaRequest {
     /// The name of the quota.
     name: String,
     /// The namespace or mount that the quota applies to. Empty means a global quota.
@@ -289,7 +309,7 @@ pub(crate) struct NewCount {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ShownCount {
+struct LeaseCountQuotaResponse {
     /// Always `lease-count`.
     r#type: &'static str,
     /// The name of the quota.
@@ -304,64 +324,75 @@ struct ShownCount {
     inheritable: bool,
 }
 
-async fn counts(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    names(
-        &stored(cx).await?.counts,
+async fn list_lease_counts(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    quota_names(
+        &load_quotas(cx).await?.counts,
         |count| &count.scope,
-        &*mounts(cx).await?,
+        &*current_mounts(cx).await?,
     )
 }
 
-async fn count(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownCount>, Failure> {
-    let mounts = mounts(cx).await?;
-    let found = mounts.quotas.1.counts.get(&name).cloned();
-    let found = found.ok_or(Failure::NotFound)?;
-    let path = found.scope.path(&mounts);
-    Ok(Data(ShownCount {
+async fn read_lease_count(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<LeaseCountQuotaResponse>, Failure> {
+    let mounts = current_mounts(cx).await?;
+    let quota = mounts.quotas.1.counts.get(&name).cloned();
+    let quota = quota.ok_or(Failure::NotFound)?;
+    let path = quota.scope.path(&mounts);
+    Ok(Data(LeaseCountQuotaResponse {
         r#type: "lease-count",
         name,
         path: path.ok_or(Failure::NotFound)?,
-        max_leases: found.max_leases,
-        role: found.scope.role,
-        inheritable: found.inheritable,
+        max_leases: quota.max_leases,
+        role: quota.scope.role,
+        inheritable: quota.inheritable,
     }))
 }
 
-async fn set_count(cx: At<'_>, new: NewCount) -> Result<(), Failure> {
-    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
-    add_count(&mut quotas, &mounts, new)?;
+async fn write_lease_count(
+    cx: SysContext<'_>,
+    params: WriteLeaseCountQuotaRequest,
+) -> Result<(), Failure> {
+    let (mut quotas, mounts) = (load_quotas(cx).await?, current_mounts(cx).await?);
+    add_lease_count(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
 
 /// Checks `new` and adds it to `quotas`.
-pub(crate) fn add_count(
+pub(crate) fn add_lease_count(
     quotas: &mut Quotas,
     mounts: &MountTable,
-    new: NewCount,
+    params: WriteLeaseCountQuotaRequest,
 ) -> Result<(), Failure> {
-    if new.max_leases == 0 {
-        return Err(Failure::bad("'max_leases' is invalid"));
+    if params.max_leases == 0 {
+        return Err(Failure::bad_request("'max_leases' is invalid"));
     }
-    if !new.role.is_empty() {
-        return Err(Failure::bad("role is not supported for lease count quotas"));
+    if !params.role.is_empty() {
+        return Err(Failure::bad_request(
+            "role is not supported for lease count quotas",
+        ));
     }
-    let scope = scope(mounts, &new.path, "")?;
+    let scope = resolve_scope(mounts, &params.path, "")?;
     if !scope.inside.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the path of a lease count quota must be a namespace or a mount, not a path within a mount",
         ));
     }
-    let count = Count {
-        inheritable: new.inheritable.unwrap_or(scope == Scope::default()),
+    let count = LeaseCountQuota {
+        inheritable: params.inheritable.unwrap_or(scope == QuotaScope::default()),
         scope,
-        max_leases: new.max_leases,
+        max_leases: params.max_leases,
     };
-    let named = (new.name, count);
-    add(&mut quotas.counts, |count| &count.scope, mounts, named)
+    let entry = (params.name, count);
+    insert_quota(&mut quotas.counts, |count| &count.scope, mounts, entry)
 }
 
-async fn drop_count(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let mut quotas = stored(cx).await?;
+async fn delete_lease_count(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<(), Failure> {
+    let mut quotas = load_quotas(cx).await?;
     if quotas.counts.remove(&name).is_some() {
         cx.store.put("", &quotas)?;
     }

@@ -1,15 +1,16 @@
 //! What browsers may do: `sys/config/cors`, and headers of the pages under `/ui`, `sys/config/ui/headers`.
 //!
-//! All of it is one stored value, [`Web`], which every node knows as of the same moment as the mounts.
+//! All of it is one stored value, [`WebSettings`], which every node knows as of the same moment as the mounts.
 
 use http::{HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Unsupported, delete, list, read, write,
+    Cx, Data, Endpoint, Failure, KeyList, Response, TopLevelData, UnsupportedField, delete, list,
+    read, write,
 };
 
-use crate::state::web::{Cors, Web};
+use crate::state::web::{CorsConfig, WebSettings};
 
 /// Each is sent with every page.
 const MAX_HEADERS: usize = 64;
@@ -30,28 +31,28 @@ pub const ALWAYS_ALLOWED: [&str; 10] = [
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
-        read  ("config/cors",                cors,        "Reads the CORS configuration").sudo(),
-        write ("config/cors",                enable,      "Enables CORS and replaces its configuration").sudo()
-            .unsupported(&[Unsupported::ignored("enable", "a write enables CORS, and a delete disables it").default_is("true")]),
-        delete("config/cors",                disable,     "Disables CORS").sudo(),
-        list  ("config/ui/headers",          headers,     "Lists the custom response headers of the console").sudo(),
-        read  ("config/ui/headers/{header}", header,      "Reads a custom response header of the console").sudo(),
-        write ("config/ui/headers/{header}", set_header,  "Sets a custom response header of the console").sudo(),
-        delete("config/ui/headers/{header}", drop_header, "Deletes a custom response header of the console").sudo(),
+        read  ("config/cors",                read_cors,     "Reads the CORS configuration").sudo(),
+        write ("config/cors",                enable_cors,   "Enables CORS and replaces its configuration").sudo()
+            .unsupported(&[UnsupportedField::ignored("enable", "a write enables CORS, and a delete disables it").with_default("true")]),
+        delete("config/cors",                disable_cors,  "Disables CORS").sudo(),
+        list  ("config/ui/headers",          list_headers,  "Lists the custom response headers of the console").sudo(),
+        read  ("config/ui/headers/{header}", read_header,   "Reads a custom response header of the console").sudo(),
+        write ("config/ui/headers/{header}", write_header,  "Sets a custom response header of the console").sudo(),
+        delete("config/ui/headers/{header}", delete_header, "Deletes a custom response header of the console").sudo(),
     ]
 }
 
-async fn stored(cx: Cx<'_, impl Sync>) -> Result<Web, Failure> {
+async fn load_web_config(cx: Cx<'_, impl Sync>) -> Result<WebSettings, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
-async fn cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<Cors>, Failure> {
-    Ok(AtTop(stored(cx).await?.cors))
+async fn read_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<TopLevelData<CorsConfig>, Failure> {
+    Ok(TopLevelData(load_web_config(cx).await?.cors))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Wanted {
+struct WriteCorsConfigRequest {
     /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.
     allowed_origins: Vec<String>,
     /// The request headers to allow in addition to the standard Vault headers.
@@ -61,64 +62,73 @@ struct Wanted {
     allow_credentials: bool,
 }
 
-async fn enable(cx: Cx<'_, impl Sync>, wanted: Wanted) -> Result<(), Failure> {
-    let origins = &wanted.allowed_origins;
-    let is_for_all = origins.iter().any(|origin| origin == "*");
-    let why = if origins.is_empty() {
+async fn enable_cors(cx: Cx<'_, impl Sync>, params: WriteCorsConfigRequest) -> Result<(), Failure> {
+    let origins = &params.allowed_origins;
+    let has_wildcard = origins.iter().any(|origin| origin == "*");
+    let reason = if origins.is_empty() {
         "allowed_origins needs at least one origin, or '*'"
-    } else if is_for_all && origins.len() > 1 {
+    } else if has_wildcard && origins.len() > 1 {
         "'*' cannot be combined with other values in allowed_origins"
-    } else if is_for_all && wanted.allow_credentials {
+    } else if has_wildcard && params.allow_credentials {
         "allow_credentials cannot be combined with the wildcard origin '*'"
-    } else if !wanted.allowed_headers.iter().all(|name| is_header(name)) {
+    } else if !params
+        .allowed_headers
+        .iter()
+        .all(|name| is_header_name(name))
+    {
         "allowed_headers contains an invalid header name"
     } else {
-        let mut web = stored(cx).await?;
+        let mut web = load_web_config(cx).await?;
         let allowed = ALWAYS_ALLOWED.into_iter().map(str::to_owned);
-        web.cors = Cors {
+        web.cors = CorsConfig {
             enabled: true,
-            allowed_origins: wanted.allowed_origins,
-            allowed_headers: allowed.chain(wanted.allowed_headers).collect(),
-            allow_credentials: Some(wanted.allow_credentials),
+            allowed_origins: params.allowed_origins,
+            allowed_headers: allowed.chain(params.allowed_headers).collect(),
+            allow_credentials: Some(params.allow_credentials),
         };
         return cx.store.put("", &web);
     };
-    Err(Failure::listed(why))
+    Err(Failure::bad_request_multierror(reason))
 }
 
-fn is_header(name: &str) -> bool {
+fn is_header_name(name: &str) -> bool {
     HeaderName::from_bytes(name.as_bytes()).is_ok()
 }
 
-async fn disable(cx: Cx<'_, impl Sync>, (): ()) -> Result<(), Failure> {
-    let mut web = stored(cx).await?;
-    web.cors = Cors::default();
+async fn disable_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<(), Failure> {
+    let mut web = load_web_config(cx).await?;
+    web.cors = CorsConfig::default();
     cx.store.put("", &web)
 }
 
 /// `X-Custom`, as Go writes headers.
-fn shown(name: &str) -> String {
-    let mut starts = true;
+fn canonical_header_name(name: &str) -> String {
+    let mut is_word_start = true;
     let letters = name.chars().map(|letter| {
-        let shown = if starts {
+        let cased = if is_word_start {
             letter.to_ascii_uppercase()
         } else {
             letter
         };
-        starts = letter == '-';
-        shown
+        is_word_start = letter == '-';
+        cased
     });
     letters.collect()
 }
 
-async fn headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>, Failure> {
-    let web = stored(cx).await?;
-    Keys::of(web.headers.keys().map(|name| shown(name)).collect())
+async fn list_headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<KeyList>, Failure> {
+    let web = load_web_config(cx).await?;
+    KeyList::or_not_found(
+        web.headers
+            .keys()
+            .map(|name| canonical_header_name(name))
+            .collect(),
+    )
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Header {
+struct UiHeaderRequest {
     /// The name of the HTTP header.
     header: String,
     /// The values of the header. Required for a write.
@@ -128,7 +138,7 @@ struct Header {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Values {
+struct UiHeaderResponse {
     /// The first value of the header. Omitted if `multivalue` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
@@ -137,54 +147,59 @@ struct Values {
     values: Vec<String>,
 }
 
-async fn header(cx: Cx<'_, impl Sync>, asked: Header) -> Result<Data<Values>, Failure> {
-    let mut web = stored(cx).await?;
-    let values = web.headers.remove(&asked.header.to_ascii_lowercase());
+async fn read_header(
+    cx: Cx<'_, impl Sync>,
+    params: UiHeaderRequest,
+) -> Result<Data<UiHeaderResponse>, Failure> {
+    let mut web = load_web_config(cx).await?;
+    let values = web.headers.remove(&params.header.to_ascii_lowercase());
     let values = values.ok_or(Failure::NotFound)?;
-    Ok(Data(if asked.multivalue {
+    Ok(Data(if params.multivalue {
         let value = None;
-        Values { value, values }
+        UiHeaderResponse { value, values }
     } else {
-        Values {
+        UiHeaderResponse {
             value: values.into_iter().next(),
             values: Vec::new(),
         }
     }))
 }
 
-async fn set_header(cx: Cx<'_, impl Sync>, wanted: Header) -> Result<Answer, Failure> {
-    let name = wanted.header.to_ascii_lowercase();
+async fn write_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<Response, Failure> {
+    let name = params.header.to_ascii_lowercase();
     if name.starts_with("x-vault-") {
-        return Err(Failure::bad("X-Vault headers cannot be set"));
+        return Err(Failure::bad_request("X-Vault headers cannot be set"));
     }
     let is_value = |value: &String| HeaderValue::from_str(value).is_ok();
-    if wanted.values.is_empty() || !is_header(&name) {
-        return Err(Failure::bad("header and values must be specified"));
+    if params.values.is_empty() || !is_header_name(&name) {
+        return Err(Failure::bad_request("header and values must be specified"));
     }
-    if !wanted.values.iter().all(is_value) {
-        return Err(Failure::bad("values contains an invalid header value"));
+    if !params.values.iter().all(is_value) {
+        return Err(Failure::bad_request(
+            "values contains an invalid header value",
+        ));
     }
-    let mut web = stored(cx).await?;
-    web.headers.insert(name.clone(), wanted.values);
+    let mut web = load_web_config(cx).await?;
+    web.headers.insert(name.clone(), params.values);
     if web.headers.len() > MAX_HEADERS {
         return Err(Failure::BadRequest(format!(
             "cannot set more than {MAX_HEADERS} custom headers"
         )));
     }
     cx.store.put("", &web)?;
-    let answer = Answer::default();
+    let response = Response::default();
     Ok(if name == "content-security-policy" {
-        answer.warn("This replaces the default Content-Security-Policy, and may weaken the console's protection.")
+        response.with_warning("This replaces the default Content-Security-Policy, and may weaken the console's protection.")
     } else {
-        answer
+        response
     })
 }
 
-async fn drop_header(cx: Cx<'_, impl Sync>, asked: Header) -> Result<(), Failure> {
-    let mut web = stored(cx).await?;
+async fn delete_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<(), Failure> {
+    let mut web = load_web_config(cx).await?;
     if web
         .headers
-        .remove(&asked.header.to_ascii_lowercase())
+        .remove(&params.header.to_ascii_lowercase())
         .is_some()
     {
         cx.store.put("", &web)?;

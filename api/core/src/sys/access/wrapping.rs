@@ -6,45 +6,45 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Any, Data, Endpoint, Envelope, Failure, Operation, Rights, Secret, Text, Who, answer,
-    read, write,
+    AuthRequirement, Capabilities, Data, Endpoint, Envelope, Failure, Operation, Response, Secret,
+    UntypedParams, ZeroizingVec, read, response, write,
 };
 use zeroize::Zeroizing;
 
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     state::{
-        token::{self, Caller},
-        wrapped::{self, Origin},
+        token::{self, AuthenticatedCaller},
+        wrapped::{self, ResponseOrigin},
     },
     storage::Batch,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("wrapping/wrap",   wrap,   "Wraps the request body in a response-wrapping token"),
-        write("wrapping/unwrap", unwrap, "Returns a wrapped response and revokes its wrapping token").who(Who::Holder),
+        write("wrapping/unwrap", unwrap, "Returns a wrapped response and revokes its wrapping token").auth(AuthRequirement::AnyToken),
         write("wrapping/rewrap", rewrap, "Moves a wrapped response to a new wrapping token with the same TTL"),
-        write("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").who(Who::Visitor).only_reads(),
-        read ("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").who(Who::Visitor),
+        write("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").auth(AuthRequirement::ValidIfPresent).read_only(),
+        read ("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").auth(AuthRequirement::ValidIfPresent),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Asked {
+struct WrappingTokenRequest {
     /// The wrapping token. Defaults to the calling token.
     token: Secret,
 }
 
 async fn wrap(
-    cx: At<'_>,
-    _: Any,
+    cx: SysContext<'_>,
+    _: UntypedParams,
 ) -> Result<Data<serde_json::Map<String, serde_json::Value>>, Failure> {
     if cx.engine.wrap_ttl.is_none() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "endpoint requires response wrapping to be used",
         ));
     }
@@ -52,60 +52,74 @@ async fn wrap(
 }
 
 /// What a token gets that wraps nothing, or nothing any more. Who finds somebody was faster must not take it for a lack of rights.
-pub(crate) fn invalid() -> Failure {
-    Failure::bad("wrapping token is not valid or does not exist")
+pub(crate) fn invalid_wrapping_token() -> Failure {
+    Failure::bad_request("wrapping token is not valid or does not exist")
 }
 
 /// Whether a request shows, as its own, the token that it wants to know about or to have the answer of.
-pub(crate) fn is_shown<B>(request: &http::Request<B>) -> bool {
-    let is_here = |(folder, name): (&str, &str)| {
+pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
+    let is_wrapping_endpoint = |(folder, name): (&str, &str)| {
         matches!(name, "unwrap" | "rewrap" | "lookup") && folder.ends_with("/sys/wrapping")
     };
-    request.uri().path().rsplit_once('/').is_some_and(is_here)
-        && crate::message::fields::token(request.headers()).is_some()
+    request
+        .uri()
+        .path()
+        .rsplit_once('/')
+        .is_some_and(is_wrapping_endpoint)
+        && crate::message::fields::client_token(request.headers()).is_some()
 }
 
 /// The wrapping token that is meant: the caller's own, or another one for which the caller must have the right.
-async fn wrapping_token(cx: At<'_>, asked: &Asked) -> Result<Caller, Failure> {
-    let own = cx.engine.token.as_ref().map_or("", |token| token.as_str());
-    let token = match asked.token.reveal() {
-        "" => own,
+async fn resolve_wrapping_token(
+    cx: SysContext<'_>,
+    params: &WrappingTokenRequest,
+) -> Result<AuthenticatedCaller, Failure> {
+    let own_token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
+    let token = match params.token.reveal() {
+        "" => own_token,
         token => token,
     };
-    let holder = cx.engine.holder(token, cx.request.now_ms).await?;
-    let is_wrapping = |holder: &Caller| wrapped::is_wrapping_token(&holder.known.entry);
-    holder.filter(is_wrapping).ok_or_else(invalid)
+    let holder = cx.engine.caller_for_token(token, cx.request.now_ms).await?;
+    let is_wrapping =
+        |holder: &AuthenticatedCaller| wrapped::is_wrapping_token(&holder.cached_token.entry);
+    holder
+        .filter(is_wrapping)
+        .ok_or_else(invalid_wrapping_token)
 }
 
 /// Takes the answer out of `holder`'s cubbyhole, and ends the token.
-async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
+async fn take_wrapped_response(
+    cx: SysContext<'_>,
+    holder: &AuthenticatedCaller,
+) -> Result<ZeroizingVec, Failure> {
     let core = cx.engine.core()?;
     let storage = core.storage();
     let mounts = core.mounts().current(storage).await?;
     let cubbyhole = mounts
-        .of(&cx.engine.namespace)
+        .in_namespace(&cx.engine.namespace)
         .get("cubbyhole/")
-        .ok_or_else(invalid)?;
-    let known = &holder.known;
-    let path = wrapped::path(storage, cubbyhole, &known.entry);
-    let origin = Origin::of_wrapped(storage, &mounts, &known.entry, &path).await?;
+        .ok_or_else(invalid_wrapping_token)?;
+    let cached_token = &holder.cached_token;
+    let path = wrapped::response_path(storage, cubbyhole, &cached_token.entry);
+    let origin =
+        ResponseOrigin::for_wrapped_response(storage, &mounts, &cached_token.entry, &path).await?;
     let key = storage.stored_key(&path)?;
-    let found = storage.read_with(&path, &key, None, false).await?;
-    let found = found.ok_or_else(invalid)?;
-    let wrapped: Wrapped = strongroom_kit::record::decode(&found.value)
+    let stored = storage.read_with(&path, &key, None, false).await?;
+    let stored = stored.ok_or_else(invalid_wrapping_token)?;
+    let wrapped: WrappedResponseRecord = strongroom_kit::record::decode(&stored.value)
         .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
     let mut batch = Batch::default();
     // Only one can have it, and nobody once the token has been revoked.
-    batch.check(&path, Expect::ModIndex(found.mod_index));
-    if let Some(key) = &known.stored_key {
-        batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
+    batch.check(&path, Precondition::ModIndex(stored.mod_index));
+    if let Some(key) = &cached_token.stored_key {
+        batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));
     }
     batch.delete(path);
-    if token::end(storage, &known.id, &known.entry, &mut batch).await? {
-        cx.engine.changes_rights();
+    if token::revoke(storage, &cached_token.id, &cached_token.entry, &mut batch).await? {
+        cx.engine.mark_policies_changed();
     }
-    cx.engine.commits(batch);
-    cx.engine.passes_on(origin);
+    cx.engine.commit_with_response(batch);
+    cx.engine.set_response_origin(origin);
     Ok(Zeroizing::new(
         wrapped.response.reveal().as_bytes().to_vec(),
     ))
@@ -113,38 +127,41 @@ async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
 
 /// What is in the cubbyhole.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Wrapped {
+pub(crate) struct WrappedResponseRecord {
     /// The whole answer, JSON.
     pub(crate) response: Secret,
 }
 
-async fn unwrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
+async fn unwrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Response, Failure> {
     // A wrapping token may unwrap itself. To unwrap another one, the caller's policies must allow the request.
-    let needed = Rights::for_operation(Operation::Write);
-    let is_allowed = cx.request.rights.is_some_and(|rights| rights.has(needed));
-    if !asked.token.reveal().is_empty() && !is_allowed {
-        return Err(Failure::not_allowed());
+    let required = Capabilities::for_operation(Operation::Write);
+    let is_allowed = cx
+        .request
+        .rights
+        .is_some_and(|capabilities| capabilities.contains(required));
+    if !params.token.reveal().is_empty() && !is_allowed {
+        return Err(Failure::permission_denied());
     }
-    let holder = wrapping_token(cx, &asked).await?;
-    Ok(Answer {
-        data: Some(take(cx, &holder).await?),
+    let holder = resolve_wrapping_token(cx, &params).await?;
+    Ok(Response {
+        data: Some(take_wrapped_response(cx, &holder).await?),
         envelope: Envelope::None,
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
-async fn rewrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
-    let holder = wrapping_token(cx, &asked).await?;
-    let entry = &holder.known.entry;
-    let answer = take(cx, &holder).await?;
+async fn rewrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Response, Failure> {
+    let holder = resolve_wrapping_token(cx, &params).await?;
+    let entry = &holder.cached_token.entry;
+    let response_body = take_wrapped_response(cx, &holder).await?;
     cx.engine
-        .rewraps(answer, entry.path.clone(), entry.creation_ttl);
-    Ok(Answer::default())
+        .set_rewrapped(response_body, entry.path.clone(), entry.creation_ttl);
+    Ok(Response::default())
 }
 
 /// The properties of a wrapping token.
 #[derive(Serialize, JsonSchema)]
-struct Found {
+struct WrappingLookupResponse {
     /// The path of the request whose response was wrapped.
     creation_path: String,
     /// When the wrapping token was created, in RFC 3339 format.
@@ -153,22 +170,25 @@ struct Found {
     creation_ttl: u64,
 }
 
-async fn lookup(cx: At<'_>, asked: Asked) -> Result<Data<Found>, Failure> {
-    let holder = wrapping_token(cx, &asked).await?;
-    let entry = &holder.known.entry;
-    Ok(Data(Found {
-        creation_path: cx.engine.sent_to.shown(&entry.path),
-        creation_time: token::time(entry.issued_ms),
+async fn lookup(
+    cx: SysContext<'_>,
+    params: WrappingTokenRequest,
+) -> Result<Data<WrappingLookupResponse>, Failure> {
+    let holder = resolve_wrapping_token(cx, &params).await?;
+    let entry = &holder.cached_token.entry;
+    Ok(Data(WrappingLookupResponse {
+        creation_path: cx.engine.original_namespace.display_path(&entry.path),
+        creation_time: token::format_timestamp(entry.issued_ms),
         creation_ttl: entry.creation_ttl,
     }))
 }
 
 /// What is stored in the cubbyhole for `answer`, a whole one.
-pub(crate) fn wrapped(answer: &[u8]) -> Result<Text, Failure> {
-    let text = String::from_utf8(answer.trim_ascii_end().to_vec());
+pub(crate) fn encode_wrapped_response(response_body: &[u8]) -> Result<ZeroizingVec, Failure> {
+    let text = String::from_utf8(response_body.trim_ascii_end().to_vec());
     let text =
         text.map_err(|_| Failure::Internal("the response to wrap is not valid UTF-8".to_owned()))?;
-    answer::text(&Wrapped {
+    response::to_json_bytes(&WrappedResponseRecord {
         response: text.into(),
     })
 }

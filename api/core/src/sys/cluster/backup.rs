@@ -12,21 +12,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, Keys, Name, Where, delete as removal, duration,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete as removal, duration,
     list as listing, read as reading, write as writing,
 };
 
 use super::{
     destination::{Destination, WithDestination},
-    locations::{BucketLocation, Locations},
-    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, number, rfc3339},
+    locations::{BucketLocation, LocationStore},
+    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, parse_number, rfc3339},
 };
 pub use crate::sys::node::Health;
 use crate::{
     ports::RequestId,
     state::core::Core,
     storage::{Batch, Layer, StorageError},
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 const CONFIG: &str = "core/backup/config";
@@ -36,11 +36,11 @@ const STATUS: &str = "core/backup/status";
 const LOCATIONS: &str = "core/backup/location";
 const USED: &str = "core/backup/used";
 const DELETED: &str = "core/backup/deleted";
-const DESTINATIONS: Locations = Locations {
-    api: "backup",
-    stored: LOCATIONS,
-    used: USED,
-    deleted: DELETED,
+const DESTINATIONS: LocationStore = LocationStore {
+    api_prefix: "backup",
+    locations_folder: LOCATIONS,
+    used_folder: USED,
+    deleted_folder: DELETED,
 };
 
 /// The configuration. It contains credentials.
@@ -156,7 +156,7 @@ pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
 /// When one cannot be read or unwrapped.
 pub async fn destinations(core: &Core) -> Result<Vec<Destination>, StorageError> {
     let mut found = Vec::new();
-    for id in core.storage().list(DESTINATIONS.used).await? {
+    for id in core.storage().list(DESTINATIONS.used_folder).await? {
         let location = DESTINATIONS.get(core, &id).await?;
         found.extend(location.map(|location| location.destination));
     }
@@ -222,19 +222,19 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, List, Read, Write};
     vec![
         reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo()
-            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
-        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs(Where::Leader).sudo()
-            .guarded_like("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
-        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs(Where::Leader).sudo()
-            .guarded_like("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
-        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs(Where::Leader)
-            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/status/+")]),
+            .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
+        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
+        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
+        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs_on(Placement::Leader)
+            .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/status/+")]),
         listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo()
-            .guarded_like("storage/raft/b", &[(List, "storage/raft/snapshot-auto/config")]),
+            .vault_equivalents("storage/raft/b", &[(List, "storage/raft/snapshot-auto/config")]),
         reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo()
-            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
-        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs(Where::Leader).sudo()
-            .guarded_like("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
+            .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
+        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
     ]
 }
 
@@ -260,14 +260,17 @@ fn seconds(value: &Value, default: u64) -> Option<u64> {
     if value.is_null() {
         return Some(default);
     }
-    duration::seconds(value)
+    duration::from_json(value)
 }
 
 fn bad(why: &str) -> Failure {
     Failure::BadRequest(why.to_owned())
 }
 
-async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(), Failure> {
+async fn write(
+    cx: SysContext<'_>,
+    given: WithDestination<BackupParameters>,
+) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
     let (destination, given) = (given.destination.checked(cx.request.fields)?, given.own);
@@ -277,7 +280,7 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
     let base_interval = seconds(&given.base_interval, 6 * 3600)
         .filter(|seconds| (interval..=7 * 24 * 3600).contains(seconds))
         .ok_or_else(|| bad("base_interval must be a duration from interval to 7 days"))?;
-    let retain = number(&given.retain, 4)
+    let retain = parse_number(&given.retain, 4)
         .and_then(|retain| u32::try_from(retain).ok())
         .filter(|retain| (1..=1000).contains(retain))
         .ok_or_else(|| bad("retain must be a number from 1 to 1000"))?;
@@ -306,11 +309,11 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
     }
     batch.put(CONFIG, encode(&config)?, Layer::SealWrapped);
     batch.put(REVISION, config.revision.into_bytes(), Layer::Barrier);
-    cx.engine.commits(batch);
+    cx.engine.commit_with_response(batch);
     Ok(())
 }
 
-async fn read(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
     let config = config(cx.engine.core()?).await?.ok_or(Failure::NotFound)?;
     let mut data = config.destination.redacted();
     let location = location_id(&config.destination);
@@ -321,12 +324,12 @@ async fn read(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
     Ok(Data(data))
 }
 
-async fn delete(cx: At<'_>, (): ()) -> Result<(), Failure> {
+async fn delete(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     let mut batch = Batch::default();
     for path in [CONFIG, REVISION, STATUS] {
         batch.delete(path);
     }
-    cx.engine.commits(batch);
+    cx.engine.commit_with_response(batch);
     Ok(())
 }
 
@@ -367,7 +370,7 @@ struct BackupStatus {
     node: String,
 }
 
-async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> {
+async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> {
     let core = cx.engine.core()?;
     let revision = core.storage().get(REVISION, Layer::Barrier).await?;
     let revision = revision.ok_or(Failure::NotFound)?;
@@ -414,13 +417,13 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     }))
 }
 
-async fn list_locations(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(DESTINATIONS.ids(cx.engine.core()?).await?)
+async fn list_locations(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(DESTINATIONS.ids(cx.engine.core()?).await?)
 }
 
 async fn read_location(
-    cx: At<'_>,
-    Name { name }: Name,
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
 ) -> Result<Data<Map<String, Value>>, Failure> {
     check_name(&name).map_err(|_| Failure::NotFound)?;
     let core = cx.engine.core()?;
@@ -431,7 +434,7 @@ async fn read_location(
     Ok(Data(data))
 }
 
-async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+async fn delete_location(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     check_name(&name).map_err(|_| bad("name must be the ID of a location"))?;
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
@@ -443,6 +446,6 @@ async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure>
         ));
     }
     DESTINATIONS.delete(&name, cx.now(), &mut batch);
-    cx.engine.commits(batch);
+    cx.engine.commit_with_response(batch);
     Ok(())
 }

@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Ask, Failure, Secret, fields::Sent};
+use strongroom_kit::{Failure, Params, Secret, fields::RawField};
 
 /// The kind of a destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,23 +126,26 @@ pub(crate) struct WithDestination<T> {
     pub(crate) destination: DestinationFields,
 }
 
-impl<T: Ask + JsonSchema> Ask for WithDestination<T> {
+impl<T: Params + JsonSchema> Params for WithDestination<T> {
     type Fields = Self;
 
-    fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        let mut foreign = Vec::new();
-        let own = T::take(sent, unknown)?;
-        let destination = DestinationFields::take(sent, &mut foreign)?;
-        unknown.retain(|name| foreign.contains(name));
-        Ok(Self { own, destination })
+    fn take(raw_fields: &[RawField<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
+        let mut unknown_to_destination = Vec::new();
+        let params = T::take(raw_fields, unknown)?;
+        let destination = DestinationFields::take(raw_fields, &mut unknown_to_destination)?;
+        unknown.retain(|name| unknown_to_destination.contains(name));
+        Ok(Self {
+            own: params,
+            destination,
+        })
     }
 }
 
-fn require(holds: bool, why: &str) -> Result<(), Failure> {
-    if holds {
+fn require(condition: bool, reason: &str) -> Result<(), Failure> {
+    if condition {
         return Ok(());
     }
-    Err(Failure::BadRequest(why.to_owned()))
+    Err(Failure::BadRequest(reason.to_owned()))
 }
 
 /// Whether `value` is what clients send for a setting that they do not use.
@@ -155,20 +158,20 @@ fn is_unset(value: &Value) -> bool {
 
 /// A name that becomes part of a URL.
 fn check_name(field: &str, name: &str) -> Result<(), Failure> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     require(
         name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.len() <= 255
-            && name.chars().all(plain),
+            && name.chars().all(is_allowed),
         &format!("{field} must be set, and consist of letters, digits, '-', '_' and '.'"),
     )
 }
 
 fn check_endpoint(field: &str, endpoint: &str) -> Result<(), Failure> {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("https", endpoint));
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/[]".contains(c);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:/[]".contains(c);
     let is_url = matches!(scheme, "http" | "https")
-        && rest.chars().all(plain)
+        && rest.chars().all(is_allowed)
         && format!("{scheme}://{rest}")
             .parse::<http::Uri>()
             .is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()));
@@ -192,28 +195,28 @@ impl DestinationFields {
     ///
     /// # Errors
     /// `BadRequest`, which names the field.
-    pub fn checked(self, sent: &Map<String, Value>) -> Result<Destination, Failure> {
+    pub fn checked(self, fields: &Map<String, Value>) -> Result<Destination, Failure> {
         let (kind, path) = (self.storage_type.clone(), self.path_prefix.clone());
-        let (own, mut destination) = match kind.as_str() {
+        let (field_prefix, mut destination) = match kind.as_str() {
             "local" => ("local_", Destination::default()),
-            "aws-s3" => ("aws_", self.s3()?),
-            "google-gcs" => ("google_", self.gcs()?),
-            "azure-blob" => ("azure_", self.azure()?),
+            "aws-s3" => ("aws_", self.into_s3()?),
+            "google-gcs" => ("google_", self.into_gcs()?),
+            "azure-blob" => ("azure_", self.into_azure()?),
             _ => {
                 return Err(Failure::BadRequest(
                     "storage_type must be set to \"local\", \"aws-s3\", \"google-gcs\" or \"azure-blob\"".to_owned(),
                 ));
             }
         };
-        let known = schemars::schema_for!(Self);
-        for (name, value) in sent {
+        let schema = schemars::schema_for!(Self);
+        for (name, value) in fields {
             let is_cloud = ["aws_", "azure_", "google_"]
                 .iter()
                 .any(|prefix| name.starts_with(prefix));
-            let applies = name.starts_with(own)
-                && known
+            let applies = name.starts_with(field_prefix)
+                && schema
                     .get("properties")
-                    .is_some_and(|all| all.get(name).is_some());
+                    .is_some_and(|properties| properties.get(name).is_some());
             require(
                 !is_cloud || applies || is_unset(value),
                 &format!("{name} cannot be used with storage_type {kind:?}"),
@@ -243,7 +246,7 @@ impl DestinationFields {
         Ok(destination)
     }
 
-    fn s3(self) -> Result<Destination, Failure> {
+    fn into_s3(self) -> Result<Destination, Failure> {
         check_name("aws_s3_bucket", &self.aws_s3_bucket)?;
         check_endpoint("aws_s3_endpoint", &self.aws_s3_endpoint)?;
         if self.aws_s3_endpoint.is_empty() || !self.aws_s3_region.is_empty() {
@@ -300,12 +303,12 @@ impl DestinationFields {
         })
     }
 
-    fn gcs(self) -> Result<Destination, Failure> {
+    fn into_gcs(self) -> Result<Destination, Failure> {
         check_name("google_gcs_bucket", &self.google_gcs_bucket)?;
         check_endpoint("google_endpoint", &self.google_endpoint)?;
         let key = self.google_service_account_key.reveal();
         require(
-            key.is_empty() || strongroom_cloud::google::Credentials::from_json(key).is_ok(),
+            key.is_empty() || strongroom_cloud::google::GoogleCredentials::from_json(key).is_ok(),
             "google_service_account_key must be a service account key in JSON",
         )?;
         Ok(Destination {
@@ -318,7 +321,7 @@ impl DestinationFields {
         })
     }
 
-    fn azure(self) -> Result<Destination, Failure> {
+    fn into_azure(self) -> Result<Destination, Failure> {
         check_name("azure_container_name", &self.azure_container_name)?;
         check_name("azure_account_name", &self.azure_account_name)?;
         check_endpoint("azure_endpoint", &self.azure_endpoint)?;
@@ -367,10 +370,10 @@ impl Destination {
     /// The URL of the service, without the bucket and without a final slash. Empty for a directory.
     #[must_use]
     pub fn endpoint_url(&self) -> String {
-        let given = self.endpoint.trim_end_matches('/');
+        let endpoint = self.endpoint.trim_end_matches('/');
         let host = match self.storage_type {
             StorageType::Local => return String::new(),
-            StorageType::S3 if given.is_empty() => {
+            StorageType::S3 if endpoint.is_empty() => {
                 let country = if self.region.starts_with("cn-") {
                     ".cn"
                 } else {
@@ -378,8 +381,8 @@ impl Destination {
                 };
                 format!("s3.{}.amazonaws.com{country}", self.region)
             }
-            StorageType::Gcs if given.is_empty() => "storage.googleapis.com".to_owned(),
-            StorageType::Azure if given.is_empty() => {
+            StorageType::Gcs if endpoint.is_empty() => "storage.googleapis.com".to_owned(),
+            StorageType::Azure if endpoint.is_empty() => {
                 format!(
                     "{}.blob.{}",
                     self.account,
@@ -387,8 +390,8 @@ impl Destination {
                 )
             }
             // Vault's setting names the JSON API.
-            StorageType::Gcs => given.trim_end_matches("/storage/v1").to_owned(),
-            StorageType::S3 | StorageType::Azure => given.to_owned(),
+            StorageType::Gcs => endpoint.trim_end_matches("/storage/v1").to_owned(),
+            StorageType::S3 | StorageType::Azure => endpoint.to_owned(),
         };
         match (host.contains("://"), self.disable_tls) {
             (true, _) => host,

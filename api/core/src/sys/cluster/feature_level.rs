@@ -2,25 +2,25 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Data, Endpoint, Failure, Where, read, write};
+use strongroom_kit::{Data, Endpoint, Failure, Placement, Response, read, write};
 
 use crate::{
     ports::upgrade::FeatureLevels,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // On any node: during an upgrade the leader may be a version without this endpoint.
-        read ("storage/raft/feature-level", status,   "Returns the active feature level and the levels that each node supports"),
-        write("storage/raft/feature-level", finalize, "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
-            .runs(Where::Leader).sudo().gives::<Status>(),
+        read ("storage/raft/feature-level", read_feature_level, "Returns the active feature level and the levels that each node supports"),
+        write("storage/raft/feature-level", finalize_upgrade,   "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
+            .runs_on(Placement::Leader).sudo().response_schema::<FeatureLevelResponse>(),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Status {
+struct FeatureLevelResponse {
     /// The feature level that the cluster runs at.
     active: u32,
     /// The highest feature level that every node supports. Equal to `active` while a node is unreachable.
@@ -28,11 +28,11 @@ struct Status {
     /// Whether `possible` is higher than `active`.
     can_finalize: bool,
     /// Every node of the cluster, non-voters included.
-    members: Vec<MemberStatus>,
+    members: Vec<MemberFeatureLevels>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct MemberStatus {
+struct MemberFeatureLevels {
     /// The `node_id` of the node.
     node_id: String,
     /// The version that the node last announced.
@@ -47,9 +47,9 @@ struct MemberStatus {
     recorded_level: Option<u32>,
 }
 
-impl From<&FeatureLevels> for Status {
+impl From<&FeatureLevels> for FeatureLevelResponse {
     fn from(levels: &FeatureLevels) -> Self {
-        let members = levels.members.iter().map(|member| MemberStatus {
+        let members = levels.members.iter().map(|member| MemberFeatureLevels {
             node_id: member.node_id.clone(),
             version: member.version.clone(),
             reachable: member.levels.is_some(),
@@ -59,38 +59,44 @@ impl From<&FeatureLevels> for Status {
         });
         Self {
             active: levels.active,
-            possible: levels.possible(),
-            can_finalize: levels.possible() > levels.active,
+            possible: levels.highest_supported(),
+            can_finalize: levels.highest_supported() > levels.active,
             members: members.collect(),
         }
     }
 }
 
-async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+async fn read_feature_level(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<FeatureLevelResponse>, Failure> {
     let levels = cx.engine.node.cluster().feature_levels().await?;
-    Ok(Data(Status::from(&levels)))
+    Ok(Data(FeatureLevelResponse::from(&levels)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct FinalizeRequest {
+struct FinalizeUpgradeRequest {
     /// The feature level to raise the cluster to. Defaults to the highest level that the leader supports.
     level: Option<u32>,
 }
 
-async fn finalize(cx: At<'_>, request: FinalizeRequest) -> Result<Answer, Failure> {
+async fn finalize_upgrade(
+    cx: SysContext<'_>,
+    params: FinalizeUpgradeRequest,
+) -> Result<Response, Failure> {
     let sys = cx.engine;
-    let level = request.level.unwrap_or(strongroom_kit::feature::MAX_LEVEL);
+    let level = params.level.unwrap_or(strongroom_kit::feature::MAX_LEVEL);
     let levels = sys
         .node
         .cluster()
         .raise_feature_level(level, sys.deadline)
         .await?;
     sys.mark_changed();
-    let response = Answer::of(&Status::from(&levels))?;
+    let response = Response::from_data(&FeatureLevelResponse::from(&levels))?;
     Ok(match levels.unconfirmed().as_slice() {
         [] => response,
-        nodes => response.warn(format!(
+        nodes => response.with_warning(format!(
             "the cluster is at feature level {level}, but these nodes have not confirmed it yet: {}; do not start an older \
              version on them",
             nodes.join(", ")

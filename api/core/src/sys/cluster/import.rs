@@ -7,44 +7,44 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Feature, Where::Leader, read, record, write};
+use strongroom_kit::{Data, Endpoint, Failure, Feature, Placement::Leader, read, record, write};
 
-use super::nodes::read_on;
+use super::nodes::read_from_node;
 use crate::{
     message::VERSION,
     state::{
-        import::{self, finish::MemberTests, item::Item, progress::Progress},
-        import_state::{Import, Phase},
+        import::{self, finish::PeerDeviceTestResults, item::ImportItem, progress::ImportProgress},
+        import_state::{ImportPhase, ImportState},
         mounts::MountTable,
         token,
     },
     storage::Batch,
-    sys::{At, Sys, mounts::endpoints::about_seal_wrap},
+    sys::{Sys, SysContext, mounts::endpoints::warn_if_seal_wrap_inactive},
 };
 
 /// Bytes of the source's product name, and of its version.
-const MAX_NAME: usize = 128;
+const MAX_PRODUCT_FIELD_BYTES: usize = 128;
 /// How long the leader waits for another node's tests of the audit devices.
-const MEMBER_TESTS: Duration = Duration::from_secs(15);
+const MEMBER_TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Rows of the table of `sys/`.
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
     let rows = [
-        read ("import",                       status,   "Reads the state of the import from Vault or OpenBao; requires a root token"),
-        write("import/begin/{sha256}",        begin,    "Starts an import into an empty cluster, after discarding an interrupted one; requires a root token").runs(Leader),
-        write("import/batch/{id}/{sequence}", batch,    "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs(Leader).takes_bytes(),
-        read ("import/audit-test",            devices,  "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
-        write("import/finish/{id}",           finish,   "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs(Leader),
-        write("import/activate",              activate, "Starts lease revocation and credential rotation, and permanently disables importing; requires a root token").runs(Leader),
-        write("import/discard",               discard,  "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs(Leader),
+        read ("import",                       read_status,        "Reads the state of the import from Vault or OpenBao; requires a root token"),
+        write("import/begin/{sha256}",        begin_import,       "Starts an import into an empty cluster, after discarding an interrupted one; requires a root token").runs_on(Leader),
+        write("import/batch/{id}/{sequence}", load_batch,         "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs_on(Leader).accepts_raw_body(),
+        read ("import/audit-test",            test_audit_devices, "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
+        write("import/finish/{id}",           finish_import,      "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs_on(Leader),
+        write("import/activate",              activate_import,    "Starts lease revocation and credential rotation, and permanently disables importing; requires a root token").runs_on(Leader),
+        write("import/discard",               discard_import,     "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs_on(Leader),
     ];
-    rows.into_iter().map(|row| row.sudo().since(Feature::Import)).collect()
+    rows.into_iter().map(|row| row.sudo().requires_feature(Feature::Import)).collect()
 }
 
 /// The state of the import.
 #[derive(Serialize, JsonSchema)]
-struct Status {
+struct ImportStatusResponse {
     /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no clients. `loaded`: it serves them, and
     /// changes no other system. `active`: it works normally.
     #[schemars(extend("enum" = ["none", "loading", "loaded", "active"]))]
@@ -79,23 +79,23 @@ struct Status {
     version: &'static str,
 }
 
-impl Status {
-    fn of(import: &Import, table: &MountTable) -> Self {
+impl ImportStatusResponse {
+    fn new(import: &ImportState, table: &MountTable) -> Self {
         Self {
             state: match import.phase {
-                Phase::None => "none",
-                Phase::Loading | Phase::Discarding => "loading",
-                Phase::Loaded => "loaded",
-                Phase::Active => "active",
+                ImportPhase::None => "none",
+                ImportPhase::Loading | ImportPhase::Discarding => "loading",
+                ImportPhase::Loaded => "loaded",
+                ImportPhase::Active => "active",
             },
-            discarding: import.phase == Phase::Discarding,
+            discarding: import.phase == ImportPhase::Discarding,
             id: import.id.clone(),
             product: import.product.clone(),
             product_version: import.product_version.clone(),
             sha256: import.sha256.clone(),
-            begin_time: token::time(import.began_ms),
-            finish_time: token::time(import.loaded_ms),
-            activation_time: token::time(import.activated_ms),
+            begin_time: token::format_timestamp(import.began_ms),
+            finish_time: token::format_timestamp(import.loaded_ms),
+            activation_time: token::format_timestamp(import.activated_ms),
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
@@ -107,36 +107,36 @@ impl Status {
 }
 
 /// The ID of the caller's token. `sudo` is not enough: an import can create root tokens.
-fn root_token(sys: &Sys) -> Result<&str, Failure> {
-    let known = &sys.caller()?.known;
-    if !known.entry.is_root() {
-        let why = "permission denied: sys/import requires a root token";
-        return Err(Failure::DeniedBecause(why.to_owned()));
+fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
+    let cached_token = &sys.caller()?.cached_token;
+    if !cached_token.entry.is_root() {
+        let reason = "permission denied: sys/import requires a root token";
+        return Err(Failure::DeniedBecause(reason.to_owned()));
     }
-    Ok(&known.id)
+    Ok(&cached_token.id)
 }
 
 /// Fails unless the caller may change the import.
-async fn admit(sys: &Sys) -> Result<(), Failure> {
-    root_token(sys)?;
-    sys.mounts().await?.import.1.require_open()
+async fn require_root_and_open_import(sys: &Sys) -> Result<(), Failure> {
+    require_root_token(sys)?;
+    sys.mounts().await?.import.1.require_not_activated()
 }
 
 /// Commits by itself, not with the response: the state, not the request ID, recognizes a retry.
 async fn commit(sys: &Sys, batch: Batch) -> Result<(), Failure> {
-    let (storage, id) = (sys.core()?.storage(), sys.request_id.fresh());
+    let (storage, id) = (sys.core()?.storage(), sys.request_id.derive_unique());
     storage.commit_maintenance(batch, &id, sys.deadline).await?;
     Ok(())
 }
 
-async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    root_token(sys)?;
+    require_root_token(sys)?;
     let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
-    let mut status = Status::of(&table.import.1, &table);
-    if table.import.1.phase == Phase::None {
-        status.contents = import::begin::contents(storage, &table).await?;
-    } else if let Some((progress, _)) = Progress::read(storage).await? {
+    let mut status = ImportStatusResponse::new(&table.import.1, &table);
+    if table.import.1.phase == ImportPhase::None {
+        status.contents = import::begin::describe_existing_data(storage, &table).await?;
+    } else if let Some((progress, _)) = ImportProgress::read(storage).await? {
         (status.batches, status.items) = (progress.batches, progress.items);
     }
     Ok(Data(status))
@@ -144,7 +144,7 @@ async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Begin {
+struct BeginImportRequest {
     /// The SHA-256 of the snapshot file, in hex.
     sha256: String,
     /// The version of the importing command. It must be the server's.
@@ -155,20 +155,23 @@ struct Begin {
     product_version: String,
 }
 
-async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
+async fn begin_import(
+    cx: SysContext<'_>,
+    params: BeginImportRequest,
+) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    admit(sys).await?;
-    if asked.version != VERSION {
+    require_root_and_open_import(sys).await?;
+    if params.version != VERSION {
         return Err(Failure::BadRequest(format!(
             "the importing command must have the server's version, {VERSION}"
         )));
     }
-    if asked.sha256.len() != 64 || !asked.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(Failure::bad("sha256 must be 64 hexadecimal digits"));
+    if params.sha256.len() != 64 || !params.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(Failure::bad_request("sha256 must be 64 hexadecimal digits"));
     }
-    if asked.product.len().max(asked.product_version.len()) > MAX_NAME {
+    if params.product.len().max(params.product_version.len()) > MAX_PRODUCT_FIELD_BYTES {
         return Err(Failure::BadRequest(format!(
-            "product and product_version must not exceed {MAX_NAME} bytes"
+            "product and product_version must not exceed {MAX_PRODUCT_FIELD_BYTES} bytes"
         )));
     }
     let mut table = sys.mounts().await?;
@@ -176,25 +179,25 @@ async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
         let is_empty = discard_round(cx, Some(table.version)).await?;
         table = sys.mounts().await?;
         if !is_empty {
-            return Ok(Data(Status::of(&table.import.1, &table)));
+            return Ok(Data(ImportStatusResponse::new(&table.import.1, &table)));
         }
     }
-    if table.import.1.phase != Phase::None {
-        return Err(Failure::bad(
+    if table.import.1.phase != ImportPhase::None {
+        return Err(Failure::bad_request(
             "the cluster already holds an import, which clients may have changed; run `strongroom operator import -discard` first",
         ));
     }
-    let new = Import {
-        phase: Phase::Loading,
+    let new_import = ImportState {
+        phase: ImportPhase::Loading,
         id: uuid::Uuid::new_v4().to_string(),
-        product: asked.product,
-        product_version: asked.product_version,
-        sha256: asked.sha256,
+        product: params.product,
+        product_version: params.product_version,
+        sha256: params.sha256,
         began_ms: cx.request.now_ms,
-        ..Import::default()
+        ..ImportState::default()
     };
-    let status = Status::of(&new, &table);
-    let batch = import::begin::begin(sys.core()?.storage(), &table, new).await?;
+    let status = ImportStatusResponse::new(&new_import, &table);
+    let batch = import::begin::begin(sys.core()?.storage(), &table, new_import).await?;
     commit(sys, batch).await?;
     tracing::info!(
         id = status.id.as_str(),
@@ -204,67 +207,73 @@ async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct BatchPath {
+struct ImportBatchPath {
     /// The ID of the import.
     id: String,
     /// The number of the batch, counted from 0. A batch that is already stored is ignored.
     sequence: u64,
 }
 
-async fn batch(cx: At<'_>, BatchPath { id, sequence }: BatchPath) -> Result<(), Failure> {
+async fn load_batch(
+    cx: SysContext<'_>,
+    ImportBatchPath { id, sequence }: ImportBatchPath,
+) -> Result<(), Failure> {
     let sys = cx.engine;
-    admit(sys).await?;
-    let items: Vec<Item> = record::decode(cx.request.body)
-        .map_err(|_| Failure::bad("the body is not a batch in this version's format"))?;
-    let (core, place) = (sys.core()?, (id.as_str(), sequence));
-    let load = import::load::load(core, place, items, &sys.request_id, sys.deadline);
+    require_root_and_open_import(sys).await?;
+    let items: Vec<ImportItem> = record::decode(cx.request.body)
+        .map_err(|_| Failure::bad_request("the body is not a batch in this version's format"))?;
+    let (core, batch_id) = (sys.core()?, (id.as_str(), sequence));
+    let load = import::load::load(core, batch_id, items, &sys.request_id, sys.deadline);
     Box::pin(load).await
 }
 
 /// The result of testing the audit devices of an import on one node.
 #[derive(Serialize, Deserialize, JsonSchema)]
-struct AuditTest {
+struct ImportAuditTestResponse {
     /// The error of each device that fails, by path.
     failures: BTreeMap<String, String>,
 }
 
-async fn devices(cx: At<'_>, (): ()) -> Result<Data<AuditTest>, Failure> {
+async fn test_audit_devices(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<ImportAuditTestResponse>, Failure> {
     let sys = cx.engine;
-    admit(sys).await?;
+    require_root_and_open_import(sys).await?;
     let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
     let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
-    Ok(Data(AuditTest { failures }))
+    Ok(Data(ImportAuditTestResponse { failures }))
 }
 
 /// Has all other nodes test the audit devices, if there are any.
-async fn test_on_members(cx: At<'_>) -> Result<MemberTests, Failure> {
-    let (sys, mut tests) = (cx.engine, MemberTests::default());
-    let progress = Progress::read(sys.core()?.storage()).await?;
+async fn test_on_members(cx: SysContext<'_>) -> Result<PeerDeviceTestResults, Failure> {
+    let (sys, mut tests) = (cx.engine, PeerDeviceTestResults::default());
+    let progress = ImportProgress::read(sys.core()?.storage()).await?;
     if !progress.is_some_and(|(progress, _)| progress.has_devices()) {
         return Ok(tests);
     }
     let (mut members, _) = sys.node.cluster().members();
-    let own = sys.node.health().vitals().name;
-    members.retain(|member| member.name != own);
+    let own_name = sys.node.health().vitals().name;
+    members.retain(|member| member.name != own_name);
     let (path, mut requests) = ("import/audit-test", Vec::new());
     for member in &members {
-        requests.push(read_on(
+        requests.push(read_from_node(
             cx,
             &member.name,
             path,
             "linearizable",
-            MEMBER_TESTS,
+            MEMBER_TEST_TIMEOUT,
         ));
     }
     let responses = join_all(requests).await;
     for (member, response) in members.iter().zip(responses) {
-        let Ok(Ok(found)) = response.map(serde_json::from_value::<AuditTest>) else {
-            tests.untested.push(member.name.clone());
+        let Ok(Ok(result)) = response.map(serde_json::from_value::<ImportAuditTestResponse>) else {
+            tests.untested_nodes.push(member.name.clone());
             continue;
         };
-        for (device, why) in found.failures {
-            let why = format!("it fails on node {}: {why}", member.name);
-            tests.failures.insert(device, why);
+        for (device, reason) in result.failures {
+            let reason = format!("it fails on node {}: {reason}", member.name);
+            tests.failures.insert(device, reason);
         }
     }
     Ok(tests)
@@ -272,20 +281,23 @@ async fn test_on_members(cx: At<'_>) -> Result<MemberTests, Failure> {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Finish {
+struct FinishImportRequest {
     /// The ID of the import.
     id: String,
     /// The number of items in all batches.
     items: u64,
 }
 
-async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>, Failure> {
+async fn finish_import(
+    cx: SysContext<'_>,
+    FinishImportRequest { id, items }: FinishImportRequest,
+) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    admit(sys).await?;
+    require_root_and_open_import(sys).await?;
     let table = sys.mounts().await?;
-    let mut state = Import::clone(&table.import.1);
-    if state.phase == Phase::Loaded && state.id == id && state.items == items {
-        return Ok(Data(Status::of(&state, &table)));
+    let mut state = ImportState::clone(&table.import.1);
+    if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
+        return Ok(Data(ImportStatusResponse::new(&state, &table)));
     }
     state.loaded_ms = cx.request.now_ms;
     let wants_hsm = table
@@ -294,71 +306,75 @@ async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>
         .any(|mount| mount.seal_wrap && mount.may_change_seal_wrap());
     state
         .warnings
-        .extend(about_seal_wrap(sys, wants_hsm).warnings);
+        .extend(warn_if_seal_wrap_inactive(sys, wants_hsm).warnings);
     let storage = sys.core()?.storage();
-    let members = Box::pin(test_on_members(cx)).await?;
-    let sent = (id.as_str(), items);
-    let batch = import::finish::finish(storage, &table, &mut state, sent, &members).await?;
+    let member_tests = Box::pin(test_on_members(cx)).await?;
+    let expected = (id.as_str(), items);
+    let batch =
+        import::finish::finish(storage, &table, &mut state, expected, &member_tests).await?;
     commit(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     let table = sys.mounts().await?;
-    Ok(Data(Status::of(&state, &table)))
+    Ok(Data(ImportStatusResponse::new(&state, &table)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Activate {
+struct ActivateImportRequest {
     /// If it is set, the request fails unless the loaded import has this ID.
     id: String,
 }
 
-async fn activate(cx: At<'_>, Activate { id }: Activate) -> Result<Data<Status>, Failure> {
+async fn activate_import(
+    cx: SysContext<'_>,
+    ActivateImportRequest { id }: ActivateImportRequest,
+) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    admit(sys).await?;
+    require_root_and_open_import(sys).await?;
     let table = sys.mounts().await?;
-    let mut state = Import::clone(&table.import.1);
-    if state.phase != Phase::Loaded {
-        return Err(Failure::bad(
+    let mut state = ImportState::clone(&table.import.1);
+    if state.phase != ImportPhase::Loaded {
+        return Err(Failure::bad_request(
             "there is no completely loaded import to activate",
         ));
     }
     if !id.is_empty() && id != state.id {
-        return Err(Failure::bad("the loaded import has another ID"));
+        return Err(Failure::bad_request("the loaded import has another ID"));
     }
     if !state.unused_salts.is_empty() && table.audit.1.devices.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the source audited its requests, and none of its audit devices could be enabled; enable an audit device, then activate the import",
         ));
     }
-    state.phase = Phase::Active;
+    state.phase = ImportPhase::Active;
     state.activated_ms = cx.request.now_ms;
     state.root_tokens.clear();
     state.enabled_devices.clear();
     let mut batch = Batch::default();
     state.store(&table, &mut batch)?;
     // With the response, which a retry then gets instead of a refusal.
-    sys.commits(batch);
-    Ok(Data(Status::of(&state, &table)))
+    sys.commit_with_response(batch);
+    Ok(Data(ImportStatusResponse::new(&state, &table)))
 }
 
-async fn discard(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {
     discard_round(cx, None).await?;
     let table = cx.engine.mounts().await?;
-    Ok(Data(Status::of(&table.import.1, &table)))
+    Ok(Data(ImportStatusResponse::new(&table.import.1, &table)))
 }
 
 /// Returns whether the cluster is empty. `decided_on`: the version of the mount table that the decision to discard rests on.
-async fn discard_round(cx: At<'_>, decided_on: Option<u64>) -> Result<bool, Failure> {
+async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
-    let (caller, table) = (root_token(sys)?, sys.mounts().await?);
-    if decided_on.is_some_and(|version| version != table.version) {
+    let (caller, table) = (require_root_token(sys)?, sys.mounts().await?);
+    if expected_version.is_some_and(|version| version != table.version) {
         return Err(Failure::Overtaken);
     }
     let (core, now_ms) = (sys.core()?, cx.request.now_ms);
     let round =
         import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
     let is_empty = Box::pin(round).await?;
-    if is_empty && table.import.1.phase != Phase::None {
+    if is_empty && table.import.1.phase != ImportPhase::None {
         tracing::info!(id = table.import.1.id.as_str(), "an import was discarded");
     }
     Ok(is_empty)

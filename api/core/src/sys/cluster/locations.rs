@@ -17,7 +17,7 @@ use crate::{
 };
 
 const MAX_LOCATIONS: usize = 128;
-const MALFORMED: &str = "snapshot or backup location";
+const RECORD_KIND: &str = "snapshot or backup location";
 
 /// Where the snapshots of one schedule are in a bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,9 +31,13 @@ pub struct BucketLocation {
 impl BucketLocation {
     /// An ID that depends on the files, and not on the credentials.
     pub(super) fn id(&self) -> String {
-        let to = &self.destination;
-        let place = format!("{} {}", to.endpoint_url(), to.url(&self.file_prefix));
-        hex::encode(Sha256::digest(place.as_bytes()))
+        let destination = &self.destination;
+        let url = format!(
+            "{} {}",
+            destination.endpoint_url(),
+            destination.url(&self.file_prefix)
+        );
+        hex::encode(Sha256::digest(url.as_bytes()))
             .chars()
             .take(32)
             .collect()
@@ -41,17 +45,17 @@ impl BucketLocation {
 }
 
 /// The folders of one feature's locations. Each has one entry per location ID.
-pub(super) struct Locations {
+pub(super) struct LocationStore {
     /// The feature's endpoints are below `sys/storage/raft/{api}`.
-    pub(super) api: &'static str,
-    pub(super) stored: &'static str,
-    pub(super) used: &'static str,
-    pub(super) deleted: &'static str,
+    pub(super) api_prefix: &'static str,
+    pub(super) locations_folder: &'static str,
+    pub(super) used_folder: &'static str,
+    pub(super) deleted_folder: &'static str,
 }
 
-impl Locations {
+impl LocationStore {
     pub(super) async fn ids(&self, core: &Core) -> Result<Vec<String>, StorageError> {
-        core.storage().list(self.stored).await
+        core.storage().list(self.locations_folder).await
     }
 
     pub(super) async fn get(
@@ -59,13 +63,13 @@ impl Locations {
         core: &Core,
         id: &str,
     ) -> Result<Option<BucketLocation>, StorageError> {
-        let path = format!("{}/{id}", self.stored);
+        let path = format!("{}/{id}", self.locations_folder);
         let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
             return Ok(None);
         };
         strongroom_kit::record::decode(&entry.value)
             .map(Some)
-            .map_err(|_| StorageError::Malformed(MALFORMED))
+            .map_err(|_| StorageError::Malformed(RECORD_KIND))
     }
 
     pub(super) async fn put(
@@ -74,20 +78,20 @@ impl Locations {
         location: &BucketLocation,
         batch: &mut Batch,
     ) -> Result<(), Failure> {
-        let (id, known) = (location.id(), self.ids(core).await?);
-        if known.len() >= MAX_LOCATIONS && !known.contains(&id) {
+        let (id, existing_ids) = (location.id(), self.ids(core).await?);
+        if existing_ids.len() >= MAX_LOCATIONS && !existing_ids.contains(&id) {
             return Err(Failure::BadRequest(format!(
                 "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/{}/location first",
-                self.api
+                self.api_prefix
             )));
         }
-        let path = format!("{}/{id}", self.stored);
+        let path = format!("{}/{id}", self.locations_folder);
         batch.put(path, encode(location)?, Layer::SealWrapped);
         Ok(())
     }
 
     pub(super) async fn is_used(&self, core: &Core, id: &str) -> Result<bool, StorageError> {
-        let path = format!("{}/{id}", self.used);
+        let path = format!("{}/{id}", self.used_folder);
         Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
     }
 
@@ -104,13 +108,17 @@ impl Locations {
         }
         let (storage, mut batch) = (core.storage(), Batch::default());
         if let Some(location) = location {
-            let path = format!("{}/{id}", self.stored);
+            let path = format!("{}/{id}", self.locations_folder);
             let key = storage.stored_key(&path)?;
             if storage.mod_index(&key).await?.is_none() {
                 batch.put(path, encode(location)?, Layer::SealWrapped);
             }
         }
-        batch.put(format!("{}/{id}", self.used), Vec::new(), Layer::Barrier);
+        batch.put(
+            format!("{}/{id}", self.used_folder),
+            Vec::new(),
+            Layer::Barrier,
+        );
         let request = RequestId::random();
         storage.commit(batch, &request, deadline).await?;
         Ok(())
@@ -118,10 +126,10 @@ impl Locations {
 
     /// `now` is in seconds since the Unix epoch.
     pub(super) fn delete(&self, id: &str, now: u64, batch: &mut Batch) {
-        batch.delete(format!("{}/{id}", self.stored));
-        batch.delete(format!("{}/{id}", self.used));
+        batch.delete(format!("{}/{id}", self.locations_folder));
+        batch.delete(format!("{}/{id}", self.used_folder));
         let now = now.to_string().into_bytes();
-        batch.put(format!("{}/{id}", self.deleted), now, Layer::Barrier);
+        batch.put(format!("{}/{id}", self.deleted_folder), now, Layer::Barrier);
     }
 
     pub(super) async fn deleted_at(
@@ -129,16 +137,16 @@ impl Locations {
         core: &Core,
         id: &str,
     ) -> Result<Option<u64>, StorageError> {
-        let path = format!("{}/{id}", self.deleted);
+        let path = format!("{}/{id}", self.deleted_folder);
         let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
             return Ok(None);
         };
         serde_json::from_slice::<u64>(&entry.value)
             .map(Some)
-            .map_err(|_| StorageError::Malformed(MALFORMED))
+            .map_err(|_| StorageError::Malformed(RECORD_KIND))
     }
 }
 
 fn encode(location: &BucketLocation) -> Result<Vec<u8>, StorageError> {
-    serde_json::to_vec(location).map_err(|_| StorageError::Malformed(MALFORMED))
+    serde_json::to_vec(location).map_err(|_| StorageError::Malformed(RECORD_KIND))
 }

@@ -5,53 +5,61 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Any, Data, Endpoint, Failure, Seconds, Where, duration, read, write};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Placement, Seconds, UntypedParams, duration, read, write,
+};
 
 use crate::{
-    message::fields::boolean,
+    message::fields::parse_bool,
     ports::{
-        AnswerRequest, AutopilotServer, AutopilotState, Challenge, ChallengeRequest, JoinGrant,
-        PeerChange,
+        AutopilotServer, AutopilotState, ChallengeRequest, JoinAnswerRequest, JoinChallenge,
+        JoinGrant, PeerChange,
     },
     state::autopilot::AutopilotConfig,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 /// Longest time for a leadership transfer; after that the voters elect by themselves.
-const LEADERSHIP_TRANSFER: Duration = Duration::from_secs(5);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Silent nodes must not be removed sooner, seconds.
-const LEAST_DEAD: u64 = 60;
+const MIN_DEAD_THRESHOLD_SECS: u64 = 60;
 /// Voters that must stay when silent ones are removed.
-const LEAST_QUORUM: u64 = 3;
+const MIN_CLEANUP_QUORUM: u64 = 3;
 /// A cluster could not tell a healthy node from a dead one with a shorter time, seconds.
-const LEAST_CONTACT: u64 = 1;
+const MIN_CONTACT_THRESHOLD_SECS: u64 = 1;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Write;
-    use Where::Leader;
+    use Placement::Leader;
     vec![
-        write("step-down",                            step_down,            "Transfers leadership to another node").runs(Leader).sudo().once(),
-        write("storage/raft/bootstrap/challenge",     join_challenge,       "Issues a challenge to a joining node (used between nodes)").for_anybody().runs(Leader),
+        write("step-down",                            step_down,               "Transfers leadership to another node").runs_on(Leader).sudo().not_idempotent(),
+        write("storage/raft/bootstrap/challenge",     join_challenge,          "Issues a challenge to a joining node (used between nodes)").unauthenticated().runs_on(Leader),
         // It gives out a Raft id that is never used twice: the joiner starts over with a new challenge.
-        write("storage/raft/bootstrap/answer",        join_answer,          "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").for_anybody().runs(Leader).once(),
-        write("storage/raft/remove-peer",             remove_peer,          "Removes a node from the cluster").runs(Leader),
-        write("storage/raft/promote",                 promote,              "Promotes a non-voter to a voter").runs(Leader)
-            .guarded_like("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
-        write("storage/raft/demote",                  demote,               "Demotes a voter to a non-voter").runs(Leader)
-            .guarded_like("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
-        read ("storage/raft/autopilot/configuration", autopilot_config,     "Reads the autopilot configuration"),
-        write("storage/raft/autopilot/configuration", set_autopilot_config, "Updates the autopilot configuration; omitted fields keep their values").runs(Leader),
-        read ("storage/raft/autopilot/state",         autopilot_state,      "Returns the health of the cluster and of each node, as seen by autopilot").runs(Leader),
+        write("storage/raft/bootstrap/answer",        join_answer,             "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").unauthenticated().runs_on(Leader).not_idempotent(),
+        write("storage/raft/remove-peer",             remove_peer,             "Removes a node from the cluster").runs_on(Leader),
+        write("storage/raft/promote",                 promote,                 "Promotes a non-voter to a voter").runs_on(Leader)
+            .vault_equivalents("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
+        write("storage/raft/demote",                  demote,                  "Demotes a voter to a non-voter").runs_on(Leader)
+            .vault_equivalents("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
+        read ("storage/raft/autopilot/configuration", read_autopilot_config,   "Reads the autopilot configuration"),
+        write("storage/raft/autopilot/configuration", update_autopilot_config, "Updates the autopilot configuration; omitted fields keep their values").runs_on(Leader),
+        read ("storage/raft/autopilot/state",         read_autopilot_state,    "Returns the health of the cluster and of each node, as seen by autopilot").runs_on(Leader),
     ]
 }
 
-async fn join_challenge(cx: At<'_>, asked: ChallengeRequest) -> Result<Data<Challenge>, Failure> {
-    Ok(Data(cx.engine.node.cluster().join_challenge(asked).await?))
+async fn join_challenge(
+    cx: SysContext<'_>,
+    params: ChallengeRequest,
+) -> Result<Data<JoinChallenge>, Failure> {
+    Ok(Data(cx.engine.node.cluster().join_challenge(params).await?))
 }
 
-async fn join_answer(cx: At<'_>, asked: AnswerRequest) -> Result<Data<JoinGrant>, Failure> {
-    let grant = cx.engine.node.cluster().join_answer(asked).await?;
+async fn join_answer(
+    cx: SysContext<'_>,
+    params: JoinAnswerRequest,
+) -> Result<Data<JoinGrant>, Failure> {
+    let grant = cx.engine.node.cluster().join_answer(params).await?;
     cx.engine.mark_changed();
     Ok(Data(grant))
 }
@@ -59,14 +67,14 @@ async fn join_answer(cx: At<'_>, asked: AnswerRequest) -> Result<Data<JoinGrant>
 /// A leadership transfer.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct StepDown {
+struct StepDownRequest {
     /// The `node_id` of the node that should become the leader. If empty, the leader chooses one. Vault does not have this field.
     to: String,
 }
 
 /// `sys/step-down`: returns when another node leads, or at once if there is no other.
-async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
-    let to = Some(wanted.to).filter(|name| !name.is_empty());
+async fn step_down(cx: SysContext<'_>, params: StepDownRequest) -> Result<(), Failure> {
+    let to = Some(params.to).filter(|name| !name.is_empty());
     // A single Vault node steps down and becomes active again, which has the same result.
     if to.is_none() && cx.engine.node.cluster().members().0.len() == 1 {
         tracing::info!(
@@ -74,7 +82,10 @@ async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
         );
         return Ok(());
     }
-    let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
+    let deadline = cx
+        .engine
+        .deadline
+        .min(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
     cx.engine.node.cluster().step_down(to, deadline).await?;
     cx.engine.mark_changed();
     Ok(())
@@ -82,32 +93,39 @@ async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Peer {
+struct RaftPeerRequest {
     /// The `node_id` of the node.
     server_id: String,
 }
 
-async fn remove_peer(cx: At<'_>, peer: Peer) -> Result<(), Failure> {
-    change_peer(cx, peer, PeerChange::Remove).await
+async fn remove_peer(cx: SysContext<'_>, params: RaftPeerRequest) -> Result<(), Failure> {
+    change_peer(cx, params, PeerChange::Remove).await
 }
 
-async fn promote(cx: At<'_>, peer: Peer) -> Result<(), Failure> {
-    change_peer(cx, peer, PeerChange::Promote).await
+async fn promote(cx: SysContext<'_>, params: RaftPeerRequest) -> Result<(), Failure> {
+    change_peer(cx, params, PeerChange::Promote).await
 }
 
-async fn demote(cx: At<'_>, peer: Peer) -> Result<(), Failure> {
-    change_peer(cx, peer, PeerChange::Demote).await
+async fn demote(cx: SysContext<'_>, params: RaftPeerRequest) -> Result<(), Failure> {
+    change_peer(cx, params, PeerChange::Demote).await
 }
 
-async fn change_peer(cx: At<'_>, peer: Peer, change: PeerChange) -> Result<(), Failure> {
-    if peer.server_id.is_empty() {
-        return Err(Failure::bad("no server id provided"));
+async fn change_peer(
+    cx: SysContext<'_>,
+    params: RaftPeerRequest,
+    change: PeerChange,
+) -> Result<(), Failure> {
+    if params.server_id.is_empty() {
+        return Err(Failure::bad_request("no server id provided"));
     }
-    let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
+    let deadline = cx
+        .engine
+        .deadline
+        .min(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
     cx.engine
         .node
         .cluster()
-        .change_peer(change, &peer.server_id, deadline)
+        .change_peer(change, &params.server_id, deadline)
         .await?;
     cx.engine.mark_changed();
     Ok(())
@@ -115,7 +133,7 @@ async fn change_peer(cx: At<'_>, peer: Peer, change: PeerChange) -> Result<(), F
 
 /// The autopilot configuration.
 #[derive(Serialize, JsonSchema)]
-struct Autopilot {
+struct AutopilotConfigResponse {
     /// Whether dead nodes are removed from the cluster automatically.
     cleanup_dead_servers: bool,
     /// How long a node must be unreachable to count as dead, as a duration string.
@@ -132,17 +150,22 @@ struct Autopilot {
     server_stabilization_time: String,
 }
 
-async fn autopilot_config(cx: At<'_>, (): ()) -> Result<Data<Autopilot>, Failure> {
+async fn read_autopilot_config(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<AutopilotConfigResponse>, Failure> {
     let (config, _) = AutopilotConfig::load(cx.engine.core()?.storage()).await?;
-    let time = |seconds| duration::go(Duration::from_secs(seconds));
-    Ok(Data(Autopilot {
+    let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
+    Ok(Data(AutopilotConfigResponse {
         cleanup_dead_servers: config.cleanup_dead_servers,
-        dead_server_last_contact_threshold: time(config.dead_server_last_contact_threshold),
+        dead_server_last_contact_threshold: format_duration(
+            config.dead_server_last_contact_threshold,
+        ),
         disable_upgrade_migration: config.disable_upgrade_migration,
-        last_contact_threshold: time(config.last_contact_threshold),
+        last_contact_threshold: format_duration(config.last_contact_threshold),
         max_trailing_logs: config.max_trailing_logs,
         min_quorum: config.min_quorum,
-        server_stabilization_time: time(config.server_stabilization_time),
+        server_stabilization_time: format_duration(config.server_stabilization_time),
     }))
 }
 
@@ -152,7 +175,7 @@ async fn autopilot_config(cx: At<'_>, (): ()) -> Result<Data<Autopilot>, Failure
     dead_code,
     reason = "for the documentation: `changed` takes the fields as they are sent"
 )]
-struct AutopilotRequest {
+struct UpdateAutopilotConfigRequest {
     /// Whether dead nodes are removed from the cluster automatically. Requires a `min_quorum` of at least 3.
     #[schemars(extend("default" = false))]
     cleanup_dead_servers: Option<bool>,
@@ -175,12 +198,15 @@ struct AutopilotRequest {
     server_stabilization_time: Option<Seconds>,
 }
 
-async fn set_autopilot_config(cx: At<'_>, _: Any<(), AutopilotRequest>) -> Result<(), Failure> {
+async fn update_autopilot_config(
+    cx: SysContext<'_>,
+    _: UntypedParams<(), UpdateAutopilotConfigRequest>,
+) -> Result<(), Failure> {
     let (sys, storage) = (cx.engine, cx.engine.core()?.storage());
-    let (known, expect) = AutopilotConfig::load(storage).await?;
-    let config = changed(known, cx.request.fields).map_err(Failure::BadRequest)?;
+    let (current, expect) = AutopilotConfig::load(storage).await?;
+    let config = apply_autopilot_fields(current, cx.request.fields).map_err(Failure::BadRequest)?;
     storage
-        .commit(config.put(expect), &sys.request_id, sys.deadline)
+        .commit(config.to_batch(expect), &sys.request_id, sys.deadline)
         .await?;
     // What is stored, not what was decided: this may be the repetition of a request that others have followed.
     let (config, _) = AutopilotConfig::load(storage).await?;
@@ -188,28 +214,28 @@ async fn set_autopilot_config(cx: At<'_>, _: Any<(), AutopilotRequest>) -> Resul
     Ok(())
 }
 
-fn changed(
+fn apply_autopilot_fields(
     mut config: AutopilotConfig,
     fields: &Map<String, Value>,
 ) -> Result<AutopilotConfig, String> {
-    let flag = |name: &str, known: bool| match fields.get(name) {
-        None | Some(Value::Null) => Ok(known),
+    let flag = |name: &str, current: bool| match fields.get(name) {
+        None | Some(Value::Null) => Ok(current),
         Some(Value::Bool(value)) => Ok(*value),
         Some(other) => other
             .as_str()
-            .and_then(boolean)
+            .and_then(parse_bool)
             .ok_or_else(|| format!("{name} must be true or false")),
     };
-    let number = |name: &str, known: u64| match fields.get(name) {
-        None | Some(Value::Null) => Ok(known),
+    let number = |name: &str, current: u64| match fields.get(name) {
+        None | Some(Value::Null) => Ok(current),
         Some(value) => value
             .as_u64()
             .or_else(|| value.as_str().and_then(|text| text.parse().ok()))
             .ok_or_else(|| format!("{name} must be a non-negative integer")),
     };
-    let time = |name: &str, known: u64| match fields.get(name) {
-        None | Some(Value::Null) => Ok(known),
-        Some(value) => duration::seconds(value)
+    let parse_duration = |name: &str, current: u64| match fields.get(name) {
+        None | Some(Value::Null) => Ok(current),
+        Some(value) => duration::from_json(value)
             .ok_or_else(|| format!("{name} must be a duration, such as 10s or 24h")),
     };
     config.cleanup_dead_servers = flag("cleanup_dead_servers", config.cleanup_dead_servers)?;
@@ -219,25 +245,26 @@ fn changed(
     )?;
     config.max_trailing_logs = number("max_trailing_logs", config.max_trailing_logs)?;
     config.min_quorum = number("min_quorum", config.min_quorum)?;
-    config.last_contact_threshold = time("last_contact_threshold", config.last_contact_threshold)?;
-    config.server_stabilization_time = time(
+    config.last_contact_threshold =
+        parse_duration("last_contact_threshold", config.last_contact_threshold)?;
+    config.server_stabilization_time = parse_duration(
         "server_stabilization_time",
         config.server_stabilization_time,
     )?;
-    config.dead_server_last_contact_threshold = time(
+    config.dead_server_last_contact_threshold = parse_duration(
         "dead_server_last_contact_threshold",
         config.dead_server_last_contact_threshold,
     )?;
-    if config.dead_server_last_contact_threshold < LEAST_DEAD {
+    if config.dead_server_last_contact_threshold < MIN_DEAD_THRESHOLD_SECS {
         return Err(format!(
             "dead_server_last_contact_threshold must be at least 1m, not {}",
             config.dead_server_last_contact_threshold
         ));
     }
-    if config.last_contact_threshold < LEAST_CONTACT {
+    if config.last_contact_threshold < MIN_CONTACT_THRESHOLD_SECS {
         return Err("last_contact_threshold must be at least 1s".to_owned());
     }
-    if config.cleanup_dead_servers && config.min_quorum < LEAST_QUORUM {
+    if config.cleanup_dead_servers && config.min_quorum < MIN_CLEANUP_QUORUM {
         return Err(format!(
             "cleanup_dead_servers needs a min_quorum of at least 3, not {}",
             config.min_quorum
@@ -246,20 +273,23 @@ fn changed(
     Ok(config)
 }
 
-async fn autopilot_state(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_autopilot_state(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<Map<String, Value>>, Failure> {
     let state = cx
         .engine
         .node
         .cluster()
         .autopilot()
         .ok_or(Failure::NotLeader)?;
-    Ok(Data(shown(&state)))
+    Ok(Data(autopilot_state_json(&state)))
 }
 
-fn shown(state: &AutopilotState) -> Map<String, Value> {
-    let names = |which: &dyn Fn(&&AutopilotServer) -> bool| -> Vec<&str> {
-        let chosen = state.servers.iter().filter(which);
-        let mut names: Vec<&str> = chosen.map(|server| server.name.as_str()).collect();
+fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
+    let names = |predicate: &dyn Fn(&&AutopilotServer) -> bool| -> Vec<&str> {
+        let matching = state.servers.iter().filter(predicate);
+        let mut names: Vec<&str> = matching.map(|server| server.name.as_str()).collect();
         names.sort_unstable();
         names
     };
@@ -273,7 +303,7 @@ fn shown(state: &AutopilotState) -> Map<String, Value> {
     let mut servers = Map::new();
     // Of two of one name, the newer one comes later and is meant.
     for server in &state.servers {
-        servers.insert(server.name.clone(), shown_server(server));
+        servers.insert(server.name.clone(), autopilot_server_json(server));
     }
     let mut data = Map::new();
     let mut put = |name: &str, value: Value| data.insert(name.to_owned(), value);
@@ -290,7 +320,7 @@ fn shown(state: &AutopilotState) -> Map<String, Value> {
     put("voters", names(&|server| server.voter).into());
     put("non_voters", none_if_empty(names(&|server| !server.voter)));
     put("servers", servers.into());
-    let zones = zones(state);
+    let zones = redundancy_zones_json(state);
     if !zones.is_empty() {
         put("redundancy_zones", zones.into());
     }
@@ -315,7 +345,7 @@ fn is_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
 
-fn shown_server(server: &AutopilotServer) -> Value {
+fn autopilot_server_json(server: &AutopilotServer) -> Value {
     let zoned = !server.redundancy_zone.is_empty();
     let node_type = match (server.non_voter, zoned, server.voter) {
         (true, _, _) => "read-replica",
@@ -328,12 +358,12 @@ fn shown_server(server: &AutopilotServer) -> Value {
         (false, true) => "voter",
         (false, false) => "non-voter",
     };
-    let mut shown = json!({
+    let mut server_json = json!({
         "id": server.name,
         "name": server.name,
         "address": server.cluster_addr,
         "node_status": if server.alive { "alive" } else { "failed" },
-        "last_contact": duration::go(server.last_contact),
+        "last_contact": duration::format_go(server.last_contact),
         "last_term": server.last_term,
         "last_index": server.last_index,
         "healthy": server.healthy,
@@ -344,34 +374,41 @@ fn shown_server(server: &AutopilotServer) -> Value {
         "node_type": node_type,
         "read_replica": server.non_voter,
     });
-    if zoned && let Some(object) = shown.as_object_mut() {
+    if zoned && let Some(object) = server_json.as_object_mut() {
         object.insert(
             "redundancy_zone".to_owned(),
             server.redundancy_zone.clone().into(),
         );
     }
-    shown
+    server_json
 }
 
 /// By zone: who is there, who votes, and how many of them may fail before nobody of the zone can vote.
-fn zones(state: &AutopilotState) -> Map<String, Value> {
+fn redundancy_zones_json(state: &AutopilotState) -> Map<String, Value> {
     let mut zones = Map::new();
     for server in &state.servers {
         let zone = &server.redundancy_zone;
         if zone.is_empty() || zones.contains_key(zone) {
             continue;
         }
-        let inside = || state.servers.iter().filter(|s| s.redundancy_zone == *zone);
-        let names: Vec<&str> = inside().map(|s| s.name.as_str()).collect();
-        let voters = inside().filter(|s| s.voter);
-        let voters: Vec<&str> = voters.map(|s| s.name.as_str()).collect();
-        let may_vote = inside().filter(|s| s.healthy && !s.non_voter).count();
-        let shown = json!({
+        let zone_servers = || {
+            state
+                .servers
+                .iter()
+                .filter(|member| member.redundancy_zone == *zone)
+        };
+        let names: Vec<&str> = zone_servers().map(|member| member.name.as_str()).collect();
+        let voters = zone_servers().filter(|member| member.voter);
+        let voters: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
+        let may_vote = zone_servers()
+            .filter(|member| member.healthy && !member.non_voter)
+            .count();
+        let summary = json!({
             "servers": names,
             "voters": voters,
             "failure_tolerance": may_vote.saturating_sub(1),
         });
-        zones.insert(zone.clone(), shown);
+        zones.insert(zone.clone(), summary);
     }
     zones
 }

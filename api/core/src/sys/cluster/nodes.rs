@@ -14,50 +14,50 @@ use serde_json::Value;
 use strongroom_kit::{Data, Endpoint, Failure, read};
 
 use crate::{
-    message::{client::CLIENT, headers::CONSISTENCY},
-    ports::Vitals,
-    sys::{At, Sys},
+    message::{client::CLIENT_ADDR_HEADER, headers::CONSISTENCY},
+    ports::NodeVitals,
+    sys::{Sys, SysContext},
 };
 
 /// Who has not said anything by then is shown without.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a node that asks its seal first.
-const TRIAL: Duration = Duration::from_secs(15);
+const UNSEAL_TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Read;
     vec![
-        read("nodes", all, "Returns the health report of every node")
-            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}", one, "Returns the health report of one node")
-            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}/unseal-trial", unseal_trial, "Tests whether a node could auto-unseal if it were restarted")
-            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}/restart-check", restart_check, "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not")
-            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes",                      read_all_nodes,    "Returns the health report of every node")
+            .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}",               read_node,         "Returns the health report of one node")
+            .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}/unseal-trial",  read_unseal_trial, "Tests whether a node could auto-unseal if it were restarted")
+            .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}/restart-check", restart_check,     "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not")
+            .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
     ]
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Which {
+struct NodeNamePath {
     /// The `node_id` of the node.
     name: String,
 }
 
 /// The health reports of all nodes.
 #[derive(Serialize, JsonSchema)]
-struct All {
+struct NodesHealthResponse {
     /// The health report of each node, by `node_id`. The entry of an unreachable node has only `error`.
-    nodes: BTreeMap<String, Said>,
+    nodes: BTreeMap<String, NodeHealthResponse>,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum Said {
+enum NodeHealthResponse {
     Own {
         #[serde(flatten)]
-        vitals: Box<Vitals>,
+        vitals: Box<NodeVitals>,
         /// The damage that the node has found in its storage and not repaired yet.
         #[serde(skip_serializing_if = "Option::is_none")]
         storage_damage: Option<String>,
@@ -69,8 +69,8 @@ enum Said {
     },
 }
 
-impl Said {
-    fn own(cx: At<'_>, vitals: Vitals) -> Self {
+impl NodeHealthResponse {
+    fn for_local_node(cx: SysContext<'_>, vitals: NodeVitals) -> Self {
         Self::Own {
             vitals: Box::new(vitals),
             storage_damage: cx.engine.node.health().storage_damage(),
@@ -78,59 +78,71 @@ impl Said {
     }
 }
 
-async fn one(cx: At<'_>, which: Which) -> Result<Data<Said>, Failure> {
+async fn read_node(
+    cx: SysContext<'_>,
+    params: NodeNamePath,
+) -> Result<Data<NodeHealthResponse>, Failure> {
     let vitals = cx.engine.node.health().vitals();
-    if vitals.name == which.name {
-        return Ok(Data(Said::own(cx, vitals)));
+    if vitals.name == params.name {
+        return Ok(Data(NodeHealthResponse::for_local_node(cx, vitals)));
     }
     let (members, _) = cx.engine.node.cluster().members();
-    if !members.iter().any(|member| member.name == which.name) {
+    if !members.iter().any(|member| member.name == params.name) {
         return Err(Failure::NotFound);
     }
-    match ask(cx, &which.name, "", PATIENCE).await {
-        Ok(said) => Ok(Data(Said::Other(said))),
-        Err(why) => Err(Failure::Unavailable(why)),
+    match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
+        Ok(report) => Ok(Data(NodeHealthResponse::Other(report))),
+        Err(reason) => Err(Failure::Unavailable(reason)),
     }
 }
 
-async fn all(cx: At<'_>, (): ()) -> Result<Data<All>, Failure> {
-    let own = cx.engine.node.health().vitals();
+async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthResponse>, Failure> {
+    let own_vitals = cx.engine.node.health().vitals();
     let (members, _) = cx.engine.node.cluster().members();
     let names = members.into_iter().map(|member| member.name);
-    let others = names.filter(|name| *name != own.name);
-    let asked = others.map(async |name| {
-        let said = ask(cx, &name, "", PATIENCE).await;
-        let said = said.map_or_else(|error| Said::Nothing { error }, Said::Other);
-        (name, said)
+    let others = names.filter(|name| *name != own_vitals.name);
+    let reports = others.map(async |name| {
+        let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
+        let report = report.map_or_else(
+            |error| NodeHealthResponse::Nothing { error },
+            NodeHealthResponse::Other,
+        );
+        (name, report)
     });
-    let mut nodes: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-    nodes.insert(own.name.clone(), Said::own(cx, own));
-    Ok(Data(All { nodes }))
+    let mut nodes: BTreeMap<_, _> = join_all(reports).await.into_iter().collect();
+    nodes.insert(
+        own_vitals.name.clone(),
+        NodeHealthResponse::for_local_node(cx, own_vitals),
+    );
+    Ok(Data(NodesHealthResponse { nodes }))
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-struct Trial {
+struct UnsealTrialResponse {
     /// Why the node could not auto-unseal. `null` if it could, or if it is unsealed manually.
     obstacle: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Restart {
+struct RestartCheckResponse {
     /// Always true. If a restart is not safe, the response is an error that lists the reasons.
     safe: bool,
 }
 
-async fn unseal_trial(cx: At<'_>, which: Which) -> Result<Data<Trial>, Failure> {
-    let tried = trial(cx, &which.name).await;
-    tried.map(Data).map_err(Failure::Unavailable)
+async fn read_unseal_trial(
+    cx: SysContext<'_>,
+    params: NodeNamePath,
+) -> Result<Data<UnsealTrialResponse>, Failure> {
+    let result = run_unseal_trial(cx, &params.name).await;
+    result.map(Data).map_err(Failure::Unavailable)
 }
 
 /// `Err`: the node does not serve.
-async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
+async fn run_unseal_trial(cx: SysContext<'_>, name: &str) -> Result<UnsealTrialResponse, String> {
     let node = &cx.engine.node;
     if node.health().vitals().name != name {
-        let said = ask(cx, name, "/unseal-trial", TRIAL).await?;
-        return serde_json::from_value(said).map_err(|error| error.to_string());
+        let report = fetch_node_report(cx, name, "/unseal-trial", UNSEAL_TRIAL_TIMEOUT).await?;
+        return serde_json::from_value(report).map_err(|error| error.to_string());
     }
     if node.health().is_leaving() {
         return Err("the node is shutting down".to_owned());
@@ -143,21 +155,24 @@ async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
     } else {
         None
     };
-    Ok(Trial { obstacle })
+    Ok(UnsealTrialResponse { obstacle })
 }
 
-async fn restart_check(cx: At<'_>, Which { name }: Which) -> Result<Data<Restart>, Failure> {
+async fn restart_check(
+    cx: SysContext<'_>,
+    NodeNamePath { name }: NodeNamePath,
+) -> Result<Data<RestartCheckResponse>, Failure> {
     let (members, _) = cx.engine.node.cluster().members();
     if !members.iter().any(|member| member.name == name) {
         return Err(Failure::NotFound);
     }
     let voters = members.iter().filter(|member| member.voter);
     let others = voters.clone().filter(|member| member.name != name);
-    let others = join_all(others.map(|member| trial(cx, &member.name)));
-    let (own, others) = join(trial(cx, &name), others).await;
-    let reasons = objections(&own, &others, voters.count());
+    let others = join_all(others.map(|member| run_unseal_trial(cx, &member.name)));
+    let (target_trial, others) = join(run_unseal_trial(cx, &name), others).await;
+    let reasons = restart_blockers(&target_trial, &others, voters.count());
     if reasons.is_empty() {
-        return Ok(Data(Restart { safe: true }));
+        return Ok(Data(RestartCheckResponse { safe: true }));
     }
     Err(Failure::BadRequest(format!(
         "do not restart {name} now: {}",
@@ -166,27 +181,29 @@ async fn restart_check(cx: At<'_>, Which { name }: Which) -> Result<Data<Restart
 }
 
 /// What speaks against stopping a node, by its `own` trial and those of the `others` among so many `voters`.
-fn objections(
-    own: &Result<Trial, String>,
-    others: &[Result<Trial, String>],
+fn restart_blockers(
+    target_trial: &Result<UnsealTrialResponse, String>,
+    other_trials: &[Result<UnsealTrialResponse, String>],
     voters: usize,
 ) -> Vec<String> {
     let mut reasons = Vec::new();
-    let serving: Vec<_> = others.iter().flatten().collect();
-    match own {
-        Err(why) => reasons.push(format!(
-            "cannot determine whether it could auto-unseal: {why}"
+    let serving: Vec<_> = other_trials.iter().flatten().collect();
+    match target_trial {
+        Err(reason) => reasons.push(format!(
+            "cannot determine whether it could auto-unseal: {reason}"
         )),
-        Ok(Trial {
-            obstacle: Some(why),
-        }) => reasons.push(format!("it would stay sealed: {why}")),
-        Ok(_) if !others.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) => {
+        Ok(UnsealTrialResponse {
+            obstacle: Some(reason),
+        }) => reasons.push(format!("it would stay sealed: {reason}")),
+        Ok(_)
+            if !other_trials.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) =>
+        {
             reasons.push("it is the last node that could auto-unseal".to_owned());
         }
         Ok(_) => {}
     }
     // With one or two voters no restart keeps a quorum: waiting helps only while another one is away.
-    if serving.len() <= voters / 2 && serving.len() < others.len() {
+    if serving.len() <= voters / 2 && serving.len() < other_trials.len() {
         reasons.push(format!(
             "only {} of {voters} voters would be left, so there would be no quorum",
             serving.len()
@@ -196,37 +213,42 @@ fn objections(
 }
 
 /// What the node of this name says of itself, at its own path or `below` it.
-async fn ask(cx: At<'_>, name: &str, below: &str, patience: Duration) -> Result<Value, String> {
+async fn fetch_node_report(
+    cx: SysContext<'_>,
+    name: &str,
+    path_suffix: &str,
+    timeout: Duration,
+) -> Result<Value, String> {
     let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
-    let path = format!("nodes/{encoded}{below}");
+    let path = format!("nodes/{encoded}{path_suffix}");
     // How it is matters most when there is no leader.
-    read_on(cx, name, &path, "stale", patience).await
+    read_from_node(cx, name, &path, "stale", timeout).await
 }
 
 /// Has the node of this name read `path`, which is below `sys/`, with the caller's token. Returns the response's data.
-pub(super) async fn read_on(
-    cx: At<'_>,
+pub(super) async fn read_from_node(
+    cx: SysContext<'_>,
     name: &str,
     path: &str,
     consistency: &'static str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Value, String> {
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
     let request = Request::get(format!("/v1/sys/{path}"))
         .header("x-vault-token", token)
-        .header(&CLIENT, cx.request.client.to_string())
+        .header(&CLIENT_ADDR_HEADER, cx.request.client.to_string())
         .header(&CONSISTENCY, consistency)
         .body(Bytes::new())
         .map_err(|error| error.to_string())?;
-    let until = cx.engine.deadline.min(Instant::now() + patience);
-    let answer = cx
+    let deadline = cx.engine.deadline.min(Instant::now() + timeout);
+    let response = cx
         .engine
         .node
         .cluster()
-        .ask_member(name, request, until)
+        .ask_member(name, request, deadline)
         .await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    match answer.status() {
+    let response = response.map_err(|error| error.to_string())?;
+    match response.status() {
         StatusCode::OK => {}
         StatusCode::SERVICE_UNAVAILABLE => {
             return Err("the node is sealed or still starting".to_owned());
@@ -238,6 +260,6 @@ pub(super) async fn read_on(
             ));
         }
     }
-    let body: Value = serde_json::from_slice(answer.body()).map_err(|error| error.to_string())?;
+    let body: Value = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
     Ok(body.get("data").cloned().unwrap_or_default())
 }

@@ -18,42 +18,42 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, Keys, Name, Where, delete as removal, duration,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete as removal, duration,
     list as listing, read as reading, write as writing,
 };
 
 use super::{
     destination::{Destination, StorageType, WithDestination},
-    snapshot_locations::{self, BucketLocation, DESTINATIONS},
+    snapshot_locations::{self, BucketLocation, LOCATION_STORE},
 };
 use crate::{
-    message::response::object,
-    ports::{Expect, RequestId},
+    message::response::to_json_object,
+    ports::{Precondition, RequestId},
     state::core::Core,
     storage::{Batch, Layer, Storage, StorageError},
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
-const CONFIGS: &str = "core/snapshot-auto/config";
-const OUTCOMES: &str = "core/snapshot-auto/status";
+const SCHEDULES_FOLDER: &str = "core/snapshot-auto/config";
+const STATUS_FOLDER: &str = "core/snapshot-auto/status";
 /// Written with every new schedule.
-const CHANGES: &str = "core/snapshot-auto/changes";
+const CHANGE_MARKER_PATH: &str = "core/snapshot-auto/changes";
 /// Longest name of a schedule, bytes.
-const MAX_NAME: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 /// Schedules there may be.
 const MAX_SCHEDULES: usize = 32;
 /// Seconds.
-const SHORTEST_INTERVAL: u64 = 1;
-const LONGEST_INTERVAL: u64 = 366 * 24 * 3600;
+const MIN_INTERVAL_SECS: u64 = 1;
+const MAX_INTERVAL_SECS: u64 = 366 * 24 * 3600;
 /// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ends [`Outcome::last_error`] from a restore until `delete_earlier_timelines`, at feature level 1, which has no `restored_ms`.
+/// Ends [`SnapshotScheduleStatus::last_error`] from a restore until `delete_earlier_timelines`, at feature level 1, which has no `restored_ms`.
 pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule is written with delete_earlier_timelines=true";
 
 /// One schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct SnapshotSchedule {
     /// Seconds between two snapshots.
     pub interval: u64,
     /// Snapshots that are kept.
@@ -75,7 +75,7 @@ pub struct Schedule {
 /// What came of the attempts of a schedule so far. Times are milliseconds since the Unix epoch; 0: never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Outcome {
+pub struct SnapshotScheduleStatus {
     /// Start of the last attempt.
     pub last_start_ms: u64,
     /// Its end.
@@ -96,10 +96,10 @@ pub struct Outcome {
     pub restored_ms: Option<u64>,
 }
 
-impl Outcome {
+impl SnapshotScheduleStatus {
     /// When the next attempt is due, milliseconds since the Unix epoch. A snapshot that was not saved is retried sooner.
     #[must_use]
-    pub fn next_ms(&self, schedule: &Schedule) -> u64 {
+    pub fn next_ms(&self, schedule: &SnapshotSchedule) -> u64 {
         let interval = schedule.interval.saturating_mul(1000);
         let pause = if self.consecutive_errors == 0 || self.has_only_retention_failed() {
             interval
@@ -112,9 +112,9 @@ impl Outcome {
         }
     }
 
-    /// As [`Outcome::next_ms`], but `now_ms` if the last attempt is dated in the future: the clock was wrong then, or is now.
+    /// As [`SnapshotScheduleStatus::next_ms`], but `now_ms` if the last attempt is dated in the future: the clock was wrong then, or is now.
     #[must_use]
-    pub fn due_ms(&self, schedule: &Schedule, now_ms: u64) -> u64 {
+    pub fn due_ms(&self, schedule: &SnapshotSchedule, now_ms: u64) -> u64 {
         let skew = MAX_CLOCK_SKEW_MS.min(schedule.interval.saturating_mul(1000));
         if self.last_start_ms > now_ms.saturating_add(skew) {
             return now_ms;
@@ -134,7 +134,7 @@ impl Outcome {
         format!("{} was saved, but {cause}", self.last_url)
     }
 
-    /// Whether `last_error` is a [`Outcome::retention_error`].
+    /// Whether `last_error` is a [`SnapshotScheduleStatus::retention_error`].
     #[must_use]
     pub fn has_only_retention_failed(&self) -> bool {
         self.last_error.starts_with(&self.retention_error(""))
@@ -153,7 +153,7 @@ impl Outcome {
     }
 }
 
-/// Whether this value of [`Outcome::timeline`] is from before the cluster's first restore or quorum recovery.
+/// Whether this value of [`SnapshotScheduleStatus::timeline`] is from before the cluster's first restore or quorum recovery.
 #[must_use]
 pub fn is_first_timeline(timeline: &str) -> bool {
     timeline.split_once('/').is_none_or(|(_, rest)| rest == "0")
@@ -163,7 +163,9 @@ pub fn is_first_timeline(timeline: &str) -> bool {
 ///
 /// # Errors
 /// When the state cannot be read.
-pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, StorageError> {
+pub async fn schedules(
+    core: &Core,
+) -> Result<Vec<(String, SnapshotSchedule, SnapshotScheduleStatus)>, StorageError> {
     Ok(schedules_and_unreadable(core).await?.0)
 }
 
@@ -173,13 +175,19 @@ pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, 
 /// When the state cannot be read.
 pub async fn schedules_and_unreadable(
     core: &Core,
-) -> Result<(Vec<(String, Schedule, Outcome)>, usize), StorageError> {
+) -> Result<
+    (
+        Vec<(String, SnapshotSchedule, SnapshotScheduleStatus)>,
+        usize,
+    ),
+    StorageError,
+> {
     let storage = core.storage();
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     let mut unreadable = 0;
-    for name in storage.list(CONFIGS).await? {
-        let schedule = get(storage, CONFIGS, &name).await;
-        match (schedule, get(storage, OUTCOMES, &name).await) {
+    for name in storage.list(SCHEDULES_FOLDER).await? {
+        let schedule = load_record(storage, SCHEDULES_FOLDER, &name).await;
+        match (schedule, load_record(storage, STATUS_FOLDER, &name).await) {
             (Err(error @ StorageError::Malformed(_)), _)
             | (_, Err(error @ StorageError::Malformed(_))) => {
                 tracing::warn!(%error, "skipping an unreadable snapshot schedule");
@@ -187,12 +195,12 @@ pub async fn schedules_and_unreadable(
             }
             (schedule, outcome) => {
                 if let Some(schedule) = schedule? {
-                    found.push((name, schedule, outcome?.unwrap_or_default()));
+                    entries.push((name, schedule, outcome?.unwrap_or_default()));
                 }
             }
         }
     }
-    Ok((found, unreadable))
+    Ok((entries, unreadable))
 }
 
 /// A schedule other than `name` that writes the same files as `schedule`, to a directory of this node.
@@ -202,7 +210,7 @@ pub async fn schedules_and_unreadable(
 pub async fn directory_user(
     core: &Core,
     name: &str,
-    schedule: &Schedule,
+    schedule: &SnapshotSchedule,
 ) -> Result<Option<String>, StorageError> {
     if !schedule.location.is_empty() {
         return Ok(None);
@@ -220,16 +228,16 @@ pub async fn directory_user(
 }
 
 /// Also through a symbolic link or a second mount. A directory that is missing or does not respond can only be compared by its path.
-async fn is_same_directory(one: &str, other: &str) -> bool {
-    async fn identity(path: &str) -> Option<(u64, u64)> {
+async fn is_same_directory(left: &str, right: &str) -> bool {
+    async fn device_and_inode(path: &str) -> Option<(u64, u64)> {
         let found = tokio::time::timeout(STAT_TIMEOUT, tokio::fs::metadata(path)).await;
         found.ok()?.ok().map(|meta| (meta.dev(), meta.ino()))
     }
-    if Path::new(one) == Path::new(other) {
+    if Path::new(left) == Path::new(right) {
         return true;
     }
-    let first = identity(one).await;
-    first.is_some() && first == identity(other).await
+    let first = device_and_inode(left).await;
+    first.is_some() && first == device_and_inode(right).await
 }
 
 /// Records what came of an attempt. Only the leader can.
@@ -239,19 +247,19 @@ async fn is_same_directory(one: &str, other: &str) -> bool {
 pub async fn record(
     core: &Core,
     name: &str,
-    outcome: &Outcome,
+    outcome: &SnapshotScheduleStatus,
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let json =
         serde_json::to_vec(outcome).map_err(|_| StorageError::Malformed("snapshot outcome"))?;
     let mut batch = Batch::default();
-    batch.put(format!("{OUTCOMES}/{name}"), json, Layer::Barrier);
+    batch.put(format!("{STATUS_FOLDER}/{name}"), json, Layer::Barrier);
     let id = RequestId::random();
     core.storage().commit(batch, &id, deadline).await?;
     Ok(())
 }
 
-async fn get<T: serde::de::DeserializeOwned>(
+async fn load_record<T: serde::de::DeserializeOwned>(
     storage: &Storage,
     folder: &str,
     name: &str,
@@ -270,23 +278,26 @@ async fn get<T: serde::de::DeserializeOwned>(
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        listing("storage/raft/snapshot-auto/config",         list,   "Lists the automated snapshot schedules").sudo(),
-        reading("storage/raft/snapshot-auto/config/{name}", read,   "Reads an automated snapshot schedule").sudo(),
-        writing("storage/raft/snapshot-auto/config/{name}", write,  "Creates or replaces an automated snapshot schedule").runs(Where::Leader).sudo()
-            .guarded_like("storage/raft/snapshot-", &[(strongroom_kit::Operation::Read, "storage/raft/snapshot")]),
-        removal("storage/raft/snapshot-auto/config/{name}", delete, "Deletes an automated snapshot schedule").runs(Where::Leader).sudo(),
-        reading("storage/raft/snapshot-auto/status/{name}", status, "Returns the result of a schedule's last snapshot and the time of its next one"),
+        listing("storage/raft/snapshot-auto/config",         list_schedules,   "Lists the automated snapshot schedules").sudo(),
+        reading("storage/raft/snapshot-auto/config/{name}", read_schedule,   "Reads an automated snapshot schedule").sudo(),
+        writing("storage/raft/snapshot-auto/config/{name}", write_schedule,  "Creates or replaces an automated snapshot schedule").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("storage/raft/snapshot-", &[(strongroom_kit::Operation::Read, "storage/raft/snapshot")]),
+        removal("storage/raft/snapshot-auto/config/{name}", delete_schedule, "Deletes an automated snapshot schedule").runs_on(Placement::Leader).sudo(),
+        reading("storage/raft/snapshot-auto/status/{name}", read_schedule_status, "Returns the result of a schedule's last snapshot and the time of its next one"),
     ]
 }
 
-async fn list(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.engine.core()?.storage().list(CONFIGS).await?)
+async fn list_schedules(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(cx.engine.core()?.storage().list(SCHEDULES_FOLDER).await?)
 }
 
-async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_schedule(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
-    let schedule = find(core, &name).await?;
-    let mut data = object(&schedule)?;
+    let schedule = require_schedule(core, &name).await?;
+    let mut data = to_json_object(&schedule)?;
     data.insert("storage_type".to_owned(), "local".into());
     if !schedule.location.is_empty() {
         let location = snapshot_locations::get(core, &schedule.location).await?;
@@ -299,48 +310,53 @@ async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>
     Ok(Data(data))
 }
 
-async fn find(core: &Core, name: &str) -> Result<Schedule, Failure> {
+async fn require_schedule(core: &Core, name: &str) -> Result<SnapshotSchedule, Failure> {
     check_name(name)?;
-    get(core.storage(), CONFIGS, name)
+    load_record(core.storage(), SCHEDULES_FOLDER, name)
         .await?
         .ok_or(Failure::NotFound)
 }
 
-async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Failure> {
-    let (sys, name) = (cx.engine, given.own.name.clone());
+async fn write_schedule(
+    cx: SysContext<'_>,
+    params: WithDestination<WriteSnapshotScheduleRequest>,
+) -> Result<(), Failure> {
+    let (sys, name) = (cx.engine, params.own.name.clone());
     let core = sys.core()?;
     let storage = core.storage();
     check_name(&name)?;
-    let (mut batch, changed) = exclusive_batch(core).await?;
-    let known = storage.list(CONFIGS).await?;
-    if known.len() >= MAX_SCHEDULES && !known.contains(&name) {
-        return Err(bad(format!(
+    let (mut batch, last_change_index) = exclusive_batch(core).await?;
+    let existing_names = storage.list(SCHEDULES_FOLDER).await?;
+    if existing_names.len() >= MAX_SCHEDULES && !existing_names.contains(&name) {
+        return Err(bad_request(format!(
             "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
-    let deletes_earlier = given.own.delete_earlier_timelines;
-    let (mut schedule, destination) = checked(given, cx.request.fields)?;
+    let deletes_earlier = params.own.delete_earlier_timelines;
+    let (mut schedule, destination) = validate_schedule(params, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
-    let user = if is_bucket {
+    let conflicting_schedule = if is_bucket {
         let location = BucketLocation {
             destination,
             file_prefix: schedule.file_prefix.clone(),
         };
         schedule.location = location.id();
-        schedule.revision = changed;
-        DESTINATIONS.put(core, &location, &mut batch).await?;
-        user_of(core, &schedule.location).await?
+        schedule.revision = last_change_index;
+        LOCATION_STORE.put(core, &location, &mut batch).await?;
+        schedule_using_location(core, &schedule.location).await?
     } else {
         directory_user(core, &name, &schedule).await?
     };
-    if let Some(other) = user.filter(|user| *user != name) {
-        return Err(bad(format!(
+    if let Some(other) =
+        conflicting_schedule.filter(|conflicting_schedule| *conflicting_schedule != name)
+    {
+        return Err(bad_request(format!(
             "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
         )));
     }
 
-    let earlier = match get(storage, OUTCOMES, &name).await {
+    let earlier = match load_record(storage, STATUS_FOLDER, &name).await {
         Err(StorageError::Malformed(_)) => None,
         earlier => earlier?,
     };
@@ -348,33 +364,37 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
     if storage.feature_level() >= Feature::VaultSettings.level() {
         timeline = sys.node.snapshots().schedule_timeline().unwrap_or_default();
     }
-    let earlier: Outcome = earlier.unwrap_or_default();
+    let earlier: SnapshotScheduleStatus = earlier.unwrap_or_default();
     let mut outcome = outcome_after_write(earlier.clone(), &schedule, timeline);
     if !deletes_earlier {
         keep_earlier_timelines(&mut outcome, &earlier, cx.request.now_ms);
     }
     let json =
         serde_json::to_vec(&outcome).map_err(|error| Failure::Internal(error.to_string()))?;
-    batch.put(format!("{OUTCOMES}/{name}"), json, Layer::Barrier);
+    batch.put(format!("{STATUS_FOLDER}/{name}"), json, Layer::Barrier);
     let json =
         serde_json::to_vec(&schedule).map_err(|error| Failure::Internal(error.to_string()))?;
-    batch.put(format!("{CONFIGS}/{name}"), json, Layer::Barrier);
-    sys.commits(batch);
+    batch.put(format!("{SCHEDULES_FOLDER}/{name}"), json, Layer::Barrier);
+    sys.commit_with_response(batch);
     Ok(())
 }
 
 /// Retention covers the files from before a restore again. New settings of a bucket are tried at once. A working directory keeps
 /// its pace, or a tool that writes the schedule regularly would replace its snapshots.
-fn outcome_after_write(earlier: Outcome, schedule: &Schedule, timeline: String) -> Outcome {
+fn outcome_after_write(
+    earlier: SnapshotScheduleStatus,
+    schedule: &SnapshotSchedule,
+    timeline: String,
+) -> SnapshotScheduleStatus {
     let starts_over = !schedule.location.is_empty()
         || earlier.is_of_other_cluster(&timeline)
         || earlier.is_retention_suspended()
         || (earlier.consecutive_errors > 0 && !earlier.has_only_retention_failed());
-    Outcome {
+    SnapshotScheduleStatus {
         timeline,
         restored_ms: None,
         ..if starts_over {
-            Outcome::default()
+            SnapshotScheduleStatus::default()
         } else {
             earlier
         }
@@ -382,7 +402,11 @@ fn outcome_after_write(earlier: Outcome, schedule: &Schedule, timeline: String) 
 }
 
 /// Carries the protection of the files from before a restore over a write of the schedule.
-fn keep_earlier_timelines(outcome: &mut Outcome, earlier: &Outcome, now_ms: u64) {
+fn keep_earlier_timelines(
+    outcome: &mut SnapshotScheduleStatus,
+    earlier: &SnapshotScheduleStatus,
+    now_ms: u64,
+) {
     if outcome.timeline.is_empty() {
         if earlier.is_retention_suspended() {
             RETENTION_SUSPENDED.clone_into(&mut outcome.last_error);
@@ -398,19 +422,26 @@ fn keep_earlier_timelines(outcome: &mut Outcome, earlier: &Outcome, now_ms: u64)
 /// A batch that conflicts with every other one from here, and the log index of the last. Of two at once, the second looks again.
 pub(super) async fn exclusive_batch(core: &Core) -> Result<(Batch, Option<u64>), Failure> {
     let storage = core.storage();
-    let changes = storage.stored_key(CHANGES)?;
-    let changed = storage.mod_index(&changes).await?;
+    let marker_key = storage.stored_key(CHANGE_MARKER_PATH)?;
+    let last_change_index = storage.mod_index(&marker_key).await?;
     let mut batch = Batch::default();
-    batch.check(CHANGES, changed.map_or(Expect::Absent, Expect::ModIndex));
-    batch.put(CHANGES, Vec::new(), Layer::Barrier);
-    Ok((batch, changed))
+    batch.check(
+        CHANGE_MARKER_PATH,
+        last_change_index.map_or(Precondition::Absent, Precondition::ModIndex),
+    );
+    batch.put(CHANGE_MARKER_PATH, Vec::new(), Layer::Barrier);
+    Ok((batch, last_change_index))
 }
 
 /// The name of the schedule that writes to a location.
-pub(super) async fn user_of(core: &Core, location: &str) -> Result<Option<String>, StorageError> {
+pub(super) async fn schedule_using_location(
+    core: &Core,
+    location: &str,
+) -> Result<Option<String>, StorageError> {
     let storage = core.storage();
-    for name in storage.list(CONFIGS).await? {
-        let schedule: Option<Schedule> = get(storage, CONFIGS, &name).await?;
+    for name in storage.list(SCHEDULES_FOLDER).await? {
+        let schedule: Option<SnapshotSchedule> =
+            load_record(storage, SCHEDULES_FOLDER, &name).await?;
         if schedule.is_some_and(|schedule| schedule.location == location) {
             return Ok(Some(name));
         }
@@ -418,19 +449,22 @@ pub(super) async fn user_of(core: &Core, location: &str) -> Result<Option<String
     Ok(None)
 }
 
-async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+async fn delete_schedule(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     check_name(&name)?;
     let mut batch = Batch::default();
-    batch.delete(format!("{CONFIGS}/{name}"));
-    batch.delete(format!("{OUTCOMES}/{name}"));
-    cx.engine.commits(batch);
+    batch.delete(format!("{SCHEDULES_FOLDER}/{name}"));
+    batch.delete(format!("{STATUS_FOLDER}/{name}"));
+    cx.engine.commit_with_response(batch);
     Ok(())
 }
 
-async fn status(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_schedule_status(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
-    let schedule = find(core, &name).await?;
-    let outcome: Outcome = get(core.storage(), OUTCOMES, &name)
+    let schedule = require_schedule(core, &name).await?;
+    let outcome: SnapshotScheduleStatus = load_record(core.storage(), STATUS_FOLDER, &name)
         .await?
         .unwrap_or_default();
     let timeline = cx
@@ -442,7 +476,7 @@ async fn status(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Valu
     let is_restored = outcome.restored_ms.is_some()
         || outcome.is_retention_suspended()
         || (!outcome.timeline.is_empty() && outcome.timeline != timeline);
-    Ok(Data(object(&json!({
+    Ok(Data(to_json_object(&json!({
         "keeps_earlier_timelines": is_restored,
         "consecutive_errors": outcome.consecutive_errors,
         "last_snapshot_start": rfc3339(outcome.last_start_ms),
@@ -461,15 +495,15 @@ pub(super) fn rfc3339(ms: u64) -> Option<String> {
     Some(time.to_string())
 }
 
-fn bad(why: impl Into<String>) -> Failure {
-    Failure::BadRequest(why.into())
+fn bad_request(reason: impl Into<String>) -> Failure {
+    Failure::BadRequest(reason.into())
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if name.len() > MAX_NAME || !name.chars().all(plain) || name.starts_with('.') {
-        return Err(bad(format!(
-            "a schedule name must consist of at most {MAX_NAME} letters, digits, '-', '_' and '.', and must not start with '.'"
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if name.len() > MAX_NAME_BYTES || !name.chars().all(is_allowed) || name.starts_with('.') {
+        return Err(bad_request(format!(
+            "a schedule name must consist of at most {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and must not start with '.'"
         )));
     }
     Ok(())
@@ -479,7 +513,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(extend("required" = ["interval", "path_prefix", "storage_type"]))]
-struct Parameters {
+struct WriteSnapshotScheduleRequest {
     /// The name of the schedule.
     name: String,
     /// The time between snapshots, from 1 second to 366 days. Required.
@@ -500,45 +534,47 @@ struct Parameters {
     delete_earlier_timelines: bool,
 }
 
-fn checked(
-    given: WithDestination<Parameters>,
+fn validate_schedule(
+    params: WithDestination<WriteSnapshotScheduleRequest>,
     fields: &Map<String, Value>,
-) -> Result<(Schedule, Destination), Failure> {
-    let (destination, given) = (given.destination.checked(fields)?, given.own);
-    if given.autoload_enabled {
-        return Err(bad("autoload_enabled is not supported"));
+) -> Result<(SnapshotSchedule, Destination), Failure> {
+    let (destination, params) = (params.destination.checked(fields)?, params.own);
+    if params.autoload_enabled {
+        return Err(bad_request("autoload_enabled is not supported"));
     }
-    let interval = duration::seconds(&given.interval)
-        .filter(|seconds| (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(seconds))
-        .ok_or_else(|| bad("interval must be a duration from 1s to 366 days"))?;
-    let retain = number(&given.retain, 1)
+    let interval = duration::from_json(&params.interval)
+        .filter(|seconds| (MIN_INTERVAL_SECS..=MAX_INTERVAL_SECS).contains(seconds))
+        .ok_or_else(|| bad_request("interval must be a duration from 1s to 366 days"))?;
+    let retain = parse_number(&params.retain, 1)
         .and_then(|retain| u32::try_from(retain).ok())
         .filter(|retain| *retain > 0)
-        .ok_or_else(|| bad("retain must be a number of at least 1"))?;
-    let local_max_space = number(&given.local_max_space, 0)
-        .ok_or_else(|| bad("local_max_space must be a number of bytes"))?;
+        .ok_or_else(|| bad_request("retain must be a number of at least 1"))?;
+    let local_max_space = parse_number(&params.local_max_space, 0)
+        .ok_or_else(|| bad_request("local_max_space must be a number of bytes"))?;
     let is_bucket = destination.storage_type != StorageType::Local;
     if is_bucket && local_max_space > 0 {
-        return Err(bad("local_max_space needs storage_type \"local\""));
+        return Err(bad_request("local_max_space needs storage_type \"local\""));
     }
-    let file_prefix = given
+    let file_prefix = params
         .file_prefix
         .unwrap_or_else(|| "vault-snapshot".to_owned());
     if file_prefix.is_empty()
-        || file_prefix.len() > MAX_NAME
+        || file_prefix.len() > MAX_NAME_BYTES
         || file_prefix.starts_with('.')
         || file_prefix.contains('/')
     {
-        return Err(bad(
+        return Err(bad_request(
             "file_prefix must be 1 to 128 bytes long, and must not start with '.' or contain '/'",
         ));
     }
     if is_bucket && file_prefix.contains(char::is_control) {
-        return Err(bad("file_prefix must not contain control characters"));
+        return Err(bad_request(
+            "file_prefix must not contain control characters",
+        ));
     }
     let path_prefix = fields.get("path_prefix").and_then(Value::as_str);
     let path_prefix = path_prefix.filter(|_| is_bucket);
-    let schedule = Schedule {
+    let schedule = SnapshotSchedule {
         interval,
         retain,
         path_prefix: path_prefix.map_or_else(|| destination.path_prefix.clone(), str::to_owned),
@@ -551,7 +587,7 @@ fn checked(
 }
 
 /// A number, also as text as the command line sends it.
-pub(super) fn number(value: &Value, default: u64) -> Option<u64> {
+pub(super) fn parse_number(value: &Value, default: u64) -> Option<u64> {
     match value {
         Value::Null => Some(default),
         Value::Number(number) => number.as_u64(),
@@ -564,15 +600,15 @@ pub(super) fn number(value: &Value, default: u64) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn check(given: Value) -> Result<Schedule, String> {
-        let Value::Object(fields) = given.clone() else {
+    fn check(params: Value) -> Result<SnapshotSchedule, String> {
+        let Value::Object(fields) = params.clone() else {
             panic!("an object");
         };
-        let given = WithDestination {
-            own: serde_json::from_value(given.clone()).unwrap(),
-            destination: serde_json::from_value(given).unwrap(),
+        let params = WithDestination {
+            own: serde_json::from_value(params.clone()).unwrap(),
+            destination: serde_json::from_value(params).unwrap(),
         };
-        checked(given, &fields)
+        validate_schedule(params, &fields)
             .map(|(schedule, _)| schedule)
             .map_err(|error| error.to_string())
     }
@@ -580,10 +616,10 @@ mod tests {
     #[test]
     fn parameters_are_checked() {
         let with = |name: &str, value: Value| {
-            let mut given =
+            let mut params =
                 json!({"storage_type": "local", "interval": "1h", "path_prefix": "/var/snaps"});
-            given[name] = value;
-            check(given)
+            params[name] = value;
+            check(params)
         };
         let schedule = with("retain", json!("7")).unwrap();
         assert_eq!((schedule.interval, schedule.retain), (3600, 7));
@@ -616,14 +652,14 @@ mod tests {
         let schedule =
             check(json!({"storage_type": "local", "interval": "1h", "path_prefix": "/s"})).unwrap();
         let after = |errors| {
-            let outcome = Outcome {
+            let outcome = SnapshotScheduleStatus {
                 last_start_ms: 1_000_000,
                 consecutive_errors: errors,
-                ..Outcome::default()
+                ..SnapshotScheduleStatus::default()
             };
             outcome.next_ms(&schedule) - 1_000_000
         };
-        assert_eq!(Outcome::default().next_ms(&schedule), 0);
+        assert_eq!(SnapshotScheduleStatus::default().next_ms(&schedule), 0);
         assert_eq!(
             [after(0), after(1), after(2), after(7), after(99)],
             [3_600_000, 30_000, 60_000, 1_920_000, 3_600_000]

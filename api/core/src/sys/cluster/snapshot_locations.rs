@@ -7,17 +7,17 @@
 use std::time::Instant;
 
 pub use super::locations::BucketLocation;
-use super::locations::Locations;
+use super::locations::LocationStore;
 use crate::{state::core::Core, storage::StorageError};
 
-const LOCATIONS: &str = "core/snapshot-auto/location";
-const USED: &str = "core/snapshot-auto/used";
-const DELETED: &str = "core/snapshot-auto/deleted";
-pub(super) const DESTINATIONS: Locations = Locations {
-    api: "snapshot-auto",
-    stored: LOCATIONS,
-    used: USED,
-    deleted: DELETED,
+const LOCATIONS_FOLDER: &str = "core/snapshot-auto/location";
+const USED_FOLDER: &str = "core/snapshot-auto/used";
+const DELETED_FOLDER: &str = "core/snapshot-auto/deleted";
+pub(super) const LOCATION_STORE: LocationStore = LocationStore {
+    api_prefix: "snapshot-auto",
+    locations_folder: LOCATIONS_FOLDER,
+    used_folder: USED_FOLDER,
+    deleted_folder: DELETED_FOLDER,
 };
 
 /// The IDs of all locations.
@@ -25,7 +25,7 @@ pub(super) const DESTINATIONS: Locations = Locations {
 /// # Errors
 /// When the state cannot be read.
 pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
-    DESTINATIONS.ids(core).await
+    LOCATION_STORE.ids(core).await
 }
 
 /// One location, with its credentials.
@@ -33,7 +33,7 @@ pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
 /// # Errors
 /// When it cannot be read or unwrapped.
 pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, StorageError> {
-    DESTINATIONS.get(core, id).await
+    LOCATION_STORE.get(core, id).await
 }
 
 /// Whether an upload to the location was ever started.
@@ -41,7 +41,7 @@ pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, Storag
 /// # Errors
 /// When the state cannot be read.
 pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
-    DESTINATIONS.is_used(core, id).await
+    LOCATION_STORE.is_used(core, id).await
 }
 
 /// To be called before each upload. Only the leader can.
@@ -49,7 +49,7 @@ pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
 /// # Errors
 /// See [`StorageError`].
 pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), StorageError> {
-    DESTINATIONS.mark_used(core, id, None, deadline).await
+    LOCATION_STORE.mark_used(core, id, None, deadline).await
 }
 
 /// When an operator last deleted the location, in seconds since the Unix epoch.
@@ -57,5 +57,5 @@ pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), S
 /// # Errors
 /// When the state cannot be read.
 pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
-    DESTINATIONS.deleted_at(core, id).await
+    LOCATION_STORE.deleted_at(core, id).await
 }

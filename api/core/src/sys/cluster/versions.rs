@@ -4,82 +4,88 @@ use std::{collections::BTreeMap, time::Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Kept, Transaction, list};
+use strongroom_kit::{Data, Endpoint, Failure, StoredRecord, Transaction, list};
 
 use crate::{
     message::VERSION,
     ports::RequestId,
     state::{
         core::Core,
-        mount_rows::{MountRows, gather},
-        token::time,
+        mount_rows::{MountRows, to_batch},
+        token::format_timestamp,
     },
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![list(
         "version-history",
-        history,
+        list_version_history,
         "Lists the versions that have run as the cluster's leader",
     )]
 }
 
 /// A version that has led, under its name.
 #[derive(Serialize, Deserialize)]
-struct Led {
+struct LeaderVersionRecord {
     since_ms: u64,
     previous: Option<String>,
 }
 
-impl Kept for Led {
+impl StoredRecord for LeaderVersionRecord {
     const FOLDER: &str = "version";
 }
 
 /// Writes down that this version leads, if it never has before. Only the leader can.
-pub(crate) async fn record(core: &Core, now_ms: u64, deadline: Instant) -> Result<(), Failure> {
+pub(crate) async fn record_leader_version(
+    core: &Core,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<(), Failure> {
     let mounts = core.mounts().current(core.storage()).await?;
     let Some(mount) = mounts.mounts.get("sys/") else {
         return Ok(());
     };
     let rows = MountRows::new(core.storage(), mount);
     let store = Transaction::new(&rows);
-    if store.get::<Led>(VERSION).await?.is_some() {
+    if store.get::<LeaderVersionRecord>(VERSION).await?.is_some() {
         return Ok(());
     }
-    let previous = all(&store).await?.pop().map(|(name, _)| name);
-    let led = Led {
+    let previous = load_versions(&store).await?.pop().map(|(name, _)| name);
+    let record = LeaderVersionRecord {
         since_ms: now_ms,
         previous,
     };
-    store.put(VERSION, &led)?;
-    let batch = gather(&rows, store.finish());
+    store.put(VERSION, &record)?;
+    let batch = to_batch(&rows, store.finish());
     let id = RequestId::random();
     core.storage().commit(batch, &id, deadline).await?;
     Ok(())
 }
 
 /// Oldest first.
-async fn all(store: &Transaction<'_>) -> Result<Vec<(String, Led)>, Failure> {
-    let mut all = Vec::new();
-    for name in store.names::<Led>("").await? {
-        let led = store.need::<Led>(&name).await?;
-        all.push((name, led));
+async fn load_versions(
+    store: &Transaction<'_>,
+) -> Result<Vec<(String, LeaderVersionRecord)>, Failure> {
+    let mut versions = Vec::new();
+    for name in store.names::<LeaderVersionRecord>("").await? {
+        let record = store.get_or_not_found::<LeaderVersionRecord>(&name).await?;
+        versions.push((name, record));
     }
-    all.sort_by_key(|(_, led)| led.since_ms);
-    Ok(all)
+    versions.sort_by_key(|(_, record)| record.since_ms);
+    Ok(versions)
 }
 
 #[derive(Serialize, JsonSchema)]
-struct History {
+struct VersionHistoryResponse {
     /// The versions, oldest first.
     keys: Vec<String>,
     /// The details of each version.
-    key_info: BTreeMap<String, Info>,
+    key_info: BTreeMap<String, VersionHistoryEntry>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Info {
+struct VersionHistoryEntry {
     /// The preceding version. `null` for the first one.
     previous_version: Option<String>,
     /// When a node of this version first became the leader, in RFC 3339 format.
@@ -88,19 +94,22 @@ struct Info {
     build_date: Option<String>,
 }
 
-async fn history(cx: At<'_>, (): ()) -> Result<Data<History>, Failure> {
-    let all = all(cx.store).await?;
+async fn list_version_history(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<VersionHistoryResponse>, Failure> {
+    let versions = load_versions(cx.store).await?;
     let build_date = cx.engine.node.seal_status().build_date;
-    let keys = all.iter().map(|(name, _)| name.clone()).collect();
-    let key_info = all.into_iter().map(|(name, led)| {
-        let info = Info {
-            previous_version: led.previous,
-            timestamp_installed: time(led.since_ms),
+    let keys = versions.iter().map(|(name, _)| name.clone()).collect();
+    let key_info = versions.into_iter().map(|(name, record)| {
+        let info = VersionHistoryEntry {
+            previous_version: record.previous,
+            timestamp_installed: format_timestamp(record.since_ms),
             build_date: (name == VERSION).then(|| build_date.clone()),
         };
         (name, info)
     });
-    Ok(Data(History {
+    Ok(Data(VersionHistoryResponse {
         keys,
         key_info: key_info.collect(),
     }))

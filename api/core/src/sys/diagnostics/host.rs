@@ -5,33 +5,33 @@ use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, read};
 
 use crate::{
-    state::token::time,
-    sys::{At, Sys},
+    state::token::format_timestamp,
+    sys::{Sys, SysContext},
 };
 
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![read(
         "host-info",
-        host_info,
+        read_host_info,
         "Returns CPU, memory and operating system information about this node's host",
     )]
 }
 
 #[derive(Serialize, JsonSchema)]
-struct HostInfo {
+struct HostInfoResponse {
     /// The logical CPUs of the host.
-    cpu: Vec<Cpu>,
+    cpu: Vec<HostCpuInfo>,
     /// The host name, uptime and kernel.
-    host: Host,
+    host: HostSystemInfo,
     /// The memory of the host, in bytes.
-    memory: Memory,
+    memory: HostMemoryInfo,
     /// When the information was collected, in RFC 3339 format.
     timestamp: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Cpu {
+struct HostCpuInfo {
     /// The index of the logical CPU.
     cpu: usize,
     /// The CPU vendor.
@@ -44,7 +44,7 @@ struct Cpu {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct Host {
+struct HostSystemInfo {
     /// The host name.
     hostname: String,
     /// The time since the host booted, in seconds.
@@ -61,7 +61,7 @@ struct Host {
 
 /// Memory statistics, in bytes.
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
-struct Memory {
+struct HostMemoryInfo {
     /// The total memory, in bytes.
     total: u64,
     /// The memory available without swapping, in bytes.
@@ -78,57 +78,66 @@ struct Memory {
     swapfree: u64,
 }
 
-async fn host_info(cx: At<'_>, (): ()) -> Result<Data<HostInfo>, Failure> {
-    let uptime = kernel_says("uptime").await?;
+async fn read_host_info(cx: SysContext<'_>, (): ()) -> Result<Data<HostInfoResponse>, Failure> {
+    let uptime = read_proc_file("uptime").await?;
     let uptime = uptime.split('.').next().and_then(|text| text.parse().ok());
     let uptime: u64 = uptime.unwrap_or_default();
-    Ok(Data(HostInfo {
-        cpu: cpus(&kernel_says("cpuinfo").await?),
-        memory: memory(&kernel_says("meminfo").await?),
-        host: Host {
-            hostname: kernel_says("sys/kernel/hostname").await?.trim().to_owned(),
+    Ok(Data(HostInfoResponse {
+        cpu: parse_cpuinfo(&read_proc_file("cpuinfo").await?),
+        memory: parse_meminfo(&read_proc_file("meminfo").await?),
+        host: HostSystemInfo {
+            hostname: read_proc_file("sys/kernel/hostname")
+                .await?
+                .trim()
+                .to_owned(),
             uptime,
             boot_time: cx.now().saturating_sub(uptime),
             os: std::env::consts::OS,
-            kernel_version: kernel_says("sys/kernel/osrelease").await?.trim().to_owned(),
+            kernel_version: read_proc_file("sys/kernel/osrelease")
+                .await?
+                .trim()
+                .to_owned(),
             kernel_arch: std::env::consts::ARCH,
         },
-        timestamp: time(cx.request.now_ms),
+        timestamp: format_timestamp(cx.request.now_ms),
     }))
 }
 
-async fn kernel_says(file: &str) -> Result<String, Failure> {
+async fn read_proc_file(file: &str) -> Result<String, Failure> {
     let text = tokio::fs::read_to_string(format!("/proc/{file}")).await;
     text.map_err(|error| Failure::Unavailable(format!("failed to read /proc/{file}: {error}")))
 }
 
 /// `name : value`, a line each.
-fn value<'t>(text: &'t str, name: &str) -> &'t str {
+fn proc_field<'t>(text: &'t str, name: &str) -> &'t str {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-    let found = lines.find(|(found, _)| found.trim() == name);
-    found.map_or("", |(_, value)| value.trim())
+    let entry = lines.find(|(entry, _)| entry.trim() == name);
+    entry.map_or("", |(_, value)| value.trim())
 }
 
-fn cpus(cpuinfo: &str) -> Vec<Cpu> {
-    let each = cpuinfo
+fn parse_cpuinfo(cpuinfo: &str) -> Vec<HostCpuInfo> {
+    let sections = cpuinfo
         .split("\n\n")
-        .filter(|text| !value(text, "processor").is_empty());
-    each.enumerate()
-        .map(|(cpu, text)| Cpu {
+        .filter(|text| !proc_field(text, "processor").is_empty());
+    sections
+        .enumerate()
+        .map(|(cpu, text)| HostCpuInfo {
             cpu,
-            vendor_id: value(text, "vendor_id").to_owned(),
-            model_name: value(text, "model name").to_owned(),
-            mhz: value(text, "cpu MHz").parse().unwrap_or_default(),
+            vendor_id: proc_field(text, "vendor_id").to_owned(),
+            model_name: proc_field(text, "model name").to_owned(),
+            mhz: proc_field(text, "cpu MHz").parse().unwrap_or_default(),
         })
         .collect()
 }
 
-fn memory(meminfo: &str) -> Memory {
+fn parse_meminfo(meminfo: &str) -> HostMemoryInfo {
     let bytes = |name| {
-        let kib = value(meminfo, name).trim_end_matches(" kB").parse::<u64>();
+        let kib = proc_field(meminfo, name)
+            .trim_end_matches(" kB")
+            .parse::<u64>();
         kib.unwrap_or_default() * 1024
     };
-    Memory {
+    HostMemoryInfo {
         total: bytes("MemTotal"),
         available: bytes("MemAvailable"),
         free: bytes("MemFree"),
@@ -147,8 +156,8 @@ mod tests {
     fn the_kernels_files_are_understood() {
         let one = "processor\t: 0\nvendor_id\t: GenuineIntel\nmodel name\t: Xeon: E5\ncpu MHz\t\t: 2200.5\n";
         let other = "processor\t: 1\nBogoMIPS\t: 50.00\n\nHardware\t: BCM2835\n";
-        let found = cpus(&[one, other].join("\n"));
-        let cpu = |cpu, vendor_id: &str, model_name: &str, mhz| Cpu {
+        let found = parse_cpuinfo(&[one, other].join("\n"));
+        let cpu = |cpu, vendor_id: &str, model_name: &str, mhz| HostCpuInfo {
             cpu,
             vendor_id: vendor_id.to_owned(),
             model_name: model_name.to_owned(),
@@ -161,7 +170,7 @@ mod tests {
                 cpu(1, "", "", 0.0)
             ]
         );
-        let found = memory("MemTotal:       2048 kB\nMemFree:  1 kB\nSwapCached: 7 kB\n");
+        let found = parse_meminfo("MemTotal:       2048 kB\nMemFree:  1 kB\nSwapCached: 7 kB\n");
         assert_eq!(
             (found.total, found.free, found.cached),
             (2 << 20, 1 << 10, 0)

@@ -4,42 +4,46 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Data, Endpoint, Failure, Name, delete, read, write};
+use strongroom_kit::{Data, Endpoint, Failure, NamePath, delete, read, write};
 use tracing::Level;
 
-use crate::sys::{At, Sys};
+use crate::sys::{Sys, SysContext};
 
 /// They change nothing that is stored, and are about the node that is asked: so they count as reads.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("loggers",        all,   "Returns the log level of each logger on this node"),
-        write ("loggers",        set,   "Sets the log level of all loggers on this node until it restarts").only_reads().with_effects(),
-        delete("loggers",        reset, "Resets all loggers on this node to the configured log level").only_reads().with_effects(),
-        read  ("loggers/{name}", one,   "Returns the log level of one logger on this node"),
-        write ("loggers/{name}", set,   "Sets the log level of one logger on this node until it restarts").only_reads().with_effects(),
-        delete("loggers/{name}", reset, "Resets one logger on this node to the configured log level").only_reads().with_effects(),
+        read  ("loggers",        read_all_levels, "Returns the log level of each logger on this node"),
+        write ("loggers",        set_level,       "Sets the log level of all loggers on this node until it restarts").read_only().with_side_effects(),
+        delete("loggers",        reset_level,     "Resets all loggers on this node to the configured log level").read_only().with_side_effects(),
+        read  ("loggers/{name}", read_level,      "Returns the log level of one logger on this node"),
+        write ("loggers/{name}", set_level,       "Sets the log level of one logger on this node until it restarts").read_only().with_side_effects(),
+        delete("loggers/{name}", reset_level,     "Resets one logger on this node to the configured log level").read_only().with_side_effects(),
     ]
 }
 
 /// By part.
-type Levels = BTreeMap<String, String>;
+type LogLevelsResponse = BTreeMap<String, String>;
 
-async fn all(cx: At<'_>, (): ()) -> Result<Data<Levels>, Failure> {
+async fn read_all_levels(cx: SysContext<'_>, (): ()) -> Result<Data<LogLevelsResponse>, Failure> {
     let levels = cx.engine.node.diagnostics().log_levels().into_iter();
-    let shown = levels.map(|(part, level)| (part.to_owned(), level.as_str().to_ascii_lowercase()));
-    Ok(Data(shown.collect()))
+    let by_logger =
+        levels.map(|(logger, level)| (logger.to_owned(), level.as_str().to_ascii_lowercase()));
+    Ok(Data(by_logger.collect()))
 }
 
-async fn one(cx: At<'_>, Name { name }: Name) -> Result<Data<Levels>, Failure> {
-    let Data(mut levels) = all(cx, ()).await?;
-    levels.retain(|part, _| *part == name);
+async fn read_level(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<LogLevelsResponse>, Failure> {
+    let Data(mut levels) = read_all_levels(cx, ()).await?;
+    levels.retain(|logger, _| *logger == name);
     Ok(Data(levels))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Wanted {
+struct SetLogLevelRequest {
     /// The name of the logger, as listed by `sys/loggers`.
     name: String,
     /// The log level to set. Required.
@@ -47,9 +51,12 @@ struct Wanted {
     level: String,
 }
 
-async fn set(cx: At<'_>, Wanted { name, level }: Wanted) -> Result<(), Failure> {
+async fn set_level(
+    cx: SysContext<'_>,
+    SetLogLevelRequest { name, level }: SetLogLevelRequest,
+) -> Result<(), Failure> {
     let level = match level.to_ascii_lowercase().as_str() {
-        "" => return Err(Failure::bad("level is required")),
+        "" => return Err(Failure::bad_request("level is required")),
         "trace" => Level::TRACE,
         "debug" => Level::DEBUG,
         "info" | "notice" => Level::INFO,
@@ -61,20 +68,25 @@ async fn set(cx: At<'_>, Wanted { name, level }: Wanted) -> Result<(), Failure> 
             )));
         }
     };
-    change(cx, &name, Some(level))
+    apply_level(cx, &name, Some(level))
 }
 
-async fn reset(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
-    change(cx, &name, None)
+async fn reset_level(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    apply_level(cx, &name, None)
 }
 
-fn change(cx: At<'_>, name: &str, level: Option<Level>) -> Result<(), Failure> {
+fn apply_level(cx: SysContext<'_>, name: &str, level: Option<Level>) -> Result<(), Failure> {
     let node = cx.engine.node.diagnostics();
-    let part = Some(name).filter(|name| !name.is_empty());
-    if let Some(part) = part
-        && !node.log_levels().iter().any(|(known, _)| *known == part)
+    let logger = Some(name).filter(|name| !name.is_empty());
+    if let Some(logger) = logger
+        && !node
+            .log_levels()
+            .iter()
+            .any(|(existing, _)| *existing == logger)
     {
-        return Err(Failure::BadRequest(format!("logger \"{part}\" not found")));
+        return Err(Failure::BadRequest(format!(
+            "logger \"{logger}\" not found"
+        )));
     }
-    Ok(node.set_log_level(part, level)?)
+    Ok(node.set_log_level(logger, level)?)
 }

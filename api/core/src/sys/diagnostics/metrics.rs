@@ -3,11 +3,11 @@
 use http::HeaderValue;
 use schemars::JsonSchema;
 use serde_json::Value;
-use strongroom_kit::{Answer, Any, Endpoint, Envelope, Failure, Fields, read};
+use strongroom_kit::{Endpoint, Envelope, Failure, RequestFields, Response, UntypedParams, read};
 
 use crate::{
     ports::MetricsFormat,
-    sys::{At, Sys, node::NodeDiagnostics},
+    sys::{Sys, SysContext, node::NodeDiagnostics},
 };
 
 /// The full path.
@@ -17,7 +17,7 @@ pub(crate) const PATH: &str = "sys/metrics";
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // A use of the token is committed from this node: the leader would respond with its own metrics.
-        read("metrics", metrics, "Returns this node's metrics in JSON or Prometheus format").with_effects(),
+        read("metrics", read_metrics, "Returns this node's metrics in JSON or Prometheus format").with_side_effects(),
     ]
 }
 
@@ -31,9 +31,12 @@ struct MetricsRequest {
     format: Option<String>,
 }
 
-async fn metrics(cx: At<'_>, _: Any<(), MetricsRequest>) -> Result<Answer, Failure> {
+async fn read_metrics(
+    cx: SysContext<'_>,
+    _: UntypedParams<(), MetricsRequest>,
+) -> Result<Response, Failure> {
     let sys = cx.engine;
-    Ok(response(
+    Ok(metrics_response(
         sys.node.diagnostics(),
         cx.request.fields,
         sys.accept.as_ref(),
@@ -41,18 +44,20 @@ async fn metrics(cx: At<'_>, _: Any<(), MetricsRequest>) -> Result<Answer, Failu
 }
 
 /// The metrics of `node`, in the format that the query or the `Accept` header asks for.
-pub(crate) fn response(
+pub(crate) fn metrics_response(
     node: &dyn NodeDiagnostics,
-    query: &Fields,
+    query: &RequestFields,
     accept: Option<&HeaderValue>,
-) -> Answer {
-    let asked = query.get("format").map(|all| all.get(0).unwrap_or(all));
-    let asked = asked.and_then(Value::as_str).unwrap_or_default();
-    let (status, content_type, body) = match format(asked, accept) {
+) -> Response {
+    let requested = query
+        .get("format")
+        .map(|values| values.get(0).unwrap_or(values));
+    let requested = requested.and_then(Value::as_str).unwrap_or_default();
+    let (status, content_type, body) = match negotiate_format(requested, accept) {
         None => (
             400,
             "text/plain",
-            format!("metric response format {asked:?} unknown"),
+            format!("metric response format {requested:?} unknown"),
         ),
         Some(format) => match (node.metrics(format), format) {
             (None, _) => (400, "text/plain", "prometheus is not enabled".to_owned()),
@@ -62,20 +67,20 @@ pub(crate) fn response(
             (Some(body), MetricsFormat::Json) => (200, "application/json", body),
         },
     };
-    Answer {
+    Response {
         data: Some(body.into_bytes().into()),
         envelope: Envelope::Raw(content_type),
         status: Some(status),
-        ..Answer::default()
+        ..Response::default()
     }
 }
 
 /// As Vault decides it; `None`: an unknown one.
-fn format(asked: &str, accept: Option<&HeaderValue>) -> Option<MetricsFormat> {
+fn negotiate_format(requested: &str, accept: Option<&HeaderValue>) -> Option<MetricsFormat> {
     let accept = accept
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    match asked {
+    match requested {
         "prometheus" => Some(MetricsFormat::Prometheus),
         "" if accept.starts_with("application/openmetrics-text")
             || accept == "prometheus/telemetry" =>
@@ -109,7 +114,7 @@ mod tests {
             (None, Some("application/json"), Some(Json)),
         ] {
             let accept = accept.map(HeaderValue::from_static);
-            let got = format(query.unwrap_or_default(), accept.as_ref());
+            let got = negotiate_format(query.unwrap_or_default(), accept.as_ref());
             assert_eq!(got, want, "{query:?} {accept:?}");
         }
     }

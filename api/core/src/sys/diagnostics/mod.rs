@@ -1,8 +1,8 @@
 //! Information about the host, logging and usage.
 
-pub(super) mod absent;
 pub(super) mod host;
 pub(super) mod loggers;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
+pub(super) mod stubs;
 pub(super) mod usage;

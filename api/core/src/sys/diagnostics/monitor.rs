@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::unfold;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Endpoint, Failure, Operation, Rights, read};
+use strongroom_kit::{Capabilities, Endpoint, Failure, Operation, read};
 use tokio::{
     sync::mpsc,
     time::{Interval, MissedTickBehavior, interval},
@@ -19,10 +19,10 @@ use tracing::Level;
 use zeroize::Zeroizing;
 
 use crate::{
-    message::response::Answer,
-    ports::{MonitorFormat, Stream},
+    message::response::HttpResponse,
+    ports::{BodyStream, MonitorFormat},
     state::{namespaces, token},
-    sys::{At, LocalNode, Sys},
+    sys::{LocalNode, Sys, SysContext},
 };
 
 /// The full path.
@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // A use of the token is committed from this node: the leader would respond with its own log.
-        read("monitor", monitor, "Streams the log of this node").with_effects(),
+        read("monitor", stream_log, "Streams the log of this node").with_side_effects(),
     ]
 }
 
@@ -49,52 +49,52 @@ struct MonitorRequest {
     log_format: String,
 }
 
-async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
-    let level = match request.log_level.trim().to_ascii_lowercase().as_str() {
+async fn stream_log(cx: SysContext<'_>, params: MonitorRequest) -> Result<(), Failure> {
+    let level = match params.log_level.trim().to_ascii_lowercase().as_str() {
         "trace" => Level::TRACE,
         "debug" => Level::DEBUG,
         "" | "info" => Level::INFO,
         "warn" => Level::WARN,
         "error" => Level::ERROR,
-        _ => return Err(Failure::bad("unknown log level")),
+        _ => return Err(Failure::bad_request("unknown log level")),
     };
-    let format = match request.log_format.trim().to_ascii_lowercase().as_str() {
+    let format = match params.log_format.trim().to_ascii_lowercase().as_str() {
         "" | "standard" => MonitorFormat::Standard,
         "json" => MonitorFormat::Json,
-        _ => return Err(Failure::bad("unknown log format")),
+        _ => return Err(Failure::bad_request("unknown log format")),
     };
     let sys = cx.engine;
-    let mut checks = interval(CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    checks.reset();
-    let session = Session {
+    let mut token_check_interval = interval(CHECK_INTERVAL);
+    token_check_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    token_check_interval.reset();
+    let session = MonitorSession {
         node: Arc::clone(&sys.node),
         token: sys.token.clone().ok_or(Failure::Denied)?,
         lines: sys.node.diagnostics().monitor(level, format)?,
-        checks,
+        token_check_interval,
     };
     let lines = unfold(session, |mut session| async move {
         let line = session.next_line().await?;
         Some((Ok::<_, Infallible>(line), session))
     });
-    sys.streams(Answer::text_stream(Stream::from_stream(lines)));
+    sys.set_streamed_response(HttpResponse::text_stream(BodyStream::from_stream(lines)));
     Ok(())
 }
 
-struct Session {
+struct MonitorSession {
     node: Arc<dyn LocalNode>,
     token: Zeroizing<String>,
     lines: mpsc::Receiver<Bytes>,
-    checks: Interval,
+    token_check_interval: Interval,
 }
 
-impl Session {
+impl MonitorSession {
     /// `None` ends the stream.
     async fn next_line(&mut self) -> Option<Bytes> {
         loop {
             tokio::select! {
                 biased;
-                _ = self.checks.tick() => {}
+                _ = self.token_check_interval.tick() => {}
                 line = self.lines.recv() => return line,
             }
             let core = self.node.core()?;
@@ -107,8 +107,16 @@ impl Session {
                     return None;
                 }
             }
-            let caller = core.holder(&self.token, self.node.now_ms()).await.ok()??;
-            if !caller.has(&namespaces::ROOT, PATH, Operation::Read, Rights::READ) {
+            let caller = core
+                .authenticate_token(&self.token, self.node.now_ms())
+                .await
+                .ok()??;
+            if !caller.has_capabilities(
+                &namespaces::ROOT,
+                PATH,
+                Operation::Read,
+                Capabilities::READ,
+            ) {
                 return None;
             }
         }

@@ -4,91 +4,97 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Data, Endpoint, Failure, Plain, read};
+use strongroom_kit::{Data, Endpoint, Failure, PlainJson, read};
 
 use crate::{
     message::in_flight,
     state::token,
     storage::MAX_LISTED,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 /// Of one namespace.
 #[rustfmt::skip]
-pub(in crate::sys) fn counters() -> Vec<Endpoint<Sys>> {
+pub(in crate::sys) fn counter_endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read("internal/counters/tokens",   tokens,    "Returns the number of service tokens"),
-        read("internal/counters/entities", entities,  "Returns the number of entities"),
+        read("internal/counters/tokens",   count_tokens,   "Returns the number of service tokens"),
+        read("internal/counters/entities", count_entities, "Returns the number of entities"),
     ]
 }
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read("internal/counters/requests", requests,  "Returns an error: Vault has removed this endpoint").unlisted(),
-        read("in-flight-req",              in_flight, "Lists the requests in flight on this node"),
+        read("internal/counters/requests", reject_request_counters, "Returns an error: Vault has removed this endpoint").undocumented(),
+        read("in-flight-req",              list_in_flight,          "Lists the requests in flight on this node"),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Counters<T> {
+struct CountersResponse<T> {
     /// The counts for the request's namespace.
     counters: T,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Tokens {
+struct TokenCounters {
     /// The number of service tokens.
-    service_tokens: Total,
+    service_tokens: CounterTotal,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Entities {
+struct EntityCounters {
     /// The number of entities.
-    entities: Total,
+    entities: CounterTotal,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Total {
+struct CounterTotal {
     /// The count, capped at 1,000,000.
     total: usize,
 }
 
-async fn tokens(cx: At<'_>, (): ()) -> Result<Data<Counters<Tokens>>, Failure> {
+async fn count_tokens(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<CountersResponse<TokenCounters>>, Failure> {
     let total = token::count(
         cx.engine.core()?.storage(),
         &cx.engine.namespace,
         MAX_LISTED,
     )
     .await?;
-    let service_tokens = Total { total };
-    Ok(Data(Counters {
-        counters: Tokens { service_tokens },
+    let service_tokens = CounterTotal { total };
+    Ok(Data(CountersResponse {
+        counters: TokenCounters { service_tokens },
     }))
 }
 
-async fn entities(cx: At<'_>, (): ()) -> Result<Data<Counters<Entities>>, Failure> {
+async fn count_entities(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<CountersResponse<EntityCounters>>, Failure> {
     let storage = cx.engine.core()?.storage();
     let mounts = cx.engine.core()?.mounts().current(storage).await?;
     let mount = mounts
-        .of(&cx.engine.namespace)
+        .in_namespace(&cx.engine.namespace)
         .get("identity/")
         .ok_or(Failure::NotFound)?;
-    let folder = format!("{}/{}", mount.folder(), strongroom_identity::ENTITIES);
+    let folder = format!("{}/{}", mount.folder(), strongroom_identity::ENTITY_FOLDER);
     let total = storage.count(&folder, MAX_LISTED).await?;
-    let entities = Total { total };
-    Ok(Data(Counters {
-        counters: Entities { entities },
+    let entities = CounterTotal { total };
+    Ok(Data(CountersResponse {
+        counters: EntityCounters { entities },
     }))
 }
 
-async fn requests(_: At<'_>, (): ()) -> Result<(), Failure> {
-    let why = "The functionality has been removed on this path";
-    Err(Failure::NoRoute(why.to_owned()))
+async fn reject_request_counters(_: SysContext<'_>, (): ()) -> Result<(), Failure> {
+    let reason = "The functionality has been removed on this path";
+    Err(Failure::NoRoute(reason.to_owned()))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct InFlight {
+struct InFlightRequestInfo {
     /// When the request was received, in RFC 3339 format.
     start_time: Option<String>,
     /// The address of the client.
@@ -100,24 +106,30 @@ struct InFlight {
 }
 
 /// By id; a request whose body has not come yet has none, and its place among the others instead.
-async fn in_flight(cx: At<'_>, (): ()) -> Result<Plain<BTreeMap<String, InFlight>>, Failure> {
-    let shown = in_flight::all().into_iter().map(|(number, request)| {
-        let id = request
-            .id
-            .get()
-            .map_or(number.to_string(), ToString::to_string);
-        let took = u64::try_from(request.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let client = request
-            .client
-            .get()
-            .map_or(String::new(), ToString::to_string);
-        let shown = InFlight {
-            start_time: token::time(cx.request.now_ms.saturating_sub(took)),
-            client_remote_address: client,
-            request_path: request.uri.path().to_owned(),
-            request_method: request.method.to_string(),
-        };
-        (id, shown)
-    });
-    Ok(Plain(shown.collect()))
+async fn list_in_flight(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<PlainJson<BTreeMap<String, InFlightRequestInfo>>, Failure> {
+    let listing = in_flight::list_requests()
+        .into_iter()
+        .map(|(number, request)| {
+            let id = request
+                .id
+                .get()
+                .map_or(number.to_string(), ToString::to_string);
+            let elapsed_ms =
+                u64::try_from(request.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let client = request
+                .client
+                .get()
+                .map_or(String::new(), ToString::to_string);
+            let listing = InFlightRequestInfo {
+                start_time: token::format_timestamp(cx.request.now_ms.saturating_sub(elapsed_ms)),
+                client_remote_address: client,
+                request_path: request.uri.path().to_owned(),
+                request_method: request.method.to_string(),
+            };
+            (id, listing)
+        });
+    Ok(PlainJson(listing.collect()))
 }

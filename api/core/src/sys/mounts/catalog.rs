@@ -6,29 +6,30 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Keys, Plain, Unsupported, Who, delete, list, read, reference, write,
+    AuthRequirement, Data, Endpoint, Failure, KeyList, PlainJson, UnsupportedField, delete, list,
+    read, reference, write,
 };
 
 use crate::state::catalog::catalog;
 use crate::{
     state::mounts::{ENGINE_VERSION, Mount},
-    sys::{At, Sys, Table},
+    sys::{MountEndpoints, Sys, SysContext},
 };
 
 /// Mounts whose endpoints one document has: each takes some ten kilobytes.
-const MOST_MOUNTS: usize = 200;
+const MAX_OPENAPI_MOUNTS: usize = 200;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("plugins/catalog",                    all,      "Lists all built-in auth methods, database plugins and secrets engines"),
-        list  ("plugins/catalog/{type}",             of_type,  "Lists the built-in plugins of one type").sudo(),
-        read  ("plugins/catalog/{type}/{name}",      one,      "Reads the catalog entry of a built-in plugin").sudo(),
-        write ("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
-        delete("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
-        read  ("experiments",                        trials,   "Lists the experimental features, of which there are none"),
-        read  ("internal/specs/openapi",             openapi,  "Returns an OpenAPI document for the mounts that the calling token has access to").who(Who::Visitor)
-            .unsupported(&[Unsupported::ignored("context", "operation IDs have no suffix")]),
+        read  ("plugins/catalog",               list_all_plugins,       "Lists all built-in auth methods, database plugins and secrets engines"),
+        list  ("plugins/catalog/{type}",        list_plugins_of_type,   "Lists the built-in plugins of one type").sudo(),
+        read  ("plugins/catalog/{type}/{name}", read_plugin,            "Reads the catalog entry of a built-in plugin").sudo(),
+        write ("plugins/catalog/{type}/{name}", reject_external_plugin, "Returns an error: external plugins are not supported").sudo().undocumented(),
+        delete("plugins/catalog/{type}/{name}", reject_external_plugin, "Returns an error: external plugins are not supported").sudo().undocumented(),
+        read  ("experiments",                   list_experiments,       "Lists the experimental features, of which there are none"),
+        read  ("internal/specs/openapi",        read_openapi,           "Returns an OpenAPI document for the mounts that the calling token has access to").auth(AuthRequirement::ValidIfPresent)
+            .unsupported(&[UnsupportedField::ignored("context", "operation IDs have no suffix")]),
     ]
 }
 
@@ -47,7 +48,7 @@ fn plugins_by_type() -> [(&'static str, Vec<&'static str>); 3] {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Catalog {
+struct PluginCatalogResponse {
     /// The names of the auth methods.
     auth: Vec<&'static str>,
     /// The names of the database plugins.
@@ -55,11 +56,11 @@ struct Catalog {
     /// The names of the secrets engines.
     secret: Vec<&'static str>,
     /// The details of every plugin.
-    detailed: Vec<Plugin>,
+    detailed: Vec<PluginCatalogEntry>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Plugin {
+struct PluginCatalogEntry {
     /// Always true: every plugin is built in.
     builtin: bool,
     /// Always `supported`.
@@ -72,10 +73,13 @@ struct Plugin {
     version: &'static str,
 }
 
-async fn all(_: At<'_>, (): ()) -> Result<Data<Catalog>, Failure> {
+async fn list_all_plugins(
+    _: SysContext<'_>,
+    (): (),
+) -> Result<Data<PluginCatalogResponse>, Failure> {
     let catalog = plugins_by_type();
     let detailed = catalog.iter().flat_map(|(kind, names)| {
-        names.iter().map(|name| Plugin {
+        names.iter().map(|name| PluginCatalogEntry {
             builtin: true,
             deprecation_status: "supported",
             name,
@@ -85,7 +89,7 @@ async fn all(_: At<'_>, (): ()) -> Result<Data<Catalog>, Failure> {
     });
     let detailed = detailed.collect();
     let [(_, auth), (_, database), (_, secret)] = catalog;
-    Ok(Data(Catalog {
+    Ok(Data(PluginCatalogResponse {
         auth,
         database,
         secret,
@@ -94,7 +98,7 @@ async fn all(_: At<'_>, (): ()) -> Result<Data<Catalog>, Failure> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Which {
+struct PluginPath {
     /// The plugin type.
     #[schemars(extend("enum" = ["auth", "database", "secret"]))]
     r#type: String,
@@ -103,23 +107,26 @@ struct Which {
     name: String,
 }
 
-impl Which {
-    fn names(&self) -> Result<Vec<&'static str>, Failure> {
-        let found = plugins_by_type()
+impl PluginPath {
+    fn plugin_names(&self) -> Result<Vec<&'static str>, Failure> {
+        let entry = plugins_by_type()
             .into_iter()
             .find(|(kind, _)| *kind == self.r#type);
-        Ok(found.ok_or(Failure::UnsupportedOperation)?.1)
+        Ok(entry.ok_or(Failure::UnsupportedOperation)?.1)
     }
 }
 
-async fn of_type(_: At<'_>, which: Which) -> Result<Data<Keys>, Failure> {
-    let names = which.names()?.into_iter().map(str::to_owned);
-    Keys::of(names.collect())
+async fn list_plugins_of_type(
+    _: SysContext<'_>,
+    params: PluginPath,
+) -> Result<Data<KeyList>, Failure> {
+    let names = params.plugin_names()?.into_iter().map(str::to_owned);
+    KeyList::or_not_found(names.collect())
 }
 
 /// The catalog entry of a built-in plugin.
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct PluginResponse {
     /// Always `null` for a built-in plugin.
     args: Option<Vec<String>>,
     /// Always true: every plugin is built in.
@@ -136,10 +143,13 @@ struct Shown {
     version: &'static str,
 }
 
-async fn one(_: At<'_>, which: Which) -> Result<Data<Shown>, Failure> {
-    let mut names = which.names()?.into_iter();
-    let name = names.find(|name| *name == which.name);
-    Ok(Data(Shown {
+async fn read_plugin(
+    _: SysContext<'_>,
+    params: PluginPath,
+) -> Result<Data<PluginResponse>, Failure> {
+    let mut names = params.plugin_names()?.into_iter();
+    let name = names.find(|name| *name == params.name);
+    Ok(Data(PluginResponse {
         args: None,
         builtin: true,
         command: "",
@@ -150,45 +160,52 @@ async fn one(_: At<'_>, which: Which) -> Result<Data<Shown>, Failure> {
     }))
 }
 
-async fn register(_: At<'_>, _: strongroom_kit::Any<Which>) -> Result<(), Failure> {
-    Err(Failure::bad(
+async fn reject_external_plugin(
+    _: SysContext<'_>,
+    _: strongroom_kit::UntypedParams<PluginPath>,
+) -> Result<(), Failure> {
+    Err(Failure::bad_request(
         "external plugins are not supported: every secrets engine and auth method is built in",
     ))
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-struct Trials {
+struct ExperimentsResponse {
     /// Always empty: there are no experimental features.
     available_experiments: Vec<String>,
     /// Always empty: there are no experimental features.
     enabled: Vec<String>,
 }
 
-async fn trials(_: At<'_>, (): ()) -> Result<Data<Trials>, Failure> {
-    Ok(Data(Trials::default()))
+async fn list_experiments(_: SysContext<'_>, (): ()) -> Result<Data<ExperimentsResponse>, Failure> {
+    Ok(Data(ExperimentsResponse::default()))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Form {
+struct OpenApiRequest {
     /// Whether mount paths are replaced by parameters, such as `{kv_mount_path}`.
     generic_mount_paths: bool,
 }
 
-async fn openapi(cx: At<'_>, form: Form) -> Result<Plain<Map<String, Value>>, Failure> {
+async fn read_openapi(
+    cx: SysContext<'_>,
+    params: OpenApiRequest,
+) -> Result<PlainJson<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;
-    let caller = cx.engine.asks.as_ref();
-    let is_seen = |mount: &Mount| {
-        !mount.tainted && caller.is_some_and(|caller| caller.standing.sees_mount(&mount.path))
+    let caller = cx.engine.caller.as_ref();
+    let is_visible = |mount: &Mount| {
+        !mount.tainted
+            && caller.is_some_and(|caller| caller.effective_policies.can_see_mount(&mount.path))
     };
     let mounts = table
-        .of(&cx.engine.namespace)
-        .all()
-        .filter(|mount| is_seen(mount));
-    let rows = mounts.take(MOST_MOUNTS).filter_map(|mount| {
-        let path = if form.generic_mount_paths {
-            generic(mount)
+        .in_namespace(&cx.engine.namespace)
+        .iter()
+        .filter(|mount| is_visible(mount));
+    let rows = mounts.take(MAX_OPENAPI_MOUNTS).filter_map(|mount| {
+        let path = if params.generic_mount_paths {
+            generic_mount_path(mount)
         } else {
             mount.local_path().to_owned()
         };
@@ -198,7 +215,7 @@ async fn openapi(cx: At<'_>, form: Form) -> Result<Plain<Map<String, Value>>, Fa
             _ if mount.is_auth() => "auth",
             _ => "secrets",
         };
-        let rows = Table::of(mount)?.rows();
+        let rows = MountEndpoints::for_mount(mount)?.rows();
         Some(rows.map(move |row| (path.clone(), tag, row)))
     });
     let Value::Object(document) = reference::openapi(rows.flatten()) else {
@@ -206,11 +223,11 @@ async fn openapi(cx: At<'_>, form: Form) -> Result<Plain<Map<String, Value>>, Fa
             "the OpenAPI document is not a JSON object".to_owned(),
         ));
     };
-    Ok(Plain(document))
+    Ok(PlainJson(document))
 }
 
 /// Vault's: `kv/` is `{kv_mount_path}/`, and what is at the same place everywhere stays.
-fn generic(mount: &Mount) -> String {
+fn generic_mount_path(mount: &Mount) -> String {
     if matches!(
         mount.kind.as_str(),
         "system" | "token" | "cubbyhole" | "identity"

@@ -12,59 +12,62 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Any, AtTop, Data, Endpoint, Failure, Unsupported, Where, Who, delete, read, write,
+    AuthRequirement, Data, Endpoint, Failure, Placement, Response, TopLevelData, UnsupportedField,
+    UntypedParams, delete, read, write,
 };
 
 use super::{
     leases,
-    mount_fields::{self, Tuning, checked_path, is_reserved, requested},
+    mount_fields::{
+        self, TuneMountRequest, is_reserved, parse_secrets_engine, validate_mount_path,
+    },
 };
 use crate::{
-    message::path::check_reachable,
+    message::path::validate_path,
     ports::RequestId,
     state::{
         core::Core,
-        leases::{Clock, end_all_under},
+        leases::{RevocationClock, revoke_prefix},
         mounts::{
-            AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable,
-            seal_wrap::{Mode, SealWrapConfig},
+            AUTH_PREFIX, ENGINE_VERSION, Mount, MountChange, MountConfig, MountError, MountTable,
+            seal_wrap::{SealWrapConfig, SealWrapMode},
         },
     },
-    storage::{Batch, Cursor, Storage},
-    sys::{At, Sys, bulk, level, seal::wrap_config::check_mode},
+    storage::{Batch, FolderCursor, Storage},
+    sys::{Sys, SysContext, bulk, level, seal::wrap_config::check_mode},
 };
 
 /// Stored keys removed per command when a mount's data goes.
-const REMOVE_BATCH: usize = 500;
+const REMOVE_BATCH_SIZE: usize = 500;
 /// Vault too reads the version only from `config`.
-const ENABLE: &[Unsupported] = &[Unsupported::ignored(
+const UNSUPPORTED_ENABLE_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "plugin_version",
     "every secrets engine and auth method is built in",
 )];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
-    use Where::Leader;
+    use Placement::Leader;
     vec![
-        read  ("mounts",                      engines,       "Lists the enabled secrets engines"),
-        read  ("mounts/{*path}/tune",         tuning,        "Reads the tunable settings of a mount"),
-        write ("mounts/{*path}/tune",         tune,          "Tunes the settings of a mount").runs(Leader),
-        read  ("mounts/{+path}",              engine,        "Reads the configuration of a secrets engine mount"),
-        write ("mounts/{+path}",              enable,        "Enables a secrets engine").runs(Leader).unsupported(ENABLE),
-        delete("mounts/{+path}",              disable,       "Disables a secrets engine, revokes its leases and deletes all its data").runs(Leader),
-        read  ("auth",                        methods,       "Lists the enabled auth methods"),
-        read  ("auth/{*path}/tune",           auth_tuning,   "Reads the tunable settings of an auth method").sudo(),
-        write ("auth/{*path}/tune",           auth_tune,     "Tunes the settings of an auth method").runs(Leader).sudo(),
-        read  ("auth/{+path}",                method,        "Reads the configuration of an auth method mount").sudo(),
-        write ("auth/{+path}",                enable_auth,   "Enables an auth method").runs(Leader).sudo().unsupported(ENABLE),
-        delete("auth/{+path}",                disable_auth,  "Disables an auth method, revokes its tokens and deletes all its data").runs(Leader).sudo(),
-        read  ("internal/ui/mounts",          ui_all,        "Lists the mounts that are visible to the caller").who(Who::Visitor),
-        read  ("internal/ui/mounts/{+path}",  ui_one,        "Returns the mount that contains a path").who(Who::Holder),
+        read  ("mounts",                     list_secrets_engines,   "Lists the enabled secrets engines"),
+        read  ("mounts/{*path}/tune",        read_tuning,            "Reads the tunable settings of a mount"),
+        write ("mounts/{*path}/tune",        tune_mount,             "Tunes the settings of a mount").runs_on(Leader),
+        read  ("mounts/{+path}",             read_secrets_engine,    "Reads the configuration of a secrets engine mount"),
+        write ("mounts/{+path}",             enable_secrets_engine,  "Enables a secrets engine").runs_on(Leader).unsupported(UNSUPPORTED_ENABLE_FIELDS),
+        delete("mounts/{+path}",             disable_secrets_engine, "Disables a secrets engine, revokes its leases and deletes all its data").runs_on(Leader),
+        read  ("auth",                       list_auth_methods,      "Lists the enabled auth methods"),
+        read  ("auth/{*path}/tune",          read_auth_tuning,       "Reads the tunable settings of an auth method").sudo(),
+        write ("auth/{*path}/tune",          tune_auth_method,       "Tunes the settings of an auth method").runs_on(Leader).sudo(),
+        read  ("auth/{+path}",               read_auth_method,       "Reads the configuration of an auth method mount").sudo(),
+        write ("auth/{+path}",               enable_auth_method,     "Enables an auth method").runs_on(Leader).sudo().unsupported(UNSUPPORTED_ENABLE_FIELDS),
+        delete("auth/{+path}",               disable_auth_method,    "Disables an auth method, revokes its tokens and deletes all its data").runs_on(Leader).sudo(),
+        read  ("internal/ui/mounts",         list_ui_mounts,         "Lists the mounts that are visible to the caller").auth(AuthRequirement::ValidIfPresent),
+        read  ("internal/ui/mounts/{+path}", read_ui_mount,          "Returns the mount that contains a path").auth(AuthRequirement::AnyToken),
     ]
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct AtPath {
+pub(super) struct MountPath {
     /// The path of the mount.
     path: String,
 }
@@ -76,7 +79,7 @@ pub(super) struct AtPath {
     reason = "for the documentation: `mount_fields` takes them as they are sent"
 )]
 #[schemars(extend("required" = ["path", "type"]))]
-pub(super) struct Wanted {
+pub(super) struct EnableMountRequest {
     /// The path of the mount.
     path: String,
     /// The type of the secrets engine or auth method, such as `kv` or `approle`.
@@ -103,7 +106,7 @@ pub(super) struct Wanted {
 
 /// A mount.
 #[derive(Clone, Serialize, JsonSchema)]
-struct Described {
+struct MountResponse {
     /// The accessor of the mount, which identifies it in aliases and templated policies.
     accessor: String,
     /// The tunable settings of the mount.
@@ -129,7 +132,7 @@ struct Described {
     seal_wrap: bool,
     /// The seal wrap mode in effect. Omitted without seal wrap, and if it is `envelope` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
-    seal_wrap_mode: Option<Mode>,
+    seal_wrap_mode: Option<SealWrapMode>,
     /// `converting` while stored values are being converted after a change of seal wrap, or `disabled` if `disable_sealwrap` is set.
     /// Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,16 +143,16 @@ struct Described {
     uuid: String,
 }
 
-impl From<&Mount> for Described {
+impl From<&Mount> for MountResponse {
     fn from(mount: &Mount) -> Self {
-        let is_own = matches!(
+        let is_singleton = matches!(
             mount.kind.as_str(),
             "system" | "cubbyhole" | "identity" | "token"
         );
         Self {
             accessor: mount.accessor.clone(),
             config: mount.config.clone(),
-            deprecation_status: (!is_own).then_some("supported"),
+            deprecation_status: (!is_singleton).then_some("supported"),
             description: mount.description.clone(),
             external_entropy_access: mount.external_entropy_access,
             local: mount.local,
@@ -158,7 +161,7 @@ impl From<&Mount> for Described {
             running_plugin_version: ENGINE_VERSION,
             running_sha256: "",
             seal_wrap: mount.seal_wrap,
-            seal_wrap_mode: mount.shown_mode(),
+            seal_wrap_mode: mount.reported_seal_wrap_mode(),
             seal_wrap_state: mount.seal_wrap_state(),
             r#type: mount.kind.clone(),
             uuid: mount.uuid.clone(),
@@ -167,26 +170,34 @@ impl From<&Mount> for Described {
 }
 
 /// By path; those of auth methods without `auth/`.
-type All = BTreeMap<String, Described>;
+type MountsByPath = BTreeMap<String, MountResponse>;
 
-fn shown_path(mount: &Mount) -> &str {
+fn display_path(mount: &Mount) -> &str {
     let path = mount.local_path();
-    path.strip_prefix(AUTH).unwrap_or(path)
+    path.strip_prefix(AUTH_PREFIX).unwrap_or(path)
 }
 
-fn described(cx: At<'_>, table: &MountTable, auth: bool, is_seen: impl Fn(&Mount) -> bool) -> All {
+fn describe_mounts(
+    cx: SysContext<'_>,
+    table: &MountTable,
+    is_auth: bool,
+    is_visible: impl Fn(&Mount) -> bool,
+) -> MountsByPath {
     let mounts = table
-        .of(&cx.engine.namespace)
-        .all()
-        .filter(|mount| !mount.tainted && mount.is_auth() == auth);
-    let mounts = mounts.filter(|mount| is_seen(mount));
+        .in_namespace(&cx.engine.namespace)
+        .iter()
+        .filter(|mount| !mount.tainted && mount.is_auth() == is_auth);
+    let mounts = mounts.filter(|mount| is_visible(mount));
     mounts
-        .map(|mount| (shown_path(mount).to_owned(), (&**mount).into()))
+        .map(|mount| (display_path(mount).to_owned(), (&**mount).into()))
         .collect()
 }
 
-async fn engines(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
-    Ok(AtTop(described(
+async fn list_secrets_engines(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<TopLevelData<MountsByPath>, Failure> {
+    Ok(TopLevelData(describe_mounts(
         cx,
         &*cx.engine.mounts().await?,
         false,
@@ -194,8 +205,11 @@ async fn engines(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
     )))
 }
 
-async fn methods(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
-    Ok(AtTop(described(
+async fn list_auth_methods(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<TopLevelData<MountsByPath>, Failure> {
+    Ok(TopLevelData(describe_mounts(
         cx,
         &*cx.engine.mounts().await?,
         true,
@@ -205,7 +219,7 @@ async fn methods(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
 
 /// A mount with `listing_visibility` set to `unauth`, as shown to unauthenticated clients.
 #[derive(Serialize, JsonSchema)]
-struct Visible {
+struct UnauthenticatedMountInfo {
     /// A human-readable description of the mount.
     description: String,
     /// Options of the mount's type, such as `version` for `kv`.
@@ -215,76 +229,88 @@ struct Visible {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Both<T> {
+struct UiMountsResponse<T> {
     /// The auth methods, by path.
     auth: BTreeMap<String, T>,
     /// The secrets engines, by path.
     secret: BTreeMap<String, T>,
 }
 
-async fn ui_all(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+async fn list_ui_mounts(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let table = cx.engine.mounts().await?;
-    let is_open = |mount: &Mount| mount.config.listing_visibility == "unauth";
-    if let Some(caller) = &cx.engine.asks {
-        let is_seen = |mount: &Mount| is_open(mount) || caller.standing.sees_mount(&mount.path);
-        return Answer::of(&Both {
-            auth: described(cx, &table, true, is_seen),
-            secret: described(cx, &table, false, is_seen),
+    let is_listed_unauthenticated = |mount: &Mount| mount.config.listing_visibility == "unauth";
+    if let Some(caller) = &cx.engine.caller {
+        let is_visible = |mount: &Mount| {
+            is_listed_unauthenticated(mount) || caller.effective_policies.can_see_mount(&mount.path)
+        };
+        return Response::from_data(&UiMountsResponse {
+            auth: describe_mounts(cx, &table, true, is_visible),
+            secret: describe_mounts(cx, &table, false, is_visible),
         });
     }
     let visible = |auth: bool| {
-        let mounts = described(cx, &table, auth, is_open).into_iter();
-        let shown = mounts.map(|(path, mount)| {
-            let shown = Visible {
+        let mounts = describe_mounts(cx, &table, auth, is_listed_unauthenticated).into_iter();
+        let listing = mounts.map(|(path, mount)| {
+            let listing = UnauthenticatedMountInfo {
                 description: mount.description,
                 options: mount.options,
                 r#type: mount.r#type,
             };
-            (path, shown)
+            (path, listing)
         });
-        shown.collect()
+        listing.collect()
     };
-    Answer::of(&Both {
+    Response::from_data(&UiMountsResponse {
         auth: visible(true),
         secret: visible(false),
     })
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Located {
+struct UiMountResponse {
     #[serde(flatten)]
-    mount: Described,
+    mount: MountResponse,
     /// The path of the mount.
     path: String,
 }
 
 /// The mount that a path lies in, as the CLI asks before every `kv` command.
-async fn ui_one(cx: At<'_>, AtPath { path }: AtPath) -> Result<Data<Located>, Failure> {
+async fn read_ui_mount(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<Data<UiMountResponse>, Failure> {
     if path.is_empty() {
         return Err(Failure::unsupported_path());
     }
     let (table, caller) = (cx.engine.mounts().await?, cx.engine.caller()?);
     let namespace = &cx.engine.namespace;
-    let full = namespace.full(&path);
-    let found = table.route(&full).filter(|(mount, _)| !mount.tainted);
-    let found = found.filter(|(mount, _)| caller.standing.sees_mount(&mount.path));
-    let Some((mount, _)) = found else {
+    let full_path = namespace.full_path(&path);
+    let route = table.route(&full_path).filter(|(mount, _)| !mount.tainted);
+    let route = route.filter(|(mount, _)| caller.effective_policies.can_see_mount(&mount.path));
+    let Some((mount, _)) = route else {
         let path = path.trim_end_matches('/');
         return Err(Failure::DeniedBecause(format!(
             "preflight capability check returned 403: there is no mount at \"{path}/\", or the token's policies grant no access to it"
         )));
     };
-    Ok(Data(Located {
+    Ok(Data(UiMountResponse {
         mount: (&**mount).into(),
         // It may be a mount of a namespace below.
-        path: [namespace.local(mount.namespace.path()), shown_path(mount)].concat(),
+        path: [
+            namespace.local_path(mount.namespace.path()),
+            display_path(mount),
+        ]
+        .concat(),
     }))
 }
 
-async fn engine(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>, Failure> {
+async fn read_secrets_engine(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<TopLevelData<MountResponse>, Failure> {
     let table = cx.engine.mounts().await?;
-    match find(cx, &table, &path) {
-        Some(mount) => Ok(AtTop((&**mount).into())),
+    match find_mount(cx, &table, &path) {
+        Some(mount) => Ok(TopLevelData((&**mount).into())),
         None => Err(Failure::BadRequest(format!(
             "No secret engine mount at {}",
             with_slash(&path)
@@ -292,10 +318,13 @@ async fn engine(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>,
     }
 }
 
-async fn method(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>, Failure> {
+async fn read_auth_method(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<TopLevelData<MountResponse>, Failure> {
     let table = cx.engine.mounts().await?;
-    match find(cx, &table, &[AUTH, &path].concat()) {
-        Some(mount) => Ok(AtTop((&**mount).into())),
+    match find_mount(cx, &table, &[AUTH_PREFIX, &path].concat()) {
+        Some(mount) => Ok(TopLevelData((&**mount).into())),
         None => Err(Failure::BadRequest(format!(
             "No auth engine at {}",
             with_slash(&path)
@@ -303,60 +332,74 @@ async fn method(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>,
     }
 }
 
-async fn enable(cx: At<'_>, asked: Any<AtPath, Wanted>) -> Result<Answer, Failure> {
-    let path = checked_path(&asked.path.path)?;
-    add(cx, requested(&path, cx.request.fields)?).await
+async fn enable_secrets_engine(
+    cx: SysContext<'_>,
+    params: UntypedParams<MountPath, EnableMountRequest>,
+) -> Result<Response, Failure> {
+    let path = validate_mount_path(&params.path.path)?;
+    add_mount(cx, parse_secrets_engine(&path, cx.request.fields)?).await
 }
 
-async fn enable_auth(cx: At<'_>, asked: Any<AtPath, Wanted>) -> Result<Answer, Failure> {
-    let path = mount_fields::checked_auth_path(&asked.path.path)?;
-    add(cx, mount_fields::requested_auth(&path, cx.request.fields)?).await
+async fn enable_auth_method(
+    cx: SysContext<'_>,
+    params: UntypedParams<MountPath, EnableMountRequest>,
+) -> Result<Response, Failure> {
+    let path = mount_fields::validate_auth_path(&params.path.path)?;
+    add_mount(
+        cx,
+        mount_fields::parse_auth_method(&path, cx.request.fields)?,
+    )
+    .await
 }
 
 /// Adds a mount. Its identifiers come from the request's id, so that a repetition finds its own mount and succeeds.
-async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
-    let mut mount = mount.within(&cx.engine.namespace);
+async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure> {
+    let mut mount = mount.into_namespace(&cx.engine.namespace);
     let (sys, core) = (cx.engine, cx.engine.core()?);
     let digest = core
         .storage()
         .barrier()
         .hmac("mount", &sys.request_id.bytes());
-    mount.identify(&digest);
+    mount.assign_identifiers(&digest);
     let dropped = drop_unstorable(cx, &mut mount);
-    let default = SealWrapConfig::load(core.storage()).await?.default_mode;
-    mount.follow(default);
+    let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
+    mount.inherit_mode(default_mode);
     if let Some(mode) = mount.seal_wrap_mode {
         check_mode(core.storage(), mode)?;
     }
     mount.system = core.mounts().limits();
-    let longest = mount.system.longest;
-    if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > longest {
+    let system_max_ttl = mount.system.longest;
+    if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > system_max_ttl {
         return Err(Failure::BadRequest(format!(
-            "the default lease TTL exceeds the server's maximum of {longest}"
+            "the default lease TTL exceeds the server's maximum of {system_max_ttl}"
         )));
     }
-    let mut plain = mount.clone();
-    plain.seal_wrap_mode = None;
-    plain.follow(default);
-    if mount.mode().is_weaker_than(plain.mode()) && !is_sudo(cx) {
-        return Err(Failure::bad(WEAKER_MODE));
+    let mut with_default_mode = mount.clone();
+    with_default_mode.seal_wrap_mode = None;
+    with_default_mode.inherit_mode(default_mode);
+    if mount
+        .effective_seal_wrap_mode()
+        .is_weaker_than(with_default_mode.effective_seal_wrap_mode())
+        && !has_sudo(cx)
+    {
+        return Err(Failure::bad_request(WEAKER_MODE_MESSAGE));
     }
     let decide = |table: &MountTable| {
-        check_place(sys, table, mount.local_path())?;
+        check_path_in_namespace(sys, table, mount.local_path())?;
         match table.conflict(&mount.path) {
-            None if table.has_accessor_of(&mount) => Err(MountError::Refused(
+            None if table.has_accessor_collision(&mount) => Err(MountError::Refused(
                 "the generated accessor is already used by another mount; try again".to_owned(),
             )),
             None => {
                 table
-                    .check_room(&mount.namespace, 1)
+                    .check_mount_limit(&mount.namespace, 1)
                     .map_err(MountError::Refused)?;
-                Ok(Some((mount.clone(), Change::Write)))
+                Ok(Some((mount.clone(), MountChange::Write)))
             }
             Some(existing) if existing.uuid == mount.uuid => Ok(None),
             Some(existing) => Err(MountError::Refused(format!(
                 "path is already in use at {}",
-                shown_path(existing)
+                display_path(existing)
             ))),
         }
     };
@@ -365,61 +408,77 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         .await?;
     tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "enabled a mount");
     Ok(level::warn_of_dropped(
-        about_seal_wrap(sys, mount.seal_wrap),
+        warn_if_seal_wrap_inactive(sys, mount.seal_wrap),
         &dropped,
     ))
 }
 
-const WEAKER_MODE: &str = "a weaker seal_wrap_mode requires the sudo capability on this path";
+const WEAKER_MODE_MESSAGE: &str =
+    "a weaker seal_wrap_mode requires the sudo capability on this path";
 
-fn is_sudo(cx: At<'_>) -> bool {
-    let rights = cx.request.rights;
-    rights.is_some_and(|rights| rights.has(strongroom_kit::Rights::SUDO))
+fn has_sudo(cx: SysContext<'_>) -> bool {
+    let capabilities = cx.request.rights;
+    capabilities
+        .is_some_and(|capabilities| capabilities.contains(strongroom_kit::Capabilities::SUDO))
 }
 
 /// Removes the settings that the cluster's feature level cannot store, and returns their names.
-fn drop_unstorable(cx: At<'_>, mount: &mut Mount) -> Vec<&'static str> {
-    if level::stores_vault_settings(cx) {
+fn drop_unstorable(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
+    if level::can_store_vault_settings(cx) {
         return Vec::new();
     }
     mount_fields::remove_level_2_settings(&mut mount.config)
 }
 
 /// Warns who has asked for seal wrap, and gets none.
-pub(crate) fn about_seal_wrap(sys: &Sys, is_wanted: bool) -> Answer {
+pub(crate) fn warn_if_seal_wrap_inactive(sys: &Sys, is_requested: bool) -> Response {
     let seal = sys.node.seal_status().seal_type;
-    if is_wanted && seal != "pkcs11" {
-        return Answer::default().warn(format!(
+    if is_requested && seal != "pkcs11" {
+        return Response::default().with_warning(format!(
             "seal wrap is not active: this cluster has no HSM seal (seal type {seal}); it takes effect after a migration to one"
         ));
     }
-    Answer::default()
+    Response::default()
 }
 
 /// Refuses a local path for a mount if it is not the request's namespace that has the say there.
-pub(super) fn check_place(sys: &Sys, table: &MountTable, local: &str) -> Result<(), MountError> {
+pub(super) fn check_path_in_namespace(
+    sys: &Sys,
+    table: &MountTable,
+    local_path: &str,
+) -> Result<(), MountError> {
     if !table.is_alive(&sys.namespace) {
         return Err(MountError::Refused("namespace not found".to_owned()));
     }
-    let claimed = table.of(&sys.namespace).claim(local);
+    let claimed = table
+        .in_namespace(&sys.namespace)
+        .checked_full_path(local_path);
     claimed.map(drop).map_err(MountError::Refused)
 }
 
-async fn disable(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure> {
+async fn disable_secrets_engine(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<(), Failure> {
     if is_reserved(&path) {
         return Err(Failure::BadRequest(format!(
             "cannot unmount \"{}\"",
             with_slash(&path)
         )));
     }
-    remove(cx, &checked_path(&path)?).await
+    remove_mount(cx, &validate_mount_path(&path)?).await
 }
 
-async fn disable_auth(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure> {
+async fn disable_auth_method(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<(), Failure> {
     if path.trim_end_matches('/') == "token" {
-        return Err(Failure::bad("token credential backend cannot be disabled"));
+        return Err(Failure::bad_request(
+            "token credential backend cannot be disabled",
+        ));
     }
-    remove(cx, &mount_fields::checked_auth_path(&path)?).await
+    remove_mount(cx, &mount_fields::validate_auth_path(&path)?).await
 }
 
 /// Takes the mount out of routing, ends what it has given out, removes its data in batches, then the mount itself. After an error in between,
@@ -427,19 +486,19 @@ async fn disable_auth(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure
 ///
 /// From the second step on it is about the mount that was found out of routing, not about the path: another copy of the request may
 /// have finished, and somebody may have made a new mount there.
-async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
+async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
     let (sys, core) = (cx.engine, cx.engine.core()?);
     let (storage, mounts) = (core.storage(), core.mounts());
     let taint = |table: &MountTable| {
-        check_place(sys, table, path)?;
-        let routed = table
-            .of(&cx.engine.namespace)
+        check_path_in_namespace(sys, table, path)?;
+        let active = table
+            .in_namespace(&cx.engine.namespace)
             .get(path)
             .filter(|mount| !mount.tainted);
-        Ok(routed.map(|mount| {
+        Ok(active.map(|mount| {
             let mut mount = Mount::clone(mount);
             mount.tainted = true;
-            (mount, Change::Write)
+            (mount, MountChange::Write)
         }))
     };
     mounts
@@ -447,48 +506,51 @@ async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
         .await?;
     let table = mounts.current(storage).await?;
     let Some(mount) = table
-        .of(&cx.engine.namespace)
+        .in_namespace(&cx.engine.namespace)
         .get(path)
         .filter(|mount| mount.tainted)
     else {
         return Ok(());
     };
     let target = format!("mount {}", mount.uuid);
-    let (owned, mount) = (Arc::clone(core), Mount::clone(mount));
-    let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
-    let work = async move { remove_tainted(&owned, &mount, &id, clock).await };
-    bulk::complete(core, target, work).await
+    let (owned_core, mount) = (Arc::clone(core), Mount::clone(mount));
+    let (id, clock) = (
+        sys.request_id.clone(),
+        RevocationClock::new(sys.node.now_ms(), None),
+    );
+    let work = async move { remove_tainted(&owned_core, &mount, &id, clock).await };
+    bulk::run_to_completion(core, target, work).await
 }
 
 async fn remove_tainted(
     core: &Core,
     mount: &Mount,
     request_id: &RequestId,
-    clock: Clock,
+    clock: RevocationClock,
 ) -> Result<(), Failure> {
     let storage = core.storage();
     let table = core.mounts().current(storage).await?;
-    let there = table.of(&mount.namespace).get(mount.local_path());
+    let current = table.in_namespace(&mount.namespace).get(mount.local_path());
     // An earlier request has removed it, and the leases under its path may be those of a new mount.
-    if there.is_none_or(|there| there.uuid != mount.uuid) {
+    if current.is_none_or(|current| current.uuid != mount.uuid) {
         return Ok(());
     }
     // Nothing was issued at a path that no request reaches, and storage may refuse it.
-    if check_reachable(&mount.path).is_ok() {
-        end_all_under(storage, &mount.path, request_id, clock).await?;
+    if validate_path(&mount.path).is_ok() {
+        revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
     // Only the engine can revoke them, by what it has stored.
-    leases::settle_mount(core, mount, clock).await?;
+    leases::revoke_mount_leases(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
-    let forget = |table: &MountTable| {
-        let there = table.of(&mount.namespace).get(mount.local_path());
-        let same = there.filter(|there| there.uuid == mount.uuid);
-        Ok(same.map(|mount| (Mount::clone(mount), Change::Remove)))
+    let remove_entry = |table: &MountTable| {
+        let current = table.in_namespace(&mount.namespace).get(mount.local_path());
+        let same = current.filter(|current| current.uuid == mount.uuid);
+        Ok(same.map(|mount| (Mount::clone(mount), MountChange::Remove)))
     };
-    let id = request_id.step(&format!("remove {}", mount.uuid));
+    let id = request_id.derive_step(&format!("remove {}", mount.uuid));
     let mounts = core.mounts();
     mounts
-        .change(storage, &id, clock.deadline(), forget)
+        .change(storage, &id, clock.deadline(), remove_entry)
         .await?;
     // What was routed before the mount went out of routing, and written after its data was removed.
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
@@ -501,11 +563,13 @@ pub(crate) async fn remove_folder(
     storage: &Storage,
     folder: &str,
     request_id: &RequestId,
-    clock: Clock,
+    clock: RevocationClock,
 ) -> Result<(), Failure> {
-    let mut cursor = Cursor::default();
+    let mut cursor = FolderCursor::default();
     loop {
-        let keys = cursor.remaining_keys(storage, folder, REMOVE_BATCH).await?;
+        let keys = cursor
+            .remaining_keys(storage, folder, REMOVE_BATCH_SIZE)
+            .await?;
         if keys.is_empty() {
             return Ok(());
         }
@@ -515,111 +579,131 @@ pub(crate) async fn remove_folder(
         }
         // A repetition finds other keys, and nobody will miss what it removes twice.
         storage
-            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
+            .commit_maintenance(batch, &request_id.derive_unique(), clock.deadline())
             .await?;
     }
 }
 
-async fn tuning(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Map<String, Value>>, Failure> {
+async fn read_tuning(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<TopLevelData<Map<String, Value>>, Failure> {
     let table = cx.engine.mounts().await?;
-    let mount = find_tuned(cx, &table, &path).ok_or_else(|| {
+    let mount = find_tunable_mount(cx, &table, &path).ok_or_else(|| {
         Failure::BadRequest(format!(
             "cannot fetch sysview for path \"{}\"",
             with_slash(&path)
         ))
     })?;
-    let mut data = crate::message::response::object(&mount.config)?;
+    let mut data = crate::message::response::to_json_object(&mount.config)?;
     if let Some(Value::Object(lockout)) = data.remove("user_lockout_config") {
         data.extend(lockout);
     }
     // Vault shows it with the mount only.
     data.remove("delegated_auth_accessors");
-    let or = |own, system| if own == 0 { system } else { own };
+    let or_system = |own, system| if own == 0 { system } else { own };
     let (own, system) = (&mount.config, mount.system);
     for (name, seconds) in [
         (
             "default_lease_ttl",
-            or(own.default_lease_ttl, system.default),
+            or_system(own.default_lease_ttl, system.default),
         ),
-        ("max_lease_ttl", or(own.max_lease_ttl, system.longest)),
+        (
+            "max_lease_ttl",
+            or_system(own.max_lease_ttl, system.longest),
+        ),
     ] {
         data.insert(name.to_owned(), seconds.into());
     }
-    if let Some(mode) = mount.shown_mode() {
+    if let Some(mode) = mount.reported_seal_wrap_mode() {
         data.insert("seal_wrap_mode".to_owned(), serde_json::json!(mode));
     }
     data.insert("description".to_owned(), mount.description.clone().into());
     if let Some(options) = mount.options.as_ref().filter(|options| !options.is_empty()) {
         data.insert("options".to_owned(), serde_json::json!(options));
     }
-    Ok(AtTop(data))
+    Ok(TopLevelData(data))
 }
 
-async fn auth_tuning(
-    cx: At<'_>,
-    AtPath { path }: AtPath,
-) -> Result<AtTop<Map<String, Value>>, Failure> {
-    let path = [AUTH, &path].concat();
-    tuning(cx, AtPath { path }).await
+async fn read_auth_tuning(
+    cx: SysContext<'_>,
+    MountPath { path }: MountPath,
+) -> Result<TopLevelData<Map<String, Value>>, Failure> {
+    let path = [AUTH_PREFIX, &path].concat();
+    read_tuning(cx, MountPath { path }).await
 }
 
-async fn tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Failure> {
-    change(cx, &with_slash(&asked.path.path)).await
+async fn tune_mount(
+    cx: SysContext<'_>,
+    params: UntypedParams<MountPath, TuneMountRequest>,
+) -> Result<Response, Failure> {
+    apply_tuning(cx, &with_slash(&params.path.path)).await
 }
 
-async fn auth_tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Failure> {
-    change(cx, &[AUTH, &with_slash(&asked.path.path)].concat()).await
+async fn tune_auth_method(
+    cx: SysContext<'_>,
+    params: UntypedParams<MountPath, TuneMountRequest>,
+) -> Result<Response, Failure> {
+    apply_tuning(cx, &[AUTH_PREFIX, &with_slash(&params.path.path)].concat()).await
 }
 
-async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
+async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failure> {
     let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
     let dropped = OnceLock::new();
-    let default = SealWrapConfig::load(core.storage()).await?.default_mode;
+    let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
     let decide = |table: &MountTable| {
-        let Some(mount) = find_tuned(cx, table, path) else {
+        let Some(mount) = find_tunable_mount(cx, table, path) else {
             return Err(MountError::Refused(format!(
                 "tune of path \"{path}\" failed: no mount entry found"
             )));
         };
         let mut tuned = Mount::clone(mount);
-        mount_fields::tune(&mut tuned, fields)
+        mount_fields::apply_tuning(&mut tuned, fields)
             .map_err(|error| MountError::Refused(error.to_string()))?;
         if let Some(mode) = tuned
             .seal_wrap_mode
-            .filter(|it| Some(*it) != mount.seal_wrap_mode)
+            .filter(|requested_mode| Some(*requested_mode) != mount.seal_wrap_mode)
         {
-            check_mode(core.storage(), mode).map_err(|why| MountError::Refused(why.to_string()))?;
+            check_mode(core.storage(), mode)
+                .map_err(|reason| MountError::Refused(reason.to_string()))?;
         }
         // What the mount is about to be anyway, by the cluster's default.
         let mut untuned = Mount::clone(mount);
-        untuned.follow(default);
-        tuned.follow(default);
-        tuned.note_changes_since(mount);
+        untuned.inherit_mode(default_mode);
+        tuned.inherit_mode(default_mode);
+        tuned.record_seal_wrap_changes_since(mount);
         let names = drop_unstorable(cx, &mut tuned);
         dropped.get_or_init(|| names);
-        let is_sudo = is_sudo(cx);
+        let is_sudo = has_sudo(cx);
         if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
-            let why = "disabling seal_wrap requires the sudo capability on this path";
-            return Err(MountError::Refused(why.to_owned()));
+            let reason = "disabling seal_wrap requires the sudo capability on this path";
+            return Err(MountError::Refused(reason.to_owned()));
         }
-        if tuned.mode().is_weaker_than(untuned.mode()) && !is_sudo {
-            return Err(MountError::Refused(WEAKER_MODE.to_owned()));
+        if tuned
+            .effective_seal_wrap_mode()
+            .is_weaker_than(untuned.effective_seal_wrap_mode())
+            && !is_sudo
+        {
+            return Err(MountError::Refused(WEAKER_MODE_MESSAGE.to_owned()));
         }
         let change = if tuned.is_versioned() && !mount.is_versioned() {
-            Change::Upgrade {
+            MountChange::Upgrade {
                 now_ms: cx.request.now_ms,
             }
         } else {
-            Change::Write
+            MountChange::Write
         };
         Ok((tuned != **mount).then_some((tuned, change)))
     };
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
-    let answer = about_seal_wrap(sys, mount_fields::flag(fields, "seal_wrap")? == Some(true));
+    let response = warn_if_seal_wrap_inactive(
+        sys,
+        mount_fields::bool_field(fields, "seal_wrap")? == Some(true),
+    );
     Ok(level::warn_of_dropped(
-        answer,
+        response,
         &dropped.into_inner().unwrap_or_default(),
     ))
 }
@@ -628,16 +712,22 @@ fn with_slash(path: &str) -> String {
     format!("{}/", path.trim_end_matches('/'))
 }
 
-/// As [`find`]. The Terraform provider names a `gcp` auth method by the path of its configuration. Vault accepts any path below any mount,
+/// As [`find_mount`]. The Terraform provider names a `gcp` auth method by the path of its configuration. Vault accepts any path below any mount,
 /// which would pass a policy that denies tuning it.
-fn find_tuned<'t>(cx: At<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {
-    find(cx, table, path).or_else(|| {
-        let above = path.trim_end_matches('/').strip_suffix("/config")?;
-        find(cx, table, above).filter(|mount| mount.kind == "gcp")
+fn find_tunable_mount<'t>(
+    cx: SysContext<'t>,
+    table: &'t MountTable,
+    path: &str,
+) -> Option<&'t Arc<Mount>> {
+    find_mount(cx, table, path).or_else(|| {
+        let parent = path.trim_end_matches('/').strip_suffix("/config")?;
+        find_mount(cx, table, parent).filter(|mount| mount.kind == "gcp")
     })
 }
 
-fn find<'t>(cx: At<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {
-    let mount = table.of(&cx.engine.namespace).get(&with_slash(path));
+fn find_mount<'t>(cx: SysContext<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {
+    let mount = table
+        .in_namespace(&cx.engine.namespace)
+        .get(&with_slash(path));
     mount.filter(|mount| !mount.tainted)
 }

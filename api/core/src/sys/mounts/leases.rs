@@ -10,54 +10,55 @@ use std::{collections::BTreeMap, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Data, Endpoint, Failure, Keys, Lifetime, Renewal, Seconds, Where, list, read, write,
+    Data, Endpoint, Failure, KeyList, Placement, RenewalParams, Response, Seconds, TtlCalculation,
+    list, read, write,
 };
 
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     state::{
         core::Core,
-        errand::{self, Errand},
-        leases::{self, Clock, Debt, Found, Pending},
+        engine_call::{self, EngineCall},
+        leases::{self, PendingRevocation, PendingRevocationScan, RevocationClock, StoredLease},
         mounts::Mount,
         namespaces::Namespace,
         revocation,
-        token::{self, LEASES, Read},
+        token::{self, LEASES_FOLDER, StoredToken},
     },
     storage::{Batch, MAX_LISTED},
-    sys::{At, Sys, bulk},
+    sys::{Sys, SysContext, bulk},
 };
 
 /// Leases that are shown at most unless somebody wants all; Vault's number.
-const SHOWN: usize = 10_000;
+const DEFAULT_LIST_LIMIT: usize = 10_000;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
-    use Where::Leader;
+    use Placement::Leader;
     vec![
-        read ("leases",                         irrevocable,   "Lists the expired or revoked leases whose secrets could not be revoked yet").sudo(),
-        read ("leases/count",                   count,         "Counts the expired or revoked leases whose secrets could not be revoked yet").sudo(),
-        write("leases/lookup",                  lookup,        "Returns the expiration time and other properties of a lease").only_reads(),
-        list ("leases/lookup/{*prefix}",        found,         "Lists the leases under a prefix").sudo(),
-        write("leases/renew",                   renew,         "Renews a lease").runs(Leader),
-        write("leases/renew/{*url_lease_id}",   renew,         "Renews the lease whose ID is in the path").runs(Leader),
-        write("leases/revoke",                  revoke,        "Revokes a lease").runs(Leader),
-        write("leases/revoke/{*url_lease_id}",  revoke,        "Revokes the lease whose ID is in the path").runs(Leader),
-        write("leases/revoke-prefix/{*prefix}", revoke_prefix, "Revokes all leases and tokens under a prefix").runs(Leader).sudo(),
-        write("leases/revoke-force/{*prefix}",  revoke_force,  "Revokes all leases and tokens under a prefix, ignoring errors from secrets engines").runs(Leader).sudo(),
-        write("leases/tidy",                    tidy,          "Starts a cleanup of expired leases, which also runs automatically").runs(Leader).sudo(),
-        write("renew",                          renew,         "Older name of `leases/renew`").runs(Leader),
-        write("renew/{*url_lease_id}",          renew,         "Older name of `leases/renew`").runs(Leader),
-        write("revoke",                         revoke,        "Older name of `leases/revoke`").runs(Leader),
-        write("revoke/{*url_lease_id}",         revoke,        "Older name of `leases/revoke`").runs(Leader),
-        write("revoke-prefix/{*prefix}",        revoke_prefix, "Older name of `leases/revoke-prefix`").runs(Leader).sudo(),
-        write("revoke-force/{*prefix}",         revoke_force,  "Older name of `leases/revoke-force`").runs(Leader).sudo(),
+        read ("leases",                         list_irrevocable,  "Lists the expired or revoked leases whose secrets could not be revoked yet").sudo(),
+        read ("leases/count",                   count_irrevocable, "Counts the expired or revoked leases whose secrets could not be revoked yet").sudo(),
+        write("leases/lookup",                  lookup_lease,      "Returns the expiration time and other properties of a lease").read_only(),
+        list ("leases/lookup/{*prefix}",        list_leases,       "Lists the leases under a prefix").sudo(),
+        write("leases/renew",                   renew_lease,       "Renews a lease").runs_on(Leader),
+        write("leases/renew/{*url_lease_id}",   renew_lease,       "Renews the lease whose ID is in the path").runs_on(Leader),
+        write("leases/revoke",                  revoke_lease,      "Revokes a lease").runs_on(Leader),
+        write("leases/revoke/{*url_lease_id}",  revoke_lease,      "Revokes the lease whose ID is in the path").runs_on(Leader),
+        write("leases/revoke-prefix/{*prefix}", revoke_prefix,     "Revokes all leases and tokens under a prefix").runs_on(Leader).sudo(),
+        write("leases/revoke-force/{*prefix}",  revoke_force,      "Revokes all leases and tokens under a prefix, ignoring errors from secrets engines").runs_on(Leader).sudo(),
+        write("leases/tidy",                    tidy_leases,       "Starts a cleanup of expired leases, which also runs automatically").runs_on(Leader).sudo(),
+        write("renew",                          renew_lease,       "Older name of `leases/renew`").runs_on(Leader),
+        write("renew/{*url_lease_id}",          renew_lease,       "Older name of `leases/renew`").runs_on(Leader),
+        write("revoke",                         revoke_lease,      "Older name of `leases/revoke`").runs_on(Leader),
+        write("revoke/{*url_lease_id}",         revoke_lease,      "Older name of `leases/revoke`").runs_on(Leader),
+        write("revoke-prefix/{*prefix}",        revoke_prefix,     "Older name of `leases/revoke-prefix`").runs_on(Leader).sudo(),
+        write("revoke-force/{*prefix}",         revoke_force,      "Older name of `leases/revoke-force`").runs_on(Leader).sudo(),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct OfLease {
+struct LeaseRequest {
     /// The ID of the lease.
     lease_id: String,
     /// The ID of the lease, as part of the URL. An alternative to `lease_id`.
@@ -69,14 +70,14 @@ struct OfLease {
     sync: Option<bool>,
 }
 
-impl OfLease {
+impl LeaseRequest {
     /// The lease's ID as it is stored.
-    async fn id(&self, sys: &Sys) -> Result<String, Failure> {
+    async fn stored_lease_id(&self, sys: &Sys) -> Result<String, Failure> {
         match (self.url_lease_id.as_str(), self.lease_id.as_str()) {
-            ("", "") => Err(Failure::bad("lease_id must be specified")),
-            (id, "") | ("", id) => stored_id(sys, id).await,
-            (in_path, in_body) if in_path == in_body => stored_id(sys, in_path).await,
-            _ => Err(Failure::bad(
+            ("", "") => Err(Failure::bad_request("lease_id must be specified")),
+            (id, "") | ("", id) => to_stored_id(sys, id).await,
+            (in_path, in_body) if in_path == in_body => to_stored_id(sys, in_path).await,
+            _ => Err(Failure::bad_request(
                 "the path and lease_id name different leases; specify only one of them",
             )),
         }
@@ -84,45 +85,52 @@ impl OfLease {
 }
 
 /// A client's lease ID as it is stored: with its namespace's path in front, and without that namespace's ID at the end.
-async fn stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
+async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     let id = id.trim_end_matches('/');
-    let Some((local, namespace_id)) = id.rsplit_once('.') else {
-        return full(sys, id).await;
+    let Some((local_path, namespace_id)) = id.rsplit_once('.') else {
+        return full_lease_path(sys, id).await;
     };
     if namespace_id == sys.namespace.id() {
-        return full(sys, local).await;
+        return full_lease_path(sys, local_path).await;
     }
     let mounts = sys.mounts().await?;
-    let named = mounts.namespace_with_id(namespace_id);
-    match named.filter(|other| sys.namespace.contains(other)) {
+    let named_namespace = mounts.namespace_with_id(namespace_id);
+    match named_namespace.filter(|other| sys.namespace.contains(other)) {
         // Not finding it here would pass for a successful revocation.
         Some(child) => Err(Failure::BadRequest(format!(
             "the lease belongs to the namespace {:?}: send the request there",
-            sys.namespace.local(child.path())
+            sys.namespace.local_path(child.path())
         ))),
-        None => full(sys, id).await,
+        None => full_lease_path(sys, id).await,
     }
 }
 
 /// The full path of a lease or a folder of leases, if it is of the request's namespace.
-async fn full(sys: &Sys, local: &str) -> Result<String, Failure> {
-    let claimed = sys.mounts().await?.of(&sys.namespace).claim(local);
+async fn full_lease_path(sys: &Sys, local_path: &str) -> Result<String, Failure> {
+    let claimed = sys
+        .mounts()
+        .await?
+        .in_namespace(&sys.namespace)
+        .checked_full_path(local_path);
     claimed.map_err(Failure::BadRequest)
 }
 
 /// The pending revocations of a namespace.
-async fn pending_in(core: &Core, namespace: &Namespace) -> Result<Pending, Failure> {
+async fn pending_revocations(
+    core: &Core,
+    namespace: &Namespace,
+) -> Result<PendingRevocationScan, Failure> {
     let mounts = core.mounts().current(core.storage()).await?;
     let is_own = |uuid: &str| {
-        let mount = mounts.with_uuid(uuid);
+        let mount = mounts.find_by_uuid(uuid);
         mount.is_some_and(|mount| mount.namespace == *namespace)
     };
-    Ok(Pending::of(core.storage(), is_own).await?)
+    Ok(PendingRevocationScan::for_mounts(core.storage(), is_own).await?)
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Prefix {
+struct LeasePrefixRequest {
     /// The lease ID prefix, such as the path of a mount or `database/creds/my-role`.
     prefix: String,
     /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the background.
@@ -131,21 +139,27 @@ struct Prefix {
 }
 
 /// The token that the lease is of, if it is valid.
-async fn leased(core: &Core, lease: &str, now_ms: u64) -> Result<Option<(String, Read)>, Failure> {
+async fn token_for_lease(
+    core: &Core,
+    lease: &str,
+    now_ms: u64,
+) -> Result<Option<(String, StoredToken)>, Failure> {
     let id = lease.rsplit_once("/h").map(|(_, id)| id.to_owned());
     let is_hex = |id: &String| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let Some(id) = id.filter(is_hex) else {
         return Ok(None);
     };
-    let found = token::read(core.storage(), &id).await?;
-    let is_it = |found: &Read| {
-        !found.entry.is_expired(now_ms) && token::lease_id(&found.entry, &id) == lease
+    let stored_token = token::read(core.storage(), &id).await?;
+    let is_match = |stored_token: &StoredToken| {
+        !stored_token.entry.is_expired(now_ms) && token::lease_id(&stored_token.entry, &id) == lease
     };
-    Ok(found.filter(is_it).map(|found| (id.clone(), found)))
+    Ok(stored_token
+        .filter(is_match)
+        .map(|stored_token| (id.clone(), stored_token)))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Lease {
+struct LeaseLookupResponse {
     /// The ID of the lease.
     id: String,
     /// When the lease was issued, in RFC 3339 format.
@@ -163,22 +177,34 @@ struct Lease {
 }
 
 /// The engine's lease with this id, if somebody has it.
-async fn given_out(core: &Core, id: &str, now_ms: u64) -> Result<Option<Found>, Failure> {
-    let found = leases::read(core.storage(), id).await?;
-    Ok(found.filter(|found| !found.entry.announced && !found.entry.is_over(now_ms)))
+async fn find_active_lease(
+    core: &Core,
+    id: &str,
+    now_ms: u64,
+) -> Result<Option<StoredLease>, Failure> {
+    let stored_lease = leases::read(core.storage(), id).await?;
+    Ok(stored_lease.filter(|stored_lease| {
+        !stored_lease.entry.announced && !stored_lease.entry.is_expired(now_ms)
+    }))
 }
 
-async fn lookup(cx: At<'_>, asked: OfLease) -> Result<Data<Lease>, Failure> {
-    let (id, now_ms) = (&*asked.id(cx.engine).await?, cx.request.now_ms);
+async fn lookup_lease(
+    cx: SysContext<'_>,
+    params: LeaseRequest,
+) -> Result<Data<LeaseLookupResponse>, Failure> {
+    let (id, now_ms) = (
+        &*params.stored_lease_id(cx.engine).await?,
+        cx.request.now_ms,
+    );
     let (core, namespace) = (cx.engine.core()?, &cx.engine.namespace);
-    if let Some(Found { entry, .. }) = given_out(core, id, now_ms).await? {
-        return Ok(Data(Lease {
+    if let Some(StoredLease { entry, .. }) = find_active_lease(core, id, now_ms).await? {
+        return Ok(Data(LeaseLookupResponse {
             id: namespace.lease_id(id),
-            issue_time: token::time(entry.issued_ms),
-            expire_time: token::time(entry.expires_ms),
-            last_renewal: token::time(entry.renewed_ms),
+            issue_time: token::format_timestamp(entry.issued_ms),
+            expire_time: token::format_timestamp(entry.expires_ms),
+            last_renewal: token::format_timestamp(entry.renewed_ms),
             path: namespace
-                .local(id)
+                .local_path(id)
                 .rsplit_once('/')
                 .map_or("", |(path, _)| path)
                 .to_owned(),
@@ -186,24 +212,31 @@ async fn lookup(cx: At<'_>, asked: OfLease) -> Result<Data<Lease>, Failure> {
             ttl: entry.expires_ms.saturating_sub(now_ms) / 1000,
         }));
     }
-    let found = leased(core, id, now_ms).await?;
-    let (_, Read { entry, .. }) = found.ok_or_else(|| Failure::bad("invalid lease"))?;
-    Ok(Data(Lease {
+    let token_lease = token_for_lease(core, id, now_ms).await?;
+    let (_, StoredToken { entry, .. }) =
+        token_lease.ok_or_else(|| Failure::bad_request("invalid lease"))?;
+    Ok(Data(LeaseLookupResponse {
         id: namespace.lease_id(id),
-        issue_time: token::time(entry.issued_ms),
-        expire_time: token::time(entry.expires_ms),
-        last_renewal: token::time(entry.renewed_ms),
-        path: namespace.local(&entry.path).to_owned(),
+        issue_time: token::format_timestamp(entry.issued_ms),
+        expire_time: token::format_timestamp(entry.expires_ms),
+        last_renewal: token::format_timestamp(entry.renewed_ms),
+        path: namespace.local_path(&entry.path).to_owned(),
         renewable: entry.renewable,
         ttl: entry.ttl_left(now_ms),
     }))
 }
 
-async fn found(cx: At<'_>, Prefix { prefix, .. }: Prefix) -> Result<Data<Keys>, Failure> {
+async fn list_leases(
+    cx: SysContext<'_>,
+    LeasePrefixRequest { prefix, .. }: LeasePrefixRequest,
+) -> Result<Data<KeyList>, Failure> {
     let storage = cx.engine.core()?.storage();
     let (mounts, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
     let prefix = prefix.trim_matches('/');
-    let folder = format!("{LEASES}/{}", full(cx.engine, prefix).await?);
+    let folder = format!(
+        "{LEASES_FOLDER}/{}",
+        full_lease_path(cx.engine, prefix).await?
+    );
     // The top has only mounts and namespaces, and is filtered before the endpoint table cuts the page.
     let page = if prefix.is_empty() {
         strongroom_kit::Page::default()
@@ -212,63 +245,68 @@ async fn found(cx: At<'_>, Prefix { prefix, .. }: Prefix) -> Result<Data<Keys>, 
     };
     let mut names = storage.page(folder.trim_end_matches('/'), &page).await?;
     if prefix.is_empty() {
-        names.retain(|name| !mounts.namespaces.contains_key(&namespace.full(name)));
+        names.retain(|name| !mounts.namespaces.contains_key(&namespace.full_path(name)));
     }
     for name in names.iter_mut().filter(|name| !name.ends_with('/')) {
         *name = namespace.lease_id(name);
     }
-    Keys::of(names)
+    KeyList::or_not_found(names)
 }
 
-async fn renew(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
-    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
-    if let Some(found) = given_out(core, id, cx.request.now_ms).await? {
-        return renew_engines(cx, core, found, asked.increment.0).await;
+async fn renew_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Response, Failure> {
+    let (core, id) = (
+        cx.engine.core()?,
+        &*params.stored_lease_id(cx.engine).await?,
+    );
+    if let Some(stored) = find_active_lease(core, id, cx.request.now_ms).await? {
+        return renew_secret_lease(cx, core, stored, params.increment.0).await;
     }
     // Tokens are renewed as tokens.
-    match leased(core, id, cx.request.now_ms).await? {
-        None => Err(Failure::bad("lease not found")),
-        Some((_, found)) if found.entry.renewable => Err(Failure::bad(
+    match token_for_lease(core, id, cx.request.now_ms).await? {
+        None => Err(Failure::bad_request("lease not found")),
+        Some((_, stored)) if stored.entry.renewable => Err(Failure::bad_request(
             "tokens cannot be renewed through this endpoint",
         )),
-        Some(_) => Err(Failure::bad("lease is not renewable")),
+        Some(_) => Err(Failure::bad_request("lease is not renewable")),
     }
 }
 
-async fn renew_engines(
-    cx: At<'_>,
+async fn renew_secret_lease(
+    cx: SysContext<'_>,
     core: &Core,
-    found: Found,
+    stored_lease: StoredLease,
     increment: u64,
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     let now_ms = cx.request.now_ms;
-    let (id, mut entry) = (found.id, found.entry);
+    let (id, mut entry) = (stored_lease.id, stored_lease.entry);
     if !entry.renewable {
-        return Err(Failure::bad("lease is not renewable"));
+        return Err(Failure::bad_request("lease is not renewable"));
     }
     let mounts = core.mounts().current(core.storage()).await?;
-    let mount = mounts.of(&cx.engine.namespace).with_uuid(&entry.mount);
+    let mount = mounts
+        .in_namespace(&cx.engine.namespace)
+        .find_by_uuid(&entry.mount);
     let mount = mount.filter(|mount| !mount.tainted);
-    let mount = mount.ok_or_else(|| Failure::bad("lease not found"))?;
-    let renewal = Renewal {
+    let mount = mount.ok_or_else(|| Failure::bad_request("lease not found"))?;
+    let renewal = RenewalParams {
         increment,
         age: now_ms.saturating_sub(entry.issued_ms) / 1000,
     };
     let internal = entry.internal.clone().into();
-    let errand = Errand::Renew(&internal, renewal);
-    let done = errand::run(
+    let errand = EngineCall::Renew(&internal, renewal);
+    let execution = engine_call::run(
         core,
         (&*mounts, &**mount),
         errand,
         now_ms,
         cx.engine.deadline,
     );
-    let (lease, mut batch) = done.await?;
+    let (lease, mut batch) = execution.await?;
     let lease = match lease {
         Some(lease) => lease,
-        None => entry.lease()?,
+        None => entry.to_lease()?,
     };
-    let lifetime = Lifetime {
+    let lifetime = TtlCalculation {
         ttl: lease.ttl,
         max_ttl: lease.max_ttl,
         increment,
@@ -276,127 +314,153 @@ async fn renew_engines(
         ..mount.lifetime()
     };
     let (ttl, warning) = lifetime.ttl()?;
-    let was_ms = entry.expires_ms;
+    let previous_expiry_ms = entry.expires_ms;
     entry.renewed_ms = now_ms;
-    entry.live(&lease, ttl, now_ms)?;
-    batch.check(format!("{LEASES}/{id}"), Expect::ModIndex(found.mod_index));
-    leases::put(&id, Some(was_ms), &entry, &mut batch)?;
-    cx.engine.commits(batch);
-    Ok(Answer {
+    entry.start_period(&lease, ttl, now_ms)?;
+    batch.check(
+        format!("{LEASES_FOLDER}/{id}"),
+        Precondition::ModIndex(stored_lease.mod_index),
+    );
+    leases::put(&id, Some(previous_expiry_ms), &entry, &mut batch)?;
+    cx.engine.commit_with_response(batch);
+    Ok(Response {
         lease_id: cx.engine.namespace.lease_id(&id),
         lease_duration: ttl,
         renewable: true,
         warnings: warning.into_iter().collect(),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// Vault's clients may ask not to wait.
-fn done(sync: Option<bool>) -> Answer {
-    Answer {
+fn revocation_response(sync: Option<bool>) -> Response {
+    Response {
         status: (sync == Some(false)).then_some(202),
-        ..Answer::default()
+        ..Response::default()
     }
 }
 
-async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
-    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
-    let mut debt = end_one(cx, id).await?;
-    if !leases::is_engines(id) {
-        return Ok(done(asked.sync));
+async fn revoke_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Response, Failure> {
+    let (core, id) = (
+        cx.engine.core()?,
+        &*params.stored_lease_id(cx.engine).await?,
+    );
+    let mut revocation = end_lease(cx, id).await?;
+    if !leases::is_secret_lease_id(id) {
+        return Ok(revocation_response(params.sync));
     }
-    if asked.sync == Some(false) {
-        core.sweep_soon();
-        return Ok(done(asked.sync));
+    if params.sync == Some(false) {
+        core.request_sweep();
+        return Ok(revocation_response(params.sync));
     }
-    if debt.is_none() {
+    if revocation.is_none() {
         // Perhaps it had ended before, and is still to be revoked.
-        let pending = pending_in(core, &cx.engine.namespace).await?;
-        debt = pending.find(core.storage(), id).await?;
+        let pending = pending_revocations(core, &cx.engine.namespace).await?;
+        revocation = pending.find(core.storage(), id).await?;
     }
-    if let Some(debt) = debt {
-        let clock = Clock::new(cx.request.now_ms, Some(cx.engine.deadline));
-        revocation::settle_one(core, &debt, clock).await?;
+    if let Some(revocation) = revocation {
+        let clock = RevocationClock::new(cx.request.now_ms, Some(cx.engine.deadline));
+        revocation::revoke_one(core, &revocation, clock).await?;
     }
-    Ok(done(asked.sync))
+    Ok(revocation_response(params.sync))
 }
 
 /// Ends the lease with this stored ID, if there is one. Returns what an engine still has to revoke.
-async fn end_one(cx: At<'_>, id: &str) -> Result<Option<Debt>, Failure> {
+async fn end_lease(cx: SysContext<'_>, id: &str) -> Result<Option<PendingRevocation>, Failure> {
     let (core, mut batch) = (cx.engine.core()?, Batch::default());
-    if let Some(found) = leases::read(core.storage(), id).await? {
-        let debt = leases::end(&found, cx.request.now_ms, &mut batch)?;
-        let fresh = cx.engine.request_id.fresh();
-        let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
-        ended.await?;
-        return Ok(Some(debt));
+    if let Some(stored) = leases::read(core.storage(), id).await? {
+        let revocation = leases::revoke(&stored, cx.request.now_ms, &mut batch)?;
+        let request_id = cx.engine.request_id.derive_unique();
+        let committed = core
+            .storage()
+            .commit(batch, &request_id, cx.engine.deadline);
+        committed.await?;
+        return Ok(Some(revocation));
     }
-    if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
-        if token::end(core.storage(), &id, &found.entry, &mut batch).await? {
-            cx.engine.changes_rights();
+    if let Some((id, stored)) = token_for_lease(core, id, cx.request.now_ms).await? {
+        if token::revoke(core.storage(), &id, &stored.entry, &mut batch).await? {
+            cx.engine.mark_policies_changed();
         }
-        cx.engine.commits(batch);
+        cx.engine.commit_with_response(batch);
     }
     Ok(None)
 }
 
-async fn revoke_prefix(cx: At<'_>, asked: Prefix) -> Result<Answer, Failure> {
-    end_under(cx, asked, false).await
+async fn revoke_prefix(
+    cx: SysContext<'_>,
+    params: LeasePrefixRequest,
+) -> Result<Response, Failure> {
+    revoke_under_prefix(cx, params, false).await
 }
 
-async fn revoke_force(cx: At<'_>, asked: Prefix) -> Result<Answer, Failure> {
-    end_under(cx, asked, true).await
+async fn revoke_force(cx: SysContext<'_>, params: LeasePrefixRequest) -> Result<Response, Failure> {
+    revoke_under_prefix(cx, params, true).await
 }
 
-async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, Failure> {
-    let prefix = asked.prefix.trim_matches('/');
+async fn revoke_under_prefix(
+    cx: SysContext<'_>,
+    params: LeasePrefixRequest,
+    force: bool,
+) -> Result<Response, Failure> {
+    let prefix = params.prefix.trim_matches('/');
     if prefix.is_empty() {
-        return Err(Failure::bad("a prefix must be specified"));
+        return Err(Failure::bad_request("a prefix must be specified"));
     }
     let sys = cx.engine;
     // A whole lease ID is a prefix too.
-    let whole = stored_id(sys, prefix).await?;
-    end_one(cx, &whole).await?;
-    let folder = format!("{}/", full(sys, prefix).await?);
+    let exact_id = to_stored_id(sys, prefix).await?;
+    end_lease(cx, &exact_id).await?;
+    let folder = format!("{}/", full_lease_path(sys, prefix).await?);
     let (core, namespace) = (Arc::clone(sys.core()?), sys.namespace.clone());
-    let (id, clock) = (sys.request_id.clone(), Clock::new(cx.request.now_ms, None));
-    let waits = asked.sync != Some(false) || by_force;
+    let (id, clock) = (
+        sys.request_id.clone(),
+        RevocationClock::new(cx.request.now_ms, None),
+    );
+    let is_sync = params.sync != Some(false) || force;
     // A forced or asynchronous revocation must not wait for one that an external system delays.
-    let target = format!("prefix {by_force} {waits} {folder}");
+    let target = format!("prefix {force} {is_sync} {folder}");
     let work = async move {
         let storage = core.storage();
-        leases::end_all_under(storage, &folder, &id, clock).await?;
-        let is_covered = |id: &str| id == whole || id.starts_with(&folder);
+        leases::revoke_prefix(storage, &folder, &id, clock).await?;
+        let is_covered = |id: &str| id == exact_id || id.starts_with(&folder);
         // Root tokens exist in the root namespace only, and reading them may need the HSM.
         if folder == "auth/" || folder.starts_with("auth/token/") {
             let is_under = |id: &str| id.starts_with(&folder);
             token::revoke_without_ttl(storage, is_under, || clock.deadline()).await?;
         }
-        if !waits {
-            core.sweep_soon();
+        if !is_sync {
+            core.request_sweep();
             return Ok(());
         }
-        let pending = pending_in(&core, &namespace).await?;
-        revocation::settle_now(&core, pending, is_covered, by_force, clock).await
+        let pending = pending_revocations(&core, &namespace).await?;
+        revocation::revoke_matching(&core, pending, is_covered, force, clock).await
     };
-    bulk::complete(sys.core()?, target, work).await?;
-    Ok(done(asked.sync))
+    bulk::run_to_completion(sys.core()?, target, work).await?;
+    Ok(revocation_response(params.sync))
 }
 
 /// Ends everything that was given out under a local path of the request's namespace.
-pub(super) async fn end_all(sys: &Sys, prefix: &str) -> Result<(), Failure> {
-    let (core, prefix) = (Arc::clone(sys.core()?), full(sys, prefix).await?);
-    let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
+pub(super) async fn end_all_leases_under(sys: &Sys, prefix: &str) -> Result<(), Failure> {
+    let (core, prefix) = (Arc::clone(sys.core()?), full_lease_path(sys, prefix).await?);
+    let (id, clock) = (
+        sys.request_id.clone(),
+        RevocationClock::new(sys.node.now_ms(), None),
+    );
     let target = format!("path {prefix}");
-    let work = async move { leases::end_all_under(core.storage(), &prefix, &id, clock).await };
-    bulk::complete(sys.core()?, target, work).await
+    let work = async move { leases::revoke_prefix(core.storage(), &prefix, &id, clock).await };
+    bulk::run_to_completion(sys.core()?, target, work).await
 }
 
 /// Revokes all that `mount` has given out: it is about to be removed.
-pub(super) async fn settle_mount(core: &Core, mount: &Mount, clock: Clock) -> Result<(), Failure> {
-    let pending = Pending::of(core.storage(), |uuid| uuid == mount.uuid).await?;
-    let settled = revocation::settle_now(core, pending, |_| true, false, clock).await;
-    settled.map_err(|error| {
+pub(super) async fn revoke_mount_leases(
+    core: &Core,
+    mount: &Mount,
+    clock: RevocationClock,
+) -> Result<(), Failure> {
+    let pending =
+        PendingRevocationScan::for_mounts(core.storage(), |uuid| uuid == mount.uuid).await?;
+    let result = revocation::revoke_matching(core, pending, |_| true, false, clock).await;
+    result.map_err(|error| {
         // No reason to discard a lease.
         if matches!(
             error,
@@ -411,18 +475,18 @@ pub(super) async fn settle_mount(core: &Core, mount: &Mount, clock: Clock) -> Re
     })
 }
 
-async fn tidy(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
-    cx.engine.core()?.sweep_soon();
-    Ok(Answer {
+async fn tidy_leases(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    cx.engine.core()?.request_sweep();
+    Ok(Response {
         status: Some(202),
-        ..Answer::default()
+        ..Response::default()
     }
-    .warn("Tidy has started. The server log has its results."))
+    .with_warning("Tidy has started. The server log has its results."))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Kind {
+struct IrrevocableLeasesRequest {
     /// The type of leases to report. Required.
     #[schemars(extend("enum" = ["irrevocable"]))]
     r#type: String,
@@ -430,8 +494,8 @@ struct Kind {
     limit: String,
 }
 
-impl Kind {
-    fn check(&self) -> Result<(), Failure> {
+impl IrrevocableLeasesRequest {
+    fn validate(&self) -> Result<(), Failure> {
         match self.r#type.as_str() {
             "irrevocable" => Ok(()),
             _ => Err(Failure::NotFound),
@@ -441,15 +505,15 @@ impl Kind {
 
 /// The leases whose secrets could not be revoked. The server keeps retrying.
 #[derive(Serialize, JsonSchema)]
-struct Irrevocable {
+struct IrrevocableLeasesResponse {
     /// The number of leases in `leases`.
     lease_count: usize,
     /// The leases whose secrets could not be revoked, oldest first. The server keeps retrying.
-    leases: Vec<Left>,
+    leases: Vec<IrrevocableLease>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Left {
+struct IrrevocableLease {
     /// The error of the last revocation attempt.
     error: String,
     /// The ID of the lease.
@@ -459,75 +523,87 @@ struct Left {
 }
 
 /// What is left of them, oldest first, up to `most`.
-async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
+async fn collect_irrevocable(
+    cx: SysContext<'_>,
+    limit: usize,
+) -> Result<Vec<IrrevocableLease>, Failure> {
     let core = cx.engine.core()?;
     let now_ms = cx.request.now_ms;
-    let is_late = |debt: &Debt| debt.is_irrevocable(now_ms);
-    let pending = pending_in(core, &cx.engine.namespace).await?;
-    let mut debts = pending.collect(core.storage(), most, is_late).await?;
-    debts.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
+    let is_irrevocable = |revocation: &PendingRevocation| revocation.is_irrevocable(now_ms);
+    let pending = pending_revocations(core, &cx.engine.namespace).await?;
+    let mut revocations = pending
+        .collect(core.storage(), limit, is_irrevocable)
+        .await?;
+    revocations
+        .sort_by(|first, second| (first.since_ms, &first.id).cmp(&(second.since_ms, &second.id)));
     let mounts = core.mounts().current(core.storage()).await?;
     let accessor = |uuid: &str| {
-        let mount = mounts.of(&cx.engine.namespace).with_uuid(uuid);
+        let mount = mounts.in_namespace(&cx.engine.namespace).find_by_uuid(uuid);
         mount.map_or("mount-accessor-not-found", |mount| &mount.accessor)
     };
-    let left = debts.into_iter().map(|debt| Left {
-        mount_id: accessor(&debt.mount).to_owned(),
-        error: if debt.error.is_empty() {
+    let leases = revocations.into_iter().map(|revocation| IrrevocableLease {
+        mount_id: accessor(&revocation.mount).to_owned(),
+        error: if revocation.error.is_empty() {
             "revocation is queued and has not been attempted yet".to_owned()
         } else {
-            debt.error
+            revocation.error
         },
-        lease_id: cx.engine.namespace.lease_id(&debt.id),
+        lease_id: cx.engine.namespace.lease_id(&revocation.id),
     });
-    Ok(left.collect())
+    Ok(leases.collect())
 }
 
-async fn irrevocable(cx: At<'_>, kind: Kind) -> Result<Answer, Failure> {
-    kind.check()?;
-    let wants_all = matches!(kind.limit.as_str(), "none");
-    let most = match kind.limit.as_str() {
-        "" => SHOWN,
+async fn list_irrevocable(
+    cx: SysContext<'_>,
+    params: IrrevocableLeasesRequest,
+) -> Result<Response, Failure> {
+    params.validate()?;
+    let wants_all = matches!(params.limit.as_str(), "none");
+    let max_leases = match params.limit.as_str() {
+        "" => DEFAULT_LIST_LIMIT,
         "none" => MAX_LISTED,
         limit => limit
             .parse()
             .ok()
             .filter(|limit| *limit > 0)
             .ok_or_else(|| {
-                Failure::bad("invalid 'limit' value, must be a positive number or \"none\"")
+                Failure::bad_request("invalid 'limit' value, must be a positive number or \"none\"")
             })?,
     };
-    let leases = left(cx, most).await?;
-    let is_cut_off = leases.len() >= most && !wants_all;
-    let answer = Answer::of(&Irrevocable {
+    let leases = collect_irrevocable(cx, max_leases).await?;
+    let is_truncated = leases.len() >= max_leases && !wants_all;
+    let response = Response::from_data(&IrrevocableLeasesResponse {
         lease_count: leases.len(),
         leases,
     })?;
-    Ok(if is_cut_off {
-        answer.warn("the list may be incomplete; use limit=none to list all leases")
+    Ok(if is_truncated {
+        response.with_warning("the list may be incomplete; use limit=none to list all leases")
     } else {
-        answer
+        response
     })
 }
 
 /// The number of leases whose secrets could not be revoked.
 #[derive(Default, Serialize, JsonSchema)]
-struct Count {
+struct IrrevocableLeaseCountResponse {
     /// The total number of leases whose secrets could not be revoked.
     lease_count: usize,
     /// The number of leases whose secrets could not be revoked, by mount accessor.
     counts: BTreeMap<String, usize>,
 }
 
-async fn count(cx: At<'_>, kind: Kind) -> Result<Data<Count>, Failure> {
-    kind.check()?;
-    let (core, mut count) = (cx.engine.core()?, Count::default());
+async fn count_irrevocable(
+    cx: SysContext<'_>,
+    params: IrrevocableLeasesRequest,
+) -> Result<Data<IrrevocableLeaseCountResponse>, Failure> {
+    params.validate()?;
+    let (core, mut count) = (cx.engine.core()?, IrrevocableLeaseCountResponse::default());
     let mounts = cx.engine.mounts().await?;
-    let mut pending = pending_in(core, &cx.engine.namespace).await?;
-    while let Some(page) = pending.page(core.storage()).await? {
-        for debt in page {
-            if let Some(mount) = mounts.with_uuid(&debt.mount)
-                && debt.is_irrevocable(cx.request.now_ms)
+    let mut pending = pending_revocations(core, &cx.engine.namespace).await?;
+    while let Some(page) = pending.next_page(core.storage()).await? {
+        for revocation in page {
+            if let Some(mount) = mounts.find_by_uuid(&revocation.mount)
+                && revocation.is_irrevocable(cx.request.now_ms)
             {
                 count.lease_count += 1;
                 *count.counts.entry(mount.accessor.clone()).or_default() += 1;

@@ -11,85 +11,91 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Change, Data, Endpoint, Failure, Name, Secret, Unsupported, Where, delete, fields, list, made,
-    names, read, tools, write,
+    Data, Endpoint, Failure, NamePath, PartialUpdate, Placement, Secret, UnsupportedField, delete,
+    fields, list, list_records, random, read, tools, write,
 };
 
 use crate::{
     ports::{KmsKeyType, KmsPublicKey},
-    state::managed_keys::{MAX_PLAINTEXT, NameOf, Record, Settings, lists},
-    sys::{At, Sys, level},
+    state::managed_keys::{
+        MAX_PLAINTEXT_BYTES, ManagedKeyNameRecord, ManagedKeyRecord, ManagedKeySettings,
+        is_allowed_by_mount,
+    },
+    sys::{Sys, SysContext, level},
 };
 
-const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::ignored("allow_replace_key", "keys in the HSM are never replaced"),
-    Unsupported::ignored("allow_store_key", "keys are never imported into the HSM"),
-    Unsupported::ignored("max_parallel", "set it in the kms_library stanza"),
+const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("allow_replace_key", "keys in the HSM are never replaced"),
+    UnsupportedField::ignored("allow_store_key", "keys are never imported into the HSM"),
+    UnsupportedField::ignored("max_parallel", "set it in the kms_library stanza"),
 ];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Write;
     vec![
-        list  ("managed-keys/pkcs11",                  names::<Record>, "Lists the PKCS#11 managed keys"),
-        read  ("managed-keys/pkcs11/{name}",           show,            "Reads a managed key's configuration, without the PIN").gives::<Shown>(),
-        write ("managed-keys/pkcs11/{name}",           register,        "Registers an HSM key as a managed key, optionally generating it, or updates its configuration").sudo().runs(Where::Leader).unsupported(UNSUPPORTED),
-        delete("managed-keys/pkcs11/{name}",           remove,          "Deletes a managed key's configuration; the key remains in the HSM").sudo(),
-        write ("managed-keys/pkcs11/{name}/test/sign", test_sign,       "Tests a managed key by signing random data and verifying the signature").only_reads(),
-        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Tests an AES managed key by encrypting and decrypting random data").only_reads()
-            .guarded_like("managed-keys/pkcs11/{name}/test/", &[(Write, "managed-keys/pkcs11/{name}/test/sign")]),
+        list  ("managed-keys/pkcs11",                     list_records::<ManagedKeyRecord>, "Lists the PKCS#11 managed keys"),
+        read  ("managed-keys/pkcs11/{name}",              read_key,                         "Reads a managed key's configuration, without the PIN").response_schema::<ManagedKeyResponse>(),
+        write ("managed-keys/pkcs11/{name}",              register_key,                     "Registers an HSM key as a managed key, optionally generating it, or updates its configuration").sudo().runs_on(Placement::Leader).unsupported(UNSUPPORTED_FIELDS),
+        delete("managed-keys/pkcs11/{name}",              delete_key,                       "Deletes a managed key's configuration; the key remains in the HSM").sudo(),
+        write ("managed-keys/pkcs11/{name}/test/sign",    test_sign,                        "Tests a managed key by signing random data and verifying the signature").read_only(),
+        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt,                     "Tests an AES managed key by encrypting and decrypting random data").read_only()
+            .vault_equivalents("managed-keys/pkcs11/{name}/test/", &[(Write, "managed-keys/pkcs11/{name}/test/sign")]),
     ]
 }
 
-fn id_of(name: &str, public: &KmsPublicKey) -> String {
+fn managed_key_id(name: &str, public: &KmsPublicKey) -> String {
     let hash = Sha256::new()
         .chain_update(&public.der)
         .chain_update(name)
         .finalize();
-    made::uuid_of(hash.first_chunk().copied().unwrap_or_default())
+    random::uuid_from_bytes(hash.first_chunk().copied().unwrap_or_default())
 }
 
-async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
+async fn register_key(
+    cx: SysContext<'_>,
+    change: PartialUpdate<ManagedKeySettings>,
+) -> Result<(), Failure> {
     let name = &change.name;
-    let old = cx.store.get::<Record>(name).await?;
-    let before = old.as_ref().map(|old| Settings {
+    let existing = cx.store.get::<ManagedKeyRecord>(name).await?;
+    let previous_settings = existing.as_ref().map(|existing| ManagedKeySettings {
         pin: Secret::default(),
-        ..old.settings.clone()
+        ..existing.settings.clone()
     });
-    let mut settings = change.onto(before)?;
+    let mut settings = change.apply_to(previous_settings)?;
     if settings.pin.reveal().is_empty() {
-        let no_pin = || Failure::bad("pin is required unless only any_mount changes");
-        let mut record = old.ok_or_else(no_pin)?;
+        let pin_required = || Failure::bad_request("pin is required unless only any_mount changes");
+        let mut record = existing.ok_or_else(pin_required)?;
         record.settings.any_mount = settings.any_mount;
         settings.pin = record.settings.pin.clone();
         if settings != record.settings {
-            return Err(no_pin());
+            return Err(pin_required());
         }
         return cx.store.put(name, &record);
     }
     if settings.pin.reveal() == REDACTED {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "pin is the placeholder that a read returns; specify the real PIN, or omit the field",
         ));
     }
     let public = settings
-        .prove(&**cx.engine.core()?.kms()?, old.is_none())
+        .register_and_verify(&**cx.engine.core()?.kms()?, existing.is_none())
         .await?;
-    if old.is_some_and(|old| old.public != public) {
-        return Err(Failure::bad(
+    if existing.is_some_and(|existing| existing.public != public) {
+        return Err(Failure::bad_request(
             "this name is already registered for a different key; register the new key under another name",
         ));
     }
-    let id = id_of(name, &public);
-    cx.store.put(&id, &NameOf(name.clone()))?;
+    let id = managed_key_id(name, &public);
+    cx.store.put(&id, &ManagedKeyNameRecord(name.clone()))?;
     cx.store.put(
         name,
-        &Record {
+        &ManagedKeyRecord {
             id,
             settings,
             public,
-            has_force_rw_session: level::stores_vault_settings(cx)
-                .then(|| change.names("force_rw_session")),
+            has_force_rw_session: level::can_store_vault_settings(cx)
+                .then(|| change.has_field("force_rw_session")),
         },
     )
 }
@@ -98,7 +104,7 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
 const REDACTED: &str = "redacted";
 
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct ManagedKeyResponse {
     /// The name of the managed key.
     name: String,
     /// The ID of the managed key, for use as `managed_key_id`.
@@ -114,20 +120,23 @@ struct Shown {
     /// Always false: keys are never imported into the HSM.
     allow_store_key: bool,
     #[serde(flatten)]
-    settings: Settings,
+    settings: ManagedKeySettings,
 }
 
-async fn show(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
-    let record = cx.store.need(&name).await?;
-    response(name, record).map(Data)
+async fn read_key(
+    cx: SysContext<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<Map<String, Value>>, Failure> {
+    let record = cx.store.get_or_not_found(&name).await?;
+    key_response(name, record).map(Data)
 }
 
 /// In the types of the Terraform provider's schema, and without the settings that were left out, which it would plan to remove.
-fn response(name: String, record: Record) -> Result<Map<String, Value>, Failure> {
+fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Value>, Failure> {
     let mut settings = record.settings;
     settings.pin = REDACTED.to_owned().into();
     let (key_bits, force_rw_session) = (settings.key_bits, settings.force_rw_session);
-    let mut data = fields::json(&Shown {
+    let mut data = fields::to_object(&ManagedKeyResponse {
         name,
         id: record.id,
         kind: "pkcs11",
@@ -154,29 +163,29 @@ fn response(name: String, record: Record) -> Result<Map<String, Value>, Failure>
     Ok(data)
 }
 
-async fn remove(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let Some(record) = cx.store.get::<Record>(&name).await? else {
+async fn delete_key(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let Some(record) = cx.store.get::<ManagedKeyRecord>(&name).await? else {
         return Ok(());
     };
     let mounts = cx.engine.mounts().await?;
     if let Some(mount) = mounts
-        .of(&cx.engine.namespace)
-        .all()
-        .find(|mount| lists(mount, &name, &record.id))
+        .in_namespace(&cx.engine.namespace)
+        .iter()
+        .find(|mount| is_allowed_by_mount(mount, &name, &record.id))
     {
         return Err(Failure::BadRequest(format!(
             "the key is in allowed_managed_keys of {}; remove it from that mount first",
             mount.path
         )));
     }
-    cx.store.remove::<NameOf>(&record.id);
-    cx.store.remove::<Record>(&name);
+    cx.store.remove::<ManagedKeyNameRecord>(&record.id);
+    cx.store.remove::<ManagedKeyRecord>(&name);
     Ok(())
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct TestSign {
+struct TestSignManagedKeyRequest {
     /// The name of the managed key.
     name: String,
     /// Whether an RSA key signs with PSS instead of PKCS#1 v1.5.
@@ -186,37 +195,41 @@ struct TestSign {
     hash_algorithm: Option<String>,
 }
 
-async fn test_sign(cx: At<'_>, ask: TestSign) -> Result<(), Failure> {
-    let record = cx.store.need::<Record>(&ask.name).await?;
-    let hash = ask.hash_algorithm.as_deref().unwrap_or("sha2-256");
-    let digest = tools::digest(hash, &made::bytes(32)?).filter(|_| hash.starts_with("sha2-"));
-    let digest = digest
-        .ok_or_else(|| Failure::bad("hash_algorithm must be sha2-256, sha2-384 or sha2-512"))?;
+async fn test_sign(cx: SysContext<'_>, params: TestSignManagedKeyRequest) -> Result<(), Failure> {
+    let record = cx
+        .store
+        .get_or_not_found::<ManagedKeyRecord>(&params.name)
+        .await?;
+    let hash = params.hash_algorithm.as_deref().unwrap_or("sha2-256");
+    let digest = tools::digest(hash, &random::bytes(32)?).filter(|_| hash.starts_with("sha2-"));
+    let digest = digest.ok_or_else(|| {
+        Failure::bad_request("hash_algorithm must be sha2-256, sha2-384 or sha2-512")
+    })?;
     let kms = cx.engine.core()?.kms()?;
     kms.sign(
-        &record.settings.key()?,
+        &record.settings.to_kms_key()?,
         &record.public,
         &digest,
-        ask.use_pss,
+        params.use_pss,
     )
     .await
     .map(drop)
 }
 
-async fn test_encrypt(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let Record {
+async fn test_encrypt(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+    let ManagedKeyRecord {
         settings, public, ..
-    } = cx.store.need(&name).await?;
+    } = cx.store.get_or_not_found(&name).await?;
     if public.key_type != KmsKeyType::Aes {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "only AES managed keys can encrypt; use test/sign for a key pair",
         ));
     }
-    let (kms, key) = (cx.engine.core()?.kms()?, settings.key()?);
-    let plaintext = made::bytes(MAX_PLAINTEXT)?;
-    let sealed = kms.encrypt(&key, &public, &plaintext, &[]).await?;
-    if kms.decrypt(&key, &public, &sealed, &[]).await? != Some(plaintext) {
-        return Err(Failure::bad(
+    let (kms, key) = (cx.engine.core()?.kms()?, settings.to_kms_key()?);
+    let plaintext = random::bytes(MAX_PLAINTEXT_BYTES)?;
+    let ciphertext = kms.encrypt(&key, &public, &plaintext, &[]).await?;
+    if kms.decrypt(&key, &public, &ciphertext, &[]).await? != Some(plaintext) {
+        return Err(Failure::bad_request(
             "the HSM failed to decrypt the data that it encrypted",
         ));
     }
@@ -242,13 +255,13 @@ mod tests {
                 [Some(json!("true")), Some(json!(2048))],
             ),
         ] {
-            let record = Record {
+            let record = ManagedKeyRecord {
                 id: String::new(),
-                settings: Settings {
+                settings: ManagedKeySettings {
                     force_rw_session,
                     key_bits,
                     pin: "1234".to_owned().into(),
-                    ..Settings::default()
+                    ..ManagedKeySettings::default()
                 },
                 public: KmsPublicKey {
                     key_type: KmsKeyType::Aes,
@@ -256,7 +269,7 @@ mod tests {
                 },
                 has_force_rw_session,
             };
-            let mut data = response("k".to_owned(), record).unwrap();
+            let mut data = key_response("k".to_owned(), record).unwrap();
             assert_eq!(
                 ["force_rw_session", "key_bits"].map(|name| data.remove(name)),
                 want

@@ -6,29 +6,29 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Ask as _, duration,
-    fields::{Sent, Texts},
+    Params as _, duration,
+    fields::{RawField, StringMap},
 };
 
 use crate::state::catalog::catalog;
 use crate::{
-    message::{error::ApiError, fields::boolean, path::check_reachable},
+    message::{error::ApiError, fields::parse_bool, path::validate_path},
     state::{
         engines,
-        mounts::{AUTH, Mount, MountConfig, UserLockout, seal_wrap::Mode},
+        mounts::{AUTH_PREFIX, Mount, MountConfig, UserLockout, seal_wrap::SealWrapMode},
     },
 };
 
 /// Longest mount path, bytes.
-const MAX_PATH: usize = 512;
+const MAX_PATH_BYTES: usize = 512;
 /// Most entries in a list or map of a mount's settings.
 const MAX_ENTRIES: usize = 256;
 /// First segments that mounts may not take.
-const RESERVED: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
+const RESERVED_SEGMENTS: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
 /// Engines that exist once, made at initialization.
 const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "ns_system"];
 
-type Fields = Map<String, Value>;
+type RawMountFields = Map<String, Value>;
 
 /// The settings to change on a mount. Omitted fields keep their values.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -37,7 +37,7 @@ type Fields = Map<String, Value>;
     reason = "for the documentation: the fields are taken as they are sent"
 )]
 #[schemars(extend("required" = ["path"]))]
-pub(super) struct Tuning {
+pub(super) struct TuneMountRequest {
     /// The path of the mount.
     path: String,
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are converted in the background.
@@ -59,115 +59,119 @@ pub(super) struct Tuning {
     config: MountConfig,
 }
 
-fn refused<T>(why: impl Into<String>) -> Result<T, ApiError> {
-    Err(ApiError::BadRequest(why.into()))
+fn bad_request<T>(reason: impl Into<String>) -> Result<T, ApiError> {
+    Err(ApiError::BadRequest(reason.into()))
 }
 
-fn wrong_type<T>(field: &str, wanted: &str) -> Result<T, ApiError> {
-    refused(format!(
-        "Field validation failed: error converting input for field \"{field}\": expected {wanted}"
+fn wrong_type<T>(field: &str, expected: &str) -> Result<T, ApiError> {
+    bad_request(format!(
+        "Field validation failed: error converting input for field \"{field}\": expected {expected}"
     ))
 }
 
 /// Whether `path` belongs to the server itself.
 pub(super) fn is_reserved(path: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
-    RESERVED.contains(&first)
+    RESERVED_SEGMENTS.contains(&first)
 }
 
 /// `path` without trailing slashes, if requests can reach a mount there.
 fn bare_path(path: &str) -> Result<&str, ApiError> {
     let bare = path.trim_end_matches('/');
-    if bare.is_empty() || bare.len() > MAX_PATH {
-        return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
+    if bare.is_empty() || bare.len() > MAX_PATH_BYTES {
+        return bad_request(format!(
+            "a mount path must be 1 to {MAX_PATH_BYTES} bytes long"
+        ));
     }
     if bare.split('/').any(|segment| segment.trim().is_empty()) {
-        return refused("a mount path must not contain an empty segment");
+        return bad_request("a mount path must not contain an empty segment");
     }
-    check_reachable(bare).or_else(|why| refused(format!("a mount path {why}")))?;
+    validate_path(bare).or_else(|reason| bad_request(format!("a mount path {reason}")))?;
     Ok(bare)
 }
 
 /// The mount path with exactly one trailing slash.
-pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
+pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
     let bare = bare_path(path)?;
     if is_reserved(bare) {
-        return refused(format!("cannot mount \"{bare}/\""));
+        return bad_request(format!("cannot mount \"{bare}/\""));
     }
     Ok(format!("{bare}/"))
 }
 
 /// The same of an auth method, given without `auth/`.
-pub(crate) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
-    Ok([AUTH, bare_path(path)?, "/"].concat())
+pub(crate) fn validate_auth_path(path: &str) -> Result<String, ApiError> {
+    Ok([AUTH_PREFIX, bare_path(path)?, "/"].concat())
 }
 
 /// The mount that an enable asks for.
-pub(crate) fn requested(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
-    let mut options = options(fields)?;
-    let kind = kind(fields, &mut options)?;
+pub(crate) fn parse_secrets_engine(path: &str, fields: &RawMountFields) -> Result<Mount, ApiError> {
+    let mut options = parse_options(fields)?;
+    let kind = parse_engine_type(fields, &mut options)?;
     check_options(kind, options.as_ref())?;
-    mount(path, kind, options, fields)
+    build_mount(path, kind, options, fields)
 }
 
 /// The same for an auth method.
-pub(crate) fn requested_auth(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
-    let kind = match text(fields, "type")? {
-        "" | "plugin" => text(fields, "plugin_name")?,
+pub(crate) fn parse_auth_method(path: &str, fields: &RawMountFields) -> Result<Mount, ApiError> {
+    let kind = match text_field(fields, "type")? {
+        "" | "plugin" => text_field(fields, "plugin_name")?,
         name => name,
     };
     match kind {
-        "" => return refused("backend type must be specified as a string"),
-        "token" => return refused("token credential backend cannot be instantiated"),
+        "" => return bad_request("backend type must be specified as a string"),
+        "token" => return bad_request("token credential backend cannot be instantiated"),
         kind if catalog().auth_method(kind).is_none() => {
-            return refused(format!("plugin not found in the catalog: {kind}"));
+            return bad_request(format!("plugin not found in the catalog: {kind}"));
         }
         _ => {}
     }
-    let mut mount = mount(path, kind, options(fields)?, fields)?;
+    let mut mount = build_mount(path, kind, parse_options(fields)?, fields)?;
     if mount.config.token_type.is_empty() {
         "default-service".clone_into(&mut mount.config.token_type);
     }
     Ok(mount)
 }
 
-fn mount(
+fn build_mount(
     path: &str,
     kind: &str,
     options: Option<BTreeMap<String, String>>,
-    fields: &Fields,
+    fields: &RawMountFields,
 ) -> Result<Mount, ApiError> {
-    let mut mount = Mount::new(path, kind, text(fields, "description")?);
-    mount.local = flag(fields, "local")?.unwrap_or(false);
-    mount.seal_wrap = flag(fields, "seal_wrap")?.unwrap_or(false);
-    take_seal_wrap_mode(&mut mount, fields)?;
-    mount.external_entropy_access = flag(fields, "external_entropy_access")?.unwrap_or(false);
+    let mut mount = Mount::new(path, kind, text_field(fields, "description")?);
+    mount.local = bool_field(fields, "local")?.unwrap_or(false);
+    mount.seal_wrap = bool_field(fields, "seal_wrap")?.unwrap_or(false);
+    apply_seal_wrap_mode(&mut mount, fields)?;
+    mount.external_entropy_access = bool_field(fields, "external_entropy_access")?.unwrap_or(false);
     mount.options = options;
     match fields.get("config") {
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
             check_plugin_version(kind, config)?;
             // Where tunable settings are sent when a mount is enabled.
-            take_seal_wrap_mode(&mut mount, config)?;
-            configure(&mut mount.config, config)?;
+            apply_seal_wrap_mode(&mut mount, config)?;
+            apply_enable_config(&mut mount.config, config)?;
         }
         Some(_) => return wrong_type("config", "an object"),
     }
     Ok(mount)
 }
 
-fn take_seal_wrap_mode(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
-    mount.seal_wrap_mode = match text(fields, "seal_wrap_mode")? {
+fn apply_seal_wrap_mode(mount: &mut Mount, fields: &RawMountFields) -> Result<(), ApiError> {
+    mount.seal_wrap_mode = match text_field(fields, "seal_wrap_mode")? {
         "" => return Ok(()),
         "default" => None,
         _ if !mount.may_change_seal_wrap() => {
-            return refused("seal_wrap_mode cannot be changed on this mount");
+            return bad_request("seal_wrap_mode cannot be changed on this mount");
         }
-        _ if !mount.wants_seal_wrap() => return refused("seal_wrap_mode requires seal_wrap=true"),
-        name => match Mode::named(name) {
+        _ if !mount.wants_seal_wrap() => {
+            return bad_request("seal_wrap_mode requires seal_wrap=true");
+        }
+        name => match SealWrapMode::from_name(name) {
             Some(mode) => Some(mode),
             None => {
-                return refused(
+                return bad_request(
                     "seal_wrap_mode must be default, envelope, direct or direct-uncached",
                 );
             }
@@ -177,23 +181,23 @@ fn take_seal_wrap_mode(mount: &mut Mount, fields: &Fields) -> Result<(), ApiErro
 }
 
 /// Name of the engine; the older `kv-v1` and `kv-v2` say the version in `options`.
-fn kind<'f>(
-    fields: &'f Fields,
+fn parse_engine_type<'f>(
+    fields: &'f RawMountFields,
     options: &mut Option<BTreeMap<String, String>>,
 ) -> Result<&'f str, ApiError> {
-    let name = match text(fields, "type")? {
-        "" | "plugin" => text(fields, "plugin_name")?,
+    let name = match text_field(fields, "type")? {
+        "" | "plugin" => text_field(fields, "plugin_name")?,
         name => name,
     };
     let version = match name {
-        "" => return refused("backend type must be specified as a string"),
+        "" => return bad_request("backend type must be specified as a string"),
         "kv-v1" => "1",
         "kv-v2" => "2",
         name if NOT_MOUNTABLE.contains(&name) => {
-            return refused(format!("mount type of \"{name}\" is not mountable"));
+            return bad_request(format!("mount type of \"{name}\" is not mountable"));
         }
-        name if engines::table(name, None).is_some() => return Ok(name),
-        name => return refused(format!("plugin not found in the catalog: {name}")),
+        name if engines::endpoints_for(name, None).is_some() => return Ok(name),
+        name => return bad_request(format!("plugin not found in the catalog: {name}")),
     };
     options
         .get_or_insert_default()
@@ -206,19 +210,21 @@ fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Resu
     let version = options.and_then(|options| options.get("version"));
     match (kind, version.map(String::as_str)) {
         ("kv", Some(other)) if !matches!(other, "" | "0" | "1" | "2") => {
-            refused(format!("kv version \"{other}\" is unknown"))
+            bad_request(format!("kv version \"{other}\" is unknown"))
         }
         _ => Ok(()),
     }
 }
 
 /// `options` as text: absent is an empty map and `null` none, as the real server keeps them apart.
-fn options(fields: &Fields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
+fn parse_options(fields: &RawMountFields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
     let options = match fields.get("options") {
         None => return Ok(Some(BTreeMap::new())),
         Some(Value::Null) => return Ok(None),
         Some(Value::Object(options)) if options.len() <= MAX_ENTRIES => options,
-        Some(pairs @ (Value::String(_) | Value::Array(_))) => return option_pairs(pairs).map(Some),
+        Some(pairs @ (Value::String(_) | Value::Array(_))) => {
+            return parse_option_pairs(pairs).map(Some);
+        }
         Some(_) => return wrong_type("options", "an object of strings"),
     };
     options
@@ -235,12 +241,13 @@ fn options(fields: &Fields) -> Result<Option<BTreeMap<String, String>>, ApiError
 }
 
 /// `options` as `key=value`, or as a list of those.
-fn option_pairs(pairs: &Value) -> Result<Texts, ApiError> {
+fn parse_option_pairs(pairs: &Value) -> Result<StringMap, ApiError> {
     #[derive(Deserialize, JsonSchema)]
-    struct Options {
-        options: Texts,
+    struct MountOptionsField {
+        options: StringMap,
     }
-    let Options { options } = Options::take(&[Sent::json("options", pairs)], &mut Vec::new())?;
+    let MountOptionsField { options } =
+        MountOptionsField::take(&[RawField::from_json("options", pairs)], &mut Vec::new())?;
     if options.len() > MAX_ENTRIES {
         return wrong_type("options", "at most 256 entries");
     }
@@ -248,7 +255,7 @@ fn option_pairs(pairs: &Value) -> Result<Texts, ApiError> {
 }
 
 /// Takes over the settings of an enable's `config`.
-fn configure(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
+fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Result<(), ApiError> {
     for (name, title, slot) in [
         (
             "default_lease_ttl",
@@ -257,71 +264,73 @@ fn configure(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> 
         ),
         ("max_lease_ttl", "max", &mut config.max_lease_ttl),
     ] {
-        if let Some(ttl) = ttl(fields, name).map_err(|given| {
+        if let Some(ttl) = ttl_field(fields, name).map_err(|invalid| {
             ApiError::BadRequest(format!(
-                "unable to parse {title} TTL of {given}: time: invalid duration \"{given}\""
+                "unable to parse {title} TTL of {invalid}: time: invalid duration \"{invalid}\""
             ))
         })? {
             *slot = ttl;
         }
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
-        return refused("default_lease_ttl must not exceed max_lease_ttl");
+        return bad_request("default_lease_ttl must not exceed max_lease_ttl");
     }
-    if let Some(flag) = flag(fields, "force_no_cache")? {
+    if let Some(flag) = bool_field(fields, "force_no_cache")? {
         config.force_no_cache = flag;
     }
-    describe(config, fields)
+    apply_common_config(config, fields)
 }
 
 /// Takes over the settings of a tune. `force_no_cache` stays as the mount was enabled with.
-pub(super) fn tune(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
+pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result<(), ApiError> {
     check_tunable(mount, fields)?;
-    if let Some(on) = flag(fields, "seal_wrap")?.filter(|on| *on != mount.seal_wrap) {
+    if let Some(enabled) =
+        bool_field(fields, "seal_wrap")?.filter(|enabled| *enabled != mount.seal_wrap)
+    {
         if !mount.may_change_seal_wrap() {
-            return refused("seal_wrap cannot be changed on this mount");
+            return bad_request("seal_wrap cannot be changed on this mount");
         }
-        mount.seal_wrap = on;
+        mount.seal_wrap = enabled;
         if !mount.wants_seal_wrap() {
             mount.seal_wrap_mode = None;
         }
     }
-    take_seal_wrap_mode(mount, fields)?;
+    apply_seal_wrap_mode(mount, fields)?;
     let config = &mut mount.config;
     for (name, slot) in [
         ("default_lease_ttl", &mut config.default_lease_ttl),
         ("max_lease_ttl", &mut config.max_lease_ttl),
     ] {
-        if let Some(ttl) = ttl(fields, name)
-            .map_err(|given| ApiError::BadRequest(format!("time: invalid duration \"{given}\"")))?
-        {
+        if let Some(ttl) = ttl_field(fields, name).map_err(|provided| {
+            ApiError::BadRequest(format!("time: invalid duration \"{provided}\""))
+        })? {
             *slot = ttl;
         }
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
-        return refused(format!(
+        return bad_request(format!(
             "the mount's max lease TTL ({}) would be below its default lease TTL ({})",
             config.max_lease_ttl, config.default_lease_ttl
         ));
     }
-    describe(config, fields)?;
+    apply_common_config(config, fields)?;
     if fields.contains_key("description") {
-        text(fields, "description")?.clone_into(&mut mount.description);
+        text_field(fields, "description")?.clone_into(&mut mount.description);
     }
-    if let Some(given) = options(fields)?.filter(|given| !given.is_empty()) {
+    if let Some(provided) = parse_options(fields)?.filter(|provided| !provided.is_empty()) {
         let was_versioned = mount.is_versioned();
         let mut merged = mount.options.take().unwrap_or_default();
-        merged.extend(given);
+        merged.extend(provided);
         check_options(&mount.kind, Some(&merged))?;
         mount.options = Some(merged);
         if was_versioned && !mount.is_versioned() {
-            return refused("cannot downgrade mount from version 2");
+            return bad_request("cannot downgrade mount from version 2");
         }
     }
     Ok(())
 }
 
-fn check_tunable(mount: &Mount, fields: &Fields) -> Result<(), ApiError> {
+fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError> {
     let is_given = |name: &str| match fields.get(name) {
         None | Some(Value::Null) => false,
         Some(Value::String(text)) => !text.is_empty(),
@@ -335,31 +344,32 @@ fn check_tunable(mount: &Mount, fields: &Fields) -> Result<(), ApiError> {
             "options",
         ] {
             if is_given(name) {
-                return refused(format!("cannot tune parameter {name} of {}", mount.path));
+                return bad_request(format!("cannot tune parameter {name} of {}", mount.path));
             }
         }
     }
     if is_given("token_type") && !mount.is_auth() {
-        return refused("'token_type' can only be modified on auth mounts");
+        return bad_request("'token_type' can only be modified on auth mounts");
     }
     if is_given("user_lockout_config") && !mount.is_auth() {
-        return refused(format!(
+        return bad_request(format!(
             "tuning of user lockout configuration for auth type \"{}\" not allowed",
             mount.kind
         ));
     }
     // Requests to `sys/` are routed before the mount table is read.
-    if mount.kind == "system" && flag(fields, "trim_request_trailing_slashes")? == Some(true) {
-        return refused("cannot tune parameter trim_request_trailing_slashes of sys/");
+    if mount.kind == "system" && bool_field(fields, "trim_request_trailing_slashes")? == Some(true)
+    {
+        return bad_request("cannot tune parameter trim_request_trailing_slashes of sys/");
     }
     check_plugin_version(&mount.kind, fields)
 }
 
 /// Any built-in version will do: a configuration that was written for Vault names Vault's.
-fn check_plugin_version(kind: &str, fields: &Fields) -> Result<(), ApiError> {
-    match text(fields, "plugin_version")? {
+fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiError> {
+    match text_field(fields, "plugin_version")? {
         version if version.is_empty() || version.contains("+builtin") => Ok(()),
-        version => refused(format!(
+        version => bad_request(format!(
             "plugin not found in the catalog: {kind}, version={version}"
         )),
     }
@@ -386,32 +396,32 @@ pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static 
 }
 
 /// Settings that enable and tune share.
-fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
-    match text(fields, "listing_visibility")? {
+fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Result<(), ApiError> {
+    match text_field(fields, "listing_visibility")? {
         _ if !fields.contains_key("listing_visibility") => {}
         visibility @ ("" | "hidden" | "unauth") => {
             visibility.clone_into(&mut config.listing_visibility);
         }
-        other => return refused(format!("invalid listing_visibility {other}")),
+        other => return bad_request(format!("invalid listing_visibility {other}")),
     }
-    match text(fields, "token_type")? {
+    match text_field(fields, "token_type")? {
         "" => {}
         kind @ ("service" | "batch" | "default-service" | "default-batch") => {
             kind.clone_into(&mut config.token_type);
         }
-        other => return refused(format!("invalid value for 'token_type': {other:?}")),
+        other => return bad_request(format!("invalid value for 'token_type': {other:?}")),
     }
-    if let Some(trims) = flag(fields, "trim_request_trailing_slashes")? {
+    if let Some(trims) = bool_field(fields, "trim_request_trailing_slashes")? {
         config.trim_request_trailing_slashes = trims;
     }
     if fields.contains_key("identity_token_key") {
-        text(fields, "identity_token_key")?.clone_into(&mut config.identity_token_key);
+        text_field(fields, "identity_token_key")?.clone_into(&mut config.identity_token_key);
     }
     match fields.get("user_lockout_config") {
         None | Some(Value::Null) => {}
-        Some(Value::Object(given)) => {
+        Some(Value::Object(lockout_fields)) => {
             let lockout = config.user_lockout_config.get_or_insert_default();
-            lock_out(lockout, given)?;
+            apply_lockout_config(lockout, lockout_fields)?;
         }
         Some(_) => return wrong_type("user_lockout_config", "an object"),
     }
@@ -438,7 +448,7 @@ fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
             &mut config.audit_non_hmac_response_keys,
         ),
     ] {
-        if let Some(list) = list(fields, name)? {
+        if let Some(list) = list_field(fields, name)? {
             *slot = list;
         }
     }
@@ -446,7 +456,10 @@ fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
 }
 
 /// Takes over when users are locked out.
-fn lock_out(lockout: &mut UserLockout, fields: &Fields) -> Result<(), ApiError> {
+fn apply_lockout_config(
+    lockout: &mut UserLockout,
+    fields: &RawMountFields,
+) -> Result<(), ApiError> {
     for (name, slot) in [
         ("lockout_threshold", &mut lockout.lockout_threshold),
         ("lockout_duration", &mut lockout.lockout_duration),
@@ -455,13 +468,13 @@ fn lock_out(lockout: &mut UserLockout, fields: &Fields) -> Result<(), ApiError> 
             &mut lockout.lockout_counter_reset_duration,
         ),
     ] {
-        if let Some(value) = ttl(fields, name)
-            .map_err(|given| ApiError::BadRequest(format!("time: invalid duration \"{given}\"")))?
-        {
+        if let Some(value) = ttl_field(fields, name).map_err(|invalid| {
+            ApiError::BadRequest(format!("time: invalid duration \"{invalid}\""))
+        })? {
             *slot = value;
         }
     }
-    if let Some(flag) = flag(fields, "lockout_disable")? {
+    if let Some(flag) = bool_field(fields, "lockout_disable")? {
         lockout.lockout_disable = flag;
     }
     Ok(())
@@ -469,12 +482,12 @@ fn lock_out(lockout: &mut UserLockout, fields: &Fields) -> Result<(), ApiError> 
 
 /// Seconds; `None` leaves the setting alone, as the CLI sends an empty text for what was not said. Fails with the
 /// text that is no duration.
-fn ttl(fields: &Fields, name: &str) -> Result<Option<u64>, String> {
+fn ttl_field(fields: &RawMountFields, name: &str) -> Result<Option<u64>, String> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) if text.is_empty() => Ok(None),
         Some(Value::String(text)) if text == "system" => Ok(Some(0)),
-        Some(value) => match (duration::seconds(value), value) {
+        Some(value) => match (duration::from_json(value), value) {
             (Some(seconds), _) => Ok(Some(seconds)),
             (None, Value::String(text)) => Err(text.clone()),
             (None, other) => Err(other.to_string()),
@@ -482,7 +495,7 @@ fn ttl(fields: &Fields, name: &str) -> Result<Option<u64>, String> {
     }
 }
 
-fn text<'f>(fields: &'f Fields, name: &str) -> Result<&'f str, ApiError> {
+fn text_field<'f>(fields: &'f RawMountFields, name: &str) -> Result<&'f str, ApiError> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(""),
         Some(Value::String(text)) => Ok(text),
@@ -490,12 +503,12 @@ fn text<'f>(fields: &'f Fields, name: &str) -> Result<&'f str, ApiError> {
     }
 }
 
-pub(super) fn flag(fields: &Fields, name: &str) -> Result<Option<bool>, ApiError> {
+pub(super) fn bool_field(fields: &RawMountFields, name: &str) -> Result<Option<bool>, ApiError> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Bool(flag)) => Ok(Some(*flag)),
         Some(Value::String(text)) if text.is_empty() => Ok(Some(false)),
-        Some(Value::String(text)) => match boolean(text) {
+        Some(Value::String(text)) => match parse_bool(text) {
             Some(flag) => Ok(Some(flag)),
             None => wrong_type(name, "a boolean"),
         },
@@ -504,7 +517,7 @@ pub(super) fn flag(fields: &Fields, name: &str) -> Result<Option<bool>, ApiError
 }
 
 /// A list of texts, or one text with commas. `null` is the empty list.
-fn list(fields: &Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
+fn list_field(fields: &RawMountFields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
     let list: Vec<String> = match fields.get(name) {
         None => return Ok(None),
         Some(Value::Null) => Vec::new(),
@@ -535,7 +548,7 @@ fn list(fields: &Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
 mod tests {
     use super::*;
 
-    fn fields(json: &str) -> Fields {
+    fn fields(json: &str) -> RawMountFields {
         serde_json::from_str(json).unwrap()
     }
 
@@ -558,7 +571,7 @@ mod tests {
             ("auth/x", Err("cannot mount \"auth/x/\"")),
             ("audit", Err("cannot mount \"audit/\"")),
         ] {
-            let got = checked_path(path).map_err(|error| error.to_string());
+            let got = validate_mount_path(path).map_err(|error| error.to_string());
             assert_eq!(got.as_deref().map_err(String::as_str), want, "{path:?}");
         }
     }
@@ -603,7 +616,7 @@ mod tests {
                 "invalid listing_visibility zz",
             ),
         ] {
-            let got = requested("kv/", &fields(body)).err();
+            let got = parse_secrets_engine("kv/", &fields(body)).err();
             assert_eq!(
                 got.map_or_else(String::new, |error| error.to_string()),
                 want,
@@ -619,7 +632,7 @@ mod tests {
             (r#"{"type":"kv","options":null}"#, None),
             (r#"{"type":"kv-v1","options":null}"#, Some(1)),
         ] {
-            let mount = requested("kv/", &fields(body)).unwrap();
+            let mount = parse_secrets_engine("kv/", &fields(body)).unwrap();
             assert_eq!(mount.options.map(|options| options.len()), want, "{body}");
         }
     }
@@ -631,9 +644,9 @@ mod tests {
         let before = mount.clone();
         let cli =
             r#"{"options":null,"default_lease_ttl":"","max_lease_ttl":"","force_no_cache":true}"#;
-        tune(&mut mount, &fields(cli)).unwrap();
+        apply_tuning(&mut mount, &fields(cli)).unwrap();
         assert_eq!(mount, before);
-        tune(
+        apply_tuning(
             &mut mount,
             &fields(r#"{"description":"new","default_lease_ttl":"30m"}"#),
         )
@@ -642,9 +655,9 @@ mod tests {
             (mount.description.as_str(), mount.config.default_lease_ttl),
             ("new", 1800)
         );
-        tune(&mut mount, &fields(r#"{"default_lease_ttl":"system"}"#)).unwrap();
+        apply_tuning(&mut mount, &fields(r#"{"default_lease_ttl":"system"}"#)).unwrap();
         assert_eq!(mount.config.default_lease_ttl, 0);
-        tune(&mut mount, &fields(r#"{"options":{"version":"2"}}"#)).unwrap();
+        apply_tuning(&mut mount, &fields(r#"{"options":{"version":"2"}}"#)).unwrap();
         assert!(mount.is_versioned());
         for (body, want) in [
             (
@@ -665,11 +678,11 @@ mod tests {
                 "cannot downgrade mount from version 2",
             ),
         ] {
-            let error = tune(&mut mount.clone(), &fields(body)).unwrap_err();
+            let error = apply_tuning(&mut mount.clone(), &fields(body)).unwrap_err();
             assert_eq!(error.to_string(), want, "{body}");
         }
         let mut system = Mount::new("sys/", "system", "");
-        let error = tune(&mut system, &fields(r#"{"description":"x"}"#)).unwrap_err();
+        let error = apply_tuning(&mut system, &fields(r#"{"description":"x"}"#)).unwrap_err();
         assert_eq!(
             error.to_string(),
             "cannot tune parameter description of sys/"

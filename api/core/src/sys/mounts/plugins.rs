@@ -5,23 +5,23 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Answer, Data, Endpoint, Failure, list, made, read, write};
+use strongroom_kit::{Data, Endpoint, Failure, Response, list, random, read, write};
 
-use crate::sys::{At, Sys};
+use crate::sys::{Sys, SysContext};
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("plugins/reload/backend",       reload,      "Reloads the given mounts, or all mounts of a plugin; has no effect, because all plugins are built in").only_reads().gives::<ReloadResponse>(),
-        write("plugins/reload/{type}/{name}", reload_type, "Reloads all mounts of a plugin of one type; has no effect, because all plugins are built in").only_reads().gives::<ReloadResponse>(),
-        read ("plugins/runtimes/catalog",     runtimes,    "Lists the runtimes for external plugins, of which there are none"),
-        list ("plugins/runtimes/catalog",     runtimes,    "Lists the runtimes for external plugins, of which there are none").sudo(),
+        write("plugins/reload/backend",       reload_plugins,     "Reloads the given mounts, or all mounts of a plugin; has no effect, because all plugins are built in").read_only().response_schema::<ReloadPluginsResponse>(),
+        write("plugins/reload/{type}/{name}", reload_plugin_type, "Reloads all mounts of a plugin of one type; has no effect, because all plugins are built in").read_only().response_schema::<ReloadPluginsResponse>(),
+        read ("plugins/runtimes/catalog",     list_runtimes,      "Lists the runtimes for external plugins, of which there are none"),
+        list ("plugins/runtimes/catalog",     list_runtimes,      "Lists the runtimes for external plugins, of which there are none").sudo(),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct ReloadRequest {
+struct ReloadPluginsRequest {
     /// The name of the plugin to reload. Cannot be combined with `mounts`.
     plugin: String,
     /// The paths of the mounts to reload. Paths of auth methods begin with `auth/`. Cannot be combined with `plugin`.
@@ -31,7 +31,7 @@ struct ReloadRequest {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct ReloadTypeRequest {
+struct ReloadPluginTypeRequest {
     /// The plugin type. `unknown` matches any type.
     #[schemars(extend("enum" = ["auth", "database", "secret", "unknown"]))]
     r#type: String,
@@ -43,94 +43,117 @@ struct ReloadTypeRequest {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ReloadResponse {
+struct ReloadPluginsResponse {
     /// A generated ID for the reload.
     reload_id: String,
 }
 
-async fn reload(cx: At<'_>, request: ReloadRequest) -> Result<Answer, Failure> {
-    let ReloadRequest {
+async fn reload_plugins(
+    cx: SysContext<'_>,
+    params: ReloadPluginsRequest,
+) -> Result<Response, Failure> {
+    let ReloadPluginsRequest {
         plugin,
         mounts,
         scope,
-    } = request;
+    } = params;
     match (plugin.is_empty(), mounts.is_empty()) {
-        (true, true) => Err(Failure::bad("plugin or mounts must be provided")),
-        (false, false) => Err(Failure::bad("plugin and mounts are mutually exclusive")),
-        (false, true) => response(&scope, is_mounted(cx, &plugin, None).await?),
+        (true, true) => Err(Failure::bad_request("plugin or mounts must be provided")),
+        (false, false) => Err(Failure::bad_request(
+            "plugin and mounts are mutually exclusive",
+        )),
+        (false, true) => reload_response(&scope, is_mounted(cx, &plugin, None).await?),
         (true, false) => {
             let (table, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
             for path in &mounts {
                 let path = format!("{}/", path.trim_matches('/'));
-                let found = table.route(&namespace.full(&path)).map(|(mount, _)| mount);
-                if found.is_none_or(|mount| mount.tainted || mount.namespace != *namespace) {
+                let routed_mount = table
+                    .route(&namespace.full_path(&path))
+                    .map(|(mount, _)| mount);
+                if routed_mount.is_none_or(|mount| mount.tainted || mount.namespace != *namespace) {
                     return Err(Failure::BadRequest(format!(
                         "cannot fetch mount entry on {path:?}"
                     )));
                 }
             }
-            response(&scope, true)
+            reload_response(&scope, true)
         }
     }
 }
 
-async fn reload_type(cx: At<'_>, request: ReloadTypeRequest) -> Result<Answer, Failure> {
-    let name = &request.name;
-    let is_found = match request.r#type.as_str() {
+async fn reload_plugin_type(
+    cx: SysContext<'_>,
+    params: ReloadPluginTypeRequest,
+) -> Result<Response, Failure> {
+    let name = &params.name;
+    let is_found = match params.r#type.as_str() {
         "auth" => is_mounted(cx, name, Some(true)).await?,
         "secret" => is_mounted(cx, name, Some(false)).await?,
         "unknown" => is_mounted(cx, name, None).await?,
         "database" => {
             let hint = "to reopen a database connection, write to reset/NAME on its mount";
-            return Ok(response(&request.scope, false)?.warn(hint));
+            return Ok(reload_response(&params.scope, false)?.with_warning(hint));
         }
         _ => return Err(Failure::unsupported_path()),
     };
-    response(&request.scope, is_found)
+    reload_response(&params.scope, is_found)
 }
 
 /// Whether the request's namespace has a mount of this plugin. `is_auth`: only among auth methods, or only among secrets engines.
-async fn is_mounted(cx: At<'_>, plugin: &str, is_auth: Option<bool>) -> Result<bool, Failure> {
+async fn is_mounted(
+    cx: SysContext<'_>,
+    plugin: &str,
+    is_auth: Option<bool>,
+) -> Result<bool, Failure> {
     let table = cx.engine.mounts().await?;
-    let mut mounts = table.of(&cx.engine.namespace).all();
+    let mut mounts = table.in_namespace(&cx.engine.namespace).iter();
     Ok(mounts.any(|mount| {
-        !mount.tainted && mount.kind == plugin && is_auth.is_none_or(|it| it == mount.is_auth())
+        !mount.tainted
+            && mount.kind == plugin
+            && is_auth.is_none_or(|expected| expected == mount.is_auth())
     }))
 }
 
-fn response(scope: &str, is_found: bool) -> Result<Answer, Failure> {
+fn reload_response(scope: &str, is_found: bool) -> Result<Response, Failure> {
     let status = match scope {
         "" => None,
         "global" => Some(202),
-        _ => return Err(Failure::bad("reload scope must be omitted or 'global'")),
+        _ => {
+            return Err(Failure::bad_request(
+                "reload scope must be omitted or 'global'",
+            ));
+        }
     };
-    let reload_id = made::uuid()?;
-    let mut answer = Answer {
+    let reload_id = random::uuid()?;
+    let mut response = Response {
         status,
-        ..Answer::of(&ReloadResponse { reload_id })?
+        ..Response::from_data(&ReloadPluginsResponse { reload_id })?
     };
     if !is_found {
-        answer = answer.warn("no plugins were reloaded");
+        response = response.with_warning("no plugins were reloaded");
     }
-    Ok(answer)
+    Ok(response)
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct RuntimesRequest {
+struct ListPluginRuntimesRequest {
     /// The runtime type to list: `container`, or empty for all types.
     r#type: String,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-struct RuntimesResponse {
+struct PluginRuntimesResponse {
     /// Always empty: external plugins are not supported.
     runtimes: Vec<Value>,
 }
 
-async fn runtimes(_: At<'_>, request: RuntimesRequest) -> Result<Data<RuntimesResponse>, Failure> {
-    match request.r#type.as_str() {
-        "" | "container" => Ok(Data(RuntimesResponse::default())),
+async fn list_runtimes(
+    _: SysContext<'_>,
+    params: ListPluginRuntimesRequest,
+) -> Result<Data<PluginRuntimesResponse>, Failure> {
+    match params.r#type.as_str() {
+        "" | "container" => Ok(Data(PluginRuntimesResponse::default())),
         other => Err(Failure::BadRequest(format!(
             "{other:?} is not a supported plugin runtime type"
         ))),

@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use crate::{
     ports::{
-        AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ForwardError,
-        JoinError, JoinGrant, Member, PeerChange, integrity::Verification, upgrade::FeatureLevels,
+        AutopilotState, ChallengeRequest, ClusterError, ClusterMember, ForwardError,
+        JoinAnswerRequest, JoinChallenge, JoinError, JoinGrant, PeerChange,
+        integrity::ClusterIntegrityReport, upgrade::FeatureLevels,
     },
     state::autopilot::AutopilotConfig,
 };
@@ -17,10 +18,10 @@ use crate::{
 #[async_trait]
 pub trait NodeCluster: Send + Sync {
     /// Every member of the cluster and the log index of the configuration.
-    fn members(&self) -> (Vec<Member>, u64);
+    fn members(&self) -> (Vec<ClusterMember>, u64);
     /// The active feature level, and the levels that every member reports now.
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
-        Err(no_feature_levels())
+        Err(no_feature_levels_error())
     }
     /// Raises the feature level if every member supports `level`, and waits for them to record it. Only the leader can.
     async fn raise_feature_level(
@@ -28,16 +29,16 @@ pub trait NodeCluster: Send + Sync {
         _level: u32,
         _deadline: Instant,
     ) -> Result<FeatureLevels, ClusterError> {
-        Err(no_feature_levels())
+        Err(no_feature_levels_error())
     }
     /// Has every member scrub its storage, and compares the digests of their states.
     async fn verify_storage(
         &self,
         _throttle: bool,
         _deadline: Instant,
-    ) -> Result<Verification, ClusterError> {
-        let why = "this node cannot verify its storage";
-        Err(ClusterError::Refused(why.to_owned()))
+    ) -> Result<ClusterIntegrityReport, ClusterError> {
+        let reason = "this node cannot verify its storage";
+        Err(ClusterError::Refused(reason.to_owned()))
     }
     /// Has the member of this name answer a request itself.
     async fn ask_member(
@@ -61,11 +62,11 @@ pub trait NodeCluster: Send + Sync {
     /// The operator's settings of autopilot were changed through this node, the leader.
     fn autopilot_changed(&self, config: &AutopilotConfig);
     /// Leader's side of a join, step one.
-    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError>;
+    async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError>;
     /// Leader's side of a join, step two.
-    async fn join_answer(&self, request: AnswerRequest) -> Result<JoinGrant, JoinError>;
+    async fn join_answer(&self, request: JoinAnswerRequest) -> Result<JoinGrant, JoinError>;
 }
 
-fn no_feature_levels() -> ClusterError {
+fn no_feature_levels_error() -> ClusterError {
     ClusterError::Refused("this node does not manage feature levels".to_owned())
 }

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 
-use crate::ports::{LeaderStatus, UnsealTrial, Vitals};
+use crate::ports::{LeaderStatus, NodeVitals, UnsealCheck};
 
 /// Whether this node can serve, and whether it could after a restart.
 #[async_trait]
@@ -10,7 +10,7 @@ pub trait NodeHealth: Send + Sync {
     /// `sys/leader`; only asked while unsealed.
     fn leader_status(&self) -> LeaderStatus;
     /// How this node is. Cheap, and never asks the HSM.
-    fn vitals(&self) -> Vitals;
+    fn vitals(&self) -> NodeVitals;
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None
@@ -20,7 +20,7 @@ pub trait NodeHealth: Send + Sync {
         false
     }
     /// Whether this node could unseal itself again now. `None`: it is sealed, or has not tried yet.
-    fn unseal_trial(&self) -> Option<UnsealTrial> {
+    fn unseal_trial(&self) -> Option<UnsealCheck> {
         None
     }
     /// Whether the node is unsealed, and its seal responds but does not decrypt with the cluster's key. Never calls the seal.
@@ -29,7 +29,7 @@ pub trait NodeHealth: Send + Sync {
     }
     /// Tries it now. Why this node could not unseal itself; `None`: it could.
     async fn try_unseal(&self) -> Option<String> {
-        self.unseal_trial().and_then(|tried| tried.why)
+        self.unseal_trial().and_then(|trial| trial.why)
     }
     /// Whether the node is about to stop: `sys/health` says so before anything else changes, so that a load balancer
     /// sends requests elsewhere while this node still serves those it has.

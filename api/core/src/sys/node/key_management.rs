@@ -5,7 +5,10 @@ use std::time::Instant;
 use async_trait::async_trait;
 
 use crate::{
-    ports::{ClusterError, ClusterKeys, Outer, RequestId, SealInventory, StoreError, ValueHeader},
+    ports::{
+        ClusterError, ClusterKeys, OuterEncryption, RequestId, SealInventory, StoreError,
+        ValueHeader,
+    },
     state::{
         rewrap::ValueCounts,
         seal_keys::{self, PhysicalKey},
@@ -43,12 +46,12 @@ pub trait NodeKeyManagement: Send + Sync {
         counts: &ValueCounts,
         _deadline: Instant,
     ) -> Result<Vec<PhysicalKey>, StorageError> {
-        Ok(seal_keys::unchecked(self.keys().await?, counts))
+        Ok(seal_keys::list_unchecked_keys(self.keys().await?, counts))
     }
     /// What the header of a stored value says. Does not ask the HSM.
     fn value_header(&self, _stored: &[u8]) -> ValueHeader {
         ValueHeader {
-            outer: Outer::Unrecognized,
+            outer: OuterEncryption::Unrecognized,
             version: 0,
             parts: 0,
         }
@@ -58,8 +61,8 @@ pub trait NodeKeyManagement: Send + Sync {
         &self,
         _attributes_until: Option<Instant>,
     ) -> Result<SealInventory, StorageError> {
-        let why = "this node cannot report on its seals";
-        Err(StoreError::Fatal(why.to_owned()).into())
+        let reason = "this node cannot report on its seals";
+        Err(StoreError::Fatal(reason.to_owned()).into())
     }
     /// Fails if another member may be able to read the value under this stored key, which this node cannot.
     async fn confirm_unreadable(
@@ -67,12 +70,12 @@ pub trait NodeKeyManagement: Send + Sync {
         _key: &[u8],
         _deadline: Instant,
     ) -> Result<(), ClusterError> {
-        let why = "this node cannot query the other nodes";
-        Err(ClusterError::Refused(why.to_owned()))
+        let reason = "this node cannot query the other nodes";
+        Err(ClusterError::Refused(reason.to_owned()))
     }
     /// Cancels a change of the seal key that has not taken over, and returns warnings. Only the leader can.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
-        let why = "this node cannot cancel a seal key change";
-        Err(ClusterError::Refused(why.to_owned()))
+        let reason = "this node cannot cancel a seal key change";
+        Err(ClusterError::Refused(reason.to_owned()))
     }
 }

@@ -21,8 +21,8 @@ pub trait NodeLifecycle: Send + Sync {
     }
     /// `sys/unseal`. When the last share that is needed was right, returns as soon as the node serves, or after some seconds.
     async fn unseal(&self, _step: UnsealStep) -> Result<(), UnsealError> {
-        let why = "this node uses auto-unseal and does not accept unseal keys";
-        Err(UnsealError::Refused(why.to_owned()))
+        let reason = "this node uses auto-unseal and does not accept unseal keys";
+        Err(UnsealError::Refused(reason.to_owned()))
     }
     /// `sys/storage/raft/join` on the joining node. `true`: joined.
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;

@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use super::NodeParts;
 use crate::{
-    ports::{ForwardError, Role, SealFailover, SealStatus, Stream, replication::DrReplication},
+    ports::{
+        BodyStream, ForwardError, NodeRole, SealFailover, SealStatus, replication::DrReplication,
+    },
     state::core::Core,
 };
 
@@ -24,7 +26,7 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
         None
     }
     /// The part this node plays now.
-    fn role(&self) -> Role;
+    fn role(&self) -> NodeRole;
     /// `sys/seal-status`. Never touches the HSM.
     fn seal_status(&self) -> SealStatus;
     /// The setting `strict_policies`, or `true` if the cluster has ever reached the level that enables it; otherwise `None`.
@@ -40,7 +42,7 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     /// As [`LocalNode::forward`] for a body of any length, which can be sent once only. `until` bounds the wait for a leader.
     async fn forward_stream(
         &self,
-        request: http::Request<Stream>,
+        request: http::Request<BodyStream>,
         until: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
     /// Whether this node falls behind the leader and knows it: reads are better answered there.

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use crate::ports::{
-    SnapshotError, Stream,
+    BodyStream, SnapshotError,
     restore::{RestoreOptions, SnapshotReport},
 };
 
@@ -32,12 +32,12 @@ pub trait NodeSnapshots: Send + Sync {
         None
     }
     /// The state as a snapshot file. The caller has made sure that this node's state is recent enough.
-    async fn snapshot(&self) -> Result<Stream, SnapshotError>;
+    async fn snapshot(&self) -> Result<BodyStream, SnapshotError>;
     /// Checks a snapshot file and, as `options` say, replaces all data with it (only the leader can) or creates a cluster from it (only
     /// a node that belongs to none can).
     async fn restore_with(
         &self,
-        file: Stream,
+        file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError>;
     /// Whether this node belongs to no cluster yet, so that one can be made of a snapshot here.

@@ -7,9 +7,9 @@ mod primary;
 mod secondary;
 mod status;
 
-use strongroom_kit::{Answer, Any, Endpoint, Failure, Operation, read, write};
+use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read, write};
 
-use super::{At, Sys};
+use super::{Sys, SysContext};
 use crate::ports::replication::DrReplication;
 
 // Vault Community has no replication, so its policies have no exceptions for it. These are its operations with the same effects.
@@ -38,7 +38,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
         read ("replication/performance/{+path}",       no_performance, NO_PERFORMANCE),
         write("replication/performance/{+path}",       no_performance, NO_PERFORMANCE).sudo(),
     ];
-    let absent = absent.into_iter().map(Endpoint::unlisted).collect();
+    let absent = absent.into_iter().map(Endpoint::undocumented).collect();
     let parts = [status::endpoints(), primary::endpoints(), secondary::endpoints(), absent];
     parts.into_iter().flatten().collect()
 }
@@ -46,26 +46,26 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
 /// The node's DR replication.
 pub(super) fn dr(sys: &Sys) -> Result<&dyn DrReplication, Failure> {
     let dr = sys.node.dr();
-    dr.ok_or_else(|| Failure::bad("this node does not support DR replication"))
+    dr.ok_or_else(|| Failure::bad_request("this node does not support DR replication"))
 }
 
 /// The response to a change that the node has committed.
-fn changed(sys: &Sys, warnings: Vec<String>) -> Answer {
+fn changed(sys: &Sys, warnings: Vec<String>) -> Response {
     sys.mark_changed();
-    Answer {
+    Response {
         warnings,
-        ..Answer::default()
+        ..Response::default()
     }
 }
 
-async fn no_index(_: At<'_>, _: Any) -> Result<(), Failure> {
-    Err(Failure::bad(
+async fn no_index(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
+    Err(Failure::bad_request(
         "replication has no Merkle index to check or rebuild: a secondary that cannot resume gets a full copy automatically; see sys/replication/dr/status",
     ))
 }
 
-async fn no_performance(_: At<'_>, _: Any) -> Result<(), Failure> {
-    Err(Failure::bad(
+async fn no_performance(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
+    Err(Failure::bad_request(
         "performance replication is not supported; for disaster recovery, see sys/replication/dr",
     ))
 }

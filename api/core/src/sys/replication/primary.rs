@@ -2,14 +2,14 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Endpoint, Failure, Seconds, Secret, Where, encoding, write};
+use strongroom_kit::{Endpoint, Failure, Placement, Response, Seconds, Secret, encoding, write};
 
 use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
 use crate::{
-    message::response::Wrapped,
+    message::response::WrapInfo,
     ports::replication::SecondaryTokenRequest,
     state::token,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 /// Seconds within which an activation token must be used, by default.
@@ -23,17 +23,17 @@ const ONLY_REMOTE_AUDIT: &str = "every audit device is a network socket: a secon
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
         write("replication/dr/primary/enable",           enable,          "Makes the cluster a DR primary")
-            .guarded_like(SHARED, COPIES_DATA),
+            .vault_equivalents(SHARED, COPIES_DATA),
         write("replication/dr/primary/disable",          disable,         "Ends DR replication on a primary, and forgets its secondaries")
-            .guarded_like(SHARED, REMOVES_REPLICA),
+            .vault_equivalents(SHARED, REMOVES_REPLICA),
         write("replication/dr/primary/demote",           demote,          "Makes a DR primary a secondary, which stops serving clients at once")
-            .guarded_like(SHARED, STOPS_SERVING),
-        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").gives::<TokenResponse>()
-            .guarded_like(SHARED, COPIES_DATA),
+            .vault_equivalents(SHARED, STOPS_SERVING),
+        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").response_schema::<TokenResponse>()
+            .vault_equivalents(SHARED, COPIES_DATA),
         write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token")
-            .guarded_like(SHARED, REMOVES_REPLICA),
+            .vault_equivalents(SHARED, REMOVES_REPLICA),
     ];
-    all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).sudo().once()).collect()
+    all.into_iter().map(|endpoint| endpoint.runs_on(Placement::Leader).sudo().not_idempotent()).collect()
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -44,7 +44,7 @@ struct EnableRequest {
     primary_cluster_addr: String,
 }
 
-async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
+async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let mut warnings = Vec::new();
     if sys.core()?.audit().is_only_remote() {
@@ -56,13 +56,13 @@ async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
     Ok(changed(sys, warnings))
 }
 
-async fn disable(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+async fn disable(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
     dr(sys)?.disable_primary(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
-async fn demote(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+async fn demote(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
     dr(sys)?.demote(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
@@ -91,19 +91,23 @@ struct TokenResponse {
     token: Secret,
 }
 
-async fn secondary_token(cx: At<'_>, request: TokenRequest) -> Result<Answer, Failure> {
+async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let mut ttl = request.ttl.or(DEFAULT_TTL);
     let public_key = encoding::trimmed(&request.secondary_public_key);
     if ttl > MAX_TTL {
-        return Err(Failure::bad("ttl must be at most 768h"));
+        return Err(Failure::bad_request("ttl must be at most 768h"));
     }
     if request.id.trim() != request.id {
-        return Err(Failure::bad("id must not begin or end with whitespace"));
+        return Err(Failure::bad_request(
+            "id must not begin or end with whitespace",
+        ));
     }
     if public_key.is_empty() {
         if !request.secondary_public_key.is_empty() {
-            return Err(Failure::bad("secondary_public_key must not be blank"));
+            return Err(Failure::bad_request(
+                "secondary_public_key must not be blank",
+            ));
         }
         // The token takes the place of a wrapping token, whose TTL a policy may limit.
         ttl = ttl.min(sys.wrap_ttl.unwrap_or(ttl));
@@ -117,17 +121,17 @@ async fn secondary_token(cx: At<'_>, request: TokenRequest) -> Result<Answer, Fa
     let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
     sys.mark_changed();
     if !public_key.is_empty() {
-        return Answer::of(&TokenResponse { token });
+        return Response::from_data(&TokenResponse { token });
     }
-    sys.returns_wrap_info(Wrapped {
+    sys.set_wrap_info(WrapInfo {
         token,
         accessor: String::new(),
         ttl,
-        creation_time: token::time(cx.request.now_ms).unwrap_or_default(),
+        creation_time: token::format_timestamp(cx.request.now_ms).unwrap_or_default(),
         creation_path: format!("sys/{}", cx.request.path),
         wrapped_accessor: String::new(),
     });
-    Ok(Answer::default())
+    Ok(Response::default())
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -138,7 +142,7 @@ struct RevokeRequest {
     id: String,
 }
 
-async fn revoke(cx: At<'_>, request: RevokeRequest) -> Result<Answer, Failure> {
+async fn revoke(cx: SysContext<'_>, request: RevokeRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     dr(sys)?.revoke_secondary(&request.id, sys.deadline).await?;
     Ok(changed(sys, Vec::new()))

@@ -5,35 +5,35 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Data, Endpoint, Failure, Secret, Unsupported, Where, encoding, write,
+    Data, Endpoint, Failure, Placement, Response, Secret, UnsupportedField, encoding, write,
 };
 
 use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed, dr};
-use crate::sys::{At, Sys};
+use crate::sys::{Sys, SysContext};
 
 const NO_API: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
-const API_FIELDS: &[Unsupported] = &[
-    Unsupported::ignored("primary_api_addr", NO_API),
-    Unsupported::ignored("ca_file", NO_API),
-    Unsupported::ignored("ca_path", NO_API),
+const API_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("primary_api_addr", NO_API),
+    UnsupportedField::ignored("ca_file", NO_API),
+    UnsupportedField::ignored("ca_path", NO_API),
 ];
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
         write("replication/dr/secondary/generate-public-key",    public_key,     "Generates the key pair for this cluster's next activation, and returns the public key").sudo()
-            .guarded_like(SHARED, REPLACES_DATA),
+            .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(API_FIELDS)
-            .guarded_like(SHARED, REPLACES_DATA),
+            .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/promote",                promote,        "Makes a DR secondary the primary")
-            .guarded_like(SHARED, REPLACES_DATA),
+            .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(API_FIELDS)
-            .guarded_like(SHARED, REPLACES_DATA),
+            .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has")
-            .guarded_like(SHARED, REMOVES_REPLICA),
+            .vault_equivalents(SHARED, REMOVES_REPLICA),
         write("replication/dr/secondary/operation-token/delete", delete_token,   "Invalidates the DR operation token that authorizes this request"),
     ];
-    all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).once()).collect()
+    all.into_iter().map(|endpoint| endpoint.runs_on(Placement::Leader).not_idempotent()).collect()
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -50,7 +50,10 @@ struct PublicKeyResponse {
     secondary_public_key: String,
 }
 
-async fn public_key(cx: At<'_>, _: OperatorRequest) -> Result<Data<PublicKeyResponse>, Failure> {
+async fn public_key(
+    cx: SysContext<'_>,
+    _: OperatorRequest,
+) -> Result<Data<PublicKeyResponse>, Failure> {
     let sys = cx.engine;
     let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
     sys.mark_changed();
@@ -67,7 +70,7 @@ struct EnableRequest {
     token: Secret,
 }
 
-async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
+async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
     dr(sys)?.enable_secondary(token, sys.deadline).await?;
@@ -86,7 +89,7 @@ struct PromoteRequest {
     force: bool,
 }
 
-async fn promote(cx: At<'_>, request: PromoteRequest) -> Result<Answer, Failure> {
+async fn promote(cx: SysContext<'_>, request: PromoteRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let warnings = dr(sys)?
         .promote(&request.primary_cluster_addr, request.force, sys.deadline)
@@ -106,7 +109,10 @@ struct UpdatePrimaryRequest {
     update_primary_addrs: Vec<String>,
 }
 
-async fn update_primary(cx: At<'_>, request: UpdatePrimaryRequest) -> Result<Answer, Failure> {
+async fn update_primary(
+    cx: SysContext<'_>,
+    request: UpdatePrimaryRequest,
+) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
     dr(sys)?
@@ -115,17 +121,17 @@ async fn update_primary(cx: At<'_>, request: UpdatePrimaryRequest) -> Result<Ans
     Ok(changed(sys, Vec::new()))
 }
 
-async fn disable(cx: At<'_>, _: OperatorRequest) -> Result<Answer, Failure> {
+async fn disable(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let warnings = dr(sys)?.disable_secondary(sys.deadline).await?;
     Ok(changed(sys, warnings))
 }
 
-async fn delete_token(cx: At<'_>, _: OperatorRequest) -> Result<Answer, Failure> {
+async fn delete_token(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
     if !dr(sys)?.is_operation_token(token) {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "the request's token is not a DR operation token of this cluster, so it cannot be deleted here",
         ));
     }

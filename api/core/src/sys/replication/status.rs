@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Data, Endpoint, Failure, Where, read};
+use strongroom_kit::{Data, Endpoint, Failure, Placement, read};
 
 use crate::{
     ports::replication::{DrMode, DrStatus},
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 const DISABLED: &str = "disabled";
@@ -18,10 +18,10 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
         read("replication/status",             both,        "Returns the status of DR and performance replication"),
-        read("replication/dr/status",          dr,          "Returns the status of DR replication; only `mode` if it is disabled").gives::<EnabledResponse>(),
+        read("replication/dr/status",          dr,          "Returns the status of DR replication; only `mode` if it is disabled").response_schema::<EnabledResponse>(),
         read("replication/performance/status", performance, "Reports that performance replication is disabled"),
     ];
-    all.into_iter().map(|endpoint| endpoint.for_anybody().runs(Where::Here)).collect()
+    all.into_iter().map(|endpoint| endpoint.unauthenticated().runs_on(Placement::ThisNode)).collect()
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -77,7 +77,7 @@ async fn dr_response(sys: &Sys) -> DrResponse {
 }
 
 /// Never fails: `vault debug` stops collecting everything at the first error from here.
-async fn both(cx: At<'_>, (): ()) -> Result<Data<StatusResponse>, Failure> {
+async fn both(cx: SysContext<'_>, (): ()) -> Result<Data<StatusResponse>, Failure> {
     let dr = dr_response(cx.engine).await;
     let mode = match &dr {
         DrResponse::Enabled(_) => None,
@@ -90,10 +90,10 @@ async fn both(cx: At<'_>, (): ()) -> Result<Data<StatusResponse>, Failure> {
     }))
 }
 
-async fn dr(cx: At<'_>, (): ()) -> Result<Data<DrResponse>, Failure> {
+async fn dr(cx: SysContext<'_>, (): ()) -> Result<Data<DrResponse>, Failure> {
     Ok(Data(dr_response(cx.engine).await))
 }
 
-async fn performance(_: At<'_>, (): ()) -> Result<Data<ModeResponse>, Failure> {
+async fn performance(_: SysContext<'_>, (): ()) -> Result<Data<ModeResponse>, Failure> {
     Ok(Data(ModeResponse { mode: DISABLED }))
 }

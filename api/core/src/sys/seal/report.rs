@@ -7,25 +7,25 @@ use serde::Deserialize;
 use strongroom_kit::{Data, Endpoint, Failure, read};
 
 use crate::{
-    state::seal_report::{self, Budget, Page, Position},
-    sys::{At, Sys},
+    state::seal_report::{self, SealReportBudget, SealReportPage, SealReportPosition},
+    sys::{Sys, SysContext},
 };
 
 const MAX_VALUES: usize = 100_000;
 /// How long one request counts.
-const MAX_TIME: Duration = Duration::from_secs(2);
+const MAX_COUNT_DURATION: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Read;
     vec![
-        read("sealwrap/report", report, "Reports the layer, mechanism and key that protect the cluster's keys and each mount's values").sudo()
-            .guarded_like("seal", &[(Read, "sealwrap/rewrap"), (Read, "mounts"), (Read, "auth")]),
+        read("sealwrap/report", read_seal_report, "Reports the layer, mechanism and key that protect the cluster's keys and each mount's values").sudo()
+            .vault_equivalents("seal", &[(Read, "sealwrap/rewrap"), (Read, "mounts"), (Read, "auth")]),
     ]
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct ReportRequest {
+struct SealReportRequest {
     /// The `next_cursor` of the previous page. Omit it for the first page.
     #[serde(default)]
     cursor: String,
@@ -35,34 +35,46 @@ struct ReportRequest {
     limit: Option<usize>,
 }
 
-async fn report(cx: At<'_>, request: ReportRequest) -> Result<Data<Page>, Failure> {
-    let values = request.limit.unwrap_or(MAX_VALUES);
+async fn read_seal_report(
+    cx: SysContext<'_>,
+    params: SealReportRequest,
+) -> Result<Data<SealReportPage>, Failure> {
+    let values = params.limit.unwrap_or(MAX_VALUES);
     if !(1..=MAX_VALUES).contains(&values) {
-        return Err(Failure::bad("limit must be from 1 to 100000"));
+        return Err(Failure::bad_request("limit must be from 1 to 100000"));
     }
     let sys = cx.engine;
     let storage = sys.core()?.storage();
     // Also for a client that accepts stale reads.
     storage.linearize(sys.deadline).await?;
-    let from = match request.cursor.as_str() {
-        "" => Position::default(),
-        cursor => Position::from_cursor(storage, cursor)?,
+    let from = match params.cursor.as_str() {
+        "" => SealReportPosition::default(),
+        cursor => SealReportPosition::from_cursor(storage, cursor)?,
     };
     let table = sys.mounts().await?;
     let now = Instant::now();
-    let left = sys.deadline.saturating_duration_since(now);
-    let until = now + MAX_TIME.min(left / 4);
+    let remaining = sys.deadline.saturating_duration_since(now);
+    let until = now + MAX_COUNT_DURATION.min(remaining / 4);
     let header = |stored: &[u8]| sys.node.key_management().value_header(stored);
-    let counted = seal_report::count(storage, &table, &header, from, Budget { values, until });
+    let counted = seal_report::count_page(
+        storage,
+        &table,
+        &header,
+        from,
+        SealReportBudget {
+            remaining_values: values,
+            deadline: until,
+        },
+    );
     let counted = counted.await?;
     // An HSM that hangs makes the attributes unknown instead of failing the request.
-    let attributes_until = counted.is_last().then(|| until + left / 4);
+    let attributes_until = counted.is_last().then(|| until + remaining / 4);
     let seals = sys
         .node
         .key_management()
         .seal_inventory(attributes_until)
         .await?;
-    let mut page = Page::of(storage, &table, counted, &seals);
-    page.complete = request.cursor.is_empty() && page.next_cursor.is_none();
+    let mut page = SealReportPage::from_counts(storage, &table, counted, &seals);
+    page.complete = params.cursor.is_empty() && page.next_cursor.is_none();
     Ok(Data(page))
 }

@@ -5,45 +5,47 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Any, Change, Data, Endpoint, Failure, delete, duration, read, write};
+use strongroom_kit::{
+    Data, Endpoint, Failure, PartialUpdate, Response, UntypedParams, delete, duration, read, write,
+};
 
 use super::seal_keys::physical_keys;
 use crate::{
     state::{
-        rewrap::{self, Progress},
+        rewrap::{self, RewrapProgress},
         rotation::RotationConfig,
         seal_keys::{KeyPurpose, PhysicalKey},
-        token::time,
+        token::format_timestamp,
     },
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Read, Write};
-    use strongroom_kit::Where::Leader;
+    use strongroom_kit::Placement::Leader;
     vec![
-        write("rotate",                rotate,        "Rotates the barrier encryption key; data encrypted with older keys remains readable").runs(Leader).sudo(),
-        write("rotate/keyring",        rotate,        "Rotates the barrier encryption key (alias of `rotate`)").runs(Leader).sudo()
-            .guarded_like("rotate/", &[(Write, "rotate")]),
-        read ("rotate/config",         config,        "Reads the automatic rotation settings of the barrier key"),
-        write("rotate/config",         change_config, "Updates the automatic rotation settings of the barrier key"),
-        read ("rotate/keyring/config", config,        "Reads the automatic rotation settings of the barrier key (alias of `rotate/config`)")
-            .guarded_like("rotate/", &[(Read, "rotate/config")]),
-        write("rotate/keyring/config", change_config, "Updates the automatic rotation settings of the barrier key (alias of `rotate/config`)")
-            .guarded_like("rotate/", &[(Write, "rotate/config")]),
-        write("rotate/seal",           rotate_seal,   "Rotates the seal key in the HSM; older keys remain in use for decryption").runs(Leader).sudo()
-            .guarded_like("rotate/", &[(Write, "rotate")]),
-        delete("rotate/seal",          cancel_seal,   "Cancels a seal key change whose new key is not active yet").runs(Leader).sudo()
-            .guarded_like("rotate/", &[(Write, "rotate")]),
-        write("rotate/cluster-ca",     rotate_ca,     "Rotates the CA that authenticates nodes to each other").runs(Leader).sudo()
-            .guarded_like("rotate/c", &[(Write, "rotate")]),
-        read ("sealwrap/rewrap",       rewrapping,    "Returns the progress of the rewrap and the status of the seal and barrier keys").runs(Leader).sudo(),
-        write("sealwrap/rewrap",       begin,         "Starts a rewrap, which re-encrypts all values that are protected by older keys").runs(Leader).sudo(),
+        write("rotate",                rotate_barrier_key,     "Rotates the barrier encryption key; data encrypted with older keys remains readable").runs_on(Leader).sudo(),
+        write("rotate/keyring",        rotate_barrier_key,     "Rotates the barrier encryption key (alias of `rotate`)").runs_on(Leader).sudo()
+            .vault_equivalents("rotate/", &[(Write, "rotate")]),
+        read ("rotate/config",         read_rotation_config,   "Reads the automatic rotation settings of the barrier key"),
+        write("rotate/config",         update_rotation_config, "Updates the automatic rotation settings of the barrier key"),
+        read ("rotate/keyring/config", read_rotation_config,   "Reads the automatic rotation settings of the barrier key (alias of `rotate/config`)")
+            .vault_equivalents("rotate/", &[(Read, "rotate/config")]),
+        write("rotate/keyring/config", update_rotation_config, "Updates the automatic rotation settings of the barrier key (alias of `rotate/config`)")
+            .vault_equivalents("rotate/", &[(Write, "rotate/config")]),
+        write("rotate/seal",           rotate_seal_key,        "Rotates the seal key in the HSM; older keys remain in use for decryption").runs_on(Leader).sudo()
+            .vault_equivalents("rotate/", &[(Write, "rotate")]),
+        delete("rotate/seal",          cancel_seal_key_change, "Cancels a seal key change whose new key is not active yet").runs_on(Leader).sudo()
+            .vault_equivalents("rotate/", &[(Write, "rotate")]),
+        write("rotate/cluster-ca",     rotate_cluster_ca,      "Rotates the CA that authenticates nodes to each other").runs_on(Leader).sudo()
+            .vault_equivalents("rotate/c", &[(Write, "rotate")]),
+        read ("sealwrap/rewrap",       read_rewrap_status,     "Returns the progress of the rewrap and the status of the seal and barrier keys").runs_on(Leader).sudo(),
+        write("sealwrap/rewrap",       start_rewrap,           "Starts a rewrap, which re-encrypts all values that are protected by older keys").runs_on(Leader).sudo(),
     ]
 }
 
-async fn rotate(cx: At<'_>, _: Any) -> Result<(), Failure> {
+async fn rotate_barrier_key(cx: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
         .key_management()
@@ -54,7 +56,7 @@ async fn rotate(cx: At<'_>, _: Any) -> Result<(), Failure> {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Shown {
+struct KeyRotationConfigResponse {
     /// Whether the barrier key is rotated automatically.
     enabled: bool,
     /// The key age that triggers a rotation, as a duration string. 0 disables rotation by age.
@@ -65,28 +67,34 @@ struct Shown {
     retire_after: Value,
 }
 
-async fn config(cx: At<'_>, (): ()) -> Result<Data<Shown>, Failure> {
+async fn read_rotation_config(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<KeyRotationConfigResponse>, Failure> {
     let config: RotationConfig = cx.store.get("").await?.unwrap_or_default();
     // So does Vault.
-    let shown = |seconds: u64| match seconds {
+    let format_duration = |seconds: u64| match seconds {
         0 => json!(0),
-        seconds => duration::go(Duration::from_secs(seconds)).into(),
+        seconds => duration::format_go(Duration::from_secs(seconds)).into(),
     };
-    Ok(Data(Shown {
+    Ok(Data(KeyRotationConfigResponse {
         enabled: config.enabled,
-        interval: shown(config.interval.0),
+        interval: format_duration(config.interval.0),
         max_operations: config.max_operations,
-        retire_after: shown(config.retire_after.0),
+        retire_after: format_duration(config.retire_after.0),
     }))
 }
 
-async fn change_config(cx: At<'_>, change: Change<RotationConfig>) -> Result<(), Failure> {
-    let config = change.onto(cx.store.get("").await?)?;
-    config.check()?;
+async fn update_rotation_config(
+    cx: SysContext<'_>,
+    change: PartialUpdate<RotationConfig>,
+) -> Result<(), Failure> {
+    let config = change.apply_to(cx.store.get("").await?)?;
+    config.validate()?;
     cx.store.put("", &config)
 }
 
-async fn rotate_ca(cx: At<'_>, _: Any) -> Result<(), Failure> {
+async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
         .key_management()
@@ -96,21 +104,21 @@ async fn rotate_ca(cx: At<'_>, _: Any) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn rotate_seal(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let sys = cx.engine;
-    let waits_for = sys
+    let blocker = sys
         .node
         .key_management()
         .rotate_seal_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
-    Ok(Answer {
-        warnings: waits_for.into_iter().collect(),
-        ..Answer::default()
+    Ok(Response {
+        warnings: blocker.into_iter().collect(),
+        ..Response::default()
     })
 }
 
-async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let warnings = cx
         .engine
         .node
@@ -118,17 +126,17 @@ async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
         .cancel_seal_key_change()
         .await?;
     cx.engine.mark_changed();
-    Ok(Answer {
+    Ok(Response {
         warnings,
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// The status of the rewrap and of the keys.
 #[derive(Serialize, JsonSchema)]
-struct Rewrapping {
+struct RewrapStatusResponse {
     /// The number of stored values that the current or last rewrap has handled.
-    entries: Entries,
+    entries: RewrapEntryCounts,
     /// Whether a rewrap is running or about to start.
     is_running: bool,
     /// Whether all values are protected by the active keys, and every node has confirmed that it is configured for them.
@@ -143,7 +151,7 @@ struct Rewrapping {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable: Vec<UnreadableValue>,
     /// The barrier keys in the keyring, oldest first.
-    barrier_keys: Vec<BarrierKey>,
+    barrier_keys: Vec<BarrierKeyInfo>,
     /// The nodes that still need an older seal key, or earlier unseal keys, to unseal.
     nodes_behind: Vec<String>,
     /// Why a new seal key is not active yet, or which nodes are unreachable or configured for other keys.
@@ -156,7 +164,7 @@ struct Rewrapping {
 
 /// Counts of stored values.
 #[derive(Serialize, JsonSchema)]
-struct Entries {
+struct RewrapEntryCounts {
     /// The number of values that could not be read.
     failed: u64,
     /// The number of values that were checked.
@@ -181,7 +189,7 @@ struct UnreadableValue {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct BarrierKey {
+struct BarrierKeyInfo {
     /// The term (version) of the key.
     term: u32,
     /// When the key was installed, in RFC 3339 format.
@@ -190,7 +198,10 @@ struct BarrierKey {
     active: bool,
 }
 
-async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
+async fn read_rewrap_status(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<RewrapStatusResponse>, Failure> {
     let storage = cx.engine.core()?.storage();
     storage.barrier().catch_up().await?;
     let status = rewrap::status(storage).await?;
@@ -201,56 +212,56 @@ async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
     let is_complete = status.is_complete && rewrap::status(storage).await? == status;
     let progress = status.progress.unwrap_or_default();
     let unreadable = unreadable_values(cx.engine, &progress).await?;
-    let at = |ms: u64| (ms > 0).then(|| time(ms)).flatten();
+    let format_time = |ms: u64| (ms > 0).then(|| format_timestamp(ms)).flatten();
     let active = keys.barrier.last().map(|(term, _)| *term);
-    Ok(Data(Rewrapping {
-        entries: Entries {
+    Ok(Data(RewrapStatusResponse {
+        entries: RewrapEntryCounts {
             failed: progress.failed,
             processed: progress.processed,
             succeeded: progress.succeeded,
         },
         is_running: status.is_running,
         fully_wrapped: is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
-        started: at(progress.began_ms),
-        ended: at(progress.ended_ms),
+        started: format_time(progress.began_ms),
+        ended: format_time(progress.ended_ms),
         seal_keys,
         unreadable,
         barrier_keys: keys
             .barrier
             .iter()
-            .map(|(term, installed)| BarrierKey {
+            .map(|(term, installed)| BarrierKeyInfo {
                 term: *term,
-                install_time: time(*installed),
+                install_time: format_timestamp(*installed),
                 active: Some(*term) == active,
             })
             .collect(),
         nodes_behind: keys.behind,
         waits_for: keys.waits_for,
-        break_glass_used: keys.break_glass_used_ms.and_then(time),
+        break_glass_used: keys.break_glass_used_ms.and_then(format_timestamp),
     }))
 }
 
 async fn unreadable_values(
     sys: &Sys,
-    progress: &Progress,
+    progress: &RewrapProgress,
 ) -> Result<Vec<UnreadableValue>, Failure> {
-    let named = rewrap::unreadable::named(sys.core()?.storage(), progress).await?;
-    if named.is_empty() {
+    let unreadable = rewrap::unreadable::list_recorded(sys.core()?.storage(), progress).await?;
+    if unreadable.is_empty() {
         return Ok(Vec::new());
     }
     let table = sys.mounts().await?;
-    let each = named.into_iter().map(|value| {
+    let values = unreadable.into_iter().map(|value| {
         let stored = value.path.unwrap_or_else(|| value.key.clone());
         // The system backend and the token store share a folder, whose paths are not those of their API.
         let mut mounts = table
             .mounts
             .values()
             .filter(|mount| !matches!(mount.kind.as_str(), "system" | "token"));
-        let within = mounts.find_map(|mount| {
+        let in_mount = mounts.find_map(|mount| {
             let path = stored.strip_prefix(&mount.folder())?.strip_prefix('/')?;
             Some((Some(mount.path.clone()), path.to_owned()))
         });
-        let (mount, path) = within.unwrap_or((None, stored));
+        let (mount, path) = in_mount.unwrap_or((None, stored));
         UnreadableValue {
             id: value.key,
             mount,
@@ -259,20 +270,20 @@ async fn unreadable_values(
             error: value.error,
         }
     });
-    Ok(each.collect())
+    Ok(values.collect())
 }
 
 /// 204: it has begun; 200: it was going on.
-async fn begin(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+async fn start_rewrap(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let storage = cx.engine.core()?.storage();
     match rewrap::begin(storage, cx.request.now_ms).await? {
         Some(batch) => {
-            cx.engine.commits(batch);
-            Ok(Answer::default())
+            cx.engine.commit_with_response(batch);
+            Ok(Response::default())
         }
-        None => Ok(Answer {
+        None => Ok(Response {
             status: Some(200),
-            ..Answer::default()
+            ..Response::default()
         }),
     }
 }

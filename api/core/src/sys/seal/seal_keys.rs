@@ -2,66 +2,69 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Where, read, write};
+use strongroom_kit::{Data, Endpoint, Failure, Placement, read, write};
 
 use crate::{
     state::{rewrap, seal_keys::PhysicalKey},
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
-const MANUAL_SNAPSHOTS: &str = "The server does not know about snapshots that were saved manually or copied elsewhere. \
+const MANUAL_SNAPSHOTS_NOTE: &str = "The server does not know about snapshots that were saved manually or copied elsewhere. \
     `strongroom operator raft snapshot inspect` lists the keys that one needs.";
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Read, Write};
     vec![
-        read("sealwrap/keys", list, "Lists the physical seal keys, and whether each may be destroyed").sudo()
-            .guarded_like("seal", &[(Read, "sealwrap/rewrap")]),
-        write("sealwrap/discard", discard, "Permanently deletes one stored value that the last rewrap could not read").runs(Where::Leader).sudo()
-            .guarded_like("sealwrap/", &[(Write, "sealwrap/rewrap")]),
+        read("sealwrap/keys",     list_seal_keys,     "Lists the physical seal keys, and whether each may be destroyed").sudo()
+            .vault_equivalents("seal", &[(Read, "sealwrap/rewrap")]),
+        write("sealwrap/discard", discard_unreadable, "Permanently deletes one stored value that the last rewrap could not read").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("sealwrap/", &[(Write, "sealwrap/rewrap")]),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
-struct KeysResponse {
+struct SealKeysResponse {
     /// One entry for each physical key, oldest first.
     keys: Vec<PhysicalKey>,
     /// A reminder of the snapshots that `may_destroy` does not account for.
     note: &'static str,
 }
 
-async fn list(cx: At<'_>, (): ()) -> Result<Data<KeysResponse>, Failure> {
-    Ok(Data(KeysResponse {
+async fn list_seal_keys(cx: SysContext<'_>, (): ()) -> Result<Data<SealKeysResponse>, Failure> {
+    Ok(Data(SealKeysResponse {
         keys: physical_keys(cx.engine).await?,
-        note: MANUAL_SNAPSHOTS,
+        note: MANUAL_SNAPSHOTS_NOTE,
     }))
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct DiscardRequest {
+struct DiscardUnreadableRequest {
     /// The `id` of an entry of `unreadable` in `sys/sealwrap/rewrap`.
     id: String,
 }
 
-async fn discard(cx: At<'_>, request: DiscardRequest) -> Result<(), Failure> {
+async fn discard_unreadable(
+    cx: SysContext<'_>,
+    params: DiscardUnreadableRequest,
+) -> Result<(), Failure> {
     let storage = cx.engine.core()?.storage();
     let progress = rewrap::status(storage).await?.progress.unwrap_or_default();
-    let named = rewrap::unreadable::named(storage, &progress).await?;
+    let unreadable = rewrap::unreadable::list_recorded(storage, &progress).await?;
     let unknown = || {
-        Failure::bad(
+        Failure::bad_request(
             "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not running",
         )
     };
-    let value = named.iter().find(|value| value.key == request.id);
+    let value = unreadable.iter().find(|value| value.key == params.id);
     let value = value.ok_or_else(unknown)?;
-    let batch = value.discard(storage).await?.ok_or_else(unknown)?;
+    let batch = value.to_delete_batch(storage).await?.ok_or_else(unknown)?;
     let (sys, key) = (cx.engine, value.stored_key()?);
     sys.node
         .key_management()
         .confirm_unreadable(&key, sys.deadline)
         .await?;
-    sys.commits(batch);
+    sys.commit_with_response(batch);
     Ok(())
 }
 

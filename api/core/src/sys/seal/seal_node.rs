@@ -4,32 +4,35 @@ use serde_json::{Map, Value, json};
 use strongroom_kit::{Data, Endpoint, Failure, read, write};
 
 use crate::{
-    message::response::object,
-    sys::{At, Sys},
+    message::response::to_json_object,
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // It changes nothing that is stored, and is about the node that is asked: so it counts as a read.
-        write("seal",                   seal,            "Seals this node, which removes the keys from its memory").only_reads().with_effects().sudo(),
-        read ("config/state/sanitized", configuration,   "Returns this node's configuration, without secrets"),
+        write("seal",                   seal_node,             "Seals this node, which removes the keys from its memory").read_only().with_side_effects().sudo(),
+        read ("config/state/sanitized", read_sanitized_config, "Returns this node's configuration, without secrets"),
     ]
 }
 
-async fn seal(cx: At<'_>, (): ()) -> Result<(), Failure> {
+async fn seal_node(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     cx.engine.node.lifecycle().seal().await?;
     tracing::warn!("this node was sealed through the API");
     Ok(())
 }
 
-async fn configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_sanitized_config(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<Map<String, Value>>, Failure> {
     let status = cx.engine.node.seal_status();
-    let mut shown = object(&json!({
+    let mut config = to_json_object(&json!({
         "seals": [{ "type": status.seal_type, "disabled": false }],
         "storage": { "type": status.storage_type },
         "cluster_name": status.cluster_name,
     }))?;
-    shown.extend(cx.engine.node.diagnostics().configuration());
-    Ok(Data(shown))
+    config.extend(cx.engine.node.diagnostics().configuration());
+    Ok(Data(config))
 }

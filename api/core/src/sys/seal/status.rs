@@ -5,47 +5,47 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, AtTop, Data, Endpoint, Envelope, Failure, Plain, Secret, Where, answer::text, read,
-    write,
+    Data, Endpoint, Envelope, Failure, Placement, PlainJson, Response, Secret, TopLevelData, read,
+    response::to_json_bytes, write,
 };
 use zeroize::Zeroizing;
 
-use super::shares::{decode, rekey::under_pgp, sharing};
+use super::shares::{decode_share, rekey::encrypt_shares_with_pgp, validate_sharing};
 use crate::{
-    message::{VERSION, fields::boolean, pgp::PgpKey, response::object},
+    message::{VERSION, fields::parse_bool, pgp::PgpKey, response::to_json_object},
     ports::{
-        InitRequest, JoinRequest, LeaderStatus, Role, SealStatus, Sharing, UnsealStep,
+        InitRequest, JoinRequest, LeaderStatus, NodeRole, SealStatus, ShamirConfig, UnsealStep,
         replication::DrMode,
     },
-    state::{rewrap, token::time},
-    sys::{At, Sys},
+    state::{rewrap, token::format_timestamp},
+    sys::{Sys, SysContext},
 };
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
-    use Where::{Here, Leader};
+    use Placement::{ThisNode, Leader};
     vec![
-        read ("init",                        initialized,        "Returns whether the cluster is initialized").for_anybody().runs(Here),
-        write("init",                        init,               "Initializes a new cluster, and returns its key shares and initial root token").for_anybody().runs(Here),
-        read ("seal-status",                 seal_status,        "Returns the seal status of this node").for_anybody().runs(Here),
-        read ("seal-backend-status",         backend_status,     "Returns the health of each seal, and whether this node could auto-unseal after a restart").for_anybody().runs(Here),
-        read ("health",                      health,             "Returns the health of this node, with an HTTP status code for load balancers").for_anybody().runs(Here).answers_head(),
-        read ("leader",                      leader,             "Returns the address of the leader, and whether this node is the leader").for_anybody().runs(Here),
-        write("unseal",                      unseal,             "Submits an unseal key share to this node").for_anybody().runs(Here),
-        write("storage/raft/join",           join,               "Joins this node to an existing cluster").for_anybody().runs(Here),
-        read ("ha-status",                   ha_status,          "Lists the nodes of the cluster with their addresses and versions").runs(Leader),
-        read ("key-status",                  key_status,         "Returns the term, installation time and encryption count of the active barrier key"),
-        read ("storage/raft/configuration",  raft_configuration, "Lists the Raft peers and whether each is a voter").runs(Leader),
-        write("storage/raft/configuration",  raft_configuration, "Lists the Raft peers; on a DR secondary, the body can carry `dr_operation_token`").only_reads().runs(Leader),
+        read ("init",                       read_init_status,        "Returns whether the cluster is initialized").unauthenticated().runs_on(ThisNode),
+        write("init",                       init,                    "Initializes a new cluster, and returns its key shares and initial root token").unauthenticated().runs_on(ThisNode),
+        read ("seal-status",                read_seal_status,        "Returns the seal status of this node").unauthenticated().runs_on(ThisNode),
+        read ("seal-backend-status",        read_backend_status,     "Returns the health of each seal, and whether this node could auto-unseal after a restart").unauthenticated().runs_on(ThisNode),
+        read ("health",                     read_health,             "Returns the health of this node, with an HTTP status code for load balancers").unauthenticated().runs_on(ThisNode).accepts_head(),
+        read ("leader",                     read_leader,             "Returns the address of the leader, and whether this node is the leader").unauthenticated().runs_on(ThisNode),
+        write("unseal",                     unseal,                  "Submits an unseal key share to this node").unauthenticated().runs_on(ThisNode),
+        write("storage/raft/join",          join,                    "Joins this node to an existing cluster").unauthenticated().runs_on(ThisNode),
+        read ("ha-status",                  read_ha_status,          "Lists the nodes of the cluster with their addresses and versions").runs_on(Leader),
+        read ("key-status",                 read_key_status,         "Returns the term, installation time and encryption count of the active barrier key"),
+        read ("storage/raft/configuration", read_raft_configuration, "Lists the Raft peers and whether each is a voter").runs_on(Leader),
+        write("storage/raft/configuration", read_raft_configuration, "Lists the Raft peers; on a DR secondary, the body can carry `dr_operation_token`").read_only().runs_on(Leader),
     ]
 }
 
-async fn seal_status(cx: At<'_>, (): ()) -> Result<Plain<SealStatus>, Failure> {
-    Ok(Plain(shown(cx.engine.node.seal_status())))
+async fn read_seal_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<SealStatus>, Failure> {
+    Ok(PlainJson(with_api_version(cx.engine.node.seal_status())))
 }
 
 /// With the version that clients see.
-fn shown(status: SealStatus) -> SealStatus {
+fn with_api_version(status: SealStatus) -> SealStatus {
     SealStatus {
         version: VERSION.to_owned(),
         ..status
@@ -54,14 +54,14 @@ fn shown(status: SealStatus) -> SealStatus {
 
 /// The health of this node's seals.
 #[derive(Serialize, JsonSchema)]
-struct Backends {
+struct SealBackendStatusResponse {
     /// Whether the node is unsealed and its last check of the seals found no failure.
     healthy: bool,
     /// Since when a seal has been failing, in RFC 3339 format. Omitted if none is.
     #[serde(skip_serializing_if = "Option::is_none")]
     unhealthy_since: Option<String>,
     /// The health of each seal.
-    backends: Vec<Backend>,
+    backends: Vec<SealBackendHealth>,
     /// Whether every seal can decrypt all stored values, and every node has confirmed that it is configured for the active keys.
     fully_wrapped: bool,
     /// Whether this node could auto-unseal after a restart. `null` until the first check.
@@ -74,7 +74,7 @@ struct Backends {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Backend {
+struct SealBackendHealth {
     /// The name of the seal, or its type if there is only one.
     name: String,
     /// Whether the node is unsealed and the seal passed its last check.
@@ -88,39 +88,42 @@ struct Backend {
     unhealthy_since: Option<String>,
 }
 
-async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> {
+async fn read_backend_status(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<PlainJson<SealBackendStatusResponse>, Failure> {
     let node = &cx.engine.node;
-    let (status, tried) = (node.seal_status(), node.health().unseal_trial());
-    let failed = tried.as_ref().filter(|tried| tried.why.is_some());
+    let (status, trial) = (node.seal_status(), node.health().unseal_trial());
+    let failed = trial.as_ref().filter(|trial| trial.why.is_some());
     let failed_ms = failed.map(|failed| failed.since_ms);
     // A sealed node is at it, and says in its seal status what is in the way.
-    let (could_unseal, mut warnings) = match &tried {
+    let (could_unseal, mut warnings) = match &trial {
         _ if status.sealed => (Some(false), status.warnings),
         _ if !status.recovery_seal => {
-            let why = "this node must be unsealed manually with unseal key shares";
-            (Some(false), vec![why.to_owned()])
+            let reason = "this node must be unsealed manually with unseal key shares";
+            (Some(false), vec![reason.to_owned()])
         }
-        Some(tried) => (
-            Some(tried.why.is_none()),
-            tried.why.clone().into_iter().collect(),
+        Some(trial) => (
+            Some(trial.why.is_none()),
+            trial.why.clone().into_iter().collect(),
         ),
         None => (None, Vec::new()),
     };
-    let backend = |name, failed_ms: Option<u64>| Backend {
+    let backend = |name, failed_ms: Option<u64>| SealBackendHealth {
         name,
         healthy: failed_ms.is_none() && !status.sealed,
         configured: true,
         disabled: false,
-        unhealthy_since: failed_ms.and_then(time),
+        unhealthy_since: failed_ms.and_then(format_timestamp),
     };
     let (mut backends, mut since_ms) = (Vec::new(), failed_ms);
-    for seal in tried.iter().flat_map(|tried| &tried.seals) {
+    for seal in trial.iter().flat_map(|trial| &trial.seals) {
         let failed_ms = seal.why.as_ref().map(|_| seal.since_ms);
         since_ms = since_ms.into_iter().chain(failed_ms).min();
         warnings.extend(
             seal.why
                 .iter()
-                .map(|why| format!("seal `{}`: {why}", seal.name)),
+                .map(|reason| format!("seal `{}`: {reason}", seal.name)),
         );
         backends.push(backend(seal.name.clone(), failed_ms));
     }
@@ -137,38 +140,40 @@ async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> 
                 .is_ok_and(|keys| keys.behind.is_empty() && keys.waits_for.is_none())
                 && rewrap::status(core.storage())
                     .await
-                    .is_ok_and(|walk| walk.is_complete)
+                    .is_ok_and(|rewrap_status| rewrap_status.is_complete)
         }
         None => false,
     };
-    Ok(Plain(Backends {
+    Ok(PlainJson(SealBackendStatusResponse {
         healthy: since_ms.is_none() && !status.sealed,
-        unhealthy_since: since_ms.and_then(time),
+        unhealthy_since: since_ms.and_then(format_timestamp),
         backends,
         fully_wrapped,
         could_unseal,
-        tried: tried.and_then(|tried| time(tried.tried_ms)),
+        tried: trial.and_then(|trial| format_timestamp(trial.tried_ms)),
         warnings,
     }))
 }
 
 /// What anybody may ask; `initializing` is for other nodes, and only there while a cluster is being made.
-async fn initialized(cx: At<'_>, (): ()) -> Result<Plain<Value>, Failure> {
+async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>, Failure> {
     let node = cx.engine.node.lifecycle();
     let Some(initialized) = node.is_initialized().await else {
-        let why = "the node is starting and does not know yet whether it is initialized";
-        return Err(Failure::Unavailable(why.to_owned()));
+        let reason = "the node is starting and does not know yet whether it is initialized";
+        return Err(Failure::Unavailable(reason.to_owned()));
     };
     // Asked afterwards: an attempt that has succeeded goes on being told.
-    Ok(Plain(match node.initializing().filter(|_| !initialized) {
-        Some(attempt) => json!({ "initialized": initialized, "initializing": attempt }),
-        None => json!({ "initialized": initialized }),
-    }))
+    Ok(PlainJson(
+        match node.initializing().filter(|_| !initialized) {
+            Some(attempt) => json!({ "initialized": initialized, "initializing": attempt }),
+            None => json!({ "initialized": initialized }),
+        },
+    ))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Unseal {
+struct UnsealRequest {
     /// One unseal key share, in hexadecimal or base64. Required unless `reset` is set.
     key: Secret,
     /// Whether to discard the shares submitted so far.
@@ -177,42 +182,49 @@ struct Unseal {
     migrate: bool,
 }
 
-async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure> {
+async fn unseal(
+    cx: SysContext<'_>,
+    params: UnsealRequest,
+) -> Result<PlainJson<SealStatus>, Failure> {
     let node = &cx.engine.node;
-    let text = given.key.reveal();
-    if text.is_empty() && !given.reset {
-        return Err(Failure::bad("the request needs a 'key', or reset=true"));
+    let text = params.key.reveal();
+    if text.is_empty() && !params.reset {
+        return Err(Failure::bad_request(
+            "the request needs a 'key', or reset=true",
+        ));
     }
-    let step = if given.reset {
+    let step = if params.reset {
         UnsealStep::Reset
     } else {
         let status = node.seal_status();
         if !status.initialized {
-            return Err(Failure::bad("Vault is not initialized"));
+            return Err(Failure::bad_request("Vault is not initialized"));
         }
         if !(status.sealed
             || node.lifecycle().lacks_unseal_keys()
-            || given.migrate && status.migration)
+            || params.migrate && status.migration)
         {
-            return Ok(Plain(shown(status)));
+            return Ok(PlainJson(with_api_version(status)));
         }
-        match (given.migrate, status.migration) {
+        match (params.migrate, status.migration) {
             (true, false) => {
-                let why = "can't perform a seal migration, no migration seal found";
-                return Err(Failure::bad(why));
+                let reason = "can't perform a seal migration, no migration seal found";
+                return Err(Failure::bad_request(reason));
             }
             (false, true) => {
-                let why = "migrate option not provided and seal migration is pending";
-                return Err(Failure::bad(why));
+                let reason = "migrate option not provided and seal migration is pending";
+                return Err(Failure::bad_request(reason));
             }
             (true, true) | (false, false) => {}
         }
-        let is_wanted = !status.recovery_seal || given.migrate;
-        let share = if is_wanted {
+        let needs_share = !status.recovery_seal || params.migrate;
+        let share = if needs_share {
             // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ.
-            let other = if status.t > 1 { 1 } else { 2 };
-            match decode(text, status.t as usize) {
-                Err(error) if !status.sealed => decode(text, other).or(Err(error))?,
+            let other_threshold = if status.t > 1 { 1 } else { 2 };
+            match decode_share(text, status.t as usize) {
+                Err(error) if !status.sealed => {
+                    decode_share(text, other_threshold).or(Err(error))?
+                }
                 decoded => decoded?,
             }
         } else {
@@ -220,19 +232,19 @@ async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure>
         };
         UnsealStep::Share {
             share,
-            migrate: given.migrate,
+            migrate: params.migrate,
         }
     };
     node.lifecycle().unseal(step).await?;
-    Ok(Plain(shown(node.seal_status())))
+    Ok(PlainJson(with_api_version(node.seal_status())))
 }
 
 /// `sys/init`. The keys leave here once, in the answer, and are kept nowhere.
-async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure> {
+async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
-    let by_hand = !status.recovery_seal;
-    check_init(&wanted, &status.seal_type, by_hand).map_err(Failure::BadRequest)?;
+    let is_manual_unseal = !status.recovery_seal;
+    validate_init(&params, &status.seal_type, is_manual_unseal).map_err(Failure::BadRequest)?;
     if status.initialized {
         return Err(Failure::BadRequest(
             "Vault is already initialized".to_owned(),
@@ -240,39 +252,40 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
     }
     // Whatever is wrong with them must show before there is anything to give out.
     let now_ms = cx.request.now_ms;
-    let owners = if by_hand {
-        &wanted.pgp_keys
+    let share_pgp_keys = if is_manual_unseal {
+        &params.pgp_keys
     } else {
-        &wanted.recovery_pgp_keys
+        &params.recovery_pgp_keys
     };
-    let owners = owners.as_deref().unwrap_or_default();
-    let owners = PgpKey::read_all(owners, now_ms).await?;
-    let root_key = wanted.root_token_pgp_key.as_ref();
-    let root_key = root_key.filter(|key| !key.is_empty());
-    let root_key = match root_key {
-        Some(key) => Some(PgpKey::read(key, now_ms).await?),
+    let share_pgp_keys = share_pgp_keys.as_deref().unwrap_or_default();
+    let share_pgp_keys = PgpKey::from_texts(share_pgp_keys, now_ms).await?;
+    let root_token_pgp_key = params.root_token_pgp_key.as_ref();
+    let root_token_pgp_key = root_token_pgp_key.filter(|key| !key.is_empty());
+    let root_token_pgp_key = match root_token_pgp_key {
+        Some(key) => Some(PgpKey::from_text(key, now_ms).await?),
         None => None,
     };
-    let keepers = wanted.break_glass_pgp_keys.as_deref().unwrap_or_default();
-    let keepers = PgpKey::read_all(keepers, now_ms).await?;
-    let made = node.lifecycle().init(wanted).await?;
-    let root_token = match root_key {
+    let break_glass_pgp_keys = params.break_glass_pgp_keys.as_deref().unwrap_or_default();
+    let break_glass_pgp_keys = PgpKey::from_texts(break_glass_pgp_keys, now_ms).await?;
+    let result = node.lifecycle().init(params).await?;
+    let root_token = match root_token_pgp_key {
         Some(key) => BASE64
-            .encode(key.encrypt(made.root_token.as_bytes())?)
+            .encode(key.encrypt(result.root_token.as_bytes())?)
             .into(),
-        None => made.root_token.into(),
+        None => result.root_token.into(),
     };
-    let keys = under_pgp(made.recovery_keys, &owners).await?;
+    let keys = encrypt_shares_with_pgp(result.recovery_keys, &share_pgp_keys).await?;
     let keys = keys.iter().map(|key| key.as_slice());
     let base64 = keys.clone().map(|key| BASE64.encode(key).into()).collect();
     let hex = keys.map(|key| hex::encode(key).into()).collect();
-    let break_glass = under_pgp(made.break_glass_keys, &keepers).await?;
+    let break_glass =
+        encrypt_shares_with_pgp(result.break_glass_keys, &break_glass_pgp_keys).await?;
     let break_glass_keys_base64 = break_glass
         .iter()
         .map(|key| BASE64.encode(key).into())
         .collect();
-    Ok(Plain(if by_hand {
-        NewKeys {
+    Ok(PlainJson(if is_manual_unseal {
+        InitResponse {
             keys: hex,
             keys_base64: base64,
             recovery_keys: None,
@@ -281,7 +294,7 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
             root_token,
         }
     } else {
-        NewKeys {
+        InitResponse {
             keys: Vec::new(),
             keys_base64: Vec::new(),
             recovery_keys: Some(hex),
@@ -294,7 +307,7 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
 
 /// The result of an initialization. It is returned only once.
 #[derive(Serialize, JsonSchema)]
-struct NewKeys {
+struct InitResponse {
     /// The unseal key shares, in hexadecimal. Empty with auto-unseal.
     keys: Vec<Secret>,
     /// The unseal key shares, in base64. Empty with auto-unseal.
@@ -313,14 +326,14 @@ struct NewKeys {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Joined {
+struct JoinResponse {
     /// Whether the node has joined the cluster.
     joined: bool,
 }
 
-async fn join(cx: At<'_>, wanted: JoinRequest) -> Result<Plain<Joined>, Failure> {
-    let joined = cx.engine.node.lifecycle().join(wanted).await?;
-    Ok(Plain(Joined { joined }))
+async fn join(cx: SysContext<'_>, params: JoinRequest) -> Result<PlainJson<JoinResponse>, Failure> {
+    let joined = cx.engine.node.lifecycle().join(params).await?;
+    Ok(PlainJson(JoinResponse { joined }))
 }
 
 impl InitRequest {
@@ -328,55 +341,59 @@ impl InitRequest {
     ///
     /// # Errors
     /// What is wrong with the numbers, for the caller.
-    pub fn break_glass(&self) -> Result<Option<Sharing>, String> {
+    pub fn break_glass(&self) -> Result<Option<ShamirConfig>, String> {
         let shares = self.break_glass_shares.unwrap_or_default();
         let threshold = self.break_glass_threshold.unwrap_or_default();
-        let owners = self.break_glass_pgp_keys.as_ref().map_or(0, Vec::len);
-        let checked = match (shares, threshold, owners) {
+        let pgp_key_count = self.break_glass_pgp_keys.as_ref().map_or(0, Vec::len);
+        let checked = match (shares, threshold, pgp_key_count) {
             (0, 0, 0) => Ok(None),
             (_, 0 | 1, _) => {
                 Err("threshold must be at least two, so that no single person can bypass the seal")
             }
-            (_, _, 1..) if u32::try_from(owners) != Ok(shares) => {
+            (_, _, 1..) if u32::try_from(pgp_key_count) != Ok(shares) => {
                 Err("the number of PGP keys must equal the number of shares")
             }
-            _ => sharing(shares, threshold).map(Some),
+            _ => validate_sharing(shares, threshold).map(Some),
         };
-        checked.map_err(|why| format!("invalid break-glass configuration: {why}"))
+        checked.map_err(|reason| format!("invalid break-glass configuration: {reason}"))
     }
 }
 
 /// The rules of an initialization, in the real server's words. `by_hand`: operators unseal the nodes.
-fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<(), String> {
-    if wanted.break_glass()?.is_some() && by_hand {
+fn validate_init(
+    params: &InitRequest,
+    seal_type: &str,
+    is_manual_unseal: bool,
+) -> Result<(), String> {
+    if params.break_glass()?.is_some() && is_manual_unseal {
         return Err(format!(
             "parameters break_glass_shares not applicable to seal type {seal_type}"
         ));
     }
-    if wanted.break_glass()?.is_some()
-        && let Some(why) = strongroom_kit::fips::refusal("a break-glass key (X25519)")
+    if params.break_glass()?.is_some()
+        && let Some(reason) = strongroom_kit::fips::unapproved_message("a break-glass key (X25519)")
     {
-        return Err(why);
+        return Err(reason);
     }
-    let is_given = |value: Option<u32>| value.unwrap_or(0) > 0;
-    let any = |keys: &Option<Vec<String>>| keys.as_ref().is_some_and(|keys| !keys.is_empty());
-    let of_unseal_key = [
-        ("secret_shares", is_given(wanted.secret_shares)),
-        ("secret_threshold", is_given(wanted.secret_threshold)),
-        ("pgp_keys", any(&wanted.pgp_keys)),
+    let is_set = |value: Option<u32>| value.unwrap_or(0) > 0;
+    let has_keys = |keys: &Option<Vec<String>>| keys.as_ref().is_some_and(|keys| !keys.is_empty());
+    let unseal_params = [
+        ("secret_shares", is_set(params.secret_shares)),
+        ("secret_threshold", is_set(params.secret_threshold)),
+        ("pgp_keys", has_keys(&params.pgp_keys)),
     ];
-    let of_recovery_key = [
-        ("recovery_shares", is_given(wanted.recovery_shares)),
-        ("recovery_threshold", is_given(wanted.recovery_threshold)),
-        ("recovery_pgp_keys", any(&wanted.recovery_pgp_keys)),
+    let recovery_params = [
+        ("recovery_shares", is_set(params.recovery_shares)),
+        ("recovery_threshold", is_set(params.recovery_threshold)),
+        ("recovery_pgp_keys", has_keys(&params.recovery_pgp_keys)),
     ];
-    let not_applicable: Vec<&str> = if by_hand {
-        of_recovery_key
+    let not_applicable: Vec<&str> = if is_manual_unseal {
+        recovery_params
     } else {
-        of_unseal_key
+        unseal_params
     }
     .into_iter()
-    .filter_map(|(name, given)| given.then_some(name))
+    .filter_map(|(name, is_present)| is_present.then_some(name))
     .collect();
     if !not_applicable.is_empty() {
         let names = not_applicable.join(",");
@@ -384,29 +401,29 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
             "parameters {names} not applicable to seal type {seal_type}"
         ));
     }
-    let (shares, threshold, owners, what) = if by_hand {
-        let keys = &wanted.pgp_keys;
-        (wanted.secret_shares, wanted.secret_threshold, keys, "seal")
+    let (shares, threshold, pgp_keys, config_name) = if is_manual_unseal {
+        let keys = &params.pgp_keys;
+        (params.secret_shares, params.secret_threshold, keys, "seal")
     } else {
         (
-            wanted.recovery_shares,
-            wanted.recovery_threshold,
-            &wanted.recovery_pgp_keys,
+            params.recovery_shares,
+            params.recovery_threshold,
+            &params.recovery_pgp_keys,
             "recovery",
         )
     };
-    let bad = |why| format!("invalid {what} configuration: {why}");
+    let invalid_config = |reason| format!("invalid {config_name} configuration: {reason}");
     let threshold = threshold.unwrap_or_default();
     // Asked for, not forgotten: they can be made later.
-    let has_none = !by_hand && shares == Some(0) && threshold == 0;
+    let has_none = !is_manual_unseal && shares == Some(0) && threshold == 0;
     let shares = shares.unwrap_or_default();
     if !has_none {
-        sharing(shares, threshold).map_err(bad)?;
+        validate_sharing(shares, threshold).map_err(invalid_config)?;
     }
-    let owners = owners.as_ref().map_or(0, Vec::len);
-    if owners != 0 && u32::try_from(owners) != Ok(shares) {
-        let why = "the number of PGP keys must equal the number of shares";
-        return Err(bad(why));
+    let pgp_keys = pgp_keys.as_ref().map_or(0, Vec::len);
+    if pgp_keys != 0 && u32::try_from(pgp_keys) != Ok(shares) {
+        let reason = "the number of PGP keys must equal the number of shares";
+        return Err(invalid_config(reason));
     }
     Ok(())
 }
@@ -414,7 +431,7 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
 /// Overrides of the HTTP status codes, for load balancers.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Codes {
+struct HealthRequest {
     /// The status code for the leader.
     #[schemars(extend("default" = "200"))]
     activecode: String,
@@ -453,10 +470,10 @@ struct Codes {
 }
 
 /// `sys/health`: the body is always the same, the status says what the node is.
-async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
+async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Response, Failure> {
     let (node, health) = (&cx.engine.node, cx.engine.node.health());
     let status = node.seal_status();
-    let standby = !matches!(node.role(), Role::Leader) || status.sealed || !status.initialized;
+    let standby = !matches!(node.role(), NodeRole::Leader) || status.sealed || !status.initialized;
     let code = |text: &str, default: u16| match text {
         "" => Ok(default),
         // Below 200 is not an answer but a promise of one.
@@ -467,38 +484,38 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
             .ok_or(Failure::BadParameter),
     };
     // All are read, so that a mistake in any of them shows at once.
-    let uninitialized = code(&wanted.uninitcode, 501)?;
-    let sealed = code(&wanted.sealedcode, 503)?;
-    let damaged = code(&wanted.damagedcode, sealed)?;
-    let audit_unhealthy = code(&wanted.auditunhealthycode, sealed)?;
-    let standby_code = code(&wanted.standbycode, 429)?;
-    let active = code(&wanted.activecode, 200)?;
-    let removed = code(&wanted.removedcode, 530)?;
-    let cut_off = code(&wanted.haunhealthycode, 474)?;
-    let could_not_unseal = match wanted.sealunhealthycode.as_str() {
+    let uninitialized = code(&params.uninitcode, 501)?;
+    let sealed = code(&params.sealedcode, 503)?;
+    let damaged = code(&params.damagedcode, sealed)?;
+    let audit_unhealthy = code(&params.auditunhealthycode, sealed)?;
+    let standby_code = code(&params.standbycode, 429)?;
+    let active = code(&params.activecode, 200)?;
+    let removed = code(&params.removedcode, 530)?;
+    let ha_unhealthy = code(&params.haunhealthycode, 474)?;
+    let seal_unhealthy = match params.sealunhealthycode.as_str() {
         "" => None,
-        wanted => Some(code(wanted, 200)?),
+        params => Some(code(params, 200)?),
     };
     let seal_fails = || {
         health
             .unseal_trial()
-            .is_some_and(|tried| tried.why.is_some())
+            .is_some_and(|trial| trial.why.is_some())
     };
     let has_failed_proof = health.has_failed_seal_proof();
-    let could_not_unseal = if has_failed_proof {
-        could_not_unseal.or(Some(sealed))
+    let seal_unhealthy = if has_failed_proof {
+        seal_unhealthy.or(Some(sealed))
     } else {
-        could_not_unseal.filter(|_| seal_fails())
+        seal_unhealthy.filter(|_| seal_fails())
     };
-    let dr_secondary = code(&wanted.drsecondarycode, 472)?;
-    code(&wanted.performancestandbycode, 200)?;
+    let dr_secondary = code(&params.drsecondarycode, 472)?;
+    code(&params.performancestandbycode, 200)?;
     let dr_mode = node
         .core()
         .map(|core| core.storage().barrier().dr_role().mode);
-    let standby_ok = wanted.standbyok.as_deref();
-    let standby_ok = standby_ok.is_some_and(|value| boolean(value) != Some(false));
-    let is_cut_off = status.initialized && !status.sealed && !health.has_leader();
-    let awaits_promotion = !status.sealed && !is_cut_off && health.awaits_promotion().await;
+    let standby_ok = params.standbyok.as_deref();
+    let standby_ok = standby_ok.is_some_and(|value| parse_bool(value) != Some(false));
+    let has_no_leader = status.initialized && !status.sealed && !health.has_leader();
+    let awaits_promotion = !status.sealed && !has_no_leader && health.awaits_promotion().await;
     let is_damaged = health.storage_damage().is_some();
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
@@ -509,11 +526,11 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         // Whatever `standbyok` says: the node will be gone in a moment.
         (true, false) if health.is_leaving() => sealed,
         // The same: a load balancer would send it requests that it can only hold and then refuse.
-        (true, false) if is_cut_off => cut_off,
+        (true, false) if has_no_leader => ha_unhealthy,
         (true, false) if is_damaged => damaged,
         // An orchestrator would stop the next old node, and with it the cluster.
-        (true, false) if awaits_promotion => cut_off,
-        (true, false) => match could_not_unseal {
+        (true, false) if awaits_promotion => ha_unhealthy,
+        (true, false) => match seal_unhealthy {
             Some(code) => code,
             None if dr_mode == Some(DrMode::Secondary) => dr_secondary,
             // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to learn what blocks a promotion.
@@ -533,7 +550,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         Some(_) => replication,
         None => "unknown",
     };
-    let mut body = object(&json!({
+    let mut body = to_json_object(&json!({
         "initialized": status.initialized,
         "sealed": status.sealed,
         "standby": standby,
@@ -550,7 +567,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     if status.removed_from_cluster {
         body.insert("removed_from_cluster".to_owned(), true.into());
     }
-    if is_cut_off {
+    if has_no_leader {
         body.insert("ha_connection_healthy".to_owned(), false.into());
     }
     if is_damaged {
@@ -569,21 +586,21 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         body.insert("cluster_name".to_owned(), name.into());
         body.insert("cluster_id".to_owned(), id.into());
     }
-    Ok(Answer {
-        data: Some(text(&body)?),
+    Ok(Response {
+        data: Some(to_json_bytes(&body)?),
         envelope: Envelope::None,
         status: Some(code),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
-async fn leader(cx: At<'_>, (): ()) -> Result<Plain<LeaderStatus>, Failure> {
+async fn read_leader(cx: SysContext<'_>, (): ()) -> Result<PlainJson<LeaderStatus>, Failure> {
     cx.engine.core()?;
-    Ok(Plain(cx.engine.node.health().leader_status()))
+    Ok(PlainJson(cx.engine.node.health().leader_status()))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct HaStatus {
+struct HaStatusResponse {
     /// The nodes of the cluster.
     nodes: Vec<HaNode>,
 }
@@ -609,7 +626,10 @@ struct HaNode {
     redundancy_zone: String,
 }
 
-async fn ha_status(cx: At<'_>, (): ()) -> Result<AtTop<HaStatus>, Failure> {
+async fn read_ha_status(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<TopLevelData<HaStatusResponse>, Failure> {
     let (members, _) = cx.engine.node.cluster().members();
     let nodes = members.into_iter().map(|member| HaNode {
         hostname: member.hostname,
@@ -621,12 +641,15 @@ async fn ha_status(cx: At<'_>, (): ()) -> Result<AtTop<HaStatus>, Failure> {
         upgrade_version: member.upgrade_version,
         redundancy_zone: member.redundancy_zone,
     });
-    Ok(AtTop(HaStatus {
+    Ok(TopLevelData(HaStatusResponse {
         nodes: nodes.collect(),
     }))
 }
 
-async fn raft_configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_raft_configuration(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<Map<String, Value>>, Failure> {
     let (members, index) = cx.engine.node.cluster().members();
     let servers: Vec<Value> = members
         .iter()
@@ -641,11 +664,11 @@ async fn raft_configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value
         })
         .collect();
     let config = json!({ "config": { "servers": servers, "index": index } });
-    Ok(Data(object(&config)?))
+    Ok(Data(to_json_object(&config)?))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ActiveKey {
+struct KeyStatusResponse {
     /// The term (version) of the active barrier key, starting at 1.
     term: u32,
     /// When the key was installed, in RFC 3339 format.
@@ -654,17 +677,18 @@ struct ActiveKey {
     encryptions: u64,
 }
 
-async fn key_status(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+async fn read_key_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let barrier = cx.engine.core()?.storage().barrier();
     // It may just have been rotated.
     barrier.catch_up().await?;
     let status = barrier.status();
-    Ok(Answer {
+    Ok(Response {
         envelope: Envelope::AlsoAtTop,
         warnings: status.warning.into_iter().collect(),
-        ..Answer::of(&ActiveKey {
+        ..Response::from_data(&KeyStatusResponse {
             term: status.term,
-            install_time: crate::state::token::time(status.install_time_ms).unwrap_or_default(),
+            install_time: crate::state::token::format_timestamp(status.install_time_ms)
+                .unwrap_or_default(),
             encryptions: status.encryptions,
         })?
     })
@@ -720,7 +744,7 @@ mod tests {
                 "the number of PGP keys must equal the number of shares",
             ),
         ] {
-            let got = check_init(&serde_json::from_str(json).unwrap(), "pkcs11", false);
+            let got = validate_init(&serde_json::from_str(json).unwrap(), "pkcs11", false);
             let got = got.err().unwrap_or_default();
             assert_eq!(got.strip_prefix(recovery).unwrap_or(&got), want, "{json}");
         }
@@ -756,7 +780,7 @@ mod tests {
                 "parameters recovery_shares,recovery_threshold not applicable to seal type shamir",
             ),
         ] {
-            let got = check_init(&serde_json::from_str(json).unwrap(), "shamir", true);
+            let got = validate_init(&serde_json::from_str(json).unwrap(), "shamir", true);
             assert_eq!(got.err().unwrap_or_default(), want, "{json}");
         }
     }

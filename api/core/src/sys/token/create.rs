@@ -12,34 +12,35 @@ use serde::Deserialize;
 use serde_json::Value;
 use strongroom_identity as identity;
 use strongroom_kit::{
-    Answer, Failure, Fields, Lifetime, Operation, Rights, Seconds, Secret, Transaction,
-    fields::Texts,
+    Capabilities, Failure, Operation, RequestFields, Response, Seconds, Secret, Transaction,
+    TtlCalculation, fields::StringMap,
 };
 
 use super::roles::{TokenRole, lesser_limit};
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     state::{
         mount_rows::MountRows,
         token::{
-            Caller, DEFAULT_POLICY, ROOT_POLICY, Remembered, TokenEntry, auth, found_family, id,
-            is_free,
-            issue::{allowed_form, issue, networks, normalized, policies},
+            AuthenticatedCaller, CachedToken, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, encode_auth,
+            ensure_parent_marker, is_id_available,
+            issue::{allowed_form, issue, normalize_names, normalize_policies, parse_cidrs},
+            salted_id,
         },
     },
     storage::Batch,
-    sys::{At, Sys},
+    sys::{Sys, SysContext},
 };
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct Create {
+pub(super) struct CreateTokenRequest {
     /// A custom token ID. Requires `sudo`, and must not contain a period. Generated if empty.
     id: Secret,
     /// The token's policies. Defaults to those of the calling token. A string is treated as one name and is not split at commas.
     policies: Vec<String>,
     /// Key-value metadata, which is stored with the token and included in audit records.
-    meta: Option<Texts>,
+    meta: Option<StringMap>,
     /// Whether to create an orphan token. Requires `sudo`. Ignored with a role.
     no_parent: bool,
     /// Whether to omit the `default` policy.
@@ -66,11 +67,11 @@ pub(super) struct Create {
     entity_alias: String,
 }
 
-impl Create {
+impl CreateTokenRequest {
     /// Corrects the fields that Vault reads differently here than at other endpoints.
-    fn corrected(mut self, sent: &Fields) -> Result<Self, Failure> {
+    fn with_vault_parsing(mut self, raw_fields: &RequestFields) -> Result<Self, Failure> {
         let text = |name: &str| {
-            let text = sent.get(name).and_then(Value::as_str);
+            let text = raw_fields.get(name).and_then(Value::as_str);
             text.filter(|text| !text.is_empty())
         };
         // Split at commas, `dev-a,admin` would pass a rule that allows `dev-*`.
@@ -78,7 +79,7 @@ impl Create {
             self.policies = vec![name.to_owned()];
         }
         if let Some((key, value)) = text("meta").and_then(|pair| pair.split_once('=')) {
-            self.meta = Some(Texts::from([(key.to_owned(), value.to_owned())]));
+            self.meta = Some(StringMap::from([(key.to_owned(), value.to_owned())]));
         }
         for (name, seconds) in [
             ("ttl", self.ttl),
@@ -92,14 +93,17 @@ impl Create {
                 return Err(Failure::BadRequest(format!("{name} must be at least 1s")));
             }
         }
-        if text("ttl").is_none() && !sent.get("ttl").is_some_and(Value::is_number) {
+        if text("ttl").is_none() && !raw_fields.get("ttl").is_some_and(Value::is_number) {
             self.ttl = self.lease;
         }
         Ok(self)
     }
 }
 
-pub(super) async fn create(cx: At<'_>, request: Create) -> Result<Answer, Failure> {
+pub(super) async fn create_token(
+    cx: SysContext<'_>,
+    params: CreateTokenRequest,
+) -> Result<Response, Failure> {
     let (sys, parent) = (cx.engine, cx.engine.caller()?);
     // Only the path names the role: policies do not see one in the body.
     let role_name = cx.request.path.strip_prefix("create/").unwrap_or_default();
@@ -111,21 +115,26 @@ pub(super) async fn create(cx: At<'_>, request: Create) -> Result<Answer, Failur
         },
     };
     let path = ["auth/token/", cx.request.path].concat();
-    let creation = Creation {
+    let builder = TokenBuilder {
         cx,
-        request: request.corrected(cx.request.fields)?,
+        params: params.with_vault_parsing(cx.request.fields)?,
         parent,
         role,
-        is_sudo: parent.has(&sys.namespace, &path, Operation::Write, Rights::SUDO),
-        is_in_child_namespace: parent.known.entry.namespace != sys.namespace,
+        is_sudo: parent.has_capabilities(
+            &sys.namespace,
+            &path,
+            Operation::Write,
+            Capabilities::SUDO,
+        ),
+        is_in_child_namespace: parent.cached_token.entry.namespace != sys.namespace,
     };
-    creation.check_permissions()?;
-    let (mut entry, mut warnings) = creation.entry(&path, role_name)?;
-    entry.entity_id = creation.entity_id().await?;
+    builder.check_permissions()?;
+    let (mut entry, mut warnings) = builder.build_entry(&path, role_name)?;
+    entry.entity_id = builder.resolve_entity_id().await?;
     let identity_policies = identity_policies(sys, &entry.entity_id).await?;
     // Their `deny` rules would not apply. Vault refuses every request of such a token.
     if entry.is_root() && !identity_policies.is_empty() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "root tokens cannot belong to an entity that has policies",
         ));
     }
@@ -133,60 +142,69 @@ pub(super) async fn create(cx: At<'_>, request: Create) -> Result<Answer, Failur
     let storage = sys.core()?.storage();
     let mut batch = Batch::default();
     if !entry.parent.is_empty() {
-        still_there(&parent.known, &mut batch);
-        found_family(storage, &parent.known.id, &mut batch).await?;
+        require_token_unchanged(&parent.cached_token, &mut batch);
+        ensure_parent_marker(storage, &parent.cached_token.id, &mut batch).await?;
     }
-    let custom = creation.custom_id()?;
-    if let Some(token) = custom
-        && !is_free(storage, &id(storage.barrier(), token), &mut batch).await?
+    let custom_id = builder.custom_id()?;
+    if let Some(token) = custom_id
+        && !is_id_available(storage, &salted_id(storage.barrier(), token), &mut batch).await?
     {
-        return Err(Failure::bad("cannot create a token with a duplicate ID"));
+        return Err(Failure::bad_request(
+            "cannot create a token with a duplicate ID",
+        ));
     }
-    let issued = issue(storage, entry, custom, &mut batch)?;
+    let issued = issue(storage, entry, custom_id, &mut batch)?;
     for name in &issued.entry.policies {
-        if sys.core()?.policy(&sys.namespace, name).await?.is_none() {
+        if sys
+            .core()?
+            .read_policy(&sys.namespace, name)
+            .await?
+            .is_none()
+        {
             warnings.push(format!("Policy {name:?} does not exist"));
         }
     }
-    sys.commits(batch);
-    let auth = auth(&issued.entry, &issued.token, &identity_policies)?;
-    sys.gives_out(issued);
-    Ok(Answer {
+    sys.commit_with_response(batch);
+    let auth = encode_auth(&issued.entry, &issued.token, &identity_policies)?;
+    sys.set_issued_token(issued);
+    Ok(Response {
         auth: Some(auth),
         warnings,
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 /// Everything that decides what a new token is like.
-struct Creation<'a> {
-    cx: At<'a>,
-    request: Create,
-    parent: &'a Caller,
+struct TokenBuilder<'a> {
+    cx: SysContext<'a>,
+    params: CreateTokenRequest,
+    parent: &'a AuthenticatedCaller,
     role: Option<TokenRole>,
     is_sudo: bool,
     /// There the names of the parent's policies and its entity mean something else, or nothing.
     is_in_child_namespace: bool,
 }
 
-impl Creation<'_> {
+impl TokenBuilder<'_> {
     fn check_permissions(&self) -> Result<(), Failure> {
-        let (request, parent) = (&self.request, &self.parent.known.entry);
+        let (params, parent) = (&self.params, &self.parent.cached_token.entry);
         if parent.is_batch {
-            return Err(Failure::bad("batch tokens cannot create more tokens"));
+            return Err(Failure::bad_request(
+                "batch tokens cannot create more tokens",
+            ));
         }
         if parent.num_uses > 0 {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "restricted use token cannot generate child tokens",
             ));
         }
         let needs_sudo = [
-            (!request.id.reveal().is_empty(), "specify token id"),
+            (!params.id.reveal().is_empty(), "specify token id"),
             (
-                request.no_parent && self.role.is_none(),
+                params.no_parent && self.role.is_none(),
                 "create orphan token",
             ),
-            (request.period.0 > 0, "create periodic token"),
+            (params.period.0 > 0, "create periodic token"),
             (
                 self.is_in_child_namespace,
                 "directly generate a token in a child namespace",
@@ -201,21 +219,25 @@ impl Creation<'_> {
     }
 
     /// The new token's entry without its entity, and warnings for the client.
-    fn entry(&self, path: &str, role_name: &str) -> Result<(TokenEntry, Vec<String>), Failure> {
-        let (request, role, parent) = (&self.request, self.role.as_ref(), &self.parent.known);
+    fn build_entry(
+        &self,
+        path: &str,
+        role_name: &str,
+    ) -> Result<(TokenEntry, Vec<String>), Failure> {
+        let (params, role, parent) = (&self.params, self.role.as_ref(), &self.parent.cached_token);
         let (namespace, now_ms) = (&self.cx.engine.namespace, self.cx.request.now_ms);
-        let num_uses = u64::try_from(request.num_uses)
-            .map_err(|_| Failure::bad("number of uses cannot be negative"))?;
+        let num_uses = u64::try_from(params.num_uses)
+            .map_err(|_| Failure::bad_request("number of uses cannot be negative"))?;
         let path = match role.map_or("", |role| role.path_suffix.as_str()) {
             "" => path.to_owned(),
             suffix => format!("{path}/{suffix}"),
         };
         let mut entry = TokenEntry {
-            policies: self.policies(self.cx.store.feature_level())?,
+            policies: self.resolve_policies(self.cx.store.feature_level())?,
             namespace: namespace.clone(),
-            path: namespace.full(&path),
-            display_name: display_name(&request.display_name),
-            metadata: request.meta.clone().unwrap_or_default(),
+            path: namespace.full_path(&path),
+            display_name: display_name(&params.display_name),
+            metadata: params.meta.clone().unwrap_or_default(),
             issued_ms: now_ms,
             num_uses: lesser_limit(num_uses, role.map_or(0, |role| role.token_num_uses)),
             is_batch: self.is_batch()?,
@@ -226,7 +248,7 @@ impl Creation<'_> {
             entry.parent = parent.id.to_string();
         }
         entry.bound_cidrs = match role {
-            Some(role) => networks(&role.token_bound_cidrs)?,
+            Some(role) => parse_cidrs(&role.token_bound_cidrs)?,
             None if self.is_orphan() => Vec::new(),
             None => parent.entry.bound_cidrs.clone(),
         };
@@ -234,7 +256,7 @@ impl Creation<'_> {
             self.check_root(&entry)?;
         }
         let mut warnings: Vec<_> = self.set_lifetime(&mut entry)?.into_iter().collect();
-        if request.no_parent && !self.is_orphan() {
+        if params.no_parent && !self.is_orphan() {
             warnings.push("no_parent is ignored: the role does not create orphans".to_owned());
         }
         Ok((entry, warnings))
@@ -243,28 +265,28 @@ impl Creation<'_> {
     fn is_orphan(&self) -> bool {
         match &self.role {
             Some(role) => role.orphan,
-            None => self.request.no_parent || self.cx.request.path == "create-orphan",
+            None => self.params.no_parent || self.cx.request.path == "create-orphan",
         }
     }
 
     /// Refuses a batch token that is to have what only a stored token can.
     fn is_batch(&self) -> Result<bool, Failure> {
-        let (request, role) = (&self.request, self.role.as_ref());
+        let (params, role) = (&self.params, self.role.as_ref());
         let role_type = role.map_or("", |role| role.token_type.as_str());
-        let is_batch = match (role_type, request.r#type.as_str()) {
+        let is_batch = match (role_type, params.r#type.as_str()) {
             ("service", _) => false,
             ("batch", _) | (_, "batch") | ("default-batch", "") => true,
             (_, "service" | "") => false,
-            _ => return Err(Failure::bad("invalid 'token_type' value")),
+            _ => return Err(Failure::bad_request("invalid 'token_type' value")),
         };
         let service_only = [
-            ("explicit_max_ttl", request.explicit_max_ttl.0 > 0),
+            ("explicit_max_ttl", params.explicit_max_ttl.0 > 0),
             (
                 "num_uses",
-                request.num_uses != 0 || role.is_some_and(|role| role.token_num_uses > 0),
+                params.num_uses != 0 || role.is_some_and(|role| role.token_num_uses > 0),
             ),
-            ("period", request.period.0 > 0),
-            ("id", !request.id.reveal().is_empty()),
+            ("period", params.period.0 > 0),
+            ("id", !params.id.reveal().is_empty()),
         ];
         match service_only.iter().find(|(_, is_set)| is_batch && *is_set) {
             Some((name, _)) => Err(Failure::BadRequest(format!(
@@ -274,38 +296,43 @@ impl Creation<'_> {
         }
     }
 
-    fn policies(&self, level: u32) -> Result<Vec<String>, Failure> {
-        let (request, role) = (&self.request, self.role.as_ref());
-        let parents = &self.parent.known.entry.policies;
+    fn resolve_policies(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+        let (params, role) = (&self.params, self.role.as_ref());
+        let parent_policies = &self.parent.cached_token.entry.policies;
         let with_default =
-            !request.no_default_policy && !role.is_some_and(|role| role.token_no_default_policy);
+            !params.no_default_policy && !role.is_some_and(|role| role.token_no_default_policy);
         let inherited: &[String] = if self.is_in_child_namespace {
             &[]
         } else {
-            parents
+            parent_policies
         };
         let mut granted = match role {
             Some(role) if role.limits_policies() => {
-                role.policies(&request.policies, inherited, with_default, level)?
+                role.resolve_policies(&params.policies, inherited, with_default, feature_level)?
             }
-            _ if request.policies.is_empty() && !self.is_in_child_namespace => inherited.to_vec(),
-            _ if self.is_sudo => policies(&request.policies, with_default),
+            _ if params.policies.is_empty() && !self.is_in_child_namespace => inherited.to_vec(),
+            _ if self.is_sudo => normalize_policies(&params.policies, with_default),
             _ => {
-                let granted = policies(&request.policies, with_default && has_default(parents));
-                let is_held = |name: &str| parents.iter().any(|held| held == name);
+                let granted = normalize_policies(
+                    &params.policies,
+                    with_default && has_default(parent_policies),
+                );
+                let is_held = |name: &str| parent_policies.iter().any(|held| held == name);
                 let forms = granted
                     .iter()
-                    .map(|name| allowed_form(name, level, is_held));
+                    .map(|name| allowed_form(name, feature_level, is_held));
                 let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
-                    return Err(Failure::bad("child policies must be subset of parent"));
+                    return Err(Failure::bad_request(
+                        "child policies must be subset of parent",
+                    ));
                 };
                 granted
             }
         };
         // The request's flag removes `default` in any case, the role's unless it is named.
         let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
-        let is_named = has_default(&request.policies) || has_default(allowed);
-        if request.no_default_policy || !(with_default || is_named) {
+        let is_named = has_default(&params.policies) || has_default(allowed);
+        if params.no_default_policy || !(with_default || is_named) {
             granted.retain(|name| name != DEFAULT_POLICY);
         }
         Ok(granted)
@@ -314,19 +341,19 @@ impl Creation<'_> {
     fn check_root(&self, entry: &TokenEntry) -> Result<(), Failure> {
         let refusal = if self.is_in_child_namespace {
             "a token of a parent namespace cannot create root tokens here"
-        } else if !self.parent.known.entry.is_root() {
+        } else if !self.parent.cached_token.entry.is_root() {
             "only a root token can create root tokens"
         } else if entry.is_batch {
             "batch tokens cannot be root tokens"
         } else {
             return Ok(());
         };
-        Err(Failure::bad(refusal))
+        Err(Failure::bad_request(refusal))
     }
 
     /// Sets the TTL and what governs renewals. Returns a warning if the TTL was capped.
     fn set_lifetime(&self, entry: &mut TokenEntry) -> Result<Option<String>, Failure> {
-        let (request, role) = (&self.request, self.role.as_ref());
+        let (params, role) = (&self.params, self.role.as_ref());
         let role_max = role.map_or(0, |role| role.token_explicit_max_ttl.0);
         let role_period = role.map_or(0, |role| role.token_period.0);
         let mut max_ttl = 0;
@@ -334,64 +361,64 @@ impl Creation<'_> {
             // It is never renewed, so both only limit its one TTL.
             max_ttl = lesser_limit(role_max, role_period);
         } else {
-            entry.explicit_max_ttl = lesser_limit(request.explicit_max_ttl.0, role_max);
-            entry.period = lesser_limit(request.period.0, role_period);
+            entry.explicit_max_ttl = lesser_limit(params.explicit_max_ttl.0, role_max);
+            entry.period = lesser_limit(params.period.0, role_period);
         }
-        let (ttl, warning) = if entry.is_root() && request.ttl.0 == 0 && entry.period == 0 {
+        let (ttl, warning) = if entry.is_root() && params.ttl.0 == 0 && entry.period == 0 {
             (entry.explicit_max_ttl, None)
         } else {
-            Lifetime {
-                increment: request.ttl.0,
+            TtlCalculation {
+                increment: params.ttl.0,
                 max_ttl,
                 explicit_max_ttl: entry.explicit_max_ttl,
                 period: entry.period,
                 default: self.cx.request.mount.default_lease_ttl,
                 longest: self.cx.request.mount.max_lease_ttl,
-                ..Lifetime::default()
+                ..TtlCalculation::default()
             }
             .ttl()?
         };
-        if ttl == 0 && self.parent.known.entry.expires_ms != 0 {
-            return Err(Failure::bad(
+        if ttl == 0 && self.parent.cached_token.entry.expires_ms != 0 {
+            return Err(Failure::bad_request(
                 "expiring root tokens cannot create non-expiring root tokens",
             ));
         }
         entry.creation_ttl = ttl;
-        entry.live(ttl, entry.issued_ms);
+        entry.set_ttl(ttl, entry.issued_ms);
         entry.renewable = ttl > 0
             && !entry.is_batch
-            && request.renewable.unwrap_or(true)
+            && params.renewable.unwrap_or(true)
             && role.is_none_or(|role| role.renewable);
         Ok(warning)
     }
 
     /// Creates the entity of `entity_alias` if there is none.
-    async fn entity_id(&self) -> Result<String, Failure> {
-        let alias = self.request.entity_alias.as_str();
+    async fn resolve_entity_id(&self) -> Result<String, Failure> {
+        let alias = self.params.entity_alias.as_str();
         match &self.role {
             _ if alias.is_empty() && (self.is_orphan() || self.is_in_child_namespace) => {
                 Ok(String::new())
             }
-            _ if alias.is_empty() => Ok(self.parent.known.entry.entity_id.clone()),
+            _ if alias.is_empty() => Ok(self.parent.cached_token.entry.entity_id.clone()),
             Some(role) if role.allows_alias(alias) => {
                 let accessor = self.cx.request.mount.accessor;
-                self.cx.engine.entity_of(alias, accessor).await
+                self.cx.engine.resolve_alias_entity(alias, accessor).await
             }
-            Some(_) => Err(Failure::bad("invalid 'entity_alias' value")),
-            None => Err(Failure::bad(
+            Some(_) => Err(Failure::bad_request("invalid 'entity_alias' value")),
+            None => Err(Failure::bad_request(
                 "'entity_alias' is only allowed in combination with token role",
             )),
         }
     }
 
     fn custom_id(&self) -> Result<Option<&str>, Failure> {
-        match self.request.id.reveal() {
+        match self.params.id.reveal() {
             "" => Ok(None),
             // Token IDs are global: a namespace could discover or take those of another.
-            _ if !self.cx.engine.namespace.is_root() => Err(Failure::bad(
+            _ if !self.cx.engine.namespace.is_root() => Err(Failure::bad_request(
                 "a token's id can be chosen only in the root namespace",
             )),
-            id if id.contains('.') => Err(Failure::bad(
+            id if id.contains('.') => Err(Failure::bad_request(
                 "custom token ID cannot have the 's.' prefix or contain a '.'",
             )),
             id => Ok(Some(id)),
@@ -405,47 +432,49 @@ async fn identity_policies(sys: &Sys, entity_id: &str) -> Result<Vec<String>, Fa
         return Ok(Vec::new());
     }
     let mounts = sys.mounts().await?;
-    let mount = mounts.of(&sys.namespace).get("identity/");
+    let mount = mounts.in_namespace(&sys.namespace).get("identity/");
     let mount =
         mount.ok_or_else(|| Failure::Internal("the identity mount is missing".to_owned()))?;
     let rows = MountRows::new(sys.core()?.storage(), mount);
     let store = Transaction::new(&rows);
-    let Some(standing) = identity::standing(&store, entity_id).await? else {
+    let Some(entity_state) = identity::effective_policies(&store, entity_id).await? else {
         return Ok(Vec::new());
     };
-    if standing.entity.disabled {
+    if entity_state.entity.disabled {
         return Err(Failure::DeniedBecause(
             "entity from given entity alias is disabled".to_owned(),
         ));
     }
-    let mut names = standing.policies;
+    let mut names = entity_state.policies;
     names.retain(|name| name != ROOT_POLICY);
     Ok(names)
 }
 
 fn has_default(names: &[String]) -> bool {
-    normalized(names).iter().any(|name| name == DEFAULT_POLICY)
+    normalize_names(names)
+        .iter()
+        .any(|name| name == DEFAULT_POLICY)
 }
 
-fn display_name(given: &str) -> String {
-    if given.is_empty() {
+fn display_name(requested: &str) -> String {
+    if requested.is_empty() {
         return "token".to_owned();
     }
-    let plain = |character: char| {
+    let sanitize = |character: char| {
         if character.is_ascii_alphanumeric() {
             character
         } else {
             '-'
         }
     };
-    let name: String = format!("token-{given}").chars().map(plain).collect();
+    let name: String = format!("token-{requested}").chars().map(sanitize).collect();
     name.trim_end_matches('-').to_owned()
 }
 
 /// What is written is written only if the token is as it was.
-pub(super) fn still_there(known: &Remembered, batch: &mut Batch) {
-    if let Some(key) = &known.stored_key {
-        batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
+pub(super) fn require_token_unchanged(cached_token: &CachedToken, batch: &mut Batch) {
+    if let Some(key) = &cached_token.stored_key {
+        batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));
     }
 }
 

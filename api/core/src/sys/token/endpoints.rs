@@ -7,22 +7,24 @@ use std::sync::{Arc, LazyLock};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoints, Failure, Keys, Lifetime, Seconds, Secret, Where, addresses,
-    delete, encoding, exists, fields::Texts, list, names, read, remove, write,
+    Cx, Data, Endpoints, Failure, KeyList, Placement, Response, Seconds, Secret, TtlCalculation,
+    addresses, delete, delete_record, encoding, exists, fields::StringMap, list, list_records,
+    read, write,
 };
 
 use super::{
-    create::{create, still_there},
+    create::{create_token, require_token_unchanged},
     orphan,
     roles::{self, TokenRole, lesser_limit},
 };
 use crate::{
-    ports::Expect,
+    ports::Precondition,
     state::{
-        leases::Clock,
+        leases::RevocationClock,
         token::{
-            Caller, Read, TokenEntry, accessors, auth, end, has_family, id_behind, is_live,
-            read as read_entry, replace, time,
+            AuthenticatedCaller, StoredToken, TokenEntry, encode_auth, format_timestamp,
+            id_for_accessor, is_live, list_accessors, may_have_children, read as read_entry,
+            replace, revoke,
         },
     },
     storage::Batch,
@@ -32,35 +34,35 @@ use crate::{
 /// The table of `auth/token`.
 #[rustfmt::skip]
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
-    use Where::Leader;
+    use Placement::Leader;
     Endpoints::new("token", "Token auth method: creates, looks up, renews and revokes tokens", [
-        list  ("accessors",          all_accessors,   "Lists the accessors of all service tokens").sudo(),
-        write ("create",             create,          "Creates a child token of the calling token").runs(Leader).atomic(),
-        write ("create-orphan",      create,          "Creates an orphan token, which has no parent").runs(Leader).atomic(),
-        write ("create/{role_name}", create,          "Creates a token with the settings of a token role").runs(Leader).atomic(),
-        read  ("lookup",             lookup,          "Returns the properties of the calling token"),
-        write ("lookup",             lookup,          "Returns the properties of a token").only_reads(),
-        write ("lookup-accessor",    lookup_accessor, "Returns the properties of the token with an accessor").only_reads(),
-        read  ("lookup-self",        lookup_self,     "Returns the properties of the calling token"),
-        write ("lookup-self",        lookup_self,     "Returns the properties of the calling token").only_reads(),
-        write ("renew",              renew,           "Renews a token").runs(Leader).atomic(),
-        write ("renew-accessor",     renew_accessor,  "Renews the token with an accessor").runs(Leader).atomic(),
-        write ("renew-self",         renew_self,      "Renews the calling token").runs(Leader).atomic(),
-        write ("revoke",             revoke,          "Revokes a token and all its child tokens").runs(Leader).atomic(),
-        write ("revoke-accessor",    revoke_accessor, "Revokes the token with an accessor and all its child tokens").runs(Leader).atomic(),
-        write ("revoke-orphan",      revoke_orphan,   "Revokes a token and turns its child tokens into orphans").runs(Leader).sudo(),
-        write ("revoke-self",        revoke_self,     "Revokes the calling token and all its child tokens").runs(Leader).atomic(),
-        list  ("roles",              names::<TokenRole>,  "Lists the token roles"),
-        read  ("roles/{name}",       roles::show,         "Reads a token role"),
-        write ("roles/{name}",       roles::change,       "Creates or updates a token role").creates_unless(exists::<TokenRole>).also(roles::ALIASES),
-        delete("roles/{name}",       remove::<TokenRole>, "Deletes a token role, after which its tokens cannot be renewed"),
-        write ("tidy",               tidy,            "Starts a cleanup of expired and revoked tokens, which also runs automatically").runs(Leader),
+        list  ("accessors",          list_token_accessors,       "Lists the accessors of all service tokens").sudo(),
+        write ("create",             create_token,               "Creates a child token of the calling token").runs_on(Leader).atomic(),
+        write ("create-orphan",      create_token,               "Creates an orphan token, which has no parent").runs_on(Leader).atomic(),
+        write ("create/{role_name}", create_token,               "Creates a token with the settings of a token role").runs_on(Leader).atomic(),
+        read  ("lookup",             lookup,                     "Returns the properties of the calling token"),
+        write ("lookup",             lookup,                     "Returns the properties of a token").read_only(),
+        write ("lookup-accessor",    lookup_accessor,            "Returns the properties of the token with an accessor").read_only(),
+        read  ("lookup-self",        lookup_self,                "Returns the properties of the calling token"),
+        write ("lookup-self",        lookup_self,                "Returns the properties of the calling token").read_only(),
+        write ("renew",              renew,                      "Renews a token").runs_on(Leader).atomic(),
+        write ("renew-accessor",     renew_accessor,             "Renews the token with an accessor").runs_on(Leader).atomic(),
+        write ("renew-self",         renew_self,                 "Renews the calling token").runs_on(Leader).atomic(),
+        write ("revoke",             revoke_by_id,               "Revokes a token and all its child tokens").runs_on(Leader).atomic(),
+        write ("revoke-accessor",    revoke_accessor,            "Revokes the token with an accessor and all its child tokens").runs_on(Leader).atomic(),
+        write ("revoke-orphan",      revoke_orphan,              "Revokes a token and turns its child tokens into orphans").runs_on(Leader).sudo(),
+        write ("revoke-self",        revoke_self,                "Revokes the calling token and all its child tokens").runs_on(Leader).atomic(),
+        list  ("roles",              list_records::<TokenRole>,  "Lists the token roles"),
+        read  ("roles/{name}",       roles::read_role,           "Reads a token role"),
+        write ("roles/{name}",       roles::write_role,          "Creates or updates a token role").existence_check(exists::<TokenRole>).field_aliases(roles::ALIASES),
+        delete("roles/{name}",       delete_record::<TokenRole>, "Deletes a token role, after which its tokens cannot be renewed"),
+        write ("tidy",               tidy,                       "Starts a cleanup of expired and revoked tokens, which also runs automatically").runs_on(Leader),
     ])
 });
 
 /// The properties of a token.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Described {
+pub(crate) struct TokenLookupResponse {
     /// The accessor of the token. Empty for a batch token.
     accessor: String,
     /// The CIDR blocks that the token can be used from. Omitted if it is not restricted.
@@ -93,7 +95,7 @@ pub(crate) struct Described {
     #[serde(skip_serializing_if = "Option::is_none")]
     last_renewal_time: Option<u64>,
     /// The key-value metadata of the token.
-    meta: Option<Texts>,
+    meta: Option<StringMap>,
     /// The path of the token's namespace. Omitted in the root namespace.
     #[serde(skip_serializing_if = "String::is_empty")]
     namespace_path: String,
@@ -121,35 +123,39 @@ pub(crate) struct Described {
 }
 
 /// `token` is empty for who knows its accessor only.
-pub(crate) fn described(
+pub(crate) fn describe_token(
     entry: &TokenEntry,
     token: &str,
     identity_policies: &[String],
     now_ms: u64,
-) -> Described {
-    let ends = entry.expires_ms != 0;
-    Described {
+) -> TokenLookupResponse {
+    let expires = entry.expires_ms != 0;
+    TokenLookupResponse {
         accessor: entry.accessor.clone(),
-        bound_cidrs: entry.bound_cidrs.iter().map(addresses::shown).collect(),
+        bound_cidrs: entry
+            .bound_cidrs
+            .iter()
+            .map(addresses::format_cidr)
+            .collect(),
         creation_time: entry.issued_ms / 1000,
         creation_ttl: entry.creation_ttl,
         display_name: entry.display_name.clone(),
         entity_id: entry.entity_id.clone(),
-        expire_time: time(entry.expires_ms),
+        expire_time: format_timestamp(entry.expires_ms),
         explicit_max_ttl: entry.explicit_max_ttl,
         id: token.to_owned().into(),
         identity_policies: identity_policies.to_vec(),
-        issue_time: time(entry.issued_ms).filter(|_| ends),
-        last_renewal: time(entry.renewed_ms),
+        issue_time: format_timestamp(entry.issued_ms).filter(|_| expires),
+        last_renewal: format_timestamp(entry.renewed_ms),
         last_renewal_time: Some(entry.renewed_ms / 1000).filter(|time| *time > 0),
         meta: Some(entry.metadata.clone()).filter(|metadata| !metadata.is_empty()),
         num_uses: i64::try_from(entry.num_uses).unwrap_or(i64::MAX),
         orphan: entry.parent.is_empty(),
         namespace_path: entry.namespace.path().to_owned(),
-        path: entry.namespace.local(&entry.path).to_owned(),
+        path: entry.namespace.local_path(&entry.path).to_owned(),
         period: Some(entry.period).filter(|period| *period > 0),
         policies: entry.policies.clone(),
-        renewable: Some(entry.renewable).filter(|_| ends),
+        renewable: Some(entry.renewable).filter(|_| expires),
         role: Some(entry.role.clone()).filter(|role| !role.is_empty()),
         ttl: entry.ttl_left(now_ms),
         r#type: if entry.is_batch { "batch" } else { "service" },
@@ -158,7 +164,7 @@ pub(crate) fn described(
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct OfToken {
+struct TokenOperationRequest {
     /// The token to look up, renew or revoke. Ignored by the `-self` endpoints.
     token: Secret,
     /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
@@ -167,44 +173,51 @@ struct OfToken {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct OfAccessor {
+struct AccessorOperationRequest {
     /// The accessor of the token to look up, renew or revoke.
     accessor: String,
     /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
     increment: Seconds,
 }
 
-fn own(cx: Cx<'_, Sys>) -> Result<Data<Described>, Failure> {
+fn describe_caller_token(cx: Cx<'_, Sys>) -> Result<Data<TokenLookupResponse>, Failure> {
     let caller = cx.engine.caller()?;
-    let policies = &caller.standing.identity_policies;
+    let policies = &caller.effective_policies.identity_policies;
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
-    let entry = &caller.known.entry;
-    let mut own = described(entry, token, policies, cx.request.now_ms);
+    let entry = &caller.cached_token.entry;
+    let mut response = describe_token(entry, token, policies, cx.request.now_ms);
     // Looking was a use. 0 would be any number of them, so that the last one is told by what clients know for it.
-    own.num_uses = match own.num_uses {
+    response.num_uses = match response.num_uses {
         0 => 0,
         1 => -1,
         uses => uses - 1,
     };
-    Ok(Data(own))
+    Ok(Data(response))
 }
 
-async fn lookup_self(cx: Cx<'_, Sys>, _: OfToken) -> Result<Data<Described>, Failure> {
-    own(cx)
+async fn lookup_self(
+    cx: Cx<'_, Sys>,
+    _: TokenOperationRequest,
+) -> Result<Data<TokenLookupResponse>, Failure> {
+    describe_caller_token(cx)
 }
 
 async fn lookup(
     cx: Cx<'_, Sys>,
-    OfToken { token, .. }: OfToken,
-) -> Result<Data<Described>, Failure> {
+    TokenOperationRequest { token, .. }: TokenOperationRequest,
+) -> Result<Data<TokenLookupResponse>, Failure> {
     if token.reveal().is_empty() {
-        return own(cx);
+        return describe_caller_token(cx);
     }
-    match cx.engine.holder(token.reveal(), cx.request.now_ms).await? {
+    match cx
+        .engine
+        .caller_for_token(token.reveal(), cx.request.now_ms)
+        .await?
+    {
         Some(holder) => {
-            let policies = &holder.standing.identity_policies;
-            Ok(Data(described(
-                &holder.known.entry,
+            let policies = &holder.effective_policies.identity_policies;
+            Ok(Data(describe_token(
+                &holder.cached_token.entry,
                 encoding::trimmed(token.reveal()),
                 policies,
                 cx.request.now_ms,
@@ -215,106 +228,147 @@ async fn lookup(
 }
 
 /// The token that an accessor stands for, valid or not.
-async fn behind(cx: Cx<'_, Sys>, accessor: &str) -> Result<Option<(String, Read)>, Failure> {
+async fn find_by_accessor(
+    cx: Cx<'_, Sys>,
+    accessor: &str,
+) -> Result<Option<(String, StoredToken)>, Failure> {
     let accessor = encoding::trimmed(accessor);
     if accessor.is_empty() {
-        return Err(Failure::listed("missing accessor"));
+        return Err(Failure::bad_request_multierror("missing accessor"));
     }
     let storage = cx.engine.core()?.storage();
-    let Some(id) = id_behind(storage, &cx.engine.namespace, accessor).await? else {
+    let Some(id) = id_for_accessor(storage, &cx.engine.namespace, accessor).await? else {
         return Ok(None);
     };
-    Ok(read_entry(storage, &id).await?.map(|found| (id, found)))
+    Ok(read_entry(storage, &id)
+        .await?
+        .map(|stored_token| (id, stored_token)))
 }
 
 /// The same if it is valid, and the policies that it has because of whose it is.
-async fn valid(cx: Cx<'_, Sys>, accessor: &str) -> Result<(String, Read, Vec<String>), Failure> {
-    let invalid = || Failure::listed("invalid accessor");
-    let (id, found) = behind(cx, accessor).await?.ok_or_else(invalid)?;
+async fn require_valid_by_accessor(
+    cx: Cx<'_, Sys>,
+    accessor: &str,
+) -> Result<(String, StoredToken, Vec<String>), Failure> {
+    let invalid = || Failure::bad_request_multierror("invalid accessor");
+    let (id, stored_token) = find_by_accessor(cx, accessor).await?.ok_or_else(invalid)?;
     let core = cx.engine.core()?;
-    let standing = core.standing_of(&found.entry, cx.request.now_ms).await?;
-    let policies = standing.ok_or_else(invalid)?.identity_policies.clone();
-    Ok((id, found, policies))
+    let effective_policies = core
+        .load_effective_policies(&stored_token.entry, cx.request.now_ms)
+        .await?;
+    let policies = effective_policies
+        .ok_or_else(invalid)?
+        .identity_policies
+        .clone();
+    Ok((id, stored_token, policies))
 }
 
-async fn lookup_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Data<Described>, Failure> {
-    let (_, Read { entry, .. }, policies) = valid(cx, &ask.accessor).await?;
-    Ok(Data(described(&entry, "", &policies, cx.request.now_ms)))
+async fn lookup_accessor(
+    cx: Cx<'_, Sys>,
+    params: AccessorOperationRequest,
+) -> Result<Data<TokenLookupResponse>, Failure> {
+    let (_, StoredToken { entry, .. }, policies) =
+        require_valid_by_accessor(cx, &params.accessor).await?;
+    Ok(Data(describe_token(
+        &entry,
+        "",
+        &policies,
+        cx.request.now_ms,
+    )))
 }
 
-async fn all_accessors(cx: Cx<'_, Sys>, (): ()) -> Result<Data<Keys>, Failure> {
+async fn list_token_accessors(cx: Cx<'_, Sys>, (): ()) -> Result<Data<KeyList>, Failure> {
     let storage = cx.engine.core()?.storage();
-    Keys::of(accessors(storage, &cx.engine.namespace, &cx.page()?).await?)
+    KeyList::or_not_found(list_accessors(storage, &cx.engine.namespace, &cx.page()?).await?)
 }
 
 async fn renew_self(
     cx: Cx<'_, Sys>,
-    OfToken { increment, .. }: OfToken,
-) -> Result<Answer, Failure> {
+    TokenOperationRequest { increment, .. }: TokenOperationRequest,
+) -> Result<Response, Failure> {
     let (sys, caller) = (cx.engine, cx.engine.caller()?);
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
-    extend(cx, caller, token, increment).await
+    renew_for_holder(cx, caller, token, increment).await
 }
 
-async fn renew(cx: Cx<'_, Sys>, OfToken { token, increment }: OfToken) -> Result<Answer, Failure> {
-    if token.reveal().is_empty() {
-        return Err(Failure::bad("missing token ID"));
-    }
-    let holder = cx.engine.holder(token.reveal(), cx.request.now_ms).await?;
-    let holder = holder.ok_or_else(|| Failure::bad("token not found"))?;
-    extend(cx, &holder, encoding::trimmed(token.reveal()), increment).await
-}
-
-async fn renew_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Answer, Failure> {
-    let (id, found, _) = valid(cx, &ask.accessor).await?;
-    let mut batch = Batch::default();
-    batch.check(found.at, Expect::ModIndex(found.mod_index));
-    renewed(cx, (&id, &found.entry), "", ask.increment, batch).await
-}
-
-async fn extend(
+async fn renew(
     cx: Cx<'_, Sys>,
-    holder: &Caller,
+    TokenOperationRequest { token, increment }: TokenOperationRequest,
+) -> Result<Response, Failure> {
+    if token.reveal().is_empty() {
+        return Err(Failure::bad_request("missing token ID"));
+    }
+    let holder = cx
+        .engine
+        .caller_for_token(token.reveal(), cx.request.now_ms)
+        .await?;
+    let holder = holder.ok_or_else(|| Failure::bad_request("token not found"))?;
+    renew_for_holder(cx, &holder, encoding::trimmed(token.reveal()), increment).await
+}
+
+async fn renew_accessor(
+    cx: Cx<'_, Sys>,
+    params: AccessorOperationRequest,
+) -> Result<Response, Failure> {
+    let (id, stored_token, _) = require_valid_by_accessor(cx, &params.accessor).await?;
+    let mut batch = Batch::default();
+    batch.check(
+        stored_token.path,
+        Precondition::ModIndex(stored_token.mod_index),
+    );
+    commit_renewal(cx, (&id, &stored_token.entry), "", params.increment, batch).await
+}
+
+async fn renew_for_holder(
+    cx: Cx<'_, Sys>,
+    holder: &AuthenticatedCaller,
     token: &str,
     increment: Seconds,
-) -> Result<Answer, Failure> {
-    let known = &holder.known;
+) -> Result<Response, Failure> {
+    let cached_token = &holder.cached_token;
     let mut batch = Batch::default();
-    still_there(known, &mut batch);
-    let whose = (&*known.id, &*known.entry);
-    renewed(cx, whose, token, increment, batch).await
+    require_token_unchanged(cached_token, &mut batch);
+    let id_and_entry = (&*cached_token.id, &*cached_token.entry);
+    commit_renewal(cx, id_and_entry, token, increment, batch).await
 }
 
 /// Gives the token more time, by what its role or auth method says today. `batch` makes sure that its entry is still this one.
-async fn renewed(
+async fn commit_renewal(
     cx: Cx<'_, Sys>,
     (id, old): (&str, &TokenEntry),
     token: &str,
     increment: Seconds,
     mut batch: Batch,
-) -> Result<Answer, Failure> {
-    let (entry, warning) = cx.engine.renewed(cx, old, increment).await?;
+) -> Result<Response, Failure> {
+    let (entry, warning) = cx.engine.renewed_entry(cx, old, increment).await?;
     let storage = cx.engine.core()?.storage();
     // Those below it end with it, sooner than they thought.
-    if entry.expires_ms < old.expires_ms && has_family(storage, id, &mut batch).await? {
-        cx.engine.changes_rights();
+    if entry.expires_ms < old.expires_ms && may_have_children(storage, id, &mut batch).await? {
+        cx.engine.mark_policies_changed();
     }
     replace(storage.barrier(), id, old, &entry, &mut batch)?;
-    cx.engine.commits(batch);
-    cx.engine.changes_token(id, &entry);
+    cx.engine.commit_with_response(batch);
+    cx.engine.set_updated_token(id, &entry);
     // The renewal may have changed the entity's groups.
-    let standing = cx.engine.core()?.standing_of(&entry, cx.request.now_ms);
-    let standing = standing.await?.ok_or(Failure::Denied)?;
-    Ok(Answer {
-        auth: Some(auth(&entry, token, &standing.identity_policies)?),
+    let effective_policies = cx
+        .engine
+        .core()?
+        .load_effective_policies(&entry, cx.request.now_ms);
+    let effective_policies = effective_policies.await?.ok_or(Failure::Denied)?;
+    Ok(Response {
+        auth: Some(encode_auth(
+            &entry,
+            token,
+            &effective_policies.identity_policies,
+        )?),
         warnings: warning.into_iter().collect(),
-        ..Answer::default()
+        ..Response::default()
     })
 }
 
 impl Sys {
     /// The entry of a token that gets more time, and what was cut off.
-    pub(crate) async fn renewed(
+    pub(crate) async fn renewed_entry(
         &self,
         cx: Cx<'_, Sys>,
         entry: &TokenEntry,
@@ -322,14 +376,14 @@ impl Sys {
     ) -> Result<(TokenEntry, Option<String>), Failure> {
         let now_ms = cx.request.now_ms;
         if entry.is_batch {
-            return Err(Failure::bad("batch tokens cannot be renewed"));
+            return Err(Failure::bad_request("batch tokens cannot be renewed"));
         }
         if entry.expires_ms == 0 || !entry.renewable {
-            return Err(Failure::bad("lease is not renewable"));
+            return Err(Failure::bad_request("lease is not renewable"));
         }
         let mut entry = entry.clone();
         let core = self.core()?;
-        let mut wanted = Lifetime {
+        let mut requested = TtlCalculation {
             increment: increment.0,
             ttl: entry.ttl,
             max_ttl: entry.max_ttl,
@@ -347,102 +401,116 @@ impl Sys {
                 )));
             };
             // The role can tighten the limit that the token was issued with, but not lift it.
-            wanted.explicit_max_ttl =
+            requested.explicit_max_ttl =
                 lesser_limit(entry.explicit_max_ttl, role.token_explicit_max_ttl.0);
-            wanted.period = role.token_period.0;
+            requested.period = role.token_period.0;
             entry.period = role.token_period.0;
         }
-        if let Some((settings, lifetime, writes)) = core.method_renews(&entry, cx.request).await? {
+        if let Some((settings, lifetime, writes)) =
+            core.renew_with_auth_method(&entry, cx.request).await?
+        {
             if let Some(batch) = writes {
-                cx.engine.commits(batch);
+                cx.engine.commit_with_response(batch);
             }
-            wanted = Lifetime {
+            requested = TtlCalculation {
                 ttl: settings.ttl.0,
                 max_ttl: settings.max_ttl.0,
                 period: settings.period.0,
                 default: lifetime.default,
                 longest: lifetime.longest,
-                ..wanted
+                ..requested
             };
             entry.max_ttl = settings.max_ttl.0;
             entry.period = settings.period.0;
         }
-        let (ttl, warning) = wanted.ttl()?;
-        entry.live(ttl, now_ms);
+        let (ttl, warning) = requested.ttl()?;
+        entry.set_ttl(ttl, now_ms);
         entry.renewed_ms = now_ms;
         Ok((entry, warning))
     }
 }
 
-async fn ends(cx: Cx<'_, Sys>, id: &str, entry: &TokenEntry) -> Result<Answer, Failure> {
+async fn revoke_token(cx: Cx<'_, Sys>, id: &str, entry: &TokenEntry) -> Result<Response, Failure> {
     if entry.is_batch {
-        return Err(Failure::bad("batch tokens cannot be revoked"));
+        return Err(Failure::bad_request("batch tokens cannot be revoked"));
     }
     let mut batch = Batch::default();
-    if end(cx.engine.core()?.storage(), id, entry, &mut batch).await? {
-        cx.engine.changes_rights();
+    if revoke(cx.engine.core()?.storage(), id, entry, &mut batch).await? {
+        cx.engine.mark_policies_changed();
     }
-    cx.engine.commits(batch);
-    Ok(Answer::default())
+    cx.engine.commit_with_response(batch);
+    Ok(Response::default())
 }
 
-async fn revoke_self(cx: Cx<'_, Sys>, (): ()) -> Result<Answer, Failure> {
-    let known = &cx.engine.caller()?.known;
-    ends(cx, &known.id, &known.entry).await
+async fn revoke_self(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {
+    let cached_token = &cx.engine.caller()?.cached_token;
+    revoke_token(cx, &cached_token.id, &cached_token.entry).await
 }
 
 /// It is no error if there is no such token: it shall not be valid, and is not.
-async fn revoke(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Result<Answer, Failure> {
+async fn revoke_by_id(
+    cx: Cx<'_, Sys>,
+    TokenOperationRequest { token, .. }: TokenOperationRequest,
+) -> Result<Response, Failure> {
     if token.reveal().is_empty() {
-        return Err(Failure::bad("missing token ID"));
+        return Err(Failure::bad_request("missing token ID"));
     }
     match cx.engine.token(token.reveal()).await? {
-        Some(known) => ends(cx, &known.id, &known.entry).await,
-        None => Ok(Answer::default()),
+        Some(cached_token) => revoke_token(cx, &cached_token.id, &cached_token.entry).await,
+        None => Ok(Response::default()),
     }
 }
 
-async fn revoke_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Answer, Failure> {
-    match behind(cx, &ask.accessor).await? {
-        Some((id, found)) => ends(cx, &id, &found.entry).await,
+async fn revoke_accessor(
+    cx: Cx<'_, Sys>,
+    params: AccessorOperationRequest,
+) -> Result<Response, Failure> {
+    match find_by_accessor(cx, &params.accessor).await? {
+        Some((id, stored_token)) => revoke_token(cx, &id, &stored_token.entry).await,
         None => strongroom_kit::store::warning("No token found with this accessor"),
     }
 }
 
 /// First the children lose their parent, in steps; a cut in between leaves some of them orphans, and the same request goes on.
-async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Result<Answer, Failure> {
+async fn revoke_orphan(
+    cx: Cx<'_, Sys>,
+    TokenOperationRequest { token, .. }: TokenOperationRequest,
+) -> Result<Response, Failure> {
     if token.reveal().is_empty() {
-        return Err(Failure::bad("missing token ID"));
+        return Err(Failure::bad_request("missing token ID"));
     }
     let (sys, core) = (cx.engine, cx.engine.core()?);
     let storage = core.storage();
-    let found = sys.token(token.reveal()).await?;
-    let found = found.ok_or_else(orphan::not_found)?;
+    let parent = sys.token(token.reveal()).await?;
+    let parent = parent.ok_or_else(orphan::not_found)?;
     // The children of an expired or revoked token are invalid, and would be valid again as orphans.
-    if !is_live(storage, &found.entry, cx.request.now_ms).await? {
+    if !is_live(storage, &parent.entry, cx.request.now_ms).await? {
         return Err(orphan::not_found());
     }
-    let (id, clock) = (Arc::clone(&found.id), Clock::new(cx.request.now_ms, None));
+    let (id, clock) = (
+        Arc::clone(&parent.id),
+        RevocationClock::new(cx.request.now_ms, None),
+    );
     if orphan::has_many_children(storage, &id).await? {
-        let (owned, request_id) = (Arc::clone(core), sys.request_id.clone());
+        let (owned_core, request_id) = (Arc::clone(core), sys.request_id.clone());
         let target = format!("token {id}");
         let work = async move {
-            orphan::release_children(owned.storage(), &id, &request_id, clock).await?;
-            orphan::revoke_parent(owned.storage(), &id, &request_id, clock).await
+            orphan::orphan_children(owned_core.storage(), &id, &request_id, clock).await?;
+            orphan::revoke_parent(owned_core.storage(), &id, &request_id, clock).await
         };
-        bulk::complete(core, target, work).await?;
-        return Ok(Answer::default());
+        bulk::run_to_completion(core, target, work).await?;
+        return Ok(Response::default());
     }
-    let release = orphan::release_children(storage, &id, &sys.request_id, clock);
+    let release = orphan::orphan_children(storage, &id, &sys.request_id, clock);
     Box::pin(release).await?;
-    ends(cx, &found.id, &found.entry).await
+    revoke_token(cx, &parent.id, &parent.entry).await
 }
 
-async fn tidy(cx: Cx<'_, Sys>, (): ()) -> Result<Answer, Failure> {
-    cx.engine.core()?.sweep_soon();
-    Ok(Answer {
+async fn tidy(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {
+    cx.engine.core()?.request_sweep();
+    Ok(Response {
         status: Some(202),
-        ..Answer::default()
+        ..Response::default()
     }
-    .warn("Tidy has started. The server log has its results."))
+    .with_warning("Tidy has started. The server log has its results."))
 }

@@ -3,17 +3,17 @@
 use std::time::{Duration, Instant};
 
 use strongroom_identity as identity;
-use strongroom_kit::{Cx, Fields, Lifetime, Request, TokenSettings, Transaction};
+use strongroom_kit::{Cx, Request, RequestFields, TokenSettings, Transaction, TtlCalculation};
 
 use crate::{
     message::error::ApiError,
     ports::RequestId,
     state::{
         core::Core,
-        mount_rows::{MountRows, gather},
+        effective_policies,
+        mount_rows::{MountRows, to_batch},
         mounts::{Mount, MountTable},
         namespaces::Namespace,
-        rights,
         token::TokenEntry,
     },
     storage::Batch,
@@ -25,17 +25,17 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 impl Core {
     /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live, and what it
     /// wants written with the renewal. `None`: the token was made by a token.
-    pub(crate) async fn method_renews(
+    pub(crate) async fn renew_with_auth_method(
         &self,
         entry: &TokenEntry,
         request: &Request<'_>,
-    ) -> Result<Option<(TokenSettings, Lifetime, Option<Batch>)>, ApiError> {
+    ) -> Result<Option<(TokenSettings, TtlCalculation, Option<Batch>)>, ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
-        let found = mounts
+        let route = mounts
             .route(&entry.path)
             .filter(|(mount, _)| !mount.tainted);
-        let Some((mount, _)) = found else {
-            return Err(ApiError::bad(
+        let Some((mount, _)) = route else {
+            return Err(ApiError::bad_request(
                 "the auth method that issued the token has been disabled",
             ));
         };
@@ -47,11 +47,11 @@ impl Core {
         let store = Transaction::new(&rows);
         let internal = entry.internal.iter();
         let internal = internal.map(|(name, value)| (name.clone(), value.clone().into()));
-        let internal = Fields::from(serde_json::Map::from_iter(internal));
+        let internal = RequestFields::from(serde_json::Map::from_iter(internal));
         let request = Request {
-            mount: mount.facts(),
+            mount: mount.to_engine_view(),
             // Not the request's namespace: only a mount of the root namespace may use the machine's credentials.
-            mounts: &mounts.of(&mount.namespace),
+            mounts: &mounts.in_namespace(&mount.namespace),
             fields: &internal,
             ..*request
         };
@@ -60,7 +60,7 @@ impl Core {
             store: &store,
             request: &request,
         };
-        let (settings, groups) = match table.renewed_with_groups(cx, &internal).await? {
+        let (settings, groups) = match table.renew_token_with_groups(cx, &internal).await? {
             Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
             None => (None, None),
         };
@@ -72,8 +72,8 @@ impl Core {
             period: strongroom_kit::Seconds(entry.period),
             ..TokenSettings::default()
         });
-        let gathered = store.finish();
-        let writes = (!gathered.writes.is_empty()).then(|| gather(&rows, gathered));
+        let changes = store.finish();
+        let writes = (!changes.writes.is_empty()).then(|| to_batch(&rows, changes));
         Ok(Some((settings, mount.lifetime(), writes)))
     }
 
@@ -85,7 +85,7 @@ impl Core {
         entry: &TokenEntry,
         group_aliases: Option<Vec<String>>,
     ) -> Result<(), ApiError> {
-        let identities = mounts.of(&mount.namespace).get("identity/");
+        let identities = mounts.in_namespace(&mount.namespace).get("identity/");
         let Some(identities) = identities.filter(|_| !entry.entity_id.is_empty()) else {
             return Ok(());
         };
@@ -94,8 +94,8 @@ impl Core {
         let at_login = entry.group_aliases.as_slice();
         let login = (mount.accessor.as_str(), entry.issued_ms, at_login);
         if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
-            let mut batch = self.gather_login(&rows, store.finish()).await?;
-            rights::changed(&mut batch);
+            let mut batch = self.login_batch(&rows, store.finish()).await?;
+            effective_policies::bump_version(&mut batch);
             let deadline = Instant::now() + REFRESH_TIMEOUT;
             self.storage()
                 .commit(batch, &RequestId::random(), deadline)
@@ -105,7 +105,7 @@ impl Core {
     }
 
     /// The entity that `alias` of the mount with this accessor belongs to, made if there is none.
-    pub(crate) async fn entity_of(
+    pub(crate) async fn resolve_alias_entity(
         &self,
         namespace: &Namespace,
         alias: &str,
@@ -113,34 +113,39 @@ impl Core {
         now_ms: u64,
     ) -> Result<(String, Batch), ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
-        let found = mounts.of(namespace).get("identity/");
-        let identities = found.ok_or(ApiError::Internal(
+        let resolved = mounts.in_namespace(namespace).get("identity/");
+        let identities = resolved.ok_or(ApiError::Internal(
             "the identity mount is missing".to_owned(),
         ))?;
         let rows = MountRows::new(self.storage(), identities);
         let store = Transaction::new(&rows);
-        let alias = strongroom_kit::Alias {
+        let alias = strongroom_kit::LoginAlias {
             name: alias.to_owned(),
-            ..strongroom_kit::Alias::default()
+            ..strongroom_kit::LoginAlias::default()
         };
-        let found = identity::of_login(&store, now_ms, accessor, &alias, &[]).await?;
-        let mut batch = self.gather_login(&rows, store.finish()).await?;
-        if found.changed_rights {
-            rights::changed(&mut batch);
+        let resolved =
+            identity::resolve_login_entity(&store, now_ms, accessor, &alias, &[]).await?;
+        let mut batch = self.login_batch(&rows, store.finish()).await?;
+        if resolved.changed_rights {
+            effective_policies::bump_version(&mut batch);
         }
-        Ok((found.entity_id, batch))
+        Ok((resolved.entity_id, batch))
     }
 }
 
 impl Sys {
     /// The entity behind a name that a token role allows.
-    pub(crate) async fn entity_of(&self, alias: &str, accessor: &str) -> Result<String, ApiError> {
+    pub(crate) async fn resolve_alias_entity(
+        &self,
+        alias: &str,
+        accessor: &str,
+    ) -> Result<String, ApiError> {
         let now_ms = self.node.now_ms();
         let (entity_id, batch) = self
             .core()?
-            .entity_of(&self.namespace, alias, accessor, now_ms)
+            .resolve_alias_entity(&self.namespace, alias, accessor, now_ms)
             .await?;
-        self.commits(batch);
+        self.commit_with_response(batch);
         Ok(entity_id)
     }
 }

@@ -3,13 +3,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses, case::Case as _, glob,
+    Cx, Data, Failure, NamePath, PartialUpdate, Response, Seconds, StoredRecord, addresses,
+    case::Case as _, glob,
 };
 
 use crate::{
     state::token::{
         DEFAULT_POLICY,
-        issue::{allowed_form, networks, normalized, policies},
+        issue::{allowed_form, normalize_names, normalize_policies, parse_cidrs},
     },
     sys::Sys,
 };
@@ -78,7 +79,7 @@ impl Default for TokenRole {
     }
 }
 
-impl Kept for TokenRole {
+impl StoredRecord for TokenRole {
     const FOLDER: &str = "token/role";
 }
 
@@ -87,8 +88,8 @@ impl TokenRole {
     /// Whether its policy lists replace the rule that a token gets only policies of its parent.
     pub(super) fn limits_policies(&self) -> bool {
         self.has_allow_list()
-            || !normalized(&self.disallowed_policies).is_empty()
-            || !normalized(&self.disallowed_policies_glob).is_empty()
+            || !normalize_names(&self.disallowed_policies).is_empty()
+            || !normalize_names(&self.disallowed_policies_glob).is_empty()
     }
 
     /// A list of blank names, which version 0.1.0 could store, counts: it has always allowed nothing.
@@ -97,18 +98,18 @@ impl TokenRole {
     }
 
     /// The policies of a new token. Without `requested` ones it gets all allowed ones, or else the `inherited` ones.
-    pub(super) fn policies(
+    pub(super) fn resolve_policies(
         &self,
         requested: &[String],
         inherited: &[String],
         with_default: bool,
-        level: u32,
+        feature_level: u32,
     ) -> Result<Vec<String>, Failure> {
         let is_disallowed = |name: &str| {
             let (names, globs) = (&self.disallowed_policies, &self.disallowed_policies_glob);
             // A name finds its policy in any form.
             let loose = |names: &[String]| -> Vec<String> {
-                normalized(names)
+                normalize_names(names)
                     .iter()
                     .map(|name| name.loose_case())
                     .collect()
@@ -116,32 +117,32 @@ impl TokenRole {
             matches(&name.loose_case(), &loose(names), &loose(globs))
         };
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
-        let allowed = policies(&self.allowed_policies, with_default);
-        let globs = policies(&self.allowed_policies_glob, false);
-        let mut granted = policies(requested, with_default);
+        let allowed = normalize_policies(&self.allowed_policies, with_default);
+        let globs = normalize_policies(&self.allowed_policies_glob, false);
+        let mut granted = normalize_policies(requested, with_default);
         if requested.is_empty() || granted.is_empty() {
             granted = if self.has_allow_list() {
                 allowed.clone()
             } else {
-                policies(inherited, with_default)
+                normalize_policies(inherited, with_default)
             };
         }
-        let (allowed_forms, glob_forms) = (both_forms(&allowed), both_forms(&globs));
+        let (allowed_forms, glob_forms) = (both_case_forms(&allowed), both_case_forms(&globs));
         let is_allowed =
             |name: &str| !self.has_allow_list() || matches(name, &allowed_forms, &glob_forms);
         let forms = granted
             .iter()
-            .map(|name| allowed_form(name, level, is_allowed));
+            .map(|name| allowed_form(name, feature_level, is_allowed));
         let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
-            let words = |names: &[String]| {
-                let words: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
-                format!("[{}]", words.join(" "))
+            let format_list = |names: &[String]| {
+                let format_list: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+                format!("[{}]", format_list.join(" "))
             };
             return Err(Failure::BadRequest(format!(
                 "token policies ({}) must be subset of what the role allows by name ({}) or by glob ({})",
-                words(&granted),
-                words(&allowed),
-                words(&globs)
+                format_list(&granted),
+                format_list(&allowed),
+                format_list(&globs)
             )));
         };
         match granted.iter().find(|name| is_disallowed(name)) {
@@ -154,8 +155,11 @@ impl TokenRole {
 
     /// Whether a token may belong to the entity with this alias.
     pub(super) fn allows_alias(&self, alias: &str) -> bool {
-        let globs = normalized(self.allowed_entity_aliases.as_deref().unwrap_or_default());
-        let (globs, forms) = (both_forms(&globs), [alias.fold_case(), alias.legacy_case()]);
+        let globs = normalize_names(self.allowed_entity_aliases.as_deref().unwrap_or_default());
+        let (globs, forms) = (
+            both_case_forms(&globs),
+            [alias.fold_case(), alias.legacy_case()],
+        );
         forms.iter().any(|alias| matches(alias, &[], &globs))
     }
 
@@ -166,22 +170,22 @@ impl TokenRole {
             ("allowed_policies_glob", &mut self.allowed_policies_glob),
         ] {
             if was_sent(field) {
-                *list = policies(list, false);
+                *list = normalize_policies(list, false);
             }
         }
-        self.disallowed_policies = normalized(&self.disallowed_policies);
-        self.disallowed_policies_glob = normalized(&self.disallowed_policies_glob);
-        self.allowed_entity_aliases = self.allowed_entity_aliases.as_deref().map(normalized);
+        self.disallowed_policies = normalize_names(&self.disallowed_policies);
+        self.disallowed_policies_glob = normalize_names(&self.disallowed_policies_glob);
+        self.allowed_entity_aliases = self.allowed_entity_aliases.as_deref().map(normalize_names);
     }
 
     /// Refuses invalid settings, except those that the `stored` role has already: version 0.1.0 accepted more, and its roles must stay
     /// writable.
-    pub(super) fn check(&self, stored: Option<&Self>) -> Result<(), Failure> {
+    pub(super) fn validate(&self, stored: Option<&Self>) -> Result<(), Failure> {
         let accepted = stored.map(Self::problems).unwrap_or_default();
         let mut problems = self.problems().into_iter();
         match problems.find(|problem| !accepted.contains(problem)) {
             Some(problem) => Err(Failure::BadRequest(problem)),
-            None => networks(&self.token_bound_cidrs).map(drop),
+            None => parse_cidrs(&self.token_bound_cidrs).map(drop),
         }
     }
 
@@ -223,16 +227,16 @@ impl TokenRole {
 }
 
 /// The lesser of two limits, where 0 is no limit.
-pub(super) fn lesser_limit(one: u64, other: u64) -> u64 {
-    if one == 0 || other == 0 {
-        one.max(other)
+pub(super) fn lesser_limit(first: u64, second: u64) -> u64 {
+    if first == 0 || second == 0 {
+        first.max(second)
     } else {
-        one.min(other)
+        first.min(second)
     }
 }
 
 /// Each name in Vault's form and in the legacy one.
-fn both_forms(names: &[String]) -> Vec<String> {
+fn both_case_forms(names: &[String]) -> Vec<String> {
     let forms = |name: &String| [name.fold_case(), name.legacy_case()];
     names.iter().flat_map(forms).collect()
 }
@@ -254,7 +258,7 @@ fn is_path_suffix(suffix: &str) -> bool {
 
 /// A token role.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Shown {
+pub(super) struct TokenRoleResponse {
     /// The name of the role.
     name: String,
     /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
@@ -297,9 +301,12 @@ pub(super) struct Shown {
     token_type: String,
 }
 
-pub(super) async fn show(cx: Cx<'_, Sys>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let role: TokenRole = cx.store.need(&name).await?;
-    Ok(Data(Shown {
+pub(super) async fn read_role(
+    cx: Cx<'_, Sys>,
+    NamePath { name }: NamePath,
+) -> Result<Data<TokenRoleResponse>, Failure> {
+    let role: TokenRole = cx.store.get_or_not_found(&name).await?;
+    Ok(Data(TokenRoleResponse {
         name,
         allowed_policies: role.allowed_policies,
         allowed_policies_glob: role.allowed_policies_glob,
@@ -321,19 +328,22 @@ pub(super) async fn show(cx: Cx<'_, Sys>, Name { name }: Name) -> Result<Data<Sh
     }))
 }
 
-pub(super) async fn change(cx: Cx<'_, Sys>, change: Change<TokenRole>) -> Result<Answer, Failure> {
+pub(super) async fn write_role(
+    cx: Cx<'_, Sys>,
+    change: PartialUpdate<TokenRole>,
+) -> Result<Response, Failure> {
     let old = cx.store.get::<TokenRole>(&change.name).await?;
-    let mut role = change.onto(old.clone())?;
-    role.normalize(|field| change.names(field));
-    role.check(old.as_ref())?;
-    addresses::settle(&mut role.token_bound_cidrs);
+    let mut role = change.apply_to(old.clone())?;
+    role.normalize(|field| change.has_field(field));
+    role.validate(old.as_ref())?;
+    addresses::normalize(&mut role.token_bound_cidrs);
     cx.store.put(&change.name, &role)?;
-    let twice = ALIASES.iter().filter(|(old, today)| {
-        cx.request.fields.contains_key(*old) && cx.request.fields.contains_key(*today)
+    let duplicated = ALIASES.iter().filter(|(old, current_name)| {
+        cx.request.fields.contains_key(*old) && cx.request.fields.contains_key(*current_name)
     });
-    Ok(twice.fold(Answer::default(), |answer, (old, today)| {
-        answer.warn(format!(
-            "Both '{today}' and deprecated '{old}' value supplied, ignoring the deprecated value"
+    Ok(duplicated.fold(Response::default(), |response, (old, current_name)| {
+        response.with_warning(format!(
+            "Both '{current_name}' and deprecated '{old}' value supplied, ignoring the deprecated value"
         ))
     }))
 }

@@ -2,34 +2,34 @@
 
 use std::collections::BTreeSet;
 
-use crate::statements::{Dialect, expand, fill};
+use crate::statements::{SqlDialect, decode_statements, fill_placeholders};
 
 /// Stands for the username while statements are searched.
-const NAME: &str = "\0";
+const USERNAME_MARKER: &str = "\0";
 const QUOTES: [char; 3] = ['\'', '"', '`'];
 
-pub(super) fn hosts(creation_statements: &[String]) -> BTreeSet<String> {
+pub(super) fn account_hosts(creation_statements: &[String]) -> BTreeSet<String> {
     let mut hosts = BTreeSet::new();
-    for text in expand(creation_statements) {
-        let text = fill(
+    for text in decode_statements(creation_statements) {
+        let text = fill_placeholders(
             &text,
-            &[("name", NAME), ("username", NAME)],
-            Dialect::Backslashes,
+            &[("name", USERNAME_MARKER), ("username", USERNAME_MARKER)],
+            SqlDialect::BackslashEscapes,
         );
-        let parts = || text.split(NAME);
+        let parts = || text.split(USERNAME_MARKER);
         hosts.extend(
             parts()
                 .zip(parts().skip(1))
-                .filter_map(|(before, after)| host(before, after)),
+                .filter_map(|(before, after)| parse_host(before, after)),
         );
     }
     hosts
 }
 
 /// The host, if the username between `before` and `after` is that of an account.
-fn host(before: &str, after: &str) -> Option<String> {
+fn parse_host(before: &str, after: &str) -> Option<String> {
     // Inside a string, as for `PREPARE`, a quote is doubled or follows a backslash.
-    let is_quote = |one: char| one == '\\' || QUOTES.contains(&one);
+    let is_quote = |character: char| character == '\\' || QUOTES.contains(&character);
     let rest = after.trim_start_matches(is_quote);
     let quote = after.strip_suffix(rest)?;
     let Some(host) = rest.trim_start().strip_prefix('@').map(str::trim_start) else {
@@ -38,7 +38,7 @@ fn host(before: &str, after: &str) -> Option<String> {
             .split_whitespace()
             .next_back()?;
         let mut keywords = ["USER", "EXISTS", "TO"].into_iter();
-        let is_account = keywords.any(|known| known.eq_ignore_ascii_case(keyword));
+        let is_account = keywords.any(|candidate| candidate.eq_ignore_ascii_case(keyword));
         return is_account.then(|| "%".to_owned());
     };
     if quote.len() > 1 {
@@ -47,7 +47,7 @@ fn host(before: &str, after: &str) -> Option<String> {
     let host = match host.strip_prefix(QUOTES) {
         Some(quoted) => quoted.split(QUOTES).next(),
         None => host
-            .split(|one: char| one.is_whitespace() || ";,".contains(one))
+            .split(|character: char| character.is_whitespace() || ";,".contains(character))
             .next(),
     };
     host.map(str::to_owned)
@@ -68,7 +68,7 @@ mod tests {
             (r"EXECUTE IMMEDIATE 'CREATE USER \'{{name}}\'@\'10.%\''", &["10.%"]),
             ("CALL add_user('{{name}}')", &[]),
         ] {
-            assert_eq!(Vec::from_iter(hosts(&[statements.to_owned()])), want, "{statements}");
+            assert_eq!(Vec::from_iter(account_hosts(&[statements.to_owned()])), want, "{statements}");
         }
     }
 }

@@ -12,21 +12,22 @@ use strongroom_kit::{Failure, Feature, Secret, pem, tls::system_roots};
 
 use super::dsn::{Dsn, TlsMode};
 use crate::{
-    drivers::tls::{Pem, identity},
-    records::connection::Connection,
-    server::{away, only_in_root},
+    drivers::tls::{PemSetting, certified_key},
+    records::connection::DatabaseConnection,
+    server::{root_namespace_only, unavailable},
 };
 
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a new connection begins with: a statement that others hold up ends before the server has given up waiting.
-const BEGIN: &str = "SET SESSION lock_wait_timeout = 20";
+const SESSION_INIT_SQL: &str = "SET SESSION lock_wait_timeout = 20";
 /// The user or password is wrong.
-const DENIED: u16 = 1045;
+const ER_ACCESS_DENIED: u16 = 1045;
 /// Errors for a session setting that no session can have: an unknown column, a syntax error, an unknown character set or variable, a
 /// global variable, a wrong value or type, a read-only variable, an unknown collation or time zone.
-const UNKNOWN_SETTING: [u16; 10] = [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
+const INVALID_SETTING_CODES: [u16; 10] =
+    [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
 /// The driver wants a root even where it verifies nothing. This one's key was never kept.
-const NOBODY: &[u8] = b"-----BEGIN CERTIFICATE-----
+const PLACEHOLDER_ROOT_CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
 MjI1MTkwNTQ5WhcNMjYxMjI2MTkwNTQ5WjARMQ8wDQYDVQQDDAZub2JvZHkwKjAF
 BgMrZXADIQArOiaPgYd8jEDCFZGXtqtgBBmNtfnusY7A2JuHwbGJdqNTMFEwHQYD
@@ -37,40 +38,43 @@ Jj+j54ICAw==
 -----END CERTIFICATE-----
 ";
 
-pub(super) struct Connector {
+pub(super) struct MySqlConnector {
     /// The same but for the password, which is perhaps the first.
-    options: Vec<Opts>,
+    options_per_password: Vec<Opts>,
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
     timeout: Duration,
     /// Session settings, each with its alternatives: the first statement that succeeds counts.
-    settings: Vec<Vec<String>>,
-    unsupported: Option<&'static str>,
-    is_extended: bool,
+    session_statements: Vec<Vec<String>>,
+    unsupported_parameter: Option<&'static str>,
+    needs_vault_settings: bool,
     ignores_ca: bool,
 }
 
-impl Connector {
-    pub(super) fn new(connection: &Connection, may_use_host: bool) -> Result<Self, Failure> {
+impl MySqlConnector {
+    pub(super) fn new(
+        connection: &DatabaseConnection,
+        may_use_host: bool,
+    ) -> Result<Self, Failure> {
         let url = connection.connection_url.as_deref().unwrap_or_default();
         if url.is_empty() {
-            return Err(Failure::bad("connection_url cannot be empty"));
+            return Err(Failure::bad_request("connection_url cannot be empty"));
         }
         // Parsed before anything is inserted: a password may have any characters.
         let dsn = Dsn::parse(url)?;
         if dsn.socket.is_some() && !may_use_host {
-            return Err(only_in_root());
+            return Err(root_namespace_only());
         }
-        let ca = Pem::field("tls_ca", connection.tls_ca.as_deref());
-        let own = connection.tls_certificate_key.as_ref().map(Secret::reveal);
-        let own = Pem::field("tls_certificate_key", own);
-        let has_certificates = ca.is_some() || own.is_some();
+        let ca = PemSetting::from_field("tls_ca", connection.tls_ca.as_deref());
+        let client_pem = connection.tls_certificate_key.as_ref().map(Secret::reveal);
+        let client_pem = PemSetting::from_field("tls_certificate_key", client_pem);
+        let has_certificates = ca.is_some() || client_pem.is_some();
         let skips_verification = connection.tls_skip_verify == Some(true)
             || matches!(dsn.tls, TlsMode::SkipVerify | TlsMode::Preferred);
         let tls = (has_certificates || dsn.tls != TlsMode::Off)
-            .then(|| ssl_options(connection, ca, own, skips_verification))
+            .then(|| ssl_options(connection, ca, client_pem, skips_verification))
             .transpose()?;
-        let passwords = connection.passwords();
+        let passwords = connection.candidate_passwords();
         let options = passwords.iter().map(|password| {
             let username = connection.username.as_deref().unwrap_or_default();
             let user = dsn.user.replace("{{username}}", username);
@@ -82,35 +86,35 @@ impl Connector {
                 .prefer_socket(false)
                 .user(Some(user))
                 .pass(Some(password))
-                .db_name(dsn.name.clone())
+                .db_name(dsn.database.clone())
                 .enable_cleartext_plugin(dsn.allows_cleartext_passwords)
                 .stmt_cache_size(0)
-                .init(vec![BEGIN.to_owned()])
+                .init(vec![SESSION_INIT_SQL.to_owned()])
                 .ssl_opts(tls.clone());
             Opts::from(options)
         });
         Ok(Self {
-            options: options.collect(),
+            options_per_password: options.collect(),
             allows_plaintext: !has_certificates
                 && (dsn.allows_plaintext || dsn.tls == TlsMode::Preferred),
-            timeout: dsn.timeout.unwrap_or(CONNECT).min(CONNECT),
-            settings: settings(&dsn),
-            unsupported: dsn.unsupported,
-            is_extended: dsn.is_extended,
+            timeout: dsn.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT),
+            session_statements: session_statements(&dsn),
+            unsupported_parameter: dsn.unsupported_parameter,
+            needs_vault_settings: dsn.needs_vault_settings,
             ignores_ca: ca.is_some() && skips_verification,
         })
     }
 
-    /// See [`Server::review`](crate::server::Server::review).
-    pub(super) fn review(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
-        if let Some(name) = self.unsupported {
+    /// See [`Server::validate_config`](crate::server::Server::validate_config).
+    pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+        if let Some(name) = self.unsupported_parameter {
             return Err(Failure::BadRequest(format!(
                 "connection_url: {name} is not supported"
             )));
         }
         Feature::VaultSettings.require_for(
             "tls in connection_url",
-            self.is_extended,
+            self.needs_vault_settings,
             feature_level,
         )?;
         let warning = "tls_ca is not used: tls_skip_verify, or tls in connection_url, turns verification off.";
@@ -119,42 +123,44 @@ impl Connector {
 
     /// Unless `is_strict`, a setting that the server does not have is skipped: version 0.1.0 stored any, and its leases must be revoked.
     pub(super) async fn connect(&self, is_strict: bool) -> Result<Conn, Failure> {
-        let mut last = "no password".to_owned();
-        for options in &self.options {
-            match tokio::time::timeout(self.timeout, self.open(options, is_strict)).await {
-                Ok(Ok(link)) => return Ok(link),
+        let mut last_error = "no password".to_owned();
+        for options in &self.options_per_password {
+            match tokio::time::timeout(self.timeout, self.open_session(options, is_strict)).await {
+                Ok(Ok(conn)) => return Ok(conn),
                 Ok(Err(error)) => {
-                    last = text(&error);
-                    if code(&error) != Some(DENIED) {
+                    last_error = error_message(&error);
+                    if error_code(&error) != Some(ER_ACCESS_DENIED) {
                         break;
                     }
                 }
                 Err(_) => {
-                    "timed out".clone_into(&mut last);
+                    "timed out".clone_into(&mut last_error);
                     break;
                 }
             }
         }
-        Err(away(format!("failed to connect to the database: {last}")))
+        Err(unavailable(format!(
+            "failed to connect to the database: {last_error}"
+        )))
     }
 
-    async fn open(&self, options: &Opts, is_strict: bool) -> Result<Conn, Error> {
-        let mut link = match Conn::new(options.clone()).await {
+    async fn open_session(&self, options: &Opts, is_strict: bool) -> Result<Conn, Error> {
+        let mut conn = match Conn::new(options.clone()).await {
             Err(Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.allows_plaintext => {
                 Conn::new(OptsBuilder::from_opts(options.clone()).ssl_opts(None)).await?
             }
-            link => link?,
+            conn => conn?,
         };
-        for alternatives in &self.settings {
+        for alternatives in &self.session_statements {
             let mut outcome = Ok(());
             for statement in alternatives {
-                outcome = link.query_drop(statement.as_str()).await;
+                outcome = conn.query_drop(statement.as_str()).await;
                 if outcome.is_ok() {
                     break;
                 }
             }
-            match outcome.as_ref().err().and_then(code) {
-                Some(code) if !is_strict && UNKNOWN_SETTING.contains(&code) => {
+            match outcome.as_ref().err().and_then(error_code) {
+                Some(code) if !is_strict && INVALID_SETTING_CODES.contains(&code) => {
                     tracing::warn!(
                         code,
                         "MySQL rejected a parameter of connection_url; ignoring it"
@@ -163,23 +169,23 @@ impl Connector {
                 _ => outcome?,
             }
         }
-        Ok(link)
+        Ok(conn)
     }
 }
 
-fn settings(dsn: &Dsn) -> Vec<Vec<String>> {
+fn session_statements(dsn: &Dsn) -> Vec<Vec<String>> {
     let collate = dsn
         .collation
         .as_ref()
         .map(|name| format!(" COLLATE {name}"));
     let collate = collate.unwrap_or_default();
-    let mut names: Vec<_> = dsn
+    let mut charset_statements: Vec<_> = dsn
         .charsets
         .iter()
         .map(|name| format!("SET NAMES {name}{collate}"))
         .collect();
-    if names.is_empty() {
-        names.extend(
+    if charset_statements.is_empty() {
+        charset_statements.extend(
             dsn.collation
                 .iter()
                 .map(|name| format!("SET collation_connection = {name}")),
@@ -189,19 +195,28 @@ fn settings(dsn: &Dsn) -> Vec<Vec<String>> {
         .variables
         .iter()
         .map(|(name, value)| vec![format!("SET {name} = {value}")]);
-    std::iter::once(names).chain(variables).collect()
+    std::iter::once(charset_statements)
+        .chain(variables)
+        .collect()
 }
 
 fn ssl_options(
-    connection: &Connection,
-    ca: Option<Pem<'_>>,
-    own: Option<Pem<'_>>,
+    connection: &DatabaseConnection,
+    ca: Option<PemSetting<'_>>,
+    client_pem: Option<PemSetting<'_>>,
     skips_verification: bool,
 ) -> Result<SslOpts, Failure> {
     let roots = match ca {
-        Some(ca) => ca.certificates()?.iter().map(|one| one.to_vec()).collect(),
-        None if skips_verification => vec![NOBODY.to_vec()],
-        None => system_roots().iter().map(|one| one.to_vec()).collect(),
+        Some(ca) => ca
+            .certificates()?
+            .iter()
+            .map(|certificate| certificate.to_vec())
+            .collect(),
+        None if skips_verification => vec![PLACEHOLDER_ROOT_CERTIFICATE.to_vec()],
+        None => system_roots()
+            .iter()
+            .map(|certificate| certificate.to_vec())
+            .collect(),
     };
     let server_name = connection.tls_server_name.clone();
     Ok(SslOpts::default()
@@ -210,16 +225,16 @@ fn ssl_options(
         .with_danger_accept_invalid_certs(skips_verification)
         .with_danger_skip_domain_validation(skips_verification)
         .with_danger_tls_hostname_override(server_name.filter(|name| !name.is_empty()))
-        .with_client_identity(own.map(client_identity).transpose()?))
+        .with_client_identity(client_pem.map(client_identity).transpose()?))
 }
 
 /// Encodes the PEM again, because the driver's reader is stricter than ours.
-fn client_identity(own: Pem<'_>) -> Result<ClientIdentity, Failure> {
-    let certificates = identity(own, own)?.cert;
+fn client_identity(client_pem: PemSetting<'_>) -> Result<ClientIdentity, Failure> {
+    let certificates = certified_key(client_pem, client_pem)?.cert;
     let blocks = certificates
         .iter()
-        .map(|one| pem::encode("CERTIFICATE", one).to_string());
-    let key = own.private_key()?;
+        .map(|certificate| pem::encode("CERTIFICATE", certificate).to_string());
+    let key = client_pem.private_key()?;
     let label = if matches!(key, PrivateKeyDer::Pkcs1(_)) {
         "RSA PRIVATE KEY"
     } else if matches!(key, PrivateKeyDer::Sec1(_)) {
@@ -237,17 +252,20 @@ fn client_identity(own: Pem<'_>) -> Result<ClientIdentity, Failure> {
 }
 
 /// The server's error number.
-pub(super) fn code(error: &Error) -> Option<u16> {
-    let Error::Server(said) = error else {
+pub(super) fn error_code(error: &Error) -> Option<u16> {
+    let Error::Server(server_error) = error else {
         return None;
     };
-    Some(said.code)
+    Some(server_error.code)
 }
 
 /// What the database says, as other programs show it.
-pub(super) fn text(error: &Error) -> String {
-    if let Error::Server(said) = error {
-        return format!("Error {} ({}): {}", said.code, said.state, said.message);
+pub(super) fn error_message(error: &Error) -> String {
+    if let Error::Server(server_error) = error {
+        return format!(
+            "Error {} ({}): {}",
+            server_error.code, server_error.state, server_error.message
+        );
     }
     let source = std::error::Error::source(error);
     source.map_or_else(|| error.to_string(), ToString::to_string)

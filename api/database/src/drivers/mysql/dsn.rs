@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
-use strongroom_kit::{Failure, duration, fields::boolean};
+use strongroom_kit::{Failure, duration, fields::parse_bool};
 use zeroize::Zeroizing;
 
 /// Options of Go's driver that have no effect on the statements that run here.
 #[rustfmt::skip]
-const IGNORED: [&str; 17] = [
+const IGNORED_PARAMETERS: [&str; 17] = [
     "allowAllFiles", "allowOldPasswords", "checkConnLiveness", "clientFoundRows", "columnsWithAlias", "compress", "connectionAttributes",
     "interpolateParams", "loc", "maxAllowedPacket", "multiStatements", "parseTime", "readTimeout", "rejectReadOnly", "strict",
     "timeTruncate", "writeTimeout",
@@ -31,7 +31,7 @@ pub(super) struct Dsn {
     pub(super) host: String,
     pub(super) port: Option<u16>,
     pub(super) socket: Option<String>,
-    pub(super) name: Option<String>,
+    pub(super) database: Option<String>,
     pub(super) tls: TlsMode,
     pub(super) allows_plaintext: bool,
     pub(super) allows_cleartext_passwords: bool,
@@ -42,13 +42,13 @@ pub(super) struct Dsn {
     /// Every other parameter is a session variable, and its value is SQL.
     pub(super) variables: Vec<(String, String)>,
     /// A restriction that cannot be enforced.
-    pub(super) unsupported: Option<&'static str>,
+    pub(super) unsupported_parameter: Option<&'static str>,
     /// It has a value that version 0.1.0 rejects.
-    pub(super) is_extended: bool,
+    pub(super) needs_vault_settings: bool,
 }
 
-fn bad_place() -> Failure {
-    Failure::bad("connection_url must have the form user:password@tcp(host:port)/name")
+fn malformed_dsn() -> Failure {
+    Failure::bad_request("connection_url must have the form user:password@tcp(host:port)/name")
 }
 
 fn unescape(text: &str) -> String {
@@ -57,19 +57,22 @@ fn unescape(text: &str) -> String {
 
 impl Dsn {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
-        let (start, rest) = text.trim().rsplit_once('/').ok_or_else(bad_place)?;
+        let (authority, rest) = text.trim().rsplit_once('/').ok_or_else(malformed_dsn)?;
         let (name, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (user, address) = start.rsplit_once('@').unwrap_or(("", start));
+        let (user, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = user.split_once(':').unwrap_or((user, ""));
         let (network, address) = match address.split_once('(') {
-            Some((network, address)) => (network, address.strip_suffix(')').ok_or_else(bad_place)?),
+            Some((network, address)) => (
+                network,
+                address.strip_suffix(')').ok_or_else(malformed_dsn)?,
+            ),
             None => (address, ""),
         };
         let mut dsn = Self {
             user: user.to_owned(),
             password: Zeroizing::new(password.to_owned()),
             host: "127.0.0.1".to_owned(),
-            name: Some(unescape(name)).filter(|name| !name.is_empty()),
+            database: Some(unescape(name)).filter(|name| !name.is_empty()),
             ..Self::default()
         };
         match network {
@@ -78,51 +81,55 @@ impl Dsn {
             "tcp" | "tcp6" => {
                 let (host, port) = match address.rsplit_once(':') {
                     Some((host, port)) if !port.contains(']') => {
-                        (host, Some(port.parse().map_err(|_| bad_place())?))
+                        (host, Some(port.parse().map_err(|_| malformed_dsn())?))
                     }
                     _ => (address, None),
                 };
                 host.trim_matches(['[', ']']).clone_into(&mut dsn.host);
                 dsn.port = port;
             }
-            _ => return Err(bad_place()),
+            _ => return Err(malformed_dsn()),
         }
         for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            dsn.set(name, unescape(&value.replace('+', " ")))?;
+            dsn.set_parameter(name, unescape(&value.replace('+', " ")))?;
         }
         Ok(dsn)
     }
 
-    fn set(&mut self, name: &str, value: String) -> Result<(), Failure> {
-        let flag = boolean(&value);
+    fn set_parameter(&mut self, name: &str, value: String) -> Result<(), Failure> {
+        let flag = parse_bool(&value);
         match name {
             "tls" => {
-                let known = ["", "true", "false", "skip-verify", "preferred"];
-                self.is_extended |= !known.contains(&value.as_str());
-                self.tls = self.tls.max(tls_mode(&value)?);
+                let legacy_values = ["", "true", "false", "skip-verify", "preferred"];
+                self.needs_vault_settings |= !legacy_values.contains(&value.as_str());
+                self.tls = self.tls.max(parse_tls_mode(&value)?);
             }
             "allowFallbackToPlaintext" => self.allows_plaintext = flag == Some(true),
             "allowCleartextPasswords" => self.allows_cleartext_passwords = flag == Some(true),
             "allowNativePasswords" if flag == Some(true) => {}
-            "allowNativePasswords" => self.unsupported = Some("allowNativePasswords=false"),
-            "serverPubKey" => self.unsupported = Some("serverPubKey"),
-            "timeout" => self.timeout = duration::exact(&value).filter(|span| !span.is_zero()),
+            "allowNativePasswords" => {
+                self.unsupported_parameter = Some("allowNativePasswords=false")
+            }
+            "serverPubKey" => self.unsupported_parameter = Some("serverPubKey"),
+            "timeout" => {
+                self.timeout = duration::parse_exact(&value).filter(|span| !span.is_zero())
+            }
             "charset" => self.charsets = value.split(',').map(str::to_owned).collect(),
             "collation" => self.collation = Some(value),
-            _ if IGNORED.contains(&name) => {}
+            _ if IGNORED_PARAMETERS.contains(&name) => {}
             _ => self.variables.push((name.to_owned(), value)),
         }
         Ok(())
     }
 }
 
-fn tls_mode(value: &str) -> Result<TlsMode, Failure> {
-    match (boolean(value), value.to_ascii_lowercase().as_str()) {
+fn parse_tls_mode(value: &str) -> Result<TlsMode, Failure> {
+    match (parse_bool(value), value.to_ascii_lowercase().as_str()) {
         (Some(true), _) => Ok(TlsMode::Verified),
         (Some(false), _) => Ok(TlsMode::Off),
         (None, "skip-verify") => Ok(TlsMode::SkipVerify),
         (None, "preferred") => Ok(TlsMode::Preferred),
-        (None, _) => Err(Failure::bad(
+        (None, _) => Err(Failure::bad_request(
             "connection_url: tls must be true, false, skip-verify or preferred",
         )),
     }

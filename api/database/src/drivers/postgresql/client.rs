@@ -3,10 +3,10 @@
 use strongroom_kit::Failure;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use crate::server::{away, refused};
+use crate::server::{rejected, unavailable};
 
 /// The first column of every row that `query` returns.
-pub(super) async fn column(
+pub(super) async fn query_column(
     client: &Client,
     query: &str,
 ) -> Result<Vec<String>, tokio_postgres::Error> {
@@ -20,13 +20,13 @@ pub(super) async fn column(
 }
 
 /// What the database says, as other programs show it.
-pub(super) fn text(error: &tokio_postgres::Error) -> String {
+pub(super) fn error_message(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
-        Some(said) => format!(
+        Some(db_error) => format!(
             "{}: {} (SQLSTATE {})",
-            said.severity(),
-            said.message(),
-            said.code().code()
+            db_error.severity(),
+            db_error.message(),
+            db_error.code().code()
         ),
         None => {
             let source = std::error::Error::source(error);
@@ -35,16 +35,16 @@ pub(super) fn text(error: &tokio_postgres::Error) -> String {
     }
 }
 
-pub(super) fn failure(error: tokio_postgres::Error) -> Failure {
-    let why = format!("failed to execute query: {}", text(&error));
-    let answers_nobody = match error.code() {
+pub(super) fn to_failure(error: tokio_postgres::Error) -> Failure {
+    let reason = format!("failed to execute query: {}", error_message(&error));
+    let is_unavailable = match error.code() {
         // It shuts down, starts, or takes nobody else.
         Some(code) => code.code().starts_with("57P") || code.code().starts_with("53"),
         None => true,
     };
-    if answers_nobody {
-        away(why)
+    if is_unavailable {
+        unavailable(reason)
     } else {
-        refused(why)
+        rejected(reason)
     }
 }

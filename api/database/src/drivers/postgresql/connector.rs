@@ -17,41 +17,42 @@ use tokio_postgres::{
 use zeroize::Zeroizing;
 
 use super::{
-    client::{column, text},
-    ssl::Ssl,
-    url::{Parameters, invalid, keyword_value, unescape},
+    client::{error_message, query_column},
+    ssl::PostgresqlTls,
+    url::{ConnectionStringParameters, invalid_url, split_keyword_value, unescape},
 };
 use crate::{
-    records::connection::Connection,
-    server::{away, only_in_root},
+    records::connection::DatabaseConnection,
+    server::{root_namespace_only, unavailable},
 };
 
 /// The longest that one host may take.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Session settings unless the connection string has them: a statement ends before its request times out.
-const TIMEOUTS: [(&str, &str); 2] = [("statement_timeout", "25s"), ("lock_timeout", "20s")];
+const DEFAULT_SESSION_TIMEOUTS: [(&str, &str); 2] =
+    [("statement_timeout", "25s"), ("lock_timeout", "20s")];
 /// Parameters that the driver implements.
 #[rustfmt::skip]
-const DRIVER: [&str; 12] = [
+const DRIVER_PARAMETERS: [&str; 12] = [
     "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding", "connect_timeout", "tcp_user_timeout",
     "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_retries",
 ];
 /// Parameters of Vault's driver and of libpq that have no effect here: statements are never prepared, and always UTF-8.
 #[rustfmt::skip]
-const IGNORED: [&str; 9] = [
+const IGNORED_PARAMETERS: [&str; 9] = [
     "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity", "statement_cache_mode", "prefer_simple_protocol",
     "client_encoding", "krbsrvname", "krbspn", "fallback_application_name",
 ];
 /// Parameters that would restrict the connection or read a file.
 #[rustfmt::skip]
-const UNSUPPORTED: [&str; 12] = [
+const UNSUPPORTED_PARAMETERS: [&str; 12] = [
     "passfile", "service", "servicefile", "sslcrl", "sslcrldir", "sslcertmode", "requiressl", "requirepeer", "require_auth", "gssencmode",
     "ssl_min_protocol_version", "ssl_max_protocol_version",
 ];
 
 /// `target_session_attrs`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Target {
+enum TargetSessionAttrs {
     Any,
     ReadWrite,
     ReadOnly,
@@ -60,7 +61,7 @@ enum Target {
     PreferStandby,
 }
 
-impl Target {
+impl TargetSessionAttrs {
     fn parse(text: &str) -> Result<Self, Failure> {
         Ok(match text {
             "" | "any" => Self::Any,
@@ -69,91 +70,100 @@ impl Target {
             "primary" => Self::Primary,
             "standby" => Self::Standby,
             "prefer-standby" => Self::PreferStandby,
-            _ => return Err(invalid("unknown target_session_attrs")),
+            _ => return Err(invalid_url("unknown target_session_attrs")),
         })
     }
 
     async fn accepts(self, client: &Client) -> Result<bool, String> {
-        let (query, wanted) = match self {
+        let (query, expected) = match self {
             Self::Any => return Ok(true),
             Self::ReadWrite => ("SHOW transaction_read_only", "off"),
             Self::ReadOnly => ("SHOW transaction_read_only", "on"),
             Self::Primary => ("SELECT pg_catalog.pg_is_in_recovery()", "f"),
             Self::Standby | Self::PreferStandby => ("SELECT pg_catalog.pg_is_in_recovery()", "t"),
         };
-        let values = column(client, query).await.map_err(|error| text(&error))?;
-        Ok(values == [wanted])
+        let values = query_column(client, query)
+            .await
+            .map_err(|error| error_message(&error))?;
+        Ok(values == [expected])
     }
 }
 
-pub(super) struct Connector {
+pub(super) struct PostgresqlConnector {
     /// One for each host, without the password.
     hosts: Vec<Config>,
     /// In the order in which they are tried; `None`: the connection string has none.
     passwords: Vec<Option<Secret>>,
-    ssl: Ssl,
-    target: Target,
-    is_shuffled: bool,
+    ssl: PostgresqlTls,
+    target: TargetSessionAttrs,
+    shuffles_hosts: bool,
     /// The first statements of every session.
-    setup: String,
+    setup_sql: String,
     /// The connection string has a parameter that version 0.1.0 rejects.
-    is_extended: bool,
+    needs_vault_settings: bool,
 }
 
-impl Connector {
-    pub(super) fn new(connection: &Connection, may_use_host: bool) -> Result<Self, Failure> {
+impl PostgresqlConnector {
+    pub(super) fn new(
+        connection: &DatabaseConnection,
+        may_use_host: bool,
+    ) -> Result<Self, Failure> {
         let url = connection.connection_url.as_deref().unwrap_or_default();
         if url.is_empty() {
-            return Err(Failure::bad("connection_url cannot be empty"));
+            return Err(Failure::bad_request("connection_url cannot be empty"));
         }
-        let mut parameters = Parameters::parse(url)?;
+        let mut parameters = ConnectionStringParameters::parse(url)?;
         let is_escaped = parameters.is_url && connection.disable_escaping == Some(true);
         let username = connection.username.as_deref().unwrap_or_default();
-        parameters.insert_username(&as_meant(username, is_escaped));
-        let passwords = passwords(&mut parameters, connection, is_escaped);
+        parameters.insert_username(&decode_if_escaped(username, is_escaped));
+        let passwords = candidate_passwords(&mut parameters, connection, is_escaped);
         let database = parameters.take("database");
         let mut base = driver_config(&mut parameters)?;
         if let Some(database) = &database {
             base.dbname(database.as_str());
         }
         let is_direct = base.get_ssl_negotiation() == SslNegotiation::Direct;
-        let ssl = Ssl::take(&mut parameters, connection, is_direct, may_use_host)?;
+        let ssl = PostgresqlTls::take_from(&mut parameters, connection, is_direct, may_use_host)?;
         base.ssl_mode(ssl.mode);
-        let hosts = hosts(&mut parameters, &base, may_use_host)?;
-        let target = Target::parse(&parameters.take("target_session_attrs").unwrap_or_default())?;
-        let is_shuffled = match parameters
+        let hosts = host_configs(&mut parameters, &base, may_use_host)?;
+        let target = TargetSessionAttrs::parse(
+            &parameters.take("target_session_attrs").unwrap_or_default(),
+        )?;
+        let shuffles_hosts = match parameters
             .take("load_balance_hosts")
             .unwrap_or_default()
             .as_str()
         {
             "" | "disable" => false,
             "random" => true,
-            _ => return Err(invalid("load_balance_hosts must be disable or random")),
+            _ => return Err(invalid_url("load_balance_hosts must be disable or random")),
         };
         // An encrypted key is rejected when it is read.
         parameters.take("sslpassword");
-        let settings: Vec<_> = parameters.into_rest().collect();
+        let settings: Vec<_> = parameters.into_remaining().collect();
         Ok(Self {
             hosts,
             passwords,
             ssl,
             target,
-            is_shuffled,
-            setup: setup(&settings, base.get_options().unwrap_or_default())?,
-            is_extended: database.is_some()
+            shuffles_hosts,
+            setup_sql: session_setup_sql(&settings, base.get_options().unwrap_or_default())?,
+            needs_vault_settings: database.is_some()
                 || !settings.is_empty()
                 || matches!(
                     target,
-                    Target::Primary | Target::Standby | Target::PreferStandby
+                    TargetSessionAttrs::Primary
+                        | TargetSessionAttrs::Standby
+                        | TargetSessionAttrs::PreferStandby
                 ),
         })
     }
 
-    /// See [`Server::review`](crate::server::Server::review).
-    pub(super) fn review(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+    /// See [`Server::validate_config`](crate::server::Server::validate_config).
+    pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         Feature::VaultSettings.require_for(
             "a parameter of connection_url",
-            self.is_extended,
+            self.needs_vault_settings,
             feature_level,
         )?;
         Ok(self.ssl.warnings.clone())
@@ -161,16 +171,16 @@ impl Connector {
 
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
         let mut hosts: Vec<_> = self.hosts.iter().enumerate().collect();
-        if self.is_shuffled {
+        if self.shuffles_hosts {
             let random = RandomState::new();
             hosts.sort_by_key(|(index, _)| random.hash_one(index));
         }
-        let (mut errors, mut second_choice) = (Vec::new(), None);
+        let (mut errors, mut fallback) = (Vec::new(), None);
         for (_, host) in hosts {
-            match tokio::time::timeout(CONNECT, self.open(host)).await {
+            match tokio::time::timeout(CONNECT_TIMEOUT, self.open_session(host)).await {
                 Ok(Ok((client, true))) => return Ok(client),
-                Ok(Ok((client, false))) if self.target == Target::PreferStandby => {
-                    second_choice.get_or_insert(client);
+                Ok(Ok((client, false))) if self.target == TargetSessionAttrs::PreferStandby => {
+                    fallback.get_or_insert(client);
                 }
                 Ok(Ok(_)) => {
                     errors.push("the server does not match target_session_attrs".to_owned())
@@ -183,32 +193,32 @@ impl Connector {
             errors.push("connection_url has no host".to_owned());
         }
         let failed = || {
-            away(format!(
+            unavailable(format!(
                 "failed to connect to the database: {}",
                 errors.join("; ")
             ))
         };
-        second_choice.ok_or_else(failed)
+        fallback.ok_or_else(failed)
     }
 
     /// A session, and whether its server matches `target_session_attrs`.
-    async fn open(&self, host: &Config) -> Result<(Client, bool), String> {
+    async fn open_session(&self, host: &Config) -> Result<(Client, bool), String> {
         let mut outcome = self.log_in(host.clone()).await;
         let has_no_hba_entry = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
-        if self.ssl.allows_fallback
+        if self.ssl.allows_plaintext_fallback
             && outcome
                 .as_ref()
                 .is_err_and(|error| error.code() == has_no_hba_entry)
         {
-            let mut plain = host.clone();
-            plain.ssl_mode(SslMode::Disable);
-            outcome = self.log_in(plain).await.or(outcome);
+            let mut plaintext_config = host.clone();
+            plaintext_config.ssl_mode(SslMode::Disable);
+            outcome = self.log_in(plaintext_config).await.or(outcome);
         }
-        let client = outcome.map_err(|error| text(&error))?;
+        let client = outcome.map_err(|error| error_message(&error))?;
         client
-            .batch_execute(&self.setup)
+            .batch_execute(&self.setup_sql)
             .await
-            .map_err(|error| text(&error))?;
+            .map_err(|error| error_message(&error))?;
         let is_accepted = self.target.accepts(&client).await?;
         Ok((client, is_accepted))
     }
@@ -235,27 +245,27 @@ impl Connector {
 }
 
 /// A username or password, which with `disable_escaping` is a part of the URL and so already percent-encoded.
-fn as_meant(text: &str, is_escaped: bool) -> Zeroizing<String> {
+fn decode_if_escaped(text: &str, is_escaped: bool) -> Zeroizing<String> {
     let unescaped = is_escaped.then(|| unescape(text).ok()).flatten();
     unescaped.unwrap_or_else(|| text.to_owned().into())
 }
 
-fn passwords(
-    parameters: &mut Parameters,
-    connection: &Connection,
+fn candidate_passwords(
+    parameters: &mut ConnectionStringParameters,
+    connection: &DatabaseConnection,
     is_escaped: bool,
 ) -> Vec<Option<Secret>> {
     let Some(template) = parameters.take("password") else {
         return vec![None];
     };
     let mut passwords = Vec::new();
-    for password in connection.passwords() {
+    for password in connection.candidate_passwords() {
         let password = password.reveal();
         // Version 0.1.0 pasted it between keywords, so a stored one may be quoted for that.
         let unquoted =
-            keyword_value(password).filter(|(_, rest)| !parameters.is_url && rest.is_empty());
+            split_keyword_value(password).filter(|(_, rest)| !parameters.is_url && rest.is_empty());
         let forms = [
-            Some(as_meant(password, is_escaped)),
+            Some(decode_if_escaped(password, is_escaped)),
             unquoted.map(|(value, _)| value),
         ];
         let filled = forms
@@ -268,19 +278,21 @@ fn passwords(
     passwords
 }
 
-fn driver_config(parameters: &mut Parameters) -> Result<Config, Failure> {
+fn driver_config(parameters: &mut ConnectionStringParameters) -> Result<Config, Failure> {
     let mut pairs = "application_name=strongroom".to_owned();
-    for name in DRIVER {
+    for name in DRIVER_PARAMETERS {
         if let Some(value) = parameters.take(name) {
             let value = value.replace('\\', r"\\").replace('\'', r"\'");
             let _ = write!(pairs, " {name}='{value}'");
         }
     }
-    pairs.parse().map_err(|error| invalid(&text(&error)))
+    pairs
+        .parse()
+        .map_err(|error| invalid_url(&error_message(&error)))
 }
 
-fn hosts(
-    parameters: &mut Parameters,
+fn host_configs(
+    parameters: &mut ConnectionStringParameters,
     base: &Config,
     may_use_host: bool,
 ) -> Result<Vec<Config>, Failure> {
@@ -291,7 +303,9 @@ fn hosts(
     });
     let names = if names.is_empty() { &addresses } else { &names };
     if ![0, names.len()].contains(&addresses.len()) || ![0, 1, names.len()].contains(&ports.len()) {
-        return Err(invalid("the numbers of hosts, hostaddrs and ports differ"));
+        return Err(invalid_url(
+            "the numbers of hosts, hostaddrs and ports differ",
+        ));
     }
     let config = |(index, name): (usize, &String)| {
         let mut config = base.clone();
@@ -301,17 +315,17 @@ fn hosts(
             .or(ports.first())
             .filter(|port| !port.is_empty())
         {
-            config.port(port.parse().map_err(|_| invalid("invalid port"))?);
+            config.port(port.parse().map_err(|_| invalid_url("invalid port"))?);
         }
         let is_socket = name.starts_with('/');
         if is_socket && !may_use_host {
-            return Err(only_in_root());
+            return Err(root_namespace_only());
         }
         if let Some(address) = addresses.get(index) {
             config.hostaddr(
                 address
                     .parse::<IpAddr>()
-                    .map_err(|_| invalid("invalid hostaddr"))?,
+                    .map_err(|_| invalid_url("invalid hostaddr"))?,
             );
         } else if is_socket {
             // As in libpq: there is no TLS on a Unix socket.
@@ -323,17 +337,21 @@ fn hosts(
 }
 
 /// The statements that apply `settings`. Unlike startup parameters, they pass through a connection pooler.
-fn setup(settings: &[(String, String)], options: &str) -> Result<String, Failure> {
-    let defaults = TIMEOUTS.iter().filter(|(name, _)| !options.contains(name));
+fn session_setup_sql(settings: &[(String, String)], options: &str) -> Result<String, Failure> {
+    let defaults = DEFAULT_SESSION_TIMEOUTS
+        .iter()
+        .filter(|(name, _)| !options.contains(name));
     let mut statements: Vec<_> = defaults
         .map(|(name, value)| format!("SET {name} = '{value}'"))
         .collect();
     for (name, value) in settings {
-        if IGNORED.contains(&name.as_str()) || (name == "gssencmode" && value == "disable") {
+        if IGNORED_PARAMETERS.contains(&name.as_str())
+            || (name == "gssencmode" && value == "disable")
+        {
             continue;
         }
-        if UNSUPPORTED.contains(&name.as_str()) {
-            return Err(invalid(&format!("{name} is not supported")));
+        if UNSUPPORTED_PARAMETERS.contains(&name.as_str()) {
+            return Err(invalid_url(&format!("{name} is not supported")));
         }
         let (name, value) = (escape_literal(name), escape_literal(value));
         statements.push(format!(
@@ -347,12 +365,12 @@ fn setup(settings: &[(String, String)], options: &str) -> Result<String, Failure
 mod tests {
     use super::*;
 
-    fn connection(url: &str, password: &str) -> Connection {
-        Connection {
+    fn connection(url: &str, password: &str) -> DatabaseConnection {
+        DatabaseConnection {
             connection_url: Some(url.to_owned()),
             username: Some("a@b".to_owned()),
             password: Some(password.to_owned().into()),
-            ..Connection::default()
+            ..DatabaseConnection::default()
         }
     }
 
@@ -366,8 +384,8 @@ mod tests {
             (keywords, false, "p sslmode=disable", &["p sslmode=disable"]),
             (keywords, false, "'p w'", &["'p w'", "p w"]),
         ] {
-            let connection = Connection { disable_escaping: Some(disable_escaping), ..connection(url, password) };
-            let connector = Connector::new(&connection, false).unwrap();
+            let connection = DatabaseConnection { disable_escaping: Some(disable_escaping), ..connection(url, password) };
+            let connector = PostgresqlConnector::new(&connection, false).unwrap();
             assert_eq!(connector.hosts[0].get_user(), Some("a@b"));
             let passwords: Vec<_> = connector.passwords.iter().flatten().map(Secret::reveal).collect();
             assert_eq!(passwords, want);
@@ -381,11 +399,11 @@ mod tests {
             "host=/s", "host=h,/s", "host=h\nhost = '/s'", "host=/s hostaddr=127.0.0.1", "postgres://%2Fs", "postgres://h?host=%2Fs",
             "host=h\nsslrootcert=/f", "host=h\tsslcert = /f", "postgres://h?ssl%6bey=/f", "host=h sslkey={{username}}",
         ] {
-            assert_eq!(Connector::new(&connection(url, ""), false).err(), Some(only_in_root()), "{url}");
+            assert_eq!(PostgresqlConnector::new(&connection(url, ""), false).err(), Some(root_namespace_only()), "{url}");
         }
-        assert!(Connector::new(&connection("host=h sslrootcert=system", ""), false).is_ok());
+        assert!(PostgresqlConnector::new(&connection("host=h sslrootcert=system", ""), false).is_ok());
         for url in ["host=h passfile=/f", "host=h servicefile=/f", "host=h sslcrl=/f", "host=h gssencmode=require"] {
-            let error = Connector::new(&connection(url, ""), true).err().unwrap();
+            let error = PostgresqlConnector::new(&connection(url, ""), true).err().unwrap();
             assert!(error.to_string().contains("not supported"), "{url}");
         }
     }

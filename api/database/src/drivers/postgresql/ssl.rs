@@ -5,34 +5,34 @@ use std::{
     io::{self, Read as _},
 };
 
-use strongroom_kit::{Failure, Secret, tls::Verification};
+use strongroom_kit::{Failure, Secret, tls::ServerVerificationMode};
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 use zeroize::Zeroizing;
 
-use super::url::{Parameters, invalid};
+use super::url::{ConnectionStringParameters, invalid_url};
 use crate::{
-    drivers::tls::{self, Pem},
-    records::connection::Connection,
-    server::only_in_root,
+    drivers::tls::{self, PemSetting},
+    records::connection::DatabaseConnection,
+    server::root_namespace_only,
 };
 
 /// Of certificates or a key, bytes.
-const MAX_FILE: usize = 1 << 20;
+const MAX_PEM_FILE_BYTES: usize = 1 << 20;
 
-pub(super) struct Ssl {
+pub(super) struct PostgresqlTls {
     pub(super) mode: SslMode,
     pub(super) connector: MakeRustlsConnect,
     /// Whether a connection that the server rejects over TLS is tried without.
-    pub(super) allows_fallback: bool,
+    pub(super) allows_plaintext_fallback: bool,
     pub(super) warnings: Vec<String>,
 }
 
-impl Ssl {
+impl PostgresqlTls {
     /// Takes its parameters out of `parameters`. `is_direct`: `sslnegotiation=direct`.
-    pub(super) fn take(
-        parameters: &mut Parameters,
-        connection: &Connection,
+    pub(super) fn take_from(
+        parameters: &mut ConnectionStringParameters,
+        connection: &DatabaseConnection,
         is_direct: bool,
         may_use_host: bool,
     ) -> Result<Self, Failure> {
@@ -40,34 +40,42 @@ impl Ssl {
         let is_system = root.take_if(|root| root.as_str() == "system").is_some();
         let paths = [root, parameters.take("sslcert"), parameters.take("sslkey")];
         if !may_use_host && paths.iter().any(Option::is_some) {
-            return Err(only_in_root());
+            return Err(root_namespace_only());
         }
         let [root, certificate, key] = paths;
-        let read = |name, path: Option<Zeroizing<String>>| path.map(|path| file(name, &path));
+        let read =
+            |name, path: Option<Zeroizing<String>>| path.map(|path| read_pem_file(name, &path));
         let root = read("sslrootcert", root).transpose()?;
         let certificate = read("sslcert", certificate).transpose()?;
         let key = read("sslkey", key).transpose()?;
-        let ca = Pem::field("tls_ca", connection.tls_ca.as_deref())
-            .or(root.as_ref().map(|text| Pem::file("sslrootcert", text)));
-        let certificate = Pem::field("tls_certificate", connection.tls_certificate.as_deref())
-            .or(certificate.as_ref().map(|text| Pem::file("sslcert", text)));
-        let key = Pem::field(
+        let ca = PemSetting::from_field("tls_ca", connection.tls_ca.as_deref()).or(root
+            .as_ref()
+            .map(|text| PemSetting::from_file("sslrootcert", text)));
+        let certificate =
+            PemSetting::from_field("tls_certificate", connection.tls_certificate.as_deref()).or(
+                certificate
+                    .as_ref()
+                    .map(|text| PemSetting::from_file("sslcert", text)),
+            );
+        let key = PemSetting::from_field(
             "private_key",
             connection.private_key.as_ref().map(Secret::reveal),
         )
-        .or(key.as_ref().map(|text| Pem::file("sslkey", text)));
+        .or(key
+            .as_ref()
+            .map(|text| PemSetting::from_file("sslkey", text)));
 
         let sslmode = parameters.take("sslmode").unwrap_or_default();
-        let mut level = level(&sslmode, ca.is_some())?;
+        let mut security = parse_sslmode(&sslmode, ca.is_some())?;
         if is_system {
             // Anybody can get a certificate from a public CA, so only the name proves something.
-            level = (SslMode::Require, Verification::Full);
+            security = (SslMode::Require, ServerVerificationMode::Full);
         }
-        let (mode, verification) = level;
+        let (mode, verification) = security;
         let identity = certificate
             .zip(key)
-            .map(|(chain, key)| tls::identity(chain, key));
-        let mut config = tls::client(verification, ca, identity.transpose()?)?;
+            .map(|(chain, key)| tls::certified_key(chain, key));
+        let mut config = tls::client_config(verification, ca, identity.transpose()?)?;
         config.enable_sni = parameters
             .take("sslsni")
             .is_none_or(|sni| sni.as_str() != "0");
@@ -76,7 +84,7 @@ impl Ssl {
         }
 
         let mut warnings = Vec::new();
-        if ca.is_some() && verification == Verification::None {
+        if ca.is_some() && verification == ServerVerificationMode::None {
             warnings.push("The CA certificate is not used: set sslmode=verify-full in connection_url to verify the database's certificate.".to_owned());
         }
         if certificate.is_some() != key.is_some() {
@@ -88,40 +96,46 @@ impl Ssl {
         Ok(Self {
             mode,
             connector: MakeRustlsConnect::new(config),
-            allows_fallback: mode == SslMode::Prefer && ca.is_none() && certificate.is_none(),
+            allows_plaintext_fallback: mode == SslMode::Prefer
+                && ca.is_none()
+                && certificate.is_none(),
             warnings,
         })
     }
 }
 
-fn level(sslmode: &str, has_ca: bool) -> Result<(SslMode, Verification), Failure> {
+fn parse_sslmode(
+    sslmode: &str,
+    has_ca: bool,
+) -> Result<(SslMode, ServerVerificationMode), Failure> {
     Ok(match sslmode {
-        "disable" => (SslMode::Disable, Verification::None),
-        "" | "allow" | "prefer" => (SslMode::Prefer, Verification::None),
-        "require" if !has_ca => (SslMode::Require, Verification::None),
-        "require" | "verify-ca" => (SslMode::Require, Verification::Chain),
-        "verify-full" => (SslMode::Require, Verification::Full),
+        "disable" => (SslMode::Disable, ServerVerificationMode::None),
+        "" | "allow" | "prefer" => (SslMode::Prefer, ServerVerificationMode::None),
+        "require" if !has_ca => (SslMode::Require, ServerVerificationMode::None),
+        "require" | "verify-ca" => (SslMode::Require, ServerVerificationMode::Chain),
+        "verify-full" => (SslMode::Require, ServerVerificationMode::Full),
         _ => {
-            return Err(invalid(
+            return Err(invalid_url(
                 "sslmode must be disable, allow, prefer, require, verify-ca or verify-full",
             ));
         }
     })
 }
 
-fn file(what: &str, path: &str) -> Result<Zeroizing<String>, Failure> {
-    let cannot =
-        |error: io::Error| Failure::BadRequest(format!("{what} cannot be read: {}", error.kind()));
+fn read_pem_file(parameter: &str, path: &str) -> Result<Zeroizing<String>, Failure> {
+    let unreadable = |error: io::Error| {
+        Failure::BadRequest(format!("{parameter} cannot be read: {}", error.kind()))
+    };
     // Before it is opened: opening a FIFO waits for a writer.
-    let found = fs::metadata(path).map_err(cannot)?;
-    let size = usize::try_from(found.len()).unwrap_or(usize::MAX);
-    if !found.is_file() || size > MAX_FILE {
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    let size = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
+    if !metadata.is_file() || size > MAX_PEM_FILE_BYTES {
         return Err(Failure::BadRequest(format!(
-            "{what} must be a regular file of at most {MAX_FILE} bytes"
+            "{parameter} must be a regular file of at most {MAX_PEM_FILE_BYTES} bytes"
         )));
     }
     let mut content = Zeroizing::new(vec![0; size]);
-    let mut file = fs::File::open(path).map_err(cannot)?;
-    file.read_exact(&mut content).map_err(cannot)?;
+    let mut file = fs::File::open(path).map_err(unreadable)?;
+    file.read_exact(&mut content).map_err(unreadable)?;
     Ok(String::from_utf8_lossy(&content).into_owned().into())
 }

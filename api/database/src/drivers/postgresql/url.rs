@@ -22,20 +22,20 @@ const SSL_MODES: [&str; 6] = [
 ];
 /// Parameters in which a `+` of the query is not a space.
 #[rustfmt::skip]
-const LITERAL_PLUS: [&str; 7] = ["user", "password", "dbname", "host", "sslrootcert", "sslcert", "sslkey"];
+const LITERAL_PLUS_PARAMETERS: [&str; 7] = ["user", "password", "dbname", "host", "sslrootcert", "sslcert", "sslkey"];
 
 /// The parameters by name. `host`, `hostaddr` and `port` are lists with commas.
 #[derive(Default)]
-pub(super) struct Parameters {
+pub(super) struct ConnectionStringParameters {
     values: BTreeMap<String, Zeroizing<String>>,
     pub(super) is_url: bool,
 }
 
-pub(super) fn invalid(why: &str) -> Failure {
-    Failure::BadRequest(format!("connection_url: {why}"))
+pub(super) fn invalid_url(reason: &str) -> Failure {
+    Failure::BadRequest(format!("connection_url: {reason}"))
 }
 
-impl Parameters {
+impl ConnectionStringParameters {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         let text = text.trim_start();
         let mut schemes = ["postgres://", "postgresql://"].into_iter();
@@ -57,14 +57,14 @@ impl Parameters {
     }
 
     /// Those that were not taken.
-    pub(super) fn into_rest(self) -> impl Iterator<Item = (String, String)> {
+    pub(super) fn into_remaining(self) -> impl Iterator<Item = (String, String)> {
         let values = self.values.into_iter();
         values.map(|(name, value)| (name, value.to_string()))
     }
 
     /// A repeated parameter extends a list, and replaces any other value.
     fn add(&mut self, name: &str, value: Zeroizing<String>) {
-        let rank = |mode: &str| SSL_MODES.iter().position(|known| *known == mode);
+        let rank = |mode: &str| SSL_MODES.iter().position(|candidate| *candidate == mode);
         match (name, self.values.get_mut(name)) {
             ("host" | "hostaddr" | "port", Some(list)) => {
                 list.push(',');
@@ -84,11 +84,13 @@ impl Parameters {
             let pair = rest
                 .split_once('=')
                 .map(|(name, after)| (name.trim_end(), after));
-            let pair = pair.filter(|(name, _)| is_name(name));
-            let (name, after) = pair
-                .ok_or_else(|| invalid("expected a postgresql:// URL, or keyword=value pairs"))?;
-            let value = keyword_value(after.trim_start());
-            let (value, after) = value.ok_or_else(|| invalid("a quoted value is unterminated"))?;
+            let pair = pair.filter(|(name, _)| is_parameter_name(name));
+            let (name, after) = pair.ok_or_else(|| {
+                invalid_url("expected a postgresql:// URL, or keyword=value pairs")
+            })?;
+            let value = split_keyword_value(after.trim_start());
+            let (value, after) =
+                value.ok_or_else(|| invalid_url("a quoted value is unterminated"))?;
             parameters.add(name, value);
             rest = after.trim_start();
         }
@@ -119,15 +121,15 @@ impl Parameters {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or_default();
             let name = unescape(name)?;
-            if !is_name(&name) {
-                return Err(invalid("the query must consist of name=value pairs"));
+            if !is_parameter_name(&name) {
+                return Err(invalid_url("the query must consist of name=value pairs"));
             }
             let value = if name.starts_with("ssl") {
                 value.trim_matches('\'')
             } else {
                 value
             };
-            let value = match LITERAL_PLUS.contains(&name.as_str()) {
+            let value = match LITERAL_PLUS_PARAMETERS.contains(&name.as_str()) {
                 true => unescape(value)?,
                 false => unescape(&value.replace('+', " "))?,
             };
@@ -138,8 +140,8 @@ impl Parameters {
     }
 }
 
-fn is_name(text: &str) -> bool {
-    let is_part = |one: char| one.is_ascii_alphanumeric() || "_.".contains(one);
+fn is_parameter_name(text: &str) -> bool {
+    let is_part = |character: char| character.is_ascii_alphanumeric() || "_.".contains(character);
     !text.is_empty() && text.chars().all(is_part)
 }
 
@@ -157,20 +159,21 @@ fn split_user_info(text: &str) -> (&str, &str) {
         return ("", text);
     };
     let end = before.len() + 1 + after.find(['/', '?']).unwrap_or(after.len());
-    let at = text.get(..end).and_then(|authority| authority.rfind('@'));
-    let parts = at.and_then(|at| text.get(..at).zip(text.get(at + 1..)));
+    let separator = text.get(..end).and_then(|authority| authority.rfind('@'));
+    let parts =
+        separator.and_then(|separator| text.get(..separator).zip(text.get(separator + 1..)));
     parts.unwrap_or((before, after))
 }
 
 /// Percent-decodes.
 pub(super) fn unescape(text: &str) -> Result<Zeroizing<String>, Failure> {
     let text = percent_decode_str(text).decode_utf8();
-    let text = text.map_err(|_| invalid("a percent-encoded value is not UTF-8"))?;
+    let text = text.map_err(|_| invalid_url("a percent-encoded value is not UTF-8"))?;
     Ok(text.into_owned().into())
 }
 
 /// The value at the start of `text`, without its quotes and backslashes, and what follows it.
-pub(super) fn keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
+pub(super) fn split_keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
     let quoted = text.strip_prefix('\'');
     let mut characters = quoted.unwrap_or(text).chars();
     let mut value = Zeroizing::new(String::with_capacity(text.len()));
@@ -178,9 +181,9 @@ pub(super) fn keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
         match (characters.next(), quoted.is_some()) {
             (None, true) => return None,
             (None, false) | (Some('\''), true) => break,
-            (Some(one), false) if one.is_whitespace() => break,
+            (Some(character), false) if character.is_whitespace() => break,
             (Some('\\'), _) => value.extend(characters.next()),
-            (Some(one), _) => value.push(one),
+            (Some(character), _) => value.push(character),
         }
     }
     Some((value, characters.as_str()))
@@ -206,21 +209,21 @@ mod tests {
             ("postgresql://?sslmode=require&sslmode=disable", "sslmode=require"),
             ("postgresql://?sslmode=disable&sslmode=require", "sslmode=require"),
         ] {
-            let mut parameters = Parameters::parse(text).unwrap();
+            let mut parameters = ConnectionStringParameters::parse(text).unwrap();
             parameters.insert_username("u sslmode=disable");
-            let set = parameters.into_rest().filter(|(_, value)| !value.is_empty());
+            let set = parameters.into_remaining().filter(|(_, value)| !value.is_empty());
             let set: Vec<_> = set.map(|(name, value)| format!("{name}={value}")).collect();
             assert_eq!(set.join(";"), want, "{text}");
         }
         for text in ["h", "host=h x", "host=h =x sslmode=require", "password='a", "mysql://h?a=b", "postgres://h?sslmode"] {
-            assert!(Parameters::parse(text).is_err(), "{text}");
+            assert!(ConnectionStringParameters::parse(text).is_err(), "{text}");
         }
     }
 
     proptest! {
         #[test]
         fn no_input_panics(text in "(postgres://)?[a-cä@:/?=&%,'\\\\ \\[\\]]{0,20}") {
-            let _ = Parameters::parse(&text);
+            let _ = ConnectionStringParameters::parse(&text);
         }
     }
 }

@@ -4,19 +4,19 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Name, Secret, made};
+use strongroom_kit::{Cx, Data, Failure, NamePath, Secret, StoredRecord, random};
 
 use super::{
-    document::Document,
-    expiration::{self, Expiring},
+    document::InstanceIdentityDocument,
+    expiration::{self, ExpiringListEntry},
 };
-use crate::{aws::role::Role, check::require};
+use crate::{aws::role::AwsAuthRole, check::require};
 
-const MAX_NONCE: usize = 128;
+const MAX_NONCE_BYTES: usize = 128;
 
 /// An instance that has logged in, by its ID.
 #[derive(Serialize, Deserialize)]
-pub(in crate::aws) struct KnownInstance {
+pub(in crate::aws) struct AccessListEntry {
     role: String,
     /// Empty if, and only if, the instance cannot log in again.
     nonce: Secret,
@@ -28,12 +28,12 @@ pub(in crate::aws) struct KnownInstance {
     expires_ms: u64,
 }
 
-impl Kept for KnownInstance {
+impl StoredRecord for AccessListEntry {
     const FOLDER: &str = "identity-accesslist";
 }
 
-impl Expiring for KnownInstance {
-    const SAFETY_BUFFER: u64 = 72 * 3600;
+impl ExpiringListEntry for AccessListEntry {
+    const SAFETY_BUFFER_SECONDS: u64 = 72 * 3600;
 
     fn expires_ms(&self) -> u64 {
         self.expires_ms
@@ -41,76 +41,84 @@ impl Expiring for KnownInstance {
 }
 
 /// A login that is otherwise valid.
-pub(super) struct Attempt<'a> {
+pub(super) struct Ec2LoginAttempt<'a> {
     pub(super) role_name: &'a str,
-    pub(super) role: &'a Role,
-    pub(super) document: &'a Document,
+    pub(super) role: &'a AwsAuthRole,
+    pub(super) document: &'a InstanceIdentityDocument,
     pub(super) nonce: Option<&'a Secret>,
     /// Whether the role or the role tag disallows reauthentication.
-    pub(super) is_last: bool,
+    pub(super) disallows_reauthentication: bool,
 }
 
-fn pending_time(text: &str) -> Result<Timestamp, Failure> {
+fn parse_pending_time(text: &str) -> Result<Timestamp, Failure> {
     text.parse()
-        .map_err(|_| Failure::bad("the identity document has an invalid pendingTime"))
+        .map_err(|_| Failure::bad_request("the identity document has an invalid pendingTime"))
 }
 
-impl KnownInstance {
-    fn check(&self, attempt: &Attempt<'_>, started: Timestamp) -> Result<(), Failure> {
-        let (known, sent) = (self.nonce.reveal(), attempt.nonce.map(Secret::reveal));
+impl AccessListEntry {
+    fn check_reauthentication(
+        &self,
+        attempt: &Ec2LoginAttempt<'_>,
+        started: Timestamp,
+    ) -> Result<(), Failure> {
+        let (stored_nonce, presented_nonce) =
+            (self.nonce.reveal(), attempt.nonce.map(Secret::reveal));
         require(
-            !known.is_empty() && sent != Some(""),
+            !stored_nonce.is_empty() && presented_nonce != Some(""),
             "reauthentication is disabled",
         )?;
-        let started_before = pending_time(&self.pending_time)?;
-        let sent = sent.unwrap_or_default();
-        let known = if attempt.role.allow_instance_migration {
-            known
+        let previous_start = parse_pending_time(&self.pending_time)?;
+        let presented_nonce = presented_nonce.unwrap_or_default();
+        let stored_nonce = if attempt.role.allow_instance_migration {
+            stored_nonce
         } else {
             self.first_nonce.reveal()
         };
-        if verify_slices_are_equal(known.as_bytes(), sent.as_bytes()).is_err() {
+        if verify_slices_are_equal(stored_nonce.as_bytes(), presented_nonce.as_bytes()).is_err() {
             require(
                 attempt.role.allow_instance_migration,
                 "client nonce mismatch",
             )?;
             require(
-                started > started_before,
+                started > previous_start,
                 "client nonce mismatch and instance meta-data incorrect",
             )?;
         }
         require(
-            started >= started_before,
+            started >= previous_start,
             "the identity document is older than that of this instance's last login",
         )
     }
 }
 
 /// Checks the attempt against the instance's entry, and records it. Returns the nonce if the server has generated one.
-pub(super) async fn admit(cx: Cx<'_>, attempt: &Attempt<'_>) -> Result<Option<String>, Failure> {
+pub(super) async fn check_and_record_login(
+    cx: Cx<'_>,
+    attempt: &Ec2LoginAttempt<'_>,
+) -> Result<Option<String>, Failure> {
     let (document, now_ms) = (attempt.document, cx.request.now_ms);
-    let started = pending_time(&document.pending_time)?;
-    let known: Option<KnownInstance> = cx.store.get(&document.instance_id).await?;
-    if let Some(known) = &known {
-        known.check(attempt, started)?;
+    let started = parse_pending_time(&document.pending_time)?;
+    let existing: Option<AccessListEntry> = cx.store.get(&document.instance_id).await?;
+    if let Some(existing) = &existing {
+        existing.check_reauthentication(attempt, started)?;
     }
     let (nonce, generated) = match attempt.nonce {
-        _ if attempt.is_last => (Secret::default(), None),
+        _ if attempt.disallows_reauthentication => (Secret::default(), None),
         Some(nonce) => (nonce.clone(), None),
         None => {
-            let nonce = made::uuid()?;
+            let nonce = random::uuid()?;
             (nonce.clone().into(), Some(nonce))
         }
     };
     require(
-        nonce.reveal().len() <= MAX_NONCE,
-        &format!("client nonce exceeding the limit of {MAX_NONCE} characters"),
+        nonce.reveal().len() <= MAX_NONCE_BYTES,
+        &format!("client nonce exceeding the limit of {MAX_NONCE_BYTES} characters"),
     )?;
-    let (role, created_ms, first_nonce) = match known {
-        Some(known) => (known.role, known.created_ms, known.first_nonce),
+    let (role, created_ms, first_nonce) = match existing {
+        Some(existing) => (existing.role, existing.created_ms, existing.first_nonce),
         None => (attempt.role_name.to_owned(), now_ms, nonce.clone()),
     };
-    let entry = KnownInstance {
+    let entry = AccessListEntry {
         role,
         nonce,
         first_nonce,
@@ -124,10 +132,14 @@ pub(super) async fn admit(cx: Cx<'_>, attempt: &Attempt<'_>) -> Result<Option<St
 }
 
 /// Keeps the entry of an instance whose token is renewed from expiring.
-pub(super) async fn extend(cx: Cx<'_>, role: &Role, instance_id: &str) -> Result<(), Failure> {
-    let entry: Option<KnownInstance> = cx.store.get(instance_id).await?;
+pub(super) async fn extend_expiry(
+    cx: Cx<'_>,
+    role: &AwsAuthRole,
+    instance_id: &str,
+) -> Result<(), Failure> {
+    let entry: Option<AccessListEntry> = cx.store.get(instance_id).await?;
     let mut entry = entry.ok_or_else(|| {
-        Failure::bad("the instance is not in the identity access list, not renewing")
+        Failure::bad_request("the instance is not in the identity access list, not renewing")
     })?;
     entry.updated_ms = cx.request.now_ms;
     entry.expires_ms = expiration::expiration_ms(cx, role);
@@ -153,17 +165,17 @@ pub(in crate::aws) struct AccessListResponse {
     role: String,
 }
 
-pub(in crate::aws) async fn show(
+pub(in crate::aws) async fn read_entry(
     cx: Cx<'_>,
-    Name { name }: Name,
+    NamePath { name }: NamePath,
 ) -> Result<Data<AccessListResponse>, Failure> {
-    let entry: KnownInstance = cx.store.need(&name).await?;
+    let entry: AccessListEntry = cx.store.get_or_not_found(&name).await?;
     Ok(Data(AccessListResponse {
         disallow_reauthentication: entry.nonce.reveal().is_empty(),
         client_nonce: entry.nonce,
-        creation_time: expiration::rfc3339(entry.created_ms),
-        expiration_time: expiration::rfc3339(entry.expires_ms),
-        last_updated_time: expiration::rfc3339(entry.updated_ms),
+        creation_time: expiration::format_rfc3339(entry.created_ms),
+        expiration_time: expiration::format_rfc3339(entry.expires_ms),
+        last_updated_time: expiration::format_rfc3339(entry.updated_ms),
         pending_time: entry.pending_time,
         role: entry.role,
     }))
@@ -186,16 +198,16 @@ pub struct ImportedInstance {
 }
 
 /// Adds an instance to the identity access list.
-pub fn import_instance(cx: Cx<'_>, id: &str, new: ImportedInstance) -> Result<(), Failure> {
-    crate::import::checked_name(id)?;
-    let entry = KnownInstance {
-        role: new.role,
-        first_nonce: new.nonce.clone(),
-        nonce: new.nonce,
-        pending_time: new.pending_time,
-        created_ms: new.created_ms,
-        updated_ms: new.updated_ms,
-        expires_ms: new.expires_ms,
+pub fn import_instance(cx: Cx<'_>, id: &str, imported: ImportedInstance) -> Result<(), Failure> {
+    crate::import::normalize_name(id)?;
+    let entry = AccessListEntry {
+        role: imported.role,
+        first_nonce: imported.nonce.clone(),
+        nonce: imported.nonce,
+        pending_time: imported.pending_time,
+        created_ms: imported.created_ms,
+        updated_ms: imported.updated_ms,
+        expires_ms: imported.expires_ms,
     };
     cx.store.put(id, &entry)
 }

@@ -2,13 +2,13 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Keys, Labeled, crypto::Sha256, encoding};
+use strongroom_kit::{Cx, Data, Failure, KeyList, Labeled, StoredRecord, crypto::Sha256, encoding};
 
 use super::{
-    expiration::{self, Expiring},
+    expiration::{self, ExpiringListEntry},
     role_tag::RoleTag,
 };
-use crate::{aws::role::Role, cloud};
+use crate::{aws::role::AwsAuthRole, cloud};
 
 /// Stored by the hash of its value, which may contain slashes.
 #[derive(Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub(in crate::aws) struct DeniedTag {
     expires_ms: u64,
 }
 
-impl Kept for DeniedTag {
+impl StoredRecord for DeniedTag {
     const FOLDER: &str = "roletag-denylist";
 }
 
@@ -28,8 +28,8 @@ impl Labeled for DeniedTag {
     }
 }
 
-impl Expiring for DeniedTag {
-    const SAFETY_BUFFER: u64 = 180 * 24 * 3600;
+impl ExpiringListEntry for DeniedTag {
+    const SAFETY_BUFFER_SECONDS: u64 = 180 * 24 * 3600;
 
     fn expires_ms(&self) -> u64 {
         self.expires_ms
@@ -46,14 +46,14 @@ pub(super) async fn contains(cx: Cx<'_>, value: &str) -> Result<bool, Failure> {
 
 /// The `{role_tag}` parameter of a path.
 #[derive(Deserialize, JsonSchema)]
-pub(in crate::aws) struct TagPath {
+pub(in crate::aws) struct RoleTagPath {
     /// Value of the role tag, which can be base64-encoded.
     role_tag: String,
 }
 
-impl TagPath {
+impl RoleTagPath {
     /// A tag has colons, so it is never valid base64 itself.
-    fn value(self) -> String {
+    fn decode(self) -> String {
         match encoding::base64(&self.role_tag) {
             Ok(decoded) => String::from_utf8_lossy(&decoded).into_owned(),
             Err(_) => self.role_tag,
@@ -61,11 +61,11 @@ impl TagPath {
     }
 }
 
-pub(in crate::aws) async fn add(cx: Cx<'_>, path: TagPath) -> Result<(), Failure> {
-    let value = path.value();
-    let tag = RoleTag::parse(&value).ok_or_else(|| Failure::bad("invalid role tag"))?;
-    let role: Role = cloud::role(cx, &tag.role).await?;
-    RoleTag::verified(cx, &role, &value).await?;
+pub(in crate::aws) async fn add_entry(cx: Cx<'_>, path: RoleTagPath) -> Result<(), Failure> {
+    let value = path.decode();
+    let tag = RoleTag::parse(&value).ok_or_else(|| Failure::bad_request("invalid role tag"))?;
+    let role: AwsAuthRole = cloud::require_role(cx, &tag.role).await?;
+    RoleTag::parse_and_verify(cx, &role, &value).await?;
     let name = entry_name(&value);
     let old: Option<DeniedTag> = cx.store.get(&name).await?;
     let entry = DeniedTag {
@@ -85,24 +85,27 @@ pub(in crate::aws) struct DenyListResponse {
     expiration_time: String,
 }
 
-pub(in crate::aws) async fn show(
+pub(in crate::aws) async fn read_entry(
     cx: Cx<'_>,
-    path: TagPath,
+    path: RoleTagPath,
 ) -> Result<Data<DenyListResponse>, Failure> {
-    let entry: DeniedTag = cx.store.need(&entry_name(&path.value())).await?;
+    let entry: DeniedTag = cx
+        .store
+        .get_or_not_found(&entry_name(&path.decode()))
+        .await?;
     Ok(Data(DenyListResponse {
-        creation_time: expiration::rfc3339(entry.created_ms),
-        expiration_time: expiration::rfc3339(entry.expires_ms),
+        creation_time: expiration::format_rfc3339(entry.created_ms),
+        expiration_time: expiration::format_rfc3339(entry.expires_ms),
     }))
 }
 
-pub(in crate::aws) async fn remove(cx: Cx<'_>, path: TagPath) -> Result<(), Failure> {
-    cx.store.remove::<DeniedTag>(&entry_name(&path.value()));
+pub(in crate::aws) async fn delete_entry(cx: Cx<'_>, path: RoleTagPath) -> Result<(), Failure> {
+    cx.store.remove::<DeniedTag>(&entry_name(&path.decode()));
     Ok(())
 }
 
-pub(in crate::aws) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.labels_page::<DeniedTag>(&cx.page()?).await?)
+pub(in crate::aws) async fn list_entries(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
+    KeyList::or_not_found(cx.store.labels_page::<DeniedTag>(&cx.page()?).await?)
 }
 
 /// Adds a role tag to the deny list. Times are milliseconds since the Unix epoch.

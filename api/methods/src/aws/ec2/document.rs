@@ -2,23 +2,23 @@
 
 use aws_lc_rs::digest::SHA256;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure, Text, encoding};
+use strongroom_kit::{Cx, Failure, ZeroizingVec, encoding};
 
 use super::{
-    certificates::{self, Verifier},
+    certificates::{self, Ec2DocumentVerifier},
     pkcs7,
 };
-use crate::{aws::login_request::Login, check::require};
+use crate::{aws::login_request::AwsLoginRequest, check::require};
 
 /// Of each field, in bytes. AWS's take under 2 KiB.
-const MAX_FIELD: usize = 16 << 10;
-const UNTRUSTED: &str = "failed to verify the signature of the instance identity document; if AWS's certificate for the region is not \
+const MAX_FIELD_BYTES: usize = 16 << 10;
+const UNTRUSTED_SIGNATURE_MESSAGE: &str = "failed to verify the signature of the instance identity document; if AWS's certificate for the region is not \
                          built in, add it at config/certificate";
 
 /// What AWS has signed about an instance.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Document {
+pub(super) struct InstanceIdentityDocument {
     pub(super) account_id: String,
     pub(super) image_id: String,
     pub(super) instance_id: String,
@@ -27,55 +27,65 @@ pub(super) struct Document {
     pub(super) region: String,
 }
 
-fn base64_field(field: &str, text: &str) -> Result<Text, Failure> {
+fn decode_base64_field(field: &str, text: &str) -> Result<ZeroizingVec, Failure> {
     require(
-        text.len() <= MAX_FIELD,
-        &format!("{field} is longer than {MAX_FIELD} bytes"),
+        text.len() <= MAX_FIELD_BYTES,
+        &format!("{field} is longer than {MAX_FIELD_BYTES} bytes"),
     )?;
     // A shell turns the line breaks of an unquoted signature into spaces.
     encoding::base64(&text.replace(' ', ""))
         .map_err(|error| Failure::BadRequest(format!("failed to base64 decode {field}: {error}")))
 }
 
-pub(super) async fn verified(cx: Cx<'_>, login: &Login) -> Result<Document, Failure> {
+pub(super) async fn verify_document(
+    cx: Cx<'_>,
+    params: &AwsLoginRequest,
+) -> Result<InstanceIdentityDocument, Failure> {
     let fields = (
-        login.pkcs7.reveal(),
-        login.identity.as_str(),
-        login.signature.reveal(),
+        params.pkcs7.reveal(),
+        params.identity.as_str(),
+        params.signature.reveal(),
     );
     let content = match fields {
         ("", "", _) | ("", _, "") => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "identity and signature must be supplied together",
             ));
         }
         ("", identity, signature) => {
-            let identity = base64_field("identity", identity)?;
-            let signature = base64_field("signature", signature)?;
-            let has_signed = |key: &Verifier| key.verifies(&SHA256, &identity, &signature);
+            let identity = decode_base64_field("identity", identity)?;
+            let signature = decode_base64_field("signature", signature)?;
+            let has_signed =
+                |verifier: &Ec2DocumentVerifier| verifier.verifies(&SHA256, &identity, &signature);
             require(
-                certificates::any(cx, "identity", has_signed).await?,
-                UNTRUSTED,
+                certificates::any_verifier_matches(cx, "identity", has_signed).await?,
+                UNTRUSTED_SIGNATURE_MESSAGE,
             )?;
             identity.to_vec()
         }
         (message, "", "") => {
-            let message = pkcs7::parse(&base64_field("pkcs7", message)?).ok_or_else(|| {
-                Failure::bad("the PKCS#7 signature is malformed, or does not match its content")
-            })?;
-            let has_signed = |key: &Verifier| {
-                key.serial_number == message.serial_number
-                    && key.verifies(message.digest, &message.signed, &message.signature)
+            let message =
+                pkcs7::parse(&decode_base64_field("pkcs7", message)?).ok_or_else(|| {
+                    Failure::bad_request(
+                        "the PKCS#7 signature is malformed, or does not match its content",
+                    )
+                })?;
+            let has_signed = |verifier: &Ec2DocumentVerifier| {
+                verifier.serial_number == message.serial_number
+                    && verifier.verifies(message.digest, &message.signed_bytes, &message.signature)
             };
-            require(certificates::any(cx, "pkcs7", has_signed).await?, UNTRUSTED)?;
+            require(
+                certificates::any_verifier_matches(cx, "pkcs7", has_signed).await?,
+                UNTRUSTED_SIGNATURE_MESSAGE,
+            )?;
             message.content
         }
         _ => {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "supply either pkcs7, or identity and signature, but not both",
             ));
         }
     };
     serde_json::from_slice(&content)
-        .map_err(|_| Failure::bad("what was signed is not an instance identity document"))
+        .map_err(|_| Failure::bad_request("what was signed is not an instance identity document"))
 }

@@ -4,21 +4,21 @@
 use aws_lc_rs::digest;
 
 use super::{
-    instance::Instance,
-    pkcs7::{self, DATA, MESSAGE_DIGEST, SHA1, SHA256, SIGNED_DATA},
+    instance::Ec2Instance,
+    pkcs7::{self, OID_DATA, OID_MESSAGE_DIGEST, OID_SHA1, OID_SHA256, OID_SIGNED_DATA},
     role_tag::RoleTag,
 };
-use crate::fuzz::Parser;
+use crate::fuzz::AuthFuzzTarget;
 
-const TAG: &str = "v1:AAAAAAAAAAA=:r=web:d=true:m=false:p=a,b:i=i-1:t=60:AAAA";
-const INSTANCE: &str = "<?xml version=\"1.0\"?><DescribeInstancesResponse><reservationSet><item><ownerId>1</ownerId><instancesSet><item>\
+const ROLE_TAG_SEED: &str = "v1:AAAAAAAAAAA=:r=web:d=true:m=false:p=a,b:i=i-1:t=60:AAAA";
+const DESCRIBE_INSTANCES_SEED: &str = "<?xml version=\"1.0\"?><DescribeInstancesResponse><reservationSet><item><ownerId>1</ownerId><instancesSet><item>\
     <instanceId>i-1</instanceId><reason/><tagSet><item><key>k</key><value>v</value></item></tagSet>\
     </item></instancesSet></item></reservationSet></DescribeInstancesResponse>";
 
-pub(crate) const PARSERS: &[Parser] = &[
-    (message_seeds, signed_data),
+pub(crate) const PARSERS: &[AuthFuzzTarget] = &[
+    (message_seeds, fuzz_signed_data),
     (
-        || vec![TAG.into()],
+        || vec![ROLE_TAG_SEED.into()],
         |input| {
             str::from_utf8(input)
                 .ok()
@@ -27,8 +27,8 @@ pub(crate) const PARSERS: &[Parser] = &[
         },
     ),
     (
-        || vec![INSTANCE.into()],
-        |input| Instance::parse(input).is_some(),
+        || vec![DESCRIBE_INSTANCES_SEED.into()],
+        |input| Ec2Instance::parse(input).is_some(),
     ),
 ];
 
@@ -42,7 +42,7 @@ pub(super) fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [vec![tag], length, content].concat()
 }
 
-fn indefinite(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+fn ber_indefinite(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [vec![tag, 0x80], parts.concat(), vec![0, 0]].concat()
 }
 
@@ -56,16 +56,16 @@ pub(super) struct SignerInfo<'a> {
 }
 
 /// A message encoded as AWS does it.
-pub(super) fn message(
+pub(super) fn encode_signed_data(
     content: &[u8],
     signer: &SignerInfo<'_>,
     sign: impl Fn(&[u8]) -> Vec<u8>,
 ) -> Vec<u8> {
     let oid = |oid: &[u8]| der(0x06, &[oid]);
     let is_sha256 = *signer.digest == digest::SHA256;
-    let algorithm = der(0x30, &[&oid(if is_sha256 { SHA256 } else { SHA1 })]);
+    let algorithm = der(0x30, &[&oid(if is_sha256 { OID_SHA256 } else { OID_SHA1 })]);
     let hash = der(0x04, &[digest::digest(signer.digest, content).as_ref()]);
-    let attribute = der(0x30, &[&oid(MESSAGE_DIGEST), &der(0x31, &[&hash])]);
+    let attribute = der(0x30, &[&oid(OID_MESSAGE_DIGEST), &der(0x31, &[&hash])]);
     let version = der(0x02, &[&[1]]);
     let info: [&[u8]; 6] = [
         &version,
@@ -76,16 +76,16 @@ pub(super) fn message(
         &der(0x04, &[&sign(&der(0x31, &[&attribute]))]),
     ];
     let (first, second) = content.split_at(content.len() / 2);
-    let octets = indefinite(0x24, &[&der(0x04, &[first]), &der(0x04, &[second])]);
+    let octets = ber_indefinite(0x24, &[&der(0x04, &[first]), &der(0x04, &[second])]);
     let fields: [&[u8]; 5] = [
         &version,
         &der(0x31, &[&algorithm]),
-        &indefinite(0x30, &[&oid(DATA), &indefinite(0xa0, &[&octets])]),
+        &ber_indefinite(0x30, &[&oid(OID_DATA), &ber_indefinite(0xa0, &[&octets])]),
         &der(0xa0, &[signer.certificate]),
         &der(0x31, &[&der(0x30, &info)]),
     ];
-    let signed_data = indefinite(0xa0, &[&indefinite(0x30, &fields)]);
-    indefinite(0x30, &[&oid(SIGNED_DATA), &signed_data])
+    let signed_data = ber_indefinite(0xa0, &[&ber_indefinite(0x30, &fields)]);
+    ber_indefinite(0x30, &[&oid(OID_SIGNED_DATA), &signed_data])
 }
 
 fn message_seeds() -> Vec<Vec<u8>> {
@@ -95,7 +95,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
             certificate: b"\x30\x00",
             digest,
         };
-        message(b"{}", &signer, |_| vec![1; 8])
+        encode_signed_data(b"{}", &signer, |_| vec![1; 8])
     };
     vec![
         seed(&digest::SHA1_FOR_LEGACY_USE_ONLY),
@@ -104,12 +104,12 @@ fn message_seeds() -> Vec<Vec<u8>> {
 }
 
 /// What the signature is over determines the content.
-fn signed_data(input: &[u8]) -> bool {
+fn fuzz_signed_data(input: &[u8]) -> bool {
     let Some(message) = pkcs7::parse(input) else {
         return false;
     };
     let hash = digest::digest(message.digest, &message.content);
-    let mut windows = message.signed.windows(hash.as_ref().len());
-    assert!(message.signed == message.content || windows.any(|part| part == hash.as_ref()));
+    let mut windows = message.signed_bytes.windows(hash.as_ref().len());
+    assert!(message.signed_bytes == message.content || windows.any(|part| part == hash.as_ref()));
     true
 }

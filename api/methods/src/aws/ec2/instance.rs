@@ -1,20 +1,20 @@
 //! Asks EC2 about an instance, and compares it with a role's bounds.
 
 use strongroom_cloud::aws::{partition, xml};
-use strongroom_kit::{Cx, Failure, fields::Texts, table::is_name};
+use strongroom_kit::{Cx, Failure, fields::StringMap, table::is_generic_name};
 
 use crate::{
     aws::{
-        account::{Account, Api, LookupError},
+        account::{AwsAccount, AwsLookupError, AwsQueryApi},
         iam,
-        role::Role,
+        role::AwsAuthRole,
     },
     check::require,
-    metadata::texts,
+    metadata::string_map,
 };
 
 /// Of a response, in bytes. An instance can have hundreds of addresses.
-const MAX_RESPONSE: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Identifies an instance.
 pub(in crate::aws) struct InstanceRef<'a> {
@@ -25,8 +25,8 @@ pub(in crate::aws) struct InstanceRef<'a> {
 
 impl InstanceRef<'_> {
     /// Its fields of `AwsRenewal`.
-    pub(in crate::aws) fn for_renewal(&self) -> Texts {
-        texts([
+    pub(in crate::aws) fn renewal_fields(&self) -> StringMap {
+        string_map([
             ("account_id", self.account_id),
             ("instance_id", self.id),
             ("region", self.region),
@@ -35,7 +35,7 @@ impl InstanceRef<'_> {
 }
 
 /// What EC2 says of an instance. What it omits is empty.
-pub(in crate::aws) struct Instance {
+pub(in crate::aws) struct Ec2Instance {
     id: String,
     owner_id: String,
     state: String,
@@ -43,10 +43,10 @@ pub(in crate::aws) struct Instance {
     subnet_id: String,
     vpc_id: String,
     profile_arn: String,
-    pub(super) tags: Texts,
+    pub(super) tags: StringMap,
 }
 
-impl Instance {
+impl Ec2Instance {
     /// `None` unless the response to `DescribeInstances` has exactly one instance.
     pub(super) fn parse(response: &[u8]) -> Option<Self> {
         let document = xml::parse(response)?;
@@ -71,103 +71,105 @@ impl Instance {
     }
 }
 
-async fn describe(
+async fn describe_instance(
     cx: Cx<'_>,
-    account: &Account,
-    wanted: &InstanceRef<'_>,
-) -> Result<Instance, LookupError> {
-    let regional = partition::endpoint("ec2", wanted.region).map_err(LookupError::Unknown)?;
-    let api = Api {
+    account: &AwsAccount,
+    target: &InstanceRef<'_>,
+) -> Result<Ec2Instance, AwsLookupError> {
+    let regional = partition::endpoint("ec2", target.region).map_err(AwsLookupError::NotFound)?;
+    let api = AwsQueryApi {
         service: "ec2",
         version: "2016-11-15",
-        region: wanted.region,
-        url: account.client.endpoint.clone().unwrap_or(regional),
-        max_size: MAX_RESPONSE,
+        region: target.region,
+        url: account.config.endpoint.clone().unwrap_or(regional),
+        max_response_bytes: MAX_RESPONSE_BYTES,
     };
-    let parameters = [("InstanceId.1", wanted.id)];
+    let parameters = [("InstanceId.1", target.id)];
     let response = account
         .call(cx, &api, "DescribeInstances", &parameters)
         .await?;
-    let unknown = |why: &str| LookupError::Unknown(why.to_owned());
-    let Some(instance) = Instance::parse(&response).filter(|found| found.id == wanted.id) else {
+    let not_found = |reason: &str| AwsLookupError::NotFound(reason.to_owned());
+    let Some(instance) =
+        Ec2Instance::parse(&response).filter(|described| described.id == target.id)
+    else {
         let is_from_ec2 = xml::parse(&response).is_some_and(|document| {
             xml::element(document.root(), &["DescribeInstancesResponse"]).is_some()
         });
-        let why = "ec2:DescribeInstances failed: the response cannot be parsed";
+        let reason = "ec2:DescribeInstances failed: the response cannot be parsed";
         return Err(if is_from_ec2 {
-            unknown("EC2 does not list the instance")
+            not_found("EC2 does not list the instance")
         } else {
-            LookupError::Unavailable(why.to_owned())
+            AwsLookupError::Unavailable(reason.to_owned())
         });
     };
-    if instance.owner_id != wanted.account_id {
-        return Err(LookupError::other_account());
+    if instance.owner_id != target.account_id {
+        return Err(AwsLookupError::other_account());
     }
     if instance.state != "running" {
-        return Err(unknown("instance is not in 'running' state"));
+        return Err(not_found("instance is not in 'running' state"));
     }
     Ok(instance)
 }
 
-fn check(field: &str, bound: &[String], value: &str) -> Result<(), Failure> {
+fn check_instance_bound(field: &str, bound: &[String], value: &str) -> Result<(), Failure> {
     // Only at the end: elsewhere `*` is a valid character of an ARN's path.
-    let fits = |one: &String| match one.strip_suffix('*') {
-        Some(start) if field.ends_with("_arn") => value.starts_with(start),
-        _ => one == value,
+    let is_match = |pattern: &String| match pattern.strip_suffix('*') {
+        Some(prefix) if field.ends_with("_arn") => value.starts_with(prefix),
+        _ => pattern == value,
     };
     require(
-        bound.is_empty() || (!value.is_empty() && bound.iter().any(fits)),
+        bound.is_empty() || (!value.is_empty() && bound.iter().any(is_match)),
         &format!("Error validating instance: {value:?} does not satisfy the role's {field}"),
     )
 }
 
 /// Describes the instance, if it is running and within the role's bounds.
-pub(in crate::aws) async fn verify(
+pub(in crate::aws) async fn verify_instance(
     cx: Cx<'_>,
-    role: &Role,
-    wanted: &InstanceRef<'_>,
-) -> Result<Instance, Failure> {
+    role: &AwsAuthRole,
+    target: &InstanceRef<'_>,
+) -> Result<Ec2Instance, Failure> {
     require(
-        wanted.id.starts_with("i-") && is_name(wanted.id),
+        target.id.starts_with("i-") && is_generic_name(target.id),
         "the client is not an EC2 instance",
     )?;
     // First what needs no call: every customer of AWS has a validly signed document.
-    check(
+    check_instance_bound(
         "bound_account_id",
         &role.bound_account_id,
-        wanted.account_id,
+        target.account_id,
     )?;
-    check("bound_region", &role.bound_region, wanted.region)?;
-    check(
+    check_instance_bound("bound_region", &role.bound_region, target.region)?;
+    check_instance_bound(
         "bound_ec2_instance_id",
         &role.bound_ec2_instance_id,
-        wanted.id,
+        target.id,
     )?;
 
-    let failed = |what: &str, error: LookupError| {
-        if !matches!(error, LookupError::Unknown(_)) {
+    let failed = |context: &str, error: AwsLookupError| {
+        if !matches!(error, AwsLookupError::NotFound(_)) {
             tracing::warn!(%error, "failed to verify an EC2 instance");
         }
-        error.for_login(what)
+        error.into_login_failure(context)
     };
-    let account = Account::load(cx, wanted.account_id).await?;
-    let instance = describe(cx, &account, wanted).await;
+    let account = AwsAccount::load(cx, target.account_id).await?;
+    let instance = describe_instance(cx, &account, target).await;
     let instance = instance.map_err(|error| failed("failed to verify instance ID", error))?;
-    check("bound_ami_id", &role.bound_ami_id, &instance.image_id)?;
-    check(
+    check_instance_bound("bound_ami_id", &role.bound_ami_id, &instance.image_id)?;
+    check_instance_bound(
         "bound_subnet_id",
         &role.bound_subnet_id,
         &instance.subnet_id,
     )?;
-    check("bound_vpc_id", &role.bound_vpc_id, &instance.vpc_id)?;
+    check_instance_bound("bound_vpc_id", &role.bound_vpc_id, &instance.vpc_id)?;
     let (profiles, profile) = (&role.bound_iam_instance_profile_arn, &instance.profile_arn);
-    check("bound_iam_instance_profile_arn", profiles, profile)?;
+    check_instance_bound("bound_iam_instance_profile_arn", profiles, profile)?;
     let iam_role = if role.bound_iam_role_arn.is_empty() || profile.is_empty() {
         String::new()
     } else {
-        let found = iam::role_of_profile(cx, &account, profile).await;
-        found.map_err(|error| failed("failed to look up the instance's IAM role", error))?
+        let result = iam::instance_profile_role_arn(cx, &account, profile).await;
+        result.map_err(|error| failed("failed to look up the instance's IAM role", error))?
     };
-    check("bound_iam_role_arn", &role.bound_iam_role_arn, &iam_role)?;
+    check_instance_bound("bound_iam_role_arn", &role.bound_iam_role_arn, &iam_role)?;
     Ok(instance)
 }

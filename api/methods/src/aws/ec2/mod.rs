@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant, TokenSettings, addresses, case::Case as _, duration,
+    Cx, Failure, LoginAlias, LoginGrant, TokenSettings, addresses, case::Case as _, duration,
 };
 
-pub(super) use self::instance::{InstanceRef, verify};
+pub(super) use self::instance::{InstanceRef, verify_instance};
 use self::role_tag::RoleTag;
-use super::{Identity, login_request::Login, role::Role};
-use crate::{check::require, cloud, metadata::texts, policies::policies_as_text};
+use super::{AwsIdentityConfig, login_request::AwsLoginRequest, role::AwsAuthRole};
+use crate::{check::require, cloud, metadata::string_map, policies::policies_as_text};
 
 pub(super) mod access_list;
 pub(super) mod certificates;
@@ -30,15 +30,15 @@ pub(super) mod role_tag;
 mod tests;
 pub(super) mod tidy;
 
-pub(super) async fn login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
-    let document = document::verified(cx, login).await?;
-    let name = if login.role.is_empty() {
+pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, Failure> {
+    let document = document::verify_document(cx, params).await?;
+    let name = if params.role.is_empty() {
         &document.image_id
     } else {
-        &login.role
+        &params.role
     };
-    let role: Role = cloud::role(cx, name).await?;
-    if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
+    let role: AwsAuthRole = cloud::require_role(cx, name).await?;
+    if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
     let instance = InstanceRef {
@@ -46,67 +46,70 @@ pub(super) async fn login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
         region: &document.region,
         id: &document.instance_id,
     };
-    let (token, tag) = admit(cx, &role, &instance).await?;
+    let (token, tag) = authorize_instance(cx, &role, &instance).await?;
     let name = name.fold_case();
-    let attempt = access_list::Attempt {
+    let attempt = access_list::Ec2LoginAttempt {
         role_name: &name,
         role: &role,
         document: &document,
-        nonce: login.nonce.as_ref(),
-        is_last: role.disallow_reauthentication || tag.disallow_reauthentication,
+        nonce: params.nonce.as_ref(),
+        disallows_reauthentication: role.disallow_reauthentication || tag.disallow_reauthentication,
     };
-    let generated_nonce = access_list::admit(cx, &attempt).await?;
+    let generated_nonce = access_list::check_and_record_login(cx, &attempt).await?;
 
-    let identity: Identity = cx.store.get("").await?.unwrap_or_default();
-    let known = texts([
+    let identity_config: AwsIdentityConfig = cx.store.get("").await?.unwrap_or_default();
+    let available_metadata = string_map([
         ("account_id", instance.account_id),
         ("ami_id", &document.image_id),
         ("auth_type", "ec2"),
         ("instance_id", instance.id),
         ("region", instance.region),
     ]);
-    let mut metadata = cloud::chosen(known, &identity.ec2_metadata);
-    let alias = Alias {
-        name: match identity.ec2_alias.as_str() {
+    let mut metadata = cloud::select_metadata(available_metadata, &identity_config.ec2_metadata);
+    let alias = LoginAlias {
+        name: match identity_config.ec2_alias.as_str() {
             "image_id" => document.image_id.clone(),
             "instance_id" => document.instance_id.clone(),
             _ => role.role_id.clone(),
         },
         metadata: metadata.clone(),
     };
-    let tag_max_ttl = duration::go(Duration::from_secs(tag.max_ttl));
-    metadata.extend(texts([("role", &name), ("role_tag_max_ttl", &tag_max_ttl)]));
+    let tag_max_ttl = duration::format_go(Duration::from_secs(tag.max_ttl));
+    metadata.extend(string_map([
+        ("role", &name),
+        ("role_tag_max_ttl", &tag_max_ttl),
+    ]));
     metadata.extend(generated_nonce.map(|nonce| ("nonce".to_owned(), nonce)));
     let policies = policies_as_text(&token.policies);
-    let mut internal = texts([("role", &name), ("policies", &policies)]);
-    internal.extend(instance.for_renewal());
-    Ok(Grant {
+    let mut internal = string_map([("role", &name), ("policies", &policies)]);
+    internal.extend(instance.renewal_fields());
+    Ok(LoginGrant {
         alias: Some(alias),
         metadata,
         token,
         internal,
-        ..Grant::default()
+        ..LoginGrant::default()
     })
 }
 
 pub(super) async fn renew(
     cx: Cx<'_>,
-    role: &Role,
+    role: &AwsAuthRole,
     instance: &InstanceRef<'_>,
 ) -> Result<TokenSettings, Failure> {
-    let (token, _) = admit(cx, role, instance).await?;
-    access_list::extend(cx, role, instance.id).await?;
+    let (token, _) = authorize_instance(cx, role, instance).await?;
+    access_list::extend_expiry(cx, role, instance.id).await?;
     Ok(token)
 }
 
 /// The settings of the instance's tokens, and its role tag: one that restricts nothing if the role does not use tags.
-async fn admit(
+async fn authorize_instance(
     cx: Cx<'_>,
-    role: &Role,
+    role: &AwsAuthRole,
     instance: &InstanceRef<'_>,
 ) -> Result<(TokenSettings, RoleTag), Failure> {
     require(role.is_ec2(), "auth method ec2 not allowed for the role")?;
-    let described = verify(cx, role, instance).await?;
+    let described = verify_instance(cx, role, instance).await?;
     if role.role_tag.is_empty() {
         return Ok((role.token_settings(), RoleTag::default()));
     }
@@ -116,7 +119,7 @@ async fn admit(
             role.role_tag
         ))
     })?;
-    let tag = RoleTag::verified(cx, role, value).await?;
+    let tag = RoleTag::parse_and_verify(cx, role, value).await?;
     require(
         tag.instance_id.is_empty() || tag.instance_id == instance.id,
         "role tag is being used by an unauthorized instance",

@@ -11,14 +11,14 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Failure, Kept, Seconds, Secret, TokenSettings, case::Case as _, fields, made,
-    settings::normalize_policies,
+    Cx, Failure, Response, Seconds, Secret, StoredRecord, TokenSettings, case::Case as _, fields,
+    random, settings::normalize_policies,
 };
 
-use crate::{aws::role::Role, check::require, cloud};
+use crate::{aws::role::AwsAuthRole, check::require, cloud};
 
 /// EC2's limit.
-const MAX_VALUE: usize = 255;
+const MAX_TAG_VALUE_LENGTH: usize = 255;
 
 /// Signs the role tags of a mount. Generated with the first tag.
 #[derive(Serialize, Deserialize)]
@@ -26,13 +26,13 @@ struct RoleTagKey {
     key: Secret,
 }
 
-impl Kept for RoleTagKey {
+impl StoredRecord for RoleTagKey {
     const FOLDER: &str = "role-tag-key";
     const WRAPPED: bool = true;
 }
 
 impl RoleTagKey {
-    fn sign(&self, role: &Role, text: &str) -> String {
+    fn sign(&self, role: &AwsAuthRole, text: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.key.reveal().as_bytes());
         let message = format!("{}:{text}", role.role_id);
         BASE64_URL_SAFE.encode(hmac::sign(&key, message.as_bytes()))
@@ -45,20 +45,24 @@ struct ImportedTagKey {
     key: Secret,
 }
 
-impl Kept for ImportedTagKey {
+impl StoredRecord for ImportedTagKey {
     const FOLDER: &str = "imported-role-tag-key";
     const WRAPPED: bool = true;
 }
 
-pub(in crate::aws) fn import_key(cx: Cx<'_>, role: &Role, key: Secret) -> Result<(), Failure> {
+pub(in crate::aws) fn import_key(
+    cx: Cx<'_>,
+    role: &AwsAuthRole,
+    key: Secret,
+) -> Result<(), Failure> {
     require(!key.reveal().is_empty(), "the role has no HMAC key")?;
     cx.store.put(&role.role_id, &ImportedTagKey { key })
 }
 
 /// Whether the role's imported key has signed `text`.
-async fn is_imported(
+async fn is_signed_by_imported_key(
     cx: Cx<'_>,
-    role: &Role,
+    role: &AwsAuthRole,
     text: &str,
     signature: &str,
 ) -> Result<bool, Failure> {
@@ -102,16 +106,21 @@ impl RoleTag {
     }
 
     /// The tag, if this mount has created it for `role`.
-    pub(super) async fn verified(cx: Cx<'_>, role: &Role, value: &str) -> Result<Self, Failure> {
+    pub(super) async fn parse_and_verify(
+        cx: Cx<'_>,
+        role: &AwsAuthRole,
+        value: &str,
+    ) -> Result<Self, Failure> {
         let key: Option<RoleTagKey> = cx.store.get("").await?;
         let (signed, hmac) = value.rsplit_once(':').unwrap_or_default();
         let is_authentic = key.is_some_and(|key| {
             verify_slices_are_equal(key.sign(role, signed).as_bytes(), hmac.as_bytes()).is_ok()
         });
-        let is_authentic = is_authentic || is_imported(cx, role, signed, hmac).await?;
+        let is_authentic =
+            is_authentic || is_signed_by_imported_key(cx, role, signed, hmac).await?;
         let tag = is_authentic.then(|| Self::parse(value)).flatten();
         tag.ok_or_else(|| {
-            Failure::bad(
+            Failure::bad_request(
                 "role tag signature verification failed: the tag was not created for this role",
             )
         })
@@ -141,7 +150,7 @@ impl RoleTag {
 /// Restrictions of a new role tag.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(in crate::aws) struct CreateTagRequest {
+pub(in crate::aws) struct CreateRoleTagRequest {
     /// Name of the role.
     name: String,
     /// Recorded in the tag. Only the role's `allow_instance_migration` allows migration.
@@ -159,19 +168,19 @@ pub(in crate::aws) struct CreateTagRequest {
 
 /// The EC2 tag to set on instances.
 #[derive(Serialize, JsonSchema)]
-pub(in crate::aws) struct TagResponse {
+pub(in crate::aws) struct RoleTagResponse {
     /// Key of the EC2 tag: the role's `role_tag`.
     tag_key: String,
     /// Value of the EC2 tag.
     tag_value: String,
 }
 
-impl CreateTagRequest {
+impl CreateRoleTagRequest {
     /// The tag without its HMAC.
-    fn text(&self) -> Result<String, Failure> {
+    fn unsigned_tag(&self) -> Result<String, Failure> {
         let mut items = vec![
             "v1".to_owned(),
-            BASE64_URL_SAFE.encode(&*made::bytes(8)?),
+            BASE64_URL_SAFE.encode(&*random::bytes(8)?),
             format!("r={}", self.name.fold_case()),
             format!("d={}", self.disallow_reauthentication),
             format!("m={}", self.allow_instance_migration),
@@ -197,11 +206,11 @@ impl CreateTagRequest {
     }
 }
 
-pub(in crate::aws) async fn create(
+pub(in crate::aws) async fn create_role_tag(
     cx: Cx<'_>,
-    request: CreateTagRequest,
-) -> Result<Answer, Failure> {
-    let role: Role = cloud::role(cx, &request.name).await?;
+    request: CreateRoleTagRequest,
+) -> Result<Response, Failure> {
+    let role: AwsAuthRole = cloud::require_role(cx, &request.name).await?;
     require(
         !role.role_tag.is_empty(),
         "tag creation is not enabled for this role",
@@ -213,19 +222,19 @@ pub(in crate::aws) async fn create(
     let key = if let Some(key) = cx.store.get::<RoleTagKey>("").await? {
         key
     } else {
-        let key = made::base62(43)?.into();
+        let key = random::base62(43)?.into();
         let key = RoleTagKey { key };
         cx.store.put("", &key)?;
         key
     };
-    let text = request.text()?;
+    let text = request.unsigned_tag()?;
     let tag_value = format!("{text}:{}", key.sign(&role, &text));
     require(
-        tag_value.len() <= MAX_VALUE,
-        &format!("the role tag exceeds EC2's limit of {MAX_VALUE} characters"),
+        tag_value.len() <= MAX_TAG_VALUE_LENGTH,
+        &format!("the role tag exceeds EC2's limit of {MAX_TAG_VALUE_LENGTH} characters"),
     )?;
 
-    let tag = RoleTag::verified(cx, &role, &tag_value).await?;
+    let tag = RoleTag::parse_and_verify(cx, &role, &tag_value).await?;
     let warnings = [
         (
             tag.restrict(role.token_settings()).is_err(),
@@ -240,10 +249,12 @@ pub(in crate::aws) async fn create(
             "max_ttl is greater than the maximum of the role or mount, and is capped at login.",
         ),
     ];
-    let response = Answer::of(&TagResponse {
+    let response = Response::from_data(&RoleTagResponse {
         tag_key: role.role_tag,
         tag_value,
     })?;
     let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
-    Ok(warnings.map(|(_, text)| text).fold(response, Answer::warn))
+    Ok(warnings
+        .map(|(_, text)| text)
+        .fold(response, Response::with_warning))
 }

@@ -4,19 +4,21 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Seconds, record, store::warning};
+use strongroom_kit::{
+    Cx, Data, Failure, PartialUpdate, Response, Seconds, StoredRecord, record, store::warning,
+};
 
-use super::{access_list::KnownInstance, deny_list::DeniedTag, expiration::Expiring};
+use super::{access_list::AccessListEntry, deny_list::DeniedTag, expiration::ExpiringListEntry};
 
-pub(in crate::aws) const INTERVAL: Duration = Duration::from_secs(3600);
+pub(in crate::aws) const TIDY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Entries that one transaction removes at most.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 const MANUAL_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 
 /// Settings of the hourly removal of a list's expired entries.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(in crate::aws) struct TidySettings {
+pub(in crate::aws) struct Ec2TidyConfig {
     /// Disables the hourly removal of expired entries.
     disable_periodic_tidy: bool,
     /// How long an entry is kept after it has expired. Defaults to 72 hours for the identity access list, and to 180 days for the role tag
@@ -25,57 +27,63 @@ pub(in crate::aws) struct TidySettings {
 }
 
 /// By the folder of their list.
-impl Kept for TidySettings {
+impl StoredRecord for Ec2TidyConfig {
     const FOLDER: &str = "tidy";
 }
 
-async fn settings<T: Expiring>(cx: Cx<'_>) -> Result<TidySettings, Failure> {
-    Ok(cx.store.get(T::FOLDER).await?.unwrap_or(TidySettings {
+async fn load_config<T: ExpiringListEntry>(cx: Cx<'_>) -> Result<Ec2TidyConfig, Failure> {
+    Ok(cx.store.get(T::FOLDER).await?.unwrap_or(Ec2TidyConfig {
         disable_periodic_tidy: false,
-        safety_buffer: Seconds(T::SAFETY_BUFFER),
+        safety_buffer: Seconds(T::SAFETY_BUFFER_SECONDS),
     }))
 }
 
-pub(in crate::aws) async fn exists<T: Expiring>(cx: Cx<'_>, (): ()) -> Result<bool, Failure> {
-    cx.store.contains::<TidySettings>(T::FOLDER).await
-}
-
-pub(in crate::aws) async fn show<T: Expiring>(
+pub(in crate::aws) async fn config_exists<T: ExpiringListEntry>(
     cx: Cx<'_>,
     (): (),
-) -> Result<Data<TidySettings>, Failure> {
-    cx.store.need(T::FOLDER).await.map(Data)
+) -> Result<bool, Failure> {
+    cx.store.contains::<Ec2TidyConfig>(T::FOLDER).await
 }
 
-pub(in crate::aws) async fn change<T: Expiring>(
+pub(in crate::aws) async fn read_config<T: ExpiringListEntry>(
     cx: Cx<'_>,
-    change: Change<TidySettings>,
-) -> Result<(), Failure> {
-    let new = change.onto(Some(settings::<T>(cx).await?))?;
-    cx.store.put(T::FOLDER, &new)
+    (): (),
+) -> Result<Data<Ec2TidyConfig>, Failure> {
+    cx.store.get_or_not_found(T::FOLDER).await.map(Data)
 }
 
-pub(in crate::aws) async fn reset<T: Expiring>(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    cx.store.remove::<TidySettings>(T::FOLDER);
+pub(in crate::aws) async fn write_config<T: ExpiringListEntry>(
+    cx: Cx<'_>,
+    change: PartialUpdate<Ec2TidyConfig>,
+) -> Result<(), Failure> {
+    let config = change.apply_to(Some(load_config::<T>(cx).await?))?;
+    cx.store.put(T::FOLDER, &config)
+}
+
+pub(in crate::aws) async fn delete_config<T: ExpiringListEntry>(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<(), Failure> {
+    cx.store.remove::<Ec2TidyConfig>(T::FOLDER);
     Ok(())
 }
 
 /// Which entries to remove.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(in crate::aws) struct TidyRequest {
+pub(in crate::aws) struct Ec2TidyRequest {
     /// Only entries that expired at least this long ago are removed.
     #[schemars(extend("default" = 259_200))]
     safety_buffer: Option<Seconds>,
 }
 
-pub(in crate::aws) async fn run<T: Expiring>(
+pub(in crate::aws) async fn tidy_now<T: ExpiringListEntry>(
     cx: Cx<'_>,
-    request: TidyRequest,
-) -> Result<Answer, Failure> {
+    request: Ec2TidyRequest,
+) -> Result<Response, Failure> {
     let buffer = request.safety_buffer.unwrap_or(MANUAL_SAFETY_BUFFER);
     let removed = remove_expired::<T>(cx, buffer).await?;
-    Ok(Answer {
+    Ok(Response {
         status: Some(202),
         ..warning(format!(
             "Tidy operation finished. Entries removed: {removed}."
@@ -83,37 +91,40 @@ pub(in crate::aws) async fn run<T: Expiring>(
     })
 }
 
-pub(in crate::aws) async fn periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+pub(in crate::aws) async fn tidy_periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     // A failure with one list must not hold up the other.
-    let first = as_configured::<KnownInstance>(cx).await;
-    first.and(as_configured::<DeniedTag>(cx).await)
+    let access_list_result = tidy_if_enabled::<AccessListEntry>(cx).await;
+    access_list_result.and(tidy_if_enabled::<DeniedTag>(cx).await)
 }
 
-async fn as_configured<T: Expiring>(cx: Cx<'_>) -> Result<(), Failure> {
-    let settings = settings::<T>(cx).await?;
-    if !settings.disable_periodic_tidy {
-        remove_expired::<T>(cx, settings.safety_buffer).await?;
+async fn tidy_if_enabled<T: ExpiringListEntry>(cx: Cx<'_>) -> Result<(), Failure> {
+    let config = load_config::<T>(cx).await?;
+    if !config.disable_periodic_tidy {
+        remove_expired::<T>(cx, config.safety_buffer).await?;
     }
     Ok(())
 }
 
-async fn remove_expired<T: Expiring>(cx: Cx<'_>, buffer: Seconds) -> Result<usize, Failure> {
+async fn remove_expired<T: ExpiringListEntry>(
+    cx: Cx<'_>,
+    safety_buffer: Seconds,
+) -> Result<usize, Failure> {
     let cutoff_ms = cx
         .request
         .now_ms
-        .saturating_sub(buffer.0.saturating_mul(1000));
+        .saturating_sub(safety_buffer.0.saturating_mul(1000));
     let is_expired = |entry: T| entry.expires_ms() < cutoff_ms;
     let mut removed = 0;
     for name in cx.store.names::<T>("").await? {
         // Only expired entries become conditions of the transaction, so logins of other instances do not fail it.
         let path = format!("{}/{name}", T::FOLDER);
-        let stored = cx.store.glance(&path, T::WRAPPED).await?;
+        let stored = cx.store.read_untracked(&path, T::WRAPPED).await?;
         let entry = stored.and_then(|stored| record::decode(&stored).ok());
         if entry.is_some_and(is_expired) && cx.store.get(&name).await?.is_some_and(is_expired) {
             cx.store.remove::<T>(&name);
             removed += 1;
-            if removed % BATCH == 0 {
-                cx.store.save().await?;
+            if removed % BATCH_SIZE == 0 {
+                cx.store.commit_now().await?;
             }
         }
     }

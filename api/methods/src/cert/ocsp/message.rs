@@ -11,20 +11,20 @@ use yasna::{
 };
 
 /// id-pkix-ocsp-basic.
-pub(super) const BASIC: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
+pub(super) const ID_PKIX_OCSP_BASIC: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
 /// Every responder knows it. It names certificates here and protects nothing.
-const SHA1: &[u64] = &[1, 3, 14, 3, 2, 26];
+const OID_SHA1: &[u64] = &[1, 3, 14, 3, 2, 26];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Status {
+pub(super) enum ParsedOcspCertStatus {
     Good,
     Revoked,
     Unknown,
 }
 
 /// An `OCSPResponse`, by its `responseStatus`.
-pub(super) enum Response {
-    Successful(Signed),
+pub(super) enum ParsedOcspResponse {
+    Successful(ParsedBasicOcspResponse),
     /// `internalError` or `tryLater`.
     Unavailable,
     /// The responder does not serve this certificate's issuer: RFC 5019, section 2.2.3.
@@ -32,9 +32,9 @@ pub(super) enum Response {
 }
 
 /// A `BasicOCSPResponse`.
-pub(super) struct Signed {
+pub(super) struct ParsedBasicOcspResponse {
     /// The `ResponseData`.
-    pub(super) data: Vec<u8>,
+    pub(super) response_data: Vec<u8>,
     /// The content of the `AlgorithmIdentifier`, as webpki names algorithms.
     pub(super) algorithm: Vec<u8>,
     pub(super) signature: Vec<u8>,
@@ -42,9 +42,9 @@ pub(super) struct Signed {
 }
 
 /// A `SingleResponse`. Times are seconds since the Unix epoch.
-pub(super) struct Single {
-    pub(super) id: Vec<u8>,
-    pub(super) status: Status,
+pub(super) struct ParsedOcspSingleResponse {
+    pub(super) cert_id: Vec<u8>,
+    pub(super) status: ParsedOcspCertStatus,
     pub(super) this_update: u64,
     pub(super) next_update: Option<u64>,
 }
@@ -58,7 +58,8 @@ pub(super) fn certificate_id(
     construct_der(|out| {
         out.write_sequence(|out| {
             out.next().write_sequence(|out| {
-                out.next().write_oid(&ObjectIdentifier::from_slice(SHA1));
+                out.next()
+                    .write_oid(&ObjectIdentifier::from_slice(OID_SHA1));
                 out.next().write_null();
             });
             for part in [issuer.subject().as_raw(), key] {
@@ -72,42 +73,42 @@ pub(super) fn certificate_id(
     })
 }
 
-pub(super) fn request(id: &[u8]) -> Vec<u8> {
+pub(super) fn encode_request(cert_id: &[u8]) -> Vec<u8> {
     // Request, requestList, tbsRequest, OCSPRequest.
-    (0..4).fold(id.to_vec(), |inner, _| {
+    (0..4).fold(cert_id.to_vec(), |inner, _| {
         construct_der(|out| out.write_sequence(|out| out.next().write_der(&inner)))
     })
 }
 
 /// `None`: it is malformed, or says that the request was.
-pub(super) fn response(der: &[u8]) -> Option<Response> {
-    let (status, bytes) = sequence(der, |input| {
+pub(super) fn parse_response(der: &[u8]) -> Option<ParsedOcspResponse> {
+    let (status, bytes) = parse_sequence(der, |input| {
         let status = input.next().read_enum()?;
-        let bytes = explicit(input, 0, |input| {
+        let bytes = read_optional_explicit(input, 0, |input| {
             input.read_sequence(|input| Ok((input.next().read_oid()?, input.next().read_bytes()?)))
         })?;
         Ok((status, bytes))
     })?;
     match (status, bytes) {
-        (0, Some((kind, basic))) if kind.components() == BASIC => {
-            signed(&basic).map(Response::Successful)
+        (0, Some((kind, basic))) if kind.components() == ID_PKIX_OCSP_BASIC => {
+            parse_basic_response(&basic).map(ParsedOcspResponse::Successful)
         }
-        (2 | 3, _) => Some(Response::Unavailable),
-        (6, _) => Some(Response::Unauthorized),
+        (2 | 3, _) => Some(ParsedOcspResponse::Unavailable),
+        (6, _) => Some(ParsedOcspResponse::Unauthorized),
         _ => None,
     }
 }
 
-fn signed(der: &[u8]) -> Option<Signed> {
-    sequence(der, |input| {
+fn parse_basic_response(der: &[u8]) -> Option<ParsedBasicOcspResponse> {
+    parse_sequence(der, |input| {
         let data = input.next().read_der()?;
         let algorithm = input.next().read_tagged_der()?.value().to_vec();
         let (signature, _) = input.next().read_bitvec_bytes()?;
-        let certificates = explicit(input, 0, |input| {
-            input.collect_sequence_of(|one| one.read_der())
+        let certificates = read_optional_explicit(input, 0, |input| {
+            input.collect_sequence_of(|element| element.read_der())
         })?;
-        Ok(Signed {
-            data,
+        Ok(ParsedBasicOcspResponse {
+            response_data: data,
             algorithm,
             signature,
             certificates: certificates.unwrap_or_default(),
@@ -116,38 +117,38 @@ fn signed(der: &[u8]) -> Option<Signed> {
 }
 
 /// The responses in a `ResponseData`.
-pub(super) fn singles(data: &[u8]) -> Option<Vec<Single>> {
-    sequence(data, |input| {
-        let _version = explicit(input, 0, |input| input.read_der())?;
+pub(super) fn parse_single_responses(data: &[u8]) -> Option<Vec<ParsedOcspSingleResponse>> {
+    parse_sequence(data, |input| {
+        let _version = read_optional_explicit(input, 0, |input| input.read_der())?;
         let _responder = input.next().read_der()?;
         let _produced_at = input.next().read_der()?;
         let singles = input
             .next()
-            .collect_sequence_of(|one| one.read_sequence(single))?;
-        let _extensions = explicit(input, 1, |input| input.read_der())?;
+            .collect_sequence_of(|element| element.read_sequence(read_single_response))?;
+        let _extensions = read_optional_explicit(input, 1, |input| input.read_der())?;
         Ok(singles)
     })
 }
 
-fn single(input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Single> {
-    let id = input.next().read_der()?;
+fn read_single_response(input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<ParsedOcspSingleResponse> {
+    let cert_id = input.next().read_der()?;
     let status = match input.next().read_tagged_der()?.tag() {
-        tag if tag == Tag::context(0) => Status::Good,
-        tag if tag == Tag::context(1) => Status::Revoked,
-        _ => Status::Unknown,
+        tag if tag == Tag::context(0) => ParsedOcspCertStatus::Good,
+        tag if tag == Tag::context(1) => ParsedOcspCertStatus::Revoked,
+        _ => ParsedOcspCertStatus::Unknown,
     };
-    let this_update = time(input.next())?;
-    let next_update = explicit(input, 0, time)?;
-    let _extensions = explicit(input, 1, |input| input.read_der())?;
-    Ok(Single {
-        id,
+    let this_update = read_generalized_time(input.next())?;
+    let next_update = read_optional_explicit(input, 0, read_generalized_time)?;
+    let _extensions = read_optional_explicit(input, 1, |input| input.read_der())?;
+    Ok(ParsedOcspSingleResponse {
+        cert_id,
         status,
         this_update,
         next_update,
     })
 }
 
-fn time(input: BERReader<'_, '_>) -> ASN1Result<u64> {
+fn read_generalized_time(input: BERReader<'_, '_>) -> ASN1Result<u64> {
     let text = input.read_tagged_implicit(TAG_GENERALIZEDTIME, |input| input.read_utf8string())?;
     let time = DateTime::strptime("%Y%m%d%H%M%S%.fZ", &text).ok();
     let time = time.and_then(|time| TimeZone::UTC.to_timestamp(time).ok());
@@ -155,7 +156,7 @@ fn time(input: BERReader<'_, '_>) -> ASN1Result<u64> {
     seconds.ok_or(ASN1Error::new(ASN1ErrorKind::Invalid))
 }
 
-fn sequence<T>(
+fn parse_sequence<T>(
     der: &[u8],
     read: impl FnOnce(&mut BERReaderSeq<'_, '_>) -> ASN1Result<T>,
 ) -> Option<T> {
@@ -166,7 +167,7 @@ fn sequence<T>(
 }
 
 /// An optional field with an explicit tag.
-fn explicit<T>(
+fn read_optional_explicit<T>(
     input: &mut BERReaderSeq<'_, '_>,
     tag: u64,
     read: impl FnOnce(BERReader<'_, '_>) -> ASN1Result<T>,

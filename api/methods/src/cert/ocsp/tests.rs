@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;
-use strongroom_kit::testing::{Said, StandIn};
+use strongroom_kit::testing::{MockHttpServer, MockResponse};
 
 use super::*;
 
@@ -26,16 +26,16 @@ fn id_of(name: &str) -> Vec<u8> {
     certificate_id(&parse(&own), &parse(&ca))
 }
 
-fn says(answer: &[u8], name: &str, now: u64) -> Option<Status> {
+fn says(answer: &[u8], name: &str, now: u64) -> Option<ParsedOcspCertStatus> {
     let ca = CertificateDer::from(bytes(&recorded()["ca"]));
-    dated_status(answer, &id_of(name), &ca, &[], now).map(|(status, _)| status)
+    verify_response(answer, &id_of(name), &ca, &[], now).map(|(status, _)| status)
 }
 
 #[test]
 fn requests_are_those_of_openssl() {
     for name in ["good", "revoked", "other"] {
         assert_eq!(
-            request(&id_of(name)),
+            encode_request(&id_of(name)),
             bytes(&recorded()[name]["request"]),
             "{name}"
         );
@@ -47,15 +47,15 @@ fn answers_are_understood() {
     let recorded = recorded();
     let answer = |name: &str| bytes(&recorded[name]["answer"]);
     for (name, want) in [
-        ("good", Status::Good),
-        ("revoked", Status::Revoked),
-        ("other", Status::Unknown),
+        ("good", ParsedOcspCertStatus::Good),
+        ("revoked", ParsedOcspCertStatus::Revoked),
+        ("other", ParsedOcspCertStatus::Unknown),
     ] {
         assert_eq!(says(&answer(name), name, NOW), Some(want), "{name}");
     }
     assert_eq!(
         says(&bytes(&recorded["by_ca"]), "good", NOW),
-        Some(Status::Good)
+        Some(ParsedOcspCertStatus::Good)
     );
     // By somebody who may not sign answers, about somebody else, not yet, not any more.
     assert_eq!(says(&bytes(&recorded["by_other"]), "good", NOW), None);
@@ -73,7 +73,7 @@ fn no_bit_of_an_answer_can_be_changed_for_the_better() {
             forged[at] ^= 1 << bit;
             assert_ne!(
                 says(&forged, "revoked", NOW),
-                Some(Status::Good),
+                Some(ParsedOcspCertStatus::Good),
                 "{at} {bit}"
             );
         }
@@ -92,12 +92,12 @@ async fn servers_are_asked_until_one_knows() {
             bytes(&recorded[name]["answer"]),
         )
     });
-    let server = StandIn::start(move |asked| {
+    let server = MockHttpServer::start(move |asked| {
         // The stand-in takes bodies for text: the serial is at their end.
         let about = answers
             .iter()
             .find(|(_, request, _)| asked.body.as_bytes().last() == request.last());
-        Said::bytes(200, about.unwrap().2.clone())
+        MockResponse::bytes(200, about.unwrap().2.clone())
     });
     let server = server.await.unwrap();
     let away = "http://127.0.0.1:1".to_owned();
@@ -128,21 +128,21 @@ async fn servers_are_asked_until_one_knows() {
             Ok(false),
         ),
     ] {
-        let wanted = Wanted {
-            servers: &servers,
-            signers: Vec::new(),
-            all,
+        let wanted = OcspCheckOptions {
+            server_overrides: &servers,
+            trusted_signers: Vec::new(),
+            query_all_servers: all,
             fail_open,
-            max_age: 0,
-            retries: 0,
+            max_age_seconds: 0,
+            max_retries: 0,
         };
         let chain = [bytes(&recorded[name]["certificate"]), ca.clone()];
         let got = is_good(&chain, &wanted, NOW).await;
         assert_eq!(got.map_err(drop), want, "{name} {servers:?}");
     }
-    assert_eq!(server.asked().len(), 2);
+    assert_eq!(server.requests().len(), 2);
     assert_eq!(
-        server.asked()[0].header("content-type"),
+        server.requests()[0].header("content-type"),
         "application/ocsp-request"
     );
 }

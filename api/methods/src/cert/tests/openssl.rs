@@ -55,7 +55,7 @@ async fn an_ocsp_response_that_is_signed_with_sha_1_counts() {
         ("v1", "sha1_v1_good", None),
         ("intermediate", "sha1_intermediate_revoked", Some(UNFIT)),
     ] {
-        let responses = vec![Said::bytes(200, recorded(response))];
+        let responses = vec![MockResponse::bytes(200, recorded(response))];
         let error = login_with(role.clone(), &[&recorded(own)], responses)
             .await
             .err();

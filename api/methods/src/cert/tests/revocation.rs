@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use strongroom_kit::Fields;
+use strongroom_kit::RequestFields;
 
 use super::*;
 
@@ -21,7 +21,7 @@ pub(super) fn pem(der: &[u8]) -> String {
 
 /// Whether a client that presents `shown` logs in by `role`, if the OCSP server sends `response`.
 async fn logs_in(role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
-    login_with(role, shown, vec![Said::bytes(200, response)])
+    login_with(role, shown, vec![MockResponse::bytes(200, response)])
         .await
         .is_ok()
 }
@@ -30,10 +30,10 @@ async fn logs_in(role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
 pub(super) async fn login_with(
     mut role: Value,
     shown: &[&[u8]],
-    responses: Vec<Said>,
-) -> Result<Grant, Failure> {
+    responses: Vec<MockResponse>,
+) -> Result<LoginGrant, Failure> {
     let responses = Mutex::new(responses);
-    let server = StandIn::start(move |_| {
+    let server = MockHttpServer::start(move |_| {
         let mut responses = responses.lock().unwrap();
         if responses.len() > 1 {
             responses.remove(0)
@@ -46,7 +46,7 @@ pub(super) async fn login_with(
     mount.now_ms = 1_900_000_000_000;
     mount.certificates = shown.iter().map(|one| one.to_vec()).collect();
     // Responses are cached by URL, and a port may be used again.
-    let url = format!("{}/{}", server.url, strongroom_kit::made::uuid().unwrap());
+    let url = format!("{}/{}", server.url, strongroom_kit::random::uuid().unwrap());
     role["ocsp_enabled"] = true.into();
     role["ocsp_servers_override"] = url.into();
     mount.run(Write, "certs/web", role).await.unwrap();
@@ -107,18 +107,24 @@ async fn fail_open_admits_unknown_certificates_but_no_invalid_or_old_response() 
 async fn a_crl_that_changes_at_its_url_is_stored() {
     let ca = root("ca");
     let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
-    let published = Arc::new(Mutex::new(Said::new(200, list(&ca, &[1]))));
+    let published = Arc::new(Mutex::new(MockResponse::new(200, list(&ca, &[1]))));
     let served = Arc::clone(&published);
-    let server = StandIn::start(move |_| served.lock().unwrap().clone());
+    let server = MockHttpServer::start(move |_| served.lock().unwrap().clone());
     let server = server.await.unwrap();
     let url = json!({"url": format!("{}/changing.crl", server.url)});
     mount.run(Write, "crls/one", url).await.unwrap();
     assert!(log_in(&mount, "").await.is_ok());
     // The second refresh fails, and must keep what the first has stored.
-    for response in [Said::new(200, list(&ca, &[4711])), Said::new(503, "")] {
+    for response in [
+        MockResponse::new(200, list(&ca, &[4711])),
+        MockResponse::new(503, ""),
+    ] {
         *published.lock().unwrap() = response;
-        let refresh = async |cx: strongroom_kit::Cx<'_>| mount.table.work(cx).await;
-        mount.within(&Fields::default(), refresh).await.unwrap();
+        let refresh = async |cx: strongroom_kit::Cx<'_>| mount.table.run_periodic_task(cx).await;
+        mount
+            .with_transaction(&RequestFields::default(), refresh)
+            .await
+            .unwrap();
         let stored = mount.data(Read, "crls/one", "{}").unwrap();
         assert_eq!(stored["serials"], json!({"4711": {}}));
         assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
@@ -128,8 +134,8 @@ async fn a_crl_that_changes_at_its_url_is_stored() {
 #[tokio::test]
 async fn an_error_page_of_an_ocsp_server_is_an_outage_and_is_retried() {
     let ca = pem(&recorded("/ca"));
-    let try_later = Said::bytes(200, vec![0x30, 3, 0x0a, 1, 3]);
-    for outage in [Said::new(503, "<html>"), try_later] {
+    let try_later = MockResponse::bytes(200, vec![0x30, 3, 0x0a, 1, 3]);
+    for outage in [MockResponse::new(503, "<html>"), try_later] {
         for (name, fail_open, retries, expected) in [
             ("good", false, 1, "admitted"),
             ("revoked", true, 1, UNFIT),
@@ -138,7 +144,7 @@ async fn an_error_page_of_an_ocsp_server_is_an_outage_and_is_retried() {
         ] {
             let role = json!({"certificate": ca, "ocsp_fail_open": fail_open, "ocsp_max_retries": retries});
             let own = recorded(&format!("/{name}/certificate"));
-            let response = Said::bytes(200, recorded(&format!("/{name}/answer")));
+            let response = MockResponse::bytes(200, recorded(&format!("/{name}/answer")));
             let outcome = match login_with(role, &[&own], vec![outage.clone(), response]).await {
                 Ok(_) => "admitted".to_owned(),
                 Err(Failure::Away(_)) => "outage".to_owned(),
@@ -155,7 +161,7 @@ async fn a_revocation_that_a_login_has_seen_is_stored() {
     let first = mount(&ca, vec![signed(&client("web"), &ca)]).await;
     let published = Arc::new(Mutex::new(list(&ca, &[1])));
     let served = Arc::clone(&published);
-    let server = StandIn::start(move |_| Said::new(200, served.lock().unwrap()));
+    let server = MockHttpServer::start(move |_| MockResponse::new(200, served.lock().unwrap()));
     let server = server.await.unwrap();
     let url = json!({"url": format!("{}/seen.crl", server.url)});
     first.run(Write, "crls/one", &url).await.unwrap();

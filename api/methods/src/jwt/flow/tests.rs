@@ -8,19 +8,19 @@ use std::{
 use serde_json::json;
 use strongroom_kit::{
     Operation::{Read, Write},
-    testing::{Asked, Said, StandIn, TestMount},
+    testing::{MockHttpServer, MockRequest, MockResponse, TestMount},
 };
 use url::form_urlencoded;
 
 use super::*;
-use crate::{jose::signer::Signer, table};
+use crate::{jose::signer::TestJwtSigner, table};
 
 const NOW: u64 = 1_700_000_000;
 const BACK: &str = "http://localhost:8250/oidc/callback";
 
 /// What the provider knows and says.
 struct Login {
-    signer: Signer,
+    signer: TestJwtSigner,
     /// PKCE's `code_challenge`.
     challenge: String,
     /// Of the ID token.
@@ -33,7 +33,7 @@ struct Login {
     /// The client is registered for `client_secret_post`.
     wants_post: bool,
     /// Replaces every response of the token endpoint.
-    failure: Option<Said>,
+    failure: Option<MockResponse>,
 }
 
 fn pairs(text: &str) -> BTreeMap<String, String> {
@@ -43,10 +43,10 @@ fn pairs(text: &str) -> BTreeMap<String, String> {
 }
 
 impl Login {
-    fn answer(&mut self, asked: &Asked) -> Said {
+    fn answer(&mut self, asked: &MockRequest) -> MockResponse {
         let url = format!("http://{}", asked.header("host"));
         match asked.line.as_str() {
-            "GET /.well-known/openid-configuration" => Said::new(
+            "GET /.well-known/openid-configuration" => MockResponse::new(
                 200,
                 json!({
                     "issuer": url, "authorization_endpoint": format!("{url}/authorize"), "token_endpoint": format!("{url}/token"),
@@ -54,22 +54,22 @@ impl Login {
                     "device_authorization_endpoint": format!("{url}/device"),
                 }),
             ),
-            "GET /keys" => Said::new(200, json!({"keys": [self.signer.jwk()]})),
+            "GET /keys" => MockResponse::new(200, json!({"keys": [self.signer.jwk()]})),
             "GET /userinfo" if asked.header("authorization") == "Bearer access" => {
-                Said::new(200, &self.userinfo)
+                MockResponse::new(200, &self.userinfo)
             }
-            "POST /device" => Said::new(
+            "POST /device" => MockResponse::new(
                 200,
                 json!({
                     "device_code": "device", "user_code": "ABCD", "verification_uri": format!("{url}/activate"), "interval": 7,
                 }),
             ),
             "POST /token" => self.exchange(asked, &url),
-            _ => Said::new(404, ""),
+            _ => MockResponse::new(404, ""),
         }
     }
 
-    fn exchange(&mut self, asked: &Asked, url: &str) -> Said {
+    fn exchange(&mut self, asked: &MockRequest, url: &str) -> MockResponse {
         // `client` and `s&cret`, escaped.
         let form = pairs(&asked.body);
         let knows_us = match self.wants_post {
@@ -85,7 +85,7 @@ impl Login {
             return failure.clone();
         }
         if !knows_us {
-            return Said::new(401, json!({"error": "invalid_client"}));
+            return MockResponse::new(401, json!({"error": "invalid_client"}));
         }
         let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(
             form.get("code_verifier").map_or("", String::as_str),
@@ -99,14 +99,14 @@ impl Login {
             _ => form["device_code"] == "device",
         };
         if self.is_pending {
-            return Said::new(400, json!({"error": "authorization_pending"}));
+            return MockResponse::new(400, json!({"error": "authorization_pending"}));
         }
         if !is_right || std::mem::replace(&mut self.is_used, true) {
-            return Said::new(400, json!({"error": "invalid_grant"}));
+            return MockResponse::new(400, json!({"error": "invalid_grant"}));
         }
         let mut claims = self.claims.clone();
         claims["iss"] = url.into();
-        Said::new(
+        MockResponse::new(
             200,
             json!({"id_token": self.signer.sign(&claims), "access_token": "access", "token_type": "Bearer"}),
         )
@@ -115,13 +115,13 @@ impl Login {
 
 struct Setting {
     login: Arc<Mutex<Login>>,
-    provider: StandIn,
+    provider: MockHttpServer,
     mount: TestMount<'static>,
 }
 
 async fn setting(role: Value) -> Setting {
     let login = Arc::new(Mutex::new(Login {
-        signer: Signer::new("a"),
+        signer: TestJwtSigner::new("a"),
         challenge: String::new(),
         claims: json!({"sub": "u1", "aud": "client", "iat": NOW, "exp": NOW + 100, "email": "bob@example.com"}),
         userinfo: json!({"sub": "u1", "groups": ["ops"], "iss": "x"}),
@@ -131,7 +131,7 @@ async fn setting(role: Value) -> Setting {
         failure: None,
     }));
     let answers = Arc::clone(&login);
-    let provider = StandIn::start(move |asked| answers.lock().unwrap().answer(asked))
+    let provider = MockHttpServer::start(move |asked| answers.lock().unwrap().answer(asked))
         .await
         .unwrap();
     let mount = TestMount::new(table("oidc").unwrap());
@@ -168,7 +168,7 @@ impl Setting {
         json!({"state": query["state"], "code": "code", "client_nonce": "n"})
     }
 
-    async fn come_back(&self, query: &Value) -> Result<Grant, Failure> {
+    async fn come_back(&self, query: &Value) -> Result<LoginGrant, Failure> {
         let answer = self.mount.run(Read, "oidc/callback", query).await?;
         Ok(*answer.grant.unwrap())
     }
@@ -224,12 +224,12 @@ async fn a_login_that_is_decided_again_exchanges_its_code_once() {
     let query = setting.at_provider().await;
     let first = setting
         .mount
-        .decide(Read, "oidc/callback", &query)
+        .run_uncommitted(Read, "oidc/callback", &query)
         .await
         .unwrap();
     let second = setting
         .mount
-        .decide(Read, "oidc/callback", &query)
+        .run_uncommitted(Read, "oidc/callback", &query)
         .await
         .unwrap();
     assert_eq!(first.0.grant, second.0.grant);
@@ -345,7 +345,7 @@ async fn a_client_that_is_registered_for_client_secret_post_logs_in() {
             .await
             .unwrap();
     }
-    let requests = setting.provider.asked();
+    let requests = setting.provider.requests();
     let exchanges = requests
         .iter()
         .filter(|request| request.line == "POST /token");
@@ -369,7 +369,8 @@ async fn a_client_that_is_registered_for_client_secret_post_logs_in() {
 async fn a_providers_refusal_is_named_and_its_outage_is_a_server_error() {
     let setting = setting(json!({})).await;
     let fail = async |status, error: &str| {
-        setting.login.lock().unwrap().failure = Some(Said::new(status, json!({"error": error})));
+        setting.login.lock().unwrap().failure =
+            Some(MockResponse::new(status, json!({"error": error})));
         setting
             .come_back(&setting.at_provider().await)
             .await
@@ -377,11 +378,11 @@ async fn a_providers_refusal_is_named_and_its_outage_is_a_server_error() {
     };
     assert_eq!(
         fail(401, "invalid_client").await,
-        failed("Error exchanging oidc code: invalid_client.")
+        login_failed("Error exchanging oidc code: invalid_client.")
     );
     assert_eq!(
         fail(400, "<script>").await,
-        failed("Error exchanging oidc code: status 400.")
+        login_failed("Error exchanging oidc code: status 400.")
     );
     for status in [429, 503] {
         assert!(matches!(
@@ -426,11 +427,11 @@ impl Setting {
         login.signer.sign(&claims)
     }
 
-    async fn post(&self, form: Value) -> Result<Answer, Failure> {
+    async fn post(&self, form: Value) -> Result<Response, Failure> {
         self.mount.run(Write, "oidc/callback", form).await
     }
 
-    async fn complete(&self, state: &str, code: &str) -> Result<Grant, Failure> {
+    async fn complete(&self, state: &str, code: &str) -> Result<LoginGrant, Failure> {
         self.come_back(&json!({"state": state, "code": code, "client_nonce": "n"}))
             .await
     }
@@ -446,7 +447,7 @@ async fn a_posted_id_token_completes_its_own_login_once() {
     );
     assert!(!query.contains_key("code_challenge"));
     let (state, token) = (&query["state"], setting.id_token(&query["nonce"]));
-    let unsigned = Signer::new("a").sign(&json!({"nonce": query["nonce"]}));
+    let unsigned = TestJwtSigner::new("a").sign(&json!({"nonce": query["nonce"]}));
     for (mut form, want) in [
         (
             json!({}),
@@ -481,12 +482,12 @@ async fn a_posted_id_token_completes_its_own_login_once() {
             Err(Failure::BadRequest(_))
         ));
     }
-    let stored = setting.mount.data.all();
+    let stored = setting.mount.data.paths();
     let answer = setting
         .post(json!({"state": state, "id_token": token}))
         .await;
     assert!(answer.unwrap().grant.is_none());
-    assert_eq!(setting.mount.data.all(), stored);
+    assert_eq!(setting.mount.data.paths(), stored);
     let without_nonce = setting.come_back(&json!({"state": state})).await;
     assert_eq!(
         without_nonce.unwrap_err().to_string(),
@@ -498,7 +499,7 @@ async fn a_posted_id_token_completes_its_own_login_once() {
     );
     assert_eq!(
         setting.complete(state, "").await.unwrap_err(),
-        failed("Expired or missing OAuth state.")
+        login_failed("Expired or missing OAuth state.")
     );
 }
 
@@ -543,7 +544,7 @@ async fn only_the_browser_that_posted_completes_a_console_login() {
     for code in ["", "no_code", "x"] {
         assert_eq!(
             setting.complete(state, code).await.unwrap_err(),
-            failed("No code or id_token received.")
+            login_failed("No code or id_token received.")
         );
     }
     let back = pairs(back);
@@ -564,7 +565,7 @@ async fn the_code_flow_takes_a_posted_code_and_no_id_token() {
     setting.post(form).await.unwrap();
     assert_eq!(
         setting.complete(&query["state"], "").await.unwrap_err(),
-        failed("No code or id_token received.")
+        login_failed("No code or id_token received.")
     );
     for code in ["code", "no_code"] {
         let form = setting.at_provider().await;

@@ -5,57 +5,62 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
-use strongroom_cloud::google::{AccessToken, Credentials, CredentialsError, DOMAIN, Impersonation};
+use strongroom_cloud::google::{
+    AccessToken, CredentialsError, DOMAIN, GoogleCredentials, Impersonation,
+};
 use strongroom_kit::{Cx, Failure, encoding, remote::Retry};
 
-use super::{Options, claims, parse_response, role};
+use super::{JwtProviderOptions, claims, parse_response, role};
 use crate::cloud::{
     self,
-    api::{Api, TokenSource, credentials_failure, may_receive_server_token},
+    api::{CloudJsonApi, TokenSource, credentials_failure, may_receive_server_token},
 };
 
-const API: &str = "the Google Workspace Directory API";
-const DIRECTORY: &str = "https://admin.googleapis.com";
+const API_NAME: &str = "the Google Workspace Directory API";
+const DIRECTORY_API_URL: &str = "https://admin.googleapis.com";
 const SCOPES: &str = "https://www.googleapis.com/auth/admin.directory.group.readonly https://www.googleapis.com/auth/admin.directory.user.readonly";
 /// Pages of groups for one login, of up to 200 groups each.
 const MAX_PAGES: usize = 2_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct GroupPage {
-    groups: Vec<Group>,
+struct WorkspaceGroupPage {
+    groups: Vec<WorkspaceGroup>,
     next_page_token: String,
 }
 
 #[derive(Deserialize)]
-struct Group {
+struct WorkspaceGroup {
     email: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct User {
+struct WorkspaceUser {
     custom_schemas: Map<String, Value>,
 }
 
 /// Finds what would fail every login, without calling Google.
-pub(super) async fn check(cx: Cx<'_>, options: &Options) -> Result<(), CredentialsError> {
+pub(super) async fn check_credentials(
+    cx: Cx<'_>,
+    options: &JwtProviderOptions,
+) -> Result<(), CredentialsError> {
     let has_key = !options.gsuite_service_account.reveal().is_empty();
     if has_key
         || options.fetch_groups
         || options.fetch_user_info
         || !options.impersonate_principal.is_empty()
     {
-        Directory::open(cx, options).await?;
+        WorkspaceDirectory::open(cx, options).await?;
     }
     Ok(())
 }
 
 /// Adds the user's custom schemas to `claims`, and returns their groups if those are to be fetched.
-pub(super) async fn fetch(
+pub(super) async fn fetch_groups_and_schemas(
     cx: Cx<'_>,
-    options: &Options,
-    role: &role::Settings,
+    options: &JwtProviderOptions,
+    role: &role::JwtRole,
     claims: &mut Value,
 ) -> Result<Option<Vec<String>>, Failure> {
     let wants_groups = options.fetch_groups && !role.groups_claim.is_empty();
@@ -63,20 +68,20 @@ pub(super) async fn fetch(
     if !wants_groups && !wants_schemas {
         return Ok(None);
     }
-    let user = claims::user(claims, role)
+    let user = claims::user_claim(claims, role)
         .map_err(Failure::BadRequest)?
         .to_owned();
-    let directory = Directory::open(cx, options).await;
-    let directory = directory.map_err(|error| credentials_failure(API, &error))?;
+    let directory = WorkspaceDirectory::open(cx, options).await;
+    let directory = directory.map_err(|error| credentials_failure(API_NAME, &error))?;
     if wants_schemas {
         let query = [
             ("projection", "custom"),
             ("customFieldMask", &options.user_custom_schemas),
             ("fields", "customSchemas"),
         ];
-        let found: User = directory.get(&["users", &user], &query).await?;
+        let directory_user: WorkspaceUser = directory.get(&["users", &user], &query).await?;
         if let Some(claims) = claims.as_object_mut() {
-            for (name, fields) in found.custom_schemas {
+            for (name, fields) in directory_user.custom_schemas {
                 // A claim that the provider has signed stays.
                 claims.entry(name).or_insert(fields);
             }
@@ -85,18 +90,18 @@ pub(super) async fn fetch(
     if !wants_groups {
         return Ok(None);
     }
-    directory.groups(user).await.map(Some)
+    directory.transitive_groups(user).await.map(Some)
 }
 
-struct Directory<'a> {
-    options: &'a Options,
-    credentials: Credentials,
+struct WorkspaceDirectory<'a> {
+    options: &'a JwtProviderOptions,
+    credentials: GoogleCredentials,
     impersonation: Option<Impersonation<'a>>,
     now: u64,
 }
 
-impl TokenSource for Directory<'_> {
-    async fn token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
+impl TokenSource for WorkspaceDirectory<'_> {
+    async fn access_token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
         let subject = &self.options.gsuite_admin_impersonate;
         match &self.impersonation {
             Some(impersonation) => {
@@ -117,9 +122,9 @@ impl TokenSource for Directory<'_> {
     }
 }
 
-impl<'a> Directory<'a> {
+impl<'a> WorkspaceDirectory<'a> {
     /// As in Vault, `gsuite_service_account` takes precedence over `impersonate_principal`.
-    async fn open(cx: Cx<'_>, options: &'a Options) -> Result<Self, CredentialsError> {
+    async fn open(cx: Cx<'_>, options: &'a JwtProviderOptions) -> Result<Self, CredentialsError> {
         let has_key = !options.gsuite_service_account.reveal().is_empty();
         let impersonation =
             (!has_key && !options.impersonate_principal.is_empty()).then(|| Impersonation {
@@ -131,7 +136,7 @@ impl<'a> Directory<'a> {
             return misconfigured(&format!("impersonate_principal: {error}"));
         }
         let credentials = if has_key {
-            given_key(cx, options).await?
+            configured_credentials(cx, options).await?
         } else {
             server_credentials(cx, options).await?
         };
@@ -148,35 +153,40 @@ impl<'a> Directory<'a> {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> Result<T, Failure> {
-        let api = Api {
-            name: API,
-            base: self.options.api_url(DIRECTORY),
-            source: self,
+        let api = CloudJsonApi {
+            name: API_NAME,
+            base_url: self.options.api_url(DIRECTORY_API_URL),
+            token_source: self,
             retry: Retry::DEFAULT,
         };
         let url = api.url(&[&["admin", "directory", "v1"], path].concat(), query)?;
         let response = api.send(&url, None).await?;
         if response.status == 401 {
             return Err(Failure::Refused(format!(
-                "{API} rejected the server's access token"
+                "{API_NAME} rejected the server's access token"
             )));
         }
-        parse_response(API, &response)
+        parse_response(API_NAME, &response)
     }
 
     /// The groups of `user`, and level by level the groups of those.
-    async fn groups(&self, user: String) -> Result<Vec<String>, Failure> {
-        let (mut all, mut members, mut pages_left) = (BTreeSet::new(), vec![user], MAX_PAGES);
+    async fn transitive_groups(&self, user: String) -> Result<Vec<String>, Failure> {
+        let (mut all_groups, mut members, mut pages_left) =
+            (BTreeSet::new(), vec![user], MAX_PAGES);
         for _ in 0..=self.options.groups_recurse_max_depth {
             for member in std::mem::take(&mut members) {
                 let groups = self.direct_groups(&member, &mut pages_left).await?;
-                members.extend(groups.into_iter().filter(|group| all.insert(group.clone())));
+                members.extend(
+                    groups
+                        .into_iter()
+                        .filter(|group| all_groups.insert(group.clone())),
+                );
             }
             if members.is_empty() {
                 break;
             }
         }
-        Ok(Vec::from_iter(all))
+        Ok(Vec::from_iter(all_groups))
     }
 
     async fn direct_groups(
@@ -198,7 +208,7 @@ impl<'a> Directory<'a> {
                 ("fields", "nextPageToken,groups(email)"),
                 ("pageToken", &page_token),
             ];
-            let page: GroupPage = self.get(&["groups"], &query).await?;
+            let page: WorkspaceGroupPage = self.get(&["groups"], &query).await?;
             groups.extend(page.groups.into_iter().map(|group| group.email));
             if page.next_page_token.is_empty() {
                 return Ok(groups);
@@ -208,15 +218,18 @@ impl<'a> Directory<'a> {
     }
 }
 
-fn misconfigured<T>(why: &str) -> Result<T, CredentialsError> {
-    Err(CredentialsError::Misconfigured(why.to_owned()))
+fn misconfigured<T>(reason: &str) -> Result<T, CredentialsError> {
+    Err(CredentialsError::Misconfigured(reason.to_owned()))
 }
 
 /// `gsuite_service_account` is the key file or its path. A file is read at every login, so that it can be replaced.
-async fn given_key(cx: Cx<'_>, options: &Options) -> Result<Credentials, CredentialsError> {
-    let given = encoding::trimmed(options.gsuite_service_account.reveal());
-    let credentials = if given.starts_with('{') {
-        Credentials::from_json(given)
+async fn configured_credentials(
+    cx: Cx<'_>,
+    options: &JwtProviderOptions,
+) -> Result<GoogleCredentials, CredentialsError> {
+    let key_or_path = encoding::trimmed(options.gsuite_service_account.reveal());
+    let credentials = if key_or_path.starts_with('{') {
+        GoogleCredentials::from_json(key_or_path)
             .or_else(|error| misconfigured(&format!("gsuite_service_account: {error}")))?
     } else if !options.api_url.is_empty() {
         // Whoever writes the settings would get access tokens for a key that they cannot read.
@@ -229,10 +242,11 @@ async fn given_key(cx: Cx<'_>, options: &Options) -> Result<Credentials, Credent
         );
     } else {
         // The cause would repeat the value, which may be a secret.
-        let why = "gsuite_service_account is neither a JSON key nor a readable file that holds one";
-        Credentials::from_file(given)
+        let reason =
+            "gsuite_service_account is neither a JSON key nor a readable file that holds one";
+        GoogleCredentials::from_file(key_or_path)
             .await
-            .or_else(|_| misconfigured(why))?
+            .or_else(|_| misconfigured(reason))?
     };
     if !credentials.is_service_account_key() {
         return misconfigured("gsuite_service_account is not the JSON key of a service account");
@@ -243,15 +257,15 @@ async fn given_key(cx: Cx<'_>, options: &Options) -> Result<Credentials, Credent
 /// Application Default Credentials.
 async fn server_credentials(
     cx: Cx<'_>,
-    options: &Options,
-) -> Result<Credentials, CredentialsError> {
+    options: &JwtProviderOptions,
+) -> Result<GoogleCredentials, CredentialsError> {
     if !cx.request.mounts.may_use_host() {
         return misconfigured("in a namespace, gsuite_service_account is required");
     }
-    if !may_receive_server_token(options.api_url(DIRECTORY), DOMAIN) {
+    if !may_receive_server_token(options.api_url(DIRECTORY_API_URL), DOMAIN) {
         return misconfigured(&format!(
             "with an api_url outside {DOMAIN}, gsuite_service_account is required"
         ));
     }
-    Credentials::of_host(&cloud::environment).await
+    GoogleCredentials::from_host(&cloud::environment).await
 }

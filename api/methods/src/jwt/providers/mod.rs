@@ -8,13 +8,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Ask as _, Cx, Failure, Feature, Secret, elsewhere,
-    fields::Sent,
-    remote::{Call, Response},
+    Cx, Failure, Feature, Params as _, Secret,
+    fields::RawField,
+    remote::{OutboundRequest, OutboundResponse},
+    with_external_timeout,
 };
 use url::Url;
 
-use super::{claims, role, settings::Settings};
+use super::{claims, role, settings::JwtAuthConfig};
 
 mod azure;
 mod gsuite;
@@ -22,12 +23,12 @@ mod gsuite;
 mod tests;
 
 /// Largest response of a provider's API, bytes.
-const MAX_RESPONSE: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The keys of `provider_config`.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Options {
+struct JwtProviderOptions {
     provider: String,
     /// Replaces the URL of Microsoft Graph or of Google's APIs.
     api_url: String,
@@ -42,18 +43,18 @@ struct Options {
     user_custom_schemas: String,
 }
 
-impl Options {
+impl JwtProviderOptions {
     /// Also returns the unknown keys. Without `provider` the others mean nothing.
     fn parse(config: &Map<String, Value>) -> Result<(Self, Vec<String>), Failure> {
         if !config.contains_key("provider") {
             return Ok((Self::default(), config.keys().cloned().collect()));
         }
-        let sent: Vec<_> = config
+        let raw_fields: Vec<_> = config
             .iter()
-            .map(|(name, value)| Sent::json(name, value))
+            .map(|(name, value)| RawField::from_json(name, value))
             .collect();
         let mut unknown = Vec::new();
-        let options = Self::take(&sent, &mut unknown).map_err(invalid)?;
+        let options = Self::take(&raw_fields, &mut unknown).map_err(invalid_provider_config)?;
         Ok((options, unknown))
     }
 
@@ -65,54 +66,58 @@ impl Options {
     }
 }
 
-fn invalid(why: impl std::fmt::Display) -> Failure {
-    Failure::BadRequest(format!("invalid provider_config: {why}"))
+fn invalid_provider_config(reason: impl std::fmt::Display) -> Failure {
+    Failure::BadRequest(format!("invalid provider_config: {reason}"))
 }
 
 /// Validates a `provider_config` that is about to be stored, and returns a warning if it has one.
-pub(super) async fn check(
+pub(super) async fn validate(
     cx: Cx<'_>,
     config: &Map<String, Value>,
 ) -> Result<Option<String>, Failure> {
-    let (options, _) = Options::parse(config)?;
+    let (options, _) = JwtProviderOptions::parse(config)?;
     if options.provider == "gsuite" {
-        gsuite::check(cx, &options).await.map_err(invalid)?;
+        gsuite::check_credentials(cx, &options)
+            .await
+            .map_err(invalid_provider_config)?;
     }
-    check_values(cx, config)
+    validate_values(cx, config)
 }
 
 /// As [`check`], without loading credentials.
-pub(super) fn check_values(
+pub(super) fn validate_values(
     cx: Cx<'_>,
     config: &Map<String, Value>,
 ) -> Result<Option<String>, Failure> {
-    let (options, unknown) = Options::parse(config)?;
+    let (options, unknown) = JwtProviderOptions::parse(config)?;
     let has_provider = config.contains_key("provider");
     match options.provider.as_str() {
         "" if !has_provider => {}
         "azure" | "gsuite" | "ibmisam" | "secureauth" => {}
         other => {
-            return Err(invalid(format!(
+            return Err(invalid_provider_config(format!(
                 "provider {other:?} not found in custom providers"
             )));
         }
     }
     let is_http = |url: Url| matches!(url.scheme(), "http" | "https");
     if !options.api_url.is_empty() && !options.api_url.parse().is_ok_and(is_http) {
-        return Err(invalid("api_url is not an https:// or http:// URL"));
+        return Err(invalid_provider_config(
+            "api_url is not an https:// or http:// URL",
+        ));
     }
     Feature::VaultSettings.require_for(
         "provider_config",
         has_provider,
         cx.store.feature_level(),
     )?;
-    let why = if has_provider {
+    let reason = if has_provider {
         "unknown keys"
     } else {
         "'provider' is not set"
     };
     Ok((!unknown.is_empty())
-        .then(|| format!("provider_config: {why}; ignored [{}]", unknown.join(" "))))
+        .then(|| format!("provider_config: {reason}; ignored [{}]", unknown.join(" "))))
 }
 
 /// Removes what a read must not return.
@@ -121,16 +126,16 @@ pub(super) fn redact(config: &mut Map<String, Value>) {
 }
 
 /// Adds the provider's further claims, and returns the user's groups unless the role's `groups_claim` has them in the standard form.
-pub(super) async fn fetch(
+pub(super) async fn fetch_groups_and_claims(
     cx: Cx<'_>,
-    settings: &Settings,
-    role: &role::Settings,
+    config: &JwtAuthConfig,
+    role: &role::JwtRole,
     claims: &mut Value,
     access_token: &Secret,
 ) -> Result<Option<Vec<String>>, Failure> {
-    let (options, _) = Options::parse(&settings.provider_config)?;
+    let (options, _) = JwtProviderOptions::parse(&config.provider_config)?;
     let split = |claims: &Value, separator: char| {
-        let groups = claims::find(claims, &role.groups_claim)?
+        let groups = claims::find_claim(claims, &role.groups_claim)?
             .as_str()?
             .split(separator);
         Some(
@@ -141,10 +146,15 @@ pub(super) async fn fetch(
         )
     };
     match options.provider.as_str() {
-        "gsuite" => elsewhere(Box::pin(gsuite::fetch(cx, &options, role, claims))).await,
+        "gsuite" => {
+            with_external_timeout(Box::pin(gsuite::fetch_groups_and_schemas(
+                cx, &options, role, claims,
+            )))
+            .await
+        }
         _ if role.groups_claim.is_empty() => Ok(None),
         "azure" => {
-            azure::groups(settings, &options, &role.groups_claim, claims, access_token).await
+            azure::fetch_groups(config, &options, &role.groups_claim, claims, access_token).await
         }
         "ibmisam" => Ok(split(claims, ' ')),
         "secureauth" => Ok(split(claims, ',')),
@@ -158,8 +168,11 @@ fn unavailable(api: &str, error: &str) -> Failure {
 }
 
 /// The JSON response of `api`, which errors name.
-async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Failure> {
-    let response = call.at_most(MAX_RESPONSE).send().await;
+async fn fetch_json<T: DeserializeOwned>(
+    api: &str,
+    call: OutboundRequest<'_>,
+) -> Result<T, Failure> {
+    let response = call.max_response_bytes(MAX_RESPONSE_BYTES).send().await;
     parse_response(
         api,
         &response.map_err(|error| unavailable(api, &error.to_string()))?,
@@ -167,7 +180,10 @@ async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Fa
 }
 
 /// An outage is a 5xx, and a refusal a 400.
-fn parse_response<T: DeserializeOwned>(api: &str, response: &Response) -> Result<T, Failure> {
+fn parse_response<T: DeserializeOwned>(
+    api: &str,
+    response: &OutboundResponse,
+) -> Result<T, Failure> {
     match response.status {
         200 => serde_json::from_slice(&response.body)
             .map_err(|_| unavailable(api, "malformed response")),

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    Failure, LoginGrant,
     Operation::{Read, Write},
-    testing::{Asked, Said, StandIn, TestMount},
+    testing::{MockHttpServer, MockRequest, MockResponse, TestMount},
 };
 
 use crate::{
     cloud::tests::{set_environment, token_services},
-    jose::{Token, key_of_pem, signer::Signer},
+    jose::{UnverifiedJwt, parse_pem_key, signer::TestJwtSigner},
     table,
 };
 
 struct Fixture {
     mount: TestMount<'static>,
-    signer: Signer,
+    signer: TestJwtSigner,
 }
 
 impl Fixture {
@@ -27,7 +27,7 @@ impl Fixture {
         mount.data(Write, "role/r", role).unwrap();
         Self {
             mount,
-            signer: Signer::new("a"),
+            signer: TestJwtSigner::new("a"),
         }
     }
 
@@ -37,7 +37,7 @@ impl Fixture {
         Ok(self.mount.run(Write, "config", config).await?.warnings)
     }
 
-    async fn log_in(&self, mut claims: Value, access_token: &str) -> Result<Grant, Failure> {
+    async fn log_in(&self, mut claims: Value, access_token: &str) -> Result<LoginGrant, Failure> {
         claims["sub"] = "ada@x".into();
         claims["iat"] = (self.mount.now_ms / 1000).into();
         let body = json!({"role": "r", "jwt": self.signer.sign(&claims), "distributed_claim_access_token": access_token});
@@ -115,10 +115,10 @@ async fn groups_in_one_string_are_split() {
 
 #[tokio::test]
 async fn azure_groups_beyond_the_tokens_limit_come_from_microsoft_graph() {
-    let graph = StandIn::start(|request| match request.header("authorization") {
-        "Bearer good" => Said::new(200, json!({"value": [request.line]})),
-        "Bearer busy" => Said::new(503, ""),
-        _ => Said::new(401, ""),
+    let graph = MockHttpServer::start(|request| match request.header("authorization") {
+        "Bearer good" => MockResponse::new(200, json!({"value": [request.line]})),
+        "Bearer busy" => MockResponse::new(503, ""),
+        _ => MockResponse::new(401, ""),
     });
     let (graph, fixture) = (graph.await.unwrap(), Fixture::new());
     let overage = json!({"_claim_names": {"groups": "src1"}, "_claim_sources": {"src1": {"endpoint": format!("{}/source", graph.url)}}});
@@ -156,7 +156,7 @@ async fn azure_groups_beyond_the_tokens_limit_come_from_microsoft_graph() {
 }
 
 /// Google's token endpoint and Directory API. `ada@x` is in `a` and `b`, `a` is in `c`, and `c` is in `a` and `d`.
-fn google(request: &Asked, public_key: &str) -> Said {
+fn google(request: &MockRequest, public_key: &str) -> MockResponse {
     let (path, query) = request
         .line
         .split_once('?')
@@ -166,18 +166,18 @@ fn google(request: &Asked, public_key: &str) -> Said {
         .collect();
     let field = |name: &str| query.get(name).map_or("", String::as_str);
     if path == "POST /token" {
-        let claims = Token::parse(field("assertion"))
+        let claims = UnverifiedJwt::parse(field("assertion"))
             .unwrap()
-            .verified_by(&[key_of_pem(public_key).unwrap()]);
+            .verify(&[parse_pem_key(public_key).unwrap()]);
         return match claims
             .is_some_and(|claims| claims["iss"] == "sa@x" && claims["sub"] == "admin@x")
         {
-            true => Said::new(200, json!({"access_token": "access"})),
-            false => Said::new(401, json!({"error": "unauthorized_client"})),
+            true => MockResponse::new(200, json!({"access_token": "access"})),
+            false => MockResponse::new(401, json!({"error": "unauthorized_client"})),
         };
     }
     if request.header("authorization") != "Bearer access" {
-        return Said::new(401, "");
+        return MockResponse::new(401, "");
     }
     let body = match (path, field("userKey"), field("pageToken")) {
         ("GET /admin/directory/v1/users/ada@x", ..) => {
@@ -189,14 +189,14 @@ fn google(request: &Asked, public_key: &str) -> Said {
         (_, "c", _) => json!({"groups": [{"email": "a"}, {"email": "d"}]}),
         _ => json!({}),
     };
-    Said::new(200, body)
+    MockResponse::new(200, body)
 }
 
 #[tokio::test]
 async fn google_workspace_groups_and_schemas_come_from_the_directory_api() {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
     let public_key = key.public_key_pem();
-    let server = StandIn::start(move |request| google(request, &public_key));
+    let server = MockHttpServer::start(move |request| google(request, &public_key));
     let (server, fixture) = (server.await.unwrap(), Fixture::new());
     let account = json!({"client_email": "sa@x", "private_key": key.serialize_pem(), "token_uri": format!("{}/token", server.url)});
     let mut config = json!({
@@ -210,7 +210,7 @@ async fn google_workspace_groups_and_schemas_come_from_the_directory_api() {
         assert_eq!(grant.group_aliases.join(" "), expected);
         assert_eq!(grant.metadata["team"], "ops");
     }
-    let requests = server.asked();
+    let requests = server.requests();
     assert_eq!(
         requests
             .iter()
@@ -236,9 +236,9 @@ async fn google_workspace_groups_and_schemas_come_from_the_directory_api() {
 
 #[tokio::test]
 async fn google_workspace_is_called_with_the_servers_credentials_without_a_key() {
-    let server = StandIn::start(|request| {
+    let server = MockHttpServer::start(|request| {
         let groups = json!({"groups": [{"email": request.header("authorization")}]});
-        token_services(request).unwrap_or_else(|| Said::new(200, groups))
+        token_services(request).unwrap_or_else(|| MockResponse::new(200, groups))
     });
     let (server, fixture) = (server.await.unwrap(), Fixture::new());
     set_environment(&[(

@@ -10,7 +10,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use yasna::{DERWriterSeq, Tag, construct_der};
 
-use crate::ldap::message::PAGED_RESULTS;
+use crate::ldap::message::PAGED_RESULTS_OID;
 
 pub(super) enum Request {
     Bind {
@@ -202,7 +202,7 @@ fn encode(
         });
     });
     let control = |out: &mut DERWriterSeq<'_>| {
-        out.next().write_bytes(PAGED_RESULTS);
+        out.next().write_bytes(PAGED_RESULTS_OID);
         out.next().write_bool(false);
         out.next().write_bytes(&page);
     };

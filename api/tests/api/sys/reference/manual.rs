@@ -2,10 +2,10 @@
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-use strongroom_api::reference::{Part, parts};
+use strongroom_api::reference::{ApiSection, parts};
 use strongroom_kit::{
-    Operation, Row, Who,
-    reference::{Field, described, request_schema},
+    AuthRequirement, Operation, Row,
+    reference::{SchemaField, describe_fields, request_schema},
 };
 
 /// If this variable is set, the test writes the pages before it compares them.
@@ -23,14 +23,14 @@ fn method(operation: Operation) -> &'static str {
     }
 }
 
-fn access(who: Who) -> &'static str {
+fn access(who: AuthRequirement) -> &'static str {
     match who {
-        Who::Anybody => " (**no token**)",
-        Who::Visitor => " (**token optional**)",
-        Who::Either => " (**no token** on some listeners)",
-        Who::Holder => " (**any token**)",
-        Who::Capable => "",
-        Who::Sudo => " (**sudo**)",
+        AuthRequirement::None => " (**no token**)",
+        AuthRequirement::ValidIfPresent => " (**token optional**)",
+        AuthRequirement::Optional => " (**no token** on some listeners)",
+        AuthRequirement::AnyToken => " (**any token**)",
+        AuthRequirement::Capability => "",
+        AuthRequirement::Sudo => " (**sudo**)",
     }
 }
 
@@ -48,7 +48,7 @@ fn is_in_path(name: &str, row: &Row, rows: &[&Row]) -> bool {
             .any(|row| plain(row.pattern).starts_with(&longer))
 }
 
-fn table_row(field: &Field<'_>) -> String {
+fn table_row(field: &SchemaField<'_>) -> String {
     let mut about = field.description.replace('\n', " ");
     if !field.values.is_empty() {
         let _ = write!(about, " Values: `{}`.", field.values.join("`, `"));
@@ -63,7 +63,7 @@ fn table_row(field: &Field<'_>) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-fn endpoints(part: &Part) -> String {
+fn endpoints(part: &ApiSection) -> String {
     let mut rows: Vec<&Row> = part.rows.iter().copied().filter(|row| row.listed).collect();
     rows.sort_by_key(|row| (row.pattern, row.operation as usize));
     let mut page = format!("{MARKER} To update: {WRITE}=1 {COMMAND} -->\n\n## Endpoints\n");
@@ -72,9 +72,9 @@ fn endpoints(part: &Part) -> String {
         let (method, path) = (method(row.operation), plain(row.pattern));
         let name = format!("`{method} {}{path}`", part.path);
         let summary = row.help.trim_end_matches('.');
-        let _ = write!(page, "\n### {name}{}\n\n{summary}.\n", access(row.who));
+        let _ = write!(page, "\n### {name}{}\n\n{summary}.\n", access(row.auth));
         let schema = request_schema(row);
-        let fields = described(&schema).filter(|field| !is_in_path(field.name, row, &rows));
+        let fields = describe_fields(&schema).filter(|field| !is_in_path(field.name, row, &rows));
         let table: String = fields.map(|field| table_row(&field)).collect();
         let earlier = printed.iter().find(|(_, earlier)| *earlier == table);
         if let Some((first, _)) = earlier.filter(|_| table.lines().count() > 5) {
@@ -88,7 +88,7 @@ fn endpoints(part: &Part) -> String {
     page
 }
 
-fn file(part: &Part) -> PathBuf {
+fn file(part: &ApiSection) -> PathBuf {
     let name = part.path.trim_end_matches('/').replace('/', "-");
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/reference/api/{name}.md"))
 }

@@ -11,48 +11,53 @@ use strongroom_seal::{secret::SecretBytes, shares::combine};
 use zeroize::Zeroizing;
 
 /// Bytes of standard input that are read for each key.
-const MAX_INPUT: usize = 1024;
+const MAX_INPUT_BYTES: usize = 1024;
 /// Bytes of the key. One of several shares has one more.
-const KEY: usize = 32;
+const KEY_BYTES: usize = 32;
 /// How often a mistyped key is asked for again.
-const RETRIES: u8 = 2;
+const MAX_RETRIES: u8 = 2;
 
-type Bytes = Zeroizing<Vec<u8>>;
+type ShareBytes = Zeroizing<Vec<u8>>;
 
 /// Reads `threshold` shares and combines them.
-pub(super) fn ask(threshold: u8, snapshot: &File) -> Result<SecretBytes, String> {
+pub(super) fn read_and_combine(threshold: u8, snapshot: &File) -> Result<SecretBytes, String> {
     // Not through `Stdin`: its buffer is never wiped, and another thread may hold its lock.
     let input = io::stdin().as_fd().try_clone_to_owned();
-    let mut input = File::from(input.map_err(|error| unreadable(&error))?);
+    let mut input = File::from(input.map_err(|error| read_error_message(&error))?);
     if is_same_file(&input, snapshot) {
         File::open("/dev/tty").map_err(|_| {
             "the unseal keys cannot be read: standard input is the snapshot, and there is no terminal"
         })?;
     } else if !input.is_terminal() {
-        return collect(threshold, 0, |_, _| line(&mut input));
+        return collect_shares(threshold, 0, |_, _| read_line(&mut input));
     }
-    collect(threshold, RETRIES, |number, mistake| {
-        let prompt =
-            format!("{mistake}Unseal key {number} of {threshold} of the source (will be hidden): ");
+    collect_shares(threshold, MAX_RETRIES, |number, retry_hint| {
+        let prompt = format!(
+            "{retry_hint}Unseal key {number} of {threshold} of the source (will be hidden): "
+        );
         let typed = rpassword::prompt_password(prompt)?;
         Ok(Some(Zeroizing::new(typed.into_bytes())))
     })
 }
 
-fn is_same_file(one: &File, other: &File) -> bool {
-    let id = |file: &File| file.metadata().ok().map(|it| (it.dev(), it.ino()));
-    id(one).is_some_and(|one| Some(one) == id(other))
+fn is_same_file(first: &File, second: &File) -> bool {
+    let id = |file: &File| {
+        file.metadata()
+            .ok()
+            .map(|metadata| (metadata.dev(), metadata.ino()))
+    };
+    id(first).is_some_and(|first| Some(first) == id(second))
 }
 
-fn unreadable(error: &io::Error) -> String {
+fn read_error_message(error: &io::Error) -> String {
     format!("the unseal keys cannot be read: {error}")
 }
 
 /// The next line that is not blank.
-fn line(input: &mut dyn Read) -> io::Result<Option<Bytes>> {
-    let mut line: Bytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT));
+fn read_line(input: &mut dyn Read) -> io::Result<Option<ShareBytes>> {
+    let mut line: ShareBytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT_BYTES));
     let mut byte = [0_u8];
-    for _ in 0..MAX_INPUT {
+    for _ in 0..MAX_INPUT_BYTES {
         let is_end = input.read(&mut byte)? == 0;
         let is_blank = line.trim_ascii().is_empty();
         if is_end || (byte == *b"\n" && !is_blank) {
@@ -64,32 +69,34 @@ fn line(input: &mut dyn Read) -> io::Result<Option<Bytes>> {
 }
 
 /// `next` gets the number of the key and, for a retry, a line that explains it.
-fn collect(
+fn collect_shares(
     threshold: u8,
     retries: u8,
-    mut next: impl FnMut(u8, &str) -> io::Result<Option<Bytes>>,
+    mut next_input: impl FnMut(u8, &str) -> io::Result<Option<ShareBytes>>,
 ) -> Result<SecretBytes, String> {
-    let len = KEY + usize::from(threshold > 1);
-    let mut shares: Vec<Bytes> = Vec::new();
+    let len = KEY_BYTES + usize::from(threshold > 1);
+    let mut shares: Vec<ShareBytes> = Vec::new();
     for number in 1..=threshold {
-        let (mut left, mut mistake) = (retries, String::new());
+        let (mut retries_left, mut retry_hint) = (retries, String::new());
         let share = loop {
-            let Some(text) = next(number, &mistake).map_err(|error| unreadable(&error))? else {
+            let Some(text) =
+                next_input(number, &retry_hint).map_err(|error| read_error_message(&error))?
+            else {
                 return Err(format!(
                     "too few unseal keys: the snapshot needs {threshold}, one on each line, and standard input has {}",
                     shares.len()
                 ));
             };
-            let why = match decode(&text, len) {
+            let reason = match decode_share(&text, len) {
                 Some(share) if !shares.contains(&share) => break share,
                 Some(_) => "was already provided".to_owned(),
                 None => format!("is not valid: it must be {len} bytes in base64 or hexadecimal"),
             };
-            if left == 0 {
-                return Err(format!("unseal key {number} {why}"));
+            if retries_left == 0 {
+                return Err(format!("unseal key {number} {reason}"));
             }
-            left -= 1;
-            mistake = format!("That key {why}.\n");
+            retries_left -= 1;
+            retry_hint = format!("That key {reason}.\n");
         };
         shares.push(share);
     }
@@ -99,7 +106,7 @@ fn collect(
     })
 }
 
-fn decode(text: &[u8], len: usize) -> Option<Bytes> {
+fn decode_share(text: &[u8], len: usize) -> Option<ShareBytes> {
     let text = encoding::trimmed(str::from_utf8(text).ok()?);
     let mut share = Zeroizing::new(vec![0; len]);
     if hex::decode_to_slice(text, share.as_mut_slice()).is_err() {
@@ -113,11 +120,11 @@ mod tests {
     use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
     use strongroom_seal::shares::split;
 
-    use super::{collect, line};
+    use super::{collect_shares, read_line};
 
     fn key(threshold: u8, input: &str) -> Result<Vec<u8>, String> {
         let mut input = input.as_bytes();
-        collect(threshold, 0, |_, _| line(&mut input)).map(|key| key.to_vec())
+        collect_shares(threshold, 0, |_, _| read_line(&mut input)).map(|key| key.to_vec())
     }
 
     #[test]

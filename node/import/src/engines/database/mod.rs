@@ -7,15 +7,15 @@ mod tests;
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
-use strongroom_database::import::{self, Obstacle, StaticAccount};
-use strongroom_kit::{Failure, fields::Texts};
+use strongroom_database::import::{self, ConnectionImportProblem, StaticAccount};
+use strongroom_kit::{Failure, fields::StringMap};
 
-use self::rotations::Rotations;
+use self::rotations::InFlightRotations;
 use crate::{
-    Effect, Error,
-    error::Problem,
-    job::Job,
-    source::object::{Object, is_zero},
+    FindingEffect, ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::json_record::{JsonRecord, is_zero},
 };
 
 /// Each kind of statements: its stored name, and its field, which is also the stored name of its legacy form.
@@ -26,36 +26,47 @@ const STATEMENTS: [(&str, &str); 4] = [
     ("rollback", "rollback_statements"),
 ];
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    let mut rotations = Rotations::read(job)?;
-    let mut missing = BTreeSet::new();
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let mut rotations = InFlightRotations::read(job)?;
+    let mut skipped_connections = BTreeSet::new();
     for name in job.source.names("config/") {
         let path = format!("config/{name}");
-        let stored = job.record(&path, |json| connection(job, name, json, &mut rotations))?;
+        let stored = job.convert_record(&path, |json| {
+            convert_connection(job, name, json, &mut rotations)
+        })?;
         if stored.is_none() {
-            missing.insert(name);
+            skipped_connections.insert(name);
         }
     }
-    job.each("role/", |name, json| {
-        dynamic_role(job, name, role_of(json, &missing)?)
+    job.convert_each("role/", |name, json| {
+        convert_dynamic_role(
+            job,
+            name,
+            parse_common_role_fields(json, &skipped_connections)?,
+        )
     })?;
-    job.each("static-role/", |name, json| {
-        static_role(job, name, role_of(json, &missing)?, &rotations)
+    job.convert_each("static-role/", |name, json| {
+        convert_static_role(
+            job,
+            name,
+            parse_common_role_fields(json, &skipped_connections)?,
+            &rotations,
+        )
     })?;
     Ok(())
 }
 
-fn connection(
-    job: &Job<'_, '_>,
+fn convert_connection(
+    job: &MountJob<'_, '_>,
     name: &str,
     json: &[u8],
-    rotations: &mut Rotations,
-) -> Result<(), Problem> {
+    rotations: &mut InFlightRotations,
+) -> Result<(), ConversionError> {
     let subject = format!("config/{name}");
-    let mut config = Object::parse(json)?;
+    let mut config = JsonRecord::parse(json)?;
     let plugin: String = config.take("plugin_name")?;
     if !strongroom_database::plugins().contains(&plugin.as_str()) {
-        return Err(Problem::Record(format!(
+        return Err(ConversionError::Skipped(format!(
             "the plugin {plugin} is not supported"
         )));
     }
@@ -63,83 +74,94 @@ fn connection(
         let is_set = !is_zero(&value) && value != "false";
         match field.as_str() {
             "auth_type" | "self_managed" if is_set => {
-                return Err(Problem::Record(format!("{field} is not supported")));
+                return Err(ConversionError::Skipped(format!(
+                    "{field} is not supported"
+                )));
             }
             "auth_type" | "self_managed" => {}
             _ => config.set(&field, value),
         }
     }
     config.set("plugin_name", plugin);
-    let allowed: Vec<String> = config.take("allowed_roles")?;
-    config.set("allowed_roles", allowed);
+    let allowed_roles: Vec<String> = config.take("allowed_roles")?;
+    config.set("allowed_roles", allowed_roles);
     config.copy(&["verify_connection"]);
-    config.copy_set(&[
+    config.copy_nonzero(&[
         "disable_automated_rotation",
         "password_policy",
         "plugin_version",
         "root_credentials_rotate_statements=root_rotation_statements",
     ]);
-    let schedule = [
+    let schedule_fields = [
         "rotation_period",
         "rotation_policy",
         "rotation_schedule",
         "rotation_window",
     ];
-    let is_scheduled = schedule
+    let is_scheduled = schedule_fields
         .iter()
         .any(|field| config.peek(field).is_some_and(|value| !is_zero(value)));
-    config.ignore(&schedule);
+    config.ignore(&schedule_fields);
     if config.take::<bool>("skip_static_role_import_rotation")? {
         let reason = "skip_static_role_import_rotation is not supported: creating a static role rotates its password";
-        job.changed(&subject, reason);
+        job.report_change(&subject, reason);
     }
     let fields = config.finish()?;
-    let pending = rotations.take_root(name);
-    let stored = job.run_once(async |cx| import::connection(cx, name, &fields, pending))?;
+    let pending_password = rotations.take_root_password(name);
+    let stored = job.run_in_engine_uncached(async |cx| {
+        import::connection(cx, name, &fields, pending_password)
+    })?;
     if is_scheduled {
         let reason = "automatic rotation of the root password is not supported; schedule calls to rotate-root";
-        job.note(Effect::NotImported, &subject, reason);
+        job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
     if !stored.ignored.is_empty() {
         let names = stored.ignored.join(", ");
-        job.changed(&subject, format!("these fields are ignored: {names}"));
+        job.report_change(&subject, format!("these fields are ignored: {names}"));
     }
     if let Some(obstacle) = stored.obstacle {
-        job.note(Effect::Disabled, &subject, explained(obstacle));
+        job.add_finding(
+            FindingEffect::Disabled,
+            &subject,
+            describe_obstacle(obstacle),
+        );
     }
     Ok(())
 }
 
-fn explained(obstacle: Obstacle) -> String {
-    let text = |why: Failure| why.to_string().trim().to_owned();
+fn describe_obstacle(obstacle: ConnectionImportProblem) -> String {
+    let message_of = |failure: Failure| failure.to_string().trim().to_owned();
     match obstacle {
-        Obstacle::Invalid(why) => format!(
+        ConnectionImportProblem::Invalid(failure) => format!(
             "{}; it is imported with its password: correct it, or provide the files that it names on each server",
-            text(why)
+            message_of(failure)
         ),
-        Obstacle::Unenforced(why) => format!(
+        ConnectionImportProblem::Unenforced(failure) => format!(
             "{}; it is imported with its password and without allowed_roles: correct it, and set them again",
-            text(why)
+            message_of(failure)
         ),
     }
 }
 
 /// A role, with the fields that both kinds have. `missing` are the connections that are not imported.
-fn role_of(json: &[u8], missing: &BTreeSet<&str>) -> Result<Object, Problem> {
-    let mut role = Object::parse(json)?;
+fn parse_common_role_fields(
+    json: &[u8],
+    skipped_connections: &BTreeSet<&str>,
+) -> Result<JsonRecord, ConversionError> {
+    let mut role = JsonRecord::parse(json)?;
     let connection: String = role.take("db_name")?;
-    if missing.contains(connection.as_str()) {
-        return Err(Problem::Record(format!(
+    if skipped_connections.contains(connection.as_str()) {
+        return Err(ConversionError::Skipped(format!(
             "its connection {connection} is not imported"
         )));
     }
     role.set("db_name", connection);
     if role.take::<u64>("credential_type")? != 0 {
-        return Err(Problem::new(
+        return Err(ConversionError::skipped(
             "its credential_type is not supported: only password is",
         ));
     }
-    let options: Texts = role.take("credential_config")?;
+    let options: StringMap = role.take("credential_config")?;
     if !options.is_empty() {
         role.set("credential_config", serde_json::to_value(options)?);
     }
@@ -147,8 +169,12 @@ fn role_of(json: &[u8], missing: &BTreeSet<&str>) -> Result<Object, Problem> {
     Ok(role)
 }
 
-fn dynamic_role(job: &Job<'_, '_>, name: &str, mut role: Object) -> Result<(), Problem> {
-    let mut statements = role.object("statements")?;
+fn convert_dynamic_role(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    mut role: JsonRecord,
+) -> Result<(), ConversionError> {
+    let mut statements = role.take_object("statements")?;
     // The first versions of the engine misspelled it.
     let mut misspelled: String = statements.take("creation_statments")?;
     for (kind, field) in STATEMENTS {
@@ -162,36 +188,36 @@ fn dynamic_role(job: &Job<'_, '_>, name: &str, mut role: Object) -> Result<(), P
     statements.ignore(&["rotation"]);
     statements.finish()?;
     role.copy_durations(&["default_ttl", "max_ttl"])?;
-    job.write_once(&format!("roles/{name}"), &role.finish()?)?;
+    job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
     Ok(())
 }
 
-fn static_role(
-    job: &Job<'_, '_>,
+fn convert_static_role(
+    job: &MountJob<'_, '_>,
     name: &str,
-    mut role: Object,
-    rotations: &Rotations,
-) -> Result<(), Problem> {
-    let statements: Vec<String> = role.object("statements")?.take("rotation")?;
+    mut role: JsonRecord,
+    rotations: &InFlightRotations,
+) -> Result<(), ConversionError> {
+    let statements: Vec<String> = role.take_object("statements")?.take("rotation")?;
     role.set("rotation_statements", statements);
     role.ignore(&["default_ttl", "max_ttl"]);
-    let mut stored = role.object("static_account")?;
+    let mut stored = role.take_object("static_account")?;
     for field in ["username", "rotation_schedule"] {
         role.set(field, stored.take::<String>(field)?);
     }
     for field in ["rotation_period", "rotation_window"] {
-        role.set(field, stored.seconds(field)?);
+        role.set(field, stored.take_seconds(field)?);
     }
-    let rotated_ms = stored.ms("last_vault_rotation")?;
+    let rotated_ms = stored.take_unix_ms("last_vault_rotation")?;
     let account = StaticAccount {
         password: stored.take("password")?,
-        pending: rotations.of_static_role(name, rotated_ms),
+        pending: rotations.static_role_password(name, rotated_ms),
         rotated_ms,
-        due_ms: stored.ms("next_vault_rotation")?,
+        due_ms: stored.take_unix_ms("next_vault_rotation")?,
     };
     // The parsed form of `rotation_schedule`.
     stored.ignore(&["schedule"]);
     stored.finish()?;
     let fields = role.finish()?;
-    job.run_once(async |cx| import::static_role(cx, name, &fields, account))
+    job.run_in_engine_uncached(async |cx| import::static_role(cx, name, &fields, account))
 }

@@ -1,28 +1,32 @@
 use serde_json::{Value, json};
 use strongroom_api::mounts::Mount;
-use strongroom_kit::{Fields, Operation};
+use strongroom_kit::{Operation, RequestFields};
 
 use crate::{
-    Effect, Product,
-    testing::{Converted, convert_mount, source},
+    FindingEffect, SourceProduct,
+    testing::{ConvertedTestMount, convert_mount, source_snapshot},
 };
 
 const ROTATED: &str = "2023-11-14T22:00:00Z";
 
-fn converted(records: &[(&str, Value)]) -> Converted {
+fn converted(records: &[(&str, Value)]) -> ConvertedTestMount {
     let records = records.iter().map(|(path, json)| (*path, json.to_string()));
-    let source = source(Product::Vault, records);
+    let source = source_snapshot(SourceProduct::Vault, records);
     let mount = Mount::new("db/", "database", "");
     let converted = convert_mount(&source, mount, Vec::new(), super::convert);
-    assert!(converted.open.is_empty(), "{:?}", converted.open);
+    assert!(
+        converted.pending_paths.is_empty(),
+        "{:?}",
+        converted.pending_paths
+    );
     converted
 }
 
-fn row(converted: &Converted, path: &str) -> Value {
-    let fields = Fields::default();
+fn row(converted: &ConvertedTestMount, path: &str) -> Value {
+    let fields = RequestFields::default();
     let read = converted
         .mount
-        .within(&fields, async |cx| cx.store.read(path, true).await);
+        .with_transaction(&fields, async |cx| cx.store.read(path, true).await);
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     serde_json::from_slice(&runtime.unwrap().block_on(read).unwrap().unwrap()).unwrap()
 }
@@ -82,7 +86,10 @@ fn another_plugin_is_reported_with_its_roles() {
     let found = converted.findings.iter();
     let found: Vec<_> = found.map(|it| (it.effect, it.subject.as_str())).collect();
     let expected = ["config/main", "role/app", "static-role/report"];
-    assert_eq!(found, expected.map(|path| (Effect::NotImported, path)));
+    assert_eq!(
+        found,
+        expected.map(|path| (FindingEffect::NotImported, path))
+    );
     let legacy = converted.mount.data(Operation::Read, "roles/legacy", "{}");
     assert_eq!(legacy.unwrap()["creation_statements"], json!(["A, B"]));
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use prost::Message;
 use strongroom_engines::import::{KvActor, KvHistory, KvVersion};
 
-use crate::{error::Problem, source::time::Timestamp};
+use crate::{error::ConversionError, source::time::Timestamp};
 
 /// Missing versions between those that a secret keeps. Each takes room in its metadata.
 const MAX_GAPS: u64 = 10_000;
 
 #[derive(Message)]
-pub(super) struct Config {
+pub(super) struct KvConfigProto {
     #[prost(uint32, tag = "1")]
     pub(super) max_versions: u32,
     #[prost(bool, tag = "2")]
@@ -25,23 +25,23 @@ pub(super) struct Config {
 
 /// The state of the upgrade from version 1, which every mount has gone through.
 #[derive(Message)]
-pub(super) struct Upgrade {
+pub(super) struct KvUpgradeProto {
     #[prost(bool, tag = "2")]
     pub(super) done: bool,
 }
 
 #[derive(Message)]
-pub(super) struct Data {
+pub(super) struct KvVersionDataProto {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) json: Vec<u8>,
 }
 
 #[derive(Message)]
-pub(super) struct Metadata {
+pub(super) struct KvMetadataProto {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(btree_map = "uint64, message", tag = "2")]
-    pub(super) versions: BTreeMap<u64, Version>,
+    pub(super) versions: BTreeMap<u64, KvVersionProto>,
     #[prost(uint64, tag = "3")]
     pub(super) current_version: u64,
     #[prost(uint64, tag = "4")]
@@ -59,7 +59,7 @@ pub(super) struct Metadata {
     #[prost(btree_map = "string, string", tag = "10")]
     pub(super) custom_metadata: BTreeMap<String, String>,
     #[prost(message, optional, tag = "11")]
-    pub(super) updated_by: Option<Attribution>,
+    pub(super) updated_by: Option<KvAttributionProto>,
     #[prost(bool, tag = "400")]
     pub(super) metadata_cas_required: bool,
     #[prost(uint64, tag = "401")]
@@ -67,7 +67,7 @@ pub(super) struct Metadata {
 }
 
 #[derive(PartialEq, Message)]
-pub(super) struct Version {
+pub(super) struct KvVersionProto {
     #[prost(message, optional, tag = "1")]
     pub(super) created: Option<Timestamp>,
     #[prost(message, optional, tag = "2")]
@@ -75,13 +75,13 @@ pub(super) struct Version {
     #[prost(bool, tag = "3")]
     pub(super) destroyed: bool,
     #[prost(message, optional, tag = "4")]
-    pub(super) created_by: Option<Attribution>,
+    pub(super) created_by: Option<KvAttributionProto>,
     #[prost(message, optional, tag = "5")]
-    pub(super) deleted_by: Option<Attribution>,
+    pub(super) deleted_by: Option<KvAttributionProto>,
 }
 
 #[derive(PartialEq, Message)]
-pub(super) struct Attribution {
+pub(super) struct KvAttributionProto {
     #[prost(string, tag = "1")]
     actor: String,
     #[prost(string, tag = "2")]
@@ -92,8 +92,8 @@ pub(super) struct Attribution {
     client_id: String,
 }
 
-impl From<Attribution> for KvActor {
-    fn from(stored: Attribution) -> Self {
+impl From<KvAttributionProto> for KvActor {
+    fn from(stored: KvAttributionProto) -> Self {
         Self {
             display_name: stored.actor,
             client_id: stored.client_id,
@@ -103,11 +103,11 @@ impl From<Attribution> for KvActor {
     }
 }
 
-impl From<Version> for KvVersion {
-    fn from(stored: Version) -> Self {
+impl From<KvVersionProto> for KvVersion {
+    fn from(stored: KvVersionProto) -> Self {
         Self {
-            created: stored.created.map_or(0, Timestamp::ms),
-            deletion: stored.deletion.map(Timestamp::ms),
+            created: stored.created.map_or(0, Timestamp::to_millis),
+            deletion: stored.deletion.map(Timestamp::to_millis),
             destroyed: stored.destroyed,
             created_by: stored.created_by.map(KvActor::from),
             deleted_by: stored.deleted_by.map(KvActor::from),
@@ -115,22 +115,22 @@ impl From<Version> for KvVersion {
     }
 }
 
-impl Metadata {
+impl KvMetadataProto {
     /// The number of the first version that it keeps.
-    pub(super) fn first(&self) -> u64 {
+    pub(super) fn first_version(&self) -> u64 {
         let first = self.versions.keys().next().copied();
         first.unwrap_or(self.current_version.saturating_add(1))
     }
 
     /// A version that is missing after the first one counts as destroyed.
-    pub(super) fn history(mut self) -> Result<KvHistory, Problem> {
-        let numbers = self.first()..=self.current_version;
+    pub(super) fn into_history(mut self) -> Result<KvHistory, ConversionError> {
+        let numbers = self.first_version()..=self.current_version;
         let is_valid = |number: &u64| *number > 0 && numbers.contains(number);
-        let span = self.current_version.saturating_sub(self.first());
+        let span = self.current_version.saturating_sub(self.first_version());
         if !self.versions.keys().all(is_valid) || span > self.versions.len() as u64 + MAX_GAPS {
-            return Err(Problem::new("its version numbers are invalid"));
+            return Err(ConversionError::skipped("its version numbers are invalid"));
         }
-        let created = self.created.map_or(0, Timestamp::ms);
+        let created = self.created.map_or(0, Timestamp::to_millis);
         let versions = numbers.map(|number| match self.versions.remove(&number) {
             Some(version) => KvVersion::from(version),
             None => KvVersion {
@@ -140,19 +140,19 @@ impl Metadata {
             },
         });
         let versions = versions.collect();
-        let after = self.delete_version_after.map_or(0, Timestamp::ms);
+        let delete_after_ms = self.delete_version_after.map_or(0, Timestamp::to_millis);
         Ok(KvHistory {
             versions,
             current_version: self.current_version,
             oldest_version: self.oldest_version,
             created,
-            updated: self.updated.map_or(0, Timestamp::ms),
+            updated: self.updated.map_or(0, Timestamp::to_millis),
             updated_by: self.updated_by.map(KvActor::from),
             max_versions: self.max_versions,
             cas_required: self.cas_required,
             metadata_cas_required: self.metadata_cas_required,
             metadata_version: self.metadata_version,
-            delete_version_after: after.div_ceil(1000),
+            delete_version_after: delete_after_ms.div_ceil(1000),
             custom_metadata: self.custom_metadata,
         })
     }

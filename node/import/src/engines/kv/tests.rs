@@ -4,20 +4,20 @@ use strongroom_api::mounts::Mount;
 use strongroom_kit::Operation::{Read, Write};
 
 use super::{
-    messages::{Data, Metadata, Version},
+    messages::{KvMetadataProto, KvVersionDataProto, KvVersionProto},
     versioned::version_path,
 };
 use crate::{
-    Effect, Product,
-    testing::{Converted, convert_mount, source},
+    FindingEffect, SourceProduct,
+    testing::{ConvertedTestMount, convert_mount, source_snapshot},
 };
 
-fn converted(version: &str, records: Vec<(String, Vec<u8>)>) -> Converted {
+fn converted(version: &str, records: Vec<(String, Vec<u8>)>) -> ConvertedTestMount {
     let mut mount = Mount::new("kv/", "kv", "");
     mount.options = Some([("version".to_owned(), version.to_owned())].into());
-    let source = source(Product::Vault, records);
+    let source = source_snapshot(SourceProduct::Vault, records);
     let converted = convert_mount(&source, mount, Vec::new(), super::convert);
-    assert_eq!(converted.open, Vec::<String>::new());
+    assert_eq!(converted.pending_paths, Vec::<String>::new());
     converted
 }
 
@@ -26,11 +26,14 @@ fn plain(path: &str, value: &str) -> (String, Vec<u8>) {
 }
 
 fn metadata(name: &str, numbers: &[u64]) -> (String, Vec<u8>) {
-    let metadata = Metadata {
+    let metadata = KvMetadataProto {
         name: name.to_owned(),
-        versions: numbers.iter().map(|it| (*it, Version::default())).collect(),
+        versions: numbers
+            .iter()
+            .map(|it| (*it, KvVersionProto::default()))
+            .collect(),
         current_version: *numbers.last().unwrap(),
-        ..Metadata::default()
+        ..KvMetadataProto::default()
     };
     (format!("uuid/metadata/1{name}"), metadata.encode_to_vec())
 }
@@ -38,7 +41,7 @@ fn metadata(name: &str, numbers: &[u64]) -> (String, Vec<u8>) {
 fn data(name: &str, number: u64) -> (String, Vec<u8>) {
     let json = json!({ "n": number }).to_string().into_bytes();
     let path = format!("uuid/{}", version_path(b"salt", name, number));
-    (path, Data { json }.encode_to_vec())
+    (path, KvVersionDataProto { json }.encode_to_vec())
 }
 
 #[test]
@@ -48,9 +51,14 @@ fn values_are_unchanged_and_unreachable_names_are_reported() {
     let mut records = names.map(|name| plain(name, value)).to_vec();
     records.push(plain("list", "[]"));
     let done = converted("1", records);
-    let stored = done.mount.ask(Read, "a", "{}").unwrap().data.unwrap();
+    let stored = done
+        .mount
+        .run_blocking(Read, "a", "{}")
+        .unwrap()
+        .data
+        .unwrap();
     assert_eq!(stored.as_slice(), value.as_bytes());
-    assert_eq!(done.mount.data.all(), [("a".to_owned(), true)]);
+    assert_eq!(done.mount.data.paths(), [("a".to_owned(), true)]);
     assert_eq!(done.findings.len(), 5);
 }
 
@@ -59,7 +67,11 @@ fn gaps_and_lost_data_become_destroyed_versions_and_orphans_are_dropped() {
     let mut records = vec![plain("uuid/salt", "salt"), metadata("a", &[2, 4, 5])];
     records.extend([data("a", 1), data("a", 2), data("a", 5), data("a", 6)]);
     let done = converted("2", records);
-    assert!(done.findings.iter().all(|it| it.effect == Effect::Changed));
+    assert!(
+        done.findings
+            .iter()
+            .all(|it| it.effect == FindingEffect::Changed)
+    );
     let read = |version: u64| {
         let shown = done
             .mount
@@ -90,6 +102,14 @@ fn an_interrupted_upgrade_is_finished() {
 #[test]
 fn a_config_with_an_unknown_field_requires_check_and_set() {
     let done = converted("2", vec![("uuid/config".to_owned(), vec![9 << 3, 1])]);
-    assert!(done.findings.iter().any(|it| it.effect == Effect::Disabled));
-    assert!(done.mount.ask(Write, "data/a", r#"{"data":{}}"#).is_err());
+    assert!(
+        done.findings
+            .iter()
+            .any(|it| it.effect == FindingEffect::Disabled)
+    );
+    assert!(
+        done.mount
+            .run_blocking(Write, "data/a", r#"{"data":{}}"#)
+            .is_err()
+    );
 }

@@ -7,55 +7,62 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use strongroom_engines::import::{KvHistory, KvVersion, kv_history, kv_version_data};
-use strongroom_kit::{Cx, Text};
+use strongroom_kit::{Cx, ZeroizingVec};
 
 use super::{
-    MAX_PATH, check_name,
-    messages::{Config, Data, Metadata, Upgrade},
-    put,
+    MAX_PATH_LEN, check_name,
+    messages::{KvConfigProto, KvMetadataProto, KvUpgradeProto, KvVersionDataProto},
+    put_secret_data,
 };
-use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+use crate::{
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    source::json_record::JsonRecord,
+};
 
 /// Leaves room for the folder and the number of a version.
-const MAX_NAME: usize = MAX_PATH - 20;
+const MAX_NAME_LEN: usize = MAX_PATH_LEN - 20;
 
-struct Secrets<'c, 'j, 'a> {
-    job: &'c Job<'j, 'a>,
+struct Kv2Converter<'c, 'j, 'a> {
+    job: &'c MountJob<'j, 'a>,
     /// The folder of version 2, with a trailing slash.
     folder: String,
-    salt: Text,
+    salt: ZeroizingVec,
     /// Secrets of version 1 that an unfinished upgrade has not moved yet.
     not_upgraded: BTreeSet<&'a str>,
-    is_attributed: bool,
+    has_attribution: bool,
 }
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let folder = format!("{}/", job.mount.backend_aware_uuid);
-    let inside = job.source.below(&folder);
-    let upgrade = inside.get("upgrading")?;
-    let upgrade = upgrade.and_then(|stored| Upgrade::decode(stored.as_slice()).ok());
+    let records = job.source.subfolder(&folder);
+    let upgrade = records.get("upgrading")?;
+    let upgrade = upgrade.and_then(|stored| KvUpgradeProto::decode(stored.as_slice()).ok());
     let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.done);
     let names = job.source.names("");
     let not_upgraded = names.filter(|name| !is_upgraded && !name.starts_with(&folder));
-    let mut secrets = Secrets {
+    let mut converter = Kv2Converter {
         job,
         folder: folder.clone(),
-        salt: inside.get("salt")?.unwrap_or_default(),
+        salt: records.get("salt")?.unwrap_or_default(),
         not_upgraded: not_upgraded.collect(),
-        is_attributed: false,
+        has_attribution: false,
     };
-    let mut all = true;
-    for encrypted in inside.names("metadata/") {
-        all &= secrets.secret(&format!("{folder}metadata/{encrypted}"))?;
+    let mut all_imported = true;
+    for encrypted_name in records.names("metadata/") {
+        all_imported &= converter.convert_secret(&format!("{folder}metadata/{encrypted_name}"))?;
     }
-    secrets.finish_upgrade()?;
-    secrets.config()?;
-    if !all {
+    converter.finish_upgrade()?;
+    converter.convert_config()?;
+    if !all_imported {
         let reason = "it may belong to a secret that was not imported";
-        job.leave_out(&format!("{folder}versions/"), Effect::NotImported, reason);
+        job.report_remaining(
+            &format!("{folder}versions/"),
+            FindingEffect::NotImported,
+            reason,
+        );
     }
     // What hides the names in storage, and data that no metadata names: a crash has left them, and the source cannot read them either.
-    inside.unneeded(&[
+    records.mark_unneeded(&[
         "archive/metadata",
         "policy/metadata",
         "salt",
@@ -73,98 +80,103 @@ pub(super) fn version_path(salt: &[u8], name: &str, number: u64) -> String {
     format!("versions/{hash}")
 }
 
-impl Secrets<'_, '_, '_> {
+impl Kv2Converter<'_, '_, '_> {
     /// Converts the secret whose metadata is at `path`. Returns whether it was imported.
-    fn secret(&mut self, path: &str) -> Result<bool, Error> {
+    fn convert_secret(&mut self, path: &str) -> Result<bool, ImportError> {
         let job = self.job;
         let stored = job.source.get(path)?.unwrap_or_default();
-        let decoded = Metadata::decode(stored.as_slice());
-        let name = decoded.as_ref().map_or(path, |it| it.name.as_str());
+        let decoded = KvMetadataProto::decode(stored.as_slice());
+        let name = decoded
+            .as_ref()
+            .map_or(path, |decoded_metadata| decoded_metadata.name.as_str());
         let name = name.to_owned();
         let checked = job.attempt(&name, || {
-            job.used(path);
+            job.mark_consumed(path);
             let metadata = decoded?;
-            check_name(&name, MAX_NAME)?;
+            check_name(&name, MAX_NAME_LEN)?;
             if metadata.encoded_len() < stored.len() {
-                job.changed(&name, "metadata fields that are not known were dropped");
+                job.report_change(&name, "metadata fields that are not known were dropped");
             }
-            let (first, kept) = (metadata.first(), metadata.versions.len());
-            let history = metadata.history()?;
-            if history.versions.len() > kept {
-                job.changed(&name, "gaps in its history are shown as destroyed versions");
+            let (first_version, stored_version_count) =
+                (metadata.first_version(), metadata.versions.len());
+            let history = metadata.into_history()?;
+            if history.versions.len() > stored_version_count {
+                job.report_change(&name, "gaps in its history are shown as destroyed versions");
             }
-            Ok((first, history))
+            Ok((first_version, history))
         })?;
-        let Some((first, mut history)) = checked else {
+        let Some((first_version, mut history)) = checked else {
             return Ok(false);
         };
-        for (number, version) in (first..=u64::MAX).zip(&mut history.versions) {
-            version.destroyed = version.destroyed || !self.version(&name, number)?;
+        for (number, version) in (first_version..=u64::MAX).zip(&mut history.versions) {
+            version.destroyed = version.destroyed || !self.convert_version(&name, number)?;
         }
-        let attributed = job.attempt(&name, || {
-            job.used(path);
+        let has_attribution = job.attempt(&name, || {
+            job.mark_consumed(path);
             // The upgrade was interrupted after it had copied this secret.
             if self.not_upgraded.contains(name.as_str()) {
-                job.used(&name);
+                job.mark_consumed(&name);
             }
-            job.run_once(async |cx: Cx<'_>| kv_history(cx, &name, history))
+            job.run_in_engine_uncached(async |cx: Cx<'_>| kv_history(cx, &name, history))
         })?;
         self.not_upgraded.remove(name.as_str());
-        self.is_attributed |= attributed == Some(true);
-        Ok(attributed.is_some())
+        self.has_attribution |= has_attribution == Some(true);
+        Ok(has_attribution.is_some())
     }
 
     /// Converts the data of a version. Returns whether it has any.
-    fn version(&self, name: &str, number: u64) -> Result<bool, Error> {
+    fn convert_version(&self, name: &str, number: u64) -> Result<bool, ImportError> {
         let job = self.job;
         let path = format!("{}{}", self.folder, version_path(&self.salt, name, number));
         let subject = format!("{name} (version {number})");
-        let found = job.attempt(&subject, || {
-            let Some(stored) = job.take(&path)? else {
+        let has_data = job.attempt(&subject, || {
+            let Some(stored) = job.consume_record(&path)? else {
                 let reason = "the source has no data for it, so it is shown as destroyed";
-                job.changed(&subject, reason);
+                job.report_change(&subject, reason);
                 return Ok(false);
             };
-            let data = Text::new(Data::decode(stored.as_slice())?.json);
-            put(job, &subject, kv_version_data(name, number, data)?)?;
+            let data = ZeroizingVec::new(KvVersionDataProto::decode(stored.as_slice())?.json);
+            put_secret_data(job, &subject, kv_version_data(name, number, data)?)?;
             Ok(true)
         })?;
-        Ok(found == Some(true))
+        Ok(has_data == Some(true))
     }
 
-    fn finish_upgrade(&self) -> Result<(), Error> {
+    fn finish_upgrade(&self) -> Result<(), ImportError> {
         let (job, now_ms) = (self.job, self.job.context.now_ms);
         for &name in &self.not_upgraded {
-            job.record(name, |data| {
-                check_name(name, MAX_NAME)?;
-                let data = Text::new(data.to_vec());
-                put(job, name, kv_version_data(name, 1, data)?)?;
-                let first = KvVersion {
+            job.convert_record(name, |data| {
+                check_name(name, MAX_NAME_LEN)?;
+                let data = ZeroizingVec::new(data.to_vec());
+                put_secret_data(job, name, kv_version_data(name, 1, data)?)?;
+                let first_version = KvVersion {
                     created: now_ms,
                     ..KvVersion::default()
                 };
                 let history = KvHistory {
-                    versions: vec![first],
+                    versions: vec![first_version],
                     current_version: 1,
                     oldest_version: 1,
                     created: now_ms,
                     updated: now_ms,
                     ..KvHistory::default()
                 };
-                job.run_once(async |cx: Cx<'_>| kv_history(cx, name, history))
+                job.run_in_engine_uncached(async |cx: Cx<'_>| kv_history(cx, name, history))
             })?;
         }
         Ok(())
     }
 
-    fn config(&self) -> Result<(), Error> {
+    fn convert_config(&self) -> Result<(), ImportError> {
         let job = self.job;
         let converted = job.attempt("config", || {
-            let stored = job.take(&format!("{}config", self.folder))?;
+            let stored = job.consume_record(&format!("{}config", self.folder))?;
             let stored = stored.unwrap_or_default();
-            let config = Config::decode(stored.as_slice())?;
+            let config = KvConfigProto::decode(stored.as_slice())?;
             if config.encoded_len() < stored.len() {
-                return Err(Problem::new("it has settings that are not supported"));
+                return Err(ConversionError::skipped(
+                    "it has settings that are not supported",
+                ));
             }
             self.write_config(&config)
         })?;
@@ -172,7 +184,7 @@ impl Secrets<'_, '_, '_> {
             return Ok(());
         }
         // No version is pruned or overwritten unawares until the operator has decided.
-        let strict = Config {
+        let strict = KvConfigProto {
             max_versions: u32::MAX,
             cas_required: true,
             delete_version_after: None,
@@ -180,18 +192,22 @@ impl Secrets<'_, '_, '_> {
         };
         job.attempt("config", || self.write_config(&strict))?;
         let reason = "writes without check-and-set are refused; write the mount's config again";
-        job.note(Effect::Disabled, "config", reason);
+        job.add_finding(FindingEffect::Disabled, "config", reason);
         Ok(())
     }
 
-    fn write_config(&self, config: &Config) -> Result<(), Problem> {
-        let after = config.delete_version_after.map_or(0, |it| it.seconds);
-        let mut request = Object::default();
+    fn write_config(&self, config: &KvConfigProto) -> Result<(), ConversionError> {
+        let delete_after_seconds = config
+            .delete_version_after
+            .map_or(0, |duration| duration.seconds);
+        let mut request = JsonRecord::default();
         request.set("cas_required", config.cas_required);
-        request.set("delete_version_after", format!("{after}s"));
+        request.set("delete_version_after", format!("{delete_after_seconds}s"));
         request.set("max_versions", config.max_versions);
         request.set("metadata_cas_required", config.metadata_cas_required);
-        request.set("record_attribution", self.is_attributed);
-        self.job.write("config", &request.finish()?).map(drop)
+        request.set("record_attribution", self.has_attribution);
+        self.job
+            .write_endpoint("config", &request.finish()?)
+            .map(drop)
     }
 }

@@ -4,42 +4,51 @@ use std::collections::HashMap;
 
 use strongroom_pki::import::{self, AcmeAccount};
 
-use super::bytes;
+use super::take_base64_bytes;
 use crate::{
-    Error,
-    error::Problem,
-    job::Job,
-    source::{Fate, object::Object},
+    ImportError,
+    error::ConversionError,
+    job::MountJob,
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
-const ACCOUNTS: &str = "acme/accounts/";
+const ACCOUNTS_PREFIX: &str = "acme/accounts/";
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.record("config/acme", |json| settings(job, Object::parse(json)?))?;
-    let last_expiries = certificates(job)?;
-    for id in job.source.names(ACCOUNTS).filter(|id| !id.contains('/')) {
-        job.record(&[ACCOUNTS, id].concat(), |json| {
-            let new = account(Object::parse(json)?, last_expiries.get(id).copied())?;
-            job.run_once(async |cx| import::acme_account(cx, id, new))
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_record("config/acme", |json| {
+        convert_settings(job, JsonRecord::parse(json)?)
+    })?;
+    let last_expiries = convert_certificates(job)?;
+    for id in job
+        .source
+        .names(ACCOUNTS_PREFIX)
+        .filter(|id| !id.contains('/'))
+    {
+        job.convert_record(&[ACCOUNTS_PREFIX, id].concat(), |json| {
+            let new_account =
+                parse_account(JsonRecord::parse(json)?, last_expiries.get(id).copied())?;
+            job.run_in_engine_uncached(async |cx| import::acme_account(cx, id, new_account))
         })?;
     }
-    job.each("acme/eab/", |id, json| {
-        let mut binding = Object::parse(json)?;
-        let key = bytes(&mut binding, "private-bytes")?;
+    job.convert_each("acme/eab/", |id, json| {
+        let mut binding = JsonRecord::parse(json)?;
+        let key = take_base64_bytes(&mut binding, "private-bytes")?;
         let directory: String = binding.take("acme-directory")?;
-        let created_ms = binding.ms("created-on")?;
+        let created_ms = binding.take_unix_ms("created-on")?;
         binding.ignore(&["key-id", "key-type"]);
         binding.finish()?;
-        job.run_once(async |cx| import::acme_binding(cx, id, &key, &directory, created_ms))
+        job.run_in_engine_uncached(async |cx| {
+            import::acme_binding(cx, id, &key, &directory, created_ms)
+        })
     })?;
     // An index of the accounts, and the queue of challenges.
     job.source
-        .unneeded(&["acme/account-thumbprints/", "acme/validations/"]);
+        .mark_unneeded(&["acme/account-thumbprints/", "acme/validations/"]);
     Ok(())
 }
 
-fn settings(job: &Job<'_, '_>, mut config: Object) -> Result<(), Problem> {
-    config.copy_set(&[
+fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<(), ConversionError> {
+    config.copy_nonzero(&[
         "allow_role_ext_key_usage",
         "challenge_excluded_ip_ranges",
         "challenge_permitted_ip_ranges",
@@ -53,31 +62,31 @@ fn settings(job: &Job<'_, '_>, mut config: Object) -> Result<(), Problem> {
         config.set(name.trim_end_matches('='), allowed);
     }
     config.set("default_directory_policy", "forbid");
-    config.copy_set(&["default_directory_policy"]);
+    config.copy_nonzero(&["default_directory_policy"]);
     config.copy_durations(&["max_ttl"])?;
     let fields = config.finish()?;
-    job.run(async |cx| import::acme_settings(cx, &fields).await)
+    job.run_in_engine(async |cx| import::acme_settings(cx, &fields).await)
 }
 
 /// Converts the records below the accounts. Returns when the last certificate of each account expires.
-fn certificates<'a>(job: &Job<'_, 'a>) -> Result<HashMap<&'a str, i64>, Error> {
+fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i64>, ImportError> {
     let mut last_expiries = HashMap::<&str, i64>::new();
-    for name in job.source.names(ACCOUNTS) {
-        let path = [ACCOUNTS, name].concat();
+    for name in job.source.names(ACCOUNTS_PREFIX) {
+        let path = [ACCOUNTS_PREFIX, name].concat();
         let Some((account, rest)) = name.split_once('/') else {
             continue;
         };
         if rest.starts_with("orders/") || rest.starts_with("authorizations/") {
             // A client starts a new order.
-            job.source.mark(&path, Fate::Unneeded);
+            job.source.mark(&path, ConversionStatus::Unneeded);
         } else if rest.starts_with("certs/") {
             // `rest` is also the path of the certificate, unless tidy has removed that.
             let Some(der) = job.source.get(rest)? else {
-                job.source.mark(&path, Fate::Unneeded);
+                job.source.mark(&path, ConversionStatus::Unneeded);
                 continue;
             };
-            let expiry = job.record(&path, |_| {
-                job.run_once(async |cx| import::acme_certificate(cx, account, &der))
+            let expiry = job.convert_record(&path, |_| {
+                job.run_in_engine_uncached(async |cx| import::acme_certificate(cx, account, &der))
             })?;
             if let Some(expiry) = expiry {
                 let last = last_expiries.entry(account).or_insert(expiry);
@@ -88,26 +97,30 @@ fn certificates<'a>(job: &Job<'_, 'a>) -> Result<HashMap<&'a str, i64>, Error> {
     Ok(last_expiries)
 }
 
-fn account(mut stored: Object, last_expiry: Option<i64>) -> Result<AcmeAccount, Problem> {
+fn parse_account(
+    mut stored: JsonRecord,
+    last_expiry: Option<i64>,
+) -> Result<AcmeAccount, ConversionError> {
     let binding = match stored.peek("eab") {
         Some(_) => {
-            let mut binding = stored.object("eab")?;
-            Some((binding.take("key-id")?, binding.ms("created-on")?))
+            let mut binding = stored.take_object("eab")?;
+            Some((binding.take("key-id")?, binding.take_unix_ms("created-on")?))
         }
         None => None,
     };
-    let recorded = i64::try_from(stored.ms("account-max-cert-expiry")? / 1000).ok();
-    let new = AcmeAccount {
-        key: bytes(&mut stored, "jwk")?.to_vec(),
+    let recorded_expiry =
+        i64::try_from(stored.take_unix_ms("account-max-cert-expiry")? / 1000).ok();
+    let new_account = AcmeAccount {
+        key: take_base64_bytes(&mut stored, "jwk")?.to_vec(),
         status: stored.take("status")?,
         contact: stored.take("contact")?,
         directory: stored.take("acme-directory")?,
-        created_ms: stored.ms("account-created-date")?,
-        revoked_ms: Some(stored.ms("account-revoked-date")?).filter(|ms| *ms != 0),
+        created_ms: stored.take_unix_ms("account-created-date")?,
+        revoked_ms: Some(stored.take_unix_ms("account-revoked-date")?).filter(|ms| *ms != 0),
         binding,
-        last_expiry: last_expiry.max(recorded.filter(|seconds| *seconds != 0)),
+        last_expiry: last_expiry.max(recorded_expiry.filter(|seconds| *seconds != 0)),
     };
     stored.ignore(&["terms-of-service-agreed"]);
     stored.finish()?;
-    Ok(new)
+    Ok(new_account)
 }

@@ -3,27 +3,30 @@
 //! Invariant: if a revocation is not converted, the mount publishes no CRL and no OCSP response.
 
 mod acme;
-mod authorities;
+mod issuers;
 mod roles;
 mod settings;
 #[cfg(test)]
 mod tests;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use strongroom_kit::{Secret, Text};
-use strongroom_pki::import::Authorities;
+use strongroom_kit::{Secret, ZeroizingVec};
+use strongroom_pki::import::PkiMountImport;
 
-use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+use crate::{
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    source::json_record::JsonRecord,
+};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     // Before the issuers, whose CRLs each change of a setting would renew.
     settings::convert(job)?;
-    job.each("role/", |name, json| roles::convert(job, name, json))?;
+    job.convert_each("role/", |name, json| roles::convert(job, name, json))?;
     let reason = "CEL roles are not supported; replace it with a role";
-    job.leave_out("cel/", Effect::NotImported, reason);
-    certificates(job, authorities::convert(job)?)?;
+    job.report_remaining("cel/", FindingEffect::NotImported, reason);
+    convert_certificates(job, issuers::convert(job)?)?;
     acme::convert(job)?;
-    job.source.unneeded(&[
+    job.source.mark_unneeded(&[
         // Signed CRLs, and the changes since them: CRLs are built from the revocations.
         "crl",
         "crls/",
@@ -39,48 +42,54 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn certificates(job: &Job<'_, '_>, mut all: Authorities) -> Result<(), Error> {
-    let has_all_revocations = job.each("revoked/", |_, json| {
-        let mut entry = Object::parse(json)?;
-        let der = bytes(&mut entry, "certificate_bytes")?;
+fn convert_certificates(
+    job: &MountJob<'_, '_>,
+    mut issuers: PkiMountImport,
+) -> Result<(), ImportError> {
+    let has_all_revocations = job.convert_each("revoked/", |_, json| {
+        let mut entry = JsonRecord::parse(json)?;
+        let der = take_base64_bytes(&mut entry, "certificate_bytes")?;
         let issuer_id: String = entry.take("issuer_id")?;
-        let at_ms = revocation_ms(&mut entry)?;
-        job.run_once(async |cx| all.add_revocation(cx, &der, &issuer_id, at_ms))
+        let revoked_ms = take_revocation_ms(&mut entry)?;
+        job.run_in_engine_uncached(async |cx| {
+            issuers.add_revocation(cx, &der, &issuer_id, revoked_ms)
+        })
     })?;
     if !has_all_revocations {
         let reason = "a revocation is not imported, so no issuer signs CRLs or OCSP responses; revoke that certificate again, then add \
                       crl-signing and ocsp-signing to the usage of each issuer";
-        job.note(Effect::Disabled, "crl", reason);
+        job.add_finding(FindingEffect::Disabled, "crl", reason);
     }
-    if all.orphans() > 0 {
+    if issuers.orphans() > 0 {
         let reason = format!(
             "the issuers of {} revoked certificates are not in the mount; they are on the default issuer's CRL, and stay there if their \
              issuer is imported later",
-            all.orphans()
+            issuers.orphans()
         );
-        job.note(Effect::Changed, "revoked/", reason);
+        job.add_finding(FindingEffect::Changed, "revoked/", reason);
     }
-    job.each("certs/", |_, der| {
-        job.run_once(async |cx| all.add_certificate(cx, der))
+    job.convert_each("certs/", |_, der| {
+        job.run_in_engine_uncached(async |cx| issuers.add_certificate(cx, der))
     })?;
     job.attempt("config/issuers", move || {
-        job.run(async move |cx| all.finish(cx, has_all_revocations).await)
+        job.run_in_engine(async move |cx| issuers.finish(cx, has_all_revocations).await)
     })?;
     Ok(())
 }
 
 /// Takes the revocation time of a certificate or an issuer. It is never 0.
-fn revocation_ms(entry: &mut Object) -> Result<u64, Problem> {
+fn take_revocation_ms(entry: &mut JsonRecord) -> Result<u64, ConversionError> {
     let seconds: u64 = entry.take("revocation_time")?;
-    Ok(match entry.ms("revocation_time_utc")? {
+    Ok(match entry.take_unix_ms("revocation_time_utc")? {
         0 => seconds.saturating_mul(1000).max(1),
         ms => ms,
     })
 }
 
 /// Takes a field of bytes, which Go encodes in base64.
-fn bytes(object: &mut Object, name: &str) -> Result<Text, Problem> {
+fn take_base64_bytes(object: &mut JsonRecord, name: &str) -> Result<ZeroizingVec, ConversionError> {
     let decoded = BASE64_STANDARD.decode(object.take::<Secret>(name)?.reveal());
-    let decoded = decoded.map_err(|_| Problem::Record(format!("{name} is not in base64")))?;
+    let decoded =
+        decoded.map_err(|_| ConversionError::Skipped(format!("{name} is not in base64")))?;
     Ok(decoded.into())
 }

@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;
 use strongroom_kit::duration;
 
-use crate::{error::Problem, job::Job, source::object::Object};
+use crate::{error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
 /// Each is false if a role is older than the field, whatever the default of new roles is.
 const FLAGS: [&str; 21] = [
@@ -33,8 +33,12 @@ const FLAGS: [&str; 21] = [
     "use_pss",
 ];
 
-pub(super) fn convert(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
-    let mut role = Object::parse(json)?;
+pub(super) fn convert(
+    job: &MountJob<'_, '_>,
+    name: &str,
+    json: &[u8],
+) -> Result<(), ConversionError> {
+    let mut role = JsonRecord::parse(json)?;
     for field in FLAGS {
         let is_set: bool = role.take(field)?;
         role.set(field, is_set);
@@ -43,12 +47,12 @@ pub(super) fn convert(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), 
         role.set("allow_bare_domains", true);
     }
     for field in ["allow_wildcard_certificates", "generate_lease"] {
-        let is_set: Option<bool> = role.optional(field)?;
+        let is_set: Option<bool> = role.take_optional(field)?;
         role.set(field, is_set.unwrap_or(true));
     }
     // A source without this field does not let a request choose the start of the validity period.
     role.set("not_before_bound", "forbid");
-    role.copy_set(&[
+    role.copy_nonzero(&[
         "allowed_other_sans",
         "allowed_serial_numbers",
         "allowed_uri_sans",
@@ -72,24 +76,25 @@ pub(super) fn convert(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), 
         "signature_bits",
         "street_address",
     ]);
-    lists(&mut role)?;
-    ttl(&mut role, "ttl", "lease")?;
-    ttl(&mut role, "max_ttl", "lease_max")?;
-    let backdating = role.seconds("not_before_duration")?;
+    convert_legacy_lists(&mut role)?;
+    convert_legacy_ttl(&mut role, "ttl", "lease")?;
+    convert_legacy_ttl(&mut role, "max_ttl", "lease_max")?;
+    let backdating = role.take_seconds("not_before_duration")?;
     role.set("not_before_duration", backdating);
     let networks: Vec<Value> = role.take("allowed_ip_sans_cidr")?;
-    let networks: Option<Vec<String>> = networks.iter().map(network).collect();
-    let networks = networks.ok_or_else(|| Problem::new("allowed_ip_sans_cidr is malformed"))?;
+    let networks: Option<Vec<String>> = networks.iter().map(ip_net_to_cidr).collect();
+    let networks =
+        networks.ok_or_else(|| ConversionError::skipped("allowed_ip_sans_cidr is malformed"))?;
     role.set("allowed_ip_sans_cidr", networks);
     // No metadata is stored, and a role signs no CA.
     role.ignore(&["no_store_metadata", "MaxPathLength"]);
-    job.write_once(&format!("roles/{name}"), &role.finish()?)?;
+    job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
     Ok(())
 }
 
 /// The lists that were once texts with commas. The text takes precedence.
-fn lists(role: &mut Object) -> Result<(), Problem> {
-    let mut base_domain: Option<String> = role.optional("allowed_base_domain")?;
+fn convert_legacy_lists(role: &mut JsonRecord) -> Result<(), ConversionError> {
+    let mut base_domain: Option<String> = role.take_optional("allowed_base_domain")?;
     for field in ["allowed_domains", "key_usage", "organization", "ou"] {
         let mut list: Vec<String> = role.take(&format!("{field}_list"))?;
         let legacy: String = role.take(field)?;
@@ -107,13 +112,17 @@ fn lists(role: &mut Object) -> Result<(), Problem> {
 }
 
 /// A TTL was once a text under the name of its field, and before that under the name `oldest`.
-fn ttl(role: &mut Object, field: &str, oldest: &str) -> Result<(), Problem> {
-    let mut seconds = role.seconds(&format!("{field}_duration"))?;
-    for name in [field, oldest] {
+fn convert_legacy_ttl(
+    role: &mut JsonRecord,
+    field: &str,
+    oldest_field: &str,
+) -> Result<(), ConversionError> {
+    let mut seconds = role.take_seconds(&format!("{field}_duration"))?;
+    for name in [field, oldest_field] {
         let text: String = role.take(name)?;
         if seconds == 0 && !text.is_empty() {
             seconds = duration::parse_rounding_up(&text)
-                .ok_or_else(|| Problem::Record(format!("{name} is not a duration")))?;
+                .ok_or_else(|| ConversionError::Skipped(format!("{name} is not a duration")))?;
         }
     }
     role.set(field, seconds);
@@ -121,7 +130,7 @@ fn ttl(role: &mut Object, field: &str, oldest: &str) -> Result<(), Problem> {
 }
 
 /// The CIDR notation of Go's `net.IPNet`.
-fn network(stored: &Value) -> Option<String> {
+fn ip_net_to_cidr(stored: &Value) -> Option<String> {
     let address: IpAddr = stored.get("IP")?.as_str()?.parse().ok()?;
     let mask = BASE64_STANDARD.decode(stored.get("Mask")?.as_str()?).ok()?;
     let bits: u32 = mask.iter().map(|byte| byte.count_ones()).sum();

@@ -2,33 +2,39 @@
 
 use std::time::Duration;
 
-use strongroom_kit::{Fields, duration};
+use strongroom_kit::{RequestFields, duration};
 use strongroom_pki::import;
 
-use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+use crate::{
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    source::json_record::JsonRecord,
+};
 
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    job.record("urls", |json| {
-        let fields = urls(Object::parse(json)?)?;
-        job.run(async |cx| import::urls(cx, &fields))
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    job.convert_record("urls", |json| {
+        let fields = url_fields(JsonRecord::parse(json)?)?;
+        job.run_in_engine(async |cx| import::urls(cx, &fields))
     })?;
-    job.record("config/cluster", |json| {
-        let mut config = Object::parse(json)?;
-        config.copy_set(&["aia_path", "path"]);
-        job.write("config/cluster", &config.finish()?)
+    job.convert_record("config/cluster", |json| {
+        let mut config = JsonRecord::parse(json)?;
+        config.copy_nonzero(&["aia_path", "path"]);
+        job.write_endpoint("config/cluster", &config.finish()?)
     })?;
-    job.record("config/crl", |json| {
-        job.write("config/crl", &crl(job, Object::parse(json)?)?)
+    job.convert_record("config/crl", |json| {
+        job.write_endpoint("config/crl", &crl_fields(job, JsonRecord::parse(json)?)?)
     })?;
-    job.record("config/auto-tidy", |json| {
-        job.write("config/auto-tidy", &auto_tidy(Object::parse(json)?)?)
+    job.convert_record("config/auto-tidy", |json| {
+        job.write_endpoint(
+            "config/auto-tidy",
+            &auto_tidy_fields(JsonRecord::parse(json)?)?,
+        )
     })?;
     Ok(())
 }
 
 /// The URLs of a mount or of an issuer.
-pub(super) fn urls(mut urls: Object) -> Result<Fields, Problem> {
-    urls.copy_set(&[
+pub(super) fn url_fields(mut urls: JsonRecord) -> Result<RequestFields, ConversionError> {
+    urls.copy_nonzero(&[
         "crl_distribution_points",
         "delta_crl_distribution_points",
         "enable_templating",
@@ -38,8 +44,11 @@ pub(super) fn urls(mut urls: Object) -> Result<Fields, Problem> {
     urls.finish()
 }
 
-fn crl(job: &Job<'_, '_>, mut config: Object) -> Result<Fields, Problem> {
-    config.copy_set(&[
+fn crl_fields(
+    job: &MountJob<'_, '_>,
+    mut config: JsonRecord,
+) -> Result<RequestFields, ConversionError> {
+    config.copy_nonzero(&[
         "allow_expired_cert_revocation",
         "auto_rebuild",
         "auto_rebuild_grace_period",
@@ -58,15 +67,15 @@ fn crl(job: &Job<'_, '_>, mut config: Object) -> Result<Fields, Problem> {
     ] {
         if config.take::<bool>(field)? {
             let reason = format!("{field} is not supported: CRLs list this cluster's revocations");
-            job.note(Effect::NotImported, "config/crl", reason);
+            job.add_finding(FindingEffect::NotImported, "config/crl", reason);
         }
     }
     config.ignore(&["version"]);
     config.finish()
 }
 
-fn auto_tidy(mut config: Object) -> Result<Fields, Problem> {
-    config.copy_set(&[
+fn auto_tidy_fields(mut config: JsonRecord) -> Result<RequestFields, ConversionError> {
+    config.copy_nonzero(&[
         "enabled",
         "maintain_stored_certificate_counts",
         "page_size",
@@ -92,7 +101,7 @@ fn auto_tidy(mut config: Object) -> Result<Fields, Problem> {
         "safety_buffer",
     ])?;
     let pause = Duration::from_nanos(config.take("pause_duration")?);
-    config.set("pause_duration", duration::go(pause));
+    config.set("pause_duration", duration::format_go(pause));
     // There are no such records to tidy.
     config.ignore(&["tidy_cert_metadata", "tidy_cmpv2_nonce_store"]);
     config.finish()

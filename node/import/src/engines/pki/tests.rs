@@ -4,8 +4,8 @@ use strongroom_api::mounts::Mount;
 use strongroom_kit::{Operation, pem};
 
 use crate::{
-    Effect, Product,
-    testing::{Converted, convert_mount, source},
+    FindingEffect, SourceProduct,
+    testing::{ConvertedTestMount, convert_mount, source_snapshot},
 };
 
 const KEY: &str = "MHcCAQEEIAwtePr0Ikx4PkoNqMXUOolgFUH8Jx08uV5KmCwXHJTEoAoGCCqGSM49AwEHoUQDQgAELzSeAVP+9gNvdOIBbYjBbLiIGX5UXn22dzx0Srk2ZK9T0X6+fNYmTXu8HmrVFpuADXkdt8HJVQ327/VsQqhNnQ==";
@@ -17,7 +17,7 @@ const LEAVES: [&str; 2] = [
 ];
 
 /// A mount from before there were several issuers, with these further records.
-fn legacy_mount(more: &[(&str, Value)]) -> Converted {
+fn legacy_mount(more: &[(&str, Value)]) -> ConvertedTestMount {
     let text = |label, der| pem::encode(label, &BASE64_STANDARD.decode(der).unwrap()).to_string();
     let revoked = |der| json!({"certificate_bytes": der, "revocation_time": 1_600_000_000});
     let bundle = json!({"private_key": text("EC PRIVATE KEY", KEY), "certificate": text("CERTIFICATE", ROOT)});
@@ -27,8 +27,8 @@ fn legacy_mount(more: &[(&str, Value)]) -> Converted {
         ("revoked/0c-0d", revoked(LEAVES[1])),
     ];
     let records = records.iter().chain(more);
-    let source = source(
-        Product::Vault,
+    let source = source_snapshot(
+        SourceProduct::Vault,
         records.map(|(path, json)| (*path, json.to_string())),
     );
     let converted = convert_mount(
@@ -37,16 +37,20 @@ fn legacy_mount(more: &[(&str, Value)]) -> Converted {
         Vec::new(),
         super::convert,
     );
-    assert!(converted.open.is_empty(), "{:?}", converted.open);
+    assert!(
+        converted.pending_paths.is_empty(),
+        "{:?}",
+        converted.pending_paths
+    );
     converted
 }
 
-fn read(converted: &Converted, path: &str) -> Value {
+fn read(converted: &ConvertedTestMount, path: &str) -> Value {
     converted.mount.data(Operation::Read, path, "{}").unwrap()
 }
 
 /// Whether the CRL has each of [`LEAVES`].
-fn listed(converted: &Converted) -> [bool; 2] {
+fn listed(converted: &ConvertedTestMount) -> [bool; 2] {
     let der = pem::first(
         read(converted, "issuer/default/crl")["crl"]
             .as_str()
@@ -66,7 +70,10 @@ fn legacy_revocations_are_on_the_first_crl_until_tidy_removes_them() {
     );
     assert_eq!(listed(&converted), [true, true]);
     let tidy = json!({"tidy_revoked_certs": true});
-    converted.mount.ask(Operation::Write, "tidy", tidy).unwrap();
+    converted
+        .mount
+        .run_blocking(Operation::Write, "tidy", tidy)
+        .unwrap();
     assert_eq!(listed(&converted), [true, false]);
 }
 
@@ -76,12 +83,20 @@ fn a_malformed_revocation_disables_crls_and_ocsp() {
     // The process caches CRLs by accessor.
     converted.mount.accessor = "pki_malformed";
     let effects: Vec<_> = converted.findings.iter().map(|it| it.effect).collect();
-    assert_eq!(effects, [Effect::NotImported, Effect::Disabled]);
+    assert_eq!(
+        effects,
+        [FindingEffect::NotImported, FindingEffect::Disabled]
+    );
     assert_eq!(
         read(&converted, "issuer/default")["usage"],
         "issuing-certificates,read-only"
     );
-    assert!(converted.mount.ask(Operation::Read, "crl", "{}").is_err());
+    assert!(
+        converted
+            .mount
+            .run_blocking(Operation::Read, "crl", "{}")
+            .is_err()
+    );
 }
 
 #[test]

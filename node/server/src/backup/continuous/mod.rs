@@ -18,20 +18,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     backup::{self, Config},
     core::Core,
     storage::StorageError,
 };
 use strongroom_kit::Feature;
-use strongroom_raft::{Change, Effect, Raft};
+use strongroom_raft::{AppliedChange, KeyEffect, Raft};
 use tokio::task::JoinSet;
 
 use self::state::ContinuousBackup;
 use crate::{
-    handles::{Cluster, Serving},
-    log_hold::Consumer,
+    handles::{NodeClusterHandle, ServingHandle},
+    log_hold::ChangeStreamConsumer,
     process::options::cluster_uuid,
 };
 
@@ -108,7 +108,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         if let Err(error) = &looked
             && !was_unreadable
         {
-            tracing::warn!(error = %chain(error), "the backup configuration could not be read");
+            tracing::warn!(error = %format_chain(error), "the backup configuration could not be read");
         }
         was_unreadable = looked.is_err();
         let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
@@ -139,7 +139,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
 pub(crate) fn stamp_commands(raft: &Raft, level: u32) {
     let is_allowed = Feature::ContinuousBackup.require(level).is_ok();
     let now: fn() -> u64 = clock::now_ms;
-    raft.stamp_commands(is_allowed.then_some(now));
+    raft.set_command_clock(is_allowed.then_some(now));
 }
 
 async fn look(
@@ -151,7 +151,7 @@ async fn look(
     drop(active.take_if(|active| !leads || active.of.1 != timeline));
     let Some(core) = backup.serving.core() else {
         // A restore may have lowered the feature level.
-        backup.cluster.raft.stamp_commands(None);
+        backup.cluster.raft.set_command_clock(None);
         return Ok(());
     };
     stamp_commands(&backup.cluster.raft, core.storage().feature_level());
@@ -159,7 +159,7 @@ async fn look(
         *active = None;
         backup
             .log_hold
-            .set(&backup.cluster.raft, Consumer::Backup, None);
+            .set(&backup.cluster.raft, ChangeStreamConsumer::Backup, None);
         return Ok(());
     };
     drop(active.take_if(|active| active.of.0 != version));
@@ -171,7 +171,7 @@ async fn look(
     let held = held.into_iter().filter(|index| *index > 0).min();
     backup
         .log_hold
-        .set(&backup.cluster.raft, Consumer::Backup, held);
+        .set(&backup.cluster.raft, ChangeStreamConsumer::Backup, held);
     if leads
         && active.is_none()
         && let Some(config) = Box::pin(backup::config(&core)).await?
@@ -204,22 +204,22 @@ async fn recorded_index(raft: &Raft, core: &Core) -> Result<u64, StorageError> {
     Ok(if is_current { status.last_index } else { 0 })
 }
 
-fn is_own(cluster: &Cluster, config: &Config) -> bool {
+fn is_own(cluster: &NodeClusterHandle, config: &Config) -> bool {
     config.cluster_id == cluster_uuid(&cluster.id)
 }
 
 /// The first change that is more than a write of the backup's status.
-fn first_news<'c>(changes: &'c [Change], status_key: &[u8]) -> Option<&'c Change> {
+fn first_news<'c>(changes: &'c [AppliedChange], status_key: &[u8]) -> Option<&'c AppliedChange> {
     changes.iter().find(|change| {
         change.effects.iter().any(|effect| {
-            let (Effect::Put { key, .. } | Effect::Delete { key }) = effect;
+            let (KeyEffect::Put { key, .. } | KeyEffect::Delete { key }) = effect;
             key.as_ref() != status_key
         })
     })
 }
 
 impl Active {
-    async fn age_ms(&mut self, serving: &Serving) -> u64 {
+    async fn age_ms(&mut self, serving: &ServingHandle) -> u64 {
         let (shipped, now) = (
             self.progress.shipped.load(Ordering::Relaxed),
             clock::now_ms(),

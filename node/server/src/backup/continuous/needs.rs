@@ -16,7 +16,7 @@ use strongroom_core::{
     core::Core,
     destination::{Destination, StorageType},
 };
-use strongroom_seal::physical::KeyName;
+use strongroom_seal::physical::PhysicalKeyName;
 use tokio::sync::Mutex;
 
 use super::{
@@ -28,11 +28,11 @@ use crate::{
         retained::{RETRY, RetainedSnapshot, buckets::read_keys},
         state::Snapshots,
     },
-    keys::rows::failed,
+    keys::core_rows::error_text,
 };
 
 /// Keys by file URL.
-type Known = HashMap<String, Vec<KeyName>>;
+type Known = HashMap<String, Vec<PhysicalKeyName>>;
 
 /// One entry for each chain, oldest first, and the index after which changes may be missing from those entries.
 type Chains = (Vec<RetainedSnapshot>, Option<u64>);
@@ -67,16 +67,18 @@ impl RetainedChains {
                 return result;
             }
             // Before the listing: a file that is written in between is then in it.
-            let config = Box::pin(backup::config(core)).await.map_err(failed)?;
+            let config = Box::pin(backup::config(core)).await.map_err(error_text)?;
             let config = config.filter(|config| is_own(&snapshots.cluster, config));
             let mut since = snapshots.retained.writing_since();
             if config.is_some() {
                 let shipped = recorded_index(&snapshots.cluster.raft, core)
                     .await
-                    .map_err(failed)?;
+                    .map_err(error_text)?;
                 since = Some(shipped.min(since.unwrap_or(u64::MAX)));
             }
-            let destinations = Box::pin(backup::destinations(core)).await.map_err(failed)?;
+            let destinations = Box::pin(backup::destinations(core))
+                .await
+                .map_err(error_text)?;
             let written = Box::pin(written::directories(core, data_dir, &destinations)).await?;
             let cluster = hex::encode(snapshots.cluster.id);
             let read = tokio::spawn(async move {
@@ -84,7 +86,7 @@ impl RetainedChains {
                 cache.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));
                 cache
             });
-            let mut cache = read.await.map_err(failed)?;
+            let mut cache = read.await.map_err(error_text)?;
             let result = cache.unclaimed.take();
             result.ok_or("the backups were not read")?.1
         };
@@ -141,7 +143,7 @@ async fn keys_of(
     base: &Base,
     known: &Known,
     current: &mut Known,
-) -> io::Result<Vec<KeyName>> {
+) -> io::Result<Vec<PhysicalKeyName>> {
     let mut files = vec![(base.name(), None)];
     for link in names::ends(&store::links(client, base).await?) {
         files.push((base.name_of(&link), Some(link)));

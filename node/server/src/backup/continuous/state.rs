@@ -9,15 +9,15 @@ use arc_swap::ArcSwapOption;
 
 use crate::{
     backup::state::Snapshots,
-    handles::{Cluster, Host, Serving},
+    handles::{HostHandle, NodeClusterHandle, ServingHandle},
     log_hold::LogHold,
 };
 
 /// The state of the continuous backup, and the handles that it uses.
 pub(crate) struct ContinuousBackup {
-    pub(crate) host: Arc<Host>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) serving: Arc<Serving>,
+    pub(crate) host: Arc<HostHandle>,
+    pub(crate) cluster: Arc<NodeClusterHandle>,
+    pub(crate) serving: Arc<ServingHandle>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) log_hold: Arc<LogHold>,
     pub(crate) flush: Flush,

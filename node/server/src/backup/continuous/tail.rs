@@ -14,13 +14,13 @@ use strongroom_backup::{
     destination::Client,
 };
 use strongroom_base::clock;
-use strongroom_raft::Changes;
-use strongroom_seal::physical::KeyName;
+use strongroom_raft::ChangeStreamBatch;
+use strongroom_seal::physical::PhysicalKeyName;
 
 use super::store::{self, BASE_TIMEOUT, TIMEOUT, within};
 use crate::{
     backup::{spool::spool, state::Snapshots},
-    handles::Serving,
+    handles::ServingHandle,
     keys::bundle::SealBundle,
 };
 
@@ -31,7 +31,7 @@ pub(super) struct Tail {
     pub(super) last_ms: u64,
     pub(super) files: usize,
     sha256: String,
-    keys: Vec<KeyName>,
+    keys: Vec<PhysicalKeyName>,
 }
 
 impl Tail {
@@ -117,12 +117,12 @@ impl Tail {
     /// Uploads `found`, which must follow this file.
     pub(super) async fn extend(
         &mut self,
-        serving: &Serving,
+        serving: &ServingHandle,
         client: &Client,
-        mut found: Changes,
+        mut found: ChangeStreamBatch,
     ) -> io::Result<()> {
         let served = serving
-            .served()
+            .active_core()
             .ok_or_else(|| io::Error::other("the node is sealed"))?;
         // From the state, which is at least as new as the changes.
         let bundle = SealBundle::from_state(&serving.raft.state()).map_err(io::Error::other)?;

@@ -17,7 +17,7 @@ use strongroom_backup::{
     chain::names::{Base, is_ahead},
     destination::{Client, Reserve},
 };
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     backup::{self, Config, Status},
     core::Core,
@@ -65,7 +65,7 @@ impl Attempts {
                 Some(value)
             }
             Err(error) => {
-                let error = chain(&error);
+                let error = format_chain(&error);
                 if error != self.error {
                     tracing::error!(%error, "continuous backup failed");
                 }
@@ -209,7 +209,7 @@ impl Writer {
         let storage = &self.backup.host.config.storage;
         let reserve = Reserve {
             data_dir: storage.path.clone(),
-            bytes: storage.disk_reserve,
+            bytes: storage.disk_reserve_bytes,
         };
         let client = Client::open(&self.config.destination, Some(reserve)).await?;
         let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
@@ -454,7 +454,7 @@ impl Writer {
                 }
             }
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the backup status could not be recorded")
+                tracing::warn!(error = %format_chain(&error), "the backup status could not be recorded")
             }
         }
     }

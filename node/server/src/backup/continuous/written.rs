@@ -12,7 +12,7 @@ use strongroom_core::{
     destination::{Destination, StorageType},
 };
 
-use crate::{backup::retained::list, keys::rows::failed};
+use crate::{backup::retained::list, keys::core_rows::error_text};
 
 /// In the data directory.
 const NAME: &str = "backup-locations.json";
@@ -68,11 +68,11 @@ pub(super) async fn directories(
 ) -> Result<Vec<Directory>, String> {
     let data_dir = data_dir.to_owned();
     let loaded = tokio::task::spawn_blocking(move || load(&data_dir)).await;
-    let loaded = loaded.map_err(failed)?;
+    let loaded = loaded.map_err(error_text)?;
     let mut found = Vec::new();
-    for (id, visits) in loaded.map_err(failed)? {
+    for (id, visits) in loaded.map_err(error_text)? {
         let deleted = Box::pin(backup::deleted_at(core, &id)).await;
-        let deleted = deleted.map_err(failed)?;
+        let deleted = deleted.map_err(error_text)?;
         let known = destinations.iter().find(|to| backup::location_id(to) == id);
         for (url, inode, began) in visits {
             if deleted.is_some_and(|deleted| deleted >= began) {

@@ -17,12 +17,12 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use futures_util::TryStreamExt as _;
 use strongroom_backup::destination::Client;
-use strongroom_base::errors::chain;
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
     core::Core,
     snapshot_locations::{self, BucketLocation},
 };
-use strongroom_seal::physical::KeyName;
+use strongroom_seal::physical::PhysicalKeyName;
 use tokio::sync::{Mutex, mpsc};
 
 use super::{RETRY, RetainedSnapshot, list, needed_keys};
@@ -38,7 +38,7 @@ type Uploads = BTreeMap<String, (String, u64)>;
 struct Scanned {
     version: String,
     at: Instant,
-    keys: Result<Vec<KeyName>, String>,
+    keys: Result<Vec<PhysicalKeyName>, String>,
 }
 
 /// By file name.
@@ -62,21 +62,21 @@ impl RetainedInBuckets {
                 tokio::task::spawn_blocking(move || list::load::<Uploads>(&data_dir, UPLOADS))
                     .await;
             let uploads = uploads
-                .map_err(|error| chain(&error))?
+                .map_err(|error| format_chain(&error))?
                 .map_err(|error| error.to_string())?;
             let mut locations = HashMap::new();
             for id in snapshot_locations::ids(core)
                 .await
-                .map_err(|error| chain(&error))?
+                .map_err(|error| format_chain(&error))?
             {
                 let is_used = Box::pin(snapshot_locations::is_used(core, &id)).await;
-                if !is_used.map_err(|error| chain(&error))?
+                if !is_used.map_err(|error| format_chain(&error))?
                     && uploads.iter().all(|(known, _)| *known != id)
                 {
                     continue;
                 }
                 let location = Box::pin(snapshot_locations::get(core, &id)).await;
-                if let Some(location) = location.map_err(|error| chain(&error))? {
+                if let Some(location) = location.map_err(|error| format_chain(&error))? {
                     locations.insert(id, location);
                 }
             }
@@ -85,7 +85,7 @@ impl RetainedInBuckets {
                     continue;
                 }
                 let deleted = Box::pin(snapshot_locations::deleted_at(core, &id)).await;
-                let deleted = deleted.map_err(|error| chain(&error))?;
+                let deleted = deleted.map_err(|error| format_chain(&error))?;
                 if deleted.is_none_or(|deleted| deleted < uploaded) {
                     return Err(format!(
                         "a restore removed the location of those in {url}; write its schedule again, \
@@ -110,7 +110,7 @@ impl RetainedInBuckets {
                 }
                 Ok::<_, String>(snapshots)
             });
-            read.await.map_err(|error| chain(&error))?
+            read.await.map_err(|error| format_chain(&error))?
         };
         let listed = tokio::time::timeout_at(deadline.into(), Box::pin(list)).await;
         listed.unwrap_or_else(|_| {
@@ -169,7 +169,7 @@ async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<Re
     Ok(snapshots)
 }
 
-pub(crate) async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<KeyName>> {
+pub(crate) async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<PhysicalKeyName>> {
     let mut content = client.read(name).await?;
     let (sender, pieces) = mpsc::channel(4);
     let keys = tokio::task::spawn_blocking(move || {

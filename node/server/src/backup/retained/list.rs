@@ -51,7 +51,7 @@ where
 }
 
 fn read<L: Default + DeserializeOwned>(data_dir: &Path, name: &str) -> io::Result<L> {
-    let parsed = files::read_if_there(data_dir, name).and_then(|json| match json {
+    let parsed = files::read_if_exists(data_dir, name).and_then(|json| match json {
         Some(json) => Ok(serde_json::from_slice(&json)?),
         None => Ok(L::default()),
     });

@@ -23,9 +23,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use strongroom_backup::snapshot::{archive, needs::Collector};
-use strongroom_base::errors::chain;
-use strongroom_core::snapshot_auto::Schedule;
-use strongroom_seal::physical::KeyName;
+use strongroom_base::errors::format_chain;
+use strongroom_core::snapshot_auto::SnapshotSchedule;
+use strongroom_seal::physical::PhysicalKeyName;
 use tokio::sync::Mutex;
 
 use self::buckets::RetainedInBuckets;
@@ -52,7 +52,7 @@ struct Location {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RetainedSnapshot {
     pub(crate) path: String,
-    pub(crate) keys: Vec<KeyName>,
+    pub(crate) keys: Vec<PhysicalKeyName>,
     /// Why `keys` is unknown.
     pub(crate) error: Option<String>,
 }
@@ -70,7 +70,7 @@ struct Scanned {
     /// Inode, length and time of the last change.
     stamp: (u64, u64, i64, i64),
     at: Instant,
-    keys: Result<Vec<KeyName>, String>,
+    keys: Result<Vec<PhysicalKeyName>, String>,
 }
 
 /// Exists while a scheduled snapshot is being written.
@@ -105,7 +105,7 @@ impl Retained {
     pub(crate) async fn list(
         &self,
         data_dir: &Path,
-        schedules: &[Schedule],
+        schedules: &[SnapshotSchedule],
         deadline: Instant,
     ) -> Result<Vec<RetainedSnapshot>, String> {
         let data_dir = data_dir.to_owned();
@@ -125,14 +125,14 @@ impl Retained {
         };
         match tokio::time::timeout_at(deadline.into(), list).await {
             Ok(Ok(found)) => found.map_err(|error| error.to_string()),
-            Ok(Err(error)) => Err(chain(&error)),
+            Ok(Err(error)) => Err(format_chain(&error)),
             Err(_elapsed) => Err("they are still being read; try again".to_owned()),
         }
     }
 }
 
 impl Location {
-    fn of(schedule: &Schedule) -> Self {
+    fn of(schedule: &SnapshotSchedule) -> Self {
         Self {
             path_prefix: schedule.path_prefix.clone(),
             file_prefix: schedule.file_prefix.clone(),
@@ -159,7 +159,7 @@ impl Location {
 }
 
 /// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
-pub(crate) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
+pub(crate) fn remember(data_dir: &Path, schedule: &SnapshotSchedule) -> io::Result<()> {
     let dir = Path::new(&schedule.path_prefix);
     let inode = dir.metadata()?.ino();
     // This folder has another inode after it was deleted and created again.
@@ -246,14 +246,14 @@ fn scan_file(path: &Path, earlier: Option<Scanned>) -> io::Result<Scanned> {
 }
 
 /// Every key that takes part, also where one of several seals would be enough.
-pub(crate) fn needed_keys(file: impl io::Read) -> Result<Vec<KeyName>, String> {
+pub(crate) fn needed_keys(file: impl io::Read) -> Result<Vec<PhysicalKeyName>, String> {
     let mut collector = Collector::new();
     let whole = archive::read(file, |_, row| {
         collector.add(&row.key, &row.value);
         Ok(())
     });
     // A restore without `-force` opens the sealed checksums too.
-    collector.add(&[], &whole.map_err(|error| chain(&error))?.sealed);
+    collector.add(&[], &whole.map_err(|error| format_chain(&error))?.sealed);
     let found = collector.finish()?;
     let wrappings = found.needs.wrappings().into_iter();
     let versions: BTreeSet<_> = wrappings.map(|wrapping| wrapping.version).collect();
@@ -272,7 +272,7 @@ mod tests {
     fn write_snapshot(data_dir: &Path, folder: &str) {
         let dir = data_dir.join(folder);
         fs::create_dir_all(&dir).unwrap();
-        let schedule = Schedule {
+        let schedule = SnapshotSchedule {
             path_prefix: dir.display().to_string(),
             file_prefix: "a".to_owned(),
             retain: 1,

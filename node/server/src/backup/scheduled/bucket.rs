@@ -9,13 +9,15 @@ use std::{
 
 use strongroom_backup::destination::Client;
 use strongroom_base::clock;
-use strongroom_core::{destination::Destination, snapshot_auto::Schedule, snapshot_locations};
+use strongroom_core::{
+    destination::Destination, snapshot_auto::SnapshotSchedule, snapshot_locations,
+};
 use tokio::sync::Mutex;
 
 use super::STEP;
 use crate::{
     backup::{retained::buckets, save::ScheduleStamp, spool::spool, state::Snapshots},
-    handles::{Host, Serving},
+    handles::{HostHandle, ServingHandle},
 };
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -42,9 +44,9 @@ pub(super) async fn save(
 
 /// Makes the location count for the seal keys: in the state, and on this node's disk, which a restore does not replace.
 pub(super) async fn announce(
-    host: &Host,
-    serving: &Serving,
-    schedule: &Schedule,
+    host: &HostHandle,
+    serving: &ServingHandle,
+    schedule: &SnapshotSchedule,
     to: &Destination,
 ) -> io::Result<()> {
     let sealed = || io::Error::other("the node is sealed");

@@ -16,8 +16,8 @@ use strongroom_backup::{
     destination::{Client, Listed},
     snapshot::archive::{self, ArchiveError},
 };
-use strongroom_base::errors::chain;
-use strongroom_core::{destination::Destination, snapshot_auto::Schedule};
+use strongroom_base::errors::format_chain;
+use strongroom_core::{destination::Destination, snapshot_auto::SnapshotSchedule};
 
 use super::retention::{Content, Ownership, Retention, SnapshotFile};
 use crate::backup::names::{ENDING, taken_at};
@@ -68,7 +68,7 @@ pub(super) struct ScheduleFiles {
 }
 
 /// The destination of a schedule that writes to a directory.
-pub(super) fn directory_of(schedule: &Schedule) -> Destination {
+pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
     Destination {
         path_prefix: schedule.path_prefix.clone(),
         ..Destination::default()
@@ -78,7 +78,7 @@ pub(super) fn directory_of(schedule: &Schedule) -> Destination {
 impl ScheduleFiles {
     pub(super) async fn open(
         to: Destination,
-        schedule: &Schedule,
+        schedule: &SnapshotSchedule,
         cache: ContentCache,
     ) -> io::Result<Self> {
         Ok(Self {
@@ -163,7 +163,7 @@ impl ScheduleFiles {
                 }
                 None => self.read(file).await.unwrap_or_else(|error| {
                     failures += 1;
-                    Content::Unreadable(chain(&error))
+                    Content::Unreadable(format_chain(&error))
                 }),
             };
             if !matches!(content, Content::Unreadable(_)) {
@@ -196,7 +196,7 @@ impl ScheduleFiles {
         Ok(match archive::read_meta(&start) {
             Ok(meta) => Content::Snapshot(meta.into()),
             Err(ArchiveError::Foreign) => Content::Foreign,
-            Err(error) => Content::Unreadable(chain(&error)),
+            Err(error) => Content::Unreadable(format_chain(&error)),
         })
     }
 }

@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use strongroom_core::snapshot_auto::Schedule;
+use strongroom_core::snapshot_auto::SnapshotSchedule;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -28,7 +28,7 @@ const ASIDE: &str = ".snap.part";
 /// Saves a snapshot as `name` in the schedule's directory, where its files take `used` bytes.
 pub(super) async fn save(
     snapshots: &Snapshots,
-    schedule: &Schedule,
+    schedule: &SnapshotSchedule,
     name: &str,
     stamp: Option<ScheduleStamp>,
     used: u64,
@@ -42,11 +42,11 @@ pub(super) async fn save(
 
     let (schedule, name, runtime) = (schedule.clone(), name.to_owned(), Handle::current());
     let storage = &snapshots.host.config.storage;
-    let (data, reserve) = (storage.path.clone(), storage.disk_reserve);
+    let (data, reserve) = (storage.path.clone(), storage.disk_reserve_bytes);
     let written = tokio::task::spawn_blocking(move || {
         let dir = Path::new(&schedule.path_prefix);
         if fs::metadata(dir)?.dev() == fs::metadata(&data)?.dev() {
-            let room = strongroom_raft::room_above_reserve(&data, reserve)?;
+            let room = strongroom_raft::free_bytes_above_reserve(&data, reserve)?;
             check_room(room, snapshot.meta().size)?;
         }
         retained::remember(&data, &schedule)?;

@@ -1,6 +1,6 @@
 //! Notices that a schedule came back with a restore or a quorum recovery, from its recorded outcome. Does no I/O.
 
-use strongroom_core::snapshot_auto::{Outcome, is_first_timeline};
+use strongroom_core::snapshot_auto::{SnapshotScheduleStatus, is_first_timeline};
 
 /// Where the schedule's last attempt took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(super) enum History {
     Unrecorded,
 }
 
-/// The value of [`Outcome::timeline`]. Version 0.2.0 compares it too, and does not know the last part.
+/// The value of [`SnapshotScheduleStatus::timeline`]. Version 0.2.0 compares it too, and does not know the last part.
 pub(super) fn timeline(cluster_id: &[u8; 16], restores: u64, recoveries: u64) -> String {
     let cluster = hex::encode(cluster_id);
     match recoveries {
@@ -23,7 +23,7 @@ pub(super) fn timeline(cluster_id: &[u8; 16], restores: u64, recoveries: u64) ->
     }
 }
 
-pub(super) fn history(outcome: &Outcome, timeline: &str) -> History {
+pub(super) fn history(outcome: &SnapshotScheduleStatus, timeline: &str) -> History {
     if outcome.timeline.is_empty() {
         History::Unrecorded
     } else if outcome.timeline == timeline {
@@ -36,7 +36,7 @@ pub(super) fn history(outcome: &Outcome, timeline: &str) -> History {
 }
 
 /// Whether no restore can have followed the attempt that `outcome` describes.
-pub(super) fn is_current(outcome: &Outcome, timeline: &str) -> bool {
+pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &str) -> bool {
     outcome.timeline == timeline || (outcome.timeline.is_empty() && is_first_timeline(timeline))
 }
 
@@ -66,9 +66,9 @@ mod tests {
             (timeline(&[2; 16], 1, 1), History::OtherCluster),
             (String::new(), History::Unrecorded),
         ] {
-            let outcome = Outcome {
+            let outcome = SnapshotScheduleStatus {
                 timeline: recorded,
-                ..Outcome::default()
+                ..SnapshotScheduleStatus::default()
             };
             assert_eq!(history(&outcome, &current), want, "{outcome:?}");
         }

@@ -7,9 +7,11 @@
 use std::{io, sync::Arc, time::Instant};
 
 use strongroom_backup::destination::Listed;
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
-    snapshot_auto::{self, Outcome, RETENTION_SUSPENDED, Schedule, is_first_timeline},
+    snapshot_auto::{
+        self, RETENTION_SUSPENDED, SnapshotSchedule, SnapshotScheduleStatus, is_first_timeline,
+    },
     snapshot_locations,
     storage::StorageError,
 };
@@ -71,10 +73,10 @@ pub(super) struct Job {
     pub(super) turn: Arc<Mutex<()>>,
     pub(super) cache: ContentCache,
     pub(super) name: String,
-    pub(super) schedule: Schedule,
+    pub(super) schedule: SnapshotSchedule,
     /// The one that `schedule` and `outcome` were read on.
     pub(super) timeline: String,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: SnapshotScheduleStatus,
 }
 
 impl Job {
@@ -96,12 +98,12 @@ impl Job {
                 outcome.last_url = url;
                 pruned
                     .err()
-                    .map(|error| outcome.retention_error(&chain(&error)))
+                    .map(|error| outcome.retention_error(&format_chain(&error)))
             }
             Err(error) if outcome.is_retention_suspended() => {
-                Some(format!("{}; {RETENTION_SUSPENDED}", chain(&error)))
+                Some(format!("{}; {RETENTION_SUSPENDED}", format_chain(&error)))
             }
-            Err(error) => Some(chain(&error)),
+            Err(error) => Some(format_chain(&error)),
         };
         outcome.consecutive_errors = match &error {
             Some(error) => {
@@ -123,7 +125,7 @@ impl Job {
             if was_suspended && !stored.is_retention_suspended() && stored.timeline.is_empty() {
                 return stored;
             }
-            Outcome {
+            SnapshotScheduleStatus {
                 timeline: stored.timeline,
                 restored_ms: stored.restored_ms,
                 ..outcome
@@ -132,7 +134,7 @@ impl Job {
         match Box::pin(recorded).await {
             Ok(()) | Err(JobError::Outdated) => {}
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the outcome of a snapshot could not be recorded");
+                tracing::warn!(error = %format_chain(&error), "the outcome of a snapshot could not be recorded");
             }
         }
     }
@@ -231,7 +233,7 @@ impl Job {
         if self.outcome.is_retention_suspended() {
             return Err(JobError::Suspended);
         }
-        let committed = self.record(|stored| Outcome {
+        let committed = self.record(|stored| SnapshotScheduleStatus {
             last_start_ms,
             ..stored
         });
@@ -283,7 +285,10 @@ impl Job {
     }
 
     /// Replaces the stored outcome.
-    async fn record(&self, change: impl FnOnce(Outcome) -> Outcome) -> Result<(), JobError> {
+    async fn record(
+        &self,
+        change: impl FnOnce(SnapshotScheduleStatus) -> SnapshotScheduleStatus,
+    ) -> Result<(), JobError> {
         let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
         let stored = snapshot_auto::schedules(&core)
             .await?

@@ -20,9 +20,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
-    snapshot_auto::{self, Outcome, Schedule},
+    snapshot_auto::{self, SnapshotSchedule, SnapshotScheduleStatus},
     storage::StorageError,
 };
 use tokio::{
@@ -35,7 +35,7 @@ use self::{
     job::{Job, Work},
 };
 use super::{names::unused_name, state::Snapshots};
-use crate::handles::{Cluster, Serving};
+use crate::handles::{NodeClusterHandle, ServingHandle};
 
 const POLL: Duration = Duration::from_secs(1);
 /// For recording an outcome.
@@ -43,7 +43,7 @@ pub(super) const STEP: Duration = Duration::from_secs(30);
 
 /// The last job that this node started for a schedule.
 struct LastJob {
-    schedule: Schedule,
+    schedule: SnapshotSchedule,
     task: AbortHandle,
     started: Instant,
     cache: ContentCache,
@@ -74,7 +74,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
         let (schedules, unreadable) = match schedules_to_run(&snapshots.serving).await {
             Ok(found) => found,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the snapshot schedules could not be read");
+                tracing::warn!(error = %format_chain(&error), "the snapshot schedules could not be read");
                 continue;
             }
         };
@@ -127,15 +127,21 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
 }
 
 /// Changes with every restore and quorum recovery.
-pub(crate) fn timeline(cluster: &Cluster) -> String {
+pub(crate) fn timeline(cluster: &NodeClusterHandle) -> String {
     let state = cluster.raft.state();
     history::timeline(&cluster.id, state.restores(), state.recoveries())
 }
 
 /// The schedules if this node leads, and the number of those that cannot be read.
 async fn schedules_to_run(
-    serving: &Serving,
-) -> Result<(Vec<(String, Schedule, Outcome)>, usize), StorageError> {
+    serving: &ServingHandle,
+) -> Result<
+    (
+        Vec<(String, SnapshotSchedule, SnapshotScheduleStatus)>,
+        usize,
+    ),
+    StorageError,
+> {
     let leads = serving.raft.watch().borrow().is_ready_leader;
     match serving.core() {
         Some(core) if leads => snapshot_auto::schedules_and_unreadable(&core).await,
@@ -144,8 +150,8 @@ async fn schedules_to_run(
 }
 
 fn due(
-    schedule: &Schedule,
-    outcome: &Outcome,
+    schedule: &SnapshotSchedule,
+    outcome: &SnapshotScheduleStatus,
     timeline: &str,
     now_ms: u64,
     since_last_job: Option<Duration>,
@@ -159,7 +165,10 @@ fn due(
 }
 
 /// Saves a snapshot in the directory of a schedule that is not stored. Returns the file's name.
-pub(crate) async fn save_once(snapshots: &Snapshots, schedule: &Schedule) -> io::Result<String> {
+pub(crate) async fn save_once(
+    snapshots: &Snapshots,
+    schedule: &SnapshotSchedule,
+) -> io::Result<String> {
     let dir = std::path::Path::new(&schedule.path_prefix);
     let is_used = |name: &str| dir.join(name).exists();
     let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
@@ -178,7 +187,7 @@ mod tests {
         const START: u64 = 100 * DAY;
         const NOT_SAVED: &str = "the upload timed out";
         const NOT_DELETED: &str = "s3://b/new was saved, but old could not be deleted";
-        let schedule = Schedule {
+        let schedule = SnapshotSchedule {
             interval: DAY,
             retain: 3,
             path_prefix: String::new(),
@@ -199,13 +208,13 @@ mod tests {
             (NOT_DELETED, "c/1", START + 30, None),
             (NOT_DELETED, "c/0", START + DAY, Some(Snapshot)),
         ] {
-            let outcome = Outcome {
+            let outcome = SnapshotScheduleStatus {
                 last_start_ms: START * 1000,
                 last_error: error.to_owned(),
                 last_url: "s3://b/new".to_owned(),
                 consecutive_errors: u32::from(!error.is_empty()),
                 timeline: "c/0".to_owned(),
-                ..Outcome::default()
+                ..SnapshotScheduleStatus::default()
             };
             let elapsed = Duration::from_secs(now.saturating_sub(START));
             let found = due(&schedule, &outcome, timeline, now * 1000, Some(elapsed));

@@ -5,59 +5,63 @@
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;
 use serde_json::json;
-use strongroom_cloud::azure::{Client, Credentials};
-use strongroom_config::{AzureKey, CloudSeal};
-use strongroom_kit::{Secret, Text, encoding, remote::Response};
-use strongroom_seal::hsm::Encrypted;
+use strongroom_cloud::azure::{AzureCredentials, EntraClient};
+use strongroom_config::{AzureKeyVaultKey, CloudSealConfig};
+use strongroom_kit::{Secret, ZeroizingVec, encoding, remote::OutboundResponse};
+use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    INVALID_RECORD, MALFORMED, describe, error_code, is_segment, now, parse, send_with_token,
-    with_secret,
+    INVALID_RECORD, MALFORMED_RESPONSE, describe_error, error_code, is_path_segment,
+    json_with_secret, now_secs, parse_response, send_with_token,
 };
 
-pub(super) struct Azure<'a> {
-    pub(super) seal: &'a CloudSeal,
-    pub(super) key: &'a AzureKey,
+pub(super) struct AzureKeyVaultClient<'a> {
+    pub(super) seal: &'a CloudSealConfig,
+    pub(super) key: &'a AzureKeyVaultKey,
 }
 
 #[derive(Deserialize)]
-struct KeyBundle {
-    key: JsonWebKey,
+struct AzureKeyBundle {
+    key: AzureJsonWebKey,
 }
 
 #[derive(Deserialize)]
-struct JsonWebKey {
+struct AzureJsonWebKey {
     kid: String,
     kty: String,
 }
 
 #[derive(Deserialize)]
-struct OperationResult {
+struct AzureKeyOperationResult {
     value: Secret,
 }
 
-impl Azure<'_> {
-    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, String> {
+impl AzureKeyVaultClient<'_> {
+    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, String> {
         let name = &self.key.name;
-        let KeyBundle { key } = parse(&self.call(name, None).await?)?;
+        let AzureKeyBundle { key } = parse_response(&self.call(name, None).await?)?;
         if !key.kty.starts_with("RSA") {
             return Err("the key must be an RSA key".to_owned());
         }
-        let (_, version) = split_version(&key.kid).ok_or(MALFORMED)?;
+        let (_, version) = split_version(&key.kid).ok_or(MALFORMED_RESPONSE)?;
         let path = format!("{name}/{version}/wrapkey");
-        let wrapped = self.operate(&path, plaintext).await?;
-        Ok(Encrypted {
+        let wrapped = self.key_operation(&path, plaintext).await?;
+        Ok(RemoteCiphertext {
             key: format!("{}/{version}", self.seal.key_name()),
             ciphertext: BASE64_URL.encode(&*wrapped),
         })
     }
 
     /// Uses the recorded key and version in the configured vault.
-    pub(super) async fn decrypt(&self, encrypted: &Encrypted) -> Result<Text, String> {
+    pub(super) async fn decrypt(
+        &self,
+        encrypted: &RemoteCiphertext,
+    ) -> Result<ZeroizingVec, String> {
         let (name, version) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
-        let wrapped = encoding::base64_url(&encrypted.ciphertext).map_err(|_| MALFORMED)?;
-        self.operate(&format!("{name}/{version}/unwrapkey"), &wrapped)
+        let wrapped =
+            encoding::base64_url(&encrypted.ciphertext).map_err(|_| MALFORMED_RESPONSE)?;
+        self.key_operation(&format!("{name}/{version}/unwrapkey"), &wrapped)
             .await
     }
 
@@ -66,36 +70,43 @@ impl Azure<'_> {
         &self,
         version: &str,
         wrapped: &[u8],
-    ) -> Result<Text, String> {
-        if !is_segment(version) {
+    ) -> Result<ZeroizingVec, String> {
+        if !is_path_segment(version) {
             return Err(INVALID_RECORD.to_owned());
         }
         let text = str::from_utf8(wrapped).ok();
         let decoded = text.and_then(|text| encoding::base64_url(text).ok());
         let wrapped = decoded.as_deref().map_or(wrapped, Vec::as_slice);
         let path = format!("{}/{version}/unwrapkey", self.key.name);
-        self.operate(&path, wrapped).await
+        self.key_operation(&path, wrapped).await
     }
 
-    async fn operate(&self, path: &str, value: &[u8]) -> Result<Text, String> {
+    async fn key_operation(&self, path: &str, value: &[u8]) -> Result<ZeroizingVec, String> {
         let value = Zeroizing::new(BASE64_URL.encode(value));
-        let body = with_secret(&json!({ "alg": "RSA-OAEP-256" }), "value", &value);
-        let result: OperationResult = parse(&self.call(path, Some(body)).await?)?;
-        encoding::base64_url(result.value.reveal()).map_err(|_| MALFORMED.to_owned())
+        let body = json_with_secret(&json!({ "alg": "RSA-OAEP-256" }), "value", &value);
+        let result: AzureKeyOperationResult = parse_response(&self.call(path, Some(body)).await?)?;
+        encoding::base64_url(result.value.reveal()).map_err(|_| MALFORMED_RESPONSE.to_owned())
     }
 
     /// A successful response for `path` below `/keys/`.
-    async fn call(&self, path: &str, body: Option<Text>) -> Result<Response, String> {
+    async fn call(
+        &self,
+        path: &str,
+        body: Option<ZeroizingVec>,
+    ) -> Result<OutboundResponse, String> {
         let endpoint = self.seal.endpoint.as_ref().unwrap_or(&self.key.vault_url);
         let url = format!("{endpoint}/keys/{path}?api-version=7.4");
         let token = || async {
-            let defaults = Client {
+            let defaults = EntraClient {
                 authority: self.key.authority,
                 tenant_id: "",
                 client_id: "",
             };
-            let credentials = Credentials::of_host(defaults, &|name| self.seal.variable(name))?;
-            credentials.access_token(&self.key.resource, now()).await
+            let credentials =
+                AzureCredentials::from_host(defaults, &|name| self.seal.variable(name))?;
+            credentials
+                .access_token(&self.key.resource, now_secs())
+                .await
         };
         let response = Box::pin(send_with_token(&url, body, token)).await?;
         if response.is_success() {
@@ -112,12 +123,12 @@ impl Azure<'_> {
             ),
             _ => None,
         };
-        Err(describe(&response, &code, cause))
+        Err(describe_error(&response, &code, cause))
     }
 }
 
 /// The name and the version in a key identifier, `https://VAULT/keys/NAME/VERSION`.
 fn split_version(identifier: &str) -> Option<(&str, &str)> {
     let (name, version) = identifier.split_once("/keys/")?.1.split_once('/')?;
-    (is_segment(name) && is_segment(version)).then_some((name, version))
+    (is_path_segment(name) && is_path_segment(version)).then_some((name, version))
 }

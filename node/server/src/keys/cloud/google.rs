@@ -6,32 +6,32 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use crc32c::crc32c;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_cloud::google::{CLOUD_PLATFORM, Credentials};
-use strongroom_config::{CloudSeal, GoogleKey};
-use strongroom_kit::{Secret, Text, encoding, remote::Response};
-use strongroom_seal::hsm::Encrypted;
+use strongroom_cloud::google::{CLOUD_PLATFORM, GoogleCredentials};
+use strongroom_config::{CloudSealConfig, GoogleKmsKey};
+use strongroom_kit::{Secret, ZeroizingVec, encoding, remote::OutboundResponse};
+use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    INVALID_RECORD, MALFORMED, describe, error_code, is_segment, now, parse, send_with_token,
-    with_secret,
+    INVALID_RECORD, MALFORMED_RESPONSE, describe_error, error_code, is_path_segment,
+    json_with_secret, now_secs, parse_response, send_with_token,
 };
 
-const ENDPOINT: &str = "https://cloudkms.googleapis.com";
+const DEFAULT_ENDPOINT: &str = "https://cloudkms.googleapis.com";
 /// Keeps other applications' ciphertexts from being decrypted.
 const ASSOCIATED_DATA: &[u8] = b"strongroom seal key";
 /// How often a request is sent while the response fails its integrity check.
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 const CORRUPTED: &str = "the request or the response was corrupted in transit (CRC32C)";
 
-pub(super) struct Google<'a> {
-    pub(super) seal: &'a CloudSeal,
-    pub(super) key: &'a GoogleKey,
+pub(super) struct GoogleKmsClient<'a> {
+    pub(super) seal: &'a CloudSealConfig,
+    pub(super) key: &'a GoogleKmsKey,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct EncryptResponse {
+struct GoogleEncryptResponse {
     name: String,
     ciphertext: String,
     ciphertext_crc32c: Value,
@@ -41,14 +41,14 @@ struct EncryptResponse {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct DecryptResponse {
+struct GoogleDecryptResponse {
     plaintext: Secret,
     plaintext_crc32c: Value,
 }
 
-impl Google<'_> {
-    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, String> {
-        for _ in 0..ATTEMPTS {
+impl GoogleKmsClient<'_> {
+    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, String> {
+        for _ in 0..MAX_ATTEMPTS {
             let response = self.call(
                 &self.key.path,
                 "encrypt",
@@ -56,17 +56,18 @@ impl Google<'_> {
                 plaintext,
                 ASSOCIATED_DATA,
             );
-            let response: EncryptResponse = parse(&response.await?)?;
+            let response: GoogleEncryptResponse = parse_response(&response.await?)?;
             let is_verified = response.verified_plaintext_crc32c
                 && response.verified_additional_authenticated_data_crc32c;
-            if !is_verified || checked(&response.ciphertext, &response.ciphertext_crc32c).is_none()
+            if !is_verified
+                || decode_verified(&response.ciphertext, &response.ciphertext_crc32c).is_none()
             {
                 continue;
             }
             // The project is not compared: the response may have its number instead of its ID.
             let version = split_version(&response.name).filter(|(path, _)| *path == self.key.path);
             let (_, version) = version.ok_or("the response names another key")?;
-            return Ok(Encrypted {
+            return Ok(RemoteCiphertext {
                 key: format!("{}/cryptoKeyVersions/{version}", self.seal.key_name()),
                 ciphertext: response.ciphertext,
             });
@@ -75,14 +76,17 @@ impl Google<'_> {
     }
 
     /// The request names the key; the ciphertext selects its version.
-    pub(super) async fn decrypt(&self, encrypted: &Encrypted) -> Result<Text, String> {
+    pub(super) async fn decrypt(
+        &self,
+        encrypted: &RemoteCiphertext,
+    ) -> Result<ZeroizingVec, String> {
         let (path, _) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
-        let ciphertext = encoding::base64(&encrypted.ciphertext).map_err(|_| MALFORMED)?;
+        let ciphertext = encoding::base64(&encrypted.ciphertext).map_err(|_| MALFORMED_RESPONSE)?;
         self.decrypt_with(&path, &ciphertext, ASSOCIATED_DATA).await
     }
 
     /// Vault and OpenBao use the configured key, without associated data.
-    pub(super) async fn decrypt_imported(&self, wrapped: &[u8]) -> Result<Text, String> {
+    pub(super) async fn decrypt_imported(&self, wrapped: &[u8]) -> Result<ZeroizingVec, String> {
         self.decrypt_with(&self.key.path, wrapped, &[]).await
     }
 
@@ -90,13 +94,13 @@ impl Google<'_> {
         &self,
         path: &str,
         ciphertext: &[u8],
-        associated: &[u8],
-    ) -> Result<Text, String> {
-        for _ in 0..ATTEMPTS {
-            let response = self.call(path, "decrypt", "ciphertext", ciphertext, associated);
-            let response: DecryptResponse = parse(&response.await?)?;
+        associated_data: &[u8],
+    ) -> Result<ZeroizingVec, String> {
+        for _ in 0..MAX_ATTEMPTS {
+            let response = self.call(path, "decrypt", "ciphertext", ciphertext, associated_data);
+            let response: GoogleDecryptResponse = parse_response(&response.await?)?;
             if let Some(plaintext) =
-                checked(response.plaintext.reveal(), &response.plaintext_crc32c)
+                decode_verified(response.plaintext.reveal(), &response.plaintext_crc32c)
             {
                 return Ok(plaintext);
             }
@@ -111,23 +115,23 @@ impl Google<'_> {
         operation: &str,
         field: &str,
         data: &[u8],
-        associated: &[u8],
-    ) -> Result<Response, String> {
-        let endpoint = self.seal.endpoint.as_deref().unwrap_or(ENDPOINT);
+        associated_data: &[u8],
+    ) -> Result<OutboundResponse, String> {
+        let endpoint = self.seal.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
         let url = format!(
             "{endpoint}/v1/projects/{}/{path}:{operation}",
             self.key.project
         );
         let fields = json!({
             format!("{field}Crc32c"): crc32c(data).to_string(),
-            "additionalAuthenticatedData": BASE64.encode(associated),
-            "additionalAuthenticatedDataCrc32c": crc32c(associated).to_string(),
+            "additionalAuthenticatedData": BASE64.encode(associated_data),
+            "additionalAuthenticatedDataCrc32c": crc32c(associated_data).to_string(),
         });
-        let body = with_secret(&fields, field, &Zeroizing::new(BASE64.encode(data)));
+        let body = json_with_secret(&fields, field, &Zeroizing::new(BASE64.encode(data)));
         let token = || async {
             let environment = |name: &str| self.seal.variable(name);
-            let credentials = Credentials::of_host(&environment).await?;
-            credentials.access_token(CLOUD_PLATFORM, now()).await
+            let credentials = GoogleCredentials::from_host(&environment).await?;
+            credentials.access_token(CLOUD_PLATFORM, now_secs()).await
         };
         let response = Box::pin(send_with_token(&url, Some(body), token)).await?;
         if response.is_success() {
@@ -146,7 +150,7 @@ impl Google<'_> {
             ),
             _ => None,
         };
-        Err(describe(&response, &code, cause))
+        Err(describe_error(&response, &code, cause))
     }
 }
 
@@ -168,8 +172,10 @@ fn split_version(name: &str) -> Option<(String, &str)> {
     else {
         return None;
     };
-    let is_plain = [location, ring, key, version].into_iter().all(is_segment);
-    is_plain.then(|| {
+    let is_valid = [location, ring, key, version]
+        .into_iter()
+        .all(is_path_segment);
+    is_valid.then(|| {
         (
             format!("locations/{location}/keyRings/{ring}/cryptoKeys/{key}"),
             version,
@@ -178,7 +184,7 @@ fn split_version(name: &str) -> Option<(String, &str)> {
 }
 
 /// The bytes, if they have that checksum. JSON has a 64-bit integer as a string or a number.
-fn checked(base64: &str, checksum: &Value) -> Option<Text> {
+fn decode_verified(base64: &str, checksum: &Value) -> Option<ZeroizingVec> {
     let checksum = checksum
         .as_u64()
         .or_else(|| checksum.as_str()?.parse().ok())?;

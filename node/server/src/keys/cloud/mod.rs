@@ -19,31 +19,31 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use strongroom_base::clock;
 use strongroom_cloud::google::{AccessToken, CredentialsError};
-use strongroom_config::{CloudKey, CloudSeal};
+use strongroom_config::{CloudSealConfig, CloudSealKey};
 use strongroom_kit::{
-    Text,
-    remote::{Call, Response, Retry, Trust},
+    ZeroizingVec,
+    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use strongroom_seal::{
-    config::KeptBy,
-    hsm::{Encrypted, HsmError, RemoteKey},
+    config::KeyProtectorKind,
+    hsm::{HsmError, RemoteCiphertext, RemoteKey},
     secret::SecretBytes,
 };
 
-use self::{aws::Aws, azure::Azure, google::Google};
+use self::{aws::AwsKmsClient, azure::AzureKeyVaultClient, google::GoogleKmsClient};
 
 /// For an operation with its credentials and retries.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes.
-const MAX_RESPONSE: usize = 64 << 10;
-const MALFORMED: &str = "the response is malformed";
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const MALFORMED_RESPONSE: &str = "the response is malformed";
 const INVALID_RECORD: &str = "the recorded key name is not valid";
 
 /// See the module's description.
-pub struct KeyService(Arc<CloudSeal>);
+pub struct CloudKmsKey(Arc<CloudSealConfig>);
 
-impl KeyService {
-    pub fn new(settings: &Arc<CloudSeal>) -> Self {
+impl CloudKmsKey {
+    pub fn new(settings: &Arc<CloudSealConfig>) -> Self {
         Self(Arc::clone(settings))
     }
 
@@ -56,16 +56,30 @@ impl KeyService {
         let seal = &*self.0;
         let operation = Box::pin(async {
             match &seal.key {
-                CloudKey::Aws(key) => Aws { seal, key }.decrypt_imported(key_id, wrapped).await,
-                CloudKey::Google(key) => Google { seal, key }.decrypt_imported(wrapped).await,
-                CloudKey::Azure(key) => Azure { seal, key }.decrypt_imported(key_id, wrapped).await,
+                CloudSealKey::Aws(key) => {
+                    AwsKmsClient { seal, key }
+                        .decrypt_imported(key_id, wrapped)
+                        .await
+                }
+                CloudSealKey::Google(key) => {
+                    GoogleKmsClient { seal, key }
+                        .decrypt_imported(wrapped)
+                        .await
+                }
+                CloudSealKey::Azure(key) => {
+                    AzureKeyVaultClient { seal, key }
+                        .decrypt_imported(key_id, wrapped)
+                        .await
+                }
             }
         });
-        let plaintext = self.bounded("decrypt", &self.name(), operation).await?;
+        let plaintext = self
+            .with_timeout("decrypt", &self.name(), operation)
+            .await?;
         Ok(plaintext.into())
     }
 
-    async fn bounded<T>(
+    async fn with_timeout<T>(
         &self,
         verb: &str,
         key: &str,
@@ -74,15 +88,15 @@ impl KeyService {
         let outcome = tokio::time::timeout(TIMEOUT, operation).await;
         let outcome = outcome.unwrap_or_else(|_| Err("the request timed out".to_owned()));
         let (kind, key) = (self.kind().seal_type(), key.escape_debug());
-        outcome.map_err(|why| HsmError::KeyServer {
-            why: format!("the {kind} seal failed to {verb} with `{key}`: {why}"),
+        outcome.map_err(|reason| HsmError::KeyServer {
+            why: format!("the {kind} seal failed to {verb} with `{key}`: {reason}"),
         })
     }
 }
 
 #[async_trait]
-impl RemoteKey for KeyService {
-    fn kind(&self) -> KeptBy {
+impl RemoteKey for CloudKmsKey {
+    fn kind(&self) -> KeyProtectorKind {
         self.0.kind()
     }
 
@@ -91,55 +105,62 @@ impl RemoteKey for KeyService {
     }
 
     async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
-        let Encrypted { key, ciphertext } = self.encrypt_keyed(plaintext).await?;
+        let RemoteCiphertext { key, ciphertext } = self.encrypt_keyed(plaintext).await?;
         Ok(format!("{key} {ciphertext}"))
     }
 
     async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
         let (key, ciphertext) = ciphertext.rsplit_once(' ').ok_or(HsmError::Rejected)?;
         let (key, ciphertext) = (key.to_owned(), ciphertext.to_owned());
-        self.decrypt_keyed(&Encrypted { key, ciphertext }).await
+        self.decrypt_keyed(&RemoteCiphertext { key, ciphertext })
+            .await
     }
 
-    async fn encrypt_keyed(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
+    async fn encrypt_keyed(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, HsmError> {
         let seal = &*self.0;
         let operation = Box::pin(async {
             match &seal.key {
-                CloudKey::Aws(key) => Aws { seal, key }.encrypt(plaintext).await,
-                CloudKey::Google(key) => Google { seal, key }.encrypt(plaintext).await,
-                CloudKey::Azure(key) => Azure { seal, key }.encrypt(plaintext).await,
+                CloudSealKey::Aws(key) => AwsKmsClient { seal, key }.encrypt(plaintext).await,
+                CloudSealKey::Google(key) => GoogleKmsClient { seal, key }.encrypt(plaintext).await,
+                CloudSealKey::Azure(key) => {
+                    AzureKeyVaultClient { seal, key }.encrypt(plaintext).await
+                }
             }
         });
-        self.bounded("encrypt", &self.name(), operation).await
+        self.with_timeout("encrypt", &self.name(), operation).await
     }
 
-    async fn decrypt_keyed(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
+    async fn decrypt_keyed(&self, encrypted: &RemoteCiphertext) -> Result<SecretBytes, HsmError> {
         let seal = &*self.0;
         let operation = Box::pin(async {
             match &seal.key {
-                CloudKey::Aws(key) => Aws { seal, key }.decrypt(encrypted).await,
-                CloudKey::Google(key) => Google { seal, key }.decrypt(encrypted).await,
-                CloudKey::Azure(key) => Azure { seal, key }.decrypt(encrypted).await,
+                CloudSealKey::Aws(key) => AwsKmsClient { seal, key }.decrypt(encrypted).await,
+                CloudSealKey::Google(key) => GoogleKmsClient { seal, key }.decrypt(encrypted).await,
+                CloudSealKey::Azure(key) => {
+                    AzureKeyVaultClient { seal, key }.decrypt(encrypted).await
+                }
             }
         });
-        let mut plaintext = self.bounded("decrypt", &encrypted.key, operation).await?;
+        let mut plaintext = self
+            .with_timeout("decrypt", &encrypted.key, operation)
+            .await?;
         Ok(std::mem::take(&mut *plaintext).into())
     }
 }
 
 /// Unix time in seconds.
-fn now() -> u64 {
+fn now_secs() -> u64 {
     clock::now_ms() / 1000
 }
 
 /// Whether `text` stays one segment of a URL's path.
-fn is_segment(text: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    !text.is_empty() && text.bytes().all(is_plain)
+fn is_path_segment(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// The JSON object `fields`, which is not empty, with the member `name` added. No copy of `base64` is left in memory.
-fn with_secret(fields: &Value, name: &str, base64: &str) -> Text {
+fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
     let fields = fields.to_string();
     let rest = fields.strip_prefix('{').unwrap_or(&fields);
     let json = ["{\"", name, "\":\"", base64, "\",", rest].concat();
@@ -147,22 +168,24 @@ fn with_secret(fields: &Value, name: &str, base64: &str) -> Text {
 }
 
 /// The parser's message is not used, because it quotes values.
-fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, String> {
-    serde_json::from_slice(&response.body).map_err(|_| MALFORMED.to_owned())
+fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T, String> {
+    serde_json::from_slice(&response.body).map_err(|_| MALFORMED_RESPONSE.to_owned())
 }
 
 /// The first error code at one of the JSON `pointers`, or nothing.
-fn error_code(response: &Response, pointers: &[&str]) -> String {
+fn error_code(response: &OutboundResponse, pointers: &[&str]) -> String {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let mut texts = pointers.iter().filter_map(|at| body.pointer(at)?.as_str());
+    let mut texts = pointers
+        .iter()
+        .filter_map(|pointer| body.pointer(pointer)?.as_str());
     // AWS may put a namespace first.
     let code = texts.next().and_then(|text| text.rsplit('#').next());
-    let code = code.filter(|code| code.len() <= 64 && is_segment(code));
+    let code = code.filter(|code| code.len() <= 64 && is_path_segment(code));
     code.unwrap_or_default().to_owned()
 }
 
 /// An error response, for operators. `cause` explains `code`, if that is known.
-fn describe(response: &Response, code: &str, cause: Option<&str>) -> String {
+fn describe_error(response: &OutboundResponse, code: &str, cause: Option<&str>) -> String {
     let cause = cause.unwrap_or(match response.status {
         401 => "the credentials were rejected",
         403 => "access is denied",
@@ -175,33 +198,33 @@ fn describe(response: &Response, code: &str, cause: Option<&str>) -> String {
     format!("{cause} (status {}{comma}{code})", response.status)
 }
 
-fn no_credentials(error: &CredentialsError) -> String {
+fn credentials_error(error: &CredentialsError) -> String {
     format!("no credentials: {error}")
 }
 
 /// GET, or POST with a `body`. Throttling and outages are retried; after a 401 the request is repeated once with a new token.
 async fn send_with_token<F>(
     url: &str,
-    body: Option<Text>,
+    body: Option<ZeroizingVec>,
     token: impl Fn() -> F,
-) -> Result<Response, String>
+) -> Result<OutboundResponse, String>
 where
     F: Future<Output = Result<Arc<AccessToken>, CredentialsError>>,
 {
-    let (trust, mut is_repeated) = (Trust::default(), false);
+    let (trust, mut has_retried) = (ServerTrust::default(), false);
     loop {
-        let token = token().await.map_err(|error| no_credentials(&error))?;
+        let token = token().await.map_err(|error| credentials_error(&error))?;
         let call = match &body {
-            Some(body) => Call::post(url, &trust, "application/json", body.clone()),
-            None => Call::get(url, &trust),
+            Some(body) => OutboundRequest::post(url, &trust, "application/json", body.clone()),
+            None => OutboundRequest::get(url, &trust),
         };
-        let call = call.bearer(token.reveal()).retrying(Retry::DEFAULT);
-        let response = Box::pin(call.at_most(MAX_RESPONSE).send()).await;
+        let call = call.bearer(token.reveal()).with_retry(Retry::DEFAULT);
+        let response = Box::pin(call.max_response_bytes(MAX_RESPONSE_BYTES).send()).await;
         let response = response.map_err(|error| error.to_string())?;
         if response.status == 401 {
             token.invalidate();
         }
-        if response.status != 401 || std::mem::replace(&mut is_repeated, true) {
+        if response.status != 401 || std::mem::replace(&mut has_retried, true) {
             return Ok(response);
         }
     }

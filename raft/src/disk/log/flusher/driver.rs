@@ -7,13 +7,13 @@ use std::{
     thread::JoinHandle,
 };
 
-use super::{IDLE, Round, Shared, Worker};
+use super::{FlushRound, FlushWorker, FlusherShared, IDLE_FLUSH_INTERVAL};
 use crate::process::{lock, runtime::Instant};
 
 pub(super) type Wake = Condvar;
 
 /// Returns the thread to join after the queue is stopped.
-pub(super) fn start(mut worker: Worker) -> io::Result<Option<JoinHandle<()>>> {
+pub(super) fn start(mut worker: FlushWorker) -> io::Result<Option<JoinHandle<()>>> {
     let guarded = move || {
         if std::panic::catch_unwind(AssertUnwindSafe(|| run(&mut worker))).is_err() {
             // Otherwise the waiters would wait for ever.
@@ -28,8 +28,8 @@ pub(super) fn start(mut worker: Worker) -> io::Result<Option<JoinHandle<()>>> {
         .map(Some)
 }
 
-fn run(worker: &mut Worker) {
-    while let Some(round) = next_round(&worker.shared, worker.written) {
+fn run(worker: &mut FlushWorker) {
+    while let Some(round) = next_round(&worker.shared, worker.durable_change) {
         if !worker.flush(round, Instant::now()) {
             return;
         }
@@ -37,16 +37,19 @@ fn run(worker: &mut Worker) {
 }
 
 /// What there is to do now; blocks until there is something. `None`: told to stop, and everything is done.
-fn next_round(shared: &Shared, written: u64) -> Option<Round> {
+fn next_round(shared: &FlusherShared, durable_change: u64) -> Option<FlushRound> {
     let mut queue = lock(&shared.queue);
     let mut timed_out = false;
-    while queue.waiters.is_empty() && (queue.after.number == written || !timed_out) && !queue.stop {
+    while queue.waiters.is_empty()
+        && (queue.summary.change_number == durable_change || !timed_out)
+        && !queue.is_stopped
+    {
         let waited = shared
             .wake
-            .wait_timeout(queue, IDLE)
+            .wait_timeout(queue, IDLE_FLUSH_INTERVAL)
             .unwrap_or_else(PoisonError::into_inner);
         timed_out = waited.1.timed_out();
         queue = waited.0;
     }
-    queue.take(written)
+    queue.take_round(durable_change)
 }

@@ -10,46 +10,49 @@ use crate::types::log_id;
 struct Model {
     families: BTreeMap<&'static str, BTreeMap<Bytes, (u64, Bytes)>>,
     restored: (u64, [u8; 16]),
-    staging: Option<Staging>,
+    staging: Option<StagedRestore>,
     requests: BTreeMap<[u8; 16], Applied>,
     puts: u64,
 }
 
-impl View for Model {
+impl ApplyView for Model {
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
         let family = self.families.get(family);
         Ok(family.and_then(|kv| kv.get(key)).map(|(index, _)| *index))
     }
 
-    fn restores(&self) -> u64 {
+    fn restore_count(&self) -> u64 {
         self.restored.0
     }
 
-    fn staging(&self) -> io::Result<Option<Staging>> {
+    fn staging(&self) -> io::Result<Option<StagedRestore>> {
         Ok(self.staging)
     }
 
-    fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
+    fn idempotency_record(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
         Ok(self.requests.get(request).cloned())
     }
 }
 
 impl Model {
-    fn carry_out(&mut self, changes: Changes) {
-        self.puts = (self.puts + changes.puts).max(changes.puts_floor);
+    fn carry_out(&mut self, changes: BatchChanges) {
+        self.puts = (self.puts + changes.puts).max(changes.min_put_count);
         for change in changes.list {
             match change {
-                Change::Put {
+                StateChange::Put {
                     family,
                     key,
                     mod_index,
                     value,
                 } => drop(self.family(family).insert(key, (mod_index, value))),
-                Change::Delete { family, key } => drop(self.family(family).remove(&key)),
-                Change::Clear { family } => self.family(family).clear(),
-                Change::Staging(staging) => self.staging = staging,
-                Change::Restored { restores, id } => self.restored = (restores, id),
-                Change::Remember { request, applied } => {
+                StateChange::Delete { family, key } => drop(self.family(family).remove(&key)),
+                StateChange::Clear { family } => self.family(family).clear(),
+                StateChange::Staging(staging) => self.staging = staging,
+                StateChange::Restored { restores, id } => self.restored = (restores, id),
+                StateChange::RecordIdempotency {
+                    request_id: request,
+                    applied,
+                } => {
                     self.requests.insert(request, applied);
                 }
             }
@@ -67,7 +70,7 @@ impl Model {
 
     /// The live keys.
     fn kv(&self) -> BTreeMap<Bytes, (u64, Bytes)> {
-        let live = self.families.get(keys::live(self.restored.0));
+        let live = self.families.get(keys::live_family_after(self.restored.0));
         live.cloned().unwrap_or_default()
     }
 
@@ -80,9 +83,9 @@ impl Model {
         while !left.is_empty() {
             let (batch, rest) = left.split_at(sizes.next().unwrap().clamp(1, left.len()));
             left = rest;
-            let mut changes = Changes::default();
+            let mut changes = BatchChanges::default();
             for command in batch {
-                changes.enter(log_id(1, 1, index));
+                changes.set_applied(log_id(1, 1, index));
                 outcomes.push(changes.apply(self, index, command.clone()).unwrap());
                 index += 1;
             }
@@ -102,7 +105,7 @@ fn small_command() -> impl Strategy<Value = Command> {
         key().prop_map(|key| Op::Delete { key }),
         (key(), proptest::option::of(0u64..30)).prop_map(|(key, index)| Op::Check {
             key,
-            expect: index.map_or(Expect::Absent, Expect::ModIndex),
+            expect: index.map_or(KeyPrecondition::Absent, KeyPrecondition::ModIndex),
         }),
     ];
     let step = proptest::option::weighted(0.5, small_step());
@@ -175,7 +178,7 @@ proptest! {
     #[test]
     fn no_request_is_applied_twice(
         requests in proptest::collection::vec(
-            (1u8..5, prop_oneof![Just(1u64), Just(REMEMBERED_ENTRIES - 3), Just(REMEMBERED_ENTRIES)]),
+            (1u8..5, prop_oneof![Just(1u64), Just(IDEMPOTENCY_WINDOW_ENTRIES - 3), Just(IDEMPOTENCY_WINDOW_ENTRIES)]),
             1..12,
         ),
         batch in 1usize..4,
@@ -224,9 +227,9 @@ proptest! {
         let all_counted = commands
             .iter()
             .zip(&first)
-            .all(|(command, first)| command.request_id != [0; 16] && first.outcome != Outcome::Superseded);
+            .all(|(command, first)| command.request_id != [0; 16] && first.outcome != ApplyOutcome::Superseded);
         for ((command, first), again) in commands.iter().zip(first).zip(again) {
-            if command.request_id != [0; 16] && first.outcome != Outcome::Superseded {
+            if command.request_id != [0; 16] && first.outcome != ApplyOutcome::Superseded {
                 let answer = if first.is_applied() {
                     commands[usize::try_from(first.index - 1).unwrap()].answer.clone()
                 } else {
@@ -252,15 +255,15 @@ fn a_request_is_refused_where_an_earlier_copy_may_be_forgotten() {
     model.run(10, &[copy(9)], &[1]);
     let first = Applied {
         first_answer: Some(Bytes::new()),
-        ..now(10, Outcome::Applied)
+        ..first_result(10, ApplyOutcome::Applied)
     };
-    let late = 10 + REMEMBERED_ENTRIES;
+    let late = 10 + IDEMPOTENCY_WINDOW_ENTRIES;
     for (index, seen_at, outcome) in [
         (11, 9, first.clone()),
         (late - 1, 9, first),
-        (late, 9, now(late, Outcome::Expired)),
+        (late, 9, first_result(late, ApplyOutcome::Expired)),
         // Another request, which was first seen when the former one was forgotten.
-        (late, 11, now(late, Outcome::Applied)),
+        (late, 11, first_result(late, ApplyOutcome::Applied)),
     ] {
         let mut later = model.clone();
         let unchanged = outcome.index == 10 || !outcome.is_applied();
@@ -273,9 +276,9 @@ fn a_request_is_refused_where_an_earlier_copy_may_be_forgotten() {
 fn an_answer_is_kept_if_its_command_was_applied() {
     let fails = Op::Check {
         key: Bytes::from_static(b"k"),
-        expect: Expect::ModIndex(9),
+        expect: KeyPrecondition::ModIndex(9),
     };
-    let (applied, failed) = (Outcome::Applied, Outcome::CheckFailed { op: 0 });
+    let (applied, failed) = (ApplyOutcome::Applied, ApplyOutcome::CheckFailed { op: 0 });
     for (what, id, ops, outcome, first_answer, puts) in [
         ("applied", 1, vec![], applied, Some("first"), 1),
         ("not applied", 1, vec![fails], failed, Some(""), 0),
@@ -290,7 +293,7 @@ fn an_answer_is_kept_if_its_command_was_applied() {
         for batch in [1, 2] {
             let mut model = Model::default();
             let outcomes = model.run(1, &[copy("first"), copy("second")], &[batch]);
-            assert_eq!(outcomes[0], now(1, outcome), "{what}");
+            assert_eq!(outcomes[0], first_result(1, outcome), "{what}");
             assert_eq!(outcomes[1].outcome, outcome, "{what}");
             let answer = outcomes[1].first_answer.as_deref();
             assert_eq!(answer, first_answer.map(str::as_bytes), "{what}");
@@ -325,7 +328,7 @@ fn a_restore_replaces_everything_at_its_commit_and_not_before() {
     let done = model.run(6, &[last, put(5, 0), put(6, 1)], &[8]);
     assert!(done[0].is_applied() && done[2].is_applied());
     // Made for the data that is gone.
-    assert_eq!(done[1].outcome, Outcome::Superseded);
+    assert_eq!(done[1].outcome, ApplyOutcome::Superseded);
     let kv: Vec<(Bytes, u64)> = model.kv().into_iter().map(|(k, v)| (k, v.0)).collect();
     let want = [(0, 3), (1, 4), (6, 8), (7, 6)].map(|(k, i)| (Bytes::from(vec![k]), i));
     assert_eq!(kv, want);
@@ -392,7 +395,7 @@ fn a_restore_that_is_not_whole_changes_nothing() {
         let outcomes = model.run(2, &steps, &[3]);
         assert_eq!(
             outcomes.last().unwrap().outcome,
-            Outcome::CheckFailed { op: 0 },
+            ApplyOutcome::CheckFailed { op: 0 },
             "{what}"
         );
         assert_eq!(model.restored.0, 0, "{what}");

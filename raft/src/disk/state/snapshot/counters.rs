@@ -39,7 +39,7 @@ pub struct SnapshotStats {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct SnapshotCounters {
     pub(crate) last_built_ms: AtomicU64,
     pub(crate) last_build_us: AtomicU64,
     pub(crate) last_bytes: AtomicU64,
@@ -56,7 +56,7 @@ pub(crate) struct Counters {
     pub(crate) rebuilt: AtomicU64,
 }
 
-impl Counters {
+impl SnapshotCounters {
     pub(crate) fn rebuilt(&self) -> u64 {
         self.rebuilt.load(Relaxed)
     }
@@ -83,16 +83,16 @@ impl Counters {
 }
 
 /// Adds to a counter.
-pub(crate) fn add(counter: &AtomicU64, amount: u64) {
+pub(crate) fn increment(counter: &AtomicU64, amount: u64) {
     counter.fetch_add(amount, Relaxed);
 }
 
 /// Sets a gauge.
-pub(crate) fn set(gauge: &AtomicU64, value: u64) {
+pub(crate) fn set_gauge(gauge: &AtomicU64, value: u64) {
     gauge.store(value, Relaxed);
 }
 
 /// Sets a time, in microseconds.
-pub(crate) fn set_time(gauge: &AtomicU64, time: Duration) {
-    set(gauge, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+pub(crate) fn set_duration_us(gauge: &AtomicU64, time: Duration) {
+    set_gauge(gauge, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
 }

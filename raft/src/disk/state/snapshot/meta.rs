@@ -11,22 +11,22 @@ use std::{
 
 use prost::Message;
 
-use super::Meta;
+use super::RaftSnapshotMeta;
 use crate::{
     disk::{
         identity::write_atomically,
         keys::{FORMAT, SNAPSHOT_META_FILE},
     },
-    types::proto::{LogIdProto, StoredMembershipProto, log_id_of, log_id_proto},
+    types::proto::{LogIdProto, StoredMembershipProto, log_id_from_proto, log_id_to_proto},
 };
 
 /// Ends in the layout version.
 const MAGIC: &[u8; 8] = b"SRSNAPM1";
 /// No membership comes near this.
-const MAX_LEN: u64 = 8 << 20;
+const MAX_FILE_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Message)]
-struct MetaProto {
+struct SnapshotMetaProto {
     /// [`FORMAT`] of the database.
     #[prost(uint32, tag = "1")]
     format: u32,
@@ -39,31 +39,31 @@ struct MetaProto {
 }
 
 /// Writes what the snapshot in `dir` covers, durably.
-pub(super) fn write(dir: &Path, meta: &Meta, cluster_id: &[u8; 16]) -> io::Result<()> {
+pub(super) fn write(dir: &Path, meta: &RaftSnapshotMeta, cluster_id: &[u8; 16]) -> io::Result<()> {
     write_atomically(&dir.join(SNAPSHOT_META_FILE), &encode(meta, cluster_id))
 }
 
 /// Reads what the snapshot in `dir` covers; it must be of this cluster and this layout.
-pub(super) fn read(dir: &Path, cluster_id: &[u8; 16]) -> io::Result<Meta> {
+pub(super) fn read(dir: &Path, cluster_id: &[u8; 16]) -> io::Result<RaftSnapshotMeta> {
     let mut bytes = Vec::new();
     File::open(dir.join(SNAPSHOT_META_FILE))?
-        .take(MAX_LEN)
+        .take(MAX_FILE_BYTES)
         .read_to_end(&mut bytes)?;
     decode(&bytes, cluster_id)
 }
 
-fn encode(meta: &Meta, cluster_id: &[u8; 16]) -> Vec<u8> {
-    let body = MetaProto {
+fn encode(meta: &RaftSnapshotMeta, cluster_id: &[u8; 16]) -> Vec<u8> {
+    let body = SnapshotMetaProto {
         format: FORMAT,
         cluster_id: cluster_id.to_vec(),
-        last: log_id_proto(meta.last_log_id.as_ref()),
+        last: log_id_to_proto(meta.last_log_id.as_ref()),
         membership: Some((&meta.last_membership).into()),
     }
     .encode_to_vec();
     [&MAGIC[..], &crc32c::crc32c(&body).to_be_bytes(), &body].concat()
 }
 
-fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<Meta> {
+fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<RaftSnapshotMeta> {
     let damaged = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -77,15 +77,15 @@ fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<Meta> {
     if u32::from_be_bytes(*crc) != crc32c::crc32c(body) {
         return Err(damaged());
     }
-    let proto = MetaProto::decode(body).map_err(|_| damaged())?;
+    let proto = SnapshotMetaProto::decode(body).map_err(|_| damaged())?;
     if proto.format != FORMAT || proto.cluster_id != cluster_id {
         return Err(io::Error::other(
             "the snapshot belongs to another cluster or has an unsupported format",
         ));
     }
     let membership = proto.membership.ok_or_else(damaged)?;
-    Ok(Meta {
-        last_log_id: log_id_of(proto.last),
+    Ok(RaftSnapshotMeta {
+        last_log_id: log_id_from_proto(proto.last),
         last_membership: membership.try_into().map_err(|_| damaged())?,
     })
 }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed() {
-        let meta = Meta {
+        let meta = RaftSnapshotMeta {
             last_log_id: Some(log_id(3, 1, 77)),
             last_membership: StoredMembership::default(),
         };

@@ -13,7 +13,7 @@
 //! - Files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
 
 mod counters;
-mod kept;
+mod local;
 mod meta;
 mod scrub;
 
@@ -31,15 +31,15 @@ use tokio::sync::OwnedSemaphorePermit;
 
 pub use self::counters::SnapshotStats;
 pub(crate) use self::{
-    counters::{Counters, add, set, set_time},
-    kept::{Kept, Snapshots},
+    counters::{SnapshotCounters, increment, set_duration_us, set_gauge},
+    local::{LocalSnapshot, LocalSnapshots},
 };
 use super::{
-    State,
-    directories::{generation_dir, generations, set_current},
-    generation::Generation,
-    helpers::Helpers,
-    stored::{Position, claim, flush, read_position, without_wal},
+    RaftState,
+    background_threads::BackgroundThreads,
+    directories::{generation_dir, list_generations, set_current},
+    generation::StateGeneration,
+    stored::{StatePosition, claim_database, flush, read_position, without_wal},
 };
 use crate::{
     disk::{
@@ -48,61 +48,61 @@ use crate::{
         rocks::{self, cf},
     },
     process::{
-        SIMULATED, fail, lock,
+        IS_SIMULATED, fail, lock,
         runtime::{Instant, spawn_blocking},
     },
     types::{
         LogId, TypeConfig,
-        damage::{DamageKind, is_guarded},
+        damage::{DamageKind, is_damage_detection_enabled},
         proto::LogIdProto,
     },
 };
 
 /// Name of the threads that remove files.
-const SWEEPER: &str = "raft-sweep";
+const CLEANUP_THREAD_NAME: &str = "raft-sweep";
 
-pub(crate) type Meta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotDir>;
+pub(crate) type RaftSnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type OpenraftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotDir>;
 
 /// A snapshot on the local disk.
 #[derive(Debug)]
 pub(crate) enum SnapshotDir {
     /// One of this node's finished ones.
-    Kept(Arc<Kept>),
+    Local(Arc<LocalSnapshot>),
     /// One that another node sent, verified and ready to become the state.
-    Received(Box<Received>),
+    Received(Box<ReceivedSnapshot>),
 }
 
 /// A received snapshot. Unless it is installed it goes with this value.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     /// `None` once it is installed.
-    parts: Option<(PathBuf, Prepared)>,
+    parts: Option<(PathBuf, PreparedGeneration)>,
     /// Until this is dropped no other snapshot can be received.
-    receiving: Arc<OwnedSemaphorePermit>,
+    receive_permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl Received {
+impl ReceivedSnapshot {
     /// The directory `path`, whose content is synced, and the generation that was made from it.
     pub(crate) fn new(
         path: PathBuf,
-        prepared: Prepared,
-        receiving: Arc<OwnedSemaphorePermit>,
+        prepared: PreparedGeneration,
+        receive_permit: Arc<OwnedSemaphorePermit>,
     ) -> Self {
         Self {
             parts: Some((path, prepared)),
-            receiving,
+            receive_permit,
         }
     }
 }
 
-impl Drop for Received {
+impl Drop for ReceivedSnapshot {
     fn drop(&mut self) {
         if let Some((path, mut prepared)) = self.parts.take() {
-            let receiving = Arc::clone(&self.receiving);
+            let receive_permit = Arc::clone(&self.receive_permit);
             prepared.discard(move || {
                 let removed = remove_dir(&path);
-                drop(receiving);
+                drop(receive_permit);
                 removed
             });
         }
@@ -111,33 +111,33 @@ impl Drop for Received {
 
 /// A generation made from a snapshot, opened and claimed for this node. Unless it becomes the live one it goes with this
 /// value.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedGeneration {
     path: PathBuf,
-    position: Position,
+    position: StatePosition,
     /// `None` once it is live.
-    generation: Option<Generation>,
-    helpers: Arc<Helpers>,
+    generation: Option<StateGeneration>,
+    background_threads: Arc<BackgroundThreads>,
 }
 
-impl Prepared {
+impl PreparedGeneration {
     /// Closes and removes it, and does what comes `after`, while nobody waits.
-    fn discard(&mut self, after: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    fn discard(&mut self, cleanup: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let generation = self.generation.take();
         let path = std::mem::take(&mut self.path);
-        sweep_with(&self.helpers, move || {
+        spawn_tracked_cleanup(&self.background_threads, move || {
             drop(generation);
-            remove_dir(&path).and(after())
+            remove_dir(&path).and(cleanup())
         });
     }
 }
 
-impl std::fmt::Debug for Prepared {
+impl std::fmt::Debug for PreparedGeneration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Prepared({})", self.path.display())
     }
 }
 
-impl Drop for Prepared {
+impl Drop for PreparedGeneration {
     fn drop(&mut self) {
         if self.generation.is_some() {
             self.discard(|| Ok(()));
@@ -146,62 +146,64 @@ impl Drop for Prepared {
 }
 
 /// Gives openraft a snapshot.
-pub(crate) enum Builder {
+pub(crate) enum StateSnapshotBuilder {
     /// Builds one of the live state.
-    Build(Arc<State>),
+    Build(Arc<RaftState>),
     /// Hands out one that is there.
-    Ready(Arc<Kept>),
+    Ready(Arc<LocalSnapshot>),
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = SnapshotDir;
 
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+    async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         match self {
-            Self::Ready(kept) => Ok(snapshot_of(Arc::clone(kept))),
+            Self::Ready(local_snapshot) => Ok(to_openraft_snapshot(Arc::clone(local_snapshot))),
             Self::Build(state) => {
                 let state = Arc::clone(state);
-                blocking(move || build(&state)).await.map(snapshot_of)
+                run_blocking_io(move || build(&state))
+                    .await
+                    .map(to_openraft_snapshot)
             }
         }
     }
 }
 
 /// As openraft wants it.
-pub(super) fn snapshot_of(kept: Arc<Kept>) -> Snapshot {
-    Snapshot {
-        meta: kept.meta.clone(),
-        snapshot: SnapshotDir::Kept(kept),
+pub(super) fn to_openraft_snapshot(local_snapshot: Arc<LocalSnapshot>) -> OpenraftSnapshot {
+    OpenraftSnapshot {
+        meta: local_snapshot.meta.clone(),
+        snapshot: SnapshotDir::Local(local_snapshot),
     }
 }
 
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking_io<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Makes a snapshot of the live state the newest one, unless it already is. Blocks.
-pub(crate) fn build(state: &State) -> io::Result<Arc<Kept>> {
-    let _one_at_a_time = lock(&state.building);
+pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
+    let _one_at_a_time = lock(&state.snapshot_build_lock);
     let applied = state.position.borrow().applied;
-    if let Some(same) = state.snapshots.find(applied) {
-        return Ok(same);
+    if let Some(existing) = state.snapshots.find(applied) {
+        return Ok(existing);
     }
-    let aside = state.snapshots.aside("building")?;
+    let temp_dir = state.snapshots.temp_dir("building")?;
     fail::point("snapshot-begin");
     let generation = state.generation().map_err(io::Error::other)?;
-    let position = generation.watched(|| {
-        link_live_files(&generation.db, &aside)?;
+    let position = generation.guarded_read(|| {
+        link_live_files(&generation.db, &temp_dir)?;
         fail::point("snapshot-linked");
-        position_of(&aside)
+        read_position_at(&temp_dir)
     })?;
     drop(generation);
-    let meta = Meta {
+    let meta = RaftSnapshotMeta {
         last_log_id: position.applied,
         last_membership: position.membership,
     };
-    state.snapshots.adopt(&aside, &meta)
+    state.snapshots.adopt(&temp_dir, &meta)
 }
 
 /// A checkpoint of `db` in `path`, durable.
@@ -213,14 +215,14 @@ pub(super) fn link_live_files(db: &DB, path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         // RocksDB has synced its table files long ago.
-        if !is_table(&file) {
+        if !is_table_file(&file) {
             fs::File::open(file)?.sync_all()?;
         }
     }
     sync_dir(path)
 }
 
-fn position_of(path: &Path) -> io::Result<Position> {
+fn read_position_at(path: &Path) -> io::Result<StatePosition> {
     let db = rocks::open_read_only(path).map_err(io::Error::other)?;
     read_position(&db)
 }
@@ -229,8 +231,12 @@ fn position_of(path: &Path) -> io::Result<Position> {
 ///
 /// # Errors
 /// When it is damaged, is not what `meta` says, is of another cluster, or the disk fails: nothing has changed then.
-pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Prepared> {
-    if is_guarded() {
+pub(crate) fn prepare(
+    state: &RaftState,
+    meta: &RaftSnapshotMeta,
+    from: &Path,
+) -> io::Result<PreparedGeneration> {
+    if is_damage_detection_enabled() {
         let mut is_open = |_| state.generation().map(drop).map_err(io::Error::other);
         scrub::verify_snapshot(from, meta, &mut is_open)?;
     }
@@ -242,11 +248,11 @@ pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Pre
     });
     fail::point("install-claimed");
     match prepared {
-        Ok((generation, position)) => Ok(Prepared {
+        Ok((generation, position)) => Ok(PreparedGeneration {
             path,
             position,
             generation: Some(generation),
-            helpers: Arc::clone(&state.helpers),
+            background_threads: Arc::clone(&state.background_threads),
         }),
         Err(error) => {
             remove_dir(&path)?;
@@ -255,22 +261,22 @@ pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Pre
     }
 }
 
-fn next_generation(state: &State) -> io::Result<u64> {
-    let newest = generations(&state.dir)?.into_iter().max();
+fn next_generation(state: &RaftState) -> io::Result<u64> {
+    let newest = list_generations(&state.dir)?.into_iter().max();
     Ok(newest.unwrap_or(0).max(keys::FIRST_GENERATION) + 1)
 }
 
 /// Replaces the state and its snapshots by an empty state. Only before Raft starts. Blocks.
-pub(super) fn install_empty(state: &State) -> io::Result<()> {
+pub(super) fn install_empty(state: &RaftState) -> io::Result<()> {
     let number = next_generation(state)?;
-    let (path, position) = (generation_dir(&state.dir, number), Position::default());
+    let (path, position) = (generation_dir(&state.dir, number), StatePosition::default());
     let db = rocks::open(&path).map_err(io::Error::other)?;
-    claim(&db, &state.identity)?;
-    let prepared = Prepared {
-        generation: Some(Generation::new(number, Arc::new(db), &position)?),
+    claim_database(&db, &state.identity)?;
+    let prepared = PreparedGeneration {
+        generation: Some(StateGeneration::new(number, Arc::new(db), &position)?),
         path,
         position,
-        helpers: Arc::clone(&state.helpers),
+        background_threads: Arc::clone(&state.background_threads),
     };
     // Or a start would install it, as it is ahead of the state.
     state.snapshots.clear()?;
@@ -278,50 +284,54 @@ pub(super) fn install_empty(state: &State) -> io::Result<()> {
 }
 
 fn open_prepared(
-    state: &State,
-    meta: &Meta,
+    state: &RaftState,
+    meta: &RaftSnapshotMeta,
     number: u64,
     path: &Path,
-) -> io::Result<(Generation, Position)> {
+) -> io::Result<(StateGeneration, StatePosition)> {
     let db = rocks::open(path).map_err(io::Error::other)?;
     let position = read_position(&db)?;
     if position.applied != meta.last_log_id || position.membership != meta.last_membership {
         return Err(io::Error::other("the snapshot does not match its metadata"));
     }
-    claim_foreign(&db, state, meta.last_log_id)?;
-    let generation = Generation::new(number, Arc::new(db), &position)?;
+    claim_received_database(&db, state, meta.last_log_id)?;
+    let generation = StateGeneration::new(number, Arc::new(db), &position)?;
     Ok((generation, position))
 }
 
 /// Replaces the live state by the snapshot.
 pub(super) async fn install(
-    state: &Arc<State>,
+    state: &Arc<RaftState>,
     log: &LogStore,
-    meta: &Meta,
+    meta: &RaftSnapshotMeta,
     snapshot: SnapshotDir,
 ) -> io::Result<()> {
     // openraft has truncated what contradicts the snapshot; that must not come back after a crash.
     let started = Instant::now();
-    log.barrier().await?;
+    log.wait_all_durable().await?;
     let (state, meta) = (Arc::clone(state), meta.clone());
-    blocking(move || {
-        install_now(&state, &meta, snapshot)?;
-        set_time(&state.counters.last_install_us, started.elapsed());
+    run_blocking_io(move || {
+        install_blocking(&state, &meta, snapshot)?;
+        set_duration_us(&state.counters.last_install_us, started.elapsed());
         Ok(())
     })
     .await
 }
 
 /// See [`install`]. Blocks; the log must have been synced.
-pub(super) fn install_now(state: &State, meta: &Meta, snapshot: SnapshotDir) -> io::Result<()> {
+pub(super) fn install_blocking(
+    state: &RaftState,
+    meta: &RaftSnapshotMeta,
+    snapshot: SnapshotDir,
+) -> io::Result<()> {
     fail::point("install-begin");
     let prepared = match snapshot {
-        SnapshotDir::Kept(kept) => {
-            let prepared = prepare(state, meta, &kept.path)?;
+        SnapshotDir::Local(local_snapshot) => {
+            let prepared = prepare(state, meta, &local_snapshot.path)?;
             if state.snapshots.find(meta.last_log_id).is_none() {
-                let aside = state.snapshots.aside("keeping")?;
-                link_dir(&kept.path, &aside)?;
-                state.snapshots.adopt(&aside, meta)?;
+                let temp_dir = state.snapshots.temp_dir("keeping")?;
+                link_dir(&local_snapshot.path, &temp_dir)?;
+                state.snapshots.adopt(&temp_dir, meta)?;
             }
             prepared
         }
@@ -338,7 +348,7 @@ pub(super) fn install_now(state: &State, meta: &Meta, snapshot: SnapshotDir) -> 
 }
 
 /// The commit point, and what follows from it.
-fn make_live(state: &State, mut prepared: Prepared) -> io::Result<()> {
+fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<()> {
     let Some(generation) = prepared.generation.take() else {
         return Err(io::Error::other("the snapshot is already installed"));
     };
@@ -351,15 +361,15 @@ fn make_live(state: &State, mut prepared: Prepared) -> io::Result<()> {
     if let Some(old) = old {
         let path = generation_dir(&state.dir, old.number);
         // Readers may still hold it, and nobody else waits for them.
-        sweep_with(&state.helpers, move || {
-            let (db, damage) = (Arc::clone(&old.db), old.condition.damage());
+        spawn_tracked_cleanup(&state.background_threads, move || {
+            let (db, damage) = (Arc::clone(&old.db), old.health.damage());
             drop(old);
-            close_unused(db)?;
+            wait_and_close(db)?;
             // It is evidence of tampering, or else the majority was wrong.
             if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
-                let kept = path.with_file_name("diverged");
-                remove_dir(&kept)?;
-                fs::rename(&path, kept)?;
+                let diverged_path = path.with_file_name("diverged");
+                remove_dir(&diverged_path)?;
+                fs::rename(&path, diverged_path)?;
             }
             remove_dir(&path)?;
             fail::point("install-swept");
@@ -371,7 +381,7 @@ fn make_live(state: &State, mut prepared: Prepared) -> io::Result<()> {
 }
 
 /// Closes a database when its last reader has let go of it.
-fn close_unused(db: Arc<DB>) -> io::Result<()> {
+fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
     let mut db = db;
     for _ in 0..6_000 {
         match Arc::try_unwrap(db) {
@@ -387,21 +397,21 @@ fn close_unused(db: Arc<DB>) -> io::Result<()> {
 }
 
 /// Turns another node's data of the same cluster into this node's.
-fn claim_foreign(db: &DB, state: &State, last: Option<LogId>) -> io::Result<()> {
+fn claim_received_database(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
-    let found = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
-    let found = found.unwrap_or_default();
+    let stored_format = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
+    let stored_format = stored_format.unwrap_or_default();
     let owner = &state.identity;
-    let ours = keys::format_value(&owner.cluster_id, owner.raft_id);
+    let own_format = keys::format_value(&owner.cluster_id, owner.raft_id);
     // Layout and cluster id, without the Raft id.
-    if found.get(..20) != ours.get(..20) {
+    if stored_format.get(..20) != own_format.get(..20) {
         return Err(io::Error::other(
             "the snapshot belongs to another cluster or has another layout",
         ));
     }
     let installed = last.map(|id| LogIdProto::from(&id).encode_to_vec());
     let mut batch = rocksdb::WriteBatch::default();
-    batch.put_cf(meta, META_FORMAT, ours);
+    batch.put_cf(meta, META_FORMAT, own_format);
     batch.put_cf(meta, META_INSTALLED, installed.unwrap_or_default());
     db.write_opt(batch, &without_wal())
         .map_err(io::Error::other)?;
@@ -417,7 +427,7 @@ fn link_dir(from: &Path, to: &Path) -> io::Result<()> {
         let Some(name) = path.file_name() else {
             continue;
         };
-        if is_table(&path) {
+        if is_table_file(&path) {
             fs::hard_link(&path, to.join(name))?;
         } else if name != SNAPSHOT_META_FILE {
             fs::copy(&path, to.join(name))?;
@@ -427,7 +437,7 @@ fn link_dir(from: &Path, to: &Path) -> io::Result<()> {
     sync_dir(to)
 }
 
-fn is_table(path: &Path) -> bool {
+fn is_table_file(path: &Path) -> bool {
     path.extension().is_some_and(|ext| ext == "sst")
 }
 
@@ -445,22 +455,25 @@ pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Removes files, which takes a while and nobody waits for. If it fails, the next start does it.
-fn sweep(work: impl FnOnce() -> io::Result<()> + Send + 'static) {
-    if SIMULATED {
-        return swept(work());
+fn spawn_cleanup(work: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    if IS_SIMULATED {
+        return log_cleanup_result(work());
     }
     let spawned = std::thread::Builder::new()
-        .name(SWEEPER.to_owned())
-        .spawn(move || swept(work()));
-    swept(spawned.map(drop));
+        .name(CLEANUP_THREAD_NAME.to_owned())
+        .spawn(move || log_cleanup_result(work()));
+    log_cleanup_result(spawned.map(drop));
 }
 
-/// As [`sweep`], of files of a database that is closed first.
-fn sweep_with(helpers: &Helpers, work: impl FnOnce() -> io::Result<()> + Send + 'static) {
-    swept(helpers.spawn(SWEEPER, move || swept(work())));
+/// As [`spawn_cleanup`], of files of a database that is closed first.
+fn spawn_tracked_cleanup(
+    threads: &BackgroundThreads,
+    work: impl FnOnce() -> io::Result<()> + Send + 'static,
+) {
+    log_cleanup_result(threads.spawn(CLEANUP_THREAD_NAME, move || log_cleanup_result(work())));
 }
 
-fn swept(result: io::Result<()>) {
+fn log_cleanup_result(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::warn!(%error, "failed to remove unused files; they are removed at the next start");
     }

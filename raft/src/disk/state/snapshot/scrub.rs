@@ -2,26 +2,30 @@
 
 use std::{io, path::Path};
 
-use super::{Kept, Meta};
+use super::{LocalSnapshot, RaftSnapshotMeta};
 use crate::{
-    disk::{meter::Meter, state::scrub::verify},
-    types::damage::damage_in,
+    disk::{state::scrub::verify_database, throttle::ReadThrottle},
+    types::damage::damage_reason,
 };
 
-impl Kept {
+impl LocalSnapshot {
     /// Verifies the snapshot, and marks it if it is damaged. Blocks.
-    pub(crate) fn scrub(&self, meter: Meter<'_>) -> io::Result<()> {
-        verify_snapshot(&self.path, &self.meta, meter).inspect_err(|error| {
-            if let Some(reason) = damage_in(error) {
-                self.mark(reason);
+    pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
+        verify_snapshot(&self.path, &self.meta, throttle).inspect_err(|error| {
+            if let Some(reason) = damage_reason(error) {
+                self.mark_damaged(reason);
             }
         })
     }
 }
 
 /// Verifies the snapshot in `path`, and that it covers what `meta` says. Blocks.
-pub(super) fn verify_snapshot(path: &Path, meta: &Meta, meter: Meter<'_>) -> io::Result<()> {
-    let position = verify(path, meter)?;
+pub(super) fn verify_snapshot(
+    path: &Path,
+    meta: &RaftSnapshotMeta,
+    throttle: ReadThrottle<'_>,
+) -> io::Result<()> {
+    let position = verify_database(path, throttle)?;
     if position.applied != meta.last_log_id || position.membership != meta.last_membership {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
@@ -66,7 +70,7 @@ mod tests {
                 bytes[at] ^= 1 << (at % 8);
                 fs::write(&path, bytes).unwrap();
                 let error = verify().expect_err(&format!("byte {at} of {}", intact.len()));
-                assert!(damage_in(&error).is_some(), "byte {at}: {error:?}");
+                assert!(damage_reason(&error).is_some(), "byte {at}: {error:?}");
                 flipped += 1;
             }
             fs::write(&path, intact).unwrap();

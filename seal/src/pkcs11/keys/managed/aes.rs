@@ -18,13 +18,13 @@ use cryptoki::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::key::{KeyName, KeyType, PublicKey, unfit};
+use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key};
 use crate::{
-    blob::Cipher as _,
-    envelope::{SealedRef, TAG_LEN},
-    error::{Class, Fault, HsmError, class},
+    blob::SealCipher as _,
+    envelope::{SealCiphertextRef, TAG_LEN},
+    error::{HsmError, HsmFault, Pkcs11ErrorClass, classify},
     mechanism::{self, OaepHash},
-    pkcs11::keys::{conn::Conn, crypto::KeyHandles},
+    pkcs11::keys::{conn::HsmConnection, crypto::KeyHandles},
     secret::SecretBytes,
 };
 
@@ -34,24 +34,24 @@ const DOMAIN: &[u8] = b"strongroom-managed-key/1";
 const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 
 /// What the HSM authenticates for a client's associated data, however long they are.
-pub(crate) fn associated(data: &[u8]) -> Vec<u8> {
+pub(crate) fn associated_data(data: &[u8]) -> Vec<u8> {
     // By AWS-LC, which is the module in the `fips` build: authentication depends on this hash.
     let hash = digest::digest(&digest::SHA256, data);
     [DOMAIN, hash.as_ref()].concat()
 }
 
 /// Finds or makes the key, and tries it.
-pub(super) fn find(
-    conn: &Conn,
+pub(super) fn find_or_generate(
+    conn: &HsmConnection,
     session: &Session,
-    name: &KeyName,
+    name: &ManagedKeyLabel,
     generate: bool,
-) -> Result<PublicKey, Fault> {
-    let shape = [
+) -> Result<ManagedPublicKey, HsmFault> {
+    let aes256_attributes = [
         Attribute::KeyType(object::KeyType::AES),
         Attribute::ValueLen(32.into()),
     ];
-    if generate && name.all(session, ObjectClass::SECRET_KEY)?.is_empty() {
+    if generate && name.find_all(session, ObjectClass::SECRET_KEY)?.is_empty() {
         let mut template = vec![
             Attribute::Token(true),
             Attribute::Private(true),
@@ -62,77 +62,88 @@ pub(super) fn find(
             Attribute::Wrap(false),
             Attribute::Unwrap(false),
         ];
-        template.extend_from_slice(&shape);
-        template.extend(name.unused(session)?);
+        template.extend_from_slice(&aes256_attributes);
+        template.extend(name.unused_name_attributes(session)?);
         conn.open_session(true)?
             .generate_key(&Mechanism::AesKeyGen, &template)?;
     }
-    let key = name.one(session, ObjectClass::SECRET_KEY)?;
-    if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])? != shape {
-        return Err(unfit("the key in the HSM is not a 256-bit AES key"));
+    let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
+    if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])?
+        != aes256_attributes
+    {
+        return Err(unusable_key("the key in the HSM is not a 256-bit AES key"));
     }
     let sealed = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
     if *decrypt(session, key, DOMAIN, &sealed)? != *CHECK_BLOCK
-        || decrypt(session, key, &associated(&[]), &sealed).is_ok()
+        || decrypt(session, key, &associated_data(&[]), &sealed).is_ok()
     {
-        return Err(unfit("the HSM failed the AES-GCM self-test"));
+        return Err(unusable_key("the HSM failed the AES-GCM self-test"));
     }
-    Ok(PublicKey {
-        key_type: KeyType::Aes,
+    Ok(ManagedPublicKey {
+        key_type: HsmKeyType::Aes,
         der: fingerprint(session, key)?,
     })
 }
 
 /// The key that was registered.
-fn registered(
+fn find_registered_key(
     session: &Session,
-    name: &KeyName,
-    public: &PublicKey,
-) -> Result<ObjectHandle, Fault> {
-    let key = name.one(session, ObjectClass::SECRET_KEY)?;
-    prove(session, key, public)?;
+    name: &ManagedKeyLabel,
+    public: &ManagedPublicKey,
+) -> Result<ObjectHandle, HsmFault> {
+    let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
+    verify_fingerprint(session, key, public)?;
     Ok(key)
 }
 
 /// Encrypts with the registered key, which is proved before and after.
-pub(super) fn encrypt_proved(
+pub(super) fn encrypt_with_proof(
     session: &Session,
-    (name, public): (&KeyName, &PublicKey),
+    (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Vec<u8>, Fault> {
-    let key = registered(session, name, public)?;
+) -> Result<Vec<u8>, HsmFault> {
+    let key = find_registered_key(session, name, public)?;
     let sealed = encrypt(session, key, aad, plaintext)?;
-    prove(session, key, public)?;
+    verify_fingerprint(session, key, public)?;
     Ok(sealed)
 }
 
 /// Decrypts with the registered key. A ciphertext is rejected only if the key is still that one, and decrypts another ciphertext.
-pub(super) fn decrypt_proved(
-    conn: &Conn,
+pub(super) fn decrypt_with_proof(
+    conn: &HsmConnection,
     session: &Session,
-    (name, public): (&KeyName, &PublicKey),
+    (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
     aad: &[u8],
     sealed: &[u8],
-) -> Result<SecretBytes, Fault> {
-    let key = registered(session, name, public)?;
+) -> Result<SecretBytes, HsmFault> {
+    let key = find_registered_key(session, name, public)?;
     match decrypt(session, key, aad, sealed) {
         // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
-        Err(Fault::Module(error)) if matches!(class(&error), Class::Data | Class::Ambiguous) => {
+        Err(HsmFault::Module(error))
+            if matches!(
+                classify(&error),
+                Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
+            ) =>
+        {
             // The failed operation may still be active in the old one.
             let session = &conn.open_session(false)?;
-            prove(session, key, public)?;
-            let intact = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
-            decrypt(session, key, DOMAIN, &intact)?;
+            verify_fingerprint(session, key, public)?;
+            let check_ciphertext = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
+            decrypt(session, key, DOMAIN, &check_ciphertext)?;
             Err(HsmError::Rejected.into())
         }
         outcome => outcome,
     }
 }
 
-fn prove(session: &Session, key: ObjectHandle, public: &PublicKey) -> Result<(), Fault> {
+fn verify_fingerprint(
+    session: &Session,
+    key: ObjectHandle,
+    public: &ManagedPublicKey,
+) -> Result<(), HsmFault> {
     if fingerprint(session, key)? != public.der {
-        return Err(unfit(
+        return Err(unusable_key(
             "this node's HSM has another key with this label, not the one that was registered",
         ));
     }
@@ -144,10 +155,11 @@ fn encrypt(
     key: ObjectHandle,
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, HsmFault> {
     let padded = SecretBytes::from([&[0], plaintext].concat());
-    let sealed = gcm(key).in_session(session).encrypt(aad, &padded)?;
-    let len = u8::try_from(sealed.iv.len()).map_err(|_| unfit("the HSM's IV is too long"))?;
+    let sealed = gcm_handles(key).in_session(session).encrypt(aad, &padded)?;
+    let len =
+        u8::try_from(sealed.iv.len()).map_err(|_| unusable_key("the HSM's IV is too long"))?;
     Ok([vec![len], sealed.iv, sealed.ciphertext].concat())
 }
 
@@ -156,27 +168,27 @@ fn decrypt(
     key: ObjectHandle,
     aad: &[u8],
     sealed: &[u8],
-) -> Result<SecretBytes, Fault> {
+) -> Result<SecretBytes, HsmFault> {
     let (iv, ciphertext) = sealed
         .split_first()
         .and_then(|(len, rest)| rest.split_at_checked(usize::from(*len)))
         .filter(|(_, ciphertext)| ciphertext.len() > TAG_LEN)
         .ok_or(HsmError::Rejected)?;
-    let sealed = SealedRef {
+    let sealed = SealCiphertextRef {
         iv,
         ciphertext,
         mac: None,
     };
-    let padded = gcm(key).in_session(session).decrypt(aad, sealed)?;
+    let padded = gcm_handles(key).in_session(session).decrypt(aad, sealed)?;
     Ok(padded.get(1..).ok_or(HsmError::Rejected)?.to_vec().into())
 }
 
-fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Fault> {
+fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, HsmFault> {
     let block = session.encrypt(&Mechanism::AesEcb, key, CHECK_BLOCK)?;
     Ok(Sha256::digest(block).to_vec())
 }
 
-fn gcm(key: ObjectHandle) -> KeyHandles {
+fn gcm_handles(key: ObjectHandle) -> KeyHandles {
     KeyHandles {
         version: 0,
         mechanism: mechanism::Mechanism::AesGcm,
@@ -197,6 +209,6 @@ mod tests {
         let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let mut expected = b"strongroom-managed-key/1".to_vec();
         expected.extend(hex::decode(hash).unwrap());
-        assert_eq!(associated(b"abc"), expected);
+        assert_eq!(associated_data(b"abc"), expected);
     }
 }

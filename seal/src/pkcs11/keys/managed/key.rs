@@ -7,16 +7,16 @@ use cryptoki::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::{Fault, HsmError, misconfigured},
+    error::{HsmError, HsmFault, misconfigured},
     secret::random_array,
 };
 
 /// Objects that are counted under one name.
-const MAX_FOUND: usize = 16;
+const MAX_SEARCH_RESULTS: usize = 16;
 
 /// What both halves of a pair are found by.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct KeyName {
+pub struct ManagedKeyLabel {
     /// `CKA_LABEL`.
     pub label: String,
     /// `CKA_ID`; empty: any.
@@ -25,7 +25,7 @@ pub struct KeyName {
 
 /// Type and bits of a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum KeyType {
+pub enum HsmKeyType {
     /// 2048, 3072 or 4096.
     Rsa(u32),
     /// NIST's curve of 256, 384 or 521.
@@ -36,52 +36,59 @@ pub enum KeyType {
 
 /// What a key is recognised by.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PublicKey {
+pub struct ManagedPublicKey {
     /// Its type.
-    pub key_type: KeyType,
+    pub key_type: HsmKeyType,
     /// `SubjectPublicKeyInfo`; of an AES key, a fingerprint.
     pub der: Vec<u8>,
 }
 
-impl KeyName {
+impl ManagedKeyLabel {
     /// Label and id for a new key.
-    pub(super) fn unused(&self, session: &Session) -> Result<[Attribute; 2], Fault> {
+    pub(super) fn unused_name_attributes(
+        &self,
+        session: &Session,
+    ) -> Result<[Attribute; 2], HsmFault> {
         let id = if self.id.is_empty() {
             random_array::<16>()?.to_vec()
         } else {
             self.id.clone()
         };
-        let names = [
+        let attributes = [
             Attribute::Label(self.label.clone().into_bytes()),
             Attribute::Id(id),
         ];
         // Some tokens replace what has the same id.
-        for name in names.chunks(1) {
-            if !find(session, name)?.is_empty() {
-                return Err(unfit(
+        for attribute in attributes.chunks(1) {
+            if !find_objects(session, attribute)?.is_empty() {
+                return Err(unusable_key(
                     "another object on the token has this key_label or key_id; choose different values",
                 ));
             }
         }
-        Ok(names)
+        Ok(attributes)
     }
 
-    pub(super) fn all(
+    pub(super) fn find_all(
         &self,
         session: &Session,
         class: ObjectClass,
-    ) -> Result<Vec<ObjectHandle>, Fault> {
+    ) -> Result<Vec<ObjectHandle>, HsmFault> {
         let mut template = vec![
             Attribute::Class(class),
             Attribute::Label(self.label.clone().into_bytes()),
         ];
         template.extend((!self.id.is_empty()).then(|| Attribute::Id(self.id.clone())));
-        find(session, &template)
+        find_objects(session, &template)
     }
 
-    pub(super) fn one(&self, session: &Session, class: ObjectClass) -> Result<ObjectHandle, Fault> {
+    pub(super) fn find_one(
+        &self,
+        session: &Session,
+        class: ObjectClass,
+    ) -> Result<ObjectHandle, HsmFault> {
         let label = self.label.clone();
-        match self.all(session, class)?.as_slice() {
+        match self.find_all(session, class)?.as_slice() {
             [handle] => Ok(*handle),
             [] => {
                 let hint = format!(
@@ -89,22 +96,22 @@ impl KeyName {
                 );
                 Err(HsmError::KeyMissing { label, hint }.into())
             }
-            many => Err(HsmError::KeyDuplicate {
+            duplicates => Err(HsmError::KeyDuplicate {
                 label,
-                count: many.len(),
+                count: duplicates.len(),
             }
             .into()),
         }
     }
 }
 
-fn find(session: &Session, template: &[Attribute]) -> Result<Vec<ObjectHandle>, Fault> {
+fn find_objects(session: &Session, template: &[Attribute]) -> Result<Vec<ObjectHandle>, HsmFault> {
     Ok(session
         .iter_objects(template)?
-        .take(MAX_FOUND)
+        .take(MAX_SEARCH_RESULTS)
         .collect::<Result<_, _>>()?)
 }
 
-pub(super) fn unfit(why: &str) -> Fault {
-    misconfigured(why).into()
+pub(super) fn unusable_key(reason: &str) -> HsmFault {
+    misconfigured(reason).into()
 }

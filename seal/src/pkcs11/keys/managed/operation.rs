@@ -5,50 +5,50 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     aes,
-    key::{KeyName, KeyType, PublicKey, unfit},
-    pair::{find_pair, sign},
+    key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key},
+    pair::{find_or_generate_pair, sign},
 };
 use crate::{
-    error::Fault,
-    pkcs11::keys::{conn::Conn, make::SLOW},
+    error::HsmFault,
+    pkcs11::keys::{conn::HsmConnection, provision::KEYGEN_DEADLINE_FACTOR},
     secret::SecretBytes,
 };
 
 /// What a helper is asked.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum Operation {
-    /// Gives a [`PublicKey`] in JSON.
+pub(crate) enum ManagedKeyOperation {
+    /// Gives a [`ManagedPublicKey`] in JSON.
     Find {
-        name: KeyName,
-        wanted: KeyType,
+        name: ManagedKeyLabel,
+        wanted: HsmKeyType,
         generate: bool,
     },
     /// Gives the signature.
     Sign {
-        name: KeyName,
-        public: PublicKey,
+        name: ManagedKeyLabel,
+        public: ManagedPublicKey,
         digest: Vec<u8>,
         pss: bool,
     },
     /// Gives the ciphertext of the input.
     Encrypt {
-        name: KeyName,
-        public: PublicKey,
+        name: ManagedKeyLabel,
+        public: ManagedPublicKey,
         aad: Vec<u8>,
     },
     /// Gives the plaintext of the input.
     Decrypt {
-        name: KeyName,
-        public: PublicKey,
+        name: ManagedKeyLabel,
+        public: ManagedPublicKey,
         aad: Vec<u8>,
     },
 }
 
-impl Operation {
+impl ManagedKeyOperation {
     /// How many times the usual deadline it may take.
-    pub(crate) fn deadlines(&self) -> u32 {
+    pub(crate) fn deadline_factor(&self) -> u32 {
         match self {
-            Self::Find { .. } => SLOW,
+            Self::Find { .. } => KEYGEN_DEADLINE_FACTOR,
             Self::Sign { .. } | Self::Encrypt { .. } | Self::Decrypt { .. } => 1,
         }
     }
@@ -56,24 +56,24 @@ impl Operation {
     /// May be repeated.
     pub(crate) fn run(
         &self,
-        conn: &Conn,
+        conn: &HsmConnection,
         session: &Session,
         input: &[u8],
-    ) -> Result<SecretBytes, Fault> {
+    ) -> Result<SecretBytes, HsmFault> {
         Ok(match self {
             Self::Find {
                 name,
-                wanted,
+                wanted: key_type,
                 generate,
             } => {
-                let public = match wanted {
-                    KeyType::Aes => aes::find(conn, session, name, *generate)?,
-                    KeyType::Rsa(_) | KeyType::Ec(_) => {
-                        find_pair(conn, session, name, generate.then_some(*wanted))?
+                let public = match key_type {
+                    HsmKeyType::Aes => aes::find_or_generate(conn, session, name, *generate)?,
+                    HsmKeyType::Rsa(_) | HsmKeyType::Ec(_) => {
+                        find_or_generate_pair(conn, session, name, generate.then_some(*key_type))?
                     }
                 };
                 serde_json::to_vec(&public)
-                    .map_err(|error| unfit(&error.to_string()))?
+                    .map_err(|error| unusable_key(&error.to_string()))?
                     .into()
             }
             Self::Sign {
@@ -82,14 +82,14 @@ impl Operation {
                 digest,
                 pss,
             } => {
-                let key = name.one(session, ObjectClass::PRIVATE_KEY)?;
+                let key = name.find_one(session, ObjectClass::PRIVATE_KEY)?;
                 sign(session, key, public, digest, *pss)?.into()
             }
             Self::Encrypt { name, public, aad } => {
-                aes::encrypt_proved(session, (name, public), aad, input)?.into()
+                aes::encrypt_with_proof(session, (name, public), aad, input)?.into()
             }
             Self::Decrypt { name, public, aad } => {
-                aes::decrypt_proved(conn, session, (name, public), aad, input)?
+                aes::decrypt_with_proof(conn, session, (name, public), aad, input)?
             }
         })
     }

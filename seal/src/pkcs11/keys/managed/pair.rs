@@ -20,43 +20,43 @@ use cryptoki::{
 };
 use yasna::models::ObjectIdentifier;
 
-use super::key::{KeyName, KeyType, PublicKey, unfit};
-use crate::{error::Fault, pkcs11::keys::conn::Conn};
+use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key};
+use crate::{error::HsmFault, pkcs11::keys::conn::HsmConnection};
 
-const RSA_KEY: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
-const EC_KEY: &[u64] = &[1, 2, 840, 10045, 2, 1];
-const RSA_BITS: [u32; 3] = [2048, 3072, 4096];
+const RSA_ENCRYPTION_OID: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
+const EC_PUBLIC_KEY_OID: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const SUPPORTED_RSA_BITS: [u32; 3] = [2048, 3072, 4096];
 
-struct Hash {
+struct ManagedKeyHash {
     algorithm: &'static digest::Algorithm,
     /// The last arc of its identifier.
-    arc: u64,
+    oid_arc: u64,
     mechanism: MechanismType,
     mgf: PkcsMgfType,
     pkcs1: &'static s::RsaParameters,
     pss: &'static s::RsaParameters,
 }
 
-static HASHES: [Hash; 3] = [
-    Hash {
+static HASHES: [ManagedKeyHash; 3] = [
+    ManagedKeyHash {
         algorithm: &digest::SHA256,
-        arc: 1,
+        oid_arc: 1,
         mechanism: MechanismType::SHA256,
         mgf: PkcsMgfType::MGF1_SHA256,
         pkcs1: &s::RSA_PKCS1_2048_8192_SHA256,
         pss: &s::RSA_PSS_2048_8192_SHA256,
     },
-    Hash {
+    ManagedKeyHash {
         algorithm: &digest::SHA384,
-        arc: 2,
+        oid_arc: 2,
         mechanism: MechanismType::SHA384,
         mgf: PkcsMgfType::MGF1_SHA384,
         pkcs1: &s::RSA_PKCS1_2048_8192_SHA384,
         pss: &s::RSA_PSS_2048_8192_SHA384,
     },
-    Hash {
+    ManagedKeyHash {
         algorithm: &digest::SHA512,
-        arc: 3,
+        oid_arc: 3,
         mechanism: MechanismType::SHA512,
         mgf: PkcsMgfType::MGF1_SHA512,
         pkcs1: &s::RSA_PKCS1_2048_8192_SHA512,
@@ -64,94 +64,100 @@ static HASHES: [Hash; 3] = [
     },
 ];
 
-impl Hash {
+impl ManagedKeyHash {
     fn digest_info(&self, digest: &[u8]) -> Vec<u8> {
-        let id = oid(&[2, 16, 840, 1, 101, 3, 4, 2, self.arc]);
-        sequence(&[
-            sequence(&[id, null()]),
+        let id = der_oid(&[2, 16, 840, 1, 101, 3, 4, 2, self.oid_arc]);
+        der_sequence(&[
+            der_sequence(&[id, der_null()]),
             yasna::construct_der(|der| der.write_bytes(digest)),
         ])
     }
 }
 
-struct Curve {
+struct ManagedKeyCurve {
     bits: u32,
-    id: &'static [u64],
+    oid: &'static [u64],
     /// Of an uncompressed point.
     point_len: usize,
     hash: &'static digest::Algorithm,
-    verifies: &'static s::EcdsaVerificationAlgorithm,
+    verification: &'static s::EcdsaVerificationAlgorithm,
 }
 
-static CURVES: [Curve; 3] = [
-    Curve {
+static CURVES: [ManagedKeyCurve; 3] = [
+    ManagedKeyCurve {
         bits: 256,
-        id: &[1, 2, 840, 10045, 3, 1, 7],
+        oid: &[1, 2, 840, 10045, 3, 1, 7],
         point_len: 65,
         hash: &digest::SHA256,
-        verifies: &s::ECDSA_P256_SHA256_FIXED,
+        verification: &s::ECDSA_P256_SHA256_FIXED,
     },
-    Curve {
+    ManagedKeyCurve {
         bits: 384,
-        id: &[1, 3, 132, 0, 34],
+        oid: &[1, 3, 132, 0, 34],
         point_len: 97,
         hash: &digest::SHA384,
-        verifies: &s::ECDSA_P384_SHA384_FIXED,
+        verification: &s::ECDSA_P384_SHA384_FIXED,
     },
-    Curve {
+    ManagedKeyCurve {
         bits: 521,
-        id: &[1, 3, 132, 0, 35],
+        oid: &[1, 3, 132, 0, 35],
         point_len: 133,
         hash: &digest::SHA512,
-        verifies: &s::ECDSA_P521_SHA512_FIXED,
+        verification: &s::ECDSA_P521_SHA512_FIXED,
     },
 ];
 
-impl Curve {
-    fn of(bits: u32) -> Result<&'static Self, Fault> {
+impl ManagedKeyCurve {
+    fn from_bits(bits: u32) -> Result<&'static Self, HsmFault> {
         CURVES
             .iter()
             .find(|curve| curve.bits == bits)
-            .ok_or_else(unsupported)
+            .ok_or_else(unsupported_key_type)
     }
 
     /// What ECDSA makes of `digest`, at the length of the curve's own hash.
-    fn fitted(&self, digest: &[u8]) -> Vec<u8> {
+    fn fit_digest(&self, digest: &[u8]) -> Vec<u8> {
         let len = self.hash.output_len();
         let used = digest.get(..len).unwrap_or(digest);
         [&vec![0; len - used.len()], used].concat()
     }
 }
 
-pub(super) fn find_pair(
-    conn: &Conn,
+pub(super) fn find_or_generate_pair(
+    conn: &HsmConnection,
     session: &Session,
-    name: &KeyName,
-    generate: Option<KeyType>,
-) -> Result<PublicKey, Fault> {
+    name: &ManagedKeyLabel,
+    generate: Option<HsmKeyType>,
+) -> Result<ManagedPublicKey, HsmFault> {
     if let Some(key_type) = generate
-        && name.all(session, ObjectClass::PRIVATE_KEY)?.is_empty()
+        && name.find_all(session, ObjectClass::PRIVATE_KEY)?.is_empty()
     {
-        make(&conn.open_session(true)?, name, key_type)?;
+        generate_pair(&conn.open_session(true)?, name, key_type)?;
     }
-    name.one(session, ObjectClass::PRIVATE_KEY)?;
-    public_key(session, name.one(session, ObjectClass::PUBLIC_KEY)?)
+    name.find_one(session, ObjectClass::PRIVATE_KEY)?;
+    read_public_key(session, name.find_one(session, ObjectClass::PUBLIC_KEY)?)
 }
 
-fn make(session: &Session, name: &KeyName, key_type: KeyType) -> Result<(), Fault> {
-    let names = name.unused(session)?;
+fn generate_pair(
+    session: &Session,
+    name: &ManagedKeyLabel,
+    key_type: HsmKeyType,
+) -> Result<(), HsmFault> {
+    let name_attributes = name.unused_name_attributes(session)?;
     let (mechanism, mut public) = match key_type {
-        KeyType::Rsa(bits) if RSA_BITS.contains(&bits) => (
+        HsmKeyType::Rsa(bits) if SUPPORTED_RSA_BITS.contains(&bits) => (
             Mechanism::RsaPkcsKeyPairGen,
             vec![
                 Attribute::ModulusBits(u64::from(bits).into()),
                 Attribute::PublicExponent(vec![1, 0, 1]),
             ],
         ),
-        KeyType::Rsa(_) | KeyType::Aes => return Err(unsupported()),
-        KeyType::Ec(bits) => (
+        HsmKeyType::Rsa(_) | HsmKeyType::Aes => return Err(unsupported_key_type()),
+        HsmKeyType::Ec(bits) => (
             Mechanism::EccKeyPairGen,
-            vec![Attribute::EcParams(oid(Curve::of(bits)?.id))],
+            vec![Attribute::EcParams(der_oid(
+                ManagedKeyCurve::from_bits(bits)?.oid,
+            ))],
         ),
     };
     public.extend([
@@ -160,7 +166,7 @@ fn make(session: &Session, name: &KeyName, key_type: KeyType) -> Result<(), Faul
         Attribute::Encrypt(false),
         Attribute::Wrap(false),
     ]);
-    public.extend_from_slice(&names);
+    public.extend_from_slice(&name_attributes);
     let mut private = vec![
         Attribute::Token(true),
         Attribute::Private(true),
@@ -170,128 +176,129 @@ fn make(session: &Session, name: &KeyName, key_type: KeyType) -> Result<(), Faul
         Attribute::Decrypt(false),
         Attribute::Unwrap(false),
     ];
-    private.extend(names);
+    private.extend(name_attributes);
     session.generate_key_pair(&mechanism, &public, &private)?;
     Ok(())
 }
 
-fn public_key(session: &Session, handle: ObjectHandle) -> Result<PublicKey, Fault> {
+fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPublicKey, HsmFault> {
     let is_rsa = session.get_attributes(handle, &[AttributeType::KeyType])?
         == [Attribute::KeyType(cryptoki::object::KeyType::RSA)];
-    let wanted = if is_rsa {
+    let attribute_types = if is_rsa {
         [AttributeType::Modulus, AttributeType::PublicExponent]
     } else {
         [AttributeType::EcParams, AttributeType::EcPoint]
     };
-    let (key_type, algorithm, key) = match session.get_attributes(handle, &wanted)?.as_slice() {
-        [Attribute::Modulus(n), Attribute::PublicExponent(e)] => {
-            let bits = u32::try_from(n.iter().skip_while(|byte| **byte == 0).count() * 8).ok();
-            let bits = bits
-                .filter(|bits| RSA_BITS.contains(bits))
-                .ok_or_else(unsupported)?;
-            let numbers = [n, e]
-                .map(|number| yasna::construct_der(|der| der.write_bigint_bytes(number, true)));
-            (
-                KeyType::Rsa(bits),
-                [oid(RSA_KEY), null()],
-                sequence(&numbers),
-            )
-        }
-        [Attribute::EcParams(id), Attribute::EcPoint(point)] => {
-            let curve = CURVES
-                .iter()
-                .find(|curve| oid(curve.id) == *id)
-                .ok_or_else(unsupported)?;
-            // The standard has it in an OCTET STRING; some modules give it bare.
-            let point = point
-                .rchunks_exact(curve.point_len)
-                .next()
-                .ok_or_else(unsupported)?;
-            (
-                KeyType::Ec(curve.bits),
-                [oid(EC_KEY), id.clone()],
-                point.to_vec(),
-            )
-        }
-        _ => return Err(unsupported()),
-    };
+    let (key_type, algorithm, key) =
+        match session.get_attributes(handle, &attribute_types)?.as_slice() {
+            [Attribute::Modulus(n), Attribute::PublicExponent(e)] => {
+                let bits = u32::try_from(n.iter().skip_while(|byte| **byte == 0).count() * 8).ok();
+                let bits = bits
+                    .filter(|bits| SUPPORTED_RSA_BITS.contains(bits))
+                    .ok_or_else(unsupported_key_type)?;
+                let numbers = [n, e]
+                    .map(|number| yasna::construct_der(|der| der.write_bigint_bytes(number, true)));
+                (
+                    HsmKeyType::Rsa(bits),
+                    [der_oid(RSA_ENCRYPTION_OID), der_null()],
+                    der_sequence(&numbers),
+                )
+            }
+            [Attribute::EcParams(id), Attribute::EcPoint(point)] => {
+                let curve = CURVES
+                    .iter()
+                    .find(|curve| der_oid(curve.oid) == *id)
+                    .ok_or_else(unsupported_key_type)?;
+                // The standard has it in an OCTET STRING; some modules give it bare.
+                let point = point
+                    .rchunks_exact(curve.point_len)
+                    .next()
+                    .ok_or_else(unsupported_key_type)?;
+                (
+                    HsmKeyType::Ec(curve.bits),
+                    [der_oid(EC_PUBLIC_KEY_OID), id.clone()],
+                    point.to_vec(),
+                )
+            }
+            _ => return Err(unsupported_key_type()),
+        };
     let key = yasna::construct_der(|der| der.write_bitvec_bytes(&key, key.len() * 8));
-    Ok(PublicKey {
+    Ok(ManagedPublicKey {
         key_type,
-        der: sequence(&[sequence(&algorithm), key]),
+        der: der_sequence(&[der_sequence(&algorithm), key]),
     })
 }
 
 pub(super) fn sign(
     session: &Session,
     key: ObjectHandle,
-    public: &PublicKey,
+    public: &ManagedPublicKey,
     digest: &[u8],
     pss: bool,
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, HsmFault> {
     let hash = HASHES
         .iter()
         .find(|hash| hash.algorithm.output_len() == digest.len());
-    let hash =
-        hash.ok_or_else(|| unfit("only SHA-256, SHA-384 and SHA-512 digests can be signed"))?;
+    let hash = hash
+        .ok_or_else(|| unusable_key("only SHA-256, SHA-384 and SHA-512 digests can be signed"))?;
     match public.key_type {
-        KeyType::Aes => Err(unfit("an AES key cannot sign")),
-        KeyType::Rsa(_) if pss => {
+        HsmKeyType::Aes => Err(unusable_key("an AES key cannot sign")),
+        HsmKeyType::Rsa(_) if pss => {
             let parameters = PkcsPssParams {
                 hash_alg: hash.mechanism,
                 mgf: hash.mgf,
                 s_len: digest.len().try_into()?,
             };
             let signature = session.sign(&Mechanism::RsaPkcsPss(parameters), key, digest)?;
-            verified(signature, public, hash.pss, hash.algorithm, digest)
+            verify_signature(signature, public, hash.pss, hash.algorithm, digest)
         }
-        KeyType::Rsa(_) => {
+        HsmKeyType::Rsa(_) => {
             let signature = session.sign(&Mechanism::RsaPkcs, key, &hash.digest_info(digest))?;
-            verified(signature, public, hash.pkcs1, hash.algorithm, digest)
+            verify_signature(signature, public, hash.pkcs1, hash.algorithm, digest)
         }
-        KeyType::Ec(bits) => {
-            let curve = Curve::of(bits)?;
-            let digest = curve.fitted(digest);
+        HsmKeyType::Ec(bits) => {
+            let curve = ManagedKeyCurve::from_bits(bits)?;
+            let digest = curve.fit_digest(digest);
             let signature = session.sign(&Mechanism::Ecdsa, key, &digest)?;
-            verified(signature, public, curve.verifies, curve.hash, &digest)
+            verify_signature(signature, public, curve.verification, curve.hash, &digest)
         }
     }
 }
 
 /// A label does not prove which key has signed, and a faulty RSA signature gives the key away.
-fn verified(
+fn verify_signature(
     signature: Vec<u8>,
-    public: &PublicKey,
+    public: &ManagedPublicKey,
     algorithm: &'static dyn VerificationAlgorithm,
     hash: &'static digest::Algorithm,
     digest: &[u8],
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, HsmFault> {
     let public = UnparsedPublicKey::new(algorithm, &public.der);
     let digest = Digest::import_less_safe(digest, hash);
     if digest.is_ok_and(|digest| public.verify_digest(&digest, &signature).is_ok()) {
         return Ok(signature);
     }
-    Err(unfit(
+    Err(unusable_key(
         "the signature does not verify: this node's HSM has another key with this label, not the one that was registered",
     ))
 }
 
-fn oid(id: &[u64]) -> Vec<u8> {
+fn der_oid(id: &[u64]) -> Vec<u8> {
     yasna::construct_der(|der| der.write_oid(&ObjectIdentifier::from_slice(id)))
 }
 
-fn null() -> Vec<u8> {
+fn der_null() -> Vec<u8> {
     yasna::construct_der(|der| der.write_null())
 }
 
-fn sequence(parts: &[Vec<u8>]) -> Vec<u8> {
+fn der_sequence(parts: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|der| {
         der.write_sequence(|der| parts.iter().for_each(|part| der.next().write_der(part)))
     })
 }
 
-fn unsupported() -> Fault {
-    unfit(
+fn unsupported_key_type() -> HsmFault {
+    unusable_key(
         "a managed key pair must be RSA with 2048, 3072 or 4096 key_bits, or on the curve P256, P384 or P521",
     )
 }

@@ -8,12 +8,12 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use crate::{
-    client::api::Said,
+    client::api::ApiResponse,
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text::with_query,
     },
-    request::pairs::Pairs,
+    request::params::FormParams,
 };
 
 /// How a field is entered and sent.
@@ -45,10 +45,10 @@ pub(super) const CLUSTER_ADDRESS: Field = Field {
 };
 
 impl Field {
-    fn shown(&self, given: &Pairs) -> Markup {
+    fn shown(&self, given: &FormParams) -> Markup {
         let (name, hint) = (self.name, format!("{}-hint", self.name));
         let is_token = self.kind == Kind::Token;
-        let value = given.given(name).filter(|_| !is_token);
+        let value = given.get_non_empty(name).filter(|_| !is_token);
         let input_type = if is_token { "password" } else { "text" };
         html! {
             div.field {
@@ -58,14 +58,14 @@ impl Field {
                     label for=(name) { (self.label) }
                     input.path id=(name) name=(name) type=(input_type) value=[value] required[self.is_required] autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=(hint);
                 }
-                p.hint id=(hint) { (page::words(self.hint)) }
+                p.hint id=(hint) { (page::inline_code(self.hint)) }
             }
         }
     }
 
     /// `None` if the field was left empty.
-    fn value(&self, given: &Pairs) -> Option<Value> {
-        let text = given.given(self.name)?;
+    fn value(&self, given: &FormParams) -> Option<Value> {
+        let text = given.get_non_empty(self.name)?;
         Some(match self.kind {
             Kind::Text | Kind::Token => Value::from(text),
             Kind::Checkbox => Value::Bool(true),
@@ -93,7 +93,7 @@ pub(super) struct Action {
 
 impl Action {
     /// The one of `actions` that a link or a form names.
-    pub(super) fn chosen<'a>(actions: &[&'a Self], given: &Pairs) -> Option<&'a Self> {
+    pub(super) fn chosen<'a>(actions: &[&'a Self], given: &FormParams) -> Option<&'a Self> {
         let mut actions = actions.iter().copied();
         actions.find(|action| action.name == given.get("do"))
     }
@@ -102,7 +102,7 @@ impl Action {
     pub(super) fn offer(&self, address: &str) -> Markup {
         html! {
             div.choice {
-                p { (page::words(self.effect)) }
+                p { (page::inline_code(self.effect)) }
                 a.button.danger[self.confirmation.is_some()] href=(with_query(address, &[("do", self.name)])) { (self.label) }
             }
         }
@@ -112,17 +112,17 @@ impl Action {
     pub(super) fn form(
         &self,
         address: &str,
-        given: &Pairs,
-        refused: Option<&Said>,
+        given: &FormParams,
+        refused: Option<&ApiResponse>,
         notice: &Markup,
     ) -> Markup {
         let is_destructive = self.confirmation.is_some();
         html! {
             div.card.narrow {
                 h1 { (self.label) }
-                p { (page::words(self.effect)) }
+                p { (page::inline_code(self.effect)) }
                 (notice)
-                @if let Some(said) = refused { (page::alert(Mood::Act, &html! { b { "Request failed. " } (said.why()) })) }
+                @if let Some(said) = refused { (page::alert(Severity::Error, &html! { b { "Request failed. " } (said.error_message()) })) }
                 form method="post" action=(address) {
                     input type="hidden" name="do" value=(self.name);
                     @for field in self.fields { (field.shown(given)) }
@@ -139,9 +139,9 @@ impl Action {
     }
 
     /// The body of the API request, or why none may be sent.
-    pub(super) fn body(&self, given: &Pairs) -> Result<Value, Said> {
+    pub(super) fn body(&self, given: &FormParams) -> Result<Value, ApiResponse> {
         if self.confirmation.is_some() && !given.has("sure") {
-            return Err(Said::refused(400, "Select the checkbox to confirm."));
+            return Err(ApiResponse::error(400, "Select the checkbox to confirm."));
         }
         let fields = self.fields.iter();
         let fields = fields.filter_map(|field| Some((field.name.to_owned(), field.value(given)?)));

@@ -11,16 +11,16 @@ use super::{
 };
 use crate::{
     client::{
-        api::{Said, at, text_at},
+        api::{ApiResponse, json_field, json_str},
         replication,
     },
-    layout::page::{self, Area},
-    pages::cluster::{backup, tabs},
+    layout::page::{self, NavigationArea},
+    pages::cluster::{backup, render_cluster_tabs},
     request::{
-        form::Form,
-        outcome::{Outcome, Stop},
-        pairs::{Pairs, Query},
-        user::User,
+        form::FormBody,
+        outcome::{EarlyResponse, PageResult},
+        params::{FormParams, QueryParams},
+        user::ConsoleUser,
     },
 };
 
@@ -121,29 +121,30 @@ const DISABLE: Action = Action {
 const WHILE_DISABLED: &[&Action] = &[&ENABLE_PRIMARY, &PUBLIC_KEY, &ENABLE_SECONDARY];
 const ON_PRIMARY: &[&Action] = &[&ISSUE_TOKEN, &DEMOTE, &DISABLE];
 
-fn chosen(given: &Pairs) -> Option<&'static Action> {
+fn chosen(given: &FormParams) -> Option<&'static Action> {
     let all = [WHILE_DISABLED, ON_PRIMARY, &[&REVOKE]].concat();
     Action::chosen(&all, given)
 }
 
-fn may(user: &User, action: &Action) -> bool {
-    user.rights.may_write(action.path) && user.rights.may("sudo", action.path)
+fn may(user: &ConsoleUser, action: &Action) -> bool {
+    user.capabilities.allows_write(action.path) && user.capabilities.allows("sudo", action.path)
 }
 
 /// `/ui/cluster/replication`
-pub(crate) async fn show(user: User, Query(query): Query) -> Outcome {
+pub(crate) async fn show(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
     if let Some(action) = chosen(&query) {
         // A link can name the secondary to revoke, but cannot fill in a key or an address.
-        let given = Pairs::of(&[("id", query.get("id"))]);
+        let given = FormParams::from_pairs(&[("id", query.get("id"))]);
         return form(&user, action, &given, None);
     }
     let state = state(&user).await?;
-    let content = html! { (tabs(&user, TITLE)) (page::live_part("replication", &state)) };
-    user.page(TITLE, Area::Cluster, &content)
+    let content =
+        html! { (render_cluster_tabs(&user, TITLE)) (page::live_region("replication", &state)) };
+    user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
 /// The live part of the page.
-pub(crate) async fn state(user: &User) -> Result<Markup, Stop> {
+pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (dr, backup_status) = join!(replication::status(&*user.api), user.get(backup::PATH));
     let now_ms = user.api.now_ms();
     if replication::is_withheld(&dr) {
@@ -153,7 +154,7 @@ pub(crate) async fn state(user: &User) -> Result<Markup, Stop> {
             (backup::section(&backup_status, now_ms))
         });
     }
-    let dr = user.expect(dr)?;
+    let dr = user.require_success(dr)?;
     let actions = match dr.field("mode").as_str() {
         Some("primary") => ON_PRIMARY,
         Some("disabled") => WHILE_DISABLED,
@@ -170,17 +171,22 @@ pub(crate) async fn state(user: &User) -> Result<Markup, Stop> {
     })
 }
 
-fn form(user: &User, action: &Action, given: &Pairs, refused: Option<&Said>) -> Outcome {
+fn form(
+    user: &ConsoleUser,
+    action: &Action,
+    given: &FormParams,
+    refused: Option<&ApiResponse>,
+) -> PageResult {
     let content = action.form(ADDRESS, given, refused, &html! {});
-    let mut response = user.page(action.label, Area::Cluster, &content)?;
+    let mut response = user.render_page(action.label, NavigationArea::Cluster, &content)?;
     if let Some(said) = refused {
-        *response.status_mut() = page::shown_status(said);
+        *response.status_mut() = page::error_status(said);
     }
     Ok(response)
 }
 
 /// Runs an operation.
-pub(crate) async fn change(user: User, Form(given): Form) -> Outcome {
+pub(crate) async fn change(user: ConsoleUser, FormBody(given): FormBody) -> PageResult {
     let Some(action) = chosen(&given) else {
         return Ok(Redirect::to(ADDRESS).into_response());
     };
@@ -203,20 +209,20 @@ pub(crate) async fn change(user: User, Form(given): Form) -> Outcome {
     let content = html! {
         div.card.narrow { (result) (page::warnings(&said.body)) p.after { a.button href=(ADDRESS) { "Done" } } }
     };
-    user.page(TITLE, Area::Cluster, &content)
+    user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-fn activation_token(said: &Said) -> Markup {
-    let wrapped = text_at(at(&said.body, "wrap_info"), "token");
+fn activation_token(said: &ApiResponse) -> Markup {
+    let wrapped = json_str(json_field(&said.body, "wrap_info"), "token");
     let token = said.field("token").as_str().unwrap_or(wrapped);
     html! {
         h1 { "Activation token" }
         p { "The token is shown only once, and grants a copy of all data. On the other cluster, choose " b { "Enable as secondary" } ", or " b { "Update primary" } " if it is a secondary already." }
-        div.after { (page::masked("activation token", token)) }
+        div.after { (page::masked_value("activation token", token)) }
     }
 }
 
-fn public_key(said: &Said) -> Markup {
+fn public_key(said: &ApiResponse) -> Markup {
     let key = said.field("secondary_public_key").as_str();
     html! {
         h1 { "Public key" }

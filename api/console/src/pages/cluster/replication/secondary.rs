@@ -11,15 +11,15 @@ use super::{
 };
 use crate::{
     client::{
-        api::{Method, Said},
-        ask, replication,
+        api::{ApiMethod, ApiResponse},
+        calls, replication,
     },
     layout::page,
     request::{
-        form::Form,
-        namespace::root_api_of,
-        outcome::Outcome,
-        pairs::{Pairs, Query},
+        form::FormBody,
+        namespace::root_namespace_api,
+        outcome::PageResult,
+        params::{FormParams, QueryParams},
     },
 };
 
@@ -78,30 +78,30 @@ const UPDATE_PRIMARY: Action = Action {
 
 const ACTIONS: &[&Action] = &[&PROMOTE, &UPDATE_PRIMARY];
 
-fn without_status(dr: &Said) -> Response {
+fn without_status(dr: &ApiResponse) -> Response {
     if replication::is_withheld(dr) {
         let (title, text) = WITHHELD;
-        return (StatusCode::NOT_FOUND, page::plain(title, text)).into_response();
+        return (StatusCode::NOT_FOUND, page::message_page(title, text)).into_response();
     }
-    page::trouble(dr)
+    page::unavailable_page(dr)
 }
 
 /// `/ui/replication`
-pub(crate) async fn show(Query(query): Query, parts: Parts) -> Outcome {
-    let api = root_api_of(&parts)?;
+pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
+    let api = root_namespace_api(&parts)?;
     let dr = replication::status(&*api).await;
     if !dr.is_ok() {
         return Ok(without_status(&dr));
     }
     if dr.field("mode") == "unknown" {
         let text = "This node is sealed, or is switching to a full copy from its primary. Reload the page in a moment, or go to the home page for the seal status.";
-        return Ok(page::plain("The replication status is unknown", text).into_response());
+        return Ok(page::message_page("The replication status is unknown", text).into_response());
     }
     if !replication::is_secondary(&dr) {
         return Ok(Redirect::to(ADDRESS).into_response());
     }
     if let Some(action) = Action::chosen(ACTIONS, &query) {
-        return Ok(form(action, &dr, &Pairs::default(), None).into_response());
+        return Ok(form(action, &dr, &FormParams::default(), None).into_response());
     }
     let content = html! {
         (status::summary(&dr, api.now_ms()))
@@ -117,18 +117,23 @@ pub(crate) async fn show(Query(query): Query, parts: Parts) -> Outcome {
         }
         section { h2 { "Actions" } @for action in ACTIONS { (action.offer(SECONDARY_ADDRESS)) } }
     };
-    Ok(page::open(TITLE, STANDING, &content).into_response())
+    Ok(page::unauthenticated_page(TITLE, STANDING, &content).into_response())
 }
 
-fn form(action: &Action, dr: &Said, given: &Pairs, refused: Option<&Said>) -> Markup {
+fn form(
+    action: &Action,
+    dr: &ApiResponse,
+    given: &FormParams,
+    refused: Option<&ApiResponse>,
+) -> Markup {
     let notice = html! { @if action.name == PROMOTE.name { (status::loss(dr)) } };
     let content = action.form(SECONDARY_ADDRESS, given, refused, &notice);
-    page::open(action.label, STANDING, &content)
+    page::unauthenticated_page(action.label, STANDING, &content)
 }
 
 /// Runs an operation with the token in the form.
-pub(crate) async fn change(parts: Parts, Form(given): Form) -> Outcome {
-    let api = root_api_of(&parts)?;
+pub(crate) async fn change(parts: Parts, FormBody(given): FormBody) -> PageResult {
+    let api = root_namespace_api(&parts)?;
     let Some(action) = Action::chosen(ACTIONS, &given) else {
         return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
     };
@@ -139,16 +144,16 @@ pub(crate) async fn change(parts: Parts, Form(given): Form) -> Outcome {
     if !replication::is_secondary(&dr) {
         let text =
             "The cluster has been promoted, or this node is sealed. This request changed nothing.";
-        let content = page::plain("This node is not serving as a DR secondary", text);
+        let content = page::message_page("This node is not serving as a DR secondary", text);
         return Ok((StatusCode::CONFLICT, content).into_response());
     }
     let said = match action.body(&given) {
-        Ok(body) => ask::send(&*api, None, Method::Post, action.path, Some(&body)).await,
+        Ok(body) => calls::send(&*api, None, ApiMethod::Post, action.path, Some(&body)).await,
         Err(refused) => refused,
     };
     if !said.is_ok() {
         let content = form(action, &dr, &given, Some(&said));
-        return Ok((page::shown_status(&said), content).into_response());
+        return Ok((page::error_status(&said), content).into_response());
     }
     if action.name != PROMOTE.name {
         return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
@@ -161,7 +166,7 @@ pub(crate) async fn change(parts: Parts, Form(given): Form) -> Outcome {
             p.after { a.button.main href=(ADDRESS) { "Continue" } }
         }
     };
-    Ok(page::open(TITLE, "", &content).into_response())
+    Ok(page::unauthenticated_page(TITLE, "", &content).into_response())
 }
 
 #[cfg(test)]
@@ -169,11 +174,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{Canned, visit};
+    use crate::testing::{MockConsoleApi, visit};
 
-    fn secondary() -> Canned {
+    fn secondary() -> MockConsoleApi {
         let status = json!({ "data": { "mode": "secondary", "last_error": "<i>refused", "primaries": [{ "api_address": "<i>east" }] } });
-        Canned::default().says(Method::Get, "sys/replication/dr/status", status)
+        MockConsoleApi::default().with_response(ApiMethod::Get, "sys/replication/dr/status", status)
     }
 
     #[tokio::test]
@@ -190,6 +195,6 @@ mod tests {
         assert_eq!(response.status(), StatusCode::FORBIDDEN);
         assert!(page.contains("a:1, b:2") && !page.contains("SECRET"));
         let sent = json!({ "dr_operation_token": "SECRET1", "token": "SECRET2", "update_primary_addrs": ["a:1", "b:2"] });
-        assert_eq!(api.asked.lock().unwrap().last().unwrap().2, sent);
+        assert_eq!(api.requests.lock().unwrap().last().unwrap().2, sent);
     }
 }

@@ -6,11 +6,11 @@ use serde_json::Value;
 use super::ADDRESS;
 use crate::{
     client::{
-        api::{Said, at, text_at, texts},
+        api::{ApiResponse, json_field, json_str, json_strings},
         replication::is_secondary,
     },
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text::{self, with_query},
     },
 };
@@ -19,9 +19,9 @@ use crate::{
 const HIGH_LAG_MS: u64 = 30_000;
 
 /// The severity, a heading, and what to do next.
-type Verdict = (Mood, &'static str, &'static str);
+type Verdict = (Severity, &'static str, &'static str);
 
-fn word<'s>(dr: &'s Said, name: &str) -> &'s str {
+fn word<'s>(dr: &'s ApiResponse, name: &str) -> &'s str {
     dr.field(name).as_str().unwrap_or_default()
 }
 
@@ -29,108 +29,108 @@ fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 
-fn list<'s>(dr: &'s Said, name: &str) -> &'s [Value] {
+fn list<'s>(dr: &'s ApiResponse, name: &str) -> &'s [Value] {
     dr.field(name).as_array().map_or(&[][..], Vec::as_slice)
 }
 
 fn has_disconnected(peers: &[Value]) -> bool {
     let mut peers = peers.iter();
-    peers.any(|peer| text_at(peer, "connection_status") == "disconnected")
+    peers.any(|peer| json_str(peer, "connection_status") == "disconnected")
 }
 
 fn lag(value: &Value) -> String {
     match number(value) {
         ms @ 0..1_000 => format!("{ms} ms"),
-        ms => text::seconds(ms / 1_000),
+        ms => text::format_rounded_duration(ms / 1_000),
     }
 }
 
 #[rustfmt::skip]
-fn of_primary(dr: &Said) -> Verdict {
+fn of_primary(dr: &ApiResponse) -> Verdict {
     if list(dr, "known_secondaries").is_empty() {
-        (Mood::Look, "This primary has no secondary.", "Issue an activation token, and use it on the other cluster.")
+        (Severity::Warning, "This primary has no secondary.", "Issue an activation token, and use it on the other cluster.")
     } else if has_disconnected(list(dr, "secondaries")) {
-        (Mood::Act, "A secondary is not connected.", "Check that it is running and can reach this cluster’s cluster port. Its own console shows the error.")
+        (Severity::Error, "A secondary is not connected.", "Check that it is running and can reach this cluster’s cluster port. Its own console shows the error.")
     } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
-        (Mood::Look, "A secondary is lagging.", "Unless it is receiving a full copy, check the network, and its disks and HSM.")
+        (Severity::Warning, "A secondary is lagging.", "Unless it is receiving a full copy, check the network, and its disks and HSM.")
     } else {
-        (Mood::Sound, "Every secondary is connected.", "No action is needed. For a planned switchover, run `strongroom operator dr switchover`.")
+        (Severity::Success, "Every secondary is connected.", "No action is needed. For a planned switchover, run `strongroom operator dr switchover`.")
     }
 }
 
 #[rustfmt::skip]
-fn of_secondary(dr: &Said) -> Verdict {
+fn of_secondary(dr: &ApiResponse) -> Verdict {
     let has_primary = !list(dr, "primaries").is_empty();
     if !has_primary && dr.field("superseded") == true {
-        (Mood::Act, "Another cluster has been promoted.", "Issue an activation token on the new primary, and choose “Update primary” here.")
+        (Severity::Error, "Another cluster has been promoted.", "Issue an activation token on the new primary, and choose “Update primary” here.")
     } else if !has_primary {
-        (Mood::Act, "This secondary has no primary.", "Promote another secondary and then choose “Update primary” here, or promote this cluster.")
+        (Severity::Error, "This secondary has no primary.", "Promote another secondary and then choose “Update primary” here, or promote this cluster.")
     } else if word(dr, "state") == "merkle-sync" {
-        (Mood::Look, "This secondary is receiving a full copy.", "Wait until the copy is complete.")
+        (Severity::Warning, "This secondary is receiving a full copy.", "Wait until the copy is complete.")
     } else if dr.field("superseded") == true {
-        (Mood::Act, "This secondary lacks the data of the promoted cluster.", "If it follows the new primary, wait until it receives changes. Otherwise, choose “Update primary”.")
+        (Severity::Error, "This secondary lacks the data of the promoted cluster.", "If it follows the new primary, wait until it receives changes. Otherwise, choose “Update primary”.")
     } else if dr.field("drained") == true {
-        (Mood::Look, "The primary has been demoted.", "Promote this cluster. If another cluster has been promoted, choose “Update primary” instead.")
+        (Severity::Warning, "The primary has been demoted.", "Promote this cluster. If another cluster has been promoted, choose “Update primary” instead.")
     } else if has_disconnected(list(dr, "primaries")) {
-        (Mood::Act, "The primary is not connected.", "Check the primary and the network to its cluster port. Promote this cluster only if the primary is lost.")
+        (Severity::Error, "The primary is not connected.", "Check the primary and the network to its cluster port. Promote this cluster only if the primary is lost.")
     } else if word(dr, "state") != "stream-wals" {
-        (Mood::Look, "This secondary is not receiving changes.", "It retries automatically. If that takes long, check the last error and the server log.")
+        (Severity::Warning, "This secondary is not receiving changes.", "It retries automatically. If that takes long, check the last error and the server log.")
     } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
-        (Mood::Look, "This secondary is lagging.", "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.")
+        (Severity::Warning, "This secondary is lagging.", "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.")
     } else {
-        (Mood::Sound, "This secondary is following its primary.", "No action is needed.")
+        (Severity::Success, "This secondary is following its primary.", "No action is needed.")
     }
 }
 
 #[rustfmt::skip]
-fn verdict(dr: &Said) -> Verdict {
+fn verdict(dr: &ApiResponse) -> Verdict {
     match word(dr, "mode") {
         "primary" => of_primary(dr),
         "secondary" => of_secondary(dr),
-        "disabled" => (Mood::Look, "DR replication is disabled.", "To keep a copy at another site, enable the cluster that has the data as the primary, and a new cluster as its secondary."),
-        _ => (Mood::Act, "The replication status is unknown.", "Unseal this node, or use another one."),
+        "disabled" => (Severity::Warning, "DR replication is disabled.", "To keep a copy at another site, enable the cluster that has the data as the primary, and a new cluster as its secondary."),
+        _ => (Severity::Error, "The replication status is unknown.", "Unseal this node, or use another one."),
     }
 }
 
 /// The heading, what is wrong, and what to do next.
-pub(super) fn summary(dr: &Said, now_ms: u64) -> Markup {
+pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
     let (mood, heading, next) = verdict(dr);
     let error = word(dr, "last_error");
     html! {
-        div.head { div { h1 { (heading) } p.soft { "Disaster recovery, " (text::moment(now_ms)) } } }
+        div.head { div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } } }
         @if dr.field("former_primary_unconfirmed") == true {
-            (page::alert(Mood::Act, &html! { b { "The former primary has not confirmed its demotion. " } "If it is running, it may still accept writes. Stop it, or keep clients away from it." }))
+            (page::alert(Severity::Error, &html! { b { "The former primary has not confirmed its demotion. " } "If it is running, it may still accept writes. Stop it, or keep clients away from it." }))
         }
-        @if !error.is_empty() { (page::alert(Mood::Act, &html! { b { "Last error: " } (error) })) }
-        (page::alert(mood, &page::words(next)))
+        @if !error.is_empty() { (page::alert(Severity::Error, &html! { b { "Last error: " } (error) })) }
+        (page::alert(mood, &page::inline_code(next)))
     }
 }
 
 /// What a promotion would lose.
-pub(super) fn loss(dr: &Said) -> Markup {
+pub(super) fn loss(dr: &ApiResponse) -> Markup {
     let (mood, content) = if dr.field("superseded") == true {
         (
-            Mood::Act,
+            Severity::Error,
             html! { "Another cluster has been promoted. This cluster may lack the writes that it has accepted since, so only a forced promotion is possible." },
         )
     } else if dr.field("promotable") != true {
         (
-            Mood::Act,
+            Severity::Error,
             html! { "This cluster has no complete copy, so it cannot be promoted." },
         )
     } else if dr.field("drained") == true {
         (
-            Mood::Sound,
+            Severity::Success,
             html! { "This cluster has every write of the demoted primary. A promotion loses nothing." },
         )
     } else if list(dr, "primaries").is_empty() {
         (
-            Mood::Look,
+            Severity::Warning,
             html! { "This cluster has no primary. Make sure that no other cluster has been promoted." },
         )
     } else {
         (
-            Mood::Look,
+            Severity::Warning,
             html! { "This copy is " (lag(dr.field("lag_ms"))) " behind. If the primary cannot be reached, a promotion loses its later writes." },
         )
     };
@@ -138,7 +138,7 @@ pub(super) fn loss(dr: &Said) -> Markup {
 }
 
 /// The details.
-pub(super) fn facts(dr: &Said) -> Markup {
+pub(super) fn facts(dr: &ApiResponse) -> Markup {
     let mode = match word(dr, "mode") {
         "primary" => "Primary",
         "secondary" => "Secondary",
@@ -154,7 +154,7 @@ pub(super) fn facts(dr: &Said) -> Markup {
         other => other,
     };
     let records = number(dr.field("synced_records"));
-    let addresses = texts(dr.field("known_primary_cluster_addrs")).join(", ");
+    let addresses = json_strings(dr.field("known_primary_cluster_addrs")).join(", ");
     let optional = [
         ("Replication set", word(dr, "cluster_id")),
         ("Secondary ID", word(dr, "secondary_id")),
@@ -167,9 +167,9 @@ pub(super) fn facts(dr: &Said) -> Markup {
             dl.facts {
                 dt { "Mode" } dd { (mode) }
                 @if !state.is_empty() {
-                    dt { "State" } dd { (state) @if records > 0 { ": " (text::number(records)) " records" } }
+                    dt { "State" } dd { (state) @if records > 0 { ": " (text::format_number(records)) " records" } }
                     dt { "Epoch" } dd { (number(dr.field("epoch"))) }
-                    dt { "Last log index" } dd { (text::number(number(dr.field("last_wal")))) }
+                    dt { "Last log index" } dd { (text::format_number(number(dr.field("last_wal")))) }
                 }
                 @for (label, value) in optional { @if !value.is_empty() { dt { (label) } dd.path { (value) } } }
             }
@@ -179,7 +179,7 @@ pub(super) fn facts(dr: &Said) -> Markup {
 }
 
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn peers(dr: &Said, may_revoke: bool) -> Markup {
+pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
     let peers = list(dr, "primaries").iter().chain(list(dr, "secondaries"));
     let peers: Vec<_> = peers.collect();
     html! {
@@ -202,8 +202,8 @@ pub(super) fn peers(dr: &Said, may_revoke: bool) -> Markup {
 }
 
 fn row(peer: &Value, may_revoke: bool) -> Markup {
-    let id = text_at(peer, "node_id");
-    let connection = text_at(peer, "connection_status");
+    let id = json_str(peer, "node_id");
+    let connection = json_str(peer, "connection_status");
     html! {
         tr {
             @if id.is_empty() { td { "Primary" } } @else { td.path { (id) } }
@@ -212,10 +212,10 @@ fn row(peer: &Value, may_revoke: bool) -> Markup {
                 @else if connection == "pending" { b.look { "Not activated" } }
                 @else { b.act { "Disconnected" } }
             }
-            td { @if connection != "pending" { (lag(at(peer, "lag_ms"))) } }
-            td { (text::number(number(at(peer, "last_remote_wal")))) }
-            td { (text::time(text_at(peer, "last_heartbeat"))) }
-            td.path { (text_at(peer, "api_address")) }
+            td { @if connection != "pending" { (lag(json_field(peer, "lag_ms"))) } }
+            td { (text::format_number(number(json_field(peer, "last_remote_wal")))) }
+            td { (text::render_time(json_str(peer, "last_heartbeat"))) }
+            td.path { (json_str(peer, "api_address")) }
             @if may_revoke {
                 td.num { a.button.slim.danger id={ "revoke-" (id) } href=(with_query(ADDRESS, &[("do", "revoke"), ("id", id)])) { "Revoke" span.unseen { " " (id) } } }
             }

@@ -6,15 +6,15 @@ use serde_json::json;
 use strongroom_kit::case::Case as _;
 
 use super::{
-    inventory::{self, Entry, Inventory},
+    inventory::{self, CertificateInventory, CertificateInventoryEntry},
     issue,
-    x509::{self, Certificate},
+    x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{Said, at, text_at},
+    client::api::{ApiResponse, json_field, json_str},
     layout::text::{self, with_query},
-    pages::tasks::{confirm::Confirmation, listing, output, task::Task},
-    request::outcome::{Outcome, Stop},
+    pages::tasks::{confirm::ConfirmationPage, listing, output, task::TaskRequest},
+    request::outcome::{EarlyResponse, PageResult},
 };
 
 /// The values of the parameter `show`. A number is the days within which a certificate expires.
@@ -28,88 +28,93 @@ const FILTERS: [(&str, &str); 7] = [
     ("revoked", "Revoked"),
 ];
 
-pub(super) async fn list(task: &Task) -> Outcome {
-    if let Some(serial) = task.query.given("open") {
-        return Ok(Redirect::to(&task.link("certificates", serial)).into_response());
+pub(super) async fn list(task: &TaskRequest) -> PageResult {
+    if let Some(serial) = task.query.get_non_empty("open") {
+        return Ok(Redirect::to(&task.section_url("certificates", serial)).into_response());
     }
-    let content = match Inventory::load(task, task.query.get("after")).await? {
-        Some(inventory) => filtered(task, &inventory),
-        None => listing::denied(task, inventory::LISTING, "Serial number"),
+    let content = match CertificateInventory::load(task, task.query.get("after")).await? {
+        Some(inventory) => render_filtered_list(task, &inventory),
+        None => {
+            listing::render_list_denied(task, inventory::DETAILED_LISTING_PATH, "Serial number")
+        }
     };
-    task.page("Certificates", &issue::button(task), &content)
+    task.render_page("Certificates", &issue::render_issue_button(task), &content)
 }
 
-fn passes(entry: &Entry, filter: &str, now: u64) -> bool {
+fn matches_filter(entry: &CertificateInventoryEntry, filter: &str, now_ms: u64) -> bool {
     match (filter, filter.parse()) {
-        (_, Ok(days)) => entry.expires_within(days, now),
-        ("valid", _) => !entry.is_revoked && entry.not_after >= now,
-        ("expired", _) => entry.not_after < now,
+        (_, Ok(days)) => entry.expires_within(days, now_ms),
+        ("valid", _) => !entry.is_revoked && entry.not_after_ms >= now_ms,
+        ("expired", _) => entry.not_after_ms < now_ms,
         ("revoked", _) => entry.is_revoked,
         _ => true,
     }
 }
 
-fn filtered(task: &Task, inventory: &Inventory) -> Markup {
-    let (find, filter) = (task.query.get("find"), task.query.get("show"));
-    let (wanted, now) = (find.trim().loose_case(), task.user.api.now_ms());
+fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
+    let (raw_search_term, filter) = (task.query.get("find"), task.query.get("show"));
+    let (search_term, now_ms) = (raw_search_term.trim().loose_case(), task.user.api.now_ms());
     let entries = inventory.entries.iter();
-    let entries = entries.filter(|entry| passes(entry, filter, now) && entry.matches(&wanted));
+    let entries = entries
+        .filter(|entry| matches_filter(entry, filter, now_ms) && entry.matches(&search_term));
     let entries: Vec<_> = entries.collect();
-    let (shown, pages) = listing::paginate(task, &entries);
+    let (page_entries, pagination) = listing::paginate(task, &entries);
     html! {
-        (inventory.caveats(task))
-        form.filter method="get" action=(task.here()) role="search" {
-            div { label for="find" { "Name or serial number" } input #find type="search" name="find" value=(find); }
+        (inventory.render_warnings(task))
+        form.filter method="get" action=(task.current_url()) role="search" {
+            div { label for="find" { "Name or serial number" } input #find type="search" name="find" value=(raw_search_term); }
             div {
                 label for="show" { "Status" }
                 select #show name="show" { @for (value, label) in FILTERS { option value=(value) selected[value == filter] { (label) } } }
             }
             button.button { "Filter" }
         }
-        @if shown.is_empty() { p { "No certificates found." } } @else { (inventory::table(task, shown)) (pages) }
-        @if let Some(after) = &inventory.next {
-            p.after { a href=(with_query(&task.here(), &[("find", find), ("show", filter), ("after", after.as_str())])) { "Next batch" } }
+        @if page_entries.is_empty() { p { "No certificates found." } } @else { (inventory::render_table(task, page_entries)) (pagination) }
+        @if let Some(after) = &inventory.next_cursor {
+            p.after { a href=(with_query(&task.current_url(), &[("find", raw_search_term), ("show", filter), ("after", after.as_str())])) { "Next batch" } }
         }
     }
 }
 
 /// The addressed certificate, and the response that it came in.
-async fn load(task: &Task) -> Result<(Certificate, Said), Stop> {
-    let said = task
+async fn load(task: &TaskRequest) -> Result<(CertificateSummary, ApiResponse), EarlyResponse> {
+    let response = task
         .user
-        .expect(task.get(&format!("cert/{}", task.name)).await)?;
-    let certificate = Certificate::parse(text_at(at(&said.body, "data"), "certificate"));
-    Ok((certificate.ok_or_else(|| task.not_found())?, said))
+        .require_success(task.get(&format!("cert/{}", task.name)).await)?;
+    let certificate =
+        CertificateSummary::parse(json_str(json_field(&response.body, "data"), "certificate"));
+    Ok((certificate.ok_or_else(|| task.not_found())?, response))
 }
 
-pub(super) async fn show(task: &Task) -> Outcome {
-    let (certificate, said) = load(task).await?;
-    let data = at(&said.body, "data");
+pub(super) async fn show(task: &TaskRequest) -> PageResult {
+    let (certificate, response) = load(task).await?;
+    let data = json_field(&response.body, "data");
     let (pem, revoked_at) = (
-        text_at(data, "certificate"),
-        text_at(data, "revocation_time_rfc3339"),
+        json_str(data, "certificate"),
+        json_str(data, "revocation_time_rfc3339"),
     );
-    let is_revoked = at(data, "revocation_time")
+    let is_revoked = json_field(data, "revocation_time")
         .as_u64()
         .is_some_and(|time| time > 0);
-    let now = task.user.api.now_ms();
-    let may_revoke = !is_revoked && certificate.not_after >= now && task.may_write("revoke").await;
+    let now_ms = task.user.api.now_ms();
+    let may_revoke =
+        !is_revoked && certificate.not_after_ms >= now_ms && task.may_write("revoke").await;
     let actions = html! {
-        (output::download(task, "Download certificate", certificate.name(), pem))
-        @if may_revoke { a.button.danger href=(task.link_to("revoke")) { "Revoke" } }
+        (output::render_download_button(task, "Download certificate", certificate.name(), pem))
+        @if may_revoke { a.button.danger href=(task.action_url("revoke")) { "Revoke" } }
     };
     let content = html! {
         dl.facts {
-            dt { "Status" } dd { (x509::status(certificate.not_after, is_revoked, now)) }
-            @if is_revoked { dt { "Revoked" } dd { (text::time(revoked_at)) } }
-            (certificate.facts())
-            dt { "Certificate" } dd { (x509::pem(pem)) }
+            dt { "Status" } dd { (x509::render_status(certificate.not_after_ms, is_revoked, now_ms)) }
+            @if is_revoked { dt { "Revoked" } dd { (text::render_time(revoked_at)) } }
+            (certificate.render_fields())
+            dt { "Certificate" } dd { (x509::render_pem(pem)) }
         }
     };
-    task.page(certificate.name(), &actions, &content)
+    task.render_page(certificate.name(), &actions, &content)
 }
 
-pub(super) async fn revoke(task: &Task) -> Outcome {
+pub(super) async fn revoke(task: &TaskRequest) -> PageResult {
     let (certificate, _) = load(task).await?;
     let serial = &certificate.serial;
     let effect = if certificate.is_ca {
@@ -120,13 +125,13 @@ pub(super) async fn revoke(task: &Task) -> Outcome {
     let consequence = format!(
         "The certificate with serial number `{serial}` is revoked. {effect} A revocation cannot be undone."
     );
-    let confirmation = Confirmation {
+    let confirmation = ConfirmationPage {
         question: format!("Revoke {}?", certificate.name()),
         consequence: &consequence,
-        verb: "Revoke",
+        button_label: "Revoke",
         path: "revoke".to_owned(),
         body: Some(json!({ "serial_number": serial })),
-        next: task.here(),
+        next_url: task.current_url(),
         notice: "revoked",
     };
     confirmation.serve(task).await

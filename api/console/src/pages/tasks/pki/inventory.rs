@@ -9,103 +9,115 @@ use strongroom_kit::case::Case as _;
 
 use super::x509;
 use crate::{
-    client::api::{at, text_at, texts},
+    client::api::{json_field, json_str, json_strings},
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text,
     },
-    pages::tasks::{duration::DAY, listing, task::Task},
-    request::outcome::Stop,
+    pages::tasks::{duration::SECONDS_PER_DAY, listing, task::TaskRequest},
+    request::outcome::EarlyResponse,
 };
 
 /// The listing that has the certificates' names and expiry.
-pub(super) const LISTING: &str = "certs/detailed";
+pub(super) const DETAILED_LISTING_PATH: &str = "certs/detailed";
 /// Certificates that one page examines.
-const BATCH: usize = 5_000;
+const BATCH_SIZE: usize = 5_000;
 /// DNS names shown in a row.
-const SHOWN_NAMES: usize = 3;
+const MAX_SHOWN_NAMES: usize = 3;
 
 /// One stored certificate.
-pub(super) struct Entry {
+pub(super) struct CertificateInventoryEntry {
     serial: String,
     common_name: String,
     dns_names: Vec<String>,
     /// Milliseconds since the Unix epoch.
-    pub(super) not_after: u64,
+    pub(super) not_after_ms: u64,
     pub(super) is_revoked: bool,
 }
 
-impl Entry {
+impl CertificateInventoryEntry {
     /// Whether it is valid at `now`, but not `days` later.
-    pub(super) fn expires_within(&self, days: u64, now: u64) -> bool {
-        let end = now.saturating_add(days.saturating_mul(DAY * 1_000));
-        !self.is_revoked && (now..=end).contains(&self.not_after)
+    pub(super) fn expires_within(&self, days: u64, now_ms: u64) -> bool {
+        let end_ms = now_ms.saturating_add(days.saturating_mul(SECONDS_PER_DAY * 1_000));
+        !self.is_revoked && (now_ms..=end_ms).contains(&self.not_after_ms)
     }
 
     /// Whether a name or the serial number contains the lowercase text `wanted`.
-    pub(super) fn matches(&self, wanted: &str) -> bool {
-        let mut all = [&self.serial, &self.common_name]
+    pub(super) fn matches(&self, search_term: &str) -> bool {
+        let mut names = [&self.serial, &self.common_name]
             .into_iter()
             .chain(&self.dns_names);
-        all.any(|text| text.loose_case().contains(wanted))
+        names.any(|text| text.loose_case().contains(search_term))
     }
 }
 
 /// One batch of certificates.
-pub(super) struct Inventory {
+pub(super) struct CertificateInventory {
     /// Unexpired certificates first, by expiry; then expired ones, the latest first.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<CertificateInventoryEntry>,
     /// The serial number after which the next batch begins, if there is one.
-    pub(super) next: Option<String>,
+    pub(super) next_cursor: Option<String>,
     is_partial: bool,
     knows_revocations: bool,
 }
 
-impl Inventory {
+impl CertificateInventory {
     /// Loads the batch after the serial number `after`; `None` if the user cannot list certificates.
-    pub(super) async fn load(task: &Task, after: &str) -> Result<Option<Self>, Stop> {
-        let limit = (BATCH + 1).to_string();
+    pub(super) async fn load(
+        task: &TaskRequest,
+        after: &str,
+    ) -> Result<Option<Self>, EarlyResponse> {
+        let limit = (BATCH_SIZE + 1).to_string();
         let query = [("after", after), ("limit", limit.as_str())];
-        let Some(listed) = task.permitted(task.list(LISTING, &query).await)? else {
+        let Some(listed) = task.unless_denied(task.list(DETAILED_LISTING_PATH, &query).await)?
+        else {
             return Ok(None);
         };
         let mut serials = listed.keys();
-        let has_more = serials.len() > BATCH;
-        serials.truncate(BATCH);
-        let revoked = revoked(task, after, serials.last().map_or("", String::as_str)).await?;
+        let has_more = serials.len() > BATCH_SIZE;
+        serials.truncate(BATCH_SIZE);
+        let revoked =
+            load_revoked_serials(task, after, serials.last().map_or("", String::as_str)).await?;
         let entry = |serial: &String| {
             let info = listed.field("key_info").get(serial)?;
-            let dns_names = texts(at(info, "dns_names"));
-            Some(Entry {
+            let dns_names = json_strings(json_field(info, "dns_names"));
+            Some(CertificateInventoryEntry {
                 serial: serial.clone(),
-                common_name: text_at(info, "common_name").to_owned(),
+                common_name: json_str(info, "common_name").to_owned(),
                 dns_names: dns_names.into_iter().map(str::to_owned).collect(),
-                not_after: text::millis(text_at(info, "not_after")).unwrap_or(u64::MAX),
-                is_revoked: revoked.as_ref().is_some_and(|all| all.contains(serial)),
+                not_after_ms: text::parse_unix_ms(json_str(info, "not_after")).unwrap_or(u64::MAX),
+                is_revoked: revoked
+                    .as_ref()
+                    .is_some_and(|revoked_serials| revoked_serials.contains(serial)),
             })
         };
         let mut entries: Vec<_> = serials.iter().filter_map(entry).collect();
-        let now = task.user.api.now_ms();
-        entries.sort_by_key(|entry| (entry.not_after < now, entry.not_after.abs_diff(now)));
+        let now_ms = task.user.api.now_ms();
+        entries.sort_by_key(|entry| {
+            (
+                entry.not_after_ms < now_ms,
+                entry.not_after_ms.abs_diff(now_ms),
+            )
+        });
         Ok(Some(Self {
             entries,
-            next: serials.pop().filter(|_| has_more),
+            next_cursor: serials.pop().filter(|_| has_more),
             is_partial: has_more || !after.is_empty(),
             knows_revocations: revoked.is_some(),
         }))
     }
 
     /// Warnings about what this batch does not cover.
-    pub(super) fn caveats(&self, task: &Task) -> Markup {
+    pub(super) fn render_warnings(&self, task: &TaskRequest) -> Markup {
         html! {
             @if self.is_partial {
-                (page::alert(Mood::Look, &html! {
-                    "This mount stores more than " (text::number(BATCH as u64)) " certificates. This list covers one batch of them, by serial number."
+                (page::alert(Severity::Warning, &html! {
+                    "This mount stores more than " (text::format_number(BATCH_SIZE as u64)) " certificates. This list covers one batch of them, by serial number."
                 }))
             }
             @if !self.knows_revocations {
-                (page::alert(Mood::Look, &html! {
-                    "Revoked certificates are not marked: that needs the " code { "list" } " capability on " code { (task.path("certs/revoked")) } "."
+                (page::alert(Severity::Warning, &html! {
+                    "Revoked certificates are not marked: that needs the " code { "list" } " capability on " code { (task.api_path("certs/revoked")) } "."
                 }))
             }
         }
@@ -113,39 +125,43 @@ impl Inventory {
 }
 
 /// The revoked serial numbers after `after`, at least up to `last`; `None` if the user cannot list them.
-async fn revoked(task: &Task, after: &str, last: &str) -> Result<Option<BTreeSet<String>>, Stop> {
-    let limit = BATCH.to_string();
-    let (mut all, mut after) = (BTreeSet::new(), after.to_owned());
+async fn load_revoked_serials(
+    task: &TaskRequest,
+    after: &str,
+    last: &str,
+) -> Result<Option<BTreeSet<String>>, EarlyResponse> {
+    let limit = BATCH_SIZE.to_string();
+    let (mut revoked_serials, mut after) = (BTreeSet::new(), after.to_owned());
     // Revocations can outlive their stored certificates, so one request may not reach `last`.
     while after.as_str() < last {
         let query = [("after", after.as_str()), ("limit", limit.as_str())];
-        let Some(listed) = task.permitted(task.list("certs/revoked", &query).await)? else {
+        let Some(listed) = task.unless_denied(task.list("certs/revoked", &query).await)? else {
             return Ok(None);
         };
         let serials = listed.keys();
         after = serials
-            .get(BATCH - 1)
+            .get(BATCH_SIZE - 1)
             .map_or(last, String::as_str)
             .to_owned();
-        all.extend(serials);
+        revoked_serials.extend(serials);
     }
-    Ok(Some(all))
+    Ok(Some(revoked_serials))
 }
 
 /// A table of certificates.
-pub(super) fn table(task: &Task, entries: &[&Entry]) -> Markup {
-    let now = task.user.api.now_ms();
+pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryEntry]) -> Markup {
+    let now_ms = task.user.api.now_ms();
     let rows = html! {
         @for entry in entries {
             tr {
-                td.path { a href=(task.link("certificates", &entry.serial)) { @if entry.common_name.is_empty() { (entry.serial) } @else { (entry.common_name) } } }
+                td.path { a href=(task.section_url("certificates", &entry.serial)) { @if entry.common_name.is_empty() { (entry.serial) } @else { (entry.common_name) } } }
                 td.path {
-                    @for name in entry.dns_names.iter().take(SHOWN_NAMES) { div { (name) } }
-                    @if entry.dns_names.len() > SHOWN_NAMES { div.soft { "and " (entry.dns_names.len() - SHOWN_NAMES) " more" } }
+                    @for name in entry.dns_names.iter().take(MAX_SHOWN_NAMES) { div { (name) } }
+                    @if entry.dns_names.len() > MAX_SHOWN_NAMES { div.soft { "and " (entry.dns_names.len() - MAX_SHOWN_NAMES) " more" } }
                 }
                 td.path.soft title=(entry.serial) { (entry.serial.get(..11).unwrap_or(&entry.serial)) "…" }
-                td { (text::moment(entry.not_after)) }
-                td { (x509::status(entry.not_after, entry.is_revoked, now)) }
+                td { (text::render_unix_ms(entry.not_after_ms)) }
+                td { (x509::render_status(entry.not_after_ms, entry.is_revoked, now_ms)) }
             }
         }
     };
@@ -156,5 +172,5 @@ pub(super) fn table(task: &Task, entries: &[&Entry]) -> Markup {
         "Expires",
         "Status",
     ];
-    listing::table("Certificates", &headings, &rows)
+    listing::render_table("Certificates", &headings, &rows)
 }

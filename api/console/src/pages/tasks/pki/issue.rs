@@ -5,92 +5,92 @@ use serde_json::json;
 
 use super::{
     KEY_TYPES,
-    x509::{self, Certificate},
+    x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{Said, at, text_at, texts},
+    client::api::{ApiResponse, json_field, json_str, json_strings},
     layout::{
-        page::{self, Mood},
+        page::{self, Severity},
         text::with_query,
     },
     pages::tasks::{
-        field::{Field, Input, Source},
-        form::{self, Form},
+        field::{ChoiceSource, InputKind, TaskField},
+        form::{self, TaskForm},
         output,
-        task::Task,
+        task::TaskRequest,
     },
-    request::outcome::Outcome,
+    request::outcome::PageResult,
 };
 
 #[rustfmt::skip]
-const FIELDS: [Field; 8] = [
-    Field::new("role", "Role", Input::Pick(Source::Mount("roles"))).hint("The role limits the names and the validity.").required(),
-    Field::new("common_name", "Common name", Input::Text).hint("Such as `www.example.com`. A host name is also added as a SAN."),
-    Field::new("alt_names", "DNS and email SANs", Input::List).hint("Further names, one per line."),
-    Field::new("ip_sans", "IP SANs", Input::List).hint("One address per line."),
-    Field::new("ttl", "Validity", Input::Duration).empty("the role’s default"),
-    Field::new("csr", "CSR", Input::Multiline).hint("A certificate signing request in PEM format, to keep the private key to yourself.").empty("the server generates a key").advanced(),
-    Field::new("uri_sans", "URI SANs", Input::List).hint("One URI per line.").advanced(),
-    Field::new("key_type", "Key type", Input::Key(KEY_TYPES)).hint("Only for a role that allows any key type.").empty("the role’s key type").advanced(),
+const FIELDS: [TaskField; 8] = [
+    TaskField::new("role", "Role", InputKind::ServerChoice(ChoiceSource::MountListing("roles"))).hint("The role limits the names and the validity.").required(),
+    TaskField::new("common_name", "Common name", InputKind::Text).hint("Such as `www.example.com`. A host name is also added as a SAN."),
+    TaskField::new("alt_names", "DNS and email SANs", InputKind::List).hint("Further names, one per line."),
+    TaskField::new("ip_sans", "IP SANs", InputKind::List).hint("One address per line."),
+    TaskField::new("ttl", "Validity", InputKind::Duration).when_empty("the role’s default"),
+    TaskField::new("csr", "CSR", InputKind::Multiline).hint("A certificate signing request in PEM format, to keep the private key to yourself.").when_empty("the server generates a key").advanced(),
+    TaskField::new("uri_sans", "URI SANs", InputKind::List).hint("One URI per line.").advanced(),
+    TaskField::new("key_type", "Key type", InputKind::KeyTypeAndBits(KEY_TYPES)).hint("Only for a role that allows any key type.").when_empty("the role’s key type").advanced(),
 ];
 
 /// The address of the form, with `role` selected unless it is empty.
-pub(super) fn address(task: &Task, role: &str) -> String {
+pub(super) fn issue_url(task: &TaskRequest, role: &str) -> String {
     with_query(
-        &task.link("certificates", ""),
+        &task.section_url("certificates", ""),
         &[("do", "issue"), ("role", role)],
     )
 }
 
 /// The button that leads to the form. It is shown to everyone: permission depends on the role, which is chosen there.
-pub(super) fn button(task: &Task) -> Markup {
-    html! { a.button.main href=(address(task, "")) { "Issue certificate" } }
+pub(super) fn render_issue_button(task: &TaskRequest) -> Markup {
+    html! { a.button.main href=(issue_url(task, "")) { "Issue certificate" } }
 }
 
-pub(super) async fn serve(task: &Task) -> Outcome {
-    let form = Form {
-        values: json!({ "role": task.query.given("role") }),
-        ..Form::new(task, "Issue a certificate", "Issue", &FIELDS)
+pub(super) async fn serve(task: &TaskRequest) -> PageResult {
+    let form = TaskForm {
+        values: json!({ "role": task.query.get_non_empty("role") }),
+        ..TaskForm::new(task, "Issue a certificate", "Issue", &FIELDS)
     };
-    let mut body = form.body().await?;
-    let role = form::take(&mut body, "role");
+    let mut body = form.submitted_body().await?;
+    let role = form::take_field(&mut body, "role");
     let role = role.as_str().unwrap_or_default();
     // Unlike the other lists, this one must be a comma-separated string.
-    let alt_names = texts(at(&body, "alt_names")).join(",");
-    form::set(&mut body, "alt_names", alt_names);
-    let operation = if at(&body, "csr").is_null() {
+    let alt_names = json_strings(json_field(&body, "alt_names")).join(",");
+    form::set_field(&mut body, "alt_names", alt_names);
+    let operation = if json_field(&body, "csr").is_null() {
         "issue"
     } else {
         "sign"
     };
-    let said = form.post(&format!("{operation}/{role}"), &body).await?;
-    issued(task, &said, role)
+    let response = form.post(&format!("{operation}/{role}"), &body).await?;
+    render_issued_certificate(task, &response, role)
 }
 
-fn issued(task: &Task, said: &Said, role: &str) -> Outcome {
-    let data = at(&said.body, "data");
-    let (pem, key) = (text_at(data, "certificate"), text_at(data, "private_key"));
-    let chain = texts(at(data, "ca_chain")).join("\n");
+fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
+    let data = json_field(&response.body, "data");
+    let (pem, private_key) = (json_str(data, "certificate"), json_str(data, "private_key"));
+    let chain = json_strings(json_field(data, "ca_chain")).join("\n");
     // The key must reach the user even if the certificate cannot be parsed.
-    let certificate = Certificate::parse(pem).unwrap_or_default();
+    let certificate = CertificateSummary::parse(pem).unwrap_or_default();
     let name = certificate.name();
     let content = html! {
-        @if !key.is_empty() { (page::alert(Mood::Look, &html! { "Download the private key before you leave this page. The server does not store it." })) }
-        @if !text_at(&said.body, "lease_id").is_empty() {
-            (page::alert(Mood::Look, &html! { "The role attaches a lease to the certificate. Revoking the token of this session, as a logout can, revokes the certificate." }))
+        @if !private_key.is_empty() { (page::alert(Severity::Warning, &html! { "Download the private key before you leave this page. The server does not store it." })) }
+        @if !json_str(&response.body, "lease_id").is_empty() {
+            (page::alert(Severity::Warning, &html! { "The role attaches a lease to the certificate. Revoking the token of this session, as a logout can, revokes the certificate." }))
         }
-        (page::warnings(&said.body))
+        (page::warnings(&response.body))
         div.actions.about {
-            (output::download(task, "Download certificate", name, pem))
-            @if !key.is_empty() { (output::download(task, "Download private key", &format!("{name}-key"), key)) }
-            (output::download(task, "Download CA chain", &format!("{name}-chain"), &chain))
+            (output::render_download_button(task, "Download certificate", name, pem))
+            @if !private_key.is_empty() { (output::render_download_button(task, "Download private key", &format!("{name}-key"), private_key)) }
+            (output::render_download_button(task, "Download CA chain", &format!("{name}-chain"), &chain))
         }
         dl.facts {
-            (certificate.facts())
-            dt { "Certificate" } dd { (x509::pem(pem)) }
-            @if !key.is_empty() { dt { "Private key" } dd { (page::masked("private key", key)) } }
+            (certificate.render_fields())
+            dt { "Certificate" } dd { (x509::render_pem(pem)) }
+            @if !private_key.is_empty() { dt { "Private key" } dd { (page::masked_value("private key", private_key)) } }
         }
     };
-    let actions = html! { a.button href=(address(task, role)) { "Issue another" } };
-    task.page(&format!("Issued {name}"), &actions, &content)
+    let actions = html! { a.button href=(issue_url(task, role)) { "Issue another" } };
+    task.render_page(&format!("Issued {name}"), &actions, &content)
 }

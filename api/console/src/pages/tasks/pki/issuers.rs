@@ -5,70 +5,70 @@ use serde_json::json;
 
 use super::{
     issuer_list, setup,
-    x509::{self, Certificate},
+    x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{at, text_at, texts},
-    pages::tasks::{confirm::Confirmation, output, task::Task},
-    request::outcome::Outcome,
+    client::api::{json_field, json_str, json_strings},
+    pages::tasks::{confirm::ConfirmationPage, output, task::TaskRequest},
+    request::outcome::PageResult,
 };
 
-pub(super) async fn list(task: &Task) -> Outcome {
-    let listed = issuer_list::all(task).await?;
-    let table = issuer_list::table(task, &listed).await;
-    let choices = setup::choices(task).await;
+pub(super) async fn list(task: &TaskRequest) -> PageResult {
+    let listed = issuer_list::list_issuers(task).await?;
+    let table = issuer_list::render_table(task, &listed).await;
+    let choices = setup::render_choices(task).await;
     let content = html! {
         @if listed.keys().is_empty() { p { "This mount has no CA yet." } } @else { (table) }
         @if let Some(choices) = choices { section { h2 { "Add a CA" } (choices) } }
     };
-    task.page("Issuers", &html! {}, &content)
+    task.render_page("Issuers", &html! {}, &content)
 }
 
-pub(super) async fn show(task: &Task) -> Outcome {
-    let said = task
+pub(super) async fn show(task: &TaskRequest) -> PageResult {
+    let response = task
         .user
-        .expect(task.get(&format!("issuer/{}/json", task.name)).await)?;
-    let data = at(&said.body, "data");
-    let (id, pem) = (text_at(data, "issuer_id"), text_at(data, "certificate"));
-    let certificate = Certificate::parse(pem).ok_or_else(|| task.not_found())?;
-    let chain: Vec<_> = texts(at(data, "ca_chain"))
+        .require_success(task.get(&format!("issuer/{}/json", task.name)).await)?;
+    let data = json_field(&response.body, "data");
+    let (id, pem) = (json_str(data, "issuer_id"), json_str(data, "certificate"));
+    let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
+    let chain: Vec<_> = json_strings(json_field(data, "ca_chain"))
         .into_iter()
         .map(str::trim)
         .collect();
-    let listed = issuer_list::all(task).await?;
-    let info = at(listed.field("key_info"), id);
+    let listed = issuer_list::list_issuers(task).await?;
+    let info = json_field(listed.field("key_info"), id);
     let (is_default, has_key) = (
-        at(info, "is_default") == true,
-        !text_at(info, "key_id").is_empty(),
+        json_field(info, "is_default") == true,
+        !json_str(info, "key_id").is_empty(),
     );
-    let may_choose = has_key && !is_default && task.may_write("config/issuers").await;
+    let may_make_default = has_key && !is_default && task.may_write("config/issuers").await;
     let name = certificate.name();
     let actions = html! {
-        (output::download(task, "Download certificate", name, pem))
-        @if chain.len() > 1 { (output::download(task, "Download CA chain", &format!("{name}-chain"), &chain.join("\n"))) }
-        @if may_choose { a.button href=(task.link_to("default")) { "Make default" } }
+        (output::render_download_button(task, "Download certificate", name, pem))
+        @if chain.len() > 1 { (output::render_download_button(task, "Download CA chain", &format!("{name}-chain"), &chain.join("\n"))) }
+        @if may_make_default { a.button href=(task.action_url("default")) { "Make default" } }
     };
     let content = html! {
         dl.facts {
-            dt { "Type" } dd { (certificate.kind()) " CA " (x509::expiry_warning(certificate.not_after, task.user.api.now_ms())) }
+            dt { "Type" } dd { (certificate.ca_type()) " CA " (x509::render_expiry_warning(certificate.not_after_ms, task.user.api.now_ms())) }
             dt { "Default issuer" } dd { @if is_default { "Yes" } @else { "No" } }
             dt { "Private key" } dd { @if has_key { "In this mount" } @else { "Not in this mount: this issuer cannot sign" } }
-            (certificate.facts())
-            dt { "Issuer ID" } dd { (output::copyable(id)) }
-            dt { "Certificate" } dd { (x509::pem(pem)) }
+            (certificate.render_fields())
+            dt { "Issuer ID" } dd { (output::render_copyable(id)) }
+            dt { "Certificate" } dd { (x509::render_pem(pem)) }
         }
     };
-    task.page(name, &actions, &content)
+    task.render_page(name, &actions, &content)
 }
 
-pub(super) async fn make_default(task: &Task) -> Outcome {
-    let confirmation = Confirmation {
+pub(super) async fn make_default(task: &TaskRequest) -> PageResult {
+    let confirmation = ConfirmationPage {
         question: "Make this CA the default issuer?".to_owned(),
         consequence: "Every role that does not name an issuer then issues certificates from this CA. Clients must trust it first.",
-        verb: "Make default",
+        button_label: "Make default",
         path: "config/issuers".to_owned(),
         body: Some(json!({ "default": task.name })),
-        next: task.here(),
+        next_url: task.current_url(),
         notice: "saved",
     };
     confirmation.serve(task).await

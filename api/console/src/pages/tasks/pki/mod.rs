@@ -11,11 +11,11 @@ mod setup;
 mod urls;
 mod x509;
 
-use super::{field::Options, task::Task};
-use crate::request::outcome::Outcome;
+use super::{field::SelectOptions, task::TaskRequest};
+use crate::request::outcome::PageResult;
 
 /// The key types that a role can require.
-const ROLE_KEY_TYPES: Options = &[
+const ROLE_KEY_TYPES: SelectOptions = &[
     ("ec:256", "ECDSA P-256"),
     ("ec:384", "ECDSA P-384"),
     ("ec:521", "ECDSA P-521"),
@@ -26,9 +26,9 @@ const ROLE_KEY_TYPES: Options = &[
     ("any:0", "Any"),
 ];
 /// The key types that can be generated: all but "Any".
-const KEY_TYPES: Options = ROLE_KEY_TYPES.split_at(ROLE_KEY_TYPES.len() - 1).0;
+const KEY_TYPES: SelectOptions = ROLE_KEY_TYPES.split_at(ROLE_KEY_TYPES.len() - 1).0;
 
-pub(super) async fn serve(task: &Task) -> Outcome {
+pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     match (task.section.as_str(), task.name.is_empty(), task.action()) {
         ("overview", true, "") => overview::show(task).await,
         ("certificates", true, "") => certificates::list(task).await,
@@ -37,11 +37,11 @@ pub(super) async fn serve(task: &Task) -> Outcome {
         ("certificates", false, "revoke") => certificates::revoke(task).await,
         ("roles", ..) => roles::serve(task).await,
         ("issuers", true, "") => issuers::list(task).await,
-        ("issuers", true, "root") => setup::root(task).await,
-        ("issuers", true, "intermediate") => setup::intermediate(task).await,
-        ("issuers", true, "sign") => setup::sign(task).await,
+        ("issuers", true, "root") => setup::generate_root(task).await,
+        ("issuers", true, "intermediate") => setup::generate_intermediate(task).await,
+        ("issuers", true, "sign") => setup::sign_intermediate(task).await,
         ("issuers", true, "set-signed") => setup::set_signed(task).await,
-        ("issuers", true, "import") => setup::import(task).await,
+        ("issuers", true, "import") => setup::import_ca(task).await,
         ("issuers", false, "") => issuers::show(task).await,
         ("issuers", false, "default") => issuers::make_default(task).await,
         ("urls", true, "") => urls::serve(task).await,

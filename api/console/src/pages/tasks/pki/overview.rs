@@ -3,62 +3,64 @@
 use maud::{Markup, html};
 
 use super::{
-    inventory::{self, Inventory},
+    inventory::{self, CertificateInventory},
     issue, issuer_list, setup,
-    x509::SOON_DAYS,
+    x509::EXPIRY_WARNING_DAYS,
 };
-use crate::{layout::text::with_query, pages::tasks::task::Task, request::outcome::Outcome};
+use crate::{
+    layout::text::with_query, pages::tasks::task::TaskRequest, request::outcome::PageResult,
+};
 
 /// Most expiring certificates on this page.
-const SHOWN: usize = 10;
+const MAX_EXPIRING_ROWS: usize = 10;
 
 const STEPS: [&str; 3] = ["Set up a CA", "Create a role", "Issue certificates"];
 
-pub(super) async fn show(task: &Task) -> Outcome {
-    let listed = issuer_list::all(task).await?;
+pub(super) async fn show(task: &TaskRequest) -> PageResult {
+    let listed = issuer_list::list_issuers(task).await?;
     if listed.keys().is_empty() {
-        let choices = setup::choices(task).await;
+        let choices = setup::render_choices(task).await;
         let content = html! {
-            (setup::steps(&STEPS, 0))
+            (setup::render_steps(&STEPS, 0))
             @if let Some(choices) = choices { (choices) } @else { p { "This mount has no CA yet, and your policies do not allow adding one." } }
         };
-        return task.page("Set up a CA", &html! {}, &content);
+        return task.render_page("Set up a CA", &html! {}, &content);
     }
     let roles = task.list("roles", &[("limit", "1")]).await;
     let needs_role = roles.is_ok() && roles.keys().is_empty() && task.may_write("roles/").await;
-    let issuers = issuer_list::table(task, &listed).await;
-    let inventory = Inventory::load(task, "").await?;
+    let issuers = issuer_list::render_table(task, &listed).await;
+    let inventory = CertificateInventory::load(task, "").await?;
     let actions = html! {
-        @if needs_role { a.button.main href=(with_query(&task.link("roles", ""), &[("do", "create")])) { "Create role" } }
-        @else { (issue::button(task)) }
+        @if needs_role { a.button.main href=(with_query(&task.section_url("roles", ""), &[("do", "create")])) { "Create role" } }
+        @else { (issue::render_issue_button(task)) }
     };
     let content = html! {
-        @if needs_role { (setup::steps(&STEPS, 1)) }
+        @if needs_role { (setup::render_steps(&STEPS, 1)) }
         section.first { h2 { "Issuers" } (issuers) }
-        @if let Some(inventory) = &inventory { (expiring(task, inventory)) }
+        @if let Some(inventory) = &inventory { (render_expiring_certificates(task, inventory)) }
     };
-    task.page("Overview", &actions, &content)
+    task.render_page("Overview", &actions, &content)
 }
 
-fn expiring(task: &Task, inventory: &Inventory) -> Markup {
-    let now = task.user.api.now_ms();
-    let soon = inventory.entries.iter();
-    let soon: Vec<_> = soon
-        .filter(|entry| entry.expires_within(SOON_DAYS, now))
+fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
+    let now_ms = task.user.api.now_ms();
+    let expiring_entries = inventory.entries.iter();
+    let expiring_entries: Vec<_> = expiring_entries
+        .filter(|entry| entry.expires_within(EXPIRY_WARNING_DAYS, now_ms))
         .collect();
-    let all = with_query(
-        &task.link("certificates", ""),
-        &[("show", &SOON_DAYS.to_string())],
+    let all_expiring_url = with_query(
+        &task.section_url("certificates", ""),
+        &[("show", &EXPIRY_WARNING_DAYS.to_string())],
     );
     html! {
         section {
-            h2 { "Certificates that expire within " (SOON_DAYS) " days" }
-            (inventory.caveats(task))
-            @match soon.chunks(SHOWN).next() {
-                Some(first) => { (inventory::table(task, first)) }
+            h2 { "Certificates that expire within " (EXPIRY_WARNING_DAYS) " days" }
+            (inventory.render_warnings(task))
+            @match expiring_entries.chunks(MAX_EXPIRING_ROWS).next() {
+                Some(first) => { (inventory::render_table(task, first)) }
                 None => { p { "None found." } }
             }
-            @if soon.len() > SHOWN || inventory.next.is_some() { p.after { a href=(all) { "All expiring certificates" } } }
+            @if expiring_entries.len() > MAX_EXPIRING_ROWS || inventory.next_cursor.is_some() { p.after { a href=(all_expiring_url) { "All expiring certificates" } } }
         }
     }
 }

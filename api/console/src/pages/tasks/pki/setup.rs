@@ -7,30 +7,30 @@ use serde_json::{Value, json};
 
 use super::{KEY_TYPES, issuer_list};
 use crate::{
-    client::api::{Said, at, text_at, texts},
+    client::api::{ApiResponse, json_field, json_str, json_strings},
     layout::{page, text::with_query},
     pages::tasks::{
         duration,
-        field::{Field, Input, Source},
-        form::{self, Form},
+        field::{ChoiceSource, InputKind, TaskField},
+        form::{self, TaskForm},
         output, resource,
-        task::Task,
+        task::TaskRequest,
     },
-    request::outcome::{Outcome, Stop},
+    request::outcome::{EarlyResponse, PageResult},
 };
 
-const GENERATE_ROOT: &str = "root/generate/internal";
-const GENERATE_CSR: &str = "intermediate/generate/internal";
-const SET_SIGNED: &str = "intermediate/set-signed";
-const IMPORT: &str = "config/ca";
+const GENERATE_ROOT_PATH: &str = "root/generate/internal";
+const GENERATE_CSR_PATH: &str = "intermediate/generate/internal";
+const SET_SIGNED_PATH: &str = "intermediate/set-signed";
+const IMPORT_CA_PATH: &str = "config/ca";
 
 /// Action, API path, label and description of each way to add a CA.
 #[rustfmt::skip]
 const CHOICES: [(&str, &str, &str, &str); 4] = [
-    ("root", GENERATE_ROOT, "Generate a root CA", "A new self-signed CA. Its private key never leaves the server."),
-    ("intermediate", GENERATE_CSR, "Generate an intermediate CA", "A new key and a CSR, which another PKI mount or an external CA signs."),
-    ("set-signed", SET_SIGNED, "Import a signed intermediate", "The certificate that an external CA has issued for a CSR from this mount."),
-    ("import", IMPORT, "Import an existing CA", "A CA certificate with its private key, in PEM format."),
+    ("root", GENERATE_ROOT_PATH, "Generate a root CA", "A new self-signed CA. Its private key never leaves the server."),
+    ("intermediate", GENERATE_CSR_PATH, "Generate an intermediate CA", "A new key and a CSR, which another PKI mount or an external CA signs."),
+    ("set-signed", SET_SIGNED_PATH, "Import a signed intermediate", "The certificate that an external CA has issued for a CSR from this mount."),
+    ("import", IMPORT_CA_PATH, "Import an existing CA", "A CA certificate with its private key, in PEM format."),
 ];
 
 const INTERMEDIATE_STEPS: [&str; 3] = [
@@ -40,49 +40,49 @@ const INTERMEDIATE_STEPS: [&str; 3] = [
 ];
 
 #[rustfmt::skip]
-const SUBJECT: [Field; 5] = [
-    Field::new("common_name", "Common name", Input::Text).hint("The name of the CA, such as `Example Root CA`.").required(),
-    Field::new("organization", "Organization", Input::Attribute),
-    Field::new("key_type", "Key type", Input::Key(KEY_TYPES)).initial("ec:384"),
-    Field::new("ou", "Organizational unit", Input::Attribute).advanced(),
-    Field::new("country", "Country", Input::Attribute).hint("A two-letter code.").advanced(),
+const SUBJECT_FIELDS: [TaskField; 5] = [
+    TaskField::new("common_name", "Common name", InputKind::Text).hint("The name of the CA, such as `Example Root CA`.").required(),
+    TaskField::new("organization", "Organization", InputKind::SubjectAttribute),
+    TaskField::new("key_type", "Key type", InputKind::KeyTypeAndBits(KEY_TYPES)).initial("ec:384"),
+    TaskField::new("ou", "Organizational unit", InputKind::SubjectAttribute).advanced(),
+    TaskField::new("country", "Country", InputKind::SubjectAttribute).hint("A two-letter code.").advanced(),
 ];
 
-const VALIDITY: Field = Field::new("ttl", "Validity", Input::Duration).required();
-const RAISE: Field = Field::new("raise_max_ttl", "Raise the signing mount’s maximum TTL to this validity if it is lower", Input::Checkbox)
+const VALIDITY: TaskField = TaskField::new("ttl", "Validity", InputKind::Duration).required();
+const RAISE_MAX_TTL: TaskField = TaskField::new("raise_max_ttl", "Raise the signing mount’s maximum TTL to this validity if it is lower", InputKind::Checkbox)
     .hint("The maximum TTL limits every certificate that a mount signs, and is 32 days by default. Raising it also affects roles that have no maximum of their own.");
 
 #[rustfmt::skip]
-const CONSTRAINTS: [Field; 2] = [
-    Field::new("max_path_length", "Maximum path length", Input::Number).hint("The number of CA levels allowed below this CA.").empty("no limit of its own").advanced(),
-    Field::new("permitted_dns_domains", "Permitted DNS domains", Input::List).hint("A name constraint, one domain per line.").empty("any domain").advanced(),
+const CONSTRAINTS: [TaskField; 2] = [
+    TaskField::new("max_path_length", "Maximum path length", InputKind::Number).hint("The number of CA levels allowed below this CA.").when_empty("no limit of its own").advanced(),
+    TaskField::new("permitted_dns_domains", "Permitted DNS domains", InputKind::List).hint("A name constraint, one domain per line.").when_empty("any domain").advanced(),
 ];
 
-const ISSUER_NAME: Field = Field::new("issuer_name", "Issuer name", Input::Text)
+const ISSUER_NAME: TaskField = TaskField::new("issuer_name", "Issuer name", InputKind::Text)
     .hint("A short name by which roles can refer to this CA.")
     .advanced();
 
 /// The ways to add a CA that the user's policies allow; `None` if there is none.
-pub(super) async fn choices(task: &Task) -> Option<Markup> {
-    let paths = CHOICES.map(|(_, path, ..)| task.path(path));
-    let rights = task
+pub(super) async fn render_choices(task: &TaskRequest) -> Option<Markup> {
+    let paths = CHOICES.map(|(_, path, ..)| task.api_path(path));
+    let capabilities = task
         .user
-        .rights_at(&paths.each_ref().map(String::as_str))
+        .capabilities_at(&paths.each_ref().map(String::as_str))
         .await;
     let allowed = CHOICES
         .into_iter()
-        .filter(|(_, path, ..)| rights.may_write(&task.path(path)));
+        .filter(|(_, path, ..)| capabilities.allows_write(&task.api_path(path)));
     let allowed: Vec<_> = allowed.collect();
     let choices = html! {
-        @for (action, _, label, about) in &allowed {
-            div.choice.setup { p { (about) } a.button href=(address(task, action)) { (label) } }
+        @for (action, _, label, description) in &allowed {
+            div.choice.setup { p { (description) } a.button href=(setup_url(task, action)) { (label) } }
         }
     };
     (!allowed.is_empty()).then_some(choices)
 }
 
 /// A progress indicator, at the step with index `current`.
-pub(super) fn steps(labels: &[&str], current: usize) -> Markup {
+pub(super) fn render_steps(labels: &[&str], current: usize) -> Markup {
     html! {
         ol.steps.about {
             @for (index, label) in labels.iter().enumerate() {
@@ -92,129 +92,135 @@ pub(super) fn steps(labels: &[&str], current: usize) -> Markup {
     }
 }
 
-fn address(task: &Task, action: &str) -> String {
-    with_query(&task.link("issuers", ""), &[("do", action)])
+fn setup_url(task: &TaskRequest, action: &str) -> String {
+    with_query(&task.section_url("issuers", ""), &[("do", action)])
 }
 
-pub(super) async fn root(task: &Task) -> Outcome {
-    let own = [VALIDITY.initial("315360000"), RAISE, ISSUER_NAME];
-    let fields = [&SUBJECT[..], &own, &CONSTRAINTS].concat();
+pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
+    let root_fields = [VALIDITY.initial("315360000"), RAISE_MAX_TTL, ISSUER_NAME];
+    let fields = [&SUBJECT_FIELDS[..], &root_fields, &CONSTRAINTS].concat();
     // Without a CA, the mount has issued nothing that its limit was chosen for.
-    let is_first = issuer_list::all(task).await?.keys().is_empty();
-    let form = Form {
+    let is_first = issuer_list::list_issuers(task).await?.keys().is_empty();
+    let form = TaskForm {
         values: json!({ "raise_max_ttl": is_first }),
-        ..Form::new(task, "Generate a root CA", "Generate root CA", &fields)
+        ..TaskForm::new(task, "Generate a root CA", "Generate root CA", &fields)
     };
-    let mut body = form.body().await?;
+    let mut body = form.submitted_body().await?;
     // The name of a CA is no host name.
-    form::set(&mut body, "exclude_cn_from_sans", true);
-    let said = request_certificate(&form, &task.mount, GENERATE_ROOT, body).await?;
-    task.done(&said, &task.link("overview", ""), "created")
+    form::set_field(&mut body, "exclude_cn_from_sans", true);
+    let response = request_certificate(&form, &task.mount, GENERATE_ROOT_PATH, body).await?;
+    task.redirect_with_notice(&response, &task.section_url("overview", ""), "created")
 }
 
-pub(super) async fn intermediate(task: &Task) -> Outcome {
-    let mut fields = SUBJECT;
+pub(super) async fn generate_intermediate(task: &TaskRequest) -> PageResult {
+    let mut fields = SUBJECT_FIELDS;
     if let Some(name) = fields.first_mut() {
         name.hint = "The name of the CA, such as `Example Issuing CA`.";
     }
-    let form = Form {
-        intro: steps(&INTERMEDIATE_STEPS, 0),
-        ..Form::new(task, "Generate an intermediate CA", "Generate CSR", &fields)
+    let form = TaskForm {
+        intro: render_steps(&INTERMEDIATE_STEPS, 0),
+        ..TaskForm::new(task, "Generate an intermediate CA", "Generate CSR", &fields)
     };
-    let mut body = form.body().await?;
-    form::set(&mut body, "exclude_cn_from_sans", true);
-    let said = form.post(GENERATE_CSR, &body).await?;
-    let csr = text_at(at(&said.body, "data"), "csr");
+    let mut body = form.submitted_body().await?;
+    form::set_field(&mut body, "exclude_cn_from_sans", true);
+    let response = form.post(GENERATE_CSR_PATH, &body).await?;
+    let csr = json_str(json_field(&response.body, "data"), "csr");
     if task
         .user
-        .stores
+        .secrets_engines
         .iter()
-        .any(|mount| mount.kind == "pki" && mount.path != task.mount)
+        .any(|mount| mount.mount_type == "pki" && mount.path != task.mount)
     {
-        return Err(signing_form(task, csr, &said.body).show(None).await);
+        return Err(signing_form(task, csr, &response.body).show(None).await);
     }
-    let content = external_signing(task, csr, &said.body);
-    task.page("Sign the intermediate CA", &html! {}, &content)
+    let content = render_external_signing(task, csr, &response.body);
+    task.render_page("Sign the intermediate CA", &html! {}, &content)
 }
 
 #[rustfmt::skip]
-const SIGNING: [Field; 6] = {
+const SIGNING_FIELDS: [TaskField; 6] = {
     let [path_length, domains] = CONSTRAINTS;
     [
-        Field::new("csr", "CSR", Input::Hidden).required(),
-        Field::new("parent", "Parent CA", Input::Pick(Source::OtherPkiMounts)).hint("The mount whose default issuer signs the CSR.").required(),
+        TaskField::new("csr", "CSR", InputKind::Hidden).required(),
+        TaskField::new("parent", "Parent CA", InputKind::ServerChoice(ChoiceSource::OtherPkiMounts)).hint("The mount whose default issuer signs the CSR.").required(),
         VALIDITY.initial("157680000"),
-        RAISE,
+        RAISE_MAX_TTL,
         path_length.initial("0"),
         domains,
     ]
 };
 
-fn external_signing(task: &Task, csr: &str, response: &Value) -> Markup {
+fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> Markup {
     html! {
-        (steps(&INTERMEDIATE_STEPS, 1))
+        (render_steps(&INTERMEDIATE_STEPS, 1))
         (page::warnings(response))
         section.first {
             h2 { "With an external CA" }
             p { "Download the CSR before you leave this page, and have it signed. The private key stays in this mount. You can import the certificate later, under Issuers." }
             div.actions {
-                (output::download(task, "Download CSR", "intermediate-csr", csr))
-                a.button href=(address(task, "set-signed")) { "Import the signed certificate" }
+                (output::render_download_button(task, "Download CSR", "intermediate-csr", csr))
+                a.button href=(setup_url(task, "set-signed")) { "Import the signed certificate" }
             }
-            div.after { (super::x509::pem(csr)) }
+            div.after { (super::x509::render_pem(csr)) }
         }
     }
 }
 
-fn signing_form<'t>(task: &'t Task, csr: &str, response: &Value) -> Form<'t> {
-    Form {
-        intro: html! { (external_signing(task, csr, response)) section { h2 { "With a CA on this server" } } },
+fn signing_form<'t>(task: &'t TaskRequest, csr: &str, response: &Value) -> TaskForm<'t> {
+    TaskForm {
+        intro: html! { (render_external_signing(task, csr, response)) section { h2 { "With a CA on this server" } } },
         values: json!({ "csr": csr }),
-        target: address(task, "sign"),
-        ..Form::new(
+        action_url: setup_url(task, "sign"),
+        ..TaskForm::new(
             task,
             "Sign the intermediate CA",
             "Sign and import",
-            &SIGNING,
+            &SIGNING_FIELDS,
         )
     }
 }
 
 /// Has another mount sign the CSR, and imports the certificate with its chain.
-pub(super) async fn sign(task: &Task) -> Outcome {
+pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     resource::require_form(task)?;
     let csr = task.form.as_ref().map_or("", |form| form.get("csr"));
     let form = signing_form(task, csr, &Value::Null);
-    let mut body = form.body().await?;
-    let parent = form::take(&mut body, "parent");
-    let mut mounts = task.user.stores.iter();
-    let Some(parent) = mounts.find(|mount| mount.kind == "pki" && parent == mount.path) else {
+    let mut body = form.submitted_body().await?;
+    let parent = form::take_field(&mut body, "parent");
+    let mut mounts = task.user.secrets_engines.iter();
+    let Some(parent) = mounts.find(|mount| mount.mount_type == "pki" && parent == mount.path)
+    else {
         return Err(form.show(Some("Parent CA: choose a PKI mount.")).await);
     };
-    form::set(&mut body, "use_csr_values", true);
-    form::set(&mut body, "exclude_cn_from_sans", true);
+    form::set_field(&mut body, "use_csr_values", true);
+    form::set_field(&mut body, "exclude_cn_from_sans", true);
     let signed = request_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
-    let mut chain = vec![text_at(at(&signed.body, "data"), "certificate")];
-    chain.extend(texts(signed.field("ca_chain")));
+    let mut chain = vec![json_str(json_field(&signed.body, "data"), "certificate")];
+    chain.extend(json_strings(signed.field("ca_chain")));
     chain.dedup();
     let chain = chain.join("\n");
     let imported = task
-        .post(SET_SIGNED, &json!({ "certificate": chain }))
+        .post(SET_SIGNED_PATH, &json!({ "certificate": chain }))
         .await;
     if !imported.is_ok() {
         // The certificate exists by now, so it must not be lost.
         let content = html! {
-            (page::alert(page::Mood::Act, &html! { "The certificate was signed, but not imported: " (imported.why()) }))
-            div.actions { (output::download(task, "Download certificate", "intermediate", &chain)) }
+            (page::alert(page::Severity::Error, &html! { "The certificate was signed, but not imported: " (imported.error_message()) }))
+            div.actions { (output::render_download_button(task, "Download certificate", "intermediate", &chain)) }
         };
-        return task.page("Import the intermediate CA", &html! {}, &content);
+        return task.render_page("Import the intermediate CA", &html! {}, &content);
     }
-    let warnings = [&signed, &imported].map(|said| texts(at(&said.body, "warnings")));
-    let both = Said {
+    let warnings =
+        [&signed, &imported].map(|response| json_strings(json_field(&response.body, "warnings")));
+    let combined_warnings = ApiResponse {
         body: json!({ "warnings": warnings.concat() }),
-        ..Said::default()
+        ..ApiResponse::default()
     };
-    task.done(&both, &task.link("overview", ""), "imported")
+    task.redirect_with_notice(
+        &combined_warnings,
+        &task.section_url("overview", ""),
+        "imported",
+    )
 }
 
 /// Posts a request for a CA certificate to `inner` of `mount`.
@@ -222,72 +228,83 @@ pub(super) async fn sign(task: &Task) -> Outcome {
 /// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the maximum if the user has chosen that,
 /// and otherwise stops before anything is signed. If the user cannot read the maximum, the API's warning is shown afterwards.
 async fn request_certificate(
-    form: &Form<'_>,
+    form: &TaskForm<'_>,
     mount: &str,
-    inner: &str,
+    relative_path: &str,
     mut body: Value,
-) -> Result<Said, Stop> {
+) -> Result<ApiResponse, EarlyResponse> {
     let user = &form.task.user;
-    let may_raise = form::take(&mut body, RAISE.name) == true;
-    let ttl = text_at(&body, "ttl").trim_end_matches('s');
+    let may_raise = form::take_field(&mut body, RAISE_MAX_TTL.name) == true;
+    let ttl = json_str(&body, "ttl").trim_end_matches('s');
     let ttl = ttl.parse::<u64>().unwrap_or_default();
-    let tune = format!("sys/mounts/{mount}tune");
-    let maximum = user.get(&tune).await.field("max_lease_ttl").as_u64();
+    let tune_path = format!("sys/mounts/{mount}tune");
+    let max_ttl = user.get(&tune_path).await.field("max_lease_ttl").as_u64();
     let mut note = String::new();
-    if let Some(maximum) = maximum.filter(|maximum| *maximum < ttl) {
-        let limit = format!("The maximum TTL of {mount} is {}", duration::exact(maximum));
+    if let Some(max_ttl) = max_ttl.filter(|max_ttl| *max_ttl < ttl) {
+        let limit_message = format!(
+            "The maximum TTL of {mount} is {}",
+            duration::format_exact(max_ttl)
+        );
         if !may_raise {
-            let why = format!("{limit}. Choose a shorter validity, or raise the maximum.");
-            return Err(form.show(Some(&why)).await);
+            let reason =
+                format!("{limit_message}. Choose a shorter validity, or raise the maximum.");
+            return Err(form.show(Some(&reason)).await);
         }
         let tuned = user
-            .post(&tune, &json!({ "max_lease_ttl": format!("{ttl}s") }))
+            .post(&tune_path, &json!({ "max_lease_ttl": format!("{ttl}s") }))
             .await;
         if !tuned.is_ok() {
-            let why = format!("{limit} and could not be raised: {}", tuned.why());
-            return Err(form.show(Some(&why)).await);
+            let reason = format!(
+                "{limit_message} and could not be raised: {}",
+                tuned.error_message()
+            );
+            return Err(form.show(Some(&reason)).await);
         }
         note = format!(
             " (The maximum TTL of {mount} was already raised to {}.)",
-            duration::exact(ttl)
+            duration::format_exact(ttl)
         );
     }
-    let said = user.post(&format!("{mount}{inner}"), &body).await;
-    if !said.is_ok() {
-        return Err(form.show(Some(&format!("{}{note}", said.why()))).await);
+    let response = user.post(&format!("{mount}{relative_path}"), &body).await;
+    if !response.is_ok() {
+        return Err(form
+            .show(Some(&format!("{}{note}", response.error_message())))
+            .await);
     }
-    Ok(said)
+    Ok(response)
 }
 
-pub(super) async fn set_signed(task: &Task) -> Outcome {
+pub(super) async fn set_signed(task: &TaskRequest) -> PageResult {
     let fields = [
-        Field::new("certificate", "Signed certificate", Input::Multiline)
+        TaskField::new("certificate", "Signed certificate", InputKind::Multiline)
             .hint("In PEM format, followed by the certificates of its parent CAs.")
             .required(),
     ];
-    let form = Form {
-        intro: steps(&INTERMEDIATE_STEPS, 2),
-        ..Form::new(task, "Import a signed intermediate", "Import", &fields)
+    let form = TaskForm {
+        intro: render_steps(&INTERMEDIATE_STEPS, 2),
+        ..TaskForm::new(task, "Import a signed intermediate", "Import", &fields)
     };
-    imported(&form, SET_SIGNED).await
+    submit_import(&form, SET_SIGNED_PATH).await
 }
 
-pub(super) async fn import(task: &Task) -> Outcome {
-    let fields = [Field::new("pem_bundle", "Certificate and private key", Input::SecretLines)
+pub(super) async fn import_ca(task: &TaskRequest) -> PageResult {
+    let fields = [TaskField::new("pem_bundle", "Certificate and private key", InputKind::SecretLines)
         .hint("In PEM format: the CA certificate, its unencrypted private key, and the certificates of any parent CAs.")
         .required()];
-    imported(
-        &Form::new(task, "Import an existing CA", "Import", &fields),
-        IMPORT,
+    submit_import(
+        &TaskForm::new(task, "Import an existing CA", "Import", &fields),
+        IMPORT_CA_PATH,
     )
     .await
 }
 
-async fn imported(form: &Form<'_>, inner: &str) -> Outcome {
-    let said = form.post(inner, &form.body().await?).await?;
-    let is_new = |name: &str| !texts(said.field(name)).is_empty();
+async fn submit_import(form: &TaskForm<'_>, relative_path: &str) -> PageResult {
+    let response = form
+        .post(relative_path, &form.submitted_body().await?)
+        .await?;
+    let is_new = |name: &str| !json_strings(response.field(name)).is_empty();
     let is_changed = is_new("imported_issuers") || is_new("imported_keys");
     let notice = if is_changed { "imported" } else { "unchanged" };
     form.task
-        .done(&said, &form.task.link("overview", ""), notice)
+        .redirect_with_notice(&response, &form.task.section_url("overview", ""), notice)
 }

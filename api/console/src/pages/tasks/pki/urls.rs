@@ -4,48 +4,56 @@ use maud::html;
 use serde_json::json;
 
 use crate::{
-    client::api::{Said, at},
+    client::api::{ApiResponse, json_field},
     pages::tasks::{
-        field::{Field, Input},
-        form::Form,
+        field::{InputKind, TaskField},
+        form::TaskForm,
         output,
-        task::Task,
+        task::TaskRequest,
     },
-    request::outcome::Outcome,
+    request::outcome::PageResult,
 };
 
 const PATH: &str = "config/urls";
 const TITLE: &str = "Certificate URLs";
 
 #[rustfmt::skip]
-const FIELDS: [Field; 3] = [
-    Field::new("issuing_certificates", "Issuer certificate URLs", Input::List).hint("One URL per line. The mount serves its default issuer at `ca`."),
-    Field::new("crl_distribution_points", "CRL distribution points", Input::List).hint("One URL per line. The mount serves the default issuer’s CRL at `crl`."),
-    Field::new("ocsp_servers", "OCSP servers", Input::List).hint("One URL per line. The mount responds at `ocsp`."),
+const FIELDS: [TaskField; 3] = [
+    TaskField::new("issuing_certificates", "Issuer certificate URLs", InputKind::List).hint("One URL per line. The mount serves its default issuer at `ca`."),
+    TaskField::new("crl_distribution_points", "CRL distribution points", InputKind::List).hint("One URL per line. The mount serves the default issuer’s CRL at `crl`."),
+    TaskField::new("ocsp_servers", "OCSP servers", InputKind::List).hint("One URL per line. The mount responds at `ocsp`."),
 ];
 
-pub(super) async fn serve(task: &Task) -> Outcome {
-    let said = task.user.expect(task.get(PATH).await)?;
-    let stored = at(&said.body, "data");
+pub(super) async fn serve(task: &TaskRequest) -> PageResult {
+    let response = task.user.require_success(task.get(PATH).await)?;
+    let stored = json_field(&response.body, "data");
     if task.form.is_none() && !task.may_write(PATH).await {
-        return task.page(TITLE, &html! {}, &output::settings(&FIELDS, stored));
+        return task.render_page(TITLE, &html! {}, &output::render_settings(&FIELDS, stored));
     }
     let namespace = task.user.api.namespace();
     let separator = if namespace.is_empty() { "" } else { "/" };
-    let about = format!(
+    let description = format!(
         "Certificates that are issued afterwards contain these URLs. Clients fetch them without a token, so use an address that they can reach, such as `https://strongroom.example.com/v1/{namespace}{separator}{}crl`.",
         task.mount
     );
-    let form = Form {
+    let form = TaskForm {
         values: stored.clone(),
         is_edit: true,
-        cancel: task.link("overview", ""),
-        target: task.here(),
-        ..Form::new(task, TITLE, "Save", &FIELDS).about(&about)
+        cancel_url: task.section_url("overview", ""),
+        action_url: task.current_url(),
+        ..TaskForm::new(task, TITLE, "Save", &FIELDS).with_description(&description)
     };
-    let changes = form.body().await?;
+    let changes = form.submitted_body().await?;
     if changes == json!({}) {
-        return task.done(&Said::default(), &task.here(), "unchanged");
+        return task.redirect_with_notice(
+            &ApiResponse::default(),
+            &task.current_url(),
+            "unchanged",
+        );
     }
-    task.done(&form.post(PATH, &changes).await?, &task.here(), "saved")
+    task.redirect_with_notice(
+        &form.post(PATH, &changes).await?,
+        &task.current_url(),
+        "saved",
+    )
 }

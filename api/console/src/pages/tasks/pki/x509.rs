@@ -10,34 +10,34 @@ use x509_parser::{
 
 use crate::{
     layout::text,
-    pages::tasks::{duration::DAY, output},
+    pages::tasks::{duration::SECONDS_PER_DAY, output},
 };
 
 /// A certificate "expires soon" within this many days.
-pub(super) const SOON_DAYS: u64 = 30;
+pub(super) const EXPIRY_WARNING_DAYS: u64 = 30;
 
 /// What the console shows of a certificate.
 #[derive(Default)]
-pub(super) struct Certificate {
+pub(super) struct CertificateSummary {
     pub(super) common_name: String,
     pub(super) issuer: String,
     pub(super) serial: String,
     pub(super) is_ca: bool,
     /// Milliseconds since the Unix epoch.
-    pub(super) not_after: u64,
-    not_before: u64,
+    pub(super) not_after_ms: u64,
+    not_before_ms: u64,
     subject: String,
     alt_names: Vec<String>,
-    key: String,
+    key_description: String,
     fingerprint: String,
 }
 
-impl Certificate {
+impl CertificateSummary {
     /// Parses the first certificate in `pem`.
     pub(super) fn parse(pem: &str) -> Option<Self> {
         let (_, block) = parse_x509_pem(pem.as_bytes()).ok()?;
         let parsed = block.parse_x509().ok()?;
-        let millis = |seconds: i64| {
+        let to_unix_ms = |seconds: i64| {
             u64::try_from(seconds)
                 .unwrap_or_default()
                 .saturating_mul(1_000)
@@ -51,14 +51,14 @@ impl Certificate {
         Some(Self {
             common_name: common_name.unwrap_or_default().to_owned(),
             issuer: parsed.issuer().to_string(),
-            serial: hex(&parsed.serial.to_bytes_be()),
+            serial: colon_hex(&parsed.serial.to_bytes_be()),
             is_ca: parsed.is_ca(),
-            not_after: millis(parsed.validity().not_after.timestamp()),
-            not_before: millis(parsed.validity().not_before.timestamp()),
+            not_after_ms: to_unix_ms(parsed.validity().not_after.timestamp()),
+            not_before_ms: to_unix_ms(parsed.validity().not_before.timestamp()),
             subject: parsed.subject().to_string(),
-            alt_names: alt_names.map(alt_name).collect(),
-            key: key(parsed.public_key()),
-            fingerprint: hex(digest(&SHA256, &block.contents).as_ref()),
+            alt_names: alt_names.map(format_alt_name).collect(),
+            key_description: describe_key(parsed.public_key()),
+            fingerprint: colon_hex(digest(&SHA256, &block.contents).as_ref()),
         })
     }
 
@@ -72,7 +72,7 @@ impl Certificate {
     }
 
     /// The position of a CA in its chain.
-    pub(super) fn kind(&self) -> &'static str {
+    pub(super) fn ca_type(&self) -> &'static str {
         if self.subject == self.issuer {
             "Root"
         } else {
@@ -81,47 +81,47 @@ impl Certificate {
     }
 
     /// Its fields, as terms of a description list.
-    pub(super) fn facts(&self) -> Markup {
+    pub(super) fn render_fields(&self) -> Markup {
         html! {
             dt { "Subject" } dd { (self.subject) }
             @if !self.alt_names.is_empty() { dt { "SANs" } dd { span.path.lines { (self.alt_names.join("\n")) } } }
             dt { "Issuer" } dd { (self.issuer) }
-            dt { "Valid from" } dd { (text::moment(self.not_before)) }
-            dt { "Expires" } dd { (text::moment(self.not_after)) }
-            dt { "Key" } dd { (self.key) }
-            dt { "Serial number" } dd { (output::copyable(&self.serial)) }
-            dt { "SHA-256 fingerprint" } dd { (output::copyable(&self.fingerprint)) }
+            dt { "Valid from" } dd { (text::render_unix_ms(self.not_before_ms)) }
+            dt { "Expires" } dd { (text::render_unix_ms(self.not_after_ms)) }
+            dt { "Key" } dd { (self.key_description) }
+            dt { "Serial number" } dd { (output::render_copyable(&self.serial)) }
+            dt { "SHA-256 fingerprint" } dd { (output::render_copyable(&self.fingerprint)) }
         }
     }
 }
 
 /// The status of a certificate. Times are milliseconds since the Unix epoch.
-pub(super) fn status(not_after: u64, is_revoked: bool, now: u64) -> Markup {
-    let left = not_after.saturating_sub(now) / 1_000;
+pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now_ms: u64) -> Markup {
+    let remaining_seconds = not_after_ms.saturating_sub(now_ms) / 1_000;
     html! {
         @if is_revoked { span.badge.act { "Revoked" } }
-        @else if not_after < now { span.badge.soft { "Expired" } }
-        @else if left <= SOON_DAYS * DAY { span.badge.look { "Expires in " (text::seconds(left)) } }
+        @else if not_after_ms < now_ms { span.badge.soft { "Expired" } }
+        @else if remaining_seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY { span.badge.look { "Expires in " (text::format_rounded_duration(remaining_seconds)) } }
         @else { span.badge.sound { "Valid" } }
     }
 }
 
-/// The [`status`] of a certificate that has expired or expires soon, and nothing for others.
-pub(super) fn expiry_warning(not_after: u64, now: u64) -> Markup {
-    html! { @if not_after.saturating_sub(now) / 1_000 <= SOON_DAYS * DAY { (status(not_after, false, now)) } }
+/// The [`render_status`] of a certificate that has expired or expires soon, and nothing for others.
+pub(super) fn render_expiry_warning(not_after_ms: u64, now_ms: u64) -> Markup {
+    html! { @if not_after_ms.saturating_sub(now_ms) / 1_000 <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY { (render_status(not_after_ms, false, now_ms)) } }
 }
 
 /// Public PEM text, collapsed.
-pub(super) fn pem(text: &str) -> Markup {
-    html! { details.opens { summary { "PEM" } (output::copyable(text)) } }
+pub(super) fn render_pem(text: &str) -> Markup {
+    html! { details.opens { summary { "PEM" } (output::render_copyable(text)) } }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn colon_hex(bytes: &[u8]) -> String {
     let pairs: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     pairs.join(":")
 }
 
-fn alt_name(name: &GeneralName<'_>) -> String {
+fn format_alt_name(name: &GeneralName<'_>) -> String {
     match name {
         GeneralName::DNSName(name) => format!("DNS: {name}"),
         GeneralName::RFC822Name(address) => format!("Email: {address}"),
@@ -131,7 +131,7 @@ fn alt_name(name: &GeneralName<'_>) -> String {
             let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
             format!(
                 "IP: {}",
-                address.map_or_else(|_| hex(bytes), |ip| ip.to_string())
+                address.map_or_else(|_| colon_hex(bytes), |ip| ip.to_string())
             )
         }
         GeneralName::OtherName(oid, _) => format!("Other name: {oid}"),
@@ -143,7 +143,7 @@ fn alt_name(name: &GeneralName<'_>) -> String {
     }
 }
 
-fn key(info: &SubjectPublicKeyInfo<'_>) -> String {
+fn describe_key(info: &SubjectPublicKeyInfo<'_>) -> String {
     let algorithm = info.algorithm.algorithm.to_id_string();
     match (info.parsed(), algorithm.as_str()) {
         (Ok(PublicKey::RSA(key)), _) => format!("RSA {}", key.key_size()),

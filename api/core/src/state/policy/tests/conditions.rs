@@ -162,7 +162,7 @@ fn answers_are_wrapped_for_as_long_as_rules_want() {
         (vec![one, less], Some(5), false),
         (vec![one, r#"path "a" { policy = "deny" }"#], Some(5), false),
     ] {
-        let answer = nobody(&texts).allows("a", Operation::Read, &Fields::default(), ttl);
+        let answer = nobody(&texts).allows("a", Operation::Read, &RequestFields::default(), ttl);
         assert_eq!(answer.is_some(), want, "{texts:?} {ttl:?}");
     }
 }

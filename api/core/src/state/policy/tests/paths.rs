@@ -42,7 +42,7 @@ fn the_real_server_says_the_same() {
         let acl = compiled(policies);
         // For a folder OpenBao chooses another rule than Vault does.
         for (path, want) in capabilities.iter().filter(|(path, _)| !path.ends_with('/')) {
-            let answer = acl.capabilities(path).join(" ");
+            let answer = acl.capability_names(path).join(" ");
             assert_eq!(answer, *want, "{path} in {policies:?}");
             assert_eq!(
                 slow(policies, path),
@@ -54,7 +54,7 @@ fn the_real_server_says_the_same() {
         // Without a `+` in any rule it shows what is below a `*`, denied or not.
         if rules.any(|(rule, _)| rule.contains('+')) {
             let seen = ["a/", "ab/", "b/", "ba/b/"].into_iter();
-            let seen: Vec<_> = seen.filter(|mount| acl.sees_mount(mount)).collect();
+            let seen: Vec<_> = seen.filter(|mount| acl.can_see_mount(mount)).collect();
             assert_eq!(seen, *sees, "{policies:?}");
         }
     }
@@ -145,7 +145,7 @@ proptest! {
     ) {
         let acl = compiled(&policies);
         for path in paths {
-            prop_assert_eq!(acl.capabilities(&path).join(" "), slow(&policies, &path), "{}", path);
+            prop_assert_eq!(acl.capability_names(&path).join(" "), slow(&policies, &path), "{}", path);
         }
     }
 
@@ -155,9 +155,9 @@ proptest! {
         path in r"(\{\{|\}\}|\+|\*|/|a|identity\.entity\.name|ä){0,12}",
     ) {
         for text in [text, format!("path {path:?} {{ policy = \"read\" }}")] {
-            if let Ok(policy) = Policy::parse("any", &text) {
+            if let Ok(policy) = AclPolicy::parse("any", &text) {
                 let acl = Acl::new(&[Arc::new(policy)], &somebody("a"));
-                let can = acl.capabilities(&path);
+                let can = acl.capability_names(&path);
                 let explained = acl.explain(&path, Operation::List);
                 prop_assert_eq!(can, explained.capabilities);
             }
@@ -181,14 +181,18 @@ fn five_hundred_rules_are_told_apart() {
     for policy in 0..10 {
         for at in 0..50 {
             let (path, want) = match at % 3 {
-                0 => (format!("secret/{policy}/{at}"), Rights::READ),
-                1 => (format!("secret/{policy}/{at}/x/y"), Rights::LIST),
-                _ => (format!("secret/{policy}/x/{at}"), Rights::UPDATE),
+                0 => (format!("secret/{policy}/{at}"), Capabilities::READ),
+                1 => (format!("secret/{policy}/{at}/x/y"), Capabilities::LIST),
+                _ => (format!("secret/{policy}/x/{at}"), Capabilities::UPDATE),
             };
-            assert_eq!(acl.rights(&path, Operation::Read), want, "{path}");
+            assert_eq!(acl.capabilities_for(&path, Operation::Read), want, "{path}");
             assert_eq!(
-                acl.rights(&format!("{path}z"), Operation::Read),
-                if at % 3 == 1 { want } else { Rights::default() }
+                acl.capabilities_for(&format!("{path}z"), Operation::Read),
+                if at % 3 == 1 {
+                    want
+                } else {
+                    Capabilities::default()
+                }
             );
         }
     }
@@ -221,8 +225,8 @@ fn what_is_denied_is_so_however_it_is_written() {
         ("kv/a/", false),
         ("kv/a/b", true),
     ] {
-        let rights = acl.rights(path, Operation::Write);
-        assert_eq!(rights.has(Rights::UPDATE), allowed, "{path}");
+        let rights = acl.capabilities_for(path, Operation::Write);
+        assert_eq!(rights.contains(Capabilities::UPDATE), allowed, "{path}");
         assert_eq!(
             acl.explain(path, Operation::Write).allowed,
             allowed,
@@ -247,7 +251,7 @@ fn a_listing_follows_vault_but_heeds_a_more_specific_deny() {
     ] {
         let policy = rules.map(|(path, given)| (path.to_owned(), given.to_owned()));
         let acl = compiled(&[policy.into()]);
-        let rights = acl.allows("kv/d/", Operation::List, &Fields::default(), None);
+        let rights = acl.allows("kv/d/", Operation::List, &RequestFields::default(), None);
         assert_eq!(rights.is_some(), allowed, "{rules:?}");
         let explained = acl.explain("kv/d/", Operation::List);
         assert_eq!(explained.allowed, allowed, "{rules:?}");
@@ -298,7 +302,7 @@ fn a_narrower_rule_covers_every_spelling_of_its_object() {
             let text =
                 format!(r#"path "*" {{ policy = "write" }} path "{narrow}" {{ {restriction} }}"#);
             let acl = nobody(&[&text]);
-            let rights = acl.allows(path, Operation::Write, &Fields::default(), None);
+            let rights = acl.allows(path, Operation::Write, &RequestFields::default(), None);
             assert_eq!(rights.is_none(), is_covered, "{path} under {text}");
             let explained = acl.explain(path, Operation::Write);
             let decides = if is_covered { narrow } else { "*" };
@@ -312,5 +316,8 @@ fn a_rule_for_another_spelling_grants_nothing() {
     let acl = nobody(&[r#"
         path "sys/policies/acl/*" { policy = "read" }
         path "sys/policies/acl/own" { policy = "write" }"#]);
-    assert_eq!(acl.capabilities("sys/policies/acl/OWN"), ["list", "read"]);
+    assert_eq!(
+        acl.capability_names("sys/policies/acl/OWN"),
+        ["list", "read"]
+    );
 }

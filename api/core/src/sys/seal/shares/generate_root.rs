@@ -16,16 +16,17 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Plain, Secret, Unsupported, Where, delete, encoding, made, read, write,
+    Data, Endpoint, Failure, Placement, PlainJson, Secret, UnsupportedField, delete, encoding,
+    random, read, write,
 };
 use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
-use super::{At, Share};
+use super::{SubmitShareRequest, SysContext};
 use crate::{
     message::pgp::PgpKey,
     state::{
-        attempts::{Cover, RootToken, State},
+        attempts::{AttemptSlotState, GenerateTokenParams, TokenEncoding},
         token::{self, TOKEN_LEN},
     },
     storage::Batch,
@@ -43,58 +44,58 @@ pub(super) const PATHS: &[&str] = &[
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, Read, Write};
-    use Where::Leader;
-    let all = vec![
-        read  ("generate-root-token/attempt", shown,      "Returns the progress of the current root token generation")
-            .guarded_like("generate-root", &[(Read, "generate-root/attempt")]),
-        write ("generate-root-token/attempt", begin,      "Starts a root token generation").once()
-            .guarded_like("generate-root", &[(Write, "generate-root/attempt")]),
-        delete("generate-root-token/attempt", cancel,     "Cancels the current root token generation")
-            .guarded_like("generate-root", &[(Delete, "generate-root/attempt")]),
-        write ("generate-root-token/update",  add,        "Submits a recovery or unseal key share; the last required share returns the encoded root token").once()
-            .guarded_like("generate-root", &[(Write, "generate-root/update")]),
-        read  ("generate-root/attempt",       shown_old,  "Returns the progress of the current root token generation"),
-        write ("generate-root/attempt",       begin_old,  "Starts a root token generation").once(),
-        delete("generate-root/attempt",       cancel,     "Cancels the current root token generation"),
-        write ("generate-root/update",        add_old,    "Submits a recovery or unseal key share; the last required share returns the encoded root token").once(),
-        read  ("replication/dr/secondary/generate-operation-token/attempt", shown_old, "Returns the progress of the current DR operation token generation"),
-        write ("replication/dr/secondary/generate-operation-token/attempt", begin_dr,  "Starts a DR operation token generation on a DR secondary").once()
-            .unsupported(&[Unsupported::refused("revoke_others", "it applies only to root tokens")]),
-        delete("replication/dr/secondary/generate-operation-token/attempt", cancel,    "Cancels the current DR operation token generation"),
-        write ("replication/dr/secondary/generate-operation-token/update",  add_old,   "Submits a recovery or unseal key share; the last required share returns the encoded DR operation token").once(),
+    use Placement::Leader;
+    let rows = vec![
+        read  ("generate-root-token/attempt",                               read_status,          "Returns the progress of the current root token generation")
+            .vault_equivalents("generate-root", &[(Read, "generate-root/attempt")]),
+        write ("generate-root-token/attempt",                               start_attempt,        "Starts a root token generation").not_idempotent()
+            .vault_equivalents("generate-root", &[(Write, "generate-root/attempt")]),
+        delete("generate-root-token/attempt",                               cancel_attempt,       "Cancels the current root token generation")
+            .vault_equivalents("generate-root", &[(Delete, "generate-root/attempt")]),
+        write ("generate-root-token/update",                                submit_share,         "Submits a recovery or unseal key share; the last required share returns the encoded root token").not_idempotent()
+            .vault_equivalents("generate-root", &[(Write, "generate-root/update")]),
+        read  ("generate-root/attempt",                                     read_status_legacy,   "Returns the progress of the current root token generation"),
+        write ("generate-root/attempt",                                     start_attempt_legacy, "Starts a root token generation").not_idempotent(),
+        delete("generate-root/attempt",                                     cancel_attempt,       "Cancels the current root token generation"),
+        write ("generate-root/update",                                      submit_share_legacy,  "Submits a recovery or unseal key share; the last required share returns the encoded root token").not_idempotent(),
+        read  ("replication/dr/secondary/generate-operation-token/attempt", read_status_legacy,   "Returns the progress of the current DR operation token generation"),
+        write ("replication/dr/secondary/generate-operation-token/attempt", start_dr_attempt,     "Starts a DR operation token generation on a DR secondary").not_idempotent()
+            .unsupported(&[UnsupportedField::refused("revoke_others", "it applies only to root tokens")]),
+        delete("replication/dr/secondary/generate-operation-token/attempt", cancel_attempt,       "Cancels the current DR operation token generation"),
+        write ("replication/dr/secondary/generate-operation-token/update",  submit_share_legacy,  "Submits a recovery or unseal key share; the last required share returns the encoded DR operation token").not_idempotent(),
     ];
-    let mut all: Vec<_> = all.into_iter().map(|endpoint| endpoint.for_either().runs(Leader)).collect();
-    all.push(write("decode-token", decode, "Decodes an encoded root token with its one-time password").for_anybody().only_reads());
-    all
+    let mut rows: Vec<_> = rows.into_iter().map(|endpoint| endpoint.optional_token().runs_on(Leader)).collect();
+    rows.push(write("decode-token", decode_token, "Decodes an encoded root token with its one-time password").unauthenticated().read_only());
+    rows
 }
 
-impl Cover {
+impl TokenEncoding {
     fn fingerprint(&self) -> String {
         match self {
-            Self::Password(_) => String::new(),
-            Self::Key(key) => key.fingerprint(),
+            Self::Otp(_) => String::new(),
+            Self::Pgp(key) => key.fingerprint(),
         }
     }
 
-    fn hide(&self, token: &str) -> Result<String, Failure> {
+    fn encode_token(&self, token: &str) -> Result<String, Failure> {
         match self {
-            Self::Password(password) => {
-                let hidden = token.bytes().zip(password.bytes());
-                let hidden: Vec<u8> = hidden.map(|(token, password)| token ^ password).collect();
-                Ok(STANDARD_NO_PAD.encode(hidden))
+            Self::Otp(password) => {
+                let encoded = token.bytes().zip(password.bytes());
+                let encoded: Vec<u8> = encoded.map(|(token, password)| token ^ password).collect();
+                Ok(STANDARD_NO_PAD.encode(encoded))
             }
-            Self::Key(key) => Ok(BASE64.encode(key.encrypt(token.as_bytes())?)),
+            Self::Pgp(key) => Ok(BASE64.encode(key.encrypt(token.as_bytes())?)),
         }
     }
 }
 
 /// Whether the request is about a DR operation token.
-fn is_dr(cx: At<'_>) -> bool {
+fn is_dr(cx: SysContext<'_>) -> bool {
     cx.request.path.starts_with("replication/")
 }
 
 /// The name of the procedure in errors.
-fn what(cx: At<'_>) -> &'static str {
+fn operation_name(cx: SysContext<'_>) -> &'static str {
     if is_dr(cx) {
         "DR operation token generation"
     } else {
@@ -103,139 +104,159 @@ fn what(cx: At<'_>) -> &'static str {
 }
 
 /// As [`super::enter`]; also requires a secondary for a DR operation token.
-async fn enter(cx: At<'_>) -> Result<bool, Failure> {
-    let with_token = super::enter(cx).await?;
+async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
+    let has_token = super::authorize_on_leader(cx).await?;
     let role = cx.engine.core()?.storage().barrier().dr_role();
     if is_dr(cx) && !role.is_secondary() {
-        return Err(Failure::bad(
+        return Err(Failure::bad_request(
             "a DR operation token can be generated only on a DR secondary",
         ));
     }
-    Ok(with_token)
+    Ok(has_token)
 }
 
-fn generation(cx: At<'_>) -> Result<u64, Failure> {
+fn dr_generation(cx: SysContext<'_>) -> Result<u64, Failure> {
     Ok(cx.engine.core()?.storage().barrier().dr_role().generation)
 }
 
 /// Locks the attempt of the request's kind. One that began before the cluster became a secondary, or stopped being one, is discarded.
-async fn lock(cx: At<'_>) -> Result<MutexGuard<'_, State<RootToken>>, Failure> {
-    let all = cx.engine.core()?.attempts();
+async fn lock_attempt(
+    cx: SysContext<'_>,
+) -> Result<MutexGuard<'_, AttemptSlotState<GenerateTokenParams>>, Failure> {
+    let all_attempts = cx.engine.core()?.attempts();
     let attempts = if is_dr(cx) {
-        &all.operation_token
+        &all_attempts.operation_token
     } else {
-        &all.root_token
+        &all_attempts.root_token
     };
     let mut state = attempts.0.lock().await;
-    let current = generation(cx)?;
+    let current = dr_generation(cx)?;
     state
         .attempt
-        .take_if(|attempt| attempt.wanted.generation != current);
+        .take_if(|attempt| attempt.params.dr_generation != current);
     Ok(state)
 }
 
-async fn shown(cx: At<'_>, (): ()) -> Result<Data<Shown>, Failure> {
-    enter(cx).await?;
-    let needed = super::needed(cx).await?;
-    let state = lock(cx).await?;
-    Ok(Data(Shown::of(&state, needed)))
+async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<RootGenerationResponse>, Failure> {
+    authorize_attempt(cx).await?;
+    let threshold = super::share_threshold(cx).await?;
+    let state = lock_attempt(cx).await?;
+    Ok(Data(RootGenerationResponse::from_state(&state, threshold)))
 }
 
-async fn shown_old(cx: At<'_>, (): ()) -> Result<Plain<Shown>, Failure> {
-    shown(cx, ())
+async fn read_status_legacy(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<PlainJson<RootGenerationResponse>, Failure> {
+    read_status(cx, ())
         .await
-        .map(|Data(shown)| Plain(shown.for_old()))
+        .map(|Data(response)| PlainJson(response.with_legacy_field()))
 }
 
-async fn cancel(cx: At<'_>, (): ()) -> Result<(), Failure> {
-    let with_token = enter(cx).await?;
-    let mut state = lock(cx).await?;
-    state.may_touch(with_token, what(cx))?;
+async fn cancel_attempt(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
+    let has_token = authorize_attempt(cx).await?;
+    let mut state = lock_attempt(cx).await?;
+    state.check_may_modify(has_token, operation_name(cx))?;
     state.attempt = None;
     Ok(())
 }
 
-async fn begin(cx: At<'_>, wanted: Begin) -> Result<Data<Shown>, Failure> {
-    let with_token = enter(cx).await?;
-    let needed = super::needed_to_begin(cx).await?;
-    let given = wanted.otp.reveal();
-    let (cover, chosen_here) = if !given.is_empty() {
-        if given.len() != TOKEN_LEN {
-            return Err(Failure::bad("OTP string has incorrect length"));
+async fn start_attempt(
+    cx: SysContext<'_>,
+    params: StartRootGenerationRequest,
+) -> Result<Data<RootGenerationResponse>, Failure> {
+    let has_token = authorize_attempt(cx).await?;
+    let threshold = super::require_share_threshold(cx).await?;
+    let client_otp = params.otp.reveal();
+    let (token_encoding, generated_otp) = if !client_otp.is_empty() {
+        if client_otp.len() != TOKEN_LEN {
+            return Err(Failure::bad_request("OTP string has incorrect length"));
         }
-        let password = Zeroizing::new(given.to_owned());
-        (Cover::Password(password), String::new())
-    } else if wanted.pgp_key.is_empty() {
-        let password = made::base62(TOKEN_LEN)?;
-        let chosen_here = password.to_string();
-        (Cover::Password(password), chosen_here)
+        let password = Zeroizing::new(client_otp.to_owned());
+        (TokenEncoding::Otp(password), String::new())
+    } else if params.pgp_key.is_empty() {
+        let password = random::base62(TOKEN_LEN)?;
+        let generated_otp = password.to_string();
+        (TokenEncoding::Otp(password), generated_otp)
     } else {
-        let key = PgpKey::read(&wanted.pgp_key, cx.request.now_ms).await?;
-        (Cover::Key(Box::new(key)), String::new())
+        let key = PgpKey::from_text(&params.pgp_key, cx.request.now_ms).await?;
+        (TokenEncoding::Pgp(Box::new(key)), String::new())
     };
-    let mut state = lock(cx).await?;
-    state.may_begin(with_token, what(cx))?;
-    let revoke_others = wanted.revoke_others;
-    let wanted = RootToken {
-        cover,
+    let mut state = lock_attempt(cx).await?;
+    state.check_may_begin(has_token, operation_name(cx))?;
+    let revoke_others = params.revoke_others;
+    let params = GenerateTokenParams {
+        encoding: token_encoding,
         revoke_others,
-        generation: generation(cx)?,
+        dr_generation: dr_generation(cx)?,
     };
-    state.begin(cx, with_token, wanted);
-    Ok(Data(Shown {
-        otp: chosen_here.into(),
-        ..Shown::of(&state, needed)
+    state.begin(cx, has_token, params);
+    Ok(Data(RootGenerationResponse {
+        otp: generated_otp.into(),
+        ..RootGenerationResponse::from_state(&state, threshold)
     }))
 }
 
-async fn begin_old(cx: At<'_>, wanted: Begin) -> Result<Plain<Shown>, Failure> {
-    begin(cx, wanted)
+async fn start_attempt_legacy(
+    cx: SysContext<'_>,
+    params: StartRootGenerationRequest,
+) -> Result<PlainJson<RootGenerationResponse>, Failure> {
+    start_attempt(cx, params)
         .await
-        .map(|Data(shown)| Plain(shown.for_old()))
+        .map(|Data(response)| PlainJson(response.with_legacy_field()))
 }
 
-async fn begin_dr(cx: At<'_>, wanted: BeginDr) -> Result<Plain<Shown>, Failure> {
-    let wanted = Begin {
-        otp: wanted.otp,
-        pgp_key: wanted.pgp_key,
+async fn start_dr_attempt(
+    cx: SysContext<'_>,
+    params: StartDrTokenGenerationRequest,
+) -> Result<PlainJson<RootGenerationResponse>, Failure> {
+    let params = StartRootGenerationRequest {
+        otp: params.otp,
+        pgp_key: params.pgp_key,
         revoke_others: false,
     };
-    begin_old(cx, wanted).await
+    start_attempt_legacy(cx, params).await
 }
 
 /// Takes a share; with the last one that is needed, makes the token.
-async fn add(cx: At<'_>, given: Share) -> Result<Data<Shown>, Failure> {
-    let with_token = enter(cx).await?;
-    let needed = super::needed(cx).await?;
-    let mut state = lock(cx).await?;
-    state.may_touch(with_token, what(cx))?;
-    let share = given.decode(needed)?;
-    let attempt = state.open(&given.nonce, what(cx))?;
+async fn submit_share(
+    cx: SysContext<'_>,
+    params: SubmitShareRequest,
+) -> Result<Data<RootGenerationResponse>, Failure> {
+    let has_token = authorize_attempt(cx).await?;
+    let threshold = super::share_threshold(cx).await?;
+    let mut state = lock_attempt(cx).await?;
+    state.check_may_modify(has_token, operation_name(cx))?;
+    let share = params.decode(threshold)?;
+    let attempt = state.attempt_for_nonce(&params.nonce, operation_name(cx))?;
     // Taken out: should the caller go away meanwhile, they are used up.
-    let Some(shares) = attempt.collected.take(share, needed) else {
-        return Ok(Data(Shown::of(&state, needed)));
+    let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
+        return Ok(Data(RootGenerationResponse::from_state(&state, threshold)));
     };
-    let made = make_token(cx, &shares, &attempt.wanted).await;
-    let encoded_token = state.settle(cx, shares, made, what(cx))?;
-    let shown = Shown {
-        progress: needed,
+    let generated = generate_token(cx, &shares, &attempt.params).await;
+    let encoded_token = state.record_outcome(cx, shares, generated, operation_name(cx))?;
+    let response = RootGenerationResponse {
+        progress: threshold,
         complete: true,
         encoded_token,
-        ..Shown::of(&state, needed)
+        ..RootGenerationResponse::from_state(&state, threshold)
     };
     state.attempt = None;
-    Ok(Data(shown))
+    Ok(Data(response))
 }
 
-async fn add_old(cx: At<'_>, given: Share) -> Result<Plain<Shown>, Failure> {
-    add(cx, given)
+async fn submit_share_legacy(
+    cx: SysContext<'_>,
+    params: SubmitShareRequest,
+) -> Result<PlainJson<RootGenerationResponse>, Failure> {
+    submit_share(cx, params)
         .await
-        .map(|Data(shown)| Plain(shown.for_old()))
+        .map(|Data(response)| PlainJson(response.with_legacy_field()))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Begin {
+struct StartRootGenerationRequest {
     /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
     /// generates one.
     otp: Secret,
@@ -247,7 +268,7 @@ struct Begin {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct BeginDr {
+struct StartDrTokenGenerationRequest {
     /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
     /// generates one.
     otp: Secret,
@@ -257,7 +278,7 @@ struct BeginDr {
 
 /// The status of a token generation.
 #[derive(Default, Serialize, JsonSchema)]
-struct Shown {
+struct RootGenerationResponse {
     /// Whether a token generation is in progress.
     started: bool,
     /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
@@ -284,69 +305,71 @@ struct Shown {
     revoke_others: bool,
 }
 
-impl Shown {
-    fn of(state: &State<RootToken>, needed: usize) -> Self {
+impl RootGenerationResponse {
+    fn from_state(state: &AttemptSlotState<GenerateTokenParams>, threshold: usize) -> Self {
         let attempt = state.attempt.as_ref();
-        let about =
-            |tell: fn(&super::Attempt<RootToken>) -> String| attempt.map_or_else(String::new, tell);
+        let attempt_field = |getter: fn(&super::OperatorAttempt<GenerateTokenParams>) -> String| {
+            attempt.map_or_else(String::new, getter)
+        };
         Self {
             started: attempt.is_some(),
-            nonce: about(|attempt| attempt.collected.nonce.clone()),
-            progress: attempt.map_or(0, |attempt| attempt.collected.progress()),
-            required: needed,
-            pgp_fingerprint: about(|attempt| attempt.wanted.cover.fingerprint()),
+            nonce: attempt_field(|attempt| attempt.collected_shares.nonce.clone()),
+            progress: attempt.map_or(0, |attempt| attempt.collected_shares.progress()),
+            required: threshold,
+            pgp_fingerprint: attempt_field(|attempt| attempt.params.encoding.fingerprint()),
             otp_length: TOKEN_LEN,
-            revoke_others: attempt.is_some_and(|attempt| attempt.wanted.revoke_others),
+            revoke_others: attempt.is_some_and(|attempt| attempt.params.revoke_others),
             ..Self::default()
         }
     }
 
-    fn for_old(mut self) -> Self {
+    fn with_legacy_field(mut self) -> Self {
         self.encoded_root_token = Some(self.encoded_token.clone());
         self
     }
 }
 
 /// Makes and stores the token, and gives it back hidden; `None` if the shares are wrong.
-async fn make_token(
-    cx: At<'_>,
+async fn generate_token(
+    cx: SysContext<'_>,
     shares: &[Zeroizing<Vec<u8>>],
-    wanted: &RootToken,
+    params: &GenerateTokenParams,
 ) -> Result<Option<String>, Failure> {
     let (sys, core) = (cx.engine, cx.engine.core()?);
     if !sys.node.shares().is_recovery_key(shares).await? {
         return Ok(None);
     }
     if is_dr(cx) {
-        let token = token::new_token()?;
-        let hidden = wanted.cover.hide(&token)?;
+        let token = token::generate_token()?;
+        let encoded = params.encoding.encode_token(&token)?;
         replication::dr(sys)?
             .add_operation_token(&token, sys.deadline)
             .await?;
         sys.mark_changed();
         tracing::info!("generated a DR operation token from key shares");
-        return Ok(Some(hidden));
+        return Ok(Some(encoded));
     }
     let storage = core.storage();
     let mut batch = Batch::default();
-    let token = token::new_root(storage.barrier(), cx.request.now_ms, None, &mut batch)?;
-    let hidden = wanted.cover.hide(&token)?;
+    let token = token::create_root_token(storage.barrier(), cx.request.now_ms, None, &mut batch)?;
+    let encoded = params.encoding.encode_token(&token)?;
     // An id of its own for each token: under a used one, another token than this would be in the storage.
-    let id = sys.request_id.fresh();
+    let id = sys.request_id.derive_unique();
     storage.commit(batch, &id, sys.deadline).await?;
     tracing::info!("generated a root token from recovery shares");
-    if wanted.revoke_others {
-        let own = token::id(storage.barrier(), &token);
-        let ended = token::end_other_roots(storage, &own, sys.deadline).await?;
-        core.sweep_soon();
-        tracing::info!("root token generation revoked {ended} other root tokens");
+    if params.revoke_others {
+        let new_token_id = token::salted_id(storage.barrier(), &token);
+        let revoked_count =
+            token::revoke_other_root_tokens(storage, &new_token_id, sys.deadline).await?;
+        core.request_sweep();
+        tracing::info!("root token generation revoked {revoked_count} other root tokens");
     }
-    Ok(Some(hidden))
+    Ok(Some(encoded))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Encoded {
+struct DecodeTokenRequest {
     /// The encoded root token that was returned for the last share.
     encoded_token: Secret,
     /// The one-time password of the root token generation.
@@ -354,35 +377,40 @@ struct Encoded {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Decoded {
+struct DecodeTokenResponse {
     /// The decoded root token.
     token: Secret,
 }
 
-async fn decode(_: At<'_>, given: Encoded) -> Result<Data<Decoded>, Failure> {
+async fn decode_token(
+    _: SysContext<'_>,
+    params: DecodeTokenRequest,
+) -> Result<Data<DecodeTokenResponse>, Failure> {
     let (encoded, password) = (
-        encoding::trimmed(given.encoded_token.reveal()),
-        encoding::trimmed(given.otp.reveal()),
+        encoding::trimmed(params.encoded_token.reveal()),
+        encoding::trimmed(params.otp.reveal()),
     );
     if encoded.is_empty() || password.is_empty() {
-        return Err(Failure::bad("provided 'encoded_token' or 'otp' is empty"));
+        return Err(Failure::bad_request(
+            "provided 'encoded_token' or 'otp' is empty",
+        ));
     }
     // It is issued without padding.
     let encoded = encoded.trim_end_matches('=');
     let padding = "=".repeat(encoded.len().next_multiple_of(4) - encoded.len());
-    let hidden = encoding::base64(&[encoded, &padding].concat());
-    let hidden = hidden.map_err(|_| Failure::bad("error decoding base64'd token"))?;
-    if hidden.len() != password.len() {
-        let (token, password) = (hidden.len(), password.len());
+    let xored = encoding::base64(&[encoded, &padding].concat());
+    let xored = xored.map_err(|_| Failure::bad_request("error decoding base64'd token"))?;
+    if xored.len() != password.len() {
+        let (token, password) = (xored.len(), password.len());
         return Err(Failure::BadRequest(format!(
             "error xoring token: length of byte slices is not equivalent: {token} != {password}"
         )));
     }
-    let bytes = hidden.iter().zip(password.bytes());
+    let bytes = xored.iter().zip(password.bytes());
     let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect());
-    let token =
-        token.map_err(|_| Failure::bad("the one-time password does not match encoded_token"))?;
-    Ok(Data(Decoded {
+    let token = token
+        .map_err(|_| Failure::bad_request("the one-time password does not match encoded_token"))?;
+    Ok(Data(DecodeTokenResponse {
         token: token.into(),
     }))
 }

@@ -8,7 +8,7 @@
 //! Invariants
 //! - There is one attempt of each kind at a time, in the memory of the leader. It ends when another node leads.
 //! - Until there are enough shares, nothing tells whether one is right; then, only whether all of them were.
-//! - A caller without a token cannot end or hinder an attempt that was begun with one, unless nothing has come for [`PROTECTED`]: its
+//! - A caller without a token cannot end or hinder an attempt that was begun with one, unless nothing has come for [`ATTEMPT_PROTECTION_PERIOD`]: its
 //!   token may be gone. (CVE-2026-5807)
 //! - Guessing keys costs the HSM one call a second.
 //! - Shares are wiped with the attempt.
@@ -21,27 +21,27 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Failure, Rights, Secret, encoding};
+use strongroom_kit::{Capabilities, Failure, Secret, encoding};
 use zeroize::Zeroizing;
 
 use crate::{
-    ports::{RECOVERY_KEY_LEN, Role, Sharing},
-    state::attempts::{Attempt, Collection, State},
-    sys::At,
+    ports::{NodeRole, RECOVERY_KEY_LEN, ShamirConfig},
+    state::attempts::{AttemptSlotState, OperatorAttempt, ShareCollection},
+    sys::SysContext,
 };
 
 /// Set by a node on what it sends to the leader: its listener lets shares suffice. Never taken from a client.
-static SHARES_SUFFICE: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
+static SHARES_SUFFICE_HEADER: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
 /// After shares that were not the cluster's, none are tried for so long.
-const PAUSE: Duration = Duration::from_secs(1);
+const WRONG_SHARES_DELAY: Duration = Duration::from_secs(1);
 /// How long an attempt that was begun with a token is out of reach for those without, after its last share.
-const PROTECTED: Duration = Duration::from_secs(10 * 60);
+const ATTEMPT_PROTECTION_PERIOD: Duration = Duration::from_secs(10 * 60);
 /// Longest wait for the voters' word that this node leads.
-const CONFIRM: Duration = Duration::from_secs(2);
+const LEADER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a listener lets shares do without a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SharesSuffice {
+pub struct UnauthenticatedShareAccess {
     /// Make a root token.
     pub for_root_token: bool,
     /// Replace the shares, or the root key.
@@ -50,13 +50,13 @@ pub struct SharesSuffice {
 
 /// What shares are given for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ShareOperation {
     RootToken,
     Rekey,
 }
 
-impl Kind {
-    fn of(path: &str) -> Option<Self> {
+impl ShareOperation {
+    fn from_path(path: &str) -> Option<Self> {
         let is_below = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
         if is_below(generate_root::PATHS) {
             Some(Self::RootToken)
@@ -68,7 +68,7 @@ impl Kind {
     }
 
     /// The listener's option.
-    fn option(self) -> &'static str {
+    fn listener_option(self) -> &'static str {
         match self {
             Self::RootToken => "disable_unauthed_generate_root_endpoints",
             Self::Rekey => "disable_unauthed_rekey_endpoints",
@@ -77,69 +77,79 @@ impl Kind {
 }
 
 /// Whether `path` is one of the endpoints here.
-pub(crate) fn is_about(path: &str) -> bool {
-    Kind::of(path).is_some()
+pub(crate) fn is_share_endpoint(path: &str) -> bool {
+    ShareOperation::from_path(path).is_some()
 }
 
 /// Whether the listener that a request came through lets shares suffice. `here`: this node's own listener took it, and that is
 /// its setting; the leader is told by a header.
-pub(crate) fn mark(path: &str, headers: &mut HeaderMap, here: Option<SharesSuffice>) -> bool {
-    let Some(kind) = Kind::of(path) else {
+pub(crate) fn resolve_unauthenticated_access(
+    path: &str,
+    headers: &mut HeaderMap,
+    listener_setting: Option<UnauthenticatedShareAccess>,
+) -> bool {
+    let Some(kind) = ShareOperation::from_path(path) else {
         return false;
     };
-    let Some(settings) = here else {
-        return headers.contains_key(&SHARES_SUFFICE);
+    let Some(settings) = listener_setting else {
+        return headers.contains_key(&SHARES_SUFFICE_HEADER);
     };
-    headers.remove(&SHARES_SUFFICE);
-    let suffice = match kind {
-        Kind::RootToken => settings.for_root_token,
-        Kind::Rekey => settings.for_rekey,
+    headers.remove(&SHARES_SUFFICE_HEADER);
+    let is_allowed = match kind {
+        ShareOperation::RootToken => settings.for_root_token,
+        ShareOperation::Rekey => settings.for_rekey,
     };
-    if suffice {
-        headers.insert(SHARES_SUFFICE.clone(), HeaderValue::from_static("true"));
+    if is_allowed {
+        headers.insert(
+            SHARES_SUFFICE_HEADER.clone(),
+            HeaderValue::from_static("true"),
+        );
     }
-    suffice
+    is_allowed
 }
 
 /// Makes sure that this node leads, and tells whether the caller has a token that may do this.
-async fn enter(cx: At<'_>) -> Result<bool, Failure> {
+async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
     let (sys, core) = (cx.engine, cx.engine.core()?);
     // One that has been deposed and does not know yet must not collect shares.
-    let soon = sys.deadline.min(Instant::now() + CONFIRM);
-    core.storage().linearize(soon).await?;
-    if sys.node.role() != Role::Leader {
+    let deadline = sys.deadline.min(Instant::now() + LEADER_CONFIRM_TIMEOUT);
+    core.storage().linearize(deadline).await?;
+    if sys.node.role() != NodeRole::Leader {
         return Err(Failure::NotLeader);
     }
-    let wanted = Rights::for_operation(cx.request.operation);
-    let with_token = cx.request.rights.is_some_and(|rights| rights.has(wanted));
-    if !with_token && !sys.shares_suffice {
+    let required = Capabilities::for_operation(cx.request.operation);
+    let has_token = cx
+        .request
+        .rights
+        .is_some_and(|capabilities| capabilities.contains(required));
+    if !has_token && !sys.shares_suffice {
         let path = format!("sys/{}", cx.request.path);
-        let option = Kind::of(&path).map_or("", Kind::option);
+        let option = ShareOperation::from_path(&path).map_or("", ShareOperation::listener_option);
         return Err(Failure::DeniedBecause(format!(
             "permission denied: this listener does not accept recovery shares without a valid token whose policy allows this request; use such a token, a listener on a loopback address, or one with {option} = false"
         )));
     }
-    Ok(with_token)
+    Ok(has_token)
 }
 
 /// Shares that are needed; 0: there are none.
-async fn needed(cx: At<'_>) -> Result<usize, Failure> {
+async fn share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     let sharing = cx.engine.node.shares().sharing().await?;
     Ok(usize::from(sharing.threshold))
 }
 
 /// The same for who wants to give some.
-async fn needed_to_begin(cx: At<'_>) -> Result<usize, Failure> {
-    match needed(cx).await? {
-        0 => Err(Failure::bad(
+async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
+    match share_threshold(cx).await? {
+        0 => Err(Failure::bad_request(
             "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, which requires sudo",
         )),
-        needed => Ok(needed),
+        threshold => Ok(threshold),
     }
 }
 
 /// Checks how somebody wants a key to be shared, in the real server's words.
-pub(super) fn sharing(shares: u32, threshold: u32) -> Result<Sharing, &'static str> {
+pub(super) fn validate_sharing(shares: u32, threshold: u32) -> Result<ShamirConfig, &'static str> {
     let Ok(shares) = u8::try_from(shares) else {
         return Err("shares must be less than 256");
     };
@@ -147,7 +157,7 @@ pub(super) fn sharing(shares: u32, threshold: u32) -> Result<Sharing, &'static s
         (0, _) => Err("shares must be at least one"),
         (2.., Ok(0 | 1)) => Err("threshold must be greater than one for multiple shares"),
         (_, Ok(0)) => Err("threshold must be at least one"),
-        (_, Ok(threshold)) if threshold <= shares => Ok(Sharing { shares, threshold }),
+        (_, Ok(threshold)) if threshold <= shares => Ok(ShamirConfig { shares, threshold }),
         _ => Err("threshold cannot be larger than shares"),
     }
 }
@@ -155,54 +165,55 @@ pub(super) fn sharing(shares: u32, threshold: u32) -> Result<Sharing, &'static s
 /// A key share.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Share {
+struct SubmitShareRequest {
     /// One recovery or unseal key share, in hexadecimal or base64.
     key: Secret,
     /// The nonce of the attempt, or of its verification.
     nonce: String,
 }
 
-impl Share {
+impl SubmitShareRequest {
     /// See [`decode`].
-    fn decode(&self, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
-        decode(self.key.reveal(), needed)
+    fn decode(&self, threshold: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        decode_share(self.key.reveal(), threshold)
     }
 }
 
 /// A share as clients send it, if it can be one of those of which `needed` are needed.
-pub(super) fn decode(text: &str, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = encoding::trimmed(text);
     if text.is_empty() {
-        return Err(Failure::bad("the request needs a 'key'"));
+        return Err(Failure::bad_request("the request needs a 'key'"));
     }
     let decoded = hex::decode(text)
         .map(Zeroizing::new)
         .or_else(|_| encoding::base64(text));
-    let share = decoded.map_err(|_| Failure::bad("'key' must be a valid hex or base64 string"))?;
+    let share =
+        decoded.map_err(|_| Failure::bad_request("'key' must be a valid hex or base64 string"))?;
     // One share of one is the key itself.
-    let wanted = RECOVERY_KEY_LEN + usize::from(needed > 1);
-    if share.len() != wanted {
-        let got = share.len();
+    let expected_len = RECOVERY_KEY_LEN + usize::from(threshold > 1);
+    if share.len() != expected_len {
+        let actual_len = share.len();
         return Err(Failure::BadRequest(format!(
-            "invalid key: a share of this cluster has {wanted} bytes, not {got}"
+            "invalid key: a share of this cluster has {expected_len} bytes, not {actual_len}"
         )));
     }
     Ok(share)
 }
 
-impl<Wanted> Attempt<Wanted> {
+impl<Wanted> OperatorAttempt<Wanted> {
     fn is_protected(&self) -> bool {
-        self.with_token && self.touched.elapsed() < PROTECTED
+        self.is_authenticated && self.last_activity_at.elapsed() < ATTEMPT_PROTECTION_PERIOD
     }
 }
 
-impl<Wanted> State<Wanted> {
+impl<Wanted> AttemptSlotState<Wanted> {
     /// Refuses callers without a token if the attempt was begun with one. `what` it is, for people.
-    fn may_touch(&self, with_token: bool, what: &str) -> Result<(), Failure> {
+    fn check_may_modify(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
-            Some(attempt) if attempt.is_protected() && !with_token => {
+            Some(attempt) if attempt.is_protected() && !has_token => {
                 Err(Failure::DeniedBecause(format!(
-                    "permission denied: the {what} in progress was started with a token and requires one; without a token, start a new attempt after ten minutes of inactivity"
+                    "permission denied: the {operation_name} in progress was started with a token and requires one; without a token, start a new attempt after ten minutes of inactivity"
                 )))
             }
             Some(_) | None => Ok(()),
@@ -210,70 +221,79 @@ impl<Wanted> State<Wanted> {
     }
 
     /// Whether an attempt can begin now.
-    fn may_begin(&self, with_token: bool, what: &str) -> Result<(), Failure> {
+    fn check_may_begin(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
             // Anybody may have begun that one, or its token may be gone.
-            Some(attempt) if with_token && !attempt.with_token => Ok(()),
-            Some(attempt) if attempt.with_token && !attempt.is_protected() => Ok(()),
-            Some(_) => Err(Failure::BadRequest(format!("{what} already in progress"))),
+            Some(attempt) if has_token && !attempt.is_authenticated => Ok(()),
+            Some(attempt) if attempt.is_authenticated && !attempt.is_protected() => Ok(()),
+            Some(_) => Err(Failure::BadRequest(format!(
+                "{operation_name} already in progress"
+            ))),
             None => Ok(()),
         }
     }
 
-    fn begin(&mut self, cx: At<'_>, with_token: bool, wanted: Wanted) {
-        self.attempt = Some(Attempt {
-            collected: Collection::new(),
-            with_token,
-            touched: Instant::now(),
-            wanted,
+    fn begin(&mut self, cx: SysContext<'_>, has_token: bool, params: Wanted) {
+        self.attempt = Some(OperatorAttempt {
+            collected_shares: ShareCollection::new(),
+            is_authenticated: has_token,
+            last_activity_at: Instant::now(),
+            params,
         });
         // Carried out again it would find an attempt in progress.
         cx.engine.mark_changed();
     }
 
     /// The attempt that a share is meant for, if it can be tried now.
-    fn open(&mut self, nonce: &str, what: &str) -> Result<&mut Attempt<Wanted>, Failure> {
+    fn attempt_for_nonce(
+        &mut self,
+        nonce: &str,
+        operation_name: &str,
+    ) -> Result<&mut OperatorAttempt<Wanted>, Failure> {
         let Some(attempt) = &mut self.attempt else {
             return Err(Failure::BadRequest(format!(
-                "no {what} in progress: none was started, or the leader has changed; start it again"
+                "no {operation_name} in progress: none was started, or the leader has changed; start it again"
             )));
         };
-        if nonce != attempt.collected.nonce {
+        if nonce != attempt.collected_shares.nonce {
             return Err(Failure::BadRequest(format!(
-                "incorrect nonce supplied; nonce for this {what} operation is \"{}\"",
-                attempt.collected.nonce
+                "incorrect nonce supplied; nonce for this {operation_name} operation is \"{}\"",
+                attempt.collected_shares.nonce
             )));
         }
-        if self.refused.is_some_and(|when| when.elapsed() < PAUSE) {
-            let why = "incorrect shares were submitted less than a second ago; try again";
-            return Err(Failure::RateLimited(why.to_owned()));
+        if self
+            .last_rejected_at
+            .is_some_and(|refused_at| refused_at.elapsed() < WRONG_SHARES_DELAY)
+        {
+            let reason = "incorrect shares were submitted less than a second ago; try again";
+            return Err(Failure::RateLimited(reason.to_owned()));
         }
-        attempt.touched = Instant::now();
+        attempt.last_activity_at = Instant::now();
         Ok(attempt)
     }
 
     /// What has come of the last share. `None`: they are wrong.
-    fn settle<Made>(
+    fn record_outcome<Made>(
         &mut self,
-        cx: At<'_>,
+        cx: SysContext<'_>,
         shares: Vec<Zeroizing<Vec<u8>>>,
         outcome: Result<Option<Made>, Failure>,
-        what: &str,
+        operation_name: &str,
     ) -> Result<Made, Failure> {
         match outcome {
-            Ok(Some(made)) => Ok(made),
+            Ok(Some(value)) => Ok(value),
             Ok(None) => {
-                self.refused = Some(Instant::now());
+                self.last_rejected_at = Some(Instant::now());
                 // Carried out again, this share would be the first of the next set.
                 cx.engine.mark_changed();
                 tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(
-                    "{what} aborted: the shares do not reconstruct the recovery key; at least one is incorrect, and all must be submitted again"
+                    "{operation_name} aborted: the shares do not reconstruct the recovery key; at least one is incorrect, and all must be submitted again"
                 )))
             }
             Err(error) => {
                 if let Some(attempt) = &mut self.attempt {
-                    attempt.collected.give_back(shares);
+                    attempt.collected_shares.restore_all_but_last(shares);
                 }
                 Err(error)
             }
@@ -287,39 +307,39 @@ mod tests {
 
     #[test]
     fn an_attempt_whose_token_may_be_gone_does_not_stay_in_the_way() {
-        for (with_token, idle, allowed) in [
+        for (has_token, idle, allowed) in [
             (false, Duration::ZERO, true),
             (true, Duration::ZERO, false),
-            (true, PROTECTED, true),
+            (true, ATTEMPT_PROTECTION_PERIOD, true),
         ] {
-            let state = State {
-                attempt: Some(Attempt {
-                    collected: Collection::new(),
-                    with_token,
-                    touched: Instant::now().checked_sub(idle).unwrap(),
-                    wanted: (),
+            let state = AttemptSlotState {
+                attempt: Some(OperatorAttempt {
+                    collected_shares: ShareCollection::new(),
+                    is_authenticated: has_token,
+                    last_activity_at: Instant::now().checked_sub(idle).unwrap(),
+                    params: (),
                 }),
-                refused: None,
+                last_rejected_at: None,
             };
-            assert!(state.may_touch(true, "rekey").is_ok());
-            let unauthenticated = state.may_touch(false, "rekey");
-            assert_eq!(unauthenticated.is_ok(), allowed, "{with_token} {idle:?}");
+            assert!(state.check_may_modify(true, "rekey").is_ok());
+            let unauthenticated = state.check_may_modify(false, "rekey");
+            assert_eq!(unauthenticated.is_ok(), allowed, "{has_token} {idle:?}");
         }
     }
 
     #[test]
     fn a_share_counts_once_and_the_last_one_can_come_again() {
         let share = |of: u8| Zeroizing::new(vec![of; 33]);
-        let mut collection = Collection::new();
+        let mut collection = ShareCollection::new();
         for (of, progress) in [(1, 1), (1, 1), (2, 2)] {
-            assert!(collection.take(share(of), 3).is_none());
+            assert!(collection.add_share(share(of), 3).is_none());
             assert_eq!(collection.progress(), progress);
         }
-        let all = collection.take(share(3), 3).unwrap();
+        let all = collection.add_share(share(3), 3).unwrap();
         assert_eq!((all.len(), collection.progress()), (3, 0));
-        collection.give_back(all);
+        collection.restore_all_but_last(all);
         assert_eq!(collection.progress(), 2);
-        assert!(collection.take(share(3), 3).is_some());
+        assert!(collection.add_share(share(3), 3).is_some());
     }
 
     #[test]
@@ -336,7 +356,7 @@ mod tests {
             (3, 300, "larger than shares"),
             (3, 1, "greater than one for multiple"),
         ] {
-            match sharing(shares, threshold) {
+            match validate_sharing(shares, threshold) {
                 Ok(got) => assert_eq!((why, got.shares.into()), ("", shares)),
                 Err(error) => assert!(!why.is_empty() && error.contains(why), "{error}"),
             }
@@ -345,11 +365,11 @@ mod tests {
 
     #[test]
     fn only_the_own_listeners_setting_counts() {
-        let open = SharesSuffice {
+        let open = UnauthenticatedShareAccess {
             for_root_token: true,
             for_rekey: false,
         };
-        let shut = SharesSuffice::default();
+        let shut = UnauthenticatedShareAccess::default();
         for (path, here, forged, suffice) in [
             ("sys/generate-root/attempt", Some(open), false, true),
             ("sys/generate-root-token/update", Some(shut), true, false),
@@ -361,11 +381,22 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             if forged {
-                headers.insert(SHARES_SUFFICE.clone(), HeaderValue::from_static("true"));
+                headers.insert(
+                    SHARES_SUFFICE_HEADER.clone(),
+                    HeaderValue::from_static("true"),
+                );
             }
-            assert_eq!(mark(path, &mut headers, here), suffice, "{path}");
-            if here.is_some() && is_about(path) {
-                assert_eq!(headers.contains_key(&SHARES_SUFFICE), suffice, "{path}");
+            assert_eq!(
+                resolve_unauthenticated_access(path, &mut headers, here),
+                suffice,
+                "{path}"
+            );
+            if here.is_some() && is_share_endpoint(path) {
+                assert_eq!(
+                    headers.contains_key(&SHARES_SUFFICE_HEADER),
+                    suffice,
+                    "{path}"
+                );
             }
         }
     }
@@ -375,7 +406,7 @@ mod tests {
         let share = [0xfb; RECOVERY_KEY_LEN];
         for text in [hex::encode(share), format!("{}+/s=", "+/v7".repeat(10))] {
             for text in [format!("{text}\n"), format!("\u{feff} {text}\r\n")] {
-                assert_eq!(*decode(&text, 1).unwrap(), share, "{text:?}");
+                assert_eq!(*decode_share(&text, 1).unwrap(), share, "{text:?}");
             }
         }
     }

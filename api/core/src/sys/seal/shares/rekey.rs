@@ -16,16 +16,20 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, AtTop, Data, Endpoint, Failure, Kept, Plain, Reply as _, Rights, Secret, Unsupported,
-    Where, aside::background, delete, read, write,
+    Capabilities, Data, Endpoint, Failure, IntoResponse as _, Placement, PlainJson, Response,
+    Secret, StoredRecord, TopLevelData, UnsupportedField, cpu_pool::run_background, delete, read,
+    write,
 };
 use zeroize::Zeroizing;
 
-use super::{At, Share, enter, needed, needed_to_begin, sharing};
+use super::{
+    SubmitShareRequest, SysContext, authorize_on_leader, require_share_threshold, share_threshold,
+    validate_sharing,
+};
 use crate::{
     message::pgp::PgpKey,
-    ports::{NewShares, Sharing, StoreError},
-    state::attempts::{Attempts, Collection, Rekey, State, Unverified},
+    ports::{NewShares, ShamirConfig, StoreError},
+    state::attempts::{AttemptSlot, AttemptSlotState, RekeyParams, ShareCollection, UnverifiedKey},
     storage::{Batch, Layer, StorageError},
     sys::Sys,
 };
@@ -37,107 +41,111 @@ pub(super) const PATHS: &[&str] = &[
     "sys/rekey/",
 ];
 /// Times that somebody else's change of the seal data is followed.
-const ATTEMPTS: usize = 8;
+const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
 // A share that was found to be wrong would be the first of the next set: not to be carried out again.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
-    use Where::Leader;
+    use Placement::Leader;
     use strongroom_kit::Operation::{self, Delete, Read, Write};
-    let guarded = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.guarded_like("rotate/", &[equivalent]);
-    let of = |[init, update, verify]: [&'static str; 3]| {
-        let all = [
-            read  (init,   shown,         "Returns the progress of the current rekey").gives::<Shown>(),
-            write (init,   begin,         "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").once().gives::<Shown>()
-                .unsupported(&[Unsupported::ignored("nonce", "the server generates the nonce")]),
-            delete(init,   cancel,        "Cancels the current rekey"),
-            write (update, add,           "Submits a current key share; the last required share completes the rekey and returns any new shares").once().gives::<Shown>(),
-            read  (verify, verified,      "Returns the progress of the verification of the new key shares").gives::<Verification>(),
-            write (verify, verify_one,    "Submits a new key share for verification; the last required share activates the new shares").once().gives::<Verification>(),
-            delete(verify, verify_again,  "Restarts the verification of the new key shares").once().gives::<Verification>(),
+    let guarded = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.vault_equivalents("rotate/", &[equivalent]);
+    let rekey_rows = |[init, update, verify]: [&'static str; 3]| {
+        let rows = [
+            read  (init,   read_status,         "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
+            write (init,   start_rekey,         "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").not_idempotent().response_schema::<RekeyStatusResponse>()
+                .unsupported(&[UnsupportedField::ignored("nonce", "the server generates the nonce")]),
+            delete(init,   cancel_rekey,        "Cancels the current rekey"),
+            write (update, submit_share,           "Submits a current key share; the last required share completes the rekey and returns any new shares").not_idempotent().response_schema::<RekeyStatusResponse>(),
+            read  (verify, read_verification,      "Returns the progress of the verification of the new key shares").response_schema::<RekeyVerificationResponse>(),
+            write (verify, submit_verification_share,    "Submits a new key share for verification; the last required share activates the new shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
+            delete(verify, restart_verification,  "Restarts the verification of the new key shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
         ];
-        all.map(|endpoint| endpoint.for_either().runs(Leader))
+        rows.map(|endpoint| endpoint.optional_token().runs_on(Leader))
     };
-    let backup = |path| [
-        read  (path, backup,        "Returns the backup of the PGP-encrypted key shares"),
-        delete(path, forget_backup, "Deletes the backup of the PGP-encrypted key shares"),
+    let backup_rows = |path| [
+        read  (path, read_backup,        "Returns the backup of the PGP-encrypted key shares"),
+        delete(path, delete_backup, "Deletes the backup of the PGP-encrypted key shares"),
     ];
-    let mut all = Vec::new();
+    let mut rows = Vec::new();
     // OpenBao's paths, and Vault's.
-    for (added, vaults @ [init, update, verify]) in [
+    for (openbao_paths, vault_paths @ [init, update, verify]) in [
         (["rotate/recovery/init", "rotate/recovery/update", "rotate/recovery/verify"], ["rekey-recovery-key/init", "rekey-recovery-key/update", "rekey-recovery-key/verify"]),
         (["rotate/root/init",     "rotate/root/update",     "rotate/root/verify"],     ["rekey/init",              "rekey/update",              "rekey/verify"]),
     ] {
         let equivalents = [(Read, init), (Write, init), (Delete, init), (Write, update), (Read, verify), (Write, verify), (Delete, verify)];
-        all.extend(of(added).into_iter().zip(equivalents).map(guarded));
-        all.extend(of(vaults));
+        rows.extend(rekey_rows(openbao_paths).into_iter().zip(equivalents).map(guarded));
+        rows.extend(rekey_rows(vault_paths));
     }
-    for (added, vaults) in [("rotate/recovery/backup", "rekey/recovery-key-backup"), ("rotate/root/backup", "rekey/backup")] {
-        all.extend(backup(added).into_iter().zip([(Read, vaults), (Delete, vaults)]).map(guarded));
-        all.extend(backup(vaults));
+    for (openbao_paths, vault_paths) in [("rotate/recovery/backup", "rekey/recovery-key-backup"), ("rotate/root/backup", "rekey/backup")] {
+        rows.extend(backup_rows(openbao_paths).into_iter().zip([(Read, vault_paths), (Delete, vault_paths)]).map(guarded));
+        rows.extend(backup_rows(vault_paths));
     }
-    all.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs(Leader).sudo()
-        .guarded_like("rotate/", &[(Write, "rotate"), (Write, "rekey/init")]));
-    all
+    rows.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs_on(Leader).sudo()
+        .vault_equivalents("rotate/", &[(Write, "rotate"), (Write, "rekey/init")]));
+    rows
 }
 
 /// What the request is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Target {
+enum RekeyTarget {
     /// The operators' key, and its shares.
     Shares,
     /// The key that encrypts the keyring. Operators have no share of it, and only agree.
     RootKey,
 }
 
-struct Asked<'a> {
-    target: Target,
-    attempts: &'a Attempts<Rekey>,
+struct RekeyContext<'a> {
+    target: RekeyTarget,
+    attempts: &'a AttemptSlot<RekeyParams>,
     /// What it is called, in errors.
-    what: &'static str,
+    operation_name: &'static str,
 }
 
-fn is_about_recovery(path: &str) -> bool {
+fn is_recovery_path(path: &str) -> bool {
     path.contains("recovery")
 }
 
-fn is_old(path: &str) -> bool {
+fn is_legacy_path(path: &str) -> bool {
     path.starts_with("rekey")
 }
 
-fn asked(cx: At<'_>) -> Result<Asked<'_>, Failure> {
+fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     let (path, status) = (cx.request.path, cx.engine.node.seal_status());
     let attempts = cx.engine.core()?.attempts();
-    let target = match (is_about_recovery(path), status.recovery_seal) {
-        (true, true) | (false, false) => Target::Shares,
-        (false, true) => Target::RootKey,
-        (true, false) => return Err(Failure::bad("recovery rekeying not supported")),
+    let target = match (is_recovery_path(path), status.recovery_seal) {
+        (true, true) | (false, false) => RekeyTarget::Shares,
+        (false, true) => RekeyTarget::RootKey,
+        (true, false) => return Err(Failure::bad_request("recovery rekeying not supported")),
     };
-    Ok(Asked {
+    Ok(RekeyContext {
         target,
         attempts: match target {
-            Target::Shares => &attempts.shares,
-            Target::RootKey => &attempts.root_key,
+            RekeyTarget::Shares => &attempts.rekey,
+            RekeyTarget::RootKey => &attempts.root_key_rotation,
         },
-        what: if is_old(path) { "rekey" } else { "rotation" },
+        operation_name: if is_legacy_path(path) {
+            "rekey"
+        } else {
+            "rotation"
+        },
     })
 }
 
 /// With an envelope for who uses the newer paths.
-fn reply<T: Serialize + JsonSchema + Send + 'static>(
-    cx: At<'_>,
-    shown: T,
-) -> Result<Answer, Failure> {
-    if is_old(cx.request.path) {
-        Plain(shown).answer()
+fn rekey_response<T: Serialize + JsonSchema + Send + 'static>(
+    cx: SysContext<'_>,
+    response: T,
+) -> Result<Response, Failure> {
+    if is_legacy_path(cx.request.path) {
+        PlainJson(response).answer()
     } else {
-        Data(shown).answer()
+        Data(response).answer()
     }
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Begin {
+struct StartRekeyRequest {
     /// The number of new shares to generate, from 1 to 255.
     secret_shares: u32,
     /// The number of new shares required to reconstruct the key. At least 2 if there is more than one share.
@@ -155,7 +163,7 @@ struct Begin {
 
 /// The status of a rekey, and the new shares once it is complete.
 #[derive(Default, Serialize, JsonSchema)]
-struct Shown {
+struct RekeyStatusResponse {
     /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
     nonce: String,
     /// Whether a rekey is in progress.
@@ -191,62 +199,68 @@ struct Shown {
     warnings: Vec<String>,
 }
 
-impl Shown {
-    fn of(state: &State<Rekey>, needed: usize) -> Self {
+impl RekeyStatusResponse {
+    fn from_state(state: &AttemptSlotState<RekeyParams>, threshold: usize) -> Self {
         let Some(attempt) = &state.attempt else {
             return Self {
-                required: needed,
+                required: threshold,
                 ..Self::default()
             };
         };
-        let wanted = &attempt.wanted;
-        let nonce = |new: &Unverified| new.collected.nonce.clone();
+        let rekey = &attempt.params;
+        let nonce = |unverified: &UnverifiedKey| unverified.collected_shares.nonce.clone();
         Self {
-            nonce: attempt.collected.nonce.clone(),
+            nonce: attempt.collected_shares.nonce.clone(),
             started: true,
-            t: wanted.sharing.threshold.into(),
-            n: wanted.sharing.shares.into(),
-            progress: attempt.collected.progress(),
-            required: needed,
-            pgp_fingerprints: wanted.fingerprints(),
-            backup: wanted.backup,
-            verification_required: wanted.must_be_verified,
-            verification_nonce: wanted.unverified.as_ref().map_or_else(String::new, nonce),
+            t: rekey.shamir_config.threshold.into(),
+            n: rekey.shamir_config.shares.into(),
+            progress: attempt.collected_shares.progress(),
+            required: threshold,
+            pgp_fingerprints: rekey.fingerprints(),
+            backup: rekey.backup,
+            verification_required: rekey.require_verification,
+            verification_nonce: rekey
+                .unverified_key
+                .as_ref()
+                .map_or_else(String::new, nonce),
             ..Self::default()
         }
     }
 }
 
-impl Rekey {
+impl RekeyParams {
     fn fingerprints(&self) -> Option<Vec<String>> {
-        let all: Vec<_> = self.pgp_keys.iter().map(PgpKey::fingerprint).collect();
-        (!all.is_empty()).then_some(all)
+        let fingerprints: Vec<_> = self.pgp_keys.iter().map(PgpKey::fingerprint).collect();
+        (!fingerprints.is_empty()).then_some(fingerprints)
     }
 }
 
-async fn shown(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
-    enter(cx).await?;
-    let (asked, needed) = (asked(cx)?, needed(cx).await?);
-    let state = asked.attempts.0.lock().await;
-    reply(cx, Shown::of(&state, needed))
+async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    authorize_on_leader(cx).await?;
+    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let state = context.attempts.0.lock().await;
+    rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
 }
 
 /// Parameters for canceling a rekey.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct Cancel {
+struct CancelRekeyRequest {
     /// The nonce of the attempt to cancel. If it is set, an attempt with another nonce is not canceled.
     nonce: String,
 }
 
-async fn cancel(cx: At<'_>, Cancel { nonce }: Cancel) -> Result<(), Failure> {
-    let with_token = enter(cx).await?;
-    let asked = asked(cx)?;
-    let mut state = asked.attempts.0.lock().await;
-    state.may_touch(with_token, asked.what)?;
+async fn cancel_rekey(
+    cx: SysContext<'_>,
+    CancelRekeyRequest { nonce }: CancelRekeyRequest,
+) -> Result<(), Failure> {
+    let has_token = authorize_on_leader(cx).await?;
+    let context = rekey_context(cx)?;
+    let mut state = context.attempts.0.lock().await;
+    state.check_may_modify(has_token, context.operation_name)?;
     let current = state.attempt.as_ref();
-    if !nonce.is_empty() && current.is_some_and(|attempt| attempt.collected.nonce != nonce) {
-        return Err(Failure::bad(
+    if !nonce.is_empty() && current.is_some_and(|attempt| attempt.collected_shares.nonce != nonce) {
+        return Err(Failure::bad_request(
             "invalid request: the nonce is not that of the attempt in progress",
         ));
     }
@@ -254,211 +268,226 @@ async fn cancel(cx: At<'_>, Cancel { nonce }: Cancel) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn begin(cx: At<'_>, wanted: Begin) -> Result<Answer, Failure> {
-    let with_token = enter(cx).await?;
-    let (asked, needed) = (asked(cx)?, needed(cx).await?);
-    let wanted = match asked.target {
-        Target::Shares => wanted.shares(cx).await?,
-        Target::RootKey => wanted.root_key()?,
+async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Response, Failure> {
+    let has_token = authorize_on_leader(cx).await?;
+    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let params = match context.target {
+        RekeyTarget::Shares => params.into_shares_rekey(cx).await?,
+        RekeyTarget::RootKey => params.into_root_key_rekey()?,
     };
     // Who makes the first shares can make root tokens with them.
-    let may_make_first = cx.request.rights.is_some_and(|r| r.has(Rights::SUDO));
-    let are_first = needed == 0 && asked.target == Target::Shares && may_make_first;
-    if !are_first {
-        needed_to_begin(cx).await?;
+    let has_sudo = cx
+        .request
+        .rights
+        .is_some_and(|capabilities| capabilities.contains(Capabilities::SUDO));
+    let is_first_generation = threshold == 0 && context.target == RekeyTarget::Shares && has_sudo;
+    if !is_first_generation {
+        require_share_threshold(cx).await?;
     }
-    let mut state = asked.attempts.0.lock().await;
-    state.may_begin(with_token, asked.what)?;
-    state.begin(cx, with_token, wanted);
-    if are_first {
+    let mut state = context.attempts.0.lock().await;
+    state.check_may_begin(has_token, context.operation_name)?;
+    state.begin(cx, has_token, params);
+    if is_first_generation {
         // Nobody is there who would have to agree.
-        return match first_shares(cx, &state).await {
-            Ok(made) => finish(cx, &mut state, made, needed).await,
+        return match issue_first_shares(cx, &state).await {
+            Ok(issued) => complete_rekey(cx, &mut state, issued, threshold).await,
             Err(error) => {
                 state.attempt = None;
                 Err(error)
             }
         };
     }
-    reply(cx, Shown::of(&state, needed))
+    rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
 }
 
-async fn first_shares(cx: At<'_>, state: &State<Rekey>) -> Result<GivenOut, Failure> {
+async fn issue_first_shares(
+    cx: SysContext<'_>,
+    state: &AttemptSlotState<RekeyParams>,
+) -> Result<IssuedShares, Failure> {
     let attempt = state.attempt.as_ref().ok_or(Failure::Overtaken)?;
-    give_out(cx, &attempt.collected.nonce, &attempt.wanted).await
+    issue_shares(cx, &attempt.collected_shares.nonce, &attempt.params).await
 }
 
-impl Begin {
-    async fn shares(self, cx: At<'_>) -> Result<Rekey, Failure> {
-        let bad = |why| Failure::BadRequest(format!("invalid recovery configuration: {why}"));
-        let sharing = sharing(self.secret_shares, self.secret_threshold).map_err(bad)?;
+impl StartRekeyRequest {
+    async fn into_shares_rekey(self, cx: SysContext<'_>) -> Result<RekeyParams, Failure> {
+        let invalid_config =
+            |reason| Failure::BadRequest(format!("invalid recovery configuration: {reason}"));
+        let sharing =
+            validate_sharing(self.secret_shares, self.secret_threshold).map_err(invalid_config)?;
         if !self.pgp_keys.is_empty() && self.pgp_keys.len() != usize::from(sharing.shares) {
-            let why = "the number of PGP keys must equal the number of shares";
-            return Err(bad(why));
+            let reason = "the number of PGP keys must equal the number of shares";
+            return Err(invalid_config(reason));
         }
         if self.backup && self.pgp_keys.is_empty() {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "a backup of the new shares needs pgp_keys to encrypt them",
             ));
         }
-        Ok(Rekey {
-            sharing,
-            pgp_keys: PgpKey::read_all(&self.pgp_keys, cx.request.now_ms).await?,
+        Ok(RekeyParams {
+            shamir_config: sharing,
+            pgp_keys: PgpKey::from_texts(&self.pgp_keys, cx.request.now_ms).await?,
             backup: self.backup,
-            must_be_verified: self.require_verification,
-            unverified: None,
+            require_verification: self.require_verification,
+            unverified_key: None,
         })
     }
 
     /// Numbers do not matter, and older clients send some.
-    fn root_key(self) -> Result<Rekey, Failure> {
+    fn into_root_key_rekey(self) -> Result<RekeyParams, Failure> {
         if !self.pgp_keys.is_empty() {
-            let why = "PGP key encryption not supported when using stored keys";
-            return Err(Failure::bad(why));
+            let reason = "PGP key encryption not supported when using stored keys";
+            return Err(Failure::bad_request(reason));
         }
         if self.backup {
-            let why = "key backup not supported when using stored keys";
-            return Err(Failure::bad(why));
+            let reason = "key backup not supported when using stored keys";
+            return Err(Failure::bad_request(reason));
         }
         if self.require_verification {
-            return Err(Failure::bad(
+            return Err(Failure::bad_request(
                 "require_verification is not supported here, because the barrier key of an auto-unsealed cluster has no shares",
             ));
         }
-        Ok(Rekey {
-            sharing: Sharing {
+        Ok(RekeyParams {
+            shamir_config: ShamirConfig {
                 shares: 1,
                 threshold: 1,
             },
             pgp_keys: Vec::new(),
             backup: false,
-            must_be_verified: false,
-            unverified: None,
+            require_verification: false,
+            unverified_key: None,
         })
     }
 }
 
 /// Takes a share; with the last one that is needed, does what was wanted.
-async fn add(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
-    let with_token = enter(cx).await?;
-    let (asked, needed) = (asked(cx)?, needed(cx).await?);
-    let what = asked.what;
-    let mut state = asked.attempts.0.lock().await;
-    state.may_touch(with_token, what)?;
-    let share = given.decode(needed)?;
-    let attempt = state.open(&given.nonce, what)?;
-    if let Some(new) = &attempt.wanted.unverified {
+async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<Response, Failure> {
+    let has_token = authorize_on_leader(cx).await?;
+    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let operation_name = context.operation_name;
+    let mut state = context.attempts.0.lock().await;
+    state.check_may_modify(has_token, operation_name)?;
+    let share = params.decode(threshold)?;
+    let attempt = state.attempt_for_nonce(&params.nonce, operation_name)?;
+    if let Some(unverified) = &attempt.params.unverified_key {
         return Err(Failure::BadRequest(format!(
-            "{what} already finished, and waits for verification with the nonce \"{}\"",
-            new.collected.nonce
+            "{operation_name} already finished, and waits for verification with the nonce \"{}\"",
+            unverified.collected_shares.nonce
         )));
     }
     // Taken out: should the caller go away meanwhile, they are used up.
-    let Some(shares) = attempt.collected.take(share, needed) else {
-        return reply(cx, Shown::of(&state, needed));
+    let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
+        return rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold));
     };
-    let (nonce, wanted) = (&attempt.collected.nonce, &attempt.wanted);
-    let made = replace(cx, asked.target, &shares, nonce, wanted).await;
-    let made = state.settle(cx, shares, made, what)?;
-    finish(cx, &mut state, made, needed).await
+    let (nonce, rekey) = (&attempt.collected_shares.nonce, &attempt.params);
+    let issued = execute_rekey(cx, context.target, &shares, nonce, rekey).await;
+    let issued = state.record_outcome(cx, shares, issued, operation_name)?;
+    complete_rekey(cx, &mut state, issued, threshold).await
 }
 
 /// Does what was wanted; `None` if the shares are wrong.
-async fn replace(
-    cx: At<'_>,
-    target: Target,
+async fn execute_rekey(
+    cx: SysContext<'_>,
+    target: RekeyTarget,
     shares: &[Zeroizing<Vec<u8>>],
     nonce: &str,
-    wanted: &Rekey,
-) -> Result<Option<GivenOut>, Failure> {
+    rekey: &RekeyParams,
+) -> Result<Option<IssuedShares>, Failure> {
     if !cx.engine.node.shares().is_recovery_key(shares).await? {
         return Ok(None);
     }
     match target {
-        Target::Shares => give_out(cx, nonce, wanted).await.map(Some),
-        Target::RootKey => {
+        RekeyTarget::Shares => issue_shares(cx, nonce, rekey).await.map(Some),
+        RekeyTarget::RootKey => {
             rotate_root_key(cx, ()).await?;
-            Ok(Some(GivenOut::default()))
+            Ok(Some(IssuedShares::default()))
         }
     }
 }
 
 /// Answers with the new shares. The attempt is over, unless they are to be verified.
-async fn finish(
-    cx: At<'_>,
-    state: &mut State<Rekey>,
-    GivenOut { keys, unverified }: GivenOut,
-    needed: usize,
-) -> Result<Answer, Failure> {
+async fn complete_rekey(
+    cx: SysContext<'_>,
+    state: &mut AttemptSlotState<RekeyParams>,
+    IssuedShares { keys, unverified }: IssuedShares,
+    threshold: usize,
+) -> Result<Response, Failure> {
     if let Some(attempt) = &mut state.attempt {
-        attempt.wanted.unverified = unverified;
+        attempt.params.unverified_key = unverified;
     }
     let keys = keys.iter();
-    let mut shown = Shown {
+    let mut response = RekeyStatusResponse {
         complete: Some(true),
         keys: Some(keys.clone().map(|key| hex::encode(key).into()).collect()),
         keys_base64: Some(keys.map(|key| BASE64.encode(key).into()).collect()),
-        ..Shown::of(state, needed)
+        ..RekeyStatusResponse::from_state(state, threshold)
     };
-    if shown.verification_nonce.is_empty() {
+    if response.verification_nonce.is_empty() {
         state.attempt = None;
-        shown.warnings = nodes_behind(cx).await;
+        response.warnings = old_unseal_key_warnings(cx).await;
     }
-    reply(cx, shown)
+    rekey_response(cx, response)
 }
 
 /// A sealed node knows only what is on its own disk, so operators must hear who has missed new unseal keys before they destroy the old ones.
-async fn nodes_behind(cx: At<'_>) -> Vec<String> {
+async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
     let sys = cx.engine;
-    let behind = sys
+    let lagging_nodes = sys
         .node
         .shares()
         .nodes_with_old_unseal_keys(sys.deadline)
         .await;
-    if behind.is_empty() {
+    if lagging_nodes.is_empty() {
         return Vec::new();
     }
     vec![format!(
         "the OLD unseal keys still unseal {}, and the new ones do not: keep both until nodes_behind in sys/sealwrap/rewrap is empty",
-        behind.join(", ")
+        lagging_nodes.join(", ")
     )]
 }
 
 /// What the last share has brought.
 #[derive(Default)]
-struct GivenOut {
+struct IssuedShares {
     /// The new shares, maybe encrypted.
     keys: Vec<Zeroizing<Vec<u8>>>,
-    unverified: Option<Unverified>,
+    unverified: Option<UnverifiedKey>,
 }
 
 /// Makes a new key and its shares.
-async fn give_out(cx: At<'_>, nonce: &str, wanted: &Rekey) -> Result<GivenOut, Failure> {
-    let NewShares { key, shares } = cx.engine.node.shares().new_shares(wanted.sharing)?;
-    let keys = under_pgp(shares, &wanted.pgp_keys).await?;
-    let backup = wanted
+async fn issue_shares(
+    cx: SysContext<'_>,
+    nonce: &str,
+    rekey: &RekeyParams,
+) -> Result<IssuedShares, Failure> {
+    let NewShares { key, shares } = cx.engine.node.shares().new_shares(rekey.shamir_config)?;
+    let keys = encrypt_shares_with_pgp(shares, &rekey.pgp_keys).await?;
+    let backup = rekey
         .backup
-        .then(|| Backup::of(nonce, &wanted.pgp_keys, &keys));
-    let unverified = if wanted.must_be_verified {
+        .then(|| RekeyShareBackup::new(nonce, &rekey.pgp_keys, &keys));
+    let unverified = if rekey.require_verification {
         if let Some(backup) = &backup {
             let mut batch = Batch::default();
             backup.put(cx, &mut batch)?;
             let (sys, storage) = (cx.engine, cx.engine.core()?.storage());
             storage
-                .commit(batch, &sys.request_id.fresh(), sys.deadline)
+                .commit(batch, &sys.request_id.derive_unique(), sys.deadline)
                 .await?;
         }
-        let collected = Collection::new();
-        Some(Unverified { key, collected })
+        let collected = ShareCollection::new();
+        Some(UnverifiedKey {
+            key,
+            collected_shares: collected,
+        })
     } else {
-        take_into_use(cx, &key, wanted.sharing, backup.as_ref()).await?;
+        activate_key(cx, &key, rekey.shamir_config, backup.as_ref()).await?;
         None
     };
-    Ok(GivenOut { keys, unverified })
+    Ok(IssuedShares { keys, unverified })
 }
 
 /// Each share as its owner gets it: what PGP encrypts is hexadecimal.
-pub(in crate::sys) async fn under_pgp(
+pub(in crate::sys) async fn encrypt_shares_with_pgp(
     shares: Vec<Zeroizing<Vec<u8>>>,
     pgp_keys: &[PgpKey],
 ) -> Result<Vec<Zeroizing<Vec<u8>>>, Failure> {
@@ -471,25 +500,25 @@ pub(in crate::sys) async fn under_pgp(
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
     // Never rejected: after initialization, these are the only copies.
-    background(move || encrypted.collect()).await?
+    run_background(move || encrypted.collect()).await?
 }
 
 /// Puts `key` in the place of the operators' key.
-async fn take_into_use(
-    cx: At<'_>,
+async fn activate_key(
+    cx: SysContext<'_>,
     key: &[u8],
-    sharing: Sharing,
-    backup: Option<&Backup>,
+    sharing: ShamirConfig,
+    backup: Option<&RekeyShareBackup>,
 ) -> Result<(), Failure> {
     let (sys, core) = (cx.engine, cx.engine.core()?);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_CONFLICT_ATTEMPTS {
         let mut batch = Batch::default();
         batch.append_stored(sys.node.shares().recovery_key_rows(key, sharing).await?);
         if let Some(backup) = backup {
             backup.put(cx, &mut batch)?;
         }
         // Made anew by a repetition, it would be another key than this.
-        let id = sys.request_id.fresh();
+        let id = sys.request_id.derive_unique();
         match core.storage().commit(batch, &id, sys.deadline).await {
             // The seal's keys have changed, or those of the barrier.
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
@@ -501,9 +530,9 @@ async fn take_into_use(
                     "the recovery key was replaced: only its new shares are valid"
                 );
                 // What was collected for something else are old shares.
-                core.attempts().root_token.forget().await;
+                core.attempts().root_token.cancel().await;
                 if sys.node.seal_status().recovery_seal {
-                    core.attempts().root_key.forget().await;
+                    core.attempts().root_key_rotation.cancel().await;
                 }
                 return Ok(());
             }
@@ -512,7 +541,7 @@ async fn take_into_use(
     Err(Failure::Overtaken)
 }
 
-async fn rotate_root_key(cx: At<'_>, (): ()) -> Result<(), Failure> {
+async fn rotate_root_key(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
         .shares()
@@ -524,7 +553,7 @@ async fn rotate_root_key(cx: At<'_>, (): ()) -> Result<(), Failure> {
 
 /// The status of the verification of new shares.
 #[derive(Default, Serialize, JsonSchema)]
-struct Verification {
+struct RekeyVerificationResponse {
     /// The nonce that must be sent with each new share during verification.
     nonce: String,
     /// Whether a verification is in progress.
@@ -543,106 +572,111 @@ struct Verification {
     warnings: Vec<String>,
 }
 
-impl Verification {
-    fn of(wanted: &Rekey) -> Self {
-        let new = wanted.unverified.as_ref();
+impl RekeyVerificationResponse {
+    fn from_rekey(rekey: &RekeyParams) -> Self {
+        let unverified = rekey.unverified_key.as_ref();
         Self {
-            nonce: new.map_or_else(String::new, |new| new.collected.nonce.clone()),
-            started: new.is_some(),
-            t: wanted.sharing.threshold.into(),
-            n: wanted.sharing.shares.into(),
-            progress: new.map_or(0, |new| new.collected.progress()),
+            nonce: unverified.map_or_else(String::new, |unverified| {
+                unverified.collected_shares.nonce.clone()
+            }),
+            started: unverified.is_some(),
+            t: rekey.shamir_config.threshold.into(),
+            n: rekey.shamir_config.shares.into(),
+            progress: unverified.map_or(0, |unverified| unverified.collected_shares.progress()),
             complete: None,
             warnings: Vec::new(),
         }
     }
 }
 
-fn not_begun(what: &str) -> Failure {
+fn not_started_error(operation_name: &str) -> Failure {
     Failure::BadRequest(format!(
-        "no {what} configuration found: none was started, or the leader has changed; the old shares are valid"
+        "no {operation_name} configuration found: none was started, or the leader has changed; the old shares are valid"
     ))
 }
 
-async fn verified(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
-    enter(cx).await?;
-    let asked = asked(cx)?;
-    let state = asked.attempts.0.lock().await;
+async fn read_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    authorize_on_leader(cx).await?;
+    let context = rekey_context(cx)?;
+    let state = context.attempts.0.lock().await;
     let attempt = state
         .attempt
         .as_ref()
-        .ok_or_else(|| not_begun(asked.what))?;
-    reply(cx, Verification::of(&attempt.wanted))
+        .ok_or_else(|| not_started_error(context.operation_name))?;
+    rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params))
 }
 
-async fn verify_again(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
-    let with_token = enter(cx).await?;
-    let asked = asked(cx)?;
-    let mut state = asked.attempts.0.lock().await;
-    state.may_touch(with_token, asked.what)?;
+async fn restart_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    let has_token = authorize_on_leader(cx).await?;
+    let context = rekey_context(cx)?;
+    let mut state = context.attempts.0.lock().await;
+    state.check_may_modify(has_token, context.operation_name)?;
     let attempt = state
         .attempt
         .as_mut()
-        .ok_or_else(|| not_begun(asked.what))?;
-    if let Some(new) = &mut attempt.wanted.unverified {
-        new.collected = Collection::new();
+        .ok_or_else(|| not_started_error(context.operation_name))?;
+    if let Some(unverified) = &mut attempt.params.unverified_key {
+        unverified.collected_shares = ShareCollection::new();
         cx.engine.mark_changed();
     }
-    reply(cx, Verification::of(&attempt.wanted))
+    rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params))
 }
 
 /// Takes a new share; with the last one that is needed, the new key takes the old one's place.
-async fn verify_one(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
-    let with_token = enter(cx).await?;
-    let asked = asked(cx)?;
-    let mut state = asked.attempts.0.lock().await;
-    state.may_touch(with_token, asked.what)?;
+async fn submit_verification_share(
+    cx: SysContext<'_>,
+    params: SubmitShareRequest,
+) -> Result<Response, Failure> {
+    let has_token = authorize_on_leader(cx).await?;
+    let context = rekey_context(cx)?;
+    let mut state = context.attempts.0.lock().await;
+    state.check_may_modify(has_token, context.operation_name)?;
     let attempt = state
         .attempt
         .as_mut()
-        .ok_or_else(|| not_begun(asked.what))?;
-    let sharing = attempt.wanted.sharing;
-    let Some(new) = &mut attempt.wanted.unverified else {
-        let why = format!("no {} verification in progress", asked.what);
-        return Err(Failure::BadRequest(why));
+        .ok_or_else(|| not_started_error(context.operation_name))?;
+    let sharing = attempt.params.shamir_config;
+    let Some(unverified) = &mut attempt.params.unverified_key else {
+        let reason = format!("no {} verification in progress", context.operation_name);
+        return Err(Failure::BadRequest(reason));
     };
-    if given.nonce != new.collected.nonce {
+    if params.nonce != unverified.collected_shares.nonce {
         return Err(Failure::BadRequest(format!(
             "incorrect nonce supplied; nonce for this verify operation is \"{}\"",
-            new.collected.nonce
+            unverified.collected_shares.nonce
         )));
     }
-    let needed = usize::from(sharing.threshold);
-    let share = given.decode(needed)?;
-    attempt.touched = std::time::Instant::now();
-    let Some(shares) = new.collected.take(share, needed) else {
-        return reply(cx, Verification::of(&attempt.wanted));
+    let threshold = usize::from(sharing.threshold);
+    let share = params.decode(threshold)?;
+    attempt.last_activity_at = std::time::Instant::now();
+    let Some(shares) = unverified.collected_shares.add_share(share, threshold) else {
+        return rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params));
     };
-    if !cx.engine.node.shares().add_up_to(&shares, &new.key) {
-        new.collected = Collection::new();
+    if !cx.engine.node.shares().add_up_to(&shares, &unverified.key) {
+        unverified.collected_shares = ShareCollection::new();
         cx.engine.mark_changed();
         return Err(Failure::BadRequest(format!(
             "{} verification failed: the shares do not reconstruct the new key; at least one is incorrect, and all must be submitted again",
-            asked.what
+            context.operation_name
         )));
     }
-    if let Err(error) = take_into_use(cx, &new.key, sharing, None).await {
-        new.collected.give_back(shares);
+    if let Err(error) = activate_key(cx, &unverified.key, sharing, None).await {
+        unverified.collected_shares.restore_all_but_last(shares);
         return Err(error);
     }
-    let mut done = Verification {
+    let mut response = RekeyVerificationResponse {
         complete: Some(true),
-        progress: needed,
-        ..Verification::of(&attempt.wanted)
+        progress: threshold,
+        ..RekeyVerificationResponse::from_rekey(&attempt.params)
     };
     state.attempt = None;
-    done.warnings = nodes_behind(cx).await;
-    reply(cx, done)
+    response.warnings = old_unseal_key_warnings(cx).await;
+    rekey_response(cx, response)
 }
 
 /// A backup of PGP-encrypted key shares.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-struct Backup {
+struct RekeyShareBackup {
     /// The nonce of the rekey that generated the shares.
     nonce: String,
     /// The encrypted shares in hexadecimal, by PGP key fingerprint.
@@ -651,12 +685,12 @@ struct Backup {
     keys_base64: BTreeMap<String, Vec<String>>,
 }
 
-impl Kept for Backup {
+impl StoredRecord for RekeyShareBackup {
     const FOLDER: &str = "rekey-backup";
 }
 
-impl Backup {
-    fn of(nonce: &str, pgp_keys: &[PgpKey], encrypted: &[Zeroizing<Vec<u8>>]) -> Self {
+impl RekeyShareBackup {
+    fn new(nonce: &str, pgp_keys: &[PgpKey], encrypted: &[Zeroizing<Vec<u8>>]) -> Self {
         let mut backup = Self {
             nonce: nonce.to_owned(),
             keys: BTreeMap::new(),
@@ -664,39 +698,51 @@ impl Backup {
         };
         // Somebody may have more than one.
         for (key, share) in pgp_keys.iter().zip(encrypted) {
-            let owner = key.fingerprint();
-            let all = backup.keys.entry(owner.clone()).or_default();
-            all.push(hex::encode(share));
-            let all = backup.keys_base64.entry(owner).or_default();
-            all.push(BASE64.encode(share));
+            let fingerprint = key.fingerprint();
+            let shares = backup.keys.entry(fingerprint.clone()).or_default();
+            shares.push(hex::encode(share));
+            let shares = backup.keys_base64.entry(fingerprint).or_default();
+            shares.push(BASE64.encode(share));
         }
         backup
     }
 
-    fn name(path: &str) -> &'static str {
-        if is_about_recovery(path) {
+    fn storage_name(path: &str) -> &'static str {
+        if is_recovery_path(path) {
             "recovery"
         } else {
             "unseal"
         }
     }
 
-    fn put(&self, cx: At<'_>, batch: &mut Batch) -> Result<(), Failure> {
+    fn put(&self, cx: SysContext<'_>, batch: &mut Batch) -> Result<(), Failure> {
         let json = serde_json::to_vec(self)
-            .map_err(|_| Failure::bad("failed to encode the key share backup as JSON"))?;
-        let path = format!("sys/{}/{}", Self::FOLDER, Self::name(cx.request.path));
+            .map_err(|_| Failure::bad_request("failed to encode the key share backup as JSON"))?;
+        let path = format!(
+            "sys/{}/{}",
+            Self::FOLDER,
+            Self::storage_name(cx.request.path)
+        );
         batch.put(path, json, Layer::Barrier);
         Ok(())
     }
 }
 
-async fn backup(cx: At<'_>, (): ()) -> Result<AtTop<Backup>, Failure> {
-    let kept: Option<Backup> = cx.store.get(Backup::name(cx.request.path)).await?;
-    kept.map(AtTop)
-        .ok_or_else(|| Failure::bad("no backed-up keys found"))
+async fn read_backup(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<TopLevelData<RekeyShareBackup>, Failure> {
+    let stored: Option<RekeyShareBackup> = cx
+        .store
+        .get(RekeyShareBackup::storage_name(cx.request.path))
+        .await?;
+    stored
+        .map(TopLevelData)
+        .ok_or_else(|| Failure::bad_request("no backed-up keys found"))
 }
 
-async fn forget_backup(cx: At<'_>, (): ()) -> Result<(), Failure> {
-    cx.store.remove::<Backup>(Backup::name(cx.request.path));
+async fn delete_backup(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
+    cx.store
+        .remove::<RekeyShareBackup>(RekeyShareBackup::storage_name(cx.request.path));
     Ok(())
 }

@@ -17,16 +17,16 @@ use dsa::{
 };
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Grant,
+    Failure, LoginGrant,
     Operation::Write,
-    made, pem,
-    testing::{Said, StandIn, TestMount},
+    pem, random,
+    testing::{MockHttpServer, MockResponse, TestMount},
 };
 
 use crate::{
     aws::ec2::{
         certificates::BUILT_IN_PEM,
-        fuzz::{SignerInfo, der, message},
+        fuzz::{SignerInfo, der, encode_signed_data},
     },
     cloud::tests::{mount, write},
 };
@@ -52,7 +52,7 @@ impl Key {
         let (_, first) = x509_parser::parse_x509_certificate(&certificates[0]).unwrap();
         let theirs = VerifyingKey::from_public_key_der(first.public_key().raw).unwrap();
         let group = theirs.components();
-        let secret = BigUint::from_bytes_be(&made::bytes(19).unwrap());
+        let secret = BigUint::from_bytes_be(&random::bytes(19).unwrap());
         let public = group.g().modpow(&secret, group.p());
         let public = VerifyingKey::from_components(group.clone(), public).unwrap();
         Self::Dsa(SigningKey::from_components(public, secret).unwrap().into())
@@ -108,7 +108,7 @@ impl Key {
                 Self::Rsa(_) => &SHA256,
             },
         };
-        message(document.to_string().as_bytes(), &signer, |signed| {
+        encode_signed_data(document.to_string().as_bytes(), &signer, |signed| {
             self.sign(signed)
         })
     }
@@ -132,12 +132,12 @@ pub(super) struct Cloud {
 }
 
 impl Cloud {
-    fn respond(&self, form: &str) -> Said {
+    fn respond(&self, form: &str) -> MockResponse {
         let action = form.split(['=', '&']).nth(1).unwrap();
         if let Some((_, status, code)) = self.error.filter(|error| error.0 == action) {
             let error =
                 format!("<Response><Errors><Error><Code>{code}</Code></Error></Errors></Response>");
-            return Said::new(status, error);
+            return MockResponse::new(status, error);
         }
         let Self {
             state,
@@ -158,7 +158,7 @@ impl Cloud {
                      <tagSet><item><key>Name</key><value>web</value></item><item><key>Role</key><value>{tag}</value></item></tagSet>\
                      </item></instancesSet></item></reservationSet></DescribeInstancesResponse>"
                 );
-                return Said::new(200, body);
+                return MockResponse::new(200, body);
             }
             "GetInstanceProfile" => format!(
                 "<InstanceProfile><Arn>{PROFILE}</Arn><Roles><member><Arn>{IAM_ROLE}</Arn></member></Roles></InstanceProfile>"
@@ -168,7 +168,7 @@ impl Cloud {
                              <SessionToken>session</SessionToken></Credentials>".to_owned(),
             _ => format!("<Arn>arn:aws:sts::1:assumed-role/web/{session}</Arn><UserId>AROA1:{session}</UserId>"),
         };
-        Said::new(
+        MockResponse::new(
             200,
             format!(
                 "<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"
@@ -179,7 +179,7 @@ impl Cloud {
 
 pub(super) struct Fixture {
     pub(super) mount: TestMount<'static>,
-    pub(super) server: StandIn,
+    pub(super) server: MockHttpServer,
     cloud: Arc<Mutex<Cloud>>,
 }
 
@@ -195,7 +195,8 @@ impl Fixture {
             error: None,
         }));
         let shared = Arc::clone(&cloud);
-        let server = StandIn::start(move |request| shared.lock().unwrap().respond(&request.body));
+        let server =
+            MockHttpServer::start(move |request| shared.lock().unwrap().respond(&request.body));
         let (server, mount) = (server.await.unwrap(), mount("aws"));
         let url = &server.url;
         let client = json!({"access_key": "own", "secret_key": "s", "max_retries": 0, "endpoint": url, "iam_endpoint": url, "sts_endpoint": url});
@@ -223,13 +224,13 @@ impl Fixture {
     }
 
     /// With the role `web` and the usual document, unless `fields` say otherwise.
-    pub(super) async fn login(&self, fields: Value) -> Result<Grant, Failure> {
+    pub(super) async fn login(&self, fields: Value) -> Result<LoginGrant, Failure> {
         let pkcs7 = BASE64_STANDARD.encode(DSA.pkcs7(&document()));
         let fields = merged(json!({"role": "web", "pkcs7": pkcs7}), fields);
         Ok(*self.mount.run(Write, "login", fields).await?.grant.unwrap())
     }
 
-    pub(super) async fn iam_login(&self) -> Result<Grant, Failure> {
+    pub(super) async fn iam_login(&self) -> Result<LoginGrant, Failure> {
         self.login(json!({
             "pkcs7": "",
             "iam_http_request_method": "POST",

@@ -4,9 +4,9 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Failure, Fields,
+    Failure,
     Operation::{Delete, List, Read, Write},
-    Rows as _, pem,
+    RequestFields, StorageView as _, pem,
     testing::mutations,
 };
 
@@ -14,7 +14,7 @@ use self::fixture::{DSA, Fixture, IAM_ROLE, Key, PROFILE, RSA, assert_rejected, 
 use super::{certificates, fuzz};
 use crate::{
     cloud::tests::{mount, read, write},
-    metadata::texts,
+    metadata::string_map,
 };
 
 mod fixture;
@@ -60,8 +60,11 @@ fn create_tag(aws: &Fixture, role: &str, fields: &Value) -> String {
 #[test]
 fn built_in_certificates_are_self_signed() {
     let all = pem::certificates(certificates::BUILT_IN_PEM).unwrap();
-    assert_eq!((all.len(), certificates::BUILT_IN.len()), (41, 41));
-    for (der, key) in all.iter().zip(&*certificates::BUILT_IN) {
+    assert_eq!(
+        (all.len(), certificates::BUILT_IN_VERIFIERS.len()),
+        (41, 41)
+    );
+    for (der, key) in all.iter().zip(&*certificates::BUILT_IN_VERIFIERS) {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).unwrap();
         assert!(certificate.subject().to_string().contains("O=Amazon"));
         let (signed, signature) = (
@@ -140,7 +143,8 @@ async fn each_kind_of_signature_needs_a_certificate_of_its_type() {
         (json!({"aws_public_cert": DSA.pem(), "type": "x"}), "type"),
     ] {
         assert_rejected(
-            aws.mount.ask(Write, "config/certificate/bad", certificate),
+            aws.mount
+                .run_blocking(Write, "config/certificate/bad", certificate),
             why,
         );
     }
@@ -199,7 +203,7 @@ async fn a_forged_document_is_rejected_without_a_call_to_aws() {
     ] {
         assert_rejected(aws.login(fields).await, why);
     }
-    assert!(aws.server.asked().is_empty());
+    assert!(aws.server.requests().is_empty());
 }
 
 #[tokio::test]
@@ -306,7 +310,7 @@ async fn an_outage_is_a_server_error_and_does_not_use_up_the_first_login() {
 async fn calls_about_another_account_assume_its_role() {
     let aws = Fixture::start(json!({})).await;
     assert_rejected(
-        aws.mount.ask(Write, "config/sts/1", "{}"),
+        aws.mount.run_blocking(Write, "config/sts/1", "{}"),
         "missing sts role",
     );
     let sts = json!({"sts_role": IAM_ROLE, "external_id": "a&b"});
@@ -319,7 +323,7 @@ async fn calls_about_another_account_assume_its_role() {
         json!({"bound_iam_principal_arn": IAM_ROLE}),
     )
     .await;
-    let requests = aws.server.asked();
+    let requests = aws.server.requests();
     assert_eq!(requests.len(), 4);
     for (pair, scope) in requests
         .chunks(2)
@@ -357,14 +361,22 @@ async fn only_the_first_client_can_log_in_again() {
     });
     assert_eq!(read(&aws.mount, "identity-whitelist/i-1"), entry);
     aws.mount
-        .ask(Delete, "identity-accesslist/i-1", "{}")
+        .run_blocking(Delete, "identity-accesslist/i-1", "{}")
         .unwrap();
     assert_rejected(aws.mount.renew(&first.internal).await, "access list");
 
     // Of two first logins at the same time, one commits.
     let login = |nonce| merged(started_on(2, nonce), json!({"role": "web"}));
-    let (_, one) = aws.mount.decide(Write, "login", login("a")).await.unwrap();
-    let (_, other) = aws.mount.decide(Write, "login", login("b")).await.unwrap();
+    let (_, one) = aws
+        .mount
+        .run_uncommitted(Write, "login", login("a"))
+        .await
+        .unwrap();
+    let (_, other) = aws
+        .mount
+        .run_uncommitted(Write, "login", login("b"))
+        .await
+        .unwrap();
     assert_eq!(
         [one, other].map(|writes| aws.mount.data.commit(writes)),
         [true, false]
@@ -423,7 +435,7 @@ async fn role_tag_and_client_can_each_disallow_reauthentication() {
 async fn a_login_has_the_configured_alias_and_metadata() {
     let aws = Fixture::start(json!({"token_policies": "a"})).await;
     let grant = aws.login(nonce("n")).await.unwrap();
-    let metadata = texts([
+    let metadata = string_map([
         ("account_id", "1"),
         ("auth_type", "ec2"),
         ("role", "web"),
@@ -445,7 +457,7 @@ async fn a_login_has_the_configured_alias_and_metadata() {
         assert_eq!(alias.name, name);
         assert_eq!(
             alias.metadata,
-            texts([("ami_id", "ami-1"), ("region", "eu-west-1")])
+            string_map([("ami_id", "ami-1"), ("region", "eu-west-1")])
         );
     }
     write(
@@ -556,17 +568,17 @@ async fn a_role_tag_narrows_its_role() {
         assert_rejected(aws.login(nonce("n")).await, why);
     }
     create_tag(&aws, "web", &json!({}));
-    aws.mount.ask(Delete, "role/web", "{}").unwrap();
+    aws.mount.run_blocking(Delete, "role/web", "{}").unwrap();
     write(&aws.mount, "role/web", role).await;
     assert_rejected(aws.login(nonce("n")).await, "verification failed");
     assert_rejected(
         aws.mount
-            .ask(Write, "role/web/tag", json!({"policies": "a:d=false"})),
+            .run_blocking(Write, "role/web/tag", json!({"policies": "a:d=false"})),
         "colon",
     );
     assert_rejected(
         aws.mount
-            .ask(Write, "role/web/tag", json!({"policies": "a".repeat(200)})),
+            .run_blocking(Write, "role/web/tag", json!({"policies": "a".repeat(200)})),
         "255",
     );
 }
@@ -578,7 +590,7 @@ async fn a_denied_tag_neither_logs_in_nor_renews() {
     let grant = aws.login(nonce("n")).await.unwrap();
     assert_rejected(
         aws.mount
-            .ask(Write, &format!("roletag-denylist/{tag}x"), "{}"),
+            .run_blocking(Write, &format!("roletag-denylist/{tag}x"), "{}"),
         "verification failed",
     );
     write(
@@ -598,7 +610,7 @@ async fn a_denied_tag_neither_logs_in_nor_renews() {
     );
     assert_rejected(aws.login(nonce("n")).await, "deny listed");
     assert_rejected(aws.mount.renew(&grant.internal).await, "deny listed");
-    aws.mount.ask(Delete, &path, "{}").unwrap();
+    aws.mount.run_blocking(Delete, &path, "{}").unwrap();
     aws.login(nonce("n")).await.unwrap();
 }
 
@@ -609,15 +621,15 @@ async fn tidying_removes_entries_after_their_safety_buffer() {
     let grant = aws.login(nonce("n")).await.unwrap();
     let start_ms = aws.mount.now_ms;
     aws.mount.now_ms += 10 * DAY_MS;
-    let internal = Fields::from(json!(grant.internal).as_object().unwrap().clone());
-    let renewal = aws.mount.within(&internal, async |cx| {
-        aws.mount.table.renewed(cx, &internal).await
+    let internal = RequestFields::from(json!(grant.internal).as_object().unwrap().clone());
+    let renewal = aws.mount.with_transaction(&internal, async |cx| {
+        aws.mount.table.renew_token(cx, &internal).await
     });
     renewal.await.unwrap();
     write(&aws.mount, &format!("roletag-denylist/{tag}"), json!({})).await;
     assert_eq!(
         aws.mount
-            .ask(Read, "config/tidy/roletag-denylist", "{}")
+            .run_blocking(Read, "config/tidy/roletag-denylist", "{}")
             .unwrap_err(),
         Failure::NotFound
     );
@@ -638,11 +650,13 @@ async fn tidying_removes_entries_after_their_safety_buffer() {
     ] {
         aws.mount.now_ms = start_ms + day * DAY_MS;
         aws.mount
-            .within(&internal, async |cx| aws.mount.table.work(cx).await)
+            .with_transaction(&internal, async |cx| {
+                aws.mount.table.run_periodic_task(cx).await
+            })
             .await
             .unwrap();
         assert_eq!(
-            lists.map(|list| aws.mount.ask(List, list, "{}").is_ok()),
+            lists.map(|list| aws.mount.run_blocking(List, list, "{}").is_ok()),
             left,
             "day {day}"
         );
@@ -655,7 +669,10 @@ async fn tidying_removes_entries_after_their_safety_buffer() {
         )
         .await;
         assert_eq!(response.status, Some(202));
-        assert_eq!(aws.mount.ask(List, lists[1], "{}").is_ok(), is_left);
+        assert_eq!(
+            aws.mount.run_blocking(List, lists[1], "{}").is_ok(),
+            is_left
+        );
     }
 }
 
@@ -698,24 +715,30 @@ fn a_role_has_no_setting_that_its_logins_would_not_enforce() {
             "mutually exclusive",
         ),
     ] {
-        assert_rejected(mount.ask(Write, "role/r", merged(base.clone(), more)), why);
+        assert_rejected(
+            mount.run_blocking(Write, "role/r", merged(base.clone(), more)),
+            why,
+        );
     }
     mount
-        .ask(
+        .run_blocking(
             Write,
             "role/r",
             merged(inferring(), json!({"bound_ami_id": "ami-1"})),
         )
         .unwrap();
     assert_rejected(
-        mount.ask(
+        mount.run_blocking(
             Write,
             "role/r",
             merged(iam, json!({"inferred_entity_type": ""})),
         ),
         "bound_ami_id",
     );
-    assert_rejected(mount.ask(Write, "role/r", ec2), "changing auth_type");
+    assert_rejected(
+        mount.run_blocking(Write, "role/r", ec2),
+        "changing auth_type",
+    );
 }
 
 #[tokio::test]
@@ -741,9 +764,9 @@ async fn feature_level_1_stores_nothing_new() {
         ("config/tidy/roletag-blacklist", json!({})),
         ("roletag-denylist/x", json!({})),
     ] {
-        assert_rejected(mount.ask(Write, path, fields), "feature level 2");
+        assert_rejected(mount.run_blocking(Write, path, fields), "feature level 2");
     }
-    assert!(mount.data.all().is_empty());
+    assert!(mount.data.paths().is_empty());
     // As Terraform sends them, and two that version 0.1.0 ignores.
     let unused = json!({
         "bound_iam_principal_arn": "arn:aws:iam::1:*", "bound_ami_id": [], "role_tag": "", "disallow_reauthentication": false,

@@ -1,0 +1,132 @@
+//! People and groups: who is known, by what names they log in, and what they may do because of who they are.
+
+use axum::response::{IntoResponse as _, Redirect};
+use maud::{Markup, html};
+use serde_json::Value;
+
+use crate::{
+    client::api::{ApiResponse, json_field},
+    layout::{
+        page::{self, NavigationArea, Severity},
+        text::pluralize,
+    },
+    pages::endpoints,
+    request::{
+        outcome::{EarlyResponse, PageResult},
+        params::QueryParams,
+        user::ConsoleUser,
+    },
+};
+
+/// Most that are shown; the others are found by their name.
+const MAX_ROWS: usize = 500;
+
+/// `/ui/access/people`
+pub(crate) async fn list_entities_and_groups(
+    user: ConsoleUser,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let mut unknown_name = None;
+    if let Some(name) = query.get_non_empty("name") {
+        let entity = user.get(&format!("identity/entity/name/{name}")).await;
+        if let Some(id) = entity.field("id").as_str() {
+            let url = endpoints::explorer_url(&format!("identity/entity/id/{id}"));
+            return Ok(Redirect::to(&url).into_response());
+        }
+        unknown_name = Some(name);
+    }
+    let (entities, groups) = tokio::join!(
+        user.list("identity/entity/id"),
+        user.list("identity/group/id")
+    );
+    let capabilities = user
+        .capabilities_at(&["identity/entity", "identity/group"])
+        .await;
+    let content = html! {
+        (super::render_access_tabs(&user, "Entities and groups"))
+        div.head {
+            h1 { "Entities and groups" }
+            div.actions {
+                @for (kind, label) in [("entity", "New entity"), ("group", "New group")] {
+                    @if capabilities.allows_write(&format!("identity/{kind}")) { a.button href=(endpoints::form::form_url("identity/", kind, "post")) { (label) } }
+                }
+            }
+        }
+        @if let Some(name) = unknown_name { (page::alert(Severity::Warning, &html! { "No entity is named " b { (name) } "." })) }
+        div.split.even {
+            (render_table(&parse_listing(&user, entities)?, "Entities", "entity", "No entities. An entity is created automatically at a client’s first login."))
+            @if groups.status != 403 { (render_table(&parse_listing(&user, groups)?, "Groups", "group", "No groups. A group grants its policies to its members.")) }
+        }
+        section.narrow-form {
+            form.inline action="/ui/access/people" {
+                div {
+                    label for="name" { "Find an entity by name" }
+                    input.path #name name="name" required autocapitalize="none" spellcheck="false";
+                }
+                button.button { "Find" }
+            }
+            p.after { a href=(endpoints::explorer_url("identity/")) { "Aliases, MFA and OIDC in the API explorer" } }
+        }
+    };
+    user.render_page("Entities and groups", NavigationArea::Access, &content)
+}
+
+/// Names and what is known of them, by id.
+type IdentityListing = Vec<(String, Value)>;
+
+/// None is no failure.
+fn parse_listing(
+    user: &ConsoleUser,
+    response: ApiResponse,
+) -> Result<IdentityListing, EarlyResponse> {
+    if response.status == 404 {
+        return Ok(IdentityListing::new());
+    }
+    let response = user.require_success(response)?;
+    let entries = response.field("key_info").as_object().into_iter().flatten();
+    let mut entries: IdentityListing = entries
+        .map(|(id, info)| (id.clone(), info.clone()))
+        .collect();
+    entries.sort_by(|(_, left), (_, right)| identity_name(left).cmp(identity_name(right)));
+    Ok(entries)
+}
+
+fn identity_name(info: &Value) -> &str {
+    json_field(info, "name").as_str().unwrap_or_default()
+}
+
+fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_message: &str) -> Markup {
+    let format_aliases = |info: &Value| {
+        let aliases = json_field(info, "aliases").as_array().into_iter().flatten();
+        let aliases = aliases.map(|alias| {
+            let text = |name| json_field(alias, name).as_str().unwrap_or_default();
+            format!("{} ({})", text("name"), text("mount_path"))
+        });
+        aliases.collect::<Vec<_>>().join(", ")
+    };
+    let format_member_count = |info: &Value| {
+        let number = json_field(info, "num_member_entities").as_u64()?;
+        let number = usize::try_from(number).unwrap_or(usize::MAX);
+        Some(pluralize(number, "member", "members"))
+    };
+    html! {
+        section {
+            h2 { (title) }
+            @if entries.is_empty() { p.after { (empty_message) } } @else {
+                table.after {
+                    caption.unseen { (title) }
+                    thead { tr { th scope="col" { "Name" } th scope="col" { @if kind == "entity" { "Aliases" } @else { "Members" } } } }
+                    tbody {
+                        @for (id, info) in entries.iter().take(MAX_ROWS) {
+                            tr {
+                                td.path { a href=(endpoints::explorer_url(&format!("identity/{kind}/id/{id}"))) { (identity_name(info)) } }
+                                td { (format_member_count(info).unwrap_or_else(|| format_aliases(info))) }
+                            }
+                        }
+                    }
+                }
+                @if entries.len() > MAX_ROWS { p.hint { (entries.len() - MAX_ROWS) " more are not shown." } }
+            }
+        }
+    }
+}

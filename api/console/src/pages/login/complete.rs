@@ -1,0 +1,197 @@
+//! From a successful login to a session and its cookie.
+
+use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
+use http::{HeaderMap, StatusCode, header::SET_COOKIE};
+use serde_json::json;
+
+use super::{form::render_login_page, logout::REVOKE_SELF_PATH, mfa};
+use crate::{
+    client::{
+        api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
+        calls, lifecycle,
+        session::{ConsoleSession, SessionKind},
+    },
+    layout::text::{parse_unix_ms, percent_encode_path, with_query},
+    request::{outcome::PageResult, params::FormParams},
+};
+
+/// Longest session, milliseconds: a working day.
+const MAX_SESSION_MS: u64 = 12 * 3_600_000;
+/// The same for a token that cannot end a session early.
+const MAX_SESSION_WITHOUT_MARKER_MS: u64 = 3_600_000;
+
+/// What a login comes to.
+pub(crate) enum LoginStep {
+    /// They are in.
+    LoggedIn(ConsoleSession),
+    /// Something else is to be done first.
+    Continue(Response),
+}
+
+/// Goes on after an attempt to log in; `given` holds in `to` where somebody wanted to go.
+pub(crate) async fn complete_login(
+    api: &dyn ConsoleApi,
+    headers: &HeaderMap,
+    params: &FormParams,
+    step: Result<LoginStep, String>,
+) -> PageResult {
+    let reject = async |reason: &str| {
+        let page = render_login_page(api, params, Some(reason)).await;
+        Ok((StatusCode::BAD_REQUEST, page).into_response())
+    };
+    let session = match step {
+        Ok(LoginStep::LoggedIn(session)) => session,
+        Ok(LoginStep::Continue(page)) => return Ok(page),
+        Err(reason) => return reject(&reason).await,
+    };
+    let Some(cookie) = session.set_cookie_header(api, headers) else {
+        return reject("This token is too long for a browser cookie.").await;
+    };
+    // The browser loses their cookies, so no logout could close them later.
+    for replaced in ConsoleSession::all_from_headers(api, headers) {
+        if replaced.salt != session.salt {
+            lifecycle::close(api, &replaced).await;
+        }
+    }
+    // Only to a page of our own, whatever the form says.
+    let return_url = params.get("to");
+    let is_console_url = return_url.starts_with("/ui/") && !return_url.contains(['\\', '\n', '\r']);
+    let return_url = if is_console_url {
+        reencode_url(return_url)
+    } else {
+        "/ui/secrets/".to_owned()
+    };
+    Ok((
+        AppendHeaders([(SET_COOKIE, cookie)]),
+        Redirect::to(&return_url),
+    )
+        .into_response())
+}
+
+/// An address as it came from elsewhere, safe for a header.
+fn reencode_url(url: &str) -> String {
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    let decoded_path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    let query = FormParams::parse(query.as_bytes());
+    let pairs: Vec<_> = query.iter().collect();
+    if pairs.is_empty() {
+        percent_encode_path(&decoded_path)
+    } else {
+        with_query(&percent_encode_path(&decoded_path), &pairs)
+    }
+}
+
+/// What the answer to a login comes to: a session, or the question for a second factor.
+pub(crate) async fn handle_login_response(
+    api: &dyn ConsoleApi,
+    params: &FormParams,
+    response: &ApiResponse,
+) -> Result<LoginStep, String> {
+    let auth = json_field(&response.body, "auth");
+    if let Some(page) = mfa::render_mfa_prompt(api, auth, params) {
+        return Ok(LoginStep::Continue(page));
+    }
+    let token = json_field(auth, "client_token")
+        .as_str()
+        .unwrap_or_default();
+    let ttl = json_field(auth, "lease_duration")
+        .as_u64()
+        .unwrap_or_default();
+    let lifetime_ms = match ttl {
+        0 => MAX_SESSION_MS,
+        ttl => MAX_SESSION_MS.min(ttl.saturating_mul(1_000)),
+    };
+    let own_session = new_session(token, SessionKind::OwnToken, api.now_ms() + lifetime_ms)?;
+    // A token that logging out could not revoke is treated as one that was typed in.
+    let body = json!({ "paths": [REVOKE_SELF_PATH] });
+    let capabilities = calls::send(
+        api,
+        Some(token),
+        ApiMethod::Post,
+        "sys/capabilities-self",
+        Some(&body),
+    )
+    .await;
+    if capabilities.is_unavailable() {
+        return Err(capabilities.error_message());
+    }
+    if json_field(auth, "token_type") == "batch"
+        || !json_strings(capabilities.field(REVOKE_SELF_PATH)).contains(&"update")
+    {
+        return session_for_borrowed_token(api, token)
+            .await
+            .map(LoginStep::LoggedIn);
+    }
+    lifecycle::store(api, own_session)
+        .await
+        .map(LoginStep::LoggedIn)
+}
+
+fn new_session(
+    token: &str,
+    kind: SessionKind,
+    expires_at_ms: u64,
+) -> Result<ConsoleSession, String> {
+    let session = ConsoleSession::new(token, kind, expires_at_ms).filter(|_| !token.is_empty());
+    session.ok_or_else(|| "The server did not issue a token.".to_owned())
+}
+
+/// A session with a token that the user has, and may use elsewhere.
+pub(super) async fn session_for_borrowed_token(
+    api: &dyn ConsoleApi,
+    token: &str,
+) -> Result<ConsoleSession, String> {
+    if token.is_empty() {
+        return Err("Enter a token.".to_owned());
+    }
+    // Needs no right, but a token that is valid.
+    let validation =
+        calls::send_without_body(api, Some(token), ApiMethod::Get, "sys/internal/ui/mounts").await;
+    match validation.status {
+        200 => {}
+        403 => return Err("This token is invalid, expired or revoked.".to_owned()),
+        _ => return Err(validation.error_message()),
+    }
+    let lookup =
+        calls::send_without_body(api, Some(token), ApiMethod::Get, "auth/token/lookup-self").await;
+    if lookup
+        .field("num_uses")
+        .as_u64()
+        .is_some_and(|uses| uses > 0)
+    {
+        return Err(
+            "Tokens with a use limit cannot be used in the console, because each page sends several requests.".to_owned(),
+        );
+    }
+    let now_ms = api.now_ms();
+    let token_expires_at_ms = lookup
+        .field("expire_time")
+        .as_str()
+        .and_then(parse_unix_ms)
+        .unwrap_or(u64::MAX);
+    let mut session = new_session(
+        token,
+        SessionKind::BorrowedToken,
+        token_expires_at_ms.min(now_ms + MAX_SESSION_MS),
+    )?;
+    if api.stores_sessions() {
+        return lifecycle::store(api, session).await;
+    }
+    let marker = json!({ "about": "Marks an open console session. Deleting this entry closes the session." });
+    let marker_response = calls::send(
+        api,
+        Some(token),
+        ApiMethod::Post,
+        &session.marker_path(),
+        Some(&marker),
+    )
+    .await;
+    if marker_response.is_unavailable() {
+        return Err(marker_response.error_message());
+    }
+    if !marker_response.is_ok() {
+        session.kind = SessionKind::BorrowedTokenWithoutMarker;
+        session.expires_at_ms = token_expires_at_ms.min(now_ms + MAX_SESSION_WITHOUT_MARKER_MS);
+    }
+    Ok(session)
+}

@@ -1,0 +1,74 @@
+//! The second factor of a login: a code that an authenticator app shows.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse as _, Response};
+use maud::html;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    client::api::{ConsoleApi, json_field},
+    layout::page,
+    request::{namespace, params::FormParams},
+};
+
+/// The page that asks for what `auth` says is missing; `None`: nothing is. Any one method of each requirement will do: the first that is
+/// answered by a code is asked for.
+pub(crate) fn render_mfa_prompt(
+    api: &dyn ConsoleApi,
+    auth: &Value,
+    params: &FormParams,
+) -> Option<Response> {
+    let mfa_requirement = json_field(auth, "mfa_requirement");
+    let request_id = json_field(mfa_requirement, "mfa_request_id").as_str()?;
+    let requirements = json_field(mfa_requirement, "mfa_constraints").as_object()?;
+    let mut methods = BTreeMap::new();
+    for requirement in requirements.values() {
+        let mut alternatives = json_field(requirement, "any")
+            .as_array()
+            .into_iter()
+            .flatten();
+        let method = alternatives.find(|method| json_field(method, "uses_passcode") == true)?;
+        let name = json_field(method, "name")
+            .as_str()
+            .filter(|name| !name.is_empty());
+        methods.insert(json_field(method, "id").as_str()?, name);
+    }
+    let content = html! {
+        div.narrow {
+            div.head { div { h1 { "Multi-factor authentication" } p { "Enter the current code from your authenticator app." } } }
+            form.narrow-form method="post" action="/ui/login" {
+                input type="hidden" name="way" value="factor";
+                input type="hidden" name="request" value=(request_id);
+                input type="hidden" name="to" value=(params.get("to"));
+                @for (id, name) in &methods {
+                    div.field {
+                        label for={ "code-" (id) } { "Code" @if let Some(name) = name { " for " (name) } }
+                        input type="hidden" name="method" value=(id);
+                        input id={ "code-" (id) } name="code" inputmode="numeric" autocomplete="one-time-code" required;
+                    }
+                }
+                div.actions { button.button.main { "Log in" } a.button href="/ui/login" { "Cancel" } }
+            }
+        }
+    };
+    Some(
+        page::unauthenticated_page(
+            "Multi-factor authentication",
+            "",
+            &namespace::add_namespace_to_forms(api, content),
+        )
+        .into_response(),
+    )
+}
+
+/// What that page's form asks the API.
+pub(crate) fn build_validate_request(params: &FormParams) -> (String, Value) {
+    let codes = params.get_all("method").zip(params.get_all("code"));
+    let codes = codes.map(|(method, code)| (method.to_owned(), json!([code.trim()])));
+    let body = json!({
+        "mfa_request_id": params.get("request"),
+        "mfa_payload": Map::from_iter(codes),
+    });
+    ("sys/mfa/validate".to_owned(), body)
+}

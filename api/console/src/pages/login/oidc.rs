@@ -1,0 +1,267 @@
+//! OpenID Connect: login through an external identity provider, and this server as the provider for other applications.
+//!
+//! - To an identity provider by a link, and back to an address that ends with the method's `oidc/callback`.
+//! - Other programs send browsers to `…/oidc/provider/<name>/authorize`, and get them back with a code.
+//!
+//! Invariants
+//! - Who comes back is logged in only by the browser that began: it has a cookie that no other site can set, and whose salt is the login's nonce.
+//! - The address to come back to is that of Vault's own interface, so roles made for it work: `<server>/ui/vault/auth/<path>/oidc/callback`.
+
+use axum::{
+    extract::{FromRequestParts as _, Path},
+    response::{AppendHeaders, IntoResponse as _, Redirect, Response},
+};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use http::{
+    HeaderMap, HeaderValue, StatusCode,
+    header::{ORIGIN, REFRESH, SET_COOKIE},
+    request::Parts,
+};
+use maud::html;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::{
+    complete::{LoginStep, complete_login, handle_login_response},
+    form::render_login_page,
+};
+use crate::{
+    client::{
+        api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, json_field},
+        calls,
+        session::{
+            self, HTTP_COOKIE_NAME, HTTPS_COOKIE_NAME, decrypt_value, encrypt_value, generate_salt,
+        },
+    },
+    layout::{
+        page::{self, NavigationArea},
+        text::with_query,
+    },
+    request::{
+        frame,
+        namespace::namespaced_api,
+        oidc::{parse_authorize_url, return_url_after_login},
+        outcome::{EarlyResponse, PageResult},
+        params::{FormParams, QueryParams},
+        user::ConsoleUser,
+    },
+};
+
+/// Binds the cookie to what it is for.
+const LOGIN_COOKIE_AAD: &[u8] = b"strongroom-console-login/1";
+/// Makes the cookie's name of the session's.
+const LOGIN_COOKIE_SUFFIX: &str = "-login";
+/// Seconds for logging in over there.
+const LOGIN_TIMEOUT_SECONDS: u64 = 600;
+
+/// Sends the browser to the identity provider.
+pub(crate) async fn start_login(
+    api: &dyn ConsoleApi,
+    headers: &HeaderMap,
+    params: &FormParams,
+) -> Result<LoginStep, String> {
+    let path = params.get("path").trim().trim_matches('/');
+    let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
+    let origin = origin.ok_or("The browser sent no Origin header.")?;
+    let redirect_uri = format!("{origin}/ui/vault/auth/{path}/oidc/callback");
+    let salt = generate_salt().ok_or("The server’s random number generator failed.")?;
+    let role = params.get("role").trim();
+    let body =
+        json!({ "role": role, "redirect_uri": redirect_uri, "client_nonce": BASE64.encode(salt) });
+    let auth_url_path = format!("auth/{path}/oidc/auth_url");
+    let response = calls::send(api, None, ApiMethod::Post, &auth_url_path, Some(&body)).await;
+    if !response.is_ok() {
+        return Err(match response.status {
+            403 | 404 => "No OIDC auth method is enabled at this path.".to_owned(),
+            _ => response.error_message(),
+        });
+    }
+    if !response.field("state").is_null() {
+        return Err(
+            "This role uses the device flow. Log in with `strongroom login -method=oidc`."
+                .to_owned(),
+        );
+    }
+    let url = response.field("auth_url").as_str().unwrap_or_default();
+    let refresh = HeaderValue::from_str(&format!("0;url={url}"));
+    let (true, Ok(refresh)) = (url.starts_with("http"), refresh) else {
+        return Err(format!(
+            "The role does not allow the redirect URI {redirect_uri}. Add it to the role’s allowed_redirect_uris."
+        ));
+    };
+    let plaintext = Zeroizing::new([origin, "\n", params.get("to")].concat().into_bytes());
+    let ciphertext =
+        encrypt_value(api, LOGIN_COOKIE_AAD, &salt, plaintext).ok_or("This node is sealed.")?;
+    let (name, secure_attribute) = session::cookie_name_and_secure_attribute(headers);
+    let cookie = format!(
+        "{name}{LOGIN_COOKIE_SUFFIX}={ciphertext}; Path=/; Max-Age={LOGIN_TIMEOUT_SECONDS}; HttpOnly; SameSite=Lax{secure_attribute}"
+    );
+    let page = render_redirect_page(url, refresh, "Redirecting to your identity provider");
+    Ok(LoginStep::Continue(
+        (AppendHeaders([(SET_COOKIE, cookie)]), page).into_response(),
+    ))
+}
+
+/// A page that leads on by itself. No redirect: browsers let a form lead only to where the policy of its page says.
+fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Response {
+    let content = html! {
+        div.narrow {
+            div.head { div { h1 { (title) } p { "If you are not redirected, select Continue." } } }
+            a.button.main href=(url) { "Continue" }
+        }
+    };
+    (
+        [(REFRESH, refresh)],
+        page::unauthenticated_page(title, "", &content),
+    )
+        .into_response()
+}
+
+/// Addresses of Vault's interface: a provider's, or a bookmark.
+pub(crate) async fn handle_vault_ui_url(
+    QueryParams(query): QueryParams,
+    mut parts: Parts,
+) -> PageResult {
+    let Some((_, name)) = parse_authorize_url(parts.uri.path()) else {
+        return Ok(Redirect::temporary("/ui/").into_response());
+    };
+    let name = name.to_owned();
+    authorize(
+        ConsoleUser::from_request_parts(&mut parts, &()).await?,
+        &name,
+        &query,
+    )
+    .await
+}
+
+/// Sends somebody who is logged in back to a program, which learns by the code who they are.
+async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageResult {
+    let params: Vec<_> = query.iter().collect();
+    let path = format!("identity/oidc/provider/{name}/authorize");
+    let response = user.get_with_query(&path, &params).await;
+    let body_field = |name| {
+        json_field(&response.body, name)
+            .as_str()
+            .unwrap_or_default()
+    };
+    if body_field("error") == "max_age_violation" {
+        return Err(EarlyResponse::RedirectToLogin(return_url_after_login(
+            &user.uri,
+        )));
+    }
+    if !body_field("error_description").is_empty() {
+        let (reason, client_id) = (body_field("error_description"), query.get("client_id"));
+        let content = html! {
+            div.narrow {
+                div.head { div { h1 { "Authorization failed" } p { "The application’s request was rejected: " (reason) "." } } }
+                p { "Contact the application’s administrator. Its client ID is " code { (client_id) } "." }
+            }
+        };
+        let page = frame::render(
+            &user,
+            "Authorization failed",
+            NavigationArea::Access,
+            &content,
+        );
+        return Ok((StatusCode::BAD_REQUEST, page).into_response());
+    }
+    let response = user.require_success(response)?;
+    let body_field = |name| {
+        json_field(&response.body, name)
+            .as_str()
+            .unwrap_or_default()
+    };
+    // Only a code says that the address was checked: `help=1` is answered without.
+    if body_field("code").is_empty() {
+        return Err(user.error_page(&ApiResponse::error(
+            400,
+            "This is not a valid authorization request.",
+        )));
+    }
+    let redirect_uri = query.get("redirect_uri");
+    let mut callback_params = vec![("code", body_field("code"))];
+    callback_params.extend(query.get_non_empty("state").map(|state| ("state", state)));
+    let url = match redirect_uri.split_once('?') {
+        Some((url, existing_query)) => {
+            format!("{}&{existing_query}", with_query(url, &callback_params))
+        }
+        None => with_query(redirect_uri, &callback_params),
+    };
+    let refresh = HeaderValue::from_str(&format!("0;url={url}"));
+    let refresh = refresh.map_err(|_| {
+        user.error_page(&ApiResponse::error(400, "redirect_uri is not a valid URL."))
+    })?;
+    Ok(render_redirect_page(
+        &url,
+        refresh,
+        "Redirecting to the application",
+    ))
+}
+
+/// The browser comes back.
+pub(crate) async fn handle_callback(
+    Path(path): Path<String>,
+    QueryParams(query): QueryParams,
+    parts: Parts,
+) -> PageResult {
+    let api = namespaced_api(&parts)?;
+    if !path.ends_with("/oidc/callback") {
+        return Ok(Redirect::temporary("/ui/").into_response());
+    }
+    // A plain cookie, which a neighbouring host can set, never leads to a session of HTTPS.
+    let pending_login = [
+        (HTTPS_COOKIE_NAME, "https://"),
+        (HTTP_COOKIE_NAME, "http://"),
+    ]
+    .into_iter()
+    .find_map(|(name, scheme)| {
+        session::cookie_values(&parts.headers, format!("{name}{LOGIN_COOKIE_SUFFIX}"))
+            .filter_map(|value| decrypt_value(&*api, LOGIN_COOKIE_AAD, value))
+            .find(|(_, plaintext)| plaintext.starts_with(scheme.as_bytes()))
+    });
+    let Some((salt, plaintext)) = pending_login else {
+        let reason = "The login was not started in this browser, or it has expired.";
+        return Ok(
+            render_login_page(&*api, &FormParams::default(), Some(reason))
+                .await
+                .into_response(),
+        );
+    };
+    let plaintext = String::from_utf8_lossy(&plaintext).into_owned();
+    let (origin, return_url) = plaintext.split_once('\n').unwrap_or_default();
+    let params = FormParams::from_pairs(&[("way", "oidc"), ("to", return_url)]);
+    let nonce = BASE64.encode(salt);
+    let mut callback_params = vec![("client_nonce", nonce.as_str())];
+    let forwarded_names = ["state", "code", "error", "error_description"];
+    callback_params.extend(
+        forwarded_names
+            .into_iter()
+            .filter(|name| query.has(name))
+            .map(|name| (name, query.get(name))),
+    );
+    let outcome = if let Some(reason) = query
+        .get_non_empty("error_description")
+        .or_else(|| query.get_non_empty("error"))
+    {
+        Err(format!("The identity provider returned an error: {reason}"))
+    } else {
+        let path = format!("auth/{path}");
+        let request = ApiCall {
+            query: &callback_params,
+            ..calls::new_request(None, ApiMethod::Get, &path, None)
+        };
+        let response = api.ask(request).await;
+        if response.is_ok() {
+            handle_login_response(&*api, &params, &response).await
+        } else {
+            Err(response.error_message())
+        }
+    };
+    // Which cookie the session gets depends on how the browser reaches this server.
+    let mut headers = parts.headers;
+    headers.remove(ORIGIN);
+    if let Ok(origin) = HeaderValue::from_str(origin) {
+        headers.insert(ORIGIN, origin);
+    }
+    complete_login(&*api, &headers, &params, outcome).await
+}

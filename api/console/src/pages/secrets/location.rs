@@ -1,0 +1,197 @@
+//! Maps a URL below `/ui/secrets/` to a secret or folder and its API path.
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+
+use crate::{
+    layout::text::{percent_encode_path, with_query},
+    request::user::{VisibleMount, is_kv_mount},
+};
+
+/// A folder or a secret in a store.
+pub(super) struct SecretLocation<'u> {
+    pub(super) mount: &'u VisibleMount,
+    /// Inside the store, without a slash at the end; empty: the store itself.
+    pub(super) relative_path: String,
+    pub(super) is_folder: bool,
+}
+
+impl<'u> SecretLocation<'u> {
+    pub(super) fn from_path(mounts: &'u [VisibleMount], path: &str) -> Option<Self> {
+        let kv_mounts = mounts.iter().filter(|mount| is_kv_mount(mount));
+        let mut candidates = kv_mounts.filter_map(|mount| {
+            let below_mount = path.strip_prefix(mount.path.as_str());
+            // The store itself, without its slash.
+            let mount_itself = || (mount.path.strip_suffix('/')? == path).then_some("");
+            Some((mount, below_mount.or_else(mount_itself)?))
+        });
+        let (mount, relative_path) = candidates.next()?;
+        Some(Self {
+            mount,
+            is_folder: relative_path.is_empty() || relative_path.ends_with('/'),
+            relative_path: relative_path.trim_end_matches('/').to_owned(),
+        })
+    }
+
+    /// The API's path of `part` of a secret with versions: `data`, `metadata` and so on. Stores without versions have no parts.
+    pub(super) fn api_path(&self, endpoint: &str) -> String {
+        let Self {
+            mount,
+            relative_path,
+            ..
+        } = self;
+        let slash = if self.is_folder && !relative_path.is_empty() {
+            "/"
+        } else {
+            ""
+        };
+        if mount.is_versioned {
+            format!("{}{endpoint}/{relative_path}{slash}", mount.path)
+        } else {
+            format!("{}{relative_path}{slash}", mount.path)
+        }
+    }
+
+    /// The same for something in this folder.
+    pub(super) fn child(&self, name: &str) -> Self {
+        let relative_path = match self.relative_path.as_str() {
+            "" => name.to_owned(),
+            relative_path => format!("{relative_path}/{name}"),
+        };
+        Self {
+            mount: self.mount,
+            is_folder: name.ends_with('/'),
+            relative_path: relative_path.trim_end_matches('/').to_owned(),
+        }
+    }
+
+    /// Redirects to its page, which reports the action `done`.
+    pub(super) fn redirect_with_notice(&self, notice: &str) -> Response {
+        Redirect::to(&with_query(&self.url(), &[("done", notice)])).into_response()
+    }
+
+    /// Where its page is.
+    pub(super) fn url(&self) -> String {
+        let Self {
+            mount,
+            relative_path,
+            ..
+        } = self;
+        let slash = if self.is_folder && !relative_path.is_empty() {
+            "/"
+        } else {
+            ""
+        };
+        format!(
+            "/ui/secrets/{}{slash}",
+            percent_encode_path(&format!("{}{relative_path}", mount.path))
+        )
+    }
+
+    /// Its whole name.
+    pub(super) fn full_path(&self) -> String {
+        format!("{}{}", self.mount.path, self.relative_path)
+    }
+
+    /// Its last part.
+    pub(super) fn last_segment(&self) -> &str {
+        match self.relative_path.rsplit('/').next() {
+            None | Some("") => self.mount.path.trim_end_matches('/'),
+            Some(last) => last,
+        }
+    }
+
+    /// The folders above, with their addresses.
+    pub(super) fn ancestor_links(&self) -> Vec<(String, String)> {
+        let mount_root = Self {
+            mount: self.mount,
+            relative_path: String::new(),
+            is_folder: true,
+        };
+        if self.relative_path.is_empty() {
+            return Vec::new();
+        }
+        let mut ancestors = vec![(
+            self.mount.path.trim_end_matches('/').to_owned(),
+            mount_root.url(),
+        )];
+        let mut folders: Vec<&str> = self.relative_path.split('/').collect();
+        folders.pop();
+        let mut relative_path = String::new();
+        for name in folders {
+            relative_path = format!("{relative_path}{name}/");
+            ancestors.push((name.to_owned(), mount_root.child(&relative_path).url()));
+        }
+        ancestors
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(path: &str, has_versions: bool) -> VisibleMount {
+        VisibleMount {
+            path: path.to_owned(),
+            mount_type: "kv".to_owned(),
+            description: String::new(),
+            is_versioned: has_versions,
+            is_seal_wrapped: false,
+            is_rewrapping: false,
+        }
+    }
+
+    #[test]
+    fn addresses_lead_to_places() {
+        let stores = [store("team/kv/", true), store("old/", false)];
+        for (path, want) in [
+            (
+                "team/kv/",
+                Some(("team/kv/metadata/", "/ui/secrets/team/kv/", "kv")),
+            ),
+            (
+                "team/kv",
+                Some(("team/kv/metadata/", "/ui/secrets/team/kv/", "kv")),
+            ),
+            (
+                "team/kv/a",
+                Some(("team/kv/metadata/a", "/ui/secrets/team/kv/a", "a")),
+            ),
+            (
+                "team/kv/a b/",
+                Some(("team/kv/metadata/a b/", "/ui/secrets/team/kv/a%20b/", "a b")),
+            ),
+            ("old/a/b", Some(("old/a/b", "/ui/secrets/old/a/b", "b"))),
+            ("none/a", None),
+            ("teamx/kv/a", None),
+        ] {
+            let place = SecretLocation::from_path(&stores, path);
+            let got = place.as_ref().map(|place| {
+                (
+                    place.api_path("metadata"),
+                    place.url(),
+                    place.last_segment(),
+                )
+            });
+            let got = got
+                .as_ref()
+                .map(|(api, address, last)| (api.as_str(), address.as_str(), *last));
+            // The last part of a store's own name is all of it.
+            let want = want.map(|(api, address, last)| {
+                (api, address, if last == "kv" { "team/kv" } else { last })
+            });
+            assert_eq!(got, want, "{path}");
+        }
+        let place = SecretLocation::from_path(&stores, "team/kv/a/b/c").unwrap();
+        let above = place.ancestor_links();
+        let names: Vec<_> = above
+            .iter()
+            .map(|(name, address)| (name.as_str(), address.as_str()))
+            .collect();
+        let want = [
+            ("team/kv", "/ui/secrets/team/kv/"),
+            ("a", "/ui/secrets/team/kv/a/"),
+            ("b", "/ui/secrets/team/kv/a/b/"),
+        ];
+        assert_eq!(names, want);
+    }
+}

@@ -1,0 +1,186 @@
+//! One-time links: what was wrapped is shown to the first who asks, and to nobody else.
+//!
+//! Invariants
+//! - The link's secret part stands behind a `#`, which browsers send to no server: it is in no log on the way. The script puts it into the
+//!   form; without JavaScript the reader pastes it.
+//! - Looking at the link opens nothing: programs that fetch links for a preview leave it as it is.
+
+use axum::response::IntoResponse as _;
+use http::{HeaderMap, StatusCode, header, request::Parts};
+use maud::{Markup, html};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    client::{
+        api::{ApiCall, ApiMethod, ApiResponse, json_field, json_str},
+        calls, replication,
+    },
+    layout::{
+        page::{self, NavigationArea, Severity},
+        text,
+    },
+    request::{
+        form::FormBody, namespace::root_namespace_api, outcome::PageResult, params::FormParams,
+        user::ConsoleUser,
+    },
+};
+
+/// For how long a link can be valid, seconds.
+const WRAP_TTL_CHOICES_SECONDS: [u64; 4] = [900, 3_600, 86_400, 604_800];
+
+/// Asks for how long a link is to be valid.
+pub(crate) fn render_ttl_field() -> Markup {
+    html! {
+        div.field {
+            label for="ttl" { "Expires after" }
+            select #ttl name="ttl" { @for ttl in WRAP_TTL_CHOICES_SECONDS { option value=(ttl) { (text::format_rounded_duration(ttl)) } } }
+        }
+    }
+}
+
+/// What was chosen there.
+pub(crate) fn selected_ttl(form: &FormParams) -> u64 {
+    let ttl = form.get("ttl").parse().ok();
+    ttl.filter(|ttl| WRAP_TTL_CHOICES_SECONDS.contains(ttl))
+        .unwrap_or(WRAP_TTL_CHOICES_SECONDS[0])
+}
+
+/// The link to what `said` has wrapped.
+pub(crate) fn render_one_time_link(
+    response: &ApiResponse,
+    headers: &HeaderMap,
+    ttl: u64,
+) -> Markup {
+    let token = json_str(json_field(&response.body, "wrap_info"), "token");
+    let origin = headers
+        .get(header::ORIGIN)
+        .and_then(|origin| origin.to_str().ok());
+    html! {
+        div.card {
+            h2 { "One-time link" }
+            p { "Expires in " (text::format_rounded_duration(ttl)) ". Send it to one recipient. If it has already been used when they open it, someone else has read the secret." }
+            div.after { (page::masked_value("link", &format!("{}/ui/once#{token}", origin.unwrap_or_default()))) }
+            p.hint.after { "The link is shown only once. The part after “#” is the wrapping token, which also works with " code { "strongroom unwrap" } "." }
+        }
+    }
+}
+
+/// `/ui/wrap`: for what is in no store.
+pub(crate) async fn show_wrap_form(user: ConsoleUser) -> PageResult {
+    let content = html! {
+        div.head { div { h1 { "Wrap a secret" } p { "Creates a one-time link with response wrapping. The text is stored until the link is opened or expires." } } }
+        form.narrow-form method="post" action="/ui/wrap" {
+            div.field {
+                label for="text" { "Text or JSON object" }
+                textarea.covered #text name="text" rows="6" placeholder=" " required autocomplete="off" spellcheck="false" {}
+            }
+            (render_ttl_field())
+            div.actions { button.button.main { "Create link" } }
+        }
+    };
+    user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
+}
+
+/// Wraps what was typed.
+pub(crate) async fn wrap(
+    user: ConsoleUser,
+    headers: HeaderMap,
+    FormBody(form): FormBody,
+) -> PageResult {
+    let (text, ttl) = (form.get("text"), selected_ttl(&form));
+    let body = serde_json::from_str(text).map_or_else(|_| json!({ "text": text }), Value::Object);
+    let request = ApiCall {
+        wrap_ttl: Some(ttl),
+        ..calls::new_request(
+            Some(&user.session.token),
+            ApiMethod::Post,
+            "sys/wrapping/wrap",
+            Some(&body),
+        )
+    };
+    let response = user.require_success(user.api.ask(request).await)?;
+    let content = html! { div.head { h1 { "Wrap a secret" } } (render_one_time_link(&response, &headers, ttl)) };
+    user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
+}
+
+/// The page that a link leads to.
+pub(crate) async fn show_unwrap_form() -> Markup {
+    render_unwrap_page(None)
+}
+
+fn render_unwrap_page(error: Option<&str>) -> Markup {
+    let content = html! {
+        div.narrow {
+            div.head { div {
+                h1 { "Unwrap a secret" }
+                p { "A wrapped secret can be unwrapped only once. Be ready to store it." }
+            } }
+            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Unwrapping failed. " } (reason) })) }
+            form.after method="post" action="/ui/once" {
+                div.field {
+                    label for="token" { "Link or wrapping token" }
+                    input.path #token name="token" type="password" required autocomplete="off" autocapitalize="none" spellcheck="false" data-from-link aria-describedby="token-hint";
+                    p.hint #token-hint { "Paste the one-time link that you received, or a wrapping token." }
+                }
+                div.actions { button.button.main { "Unwrap" } }
+            }
+        }
+    };
+    page::unauthenticated_page("Unwrap a secret", "", &content)
+}
+
+/// Takes out what is wrapped.
+pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> PageResult {
+    let api = root_namespace_api(&parts)?;
+    let token = params.get("token").trim();
+    let token = token.rsplit('#').next().unwrap_or(token);
+    let response =
+        calls::send_without_body(&*api, Some(token), ApiMethod::Post, "sys/wrapping/unwrap").await;
+    if !response.is_ok() {
+        let reason = match response.status {
+            400 | 403 if !replication::is_disabled_on_secondary(&response) => {
+                "The wrapping token is invalid, has expired or has already been used. If you are the only intended recipient, tell the sender: someone else may have read the secret."
+            }
+            _ => &response.error_message(),
+        };
+        return Ok((StatusCode::BAD_REQUEST, render_unwrap_page(Some(reason))).into_response());
+    }
+    let content = html! {
+        div.narrow {
+            div.head { div {
+                h1 { "Unwrapped secret" }
+                p { "Store these values now. They cannot be retrieved after you leave this page." }
+            } }
+            (render_unwrapped_fields(&response.body))
+        }
+    };
+    Ok(page::unauthenticated_page("Unwrapped secret", "", &content).into_response())
+}
+
+/// Whatever was wrapped: a secret of either version, a login, anything else.
+fn render_unwrapped_fields(body: &Value) -> Markup {
+    let empty = Map::new();
+    let data = json_field(body, "data").as_object();
+    let auth = json_field(body, "auth").as_object();
+    let kv2_data = data.filter(|data| data.len() == 2 && data.contains_key("metadata"));
+    let kv2_data = kv2_data.and_then(|data| data.get("data")?.as_object());
+    let fields = kv2_data.or(data).or(auth).unwrap_or(&empty);
+    html! {
+        dl.values {
+            @for (name, value) in fields {
+                dt.path { (name) }
+                dd { (page::masked_value(name, &text::format_value(value))) }
+            }
+        }
+    }
+}
+
+/// A value that was asked for.
+pub(crate) fn render_revealed_value(name: &str, value: &Value) -> Markup {
+    html! {
+        details.cover open {
+            summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (name) } }
+            code data-copy { (text::format_value(value)) }
+        }
+    }
+}

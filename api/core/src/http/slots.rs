@@ -1,0 +1,331 @@
+//! A bounded number of slots for unauthenticated clients, shared fairly between their addresses.
+//!
+//! When all are taken, the address that holds the most gives up its oldest. So no address keeps others out, and there is no
+//! number for each address that would be too small where a load balancer makes thousands of clients look like one: a new request or
+//! connection finds a place, and a quick one, as those of honest clients are, is done before it is taken away.
+//!
+//! Invariants
+//! - No more than `most` places are held at any time; nothing waits here.
+//! - A place that is [kept](FairSlot::protect) is not taken away any more.
+//! - Addresses of IPv6 count by their first 64 bits: a single customer has all of the rest.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    future::Future,
+    net::IpAddr,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+use metrics::{Counter, counter};
+use tokio::sync::Notify;
+
+use crate::message::client::client_network;
+
+/// Who takes the places away from others is logged, this often at most.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// See the head of this file. Clones share the places.
+#[derive(Clone)]
+pub struct FairSlotPool(Arc<SlotPoolShared>);
+
+struct SlotPoolShared {
+    /// What the places are for, in the log and in `strongroom_refused_total`.
+    name: &'static str,
+    capacity: usize,
+    refusals: Counter,
+    state: Mutex<SlotPoolState>,
+}
+
+#[derive(Default)]
+struct SlotPoolState {
+    in_use: usize,
+    /// Of the next place: the oldest has the smallest.
+    next_id: u64,
+    /// What may be taken away.
+    evictable_by_source: HashMap<IpAddr, BTreeMap<u64, Arc<Notify>>>,
+    /// How many are [kept for](FairSlot::protect_in_group) each purpose.
+    protected_by_group: HashMap<String, usize>,
+    last_warned_at: Option<Instant>,
+}
+
+/// A place; given back when dropped.
+pub struct FairSlot {
+    pool: FairSlotPool,
+    source: IpAddr,
+    id: u64,
+    evicted: Arc<Notify>,
+    is_protected: AtomicBool,
+    group: OnceLock<String>,
+}
+
+/// The place was needed for others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("evicted to admit another unauthenticated client")]
+pub struct EvictedError;
+
+impl FairSlotPool {
+    /// `most` places for `what`, a word for the log and for metrics.
+    #[must_use]
+    pub fn new(capacity: usize, name: &'static str) -> Self {
+        Self(Arc::new(SlotPoolShared {
+            name,
+            capacity,
+            refusals: counter!("strongroom.refused_total", "why" => name),
+            state: Mutex::default(),
+        }))
+    }
+
+    /// A place for a client at `address`; `None` if all are kept.
+    #[must_use]
+    pub fn acquire(&self, address: IpAddr) -> Option<FairSlot> {
+        let source = client_network(address);
+        let evicted = Arc::new(Notify::new());
+        let mut state = self.lock();
+        if state.in_use >= self.0.capacity {
+            self.0.refusals.increment(1);
+            self.evict(&mut state)?;
+        }
+        let id = state.next_id;
+        state.next_id += 1;
+        state.in_use += 1;
+        let source_slots = state.evictable_by_source.entry(source).or_default();
+        source_slots.insert(id, Arc::clone(&evicted));
+        drop(state);
+        Some(FairSlot {
+            pool: self.clone(),
+            source,
+            id,
+            evicted,
+            is_protected: AtomicBool::new(false),
+            group: OnceLock::new(),
+        })
+    }
+
+    /// Frees the oldest place of whoever holds the most.
+    fn evict(&self, state: &mut SlotPoolState) -> Option<()> {
+        let largest = state
+            .evictable_by_source
+            .iter()
+            .max_by_key(|(_, source_slots)| source_slots.len());
+        let (source, source_slots) =
+            largest.map(|(source, source_slots)| (*source, source_slots.len()))?;
+        let oldest = *state.evictable_by_source.get(&source)?.first_key_value()?.0;
+        state.remove(source, oldest)?.notify_one();
+        let now = Instant::now();
+        if state
+            .last_warned_at
+            .is_none_or(|warned_at| now - warned_at > WARN_INTERVAL)
+        {
+            state.last_warned_at = Some(now);
+            tracing::warn!(
+                address = %source, held = source_slots, of = self.0.capacity, what = self.0.name,
+                "the limit for clients without a valid token is reached; evicting the oldest entry of the address that has the most"
+            );
+        }
+        Some(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SlotPoolState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SlotPoolState {
+    /// Takes a place that may be taken away off the books.
+    fn remove(&mut self, source: IpAddr, id: u64) -> Option<Arc<Notify>> {
+        let source_slots = self.evictable_by_source.get_mut(&source)?;
+        let evicted = source_slots.remove(&id)?;
+        if source_slots.is_empty() {
+            self.evictable_by_source.remove(&source);
+        }
+        self.in_use -= 1;
+        Some(evicted)
+    }
+}
+
+impl FairSlot {
+    /// What `work` gives, unless the place is needed for others before.
+    ///
+    /// # Errors
+    /// [`EvictedError`]; the work is dropped then.
+    pub async fn run_until_evicted<F: Future>(&self, future: F) -> Result<F::Output, EvictedError> {
+        let (mut future, mut evicted) = (pin!(future), pin!(self.evicted.notified()));
+        std::future::poll_fn(|context| {
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready(Ok(output));
+            }
+            if self.is_protected.load(Ordering::Relaxed) {
+                return Poll::Pending;
+            }
+            evicted.as_mut().poll(context).map(|()| Err(EvictedError))
+        })
+        .await
+    }
+
+    /// From now on the place cannot be taken away. Costs next to nothing when repeated.
+    ///
+    /// # Errors
+    /// It was, just before.
+    pub fn protect(&self) -> Result<(), EvictedError> {
+        if self.is_protected.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut state = self.pool.lock();
+        // Two at the same time: the second finds it done.
+        if self.is_protected.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        state.remove(self.source, self.id).ok_or(EvictedError)?;
+        state.in_use += 1;
+        self.is_protected.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The same, if `purpose` has fewer places than are left: one that hangs gets half of them, the next a quarter, and so on.
+    pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
+        let mut state = self.pool.lock();
+        let remaining = self
+            .pool
+            .0
+            .capacity
+            .saturating_sub(state.protected_by_group.values().sum());
+        if state
+            .protected_by_group
+            .get(group)
+            .is_some_and(|group_count| *group_count >= remaining)
+        {
+            self.pool.0.refusals.increment(1);
+            return Err(EvictedError);
+        }
+        if self.group.set(group.to_owned()).is_ok() {
+            *state
+                .protected_by_group
+                .entry(group.to_owned())
+                .or_default() += 1;
+        }
+        drop(state);
+        self.protect()
+    }
+}
+
+impl Drop for FairSlot {
+    fn drop(&mut self) {
+        let mut state = self.pool.lock();
+        if let Some(group) = self.group.take()
+            && let Some(group_count @ 2..) = state.protected_by_group.remove(&group)
+        {
+            state.protected_by_group.insert(group, group_count - 1);
+        }
+        if self.is_protected.load(Ordering::Relaxed) {
+            state.in_use -= 1;
+        } else {
+            // Not there any more: it was taken away.
+            state.remove(self.source, self.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    fn is_lost(place: &FairSlot) -> bool {
+        use futures_util::FutureExt as _;
+        place
+            .run_until_evicted(std::future::pending::<()>())
+            .now_or_never()
+            == Some(Err(EvictedError))
+    }
+
+    #[test]
+    fn one_who_takes_everything_makes_room_for_others() {
+        let places = FairSlotPool::new(4, "tests");
+        let greedy: Vec<_> = (0..4)
+            .map(|_| places.acquire(address(1)).unwrap())
+            .collect();
+        let other = places.acquire(address(2)).unwrap();
+        assert_eq!(
+            greedy.iter().map(is_lost).collect::<Vec<_>>(),
+            [true, false, false, false]
+        );
+        // Its own newcomers replace its own oldest.
+        let newest = places.acquire(address(1)).unwrap();
+        assert!(!is_lost(&other) && !is_lost(&newest));
+        drop(greedy);
+        assert_eq!(places.lock().in_use, 2);
+    }
+
+    #[test]
+    fn a_kept_place_stays() {
+        let places = FairSlotPool::new(2, "tests");
+        let [first, second] = [1, 2].map(|last| places.acquire(address(last)).unwrap());
+        assert_eq!((first.protect(), first.protect()), (Ok(()), Ok(())));
+        let third = places.acquire(address(3)).unwrap();
+        assert_eq!(second.protect(), Err(EvictedError));
+        assert_eq!(third.protect(), Ok(()));
+        assert!(places.acquire(address(4)).is_none(), "all are kept");
+        drop((first, second));
+        assert!(places.acquire(address(4)).is_some());
+    }
+
+    #[test]
+    fn ipv6_counts_by_network() {
+        for (one, other, same) in [
+            ("10.0.0.1", "10.0.0.2", false),
+            ("::ffff:10.0.0.1", "10.0.0.1", true),
+            ("2001:db8::1", "2001:db8::ffff:1:2:3", true),
+            ("2001:db8::1", "2001:db8:0:1::1", false),
+        ] {
+            let [a, b] = [one, other].map(|text| client_network(text.parse().unwrap()));
+            assert_eq!(a == b, same, "{one} {other}");
+        }
+    }
+
+    proptest! {
+        /// However they come, go and are kept: the books are right, and nobody holds much more than the others.
+        #[test]
+        fn the_books_are_right(steps in prop::collection::vec((0_u8..4, 0_u8..5), 0..200)) {
+            let places = FairSlotPool::new(8, "tests");
+            let mut state: Vec<FairSlot> = Vec::new();
+            for (step, who) in steps {
+                match step {
+                    0 | 1 => state.extend(places.acquire(address(who))),
+                    2 if !state.is_empty() => drop(state.remove(usize::from(who) % state.len())),
+                    _ => if let Some(place) = state.last() { let _ = place.protect(); }
+                }
+                state.retain(|place| !is_lost(place));
+                let books = places.lock();
+                prop_assert_eq!(books.in_use, state.len());
+                prop_assert!(books.in_use <= 8);
+            }
+            state.clear();
+            prop_assert_eq!(places.lock().in_use, 0);
+        }
+    }
+
+    #[test]
+    fn no_purpose_keeps_all_places() {
+        let places = FairSlotPool::new(256, "test");
+        let flood = |group| -> Vec<_> {
+            let entered = (0..270).filter_map(|_| places.acquire(IpAddr::from([10, 0, 0, 1])));
+            entered
+                .filter(|place| place.protect_in_group(group).is_ok())
+                .collect()
+        };
+        let kept = ["a", "b", "c"].map(flood);
+        assert_eq!(kept.map(|kept| kept.len()), [128, 64, 32]);
+        assert!(places.lock().protected_by_group.is_empty());
+    }
+}

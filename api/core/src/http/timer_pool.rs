@@ -1,0 +1,165 @@
+//! Reusable timers for time-outs that nearly every request sets and that rarely fire.
+//!
+//! A timer that is made and dropped goes into the runtime's wheel and out again, under its lock. One that is only moved to a
+//! later time does neither: so those that are done with are kept and moved. Best is an [`TimerPool`] for each task: its timer
+//! then wakes the same task every time, and no other thread touches it.
+//!
+//! Invariants
+//! - All alarms of one [`TimerPool`] are set for about the same time ahead, or moving one is no cheaper than making one.
+//! - No more than [`MAX_POOLED_TIMERS`] are kept. One that is kept may go off and wake a task that does not wait for it any more.
+
+use std::{
+    future::{Future, poll_fn},
+    pin::{Pin, pin},
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use tokio::time::{Sleep, sleep_until};
+
+/// Timers that may lie ready: as many as there are requests in flight at a time, usually.
+const MAX_POOLED_TIMERS: usize = 256;
+
+/// Alarms that are used again. Clones share them; of one runtime only.
+#[derive(Clone, Debug, Default)]
+pub struct TimerPool(Arc<Mutex<Vec<Pin<Box<Sleep>>>>>);
+
+/// The time has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Elapsed;
+
+impl TimerPool {
+    /// One that goes off at `time`.
+    #[must_use]
+    pub fn sleep_until(&self, deadline: Instant) -> PooledTimer {
+        let pooled = self.lock().pop();
+        let sleep = match pooled {
+            Some(mut sleep) => {
+                sleep.as_mut().reset(deadline.into());
+                sleep
+            }
+            None => Box::pin(sleep_until(deadline.into())),
+        };
+        PooledTimer {
+            sleep: Some(sleep),
+            pool: self.clone(),
+        }
+    }
+
+    /// What `work` gives, if it does before `time`. Nothing is set for what needs no waiting.
+    ///
+    /// # Errors
+    /// [`Elapsed`] when it does not; the work is dropped.
+    pub async fn timeout_at<F: Future>(
+        &self,
+        deadline: Instant,
+        future: F,
+    ) -> Result<F::Output, Elapsed> {
+        let mut future = pin!(future);
+        let mut timer = None;
+        poll_fn(|context| {
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready(Ok(output));
+            }
+            let timer = timer.get_or_insert_with(|| self.sleep_until(deadline));
+            // Not out of the task's budget: work that has used it up would never be too late.
+            pin!(tokio::task::coop::unconstrained(timer))
+                .poll(context)
+                .map(|()| Err(Elapsed))
+        })
+        .await
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Pin<Box<Sleep>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Becomes ready at its time.
+#[derive(Debug)]
+pub struct PooledTimer {
+    /// Taken only when the alarm is dropped.
+    sleep: Option<Pin<Box<Sleep>>>,
+    pool: TimerPool,
+}
+
+impl Future for PooledTimer {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        match &mut self.sleep {
+            Some(sleep) => sleep.as_mut().poll(context),
+            None => Poll::Ready(()),
+        }
+    }
+}
+
+impl Drop for PooledTimer {
+    fn drop(&mut self) {
+        let Some(sleep) = self.sleep.take() else {
+            return;
+        };
+        let mut pooled = self.pool.lock();
+        if pooled.len() < MAX_POOLED_TIMERS {
+            pooled.push(sleep);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const SOON: Duration = Duration::from_millis(20);
+    const LATE: Duration = Duration::from_secs(3600);
+
+    /// The time on the paused clock.
+    fn clock() -> Instant {
+        tokio::time::Instant::now().into_std()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_in_time_is_done_and_other_work_is_not() {
+        let alarms = TimerPool::default();
+        let now = clock();
+        assert_eq!(alarms.timeout_at(now, async { 1 }).await, Ok(1));
+        assert!(alarms.lock().is_empty(), "nothing was set");
+        let waits = tokio::task::yield_now();
+        assert_eq!(alarms.timeout_at(now + LATE, waits).await, Ok(()));
+        assert_eq!(alarms.lock().len(), 1);
+        let never = std::future::pending::<()>();
+        assert_eq!(alarms.timeout_at(now + SOON, never).await, Err(Elapsed));
+        assert!(clock() >= now + SOON);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_that_is_used_again_goes_off_at_its_new_time() {
+        let alarms = TimerPool::default();
+        let (now, later, still_later) = (clock(), SOON * 20, SOON * 21);
+        // Moved to a later time while it waits, after it went off, and to an earlier one.
+        for (first, second) in [(later, still_later), (Duration::ZERO, SOON), (LATE, SOON)] {
+            let mut alarm = alarms.sleep_until(now + first);
+            let waits = futures_util::poll!(&mut alarm).is_pending();
+            assert_eq!(waits, !first.is_zero());
+            drop(alarm);
+            let (began, again) = (clock(), alarms.sleep_until(clock() + second));
+            again.await;
+            assert!((second..second + SOON).contains(&(clock() - began)));
+            assert_eq!(alarms.lock().len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_kept_is_bounded() {
+        let alarms = TimerPool::default();
+        let late = Instant::now() + LATE;
+        let many: Vec<_> = (0..MAX_POOLED_TIMERS + 9)
+            .map(|_| alarms.sleep_until(late))
+            .collect();
+        drop(many);
+        assert_eq!(alarms.lock().len(), MAX_POOLED_TIMERS);
+    }
+}

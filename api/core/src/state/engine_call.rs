@@ -1,0 +1,99 @@
+//! Calls from the server to an engine: revoke, renew, periodic work.
+
+use std::{net::Ipv4Addr, time::Instant};
+
+use strongroom_kit::{
+    Capabilities, Cx, Failure, Lease, Operation, RenewalParams, Request, RequestFields,
+    Transaction, with_external_timeout,
+};
+
+use super::{
+    core::Core,
+    leases::EarlyCommit,
+    managed_keys::MountManagedKeys,
+    mount_rows::{MountRows, NoMounts, to_batch},
+    mounts::{Mount, MountTable},
+};
+use crate::{message::hsm_outage, storage::Batch};
+
+/// See the module's description.
+#[derive(Clone, Copy)]
+pub(crate) enum EngineCall<'a> {
+    /// What was given out with a lease that kept this.
+    Revoke(&'a RequestFields),
+    /// A lease that kept this.
+    Renew(&'a RequestFields, RenewalParams),
+    /// See [`with_periodic_task`](strongroom_kit::Endpoints::with_periodic_task).
+    Periodic,
+}
+
+/// Has the mount's engine do it. Returns how a renewed lease shall be, if the engine says so, and what is to be written.
+pub(crate) async fn run(
+    core: &Core,
+    (mounts, mount): (&MountTable, &Mount),
+    call: EngineCall<'_>,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<(Option<Lease>, Batch), Failure> {
+    mount.check_supported()?;
+    mounts.import.1.require_unpaused()?;
+    let Some(endpoints) = mount.engine() else {
+        return Ok((None, Batch::default()));
+    };
+    let (no_fields, mut renewal) = (RequestFields::default(), RenewalParams::default());
+    let fields = match call {
+        EngineCall::Revoke(internal) => internal,
+        EngineCall::Renew(internal, requested) => {
+            renewal = requested;
+            internal
+        }
+        EngineCall::Periodic => &no_fields,
+    };
+    let early_commit = EarlyCommit::new(core.storage(), deadline, None);
+    let rows = MountRows::new(core.storage(), mount).with_early_commit(&early_commit);
+    let store = Transaction::new(&rows);
+    let request = Request {
+        operation: Operation::Write,
+        path: "",
+        fields,
+        body: &[],
+        authorization: "",
+        wants_help: false,
+        rights: Some(Capabilities::ROOT),
+        caller: None,
+        client: Ipv4Addr::UNSPECIFIED.into(),
+        certificates: &[],
+        now_ms,
+        renewal,
+        mount: mount.to_engine_view(),
+        mounts: &mounts.in_namespace(&mount.namespace),
+        identities: &NoMounts,
+        managed_keys: &MountManagedKeys {
+            core,
+            storage: core.storage(),
+            mounts,
+            mount,
+        },
+    };
+    let cx = Cx {
+        engine: &(),
+        store: &store,
+        request: &request,
+    };
+    let lease = match call {
+        EngineCall::Revoke(internal) => {
+            with_external_timeout(endpoints.revoke_lease(cx, internal)).await?;
+            None
+        }
+        EngineCall::Renew(internal, _) => {
+            with_external_timeout(endpoints.renew_lease(cx, internal)).await?
+        }
+        // It may have much to do, and bounds each part of it.
+        EngineCall::Periodic => {
+            endpoints.run_periodic_task(cx).await?;
+            None
+        }
+    };
+    hsm_outage::forbid_retry();
+    Ok((lease, to_batch(&rows, store.finish())))
+}

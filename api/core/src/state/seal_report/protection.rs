@@ -1,0 +1,255 @@
+//! Describes the protection of values with the same header, and decides whether it is what they should have.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    ports::{OuterEncryption, ReportedKey, ValueHeader},
+    storage::Layer,
+};
+
+const SOFTWARE_MECHANISM: &str = "AES-256-GCM";
+/// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active seal can decrypt its values.
+const FORMER_SEAL_TYPE: &str = "former";
+
+/// Values of one kind that have the same protection.
+#[derive(Clone, Serialize, JsonSchema)]
+pub(crate) struct ProtectionGroup {
+    /// What the values are.
+    pub(super) contents: &'static str,
+    /// The number of values.
+    pub(super) values: u64,
+    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct` (the seal key itself) or `unrecognized`.
+    layer: &'static str,
+    /// The layer that the values should have.
+    required_layer: &'static str,
+    /// The algorithms of the outermost layer.
+    mechanism: String,
+    /// The seal keys that protect the values. Each can decrypt them on its own.
+    keys: Vec<SealReportKeyName>,
+    /// The term of the barrier key, if the barrier is the only layer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    barrier_key_term: Option<u32>,
+    /// Whether the values have all the protection that they should have.
+    ok: bool,
+}
+
+/// Identifies a seal key.
+#[derive(Clone, Serialize, JsonSchema)]
+struct SealReportKeyName {
+    /// The name of the seal.
+    seal: String,
+    /// The label of the key.
+    label: String,
+    /// The version of the seal key.
+    version: u32,
+}
+
+/// Protection that is missing.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SealReportFinding {
+    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`, `seal_wrap_disabled` or `unsupported_mount`.
+    pub(super) code: &'static str,
+    /// The full path of the mount, or the class of the parameter.
+    pub(super) subject: String,
+    /// The number of values that are affected. Null if the finding is about the mount as a whole.
+    pub(super) values: Option<u64>,
+    /// What is missing.
+    pub(super) message: String,
+}
+
+pub(super) fn layer_name(layer: Layer) -> &'static str {
+    match layer {
+        Layer::Barrier => "barrier",
+        Layer::SealWrapped => "envelope",
+        Layer::HsmSealed | Layer::Direct { .. } => "direct",
+    }
+}
+
+fn outer_name(outer: OuterEncryption) -> &'static str {
+    match outer {
+        OuterEncryption::Unrecognized => "unrecognized",
+        OuterEncryption::Barrier => "barrier",
+        OuterEncryption::Envelope | OuterEncryption::EnvelopeOnly => "envelope",
+        OuterEncryption::Whole | OuterEncryption::Direct => "direct",
+    }
+}
+
+fn meets_required_layer(outer: OuterEncryption, required: Layer) -> bool {
+    match required {
+        Layer::Barrier => outer != OuterEncryption::Unrecognized,
+        Layer::SealWrapped => outer > OuterEncryption::Barrier,
+        Layer::HsmSealed => outer == OuterEncryption::Whole,
+        Layer::Direct { .. } => outer == OuterEncryption::Direct,
+    }
+}
+
+/// Collects the findings of one response.
+pub(super) struct ProtectionChecker<'a> {
+    pub(super) keys: &'a [ReportedKey],
+    pub(super) findings: Vec<SealReportFinding>,
+}
+
+impl ProtectionChecker<'_> {
+    pub(super) fn check_group(
+        &mut self,
+        subject: &str,
+        contents: &'static str,
+        required: Layer,
+        (header, values): (ValueHeader, u64),
+    ) -> ProtectionGroup {
+        let required = match (required, header.outer) {
+            (Layer::HsmSealed, OuterEncryption::EnvelopeOnly) => Layer::SealWrapped,
+            _ => required,
+        };
+        let wrapping_keys = self.keys_of_version(header.version).zip(0..u8::BITS);
+        let wrapping_keys = wrapping_keys.filter(|(_, bit)| header.parts >> bit & 1 == 1);
+        let wrapping_keys: Vec<_> = wrapping_keys.map(|(key, _)| key).collect();
+        let mechanisms = wrapping_keys.iter().map(|key| match key.in_hsm {
+            true => key.mechanism.to_owned(),
+            false => format!("{} in memory", key.mechanism),
+        });
+        let mechanisms = Vec::from_iter(mechanisms.collect::<BTreeSet<_>>()).join(" and ");
+        let problem = self.find_problem(required, header, &wrapping_keys);
+        let group = ProtectionGroup {
+            contents,
+            values,
+            layer: outer_name(header.outer),
+            required_layer: layer_name(required),
+            mechanism: match header.outer {
+                OuterEncryption::Barrier => SOFTWARE_MECHANISM.to_owned(),
+                _ if mechanisms.is_empty() => "unknown".to_owned(),
+                OuterEncryption::Envelope | OuterEncryption::EnvelopeOnly => {
+                    format!("{SOFTWARE_MECHANISM}, data key by {mechanisms}")
+                }
+                OuterEncryption::Unrecognized
+                | OuterEncryption::Whole
+                | OuterEncryption::Direct => mechanisms,
+            },
+            keys: (wrapping_keys.iter())
+                .map(|key| SealReportKeyName {
+                    seal: key.seal.clone(),
+                    label: key.label.clone(),
+                    version: key.version,
+                })
+                .collect(),
+            barrier_key_term: (header.outer == OuterEncryption::Barrier).then_some(header.version),
+            ok: problem.is_none(),
+        };
+        self.findings
+            .extend(problem.map(|(code, reason)| SealReportFinding {
+                code,
+                subject: subject.to_owned(),
+                values: Some(values),
+                message: format!("{contents}: {reason}"),
+            }));
+        group
+    }
+
+    /// A group that is never a finding: nothing records which layer its values should have, and no rewrap renews their keys.
+    pub(super) fn describe_group(
+        &self,
+        contents: &'static str,
+        header: ValueHeader,
+        values: u64,
+    ) -> ProtectionGroup {
+        let mut scratch_checker = ProtectionChecker {
+            keys: self.keys,
+            findings: Vec::new(),
+        };
+        let group = scratch_checker.check_group("", contents, Layer::Barrier, (header, values));
+        ProtectionGroup {
+            required_layer: group.layer,
+            ok: true,
+            ..group
+        }
+    }
+
+    fn encryption_keys(&self) -> impl Iterator<Item = &ReportedKey> {
+        let keys = self.keys.iter();
+        keys.filter(|key| key.usage == ReportedKey::ENCRYPTION)
+    }
+
+    fn keys_of_version(&self, version: u32) -> impl Iterator<Item = &ReportedKey> {
+        self.encryption_keys()
+            .filter(move |key| key.version == version)
+    }
+
+    /// The code and the text of a finding.
+    fn find_problem(
+        &self,
+        required: Layer,
+        header: ValueHeader,
+        wrapping_keys: &[&ReportedKey],
+    ) -> Option<(&'static str, String)> {
+        let ValueHeader { outer, version, .. } = header;
+        if outer == OuterEncryption::Unrecognized {
+            let reason = "damaged, or written by a newer version";
+            return Some(("unrecognized", reason.to_owned()));
+        }
+        if !meets_required_layer(outer, required) {
+            let (actual, required) = (outer_name(outer), layer_name(required));
+            let reason = format!("the layer is `{actual}` and should be `{required}`");
+            return Some(("missing_layer", reason));
+        }
+        if outer == OuterEncryption::Barrier {
+            return None;
+        }
+        if self.keys_of_version(version).next().is_none() {
+            let reason = format!("wrapped by seal key version {version}, which is not on record");
+            return Some(("unknown_key", reason));
+        }
+        let is_missing = |active: &&ReportedKey| {
+            let is_same_seal = |key: &&ReportedKey| {
+                (key.seal == active.seal && key.seal_type == active.seal_type)
+                    || (key.seal_type == FORMER_SEAL_TYPE && !active.in_hsm)
+            };
+            active.state == "active" && !wrapping_keys.iter().any(is_same_seal)
+        };
+        let missing = self.encryption_keys().filter(is_missing);
+        let missing: Vec<_> = missing.map(|key| format!("`{}`", key.seal)).collect();
+        let reason = format!("not wrapped by the seal {}", missing.join(" or "));
+        (!missing.is_empty()).then_some(("missing_seal", reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The findings about a value of key version 1, which no HSM holds, after version 2 of `seal_type` has replaced it.
+    fn findings_after_change_to(seal_type: &'static str) -> Vec<&'static str> {
+        let key = |seal_type: &'static str, version: u32, state: &'static str| ReportedKey {
+            seal: seal_type.to_owned(),
+            seal_type,
+            version,
+            state,
+            usage: ReportedKey::ENCRYPTION,
+            in_hsm: seal_type == "pkcs11",
+            ..ReportedKey::default()
+        };
+        let keys = [
+            key(FORMER_SEAL_TYPE, 1, "decrypt-only"),
+            key(seal_type, 2, "active"),
+        ];
+        let mut judge = ProtectionChecker {
+            keys: &keys,
+            findings: Vec::new(),
+        };
+        let header = ValueHeader {
+            outer: OuterEncryption::Envelope,
+            version: 1,
+            parts: 1,
+        };
+        judge.check_group("kv/", "secrets", Layer::SealWrapped, (header, 1));
+        judge.findings.iter().map(|finding| finding.code).collect()
+    }
+
+    #[test]
+    fn a_rotation_without_an_hsm_is_no_finding_but_an_unfinished_migration_to_one_is() {
+        assert!(findings_after_change_to("shamir").is_empty());
+        assert_eq!(findings_after_change_to("pkcs11"), ["missing_seal"]);
+    }
+}

@@ -1,0 +1,187 @@
+//! A cache of recently used tokens.
+//!
+//! A remembered entry is taken only if the stored one is still the one it was read from, which the log index of its last
+//! write tells; so nothing has to be forgotten when a token changes, on whatever node.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use arc_swap::ArcSwapOption;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
+
+use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::inner_id, read};
+use crate::{
+    message::error::ApiError,
+    state::effective_policies::EffectivePolicies,
+    storage::{Storage, StorageError},
+};
+
+/// Tokens remembered; past that all are forgotten and read again one by one.
+const MAX_CACHED_TOKENS: usize = 16_384;
+/// Bytes of an entry as JSON above which a token counts as large.
+const LARGE_ENTRY_BYTES: usize = 12_000;
+/// As [`MAX_CACHED_TOKENS`], for large tokens.
+const MAX_CACHED_LARGE_TOKENS: usize = 256;
+/// What a batch token is encrypted for.
+const BATCH_TOKEN_PATH: &str = "sys/token/batch";
+/// Longest batch token that is looked at, bytes.
+const MAX_BATCH_TOKEN_BYTES: usize = 16 << 10;
+
+/// See the module's description.
+#[derive(Default)]
+pub struct TokenCache {
+    entries: RwLock<HashMap<[u8; 32], CachedToken>>,
+    /// Large tokens that were added since those were last forgotten.
+    large_count: AtomicUsize,
+}
+
+/// A token's entry and where it was read.
+#[derive(Clone)]
+pub(crate) struct CachedToken {
+    /// What names it in storage.
+    pub(crate) id: Arc<str>,
+    /// Its stored key; `None` for a batch token.
+    pub(crate) stored_key: Option<Arc<[u8]>>,
+    /// Log index of its last write.
+    pub(crate) mod_index: u64,
+    pub(crate) entry: Arc<TokenEntry>,
+    /// See [`LARGE_ENTRY_BYTES`].
+    pub(crate) is_large: bool,
+    /// What it may do, as last asked for.
+    pub(crate) effective_policies: Arc<ArcSwapOption<EffectivePolicies>>,
+}
+
+impl CachedToken {
+    async fn is_current(&self, storage: &Storage) -> Result<bool, StorageError> {
+        match &self.stored_key {
+            Some(key) => Ok(storage.mod_index(key).await? == Some(self.mod_index)),
+            None => Ok(true),
+        }
+    }
+}
+
+impl TokenCache {
+    /// What is remembered of `token`, without reading what is stored: it may have changed since. Enough to tell a known client from
+    /// an unauthenticated one, and never to let it do anything.
+    pub(crate) fn peek_cached(&self, storage: &Storage, token: &str) -> Option<CachedToken> {
+        let peek = |id: &str| self.get_cached(&storage.barrier().hmac("token", id.as_bytes()));
+        let imported = inner_id(token).and_then(|id| peek(id.as_str()));
+        imported.or_else(|| peek(token))
+    }
+
+    /// As [`TokenCache::lookup`], quicker for a `token` that was recalled or looked up as `known` before.
+    pub(crate) async fn revalidate(
+        &self,
+        storage: &Storage,
+        token: &str,
+        cached_token: Option<&CachedToken>,
+    ) -> Result<Option<CachedToken>, ApiError> {
+        if let Some(cached_token) = cached_token
+            && cached_token.is_current(storage).await?
+        {
+            return Ok(Some(cached_token.clone()));
+        }
+        Box::pin(self.lookup(storage, token)).await
+    }
+
+    /// The stored entry of `token`, `None` if there is no such token. It may be out of time. Linearize first.
+    pub(crate) async fn lookup(
+        &self,
+        storage: &Storage,
+        token: &str,
+    ) -> Result<Option<CachedToken>, ApiError> {
+        // A chosen ID may only look like the long form.
+        if let Some(id) = inner_id(token)
+            && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
+        {
+            return Ok(Some(cached_token));
+        }
+        self.lookup_id(storage, token).await
+    }
+
+    async fn lookup_id(
+        &self,
+        storage: &Storage,
+        token: &str,
+    ) -> Result<Option<CachedToken>, ApiError> {
+        let id = storage.barrier().hmac("token", token.as_bytes());
+        if let Some(cached) = self.get_cached(&id)
+            && cached.is_current(storage).await?
+        {
+            return Ok(Some(cached));
+        }
+        let stored_id = hex::encode(id);
+        let stored = match token.strip_prefix(BATCH_PREFIX) {
+            Some(encoded) => {
+                let entry = decrypt_batch_token(storage, encoded).await;
+                entry.map(|entry| (entry, None, 0))
+            }
+            None => match read(storage, &stored_id).await? {
+                Some(stored) => {
+                    let key = storage.stored_key(&stored.path)?;
+                    Some((stored.entry, Some(key.into()), stored.mod_index))
+                }
+                None => None,
+            },
+        };
+        let Some((entry, stored_key, mod_index)) = stored else {
+            // Revoked: its requests are unauthenticated from now on.
+            let mut cached = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+            cached.remove(&id);
+            return Ok(None);
+        };
+        let cached_token = CachedToken {
+            id: stored_id.into(),
+            stored_key,
+            mod_index,
+            is_large: strongroom_kit::response::to_json_bytes(&entry)?.len() > LARGE_ENTRY_BYTES,
+            entry: Arc::new(entry),
+            effective_policies: Arc::default(),
+        };
+        let mut cached = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+        if cached.len() >= MAX_CACHED_TOKENS {
+            cached.clear();
+        }
+        if cached_token.is_large
+            && self.large_count.fetch_add(1, Ordering::Relaxed) >= MAX_CACHED_LARGE_TOKENS
+        {
+            cached.retain(|_, cached| !cached.is_large);
+            self.large_count.store(0, Ordering::Relaxed);
+        }
+        cached.insert(id, cached_token.clone());
+        Ok(Some(cached_token))
+    }
+
+    fn get_cached(&self, id: &[u8; 32]) -> Option<CachedToken> {
+        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
+        entries.get(id).cloned()
+    }
+}
+
+/// The batch token that says `entry`.
+pub(super) fn encrypt_batch_token(
+    storage: &Storage,
+    entry: &TokenEntry,
+) -> Result<String, ApiError> {
+    let json = serde_json::to_vec(entry);
+    let json =
+        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
+    let ciphertext = storage.barrier().encrypt(BATCH_TOKEN_PATH, &json)?;
+    Ok(format!("{BATCH_PREFIX}{}", BASE64_URL.encode(ciphertext)))
+}
+
+/// What a batch token says, `None` if this cluster has not made it.
+async fn decrypt_batch_token(storage: &Storage, encoded: &str) -> Option<TokenEntry> {
+    if encoded.len() > MAX_BATCH_TOKEN_BYTES {
+        return None;
+    }
+    let ciphertext = BASE64_URL.decode(encoded).ok()?;
+    let json = storage.decrypt(BATCH_TOKEN_PATH, &ciphertext).await.ok()?;
+    let entry: TokenEntry = strongroom_kit::record::decode(&json).ok()?;
+    (entry.version == ENTRY_VERSION && entry.is_batch && !entry.is_root()).then_some(entry)
+}

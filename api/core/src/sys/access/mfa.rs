@@ -1,0 +1,193 @@
+//! `sys/mfa/validate`: completes a login that waits for its second factor.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_identity::{self as identity, MfaConstraints, MfaOutcome, PendingMfaLogin};
+use strongroom_kit::{
+    Endpoint, Failure, Response, Secret, Transaction, ZeroizingVec, response, write,
+};
+
+use crate::{
+    state::{
+        mount_rows::{MountRows, to_batch},
+        mounts::{Mount, MountTable},
+        token::{self, GrantedLogin},
+    },
+    storage::{Batch, Storage},
+    sys::{Sys, SysContext},
+};
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        write("mfa/validate", validate_mfa, "Completes a login that requires MFA, and returns its token").unauthenticated(),
+    ]
+}
+
+/// What a login's answer says instead of a token.
+pub(crate) const MFA_REQUIRED_WARNING: &str =
+    "This login is subject to MFA validation. Complete it with a request to sys/mfa/validate.";
+
+#[derive(Serialize)]
+struct MfaRequirement<'a> {
+    mfa_request_id: &'a str,
+    mfa_constraints: &'a MfaConstraints,
+}
+
+/// `auth` without a token.
+#[derive(Serialize)]
+struct MfaPendingAuth<'a> {
+    client_token: &'static str,
+    accessor: &'static str,
+    policies: Option<()>,
+    metadata: Option<()>,
+    lease_duration: u64,
+    renewable: bool,
+    entity_id: &'static str,
+    token_type: &'static str,
+    orphan: bool,
+    mfa_requirement: MfaRequirement<'a>,
+    num_uses: u64,
+}
+
+/// What stands in the place of a token while a login waits.
+pub(crate) fn mfa_required_auth(
+    id: &str,
+    constraints: &MfaConstraints,
+) -> Result<ZeroizingVec, Failure> {
+    response::to_json_bytes(&MfaPendingAuth {
+        client_token: "",
+        accessor: "",
+        policies: None,
+        metadata: None,
+        lease_duration: 0,
+        renewable: false,
+        entity_id: "",
+        token_type: "default",
+        orphan: false,
+        mfa_requirement: MfaRequirement {
+            mfa_request_id: id,
+            mfa_constraints: constraints,
+        },
+        num_uses: 0,
+    })
+}
+
+/// The MFA that a login of `who` through `mount` needs, by the enforcements of its namespace, which are in `store`, and of all namespaces
+/// above. `batch` becomes conditional on the latter.
+pub(crate) async fn collect_mfa_constraints(
+    (storage, mounts): (&Storage, &MountTable),
+    mount: &Mount,
+    store: &Transaction<'_>,
+    entity_state: &identity::ResolvedIdentity,
+    batch: &mut Batch,
+) -> Result<MfaConstraints, Failure> {
+    let mut constraints =
+        identity::required_mfa(store, entity_state, &mount.accessor, &mount.kind).await?;
+    for ancestor_store in mounts.identity_stores_above(&mount.namespace) {
+        let rows = MountRows::new(storage, ancestor_store).for_write();
+        let store = Transaction::new(&rows);
+        for (mut name, methods) in
+            identity::required_mfa(&store, entity_state, &mount.accessor, &mount.kind).await?
+        {
+            // A namespace must not replace an enforcement of its parent by one of the same name.
+            if constraints.contains_key(&name) {
+                name = format!("/{}{name}", ancestor_store.namespace.path());
+            }
+            constraints.insert(name, methods);
+        }
+        batch.append(to_batch(&rows, store.finish()));
+    }
+    Ok(constraints)
+}
+
+/// The MFA credentials for a pending login.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct ValidateMfaRequest {
+    /// The `mfa_requirement.mfa_request_id` of the login response.
+    mfa_request_id: String,
+    /// A map from MFA method ID to a list that contains the TOTP code.
+    mfa_payload: BTreeMap<String, Vec<Secret>>,
+}
+
+/// A wrong code refuses the request, but is counted.
+async fn validate_mfa(
+    cx: SysContext<'_>,
+    params: ValidateMfaRequest,
+) -> Result<Result<Response, Failure>, Failure> {
+    if params.mfa_request_id.is_empty() {
+        return Err(Failure::bad_request("missing request ID"));
+    }
+    let core = cx.engine.core()?;
+    let (storage, now) = (core.storage(), cx.now());
+    let mounts = core.mounts().current(storage).await?;
+    let identities = mounts.in_namespace(&cx.engine.namespace).get("identity/");
+    let identities = identities.ok_or(Failure::Internal(
+        "the identity mount is missing".to_owned(),
+    ))?;
+    let rows = MountRows::new(storage, identities);
+    let store = Transaction::new(&rows);
+    let invalid = || Failure::bad_request("invalid request ID");
+    let pending = identity::find_pending_login(&store, &params.mfa_request_id, now).await?;
+    let (login, pending_key) = pending.ok_or_else(invalid)?;
+    // By its path: the token is revoked with the mount that is there, and this one may have been moved since.
+    let auth_mount = mounts.route(&login.path).map(|(mount, _)| mount);
+    let auth_mount = auth_mount.filter(|mount| mount.accessor == login.accessor && !mount.tainted);
+    let auth_mount = auth_mount.ok_or_else(invalid)?;
+    let entity_state = identity::effective_policies(&store, &login.entity_id).await?;
+    let entity_state = entity_state
+        .filter(|entity_state| !entity_state.entity.disabled)
+        .ok_or_else(invalid)?;
+    let mut batch = Batch::default();
+    let constraints = collect_mfa_constraints(
+        (storage, &mounts),
+        auth_mount,
+        &store,
+        &entity_state,
+        &mut batch,
+    )
+    .await?;
+    if constraints.is_empty() {
+        // Any code would pass.
+        return Err(Failure::bad_request(
+            "no MFA enforcement applies to this login; log in again",
+        ));
+    }
+    let verdict = identity::validate_mfa(
+        &store,
+        &constraints,
+        &entity_state.entity.id,
+        &params.mfa_payload,
+        now,
+    )
+    .await?;
+    if let MfaOutcome::Wrong(reason) = verdict {
+        let batch = core.login_batch(&rows, store.finish()).await?;
+        cx.engine.commit_with_response(batch);
+        return Ok(Err(Failure::DeniedBecause(reason)));
+    }
+    store.remove::<PendingMfaLogin>(&pending_key);
+    batch.append(core.login_batch(&rows, store.finish()).await?);
+    mounts.require_unchanged(&mut batch);
+    let token_params = GrantedLogin {
+        grant: &login.grant,
+        mount: auth_mount,
+        path: &login.path,
+        entity_id: entity_state.entity.id,
+        now_ms: cx.request.now_ms,
+    };
+    let issued = token::issue_for_login(storage, token_params, &mut batch)?;
+    let mut policies = entity_state.policies;
+    policies.retain(|name| name != token::ROOT_POLICY);
+    let response = Response {
+        auth: Some(token::encode_auth(&issued.entry, &issued.token, &policies)?),
+        warnings: issued.warnings.clone(),
+        ..Response::default()
+    };
+    cx.engine.set_issued_token(issued);
+    cx.engine.commit_with_response(batch);
+    Ok(Ok(response))
+}

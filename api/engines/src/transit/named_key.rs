@@ -1,0 +1,452 @@
+//! A named key as it is stored, and what one request needs of it.
+//!
+//! Invariants
+//! - The secrets of each version are a value of their own, behind the HSM's layer; the settings say which versions there are.
+//! - No version is written without the settings: `recent.rs` relies on that.
+//! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{
+    Cx, Failure, Seconds, Secret, StoredRecord, Transaction, encoding, fips, random,
+};
+
+use super::{
+    crypto::ZeroizingBytes,
+    decode_base64,
+    key_type::{ML_DSA, TransitKeyFamily, TransitKeyType},
+    material::{self, ParsedEcdsaKeyPairs, TransitKdf, TransitKeyMaterial},
+    rsa_encryption::RsaEncryptionPadding,
+    version_cache::KeyVersionCache,
+};
+
+/// Configuration of the mount.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct TransitKeysConfig {
+    /// Makes encryption with a missing key fail, instead of creating the key.
+    pub(super) disable_upsert: bool,
+}
+
+impl StoredRecord for TransitKeysConfig {
+    const FOLDER: &str = "config/keys";
+}
+
+/// Key cache configuration, which is stored for compatibility with Vault and has no effect.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct TransitCacheConfig {
+    /// Number of keys to cache: 0, or at least 10. Stored for compatibility with Vault, and has no effect.
+    pub(super) size: i64,
+}
+
+impl StoredRecord for TransitCacheConfig {
+    const FOLDER: &str = "config/cache";
+}
+
+/// A named key without its secrets. Versions count from 1.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TransitKeyMetadata {
+    pub(super) kind: TransitKeyType,
+    /// Bytes, of an HMAC key.
+    pub(super) key_size: u32,
+    pub(super) derived: bool,
+    pub(super) derivation: TransitKdf,
+    pub(super) convergent: bool,
+    /// Whether its latest version comes from elsewhere.
+    pub(super) imported: bool,
+    /// Whether there may be versions made here beside imported ones.
+    pub(super) allow_rotation: bool,
+    pub(super) exportable: bool,
+    pub(super) allow_plaintext_backup: bool,
+    pub(super) deletion_allowed: bool,
+    pub(super) soft_deleted: bool,
+    /// 0: never.
+    pub(super) auto_rotate_period: Seconds,
+    /// Older ones are gone; 0: none is.
+    pub(super) min_available_version: u32,
+    pub(super) min_decryption_version: u32,
+    /// 0: the latest, unless a request wants another.
+    pub(super) min_encryption_version: u32,
+    /// When each version was made, in milliseconds.
+    pub(super) made: BTreeMap<u32, u64>,
+    /// For the type `managed_key`: the id of each version's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) managed: BTreeMap<u32, String>,
+    /// It was created as `ml-dsa` with a `parameter_set`, and reads back so: Terraform would replace a key whose type differs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_parameter_set: bool,
+}
+
+impl StoredRecord for TransitKeyMetadata {
+    const FOLDER: &str = "policy";
+}
+
+/// The secrets of one version, in base64, and what belongs to them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TransitVersionRecord {
+    /// Empty: only the public key is known.
+    pub(super) key: Secret,
+    /// What HMACs are made by, unless the key is for nothing else.
+    pub(super) hmac_key: Secret,
+    /// `SubjectPublicKeyInfo`, if that is all there is.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) public: String,
+    /// For the public key, in PEM; the leaf first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) certificates: Vec<String>,
+}
+
+/// The same, ready for use.
+struct DecodedTransitVersion {
+    key: ZeroizingBytes,
+    hmac_key: ZeroizingBytes,
+    public: ZeroizingBytes,
+    certificates: Vec<String>,
+    parsed_pairs: ParsedEcdsaKeyPairs,
+}
+
+static ECDSA_VERSION_CACHE: KeyVersionCache<TransitKeyMetadata, DecodedTransitVersion> =
+    KeyVersionCache::new();
+
+impl StoredRecord for TransitVersionRecord {
+    const FOLDER: &str = "archive";
+    const WRAPPED: bool = true;
+}
+
+pub(super) const MISSING_CONTEXT_MESSAGE: &str = "missing 'context': this key is derived, so every request must give the context to derive it for";
+
+fn version_path(name: &str, version: u32) -> String {
+    format!("{name}/{version}")
+}
+
+impl TransitKeyMetadata {
+    /// Its type as it was requested.
+    pub(super) fn type_name(&self) -> &'static str {
+        if self.has_parameter_set {
+            ML_DSA
+        } else {
+            self.kind.name()
+        }
+    }
+
+    /// What goes with the type `ml-dsa`.
+    pub(super) fn parameter_set(&self) -> Option<&'static str> {
+        self.kind.parameter_set().filter(|_| self.has_parameter_set)
+    }
+
+    pub(super) fn latest_version(&self) -> u32 {
+        self.made.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// The `fips` build adds no version to a key that is not approved.
+    pub(super) fn check_fips_approved(&self) -> Result<(), Failure> {
+        if !self.kind.is_fips_approved() {
+            fips::reject_unapproved(&format!("the key type {}", self.kind.name()))?;
+        }
+        if self.convergent {
+            fips::reject_unapproved("convergent encryption")?;
+        }
+        Ok(())
+    }
+
+    /// Makes its next version. Stores both.
+    pub(super) async fn rotate(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+        let size = usize::try_from(self.key_size).unwrap_or_default();
+        let key = material::generate_key(self.kind, size).await?;
+        self.imported = false;
+        self.add_version(cx, name, encode_base64(&key), String::new())
+    }
+
+    /// Adds a version of this secret, or of this public key. Stores both.
+    pub(super) fn add_version(
+        &mut self,
+        cx: Cx<'_>,
+        name: &str,
+        key: Secret,
+        public: String,
+    ) -> Result<(), Failure> {
+        self.check_fips_approved()?;
+        let version = TransitVersionRecord {
+            key,
+            hmac_key: encode_base64(&random::bytes(32)?),
+            public,
+            certificates: Vec::new(),
+        };
+        let number = self.latest_version().saturating_add(1);
+        self.made.insert(number, cx.request.now_ms);
+        self.min_decryption_version = self.min_decryption_version.max(1);
+        self.store_with_versions(cx.store, name, [(number, &version)])
+    }
+
+    /// Removes a version's secrets.
+    pub(super) fn remove_version(&mut self, store: &Transaction<'_>, name: &str, version: u32) {
+        self.made.remove(&version);
+        self.managed.remove(&version);
+        store.remove::<TransitVersionRecord>(&version_path(name, version));
+    }
+
+    /// A version's secrets.
+    pub(super) async fn load_version(
+        store: &Transaction<'_>,
+        name: &str,
+        version: u32,
+    ) -> Result<TransitVersionRecord, Failure> {
+        let stored = store
+            .get::<TransitVersionRecord>(&version_path(name, version))
+            .await?;
+        stored.ok_or_else(missing_version_error)
+    }
+
+    /// Stores the key, and these versions of it by their numbers.
+    pub(super) fn store_with_versions<'v>(
+        &self,
+        store: &Transaction<'_>,
+        name: &str,
+        versions: impl IntoIterator<Item = (u32, &'v TransitVersionRecord)>,
+    ) -> Result<(), Failure> {
+        for (number, version) in versions {
+            store.put(&version_path(name, number), version)?;
+        }
+        store.put(name, self)
+    }
+
+    /// The version to encrypt or sign with; 0: nobody said which.
+    pub(super) fn resolve_version(&self, requested: i64, operation: &str) -> Result<u32, Failure> {
+        let reject = |reason: &str| {
+            let text = format!("requested version for {operation} is {reason}");
+            Err(Failure::BadRequest(text))
+        };
+        match u32::try_from(requested) {
+            Ok(0) => Ok(self.latest_version()),
+            Ok(version) if version > self.latest_version() => {
+                reject("higher than the latest key version")
+            }
+            Ok(version) if version < self.min_encryption_version => {
+                reject("less than the minimum encryption key version")
+            }
+            Ok(version) => Ok(version),
+            Err(_) if requested < 0 => reject("negative"),
+            Err(_) => reject("higher than the latest key version"),
+        }
+    }
+
+    /// `vault:vN:…` as a version that may be used, and what follows.
+    pub(super) fn parse_versioned<'t>(
+        &self,
+        text: &'t str,
+        label: &str,
+    ) -> Result<(u32, &'t str), Failure> {
+        let invalid = |reason: &str| Failure::BadRequest(format!("invalid {label}: {reason}"));
+        let rest = encoding::trimmed(text).strip_prefix("vault:v");
+        let rest = rest.ok_or_else(|| invalid("no prefix"))?;
+        let parts = rest.split_once(':');
+        let (version, body) = parts.ok_or_else(|| invalid("wrong number of fields"))?;
+        let version: u32 = version
+            .parse()
+            .map_err(|_| invalid("version number could not be decoded"))?;
+        // What Vault wrote before it counted from 1.
+        let version = version.max(1);
+        if version > self.latest_version() {
+            return Err(invalid("version is too new"));
+        }
+        if version < self.min_decryption_version {
+            return Err(Failure::bad_request(
+                "ciphertext or signature version is disallowed by policy (too old)",
+            ));
+        }
+        Ok((version, body))
+    }
+}
+
+pub(super) fn encode_base64(bytes: &[u8]) -> Secret {
+    use base64::{Engine as _, prelude::BASE64_STANDARD};
+    BASE64_STANDARD.encode(bytes).into()
+}
+
+/// The automatic rotation of an RSA key, by its name and the time of its latest version. Meanwhile, other requests use that version
+/// instead of each generating a key of their own.
+struct RsaRotationGuard((String, u64));
+
+static RSA_ROTATIONS_IN_FLIGHT: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+
+impl RsaRotationGuard {
+    /// `None` if it is in progress already.
+    fn try_begin(name: &str, created_ms: u64) -> Option<Self> {
+        let id = (name.to_owned(), created_ms);
+        let mut rotations = RSA_ROTATIONS_IN_FLIGHT
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        rotations.insert(id.clone()).then(|| Self(id))
+    }
+}
+
+impl Drop for RsaRotationGuard {
+    fn drop(&mut self) {
+        let mut rotations = RSA_ROTATIONS_IN_FLIGHT
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        rotations.remove(&self.0);
+    }
+}
+
+/// A named key and those of its versions that a request needs.
+#[derive(Clone)]
+pub(super) struct LoadedTransitKey {
+    pub(super) metadata: Arc<TransitKeyMetadata>,
+    /// Whether later requests get this very `key`, and the mount allows caching: only then are its versions kept.
+    is_cacheable: bool,
+    versions: BTreeMap<u32, Arc<DecodedTransitVersion>>,
+}
+
+impl LoadedTransitKey {
+    /// `None`: there is no such key.
+    pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Self>, Failure> {
+        let Some(key) = cx.store.get_cached::<TransitKeyMetadata>(name).await? else {
+            return Ok(None);
+        };
+        if key.soft_deleted {
+            return Err(Failure::bad_request("refusing to use soft-deleted key"));
+        }
+        Ok(Some(Self {
+            metadata: key,
+            is_cacheable: cx.store.may_cache_secrets(),
+            versions: BTreeMap::new(),
+        }))
+    }
+
+    /// The same for who makes something new by it: a key whose time has come is rotated first.
+    pub(super) async fn find_and_auto_rotate(
+        cx: Cx<'_>,
+        name: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let Some(mut loaded_key) = Self::find(cx, name).await? else {
+            return Ok(None);
+        };
+        let key = &loaded_key.metadata;
+        let created_ms = key.made.values().next_back().copied().unwrap_or_default();
+        let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
+        let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
+        let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
+        // A key that this build may not rotate stays usable.
+        if is_due && may_rotate && key.check_fips_approved().is_ok() {
+            let guard = key
+                .kind
+                .is_rsa()
+                .then(|| RsaRotationGuard::try_begin(name, created_ms));
+            if matches!(guard, Some(None)) {
+                return Ok(Some(loaded_key));
+            }
+            Box::pin(Arc::make_mut(&mut loaded_key.metadata).rotate(cx, name)).await?;
+        }
+        Ok(Some(loaded_key))
+    }
+
+    /// Reads those versions, each once; numbers that there are not are passed over.
+    pub(super) async fn load_versions(
+        &mut self,
+        cx: Cx<'_>,
+        name: &str,
+        requested: Vec<u32>,
+    ) -> Result<(), Failure> {
+        for version in requested {
+            if !self.metadata.made.contains_key(&version) || self.versions.contains_key(&version) {
+                continue;
+            }
+            let uses_cache =
+                self.is_cacheable && matches!(self.metadata.kind.family(), TransitKeyFamily::Ec(_));
+            if uses_cache && let Some(decoded) = ECDSA_VERSION_CACHE.get(&self.metadata, version) {
+                self.versions.insert(version, decoded);
+                continue;
+            }
+            let stored = TransitKeyMetadata::load_version(cx.store, name, version).await?;
+            let decoded = Arc::new(DecodedTransitVersion {
+                key: decode_base64(stored.key.reveal())?,
+                hmac_key: decode_base64(stored.hmac_key.reveal())?,
+                public: decode_base64(&stored.public)?,
+                certificates: stored.certificates,
+                parsed_pairs: ParsedEcdsaKeyPairs::default(),
+            });
+            if uses_cache {
+                ECDSA_VERSION_CACHE.insert(&self.metadata, version, &decoded);
+            }
+            self.versions.insert(version, decoded);
+        }
+        Ok(())
+    }
+
+    /// A version that was loaded, for this context.
+    pub(super) fn material_for_context<'m>(
+        &'m self,
+        version: u32,
+        context: &'m [u8],
+    ) -> Result<TransitKeyMaterial<'m>, Failure> {
+        if self.metadata.derived && context.is_empty() {
+            return Err(Failure::bad_request(MISSING_CONTEXT_MESSAGE));
+        }
+        Ok(TransitKeyMaterial {
+            context: self.metadata.derived.then_some(context),
+            convergent: self.metadata.convergent,
+            ..self.base_material(version)?
+        })
+    }
+
+    /// A version that was loaded, as it is: what others are derived from, if that is what it is for.
+    pub(super) fn base_material(&self, version: u32) -> Result<TransitKeyMaterial<'_>, Failure> {
+        let decoded = self
+            .versions
+            .get(&version)
+            .ok_or_else(missing_version_error)?;
+        Ok(TransitKeyMaterial {
+            kind: self.metadata.kind,
+            key: &decoded.key,
+            public_key: &decoded.public,
+            parsed_pairs: Some(&decoded.parsed_pairs),
+            context: None,
+            derivation: self.metadata.derivation,
+            convergent: false,
+            padding: RsaEncryptionPadding::default(),
+        })
+    }
+
+    /// The certificates of a version that was loaded, in PEM.
+    pub(super) fn certificates(&self, version: u32) -> Result<&[String], Failure> {
+        let decoded = self
+            .versions
+            .get(&version)
+            .ok_or_else(missing_version_error)?;
+        Ok(&decoded.certificates)
+    }
+
+    /// What a version makes HMACs by.
+    pub(super) fn hmac_key(&self, version: u32) -> Result<&[u8], Failure> {
+        self.metadata.check_not_managed()?;
+        let DecodedTransitVersion { key, hmac_key, .. } = &**self
+            .versions
+            .get(&version)
+            .ok_or_else(missing_version_error)?;
+        let is_hmac_key = self.metadata.kind == TransitKeyType::Hmac;
+        Ok(if is_hmac_key { key } else { hmac_key })
+    }
+}
+
+fn missing_version_error() -> Failure {
+    Failure::Internal("a version of a transit key is missing".to_owned())
+}
+
+impl From<TransitKeyMetadata> for LoadedTransitKey {
+    fn from(key: TransitKeyMetadata) -> Self {
+        Self {
+            metadata: Arc::new(key),
+            is_cacheable: false,
+            versions: BTreeMap::new(),
+        }
+    }
+}

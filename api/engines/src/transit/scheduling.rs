@@ -1,0 +1,105 @@
+//! Which work with a key runs inline, and which in the CPU pool.
+
+use strongroom_kit::{
+    Failure, Response,
+    cpu_pool::{MAX_INLINE_BYTES, run_each, run_on_cpu_pool, run_on_cpu_pool_if},
+};
+
+use super::{
+    TransitItemResponse, TransitItems, key_type::TransitKeyType, named_key::LoadedTransitKey,
+};
+
+/// An item of a request.
+pub(super) trait TransitItemSize: Send + 'static {
+    /// Bytes of input.
+    fn input_len(&self) -> usize;
+}
+
+impl TransitKeyType {
+    /// Whether so many operations with such a key are worth the switch to another thread.
+    pub(super) fn needs_cpu_pool(self, operations: usize) -> bool {
+        let max_inline = match self {
+            Self::Aes128 | Self::Aes256 | Self::ChaCha20 | Self::XChaCha20 | Self::Hmac => 64,
+            Self::Ed25519 | Self::P256 | Self::MlKem512 | Self::MlKem768 | Self::MlKem1024 => 8,
+            Self::P384 => 1,
+            Self::P521
+            | Self::Rsa2048
+            | Self::Rsa3072
+            | Self::Rsa4096
+            | Self::MlDsa44
+            | Self::MlDsa65
+            | Self::MlDsa87 => 0,
+        };
+        operations > max_inline
+    }
+}
+
+impl LoadedTransitKey {
+    /// Runs one operation.
+    pub(super) async fn run_operation<T: Send + 'static>(
+        self,
+        operation: impl FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        run_on_cpu_pool_if(self.metadata.kind.needs_cpu_pool(1), move || {
+            operation(&self)
+        })
+        .await?
+    }
+
+    /// Runs `work` for each of these versions, which must be loaded.
+    pub(super) async fn map_versions<T: Send + 'static>(
+        &self,
+        versions: Vec<u32>,
+        operation: impl Fn(&Self, u32) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<Vec<(u32, T)>, Failure> {
+        let loaded_key = self.clone();
+        let operation = move |version| Ok((version, operation(&loaded_key, version)?));
+        if self.metadata.kind.needs_cpu_pool(versions.len()) {
+            Box::pin(run_each(versions, operation)).await
+        } else {
+            versions.into_iter().map(operation).collect()
+        }
+    }
+
+    /// As [`TransitItems::answer`]. A heavy batch takes turns with other work.
+    pub(super) async fn process_items<
+        I: TransitItemSize,
+        T: TransitItemResponse + Send + 'static,
+    >(
+        self,
+        items: TransitItems<I>,
+        partial_failure_status: Option<u16>,
+        operation: impl Fn(&Self, I) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<Response, Failure> {
+        let needs_cpu_pool = self.metadata.kind.needs_cpu_pool(items.len())
+            || items.iter().map(TransitItemSize::input_len).sum::<usize>() > MAX_INLINE_BYTES;
+        let operation = move |item| operation(&self, item);
+        if !needs_cpu_pool {
+            items.process(partial_failure_status, operation)
+        } else if items.len() == 1 {
+            // In a queue of its own, which batches do not lengthen.
+            Box::pin(run_on_cpu_pool(move || {
+                items.process(partial_failure_status, operation)
+            }))
+            .await?
+        } else {
+            Box::pin(process_in_slices(items, partial_failure_status, operation)).await
+        }
+    }
+}
+
+async fn process_in_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
+    TransitItems { items, is_batch }: TransitItems<I>,
+    partial_failure_status: Option<u16>,
+    operation: impl Fn(I) -> Result<T, Failure> + Send + 'static,
+) -> Result<Response, Failure> {
+    let items = run_each(items, move |(item, reference)| match operation(item) {
+        result @ (Ok(_) | Err(Failure::BadRequest(_))) => Ok((result, reference)),
+        Err(other) => Err(other),
+    });
+    let items = items.await?;
+    run_on_cpu_pool(move || {
+        TransitItems { items, is_batch }.process(partial_failure_status, |result| result)
+    })
+    .await?
+}

@@ -1,0 +1,82 @@
+//! Versions of ECDSA keys that were read a moment ago. Parsing checks the key, which costs as much as a signature.
+//!
+//! Invariants
+//! - A version is found by the very key that it was read for: by that value in memory, not by an equal one. Requests share such a value
+//!   until the key is written again, and no version is written without its key.
+//! - None stays longer than [`CACHE_TTL`] after it was read, whether it is deleted or the node is sealed; at most [`MAX_ENTRIES`] at a time.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::runtime::Handle;
+
+const CACHE_TTL: Duration = Duration::from_millis(100);
+const MAX_ENTRIES: usize = 256;
+
+/// The address of a key, and the number of a version.
+type KeyVersionCacheKey = (usize, u32);
+
+/// Versions `V` of keys `K`. The key is held with each, so that no other gets its address and it is not changed in place.
+pub(super) struct KeyVersionCache<K, V>(Mutex<KeyVersionCacheEntries<K, V>>);
+
+type KeyVersionCacheEntries<K, V> = BTreeMap<KeyVersionCacheKey, (Arc<K>, Arc<V>)>;
+
+fn cache_key<K>(key: &Arc<K>, version_number: u32) -> KeyVersionCacheKey {
+    (Arc::as_ptr(key).addr(), version_number)
+}
+
+impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    fn lock_entries(&self) -> MutexGuard<'_, KeyVersionCacheEntries<K, V>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, key: &Arc<K>, version_number: u32) -> Option<Arc<V>> {
+        let entries = self.lock_entries();
+        let (_, version) = entries.get(&cache_key(key, version_number))?;
+        Some(Arc::clone(version))
+    }
+
+    /// Keeps a version that was read after `key`, if there is room.
+    pub(super) fn insert(&'static self, key: &Arc<K>, version_number: u32, version: &Arc<V>) {
+        let (entry_key, mut entries) = (cache_key(key, version_number), self.lock_entries());
+        // Without a runtime nobody would remove it.
+        if let Ok(runtime) = Handle::try_current()
+            && entries.len() < MAX_ENTRIES
+            && !entries.contains_key(&entry_key)
+        {
+            entries.insert(entry_key, (Arc::clone(key), Arc::clone(version)));
+            runtime.spawn(async move {
+                tokio::time::sleep(CACHE_TTL).await;
+                self.lock_entries().remove(&entry_key);
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_version_is_found_by_its_very_key_and_not_for_long() {
+        static RECENT: KeyVersionCache<&str, u32> = KeyVersionCache::new();
+        let (key, equal) = (Arc::new("key"), Arc::new("key"));
+        for version_number in (1..).take(MAX_ENTRIES + 1) {
+            RECENT.insert(&key, version_number, &Arc::new(version_number));
+        }
+        assert_eq!(RECENT.lock_entries().len(), MAX_ENTRIES);
+        assert_eq!(RECENT.get(&key, 2).as_deref(), Some(&2));
+        assert_eq!(RECENT.get(&equal, 2), None);
+        tokio::time::sleep(CACHE_TTL).await;
+        // A second time: the tasks set their timers only during the first.
+        tokio::time::sleep(2 * CACHE_TTL).await;
+        assert_eq!(Arc::strong_count(&key), 1);
+    }
+}

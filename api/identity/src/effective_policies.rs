@@ -1,0 +1,234 @@
+//! Identity look-ups for logins and for the rights of tokens.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, LoginAlias, Transaction, case::Case as _, fields::StringMap};
+
+use super::records::{
+    self, Entity, Group, direct_and_inherited_groups, find_by_alias, find_entity_or_merge_target,
+    find_group_id_by_alias, save_records,
+};
+
+/// Whom somebody who logs in turned out to be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoginEntity {
+    /// Their entity.
+    pub entity_id: String,
+    /// What an entity that there was may do, or what templates say of it, has changed.
+    pub changed_rights: bool,
+}
+
+/// Finds or makes the entity of who logs in as `alias` through the mount of this accessor, notes what the auth method says of them now, and
+/// lets them join and leave external groups: they are in those of `group_aliases`, and no others of this mount. Writes only if
+/// something changes.
+pub async fn resolve_login_entity(
+    store: &Transaction<'_>,
+    now_ms: u64,
+    mount_accessor: &str,
+    alias: &LoginAlias,
+    group_aliases: &[String],
+) -> Result<LoginEntity, Failure> {
+    if alias.name.is_empty() {
+        return Err(Failure::bad_request("empty alias name"));
+    }
+    let old = find_by_alias::<Entity>(store, mount_accessor, &alias.name).await?;
+    let mut new = match &old {
+        Some(old) => old.clone(),
+        None => {
+            let mut new = Entity::new(store, "", now_ms).await?;
+            let alias = records::AliasRecord::new(mount_accessor, &alias.name, now_ms)?;
+            new.aliases.push(alias);
+            new
+        }
+    };
+    let mut stored_alias = new.aliases.iter_mut();
+    // An imported entity may have several aliases of one mount.
+    if let Some(stored_alias) = stored_alias.find(|stored_alias| {
+        stored_alias.mount_accessor == mount_accessor
+            && stored_alias.name.eq_ignore_case(&alias.name)
+    }) && stored_alias.metadata != alias.metadata
+    {
+        stored_alias.metadata.clone_from(&alias.metadata);
+        stored_alias.changed = now_ms;
+    }
+    new.groups = updated_group_ids(store, &new.groups, mount_accessor, group_aliases).await?;
+    let is_changed = old.as_ref() != Some(&new);
+    if is_changed {
+        save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
+    }
+    Ok(LoginEntity {
+        entity_id: new.id,
+        changed_rights: is_changed && old.is_some(),
+    })
+}
+
+/// Updates the external groups of an entity when a token is renewed that the mount with this accessor issued at `issued_ms`. Returns whether
+/// they have changed.
+///
+/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since.
+/// A changed alias still counts if its name is among `at_login`, which only imported tokens have. The entity joins no group by those.
+pub async fn refresh_groups(
+    store: &Transaction<'_>,
+    entity_id: &str,
+    (mount_accessor, issued_ms, login_group_aliases): (&str, u64, &[String]),
+    group_aliases: Option<Vec<String>>,
+) -> Result<bool, Failure> {
+    let Some(old) = find_entity_or_merge_target(store, entity_id).await? else {
+        return Ok(false);
+    };
+    let names = match group_aliases {
+        Some(names) => names,
+        None => {
+            let login_group_aliases: BTreeSet<_> = login_group_aliases
+                .iter()
+                .map(|name| name.loose_case())
+                .collect();
+            let was_at_login = |name: &str| login_group_aliases.contains(&name.loose_case());
+            let mut names = Vec::new();
+            for id in &old.groups {
+                let group = store.get_cached::<Group>(id).await?;
+                let alias = group.and_then(|group| group.alias.clone());
+                let retained = alias
+                    .filter(|candidate| candidate.mount_accessor == mount_accessor)
+                    .filter(|candidate| {
+                        candidate.changed <= issued_ms || was_at_login(&candidate.name)
+                    });
+                names.extend(retained.map(|alias| alias.name));
+            }
+            names
+        }
+    };
+    let groups = updated_group_ids(store, &old.groups, mount_accessor, &names).await?;
+    if groups == old.groups {
+        return Ok(false);
+    }
+    let new = Entity {
+        groups,
+        ..old.clone()
+    };
+    save_records(store, &[old], &[new])?;
+    Ok(true)
+}
+
+async fn updated_group_ids(
+    store: &Transaction<'_>,
+    old_group_ids: &BTreeSet<String>,
+    mount_accessor: &str,
+    group_aliases: &[String],
+) -> Result<BTreeSet<String>, Failure> {
+    let mut groups = BTreeSet::new();
+    for name in group_aliases {
+        groups.extend(find_group_id_by_alias(store, mount_accessor, name).await?);
+    }
+    for id in old_group_ids {
+        if groups.contains(id) {
+            continue;
+        }
+        let Some(group) = store.get_cached::<Group>(id).await? else {
+            continue;
+        };
+        let alias = group.alias.as_ref();
+        let belongs_to_mount = alias.is_none_or(|alias| alias.mount_accessor == mount_accessor);
+        if !(group.external && belongs_to_mount) {
+            groups.insert(id.clone());
+        }
+    }
+    Ok(groups)
+}
+
+/// All that an entity adds to the rights of its tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResolvedIdentity {
+    /// Who it is. Has another id than was asked for when that has become part of this one.
+    pub entity: EntityAttributes,
+    /// All groups that it is in, directly or through other groups.
+    pub groups: Vec<GroupAttributes>,
+    /// Its own policies and those of all these groups: sorted, each once.
+    pub policies: Vec<String>,
+}
+
+/// What templates of policies can say about an entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityAttributes {
+    /// Never changes.
+    pub id: String,
+    /// Can change.
+    pub name: String,
+    /// The operator's.
+    pub metadata: StringMap,
+    /// Its tokens cannot be used.
+    pub disabled: bool,
+    /// What auth methods call it, by accessor of their mount.
+    pub aliases: BTreeMap<String, AliasAttributes>,
+}
+
+/// What templates of policies can say about an alias.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AliasAttributes {
+    /// Never changes.
+    pub id: String,
+    /// What the auth method says.
+    pub name: String,
+    /// The auth method's.
+    pub metadata: StringMap,
+    /// The operator's.
+    pub custom_metadata: StringMap,
+}
+
+/// What templates of policies can say about a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupAttributes {
+    /// Never changes.
+    pub id: String,
+    /// Can change.
+    pub name: String,
+    /// The operator's.
+    pub metadata: StringMap,
+}
+
+/// Everything that rights depend on; `None` if the entity is gone.
+pub async fn effective_policies(
+    store: &Transaction<'_>,
+    entity_id: &str,
+) -> Result<Option<ResolvedIdentity>, Failure> {
+    let Some(entity) = find_entity_or_merge_target(store, entity_id).await? else {
+        return Ok(None);
+    };
+    let (mut groups, inherited) = direct_and_inherited_groups(store, &entity).await?;
+    groups.extend(inherited);
+    let mut policies: BTreeSet<_> = entity.policies.into_iter().collect();
+    let attributes = |group: Arc<Group>| {
+        policies.extend(group.policies.iter().cloned());
+        GroupAttributes {
+            id: group.id.clone(),
+            name: group.name.clone(),
+            metadata: group.metadata.clone(),
+        }
+    };
+    let groups = groups.into_iter().map(attributes).collect();
+    // Of several aliases of one mount, the first counts.
+    let aliases = entity.aliases.into_iter().rev().map(|alias| {
+        let attributes = AliasAttributes {
+            id: alias.id,
+            name: alias.name,
+            metadata: alias.metadata,
+            custom_metadata: alias.custom_metadata,
+        };
+        (alias.mount_accessor, attributes)
+    });
+    Ok(Some(ResolvedIdentity {
+        entity: EntityAttributes {
+            aliases: aliases.collect(),
+            id: entity.id,
+            name: entity.name,
+            metadata: entity.metadata,
+            disabled: entity.disabled,
+        },
+        groups,
+        policies: policies.into_iter().collect(),
+    }))
+}

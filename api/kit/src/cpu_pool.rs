@@ -1,0 +1,115 @@
+//! The CPU pool: runs CPU-heavy work off the threads that serve requests and Raft.
+//!
+//! | Work | Function |
+//! |---|---|
+//! | Up to some tens of milliseconds: an RSA signature, a password hash | [`run_on_cpu_pool`] |
+//! | Many such items: a batch | [`run_each`] |
+//! | Longer, and cannot be split: generating an RSA key | [`run_long`] |
+//! | The server's own jobs, and work that must not be rejected | [`run_background`] |
+//! | On borrowed data: parsing or auditing a large request | [`run_in_place_limited`] |
+//!
+//! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
+//!
+//! Invariants
+//! - Each place in the code that submits work, identified by the type of its closure, has its own bounded queue. The queues take turns.
+//! - There is one more thread than a single queue, or all long work together, may occupy.
+//! - Work is removed from its queue when the future that waits for it is dropped.
+//!
+//! Tokio does not know these threads: a paused clock advances while a test waits for them.
+
+mod in_place;
+mod pool;
+mod queues;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::{Arc, OnceLock},
+    thread::available_parallelism,
+    time::{Duration, Instant},
+};
+
+pub use self::in_place::{run_in_place, run_in_place_limited};
+use self::{pool::CpuPool, queues::CpuJobClass};
+use super::Failure;
+
+/// Jobs that may wait in one queue.
+const MAX_QUEUED_JOBS: usize = 4096;
+/// How long [`run_each`] keeps a thread before other work gets its turn.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+/// Hashing, encrypting or generating more bytes than this belongs in the pool.
+pub const MAX_INLINE_BYTES: usize = 128 << 10;
+
+static POOL: OnceLock<Arc<CpuPool>> = OnceLock::new();
+
+/// Sets how many threads one kind of work may occupy (`None`: all processors but one), and what each thread runs first.
+///
+/// Has no effect once the pool was used. Threads start with the first job, and never end.
+pub fn configure(threads: Option<usize>, on_start: fn()) {
+    POOL.get_or_init(|| new_pool(threads, on_start));
+}
+
+fn new_pool(threads: Option<usize>, on_start: fn()) -> Arc<CpuPool> {
+    let threads = threads.unwrap_or_else(|| available_parallelism().map_or(1, usize::from) - 1);
+    CpuPool::new(threads.max(1), MAX_QUEUED_JOBS, on_start)
+}
+
+fn pool() -> &'static Arc<CpuPool> {
+    POOL.get_or_init(|| new_pool(None, || ()))
+}
+
+/// Runs `work` in the pool. Fails with [`Failure::Overloaded`] if its queue is full.
+pub async fn run_on_cpu_pool<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    pool().run(CpuJobClass::Short, work).await
+}
+
+/// As [`run_on_cpu_pool`], for work that can take seconds. It leaves a thread for short work.
+pub async fn run_long<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    pool().run(CpuJobClass::Long, work).await
+}
+
+/// As [`run_long`], for the server's own jobs: waits for its turn however full the queue is.
+pub async fn run_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    pool().run(CpuJobClass::Background, work).await
+}
+
+/// Runs `work` on each item in order, a few milliseconds at a time. Stops at the first error.
+pub async fn run_each<I: Send + 'static, T: Send + 'static>(
+    items: Vec<I>,
+    mut work: impl FnMut(I) -> Result<T, Failure> + Send + 'static,
+) -> Result<Vec<T>, Failure> {
+    let mut results = Vec::with_capacity(items.len());
+    let mut items = items.into_iter();
+    while !items.as_slice().is_empty() {
+        let run_slice = move || {
+            let started = Instant::now();
+            for item in items.by_ref() {
+                results.push(work(item)?);
+                if started.elapsed() >= TIME_SLICE {
+                    break;
+                }
+            }
+            Ok::<_, Failure>((items, results, work))
+        };
+        (items, results, work) = run_on_cpu_pool(run_slice).await??;
+    }
+    Ok(results)
+}
+
+/// As [`run_on_cpu_pool`] if `is_heavy`; otherwise runs `work` inline.
+pub async fn run_on_cpu_pool_if<T: Send + 'static>(
+    is_heavy: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    if is_heavy {
+        Box::pin(run_on_cpu_pool(work)).await
+    } else {
+        Ok(work())
+    }
+}

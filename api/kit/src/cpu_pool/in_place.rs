@@ -1,0 +1,76 @@
+//! Heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing large requests.
+//!
+//! It runs on further threads of the pool's priority. The request's thread blocks, and the runtime continues its other tasks on another.
+
+use std::sync::LazyLock;
+
+use rayon_core::{ThreadPool, ThreadPoolBuilder};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Semaphore,
+};
+
+static PERMITS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(super::pool().threads_per_queue()));
+
+/// `None` if the threads could not be started: the work then runs on the request's thread.
+static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
+    let pool = super::pool();
+    let on_start = pool.on_start;
+    let threads = ThreadPoolBuilder::new()
+        .num_threads(pool.threads_per_queue() + 1)
+        .thread_name(|_| "cpu-pool-large".to_owned())
+        .start_handler(move |_| on_start());
+    threads.build().ok()
+});
+
+/// Runs `work` now. If it `is_heavy`, other tasks do not wait for it. For the later stages of a request, which [`run_in_place_limited`] has paced.
+pub fn run_in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
+    let (mut work, mut result) = (Some(work), None);
+    run_once(is_heavy, &mut || {
+        if let Some(work) = work.take() {
+            result = Some(work());
+        }
+    });
+    match result {
+        Some(result) => result,
+        None => unreachable!("`run_once` calls its work"),
+    }
+}
+
+/// Not generic: Tokio and Rayon generate some kilobytes of code for each type of closure.
+fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
+    let is_multi_threaded =
+        |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if is_heavy && Handle::try_current().is_ok_and(is_multi_threaded) {
+        tokio::task::block_in_place(|| match &*THREADS {
+            Some(threads) => threads.install(work),
+            None => work(),
+        });
+    } else {
+        work();
+    }
+}
+
+/// As [`run_in_place`], but no more heavy work runs at a time than of one kind in the pool. The limits on requests bound those that wait.
+pub async fn run_in_place_limited<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
+    let _permit = if is_heavy {
+        Box::pin(PERMITS.acquire()).await.ok()
+    } else {
+        None
+    };
+    run_in_place(is_heavy, work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn only_heavy_work_leaves_its_thread_and_it_may_borrow() {
+        let name = "cpu-pool-large".to_owned();
+        let is_moved = || std::thread::current().name() == Some(name.as_str());
+        assert!(run_in_place_limited(true, is_moved).await);
+        assert!(!run_in_place_limited(false, is_moved).await);
+    }
+}

@@ -1,0 +1,224 @@
+//! A cache of data fetched from other servers: keys of identity providers, certificate revocation lists.
+//!
+//! Invariants
+//! - However many requests need something, one of them fetches it; and what could not be fetched is not asked for again at once. So no
+//!   unauthenticated client can make us flood another server by logging in.
+//! - While a server is away, what it said last counts, up to a limit that the caller sets.
+//! - Nothing here is a secret of ours or says what a token may do. It is lost with the process.
+
+use std::{
+    collections::HashMap,
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// Time for which a failure is remembered.
+const FAILURE_CACHE_TTL: Duration = Duration::from_secs(5);
+
+/// How old something may be.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheMaxAges {
+    /// What is younger is taken as it is.
+    pub fresh: Duration,
+    /// What is younger is taken while a newer one cannot be had.
+    pub usable: Duration,
+}
+
+/// Things by name, at most as many as it was made for.
+pub struct FetchCache<T, E> {
+    slots: Mutex<HashMap<String, Arc<FetchCacheSlot<T, E>>>>,
+    capacity: usize,
+}
+
+struct FetchCacheSlot<T, E> {
+    state: Mutex<FetchCacheSlotState<T, E>>,
+    /// Held by who fetches.
+    fetch_lock: tokio::sync::Mutex<()>,
+}
+
+struct FetchCacheSlotState<T, E> {
+    value: Option<(Arc<T>, Instant)>,
+    failure: Option<(E, Instant)>,
+    last_used: Instant,
+}
+
+impl<T, E: Clone> FetchCacheSlot<T, E> {
+    fn state(&self) -> MutexGuard<'_, FetchCacheSlotState<T, E>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn value_younger_than(&self, age: Duration) -> Option<Arc<T>> {
+        let state = self.state();
+        let value = state.value.as_ref();
+        let (value, _) = value.filter(|(_, cached_at)| cached_at.elapsed() < age)?;
+        Some(Arc::clone(value))
+    }
+
+    fn recent_failure(&self) -> Option<E> {
+        let state = self.state();
+        let failure = state.failure.as_ref();
+        let (failure, _) =
+            failure.filter(|(_, cached_at)| cached_at.elapsed() < FAILURE_CACHE_TTL)?;
+        Some(failure.clone())
+    }
+}
+
+impl<T, E: Clone> FetchCache<T, E> {
+    /// For `most` things; the one that was not asked for the longest makes room.
+    #[must_use]
+    pub fn new(capacity: usize) -> Self {
+        Self {
+            slots: Mutex::default(),
+            capacity,
+        }
+    }
+
+    fn slot(&self, key: &str) -> Arc<FetchCacheSlot<T, E>> {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if let Some(slot) = slots.get(key) {
+            slot.state().last_used = now;
+            return Arc::clone(slot);
+        }
+        if slots.len() >= self.capacity {
+            let oldest = slots.iter().min_by_key(|(_, slot)| slot.state().last_used);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+                slots.remove(&oldest);
+            }
+        }
+        let state = FetchCacheSlotState {
+            value: None,
+            failure: None,
+            last_used: now,
+        };
+        let slot = Arc::new(FetchCacheSlot {
+            state: Mutex::new(state),
+            fetch_lock: tokio::sync::Mutex::default(),
+        });
+        slots.insert(key.to_owned(), Arc::clone(&slot));
+        slot
+    }
+
+    /// What is known by `name`, or what `fetch` gives.
+    ///
+    /// # Errors
+    /// What `fetch` failed with, now or a moment ago, if there is nothing usable.
+    pub async fn get_or_fetch(
+        &self,
+        key: &str,
+        max_ages: CacheMaxAges,
+        fetch: impl Future<Output = Result<T, E>>,
+    ) -> Result<Arc<T>, E> {
+        let slot = self.slot(key);
+        if let Some(value) = slot.value_younger_than(max_ages.fresh) {
+            return Ok(value);
+        }
+        let _guard = match slot.fetch_lock.try_lock() {
+            Ok(guard) => guard,
+            // Somebody is at it.
+            Err(_) => match slot.value_younger_than(max_ages.usable) {
+                Some(value) => return Ok(value),
+                None => slot.fetch_lock.lock().await,
+            },
+        };
+        if let Some(value) = slot.value_younger_than(max_ages.fresh) {
+            return Ok(value);
+        }
+        let failure = match slot.recent_failure() {
+            Some(failure) => failure,
+            None => match fetch.await {
+                Ok(value) => {
+                    let value = Arc::new(value);
+                    let mut state = slot.state();
+                    state.value = Some((Arc::clone(&value), Instant::now()));
+                    state.failure = None;
+                    return Ok(value);
+                }
+                Err(failure) => {
+                    slot.state().failure = Some((failure.clone(), Instant::now()));
+                    failure
+                }
+            },
+        };
+        slot.value_younger_than(max_ages.usable).ok_or(failure)
+    }
+
+    /// What is known by `name`, if it is fresh.
+    pub fn get_fresh(&self, key: &str, max_ages: CacheMaxAges) -> Option<Arc<T>> {
+        self.slot(key).value_younger_than(max_ages.fresh)
+    }
+
+    /// Keeps something that came in another way.
+    pub fn insert(&self, key: &str, value: &Arc<T>) {
+        self.slot(key).state().value = Some((Arc::clone(value), Instant::now()));
+    }
+
+    /// Forgets a failure, so that the next one who asks tries again at once.
+    pub fn clear_failure(&self, key: &str) {
+        self.slot(key).state().failure = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+    use super::*;
+
+    const NOW: CacheMaxAges = CacheMaxAges {
+        fresh: Duration::ZERO,
+        usable: Duration::ZERO,
+    };
+    const EVER: CacheMaxAges = CacheMaxAges {
+        fresh: Duration::MAX,
+        usable: Duration::MAX,
+    };
+
+    #[tokio::test]
+    async fn one_fetches_for_all() {
+        let (memory, fetched) = (FetchCache::<u32, ()>::new(2), AtomicU32::new(0));
+        let fetch = || async {
+            tokio::task::yield_now().await;
+            Ok(fetched.fetch_add(1, Relaxed))
+        };
+        let (one, other) = tokio::join!(
+            memory.get_or_fetch("a", EVER, fetch()),
+            memory.get_or_fetch("a", EVER, fetch())
+        );
+        assert_eq!((*one.unwrap(), *other.unwrap()), (0, 0));
+        assert_eq!(*memory.get_or_fetch("b", EVER, fetch()).await.unwrap(), 1);
+        assert_eq!(*memory.get_or_fetch("a", NOW, fetch()).await.unwrap(), 2);
+        assert_eq!(*memory.get_or_fetch("a", EVER, fetch()).await.unwrap(), 2);
+        // `b` makes room for `c`.
+        assert_eq!(*memory.get_or_fetch("c", EVER, fetch()).await.unwrap(), 3);
+        assert_eq!(*memory.get_or_fetch("a", EVER, fetch()).await.unwrap(), 2);
+        assert_eq!(*memory.get_or_fetch("b", EVER, fetch()).await.unwrap(), 4);
+    }
+
+    #[tokio::test]
+    async fn what_fails_is_not_tried_again_at_once_and_the_last_answer_counts() {
+        let (memory, tried) = (FetchCache::<u32, u32>::new(2), AtomicU32::new(0));
+        let fail = || async { Err(tried.fetch_add(1, Relaxed)) };
+        for _ in 0..3 {
+            assert_eq!(memory.get_or_fetch("a", EVER, fail()).await, Err(0));
+        }
+        memory.clear_failure("a");
+        assert_eq!(memory.get_or_fetch("a", EVER, fail()).await, Err(1));
+        memory.clear_failure("a");
+        assert_eq!(
+            *memory
+                .get_or_fetch("a", NOW, async { Ok(7) })
+                .await
+                .unwrap(),
+            7
+        );
+        let old = CacheMaxAges {
+            usable: Duration::MAX,
+            ..NOW
+        };
+        assert_eq!(*memory.get_or_fetch("a", old, fail()).await.unwrap(), 7);
+        assert_eq!(memory.get_or_fetch("a", NOW, fail()).await, Err(2));
+        assert_eq!(tried.load(Relaxed), 3);
+    }
+}

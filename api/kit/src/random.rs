@@ -1,0 +1,105 @@
+//! Generates random identifiers and secrets.
+
+use std::sync::OnceLock;
+
+use uuid::Uuid;
+use zeroize::Zeroizing;
+
+use super::{Failure, crypto};
+
+const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+/// The random source failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the system's random number generator failed")]
+pub struct RandomError;
+
+impl From<RandomError> for Failure {
+    fn from(error: RandomError) -> Self {
+        Self::Internal(error.to_string())
+    }
+}
+
+/// Mixes a second source into random bytes; `false`: it has nothing to give.
+pub type Augmentation = fn(&mut [u8]) -> bool;
+
+static AUGMENTATION: OnceLock<Augmentation> = OnceLock::new();
+
+/// Has `mix` applied to all random bytes that this module gives from now on. The first call in a process counts.
+pub fn augment_entropy(mix: Augmentation) {
+    AUGMENTATION.get_or_init(|| mix);
+}
+
+/// Whether a second source is mixed in now.
+pub(crate) fn is_augmented() -> bool {
+    AUGMENTATION.get().is_some_and(|mix| mix(&mut []))
+}
+
+pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
+    crypto::fill_random(bytes)?;
+    if let Some(mix) = AUGMENTATION.get() {
+        mix(bytes);
+    }
+    Ok(())
+}
+
+/// `len` random bytes.
+pub fn bytes(len: usize) -> Result<Zeroizing<Vec<u8>>, RandomError> {
+    let mut bytes = Zeroizing::new(vec![0; len]);
+    fill(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A random UUID, which can serve as a secret: 122 bits.
+pub fn uuid() -> Result<String, RandomError> {
+    let mut bytes = Zeroizing::new([0; 16]);
+    fill(&mut *bytes)?;
+    Ok(uuid_from_bytes(*bytes))
+}
+
+/// A UUID of bytes that look random; it keeps 122 bits of them.
+#[must_use]
+pub fn uuid_from_bytes(bytes: [u8; 16]) -> String {
+    let uuid = uuid::Builder::from_random_bytes(bytes).into_uuid();
+    Uuid::to_string(&uuid)
+}
+
+/// `len` random characters of 0-9A-Za-z, each equally likely.
+pub fn base62(len: usize) -> Result<Zeroizing<String>, RandomError> {
+    let mut text = Zeroizing::new(String::with_capacity(len));
+    let mut random = Zeroizing::new([0_u8; 64]);
+    while text.len() < len {
+        fill(&mut *random)?;
+        // 248 = 4 × 62: larger bytes would make the first characters likelier.
+        let usable = random.iter().filter(|byte| **byte < 248);
+        for byte in usable.take(len - text.len()) {
+            if let Some(character) = BASE62.get(usize::from(byte % 62)) {
+                text.push(char::from(*character));
+            }
+        }
+    }
+    Ok(text)
+}
+
+/// An HMAC of `text` as a UUID, which keeps 122 bits of it. Spaces around `text` do not count, as in Vault.
+pub fn hmac_uuid(key: &str, text: &str) -> Result<String, Failure> {
+    let hash = crate::crypto::HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
+    let half = hash.first_chunk();
+    let half = half.ok_or_else(|| Failure::Internal("a hash is too short".to_owned()))?;
+    Ok(uuid_from_bytes(*half))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_names_have_the_length_and_alphabet_clients_expect() {
+        for len in [0, 1, 24, 200] {
+            let text = base62(len).unwrap();
+            assert_eq!(text.len(), len);
+            assert!(text.bytes().all(|byte| BASE62.contains(&byte)));
+        }
+        assert_ne!(*base62(24).unwrap(), *base62(24).unwrap());
+    }
+}

@@ -1,0 +1,208 @@
+//! The indexes that tell `tidy_acme` which orders and accounts may be due, from feature level 2 on.
+//!
+//! Invariants
+//! - An order is in [`OPEN_ORDERS`] or in [`ISSUED_ORDERS`].
+//! - An account without orders is in [`ACCOUNTS`]: removing an order nominates its account.
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, StoredRecord};
+
+use super::{
+    now_secs,
+    records::{
+        AcmeAccountRecord, AcmeCertificateOwner, AcmeOrder, account_item_path,
+        stored_certificate_expiry,
+    },
+};
+use crate::time_index::{self, TimeIndex, TimeIndexBackfill};
+
+/// Orders, by their own expiry.
+pub(super) const OPEN_ORDERS: TimeIndex = TimeIndex("acme-orders");
+/// Orders, by the expiry of their certificate.
+pub(super) const ISSUED_ORDERS: TimeIndex = TimeIndex("acme-issued");
+/// The [`AcmeCertificateOwner`] records that are imported or from before feature level 2, by the expiry of their certificate. They may have no order.
+pub(super) const OWNERS: TimeIndex = TimeIndex("acme-owners");
+/// Accounts, by a time from which they may have been unused.
+pub(super) const ACCOUNTS: TimeIndex = TimeIndex("acme-accounts");
+
+/// A recent order of an account. While it exists, the account is known to have orders without listing them.
+#[derive(Serialize, Deserialize)]
+struct AcmeRecentOrder {
+    id: String,
+}
+
+impl StoredRecord for AcmeRecentOrder {
+    const FOLDER: &str = "acme/recent-order";
+}
+
+/// When the last certificate expires that an account had before feature level 2, or before it was imported.
+#[derive(Serialize, Deserialize)]
+struct AcmeLastExpiry {
+    /// Seconds since the Unix epoch.
+    not_after: i64,
+}
+
+impl StoredRecord for AcmeLastExpiry {
+    const FOLDER: &str = "acme/last-expiry";
+}
+
+fn entry_name(account_id: &str, id: &str) -> String {
+    [account_id, ",", id].concat()
+}
+
+/// Indexes a new order.
+pub(super) fn add_order(
+    cx: Cx<'_>,
+    account_id: &str,
+    id: &str,
+    order: &AcmeOrder,
+) -> Result<(), Failure> {
+    if !time_index::is_enabled(cx) {
+        return Ok(());
+    }
+    OPEN_ORDERS.add(cx, &entry_name(account_id, id), order.expires);
+    cx.store
+        .put(account_id, &AcmeRecentOrder { id: id.to_owned() })
+}
+
+/// Indexes an order whose certificate expires at `not_after`.
+pub(super) fn mark_issued(
+    cx: Cx<'_>,
+    account_id: &str,
+    id: &str,
+    order: &AcmeOrder,
+    not_after: i64,
+) {
+    let name = entry_name(account_id, id);
+    OPEN_ORDERS.remove(cx, &name, order.expires);
+    ISSUED_ORDERS.add(cx, &name, not_after);
+}
+
+/// Indexes an order, if it exists, by what still keeps it.
+pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Result<(), Failure> {
+    let Some(order) = cx
+        .store
+        .get::<AcmeOrder>(&account_item_path(account_id, id))
+        .await?
+    else {
+        return Ok(());
+    };
+    let name = entry_name(account_id, id);
+    match order.certificate_expiry(cx).await? {
+        Some(not_after) if order.expires < now_secs(cx) => ISSUED_ORDERS.add(cx, &name, not_after),
+        Some(_) | None => OPEN_ORDERS.add(cx, &name, order.expires),
+    }
+    Ok(())
+}
+
+/// Whether an account has an order. A concurrent new order makes the transaction fail.
+pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Failure> {
+    if let Some(recent) = cx.store.get::<AcmeRecentOrder>(account_id).await?
+        && cx
+            .store
+            .contains::<AcmeOrder>(&account_item_path(account_id, &recent.id))
+            .await?
+    {
+        return Ok(true);
+    }
+    for id in cx.store.names::<AcmeOrder>(account_id).await? {
+        if cx
+            .store
+            .contains::<AcmeOrder>(&account_item_path(account_id, &id))
+            .await?
+        {
+            cx.store.put(account_id, &AcmeRecentOrder { id })?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// See [`AcmeLastExpiry`].
+pub(super) async fn last_expiry(cx: Cx<'_>, account_id: &str) -> Result<Option<i64>, Failure> {
+    let record = cx.store.get::<AcmeLastExpiry>(account_id).await?;
+    Ok(record.map(|record| record.not_after))
+}
+
+/// See [`AcmeLastExpiry`].
+pub(super) fn set_last_expiry(cx: Cx<'_>, account_id: &str, not_after: i64) -> Result<(), Failure> {
+    cx.store.put(account_id, &AcmeLastExpiry { not_after })
+}
+
+/// Removes what is recorded here about an account.
+pub(super) fn remove_account_records(cx: Cx<'_>, account_id: &str) {
+    cx.store.remove::<AcmeRecentOrder>(account_id);
+    cx.store.remove::<AcmeLastExpiry>(account_id);
+}
+
+/// Spares a mount that has never served ACME the backfill.
+pub(super) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
+    if time_index::is_enabled(cx) {
+        TimeIndexBackfill::mark_complete(cx, ACCOUNTS.0)?;
+        TimeIndexBackfill::mark_complete(cx, OWNERS.0)?;
+    }
+    Ok(())
+}
+
+/// Indexes up to `limit` further accounts and orders, and as many owners. Returns whether all are indexed.
+pub(super) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
+    Ok(backfill_accounts(cx, limit).await? && backfill_owners(cx, limit).await?)
+}
+
+/// IDs have one length, so the names `ACCOUNT` and `ACCOUNT/ORDER` come in their order.
+async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
+    let Some(mut backfill) = TimeIndexBackfill::resume(cx, ACCOUNTS.0, limit).await? else {
+        return Ok(true);
+    };
+    for account_id in cx.store.names::<AcmeAccountRecord>("").await? {
+        if account_id.as_str() > backfill.last_indexed_name() {
+            if let Some(stored) = cx.store.get::<AcmeAccountRecord>(&account_id).await? {
+                ACCOUNTS.add(cx, &account_id, stored.changed_at_secs());
+            }
+            if !backfill.advance(cx, &account_id).await? {
+                return Ok(false);
+            }
+        } else if !backfill.last_indexed_name().starts_with(&account_id) {
+            continue;
+        }
+        for id in cx.store.names::<AcmeOrder>(&account_id).await? {
+            let name = account_item_path(&account_id, &id);
+            if name.as_str() > backfill.last_indexed_name() {
+                reindex_order(cx, &account_id, &id).await?;
+                if !backfill.advance(cx, &name).await? {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    backfill.finish(cx).await?;
+    Ok(true)
+}
+
+async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
+    let Some(mut backfill) = TimeIndexBackfill::resume(cx, OWNERS.0, limit).await? else {
+        return Ok(true);
+    };
+    let mut serials = cx.store.names::<AcmeCertificateOwner>("").await?;
+    serials.retain(|serial| serial.as_str() > backfill.last_indexed_name());
+    for serial in serials {
+        if let Some(AcmeCertificateOwner {
+            account: account_id,
+        }) = cx.store.get::<AcmeCertificateOwner>(&serial).await?
+        {
+            let expiry = stored_certificate_expiry(cx, &serial).await?;
+            OWNERS.add(cx, &serial, expiry.unwrap_or(0));
+            if let Some(not_after) = expiry
+                && expiry > last_expiry(cx, &account_id).await?
+                && cx.store.contains::<AcmeAccountRecord>(&account_id).await?
+            {
+                set_last_expiry(cx, &account_id, not_after)?;
+            }
+        }
+        if !backfill.advance(cx, &serial).await? {
+            return Ok(false);
+        }
+    }
+    backfill.finish(cx).await?;
+    Ok(true)
+}

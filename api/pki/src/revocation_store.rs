@@ -1,0 +1,65 @@
+//! The stored revocations, from which CRLs are built.
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, StoredRecord, store::empty_value};
+
+use crate::{crl_log::CrlLogEntry, expiry_index};
+
+/// That a certificate is revoked.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CertificateRevocation {
+    /// Milliseconds since the Unix epoch.
+    pub(crate) at: u64,
+    /// The list that it is in.
+    pub(crate) crl: String,
+}
+
+impl StoredRecord for CertificateRevocation {
+    const FOLDER: &str = "revoked";
+}
+
+/// The names of the values here say everything: serial number, comma, time.
+pub(crate) fn crl_entries_folder(crl_id: &str) -> String {
+    ["listed/", crl_id].concat()
+}
+
+/// Stores a revocation of the time `at`. The caller must record it in the state of its CRL.
+pub(crate) fn put(
+    cx: Cx<'_>,
+    serial: &str,
+    not_after: i64,
+    crl_id: &str,
+    revoked_at_ms: u64,
+) -> Result<CertificateRevocation, Failure> {
+    let entry_path = format!("{}/{serial},{revoked_at_ms}", crl_entries_folder(crl_id));
+    cx.store.write(entry_path, Some(empty_value()), false);
+    expiry_index::mark_revoked(cx, serial, not_after);
+    let crl_id = crl_id.to_owned();
+    let revocation = CertificateRevocation {
+        at: revoked_at_ms,
+        crl: crl_id,
+    };
+    cx.store.put(serial, &revocation)?;
+    Ok(revocation)
+}
+
+/// Whether a certificate is revoked, without making that a condition of the request.
+pub(crate) async fn is_revoked_untracked(cx: Cx<'_>, serial: &str) -> Result<bool, Failure> {
+    let path = format!("{}/{serial}", CertificateRevocation::FOLDER);
+    Ok(cx.store.read_untracked(&path, false).await?.is_some())
+}
+
+/// Forgets that a certificate was revoked, once it has expired. The caller must record the returned entry as removed from its CRL.
+pub(crate) fn remove(cx: Cx<'_>, serial: &str, revocation: &CertificateRevocation) -> CrlLogEntry {
+    cx.store.remove::<CertificateRevocation>(serial);
+    let entry_path = format!(
+        "{}/{serial},{}",
+        crl_entries_folder(&revocation.crl),
+        revocation.at
+    );
+    cx.store.write(entry_path, None, false);
+    CrlLogEntry {
+        serial: serial.to_owned(),
+        at: revocation.at,
+    }
+}

@@ -1,0 +1,120 @@
+//! Where the command line keeps its token between two calls: a token helper or `~/.vault-token`, shared with Vault's own tools.
+
+mod helper;
+
+use std::{
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use strongroom_base::environment::Environment;
+use strongroom_kit::encoding;
+use zeroize::Zeroizing;
+
+use self::helper::TokenHelper;
+
+/// Longest token, password or share taken from standard input or a token helper, bytes.
+pub(crate) const MAX_SECRET_BYTES: u64 = 64 << 10;
+
+const TOKEN_FILE_NAME: &str = ".vault-token";
+
+/// The file, `None` without a home directory.
+fn token_file_path(environment: &Environment) -> Option<PathBuf> {
+    environment
+        .get("HOME")
+        .map(|home| Path::new(&home).join(TOKEN_FILE_NAME))
+}
+
+/// The token of the environment, else the kept one.
+///
+/// # Errors
+/// The helper fails, or the file is there and cannot be read.
+pub fn load(environment: &Environment) -> std::io::Result<Option<Zeroizing<String>>> {
+    if let Some((_, token)) = environment.find_prefixed("TOKEN") {
+        return Ok(non_empty_token(&Zeroizing::new(token)));
+    }
+    if let Some(helper) = TokenHelper::from_config(environment)? {
+        return Ok(non_empty_token(&helper.get()?));
+    }
+    let Some(path) = token_file_path(environment) else {
+        return Ok(None);
+    };
+    match std::fs::read_to_string(path).map(Zeroizing::new) {
+        Ok(text) => Ok(non_empty_token(&text)),
+        Err(error) if is_not_found(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn non_empty_token(text: &str) -> Option<Zeroizing<String>> {
+    let token = encoding::trimmed(text);
+    (!token.is_empty()).then(|| Zeroizing::new(token.to_owned()))
+}
+
+fn is_not_found(error: &std::io::Error) -> bool {
+    matches!(
+        error.kind(),
+        std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
+    )
+}
+
+/// Gives `token` to the helper or, if none is configured, keeps it in a file that only its owner can read.
+///
+/// # Errors
+/// The helper fails, or there is no home directory, or it cannot be written to.
+pub fn store(environment: &Environment, token: &str) -> std::io::Result<()> {
+    if let Some(helper) = TokenHelper::from_config(environment)? {
+        return helper.store(token);
+    }
+    let path = token_file_path(environment)
+        .ok_or_else(|| std::io::Error::other("HOME is not set, so the token cannot be stored"))?;
+    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
+    let written = std::fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)
+        .and_then(|mut file| {
+            file.write_all(token.as_bytes())?;
+            file.sync_all()
+        })
+        .and_then(|()| std::fs::rename(&temporary, &path));
+    if written.is_err() {
+        // The first error is the one to report; a leftover would hold a token.
+        let _ = std::fs::remove_file(&temporary);
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn keeps_and_finds_a_token() {
+        let home = tempfile::tempdir().unwrap();
+        let home_text = home.path().display().to_string();
+        let environment = Environment::from_pairs(&[("HOME", &home_text)]);
+        assert!(load(&environment).unwrap().is_none());
+        store(&environment, "first").unwrap();
+        store(&environment, "hvs.x").unwrap();
+        assert_eq!(load(&environment).unwrap().unwrap().as_str(), "hvs.x");
+        let mode = std::fs::metadata(home.path().join(TOKEN_FILE_NAME))
+            .unwrap()
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
+
+        let environment = Environment::from_pairs(&[
+            ("HOME", &home_text),
+            ("BAO_TOKEN", "b"),
+            ("VAULT_TOKEN", "v"),
+        ]);
+        assert_eq!(load(&environment).unwrap().unwrap().as_str(), "v");
+        assert!(store(&Environment::from_pairs(&[]), "x").is_err());
+    }
+}

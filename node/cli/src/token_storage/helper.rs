@@ -1,0 +1,130 @@
+//! An external token helper: the program that `token_helper` in `~/.vault` names. It is run with the argument `get` or `store`.
+//!
+//! Invariant: once a helper is configured, any problem with it is an error. The token never goes to `~/.vault-token` instead.
+
+use std::{
+    io::{self, Read as _, Write as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use serde_json::Value;
+use strongroom_base::environment::Environment;
+use strongroom_kit::hcl;
+use zeroize::Zeroizing;
+
+use super::MAX_SECRET_BYTES;
+use super::is_not_found;
+
+pub(super) struct TokenHelper {
+    program: PathBuf,
+    /// Helpers keep a token for each `VAULT_ADDR`.
+    address: Option<String>,
+}
+
+impl TokenHelper {
+    /// The helper of the command line's configuration file, if it names one.
+    pub(super) fn from_config(environment: &Environment) -> io::Result<Option<Self>> {
+        let Some(file) = config_file(environment) else {
+            return Ok(None);
+        };
+        let invalid = |reason: String| io::Error::other(format!("{}: {reason}", file.display()));
+        let text = match std::fs::read(&file) {
+            Ok(bytes) => Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) if is_not_found(&error) => return Ok(None),
+            Err(error) => return Err(invalid(error.to_string())),
+        };
+        let Some(program) = parse_token_helper(&text).map_err(invalid)? else {
+            return Ok(None);
+        };
+        let program = std::path::absolute(program)?;
+        if !program.is_file() {
+            let reason = format!("the token_helper {} does not exist", program.display());
+            return Err(invalid(reason));
+        }
+        let address = environment
+            .find_prefixed("ADDR")
+            .map(|(_, address)| address);
+        Ok(Some(Self { program, address }))
+    }
+
+    /// What it prints: the token, or nothing.
+    pub(super) fn get(&self) -> io::Result<Zeroizing<String>> {
+        let mut child = self.spawn("get", Stdio::null(), Stdio::piped())?;
+        let mut token = Zeroizing::new(String::new());
+        let output = child.stdout.take();
+        let read = output.map(|output| output.take(MAX_SECRET_BYTES).read_to_string(&mut token));
+        self.wait_for_success("get", child)?;
+        read.transpose().map(|_| token)
+    }
+
+    pub(super) fn store(&self, token: &str) -> io::Result<()> {
+        let mut child = self.spawn("store", Stdio::piped(), Stdio::null())?;
+        let input = child.stdin.take();
+        let written = input.map(|mut input| input.write_all(token.as_bytes()));
+        self.wait_for_success("store", child)?;
+        match written {
+            // A read-only helper succeeds without reading.
+            Some(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn spawn(&self, operation: &str, input: Stdio, output: Stdio) -> io::Result<Child> {
+        // Through the shell, as in Vault, so that a script needs no `#!` line.
+        Command::new("/bin/sh")
+            .args(["-c", r#""$0" "$1""#])
+            .arg(&self.program)
+            .arg(operation)
+            .envs(self.address.iter().map(|address| ("VAULT_ADDR", address)))
+            .stdin(input)
+            .stdout(output)
+            .spawn()
+    }
+
+    /// Has no deadline: a helper may ask its user for a passphrase.
+    fn wait_for_success(&self, operation: &str, mut child: Child) -> io::Result<()> {
+        let status = child.wait()?;
+        if status.success() {
+            return Ok(());
+        }
+        let program = self.program.display();
+        Err(io::Error::other(format!(
+            "the token helper \"{program} {operation}\" failed ({status})"
+        )))
+    }
+}
+
+fn config_file(environment: &Environment) -> Option<PathBuf> {
+    let home = environment.get("HOME").map(PathBuf::from);
+    if let Some((_, path)) = environment.find_prefixed("CONFIG_PATH") {
+        return Some(match (path.strip_prefix("~/"), home) {
+            (Some(relative), Some(home)) => home.join(relative),
+            _ => path.into(),
+        });
+    }
+    let home = home?;
+    let files = [".vault", ".bao"].map(|name| home.join(name));
+    files.into_iter().find(|file| Path::is_file(file))
+}
+
+/// The value of `token_helper`. No error quotes the text: Ansible users keep a password in `~/.vault`.
+fn parse_token_helper(text: &str) -> Result<Option<String>, String> {
+    if !text.to_ascii_lowercase().contains("helper") {
+        return Ok(None);
+    }
+    let items = hcl::parse(text.trim_start_matches('\u{feff}'));
+    let items = items.map_err(|error| format!("invalid HCL on line {}", error.line))?;
+    let mut program = None;
+    for item in items {
+        let (Value::String(path), "token_helper") = (item.node.to_json(), item.name.as_str())
+        else {
+            let line = item.line;
+            return Err(format!(
+                "invalid setting on line {line}; the only one is token_helper = \"PATH\""
+            ));
+        };
+        program = Some(path);
+    }
+    Ok(program.filter(|path| !path.is_empty()))
+}

@@ -1,0 +1,207 @@
+//! Keys and issuers, their defaults and their CRL numbers.
+
+use std::collections::BTreeMap;
+
+use strongroom_kit::{Secret, random};
+use strongroom_pki::import::{ImportedPkiIssuer, PkiMountImport};
+
+use super::{settings, take_revocation_ms};
+use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
+
+const LEGACY_BUNDLE_PATH: &str = "config/ca_bundle";
+const MIGRATION_LOG_PATH: &str = "config/legacyMigrationBundleLog";
+
+const CRL_SIGNING: u64 = 4;
+const OCSP_SIGNING: u64 = 8;
+const USAGES: [(u64, &str); 3] = [
+    (2, "issuing-certificates"),
+    (CRL_SIGNING, "crl-signing"),
+    (OCSP_SIGNING, "ocsp-signing"),
+];
+/// By their stored number.
+const NOT_AFTER_BEHAVIORS: [&str; 4] = ["err", "truncate", "permit", "always_enforce_err"];
+/// Each turns off a check of the certificates that an issuer signs.
+const CHECK_SWITCHES: [&str; 4] = [
+    "disable_critical_extension_checks",
+    "disable_name_checks",
+    "disable_name_constraint_checks",
+    "disable_path_length_checks",
+];
+
+pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportError> {
+    let mut authorities = PkiMountImport::default();
+    let numbers = read_crl_numbers(job)?;
+    job.convert_each("config/key/", |id, json| {
+        let mut key = JsonRecord::parse(json)?;
+        let name: String = key.take("name")?;
+        let private_key: Secret = key.take("private_key")?;
+        if key.take::<String>("private_key_type")? == "ManagedPrivateKey" {
+            return Err(ConversionError::skipped(
+                "it is a managed key; add it again with keys/generate/kms",
+            ));
+        }
+        key.ignore(&["id", "public_key"]);
+        key.finish()?;
+        job.run_in_engine(async |cx| authorities.add_key(cx, id, &name, private_key.reveal()))
+    })?;
+    job.convert_each("config/issuer/", |id, json| {
+        let mut new_issuer = parse_issuer(job, id, JsonRecord::parse(json)?)?;
+        new_issuer.crl_number = numbers.get(id).copied().unwrap_or(0);
+        job.run_in_engine(async |cx| authorities.add_issuer(cx, new_issuer))
+    })?;
+    job.convert_record("config/keys", |json| {
+        authorities.set_default_key(&JsonRecord::parse(json)?.take::<String>("default")?);
+        Ok(())
+    })?;
+    job.convert_record("config/issuers", |json| {
+        let mut config = JsonRecord::parse(json)?;
+        let id: String = config.take("default")?;
+        authorities.set_default_issuer(&id, config.take("default_follows_latest_issuer")?);
+        Ok(())
+    })?;
+    if job.source.contains(MIGRATION_LOG_PATH) {
+        // The bundle has become a key and issuers, which may have been deleted since.
+        job.source
+            .mark_unneeded(&[LEGACY_BUNDLE_PATH, MIGRATION_LOG_PATH]);
+    } else {
+        convert_legacy_bundle(job, &mut authorities)?;
+    }
+    Ok(authorities)
+}
+
+/// The next CRL number of each issuer. Its complete and delta CRLs share one sequence.
+fn read_crl_numbers(job: &MountJob<'_, '_>) -> Result<BTreeMap<String, u64>, ImportError> {
+    let mut highest = BTreeMap::<String, u64>::new();
+    for path in ["crls/config", "unified-crls/config"] {
+        job.convert_record(path, |json| {
+            let mut config = JsonRecord::parse(json)?;
+            let crls: BTreeMap<String, String> = config.take("issuer_id_crl_map")?;
+            let numbers: BTreeMap<String, u64> = config.take("crl_number_map")?;
+            for (issuer, crl) in crls {
+                let highest_number = highest.entry(issuer).or_default();
+                *highest_number = numbers.get(&crl).copied().unwrap_or(0).max(*highest_number);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(highest)
+}
+
+fn parse_issuer(
+    job: &MountJob<'_, '_>,
+    id: &str,
+    mut stored: JsonRecord,
+) -> Result<ImportedPkiIssuer, ConversionError> {
+    let subject = format!("config/issuer/{id}");
+    let mut usage_bits: u64 = stored.take("usage")?;
+    // The first version had no bit for OCSP.
+    if stored.take::<u64>("version")? == 0 && usage_bits & CRL_SIGNING != 0 {
+        usage_bits |= OCSP_SIGNING;
+    }
+    let usage = USAGES.iter().filter(|(bit, _)| usage_bits & bit != 0);
+    let behavior = NOT_AFTER_BEHAVIORS
+        .get(stored.take::<usize>("not_after_behavior")?)
+        .copied()
+        .ok_or_else(|| ConversionError::skipped("its leaf_not_after_behavior is not supported"))?;
+    let algorithm = signature_algorithm(stored.take("revocation_signature_algorithm")?);
+    if algorithm.is_none() {
+        let reason =
+            "its revocation_signature_algorithm is not supported; the default for its key is used";
+        job.report_change(&subject, reason);
+    }
+    for switch in CHECK_SWITCHES {
+        if stored.take::<bool>(switch)? {
+            job.report_change(&subject, format!("{switch} is not supported"));
+        }
+    }
+    let revoked_ms = take_revocation_ms(&mut stored)?;
+    let is_revoked: bool = stored.take("revoked")?;
+    let new_issuer = ImportedPkiIssuer {
+        id: id.to_owned(),
+        name: stored.take("name")?,
+        certificate: stored.take("certificate")?,
+        usage: usage.map(|(_, name)| *name).collect(),
+        leaf_not_after_behavior: behavior,
+        revocation_signature_algorithm: algorithm.unwrap_or_default(),
+        ca_chain: stored.take("ca_chain")?,
+        manual_chain: stored.take("manual_chain")?,
+        revoked_ms: if is_revoked { revoked_ms } else { 0 },
+        urls: settings::url_fields(stored.take_object("aia_uris")?)?,
+        crl_number: 0,
+    };
+    // These follow from the certificates and keys.
+    stored.ignore(&["id", "key_id", "last_modified", "serial_number"]);
+    stored.finish()?;
+    Ok(new_issuer)
+}
+
+/// The name of Go's `x509.SignatureAlgorithm`; empty for the default.
+fn signature_algorithm(number: u64) -> Option<&'static str> {
+    Some(match number {
+        0 => "",
+        4 => "SHA256WithRSA",
+        5 => "SHA384WithRSA",
+        6 => "SHA512WithRSA",
+        10 => "ECDSAWithSHA256",
+        11 => "ECDSAWithSHA384",
+        12 => "ECDSAWithSHA512",
+        13 => "SHA256WithRSAPSS",
+        14 => "SHA384WithRSAPSS",
+        15 => "SHA512WithRSAPSS",
+        16 => "Ed25519",
+        _ => return None,
+    })
+}
+
+/// The one CA of a mount that the source has not migrated. It may lack its certificate, if a CSR is pending.
+fn convert_legacy_bundle(
+    job: &MountJob<'_, '_>,
+    authorities: &mut PkiMountImport,
+) -> Result<(), ImportError> {
+    let bundle = job.convert_record(LEGACY_BUNDLE_PATH, |json| {
+        let mut bundle = JsonRecord::parse(json)?;
+        let ca_certificate: String = bundle.take("certificate")?;
+        let mut chain: Vec<String> = bundle.take("ca_chain")?;
+        chain.insert(0, ca_certificate);
+        chain.push(bundle.take("issuing_ca")?);
+        Ok((bundle.take::<Secret>("private_key")?, chain))
+    })?;
+    let Some((key, chain)) = bundle else {
+        return Ok(());
+    };
+    job.attempt(LEGACY_BUNDLE_PATH, || {
+        job.run_in_engine(async |cx| {
+            let id = random::uuid()?;
+            authorities.add_key(cx, &id, "", key.reveal())?;
+            authorities.set_default_key(&id);
+            Ok(())
+        })
+    })?;
+    for (index, certificate) in chain.iter().enumerate() {
+        let is_repeated = chain
+            .iter()
+            .take(index)
+            .any(|earlier| earlier.trim() == certificate.trim());
+        if certificate.is_empty() || is_repeated {
+            continue;
+        }
+        job.attempt(LEGACY_BUNDLE_PATH, || {
+            job.run_in_engine(async |cx| {
+                let id = random::uuid()?;
+                let new_issuer = ImportedPkiIssuer {
+                    id: id.clone(),
+                    certificate: certificate.clone(),
+                    usage: USAGES.map(|(_, name)| name).to_vec(),
+                    leaf_not_after_behavior: "err",
+                    ..ImportedPkiIssuer::default()
+                };
+                authorities.add_issuer(cx, new_issuer)?;
+                if index == 0 {
+                    authorities.set_default_issuer(&id, false);
+                }
+                Ok(())
+            })
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,190 @@
+//! A JSON record whose fields are taken out one by one, so that none is dropped unnoticed.
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use strongroom_kit::{RequestFields, fields::wipe};
+
+use super::time;
+use crate::error::ConversionError;
+
+/// Vault's token types, by their stored number.
+pub(crate) const TOKEN_TYPES: [&str; 5] = [
+    "default",
+    "service",
+    "batch",
+    "default-service",
+    "default-batch",
+];
+
+/// A stored JSON object, and the request fields that are built from it. Both are wiped on drop.
+///
+/// In a list of names, `"stored"` keeps its name in the request, and `"Stored=field"` gets another. A field that is absent or `null` is not
+/// sent.
+#[derive(Default)]
+pub(crate) struct JsonRecord {
+    stored: Map<String, Value>,
+    request: Map<String, Value>,
+}
+
+impl Drop for JsonRecord {
+    fn drop(&mut self) {
+        self.stored.values_mut().for_each(wipe);
+        self.request.values_mut().for_each(wipe);
+    }
+}
+
+/// Whether `value` is Go's zero value of its type.
+pub(crate) fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_i64() == Some(0),
+        Value::String(text) => text.is_empty() || text == "0001-01-01T00:00:00Z",
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_zero),
+    }
+}
+
+fn split_field_mapping(mapping: &str) -> (&str, &str) {
+    mapping.split_once('=').unwrap_or((mapping, mapping))
+}
+
+fn unexpected_type(name: &str) -> ConversionError {
+    ConversionError::Skipped(format!("the field {name} has an unexpected type"))
+}
+
+impl From<Map<String, Value>> for JsonRecord {
+    fn from(stored: Map<String, Value>) -> Self {
+        Self {
+            stored,
+            request: Map::new(),
+        }
+    }
+}
+
+impl JsonRecord {
+    pub(crate) fn parse(json: &[u8]) -> Result<Self, ConversionError> {
+        Ok(Self::from(serde_json::from_slice::<Map<_, _>>(json)?))
+    }
+
+    /// A stored field that has not been taken.
+    pub(crate) fn peek(&self, name: &str) -> Option<&Value> {
+        self.stored.get(name).filter(|value| !value.is_null())
+    }
+
+    /// Takes a field; `None` if it is absent or `null`.
+    pub(crate) fn take_optional<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<T>, ConversionError> {
+        let value = self.stored.remove(name).filter(|value| !value.is_null());
+        let value = value.map(serde_json::from_value).transpose();
+        value.map_err(|_| unexpected_type(name))
+    }
+
+    /// Takes a field, or the default if it is absent or `null`.
+    pub(crate) fn take<T: DeserializeOwned + Default>(
+        &mut self,
+        name: &str,
+    ) -> Result<T, ConversionError> {
+        Ok(self.take_optional(name)?.unwrap_or_default())
+    }
+
+    /// Takes a nested object.
+    pub(crate) fn take_object(&mut self, name: &str) -> Result<Self, ConversionError> {
+        Ok(Self::from(self.take::<Map<_, _>>(name)?))
+    }
+
+    /// Takes a duration in nanoseconds, as seconds.
+    pub(crate) fn take_seconds(&mut self, name: &str) -> Result<u64, ConversionError> {
+        Ok(time::nanos_to_seconds(self.take(name)?))
+    }
+
+    /// Takes an RFC 3339 time, as milliseconds since the Unix epoch; 0 if it is not set.
+    pub(crate) fn take_unix_ms(&mut self, name: &str) -> Result<u64, ConversionError> {
+        time::parse_unix_ms(&self.take::<String>(name)?)
+    }
+
+    /// Sets a request field.
+    pub(crate) fn set(&mut self, field: &str, value: impl Into<Value>) {
+        self.request.insert(field.to_owned(), value.into());
+    }
+
+    /// Moves fields to the request as they are. Use it where a zero value differs from the default.
+    pub(crate) fn copy(&mut self, mappings: &[&str]) {
+        self.copy_if(mappings, |value| !value.is_null());
+    }
+
+    /// Moves fields to the request, unless they have their zero value.
+    pub(crate) fn copy_nonzero(&mut self, mappings: &[&str]) {
+        self.copy_if(mappings, |value| !is_zero(value) || is_map_with_keys(value));
+    }
+
+    fn copy_if(&mut self, mappings: &[&str], is_sent: fn(&Value) -> bool) {
+        for (name, field) in mappings.iter().map(|mapping| split_field_mapping(mapping)) {
+            if let Some(value) = self.stored.remove(name).filter(is_sent) {
+                self.set(field, value);
+            }
+        }
+    }
+
+    /// Moves durations in nanoseconds to the request as seconds, unless they are 0.
+    pub(crate) fn copy_durations(&mut self, mappings: &[&str]) -> Result<(), ConversionError> {
+        for (name, field) in mappings.iter().map(|mapping| split_field_mapping(mapping)) {
+            let seconds = self.take_seconds(name)?;
+            if seconds != 0 {
+                self.set(field, seconds);
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the `token_*` fields and `alias_metadata`, which all auth methods and token roles have, unless they have their zero value.
+    pub(crate) fn copy_token_settings(&mut self) -> Result<(), ConversionError> {
+        self.copy_nonzero(&[
+            "alias_metadata",
+            "token_bound_cidrs",
+            "token_no_default_policy",
+            "token_num_uses",
+            "token_policies",
+        ]);
+        self.copy_durations(&[
+            "token_explicit_max_ttl",
+            "token_max_ttl",
+            "token_period",
+            "token_ttl",
+        ])?;
+        let number: usize = self.take("token_type")?;
+        let token_type = TOKEN_TYPES.get(number);
+        let token_type = token_type.ok_or_else(|| unexpected_type("token_type"))?;
+        if number != 0 {
+            self.set("token_type", *token_type);
+        }
+        Ok(())
+    }
+
+    /// Drops fields that are known to be unneeded.
+    pub(crate) fn ignore(&mut self, names: &[&str]) {
+        for mut value in names.iter().filter_map(|name| self.stored.remove(*name)) {
+            wipe(&mut value);
+        }
+    }
+
+    /// The request. Fails if a field that was not taken has a value: it may be a restriction.
+    pub(crate) fn finish(mut self) -> Result<RequestFields, ConversionError> {
+        let unhandled = self.stored.iter().filter(|(_, value)| !is_zero(value));
+        let unhandled: Vec<_> = unhandled.map(|(name, _)| name.as_str()).collect();
+        if unhandled.is_empty() {
+            return Ok(RequestFields::from(std::mem::take(&mut self.request)));
+        }
+        Err(ConversionError::Skipped(format!(
+            "it has settings that are not supported: {}",
+            unhandled.join(", ")
+        )))
+    }
+}
+
+/// The keys of a map may mean something although their values are empty.
+fn is_map_with_keys(value: &Value) -> bool {
+    value.as_object().is_some_and(|fields| !fields.is_empty())
+}

@@ -1,0 +1,136 @@
+//! The core parameters in the replicated state (seal configuration and wrapped keys), and conditional changes of them.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_base::errors::format_chain;
+use strongroom_core::request_id::RequestId;
+use strongroom_raft::{Command, KeyPrecondition, Op, Raft};
+use strongroom_seal::{
+    barrier::core_key,
+    config::{SealConfig, SealKey},
+};
+
+use super::{
+    adapters,
+    bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, SealBundle},
+};
+
+/// For one step through the log.
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
+    format_chain(&error)
+}
+
+/// The core parameters that there are, each with the log index of its write, all of one moment.
+pub(crate) struct CoreRows {
+    restores: u64,
+    rows: HashMap<&'static str, (u64, Bytes)>,
+}
+
+/// What is done to core parameters, if those in `checks` are as they were read.
+pub(crate) struct CoreRowChange {
+    pub(crate) checks: Vec<&'static str>,
+    pub(crate) puts: Vec<(&'static str, Vec<u8>)>,
+    pub(crate) deletes: Vec<&'static str>,
+}
+
+impl CoreRows {
+    pub(crate) fn read(raft: &Raft) -> Result<Self, String> {
+        let state = raft.state();
+        let restores = state.restores();
+        let mut rows = HashMap::new();
+        for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING] {
+            let stored = state
+                .get_at(restores, &core_key(name))
+                .map_err(error_text)?;
+            rows.extend(stored.map(|stored| (name, stored)));
+        }
+        Ok(Self { restores, rows })
+    }
+
+    pub(crate) fn require(&self, name: &'static str) -> Result<&[u8], String> {
+        let row = self.rows.get(name);
+        let (_, value) = row.ok_or_else(|| format!("{name} is missing from storage"))?;
+        Ok(value)
+    }
+
+    pub(crate) fn config(&self) -> Result<SealConfig, String> {
+        SealConfig::from_json(self.require(SEAL_CONFIG)?).map_err(error_text)
+    }
+
+    pub(crate) fn intent(&self) -> Result<Option<SealKey>, String> {
+        let row = self.rows.get(SEAL_INTENT);
+        let intent = row.map(|(_, json)| serde_json::from_slice(json));
+        intent.transpose().map_err(error_text)
+    }
+
+    pub(crate) fn bundle(&self) -> Result<SealBundle, String> {
+        let (root_key, keyring) = (self.require(ROOT_KEY)?, self.require(KEYRING)?);
+        Ok(SealBundle::new(
+            (0, self.restores),
+            0,
+            self.config()?,
+            root_key,
+            keyring,
+        ))
+    }
+
+    pub(crate) async fn put_config(&self, raft: &Raft, config: &SealConfig) -> Result<(), String> {
+        let change = CoreRowChange {
+            checks: vec![SEAL_CONFIG],
+            puts: vec![(SEAL_CONFIG, config.to_json().map_err(error_text)?)],
+            deletes: Vec::new(),
+        };
+        self.commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
+            .await
+    }
+
+    /// The operations of `change`.
+    pub(crate) fn ops(&self, change: CoreRowChange) -> Vec<Op> {
+        let key = |name| Bytes::from(core_key(name));
+        let checks = change.checks.into_iter().map(|name| Op::Check {
+            key: key(name),
+            expect: match self.rows.get(name) {
+                Some((index, _)) => KeyPrecondition::ModIndex(*index),
+                None => KeyPrecondition::Absent,
+            },
+        });
+        let puts = change.puts.into_iter().map(|(name, value)| Op::Put {
+            key: key(name),
+            value: value.into(),
+        });
+        let deletes = change
+            .deletes
+            .into_iter()
+            .map(|name| Op::Delete { key: key(name) });
+        checks.chain(puts).chain(deletes).collect()
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        raft: &Raft,
+        change: CoreRowChange,
+        id: &RequestId,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let command = Command {
+            request_id: id.bytes(),
+            seen_at: id.first_seen_index(),
+            restores: self.restores,
+            ops: self.ops(change),
+            ..Command::default()
+        };
+        let applied = raft
+            .propose_maintenance(command, Instant::now() + timeout)
+            .await;
+        let applied = applied.map_err(|error| error_text(adapters::propose_error(error)))?;
+        adapters::to_committed(applied).map_err(error_text)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! A connection whose first bytes were read to find its protocol.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A stream of which the first bytes have been read: they are given again.
+pub(crate) struct PrefixedStream<S> {
+    pub(super) prefix: Vec<u8>,
+    consumed: usize,
+    stream: S,
+}
+
+impl<S> PrefixedStream<S> {
+    /// `head` was read from `stream`.
+    pub(crate) fn new(prefix: Vec<u8>, stream: S) -> Self {
+        Self {
+            prefix,
+            consumed: 0,
+            stream,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        let unread = this.prefix.get(this.consumed..).unwrap_or_default();
+        let Some(chunk) = unread
+            .get(..unread.len().min(buffer.remaining()))
+            .filter(|chunk| !chunk.is_empty())
+        else {
+            return Pin::new(&mut this.stream).poll_read(context, buffer);
+        };
+        buffer.put_slice(chunk);
+        this.consumed += chunk.len();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match bytes {
+            // As nearly every answer is. `send` does not go through the kernel's file layer, as `writev` does.
+            [single] => Pin::new(&mut self.stream).poll_write(context, single),
+            _ => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

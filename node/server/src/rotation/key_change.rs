@@ -1,0 +1,190 @@
+//! The steps of a seal key change that depend on every member's configuration, and cancelling a change.
+//!
+//! Invariants
+//! - A static key replaces another only after every member has named it and has decrypted the seal key with it.
+//! - The cluster returns to an earlier key only when every member names it: during a rollout, old and new configurations lead in turn.
+//! - A prepared key or an intent is given up only on request, or when every member has reported that it names another key.
+
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_core::{ports::ClusterError, request_id::RequestId};
+use strongroom_raft::Raft;
+use strongroom_seal::{
+    config::{SealConfig, SealKey},
+    physical::have_same_seals,
+};
+
+use super::{
+    key_report::{
+        KeyReportQuery, KeyReporter, MemberKeyReport, collect_reports, format_configured_labels,
+        format_labels,
+    },
+    state::SealKeyRotation,
+};
+use crate::{
+    keys::{
+        bundle::SEAL_INTENT,
+        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRows, error_text},
+    },
+    net::member_call::MemberCallError,
+};
+
+/// How often a cancellation is tried while the change takes further steps.
+const MAX_CANCEL_ATTEMPTS: usize = 4;
+
+/// What the leader's configuration leads to, where it names another key than the active one.
+pub(super) enum KeyChangeStep {
+    /// The members do not agree yet.
+    Waiting(String),
+    /// The seal key is encrypted by the configured static or transit key now.
+    Rewrapped,
+    /// The cluster needs this new key.
+    Intent(Box<SealKey>),
+}
+
+/// The next step towards the configured keys; `None`: they are in use.
+pub(super) async fn plan_next_step(
+    reporter: &KeyReporter,
+    rows: &CoreRows,
+    config: &SealConfig,
+) -> Result<Option<KeyChangeStep>, String> {
+    let hsm = &reporter.host.hsm;
+    let configured = hsm.configured_keys();
+    if config.is_as_configured(&configured)
+        || hsm.has_other_seals(config)
+        || hsm.is_migration(config)
+    {
+        return Ok(None);
+    }
+    let rewrapped = hsm.rewrap_active_key(config).await.map_err(error_text)?;
+    let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
+    let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
+    let query = KeyReportQuery {
+        prove: changed.filter(is_changed).cloned().collect(),
+        ..KeyReportQuery::default()
+    };
+    let objection = |MemberKeyReport { name, report }: MemberKeyReport| match report {
+        Ok(report) if !have_same_seals(&configured, &report.configured) => Some(format!(
+            "{name}, which is configured for {}",
+            format_configured_labels(&report.configured)
+        )),
+        Ok(report) => report.unproven.map(|reason| format!("{name}: {reason}")),
+        Err(MemberCallError::Unsupported) => Some(format!("{name}, which must be upgraded first")),
+        Err(MemberCallError::Failed(_)) => Some(format!("{name}, which is unreachable or sealed")),
+    };
+    let members = collect_reports(reporter, &query).await;
+    let objections: Vec<_> = members.into_iter().filter_map(objection).collect();
+    if !objections.is_empty() {
+        return Ok(Some(KeyChangeStep::Waiting(format!(
+            "the cluster uses {}, and changes to {} when every node is configured for it; waiting for {}",
+            format_labels(&config.active_keys()),
+            format_configured_labels(&configured),
+            objections.join("; ")
+        ))));
+    }
+    if let Some(rewrapped) = rewrapped {
+        rows.put_config(&reporter.cluster.raft, &rewrapped).await?;
+        tracing::info!("the seal key is now protected by the configured seal");
+        return Ok(Some(KeyChangeStep::Rewrapped));
+    }
+    let intent = hsm.plan_configured(config).await.map_err(error_text)?;
+    Ok(intent.map(|intent| KeyChangeStep::Intent(Box::new(intent))))
+}
+
+/// Whether every member names another key than `next`.
+pub(super) async fn is_abandoned(
+    reporter: &KeyReporter,
+    config: &SealConfig,
+    next: &SealKey,
+) -> bool {
+    if config.is_acceptable_next_key(next, &reporter.host.hsm.configured_keys()) {
+        return false;
+    }
+    let members = reporter.collect_basic_reports().await;
+    members.iter().all(|member| {
+        let report = member.report.as_ref();
+        report.is_ok_and(|report| !config.is_acceptable_next_key(next, &report.configured))
+    })
+}
+
+/// Members that have recorded that they found `next`, and cannot open it now. Those that do not respond are taken at their word.
+pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
+    let query = KeyReportQuery {
+        prove: next.parts().cloned().collect(),
+        ..KeyReportQuery::default()
+    };
+    let members = collect_reports(reporter, &query).await.into_iter();
+    let failing = members.filter_map(|MemberKeyReport { name, report }| {
+        let reason = report.ok()?.unproven?;
+        Some(format!("{name} ({reason})"))
+    });
+    failing.collect()
+}
+
+/// Drops the intent and the prepared key. That key stays on record, so that no other gets its version.
+pub(super) async fn drop_pending_key(
+    raft: &Raft,
+    rows: &CoreRows,
+    config: &SealConfig,
+) -> Result<(), String> {
+    let mut change = CoreRowChange {
+        checks: vec![SEAL_CONFIG, SEAL_INTENT],
+        puts: Vec::new(),
+        deletes: vec![SEAL_INTENT],
+    };
+    if config.prepared().is_some() {
+        let json = config
+            .with_prepared_key_abandoned()
+            .to_json()
+            .map_err(error_text)?;
+        change.puts.push((SEAL_CONFIG, json));
+    }
+    rows.commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
+        .await
+}
+
+/// See [`strongroom_core::ports::NodeKeyManagement::cancel_seal_key_change`].
+pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, ClusterError> {
+    let mut outcome = Ok(Vec::new());
+    for _ in 0..MAX_CANCEL_ATTEMPTS {
+        if !rotation.cluster.raft.role().is_ready_leader {
+            return Err(ClusterError::NotLeader);
+        }
+        outcome = try_cancel(rotation).await;
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome.map_err(ClusterError::Unavailable)
+}
+
+async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, String> {
+    let rows = CoreRows::read(&rotation.cluster.raft)?;
+    let config = rows.config()?;
+    let active = format_labels(&config.active_keys());
+    let mut warnings = Vec::new();
+    if let Some(next) = config.prepared().cloned().or(rows.intent()?) {
+        drop_pending_key(&rotation.cluster.raft, &rows, &config).await?;
+        rotation.blocked_reason.store(None);
+        tracing::info!(
+            version = next.version,
+            label = next.label,
+            "the seal key rotation was canceled"
+        );
+    } else {
+        warnings.push(format!(
+            "no seal key rotation is pending; the cluster uses {active}"
+        ));
+    }
+    let members = rotation.reporter.collect_basic_reports().await;
+    warnings.extend(members.iter().filter_map(|MemberKeyReport { name, report }| {
+        let configured = &report.as_ref().ok()?.configured;
+        (!config.is_as_configured(configured)).then(|| {
+            format!(
+                "{name} is configured for {}, which can start the change again; to prevent that, configure {active} there, \
+                 and reload or restart the node",
+                format_configured_labels(configured)
+            )
+        })
+    }));
+    Ok(warnings)
+}

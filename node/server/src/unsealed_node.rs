@@ -1,0 +1,152 @@
+//! An unsealed node: its handles, and the state of each feature. Features do not know this type.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use strongroom_core::core::Core;
+use strongroom_raft::Raft;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    backup::{
+        continuous::{
+            needs::RetainedChains,
+            state::{ContinuousBackup, Flush},
+        },
+        retained::Retained,
+        save,
+        state::Snapshots,
+    },
+    cluster::{join_gate::JoinGate, staging::RestoreCoordinator},
+    handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle},
+    log_hold::LogHold,
+    replication::{links::Links, state::Replication},
+    restore::{key_proof::KeyProver, state::RestoreContext},
+    rotation::{
+        key_report::{BasicReportCache, KeyReporter},
+        state::SealKeyRotation,
+    },
+    tasks::{
+        readiness::Readiness, seal_failover::SealFailoverState, unseal_trial::LastUnsealTrial,
+        usage_metrics::LeaderUsageCounts,
+    },
+};
+
+/// Everything that exists only while unsealed.
+pub(crate) struct UnsealedNode {
+    pub(crate) raft: Raft,
+    pub(crate) cluster: Arc<NodeClusterHandle>,
+    pub(crate) key_store: Arc<KeyStore>,
+    pub(crate) serving: Arc<ServingHandle>,
+    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) backup: Arc<ContinuousBackup>,
+    pub(crate) restore_context: Arc<RestoreContext>,
+    pub(crate) key_reporter: Arc<KeyReporter>,
+    pub(crate) seal_key_rotation: Arc<SealKeyRotation>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) seal_failover: Arc<SealFailoverState>,
+    pub(crate) unseal_trial: Arc<LastUnsealTrial>,
+    pub(crate) usage_counts: Arc<LeaderUsageCounts>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) join_gate: JoinGate,
+    /// Cancelled to seal this node until its next start.
+    pub(crate) seal_token: CancellationToken,
+}
+
+impl UnsealedNode {
+    /// Gives each feature the handles that it uses. Starts no task.
+    pub(crate) fn new(
+        host: &Arc<HostHandle>,
+        cluster: NodeClusterHandle,
+        key_store: KeyStore,
+        restorer: &Arc<RestoreCoordinator>,
+        readiness: Readiness,
+    ) -> Self {
+        let (cluster, key_store) = (Arc::new(cluster), Arc::new(key_store));
+        let serving = Arc::new(ServingHandle::new(cluster.raft.clone()));
+        let log_hold = Arc::new(LogHold::default());
+        let snapshots = Arc::new(Snapshots {
+            host: Arc::clone(host),
+            cluster: Arc::clone(&cluster),
+            key_store: Arc::clone(&key_store),
+            serving: Arc::clone(&serving),
+            slots: Arc::new(Semaphore::new(save::AT_ONCE)),
+            retained: Retained::default(),
+        });
+        let backup = Arc::new(ContinuousBackup {
+            host: Arc::clone(host),
+            cluster: Arc::clone(&cluster),
+            serving: Arc::clone(&serving),
+            snapshots: Arc::clone(&snapshots),
+            log_hold: Arc::clone(&log_hold),
+            flush: Flush::default(),
+            health: ArcSwapOption::empty(),
+        });
+        let seal_token = CancellationToken::new();
+        let restore_context = Arc::new(RestoreContext {
+            cluster: Arc::clone(&cluster),
+            key_store: Arc::clone(&key_store),
+            serving: Arc::clone(&serving),
+            backup: Arc::clone(&backup),
+            prover: KeyProver {
+                host: Arc::clone(host),
+                restorer: Arc::clone(restorer),
+                seal_token: Some(seal_token.clone()),
+            },
+        });
+        let reporter = Arc::new(KeyReporter {
+            host: Arc::clone(host),
+            cluster: Arc::clone(&cluster),
+            key_store: Arc::clone(&key_store),
+            serving: Arc::clone(&serving),
+            restorer: Arc::clone(restorer),
+            snapshots: Arc::clone(&snapshots),
+            chains: RetainedChains::default(),
+            basic_reports: BasicReportCache::default(),
+        });
+        let seal_key_rotation = Arc::new(SealKeyRotation {
+            host: Arc::clone(host),
+            cluster: Arc::clone(&cluster),
+            key_store: Arc::clone(&key_store),
+            serving: Arc::clone(&serving),
+            reporter: Arc::clone(&reporter),
+            wakeup: Arc::default(),
+            blocked_reason: ArcSwapOption::empty(),
+        });
+        let replication = Arc::new(Replication {
+            host: Arc::clone(host),
+            cluster: Arc::clone(&cluster),
+            key_store: Arc::clone(&key_store),
+            serving: Arc::clone(&serving),
+            restorer: Arc::clone(restorer),
+            snapshots: Arc::clone(&snapshots),
+            backup: Arc::clone(&backup),
+            log_hold,
+            links: Links::default(),
+        });
+        Self {
+            raft: cluster.raft.clone(),
+            cluster,
+            key_store,
+            serving,
+            snapshots,
+            backup,
+            restore_context,
+            key_reporter: reporter,
+            seal_key_rotation,
+            replication,
+            seal_failover: Arc::new(SealFailoverState::new()),
+            unseal_trial: Arc::default(),
+            usage_counts: Arc::default(),
+            readiness: Arc::new(readiness),
+            join_gate: JoinGate::default(),
+            seal_token,
+        }
+    }
+
+    /// See [`ServingHandle::core`].
+    pub(crate) fn core(&self) -> Option<Arc<Core>> {
+        self.serving.core()
+    }
+}

@@ -1,0 +1,489 @@
+//! The two forms of `sys/metrics`: Prometheus's text format, and JSON as go-metrics writes it.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use serde_json::{Value, json};
+use strongroom_core::mounts::ROUTE_METRICS;
+
+use super::{
+    GaugeSample, MetricSeries, REGISTRY, aliases,
+    registry::{HistogramSnapshot, MetricsSnapshot, prometheus_chars},
+};
+
+/// Metrics of the registry that have the label `cluster` in Vault.
+const CLUSTER_LABELLED_METRICS: &[&str] = &[
+    "vault.core.in_flight_requests",
+    "vault.expire.lease_expiration",
+    "vault.expire.lease_expiration.error",
+    "vault.quota.lease_count.violation",
+    "vault.quota.rate_limit.violation",
+    "vault.secret.lease.creation",
+    "vault.token.creation",
+];
+/// The one [`GaugeSample`] that is a counter although its name does not end in `_total`.
+const ENCRYPTIONS_METRIC: &str = "vault.barrier.estimated_encryptions";
+/// The one summary that is no time.
+const BATCH_SIZE_METRIC: &str = "vault.raft.fsm.applyBatchNum";
+const ROUTE_HELP: &str = "Time to handle and commit a request to this mount, in milliseconds";
+/// Powers of two that times are counted up to: 8 µs to 64 s.
+const DURATION_BUCKET_EXPONENTS: std::ops::RangeInclusive<i32> = -17..=6;
+/// The same for everything else.
+const COUNT_BUCKET_EXPONENTS: std::ops::RangeInclusive<i32> = 0..=16;
+const QUANTILES: [(&str, f64); 3] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99)];
+
+/// How names begin and what is beside them: the `telemetry` stanza.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MetricNaming {
+    /// Stands for `vault`.
+    pub prefix: String,
+    /// Label `host` of everything, if wanted.
+    pub host: Option<String>,
+    /// Label `cluster`; empty while the node is sealed.
+    pub cluster: String,
+}
+
+impl MetricNaming {
+    fn apply(&self, series: &MetricSeries) -> MetricSeries {
+        let mut series = series.clone();
+        if CLUSTER_LABELLED_METRICS.contains(&series.name.as_str()) {
+            let label = ("cluster".to_owned(), self.cluster.clone());
+            series.labels.push(label);
+            series.labels.sort();
+        }
+        if let Some(rest) = series.name.strip_prefix("vault.") {
+            series.name = format!("{}.{rest}", self.prefix);
+        }
+        if let Some(host) = &self.host {
+            series.labels.push(("host".to_owned(), host.clone()));
+        }
+        series
+    }
+}
+
+/// Whether a distribution is one of Vault's.
+fn is_summary(series: &MetricSeries) -> bool {
+    series.name.starts_with("vault.")
+}
+
+/// The factor from what is recorded to what is shown: Vault's times are milliseconds.
+fn unit_scale(series: &MetricSeries) -> f64 {
+    if is_summary(series) && series.name != BATCH_SIZE_METRIC {
+        1000.0
+    } else {
+        1.0
+    }
+}
+
+/// One family in Prometheus's format: its lines, under one heading.
+struct MetricFamily {
+    kind: &'static str,
+    help: String,
+    lines: Vec<String>,
+}
+
+struct PrometheusPage<'a> {
+    naming: &'a MetricNaming,
+    families: BTreeMap<String, MetricFamily>,
+}
+
+impl PrometheusPage<'_> {
+    /// Adds a line for `series`; `suffix` stands behind its name, `extra` is one more label.
+    fn add_sample(
+        &mut self,
+        kind: &'static str,
+        help: &str,
+        series: &MetricSeries,
+        suffix: &str,
+        extra_label: Option<(&str, &str)>,
+        value: f64,
+    ) {
+        let series = self.naming.apply(series);
+        let name = prometheus_name(&series.name);
+        let mut labels = String::new();
+        let series_labels = series.labels.iter().map(|(k, v)| (k.as_str(), v.as_str()));
+        for (key, text) in series_labels.chain(extra_label) {
+            let separator = if labels.is_empty() { "" } else { "," };
+            // Writing to a String cannot fail.
+            let _ = write!(
+                labels,
+                "{separator}{}=\"{}\"",
+                prometheus_name(key),
+                escape_label_value(text)
+            );
+        }
+        let labels = if labels.is_empty() {
+            labels
+        } else {
+            format!("{{{labels}}}")
+        };
+        let family = self
+            .families
+            .entry(name.clone())
+            .or_insert_with(|| MetricFamily {
+                kind,
+                help: help.replace('\n', " "),
+                lines: Vec::new(),
+            });
+        family
+            .lines
+            .push(format!("{name}{suffix}{labels} {}", format_value(value)));
+    }
+
+    fn finish(self) -> String {
+        let mut page = String::new();
+        for (name, family) in self.families {
+            let help = if family.help.is_empty() {
+                &name
+            } else {
+                &family.help
+            };
+            // Writing to a String cannot fail.
+            let _ = writeln!(page, "# HELP {name} {help}");
+            let _ = writeln!(page, "# TYPE {name} {}", family.kind);
+            for line in family.lines {
+                page.push_str(&line);
+                page.push('\n');
+            }
+        }
+        page
+    }
+}
+
+fn prometheus_name(name: &str) -> String {
+    prometheus_chars(name).collect()
+}
+
+fn escape_label_value(text: &str) -> String {
+    text.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+}
+
+fn format_value(value: f64) -> String {
+    if value.is_nan() {
+        "NaN".to_owned()
+    } else {
+        value.to_string()
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "shown to people")]
+fn count_as_f64(count: u64) -> f64 {
+    count as f64
+}
+
+/// Everything in Prometheus's text format, version 0.0.4.
+pub fn render_prometheus(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> String {
+    let snapshot = REGISTRY.snapshot(now_ms);
+    let oldest = REGISTRY.oldest_snapshot().unwrap_or_default();
+    let help = |name: &str| {
+        if name.starts_with(ROUTE_METRICS) {
+            return ROUTE_HELP.to_owned();
+        }
+        REGISTRY.help(name).unwrap_or_default()
+    };
+    prometheus_page(gauges, naming, &snapshot, &oldest, help)
+}
+
+fn prometheus_page(
+    gauges: &[GaugeSample],
+    naming: &MetricNaming,
+    snapshot: &MetricsSnapshot,
+    oldest: &MetricsSnapshot,
+    help: impl Fn(&str) -> String,
+) -> String {
+    let (snapshot, oldest) = (
+        aliases::with_aliases(snapshot),
+        aliases::with_aliases(oldest),
+    );
+    let help = |name: &str| aliases::alias_help(name).map_or_else(|| help(name), str::to_owned);
+    let mut page = PrometheusPage {
+        naming,
+        families: BTreeMap::new(),
+    };
+    for gauge in gauges {
+        let kind =
+            if gauge.series.name.ends_with("_total") || gauge.series.name == ENCRYPTIONS_METRIC {
+                "counter"
+            } else {
+                "gauge"
+            };
+        page.add_sample(kind, gauge.help, &gauge.series, "", None, gauge.value);
+    }
+    for (series, value) in &snapshot.gauges {
+        page.add_sample("gauge", &help(&series.name), series, "", None, *value);
+    }
+    for (series, count) in &snapshot.counters {
+        let text = help(&series.name);
+        page.add_sample("counter", &text, series, "", None, count_as_f64(*count));
+    }
+    for (series, cumulative) in &snapshot.distributions {
+        let text = help(&series.name);
+        if is_summary(series) {
+            let recent = cumulative.since(oldest.distributions.get(series));
+            add_summary(&mut page, &text, series, cumulative, &recent);
+        } else {
+            add_histogram(&mut page, &text, series, cumulative);
+        }
+    }
+    page.finish()
+}
+
+fn add_histogram(
+    page: &mut PrometheusPage<'_>,
+    help: &str,
+    series: &MetricSeries,
+    distribution: &HistogramSnapshot,
+) {
+    let kind = "histogram";
+    let exponents = if series.name.ends_with("_seconds") {
+        DURATION_BUCKET_EXPONENTS
+    } else {
+        COUNT_BUCKET_EXPONENTS
+    };
+    for exponent in exponents {
+        let limit = 2f64.powi(exponent);
+        let bucket_count = count_as_f64(distribution.count_up_to(limit));
+        let le = limit.to_string();
+        page.add_sample(
+            kind,
+            help,
+            series,
+            "_bucket",
+            Some(("le", &le)),
+            bucket_count,
+        );
+    }
+    let count = count_as_f64(distribution.count);
+    page.add_sample(kind, help, series, "_bucket", Some(("le", "+Inf")), count);
+    page.add_sample(kind, help, series, "_sum", None, distribution.sum);
+    page.add_sample(kind, help, series, "_count", None, count);
+}
+
+/// As go-metrics shows it: quantiles of the last minute, sum and count of all.
+fn add_summary(
+    page: &mut PrometheusPage<'_>,
+    help: &str,
+    series: &MetricSeries,
+    cumulative: &HistogramSnapshot,
+    recent: &HistogramSnapshot,
+) {
+    let (kind, scale) = ("summary", unit_scale(series));
+    for (label, fraction) in QUANTILES {
+        let value = recent
+            .quantile(fraction)
+            .map_or(f64::NAN, |value| value * scale);
+        page.add_sample(kind, help, series, "", Some(("quantile", label)), value);
+    }
+    page.add_sample(kind, help, series, "_sum", None, cumulative.sum * scale);
+    page.add_sample(
+        kind,
+        help,
+        series,
+        "_count",
+        None,
+        count_as_f64(cumulative.count),
+    );
+}
+
+/// The last whole interval as go-metrics' JSON.
+pub fn render_json(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> Value {
+    let (begin, end) = REGISTRY.last_interval().unwrap_or_else(|| {
+        // The first interval has not ended: what there is since the start.
+        (MetricsSnapshot::default(), REGISTRY.snapshot(now_ms))
+    });
+    json_page(gauges, naming, &begin, &end)
+}
+
+fn json_page(
+    gauges: &[GaugeSample],
+    naming: &MetricNaming,
+    begin: &MetricsSnapshot,
+    end: &MetricsSnapshot,
+) -> Value {
+    let (begin, end) = (aliases::with_aliases(begin), aliases::with_aliases(end));
+    let labels = |series: &MetricSeries| -> Value {
+        let pairs = series.labels.iter();
+        pairs
+            .map(|(key, value)| (key.clone(), Value::from(value.as_str())))
+            .collect::<serde_json::Map<_, _>>()
+            .into()
+    };
+    let sampled_gauges = gauges.iter().map(|gauge| (&gauge.series, gauge.value));
+    let registered_gauges = end.gauges.iter().map(|(series, value)| (series, *value));
+    let all_gauges: Vec<Value> = sampled_gauges
+        .chain(registered_gauges)
+        .map(|(series, value)| {
+            let series = naming.apply(series);
+            json!({ "Name": series.name, "Value": value, "Labels": labels(&series) })
+        })
+        .collect();
+    let seconds =
+        count_as_f64(end.timestamp_ms.saturating_sub(begin.timestamp_ms)).max(1.0) / 1000.0;
+    let deltas = end.counters.iter().map(|(series, count)| {
+        let before = begin.counters.get(series).copied().unwrap_or(0);
+        (series.clone(), count.saturating_sub(before))
+    });
+    let counters: Vec<Value> = deltas
+        .filter(|(_, count)| *count > 0)
+        .map(|(series, count)| {
+            let series = naming.apply(&series);
+            let sum = count_as_f64(count);
+            json!({
+                "Name": series.name, "Count": count, "Rate": sum / seconds, "Sum": sum,
+                "Min": 1, "Max": 1, "Mean": 1, "Stddev": 0, "Labels": labels(&series),
+            })
+        })
+        .collect();
+    let deltas = end.distributions.iter().map(|(series, cumulative)| {
+        let delta = cumulative.since(begin.distributions.get(series));
+        (series.clone(), delta, unit_scale(series))
+    });
+    let samples: Vec<Value> = deltas
+        .filter(|(_, delta, _)| delta.count > 0)
+        .map(|(series, delta, scale)| {
+            let series = naming.apply(&series);
+            let (mean, deviation) = delta.mean_and_stddev();
+            let quantile = |fraction| delta.quantile(fraction).unwrap_or(0.0) * scale;
+            json!({
+                "Name": series.name, "Count": delta.count, "Rate": delta.sum * scale / seconds,
+                "Sum": delta.sum * scale, "Min": quantile(0.0), "Max": quantile(1.0),
+                "Mean": mean * scale, "Stddev": deviation * scale, "Labels": labels(&series),
+            })
+        })
+        .collect();
+    json!({
+        "Timestamp": format_go_timestamp(begin.timestamp_ms),
+        "Gauges": all_gauges,
+        "Points": [],
+        "Counters": counters,
+        "Samples": samples,
+    })
+}
+
+/// As Go prints a time: `2026-11-25 13:01:10 +0000 UTC`.
+fn format_go_timestamp(ms: u64) -> String {
+    let text = strongroom_base::clock::rfc3339(ms / 1000 * 1000);
+    let (date, time) = text.split_once('T').unwrap_or((&text, ""));
+    format!("{date} {} +0000 UTC", time.trim_end_matches('Z'))
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics::{Key, Metadata, Recorder as _};
+
+    use super::{
+        super::registry::{MetricsRegistry, RegistryRecorder},
+        *,
+    };
+
+    fn naming(host: Option<&str>) -> MetricNaming {
+        MetricNaming {
+            prefix: "vault".to_owned(),
+            host: host.map(str::to_owned),
+            cluster: String::new(),
+        }
+    }
+
+    /// Two commits, one request, one gauge.
+    fn reading() -> MetricsSnapshot {
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
+        let listener = RegistryRecorder(registry);
+        let metadata = Metadata::new("", metrics::Level::INFO, None);
+        let times = Key::from_name("strongroom.commit_seconds");
+        let times = listener.register_histogram(&times, &metadata);
+        times.record(0.25);
+        times.record(2.0);
+        let key = Key::from_parts("strongroom.refused_total", &[("why", "a\"b")]);
+        listener.register_counter(&key, &metadata).increment(3);
+        registry.snapshot(10_000)
+    }
+
+    fn gauge() -> GaugeSample {
+        GaugeSample {
+            series: MetricSeries::unlabelled("vault.core.unsealed"),
+            value: 1.0,
+            help: "1 while the node is unsealed",
+        }
+    }
+
+    #[test]
+    fn prometheus_gets_histograms_of_ours_and_summaries_of_vaults() {
+        let page = prometheus_page(
+            &[gauge()],
+            &naming(None),
+            &reading(),
+            &MetricsSnapshot::default(),
+            |_| "words".to_owned(),
+        );
+        for line in [
+            "# HELP vault_core_unsealed 1 while the node is unsealed",
+            "# TYPE vault_core_unsealed gauge",
+            "vault_core_unsealed 1",
+            "# TYPE strongroom_commit_seconds histogram",
+            "strongroom_commit_seconds_bucket{le=\"0.125\"} 0",
+            "strongroom_commit_seconds_bucket{le=\"0.25\"} 1",
+            "strongroom_commit_seconds_bucket{le=\"2\"} 2",
+            "strongroom_commit_seconds_bucket{le=\"+Inf\"} 2",
+            "strongroom_commit_seconds_sum 2.25",
+            "strongroom_commit_seconds_count 2",
+            "# TYPE vault_raft_commitTime summary",
+            "vault_raft_commitTime{quantile=\"0.5\"} 250",
+            "vault_raft_commitTime{quantile=\"0.99\"} 2000",
+            "vault_raft_commitTime_sum 2250",
+            "vault_raft_commitTime_count 2",
+            "vault_raft_apply 2",
+            "strongroom_requests_rejected_total{reason=\"a\\\"b\"} 3",
+            "strongroom_refused_total{why=\"a\\\"b\"} 3",
+        ] {
+            assert!(page.lines().any(|l| l == line), "{line}\n{page}");
+        }
+        let types = page.lines().filter(|l| l.starts_with("# TYPE"));
+        let mut names: Vec<_> = types.collect();
+        let cumulative = names.len();
+        names.dedup();
+        assert_eq!(names.len(), cumulative, "each family has one heading");
+    }
+
+    #[test]
+    fn json_is_go_metrics() {
+        let page = json_page(
+            &[gauge()],
+            &naming(Some("h")),
+            &MetricsSnapshot::default(),
+            &reading(),
+        );
+        assert_eq!(page["Timestamp"], "1970-01-01 00:00:00 +0000 UTC");
+        assert_eq!(
+            page["Gauges"][0],
+            json!({"Name": "vault.core.unsealed", "Value": 1.0, "Labels": {"host": "h"}})
+        );
+        let samples = page["Samples"].as_array().unwrap();
+        let commits = samples
+            .iter()
+            .find(|s| s["Name"] == "vault.raft.commitTime");
+        let commits = commits.unwrap();
+        assert_eq!(commits["Count"], 2);
+        assert_eq!(commits["Sum"], 2250.0);
+        assert_eq!(commits["Mean"], 1125.0);
+        assert_eq!(commits["Max"], 2000.0);
+        let refused = &page["Counters"][0];
+        assert_eq!(refused["Count"], 3);
+        assert_eq!(refused["Labels"]["why"], "a\"b");
+    }
+
+    #[test]
+    fn another_prefix_stands_for_vaults() {
+        let naming = MetricNaming {
+            prefix: "bank".to_owned(),
+            host: None,
+            cluster: String::new(),
+        };
+        for (name, want) in [
+            ("vault.core.active", "bank.core.active"),
+            ("strongroom.x", "strongroom.x"),
+        ] {
+            assert_eq!(naming.apply(&MetricSeries::unlabelled(name)).name, want);
+        }
+    }
+}

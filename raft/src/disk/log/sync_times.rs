@@ -1,0 +1,153 @@
+//! Measures how long the log's syncs take; `health` judges by it.
+
+use crate::process::runtime::Instant;
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
+    time::Duration,
+};
+
+/// Seconds over which syncs are judged.
+const WINDOW_SECONDS: usize = 10;
+
+/// Syncs that a judgement needs.
+const MIN_SAMPLES: u32 = 5;
+
+/// Powers of two of microseconds.
+const BUCKET_COUNT: usize = 32;
+
+/// Times of syncs, written by the thread that syncs and read once a second.
+#[derive(Debug)]
+pub(crate) struct SyncTimes {
+    start: Instant,
+    counts: [AtomicU32; BUCKET_COUNT],
+    /// Microseconds from `start` to the begin of the sync that runs, plus one; 0: none runs.
+    in_flight_since_us: AtomicU64,
+}
+
+impl Default for SyncTimes {
+    fn default() -> Self {
+        Self {
+            start: Instant::now(),
+            counts: std::array::from_fn(|_| AtomicU32::new(0)),
+            in_flight_since_us: AtomicU64::new(0),
+        }
+    }
+}
+
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Size `i` holds times above 2^(i-1) µs and not above 2^i µs.
+fn bucket_index(time_us: u64) -> usize {
+    let bits = u64::BITS - time_us.saturating_sub(1).leading_zeros();
+    usize::try_from(bits).map_or(BUCKET_COUNT - 1, |bits| bits.min(BUCKET_COUNT - 1))
+}
+
+impl SyncTimes {
+    pub(crate) fn begin(&self) {
+        let now = micros(self.start.elapsed());
+        self.in_flight_since_us.store(now + 1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn end(&self, elapsed: Duration) {
+        self.in_flight_since_us.store(0, Ordering::Relaxed);
+        if let Some(count) = self.counts.get(bucket_index(micros(elapsed))) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Age of the sync that runs, microseconds; 0: none does.
+    pub(crate) fn in_flight_us(&self) -> u64 {
+        match self.in_flight_since_us.load(Ordering::Relaxed) {
+            0 => 0,
+            started_us => micros(self.start.elapsed()).saturating_sub(started_us - 1),
+        }
+    }
+
+    /// What has ended since the last call.
+    fn take_counts(&self) -> [u32; BUCKET_COUNT] {
+        let mut counts = [0; BUCKET_COUNT];
+        for (slot, count) in counts.iter_mut().zip(&self.counts) {
+            *slot = count.swap(0, Ordering::Relaxed);
+        }
+        counts
+    }
+}
+
+/// The last seconds' syncs.
+#[derive(Debug, Default)]
+pub(crate) struct SyncWindow(VecDeque<[u32; BUCKET_COUNT]>);
+
+impl SyncWindow {
+    /// Takes another second in; gives the median, as a power of two of microseconds, if there were enough.
+    pub(crate) fn advance_and_median_us(&mut self, times: &SyncTimes) -> Option<u64> {
+        self.0.push_back(times.take_counts());
+        while self.0.len() > WINDOW_SECONDS {
+            self.0.pop_front();
+        }
+        let mut sums = [0u32; BUCKET_COUNT];
+        for second in &self.0 {
+            for (sum, count) in sums.iter_mut().zip(second) {
+                *sum = sum.saturating_add(*count);
+            }
+        }
+        let total = sums.iter().fold(0u32, |running_total, sum| {
+            running_total.saturating_add(*sum)
+        });
+        if total < MIN_SAMPLES {
+            return None;
+        }
+        let mut cumulative = 0;
+        for (power, sum) in sums.iter().enumerate() {
+            cumulative += sum;
+            if cumulative >= total.div_ceil(2) {
+                return Some(1 << power);
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_of_the_last_seconds() {
+        let (times, mut window) = (SyncTimes::default(), SyncWindow::default());
+        assert_eq!(
+            window.advance_and_median_us(&times),
+            None,
+            "nothing was synced"
+        );
+        (0..4).for_each(|_| times.end(Duration::from_micros(100)));
+        assert_eq!(window.advance_and_median_us(&times), None, "too few");
+        (0..4).for_each(|_| times.end(Duration::from_millis(200)));
+        assert_eq!(window.advance_and_median_us(&times), Some(128));
+        (0..4).for_each(|_| times.end(Duration::from_millis(200)));
+        assert_eq!(window.advance_and_median_us(&times), Some(1 << 18));
+        for _ in 0..WINDOW_SECONDS {
+            window.advance_and_median_us(&times);
+        }
+        assert_eq!(
+            window.advance_and_median_us(&times),
+            None,
+            "all of it is long ago"
+        );
+    }
+
+    #[test]
+    fn a_sync_that_runs_has_an_age() {
+        let mut times = SyncTimes::default();
+        let Some(start) = Instant::now().checked_sub(Duration::from_secs(3)) else {
+            return;
+        };
+        times.start = start;
+        times.in_flight_since_us.store(1, Ordering::Relaxed);
+        assert!(times.in_flight_us() >= 3_000_000);
+        times.end(Duration::from_secs(3));
+        assert_eq!(times.in_flight_us(), 0);
+    }
+}

@@ -1,0 +1,191 @@
+//! What is known to be wrong with one generation of the state.
+//!
+//! Invariants
+//! - Damage belongs to a generation: it ends when that is replaced, or has passed a whole scrub.
+//! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
+//! - A state that may hold wrong rows is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong row, so such
+//!   a state serves what it can read.
+
+use std::{
+    fs, io,
+    path::Path,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use super::{RaftState, directories::generation_dir, stored::without_wal};
+use crate::{
+    disk::{
+        identity::write_atomically,
+        keys::{DAMAGED_FILE, DIVERGED_FILE},
+        rocks,
+    },
+    process::lock,
+    types::damage::{Damage, DamageKind, damage_reason, is_damage_detection_enabled},
+};
+
+/// The damage of one generation.
+#[derive(Debug, Default)]
+pub(crate) struct GenerationHealth {
+    damage: Mutex<Option<Damage>>,
+    withheld: AtomicBool,
+    /// No log entry is applied to it any more.
+    halted: AtomicBool,
+}
+
+impl GenerationHealth {
+    /// The damage on record in generation directory `dir`.
+    pub(super) fn load(dir: &Path) -> Self {
+        let health = Self::default();
+        // The name of the file is the record; its text is only the reason.
+        let reason = |name| {
+            let path = dir.join(name);
+            let read_text = || fs::read_to_string(&path).unwrap_or_default();
+            (path.exists() && is_damage_detection_enabled()).then(read_text)
+        };
+        if let Some(reason) = reason(DIVERGED_FILE) {
+            health.withhold(Damage::new(DamageKind::Diverged, reason));
+        } else if let Some(reason) = reason(DAMAGED_FILE) {
+            health.mark_damaged(reason);
+        }
+        health
+    }
+
+    pub(super) fn damage(&self) -> Option<Damage> {
+        lock(&self.damage).clone()
+    }
+
+    /// Marks the generation damaged if `error` says that it is, and returns whether it does.
+    pub(super) fn mark_if_damage(&self, error: &io::Error) -> bool {
+        damage_reason(error)
+            .map(|reason| self.mark_damaged(reason))
+            .is_some()
+    }
+
+    fn mark_damaged(&self, reason: String) {
+        lock(&self.damage).get_or_insert_with(|| Damage::new(DamageKind::State, reason));
+    }
+
+    /// Stops applying log entries to the generation.
+    pub(super) fn halt(&self) {
+        self.halted.store(true, Ordering::SeqCst);
+        // The damage may have been cleared since it was observed, and only a damaged state is repaired.
+        self.mark_damaged("a log entry could not be applied".to_owned());
+    }
+
+    /// Stops reading from and applying to the generation.
+    pub(crate) fn withhold(&self, damage: Damage) {
+        *lock(&self.damage) = Some(damage);
+        self.withheld.store(true, Ordering::SeqCst);
+        self.halt();
+    }
+
+    /// Fails if the generation must not be read.
+    pub(super) fn check_readable(&self) -> io::Result<()> {
+        if !self.withheld.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "this node's state is damaged and is waiting for repair from another node",
+        ))
+    }
+}
+
+impl RaftState {
+    /// Damage to the state or the kept snapshot that is not repaired yet. Cheap.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        let live = self.with_health(GenerationHealth::damage).flatten();
+        live.or_else(|| self.snapshots.newest()?.damage())
+    }
+
+    /// Whether every read fails until a repair: the state has diverged, or did not open.
+    #[must_use]
+    pub fn is_withheld(&self) -> bool {
+        self.with_health(|health| health.check_readable().is_err()) == Some(true)
+    }
+
+    /// Whether log entries are not applied until a repair.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.with_health(|health| health.halted.load(Ordering::SeqCst)) == Some(true)
+    }
+
+    /// Whether a new snapshot may replace the kept one. An intact snapshot and the log behind it are a second copy of a damaged state.
+    pub(crate) fn may_snapshot(&self) -> bool {
+        let is_intact = self
+            .with_health(GenerationHealth::damage)
+            .flatten()
+            .is_none();
+        let snapshot = self.snapshots.newest();
+        is_intact
+            || (!self.is_halted() && snapshot.is_some_and(|snapshot| snapshot.damage().is_some()))
+    }
+
+    /// Finds out whether a flush or a compaction has met damage. RocksDB reports that to the next write only. Blocks.
+    pub(crate) fn observe_background_errors(&self) {
+        let Ok(generation) = self.generation() else {
+            return;
+        };
+        let errors = generation
+            .db
+            .property_int_value("rocksdb.background-errors");
+        if matches!(errors, Ok(Some(1..)))
+            && let Err(error) = generation
+                .db
+                .write_opt(rocksdb::WriteBatch::default(), &without_wal())
+        {
+            generation.health.mark_if_damage(&io::Error::other(error));
+        }
+    }
+
+    /// Contains the damage of the live generation, and records it for the next start. Blocks.
+    pub(crate) fn record_damage(&self) -> io::Result<()> {
+        let generation = self.generation().map_err(io::Error::other)?;
+        let Some(damage) = generation.health.damage() else {
+            return Ok(());
+        };
+        let name = if damage.kind == DamageKind::Diverged {
+            if let Some(snapshot) = self.snapshots.newest() {
+                snapshot.mark_damaged("it was taken from a state that has diverged".to_owned());
+            }
+            DIVERGED_FILE
+        } else {
+            DAMAGED_FILE
+        };
+        let compaction_disabled = rocks::set_auto_compaction(&generation.db, false);
+        let path = generation_dir(&self.dir, generation.number).join(name);
+        write_atomically(&path, damage.reason.as_bytes()).and(compaction_disabled)
+    }
+
+    /// The number of the live generation, if it is damaged and can still be read.
+    pub(crate) fn damaged_generation(&self) -> Option<u64> {
+        let live = self.generation().ok()?;
+        live.health.check_readable().ok()?;
+        live.health.damage().map(|_| live.number)
+    }
+
+    /// Undoes [`State::record_damage`] for generation `number`, which has passed a scrub. `false`: it has halted in the middle of a
+    /// batch, and needs a restart. Blocks.
+    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<bool> {
+        let generation = self.generation().map_err(io::Error::other)?;
+        if self.damaged_generation() != Some(number) {
+            return Ok(true);
+        }
+        match fs::remove_file(generation_dir(&self.dir, number).join(DAMAGED_FILE)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        rocks::set_auto_compaction(&generation.db, true)?;
+        let mut damage = lock(&generation.health.damage);
+        let is_running = !generation.health.halted.load(Ordering::SeqCst);
+        damage.take_if(|damage| is_running && damage.kind == DamageKind::State);
+        Ok(is_running)
+    }
+
+    fn with_health<T>(&self, read: impl FnOnce(&GenerationHealth) -> T) -> Option<T> {
+        let live = self.live.load();
+        live.as_ref().map(|live| read(&live.health))
+    }
+}

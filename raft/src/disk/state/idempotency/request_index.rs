@@ -1,0 +1,174 @@
+//! Where in the log the command with a request id may be, for the most recent entries; in five bytes for each.
+//!
+//! These are hash chains, as zlib keeps them over its window: a bucket names its newest command, and every command says how far back
+//! the one before it is. An entry's place in a ring follows from its log index, so nothing is ever removed, moved or allocated again.
+//!
+//! Invariants
+//! - Every command with the id that is within the window is among the candidates. So is another one now and then (for three of a
+//!   million ids): the caller compares whole ids.
+//! - The hash has a random key: no client can choose ids that fill one bucket.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    iter,
+};
+
+/// Of a link, the bits that say how far back the next one is; the others are a fingerprint of the id.
+const DISTANCE_BITS: u32 = 20;
+const LINK_BYTES: usize = 5;
+const FINGERPRINT_BITS: u32 = 8 * LINK_BYTES as u32 - DISTANCE_BITS;
+/// The longest window, in log entries.
+pub(super) const MAX_WINDOW: u64 = 1 << DISTANCE_BITS;
+/// Commands in a bucket, on average, at most.
+const MAX_LOAD_FACTOR: u64 = 4;
+
+/// See the module's description.
+pub(super) struct RequestIndex {
+    /// By bucket: the lower half of the log index of its newest command. An empty one leads anywhere, which costs a few steps.
+    heads: Vec<u32>,
+    /// By log index, modulo the window: `fingerprint | distance`; at distance 0 a chain ends.
+    links: Vec<[u8; LINK_BYTES]>,
+    /// Log index behind the newest command.
+    next_index: u64,
+    hasher: RandomState,
+}
+
+/// A command was not behind all that came before it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OutOfOrderError;
+
+impl RequestIndex {
+    /// For the last `window` log entries, 1 to [`MAX_WINDOW`]. The ring takes memory only as it fills.
+    pub(super) fn new(window: u64) -> Self {
+        assert!((1..=MAX_WINDOW).contains(&window));
+        Self {
+            heads: vec![0; window.div_ceil(MAX_LOAD_FACTOR) as usize],
+            links: vec![[0; LINK_BYTES]; window as usize],
+            next_index: 0,
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// Notes that the command at log index `index` has the id `request`.
+    #[expect(clippy::indexing_slicing, reason = "remainders")]
+    pub(super) fn insert(
+        &mut self,
+        request_id: &[u8; 16],
+        index: u64,
+    ) -> Result<(), OutOfOrderError> {
+        if index < self.next_index {
+            return Err(OutOfOrderError);
+        }
+        let (bucket, fingerprint) = self.hash(request_id);
+        let previous = self.head(bucket);
+        self.next_index = index + 1;
+        let previous = previous.filter(|previous| self.is_in_window(*previous));
+        let distance = previous.map_or(0, |previous| index - previous);
+        let [link @ .., _, _, _] = (fingerprint << DISTANCE_BITS | distance).to_le_bytes();
+        let slot = self.ring_slot(index);
+        self.links[slot] = link;
+        self.heads[bucket] = index as u32;
+        Ok(())
+    }
+
+    /// Log indexes of the commands that may have the id `request`, the newest first.
+    pub(super) fn candidates(&self, request_id: &[u8; 16]) -> impl Iterator<Item = u64> + use<'_> {
+        let (bucket, expected_fingerprint) = self.hash(request_id);
+        let mut next = self.head(bucket);
+        let chain = iter::from_fn(move || {
+            let index = next.filter(|index| self.is_in_window(*index))?;
+            let (fingerprint, distance) = self.link(index);
+            next = index.checked_sub(distance).filter(|_| distance > 0);
+            Some((index, fingerprint))
+        });
+        chain.filter_map(move |(index, fingerprint)| {
+            (fingerprint == expected_fingerprint).then_some(index)
+        })
+    }
+
+    /// Bucket and fingerprint.
+    fn hash(&self, request_id: &[u8; 16]) -> (usize, u64) {
+        let hash = self.hasher.hash_one(u128::from_le_bytes(*request_id));
+        let bucket = hash as u32 as usize % self.heads.len();
+        (bucket, hash >> (u64::BITS - FINGERPRINT_BITS))
+    }
+
+    /// The highest log index before the end whose lower half is the one in `bucket`.
+    fn head(&self, bucket: usize) -> Option<u64> {
+        let newest = self.next_index.checked_sub(1)?;
+        let distance = (newest as u32).wrapping_sub(*self.heads.get(bucket)?);
+        newest.checked_sub(distance.into())
+    }
+
+    /// Whether `index` is within the window: its place has not gone to a later one.
+    fn is_in_window(&self, index: u64) -> bool {
+        self.next_index - index <= self.links.len() as u64
+    }
+
+    fn ring_slot(&self, index: u64) -> usize {
+        (index % self.links.len() as u64) as usize
+    }
+
+    /// Fingerprint and distance.
+    #[expect(clippy::indexing_slicing, reason = "a remainder")]
+    fn link(&self, index: u64) -> (u64, u64) {
+        let [a, b, c, d, e] = self.links[self.ring_slot(index)];
+        let link = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]);
+        (link >> DISTANCE_BITS, link % MAX_WINDOW)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn id(number: u64) -> [u8; 16] {
+        u128::from(number).to_be_bytes()
+    }
+
+    proptest! {
+        /// Entries that are no commands make gaps; ids come again.
+        #[test]
+        fn every_command_within_the_window_is_a_candidate(
+            window in 1u64..40,
+            first in prop_oneof![0u64..3, (1u64 << 32) - 200..1 << 32, Just(5 << 32)],
+            commands in vec((0u64..30, prop_oneof![20 => 1u64..3, 1 => 1u64..100, 1 => Just(1 << 32)]), 0..200),
+        ) {
+            let mut requests = RequestIndex::new(window);
+            let (mut all, mut index) = (Vec::new(), first);
+            for (number, step) in commands {
+                requests.insert(&id(number), index).unwrap();
+                prop_assert_eq!(requests.insert(&id(number + 1), index), Err(OutOfOrderError));
+                all.push((number, index));
+                for asked in 0..30 {
+                    let within = all.iter().rev().take_while(|(_, at)| index - at < window);
+                    let want: Vec<_> = within.filter(|(number, _)| *number == asked).map(|(_, at)| *at).collect();
+                    let found = requests.candidates(&id(asked)).filter(|at| all.contains(&(asked, *at)));
+                    prop_assert_eq!(found.collect::<Vec<_>>(), want);
+                }
+                index += step;
+            }
+        }
+    }
+
+    #[test]
+    fn the_longest_window_holds_all_and_sends_few_to_the_disk_in_vain() {
+        let mut requests = RequestIndex::new(MAX_WINDOW);
+        let end = MAX_WINDOW + MAX_WINDOW / 4;
+        for index in 0..end {
+            requests.insert(&id(index), index).unwrap();
+        }
+        let (mut found, mut in_vain) = (0, 0);
+        for index in 0..end {
+            for candidate in requests.candidates(&id(index)) {
+                found += u64::from(candidate == index);
+                in_vain += u64::from(candidate != index);
+            }
+        }
+        assert_eq!(found, MAX_WINDOW);
+        // Five are expected.
+        assert!(in_vain < 1000, "{in_vain}");
+    }
+}

@@ -1,0 +1,217 @@
+//! The finished snapshots on this disk: the newest is kept.
+//!
+//! In: finished directories. Out: the newest, with a guard: a directory goes when it is not the newest any more
+//! *and* no task streams or links it.
+//!
+//! Invariants
+//! - A directory with a final name is whole: it was synced under another name before it was renamed.
+//! - What a crash left half done has another name, and is swept at start.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use super::{RaftSnapshotMeta, meta, remove_dir, spawn_cleanup, sync_dir};
+use crate::{
+    disk::identity::RaftIdentity,
+    process::{fail, lock},
+    types::{
+        LogId,
+        damage::{Damage, DamageKind},
+    },
+};
+
+/// Snapshots kept, besides those that are in use. Each may hold on to a whole state's worth of files that the live one has
+/// replaced.
+const RETAINED_SNAPSHOTS: usize = 1;
+
+/// One finished snapshot. Its directory is there as long as this is.
+#[derive(Debug)]
+pub(crate) struct LocalSnapshot {
+    pub(crate) meta: RaftSnapshotMeta,
+    pub(crate) path: PathBuf,
+    size_bytes: u64,
+    /// Replaced by newer ones: the directory goes with the last user.
+    outdated: AtomicBool,
+    /// Why it must not be sent.
+    damage: OnceLock<String>,
+}
+
+impl LocalSnapshot {
+    fn new(meta: RaftSnapshotMeta, path: PathBuf) -> Self {
+        Self {
+            meta,
+            // Only for people.
+            size_bytes: size_of_dir(&path).unwrap_or(0),
+            path,
+            outdated: AtomicBool::new(false),
+            damage: OnceLock::new(),
+        }
+    }
+
+    /// Log index that it covers; 0 for an empty state.
+    pub(crate) fn index(&self) -> u64 {
+        self.meta.last_log_id.map_or(0, |id| id.index)
+    }
+
+    /// Marks it damaged.
+    pub(crate) fn mark_damaged(&self, reason: String) {
+        self.damage.get_or_init(|| reason);
+    }
+
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        let reason = self.damage.get()?;
+        Some(Damage::new(DamageKind::Snapshot, reason))
+    }
+
+    /// Bytes of its files.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+}
+
+fn size_of_dir(path: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in fs::read_dir(path)? {
+        bytes += entry?.metadata()?.len();
+    }
+    Ok(bytes)
+}
+
+impl Drop for LocalSnapshot {
+    fn drop(&mut self) {
+        if !self.outdated.load(Ordering::SeqCst) {
+            return;
+        }
+        let path = std::mem::take(&mut self.path);
+        // Removing the last link of large files takes a while, and the last user may be an async task.
+        spawn_cleanup(move || remove_dir(&path));
+    }
+}
+
+/// The finished snapshots of a node.
+#[derive(Debug)]
+pub(crate) struct LocalSnapshots {
+    root: PathBuf,
+    cluster_id: [u8; 16],
+    /// By index, the newest last.
+    retained: Mutex<Vec<Arc<LocalSnapshot>>>,
+}
+
+impl LocalSnapshots {
+    /// Finds the snapshots in `root`, and sweeps what is unfinished, damaged or too old.
+    pub(crate) fn open(root: PathBuf, identity: &RaftIdentity) -> io::Result<Self> {
+        let snapshots = Self {
+            root,
+            cluster_id: identity.cluster_id,
+            retained: Mutex::default(),
+        };
+        let entries = match fs::read_dir(&snapshots.root) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(snapshots),
+            Err(error) => return Err(error),
+        };
+        for entry in entries {
+            let path = entry?.path();
+            match snapshots.read_meta(&path) {
+                Ok(meta) => snapshots.register(meta, path),
+                Err(error) => {
+                    tracing::info!(path = %path.display(), %error, "removing an unfinished snapshot");
+                    remove_dir(&path)?;
+                }
+            }
+        }
+        Ok(snapshots)
+    }
+
+    fn read_meta(&self, path: &Path) -> io::Result<RaftSnapshotMeta> {
+        let meta = meta::read(path, &self.cluster_id)?;
+        if path.file_name().and_then(|name| name.to_str()) != Some(&snapshot_dir_name(&meta)) {
+            return Err(io::Error::other(
+                "the snapshot's name does not match its content",
+            ));
+        }
+        Ok(meta)
+    }
+
+    /// The newest one.
+    pub(crate) fn newest(&self) -> Option<Arc<LocalSnapshot>> {
+        lock(&self.retained).last().cloned()
+    }
+
+    /// All of them.
+    pub(crate) fn all(&self) -> Vec<Arc<LocalSnapshot>> {
+        lock(&self.retained).clone()
+    }
+
+    /// Removes all of them. Only while nothing uses one.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        let retained = std::mem::take(&mut *lock(&self.retained));
+        retained
+            .iter()
+            .try_for_each(|retained| remove_dir(&retained.path))
+    }
+
+    /// Where something can be prepared under a name that the next start sweeps.
+    pub(crate) fn temp_dir(&self, name: &str) -> io::Result<PathBuf> {
+        fs::create_dir_all(&self.root)?;
+        let path = self.root.join(name);
+        remove_dir(&path)?;
+        Ok(path)
+    }
+
+    /// Takes over the finished directory `from`, whose content is synced, under its final name.
+    pub(crate) fn adopt(
+        &self,
+        from: &Path,
+        meta: &RaftSnapshotMeta,
+    ) -> io::Result<Arc<LocalSnapshot>> {
+        if let Some(existing) = self.find(meta.last_log_id) {
+            remove_dir(from)?;
+            return Ok(existing);
+        }
+        fs::create_dir_all(&self.root)?;
+        meta::write(from, meta, &self.cluster_id)?;
+        sync_dir(from)?;
+        let path = self.root.join(snapshot_dir_name(meta));
+        // Not known, so nobody uses it: a removal that did not end.
+        remove_dir(&path)?;
+        fail::point("snapshot-before-rename");
+        fs::rename(from, &path)?;
+        sync_dir(&self.root)?;
+        fail::point("snapshot-renamed");
+        self.register(meta.clone(), path);
+        self.find(meta.last_log_id)
+            .ok_or_else(|| io::Error::other("a newer snapshot was created concurrently"))
+    }
+
+    pub(crate) fn find(&self, id: Option<LogId>) -> Option<Arc<LocalSnapshot>> {
+        let retained = lock(&self.retained);
+        retained
+            .iter()
+            .find(|retained| retained.meta.last_log_id == id)
+            .cloned()
+    }
+
+    fn register(&self, meta: RaftSnapshotMeta, path: PathBuf) {
+        let mut retained = lock(&self.retained);
+        retained.push(Arc::new(LocalSnapshot::new(meta, path)));
+        retained.sort_by_key(|retained| retained.meta.last_log_id);
+        while retained.len() > RETAINED_SNAPSHOTS {
+            retained.remove(0).outdated.store(true, Ordering::SeqCst);
+        }
+    }
+}
+
+/// `<index>-<term>-<node>`.
+fn snapshot_dir_name(meta: &RaftSnapshotMeta) -> String {
+    let (index, term, node) = meta.last_log_id.map_or((0, 0, 0), |id| {
+        (id.index, id.leader_id.term, id.leader_id.node_id)
+    });
+    format!("{index}-{term}-{node}")
+}

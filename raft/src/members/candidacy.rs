@@ -1,0 +1,194 @@
+//! Decides whether this node may campaign, and detects its removal from the cluster.
+//!
+//! In: the membership, room on the disk, how long nothing has come from a leader, what members say when they are asked.
+//! Out: openraft's switch for elections, which only this module sets; the news that this node was removed.
+//!
+//! Invariants
+//! - A node that should not lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader.
+//! - Only a leader with a fresh quorum says that a node was removed, and it must say so for some time without any leader
+//!   being heard in between. One word of a leader that is just being replaced is not enough.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::{
+    members::{MembershipManager, plan::has_newer_version},
+    net::{PeerCall, role::RaftTimeouts},
+    process::runtime::Instant,
+    types::Membership,
+};
+
+/// Election time-outs that a node waits if a voter of a newer version could lead; others campaign after one to two.
+const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
+/// Election timeouts that a damaged node waits, so that any healthy voter comes first. Not for ever: it may have the longest log.
+const DAMAGED_ELECTION_TIMEOUTS: u32 = 6;
+/// Election time-outs that an ineligible node waits if an eligible voter could lead.
+const INELIGIBLE_ELECTION_TIMEOUTS: u32 = 10;
+/// Election time-outs of silence after which a node asks whether it still belongs.
+const MEMBERSHIP_PROBE_ELECTION_TIMEOUTS: u32 = 2;
+
+/// How long this node must have heard from no leader before it may campaign.
+pub(crate) fn base_campaign_delay(
+    membership: &Membership,
+    own_id: u64,
+    timing: RaftTimeouts,
+) -> Duration {
+    let Some(own_info) = membership.get_node(&own_id) else {
+        return Duration::ZERO;
+    };
+    let mut others = membership
+        .voter_ids()
+        .filter(|id| *id != own_id)
+        .filter_map(|id| membership.get_node(&id))
+        .filter(|info| !info.leader_ineligible)
+        .peekable();
+    if own_info.leader_ineligible && others.peek().is_some() {
+        timing.election_max * INELIGIBLE_ELECTION_TIMEOUTS
+    } else if others.any(|other| has_newer_version(other, own_info)) {
+        timing.election_max * OUTDATED_ELECTION_TIMEOUTS
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// [`base_campaign_delay`], prolonged while this node is damaged.
+fn campaign_delay(members: &MembershipManager) -> Duration {
+    let (own_id, timing) = (members.cluster.raft_id, members.cluster.timing);
+    members.cluster.metrics(|metrics| {
+        let membership = metrics.membership_config.membership();
+        let delay = base_campaign_delay(membership, own_id, timing);
+        if members.vitals.health().damaged && membership.voter_ids().any(|id| id != own_id) {
+            return delay + timing.election_max * DAMAGED_ELECTION_TIMEOUTS;
+        }
+        delay
+    })
+}
+
+/// Whether this node may campaign as soon as the leader is known to be gone.
+pub(crate) fn may_campaign_immediately(members: &MembershipManager) -> bool {
+    campaign_delay(members).is_zero() && is_fit_to_campaign(members)
+}
+
+fn is_fit_to_campaign(members: &MembershipManager) -> bool {
+    members.vitals.health().may_campaign() && !members.cluster.log.awaits_epoch()
+}
+
+/// Runs until cancelled.
+pub(crate) async fn run(members: MembershipManager) {
+    let mut may_elect = None;
+    let mut last_probe = Instant::now();
+    loop {
+        tokio::time::sleep(members.cluster.timing.heartbeat).await;
+        let is_leader = members.cluster.metrics(|metrics| metrics.state.is_leader());
+        let delay = campaign_delay(&members);
+        if is_leader {
+            members.cluster.record_leader_contact();
+            continue;
+        }
+        let silence = members.cluster.time_since_leader_contact();
+        let may_campaign = silence >= delay && is_fit_to_campaign(&members);
+        if Some(may_campaign) != may_elect {
+            members
+                .cluster
+                .raft_core
+                .runtime_config()
+                .elect(may_campaign);
+            may_elect = Some(may_campaign);
+        }
+        let election_timeout = members.cluster.timing.election_max;
+        if silence >= election_timeout * MEMBERSHIP_PROBE_ELECTION_TIMEOUTS
+            && last_probe.elapsed() >= election_timeout
+        {
+            last_probe = Instant::now();
+            probe_membership(&members).await;
+        }
+    }
+}
+
+/// Asks every member something; a leader that knows this node as removed says so at the handshake, which the dialer takes
+/// note of.
+async fn probe_membership(members: &MembershipManager) {
+    let Some(links) = &members.cluster.links else {
+        return;
+    };
+    let others: Vec<u64> = members.cluster.metrics(|metrics| {
+        let nodes = metrics.membership_config.nodes().map(|(id, _)| *id);
+        nodes.filter(|id| *id != members.cluster.raft_id).collect()
+    });
+    let timeout = members.cluster.timing.election_max;
+    let probes = others.into_iter().map(|id| {
+        let link = links.control(id);
+        async move { link.call(PeerCall::Standing(true), timeout).await }
+    });
+    // Answers do not matter: a leader that knows this node will be heard by itself.
+    drop(join_all(probes).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::types::PeerInfo;
+
+    #[test]
+    fn who_should_not_lead_waits() {
+        let timing = RaftTimeouts {
+            heartbeat: Duration::from_millis(100),
+            election_min: Duration::from_millis(500),
+            election_max: Duration::from_secs(1),
+        };
+        let node = |version: &str, leader_ineligible| PeerInfo {
+            version: version.to_owned(),
+            leader_ineligible,
+            ..PeerInfo::default()
+        };
+        let seconds = |nodes: &[PeerInfo]| {
+            let nodes: BTreeMap<u64, PeerInfo> = (1..).zip(nodes.iter().cloned()).collect();
+            let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+            let membership = Membership::new(vec![voters], nodes).unwrap();
+            base_campaign_delay(&membership, 1, timing).as_secs()
+        };
+        for (what, nodes, want) in [
+            (
+                "equals",
+                vec![node("1.0.0", false), node("1.0.0", false)],
+                0,
+            ),
+            (
+                "older",
+                vec![node("1.9.0", false), node("1.10.0", false)],
+                4,
+            ),
+            (
+                "newest",
+                vec![node("2.0.0", false), node("1.0.0", false)],
+                0,
+            ),
+            (
+                "ineligible",
+                vec![node("2.0.0", true), node("1.0.0", false)],
+                10,
+            ),
+            (
+                "nobody is eligible",
+                vec![node("1.0.0", true), node("1.0.0", true)],
+                0,
+            ),
+            (
+                "the newer one is not eligible",
+                vec![node("1.0.0", false), node("2.0.0", true)],
+                0,
+            ),
+            ("alone", vec![node("1.0.0", true)], 0),
+            (
+                "a version that is none",
+                vec![node("x", false), node("1.0.0", false)],
+                4,
+            ),
+        ] {
+            assert_eq!(seconds(&nodes), want, "{what}");
+        }
+    }
+}

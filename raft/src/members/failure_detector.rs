@@ -1,0 +1,201 @@
+//! Notices that the leader's process is gone, so that followers need not wait until its lease runs out.
+//!
+//! In: connections from the leader that ended. Out: an election as soon as a majority has seen the same.
+//!
+//! When a process dies its kernel closes its connections at once, and refuses new ones on its port. A follower that sees
+//! both ends *its own* lease and asks for a pre-vote. A voter that has not seen it still holds its lease and refuses,
+//! so one follower's broken network elects no new leader. A machine that vanished, and a process that hangs, close nothing:
+//! there the lease runs out as before.
+//!
+//! Invariants
+//! - Only an address that *refuses* the connection counts; silence, a reset or an answer do not.
+//! - Nothing is decided here: this calls an election earlier, by Raft's own rules. Nothing is ever read by a lease, so
+//!   ending one early costs stability at worst, never safety.
+//!
+//! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and nothing else unless
+//! this node is the target; dissertation §4.2.3 (disruptive servers), §9.6 (pre-vote).
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use openraft::raft::TransferLeaderRequest;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    members::{MembershipManager, candidacy},
+    net::{Dialer, TcpProbeResult},
+    process::tasks::TaskSupervisor,
+    types::Vote,
+};
+
+/// Between two attempts to reach the leader: its listener may close a moment after its connections.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Between the first candidacies of two nodes, so that they do not meet.
+const CAMPAIGN_STAGGER: Duration = Duration::from_millis(15);
+
+/// Looks into it when the leader's connections end.
+pub(crate) struct LeaderFailureDetector {
+    members: MembershipManager,
+    dialer: Arc<Dialer>,
+    tasks: TaskSupervisor,
+    /// One look at a time.
+    is_probing: AtomicBool,
+}
+
+impl LeaderFailureDetector {
+    pub(crate) fn new(
+        members: MembershipManager,
+        dialer: Arc<Dialer>,
+        tasks: TaskSupervisor,
+    ) -> Self {
+        Self {
+            members,
+            dialer,
+            tasks,
+            is_probing: AtomicBool::new(false),
+        }
+    }
+
+    /// A connection from member `from` ended, for whatever reason.
+    pub(crate) fn connection_ended(self: &Arc<Self>, from: u64) {
+        let vote = self.members.cluster.metrics(|metrics| metrics.vote);
+        if !is_following(&vote, from, self.members.cluster.raft_id)
+            || self.is_probing.swap(true, Ordering::Relaxed)
+        {
+            return;
+        }
+        let detector = Arc::clone(self);
+        self.tasks.spawn_critical("suspicion", async move {
+            detector.check_leader(from, vote).await;
+            detector.is_probing.store(false, Ordering::Relaxed);
+        });
+    }
+
+    async fn check_leader(&self, leader: u64, vote: Vote) {
+        if !self.has_leader_exited(leader, &vote).await {
+            return;
+        }
+        tracing::info!(
+            node = leader,
+            "the leader's process has exited; requesting an election"
+        );
+        let core = &self.members.cluster.raft_core;
+        // Named as its own successor it ends the lease on it here, and does nothing else.
+        let end_lease = TransferLeaderRequest::new(vote, leader, None);
+        if core.handle_transfer_leader(end_lease).await.is_err() {
+            // Raft has stopped, which its owner learns elsewhere.
+            return;
+        }
+        self.campaign(leader, &vote).await;
+    }
+
+    /// Whether `leader`'s address refuses connections, and it still is the leader as far as this node knows.
+    async fn has_leader_exited(&self, leader: u64, vote: &Vote) -> bool {
+        let deadline = Instant::now() + self.members.cluster.timing.heartbeat * 3;
+        while Instant::now() < deadline {
+            let probe = self
+                .dialer
+                .probe(leader, self.members.cluster.timing.heartbeat)
+                .await;
+            if self.members.cluster.metrics(|metrics| metrics.vote) != *vote {
+                return false;
+            }
+            match probe {
+                TcpProbeResult::Refused => return true,
+                TcpProbeResult::Unknown => return false,
+                TcpProbeResult::Listening => sleep(PROBE_INTERVAL).await,
+            }
+        }
+        false
+    }
+
+    /// Asks for a pre-vote until there is another leader, or openraft's own timer would have done so.
+    async fn campaign(&self, old_leader: u64, vote: &Vote) {
+        let timing = self.members.cluster.timing;
+        let (rank, is_voter) = self.members.cluster.metrics(|metrics| {
+            let mut others: Vec<u64> = metrics
+                .membership_config
+                .voter_ids()
+                .filter(|id| *id != old_leader)
+                .collect();
+            others.sort_unstable();
+            let rank = others
+                .iter()
+                .position(|id| *id == self.members.cluster.raft_id);
+            (
+                u32::try_from(rank.unwrap_or(0)).unwrap_or(0),
+                rank.is_some(),
+            )
+        });
+        // Who should not lead has ended its lease above, and leaves the rest to the others.
+        if !is_voter || !candidacy::may_campaign_immediately(&self.members) {
+            return;
+        }
+        sleep(CAMPAIGN_STAGGER * rank).await;
+        let deadline = Instant::now() + timing.election_max;
+        // An election that is in progress gets time before the next one is called.
+        let mut last_election: Option<(Vote, Instant)> = None;
+        while Instant::now() < deadline {
+            let current_vote = self.members.cluster.metrics(|metrics| metrics.vote);
+            if current_vote.committed && current_vote != *vote {
+                return;
+            }
+            let in_flight = last_election.is_some_and(|(vote_at_trigger, since)| {
+                vote_at_trigger != *vote
+                    && vote_at_trigger == current_vote
+                    && since.elapsed() < timing.election_min
+            });
+            if !in_flight {
+                if self
+                    .members
+                    .cluster
+                    .raft_core
+                    .trigger()
+                    .elect(true)
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+                last_election = Some((current_vote, Instant::now()));
+            }
+            sleep(timing.heartbeat / 2 + CAMPAIGN_STAGGER * rank).await;
+        }
+    }
+}
+
+/// Whether `vote` says that this node follows `leader`.
+fn is_following(vote: &Vote, leader: u64, own_id: u64) -> bool {
+    vote.committed && vote.leader_id.node_id == leader && leader != own_id
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LeaderId;
+
+    #[test]
+    fn only_the_leader_that_is_followed_is_looked_into() {
+        let vote = |node_id, committed| Vote {
+            leader_id: LeaderId { term: 3, node_id },
+            committed,
+        };
+        for (vote, from, own, want) in [
+            (vote(1, true), 1, 2, true),
+            (vote(1, true), 3, 2, false),
+            (vote(1, false), 1, 2, false),
+            (vote(2, true), 2, 2, false),
+        ] {
+            assert_eq!(
+                is_following(&vote, from, own),
+                want,
+                "{vote:?} {from} {own}"
+            );
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What peers may ask of this node besides Raft's own calls, and which part of it answers.
+
+use std::sync::Arc;
+
+use super::RaftInner;
+use crate::{
+    health::vitals::FreeSpace,
+    members::failure_detector::LeaderFailureDetector,
+    net::{ClusterPortHandler, PeerCall, PeerReply},
+};
+
+/// The node behind the cluster port.
+pub(super) struct PeerCallHandler {
+    pub(super) node: Arc<RaftInner>,
+    pub(super) failure_detector: Arc<LeaderFailureDetector>,
+}
+
+impl ClusterPortHandler for PeerCallHandler {
+    fn accepts_entries(&self) -> bool {
+        self.node.members.vitals.free_space() != FreeSpace::Critical
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.node.members.vitals.health().stopping
+    }
+
+    fn connection_ended(&self, from: u64) {
+        self.failure_detector.connection_ended(from);
+    }
+
+    async fn handle_call(&self, call: PeerCall, from: u64) -> PeerReply {
+        let RaftInner {
+            members,
+            read_index,
+            writes,
+            integrity,
+            ..
+        } = &*self.node;
+        match call {
+            PeerCall::ReadIndex(vote) => read_index.handle_read_index(from, vote.into()).await,
+            PeerCall::Standing(_) => read_index.handle_vote_query(),
+            PeerCall::Health(_) => PeerReply::Health(members.vitals.health().into()),
+            PeerCall::Announce(info) => members.handle_announce(from, info).await,
+            PeerCall::Leave(_) => members.handle_leave(from).await,
+            PeerCall::Chosen(_) => {
+                members.tracker.mark_chosen_by_operator();
+                PeerReply::Done(true)
+            }
+            PeerCall::Propose(call) => PeerReply::Proposed(writes.handle_propose(call).await),
+            PeerCall::StartCheck(call) => integrity.start_check(&call),
+            PeerCall::PollCheck(call) => integrity.poll_check(call),
+            PeerCall::Append(_)
+            | PeerCall::Vote(_)
+            | PeerCall::PreVote(_)
+            | PeerCall::Transfer(_) => {
+                PeerReply::Failed("a Raft call reached the wrong handler".to_owned())
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Keeps the node's role and its directory of members up to date.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::watch;
+
+use crate::{
+    disk::state::RaftState,
+    net::{
+        PeerDirectory,
+        cluster::{ClusterHandle, is_quorum_responsive},
+        role::RaftRole,
+    },
+    process::{metrics::instruments, now_ms},
+    types::PeerInfo,
+};
+
+/// Follows openraft's metrics: keeps the directory and the role up to date.
+pub(super) struct RoleTracker {
+    pub(super) cluster: ClusterHandle,
+    pub(super) state: Arc<RaftState>,
+    pub(super) directory: Arc<PeerDirectory>,
+    pub(super) role: watch::Sender<RaftRole>,
+    pub(super) leader_since_ms: Arc<AtomicU64>,
+}
+
+impl RoleTracker {
+    pub(super) async fn run(self) {
+        let mut metrics = self.cluster.raft_core.server_metrics();
+        let mut position = self.state.position();
+        let mut newest = self.cluster.newest_leader();
+        let mut previous_vote = metrics.borrow_watched().vote.leader_id;
+        loop {
+            let vote = metrics.borrow_and_update().vote.leader_id;
+            if vote != previous_vote && vote.node_id == self.cluster.raft_id {
+                instruments().elections.increment(1);
+            }
+            previous_vote = vote;
+            position.mark_unchanged();
+            newest.mark_unchanged();
+            let role = self.refresh();
+            // What is applied matters only while a leader waits for its first entry.
+            let awaits_first_entry =
+                role.leader == Some(self.cluster.raft_id) && !role.is_ready_leader;
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() {
+                    return;
+                },
+                changed = position.changed(), if awaits_first_entry => if changed.is_err() {
+                    return;
+                },
+                // Its sender is in `self`.
+                _ = newest.changed() => {}
+                // Losing the quorum is no event; it shows with time. And openraft's watches change one after the other:
+                // whatever was seen half done is seen whole a moment later.
+                () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
+            }
+        }
+    }
+
+    pub(super) fn refresh(&self) -> RaftRole {
+        let applied = self.state.position().borrow().applied;
+        let own_id = self.cluster.raft_id;
+        let timing = self.cluster.timing;
+        let is_quorum_alive = self
+            .cluster
+            .metrics(|metrics| is_quorum_responsive(metrics, timing));
+        let has_leader = self.cluster.has_leader();
+        let newest = *self.cluster.newest_leader().borrow();
+        // The same watch as the one waited for: openraft updates one after the other.
+        let receiver = self.cluster.raft_core.server_metrics();
+        let (role, members) = {
+            let metrics = receiver.borrow_watched();
+            let is_leading = metrics.state.is_leader() && is_quorum_alive;
+            let has_applied_own_term =
+                applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id);
+            let role = if newest > metrics.vote.leader_id {
+                // Openraft waits for the disk to save its vote, or takes note of it in a moment.
+                RaftRole {
+                    term: newest.term,
+                    leader: Some(newest.node_id).filter(|_| has_leader),
+                    is_ready_leader: false,
+                }
+            } else {
+                RaftRole {
+                    term: metrics.vote.leader_id.term,
+                    // Openraft names the last one it knew for as long as no other is elected.
+                    leader: metrics.current_leader.filter(|id| {
+                        if *id == own_id {
+                            is_leading
+                        } else {
+                            has_leader
+                        }
+                    }),
+                    is_ready_leader: is_leading && metrics.vote.committed && has_applied_own_term,
+                }
+            };
+            let members: BTreeMap<u64, PeerInfo> = metrics
+                .membership_config
+                .nodes()
+                .map(|(id, info)| (*id, info.clone()))
+                .collect();
+            (role, members)
+        };
+        self.directory.replace(members);
+        if let Some(links) = &self.cluster.links {
+            links.retain(&self.directory);
+        }
+        self.role.send_if_modified(|current| {
+            if *current == role {
+                return false;
+            }
+            if role.is_ready_leader && !current.is_ready_leader {
+                self.leader_since_ms.store(now_ms(), Ordering::Relaxed);
+            }
+            let changed = (current.leader, current.is_ready_leader) != (role.leader, role.is_ready_leader);
+            match role.leader {
+                _ if !changed => {}
+                Some(leader) if leader != own_id => instruments().became_follower.increment(1),
+                Some(_) if role.is_ready_leader => instruments().became_leader.increment(1),
+                Some(_) => {}
+                None => instruments().lost_leader.increment(1),
+            }
+            tracing::info!(term = role.term, leader = ?role.leader, ready = role.is_ready_leader, "role");
+            *current = role;
+            true
+        });
+        role
+    }
+}

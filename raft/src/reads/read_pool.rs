@@ -1,0 +1,486 @@
+//! A thread pool for disk reads, so that async callers never block.
+//!
+//! In: work that blocks. Out: what comes of it, in the caller's task.
+//!
+//! Handing work to a thread and waking it costs more than a read of what the kernel has cached. So as long as reads are quick, one
+//! reader takes whatever has come together. Once they are slow every read has a reader of its own; and when the one reader is
+//! held up by a disk that hangs, those that wait have others begin, twice as many every millisecond. A scan may take long on any disk,
+//! so nothing waits behind one.
+//!
+//! Invariants
+//! - At most [`MAX_READERS`] run. Work that is not waited for any more, and has not begun, is gone at once, so that no more is here
+//!   than there are callers; what has begun keeps its reader until it ends.
+//! - While work waits, all readers that there may be are busy, or its caller looks after it.
+
+use std::{
+    collections::VecDeque,
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::process::{
+    lock,
+    runtime::{Instant, spawn_blocking},
+};
+
+/// As many as a disk needs to be at its fastest.
+const MAX_READERS: usize = 32;
+/// Work that has not begun after this time has other readers begin.
+const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
+/// A read that takes this long has waited for a disk; one of what the kernel has cached takes a tenth.
+const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
+
+/// The work panicked, or the runtime is shutting down.
+#[derive(Debug, thiserror::Error)]
+#[error("a disk read was aborted")]
+pub(crate) struct ReadAbortedError;
+
+/// Clones share the threads.
+#[derive(Clone)]
+pub(crate) struct DiskReadPool(Arc<Mutex<DiskReadQueue>>);
+
+struct DiskReadQueue {
+    /// By number, ascending.
+    waiting: VecDeque<(u64, DiskReadJob)>,
+    next_job_id: u64,
+    running: usize,
+    /// When a reader last took work, and when readers last began because work had waited.
+    last_dequeued_at: Instant,
+    last_scaled_up_at: Instant,
+    /// How long the work took lately: each counts an eighth.
+    average_duration: Duration,
+    /// Each scan holds a clone while it waits or runs.
+    scan_refcount: Arc<()>,
+}
+
+type DiskReadJob = Box<dyn FnOnce() + Send>;
+
+impl DiskReadQueue {
+    /// Counts up to `wanted` more readers in; the caller has so many begin.
+    fn admit(&mut self, requested: usize) -> usize {
+        let admitted = requested
+            .min(self.waiting.len())
+            .min(MAX_READERS - self.running);
+        self.running += admitted;
+        admitted
+    }
+
+    fn record_duration(&mut self, duration: Duration) {
+        // One that was pushed off its processor says nothing about the disk.
+        self.average_duration =
+            (7 * self.average_duration + duration.min(4 * SLOW_READ_THRESHOLD)) / 8;
+    }
+
+    fn position_of(&self, job_id: u64) -> Option<usize> {
+        let position = self.waiting.binary_search_by_key(&job_id, |(n, _)| *n);
+        position.ok()
+    }
+}
+
+impl DiskReadPool {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(DiskReadQueue {
+            waiting: VecDeque::new(),
+            next_job_id: 0,
+            running: 0,
+            last_dequeued_at: Instant::now(),
+            last_scaled_up_at: Instant::now(),
+            average_duration: Duration::ZERO,
+            scan_refcount: Arc::default(),
+        })))
+    }
+
+    /// What `work` gives, done by one of the threads.
+    ///
+    /// # Errors
+    /// When it panicked.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ReadAbortedError> {
+        let (sender, mut result) = oneshot::channel();
+        let queued = self.enqueue(Box::new(move || {
+            // Nobody may be waiting any more.
+            let _ = sender.send(work());
+        }));
+        loop {
+            if let Ok(result) = timeout(SCALE_UP_DELAY, &mut result).await {
+                return result.map_err(|_| ReadAbortedError);
+            }
+            if queued.scale_up() == QueuedReadState::Guaranteed {
+                return result.await.map_err(|_| ReadAbortedError);
+            }
+        }
+    }
+
+    /// As [`DiskReadPool::run`], for work that steps over many keys.
+    ///
+    /// # Errors
+    /// When it panicked.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ReadAbortedError> {
+        let scan_ref = Arc::clone(&lock(&self.0).scan_refcount);
+        self.run(move || {
+            let _scan_ref = scan_ref;
+            work()
+        })
+        .await
+    }
+
+    fn enqueue(&self, work: DiskReadJob) -> QueuedRead<'_> {
+        let mut queue = lock(&self.0);
+        let job_id = queue.next_job_id;
+        queue.next_job_id += 1;
+        queue.waiting.push_back((job_id, work));
+        // Nobody who runs would come to it soon.
+        let scans = Arc::strong_count(&queue.scan_refcount) - 1;
+        let needs_own_reader = queue.running <= scans
+            || queue.average_duration > SLOW_READ_THRESHOLD
+            || queue.last_dequeued_at.elapsed() >= SCALE_UP_DELAY;
+        let to_spawn = if needs_own_reader { queue.admit(1) } else { 0 };
+        drop(queue);
+        let queued = QueuedRead { pool: self, job_id };
+        self.spawn_readers(to_spawn);
+        queued
+    }
+
+    /// The readers have been counted.
+    fn spawn_readers(&self, count: usize) {
+        let reader = || DiskReadWorker {
+            queue: Arc::clone(&self.0),
+            is_counted: true,
+        };
+        // All are there before the first begins: should there be no thread for one, the others count themselves out.
+        let workers: Vec<_> = std::iter::repeat_with(reader).take(count).collect();
+        for reader in workers {
+            spawn_blocking(move || reader.run());
+        }
+    }
+}
+
+/// A caller's place in the queue, which it leaves when it goes.
+struct QueuedRead<'a> {
+    pool: &'a DiskReadPool,
+    job_id: u64,
+}
+
+#[derive(PartialEq, Eq)]
+enum QueuedReadState {
+    /// To be looked after again.
+    Waiting,
+    /// It has begun, or will when any reader is free: there cannot be more.
+    Guaranteed,
+}
+
+impl QueuedRead<'_> {
+    /// Twice as many readers run if the work still waits and none have begun for a while.
+    fn scale_up(&self) -> QueuedReadState {
+        let mut queue = lock(&self.pool.0);
+        if queue.position_of(self.job_id).is_none() {
+            return QueuedReadState::Guaranteed;
+        }
+        let mut to_spawn = 0;
+        if queue.last_scaled_up_at.elapsed() >= SCALE_UP_DELAY {
+            let additional = queue.running.max(1);
+            to_spawn = queue.admit(additional);
+            queue.last_scaled_up_at = Instant::now();
+        }
+        let is_saturated = queue.running == MAX_READERS;
+        drop(queue);
+        self.pool.spawn_readers(to_spawn);
+        if is_saturated {
+            QueuedReadState::Guaranteed
+        } else {
+            QueuedReadState::Waiting
+        }
+    }
+}
+
+impl Drop for QueuedRead<'_> {
+    fn drop(&mut self) {
+        let mut queue = lock(&self.pool.0);
+        let position = queue.position_of(self.job_id);
+        let cancelled = position.and_then(|position| queue.waiting.remove(position));
+        drop(queue);
+        // What the work holds goes without the lock.
+        drop(cancelled);
+    }
+}
+
+/// One that is counted; it need not have a thread yet.
+struct DiskReadWorker {
+    queue: Arc<Mutex<DiskReadQueue>>,
+    is_counted: bool,
+}
+
+impl DiskReadWorker {
+    fn run(mut self) {
+        let mut last_duration = None;
+        while let Some(work) = self.next_job(last_duration) {
+            let started_at = Instant::now();
+            // Its sender is dropped, which tells the caller; the panic's text went to standard error.
+            let _ = std::panic::catch_unwind(AssertUnwindSafe(work));
+            last_duration = Some(started_at.elapsed());
+        }
+    }
+
+    /// `None`: there is nothing, and from that very moment this reader does not count. `took`: how long the last work took.
+    fn next_job(&mut self, last_duration: Option<Duration>) -> Option<DiskReadJob> {
+        let mut queue = lock(&self.queue);
+        if let Some(last_duration) = last_duration {
+            queue.record_duration(last_duration);
+        }
+        let next = queue.waiting.pop_front();
+        if next.is_some() {
+            queue.last_dequeued_at = queue.last_dequeued_at.max(Instant::now());
+        } else {
+            queue.running -= 1;
+            self.is_counted = false;
+        }
+        next.map(|(_, work)| work)
+    }
+}
+
+/// Without a look at the queue only when the runtime shuts down before the reader has run.
+impl Drop for DiskReadWorker {
+    fn drop(&mut self) {
+        if self.is_counted {
+            lock(&self.queue).running -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::mpsc;
+
+    use futures_util::{FutureExt as _, future::join_all};
+
+    use super::*;
+
+    /// Every reader there may be, held up as by a disk that hangs, until this is dropped.
+    pub(crate) struct Held(Vec<mpsc::Sender<()>>);
+
+    pub(crate) async fn hold(readers: &DiskReadPool) -> Held {
+        let mut held = Held(Vec::new());
+        while held.0.len() < MAX_READERS {
+            let (release, released) = mpsc::channel::<()>();
+            let (begun, has_begun) = oneshot::channel();
+            let readers = readers.clone();
+            tokio::spawn(async move {
+                let hang = move || {
+                    begun.send(()).unwrap();
+                    released.recv().unwrap_err();
+                };
+                readers.run(hang).await.unwrap();
+            });
+            has_begun.await.unwrap();
+            held.0.push(release);
+        }
+        held
+    }
+
+    #[tokio::test]
+    async fn a_read_does_not_wait_behind_a_scan() {
+        let readers = DiskReadPool::new();
+        never_late(&readers);
+        let (release, released) = mpsc::channel::<()>();
+        let mut scan = std::pin::pin!(readers.scan(move || released.recv().is_err()));
+        assert!((&mut scan).now_or_never().is_none());
+        // Nobody hurries this one, so it runs only if it gets a reader at once.
+        let (sender, done) = oneshot::channel();
+        let _place = readers.enqueue(Box::new(move || sender.send(()).unwrap()));
+        done.await.unwrap();
+        drop(release);
+        assert!(scan.await.unwrap());
+    }
+
+    /// However long this test is held up, no reader is taken for one that is.
+    fn never_late(readers: &DiskReadPool) {
+        lock(&readers.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
+    }
+
+    async fn idle(readers: &DiskReadPool) {
+        let running = || lock(&readers.0).running;
+        for _ in 0..10_000 {
+            if running() == 0 {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        panic!("{} readers still run", running());
+    }
+
+    /// Work that holds its reader up until what this returns second is dropped.
+    fn hanging() -> (impl Fn() -> DiskReadJob, mpsc::Sender<()>) {
+        let (release, released) = mpsc::channel();
+        let released = Arc::new(Mutex::new(released));
+        let work = move || -> DiskReadJob {
+            let released = Arc::clone(&released);
+            Box::new(move || assert!(lock(&released).recv().is_err()))
+        };
+        (work, release)
+    }
+
+    #[tokio::test]
+    async fn one_reader_does_what_has_come_together() {
+        let readers = DiskReadPool::new();
+        never_late(&readers);
+        let (release, released) = mpsc::channel::<()>();
+        let first = readers.run(move || released.recv().unwrap_err());
+        let rest =
+            join_all((0..100).map(|n| readers.run(move || (n, std::thread::current().id()))));
+        let (mut first, mut rest) = (Box::pin(first), Box::pin(rest));
+        assert!((&mut first).now_or_never().is_none());
+        assert!((&mut rest).now_or_never().is_none());
+        assert_eq!(lock(&readers.0).running, 1);
+        drop(release);
+        let done = rest.await;
+        first.await.unwrap();
+        for (at, done) in done.into_iter().enumerate() {
+            assert_eq!(done.unwrap().0, at);
+        }
+        idle(&readers).await;
+        assert_eq!(readers.run(|| 7).await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn a_read_that_hangs_holds_up_no_other() {
+        let readers = DiskReadPool::new();
+        let (release, released) = mpsc::channel::<()>();
+        let mut hangs = Box::pin(readers.run(move || released.recv().unwrap_err()));
+        assert!((&mut hangs).now_or_never().is_none());
+        assert_eq!(readers.run(|| 7).await.unwrap(), 7);
+        drop(release);
+        hangs.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn readers_double_while_work_waits() {
+        let readers = DiskReadPool::new();
+        let (hanging, release) = hanging();
+        let places: Vec<_> = (0..2 * MAX_READERS)
+            .map(|_| readers.enqueue(hanging()))
+            .collect();
+        let last = places.last().unwrap();
+        let running = || lock(&readers.0).running;
+        while running() < MAX_READERS {
+            let before = running();
+            let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
+            lock(&readers.0).last_scaled_up_at = long_ago;
+            assert!(last.scale_up() == QueuedReadState::Waiting || running() == MAX_READERS);
+            assert_eq!(running(), MAX_READERS.min(2 * before));
+        }
+        assert!(last.scale_up() == QueuedReadState::Guaranteed);
+        drop(release);
+        idle(&readers).await;
+    }
+
+    #[tokio::test]
+    async fn slow_reads_have_a_reader_each() {
+        let readers = DiskReadPool::new();
+        for (typical, each) in [
+            (SLOW_READ_THRESHOLD, false),
+            (2 * SLOW_READ_THRESHOLD, true),
+        ] {
+            lock(&readers.0).average_duration = typical;
+            never_late(&readers);
+            let (hanging, release) = hanging();
+            let places: Vec<_> = (0..8).map(|_| readers.enqueue(hanging())).collect();
+            assert_eq!(lock(&readers.0).running == 8, each);
+            drop(release);
+            idle(&readers).await;
+            drop(places);
+        }
+    }
+
+    #[test]
+    fn what_is_slow_now_and_then_is_quick() {
+        let readers = DiskReadPool::new();
+        let mut queue = lock(&readers.0);
+        queue.record_duration(Duration::from_secs(30));
+        assert!(queue.average_duration <= SLOW_READ_THRESHOLD);
+        for _ in 0..9 {
+            queue.record_duration(2 * SLOW_READ_THRESHOLD);
+        }
+        assert!(queue.average_duration > SLOW_READ_THRESHOLD);
+        for _ in 0..9 {
+            queue.record_duration(SLOW_READ_THRESHOLD / 10);
+        }
+        assert!(queue.average_duration <= SLOW_READ_THRESHOLD);
+    }
+
+    #[tokio::test]
+    async fn a_reader_that_is_held_up_is_not_counted_on() {
+        let readers = DiskReadPool::new();
+        let (hanging, release) = hanging();
+        let held = readers.enqueue(hanging());
+        let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
+        while held.scale_up() == QueuedReadState::Waiting || lock(&readers.0).running > 1 {
+            tokio::task::yield_now().await;
+        }
+        lock(&readers.0).last_dequeued_at = long_ago;
+        let next = readers.enqueue(hanging());
+        assert_eq!(lock(&readers.0).running, 2);
+        drop(release);
+        idle(&readers).await;
+        drop((held, next));
+    }
+
+    #[tokio::test]
+    async fn readers_are_no_more_than_the_limit_and_nothing_unwanted_waits() {
+        let readers = DiskReadPool::new();
+        let held = hold(&readers).await;
+        let waits = timeout(Duration::from_millis(20), readers.run(|| 1));
+        assert!(waits.await.is_err());
+        assert_eq!(lock(&readers.0).running, MAX_READERS);
+        assert_eq!(lock(&readers.0).waiting.len(), 0);
+
+        let mut still = Box::pin(readers.run(|| 2));
+        let mut unwanted = Box::pin(readers.run(|| 3));
+        assert!((&mut still).now_or_never().is_none());
+        assert!((&mut unwanted).now_or_never().is_none());
+        assert_eq!(lock(&readers.0).waiting.len(), 2);
+        drop(unwanted);
+        assert_eq!(lock(&readers.0).waiting.len(), 1);
+        drop(held);
+        assert_eq!(still.await.unwrap(), 2);
+        idle(&readers).await;
+    }
+
+    #[tokio::test]
+    async fn a_panic_is_told_to_its_caller_alone() {
+        let readers = DiskReadPool::new();
+        let panics = readers.run(|| panic!("ordered by the test"));
+        let other = readers.run(|| 7);
+        let (panics, other) = futures_util::join!(panics, other);
+        panics.unwrap_err();
+        assert_eq!(other.unwrap(), 7);
+        idle(&readers).await;
+    }
+
+    #[test]
+    fn a_runtime_that_ends_counts_its_readers_out() {
+        let readers = DiskReadPool::new();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        let (release, released) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv().unwrap_err());
+        runtime.block_on(async {
+            assert!(readers.run(|| ()).now_or_never().is_none());
+        });
+        runtime.shutdown_background();
+        drop(release);
+        while lock(&readers.0).running > 0 {
+            std::thread::yield_now();
+        }
+    }
+}
